@@ -7,9 +7,16 @@
 import { constants } from 'node:os'
 import type { Writable } from 'node:stream'
 import { areChildrenThere } from './children.ts'
-import { nextTick } from './turn.ts'
+import type { Runtime, Timer } from './runtime.ts'
+import { nextTick, nextTurn } from './turn.ts'
 
 const last = new Set<(isAlone: boolean) => void>()
+let isListening = false
+/** Fires when nobody has needed our listeners for `IDLE_MS`. A program that locks every second or two keeps them all the time. */
+let idle: Timer | undefined
+const IDLE_MS = 1500
+/** A turn of the event loop that is this short has done nothing but look for signals and data. */
+const FRESH_MS = 1
 /** The `process.emit` that calls `actAll`. */
 let ours: unknown
 
@@ -40,19 +47,38 @@ const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGUSR2'] as const
  *
  * @param act `isAlone`: no process that this one started is still running
  */
-export function atExit(act: (isAlone: boolean) => void): () => void {
+export function atExit(runtime: Runtime, act: (isAlone: boolean) => void): () => void {
   last.add(act)
-  if (last.size === 1) {
+  if (!isListening) {
+    isListening = true
     for (const [event, hear] of EVENTS) process.on(event, hear)
     for (const signal of SIGNALS) process.prependListener(signal, hearSignal)
     process.on('removeListener', removed)
   }
   return () => {
-    if (!last.delete(act) || last.size > 0) return
-    for (const [event, hear] of EVENTS) process.off(event, hear)
-    for (const signal of SIGNALS) process.off(signal, hearSignal)
-    process.off('removeListener', removed)
+    if (last.delete(act) && last.size === 0) stopListeningSoon(runtime)
   }
+}
+
+/**
+ * While we listen, Ctrl-C cannot end a long computation. So we stop, but only right after Node has looked for signals. Otherwise:
+ * 1. SIGTERM comes while the program is busy, and Node keeps it for our listener.
+ * 2. A timer removes the listener.
+ * 3. Node drops the signal, and the program runs on.
+ */
+function stopListeningSoon(runtime: Runtime): void {
+  idle?.cancel()
+  idle = runtime.after(IDLE_MS, () => {
+    const firedAt = runtime.monotonicMs()
+    nextTurn(() => {
+      if (last.size > 0) return
+      if (runtime.monotonicMs() - firedAt > FRESH_MS) return stopListeningSoon(runtime)
+      isListening = false
+      for (const [event, hear] of EVENTS) process.off(event, hear)
+      for (const signal of SIGNALS) process.off(signal, hearSignal)
+      process.off('removeListener', removed)
+    })
+  })
 }
 
 /** The event that a listener was removed from in this turn. */
@@ -91,7 +117,7 @@ function letOthersDecide(signal: NodeJS.Signals): void {
   node.kill = mine
   nextTick(() => {
     if (node.kill === mine) node.kill = kill
-    if (last.size > 0) process.off(signal, hearSignal).prependListener(signal, hearSignal)
+    if (isListening) process.off(signal, hearSignal).prependListener(signal, hearSignal)
   })
 }
 

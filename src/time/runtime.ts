@@ -98,7 +98,7 @@ export const realRuntime: Runtime = {
     return pool.toString('base64url', used - TOKEN_BYTES, used)
   },
   random: () => Math.random(),
-  atExit,
+  atExit: (act) => atExit(realRuntime, act),
   get identity() {
     identity ??= { host: hostname(), pid: process.pid, user: userName() }
     return identity

@@ -463,6 +463,30 @@ test('the first process of a container ends, too', async ({ skip }) => {
   expect(await isGivenBack(url)).toBe(true)
 })
 
+// Each computation is longer than holdfast keeps its handlers after the last lock.
+test.for([
+  ['at once', 'setImmediate(compute)'],
+  [
+    'in the turn in which the handlers would go',
+    'setTimeout(() => setImmediate(() => (setTimeout(() => setImmediate(compute)), busy(3000))), 1500)',
+  ],
+])('a signal ends a program that has no lock any more, and that computes %s', async ([, later]) => {
+  const { ended } = await running(
+    `
+    const busy = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
+    function compute() {
+      void held()
+      process.kill(process.pid, 'SIGTERM')
+      busy(3000)
+      setTimeout(() => process.exit(7), 5000)
+    }
+    await locks.run('job', () => {})
+    ${later}`,
+    urls['redis']!,
+  )
+  expect(await ended).toBe('SIGTERM')
+})
+
 test('there are handlers only while a lock is held or awaited, and none if releaseOnExit is false', async () => {
   const url = urls['redis']!
   const { child, ended } = await running(
