@@ -5,14 +5,14 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { until } from '../cli/kit/until.ts'
-import { RECIPE_SERVER, blocksOf, textOf } from '../docs/pages.ts'
+import { RECIPE_SERVER, blocksOf } from '../docs/pages.ts'
 import { forTest } from '../kit/for-test.ts'
 import { freePort } from '../kit/free-port.ts'
 import { RedisServer } from '../kit/redis.ts'
 import type { Program } from './kit/host.ts'
 import { Host, threeHosts } from './kit/host.ts'
+import { NIGHTLY } from './kit/schedulers.ts'
 
-const SCHEDULERS = 'docs/recipes.md'
 const blocks = blocksOf('docs/frameworks.md').filter(({ hosts }) => hosts)
 const tried = new Set<string>()
 
@@ -51,16 +51,7 @@ function start(
   })
 }
 
-const croner = blocksOf(SCHEDULERS).find(({ code }) => code.includes("from 'croner'"))!.code
 const nest = programWith('@nestjs/schedule')
-
-/** The same program with another scheduler. The table of the page has its line. */
-function withLine(name: string, imported: string, line: string): [string, string] {
-  expect(textOf(SCHEDULERS)).toContain(`| ${name} | \`${line}\` |`)
-  const [head, ...rest] = croner.split('\n')
-  expect(head).toContain('croner')
-  return [name, [imported, ...rest.slice(0, -1), line].join('\n')]
-}
 
 /** A job that fails once in each replica, and then only ends when it is told to. */
 const WORK = `let isBroken = true
@@ -73,17 +64,7 @@ const WORK = `let isBroken = true
     await new Promise((_, reject) => signal.addEventListener('abort', () => reject(signal.reason)))
   }`
 
-test.each([
-  ['croner', croner],
-  withLine('cron', "import { CronJob } from 'cron'", "new CronJob('*/10 3-5 * * *', report, null, true)"),
-  withLine(
-    'node-schedule',
-    "import schedule from 'node-schedule'",
-    "schedule.scheduleJob('*/10 3-5 * * *', report).on('error', console.error)",
-  ),
-  withLine('node-cron', "import cron from 'node-cron'", "cron.schedule('*/10 3-5 * * *', report)"),
-  ['NestJS', nest],
-])(
+test.each(Object.entries(NIGHTLY))(
   '%s: a job that fails is reported, and runs again; so does one that is killed or deployed away; without the server, all go on',
   async (_, code) => {
     const server = await startServer()

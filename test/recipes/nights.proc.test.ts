@@ -8,7 +8,7 @@ import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 import { until } from '../cli/kit/until.ts'
-import { RECIPE_SERVER, blocksOf } from '../docs/pages.ts'
+import { RECIPE_SERVER } from '../docs/pages.ts'
 import { Dial } from '../kit/clocks.ts'
 import { DatabaseServer, POSTGRES } from '../kit/database.ts'
 import { forTest } from '../kit/for-test.ts'
@@ -16,8 +16,7 @@ import { freePort } from '../kit/free-port.ts'
 import { RedisServer } from '../kit/redis.ts'
 import type { Program } from './kit/host.ts'
 import { Host, threeHosts } from './kit/host.ts'
-
-const recipe = blocksOf('docs/recipes.md').find(({ code }) => code.includes("from 'croner'"))!.code
+import { NIGHTLY } from './kit/schedulers.ts'
 
 /** Somebody who reads the log at night should see no stack trace if nothing is wrong. */
 const STACK = /^\s+at /m
@@ -31,15 +30,15 @@ class Night {
   readonly #prefix = `${(count += 1)}:`
   readonly #folder = mkdtempSync(join(tmpdir(), 'holdfast-night-'))
   readonly #hosts: readonly Host[]
-  readonly #code: string
 
   /** @param every how often the report is due */
-  constructor(url: string, every = '1d') {
+  constructor(url: string, scheduler: string, every = '1d') {
     this.#url = url
     onTestFinished(() => rmSync(this.#folder, { recursive: true, force: true }))
-    this.#code = programOf({ url, prefix: this.#prefix, every })
     const one = new Host('one')
     this.#hosts = url.startsWith('file:') ? [one, one, one] : threeHosts()
+    const code = programOf({ scheduler, url, prefix: this.#prefix, every })
+    for (const host of new Set(this.#hosts)) host.file('package.json', '{ "type": "module" }').compile(code)
   }
 
   /** Lets the reports go on that wait for this. */
@@ -72,8 +71,8 @@ class Night {
         log('made')
       }`
     for (const [at, host] of this.#hosts.entries()) {
-      host.file('report.mjs', report).file('replica.mjs', this.#code)
-      this.replicas.push(host.start([process.execPath, 'replica.mjs'], at === 2 ? env : {}))
+      host.file('report.mjs', report).file('report.js', report)
+      this.replicas.push(host.start([process.execPath, 'program.mjs'], at === 2 ? env : {}))
     }
     return this
   }
@@ -96,7 +95,12 @@ class Night {
 }
 
 /** The recipe with a schedule that fires each second, and with a short lease, which shows soon that a process has died. */
-function programOf({ url, prefix, every }: Readonly<Record<'url' | 'prefix' | 'every', string>>): string {
+function programOf({
+  scheduler,
+  url,
+  prefix,
+  every,
+}: Readonly<Record<'scheduler' | 'url' | 'prefix' | 'every', string>>): string {
   const changes = [
     [`'${RECIPE_SERVER}'`, `'${url}', { ttl: '5s', prefix: '${prefix}' }`],
     ["'*/10 3-5 * * *'", "'* * * * * *'"],
@@ -105,7 +109,7 @@ function programOf({ url, prefix, every }: Readonly<Record<'url' | 'prefix' | 'e
   return changes.reduce((code, [from, to]) => {
     expect(code).toContain(from)
     return code.replace(from, to)
-  }, recipe)
+  }, NIGHTLY[scheduler]!)
 }
 
 /** Lets the report end, and checks that nobody makes it again. */
@@ -167,14 +171,16 @@ const PLACES: Readonly<Record<string, () => Promise<Place>>> = {
 }
 const kinds = Object.keys(PLACES).filter((kind) => kind !== 'postgres' || !DatabaseServer.missing(POSTGRES))
 
-describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
+const rows = [...kinds.map((kind) => [kind, 'croner'] as const), ['redis', 'node-cron'], ['redis', 'NestJS']] as const
+
+describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler) => {
   let place: Place
   beforeAll(async () => {
     place = await PLACES[kind]!()
   })
   afterAll(() => place.end())
   const evening = (): Night => {
-    const night = new Night(place.url)
+    const night = new Night(place.url, scheduler)
     night.allow('paper')
     return night
   }
@@ -226,7 +232,7 @@ describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
   })
 
   test('though it fails at first, and each failure is reported', async () => {
-    const night = new Night(place.url).start()
+    const night = new Night(place.url, scheduler).start()
     await night.until(() => night.log.length >= 3)
     night.allow('paper')
     await isMade(night)
@@ -235,7 +241,7 @@ describe.each(kinds)('%s: the nightly report is made once,', (kind) => {
   })
 
   test('and a report that takes longer than its period is never made twice at the same time', async () => {
-    const night = new Night(place.url, '1s')
+    const night = new Night(place.url, scheduler, '1s')
     night.allow('paper')
     night.start()
     await night.begun()

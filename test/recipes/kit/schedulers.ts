@@ -1,0 +1,26 @@
+/** The recipe for a nightly job, as the pages have it for each scheduler. */
+import { expect } from 'vitest'
+import { blocksOf, textOf } from '../../docs/pages.ts'
+
+const RECIPES = 'docs/recipes.md'
+const croner = blocksOf(RECIPES).find(({ code }) => code.includes("from 'croner'"))!.code
+
+/** The same program with another scheduler. The table of the page has its line. */
+function withLine(name: string, imported: string, line: string): string {
+  expect(textOf(RECIPES)).toContain(`| ${name} | \`${line}\` |`)
+  const [head, ...rest] = croner.split('\n')
+  expect(head).toContain('croner')
+  return [imported, ...rest.slice(0, -1), line].join('\n')
+}
+
+export const NIGHTLY: Readonly<Record<string, string>> = {
+  croner,
+  cron: withLine('cron', "import { CronJob } from 'cron'", "new CronJob('*/10 3-5 * * *', report, null, true)"),
+  'node-schedule': withLine(
+    'node-schedule',
+    "import schedule from 'node-schedule'",
+    "schedule.scheduleJob('*/10 3-5 * * *', report).on('error', console.error)",
+  ),
+  'node-cron': withLine('node-cron', "import cron from 'node-cron'", "cron.schedule('*/10 3-5 * * *', report)"),
+  NestJS: blocksOf('docs/frameworks.md').find(({ code }) => code.includes('@nestjs/schedule'))!.code,
+}
