@@ -321,6 +321,20 @@ test('a process that is far away gets its turns, though another one writes witho
   expect(grants.near).toBeGreaterThan(grants.far)
 })
 
+test('a process that is alone never pauses, however long it writes without a break', async () => {
+  const scene = new Scene()
+  const alone = scene.process({ latencyMs: 1 })
+  let longestMs = 0
+  for (const end = scene.clock.monotonicMs() + 10_000; scene.clock.monotonicMs() < end;) {
+    const [entry, askedAt] = [scene.entry(), scene.clock.monotonicMs()]
+    expect(await scene.join(alone, entry)).toMatchObject({ state: 'held' })
+    longestMs = Math.max(longestMs, scene.clock.monotonicMs() - askedAt)
+    await scene.leave(alone, entry)
+  }
+  // In simulated time: three requests, there and back.
+  expect(longestMs).toBeLessThanOrEqual(12)
+})
+
 test('a waiter reads 50 times a second at first, and twice a second while the same holder stays', async () => {
   const scene = new Scene()
   let reads = 0

@@ -1,0 +1,27 @@
+/**
+ * How a process says that its writes to a document are refused again and again. A refused write leaves no trace, so whoever is faster cannot know that.
+ *
+ * It writes a second document, with an empty queue. Its `endsAt` says until when the others should make breaks. No promise of safety depends on it.
+ */
+import { Table } from '../../queue/table.ts'
+import type { Store } from './store.ts'
+import type { Text } from './text.ts'
+import { FORMAT, encodeText } from './text.ts'
+
+/** How long the others make breaks after a process has said so. */
+const STARVING_MS = 60_000
+
+/** The whole name could be too long. Names that begin alike only share their breaks. */
+const noteOf = (name: string): string => `starving:${name.slice(0, 200)}`
+
+export async function isAnybodyStarving(store: Store, name: string): Promise<boolean> {
+  const { version, text, nowMs } = await store.read(noteOf(name))
+  return version !== '' && (JSON.parse(text) as Text).endsAt > nowMs
+}
+
+/** If this write is refused, somebody else has just said the same. */
+export async function sayStarving(store: Store, name: string, version: string): Promise<void> {
+  const { version: replaces, nowMs } = await store.read(noteOf(name))
+  const text = encodeText({ format: FORMAT, endsAt: nowMs + STARVING_MS, table: new Table().dump() })
+  await store.write({ name: noteOf(name), replaces, version, text, holders: '[]', endsInMs: STARVING_MS })
+}
