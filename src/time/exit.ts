@@ -12,9 +12,9 @@ import { nextTick, nextTurn } from './turn.ts'
 
 const last = new Set<(isAlone: boolean) => void>()
 let isListening = false
-/** Fires when nobody has needed our listeners for `IDLE_MS`. A program that locks every second or two keeps them all the time. */
+/** Fires when nobody has needed our listeners for `IDLE_MS`. */
 let idle: Timer | undefined
-const IDLE_MS = 1500
+const IDLE_MS = 250
 /** A turn of the event loop that is this short has done nothing but look for signals and data. */
 const FRESH_MS = 1
 /** The `process.emit` that calls `actAll`. */
@@ -85,7 +85,9 @@ function stopListeningSoon(runtime: Runtime): void {
 let removedFrom: unknown
 
 /** A listener of `once` is removed before it is called, and others remove themselves. If it came before ours, it is gone when we look. */
-function removed(event: unknown): void {
+function removed(event: unknown, listener: object): void {
+  // Another copy of holdfast has only stepped aside, for us.
+  if (OURS in listener) return
   removedFrom = event
   nextTick(() => (removedFrom = undefined))
 }
@@ -94,6 +96,9 @@ function removed(event: unknown): void {
 export function stayAtExit(ms: number): void {
   stayMs = Math.max(stayMs, ms)
 }
+
+const OURS = Symbol.for('holdfast.hearSignal')
+Object.assign(hearSignal, { [OURS]: true })
 
 function hearSignal(signal: NodeJS.Signals): void {
   const isAlone = process.listenerCount(signal) === 1 && removedFrom !== signal

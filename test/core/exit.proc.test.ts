@@ -343,7 +343,10 @@ test.for(['redis', 'etcd'])(
   },
 )
 
-test('Ctrl-C ends the program beside another copy of holdfast and version 3 of signal-exit', async () => {
+test.for([
+  ['alone', `process.on('exit', () => appendFileSync(file, 'not by the signal')); appendFileSync(file, 'heard')`],
+  ['and version 3 of signal-exit', `import onExit from 'signal-exit3'; onExit(() => appendFileSync(file, 'heard'))`],
+])('Ctrl-C ends the program beside another copy of holdfast %s', async ([, beside]) => {
   const url = urls['redis']!
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-copy-'))
   onTestFinished(() => rmSync(folder, { recursive: true }))
@@ -351,8 +354,8 @@ test('Ctrl-C ends the program beside another copy of holdfast and version 3 of s
   symlinkSync(resolve('node_modules'), join(folder, 'node_modules'))
   const { child, ended } = await running(
     `
-    import onExit from 'signal-exit3'
-    onExit(() => appendFileSync(file, 'heard'))
+    ${beside}
+    setTimeout(() => process.exit(7), 30_000)
     const other = (await import(${JSON.stringify(join(folder, 'dist/index.js'))})).default.connect(url, { ttl: '2m' })
     await locks.run('job', () => other.run('other', held))`,
     url,
@@ -468,7 +471,7 @@ test.for([
   ['at once', 'setImmediate(compute)'],
   [
     'in the turn in which the handlers would go',
-    'setTimeout(() => setImmediate(() => (setTimeout(() => setImmediate(compute)), busy(3000))), 1500)',
+    'setTimeout(() => setImmediate(() => (setTimeout(() => setImmediate(compute)), busy(3000))), 1100)',
   ],
 ])('a signal ends a program that has no lock any more, and that computes %s', async ([, later]) => {
   const { ended } = await running(
