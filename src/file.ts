@@ -25,5 +25,5 @@ export function connect(url: string, options: Omit<ConnectOptions, 'replicas'> =
       `holdfast/file got ${describe(url)}; pass a file: URL, or import connect from 'holdfast'`,
     )
   checkOptions(options)
-  return locksOn(inFiles(parseFileUrl(url)), options)
+  return locksOn(inFiles(parseFileUrl(url.trim())), options)
 }

@@ -56,6 +56,20 @@ test.skipIf(!sandbox('codex') || !sandbox('claude')).each(PAIRS)(
   },
 )
 
+test.skipIf(!sandbox('codex'))(
+  'a process outside that is killed under its first lock keeps nobody in a sandbox waiting',
+  async () => {
+    const url = `file:${temporaryDirectory()}`
+    const inside = await startWorker(url, LONG, { under: under('codex') })
+    await acquires(inside)
+    await releases(inside)
+    const outside = await startWorker(url, LONG)
+    await acquires(outside)
+    await outside.kill()
+    expect(await tries(inside)).toBe(true)
+  },
+)
+
 test.skipIf(!sandbox('codex')).each(['codex', 'claude'] as const)(
   'in the sandbox of %s, holdfast run lets its command work until it ends',
   (place) => {

@@ -7,6 +7,7 @@ import {
   mkdirSync,
   readdirSync,
   rmSync,
+  utimesSync,
   writeFileSync,
 } from 'node:fs'
 import { join } from 'node:path'
@@ -46,6 +47,16 @@ test('git leaves a store in a checkout alone, and so does everything that obeys 
   expect(git('status', '--porcelain')).toBe('')
   expect(await others!.tryAcquire('a')).toBeUndefined()
   expect(lease.state).toBe('held')
+})
+
+test('a store among the files of its user removes none of them, and hides none from git', async () => {
+  const checkout = temporaryDirectory()
+  const git = (...words: string[]): string => execFileSync('git', words, { cwd: checkout, encoding: 'utf8' })
+  git('init', '-q')
+  writeFileSync(join(checkout, 'tmp.notes'), 'mine')
+  utimesSync(join(checkout, 'tmp.notes'), 0, 0)
+  await forTest(connect(`file:${checkout}`)).acquire('a')
+  expect(git('status', '--porcelain')).toBe('?? tmp.notes\n')
 })
 
 test('somebody removes the directory: whoever holds makes it again within seconds, and keeps the lock', async () => {

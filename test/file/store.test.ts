@@ -195,6 +195,18 @@ describe('what does not belong into a store', () => {
     expect(Math.max(...[first!, second!].map((each) => ('fence' in each ? each.fence : 0)))).toBeGreaterThan(2 ** 52)
   })
 
+  test('whoever has begun a store anew does not do so again with a later one that is in use', async () => {
+    const there = place()
+    otherFormat(there, FORMAT + 1)
+    const backend = there.open()
+    await verbsOf(backend).join(entry())
+    rmSync(there.directory, { recursive: true })
+    otherFormat(there, FORMAT + 1)
+    somebodyLivesAt(there.directory)
+    there.clock.advance(1000)
+    await expect(verbsOf(backend).join(entry())).rejects.toMatchObject({ code: 'STORE_VERSION' })
+  })
+
   test.runIf(process.platform === 'linux')('one that a process uses is refused, with its pid', async () => {
     const there = place()
     otherFormat(there, FORMAT + 1)
@@ -205,7 +217,7 @@ describe('what does not belong into a store', () => {
         code: 'STORE_VERSION',
         message: expect.stringMatching(
           `format ${FORMAT + 1}, and this version of holdfast writes format ${FORMAT}\\. .*first install the last version that writes format ` +
-            `${FORMAT}, everywhere .*, or end what uses it now: pid ${process.pid}$`,
+            `${FORMAT}, everywhere .*, or end what uses it now: pid ${process.pid}\\. If`,
         ),
       })
     expect(readdirSync(there.directory).filter((name) => name.startsWith('log.'))).toEqual(['log.1'])

@@ -64,10 +64,17 @@ function checkedHome(find: () => string): string {
 }
 
 /**
- * Git leaves a directory alone that ignores itself. Otherwise: 1. A works in a checkout, with its locks in `.locks`.  2. B runs `git stash -u` or `git
+ * Git leaves files alone that are ignored. These are only ours, because the user may have others there. Otherwise: 1. A works in a checkout, with its locks in `.locks`.  2. B runs `git stash -u` or `git
  * clean -fd`.  3. The store is gone, and B holds, too.
  */
-const IGNORED = '# Locks are in use here. Without this file, git would take them away.\n*\n'
+const IGNORED = `# Locks are in use here. Without this file, git would take them away.
+/.gitignore
+/s/
+/names/
+/log.[0-9]*
+/fence.[0-9]*
+/tmp.*.[0-9]*
+`
 
 /**
  * Makes the directory if it is missing, and refuses one that cannot hold a lock.

@@ -408,7 +408,7 @@ export class Log {
 
   /** Removes segments that were never finished, because their makers have died. */
   #sweep(): void {
-    for (const name of readdirSync(this.#directory).filter((each) => each.startsWith('tmp.'))) {
+    for (const name of readdirSync(this.#directory).filter((each) => /^tmp\.[\w-]{22}\.\d+$/.test(each))) {
       const path = join(this.#directory, name)
       const madeAt = statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? Infinity
       if (this.#clock.now().wallMs - madeAt > LITTER_AGE_MS) remove(path)
