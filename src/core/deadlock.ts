@@ -4,6 +4,7 @@
  * This is a warning, not an error, because nobody can know whether the code around the caller awaits the result.
  */
 import { layersAround } from './context.ts'
+import { HeldError } from './errors.ts'
 import type { HeldLease } from './lease.ts'
 import type { Inspected } from './look.ts'
 import { look } from './look.ts'
@@ -11,7 +12,7 @@ import type { Request } from './request.ts'
 import { QUEUE_KINDS } from './request.ts'
 import type { Session } from './session.ts'
 import type { Under } from './who.ts'
-import { OUTER, decodeWho, isOuter } from './who.ts'
+import { IS_NESTED, OUTER, decodeWho, isOuter } from './who.ts'
 
 /** How many locks, and how many waiters of each, are checked. */
 const LOOK_MAX = 100
@@ -59,20 +60,24 @@ export async function findDeadlock(
   return { code: 'DEADLOCK', text: `${text} Take the locks in the same order everywhere, or all in one call.` }
 }
 
-/** Why a job was skipped. */
-export const HELD_AROUND = 'the code or the holdfast run around it holds its lock. Take the lock only once'
-
 /**
- * Whether the code around this call, or a `holdfast run` around this program, holds the lock. A job that is skipped because of that must say so.
- * Otherwise: 1. `holdfast run report --every 1d` starts a program;  2. that wants to do the job `report` by `once`, and is refused;  3. it ends
- * without an error, so the job counts as done, night after night.
+ * A job that was refused must fail if the code around it holds the lock, or a program that has started this one. Otherwise: 1. `holdfast run report
+ * --every 1d` starts a program;  2. that wants to do the job `report` by `once`, and is refused;  3. it ends without an error, so the job counts as
+ * done, night after night.
+ *
+ * @param holdersOf is called only if this code may be under a lock
+ * @returns the error to fail with
  */
-export async function isHeldAround(session: Session, name: string, queue: string): Promise<boolean> {
+export async function heldAround(
+  name: string,
+  holdersOf: () => Promise<readonly Inspected[] | undefined>,
+): Promise<HeldError | undefined> {
   const around = [OUTER, ...layersAround().flatMap(({ lease }) => lease.parts)]
   const fences = around.flatMap((each) => (each?.name === name ? String(each.fence) : []))
-  if (fences.length === 0) return false
-  const view = await look(session, name, queue).catch(() => undefined)
-  return view?.holders.some(({ fence }) => fences.includes(String(fence))) ?? false
+  // Without an answer, the job is skipped like any other.
+  const holders = IS_NESTED || fences.length > 0 ? await holdersOf().catch(() => undefined) : undefined
+  const holder = holders?.find((each) => !each.lingering && (fences.includes(String(each.fence)) || isAround(each)))
+  return holder && new HeldError(name, String(holder.who), 'This job runs under that lock. Take the lock only once.')
 }
 
 /** The holder has started this program, and held the lock when it did. */

@@ -35,8 +35,8 @@ export class HeldError extends HoldfastError {
   /** Describes the holder, if it is known. */
   readonly holder: string | undefined
 
-  constructor(lock: string, holder: string | undefined) {
-    super('HELD', lock, `"${lock}" is held${by(holder)}. To wait for it, set wait.`)
+  constructor(lock: string, holder: string | undefined, advice = 'To wait for it, set wait.') {
+    super('HELD', lock, `"${lock}" is held${by(holder)}. ${advice}`)
     this.holder = holder
   }
 }

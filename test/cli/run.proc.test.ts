@@ -151,13 +151,19 @@ describe('the command', () => {
     }
   })
 
-  test('a job under its own lock is skipped, and does not count as done', async () => {
-    const place = new Place()
-    const inner = `'${process.execPath}' '${BIN}' run x --every 1h --url ${place.url} -- true`
-    const { code, stderr } = await place.sh('x', inner, '--every', '1h').ended
-    expect({ code, stderr }).toMatchObject({ code: 75, stderr: expect.stringMatching(/"x" was skipped/) as string })
-    expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
-  })
+  test.each([[['x']], [['between', 'x']]])(
+    'a job under its own lock is skipped, and does not count as done: %j',
+    async (names) => {
+      const place = new Place()
+      const inner = `${names.map((name) => `'${process.execPath}' '${BIN}' run ${name} --every 1h --url ${place.url} -- `).join('')}true`
+      const { code, stderr } = await place.sh('x', inner, '--every', '1h').ended
+      expect({ code, stderr }).toMatchObject({
+        code: 75,
+        stderr: expect.stringMatching(/Take the lock only once/) as string,
+      })
+      expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
+    },
+  )
 
   test('commands that wait for themselves or for each other are warned', async () => {
     const place = new Place()

@@ -153,15 +153,12 @@ test('a laptop that slept during a job does it again the next night', async () =
   expect(await time.during(locks.once('report', { every: '1d' }, work))).toMatchObject({ ran: true })
 })
 
-test('a job under its own lock is skipped, and says so', async () => {
-  const heard = warnings()
+test('a job under its own lock fails, so the one around it does not count as done', async () => {
   const { locks } = world()
   const inner = (): Promise<unknown> => locks.once('report', { every: '1h' }, () => {})
-  expect(await locks.once('report', { every: '1h' }, inner)).toEqual({ ran: true, value: { ran: false } })
-  await expect.poll(() => heard.join()).toMatch(/SKIPPED: "report" was skipped/)
-  heard.length = 0
-  await locks.run('other', inner)
-  expect(heard).toEqual([])
+  await expect(locks.once('report', { every: '1h' }, inner)).rejects.toThrow(/Take the lock only once/)
+  expect(await locks.run('other', inner)).toMatchObject({ ran: true })
+  expect(await locks.run('other', inner)).toEqual({ ran: false })
 })
 
 test('once does not run under a lock that is held, is a lock itself, and does not wait', async () => {

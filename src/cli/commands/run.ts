@@ -1,7 +1,8 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
-import { HELD_AROUND } from '../../core/deadlock.ts'
+import { heldAround } from '../../core/deadlock.ts'
 import { clean, seconds } from '../../core/text.ts'
-import { OUTER, isDone } from '../../core/who.ts'
+import { isDone } from '../../core/who.ts'
+import type { Inspection } from '../../locks.ts'
 import { isBusy } from '../../problems.ts'
 import type { CliCommand } from '../command.ts'
 import { COMMON, SECONDS, define } from '../command.ts'
@@ -77,11 +78,10 @@ export const run: CliCommand = define({
       })
     } catch (error) {
       if (!isBusy(error)) throw error
-      const isNested = every !== undefined && name === OUTER?.name
-      const view = isQuiet && !isNested ? undefined : await locks.inspect(name, { kind }).catch(() => undefined)
-      // If this ended with 0, the outer command would count as a job that is done.
-      if (isNested && view?.holders.some(({ fence }) => String(fence) === OUTER!.fence))
-        throw new ExitError(EXIT.held, `"${clean(name)}" was skipped: ${HELD_AROUND}`)
+      const inspect = (): Promise<Inspection | undefined> => locks.inspect(name, { kind })
+      const mistake = every === undefined ? undefined : await heldAround(name, async () => (await inspect())?.holders)
+      if (mistake) throw new ExitError(EXIT.held, clean(mistake.message))
+      const view = isQuiet ? undefined : await inspect().catch(() => undefined)
       const how = wait ? `gave up after ${seconds(wait)}` : 'did not wait'
       // With --quiet, and with -E 0 in a cron job, the user wants no message about a skipped run.
       const state = view?.holders.every(isDone) ? 'done' : 'held'
