@@ -7,12 +7,13 @@ import { findDeadlock } from './deadlock.ts'
 import type { HoldfastEvents } from './events.ts'
 import { channels, emit, warn } from './events.ts'
 import type { HeldLease } from './lease.ts'
+import type { Inspected } from './look.ts'
 import { inspected, look } from './look.ts'
 import type { Request } from './request.ts'
 import type { Session } from './session.ts'
 import { clean, ordinal, stopwatch } from './text.ts'
 import type { Wait } from './wait.ts'
-import { IS_NESTED, troubleOf } from './who.ts'
+import { IS_NESTED, isDone, troubleOf } from './who.ts'
 
 /** The code that asks for a lock. */
 export interface Caller {
@@ -84,14 +85,18 @@ async function newsOf(session: Session, { name, queue }: Request, wait: Wait): P
   const view = await look(session, name, queue)
   if (!view || view.holders.some(({ fence }) => fence === wait.fence)) return undefined
   const holders = view.holders.map((each) => inspected(each, view.capacity))
-  const waiters = view.waiters.length + (view.more ?? 0)
+  // The caller may have lost its place a moment ago.
+  const waiters = Math.max(1, view.waiters.length + (view.more ?? 0))
   const position = Math.min(Math.max(wait.ahead - holders.length, 0) + 1, waiters)
-  const [holder] = holders
-  const others = holders.length > 1 ? ` and ${holders.length - 1} more` : ''
-  const held = holder
-    ? `; held ${stopwatch(holder.heldMs ?? holder.ageMs)} by ${String(holder.who)}${others}, lease ${stopwatch(holder.remainingMs)}`
-    : ''
   const silent = holders.flatMap((each) => (troubleOf(each) ? `\n${String(each.who)} ${troubleOf(each)}` : []))
-  const text = `${start}: ${ordinal(position)} of ${waiters}, ${stopwatch(wait.waitedMs)}${held}`
+  const text = `${start}: ${ordinal(position)} of ${waiters}, ${stopwatch(wait.waitedMs)}${heldText(holders)}`
   return { text: text + silent.join(''), position, waiters, holders }
+}
+
+function heldText([holder, ...others]: readonly Inspected[]): string {
+  if (!holder) return ''
+  const [who, left] = [String(holder.who), stopwatch(holder.remainingMs)]
+  if (isDone(holder)) return `; done by ${who}, and due again in ${left}`
+  const more = others.length > 0 ? ` and ${others.length} more` : ''
+  return `; held ${stopwatch(holder.heldMs ?? holder.ageMs)} by ${who}${more}, lease ${left}`
 }

@@ -57,6 +57,15 @@ test('a holder that has stopped is said to have stopped', async () => {
   expect(events.at(-1)!.text).toMatch(/\n.* has not renewed for \d:\d\d: dead, frozen or cut off$/)
 })
 
+test('whoever waits behind a job that is done hears that', async () => {
+  const events = heard()
+  const { time, locks, other } = world()
+  await other.locks.once('a', { every: '1d' }, () => {})
+  void locks.acquire('a')
+  await time.advance(6000)
+  expect(events[0]!.text).toMatch(/^waiting for a: 1st of 1, 0:05; done by .*, and due again in 21h 35m$/)
+})
+
 test('candidates of an election stand by for days, without a warning', async () => {
   const warned = warnings()
   const { time, locks, other } = world()
