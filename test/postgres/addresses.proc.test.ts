@@ -1,6 +1,7 @@
 /** An address of PostgreSQL means what it means for psql. A client that people have is enough, whatever its options are. */
 import { execFile } from 'node:child_process'
 import { chownSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { connect as connectTo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
@@ -223,6 +224,24 @@ describe.skipIf(isMissing)('a client of', () => {
   test.each(['a@b', () => 'a@b', async () => 'a@b'])('postgres.js: the same (%s)', async (password) => {
     expect(await ours(opener(postgresJs({ ...settings(), password, ssl: 'require' })))).toBe(encrypted)
     expect(await ours(opener(postgresJs({ ...settings(), password, ssl })))).toBe(encrypted)
+  })
+
+  test('postgres.js: a tunnel of its own is refused, because its host and port may be those of another server', async () => {
+    const sql = postgresJs({ ...settings(), password: 'a@b', ssl, socket: () => connectTo(server.port) } as object)
+    expect(await ours(opener(sql))).toBe('refused')
+  })
+
+  test('postgres.js: the role that it sets is ours, too', async () => {
+    const connection = { role: 'app', options: '-c work_mem=8MB' }
+    const open = opener(
+      postgresJs({ port: server.port, host: '127.0.0.1', user: 'test', database: 'postgres', connection }),
+    )
+    const closing = new AbortController()
+    onTestFinished(() => closing.abort())
+    const own = await open({ notified() {}, lost() {} }, closing.signal)
+    expect(await own.query("SELECT current_user::text AS role, current_setting('work_mem') AS memory")).toEqual([
+      { role: 'app', memory: '8MB' },
+    ])
   })
 
   test('postgres.js: its hosts and its socket are used', async () => {

@@ -28,6 +28,7 @@ export interface PostgresJs {
     readonly sslnegotiation?: unknown
     readonly channel_binding?: unknown
     readonly connection?: unknown
+    readonly socket?: unknown
   }
   readonly unsafe: unknown
 }

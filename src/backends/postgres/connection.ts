@@ -191,8 +191,15 @@ async function openPg(client: PgClient, events: Events, closing: AbortSignal): P
 }
 
 async function openLikePostgresJs({ options }: PostgresJs, events: Events, closing: AbortSignal): Promise<Connection> {
+  // Otherwise: 1. The client reaches its server through a tunnel.  2. We connect to its host and port, where another server is.  3. Two hold.
+  if (options.socket)
+    throw new BackendError(
+      'MISCONFIGURED',
+      'postgres: holdfast cannot use the option socket of postgres.js; pass a URL, or a Pool of pg with the option stream',
+    )
   const [database, user, password] = await Promise.all([options.database, options.user, options.pass].map(resolved))
   const { host: hosts, port: ports, path, ssl, sslnegotiation, channel_binding, connection } = options
+  const { role, options: words } = (connection ?? {}) as PgSettings & { readonly role?: string }
   const [, folder, port] = /^(.*)\/\.s\.PGSQL\.(\d+)$/.exec(String(path)) ?? []
   return openAt(
     {
@@ -206,7 +213,7 @@ async function openLikePostgresJs({ options }: PostgresJs, events: Events, closi
         user,
         password,
         sslnegotiation,
-        options: (connection as PgSettings)?.options,
+        options: role ? `${words ?? ''} -c role=${role.replaceAll(/[ \\]/g, String.raw`\$&`)}` : words,
       } as PgSettings,
     },
     events,
