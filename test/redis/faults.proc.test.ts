@@ -1,6 +1,9 @@
 /** Servers with unusual replies or settings. `test/proof` has the faults of servers and connections. */
 import { execFile } from 'node:child_process'
+import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
+import type { AddressInfo } from 'node:net'
+import { connect as connectTo, createServer } from 'node:net'
 import { inspect, promisify } from 'node:util'
 import { Redis } from 'ioredis'
 import { afterEach, beforeEach, expect, onTestFinished, test } from 'vitest'
@@ -178,6 +181,22 @@ test('a user who may not read the settings can lock, and diagnose says what it d
   const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
   const levels = (await locks.diagnose()).map(({ level, subject }) => [level, subject])
   expect(levels).toEqual([
+    ['advice', 'settings'],
+    ['ok', 'rights'],
+  ])
+})
+
+test('behind a proxy that hangs up on INFO, as twemproxy does, diagnose says that locks work', async () => {
+  const proxy = createServer((client) => {
+    const upstream = connectTo(server.port, '127.0.0.1')
+    client.on('data', (bytes) => (/\r\nINFO\r\n$/i.test(String(bytes)) ? client.destroy() : upstream.write(bytes)))
+    client.on('error', () => {}).on('close', () => upstream.destroy())
+    upstream.on('error', () => client.destroy()).pipe(client)
+  })
+  await once(proxy.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void proxy.close())
+  const locks = forTest(connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`))
+  expect((await locks.diagnose()).map(({ level, subject }) => [level, subject])).toEqual([
     ['advice', 'settings'],
     ['ok', 'rights'],
   ])

@@ -27,8 +27,16 @@ export async function diagnose(
     found = [...(await settings(connection, replicas)), ...(await times(connection))]
   } catch (cause) {
     const { code, message } = redisError(cause)
-    if (code === 'UNAVAILABLE') return [error('reachability', `no answer: ${message}`)]
-    // A user or a proxy may lack INFO, and locks work without it.
+    // A user or a proxy may lack INFO, and locks work without it. Some proxies hang up.
+    const works = (): Promise<unknown> => backend.execute([{ verb: 'look', name: 'diagnose:' }])[0]!
+    if (
+      code === 'UNAVAILABLE' &&
+      !(await works().then(
+        () => true,
+        () => false,
+      ))
+    )
+      return [error('reachability', `no answer: ${message}`)]
     found = [advice('settings', `they could not be checked: ${message}`)]
   }
   return [...found, await rights(backend)]

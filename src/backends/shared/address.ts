@@ -85,7 +85,7 @@ export function parametersOf(
     const [key = '', value = ''] = pair.split('=', 2)
     if (!Object.hasOwn(known, key)) {
       const pairs = Object.entries(known).map((each) => each.join('='))
-      throw wrong(`unknown parameter; it takes only ?${pairs.join('&')}`)
+      throw wrong(`unknown parameter; it takes only ?${pairs.join('&')}. In a password, write ? as %3F`)
     }
     if (parameters.has(key)) throw wrong(`${key} is given twice; give it once`)
     parameters.set(key, decoded(value, wrong))
