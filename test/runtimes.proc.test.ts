@@ -36,9 +36,23 @@ test.each([
     const bigint = () => BigInt(fake()[0]) * 1000000000n + BigInt(fake()[1])
     process.hrtime = Object.assign(fake, { bigint, ${aheadSeconds > 0 ? 'clock: {}' : ''} })`
   const program = `console.log(await connect(${store}).acquire('a').then(() => 'held', ({ code, message }) => code + message))`
-  expect(printed(clock, program)).toMatch(
-    /^MISCONFIGURED.*cannot read the clock that all processes on the machine share/,
-  )
+  // With `enableGlobally`, Jest also holds back each tick from the start.
+  for (const before of [
+    clock,
+    `${clock}\nconst { nextTick } = process\nprocess.nextTick = Object.assign(nextTick, { bind: () => () => {} })`,
+  ])
+    expect(printed(before, program)).toMatch(
+      /^MISCONFIGURED.*cannot read the clock that all processes on the machine share/,
+    )
+})
+
+test('without /proc, as in a tight sandbox, the error says at once what is missing', () => {
+  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const hidden = `
+    const files = process.getBuiltinModule('node:fs'), { readFileSync: read } = files
+    files.readFileSync = (path, ...more) => read(String(path).startsWith('/proc/') ? '/none' + path : path, ...more)`
+  const program = `console.log(await connect(${store}).acquire('a').then(() => 'held', ({ code, message }) => code + message))`
+  expect(printed(hidden, program)).toMatch(/^MISCONFIGURED.*mount \/proc/)
 })
 
 test('on a Mac, Bun and Deno read the clock that Node reads there', () => {

@@ -9,7 +9,7 @@ import type { Connection, Pool, RowDataPacket } from 'mysql2/promise'
 import { drizzle } from 'drizzle-orm/mysql2'
 import { createConnection, createPool } from 'mysql2/promise'
 import { DataSource } from 'typeorm'
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../kit/connect.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
@@ -126,6 +126,16 @@ describe.skipIf(isMissing)('mysql', () => {
     const pool = createPool(url)
     onTestFinished(() => pool.end())
     expect(await forTest(connect(drizzle(pool))).run('drizzle', () => 'ran')).toBe('ran')
+  })
+
+  test('the locks can be closed while the timers of a test are faked', async () => {
+    const locks = connect(url)
+    await locks.run('faked', () => {})
+    const late = sleep(30_000, 'it hangs', { ref: false })
+    vi.useFakeTimers()
+    const closed = await Promise.race([locks.close(), late])
+    vi.useRealTimers()
+    expect(closed).toBeUndefined()
   })
 
   test('where no code may come from text, a pool with disableEval works, and the error for a URL names that option', async () => {

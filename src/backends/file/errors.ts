@@ -13,6 +13,7 @@ const SIGNS: readonly Sign[] = [
   [/^(?:EEXIST|ENOTDIR)/, 'MISCONFIGURED', 'a part of its path is not a directory; use another one'],
   [/^ENAMETOOLONG/, 'MISCONFIGURED', 'use a shorter path'],
   [/^ELOOP/, 'MISCONFIGURED', 'the links in its path form a loop; use another one'],
+  [/^ENOENT.*boot_id/, 'MISCONFIGURED', 'mount /proc in this sandbox'],
   // Too many open files, too little memory, a directory that somebody replaces, and a network drive that is away.
   [/^(?:EMFILE|ENFILE|ENOMEM|EAGAIN|EBUSY|EINTR|ENOENT|EIO|ESTALE|ETIMEDOUT)/, 'UNAVAILABLE'],
 ]

@@ -19,7 +19,8 @@ import { advice, error, ok } from '../shared/findings.ts'
 import { KEEP_ALIVE_MS, Reconnecting, SOCKET } from '../shared/reconnecting.ts'
 import { codeOf, warn } from '../../problems.ts'
 import { Patience } from '../../time/patience.ts'
-import { pause, realRuntime } from '../../time/runtime.ts'
+import { realRuntime } from '../../time/runtime.ts'
+import { nextTurn } from '../../time/turn.ts'
 import { answered } from '../register/document.ts'
 import { RegisterBackend } from '../register/backend.ts'
 import type { Change, Found, Store } from '../register/store.ts'
@@ -242,7 +243,7 @@ class MysqlStore implements Store {
     // It rejects if a connection is cut off below, which is what we want.
     this.#server.opened?.end().catch(() => {})
     // Idle connections have said goodbye by then. The pool would wait for the others, even if the server is silent.
-    await pause(realRuntime, 0)
+    await new Promise<void>(nextTurn)
     this.#server.close(closed('mysql'))
   }
 
