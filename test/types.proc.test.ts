@@ -9,7 +9,7 @@ import type * as Package from '../src/index.ts'
 import { install, pack } from './kit/package.ts'
 
 const SETTINGS = {
-  ...{ target: 'es2022', module: 'nodenext', types: ['node'], noEmit: true, strict: true, skipLibCheck: false },
+  ...{ target: 'es2020', module: 'nodenext', types: ['node'], noEmit: true, strict: true, skipLibCheck: false },
   ...{ noUncheckedIndexedAccess: true, exactOptionalPropertyTypes: true, noPropertyAccessFromIndexSignature: true },
   ...{ noImplicitOverride: true, verbatimModuleSyntax: true, noUncheckedSideEffectImports: true },
 }

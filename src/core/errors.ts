@@ -17,7 +17,7 @@ export class HoldfastError extends Error {
   /** The name that the error is about. */
   readonly lock: string | undefined
 
-  constructor(code: string, lock: string | undefined, message: string, options?: ErrorOptions) {
+  constructor(code: string, lock: string | undefined, message: string, options?: { cause?: unknown }) {
     super(message, options)
     this.code = code
     this.lock = lock
@@ -98,7 +98,7 @@ export class LeaseLostError extends HoldfastError {
   readonly reason: LossReason
   readonly fence: bigint
 
-  constructor(lock: string, reason: LossReason, fence: bigint, detail: string, options?: ErrorOptions) {
+  constructor(lock: string, reason: LossReason, fence: bigint, detail: string, options?: { cause?: unknown }) {
     const advice =
       reason === 'released'
         ? 'Acquire it again.'
@@ -117,7 +117,7 @@ export class StaleFenceError extends HoldfastError {
   /** The newest fence that the resource has seen. */
   readonly newest: bigint
 
-  constructor(lock: string, fence: bigint, newest: bigint, options?: ErrorOptions) {
+  constructor(lock: string, fence: bigint, newest: bigint, options?: { cause?: unknown }) {
     super(
       'STALE_FENCE',
       lock,
@@ -146,7 +146,7 @@ export class CapacityMismatchError extends HoldfastError {
 export class UnreachableError extends HoldfastError {
   override readonly name = 'UnreachableError'
 
-  constructor(lock: string | undefined, what: string, options?: ErrorOptions) {
+  constructor(lock: string | undefined, what: string, options?: { cause?: unknown }) {
     super('UNREACHABLE', lock, what, options)
   }
 }
