@@ -138,6 +138,26 @@ describe.skipIf(isMissing)('mysql', () => {
     expect(closed).toBeUndefined()
   })
 
+  test('a connection that was refused leaves nothing in memory', async () => {
+    const program = `import { subscribe } from 'node:diagnostics_channel'
+      import { connect } from 'holdfast'
+      const sockets = []
+      subscribe('net.client.socket', ({ socket }) => sockets.push(new WeakRef(socket)))
+      const locks = connect('mysql://test@127.0.0.1:${await freePort()}/shop')
+      while (sockets.length < 30) await locks.tryAcquire('a').catch(() => {})
+      await new Promise((done) => setTimeout(done, 100))
+      gc()
+      console.log(sockets.slice(0, 30).filter((each) => each.deref()).length)
+      await locks.close()`
+    const { stdout } = await promisify(execFile)(process.execPath, [
+      '--expose-gc',
+      '--input-type=module',
+      '-e',
+      program,
+    ])
+    expect(Number(stdout)).toBeLessThan(15)
+  })
+
   test('where no code may come from text, a pool with disableEval works, and the error for a URL names that option', async () => {
     const program = `
     import { connect } from 'holdfast'

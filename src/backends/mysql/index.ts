@@ -323,7 +323,7 @@ async function open(options: PoolOptions, timeoutMs: number, closing: AbortSigna
   const stream = (): Socket => {
     const socket = connect(socketPath === undefined ? { ...SOCKET, host, port } : { path: socketPath })
     // The pool knows a connection only when it is open.
-    closing.addEventListener('abort', () => socket.destroy())
+    destroyAt(closing, socket)
     return socket
   }
   const pool = createPool({ keepAliveInitialDelay: KEEP_ALIVE_MS, stream, ...options, ...limits })
@@ -335,9 +335,16 @@ async function open(options: PoolOptions, timeoutMs: number, closing: AbortSigna
     // A program may end while a connection is idle.
     stream?.unref?.()
     stream?.once?.('close', ended)
-    closing.addEventListener('abort', () => stream?.destroy?.())
+    destroyAt(closing, stream)
   })
   return pool
+}
+
+/** The signal lives as long as the pool. While the server is down, it would otherwise keep thousands of dead sockets in memory. */
+function destroyAt(closing: AbortSignal, socket: Partial<Socket> | undefined): void {
+  const destroy = (): void => void socket?.destroy?.()
+  closing.addEventListener('abort', destroy)
+  socket?.once?.('close', () => closing.removeEventListener('abort', destroy))
 }
 
 function wasFaster(thrown: unknown): boolean {
