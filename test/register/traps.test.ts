@@ -321,6 +321,26 @@ test('a process that is far away gets its turns, though another one writes witho
   expect(grants.near).toBeGreaterThan(grants.far)
 })
 
+test.each([1, 2, 3, 4, 5])(
+  'one that is very far away gets through before its request times out (seed %i)',
+  async (seed) => {
+    const scene = new Scene(seed)
+    const [near, far] = [scene.process({ latencyMs: 1 }), scene.process({ latencyMs: 40 })]
+    let isOver = false
+    const work = async (): Promise<void> => {
+      for (let entry = scene.entry(); !isOver; entry = scene.entry()) {
+        await scene.ask(near, entry)
+        await near.execute([{ verb: 'leave', claim: entry, lingerMs: 0 } as const])[0]
+      }
+    }
+    void work()
+    await scene.time.advance(300 * seed)
+    void scene.ask(far, scene.entry({ wait: true })).then(() => (isOver = true))
+    await scene.time.advance(5000)
+    expect(isOver).toBe(true)
+  },
+)
+
 test('a process that is alone never pauses, however long it writes without a break', async () => {
   const scene = new Scene()
   const alone = scene.process({ latencyMs: 1 })

@@ -11,17 +11,28 @@ import { FORMAT, encodeText } from './text.ts'
 /** How long the others make breaks after a process has said so. */
 const STARVING_MS = 60_000
 
+type Note = Text & { readonly breakMs: number }
+
 /** The whole name could be too long. Names that begin alike only share their breaks. */
 const noteOf = (name: string): string => `starving:${name.slice(0, 200)}`
 
-export async function isAnybodyStarving(store: Store, name: string): Promise<boolean> {
+/** How long a break somebody needs; 0: nobody starves. */
+export async function breakNeeded(store: Store, name: string): Promise<number> {
   const { version, text, nowMs } = await store.read(noteOf(name))
-  return version !== '' && (JSON.parse(text) as Text).endsAt > nowMs
+  const note = version === '' ? undefined : (JSON.parse(text) as Note)
+  return note && note.endsAt > nowMs ? note.breakMs : 0
 }
 
 /** If this write is refused, somebody else has just said the same. */
-export async function sayStarving(store: Store, name: string, version: string): Promise<void> {
+export async function sayStarving(store: Store, name: string, version: string, breakMs: number): Promise<void> {
   const { version: replaces, nowMs } = await store.read(noteOf(name))
-  const text = encodeText({ format: FORMAT, endsAt: nowMs + STARVING_MS, table: new Table().dump() })
-  await store.write({ name: noteOf(name), replaces, version, text, holders: '[]', endsInMs: STARVING_MS })
+  const note: Note = { format: FORMAT, endsAt: nowMs + STARVING_MS, breakMs, table: new Table().dump() }
+  await store.write({
+    name: noteOf(name),
+    replaces,
+    version,
+    text: encodeText(note),
+    holders: '[]',
+    endsInMs: STARVING_MS,
+  })
 }
