@@ -38,7 +38,6 @@ export class Attempt implements Renewable {
   renewAt: number = Infinity
   /** If no answer comes by then, the caller's patience decides. */
   endsAt: number = Infinity
-  knownAt: number = -Infinity
   /** After `silent`: resolves when the server has answered the `leave`, or the entry must have ended. */
   left: Promise<void> = Promise.resolve()
 
@@ -91,7 +90,7 @@ export class Attempt implements Renewable {
     this.#session.addMember(this)
     this.#request.signal?.addEventListener('abort', this.#giveUp, { once: true })
     this.#unheard = keeper.unheard
-    this.#timeout = patience.after(withinMs, () => this.#late(sentAt))
+    this.#timeout = patience.after(withinMs, () => this.#late())
     this.#joining = batcher.ask(this.#join, withinMs).then(
       (standing) => {
         this.#joining = undefined
@@ -186,7 +185,6 @@ export class Attempt implements Renewable {
     const isFirst = this.#state === 'joining'
     this.#state = 'waiting'
     this.fence = fence
-    this.knownAt = sentAt
     this.#wait.stands(fence, ahead)
     this.#keptUntil = sentAt + Math.min(this.#join.entry.waitTtlMs, keptMs)
     this.endsAt = this.#keptUntil + options.requestTimeoutMs
@@ -209,7 +207,11 @@ export class Attempt implements Renewable {
   /** It is our turn. */
   #hold(answer: Held, sentAt: number): void {
     const entry = new OwnEntry(this.#session, this.#request, this.#join, answer, sentAt, this.#wait)
-    if (entry.endsAt <= this.#session.clock.now()) {
+    const now = this.#session.clock.now()
+    // The join has stood behind others for most of the lease. A renewal is faster, and brings a whole one.
+    if (this.#state === 'joining' && this.#request.waitMs > 0 && now - sentAt > this.ttlMs / 2)
+      return this.#stand({ ...answer, state: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
+    if (entry.endsAt <= now) {
       // The answer took longer than the lease lasts. Somebody else may hold by now.
       this.#end('over')
       this.#leave()
@@ -232,13 +234,10 @@ export class Attempt implements Renewable {
    * The join has had no answer in time. If the server answers others here who want the same name, it is only busy: etcd takes one join after the
    * other.
    */
-  #late(since: number): void {
-    const { clock, keeper, patience } = this.#session
-    const now = clock.now()
-    const isBusy = keeper.isAnswered(this.claim.name, since)
-    if (isBusy) this.#wait.answered()
-    const moreMs = isBusy ? this.#wait.begin() : 0
-    if (moreMs > 0) this.#timeout = patience.after(moreMs, () => this.#late(now))
+  #late(): void {
+    const { batcher, patience } = this.#session
+    const moreMs = this.#wait.prolong(batcher.answeredAt(this.claim.name))
+    if (moreMs > 0) this.#timeout = patience.after(moreMs, () => this.#late())
     else this.#silent(undefined)
   }
 

@@ -6,7 +6,7 @@
  * token, so that the coordinator finds the entry if the first command was carried out. With a new token, that entry would be in its way.
  */
 import type { Backend, Command, Outcome } from '../contract.ts'
-import { BackendError } from '../contract.ts'
+import { BackendError, nameOf } from '../contract.ts'
 import type { Appointment } from '../time/agenda.ts'
 import type { Patience } from '../time/patience.ts'
 
@@ -21,6 +21,8 @@ const PART = 1 / 4
 const PART_OF_NEW = 0.9
 /** Being silent for this long is normal for a busy server or a busy process. */
 const SILENCE_MIN_MS = 250
+/** For how many names the time of the last answer is remembered. */
+const NAMES_MAX = 10_000
 
 interface AskedCommand {
   readonly command: Command
@@ -47,6 +49,7 @@ export class Batcher {
   #connection = 0
   /** How long the last answer took; `Infinity` while a connection is new. */
   #tookMs = Infinity
+  readonly #answeredAt = new Map<string, number>()
 
   constructor(backend: Backend, patience: Patience, requestTimeoutMs: number) {
     this.#backend = backend
@@ -74,6 +77,11 @@ export class Batcher {
     return this.#interrupted.has(command)
   }
 
+  /** When a join or a renewal for `name` was last answered, by the clock of patience. */
+  answeredAt(name: string): number {
+    return this.#answeredAt.get(name) ?? -Infinity
+  }
+
   /** Carry out a list now. */
   execute<C extends Command>(commands: readonly C[], withinMs: number): readonly Promise<Outcome<C>>[] {
     const asked: AskedCommand[] = []
@@ -98,7 +106,9 @@ export class Batcher {
       outcome.then(
         (answer) => {
           settle()
-          if (connection === this.#connection) this.#tookMs = this.#patience.now() - sentAt
+          const now = this.#patience.now()
+          if (connection === this.#connection) this.#tookMs = now - sentAt
+          if (each.command.verb === 'join' || each.command.verb === 'renew') this.#note(nameOf(each.command), now)
           each.resolve(answer as never)
         },
         (error: unknown) => {
@@ -107,6 +117,11 @@ export class Batcher {
         },
       )
     }
+  }
+
+  #note(name: string, answeredAt: number): void {
+    if (this.#answeredAt.size === NAMES_MAX) this.#answeredAt.clear()
+    this.#answeredAt.set(name, answeredAt)
   }
 
   #execute(commands: readonly Command[]): readonly Promise<unknown>[] {
@@ -123,12 +138,15 @@ export class Batcher {
     const connection = this.#connection
     const slowMs = Math.min(2 * this.#tookMs, this.#requestTimeoutMs * PART_OF_NEW)
     const silentMs = Math.max(withinMs * PART, slowMs, SILENCE_MIN_MS)
-    return this.#patience.at(sentAt + silentMs, () => {
+    const check = (): void => {
       if (connection !== this.#connection) return
-      this.#connection += 1
-      this.#tookMs = Infinity
-      this.#backend.reconnect!(silentMs)
-    })
+      if (this.#backend.reconnect!(silentMs)) {
+        this.#connection += 1
+        this.#tookMs = Infinity
+      } else limit = this.#patience.after(SILENCE_MIN_MS, check)
+    }
+    let limit = this.#patience.at(sentAt + silentMs, check)
+    return { cancel: () => limit.cancel() }
   }
 
   #failed({ command, withinMs, resolve, reject }: AskedCommand, error: unknown, tookMs: number): void {

@@ -26,8 +26,6 @@ export interface Renewable extends Closable {
   renewAt: number
   /** If no renewal is answered by then, the keeper calls `ended`. */
   readonly endsAt: number
-  /** When the coordinator last knew the entry. */
-  readonly knownAt: number
   answered(renewal: Renewal, sentAt: number): void
   unanswered(error: unknown): void
   ended(): void
@@ -53,8 +51,6 @@ export class Keeper {
   #next: Appointment | undefined
   #nextAt = Infinity
   #isRoundDue = false
-  /** The latest `knownAt` of each name. */
-  #known: Map<string, number> | undefined
 
   /** @param members the entries, and others that are not renewed */
   constructor(
@@ -102,18 +98,6 @@ export class Keeper {
   missed(): void {
     this.unheard += 1
     for (const entry of this.#entries()) entry.hear('missed')
-  }
-
-  /** Whether the coordinator has answered others in this process who want `name`, and who have asked later than `since`. */
-  isAnswered(name: string, since: number): boolean {
-    if (!this.#known) {
-      this.#known = new Map()
-      for (const { claim, knownAt } of this.#entries())
-        this.#known.set(claim.name, Math.max(knownAt, this.#known.get(claim.name) ?? knownAt))
-      // If the server is silent, thousands ask in one turn of the event loop.
-      void Promise.resolve().then(() => (this.#known = undefined))
-    }
-    return (this.#known.get(name) ?? since) > since
   }
 
   #entries(): readonly Renewable[] {

@@ -84,6 +84,14 @@ export class Wait {
     return Math.min(this.#session.options.requestTimeoutMs, this.until - this.#answeredAt)
   }
 
+  /** The join is late, and the server last answered somebody else `at` that time. @returns how much longer the join may take */
+  prolong(at: number): number {
+    if (at <= this.#answeredAt) return 0
+    this.answered()
+    this.#answeredAt = at
+    return Math.min(at + this.#session.options.requestTimeoutMs, this.until) - this.#session.patience.now()
+  }
+
   /** The last attempt had a place or a lease, and it is gone. @throws if there is no time for another one */
   checkAfterLapse(): void {
     const { name, waitMs, ttlMs } = this.#request

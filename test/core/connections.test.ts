@@ -35,6 +35,7 @@ function here(options: ConnectOptions = {}): Here {
     return ended
   }
   let ended = begun()
+  let answeredAt = -Infinity
   const backend: Backend = {
     ...{ kind: 'wired' },
     execute<C extends Command>(commands: readonly C[]) {
@@ -43,15 +44,18 @@ function here(options: ConnectOptions = {}): Here {
       const answer = async (index: number): Promise<Outcome<C>> => {
         if (isLost) return ended
         await Promise.race([new Promise<void>((resolve) => void runtime.after(it.answerMs, resolve)), ended])
+        answeredAt = runtime.monotonicMs()
         return outcomes[index]!
       }
       return commands.map((_, index) => answer(index))
     },
-    reconnect() {
+    reconnect(silentMs) {
+      if (runtime.monotonicMs() - answeredAt < silentMs) return false
       it.connections += 1
       lost = undefined
       end(new BackendError('UNAVAILABLE', 'the connection was closed'))
       ended = begun()
+      return true
     },
     listen: (hear) => near.listen(hear),
     list: (prefix) => near.list(prefix),
@@ -137,4 +141,15 @@ test('an answer that arrived while the process stood still counts', async () => 
   it.time.block(4000)
   await it.time.during(lease)
   expect(it.connections).toBe(1)
+})
+
+test('a connection that goes silent right after an answer to somebody else is replaced in time', async () => {
+  const it = here()
+  await it.time.during(it.locks.run('before', () => {}))
+  it.answerMs = 20
+  void it.locks.tryAcquire('answered')
+  await it.time.advance(10)
+  it.forget('requests')
+  expect(await it.time.during(it.locks.tryAcquire('a'))).toBeTruthy()
+  expect(it.connections).toBe(2)
 })

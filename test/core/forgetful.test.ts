@@ -134,7 +134,7 @@ test('a join that was sent twice is refused for good, also if the server has los
     renew: (command) => ask(store, command),
     leave: (command) => (left.push(command), ask(store, command)),
   })
-  const locks = connect({ ...backend, reconnect: () => {} }, { runtime: time.runtime() })
+  const locks = connect({ ...backend, reconnect: () => true }, { runtime: time.runtime() })
   const lease = await time.during(locks.acquire('job'))
   store = memory({ clocks })
   await time.during(lease.renew())

@@ -4,11 +4,6 @@ import { handling, verbsOf } from '../kit/verbs.ts'
 import type { Backend } from '../../src/contract.ts'
 import { BackendError } from '../../src/contract.ts'
 import { memory } from '../../src/backends/memory/index.ts'
-import { Batcher } from '../../src/core/batcher.ts'
-import { Keeper } from '../../src/core/keeper.ts'
-import { Agenda } from '../../src/time/agenda.ts'
-import { ElapsedClock } from '../../src/time/elapsed.ts'
-import { Patience } from '../../src/time/patience.ts'
 import type { Locks } from '../../src/locks.ts'
 import { connect } from '../../src/connect.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
@@ -91,22 +86,3 @@ test('a renewal that is not answered puts its own lease into doubt; a late answe
 function sleep(time: SimulatedTime, ms: number): Promise<void> {
   return new Promise((resolve) => void time.runtime().after(ms, resolve))
 }
-
-test('when a server is silent, a thousand callers look through their entries once', async () => {
-  const runtime = simulatedTime().runtime()
-  const clock = new ElapsedClock(runtime)
-  let reads = 0
-  const members = names.map((name) => ({
-    ...{ claim: { name, id: name }, fence: 0, ttlMs: 0, intervalMs: 0, renewAt: Infinity, endsAt: Infinity },
-    get knownAt() {
-      reads += 1
-      return 5
-    },
-    ...{ answered() {}, unanswered() {}, ended() {}, hear() {}, closeDown() {} },
-  }))
-  const batcher = new Batcher(memory(), new Patience(runtime), 5000)
-  const keeper = new Keeper(new Set(members), batcher, clock, new Agenda(runtime, clock), 5000)
-  for (let caller = 0; caller < 1000; caller += 1) expect(keeper.isAnswered(names[0]!, 5)).toBe(false)
-  expect(keeper.isAnswered(names[0]!, 4)).toBe(true)
-  expect(reads).toBeLessThan(3 * names.length)
-})

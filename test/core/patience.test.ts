@@ -116,3 +116,18 @@ test('the time for which a program computed before it called does not count', as
   await time.advance(200)
   expect(late.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
 })
+
+test('a server that refuses the tries of one turn one after the other is only busy', async () => {
+  const { time, other, locks } = world({
+    plan: (verb, __, n) => (verb === 'join' ? { replyMs: 1000 * n } : undefined),
+  })
+  await other.locks.acquire('a')
+  const tries = Array.from({ length: 12 }, () => locks.tryAcquire('a'))
+  expect(await time.during(Promise.all(tries))).toEqual(tries.map(() => undefined))
+})
+
+test('whoever can wait gets no lease that is nearly over because its join was slow', async () => {
+  const { time, locks } = world({ plan: (verb) => (verb === 'join' ? { replyMs: 2500 } : undefined) })
+  const lease = await time.during(locks.acquire('a', { ttl: '3s' }))
+  expect(lease.remainingMs).toBeGreaterThan(2000)
+})

@@ -58,8 +58,9 @@ export class Link implements Backend {
   }
 
   /** What is on its way still arrives there. */
-  reconnect(): void {
+  reconnect(): boolean {
     for (const end of this.#open) end(new BackendError('UNAVAILABLE', 'the connection was closed'))
+    return true
   }
 
   async close(): Promise<void> {

@@ -82,8 +82,8 @@ export class EtcdClient {
   }
 
   /** Ask another member from now on, unless this one has answered something within `silentMs`. */
-  reconnect(silentMs: number): void {
-    this.#server.renew(new BackendError('UNAVAILABLE', 'etcd: there was no answer'), silentMs)
+  reconnect(silentMs: number): boolean {
+    return this.#server.renew(new BackendError('UNAVAILABLE', 'etcd: there was no answer'), silentMs)
   }
 
   /** The program is ending: delete these keys before this returns. Nobody finds out whether that worked. */

@@ -82,8 +82,8 @@ export class EtcdBackend implements Backend {
     if (leaving.length > 0) this.#client.deleteAtExit(leaving.map(({ claim }) => keyOf(claim)))
   }
 
-  reconnect(silentMs: number): void {
-    this.#client.reconnect(silentMs)
+  reconnect(silentMs: number): boolean {
+    return this.#client.reconnect(silentMs)
   }
 
   async diagnose(): Promise<readonly Finding[]> {

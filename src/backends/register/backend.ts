@@ -18,6 +18,8 @@ export interface RegisterOptions {
 
 /** How many idle names a process remembers. */
 const IDLE_MAX = 1000
+/** Thousands of slow commands may ask whether a connection is dead. It is checked this often at most. */
+const CHECK_MS = 50
 
 export class RegisterBackend implements Backend {
   readonly kind: string
@@ -29,6 +31,7 @@ export class RegisterBackend implements Backend {
   /** When the store last answered, and when the latest request was made to which it has answered. */
   #answeredAt = -Infinity
   #answeredTo = -Infinity
+  #checkedAt = -Infinity
   #isClosed = false
 
   constructor(store: Store, { timeoutMs = 5000, runtime = realRuntime }: RegisterOptions = {}) {
@@ -72,10 +75,14 @@ export class RegisterBackend implements Backend {
    * A slow command proves nothing: it may have lost many races, or wait for a free connection behind a thousand others. But a connection is dead if the
    * store answers nothing at all, or others who have asked much later.
    */
-  reconnect(silentMs: number): void {
+  reconnect(silentMs: number): boolean {
+    const now = this.#runtime.monotonicMs()
+    if (now - this.#checkedAt < CHECK_MS) return false
+    this.#checkedAt = now
     const oldest = [...this.#documents.values()].reduce((first, { askedAt }) => Math.min(first, askedAt), Infinity)
-    const sinceMs = this.#runtime.monotonicMs() - Math.max(oldest, this.#answeredAt)
-    if (Math.max(sinceMs, this.#answeredTo - oldest) >= silentMs / 2) this.#store.reconnect?.()
+    const isDead = Math.max(now - Math.max(oldest, this.#answeredAt), this.#answeredTo - oldest) >= silentMs / 2
+    if (isDead) this.#store.reconnect?.()
+    return isDead
   }
 
   async close(): Promise<void> {

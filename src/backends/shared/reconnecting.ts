@@ -44,7 +44,7 @@ export class Reconnecting<Connection> {
   /** Each ends a request that is on its way. Never empty, because V8 makes a new table each time that a set is emptied. */
   readonly #cuts = new Set([() => {}])
 
-  /** @param isOver whether a connection is useless after this error: it is broken, or by now it leads to the wrong server */
+  /** @param endsConnection whether a connection is useless after this error: it is broken, or by now it leads to the wrong server */
   constructor(clocks: Clocks, open: Open<Connection>, endsConnection: (error: unknown) => boolean = () => false) {
     this.#clocks = clocks
     this.#open = open
@@ -118,9 +118,11 @@ export class Reconnecting<Connection> {
     }
   }
 
-  /** Close the connection, unless something was answered on it within `silentMs`. The next request opens a new one. */
-  renew(error: BackendError, silentMs = 0): void {
-    if (this.#clocks.monotonicMs() - this.#answeredAt >= silentMs) this.#end(error)
+  /** Close the connection, unless something was answered on it within `silentMs`. The next request opens a new one. @returns whether it did */
+  renew(error: BackendError, silentMs = 0): boolean {
+    const isSilent = this.#clocks.monotonicMs() - this.#answeredAt >= silentMs
+    if (isSilent) this.#end(error)
+    return isSilent
   }
 
   /** Close the connection for good. */
