@@ -6,9 +6,6 @@
  */
 export class AsyncLocalStorage<T> {
   #store: T | undefined
-  static snapshot(): (fn: () => void) => void {
-    return (fn) => fn()
-  }
   getStore(): T | undefined {
     return this.#store
   }
@@ -24,9 +21,10 @@ export class AsyncLocalStorage<T> {
 }
 
 export class AsyncResource {
-  runInAsyncScope(fn: () => void): void {
-    fn()
+  runInAsyncScope<R>(fn: () => R): R {
+    return fn()
   }
+  emitDestroy(): void {}
 }
 
 const silent = { hasSubscribers: false }
