@@ -31,9 +31,10 @@ function save(name: string, value: unknown): void {
 
 /** The provider has refused `old`. It accepts each refresh token once, so one process uses it, and the others read what it got. */
 function renewLogin(old: Login): Promise<Login> {
-  return locks.run('login', async () => {
+  return locks.run('login', async (lease) => {
     const current = load('login.json') as Login
     if (current.access !== old.access) return current
+    lease.assertHeld()
     const response = await fetch(`${provider}/refresh`, { headers: { authorization: current.refresh } })
     const next = (await response.json()) as Login
     save('login.json', next)
@@ -46,8 +47,9 @@ async function takeTurn(): Promise<void> {
     const { status } = await fetch(`${provider}/turn`, { headers: { authorization: login.access } })
     if (status !== 401) break
   }
-  await locks.run('settings', () => {
+  await locks.run('settings', (lease) => {
     const settings = load('settings.json') as Settings
+    lease.assertHeld()
     save('settings.json', { ...settings, turns: (settings.turns ?? 0) + 1 })
   })
 }
