@@ -12,7 +12,7 @@ function start(text: string, end: string): string {
 }
 
 export function agentIndex(): string {
-  const [, calls] = textOf('docs/api.md').split('functions.')
+  const [, calls] = textOf('docs/api.md').split('# API reference')
   const parts = [
     start(textOf('README.md'), '- **You are told'),
     '## Calls\n',

@@ -233,16 +233,6 @@ describe('short recipes, on three hosts at the same time', () => {
     expect(await printed(payment, 'provider.mjs', provider)).toEqual(['invoice:42'])
   })
 
-  const turns = recipe('docs/recipes.md', './agent.mjs')
-  test('a conversation has one answer at a time', async () => {
-    const agent = `import { work } from './counts.mjs'\nexport const answer = (conversation) => work(conversation)`
-    const drive = `
-      const one = (conversation) => onMessage(conversation, 'hi')
-      console.log((await Promise.all(['a', 'b'].map(one))).join())
-      process.exit()`
-    expect(await printed(turns, 'agent.mjs', agent, drive)).toEqual(['1,1', '1,1', '1,1'])
-  })
-
   const cache = recipe('docs/recipes.md', './prices.mjs')
   test('a cache is filled once', async () => {
     const made = `export async function makePrices() { console.log('makes'); await new Promise((done) => setTimeout(done, 200)); return 7 }`

@@ -273,7 +273,7 @@ test('the rights that the documentation asks for are enough', async () => {
 })
 
 test('a user who may not use the database of the address is told so, and holds in no other one', async () => {
-  await admin.call('ACL', 'SETUSER', 'elsewhere', ...rights(RIGHTS))
+  await admin.call('ACL', 'SETUSER', 'elsewhere', ...rights([...RIGHTS, '-select']))
   const url = `redis://elsewhere:secret@127.0.0.1:${server.port}`
   const client = new Redis(`${url}/3`)
   client.on('error', () => {})

@@ -9,7 +9,9 @@ import { answer } from '../voice.ts'
 export const show: CliCommand = define({
   takes: 'NAME',
   summary: 'show who holds it, and who waits',
-  about: ['Show who holds NAME, who is waiting for it, and the command that frees it.'],
+  about: [
+    'Show who holds NAME, who is waiting for it, and the command that frees it. For a job, show its last success until it is due again.',
+  ],
   options: COMMON,
   examples: [{ text: 'who is blocking the deploy', line: 'holdfast show deploy/api' }],
   async start({ values: { url }, word: name }) {
