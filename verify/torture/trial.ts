@@ -191,7 +191,11 @@ async function recorded<P extends Place>(
     // No fault strikes after this point, and no request came after the last one.
     workers?.healed()
   } finally {
-    events = [...events, { kind: 'end', process: 'trial', at: machineNow() }, ...(workers?.events() ?? [])]
+    // The workers may still be running, and their files are read one after the other. So only what came before the end counts. Otherwise: 1. The file of
+    // A is read while it holds.  2. A releases, and B gets the lock.  3. The file of B is read, and both seem to hold.
+    const at = machineNow()
+    const before = workers?.events().filter((event) => event.at <= at) ?? []
+    events = [...events, { kind: 'end', process: 'trial', at }, ...before]
     await workers?.end()
     await place?.end()
   }
