@@ -6,6 +6,9 @@
  */
 export class AsyncLocalStorage<T> {
   #store: T | undefined
+  static snapshot(): (fn: () => void) => void {
+    return (fn) => fn()
+  }
   getStore(): T | undefined {
     return this.#store
   }
