@@ -226,6 +226,18 @@ describe.skipIf(isMissing)('a client of', () => {
     expect(await ours(opener(postgresJs({ ...settings(), password, ssl })))).toBe(encrypted)
   })
 
+  test('a pool whose clients make their own sockets, as those of Neon do, gets none of ours', async () => {
+    const streams: unknown[] = []
+    class Client extends pg.Client {
+      constructor(options: pg.ClientConfig) {
+        super(options)
+        streams.push(options.stream)
+      }
+    }
+    expect(await ours(opener(new pg.Pool({ ...settings(), password: 'a@b', ssl, Client } as object)))).toBe(encrypted)
+    expect(streams).toEqual([undefined])
+  })
+
   test('postgres.js: a tunnel of its own is refused, because its host and port may be those of another server', async () => {
     const sql = postgresJs({ ...settings(), password: 'a@b', ssl, socket: () => connectTo(server.port) } as object)
     expect(await ours(opener(sql))).toBe('refused')

@@ -68,10 +68,10 @@ export function opener(client: PostgresLike): OpenConnection {
     }
     // A pool hides its password from a copy of all options. It may be replaced while the program runs.
     return (events, closing) =>
-      openPg(new Client({ ...defaults(), ...options, ...UNLIMITED, password: options.password }), events, closing)
+      openPg(new Client({ ...DEFAULTS, ...options, ...UNLIMITED, password: options.password }), events, closing)
   }
   const text = 'postgres() takes a Pool of pg, an instance of postgres.js, or a database of PGlite'
-  const more = 'query' in client ? ', but not a single Client: you may have a transaction open on it' : ''
+  const more = 'query' in client ? ', but not a single Client or a driver for HTTP; pass the URL instead' : ''
   throw new BackendError('MISCONFIGURED', text + more)
 }
 
@@ -83,13 +83,7 @@ class PgSocket extends Socket {
 }
 
 /** Options of `pg` for one connection. Those of the user come after them. */
-const defaults = (): object => ({
-  keepAlive: true,
-  keepAliveInitialDelayMillis: KEEP_ALIVE_MS,
-  connectionTimeoutMillis: CONNECT_MS,
-  // Older versions take no function here.
-  stream: new PgSocket(),
-})
+const DEFAULTS = { keepAlive: true, keepAliveInitialDelayMillis: KEEP_ALIVE_MS, connectionTimeoutMillis: CONNECT_MS }
 
 /** The core decides how long a command may take. These replace the limits that the user has for queries. */
 const UNLIMITED = { query_timeout: undefined, statement_timeout: undefined, lock_timeout: undefined }
@@ -145,7 +139,8 @@ function openWith(
   closing: AbortSignal,
 ): Promise<Connection> {
   if (postgres) return openPostgresJs(postgres, options, new PgSocket(), events, closing)
-  const all: object = { ...defaults(), fallback_application_name: 'holdfast', ...options }
+  // Older versions take no function as `stream`. A pool gets none, because its clients may have sockets of their own, such as a WebSocket.
+  const all: object = { ...DEFAULTS, stream: new PgSocket(), fallback_application_name: 'holdfast', ...options }
   // The types of pg do not know `processID`.
   return openPg(new pg.Client(all) as unknown as PgClient, events, closing)
 }
