@@ -1,7 +1,8 @@
 /** Connections that a firewall forgets, errors that pass by themselves, and errors that never do. */
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
-import { createServer } from 'node:net'
+import { connect as connectTo, createServer } from 'node:net'
+import { pipeline } from 'node:stream'
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { createClient as createClient5 } from 'redis5'
@@ -107,11 +108,24 @@ test('a server that accepts no more clients, or none like us, is named as the re
   await once(deaf, 'listening')
   onTestFinished(() => void deaf.close())
   const { port } = deaf.address() as AddressInfo
-  const reasons = { [url(full.port)]: 'max number of clients', [url(port)]: 'check the port, and whether it needs TLS' }
+  const reasons = { [url(full.port)]: 'max number of clients', [url(port)]: 'check the port, whether it needs TLS' }
   for (const [target, reason] of Object.entries(reasons)) {
     const locks = forTest(connect(target))
     await expect(locks.acquire('a')).rejects.toThrow(reason)
   }
+})
+
+test('a server in protected mode says so', async () => {
+  const shy = forTest(await RedisServer.start('--protected-mode', 'yes'))
+  // It only trusts 127.0.0.1.
+  const relay = createServer((socket) => {
+    pipeline(socket, connectTo({ port: shy.port, host: '127.0.0.1', localAddress: '127.0.0.5' }), socket, () => {})
+  })
+  await once(relay.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void relay.close())
+  const locks = forTest(connect(url((relay.address() as AddressInfo).port)))
+  const error = { code: 'DENIED', message: expect.stringContaining('protected mode') as string }
+  await expect(locks.acquire('a')).rejects.toMatchObject(error)
 })
 
 test('a name with two addresses, at which nobody listens: the error has a reason', async () => {

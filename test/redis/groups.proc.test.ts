@@ -88,6 +88,12 @@ test('redis:// to a cluster ends the longest wait at once, and names the right s
   await expect(Promise.all(names.map((name) => locks.acquire(name, { wait: '10m' })))).rejects.toMatchObject(error)
 })
 
+test('a cluster announces an address that nobody reaches, as in Docker: the error names it', async () => {
+  const cluster = forTest(await clusterOfOne({}, '--cluster-announce-ip', '127.0.0.77'))
+  const locks = forTest(connect(cluster.url))
+  await expect(locks.tryAcquire('a')).rejects.toThrow('127.0.0.77')
+})
+
 test('a slot moves to another node while its name is in use: no section is lost', () =>
   sections(
     () => cluster.url,

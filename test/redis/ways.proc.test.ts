@@ -1,8 +1,13 @@
 /** Different ways to connect: TLS, unix sockets, sentinels with a password. */
 import { execFile } from 'node:child_process'
+import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import type { AddressInfo } from 'node:net'
+import { connect as connectTo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { pipeline } from 'node:stream'
+import { createServer } from 'node:tls'
 import { promisify } from 'node:util'
 import { Redis } from 'ioredis'
 import * as nodeRedis from 'redis'
@@ -99,6 +104,19 @@ describe('TLS', () => {
 
   test('at an address with sslmode=require, any certificate will do', async () => {
     await handOver(locksAt(`rediss://localhost:${tlsPort}?sslmode=require`))
+  })
+
+  test('a proxy that finds the server by its name hears that name', async () => {
+    const names = new Set<unknown>()
+    const [key, cert] = ['server.key', 'server.crt'].map((name) => readFileSync(file(name)))
+    const proxy = createServer({ key, cert }, (socket) => {
+      names.add(socket.servername)
+      pipeline(socket, connectTo(server.port, '127.0.0.1'), socket, () => {})
+    })
+    await once(proxy.listen(0, '127.0.0.1'), 'listening')
+    onTestFinished(() => void proxy.close())
+    await handOver(locksAt(`rediss://localhost:${(proxy.address() as AddressInfo).port}?sslmode=require`))
+    expect([...names]).toEqual(['localhost'])
   })
 
   test('a cluster has the name of its address, and its nodes have only numbers', async () => {

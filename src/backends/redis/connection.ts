@@ -185,6 +185,9 @@ export const IO_REDIS: object = {
   enableReadyCheck: false,
   // A server with too many clients answers the first request with its reason, and closes the connection at the second one.
   disableClientInfo: true,
+  // With protocol 3, ioredis 6 takes the refusal of a server in protected mode for a remark about the password.
+  protocol: 2,
+  replyMapping: 'legacy',
   stringNumbers: false,
   commandTimeout: undefined,
   socketTimeout: undefined,
@@ -233,16 +236,20 @@ async function openIoRedis(connection: IoRedisConnection, events: Events, closin
   let why: unknown
   // Without a listener, ioredis prints the error.
   connection.on('error', (error: Error & { lastNodeError?: Error }) => (why = error.lastNodeError ?? error))
+  let nodeError: Error | undefined
+  connection.on('node error', (error: Error) => (nodeError = error))
   connection.on('connect', () => connection.stream?.unref())
   connection.on('message', (_: string, text: string) => events.message(text))
   closing.addEventListener('abort', () => connection.disconnect())
   const { db = 0 } = connection.options ?? {}
   try {
     await connection.connect()
-    connection.on('end', () => events.lost(redisError(why ?? new Error('the connection was lost'))))
     // If the server refuses the database, ioredis goes on in database 0: 1. A holds in database 3.  2. B's user may not SELECT.  3. B is
     // granted the same name, in database 0.
     if (db !== 0) await connection.call('select', String(db))
+    // A server that refuses us says why, and hangs up. That is only read if one small request comes first.
+    else if (!connection.isCluster) await connection.call('ping')
+    connection.on('end', () => events.lost(redisError(why ?? new Error('the connection was lost'))))
   } catch (error) {
     throw redisError(why ?? error)
   }
@@ -256,8 +263,14 @@ async function openIoRedis(connection: IoRedisConnection, events: Events, closin
     opening.catch(() => (forMessages = undefined))
     return opening
   }
+  /** A cluster may announce addresses that we cannot reach, as in Docker. Only an event names them. */
+  const explained = (error: unknown): never => {
+    const isVague = nodeError && messageOf(error).includes('Connection is closed')
+    throw isVague ? new Error(`a node that the cluster announces does not answer: ${messageOf(nodeError)}`) : error
+  }
+  const inCluster = whileMoving(runIo(connection))
   return {
-    run: connection.isCluster ? whileMoving(runIo(connection)) : runIo(connection),
+    run: connection.isCluster ? (...call) => inCluster(...call).catch(explained) : runIo(connection),
     everywhere: (command, ...args) => Promise.all(primaries().map((node) => node.call(command, ...args))),
     async *scan(pattern) {
       for (const node of primaries()) yield* scanNode(pattern, (command, ...args) => node.call(command, ...args))

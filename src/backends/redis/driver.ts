@@ -1,4 +1,5 @@
 /** The client for an address: ioredis or node-redis, whichever the project has. It is loaded for the first connection, and not before. */
+import { isIP } from 'node:net'
 import { type ConnectionOptions, checkServerIdentity } from 'node:tls'
 import type { Cluster, Redis } from 'ioredis'
 import type { RedisClient } from '../shared/clients.ts'
@@ -77,11 +78,14 @@ function loginOf({ username, password }: Location): { readonly username?: string
 }
 
 /** A cluster and sentinels name servers by their IP addresses, but a provider's certificate only has the name that is in the URL. */
-function securityOf({ tls, unchecked, addresses }: Location): { readonly tls?: ConnectionOptions } {
+function securityOf({ kind, tls, unchecked, addresses }: Location): { readonly tls?: ConnectionOptions } {
   if (!tls) return {}
   const names = addresses.map(({ host }) => host)
+  // A proxy may find the server by this name, and Node does not send it by itself.
+  const named = kind === 'single' && !isIP(names[0]!) ? { servername: names[0]! } : {}
   return {
     tls: {
+      ...named,
       rejectUnauthorized: !unchecked,
       checkServerIdentity(server, certificate) {
         const errors = [server, ...names].map((name) => checkServerIdentity(name, certificate))

@@ -73,7 +73,7 @@ export class Reconnecting<Connection> {
         this.#opened = undefined
         this.#error = error
         if (!this.#hasWorked && STRANGE.test(messageOf(error))) {
-          const text = `${messageOf(error)}; check the port, and whether it needs TLS`
+          const text = `${messageOf(error)}; check the port, whether it needs TLS, and whether the server has too many connections`
           this.#error = new BackendError('UNAVAILABLE', text, { cause: error })
         }
         closing.abort()
