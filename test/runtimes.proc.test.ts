@@ -55,6 +55,12 @@ test('without /proc, as in a tight sandbox, the error says at once what is missi
   expect(printed(hidden, program)).toMatch(/^MISCONFIGURED.*mount \/proc/)
 })
 
+test('under the permission model of Node, the error says that file: cannot work', () => {
+  const program = `require('./dist/index.js').connect('file:' + process.argv[1]).acquire('a').catch(({ code, message }) => console.log(code, message))`
+  const words = ['--permission', '--allow-fs-read=*', '--allow-fs-write=*', '-e', program, temporaryDirectory()]
+  expect(String(spawnSync(process.execPath, words).stdout)).toMatch(/^DENIED .*--permission/)
+})
+
 test('on a Mac, Bun and Deno read the clock that Node reads there', () => {
   const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
   const runtime = `

@@ -9,6 +9,7 @@ const SIGNS: readonly Sign[] = [
   [/^EDQUOT/, 'STORE_FULL', 'free some space'],
   [/^EFBIG/, 'STORE_FULL', 'raise the file size limit of this process (ulimit -f)'],
   [/^(?:EACCES|EPERM)/, 'DENIED', 'this user has no access to it; use another directory: file:/some/dir'],
+  [/^ERR_ACCESS_DENIED/, 'DENIED', 'file: does not work under node --permission; use a server'],
   [/^EROFS/, 'DENIED', 'use a directory that you can write to: file:/some/dir'],
   [/^(?:EEXIST|ENOTDIR)/, 'MISCONFIGURED', 'a part of its path is not a directory; use another one'],
   [/^ENAMETOOLONG/, 'MISCONFIGURED', 'use a shorter path'],
