@@ -64,8 +64,10 @@ function checkedHome(find: () => string): string {
 }
 
 /**
- * Git leaves files alone that are ignored. These are only ours, because the user may have others there. Otherwise: 1. A works in a checkout, with its locks in `.locks`.  2. B runs `git stash -u` or `git
- * clean -fd`.  3. The store is gone, and B holds, too.
+ * Git leaves ignored files alone. Otherwise: 1. A works in a checkout, with its locks in `.locks`.  2. B runs `git stash -u` or `git clean -fd`.
+ * 3. The store is gone, and B holds, too.
+ *
+ * Only our own files are listed, because the user may have others there.
  */
 const IGNORED = `# Locks are in use here. Without this file, git would take them away.
 /.gitignore
