@@ -117,6 +117,21 @@ describe.skipIf(isMissing)('postgres', () => {
     expect(await count('entries')).toBe(await count('names WHERE total > 1'))
   })
 
+  test('the short path for a free lock keeps the rules: fences grow, leases end, and a late join is refused', async () => {
+    const backend = forTest(backendAt())
+    const { join, leave } = verbsOf(backend)
+    const entryOf = (id: string) => ({ name: 'short', id, ...terms })
+    await setClock(START_MS)
+    for (const [index, id] of ['first', 'second', 'third'].entries()) {
+      expect(await join(entryOf(id))).toMatchObject({ state: 'held', fence: START_MS * 1000 + index })
+      expect(await leave(entryOf('stranger'), 0)).toBe(false)
+      if (id === 'third') await setClock(START_MS + terms.ttlMs)
+      expect(await leave(entryOf(id), 0)).toBe(id !== 'third')
+    }
+    await backend.execute([{ verb: 'leave', claim: entryOf('late'), lingerMs: 0, forGood: true }])[0]
+    expect(await join(entryOf('late'))).toMatchObject({ state: 'lost' })
+  })
+
   test('a try that is refused writes nothing, and neither does whoever waits and has asked before', async () => {
     const { join, renew } = verbsOf(forTest(backendAt()))
     const entry = { name: 'full', id: 'holds', ...terms, ttlMs: 30_000, waitTtlMs: 120_000 }
