@@ -69,7 +69,7 @@ async function running(
   const said: string[] = []
   child.stderr.on('data', (text) => said.push(String(text)))
   const holds = new Promise((done) => child.stdout.once('data', () => done('held')))
-  expect(await Promise.race([ended, holds])).toBe('held')
+  expect(await Promise.race([ended, holds]), said.join('')).toBe('held')
   return { child, ended, said }
 }
 
@@ -223,7 +223,9 @@ test.for([
   if (url === undefined) return skip()
   const { child, ended } = await running(
     `const many = ${client === '' ? 'locks' : `connect(await ${client}.connect(), { ttl: '2m' })`}
-    await Promise.all(Array.from({ length: 3000 }, (_, n) => many.acquire("it's " + n)))
+    // A hundred at a time. On a busy machine, etcd cannot answer thousands within the time for a request, and all would ask again and again.
+    for (let from = 0; from < 3000; from += 100)
+      await Promise.all(Array.from({ length: 100 }, (_, n) => many.acquire("it's " + (from + n))))
     await held()`,
     url,
   )
