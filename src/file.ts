@@ -1,5 +1,5 @@
 /**
- * holdfast without its servers, for a tool that is built into one file: a third of the size.
+ * holdfast without its servers, for a tool that is built into one file: less than half of the size.
  *
  * @example
  * ```ts
