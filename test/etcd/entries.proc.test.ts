@@ -1,6 +1,6 @@
 /** Entries on a real server, when something unusual happens to their answers, their leases, or the client. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import { FULL_CAPACITY } from '../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import type { Lease, Locks } from '../../src/index.ts'
@@ -70,6 +70,41 @@ test('a waiter far behind reads only the front of the queue, and still learns it
   for (const entry of entries.slice(0, -2)) await leave(entry)
   expect(await renew(last, 60_000)).toMatchObject({ state: 'held' })
   await leave(last)
+})
+
+test('many waiters are renewed with a few calls, and etcd saves none of them', async () => {
+  const { backend, client, join, leave } = opened()
+  const entries = Array.from({ length: 49 }, () => entryOf('crowd'))
+  for (const entry of entries) await join(entry)
+  const saved = async (): Promise<string | undefined> => {
+    const metrics = await (await fetch(`${cluster.members[0]!.endpoint}/metrics`)).text()
+    return /^etcd_server_proposals_committed_total (\d+)$/m.exec(metrics)![1]
+  }
+  const before = await saved()
+  const calls = vi.spyOn(client, 'callAll')
+  const renewals = entries.slice(1).map((claim) => ({ verb: 'renew', claim, ttlMs: 60_000 }) as const)
+  const answers = await Promise.all(backend.execute(renewals))
+  expect(answers).toMatchObject(renewals.map((_, index) => ({ state: 'waiting', ahead: index + 1 })))
+  expect(calls.mock.calls.length).toBeLessThan(10)
+  expect(await saved()).toBe(before)
+  for (const entry of entries) await leave(entry)
+})
+
+test('a join needs no second try because the holder that it has seen is gone', async () => {
+  const [{ client, join, leave }, others] = [opened(), opened()]
+  const [first, second, third] = [entryOf('moving'), entryOf('moving'), entryOf('moving')]
+  await others.join(first)
+  await others.join(second)
+  const call = client.call.bind(client)
+  let tries = 0
+  vi.spyOn(client, 'call').mockImplementation(async (method, request) => {
+    // The first try finds the name taken, and brings the queue.
+    if ('compare' in request && (tries += 1) === 2) await others.leave(first)
+    return call(method, request)
+  })
+  expect(await join(third)).toMatchObject({ state: 'waiting', ahead: 1 })
+  expect(tries).toBe(2)
+  await Promise.all([others.leave(second), leave(third)])
 })
 
 test('a waiter far behind keeps its place when the time of a lingering entry is over', async () => {

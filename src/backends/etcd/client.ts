@@ -62,7 +62,13 @@ export class EtcdClient {
    * @throws EtcdError or BackendError `UNAVAILABLE`: nobody knows whether the call was carried out; with other codes, it was not
    */
   async call<M extends Method>(method: M, request: RequestOf<M>): Promise<ResponseOf<M>> {
-    const ask = (): Promise<ResponseOf<M>> => this.#use((connection, token) => connection.call(method, request, token))
+    return (await this.callAll(method, [request]))[0]!
+  }
+
+  /** The same for a method that takes a stream of requests. */
+  async callAll<M extends Method>(method: M, requests: readonly RequestOf<M>[]): Promise<ResponseOf<M>[]> {
+    const ask = (): Promise<ResponseOf<M>[]> =>
+      this.#use((connection, token) => connection.call(method, requests, token))
     return ask().catch((error: unknown) => {
       if (isTokenRefused(error)) return ask()
       throw error
@@ -139,7 +145,7 @@ export class EtcdClient {
     const { user: name, password = '' } = this.#options
     if (name === undefined) return undefined
     try {
-      return (await connection.call('Authenticate', { name, password })).token
+      return (await connection.call('Authenticate', [{ name, password }]))[0]!.token
     } catch (error) {
       // An operator first gives the clients their passwords, and switches users on afterwards.
       if (error instanceof EtcdError && /authentication is not enabled/.test(error.message)) return undefined

@@ -34,8 +34,12 @@ export type HearWatch = (response: ResponseOf<'Watch'>) => void
 /** The token is the one that the server gave to a user at login. */
 export interface Connection {
   readonly endpoint: string
-  /** @throws EtcdError with the answer of the server, or `unavailable`: nobody knows whether the call was carried out */
-  call<M extends Method>(method: M, request: RequestOf<M>, token?: string): Promise<ResponseOf<M>>
+  /**
+   * Only `LeaseKeepAlive` takes more than one request. Each has its response, in the same order.
+   *
+   * @throws EtcdError with the answer of the server, or `unavailable`: nobody knows whether the call was carried out
+   */
+  call<M extends Method>(method: M, requests: readonly RequestOf<M>[], token?: string): Promise<ResponseOf<M>[]>
   /** @throws EtcdError `unavailable` */
   watch(hear: HearWatch, token?: string): WatchStream
   /** A simulated process never ends properly. */
@@ -83,18 +87,19 @@ class Http2Connection implements Connection {
     this.#session = session
   }
 
-  call<M extends Method>(method: M, request: RequestOf<M>, token?: string): Promise<ResponseOf<M>> {
+  call<M extends Method>(method: M, requests: readonly RequestOf<M>[], token?: string): Promise<ResponseOf<M>[]> {
     return new Promise((resolve, reject) => {
-      let answer: ResponseOf<M> | undefined
+      const answers: ResponseOf<M>[] = []
       const stream = this.#open(method, token, {
-        message: (bytes) => (answer = CODEC.decode(`${method}Response`, bytes)),
+        message: (bytes) => answers.push(CODEC.decode(`${method}Response`, bytes)),
         ended: (error) => {
           if (error) reject(error)
-          else if (answer === undefined) reject(new EtcdError(GRPC.internal, `${method}: no answer in an answer`))
-          else resolve(answer)
+          else if (answers.length < requests.length)
+            reject(new EtcdError(GRPC.internal, `${method}: no answer in an answer`))
+          else resolve(answers)
         },
       })
-      stream.end(bodyOf(method, request))
+      stream.end(Buffer.concat(requests.map((request) => bodyOf(method, request))))
     })
   }
 

@@ -11,6 +11,13 @@ import type { EtcdPlace } from './keys.ts'
 
 /** A lease that has less than this share of its time is kept alive before it is used again. */
 const FRESH = 0.9
+/** How many keep-alives share one call. Etcd carries them out one after the other, and each may have to go to the leader. */
+const BEATS_MAX = 16
+
+interface Beats {
+  readonly requests: { readonly id: bigint }[]
+  readonly answers: Promise<readonly { readonly ttl: number }[]>
+}
 
 export interface EtcdLease {
   readonly id: bigint
@@ -27,6 +34,8 @@ export class EtcdLeases {
   readonly #clock: ElapsedClock
   /** Leases without a key, by the time that was asked for. */
   readonly #idle = new Map<number, EtcdLease[]>()
+  /** The keep-alives that are about to be sent. */
+  #beats: Beats | undefined
 
   constructor(client: EtcdClient, clock: ElapsedClock) {
     this.#client = client
@@ -89,7 +98,16 @@ export class EtcdLeases {
   /** Keep a lease alive. @returns `false`: it is gone @throws EtcdError `unavailable`: nobody knows whether it was kept alive */
   async beat(lease: EtcdLease): Promise<boolean> {
     const sentAt = this.#clock.now()
-    const { ttl } = await this.#client.call('LeaseKeepAlive', { id: lease.id })
+    if (!this.#beats || this.#beats.requests.length === BEATS_MAX) {
+      const requests: Beats['requests'] = []
+      const answers = Promise.resolve().then(() => {
+        this.#beats = undefined
+        return this.#client.callAll('LeaseKeepAlive', requests)
+      })
+      this.#beats = { requests, answers }
+    }
+    const index = this.#beats.requests.push({ id: lease.id }) - 1
+    const { ttl } = (await this.#beats.answers)[index]!
     if (ttl <= 0) return false
     lease.until = Math.max(lease.until, sentAt + ttl * 1000)
     return true

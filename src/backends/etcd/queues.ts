@@ -21,6 +21,8 @@ export const FRONT = 16
 export class Queues {
   readonly #client: EtcdClient
   readonly #requests: Requests
+  /** Reads travel by themselves. Together with a write, they would hold up all other writes of the cluster. */
+  readonly #ranges: Requests
   readonly #leases: EtcdLeases
   /** The reads of this turn of the event loop. */
   readonly #reads = new Map<string, Promise<EtcdQueue>>()
@@ -28,16 +30,22 @@ export class Queues {
   constructor(client: EtcdClient, leases: EtcdLeases) {
     this.#client = client
     this.#requests = new Requests(client)
+    this.#ranges = new Requests(client)
     this.#leases = leases
   }
 
-  /** The queue of a name. Those who ask in the same turn of the event loop share one request. */
-  read(name: string): Promise<EtcdQueue> {
-    const known = this.#reads.get(name)
+  /**
+   * The queue of a name. Those who ask in the same turn of the event loop share one request, because etcd sorts the whole queue for each.
+   *
+   * @param limit how many places from the front; 0: all
+   */
+  read(name: string, limit = 0): Promise<EtcdQueue> {
+    const what = `${limit} ${name}`
+    const known = this.#reads.get(what)
     if (known) return known
     if (this.#reads.size === 0) nextTick(() => this.#reads.clear())
-    const reading = this.#range(byCreation(keysOf(name)))
-    this.#reads.set(name, reading)
+    const reading = this.#range({ ...byCreation(keysOf(name)), limit })
+    this.#reads.set(what, reading)
     return reading
   }
 
@@ -48,8 +56,7 @@ export class Queues {
 
   /** What a waiter needs to know: who holds, and whether its own entry is there. That one is number `FRONT` if it is further behind. */
   async readFront(name: string, key: Buffer): Promise<EtcdQueue> {
-    const range = { ...byCreation(keysOf(name)), limit: FRONT }
-    const [front, own] = await Promise.all([this.#range(range), this.readEntry(key)])
+    const [front, own] = await Promise.all([this.read(name, FRONT), this.readEntry(key)])
     if (front.places.some((place) => place.key.equals(key))) return front
     // Others may hold as well, further behind. And if the time of a lingering entry is over, the front is shorter, even of a long queue.
     if (front.places.length < FRONT || holdersOf(front.places).length === FRONT) return this.read(name)
@@ -60,7 +67,7 @@ export class Queues {
    * Put a new entry behind those that were seen.
    *
    * An entry that would hold must have seen everybody who is there. A waiter only needs somebody to stand behind, because all entries of a
-   * name have the same capacity.
+   * name have the same capacity. It takes the last one. In a crowd, the first one has left before the request arrives, again and again.
    *
    * @returns its fence, and how many are ahead. Or the queue as it is, if it is not as it was seen. `undefined`: the lease has ended
    */
@@ -76,8 +83,8 @@ export class Queues {
     const all = keysOf(name)
     const range = byCreation(all)
     const nobodyNew = { ...all, of: OF.modified, is: IS.less, modRevision: seen.revision + 1 }
-    const behind =
-      heldAt === undefined ? [created(key, 0), created(seen.places[0]!.key, seen.places[0]!.fence)] : [nobodyNew]
+    const last = seen.places.at(-1)!
+    const behind = heldAt === undefined ? [created(key, 0), created(last.key, last.fence)] : [nobodyNew]
     const answer = await this.#requests.ask({
       compare: [...behind, created(gone, 0)],
       success: [{ put: { key, value: encode(record), lease: lease.id } }, { range: { ...range, countOnly: true } }],
@@ -156,7 +163,7 @@ export class Queues {
   }
 
   async #range(range: Sent<'RangeRequest'>): Promise<EtcdQueue> {
-    const { outcomes, header } = (await this.#requests.ask({ success: [{ range }] }))!
+    const { outcomes, header } = (await this.#ranges.ask({ success: [{ range }] }))!
     return this.#alive(outcomes[0]!.range!, header!)
   }
 

@@ -56,9 +56,10 @@ export class Requests {
     const [first, ...others] = batch as readonly [PendingTransaction, ...PendingTransaction[]]
     try {
       if (others.length === 0) return first.resolve(await this.#client.call('Txn', first.transaction))
-      const success = batch.map(({ transaction }) => ({ transaction }))
+      const success = batch.map(({ transaction }) => readOf(transaction) ?? { transaction })
       const { outcomes, header } = await this.#client.call('Txn', { success })
-      for (const [index, { resolve }] of batch.entries()) resolve({ ...outcomes[index]!.transaction!, header: header! })
+      for (const [index, outcome] of outcomes.entries())
+        batch[index]!.resolve({ succeeded: true, outcomes: [outcome], ...outcome.transaction, header })
     } catch (error) {
       // One of them may be the reason: it is too large, or its lease is gone. So each one is sent by itself.
       if (others.length > 0 && !mayPass(error)) await Promise.all(batch.map((each) => this.#send([each])))
@@ -66,4 +67,9 @@ export class Requests {
       else for (const { reject } of batch) reject(error)
     }
   }
+}
+
+/** The step of a transaction that is only a read. Etcd takes each nested transaction for a write: all members save it, and carry it out. */
+function readOf({ compare, success = [] }: Sent<'TxnRequest'>): (typeof success)[number] | undefined {
+  return !compare && success.length === 1 && success[0]!.range ? success[0] : undefined
 }

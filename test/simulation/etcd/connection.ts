@@ -72,7 +72,11 @@ export class SimulatedConnection implements Connection {
     return connection
   }
 
-  async call<M extends Method>(method: M, request: RequestOf<M>): Promise<ResponseOf<M>> {
+  call<M extends Method>(method: M, requests: readonly RequestOf<M>[]): Promise<ResponseOf<M>[]> {
+    return Promise.all(requests.map((request) => this.#call(method, request)))
+  }
+
+  async #call<M extends Method>(method: M, request: RequestOf<M>): Promise<ResponseOf<M>> {
     return new Promise<ResponseOf<M>>((resolve, reject) => {
       if (this.#ended) return reject(this.#said(this.#ended))
       const failed = (error: Error): void => {
