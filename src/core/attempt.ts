@@ -90,7 +90,8 @@ export class Attempt implements Renewable {
     this.#session.addMember(this)
     this.#request.signal?.addEventListener('abort', this.#giveUp, { once: true })
     this.#unheard = keeper.unheard
-    this.#timeout = patience.after(withinMs, () => this.#late())
+    const askedAt = patience.now()
+    this.#timeout = patience.at(askedAt + withinMs, () => this.#late(askedAt))
     this.#joining = batcher.ask(this.#join, withinMs).then(
       (standing) => {
         this.#joining = undefined
@@ -165,6 +166,10 @@ export class Attempt implements Renewable {
     else this.#session.keeper.renewNow(this)
   }
 
+  busy(): void {
+    if (this.#state === 'joining') this.#wait.answered()
+  }
+
   closeDown(error: ClosedError): void {
     this.#fail(error)
   }
@@ -230,14 +235,11 @@ export class Attempt implements Renewable {
     this.#reject(error)
   }
 
-  /**
-   * The join has had no answer in time. If the server answers others here who want the same name, it is only busy: etcd takes one join after the
-   * other.
-   */
-  #late(): void {
+  /** The join has had no answer in time. But the server may only be busy, because a crowd has asked at once. */
+  #late(askedAt: number): void {
     const { batcher, patience } = this.#session
-    const moreMs = this.#wait.prolong(batcher.answeredAt(this.claim.name))
-    if (moreMs > 0) this.#timeout = patience.after(moreMs, () => this.#late())
+    const moreMs = this.#wait.prolong(batcher.busyUntil(askedAt))
+    if (moreMs > 0) this.#timeout = patience.after(moreMs, () => this.#late(askedAt))
     else this.#silent(undefined)
   }
 

@@ -31,6 +31,8 @@ export interface Renewable extends Closable {
   ended(): void
   /** `ask`: the answer about this entry may be different now, so ask. `missed`: hints were lost, and they may have been about any entry. */
   hear(news: 'ask' | 'missed'): void
+  /** The server answers, but others are ahead of us with their commands for this name. */
+  busy?(): void
 }
 
 function isRenewable(member: Closable): member is Renewable {
@@ -89,9 +91,12 @@ export class Keeper {
   take(hint: Hint): void {
     if (hint.about === 'all') return this.missed()
     // No map by fence and name: each lock would pay for it, and hints only come when somebody waits.
-    for (const each of this.#members)
-      if (isRenewable(each) && each.fence === hint.fence && each.claim.name === hint.name) return each.hear('ask')
-    this.unheard += 1
+    for (const each of this.#members) {
+      if (!isRenewable(each) || each.claim.name !== hint.name) continue
+      if (hint.about === 'busy') each.busy?.()
+      else if (each.fence === hint.fence) return each.hear('ask')
+    }
+    if (hint.about === 'entry') this.unheard += 1
   }
 
   /** Something may have happened to any entry. */

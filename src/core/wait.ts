@@ -84,12 +84,12 @@ export class Wait {
     return Math.min(this.#session.options.requestTimeoutMs, this.until - this.#answeredAt)
   }
 
-  /** The join is late, and the server last answered somebody else `at` that time. @returns how much longer the join may take */
+  /** The join is late, and the server was busy with others until `at`. @returns how much longer the join may take */
   prolong(at: number): number {
-    if (at <= this.#answeredAt) return 0
-    this.answered()
-    this.#answeredAt = at
-    return Math.min(at + this.#session.options.requestTimeoutMs, this.until) - this.#session.patience.now()
+    if (at > this.#answeredAt) this.answered(at)
+    return (
+      Math.min(this.#answeredAt + this.#session.options.requestTimeoutMs, this.until) - this.#session.patience.now()
+    )
   }
 
   /** The last attempt had a place or a lease, and it is gone. @throws if there is no time for another one */
@@ -143,8 +143,8 @@ export class Wait {
     this.#telling ??= tellOfWait(this.#session, this.#request, this.#caller, this)
   }
 
-  answered(): void {
-    this.#answeredAt = this.#session.patience.now()
+  answered(at: number = this.#session.patience.now()): void {
+    this.#answeredAt = at
     this.#isAnswered = true
     this.#silentSince = undefined
     this.#cause = undefined

@@ -80,7 +80,8 @@ export class RegisterBackend implements Backend {
     if (now - this.#checkedAt < CHECK_MS) return false
     this.#checkedAt = now
     const oldest = [...this.#documents.values()].reduce((first, { askedAt }) => Math.min(first, askedAt), Infinity)
-    const isDead = Math.max(now - Math.max(oldest, this.#answeredAt), this.#answeredTo - oldest) >= silentMs / 2
+    // The request has left a little later than its command.
+    const isDead = Math.max(now - Math.max(oldest, this.#answeredAt), this.#answeredTo - oldest) >= 0.9 * silentMs
     if (isDead) this.#store.reconnect?.()
     return isDead
   }
