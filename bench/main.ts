@@ -1,16 +1,17 @@
 /**
- * `npm run bench -- [start crowd redis file …] [--reps 5] [--quick]`: compares holdfast with other locks for Node.js. `start` measures a program
+ * `npm run bench -- [start crowd redis file …] [--rounds 15] [--quick]`: compares holdfast with other locks for Node.js. `start` measures a program
  * that takes one lock, and `crowd` hundreds of callers who want the same one.
  *
  * Prints a table for each kind of server; docs/bench.md says how to read it. Stores are in the folder that TMPDIR names.
  *
- * All locks take turns in every repetition, in new processes and at a new server, so a slow phase of the machine affects all of them. The
- * time beside holdfast is computed within each repetition, before any median is taken.
+ * Each lock has its own processes, and all use the same server. They take turns of half a second, so a slow phase of the machine affects all
+ * of them. The time beside holdfast is computed within each round, before any median is taken.
  */
 import { mkdtempSync, rmSync } from 'node:fs'
 import os from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { createConnection } from 'mysql2/promise'
 import { DatabaseServer, MARIADB, MONGODB, SYNCED_POSTGRES } from '../test/kit/database.ts'
 import { Etcd } from '../test/kit/etcd.ts'
 import { startMariadb } from '../test/kit/mariadb.ts'
@@ -22,22 +23,19 @@ import { cpuOfServers } from './lib/cpu.ts'
 import { ensurePeers, pinned } from './lib/peers.ts'
 import { Worker, median } from './lib/processes.ts'
 import { onOneMachine, onRedis, starts } from './lib/starts.ts'
+import type { Cost } from './worker.ts'
 
 interface Server {
   readonly port: number
   end(): Promise<void>
 }
 
-interface Workload {
-  readonly processes: number
-  /** Returns a number for each column: a time in µs, or a rate. */
-  readonly run: (workers: readonly Worker[]) => Promise<readonly number[]>
-  readonly columns: readonly string[]
-}
+/** The processes of one lock. The first one works alone, or holds while the others wait. */
+type Workers = readonly Worker[]
 
 const { values: options, positionals } = wordsOf(import.meta.url, {
   allowPositionals: true,
-  options: { reps: { type: 'string', default: '5' }, quick: { type: 'boolean', default: false } },
+  options: { rounds: { type: 'string', default: '15' }, quick: { type: 'boolean', default: false } },
 })
 const groups = Object.keys(GROUPS) as Group[]
 const known = ['start', 'crowd', ...groups]
@@ -48,63 +46,51 @@ if (unknown !== undefined) {
 }
 const isWanted = (word: string): boolean => positionals.length === 0 || positionals.includes(word)
 
-const REPETITIONS = Number(options.reps)
-const TIMES = options.quick ? { warmMs: 500, ms: 250 } : { warmMs: 2000, ms: 1000 }
+const ROUNDS = options.quick ? 1 : Number(options.rounds)
+const TURN = { ms: 500 }
+/** Before the first round, because the compiler is still at work. */
+const WARM = { ms: options.quick ? 500 : 8000 }
+/** A measurement that takes longer has failed. */
+const LIMIT_MS = 120_000
 
-const WORKLOADS: readonly Workload[] = [
-  {
-    processes: 1,
-    run: ([worker]) => worker!.ask('one', TIMES),
-    columns: ['the first 1,000 locks, µs each', 'one lock at a time, µs'],
-  },
-  {
-    processes: 1,
-    async run([worker]) {
-      await worker!.ask('cost', { ms: TIMES.warmMs })
-      const before = cpuOfServers([worker!.pid])
-      const { pairs, us } = await worker!.ask<{ readonly pairs: number; readonly us: number }>('cost', TIMES)
-      return [us / pairs, (cpuOfServers([worker!.pid]) - before) / pairs]
-    },
-    columns: ['its CPU time in the process, µs', 'in the server, µs'],
-  },
-  {
-    processes: 1,
-    run: async ([worker]) => [await worker!.ask('names', TIMES)],
-    columns: ['64 names at once, pairs/s'],
-  },
-  { processes: 3, run: (workers) => handOvers(workers, 10), columns: ['10 waiters, hand-overs/s'] },
-  { processes: 3, run: (workers) => handOvers(workers, 100), columns: ['100 waiters, hand-overs/s'] },
+const COLUMNS = [
+  'one lock at a time, µs',
+  'its CPU time in the process, µs',
+  'in the server, µs',
+  '64 names at once, locks/s',
 ]
-
 const CROWD_PROCESSES = 50
+const CROWDS = [100, 500, 1000]
+/** Each round of a crowd takes up to a minute. */
+const CROWD_ROUNDS = Math.min(ROUNDS, 3)
 
-/** How long it takes until so many callers have all had the same lock. In seconds. */
-const crowdOf = (callers: number): Workload => ({
-  processes: CROWD_PROCESSES,
-  async run(workers) {
-    // Starting so many programs on a few cores takes longer than the locks.
-    for (const worker of workers) await worker.ask('warm')
-    const start = performance.now()
-    await Promise.all(workers.map((worker) => worker.ask('crowd', { count: callers / CROWD_PROCESSES })))
-    return [(performance.now() - start) / 1000]
-  },
-  columns: [`${callers} callers, s`],
-})
+/** The time of a free lock, and its CPU time in the process and in the server. @param all the processes that are not servers */
+async function costOf(worker: Worker, all: Workers): Promise<number[]> {
+  const pids = all.map(({ pid }) => pid)
+  const before = cpuOfServers(pids)
+  const { pairs, us, cpuUs } = await worker.ask<Cost>('one', TURN)
+  return [us, cpuUs / pairs, (cpuOfServers(pids) - before) / pairs]
+}
 
 /** One process holds a name, and two others wait for it, with half of the waiters each. Then each waiter releases as soon as it holds. */
-async function handOvers([holder, ...others]: readonly Worker[], count: number): Promise<[number]> {
-  const rates: number[] = []
-  for (const end = performance.now() + 3 * TIMES.warmMs; performance.now() < end || rates.length < 3;) {
-    await holder!.ask('hold')
-    await Promise.all(others.map((worker) => worker.ask('wait', { count: count / others.length })))
-    await sleep(100 + count / 2)
-    const start = await holder!.ask<number>('release')
-    const served = await Promise.all(others.map((worker) => worker.ask<number>('served')))
-    rates.push((count / (Math.max(...served) - start)) * 1e9)
-  }
-  // The first rounds make the code warm.
-  return [median(rates.slice(Math.floor(rates.length / 3)))]
+async function handOvers([holder, ...others]: Workers, count: number): Promise<number> {
+  await holder!.ask('hold')
+  await Promise.all(others.map((worker) => worker.ask('wait', { count: count / others.length })))
+  await sleep(100 + count / 2)
+  const start = await holder!.ask<number>('release')
+  const served = await Promise.all(others.map((worker) => worker.ask<number>('served')))
+  return (count / (Math.max(...served) - start)) * 1e9
 }
+
+/** How long it takes until so many callers have all had the same lock. In seconds. */
+async function crowdOf(workers: Workers, callers: number): Promise<number> {
+  const start = performance.now()
+  await Promise.all(workers.map((worker) => worker.ask('crowd', { count: callers / workers.length })))
+  return (performance.now() - start) / 1000
+}
+
+/** The databases' own locks need a connection for each holder and each waiter. */
+const CONNECTIONS = 500
 
 const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
   memory: async () => [],
@@ -115,35 +101,86 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
     const etcd = await Etcd.start(3, { words: ['--heartbeat-interval=100', '--election-timeout=1000'] })
     return etcd.members.map(({ port }, place) => ({ port, end: async () => (place === 0 ? etcd.end() : undefined) }))
   },
-  postgres: async () => [await DatabaseServer.start(SYNCED_POSTGRES)],
-  mysql: async () => [(await startMariadb()).server],
+  postgres: async () => {
+    const args: typeof SYNCED_POSTGRES.args = (...place) => [
+      ...SYNCED_POSTGRES.args(...place),
+      `--max_connections=${CONNECTIONS}`,
+    ]
+    return [await DatabaseServer.start({ ...SYNCED_POSTGRES, args })]
+  },
+  mysql: async () => {
+    const { server, url } = await startMariadb()
+    const connection = await createConnection(url)
+    // The server of the tests writes each page to the disk at once.
+    await connection.query(`SET GLOBAL max_connections = ${CONNECTIONS}, GLOBAL innodb_max_dirty_pages_pct = DEFAULT`)
+    await connection.end()
+    return [server]
+  },
   mongodb: async () => [await DatabaseServer.start(MONGODB)],
 }
 const KINDS: Partial<Record<Group, typeof MARIADB>> = { postgres: SYNCED_POSTGRES, mysql: MARIADB, mongodb: MONGODB }
 
-/** Runs one workload in a new place. Afterwards everything is deleted. */
-async function sampleOf(group: Group, name: string, { processes, run, columns }: Workload): Promise<readonly number[]> {
+/** Starts the servers of a group in a new place. `use` starts processes there. Afterwards, everything is deleted. */
+async function withServers<T>(
+  group: Group,
+  use: (start: (name: string, count: number) => Promise<Workers>) => Promise<T>,
+): Promise<T> {
   const directory = mkdtempSync(join(home, 'run-'))
   const servers = await SERVERS[group]()
   const place = JSON.stringify({ directory, ports: servers.map(({ port }) => port) })
-  const workers: Worker[] = []
+  const all: Worker[] = []
   try {
-    for (let count = 0; count < processes; count += 1) workers.push(await Worker.start(group, name, place))
-    return await run(workers)
-  } catch (error) {
-    console.error(`failed: ${name}, ${columns.join()}: ${String(error).split('\n', 3).join(' ')}`)
-    return columns.map(() => Number.NaN)
+    return await use(async (name, count) => {
+      for (let started = 0; started < count; started += 1) all.push(await Worker.start(group, name, place))
+      return all.slice(-count)
+    })
   } finally {
-    for (const worker of workers) await worker.end()
+    await Promise.all(all.map((worker) => worker.end()))
     for (const server of servers) await server.end()
     rmSync(directory, { recursive: true, force: true })
   }
 }
 
-async function tableOf(group: Group): Promise<string> {
-  const measures = WORKLOADS.map((workload) => (name: string) => sampleOf(group, name, workload))
-  const columns = WORKLOADS.flatMap((workload) => workload.columns)
-  return compared(group, Object.keys(GROUPS[group]), measures, columns)
+function tableOf(group: Group): Promise<string> {
+  return withServers(group, async (start) => {
+    const names = Object.keys(GROUPS[group])
+    const workers = new Map<string, Workers>()
+    for (const name of names) {
+      const own = await start(name, 3)
+      workers.set(name, own)
+      // The processes that wait need warm code, too. Each has names of its own.
+      await Promise.all(own.map((worker) => worker.ask('names', WARM)))
+      await own[0]!.ask('one', WARM)
+    }
+    const first = (name: string): Worker => workers.get(name)![0]!
+    // Processes share no lock in memory.
+    const waiters = group === 'memory' ? [] : [10, 100]
+    const measures = [
+      (name: string) => costOf(first(name), [...workers.values()].flat()),
+      async (name: string) => [await first(name).ask<number>('names', TURN)],
+      ...waiters.map((count) => async (name: string) => [await handOvers(workers.get(name)!, count)]),
+    ]
+    return compared(group, names, measures, [...COLUMNS, ...waiters.map((count) => `${count} waiters, hand-overs/s`)])
+  })
+}
+
+/** The first crowd meets cold code. It does not count, but it must get through as well. */
+function crowdRowOf(group: Group): Promise<string> {
+  return withServers(group, async (start) => {
+    const workers = await start(`${group}:`, CROWD_PROCESSES)
+    await bounded(crowdOf(workers, 500))
+    const seconds = CROWDS.map((): number[] => [])
+    for (let round = 0; round < CROWD_ROUNDS; round += 1)
+      for (const [index, callers] of CROWDS.entries()) seconds[index]!.push(await bounded(crowdOf(workers, callers)))
+    return rowOf([`\`${group}:\``, ...seconds.map((each) => short(median(each)))])
+  })
+}
+
+function bounded<T>(work: Promise<T>): Promise<T> {
+  const late = sleep(LIMIT_MS, undefined, { ref: false }).then(() => {
+    throw new Error(`a measurement took more than ${LIMIT_MS / 1000} s`)
+  })
+  return Promise.race([work, late])
 }
 
 /** @param measures return the numbers of one contestant for some of the columns */
@@ -153,15 +190,15 @@ async function compared(
   measures: readonly ((name: string) => Promise<readonly number[]>)[],
   columns: readonly string[],
 ): Promise<string> {
-  /** For each repetition, the numbers of each contestant. */
+  /** For each round, the numbers of each contestant. */
   const samples: (readonly number[])[][] = []
-  for (let round = 0; round < REPETITIONS; round += 1) {
-    console.error(`${title}: round ${round + 1} of ${REPETITIONS}`)
+  for (let round = 0; round < ROUNDS; round += 1) {
+    console.error(`${title}: round ${round + 1} of ${ROUNDS}`)
     const own = names.map((): number[] => [])
     for (const measure of measures)
       for (let turn = 0; turn < names.length; turn += 1) {
         const index = (round + turn) % names.length
-        own[index]!.push(...(await measure(names[index]!)))
+        own[index]!.push(...(await bounded(measure(names[index]!))))
       }
     samples.push(own)
   }
@@ -170,12 +207,19 @@ async function compared(
       const value = short(median(samples.map((own) => own[index]![at]!)))
       const quotients = samples.map((own) => own[index]![at]! / own[0]![at]!)
       const times = median(column.endsWith('/s') ? quotients.map((each) => 1 / each) : quotients)
-      return index === 0 ? value : `${value} (${short(times)}×)`
+      return index === 0 || Number.isNaN(times) ? value : `${value} (${short(times)}×)`
     })
     return [index === 0 ? `**\`${name}\`**` : name, ...cells]
   })
-  const head = ['', ...columns]
-  return [head, head.map(() => '---'), ...rows].map((cells) => `| ${cells.join(' | ')} |\n`).join('')
+  return [headOf(columns), ...rows.map(rowOf), ''].join('\n')
+}
+
+function headOf(columns: readonly string[]): string {
+  return `${rowOf(['', ...columns])}\n|---|${'---:|'.repeat(columns.length)}`
+}
+
+function rowOf(cells: readonly string[]): string {
+  return `| ${cells.join(' | ')} |`
 }
 
 /** Three significant digits: `0.0312`, `4.56`, `12,300`. */
@@ -197,16 +241,8 @@ if (isWanted('start')) {
 }
 const isInstalled = (group: Group): boolean => !KINDS[group] || !DatabaseServer.missing(KINDS[group])
 if (isWanted('crowd')) {
-  const crowds = [100, 500].map(crowdOf)
-  const measures = crowds.map((each) => (name: string) => sampleOf(name.slice(0, -1) as Group, name, each))
-  const names = groups.filter((group) => group !== 'memory' && isInstalled(group)).map((group) => `${group}:`)
-  console.log(
-    await compared(
-      'crowd',
-      names,
-      measures,
-      crowds.flatMap(({ columns }) => columns),
-    ),
-  )
+  console.log(headOf(CROWDS.map((callers) => `${short(callers)} callers, s`)))
+  for (const group of groups) if (group !== 'memory' && isInstalled(group)) console.log(await crowdRowOf(group))
+  console.log()
 }
 for (const group of groups) if (isWanted(group) && isInstalled(group)) console.log(await tableOf(group))

@@ -13,14 +13,16 @@ const contestant = await contestants[name]!(JSON.parse(place) as Place)
 const NAMES = 64
 /** After this many operations, timers and sockets get a turn. A store that answers at once would starve them. */
 const BATCH = 32
-const FIRST = 1000
-/** On a busy machine, a fixed time is not enough to make the code warm. */
-const WARM_PAIRS = 20_000
 
-/** Times before `warmMs` are not measured, because the compiler is still at work. */
-interface Times {
-  readonly warmMs: number
+interface Turn {
   readonly ms: number
+}
+
+/** How many pairs there were, the median of their times, and the CPU time of this process for all of them. */
+export interface Cost {
+  readonly pairs: number
+  readonly us: number
+  readonly cpuUs: number
 }
 
 let held: unknown
@@ -28,36 +30,20 @@ let waiting: readonly Promise<number>[] = []
 
 serve(
   {
-    /** One pair after the other, on a name that no other process wants. Returns the mean of the first pairs, and the median of later ones. */
-    async one({ warmMs, ms }: Times) {
-      const locker = contestant.locker('bench')
-      const first = await pairsFor(locker, warmMs, FIRST)
-      await warm(warmMs, async (ms) => (await pairsFor(locker, ms)).length)
-      const took = await pairsFor(locker, ms)
-      return [(first.reduce((sum, each) => sum + each) / first.length) * 1e3, median(took) * 1e3]
+    /** One pair after the other, on a name that no other process wants. */
+    async one({ ms }: Turn): Promise<Cost> {
+      const before = process.cpuUsage()
+      const took = await pairsFor(lockerOf('one'), ms)
+      const { user, system } = process.cpuUsage(before)
+      return { pairs: took.length, us: median(took) * 1e3, cpuUs: user + system }
     },
 
     /** 64 tasks, each on a name of its own, one pair after the other. */
-    async names({ warmMs, ms }: Times) {
-      const lockers = Array.from({ length: NAMES }, (_, index) => contestant.locker(`name-${index}`))
-      await warm(warmMs, (ms) => tasksFor(lockers, ms))
+    async names({ ms }: Turn) {
+      const lockers = Array.from({ length: NAMES }, (_, index) => lockerOf(`name-${index}`))
       const start = performance.now()
       const pairs = await tasksFor(lockers, ms)
       return (pairs / (performance.now() - start)) * 1e3
-    },
-
-    /** Pairs on one name. Returns how many there were, and how much CPU time of this process they took, in microseconds. */
-    async cost({ ms }: Times) {
-      const before = process.cpuUsage()
-      const { length: pairs } = await pairsFor(contestant.locker('bench'), ms)
-      const { user, system } = process.cpuUsage(before)
-      return { pairs, us: user + system }
-    },
-
-    /** One pair, on a name that nobody else wants. */
-    async warm() {
-      const locker = contestant.locker(`warm-${process.pid}`)
-      await locker.release(await locker.acquire())
     },
 
     /** So many callers want one name once. */
@@ -92,17 +78,15 @@ serve(
   () => contestant.close(),
 )
 
-/** Run pairs until the code is warm. `run` runs pairs for some milliseconds, and returns their number. */
-async function warm(warmMs: number, run: (ms: number) => Promise<number>): Promise<void> {
-  const start = performance.now()
-  let pairs = await run(warmMs)
-  while (pairs < WARM_PAIRS && performance.now() - start < 3 * warmMs) pairs += await run(warmMs / 4)
+/** For a name that only this process wants. */
+function lockerOf(name: string): Locker {
+  return contestant.locker(`${name}-${process.pid}`)
 }
 
 /** The duration of each pair, in milliseconds. */
-async function pairsFor(locker: Locker, ms: number, most = Infinity): Promise<number[]> {
+async function pairsFor(locker: Locker, ms: number): Promise<number[]> {
   const took: number[] = []
-  for (const end = performance.now() + ms; performance.now() < end && took.length < most; await nextTurn()) {
+  for (const end = performance.now() + ms; performance.now() < end; await nextTurn()) {
     let last = performance.now()
     for (let index = 0; index < BATCH && last < end; index += 1) {
       await locker.release(await locker.acquire())

@@ -175,6 +175,28 @@ const verrouIn = (client: 'pg' | 'mysql2', urlOf: (place: Place) => string): Ope
     return [knexStore({ connection: knex }).factory(), () => knex.destroy()]
   })
 
+/** InnoDB undoes a statement now and then if several want one row. These locks leave the retry to their user. */
+function despiteDeadlocks(open: Open): Open {
+  const again = async (ask: () => unknown): Promise<unknown> => {
+    try {
+      return await ask()
+    } catch (error) {
+      if (!String(error).includes('Deadlock found')) throw error
+      return again(ask)
+    }
+  }
+  return async (place) => {
+    const contestant = await open(place)
+    return {
+      locker(name) {
+        const locker = contestant.locker(name)
+        return { acquire: () => again(() => locker.acquire()), release: (held) => again(() => locker.release(held)) }
+      },
+      close: () => contestant.close(),
+    }
+  }
+}
+
 export const ETCD: Readonly<Record<string, Open>> = {
   'etcd:': holdfast((place) => `etcd://${hostsOf(place)}`),
   etcd3,
@@ -187,9 +209,9 @@ export const POSTGRES: Readonly<Record<string, Open>> = {
 }
 export const MYSQL: Readonly<Record<string, Open>> = {
   'mysql:': holdfast(mysqlAt),
-  '`INSERT`, `DELETE`': rowInMysql,
+  '`INSERT`, `DELETE`': despiteDeadlocks(rowInMysql),
   '`GET_LOCK`': getLock,
-  verrou: verrouIn('mysql2', mysqlAt),
+  verrou: despiteDeadlocks(verrouIn('mysql2', mysqlAt)),
 }
 export const MONGODB: Readonly<Record<string, Open>> = {
   'mongodb:': holdfast(mongodbAt),

@@ -44,13 +44,11 @@ export const POSTGRES: Kind = {
     ...['-D', directory, '-U', 'test', '-A', 'trust', '-E', 'UTF8', '--no-locale', '--no-sync'],
   ],
   args: (directory, port) => {
-    // In a benchmark, 100 waiters of an advisory lock take a connection each.
-    const connections = 'max_connections=200'
     const settings = [
       'listen_addresses=127.0.0.1',
       `port=${port}`,
       'unix_socket_directories=',
-      connections,
+      'max_connections=200',
       'fsync=off',
     ]
     return ['-D', directory, ...settings.flatMap((setting) => ['-c', setting])]
