@@ -19,6 +19,8 @@ import { describeWho } from './who.ts'
 
 /** Ask who holds the lock this long before the caller gives up. */
 const FIND_HOLDER_MS = 500
+/** A join gets through any crowd within this time. If not, this process is too far away to ever win a race, and its caller should hear of that. */
+const CROWD_MS = 60_000
 
 /**
  * The entry, if it holds. Otherwise:
@@ -90,8 +92,7 @@ export class Attempt implements Renewable {
     this.#session.addMember(this)
     this.#request.signal?.addEventListener('abort', this.#giveUp, { once: true })
     this.#unheard = keeper.unheard
-    const askedAt = patience.now()
-    this.#timeout = patience.at(askedAt + withinMs, () => this.#late(askedAt))
+    this.#timeout = patience.after(withinMs, () => this.#late())
     this.#joining = batcher.ask(this.#join, withinMs).then(
       (standing) => {
         this.#joining = undefined
@@ -167,7 +168,8 @@ export class Attempt implements Renewable {
   }
 
   busy(): void {
-    if (this.#state === 'joining') this.#wait.answered()
+    if (this.#state === 'joining' && this.#wait.waitedMs < Math.min(this.#request.waitMs, CROWD_MS))
+      this.#wait.answered()
   }
 
   closeDown(error: ClosedError): void {
@@ -235,11 +237,14 @@ export class Attempt implements Renewable {
     this.#reject(error)
   }
 
-  /** The join has had no answer in time. But the server may only be busy, because a crowd has asked at once. */
-  #late(askedAt: number): void {
+  /**
+   * The join has had no answer in time. If the server answers others here who want the same name, it is only busy: etcd takes one join after the
+   * other.
+   */
+  #late(): void {
     const { batcher, patience } = this.#session
-    const moreMs = this.#wait.prolong(batcher.busyUntil(askedAt))
-    if (moreMs > 0) this.#timeout = patience.after(moreMs, () => this.#late(askedAt))
+    const moreMs = this.#wait.prolong(batcher.answeredAt(this.claim.name))
+    if (moreMs > 0) this.#timeout = patience.after(moreMs, () => this.#late())
     else this.#silent(undefined)
   }
 

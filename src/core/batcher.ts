@@ -6,7 +6,7 @@
  * token, so that the coordinator finds the entry if the first command was carried out. With a new token, that entry would be in its way.
  */
 import type { Backend, Command, Outcome } from '../contract.ts'
-import { BackendError } from '../contract.ts'
+import { BackendError, nameOf } from '../contract.ts'
 import type { Appointment } from '../time/agenda.ts'
 import type { Patience } from '../time/patience.ts'
 
@@ -21,6 +21,8 @@ const PART = 1 / 4
 const PART_OF_NEW = 0.9
 /** Being silent for this long is normal for a busy server or a busy process. */
 const SILENCE_MIN_MS = 250
+/** For how many names the time of the last answer is remembered. */
+const NAMES_MAX = 10_000
 
 interface AskedCommand {
   readonly command: Command
@@ -47,8 +49,7 @@ export class Batcher {
   #connection = 0
   /** How long the last answer took; `Infinity` while a connection is new. */
   #tookMs = Infinity
-  /** The last answer that took more than half of the time for a request. */
-  #slow = { at: -Infinity, tookMs: 0 }
+  readonly #answeredAt = new Map<string, number>()
 
   constructor(backend: Backend, patience: Patience, requestTimeoutMs: number) {
     this.#backend = backend
@@ -76,12 +77,9 @@ export class Batcher {
     return this.#interrupted.has(command)
   }
 
-  /**
-   * Until when the server was busy with other commands, by the clock of patience. That excuses it only for as long as their answers took: one shard may
-   * be slow, and another one dead.
-   */
-  busyUntil(askedAt: number): number {
-    return Math.min(this.#slow.at, askedAt + this.#slow.tookMs)
+  /** When a join or a renewal for `name` was last answered, by the clock of patience. */
+  answeredAt(name: string): number {
+    return this.#answeredAt.get(name) ?? -Infinity
   }
 
   /** Carry out a list now. */
@@ -108,9 +106,9 @@ export class Batcher {
       outcome.then(
         (answer) => {
           settle()
-          const tookMs = this.#patience.now() - sentAt
-          if (connection === this.#connection) this.#tookMs = tookMs
-          if (tookMs > this.#requestTimeoutMs / 2) this.#slow = { at: sentAt + tookMs, tookMs }
+          const now = this.#patience.now()
+          if (connection === this.#connection) this.#tookMs = now - sentAt
+          if (each.command.verb === 'join' || each.command.verb === 'renew') this.#note(nameOf(each.command), now)
           each.resolve(answer as never)
         },
         (error: unknown) => {
@@ -119,6 +117,11 @@ export class Batcher {
         },
       )
     }
+  }
+
+  #note(name: string, answeredAt: number): void {
+    if (this.#answeredAt.size === NAMES_MAX) this.#answeredAt.clear()
+    this.#answeredAt.set(name, answeredAt)
   }
 
   #execute(commands: readonly Command[]): readonly Promise<unknown>[] {

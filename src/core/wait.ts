@@ -84,7 +84,7 @@ export class Wait {
     return Math.min(this.#session.options.requestTimeoutMs, this.until - this.#answeredAt)
   }
 
-  /** The join is late, and the server was busy with others until `at`. @returns how much longer the join may take */
+  /** The join is late, and the server last answered somebody else `at` that time. @returns how much longer the join may take */
   prolong(at: number): number {
     if (at > this.#answeredAt) this.answered(at)
     return (

@@ -1,6 +1,5 @@
 /** Time limits of callers count the time in which their process runs. */
 import { expect, test } from 'vitest'
-import type { Plan } from '../kit/faults.ts'
 import { outcomeOf, world } from './kit.ts'
 
 const HOUR_MS = 3_600_000
@@ -78,32 +77,29 @@ test('a server that does not answer is reported after the time limit, also besid
   expect(answer.error).toMatchObject({ code: 'UNREACHABLE' })
 })
 
-/** The server takes three seconds for each join, one after the other. */
-const oneByOne: Plan = (verb, _, n) => (verb === 'join' ? { replyMs: 3000 * n } : undefined)
-
-test('a server that works through the joins of many names is only busy', async () => {
-  const { time, locks } = world({ plan: oneByOne })
-  const names = ['a', 'b', 'c', 'd']
-  expect(await time.during(Promise.all(names.map((name) => locks.run(name, () => name))))).toEqual(names)
+test.each([
+  ['that answers others who want this lock is only busy', 'a', { state: 'held' }],
+  ['that answers only those who want another one does not answer', 'b', { code: 'UNREACHABLE' }],
+])('a server %s', async (_, wanted, outcome) => {
+  const { time, other, locks } = world({
+    plan: (verb, __, n) => (verb === 'join' && n === 2 ? { replyMs: 12_000 } : undefined),
+  })
+  const held = await Promise.all(['a', 'b'].map((name) => other.locks.acquire(name)))
+  void locks.run(wanted, () => {})
+  const late = outcomeOf(locks.acquire('a'))
+  await time.advance(13_000)
+  for (const lease of held) await lease.release()
+  await time.advance(1000)
+  expect(late.error ?? late.value).toMatchObject(outcome)
 })
 
-test.each([1, 3000])(
-  'a join that gets no answer is reported, though others get theirs after %i ms',
-  async (replyMs) => {
-    const { time, locks } = world({ plan: (_, { name }) => ({ replyMs: name.endsWith('dead') ? HOUR_MS : replyMs }) })
-    const late = outcomeOf(locks.acquire('dead'))
-    for (let n = 0; n < 10; n += 1) {
-      void locks.run(`other ${n}`, () => {})
-      await time.advance(1000)
-    }
-    expect(late.error).toMatchObject({ code: 'UNREACHABLE' })
-  },
-)
-
 test('whoever stops waiting while the server is busy with others is told that the wait is over', async () => {
-  const { time, locks } = world({ plan: oneByOne })
-  for (const name of ['a', 'b']) void locks.run(name, () => {})
-  const late = outcomeOf(locks.acquire('c', { wait: '7s' }))
+  const { time, other, locks } = world({
+    plan: (verb, __, n) => (verb === 'join' && n === 2 ? { replyMs: 12_000 } : undefined),
+  })
+  await other.locks.acquire('a')
+  void locks.run('a', () => {})
+  const late = outcomeOf(locks.acquire('a', { wait: '7s' }))
   await time.advance(7100)
   expect(late.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
 })

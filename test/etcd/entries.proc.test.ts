@@ -85,9 +85,20 @@ test('many waiters are renewed with a few calls, and etcd saves none of them', a
   const renewals = entries.slice(1).map((claim) => ({ verb: 'renew', claim, ttlMs: 60_000 }) as const)
   const answers = await Promise.all(backend.execute(renewals))
   expect(answers).toMatchObject(renewals.map((_, index) => ({ state: 'waiting', ahead: index + 1 })))
-  expect(calls.mock.calls.length).toBeLessThan(10)
+  expect(calls.mock.calls.length).toBeLessThan(12)
   expect(await saved()).toBe(before)
   for (const entry of entries) await leave(entry)
+})
+
+test('the keep-alive of a short lease waits behind one other at most', async () => {
+  const { backend, client, join, leave } = opened()
+  const entries = Array.from({ length: 8 }, (_, index) => ({ ...entryOf(`short ${index}`), ttlMs: 2000 }))
+  await Promise.all(entries.map((entry) => join(entry)))
+  const calls = vi.spyOn(client, 'callAll')
+  await Promise.all(backend.execute(entries.map((claim) => ({ verb: 'renew', claim, ttlMs: 2000 }) as const)))
+  const beats = calls.mock.calls.filter(([method]) => method === 'LeaseKeepAlive')
+  expect(Math.max(...beats.map(([, requests]) => requests.length))).toBe(2)
+  await Promise.all(entries.map((entry) => leave(entry)))
 })
 
 test('a join needs no second try because the holder that it has seen is gone', async () => {

@@ -28,18 +28,35 @@ test('callers in 50 processes all get the lock from a slow store, though they ha
   expect(new Set(await scene.during(Promise.all(calls)))).toEqual(new Set(['ran']))
 })
 
-test('whoever loses each race for a minute is not told that the server does not answer', async () => {
+test('whoever loses each race for half a minute is not told that the server does not answer', async () => {
   const scene = new Scene()
   await scene.during(locksOf(scene, scene.process()).run('a', () => {}))
-  const endsAt = scene.time.now + 60_000
+  const endsAt = scene.time.now + 30_000
   const isOver = (): boolean => scene.time.now > endsAt
   const locks = locksOf(scene, scene.process({ latencyMs: 5 }, overtaken(scene, isOver)))
   const patient = outcomeOf(locks.run('a', () => 'ran'))
   const hasty = outcomeOf(locks.run('a', { wait: '7s' }, () => {}))
   await scene.time.advance(8000)
   expect(hasty.error).toMatchObject({ code: 'WAIT_TIMEOUT' })
-  await scene.time.advance(55_000)
+  await scene.time.advance(25_000)
   expect(patient).toMatchObject({ value: 'ran' })
+})
+
+test('whoever never wins a race is told so: after a minute, or soon if it only wanted to try', async () => {
+  const scene = new Scene()
+  await scene.during(locksOf(scene, scene.process()).run('a', () => {}))
+  const locks = locksOf(
+    scene,
+    scene.process(
+      { latencyMs: 5 },
+      overtaken(scene, () => false),
+    ),
+  )
+  const [patient, trying] = [outcomeOf(locks.acquire('a')), outcomeOf(locks.tryAcquire('a'))]
+  await scene.time.advance(6000)
+  expect([patient.settled, trying.error]).toMatchObject([false, { code: 'UNREACHABLE' }])
+  await scene.time.advance(60_000)
+  expect(patient.error).toMatchObject({ code: 'UNREACHABLE' })
 })
 
 test('a store that refuses each write, though nobody else writes, is not taken for busy', async () => {
@@ -50,7 +67,7 @@ test('a store that refuses each write, though nobody else writes, is not taken f
 })
 
 test.each([1, 2, 3, 4, 5])(
-  'a join pauses for long behind a long queue, but a release does not (seed %i)',
+  'a join pauses for long behind a long queue, but a new command does not (seed %i)',
   async (seed) => {
     const scene = new Scene(seed)
     const long = { ttlMs: 600_000, waitTtlMs: 600_000, wait: true }
@@ -71,7 +88,8 @@ test.each([1, 2, 3, 4, 5])(
     expect(tries).toBeLessThan(20)
     isOver = true
     const askedAt = scene.time.now
+    expect(await scene.join(backend)).toMatchObject({ state: 'refused' })
     expect(await scene.leave(backend, holder)).toBe(true)
-    expect(scene.time.now - askedAt).toBeLessThan(20)
+    expect(scene.time.now - askedAt).toBeLessThan(30)
   },
 )

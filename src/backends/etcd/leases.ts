@@ -11,8 +11,11 @@ import type { EtcdPlace } from './keys.ts'
 
 /** A lease that has less than this share of its time is kept alive before it is used again. */
 const FRESH = 0.9
-/** How many keep-alives share one call. Etcd carries them out one after the other, and each may have to go to the leader. */
-const BEATS_MAX = 16
+/**
+ * How many keep-alives share one call: one for each second of their leases, but no more than this. Etcd carries them out one after the other, and
+ * each may have to go to a leader that is far away.
+ */
+const BEATS_MAX = 6
 
 interface Beats {
   readonly requests: { readonly id: bigint }[]
@@ -34,8 +37,8 @@ export class EtcdLeases {
   readonly #clock: ElapsedClock
   /** Leases without a key, by the time that was asked for. */
   readonly #idle = new Map<number, EtcdLease[]>()
-  /** The keep-alives that are about to be sent. */
-  #beats: Beats | undefined
+  /** The keep-alives that are about to be sent, by the length of their leases. */
+  readonly #beats = new Map<number, Beats>()
 
   constructor(client: EtcdClient, clock: ElapsedClock) {
     this.#client = client
@@ -98,16 +101,17 @@ export class EtcdLeases {
   /** Keep a lease alive. @returns `false`: it is gone @throws EtcdError `unavailable`: nobody knows whether it was kept alive */
   async beat(lease: EtcdLease): Promise<boolean> {
     const sentAt = this.#clock.now()
-    if (!this.#beats || this.#beats.requests.length === BEATS_MAX) {
+    let beats = this.#beats.get(lease.ms)
+    if (!beats || beats.requests.length >= Math.min(lease.ms / 1000, BEATS_MAX)) {
       const requests: Beats['requests'] = []
       const answers = Promise.resolve().then(() => {
-        this.#beats = undefined
+        this.#beats.clear()
         return this.#client.callAll('LeaseKeepAlive', requests)
       })
-      this.#beats = { requests, answers }
+      this.#beats.set(lease.ms, (beats = { requests, answers }))
     }
-    const index = this.#beats.requests.push({ id: lease.id }) - 1
-    const { ttl } = (await this.#beats.answers)[index]!
+    const index = beats.requests.push({ id: lease.id }) - 1
+    const { ttl } = (await beats.answers)[index]!
     if (ttl <= 0) return false
     lease.until = Math.max(lease.until, sentAt + ttl * 1000)
     return true

@@ -81,7 +81,8 @@ export class RegisterBackend implements Backend {
     this.#checkedAt = now
     const oldest = [...this.#documents.values()].reduce((first, { askedAt }) => Math.min(first, askedAt), Infinity)
     // The request has left a little later than its command.
-    const isDead = Math.max(now - Math.max(oldest, this.#answeredAt), this.#answeredTo - oldest) >= 0.9 * silentMs
+    const isSilent = now - Math.max(oldest, this.#answeredAt) >= 0.9 * silentMs
+    const isDead = isSilent || this.#answeredTo - oldest >= silentMs / 2
     if (isDead) this.#store.reconnect?.()
     return isDead
   }
