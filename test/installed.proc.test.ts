@@ -124,7 +124,7 @@ describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () =
       {
         'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
         'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, urlOf('redis')),
-        'app/orders/[id]/pay/pay.js': `export const pay = () => 'paid'`,
+        'app/orders/[id]/pay/pay.js': `export const pay = (_id) => 'paid'`,
       },
     )
     await command(`next build ${bundler}`)
