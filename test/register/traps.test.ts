@@ -87,17 +87,17 @@ test('a silent store is an error after the time limit', async () => {
   })
 })
 
-test('two do not hold at once, though the clock of one is ahead of the other', async () => {
+test('two do not hold at once, though the clock of one is ahead, and the store has none of its own', async () => {
   const scene = new Scene()
-  const [holder, other] = [0, 5000].map((aheadMs) =>
-    scene.process({}, (store) => ({
-      clocksDifferMs: 5000,
-      read: async (name) => {
-        const found = await store.read(name)
-        return { ...found, nowMs: found.nowMs + aheadMs }
-      },
-    })),
-  ) as [Backend, Backend]
+  const [holder, other] = [0, 800].map((aheadMs) => {
+    const runtime = scene.time.runtime()
+    runtime.jumpWall(aheadMs)
+    const change = (store: Store): Partial<Store> => ({
+      clocksDifferMs: 1000,
+      read: async (name) => ({ ...(await store.read(name)), nowMs: runtime.wallMs() }),
+    })
+    return scene.process({}, change, { runtime })
+  }) as [Backend, Backend]
   expect(await scene.join(holder)).toMatchObject({ state: 'held', ttlMs: 1000 })
   await scene.time.advance(900)
   expect(await scene.join(other)).toMatchObject({ state: 'refused' })
