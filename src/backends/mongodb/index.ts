@@ -185,8 +185,8 @@ class MongoStore implements Store {
   clocksDifferMs = 0
   readonly #server: Reconnecting<Place>
   #isIndexed = false
-  /** The clock of the server at the last read. Each write comes after a read. */
-  #lastMs = 0
+  /** How far the server's clock was ahead of ours at the last read, at most. A write may come a minute later. */
+  #aheadMs = 0
   /** Everybody who waits, and the name that each waits for. */
   readonly #watchers = new Map<(holders?: string) => void, string>()
   /** The last change stream that has begun. */
@@ -246,7 +246,12 @@ class MongoStore implements Store {
 
   write({ name: _id, replaces, version, text, holders, endsInMs }: Change): Promise<boolean> {
     return this.#ask(async (documents) => {
-      const document = { version, text, holders, endsAt: new Date(this.#lastMs + endsInMs) }
+      const document = {
+        version,
+        text,
+        holders,
+        endsAt: new Date(realRuntime.monotonicMs() + this.#aheadMs + endsInMs),
+      }
       if (replaces !== '')
         return (await documents.updateOne({ _id, version: replaces }, { $set: document })).matchedCount === 1
       if (!this.#isIndexed) {
@@ -346,8 +351,9 @@ class MongoStore implements Store {
   }
 
   async #hello(db: Db): Promise<Hello> {
+    const askedAt = realRuntime.monotonicMs()
     const hello = (await db.command({ hello: 1 })) as unknown as Hello
-    this.#lastMs = hello.localTime.getTime()
+    this.#aheadMs = hello.localTime.getTime() - askedAt
     if (hello.msg === 'isdbgrid') this.clocksDifferMs = CLOCKS_DIFFER_MS
     return hello
   }

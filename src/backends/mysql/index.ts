@@ -47,7 +47,8 @@ const HOLDERS = 'SELECT holders FROM holdfast WHERE name = ?'
 const ENDS_AT = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
 const INSERT = `INSERT INTO holdfast (version, text, holders, ends_at, name) VALUES (?, ?, ?, ${ENDS_AT}, ?)`
 const UPDATE = `UPDATE holdfast SET version = ?, text = ?, holders = ?, ends_at = ${ENDS_AT} WHERE name = ? AND version = ?`
-const LIST = `SELECT name FROM holdfast WHERE name > ? AND name >= ? AND name < ? AND ends_at > UTC_TIMESTAMP() ORDER BY name LIMIT 100`
+// `ends_at` has whole seconds, so a lease may last until the end of that second.
+const LIST = `SELECT name FROM holdfast WHERE name > ? AND name >= ? AND name < ? AND ends_at >= UTC_TIMESTAMP() ORDER BY name LIMIT 100`
 const FORGET = 'DELETE FROM holdfast WHERE ends_at < UTC_TIMESTAMP() - INTERVAL 1 DAY LIMIT 1000'
 /** On average, one in this many writes deletes old rows first. A process may end after a few, so nobody counts them. */
 const FORGET_AFTER = 500

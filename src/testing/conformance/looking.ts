@@ -55,6 +55,16 @@ export const looking: Sentences = {
     assert.ok(text.includes('holder'))
     assert.ok(!text.includes(holder.id) && !text.includes(entry.id))
   },
+  'list shows a lease near its end, whenever it began': async (trial) => {
+    // The first turns let the backend learn that nobody else wants the name. During one of the others, a new second begins.
+    for (const ttls of [0, 0, 0.6, 0.6, 0.6, 0.6]) {
+      const holder = await trial.held()
+      await trial.advance(ttls)
+      if (ttls > 0) assert.equal((await trial.views(trial.name)).length, 1)
+      await trial.leave(holder)
+      await trial.advance(ttls)
+    }
+  },
   'list shows the names that begin with its prefix, and no others': async (trial) => {
     const names = ['%', '*', 'a', 'ab'].map((end) => `${trial.name}:${end}`)
     for (const name of names) await trial.held({ name, ttlMs: 10 * trial.ttlMs })

@@ -1,9 +1,4 @@
-/**
- * Mistakes of the register. They are planted on purpose, and the checkers must catch them.
- *
- * The schedules do not show two rules: that leases are longer where clocks differ, and that they begin again when the store's clock is set back.
- * Their tests are in test/register.
- */
+/** Mistakes of the register. They are planted on purpose, and the checkers must catch them. */
 import type { Mutant } from '../mutant.ts'
 
 const file = 'backends/register/document.ts'
@@ -35,9 +30,21 @@ export const registerMutants: readonly Mutant[] = [
     seedsMax: 400,
   },
   {
+    name: 'clocks-are-one',
+    mistake: 'processes read different clocks of the store, and their leases are no longer for that',
+    patches: [{ file, find: 'Math.min(clocksDifferMs, CLOCKS_AGREE_MS)', replace: '0 * clocksDifferMs' }],
+    seedsMax: 1000,
+  },
+  {
     name: 'one-clock-decides',
     mistake: 'a lease ends when the clock of the store says so',
     patches: [{ file: table, find: 'return Math.max(leftMs, ', replace: 'return Math.min(leftMs, ' }],
     seedsMax: 100,
+  },
+  {
+    name: 'time-goes-back',
+    mistake: 'when the clock of the store is set back, leases last longer',
+    patches: [{ file: table, find: 'Math.min(untilEnd(place, now), keptMs)', replace: 'untilEnd(place, now)' }],
+    seedsMax: 1000,
   },
 ]
