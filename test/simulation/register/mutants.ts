@@ -32,8 +32,8 @@ export const registerMutants: readonly Mutant[] = [
   {
     name: 'clocks-are-one',
     mistake: 'processes read different clocks of the store, and their leases are no longer for that',
-    patches: [{ file, find: 'Math.min(clocksDifferMs, CLOCKS_AGREE_MS)', replace: '0 * clocksDifferMs' }],
-    seedsMax: 1000,
+    patches: [{ file, find: 'this.#options.store.clocksDifferMs ?? 0', replace: '0' }],
+    seedsMax: 5000,
   },
   {
     name: 'one-clock-decides',
