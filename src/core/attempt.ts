@@ -19,8 +19,6 @@ import { describeWho } from './who.ts'
 
 /** Ask who holds the lock this long before the caller gives up. */
 const FIND_HOLDER_MS = 500
-/** A join gets through any crowd within this time. If not, this process is too far away to ever win a race, and its caller should hear of that. */
-const CROWD_MS = 60_000
 
 /**
  * The entry, if it holds. Otherwise:
@@ -168,8 +166,7 @@ export class Attempt implements Renewable {
   }
 
   busy(): void {
-    if (this.#state === 'joining' && this.#wait.waitedMs < Math.min(this.#request.waitMs, CROWD_MS))
-      this.#wait.answered()
+    if (this.#state === 'joining') this.#wait.busy()
   }
 
   closeDown(error: ClosedError): void {

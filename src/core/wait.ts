@@ -19,6 +19,8 @@ import { describeWho } from './who.ts'
  * in `session.ts`). NFS calls this time the grace period of a server.
  */
 const HOLDERS_FIRST_MS = 2000
+/** How long a join may lose its races against others. A process that is far away may never win one, and its caller should hear of that. */
+const CROWD_MS = 60_000
 
 export class Wait {
   /** By the clock of patience, like all times here. */
@@ -90,6 +92,11 @@ export class Wait {
     return (
       Math.min(this.#answeredAt + this.#session.options.requestTimeoutMs, this.until) - this.#session.patience.now()
     )
+  }
+
+  /** The server answers, but the join has lost a race. */
+  busy(): void {
+    if (this.waitedMs < Math.min(this.#request.waitMs, CROWD_MS)) this.answered()
   }
 
   /** The last attempt had a place or a lease, and it is gone. @throws if there is no time for another one */

@@ -73,11 +73,13 @@ test('a waiter far behind reads only the front of the queue, and still learns it
 })
 
 test('many waiters are renewed with a few calls, and etcd saves none of them', async () => {
-  const { backend, client, join, leave } = opened()
+  // On the shared server, the leases of other tests end, and etcd saves that.
+  const member = forTest(await Etcd.start()).members[0]!
+  const { backend, client, join, leave } = opened(member.port)
   const entries = Array.from({ length: 49 }, () => entryOf('crowd'))
   for (const entry of entries) await join(entry)
   const saved = async (): Promise<string | undefined> => {
-    const metrics = await (await fetch(`${cluster.members[0]!.endpoint}/metrics`)).text()
+    const metrics = await (await fetch(`${member.endpoint}/metrics`)).text()
     return /^etcd_server_proposals_committed_total (\d+)$/m.exec(metrics)![1]
   }
   const before = await saved()

@@ -486,6 +486,20 @@ test.each([
   expect(connections).toBe(renewed)
 })
 
+test.each([
+  ['is kept if the whole store is slow', false],
+  ['is replaced if it answers others', true],
+])('after 700 of 1000 ms without an answer, a connection %s', async (_, answersOthers) => {
+  const scene = new Scene()
+  const backend = scene.process({}, (store) => ({
+    read: (name) => (name === 'a' ? new Promise(() => {}) : store.read(name)),
+  }))
+  scene.ask(backend).catch(() => {})
+  await scene.time.advance(700)
+  if (answersOthers) await scene.join(backend, scene.entry({ name: 'b' }))
+  expect(backend.reconnect!(1000)).toBe(answersOthers)
+})
+
 test('whoever only reads a long queue writes nothing', async () => {
   const scene = new Scene()
   const holder = scene.process()

@@ -67,7 +67,7 @@ export class Queues {
    * Put a new entry behind those that were seen.
    *
    * An entry that would hold must have seen everybody who is there. A waiter only needs somebody to stand behind, because all entries of a
-   * name have the same capacity. It takes the last one. In a crowd, the first one has left before the request arrives, again and again.
+   * name have the same capacity. It picks the last one, because in a crowd the first one is usually gone when the request arrives.
    *
    * @returns its fence, and how many are ahead. Or the queue as it is, if it is not as it was seen. `undefined`: the lease has ended
    */

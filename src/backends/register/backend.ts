@@ -80,7 +80,7 @@ export class RegisterBackend implements Backend {
     if (now - this.#checkedAt < CHECK_MS) return false
     this.#checkedAt = now
     const oldest = [...this.#documents.values()].reduce((first, { askedAt }) => Math.min(first, askedAt), Infinity)
-    // The request has left a little later than its command.
+    // Not the whole time, because a request is sent a little later than its command.
     const isSilent = now - Math.max(oldest, this.#answeredAt) >= 0.9 * silentMs
     const isDead = isSilent || this.#answeredTo - oldest >= silentMs / 2
     if (isDead) this.#store.reconnect?.()
