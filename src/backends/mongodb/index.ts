@@ -17,6 +17,7 @@ import { Reconnecting } from '../shared/reconnecting.ts'
 import { messageOf } from '../../problems.ts'
 import { Patience } from '../../time/patience.ts'
 import { realRuntime } from '../../time/runtime.ts'
+import { nextTurn } from '../../time/turn.ts'
 import { answered } from '../register/document.ts'
 import { RegisterBackend } from '../register/backend.ts'
 import type { Change, Found, Store } from '../register/store.ts'
@@ -107,9 +108,12 @@ const SIGNS: readonly Sign[] = [
   ],
 ]
 
-/** Not documented. Versions 4 to 7 of the driver read these options when they connect. */
+/** Not documented, but the same in versions 4 to 7 of the driver. */
 interface Inside {
+  /** It reads these options when it connects. */
   readonly s: { readonly options: Record<string, unknown> }
+  /** Its connections, and the requests that wait for a server. */
+  readonly topology?: { close(): void }
 }
 
 /** Options that all our clients have, whatever the user has chosen. */
@@ -215,7 +219,11 @@ class MongoStore implements Store {
           : NO_PRIMARY.has(type)
             ? new Error('there is no primary; has the replica set been initiated?')
             : undefined
-        if (isAway) lost(mongoError(this.#trouble))
+        if (!isAway) return
+        lost(mongoError(this.#trouble))
+        // Otherwise: 1. `close` waits for the server;  2. the server is back, and the driver resumes our change stream;  3. `close` ends,
+        // and the server keeps that stream for ten minutes.
+        nextTurn(() => (client as unknown as Inside).topology?.close())
       }
       // The driver closes its connections to a server that has failed.
       client.on('connectionPoolCleared', ended).on('topologyDescriptionChanged', changed)
