@@ -7,6 +7,7 @@ import type { Backend, Inspected, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import type { Clocks } from '../../src/time/runtime.ts'
+import { pause } from '../../src/time/runtime.ts'
 import { ask, handling } from '../kit/verbs.ts'
 
 interface ForgetfulServer {
@@ -104,6 +105,41 @@ test.each([
   await time.advance(2000)
   expect(lease.state).toBe(state)
   expect(await second.tryAcquire('job')).toBeUndefined()
+})
+
+test.each([
+  ['20 short locks', 20, 50],
+  ['200 short locks', 200, 50],
+  ['200 locks that it acquires after the loss', 200, 60_000],
+])('a process detects data loss within a second while it also holds %s', async (_, count, holdMs) => {
+  const time = simulatedTime()
+  const { forgetful, flush } = forgetfulServer(time.runtime())
+  const runtime = time.runtime()
+  const [busy, other] = [connect(forgetful, { runtime }), connect(forgetful, { runtime: time.runtime() })]
+  const lease = await busy.acquire('long')
+  await time.advance(1200)
+  flush()
+  await other.acquire('long')
+  const serve = async (name: string): Promise<void> => {
+    while (lease.state === 'held') await busy.run(name, () => pause(runtime, holdMs))
+  }
+  for (let index = 0; index < count; index += 1) void serve(`short:${index}`)
+  await time.advance(1000)
+  expect(lease.state).toBe('lost')
+})
+
+test('a lock that was restored after data loss does not hide the loss of newer locks', async () => {
+  const time = simulatedTime()
+  const { forgetful, flush } = forgetfulServer(time.runtime())
+  const [busy, other] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
+  const older = await Promise.all(Array.from({ length: 30 }, (_, index) => busy.acquire(`older:${index}`)))
+  const lease = await busy.acquire('newest')
+  await time.advance(200)
+  flush()
+  await time.during(Promise.all(older.map((each) => each.renew())))
+  await other.acquire('newest')
+  await time.advance(1000)
+  expect(lease.state).toBe('lost')
 })
 
 test.each(['nothing', 'an old snapshot'])(
