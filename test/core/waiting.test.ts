@@ -104,3 +104,28 @@ test('a waiter hears at once of what time will not mend, and of what may pass wh
     expect(waiting.error).toBe(cause)
   }
 })
+
+test('waiters that have queued for minutes keep their order through a pause longer than the ttl', async () => {
+  const { time, process, locks } = world()
+  const lease = await locks.acquire('a')
+  const served: string[] = []
+  const enqueue = async (label: string): Promise<ReturnType<typeof process>> => {
+    const waiter = process()
+    void waiter.locks.run('a', () => served.push(label))
+    await time.advance(100)
+    return waiter
+  }
+  const waiters = [await enqueue('first'), await enqueue('second'), await enqueue('third')]
+  await time.advance(180_000)
+  for (const { runtime } of waiters) runtime.pause()
+  await time.advance(80_000)
+  for (const { runtime } of waiters.toReversed()) {
+    runtime.continue()
+    await time.advance(100)
+  }
+  await enqueue('newcomer')
+  await time.advance(10_000)
+  await lease.release()
+  await time.advance(10_000)
+  expect(served).toEqual(['first', 'second', 'third', 'newcomer'])
+})

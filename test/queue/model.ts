@@ -119,7 +119,7 @@ export class Model {
       this.#revive(claim, now)
     const row = this.#find(claim)
     if (!row) return this.#lost(claim, now)
-    const most = this.#errs('a waiter is kept like a holder') ? ttlMs : Math.min(ttlMs, row.waitTtlMs)
+    const most = this.#errs('a waiter is kept like a holder') ? ttlMs : row.waitTtlMs
     let granted = this.#holds(row) ? ttlMs : most
     if (this.#errs('a renewal cannot lengthen')) granted = Math.min(granted, row.ttlMs)
     const until = now.monotonicMs + granted

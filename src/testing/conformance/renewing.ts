@@ -62,6 +62,14 @@ export const renewing: Sentences = {
     await trial.advance(0.75)
     await trial.stands(waiter, 'lost')
   },
+  'a waiter is kept for its waitTtlMs, even if it asks for less': async (trial) => {
+    await trial.held({ ttlMs: 10 * trial.ttlMs })
+    const waiter = await trial.waiting({ ttlMs: trial.ttlMs / 4, waitTtlMs: 1.5 * trial.ttlMs })
+    await trial.advance(1)
+    await trial.stands(waiter, 'waiting')
+    await trial.advance(1)
+    await trial.stands(waiter, 'waiting')
+  },
   'a waiter that is not renewed loses its place, and those behind it move up': async (trial) => {
     const holder = await trial.held({ ttlMs: 10 * trial.ttlMs })
     const dead = await trial.waiting({ waitTtlMs: trial.ttlMs / 2 })
