@@ -61,14 +61,19 @@ local function check(key, fence, mode, keep)
 end
 `
 
-/** A script that checks the token and then runs `body`. `body` sees only its own `KEYS` and `ARGV`. */
+/**
+ * A script that checks the token and then runs `body`. `body` sees only its own `KEYS` and `ARGV`.
+ *
+ * The key of the tokens comes last, because a sharding proxy routes a script by its first key, and
+ * the script must run where the data is.
+ */
 function guarded(body: string): Script {
   return scriptOf(`${CHECK}
-local refused = check(KEYS[1], ARGV[1], ARGV[2], ARGV[3])
+local refused = check(KEYS[#KEYS], ARGV[1], ARGV[2], ARGV[3])
 if refused then return refused end
 return (function(KEYS, ARGV)
 ${body}
-end)({ unpack(KEYS, 2) }, { unpack(ARGV, 4) })`)
+end)({ unpack(KEYS, 1, #KEYS - 1) }, { unpack(ARGV, 4) })`)
 }
 
 const NOTHING = guarded(`return 'OK'`)
@@ -163,7 +168,7 @@ export class RedisGuard {
     for (const key of keys) checkString(key, 'a key')
     const words = [String(fence), mode, String(this.#keepMs), ...args.map(textOf)]
     try {
-      return await this.#run(script, [keyOf(name), ...keys], words)
+      return await this.#run(script, [...keys, keyOf(name)], words)
     } catch (error) {
       const newest = /^STALEFENCE (\d+)/.exec(messageOf(error))?.[1]
       throw newest ? new StaleFenceError(name, fence, BigInt(newest), { cause: error }) : error
