@@ -56,7 +56,9 @@ describe.skipIf(isMissing)('postgres', () => {
 
 describe.skipIf(hasNoPooler)('postgres', () => {
   // It delivers no notifications.
-  conforms('through PgBouncer', () => inRealTime(() => postgresAt(parsePostgresUrl(url(bouncer)))), { but: hinting })
+  conforms('through PgBouncer', () => inRealTime(() => postgresAt(parsePostgresUrl(url(bouncer)))), {
+    skip: Object.keys(hinting),
+  })
 })
 
 const database = new PGlite()

@@ -1,7 +1,7 @@
 /** How commands are sent: which commands share a call of the script, and in which order. */
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
-import type { RunScript } from '../../src/backends/redis/connection.ts'
+import type { Client, RunScript } from '../../src/backends/redis/connection.ts'
 import { clientOf, runnerOf } from '../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../src/backends/redis/index.ts'
 import { Naming } from '../../src/backends/redis/keys.ts'
@@ -12,34 +12,54 @@ import { connect } from '../kit/connect.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
 import { RedisServer } from '../kit/redis.ts'
 import { verbsOf } from '../kit/verbs.ts'
+import type { Runtime } from '../../src/time/runtime.ts'
 import { realRuntime } from '../../src/time/runtime.ts'
 import { staged, setClock, START_MS, watched } from './staged.ts'
 
 const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
 
+/** Keeps the periodic data-loss check, which sends calls of its own, out of the counts. */
+const withoutTimers: Runtime = { ...realRuntime, after: () => ({ cancel() {} }) }
+
 function entry(name: string, id: string): Entry {
   return { name, id, weight: 1, capacity: 1, ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
 }
 
-test('acquisitions of one turn are one call, and a burst leaves in parts of 32', async () => {
-  const sent: number[] = []
-  const client = watched(clientOf(admin), (_, _keys, args) =>
-    sent.push(args.filter((each) => each === 'join' || each === 'leave').length),
-  )
-  const locks = forTest(connect(new RedisBackend(client)))
+test('each name has its own call, and a burst is pipelined in parts of 32', async () => {
+  const keyCounts = new Set<number>()
+  const pipelines: number[] = []
+  let calls = 0
+  const watchedClient = watched(clientOf(admin), (_, keys) => {
+    calls += 1
+    keyCounts.add(keys.length)
+  })
+  const client: Client = {
+    ...watchedClient,
+    async open(...args) {
+      const connection = await watchedClient.open(...args)
+      const pipeline = (send: () => void): void => {
+        const before = calls
+        connection.pipeline!(send)
+        pipelines.push(calls - before)
+      }
+      return { ...connection, pipeline }
+    },
+  }
+  const locks = forTest(connect(new RedisBackend(client), { runtime: withoutTimers }))
   await locks.run('first', () => {})
-  sent.length = 0
+  keyCounts.clear()
   const acquire = (count: number) => Promise.all(Array.from({ length: count }, (_, n) => locks.acquire(`name-${n}`)))
-  for (const [count, calls] of [
+  for (const [count, expected] of [
     [20, [20]],
     [50, [32, 18]],
   ] as const) {
     const leases = await acquire(count)
-    expect(sent.splice(0)).toEqual(calls)
+    expect(pipelines.splice(0)).toEqual(expected)
     expect(new Set(leases.map(({ name }) => name)).size).toBe(count)
     expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(Array(count).fill('released'))
-    expect(sent.splice(0)).toEqual(calls)
+    expect(pipelines.splice(0)).toEqual(expected)
   }
+  expect([...keyCounts]).toEqual([4])
 })
 
 test('a key with other text in it fails no other name of the same list', async () => {
@@ -124,12 +144,14 @@ function observed(sender: Partial<Sender>, before: (names: readonly string[]) =>
   const run = runnerOf(admin)
   const naming = new Naming()
   const calls: string[][] = []
+  const sizes: number[] = []
   const requests = new Requests(
     Object.assign(sender, {
-      cluster: sender.cluster ?? false,
+      pipeline: (send: () => void) => send(),
       run: async (...[script, keys, args]: Parameters<RunScript>) => {
         const names = keys.flatMap((key) => naming.nameOf(key) ?? [])
         calls.push(names)
+        sizes.push(args.filter((word) => word === 'join').length)
         await before(names)
         return run(script, keys, args)
       },
@@ -141,13 +163,13 @@ function observed(sender: Partial<Sender>, before: (names: readonly string[]) =>
   )
   const join = (...names: string[]): Promise<unknown>[] =>
     requests.ask(names.map((name) => ({ verb: 'join', entry: entry(name, 'id') })))
-  return { calls, join }
+  return { calls, sizes, join }
 }
 
-test('in a cluster there is one call for each name, so a slow node delays only its own', async () => {
+test('there is one call for each name, so a slow shard delays only its own names', async () => {
   await setClock(admin, START_MS)
   const slow = latch()
-  const { calls, join } = observed({ cluster: true }, async ([name]) => void (name === 'slow' && (await slow.opened)))
+  const { calls, join } = observed({}, async ([name]) => void (name === 'slow' && (await slow.opened)))
   const [first, delayed, last] = join('a', 'slow', 'b', 'a') as [Promise<unknown>, Promise<unknown>, Promise<unknown>]
   expect(calls).toEqual([['a'], ['slow'], ['b']])
   await Promise.all([first, last])
@@ -167,14 +189,14 @@ test('while replicas are waited for, commands gather, and later ones do not over
   sender.blocked = undefined
   answers.push(...join('c'))
   await Promise.all(answers)
-  expect(calls).toEqual([['a', 'b', 'c']])
+  expect(calls).toEqual([['a'], ['b'], ['c']])
   await admin.flushall()
 })
 
 test('many commands are several calls, because a server does nothing else meanwhile', async () => {
   await setClock(admin, START_MS)
-  const { calls, join } = observed({})
-  await Promise.all(join(...Array.from({ length: 1100 }, (_, n) => `many-${n}`)))
-  expect(calls.map(({ length }) => length)).toEqual([500, 500, 100])
+  const { sizes, join } = observed({})
+  await Promise.all(join(...Array.from({ length: 1100 }, () => 'many')))
+  expect(sizes).toEqual([500, 500, 100])
   await admin.flushall()
 })

@@ -60,6 +60,11 @@ export interface Events {
 /** A connection. Answers are numbers, text, and lists of them. */
 export interface Connection {
   readonly run: RunScript
+  /**
+   * Calls `send`, and writes all of its requests with one system call. Absent if the driver
+   * pipelines by itself.
+   */
+  readonly pipeline?: (send: () => void) => void
   /** Sends a command without a key to every primary of a cluster. Returns one answer for each. */
   everywhere(...command: string[]): Promise<unknown[]>
   /** Yields the matching keys in batches, as the server has them. Some may come twice. */
@@ -157,7 +162,7 @@ interface IoRedisConnection extends IoRedisLike {
   disconnect(): void
   duplicate(...options: object[]): unknown
   /** Only a single connection has this. */
-  readonly stream?: { unref(): void }
+  readonly stream?: { unref(): void; cork(): void; uncork(): void }
   readonly options?: {
     readonly db?: number
     readonly Connector?: unknown
@@ -271,6 +276,15 @@ async function openIoRedis(connection: IoRedisConnection, events: Events, closin
   const inCluster = whileMoving(runIo(connection))
   return {
     run: connection.isCluster ? (...call) => inCluster(...call).catch(explained) : runIo(connection),
+    pipeline(send) {
+      const { stream } = connection
+      stream?.cork()
+      try {
+        send()
+      } finally {
+        stream?.uncork()
+      }
+    },
     everywhere: (command, ...args) => Promise.all(primaries().map((node) => node.call(command, ...args))),
     async *scan(pattern) {
       for (const node of primaries()) yield* scanNode(pattern, (command, ...args) => node.call(command, ...args))

@@ -2,6 +2,7 @@
  * Sends scripts whose answers count only when enough replicas have the data.
  *
  * WAIT counts what was written on its own connection, and blocks that connection. So it follows the script on its own connection.
+ * Calls that are pipelined together share one WAIT.
  * While it blocks, `Requests` gathers the next commands (`blocked`).
  *
  * Holders and waiters rely on their leases. Without the replicas, nobody knows whether a lease survives the loss of the server, so the
@@ -13,18 +14,23 @@ import { BackendError } from '../../contract.ts'
 import type { Reconnecting } from '../shared/reconnecting.ts'
 import type { Connection, Script } from './connection.ts'
 import { redisError } from './errors.ts'
+import type { Sender } from './requests.ts'
+import { createPipeline } from './requests.ts'
 
-export class Replicated {
-  readonly cluster = false
+export class Replicated implements Sender {
+  readonly pipeline: Sender['pipeline']
   /** Set while an answer is outstanding. Resolves with the last one. */
   blocked: Promise<void> | undefined
   readonly #server: Reconnecting<Connection>
   readonly #replicas: number
   readonly #timeoutMs: number
+  /** The WAIT that is scheduled on a connection but not sent yet. */
+  readonly #unsentWaits = new Map<Connection, Promise<unknown>>()
 
   /** @param server a connection that nothing else is sent on */
   constructor(server: Reconnecting<Connection>, replicas: number, timeoutMs: number) {
     this.#server = server
+    this.pipeline = createPipeline(server)
     this.#replicas = replicas
     this.#timeoutMs = timeoutMs
   }
@@ -33,7 +39,7 @@ export class Replicated {
     let waited: Promise<unknown> | undefined
     const said = this.#server.use((connection) =>
       connection.run(script, keys, args, () => {
-        waited = this.#wait(connection)
+        waited = this.#scheduleWait(connection)
       }),
     )
     const over: Promise<void> = Promise.allSettled([this.blocked, said])
@@ -48,6 +54,18 @@ export class Replicated {
     if (got instanceof Error) throw got
     if (Number(got) >= this.#replicas) return answers
     return answers.map((answer) => (needsReplicas(answer) ? ['error', this.#tooFew(Number(got), answer)] : answer))
+  }
+
+  /** Schedules a WAIT behind the scripts that the current tick sends on this connection. */
+  #scheduleWait(connection: Connection): Promise<unknown> {
+    const unsent = this.#unsentWaits.get(connection)
+    if (unsent) return unsent
+    const scheduled = Promise.resolve().then(() => {
+      this.#unsentWaits.delete(connection)
+      return this.#wait(connection)
+    })
+    this.#unsentWaits.set(connection, scheduled)
+    return scheduled
   }
 
   /** Returns how many replicas have the data, or why that is not known. */

@@ -14,17 +14,19 @@ interface Options {
   readonly ttlMs?: number
   /** Tests that wait for leases in real time run beside each other. */
   readonly concurrent?: boolean
-  /** These sentences are not tested. */
-  readonly but?: object
+  /** The names of the cases that are reported as skipped. */
+  readonly skip?: readonly string[]
 }
 
 export function conforms(
   name: string,
   make: () => Promise<Coordinator> | Coordinator,
-  { concurrent = true, but = {}, ...options }: Options = {},
+  { concurrent = true, skip = [], ...options }: Options = {},
 ): void {
-  const tests = conformance(async () => make(), options).filter((each) => !(each.name in but))
+  const tests = conformance(async () => make(), options)
+  const unknown = skip.filter((skipped) => !tests.some((each) => each.name === skipped))
+  if (unknown.length > 0) throw new Error(`the conformance suite has no such cases: ${unknown.join('; ')}`)
   describe.each([name])('%s', { concurrent }, () => {
-    test.for(tests)('$name', ({ run }) => run())
+    test.for(tests)('$name', (each, context) => (skip.includes(each.name) ? context.skip() : each.run()))
   })
 }

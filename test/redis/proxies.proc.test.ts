@@ -1,0 +1,80 @@
+/** Redis behind a sharding proxy, and a Redis Cluster behind a single endpoint. */
+import { Redis } from 'ioredis'
+import { createClient } from 'redis'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { redisGuard } from '../../src/guards/index.ts'
+import type { Lease, Locks } from '../../src/index.ts'
+import { connect } from '../kit/connect.ts'
+import { forFile, forTest } from '../kit/for-test.ts'
+import { clusterOfOne } from '../kit/redis-groups.ts'
+import { isTwemproxyMissing, startTwemproxy } from '../kit/twemproxy.ts'
+
+const PATIENT = { requestTimeoutMs: 60_000 } as const
+
+const twemproxy = isTwemproxyMissing() ? undefined : forFile(await startTwemproxy())
+
+function createNames(prefix: string): string[] {
+  return Array.from({ length: 20 }, (_, index) => `${prefix}:${index}`)
+}
+
+/** Acquires, renews and releases 20 locks in one tick each, while `other` tries to take them. */
+async function expectExclusiveBurst(locks: Locks, other: Locks, prefix: string): Promise<void> {
+  const names = createNames(prefix)
+  const leases = await Promise.all(names.map((name) => locks.acquire(name)))
+  const stolen: (Lease | undefined)[] = []
+  for (const name of names) stolen.push(await other.tryAcquire(name))
+  expect(stolen.filter(Boolean)).toHaveLength(0)
+  await Promise.all(leases.map((lease) => lease.renew()))
+  expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(names.map(() => 'released'))
+  for (const name of names) expect(await other.tryAcquire(name)).toBeDefined()
+}
+
+test('a burst of names works on a one-node cluster that is addressed as redis://', async () => {
+  const { url } = forTest(await clusterOfOne()).server
+  await expectExclusiveBurst(forTest(connect(url, PATIENT)), forTest(connect(url, PATIENT)), 'order')
+})
+
+describe.skipIf(!twemproxy)('behind twemproxy', () => {
+  const { url = '', port = 0, shards = [] } = twemproxy ?? {}
+  const open = (query = ''): Locks => forTest(connect(url + query, PATIENT))
+
+  test('locks that are acquired in the same tick exclude another client', async () => {
+    await expectExclusiveBurst(open(), open(), 'order')
+    for (const shard of shards) expect(await forTest(new Redis(shard.port)).dbsize()).toBeGreaterThan(0)
+  })
+
+  test('the same holds through node-redis', async () => {
+    const client = createClient({ url, RESP: 2, disableClientInfo: true })
+    await client.connect()
+    onTestFinished(() => client.destroy())
+    await expectExclusiveBurst(forTest(connect(client, PATIENT)), open(), 'invoice')
+  })
+
+  test('waiters poll, and are served in order', async () => {
+    const holder = open()
+    const lease = await holder.acquire('queue')
+    const served: number[] = []
+    const waiters: Promise<unknown>[] = []
+    for (const index of [1, 2, 3]) {
+      // Without polling, a waiter with these options would renew only after 20 minutes.
+      const waiter = forTest(connect(url, { ...PATIENT, ttl: '1h', waitTtlMs: 3_600_000, turnMs: 3_600_000 }))
+      waiters.push(waiter.run('queue', () => served.push(index)))
+      await expect.poll(async () => (await holder.inspect('queue'))?.waiters.length).toBe(index)
+    }
+    await lease.release()
+    await Promise.all(waiters)
+    expect(served).toEqual([1, 2, 3])
+  })
+
+  test('a guard writes to the shard of its data key', async () => {
+    const client = forTest(new Redis(port, { protocol: 2, enableReadyCheck: false, disableClientInfo: true }))
+    const guard = redisGuard(client)
+    const keys = createNames('balance')
+    for (const key of keys) await guard.set({ name: 'accounts', fence: 2n }, key, 'new')
+    for (const key of keys) {
+      const staleWrite = guard.set({ name: 'accounts', fence: 1n }, key, 'stale')
+      await expect(staleWrite).rejects.toMatchObject({ code: 'STALE_FENCE' })
+      expect(await client.get(key)).toBe('new')
+    }
+  })
+})
