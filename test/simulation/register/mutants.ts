@@ -23,8 +23,8 @@ export const registerMutants: readonly Mutant[] = [
     patches: [
       {
         file,
-        find: 'next.queue === copy.queue',
-        replace: "batch.every(({ command }) => command.verb === 'renew')",
+        find: 'next.queue === copy.queue &&',
+        replace: "batch.every(({ command }) => command.verb === 'renew') || next.queue === copy.queue &&",
       },
     ],
     seedsMax: 400,
