@@ -8,7 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { connect } from '../src/index.ts'
 import type { Coordinator } from './cli/kit/servers.ts'
 import { COORDINATORS } from './cli/kit/servers.ts'
-import { ETCDCTL } from './kit/binaries.ts'
+import { ETCDCTL, REDIS_CLI } from './kit/binaries.ts'
 import { forTest } from './kit/for-test.ts'
 
 const shell = (line: (place: URL) => string) => (url: string) => promisify(execFile)('sh', ['-c', line(new URL(url))])
@@ -32,8 +32,8 @@ const COMMANDS: Readonly<Record<string, Readonly<Record<string, (url: string) =>
     'mv DIRECTORY OLD': shell(({ pathname }) => `mv ${pathname} $(mktemp -d)`),
   },
   redis: {
-    FLUSHALL: shell(({ port }) => `redis-cli -p ${port} FLUSHALL`),
-    'DEL of each key': shell(({ port }) => `redis-cli -p ${port} --scan | xargs -n 1 redis-cli -p ${port} DEL`),
+    FLUSHALL: shell(({ port }) => `${REDIS_CLI} -p ${port} FLUSHALL`),
+    'DEL of each key': shell(({ port }) => `${REDIS_CLI} -p ${port} --scan | xargs -n 1 ${REDIS_CLI} -p ${port} DEL`),
   },
   etcd: {
     'etcdctl del': shell(({ host }) => `ETCDCTL_API=3 ${ETCDCTL} --endpoints ${host} del --prefix ''`),

@@ -5,8 +5,7 @@
  * - the package in the compilers, test runners and bundlers of tools/loaders
  * - each way to install it, in an empty folder
  * - the faults of each kind of server, ten times as often, and those of Redis through each client
- * - all tests of etcd, with each version of tools/etcd
- * - MySQL in place of MariaDB
+ * - the tests of each backend on each server of tools/servers.mjs, from the oldest supported version
  * - attacks on every backend, judged by Porcupine as well
  * - every planted mistake of the simulation
  * - the last release, this version and the next one in one queue
@@ -20,8 +19,8 @@
  * A row that was green does not run again until a file of the project or the version of a server changes. Green rows are stored in
  * .matrix.json, under a hash of everything that git would commit now. Delete that file to start anew.
  *
- * REDIS_SERVER and ETCD choose other servers (test/kit/binaries.ts). A row whose server is not installed is left out, and the table says
- * so.
+ * Rows use the current servers of tools/servers.mjs unless they name another one. A row whose server
+ * cannot be installed is left out, and the table says so.
  */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { randomInt } from 'node:crypto'
@@ -29,8 +28,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os'
 import { delimiter, dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { ETCD, REDIS_SERVER, versionOf } from '../test/kit/binaries.ts'
-import { VERSIONS, buildEtcd } from './etcd.mjs'
+import { SERVERS, describeServers, installCurrentServers, installServer } from './servers.mjs'
 
 const root = fileURLToPath(new URL('..', import.meta.url))
 const nodes = join(root, 'tools/nodes')
@@ -38,7 +36,6 @@ const memory = join(root, '.matrix.json')
 const names = Object.keys(JSON.parse(readFileSync(join(nodes, 'package.json'), 'utf8')).dependencies)
 const binary = (name) => join(nodes, 'node_modules', name, 'bin/node')
 
-const redisTests = ['test/conformance/redis.proc', 'test/redis', 'test/guards/redis']
 /** The tests that compare thousands of random cases with a rule, or with another implementation. */
 const randomTests = [
   'test/cli/secrets',
@@ -69,7 +66,6 @@ const faults = [
     files: ['test/proof/faults', 'test/file/rotation'],
   },
   { name: 'upgrade: beside the last release and the next one', env: { HOLDFAST_LONG: '1' }, files: ['test/upgrade'] },
-  { name: 'redis: Valkey', env: { REDIS_SERVER: 'valkey-server' }, files: redisTests },
   { name: 'simulation: every planted mistake', env: { HOLDFAST_LONG: '1' }, files: ['test/simulation/mutants'] },
   ...Array.from({ length: 10 }, (_, index) => ({
     name: `random cases, ${index + 1} of 10`,
@@ -87,7 +83,6 @@ const loaders = {
   node: () => process.execPath,
   env: {},
   files: ['test/loaders', 'test/migrators', 'test/guards/orms', 'test/runtimes', 'test/windows'],
-  needsMongod: true,
 }
 
 /** Each test installs the package, a client and a framework from npm. */
@@ -96,38 +91,34 @@ const installed = {
   node: () => process.execPath,
   env: {},
   files: ['test/installed'],
-  needsMongod: true,
 }
 
-/** MongoDB is in no package of Debian, so only these rows have it. */
 const verify = {
   name: 'verify: every backend, with Porcupine',
   node: () => process.execPath,
   env: {},
   files: ['test/proof', 'test/verify/porcupine'],
-  needsMongod: true,
 }
 
-const rowsOfEtcd = VERSIONS.map((etcdVersion) => ({
-  name: `etcd ${etcdVersion}`,
-  env: {},
-  files: ['test/etcd', 'test/conformance/etcd', 'test/proof'],
-  etcdVersion,
-}))
+/** The tests of each backend, by the variable that selects its server. */
+const backendTests = {
+  REDIS_SERVER: ['test/conformance/redis', 'test/redis', 'test/guards/redis'],
+  ETCD: ['test/conformance/etcd', 'test/etcd', 'test/proof'],
+  POSTGRES: ['test/conformance/postgres', 'test/postgres', 'test/guards/postgres'],
+  MONGOD: ['test/conformance/mongodb', 'test/register/mongodb', 'test/register/rights'],
+  MYSQLD: ['test/conformance/mysql', 'test/register/mysql', 'test/guards/mariadb', 'test/register/rights'],
+}
 
-/** Debian has only MariaDB. The build of 5.7 has no TLS. */
-const rowsOfMysql = ['8.0', '5.7'].map((mysqlVersion) => ({
-  name: `mysql ${mysqlVersion}`,
+const serverRows = Object.entries(SERVERS).map(([server, { variable }]) => ({
+  name: `server: ${server}`,
   env: {},
-  files: [
-    ...['test/conformance/mysql', 'test/register/mysql', 'test/guards/mariadb'],
-    ...(mysqlVersion === '5.7' ? [] : ['test/register/rights']),
-  ],
-  mysqlVersion,
+  // The build of MySQL 5.7 has no TLS, which the tests of permissions need.
+  files: backendTests[variable].filter((file) => server !== 'mysql-5.7' || file !== 'test/register/rights'),
+  server,
 }))
 
 const rowsOfNodes = names.map((name) => ({ name, node: () => binary(name), env: {}, files: [] }))
-const rowsOfFaults = [...faults, ...rowsOfEtcd, ...rowsOfMysql].map((row) => ({ ...row, node: () => process.execPath }))
+const rowsOfFaults = [...faults, ...serverRows].map((row) => ({ ...row, node: () => process.execPath }))
 const chosen = process.argv.slice(2)
 const rows = [...rowsOfNodes, loaders, installed, verify, ...rowsOfFaults]
 const wanted = rows.filter(({ name }) => chosen.length === 0 || chosen.some((word) => name.includes(word)))
@@ -142,32 +133,11 @@ const isMissing = ({ name }) => names.includes(name) && !existsSync(binary(name)
 if (wanted.some(isMissing)) installIn(nodes)
 if (wanted.includes(loaders)) for (const folder of ['tools/loaders', 'tools/emulated']) installIn(join(root, folder))
 
+await installCurrentServers()
+
 const tree = treeHash()
-const results = wanted.map(({ name, node, env, files, etcdVersion, mysqlVersion, needsMongod }) => {
-  const version = execFileSync(node(), ['-v'], { encoding: 'utf8' }).trim()
-  const etcd = etcdVersion === undefined ? ETCD : buildEtcd(etcdVersion)
-  if (etcd === undefined) return { name, version, result: 'left out: Go is not installed' }
-  const redis = env.REDIS_SERVER ?? REDIS_SERVER
-  if (env.REDIS_SERVER && !versionOf(redis)) return { name, version, result: `left out: ${redis} is not installed` }
-  const key = `${name} ${version}, ${redis} ${versionOf(redis)}, etcd ${versionOf(etcd)}`
-  if (green().includes(key)) return { name, version, result: 'passed before' }
-  console.log(`\n== ${key}`)
-  const startedAt = performance.now()
-  const seed = process.env.HOLDFAST_SEED ?? String(randomInt(2 ** 31))
-  const others = {
-    ...(needsMongod && { MONGOD: pathOf('mongod') }),
-    ...(mysqlVersion && { MYSQLD: pathOf('mysqld', mysqlVersion) }),
-  }
-  const passed = runTests(node(), { ...env, HOLDFAST_SEED: seed, ETCD: etcd, ...others }, files)
-  if (passed) remember(key)
-  return {
-    name,
-    version,
-    result: passed ? 'passed' : 'failed',
-    seconds: Math.round((performance.now() - startedAt) / 1000),
-    seed,
-  }
-})
+const results = []
+for (const row of wanted) results.push(await runRow(row))
 
 console.log()
 console.table(Object.fromEntries(results.map(({ name, ...row }) => [name, row])))
@@ -175,9 +145,24 @@ for (const { name, result, seed } of results)
   if (result === 'failed') console.log(`to repeat: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
 process.exitCode = results.some(({ result }) => result === 'failed') ? 1 : 0
 
-/** Installs a server, and returns the path of its program. */
-function pathOf(server, ...version) {
-  return execFileSync(process.execPath, [join(root, `tools/${server}.mjs`), ...version], { encoding: 'utf8' }).trim()
+async function runRow({ name, node, env, files, server }) {
+  const version = execFileSync(node(), ['-v'], { encoding: 'utf8' }).trim()
+  const rowEnv = { ...env }
+  try {
+    if (server !== undefined) rowEnv[SERVERS[server].variable] = await installServer(server)
+  } catch (error) {
+    console.error(error.message)
+    return { name, version, result: `left out: cannot install ${server}` }
+  }
+  const key = [`${name} ${version}`, ...describeServers({ ...process.env, ...rowEnv })].join('\n')
+  if (green().includes(key)) return { name, version, result: 'passed before' }
+  console.log(`\n== ${key}`)
+  const startedAt = performance.now()
+  const seed = process.env.HOLDFAST_SEED ?? String(randomInt(2 ** 31))
+  const passed = runTests(node(), { ...rowEnv, HOLDFAST_SEED: seed }, files)
+  if (passed) remember(key)
+  const seconds = Math.round((performance.now() - startedAt) / 1000)
+  return { name, version, result: passed ? 'passed' : 'failed', seconds, seed }
 }
 
 function installIn(folder) {

@@ -3,27 +3,25 @@
  *
  *   npm test                         tests that need no server, and the conformance suite of Redis and etcd where they are installed
  *   npm run test:all                 everything that `npm test` leaves out, with real servers
- *   npm run test:all -- --install    the same, and installs what is missing first: Debian's packages, as root, and MongoDB with micromamba
+ *   npm run test:all -- --install    the same, after installing Debian's packages (as root) and
+ *                                    the current servers (tools/servers.mjs)
  *
  * Other arguments go to vitest: `npm test -- -t 'a holder'`. vitest.config.ts defines the projects.
  */
 import { spawn, spawnSync } from 'node:child_process'
+import { once } from 'node:events'
+import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
+import { describeServers, findServer, installCurrentServers, versionOf } from './servers.mjs'
 
 const vitest = fileURLToPath(new URL('../node_modules/vitest/vitest.mjs', import.meta.url))
-const mongod = fileURLToPath(new URL('mongod.mjs', import.meta.url))
 /** The last line of a run, printed by test/kit/closing-line.ts. */
 const CLOSING = /^(\d+) passed, \d+ failed$/
 const FAILURE = 'FAILED '
 
-/** The programs that `test:all` needs, and the Debian package of each. */
-const NEEDED = {
-  [process.env.REDIS_SERVER || 'redis-server']: 'redis-server',
-  [process.env.ETCD || 'etcd']: 'etcd-server',
-  etcdctl: 'etcd-client',
-  openssl: 'openssl',
-}
+/** The Debian packages that `test:all` needs. Its servers are the fallback for the current ones. */
+const NEEDED = ['redis-server', 'etcd-server', 'etcd-client', 'openssl']
 /** Packages that some tests need. Without them, these tests are skipped. */
 const USEFUL = [
   'chromium',
@@ -32,6 +30,7 @@ const USEFUL = [
   'gcc',
   'libc6-dev',
   'mariadb-server-core',
+  'nutcracker',
   'pgbouncer',
   'pgpool2',
   'postgresql',
@@ -44,13 +43,14 @@ const TOGETHER = ['--fileParallelism', '--maxWorkers', '3']
 
 const words = process.argv.slice(2)
 const [all, install] = ['--all', '--install'].map((flag) => takes(flag))
-const servers = Object.keys(NEEDED).slice(0, 2)
-const found = ['redis', 'etcd'].filter((_, index) => isInstalled(servers[index]))
+if (all && install) await Promise.all([installPackages(), installCurrentServers()])
+const servers = { redis: findServer('REDIS_SERVER'), etcd: findServer('ETCD') }
+const found = Object.keys(servers).filter((name) => versionOf(servers[name]) !== undefined)
 
-if (all) provide()
+if (all) requirePrograms()
 const lanes = all ? [['long', 'redis', 'etcd']] : [['unit'], ['processes', ...found]]
 const ended = await Promise.all(lanes.map(run))
-if (!all) console.log(leftOut())
+console.log(all ? describeServers().join('\n') : leftOut())
 const passed = ended.reduce((total, each) => total + each.passed, 0)
 const failures = ended.flatMap((each) => each.failures)
 for (const line of failures) console.log(line)
@@ -64,35 +64,39 @@ function takes(flag) {
   return at !== -1
 }
 
-function isInstalled(program) {
-  return spawnSync(program, ['--version']).error === undefined
-}
-
 function leftOut() {
   const missing = ['Redis', 'etcd'].filter((name) => !found.includes(name.toLowerCase()))
   const why = missing.length === 0 ? '' : ` (${missing.join(' and ')} not installed)`
   return `left out: the long tests with real servers${why}; npm run test:all runs them`
 }
 
-/** With `--install`, install the missing programs. Otherwise say how to install them, and exit. */
-function provide() {
-  if (install) {
-    const apt = (...args) => spawnSync('apt-get', args, { stdio: ['ignore', 'ignore', 'inherit'], env }).status === 0
-    const env = { ...process.env, DEBIAN_FRONTEND: 'noninteractive' }
-    const packages = [...Object.values(NEEDED), ...USEFUL]
-    console.log(`installing ${packages.join(', ')}`)
-    if (apt('update', '-qq')) apt('install', '-y', '-qq', '--no-install-recommends', ...packages)
-    spawnSync('npm', ['run', '-s', 'model', '--', '--install'], { stdio: 'inherit' })
-    if (!process.env.MONGOD && isInstalled('micromamba')) {
-      const { stdout } = spawnSync(process.execPath, [mongod], { stdio: ['ignore', 'pipe', 'inherit'] })
-      process.env.MONGOD = String(stdout).trim()
-    }
-  }
-  const missing = Object.entries(NEEDED).filter(([program]) => !isInstalled(program))
-  if (missing.length === 0) return
-  console.error(`These tests need ${missing.map(([program]) => program).join(', ')}. On Debian or Ubuntu:
+/** Installs Debian's packages and the model checker. `requirePrograms` reports what is still missing. */
+async function installPackages() {
+  const env = { ...process.env, DEBIAN_FRONTEND: 'noninteractive' }
+  const succeeds = (program, ...args) =>
+    once(spawn(program, args, { stdio: ['ignore', 'ignore', 'inherit'], env }), 'close').then(
+      ([code]) => code === 0,
+      () => false,
+    )
+  const packages = [...NEEDED, ...USEFUL]
+  console.log(`installing the current servers, and ${packages.join(', ')}`)
+  const isInstalled =
+    (await succeeds('apt-get', 'update', '-qq')) &&
+    (await succeeds('apt-get', 'install', '-y', '-qq', '--no-install-recommends', ...packages))
+  if (!isInstalled) console.warn('apt-get failed. Tests that need a missing package are skipped.')
+  await succeeds('npm', 'run', '-s', 'model', '--', '--install')
+}
 
-  sudo apt-get install ${missing.map(([, name]) => name).join(' ')}
+/** Prints the servers in use, and exits if a program that the long tests need is missing. */
+function requirePrograms() {
+  console.log(describeServers().join('\n'))
+  const isMissing = (program) => spawnSync(program, ['--version']).error !== undefined
+  const missing = [...Object.values(servers), 'openssl'].filter(isMissing)
+  if ([join(dirname(servers.etcd), 'etcdctl'), 'etcdctl'].every(isMissing)) missing.push('etcdctl')
+  if (missing.length === 0) return
+  console.error(`These tests need ${missing.join(', ')}. On Debian or Ubuntu:
+
+  sudo apt-get install ${NEEDED.join(' ')}
 
 or, as root: npm run test:all -- --install`)
   process.exit(1)

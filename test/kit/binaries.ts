@@ -1,20 +1,20 @@
 /**
- * The servers that tests start. `REDIS_SERVER=/path/to/redis-server` and `ETCD=/path/to/etcd` choose another version, or a relative
- * such as Valkey; without them, the first one on `PATH` is used.
+ * The Redis and etcd programs that tests start. tools/servers.mjs selects them, and
+ * `REDIS_SERVER=/path/to/redis-server` and `ETCD=/path/to/etcd` override its choice.
  */
-import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { findServer } from '../../tools/servers.mjs'
 
-export const REDIS_SERVER: string = process.env['REDIS_SERVER'] || 'redis-server'
-export const ETCD: string = process.env['ETCD'] || 'etcd'
+export { versionOf } from '../../tools/servers.mjs'
 
-const besideEtcd = join(dirname(ETCD), 'etcdctl')
-/** The `etcdctl` in the folder of the server, which has the same version; otherwise the first one on `PATH`. */
-export const ETCDCTL: string = existsSync(besideEtcd) ? besideEtcd : 'etcdctl'
+export const REDIS_SERVER: string = findServer('REDIS_SERVER')
+export const REDIS_CLI: string = findClient(REDIS_SERVER, 'redis-cli')
+export const ETCD: string = findServer('ETCD')
+export const ETCDCTL: string = findClient(ETCD, 'etcdctl')
 
-/** The version as the program prints it, or `undefined` if the program cannot be started. */
-export function versionOf(program: string): string | undefined {
-  const { error, stdout } = spawnSync(program, ['--version'], { encoding: 'utf8' })
-  return error ? undefined : /(?:v=|Version: )v?(\d\S*)/.exec(stdout)?.[1]
+/** Prefers the client in the server's directory, which has the same version, to the one on `PATH`. */
+function findClient(server: string, name: string): string {
+  const sibling = join(dirname(server), name)
+  return existsSync(sibling) ? sibling : name
 }

@@ -9,6 +9,7 @@ import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { MongoClient } from 'mongodb'
+import { findServer } from '../../tools/servers.mjs'
 import { certify } from './certificates.ts'
 import type { Dial } from './clocks.ts'
 import { freePort } from './free-port.ts'
@@ -30,15 +31,13 @@ interface Kind {
   readonly begin?: (port: number) => Promise<void>
 }
 
-/** `POSTGRES=/path/to/postgres` chooses another version. */
-const postgres = process.env['POSTGRES']
-  ? dirname(process.env['POSTGRES'])
-  : globSync('/usr/lib/postgresql/*/bin').sort().at(-1)
+const postgresProgram = findServer('POSTGRES')
+const postgres = postgresProgram && dirname(postgresProgram)
 
 /** PostgreSQL. Its user is `test`. */
 export const POSTGRES: Kind = {
   packageName: 'postgresql',
-  program: postgres && join(postgres, 'postgres'),
+  program: postgresProgram,
   init: (directory) => [
     join(postgres!, 'initdb'),
     ...['-D', directory, '-U', 'test', '-A', 'trust', '-E', 'UTF8', '--no-locale', '--no-sync'],
@@ -121,7 +120,7 @@ const mysqld = process.env['MYSQLD']
 
 /** MySQL. Its administrators are `root` and `test`, both without a password. */
 const MYSQL: Kind = {
-  packageName: 'MySQL (MYSQLD=$(node tools/mysqld.mjs))',
+  packageName: 'MySQL (MYSQLD=$(node tools/servers.mjs mysql-9))',
   program: mysqld,
   init: (directory) => {
     const user = 'CREATE USER IF NOT EXISTS test;\nGRANT ALL ON *.* TO test WITH GRANT OPTION;\n'
@@ -132,7 +131,7 @@ const MYSQL: Kind = {
   args: (directory, port) => [
     ...['--no-defaults', `--datadir=${directory}/data`, `--tmpdir=${directory}`, `--init-file=${directory}/users.sql`],
     // Without the first of these, its errors have no text.
-    ...[`--lc-messages-dir=${join(dirname(mysqld!), '../share')}`, '--skip-ssl', '--loose-skip-mysqlx'],
+    ...[`--lc-messages-dir=${join(dirname(mysqld!), '../share')}`, '--loose-skip-ssl', '--loose-skip-mysqlx'],
     ...['--bind-address=127.0.0.1', `--port=${port}`, '--socket=socket'],
   ],
   ready: /ready for connections/,
@@ -143,7 +142,7 @@ export const MARIADB: Kind = mysqld
   ? MYSQL
   : {
       packageName: 'mariadb-server-core',
-      program: globSync('/usr/sbin/mariadbd').at(0),
+      program: findServer('MYSQLD'),
       args: (directory, port) => [
         ...['--no-defaults', '--skip-grant-tables', `--datadir=${directory}`, `--tmpdir=${directory}`],
         // The path of a socket has 107 bytes at most, so it is relative to the data.
@@ -164,7 +163,7 @@ export const GUARDED_MARIADB: Kind = {
     return ['sh', '-c', script, 'sh', MARIADB.program!, '--no-defaults', '--bootstrap', `--datadir=${directory}`]
   },
   args: (directory, port) => [
-    ...MARIADB.args(directory, port).filter((word) => !/^--skip-(?:grant-tables|ssl)$/.test(word)),
+    ...MARIADB.args(directory, port).filter((word) => !/^--(?:skip-grant-tables|loose-skip-ssl)$/.test(word)),
     ...['ca=ca.crt', 'cert=server.crt', 'key=server.key'].map((file) => `--ssl-${file.replace('=', `=${directory}/`)}`),
   ],
 }
@@ -184,8 +183,8 @@ export const galera = (cluster: number): Kind => ({
 
 /** One MongoDB server. */
 export const SINGLE_MONGODB: Kind = {
-  packageName: 'MongoDB (MONGOD=$(node tools/mongod.mjs))',
-  program: process.env['MONGOD'],
+  packageName: 'MongoDB (node tools/servers.mjs)',
+  program: findServer('MONGOD'),
   args: (directory, port) => [
     ...[`--dbpath=${directory}`, '--bind_ip=127.0.0.1', `--port=${port}`, '--nounixsocket'],
     '--wiredTigerCacheSizeGB=0.25',

@@ -12,6 +12,7 @@ import { connect } from '../../src/index.ts'
 import type { Block } from '../docs/pages.ts'
 import { RECIPE_SERVER, blocksOf, pages } from '../docs/pages.ts'
 import { until } from '../cli/kit/until.ts'
+import { REDIS_CLI } from '../kit/binaries.ts'
 import { freePort } from '../kit/free-port.ts'
 import { RedisServer } from '../kit/redis.ts'
 import type { Host, Program } from './kit/host.ts'
@@ -64,7 +65,7 @@ async function waiters(): Promise<number> {
 }
 
 /** All hosts share this database, and nothing else. */
-const TELL = `redis-cli -p ${server.port}`
+const TELL = `${REDIS_CLI} -p ${server.port}`
 
 // test/recipes/nights.proc.test.ts runs it.
 recipe('docs/recipes.md', 'locks.wrap(')

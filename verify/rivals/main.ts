@@ -7,7 +7,7 @@
  *   npm run compare -- --out results.json               also write the results to a file
  *   npm run compare -- --keep                           also write them to the documents. Cells that were not measured stay
  *
- * It starts its own servers: Redis, PostgreSQL, MariaDB, etcd and MongoDB (MONGOD=$(node tools/mongod.mjs)). Ctrl-C ends all of them.
+ * It starts its own servers: Redis, PostgreSQL, MariaDB, etcd and MongoDB (node tools/servers.mjs installs it). Ctrl-C ends all of them.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
