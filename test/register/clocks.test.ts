@@ -1,4 +1,5 @@
 import { RegisterBackend } from '../../src/backends/register/backend.ts'
+import type { Change } from '../../src/backends/register/index.ts'
 import { realRuntime } from '../../src/time/runtime.ts'
 import { survivesWrongClocks } from '../kit/differential.ts'
 
@@ -7,9 +8,10 @@ survivesWrongClocks(() => {
   const clocks = { serverMs: 0, processMs: 0, trueMs: 0 }
   const store = {
     kind: 'map',
+    checksDeadline: true,
     read: async (name: string) => ({ version: '', text: '', ...documents.get(name), nowMs: clocks.serverMs }),
-    async write({ name, replaces, version, text }: { name: string; replaces: string; version: string; text: string }) {
-      if ((documents.get(name)?.version ?? '') !== replaces) return false
+    async write({ name, replaces, version, text, deadlineAt = Infinity }: Change) {
+      if ((documents.get(name)?.version ?? '') !== replaces || clocks.serverMs > deadlineAt) return false
       documents.set(name, { version, text })
       return true
     },

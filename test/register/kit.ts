@@ -42,12 +42,14 @@ function memoryStore(documents: Documents, runtime: Runtime, clock: Runtime, fau
   const store: Store = {
     kind: 'memory-store',
     clocksDifferMs,
+    checksDeadline: true,
     read: (name) =>
       sent(() => ({ version: '', text: '', ...documents.all.get(name), nowMs: clock.wallMs() + aheadMs })),
-    write: ({ name, replaces, version, text, holders }) =>
+    write: ({ name, replaces, version, text, holders, deadlineAt = Infinity }) =>
       sent(() => {
         const old = documents.all.get(name)
         if (runtime.random() < refuses || (old?.version ?? '') !== replaces) return false
+        if (clock.wallMs() + aheadMs > deadlineAt) return false
         documents.all.set(name, { version, text, holders })
         if (old?.holders !== holders) for (const tell of documents.watchers) tell(name, holders)
         return true

@@ -44,6 +44,7 @@ export function drive(directory: string, shared: boolean): Backend {
 export class Drive implements Store {
   readonly kind = 'file'
   readonly clocksDifferMs: number = CLOCKS_DIFFER_MS
+  readonly checksDeadline = true
   readonly #directory: string
   readonly #modes: Modes
 
@@ -59,12 +60,12 @@ export class Drive implements Store {
     })
   }
 
-  write({ name, replaces, version, text, endsInMs }: Change): Promise<boolean> {
+  write({ name, replaces, version, text, endsInMs, deadlineAt = Infinity }: Change): Promise<boolean> {
     return this.#guarded(async () => {
       const folder = this.#folder(name)
       const last = await newest(folder)
-      if ((last?.version ?? '') !== replaces) return false
       const now = realRuntime.wallMs()
+      if ((last?.version ?? '') !== replaces || now > deadlineAt) return false
       const written = JSON.stringify({ name, version, text, endsAt: now + endsInMs } satisfies Version)
       // Later numbers are larger, also if the folder was removed in between.
       if (!last) return this.#begin(folder, Math.floor(now), written)

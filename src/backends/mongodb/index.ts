@@ -14,7 +14,7 @@ import type { Sign } from '../shared/failure.ts'
 import { failure } from '../shared/failure.ts'
 import { advice, ok } from '../shared/findings.ts'
 import { Reconnecting } from '../shared/reconnecting.ts'
-import { messageOf } from '../../problems.ts'
+import { codeOf, messageOf } from '../../problems.ts'
 import { Patience } from '../../time/patience.ts'
 import { realRuntime } from '../../time/runtime.ts'
 import { nextTurn } from '../../time/turn.ts'
@@ -187,6 +187,7 @@ interface Place {
 class MongoStore implements Store {
   readonly kind = 'mongodb'
   clocksDifferMs = 0
+  checksDeadline = true
   readonly #server: Reconnecting<Place>
   #isIndexed = false
   /** How far the server's clock was ahead of ours at the last read, at most. A write may come a minute later. */
@@ -252,7 +253,18 @@ class MongoStore implements Store {
     )
   }
 
-  write({ name: _id, replaces, version, text, holders, endsInMs }: Change): Promise<boolean> {
+  async write(change: Change): Promise<boolean> {
+    try {
+      return await this.#write(change)
+    } catch (error) {
+      if (change.deadlineAt === undefined || codeOf(error) !== 'UNEXPECTED') throw error
+      // A compatible server may lack `$expr` or `$$NOW`. Any other cause fails the next write, too.
+      this.checksDeadline = false
+      return false
+    }
+  }
+
+  #write({ name: _id, replaces, version, text, holders, endsInMs, deadlineAt }: Change): Promise<boolean> {
     return this.#ask(async (documents) => {
       const document = {
         version,
@@ -260,8 +272,11 @@ class MongoStore implements Store {
         holders,
         endsAt: new Date(realRuntime.monotonicMs() + this.#aheadMs + endsInMs),
       }
-      if (replaces !== '')
-        return (await documents.updateOne({ _id, version: replaces }, { $set: document })).matchedCount === 1
+      if (replaces !== '') {
+        const inTime = deadlineAt === undefined ? {} : { $expr: { $lte: ['$$NOW', new Date(deadlineAt)] } }
+        const { matchedCount } = await documents.updateOne({ _id, version: replaces, ...inTime }, { $set: document })
+        return matchedCount === 1
+      }
       if (!this.#isIndexed) {
         this.#isIndexed = true
         // Without the index, old documents stay, which costs only space.

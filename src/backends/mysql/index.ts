@@ -40,13 +40,15 @@ export const TABLE = `CREATE TABLE IF NOT EXISTS holdfast (
 // Many proxies send a SELECT to a replica, which may be behind, unless it is FOR UPDATE. That locks the row for an instant only, because no
 // transaction is open.
 // The clock is in UTC. In the server's own time zone, one hour comes twice when summer time ends, and leases would end an hour early.
-const READ = `SELECT version, text, TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000 AS now
+const NOW_MS = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000"
+const READ = `SELECT version, text, ${NOW_MS} AS now
   FROM (SELECT 1) AS one LEFT JOIN holdfast ON name = ? FOR UPDATE`
 // If a replica answers this, a waiter looks a little later.
 const HOLDERS = 'SELECT holders FROM holdfast WHERE name = ?'
 const ENDS_AT = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
 const INSERT = `INSERT INTO holdfast (version, text, holders, ends_at, name) VALUES (?, ?, ?, ${ENDS_AT}, ?)`
 const UPDATE = `UPDATE holdfast SET version = ?, text = ?, holders = ?, ends_at = ${ENDS_AT} WHERE name = ? AND version = ?`
+const UPDATE_BY_DEADLINE = `${UPDATE} AND ${NOW_MS} <= ?`
 // `ends_at` has whole seconds, so a lease may last until the end of that second.
 const LIST = `SELECT name FROM holdfast WHERE name > ? AND name >= ? AND name < ? AND ends_at >= UTC_TIMESTAMP() ORDER BY name LIMIT 100`
 const FORGET = 'DELETE FROM holdfast WHERE ends_at < UTC_TIMESTAMP() - INTERVAL 1 DAY LIMIT 1000'
@@ -169,6 +171,7 @@ class MysqlStore implements Store {
   readonly kind = 'mysql'
   /** `undefined`: nobody has asked the server yet. */
   clocksDifferMs?: number
+  readonly checksDeadline = true
   readonly #timeoutMs: number
   readonly #patience = new Patience(realRuntime)
   readonly #server: Reconnecting<Pool>
@@ -201,13 +204,10 @@ class MysqlStore implements Store {
     return String(row?.['holders'] ?? '')
   }
 
-  async write({ name, replaces, version, text, holders, endsInMs }: Change): Promise<boolean> {
-    const values = [version, text, holders, Math.ceil(endsInMs / 1000), Buffer.from(name)]
+  async write(change: Change): Promise<boolean> {
     try {
       if (realRuntime.random() < 1 / FORGET_AFTER) await this.#ask(FORGET)
-      const { affectedRows } = await (replaces === ''
-        ? this.#ask<ResultSetHeader>(INSERT, values)
-        : this.#ask<ResultSetHeader>(UPDATE, [...values, replaces]))
+      const { affectedRows } = await this.#ask<ResultSetHeader>(...toStatement(change))
       return affectedRows === 1
     } catch (thrown) {
       if (wasFaster(thrown)) return false
@@ -307,6 +307,14 @@ class MysqlStore implements Store {
       }
     })
   }
+}
+
+function toStatement(change: Change): [sql: string, values: unknown[]] {
+  const { name, replaces, version, text, holders, endsInMs, deadlineAt } = change
+  const values = [version, text, holders, Math.ceil(endsInMs / 1000), Buffer.from(name)]
+  if (replaces === '') return [INSERT, values]
+  if (deadlineAt === undefined) return [UPDATE, [...values, replaces]]
+  return [UPDATE_BY_DEADLINE, [...values, replaces, deadlineAt]]
 }
 
 /** Like the promises of mysql2. But those record where each call came from, which takes a tenth of the time for a lock. */

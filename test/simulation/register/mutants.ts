@@ -11,8 +11,8 @@ export const registerMutants: readonly Mutant[] = [
     patches: [
       {
         file,
-        find: ': !(await this.#write(next, copy.version).catch(unanswered))',
-        replace: ': !(await this.#write(next, copy.version).catch(unanswered)) && false',
+        find: ': !(await this.#write(next, copy).catch(unanswered))',
+        replace: ': !(await this.#write(next, copy).catch(unanswered)) && false',
       },
     ],
     seedsMax: 400,

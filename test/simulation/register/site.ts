@@ -146,10 +146,11 @@ export class DocumentSite implements Site, Far {
     return {
       kind: 'simulated-store',
       clocksDifferMs,
+      checksDeadline: true,
       read: async (name) => find(name),
-      write: async ({ name, replaces, version, text, holders }) => {
+      write: async ({ name, replaces, version, text, holders, deadlineAt = Infinity }) => {
         const before = find(name)
-        if (before.version !== replaces) return false
+        if (before.version !== replaces || before.nowMs > deadlineAt) return false
         this.#checkNew(name, before.text, text)
         // While the clocks disagree, a queue loses some time.
         if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
