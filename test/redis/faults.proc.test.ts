@@ -6,7 +6,7 @@ import type { AddressInfo } from 'node:net'
 import { connect as connectTo, createServer } from 'node:net'
 import { inspect, promisify } from 'node:util'
 import { Redis } from 'ioredis'
-import { afterEach, beforeEach, expect, onTestFinished, test } from 'vitest'
+import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import type { Lease, Locks } from '../../src/index.ts'
 import { connect } from '../kit/connect.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
@@ -16,14 +16,11 @@ import { RedisServer } from '../kit/redis.ts'
 
 let server: RedisServer
 let admin: Redis
+// These end after the locks of the test, whose releases would otherwise be retried until they expire.
 beforeEach(async () => {
-  server = await RedisServer.start()
-  admin = new Redis(server.port)
+  server = forTest(await RedisServer.start())
+  admin = forTest(new Redis(server.port))
   admin.on('error', () => {})
-})
-afterEach(async () => {
-  admin.disconnect()
-  await server.end()
 })
 
 function locksAt(port: number): Locks {
