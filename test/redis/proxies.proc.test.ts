@@ -66,6 +66,26 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     expect(served).toEqual([1, 2, 3])
   })
 
+  test('replicas is refused at the first lock, and diagnose gives the same reason', async () => {
+    const reason = expect.stringContaining('does not support WAIT') as string
+    await expect(open('?replicas=1').acquire('replicated', { wait: '10m' })).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: reason,
+    })
+    expect(await open('?replicas=1').diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
+  })
+
+  test('list names the missing command, and held locks stay held', async () => {
+    const locks = open()
+    const lease = await locks.acquire('listed')
+    await expect(Array.fromAsync(locks.list())).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: expect.stringContaining('does not support SCAN') as string,
+    })
+    await lease.renew()
+    expect(await lease.release()).toBe('released')
+  })
+
   test('a guard writes to the shard of its data key', async () => {
     const client = forTest(new Redis(port, { protocol: 2, enableReadyCheck: false, disableClientInfo: true }))
     const guard = redisGuard(client)

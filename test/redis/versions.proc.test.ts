@@ -1,4 +1,7 @@
 /** Old and new servers: a server that can grant a lock can also renew and release it. */
+import { once } from 'node:events'
+import type { AddressInfo } from 'node:net'
+import { connect as connectTo, createServer } from 'node:net'
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { expect, onTestFinished, test } from 'vitest'
@@ -21,7 +24,8 @@ test('no script begins with flags: servers before Redis 7.0 would grant a lock, 
   await renew(entry, 1000)
   await leave(entry)
   await backend.close()
-  expect(sources).toHaveLength(3)
+  // The first script checks the server.
+  expect(sources).toHaveLength(4)
   for (const source of sources) expect(source).not.toMatch(/^#!/)
 })
 
@@ -45,4 +49,34 @@ test('a server without HELLO, as before Redis 6.0: a client of node-redis 6 is t
   expect(await tryThrough(createClient({ url }), 'a')).toMatchObject(refused)
   expect(await tryThrough(createClient({ url }), 'b', 1)).toMatchObject(refused)
   expect(await tryThrough(createClient({ url, RESP: 2 }), 'c')).toMatchObject({ state: 'held' })
+})
+
+/** Starts a relay to the real server that replaces one field of INFO, and returns its URL. */
+async function startRelay(field: string, replacement: string): Promise<string> {
+  const relay = createServer((client) => {
+    const upstream = connectTo(admin.options.port!, '127.0.0.1').setEncoding('latin1')
+    upstream.on('data', (text: string) => client.write(text.replace(field, replacement), 'latin1'))
+    upstream.on('error', () => client.destroy())
+    client.on('error', () => {}).on('close', () => upstream.destroy())
+    client.pipe(upstream)
+  })
+  await once(relay.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void relay.close())
+  return `redis://127.0.0.1:${(relay.address() as AddressInfo).port}`
+}
+
+// Each replacement has the length of the text that it replaces, so that the reply stays well-formed.
+test.for([
+  { setup: 'Garnet', field: 'redis_git_sha1:', replacement: 'garnet_version:' },
+  { setup: 'KeyDB active replica', field: 'role:master\r\nconnected', replacement: 'role:active-replica\r\nc' },
+])('a server that identifies as $setup is refused at the first lock, and by diagnose', async (server) => {
+  const url = await startRelay(server.field, server.replacement)
+  const reason = expect.stringContaining(server.setup) as string
+  const locks = forTest(connect(url, { requestTimeoutMs: 60_000 }))
+  await expect(locks.acquire('unsafe', { wait: '10m' })).rejects.toMatchObject({
+    code: 'MISCONFIGURED',
+    message: reason,
+  })
+  expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
+  expect(await admin.exists('holdfast:{lock:unsafe}')).toBe(0)
 })

@@ -232,7 +232,9 @@ class MongoStore implements Store {
         client.off('connectionPoolCleared', ended).off('topologyDescriptionChanged', changed)
         void client.close(true).catch(() => {})
       })
-      return placeIn(await client.connect(), timeoutMs, database)
+      const place = placeIn(await client.connect(), timeoutMs, database)
+      await assertSafeServer(place.db)
+      return place
     })
   }
 
@@ -402,6 +404,16 @@ function placeIn(client: MongoClient, timeoutMs: number, database: string | unde
   const unset: object = { readConcern: undefined, timeoutMS: undefined }
   const db = client.db(database, { ...form, ...unset, writeConcern, readPreference: 'primary' })
   return { db, documents: db.collection('holdfast') }
+}
+
+/** @throws BackendError `MISCONFIGURED` for FerretDB 1, which matches and updates in separate steps */
+async function assertSafeServer(db: Db): Promise<void> {
+  // The Stable API does not include buildInfo. Any other failure recurs with the first command.
+  const buildInfo = await db.command({ buildInfo: 1 }).catch(() => undefined)
+  if (!/^v?[01]\./.test(String(buildInfo?.['ferretdbVersion']))) return
+  const message =
+    'mongodb: this server is FerretDB 1, whose updates are not atomic and can grant a lock twice; use MongoDB, or lock in its PostgreSQL database'
+  throw new BackendError('MISCONFIGURED', message)
 }
 
 /** @param isGiven whether the URL has the address of one of the servers */

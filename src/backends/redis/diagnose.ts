@@ -3,6 +3,7 @@ import type { Backend, Finding } from '../../contract.ts'
 import { advice, error, latency, ok, rights } from '../shared/findings.ts'
 import { realRuntime } from '../../time/runtime.ts'
 import type { Reconnecting } from '../shared/reconnecting.ts'
+import { findUnsafeSetup } from './compatibility.ts'
 import type { Connection } from './connection.ts'
 import { redisError } from './errors.ts'
 
@@ -45,14 +46,14 @@ export async function diagnose(
 async function settings(connection: Connection, replicas: number): Promise<Finding[]> {
   const infos = (await connection.everywhere('INFO')) as string[]
   return infos.flatMap((info) => {
+    const unsafeSetup = findUnsafeSetup(info)
+    if (unsafeSetup !== undefined) return [error('setup', unsafeSetup)]
     const facts = new Map(info.split('\r\n').map((line) => line.split(':', 2) as [string, string]))
     return [version(facts), ...eviction(facts), ...persistence(facts), replication(facts, replicas)]
   })
 }
 
 function version(facts: Facts): Finding {
-  if (facts.has('garnet_version'))
-    return error('version', 'Garnet is not safe, because two can hold; use Redis or Valkey')
   const [, relative] = Object.entries(RELATIVES).find(([field]) => facts.has(field)) ?? []
   if (relative) return advice('version', `holdfast was not tested with ${relative}; use Redis or Valkey`)
   const valkey = facts.get('valkey_version')

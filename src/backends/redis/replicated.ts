@@ -12,6 +12,7 @@
  */
 import { BackendError } from '../../contract.ts'
 import type { Reconnecting } from '../shared/reconnecting.ts'
+import type { OptionalCommand } from './compatibility.ts'
 import type { Connection, Script } from './connection.ts'
 import { redisError } from './errors.ts'
 import type { Sender } from './requests.ts'
@@ -22,20 +23,26 @@ export class Replicated implements Sender {
   /** Set while an answer is outstanding. Resolves with the last one. */
   blocked: Promise<void> | undefined
   readonly #server: Reconnecting<Connection>
+  readonly #waitCommand: OptionalCommand
   readonly #replicas: number
   readonly #timeoutMs: number
   /** The WAIT that is scheduled on a connection but not sent yet. */
   readonly #unsentWaits = new Map<Connection, Promise<unknown>>()
 
   /** @param server a connection that nothing else is sent on */
-  constructor(server: Reconnecting<Connection>, replicas: number, timeoutMs: number) {
+  constructor(server: Reconnecting<Connection>, waitCommand: OptionalCommand, replicas: number, timeoutMs: number) {
     this.#server = server
     this.pipeline = createPipeline(server)
+    this.#waitCommand = waitCommand
     this.#replicas = replicas
     this.#timeoutMs = timeoutMs
   }
 
-  async run(script: Script, keys: readonly string[], args: readonly string[]): Promise<unknown> {
+  run(script: Script, keys: readonly string[], args: readonly string[]): Promise<unknown> {
+    return this.#waitCommand.use(() => this.#runAndWait(script, keys, args))
+  }
+
+  async #runAndWait(script: Script, keys: readonly string[], args: readonly string[]): Promise<unknown> {
     let waited: Promise<unknown> | undefined
     const said = this.#server.use((connection) =>
       connection.run(script, keys, args, () => {

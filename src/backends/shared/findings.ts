@@ -1,6 +1,7 @@
 /** Helpers for the `diagnose` methods of backends with a server. */
 import type { Backend, Command, Entry, Finding, Outcome } from '../../contract.ts'
 import { FULL_CAPACITY } from '../../contract.ts'
+import { codeOf } from '../../problems.ts'
 import type { Runtime } from '../../time/runtime.ts'
 import { pause, realRuntime } from '../../time/runtime.ts'
 
@@ -46,10 +47,11 @@ export async function rights(backend: Backend, runtime: Runtime = realRuntime): 
       ? ok('rights', 'this user has all rights that locks need')
       : advice(
           'messages',
-          'no message arrived, so each waiter polls up to 20 times a second; on Redis, give the user the rights to channels: &holdfast:*',
+          'no message arrived, so each waiter polls up to 20 times a second; on Redis, give the user the rights to channels: &holdfast:*. A proxy may not support them',
         )
   } catch (cause) {
-    return error('rights', `a lock could not be acquired and released: ${(cause as Error).message}`)
+    const subject = codeOf(cause) === 'MISCONFIGURED' ? 'setup' : 'rights'
+    return error(subject, `a lock could not be acquired and released: ${(cause as Error).message}`)
   } finally {
     unlisten()
   }

@@ -1,0 +1,101 @@
+/** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
+import { BackendError } from '../../contract.ts'
+import { messageOf } from '../../problems.ts'
+import type { Runtime, Timer } from '../../time/runtime.ts'
+import type { Client, Connection, Script } from './connection.ts'
+
+/** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
+const READ_INFO: Script = {
+  source: `return { redis.call('INFO', 'server'), redis.call('INFO', 'replication') }`,
+}
+/** A proxy needs a key to route a script. This one is never written. */
+const ROUTING_KEY = 'holdfast:{diagnose:}'
+
+/** Returns why locks are unsafe on the server that produced this `INFO` output, if they are. */
+export function findUnsafeSetup(info: string): string | undefined {
+  if (/^garnet_version:/m.test(info))
+    return 'this server is Garnet, whose scripts can grant a lock twice; use Redis or Valkey'
+  if (/^role:active-replica\b/m.test(info))
+    return 'this server is a KeyDB active replica, so its peer can grant the same lock; use a server with a single primary'
+  return undefined
+}
+
+/** @throws BackendError `MISCONFIGURED` if the server is known to be unsafe for locks */
+export async function assertSafeServer(connection: Connection): Promise<void> {
+  // Locks work without the permission for INFO. Any other failure recurs with the first command.
+  const sections = await connection.run(READ_INFO, [ROUTING_KEY], []).catch(() => [])
+  const reason = findUnsafeSetup([sections].flat().join('\n'))
+  if (reason !== undefined) throw new BackendError('MISCONFIGURED', `redis: ${reason}`)
+}
+
+/** How a proxy rejects a command: Envoy replies with an error, and twemproxy closes the connection. */
+const REJECTION = /(?:unknown|unsupported) command|connection (?:was lost|is closed)|Socket closed|ECONNRESET|EPIPE/i
+/** A single closed connection can be a coincidence, so the probe must fail this often in a row. */
+const PROBE_ATTEMPTS = 3
+const PROBE_TIMEOUT_MS = 2000
+
+/** A command that some proxies do not forward. It is probed only after a request has failed. */
+export class OptionalCommand {
+  readonly #client: Client
+  readonly #runtime: Runtime
+  readonly #probe: readonly string[]
+  readonly #advice: string
+  #pendingProbe: Promise<void> | undefined
+  #unsupportedError: BackendError | undefined
+
+  /**
+   * @param probe - A form of the command that has no effect and does not block.
+   * @param advice - What the missing command means, and what to do about it.
+   */
+  constructor(client: Client, runtime: Runtime, probe: readonly string[], advice: string) {
+    this.#client = client
+    this.#runtime = runtime
+    this.#probe = probe
+    this.#advice = advice
+  }
+
+  /**
+   * Runs a request that depends on the command.
+   *
+   * @throws BackendError `MISCONFIGURED` if the server does not support the command, and otherwise
+   * the request's own error
+   */
+  async use<T>(request: () => Promise<T>): Promise<T> {
+    if (this.#unsupportedError) throw this.#unsupportedError
+    try {
+      return await request()
+    } catch (error) {
+      if (REJECTION.test(messageOf(error)))
+        await (this.#pendingProbe ??= this.#runProbes().finally(() => (this.#pendingProbe = undefined)))
+      throw this.#unsupportedError ?? error
+    }
+  }
+
+  async #runProbes(): Promise<void> {
+    for (let attempt = 0; attempt < PROBE_ATTEMPTS; attempt += 1) if (!(await this.#isProbeRejected())) return
+    const message = `redis: this server or proxy does not support ${this.#probe[0]}, ${this.#advice}`
+    this.#unsupportedError = new BackendError('MISCONFIGURED', message)
+  }
+
+  /** Whether a new connection answers `PING`, and then rejects the probe. */
+  async #isProbeRejected(): Promise<boolean> {
+    const closing = new AbortController()
+    let timer: Timer | undefined
+    const timeout = new Promise<false>((resolve) => {
+      timer = this.#runtime.after(PROBE_TIMEOUT_MS, () => resolve(false))
+    })
+    const send = async (): Promise<boolean> => {
+      const connection = await this.#client.open({ message() {}, lost() {} }, closing.signal)
+      await connection.everywhere('PING')
+      return connection.everywhere(...this.#probe).then(
+        () => false,
+        (error: unknown) => REJECTION.test(messageOf(error)),
+      )
+    }
+    // A server that cannot be reached says nothing about the command.
+    const isRejected = await Promise.race([send().catch(() => false), timeout])
+    timer?.cancel()
+    closing.abort()
+    return isRejected
+  }
+}
