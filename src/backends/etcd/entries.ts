@@ -13,11 +13,12 @@ import type { Runtime } from '../../time/runtime.ts'
 import { pause } from '../../time/runtime.ts'
 import { isFull } from './errors.ts'
 import type { EtcdPlace } from './keys.ts'
-import { holdersOf, keyOf } from './keys.ts'
+import { firstInQueue, holdersOf, keyOf } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
 import type { Member, Notifications, EtcdQueue } from './messages.ts'
 import type { Queues } from './queues.ts'
 import { FRONT } from './queues.ts'
+import type { Sent } from './rpc.ts'
 
 /** etcd ends a lease up to half a second late. This is the pause before the first waiter looks again. */
 const OVERDUE_MS = 100
@@ -81,16 +82,19 @@ export class Entries {
     const { clock, leases, notifications, queues, runtime } = this.#parts
     const startedAt = clock.now()
     const own = await this.#find(claim)
-    if (!own?.lease || own.news === 'gone') return this.#lost(claim, own)
-    const turn = own.holds ? undefined : own.turn
+    if (!own?.lease) return this.#lost(claim, own)
+    if (own.news === 'gone') {
+      const lost = await this.#confirmLoss(claim, own)
+      if (lost) return lost
+    }
+    const turn = own.turn && !own.holds ? ownedBy(claim, [own.turn]) : undefined
     own.turn = undefined
-    // A holder only reads its own entry, because it goes on holding as long as that is there. After a hint, `turn` is that entry already, and it is
-    // only written if it is unchanged.
+    if (turn?.lease === own.lease.id && (await this.#promoteIfFirst(own, turn, ttlMs)))
+      return own.hasLeft ? LOST : held(own, own.fence, Math.min(ttlMs, own.lease.until - startedAt))
+    // A holder only reads its own entry, because it goes on holding as long as that is there.
     const read = (): Promise<EtcdQueue> =>
       own.holds ? queues.readEntry(own.key) : queues.readFront(claim.name, own.key)
-    const [isAlive, { places }] = turn
-      ? [true, { places: [turn] }]
-      : await Promise.all([leases.beat(own.lease), read()])
+    const [isAlive, { places }] = await Promise.all([leases.beat(own.lease), read()])
     const place = ownedBy(claim, places)
     if (place && place.lease !== own.lease.id) {
       own.lease = await leases.of(place)
@@ -162,7 +166,9 @@ export class Entries {
     // An earlier join had no answer, and must not come in after this one. If it had a place, nobody was told of it, so it may lose it.
     if (own.lease) await leases.revoke(own.lease)
     // A free name is taken without looking at it first. A name that is watched is hardly ever free.
-    let seen = notifications.queueOf(entry.name) ?? joins.seen
+    const cached = notifications.queueOf(entry.name)
+    // The cache may be wrong. With revision 0, etcd grants the lock only if the queue is empty.
+    let seen = cached ? { places: cached, revision: 0 } : joins.seen
     for (let isNew = false; !own.hasLeft; isNew = true) {
       const refusal = refusalOf(entry, seen.places, runtime.wallMs())
       if (refusal && isNew) {
@@ -231,12 +237,48 @@ export class Entries {
     return own
   }
 
+  /**
+   * Checks a deletion that the watch reported against a linearizable read.
+   *
+   * @returns `undefined` if the key still exists
+   */
+  async #confirmLoss(claim: Claim, own: Own): Promise<Lost | undefined> {
+    const { notifications, queues } = this.#parts
+    // In parallel, so that a holder learns of a real loss after one round trip.
+    const [{ places }, lost] = await Promise.all([queues.readEntry(own.key), queues.lost(claim.id)])
+    if (!ownedBy(claim, places)) {
+      this.#forget(own)
+      return lost
+    }
+    own.news = own.holds ? 'holds' : ''
+    if (!own.hasLeft) notifications.resync(own)
+    return undefined
+  }
+
+  /**
+   * Fast path of a hand-over: promotes a waiter without reading the queue. `cached` may be wrong,
+   * so etcd checks in the same transaction that the key is unchanged and first in its queue.
+   *
+   * @returns `false` if the caller has to read the queue
+   */
+  async #promoteIfFirst(own: Own, cached: EtcdPlace, ttlMs: number): Promise<boolean> {
+    try {
+      if (!(await this.#extend(own, cached, ttlMs, [firstInQueue(own)]))) return false
+    } catch (error) {
+      // The slow path handles a full store, and keeps the waiter's lease alive.
+      if (isFull(error)) return false
+      throw error
+    }
+    own.holds = true
+    return true
+  }
+
   /** Put a holder on a lease that lasts longer. @returns `false`: the entry has changed meanwhile */
-  async #extend(own: Own, place: EtcdPlace, keptMs: number): Promise<boolean> {
+  async #extend(own: Own, place: EtcdPlace, keptMs: number, conditions?: readonly Sent<'Compare'>[]): Promise<boolean> {
     const { leases, queues, runtime } = this.#parts
     const lease = await leases.take(keptMs)
     const heldAt = place.record.heldAt ?? runtime.wallMs()
-    if (!(await queues.change(place, { heldAt, keptMs }, lease))) return false
+    if (!(await queues.change(place, { heldAt, keptMs }, lease, conditions))) return false
     // If its owner has left meanwhile, the next entry may have the old lease.
     if (own.hasLeft) return true
     leases.giveBack(own.lease!)
@@ -276,9 +318,11 @@ function fits(entry: Entry, places: readonly EtcdPlace[]): boolean {
 }
 
 function refusalOf(entry: Entry, places: readonly EtcdPlace[], wallMs: number): Refused | undefined {
-  const [first] = places
-  if (!first) return undefined
-  const { capacity, info: holder } = first.record
+  const [first, last] = [places[0], places.at(-1)]
+  if (!first || !last) return undefined
+  const holder = first.record.info
+  // The last request is the one whose existence etcd verifies when a waiter joins.
+  const { capacity } = last.record
   const isSame = capacity === entry.capacity
   if (isSame && (entry.wait || fits(entry, places))) return undefined
   const retryAfterMs = freeAfter(holdersOf(places), wallMs)

@@ -104,6 +104,11 @@ export function holdersOf(places: readonly EtcdPlace[]): readonly EtcdPlace[] {
   return first === -1 ? places : places.slice(0, first)
 }
 
+/** Condition: no key in the queue of `name` is older than the request with this fencing token. */
+export function firstInQueue({ name, fence }: { readonly name: string; readonly fence: number }): Sent<'Compare'> {
+  return { ...keysOf(name), of: OF.create, is: IS.greater, createRevision: fence - 1 }
+}
+
 /** Condition: the key has not changed since it was read. */
 export function unchanged({ key, modRevision }: Pick<EtcdPlace, 'key' | 'modRevision'>): Sent<'Compare'> {
   return { key, of: OF.modified, is: IS.equal, modRevision }

@@ -1,6 +1,9 @@
 /**
  * Tells the owners of entries that their turn has come, or that their entry is gone. Each name with a waiter has a copy of its queue here, kept
- * up to date by a watch. The copy says who should ask. This stays true when it is heard late: nobody joins in front of others.
+ * up to date by a watch. The copy says who should ask.
+ *
+ * The copy is a cache, and may be wrong. A grant or a loss must rest on a linearizable read, or on
+ * a comparison that etcd evaluates in a transaction.
  */
 import type { Hint } from '../../contract.ts'
 import type { Runtime, Timer } from '../../time/runtime.ts'
@@ -32,7 +35,7 @@ export interface Member {
   readonly fence: number
   /** The last news that its owner was told. */
   news?: string
-  /** The entry as it was when its turn came. It goes on holding as long as it is there. */
+  /** The cached request, as it was when it reached the front of the cached queue. */
   turn?: EtcdPlace | undefined
   /** Fires when the entry has been held for a moment. */
   moment?: Timer
@@ -57,14 +60,14 @@ export class Notifications {
     return this.#listeners.add(hear)
   }
 
-  /** The queue of a name that is watched. It may be a moment old. */
-  queueOf(name: string): EtcdQueue | undefined {
+  /** The cached queue of a watched name. It has no revision, because it proves nothing. */
+  queueOf(name: string): readonly EtcdPlace[] | undefined {
     return this.#copies.get(name)?.queue
   }
 
   /** How many are ahead of a waiter. -1: it is not known. */
   aheadOf({ name, fence }: Member): number {
-    return this.queueOf(name)?.places.findIndex((place) => place.fence === fence) ?? -1
+    return this.queueOf(name)?.findIndex((place) => place.fence === fence) ?? -1
   }
 
   /** From now on, its owner is told when it is its turn, and when it ends. */
@@ -76,6 +79,13 @@ export class Notifications {
   holds(member: Member): void {
     member.news = 'holds'
     member.moment = this.#runtime.after(MOMENT_MS, () => this.waits(member))
+  }
+
+  /** Rebuilds a cached queue that wrongly reported the member as deleted, and watches it again. */
+  resync(member: Member): void {
+    if (this.#closed) return
+    this.#copies.get(member.name)?.reset()
+    this.waits(member)
   }
 
   isOver(member: Member): void {
@@ -142,10 +152,17 @@ export class QueueCopy {
   }
 
   /** The queue, if the copy is complete. It may be a moment old. */
-  get queue(): EtcdQueue | undefined {
-    return this.#early || this.#revision === 0
-      ? undefined
-      : { places: [...this.#places.values()], revision: this.#revision }
+  get queue(): readonly EtcdPlace[] | undefined {
+    return this.#early || this.#revision === 0 ? undefined : [...this.#places.values()]
+  }
+
+  /** Discards the cached queue, and starts over with a new watch. */
+  reset(): void {
+    this.#stop()
+    this.#again?.cancel()
+    this.#places.clear()
+    this.#revision = 0
+    this.#start()
   }
 
   add(member: Member): void {
@@ -224,7 +241,7 @@ export class QueueCopy {
       // The first waiter has to know when a lingering entry ends.
       const isNext = lingering && places[holding.length]?.fence === fence
       const news = isGone ? 'gone' : fence <= lastFence ? 'holds' : isNext ? `next ${lingering.modRevision}` : ''
-      if (news === 'holds' && news !== member.news) member.turn = place
+      if (news === 'holds' && news !== member.news && place === places[0]) member.turn = place
       if (news !== '' && news !== member.news) tell({ about: 'entry', name, fence })
       member.news = news
       if (isGone) this.remove(member)

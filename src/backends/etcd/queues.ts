@@ -84,7 +84,9 @@ export class Queues {
     const range = byCreation(all)
     const nobodyNew = { ...all, of: OF.modified, is: IS.less, modRevision: seen.revision + 1 }
     const last = seen.places.at(-1)!
-    const behind = heldAt === undefined ? [created(key, 0), created(last.key, last.fence)] : [nobodyNew]
+    // The key is derived from `name`, so a cached request of another lock fails the comparison.
+    const behind =
+      heldAt === undefined ? [created(key, 0), created(keyOf({ name, id: last.record.id }), last.fence)] : [nobodyNew]
     const answer = await this.#requests.ask({
       compare: [...behind, created(gone, 0)],
       success: [{ put: { key, value: encode(record), lease: lease.id } }, { range: { ...range, countOnly: true } }],
@@ -98,9 +100,14 @@ export class Queues {
   }
 
   /** Change an entry, if it is as it was read. @param lease if it gets another one @returns `false`: read it again */
-  async change(place: EtcdPlace, change: Partial<EntryRecord>, lease: EtcdLease): Promise<boolean> {
+  async change(
+    place: EtcdPlace,
+    change: Partial<EntryRecord>,
+    lease: EtcdLease,
+    conditions: readonly Sent<'Compare'>[] = [],
+  ): Promise<boolean> {
     const put = { key: place.key, value: encode({ ...place.record, ...change }), lease: lease.id }
-    const answer = await this.#requests.ask({ compare: [unchanged(place)], success: [{ put }] })
+    const answer = await this.#requests.ask({ compare: [unchanged(place), ...conditions], success: [{ put }] })
     if (answer && !answer.succeeded) this.#leases.giveBack(lease)
     return answer?.succeeded ?? false
   }

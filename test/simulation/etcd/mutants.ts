@@ -67,7 +67,7 @@ export const etcdMutants: readonly Mutant[] = [
   {
     name: 'late-write',
     mistake: 'a change of an entry that arrives late undoes a newer one',
-    patches: [{ file: queues, find: 'compare: [unchanged(place)], success: [{ put }]', replace: 'success: [{ put }]' }],
+    patches: [{ file: queues, find: '[unchanged(place), ...conditions]', replace: 'conditions' }],
     seedsMax: 600,
   },
   {
