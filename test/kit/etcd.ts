@@ -124,6 +124,36 @@ function secured(certificates: string | undefined): string[] {
   return [...own, '--client-cert-auth', '--trusted-ca-file', file('ca.crt')]
 }
 
+/** A running `etcd grpc-proxy`. */
+export interface GrpcProxy {
+  /** The `etcd://` URL of the proxy. */
+  readonly url: string
+  readonly port: number
+  end(): Promise<void>
+}
+
+/**
+ * Starts `etcd grpc-proxy` in front of a cluster, and resolves when it answers requests.
+ *
+ * @param flags - Additional arguments, such as `--namespace=app/`.
+ */
+export async function startGrpcProxy(etcd: Etcd, flags: readonly string[] = []): Promise<GrpcProxy> {
+  const port = await freePort()
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-proxy-'))
+  const address = `127.0.0.1:${port}`
+  const addresses = [`--listen-addr=${address}`, `--advertise-client-url=${address}`]
+  const words = ['grpc-proxy', 'start', `--endpoints=${etcd.endpoints.join()}`, `--data-dir=${directory}`]
+  const proxy = new EtcdMember(port, 'http', [...words, ...addresses, ...flags], directory)
+  proxy.launch()
+  try {
+    await etcd.stands([proxy])
+  } catch (error) {
+    await proxy.end()
+    throw error
+  }
+  return { url: `etcd://${address}`, port, end: () => proxy.end() }
+}
+
 /** An etcd cluster of one member or three. */
 export class Etcd {
   readonly members: readonly EtcdMember[]

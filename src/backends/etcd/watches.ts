@@ -1,6 +1,10 @@
 /**
  * All watches of a process, on one stream. When the stream is lost, another one is opened, and each watch begins again. Nobody hears what
  * happened meanwhile, so its caller reads the keys again.
+ *
+ * Events are routed by the ID in the server's create reply. A member uses the ID that the client
+ * requests, and replies in order. `etcd grpc-proxy` assigns its own IDs and replies in any order,
+ * so only one create request is in flight until the server has echoed a requested ID.
  */
 import type { Timer } from '../../time/runtime.ts'
 import type { EtcdClient, MemberStream } from './client.ts'
@@ -27,12 +31,28 @@ interface Watcher {
   refusedOn?: MemberStream
 }
 
+/** The watches of one stream. Local IDs start at 1 and increase; those of a proxy start at 0. */
+interface Routes {
+  /** Local IDs whose create request has not been sent yet. */
+  readonly unsent: Set<number>
+  /** Local IDs whose create request is in flight, in the order of sending. */
+  readonly inFlight: number[]
+  /** Server IDs by local ID. */
+  readonly serverIds: Map<number, number>
+  /** Local IDs by server ID. */
+  readonly localIds: Map<number, number>
+  canPipeline: boolean
+}
+
+function createRoutes(unsent: Iterable<number> = []): Routes {
+  return { unsent: new Set(unsent), inFlight: [], serverIds: new Map(), localIds: new Map(), canPipeline: false }
+}
+
 export class Watches {
   readonly #client: EtcdClient
   readonly #watchers = new Map<number, Watcher>()
   #lastId = 0
-  /** The watches that this stream has not answered yet, in their order. */
-  #unanswered: number[] = []
+  #routes = createRoutes()
   #stream: MemberStream | undefined
   #opening = false
   #pauseMs = AGAIN_FIRST_MS
@@ -46,14 +66,15 @@ export class Watches {
   /** Report what happens in a range. @returns a function that stops the watch */
   watch(range: KeyRange, events: WatcherEvents): () => void {
     const id = (this.#lastId += 1)
-    const watcher: Watcher = { range, events }
-    this.#watchers.set(id, watcher)
-    if (this.#stream) this.#create(this.#stream, id, watcher)
+    this.#watchers.set(id, { range, events })
+    this.#routes.unsent.add(id)
+    if (this.#stream) this.#sendCreates()
     else void this.#open()
     return () => {
       if (!this.#watchers.delete(id)) return
+      this.#routes.unsent.delete(id)
       if (this.#watchers.size === 0) this.#end()
-      else this.#stream?.send({ cancel: { watchId: id } })
+      else this.#cancel(id)
     }
   }
 
@@ -77,8 +98,8 @@ export class Watches {
       const stream = await this.#client.watch((response) => this.#hear(response))
       if (this.#closed || this.#watchers.size === 0) return stream.end()
       this.#stream = stream
-      this.#unanswered = []
-      for (const [id, watcher] of this.#watchers) this.#create(stream, id, watcher)
+      this.#routes = createRoutes(this.#watchers.keys())
+      this.#sendCreates()
       void stream.ended.then(() => this.#lost(stream))
     } catch (error) {
       if (!(error instanceof EtcdError) || mayPass(error)) this.#openLater()
@@ -88,9 +109,39 @@ export class Watches {
     }
   }
 
-  #create(stream: MemberStream, watchId: number, { range }: Watcher): void {
-    this.#unanswered.push(watchId)
-    stream.send({ create: { ...range, watchId } })
+  #sendCreates(): void {
+    const { unsent, inFlight, canPipeline } = this.#routes
+    for (const id of unsent) {
+      if (inFlight.length > 0 && !canPipeline) return
+      unsent.delete(id)
+      inFlight.push(id)
+      this.#stream?.send({ create: { ...this.#watchers.get(id)?.range, watchId: id } })
+    }
+  }
+
+  /** Cancels a watch at the server. If its create request is in flight, `#handleCreated` does. */
+  #cancel(id: number): void {
+    const { serverIds, localIds } = this.#routes
+    const watchId = serverIds.get(id)
+    if (watchId === undefined) return
+    serverIds.delete(id)
+    localIds.delete(watchId)
+    this.#stream?.send({ cancel: { watchId } })
+  }
+
+  /** Matches a create reply with the oldest request in flight, and returns its local ID. */
+  #handleCreated({ watchId, canceled }: Message<'WatchResponse'>): number | undefined {
+    const routes = this.#routes
+    const id = routes.inFlight.shift()
+    // A rejected watch has no server ID.
+    if (id !== undefined && !canceled) {
+      routes.canPipeline = watchId === id
+      routes.serverIds.set(id, watchId)
+      routes.localIds.set(watchId, id)
+      if (!this.#watchers.has(id)) this.#cancel(id)
+    }
+    this.#sendCreates()
+    return id
   }
 
   #lost(stream: MemberStream): void {
@@ -110,15 +161,14 @@ export class Watches {
 
   #hear(response: Message<'WatchResponse'>): void {
     const { created, canceled, cancelReason, events } = response
-    // The server creates watches in the order of the requests. If it refuses one, it does not name it.
-    const createdId = created ? this.#unanswered.shift() : undefined
-    const watchId = createdId ?? response.watchId
-    const watcher = this.#watchers.get(watchId)
+    const id = created ? this.#handleCreated(response) : this.#routes.localIds.get(response.watchId)
+    if (id === undefined) return
+    const watcher = this.#watchers.get(id)
     if (!watcher) return
     if (canceled) {
       const stream = this.#stream!
       if (watcher.refusedOn && watcher.refusedOn !== stream)
-        return this.#finish(watchId, new EtcdError(GRPC.permissionDenied, cancelReason || 'the watch was refused'))
+        return this.#finish(id, new EtcdError(GRPC.permissionDenied, cancelReason || 'the watch was refused'))
       watcher.refusedOn = stream
       stream.refresh()
       return this.#lost(stream)
@@ -134,6 +184,7 @@ export class Watches {
   #finish(id: number, error: EtcdError): void {
     const watcher = this.#watchers.get(id)
     this.#watchers.delete(id)
+    this.#routes.unsent.delete(id)
     if (this.#watchers.size === 0) this.#end()
     watcher?.events.ended(error)
   }

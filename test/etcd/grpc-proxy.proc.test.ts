@@ -1,0 +1,76 @@
+/** Locks through `etcd grpc-proxy`, which differs from a member in watches, leases and errors. */
+import { expect, test } from 'vitest'
+import type { OpenConnection } from '../../src/backends/etcd/connection.ts'
+import { openConnection } from '../../src/backends/etcd/connection.ts'
+import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
+import type { Message } from '../../src/backends/etcd/rpc.ts'
+import { Watches } from '../../src/backends/etcd/watches.ts'
+import { connect } from '../kit/connect.ts'
+import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../kit/etcd.ts'
+import { forFile, forTest } from '../kit/for-test.ts'
+
+const etcd = forFile(await Etcd.start())
+const proxy = forFile(await startGrpcProxy(etcd))
+const admin = forFile(new EtcdClient({ endpoints: etcd.endpoints }))
+
+/** Creates a client of the proxy that records the responses on its watch streams. */
+function createClient() {
+  const responses: Message<'WatchResponse'>[] = []
+  const open: OpenConnection = async (...options) => {
+    const connection = await openConnection(...options)
+    return {
+      endpoint: connection.endpoint,
+      call: (...request) => connection.call(...request),
+      watch: (hear) =>
+        connection.watch((response) => {
+          responses.push(response)
+          hear(response)
+        }),
+    }
+  }
+  return { client: forTest(new EtcdClient({ endpoints: [`http://127.0.0.1:${proxy.port}`] }, { open })), responses }
+}
+
+/** Watches one key, and records the keys of the events that arrive. */
+function watchKey(watches: Watches, key: string) {
+  const state = { key, isCreated: false, received: [] as string[] }
+  const stop = watches.watch(
+    { key: Buffer.from(key), rangeEnd: Buffer.from(`${key}\0`) },
+    {
+      stands: () => void (state.isCreated = true),
+      heard: (events) => void state.received.push(...events.map(({ kv }) => String(kv?.key))),
+      ended: () => {},
+    },
+  )
+  return Object.assign(state, { stop })
+}
+
+test('each watch receives its own events, and cancelling one leaves the others alone', async () => {
+  const { client, responses } = createClient()
+  const watches = forTest(new Watches(client))
+  const all = Array.from({ length: 30 }, (_, index) => watchKey(watches, `key ${index}`))
+  await expect.poll(() => all.every(({ isCreated }) => isCreated)).toBe(true)
+  // The first is cancelled before its create reply, the second before its request is sent.
+  for (const watch of [watchKey(watches, 'in flight'), watchKey(watches, 'unsent')]) watch.stop()
+  for (const watch of all.splice(10, 5)) watch.stop()
+  all.push(watchKey(watches, 'last'))
+  await expect.poll(() => all.every(({ isCreated }) => isCreated)).toBe(true)
+  await expect.poll(() => responses.filter(({ canceled }) => canceled)).toHaveLength(6)
+  for (const { key } of all) await admin.call('Put', { key: Buffer.from(key) })
+  await expect.poll(() => all.flatMap(({ received }) => received)).toHaveLength(all.length)
+  expect(all.map(({ received }) => received)).toEqual(all.map(({ key }) => [key]))
+})
+
+test('releasing an unrelated lock does not free a permit of a full semaphore', async () => {
+  const { client, responses } = createClient()
+  const locks = forTest(connect(forTest(new EtcdBackend(client)), PATIENT))
+  const countWatches = (): number => responses.filter(({ created }) => created).length
+  await locks.semaphore('gpu', 2).acquire()
+  await expect.poll(countWatches).toBe(1)
+  const unrelated = await locks.acquire('unrelated')
+  await expect.poll(countWatches).toBe(2)
+  await forTest(patientLocks(proxy.url)).semaphore('gpu', 2).acquire()
+  await unrelated.release()
+  await expect.poll(() => responses.flatMap(({ events }) => events)).toHaveLength(2)
+  expect(await locks.semaphore('gpu', 2).tryAcquire()).toBeUndefined()
+})
