@@ -2,12 +2,17 @@
 import { expect, test } from 'vitest'
 import type { OpenConnection } from '../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../src/backends/etcd/connection.ts'
+import { GRPC, etcdError, parseStatus } from '../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
+import { keyOf } from '../../src/backends/etcd/keys.ts'
 import type { Message } from '../../src/backends/etcd/rpc.ts'
 import { Watches } from '../../src/backends/etcd/watches.ts'
+import type { Entry } from '../../src/contract.ts'
+import { realRuntime } from '../../src/time/runtime.ts'
 import { connect } from '../kit/connect.ts'
 import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../kit/etcd.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
+import { verbsOf } from '../kit/verbs.ts'
 
 const etcd = forFile(await Etcd.start())
 const proxy = forFile(await startGrpcProxy(etcd))
@@ -29,6 +34,14 @@ function createClient() {
     }
   }
   return { client: forTest(new EtcdClient({ endpoints: [`http://127.0.0.1:${proxy.port}`] }, { open })), responses }
+}
+
+function createEntry(name: string): Entry {
+  return { name, id: realRuntime.token(), weight: 1, capacity: 1, ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+}
+
+async function readLeaseId(entry: Entry): Promise<bigint> {
+  return (await admin.call('Range', { key: keyOf(entry) })).kvs[0]!.lease
 }
 
 /** Watches one key, and records the keys of the events that arrive. */
@@ -73,4 +86,25 @@ test('releasing an unrelated lock does not free a permit of a full semaphore', a
   await unrelated.release()
   await expect.poll(() => responses.flatMap(({ events }) => events)).toHaveLength(2)
   expect(await locks.semaphore('gpu', 2).tryAcquire()).toBeUndefined()
+})
+
+test('a join whose pooled lease was revoked takes a new one', async () => {
+  const { join, leave } = verbsOf(forTest(new EtcdBackend(createClient().client)))
+  const first = createEntry('revoked')
+  await join(first)
+  const id = await readLeaseId(first)
+  await leave(first)
+  await admin.call('LeaseRevoke', { id })
+  expect(await join(createEntry('revoked'))).toMatchObject({ state: 'held' })
+})
+
+test.each([
+  ['etcdserver: no leader', 'UNAVAILABLE'],
+  ['etcdserver: request timed out, possibly due to previous leader failure', 'UNAVAILABLE'],
+  ['context canceled', 'UNAVAILABLE'],
+  ['etcdserver: mvcc: database space exceeded', 'STORE_FULL'],
+  ['etcdserver: permission denied', 'DENIED'],
+  ['etcdserver: something new', 'UNEXPECTED'],
+])('"%s" without its gRPC code is reported as %s', (message, code) => {
+  expect(etcdError(parseStatus(GRPC.unknown, message))).toMatchObject({ code })
 })

@@ -8,7 +8,7 @@ import { connect, constants } from 'node:http2'
 import type { Socket } from 'node:net'
 import { SOCKET } from '../shared/reconnecting.ts'
 import { realRuntime } from '../../time/runtime.ts'
-import { EtcdError, GRPC } from './errors.ts'
+import { EtcdError, GRPC, parseStatus } from './errors.ts'
 import type { DeleteAtExit } from './exit.ts'
 import { openForExit } from './exit.ts'
 import type { Method, RequestOf, ResponseOf } from './rpc.ts'
@@ -157,7 +157,7 @@ class Http2Connection implements Connection {
   #errorOf(method: Method, status: IncomingHttpHeaders, failure: Error | undefined): EtcdError | undefined {
     const { 'grpc-status': code, 'grpc-message': text, ':status': http } = status
     if (code === '0') return undefined
-    if (code !== undefined) return new EtcdError(Number(code), decodeURIComponent(String(text ?? '')))
+    if (code !== undefined) return parseStatus(Number(code), decodeURIComponent(String(text ?? '')))
     const why = failure?.message ?? (http === undefined ? 'no answer' : `HTTP status ${String(http)}`)
     return new EtcdError(GRPC.unavailable, `${method}: ${this.endpoint}: ${why}`)
   }

@@ -5,6 +5,8 @@ import { failure } from '../shared/failure.ts'
 
 /** https://grpc.io/docs/guides/status-codes/ */
 export const GRPC = {
+  canceled: 1,
+  unknown: 2,
   invalidArgument: 3,
   deadlineExceeded: 4,
   notFound: 5,
@@ -26,10 +28,34 @@ export class EtcdError extends Error {
   }
 }
 
+/**
+ * The codes of etcd's errors, by message (`api/v3rpc/rpctypes/error.go`). `etcd grpc-proxy`
+ * forwards most errors with their message intact, but with the code `unknown`.
+ */
+const CODES_BY_MESSAGE: readonly (readonly [RegExp, number])[] = [
+  [/^context canceled$/, GRPC.canceled],
+  [/context deadline exceeded$/, GRPC.deadlineExceeded],
+  [/^etcdserver: (?:user name is empty|authentication failed)/, GRPC.invalidArgument],
+  [/^etcdserver: requested lease not found/, GRPC.notFound],
+  [/^etcdserver: permission denied/, GRPC.permissionDenied],
+  [/^etcdserver: (?:mvcc: database space exceeded|too many requests)/, GRPC.resourceExhausted],
+  [/^etcdserver: (?:no leader|leader changed|server stopped|request timed out)/, GRPC.unavailable],
+  [/^etcdserver: (?:not capable|unhealthy cluster)/, GRPC.unavailable],
+  [/^etcdserver: invalid auth token/, GRPC.unauthenticated],
+]
+
+/** Creates the error for a gRPC status, and restores its code if a proxy has dropped it. */
+export function parseStatus(code: number, message: string): EtcdError {
+  const known = code === GRPC.unknown ? CODES_BY_MESSAGE.find(([pattern]) => pattern.test(message)) : undefined
+  return new EtcdError(known?.[1] ?? code, message)
+}
+
+const OUTCOME_UNKNOWN: readonly number[] = [GRPC.canceled, GRPC.deadlineExceeded, GRPC.unavailable]
+
 /** Nobody knows whether the call was carried out. */
 function isUnknown(error: unknown): boolean {
   if (error instanceof BackendError) return error.code === 'UNAVAILABLE'
-  return error instanceof EtcdError && (error.grpc === GRPC.unavailable || error.grpc === GRPC.deadlineExceeded)
+  return error instanceof EtcdError && OUTCOME_UNKNOWN.includes(error.grpc)
 }
 
 /** The store is full, and accepts nothing new. */
