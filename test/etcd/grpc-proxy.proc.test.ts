@@ -1,11 +1,11 @@
 /** Locks through `etcd grpc-proxy`, which differs from a member in watches, leases and errors. */
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import type { OpenConnection } from '../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../src/backends/etcd/connection.ts'
-import { GRPC, etcdError, parseStatus } from '../../src/backends/etcd/errors.ts'
+import { EtcdError, GRPC, etcdError, parseStatus } from '../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
-import { keyOf } from '../../src/backends/etcd/keys.ts'
-import type { Message } from '../../src/backends/etcd/rpc.ts'
+import { keyOf, keysFrom } from '../../src/backends/etcd/keys.ts'
+import type { Message, Sent } from '../../src/backends/etcd/rpc.ts'
 import { Watches } from '../../src/backends/etcd/watches.ts'
 import type { Entry } from '../../src/contract.ts'
 import { realRuntime } from '../../src/time/runtime.ts'
@@ -107,4 +107,47 @@ test.each([
   ['etcdserver: something new', 'UNEXPECTED'],
 ])('"%s" without its gRPC code is reported as %s', (message, code) => {
   expect(etcdError(parseStatus(GRPC.unknown, message))).toMatchObject({ code })
+})
+
+test('a holder and a waiter outlive their first leases, and the waiter is served', async () => {
+  const [locks, other] = [forTest(patientLocks(proxy.url)), forTest(patientLocks(proxy.url))]
+  const lease = await locks.acquire('report', { ttl: '4s' })
+  const waiter = other.acquire('report', { ttl: '4s' })
+  const readKeys = async () =>
+    (await admin.call('Range', keysFrom(''))).kvs.filter(({ key }) => key.includes('report/'))
+  await expect.poll(readKeys).toHaveLength(2)
+  const first = await readKeys()
+  for (const { lease: id } of first)
+    await expect.poll(async () => (await admin.call('LeaseTimeToLive', { id })).ttl).toBe(-1)
+  expect(await readKeys()).toMatchObject(first.map(({ key, createRevision }) => ({ key, createRevision })))
+  expect(await lease.release()).toBe('released')
+  expect(await (await waiter).release()).toBe('released')
+})
+
+test('a renewal with a shorter TTL does not shorten the lease', async () => {
+  const { join, renew } = verbsOf(forTest(new EtcdBackend(createClient().client)))
+  const entry = createEntry('longer')
+  await join(entry)
+  await renew(entry, 3_600_000)
+  expect(await renew(entry, 60_000)).toMatchObject({ state: 'held' })
+  expect((await admin.call('LeaseTimeToLive', { id: await readLeaseId(entry) })).ttl).toBeGreaterThan(3000)
+})
+
+test('a renewal that arrives late cannot undo a later keep-alive at a member', async () => {
+  const { client } = createClient()
+  const { join, renew } = verbsOf(forTest(new EtcdBackend(client)))
+  const entry = createEntry('late')
+  await join(entry)
+  const callProxy = client.callAll.bind(client)
+  let late: Sent<'TxnRequest'> = {}
+  const calls = vi.spyOn(client, 'callAll').mockImplementation(async (method, requests) => {
+    const request = requests[0] as Sent<'TxnRequest'>
+    if (!request.compare) return callProxy(method, requests)
+    late = request
+    throw new EtcdError(GRPC.unavailable, 'the connection was closed')
+  })
+  await expect(renew(entry, 60_000)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  calls.mockImplementation((method, requests) => admin.callAll(method, requests))
+  expect(await renew(entry, 60_000)).toMatchObject({ state: 'held' })
+  expect(await admin.call('Txn', late)).toMatchObject({ succeeded: false })
 })

@@ -15,7 +15,7 @@ import { realRuntime } from '../../src/time/runtime.ts'
 import { textOf } from '../docs/pages.ts'
 import { ETCD, versionOf } from '../kit/binaries.ts'
 import { certify } from '../kit/certificates.ts'
-import { Etcd, patientLocks } from '../kit/etcd.ts'
+import { Etcd, patientLocks, startGrpcProxy } from '../kit/etcd.ts'
 import { hintsOf, verbsOf } from '../kit/verbs.ts'
 
 const TOKEN_S = 2
@@ -129,6 +129,25 @@ describe.concurrent('users', () => {
     const { onTestFinished } = context
     const { host } = await withUsers(onTestFinished, jwt ? jwtTokens(onTestFinished) : [])
     await endsAndGivesBack(`etcd://holdfast:secret@${host}`, onTestFinished)
+  })
+
+  test('through grpc-proxy, a user renews, hands over, and releases at exit', async ({ onTestFinished }) => {
+    const etcd = await startEtcd(onTestFinished)
+    const proxy = await startGrpcProxy(etcd)
+    onTestFinished(() => proxy.end())
+    await addUsers(etcd)
+    const url = `etcd://holdfast:secret@127.0.0.1:${proxy.port}`
+    const locks = locksAt(url, onTestFinished)
+    const lease = await locks.acquire('renewed')
+    // Switching authentication off and on invalidates all tokens.
+    await asRoot(etcd, 'auth disable')
+    await etcd.etcdctl(['auth', 'enable'])
+    await renewed(lease)
+    await handOver(locks)
+    await endsAndGivesBack(url, onTestFinished)
+    expect(levels(await locks.diagnose(), 'error')).toEqual([])
+    const wrong = locksAt(url.replace('secret', 'mistyped'), onTestFinished)
+    await expect(wrong.acquire('x')).rejects.toMatchObject({ code: 'DENIED' })
   })
 
   test('a wrong password, and a right that is missing, say so', async ({ onTestFinished }) => {

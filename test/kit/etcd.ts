@@ -133,7 +133,8 @@ export interface GrpcProxy {
 }
 
 /**
- * Starts `etcd grpc-proxy` in front of a cluster, and resolves when it answers requests.
+ * Starts `etcd grpc-proxy` in front of a cluster, and resolves when it answers requests. Enable
+ * authentication only afterwards, because the proxy's health check has no credentials.
  *
  * @param flags - Additional arguments, such as `--namespace=app/`.
  */

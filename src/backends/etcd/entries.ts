@@ -3,6 +3,7 @@
  *
  * 1. A join puts the key. If it would hold, it gets a lease for the ttl, and otherwise a shorter one, for a waiter.
  * 2. Each renewal keeps the lease alive and reads the key. A waiter that holds now first gets a lease for its ttl.
+ *    Behind `etcd grpc-proxy`, a renewal moves the key to a new lease (see `KeepAliveResult`).
  * 3. A leave deletes the key. If the join had no answer, it revokes the lease, and etcd refuses the join if it still arrives. Whoever has left
  *    for good has a key that says so.
  * 4. If the process dies, etcd ends the lease, and deletes the key with it.
@@ -12,7 +13,7 @@ import type { ElapsedClock } from '../../time/elapsed.ts'
 import type { Runtime } from '../../time/runtime.ts'
 import { pause } from '../../time/runtime.ts'
 import { isFull } from './errors.ts'
-import type { EtcdPlace } from './keys.ts'
+import type { EntryRecord, EtcdPlace } from './keys.ts'
 import { firstInQueue, holdersOf, keyOf } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
 import type { Member, Notifications, EtcdQueue } from './messages.ts'
@@ -34,6 +35,11 @@ interface Own extends Member {
   fence: number
   holds: boolean
   hasLeft: boolean
+  /**
+   * The key's mod revision when it was last sent to another lease. While the key has this revision,
+   * that transaction may still be in flight, and would undo a keep-alive of the current lease.
+   */
+  movedFromRevision?: number
 }
 
 /** The joins of one name. Each waits for the one before it, and begins with the queue that it has seen. */
@@ -94,15 +100,19 @@ export class Entries {
     // A holder only reads its own entry, because it goes on holding as long as that is there.
     const read = (): Promise<EtcdQueue> =>
       own.holds ? queues.readEntry(own.key) : queues.readFront(claim.name, own.key)
-    const [isAlive, { places }] = await Promise.all([leases.beat(own.lease), read()])
+    const [keepAlive, { places }] = await Promise.all([leases.beat(own.lease), read()])
     const place = ownedBy(claim, places)
     if (place && place.lease !== own.lease.id) {
       own.lease = await leases.of(place)
       return this.renew(claim, ttlMs)
     }
-    if (!place || !isAlive) return this.#lost(claim, own)
+    if (!place || keepAlive === 'expired') return this.#lost(claim, own)
     const ahead = places.indexOf(place)
     const holders = holdersOf(places)
+    if (keepAlive === 'unsupported' && ahead >= holders.length) {
+      const lease = await leases.grant(place.record.keptMs)
+      if (!(await this.#moveKey(own, place, lease))) return this.renew(claim, ttlMs)
+    }
     const keptMs = Math.min(place.record.keptMs, own.lease.until - startedAt)
     const waiting = this.#waiting(place.fence, ahead, places, keptMs)
     if (ahead > holders.length)
@@ -114,7 +124,8 @@ export class Entries {
       return this.renew(claim, ttlMs)
     }
     const isNew = place.record.heldAt === undefined
-    if (isNew || own.lease.ms < ttlMs) {
+    const needsNewLease = keepAlive === 'unsupported' || own.movedFromRevision === place.modRevision
+    if (isNew || needsNewLease || own.lease.ms < ttlMs) {
       // A waiter that holds now is about to begin its work. It needs its whole time for that.
       try {
         if (!(await this.#extend(own, place, ttlMs))) return await this.renew(claim, ttlMs)
@@ -274,14 +285,35 @@ export class Entries {
   }
 
   /** Put a holder on a lease that lasts longer. @returns `false`: the entry has changed meanwhile */
-  async #extend(own: Own, place: EtcdPlace, keptMs: number, conditions?: readonly Sent<'Compare'>[]): Promise<boolean> {
-    const { leases, queues, runtime } = this.#parts
-    const lease = await leases.take(keptMs)
+  async #extend(own: Own, place: EtcdPlace, ttlMs: number, conditions?: readonly Sent<'Compare'>[]): Promise<boolean> {
+    const { leases, runtime } = this.#parts
+    const isPromotion = place.record.heldAt === undefined
+    // A renewal must never shorten a holder's lease, so it cannot use a pooled or a shorter one.
+    const keptMs = isPromotion ? ttlMs : Math.max(ttlMs, place.record.keptMs)
+    const lease = await (isPromotion ? leases.take(keptMs) : leases.grant(keptMs))
     const heldAt = place.record.heldAt ?? runtime.wallMs()
-    if (!(await queues.change(place, { heldAt, keptMs }, lease, conditions))) return false
+    return this.#moveKey(own, place, lease, { heldAt, keptMs }, conditions)
+  }
+
+  /**
+   * Attaches the key to `lease`, and returns its previous lease to the pool.
+   *
+   * @returns `false` if the key has changed since it was read, or a condition is false
+   */
+  async #moveKey(
+    own: Own,
+    place: EtcdPlace,
+    lease: EtcdLease,
+    change: Partial<EntryRecord> = {},
+    conditions?: readonly Sent<'Compare'>[],
+  ): Promise<boolean> {
+    const { leases, queues } = this.#parts
+    own.movedFromRevision = place.modRevision
+    if (!(await queues.change(place, change, lease, conditions))) return false
     // If its owner has left meanwhile, the next entry may have the old lease.
     if (own.hasLeft) return true
-    leases.giveBack(own.lease!)
+    // A concurrent renewal may have moved the key again, and that lease is still in use.
+    if (own.lease?.id === place.lease) leases.giveBack(own.lease)
     own.lease = lease
     return true
   }

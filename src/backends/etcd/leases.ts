@@ -32,6 +32,17 @@ export interface EtcdLease {
   until: number
 }
 
+/**
+ * The result of a keep-alive. `unsupported`: the server is `etcd grpc-proxy`, and the caller has to
+ * move its key to a new lease instead.
+ *
+ * The proxy cancels a keep-alive stream that the client has half-closed, whereas a member replies.
+ * Keeping the stream open would be no fix, because the proxy does not forward the request. It runs
+ * its own keep-alive loop, every 500 ms and without the client's token, and passes on that loop's
+ * next reply. That reply may predate the request, so it does not tell when the lease expires.
+ */
+export type KeepAliveResult = 'renewed' | 'expired' | 'unsupported'
+
 export class EtcdLeases {
   readonly #client: EtcdClient
   readonly #clock: ElapsedClock
@@ -47,12 +58,20 @@ export class EtcdLeases {
 
   /** A lease for a new key. @throws EtcdError */
   async take(ms: number): Promise<EtcdLease> {
-    const seconds = Math.max(1, Math.ceil(ms / 1000))
-    const idle = this.#idle.get(seconds)
+    const idle = this.#idle.get(toSeconds(ms))
     for (let lease = idle?.pop(); lease; lease = idle?.pop()) {
       const leftMs = lease.until - this.#clock.now()
-      if (leftMs >= FRESH * lease.ms || (leftMs > 0 && (await this.beat(lease)))) return lease
+      if (leftMs >= FRESH * lease.ms) return lease
+      const result = leftMs > 0 ? await this.beat(lease) : 'expired'
+      if (result === 'renewed') return lease
+      if (result === 'unsupported') break
     }
+    return this.grant(ms)
+  }
+
+  /** Creates a lease. Unlike one from `take`, it has its full TTL left. */
+  async grant(ms: number): Promise<EtcdLease> {
+    const seconds = toSeconds(ms)
     const sentAt = this.#clock.now()
     const { id, ttl } = await this.#client.call('LeaseGrant', { ttl: seconds })
     return { id, seconds, ms: ttl * 1000, until: sentAt + ttl * 1000 }
@@ -98,8 +117,8 @@ export class EtcdLeases {
     }
   }
 
-  /** Keep a lease alive. @returns `false`: it is gone @throws EtcdError `unavailable`: nobody knows whether it was kept alive */
-  async beat(lease: EtcdLease): Promise<boolean> {
+  /** Keep a lease alive. @throws EtcdError `unavailable`: nobody knows whether it was kept alive */
+  async beat(lease: EtcdLease): Promise<KeepAliveResult> {
     const sentAt = this.#clock.now()
     let beats = this.#beats.get(lease.ms)
     if (!beats || beats.requests.length >= Math.min(lease.ms / 1000, BEATS_MAX)) {
@@ -111,9 +130,18 @@ export class EtcdLeases {
       this.#beats.set(lease.ms, (beats = { requests, answers }))
     }
     const index = beats.requests.push({ id: lease.id }) - 1
-    const { ttl } = (await beats.answers)[index]!
-    if (ttl <= 0) return false
-    lease.until = Math.max(lease.until, sentAt + ttl * 1000)
-    return true
+    try {
+      const { ttl } = (await beats.answers)[index]!
+      if (ttl <= 0) return 'expired'
+      lease.until = Math.max(lease.until, sentAt + ttl * 1000)
+      return 'renewed'
+    } catch (error) {
+      if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'unsupported'
+      throw error
+    }
   }
+}
+
+function toSeconds(ms: number): number {
+  return Math.max(1, Math.ceil(ms / 1000))
 }

@@ -45,9 +45,8 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: entries,
-        find: 'const lease = await leases.take(keptMs)\n    const heldAt',
-        replace:
-          'const lease = await leases.take(1)\n    lease.until = this.#parts.clock.now() + keptMs\n    const heldAt',
+        find: 'await (isPromotion ? leases.take(keptMs) : leases.grant(keptMs))',
+        replace: 'await leases.take(1)\n    lease.until = this.#parts.clock.now() + keptMs',
       },
     ],
     seedsMax: 600,
