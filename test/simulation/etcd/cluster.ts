@@ -10,6 +10,7 @@ import { GRPC } from '../../../src/backends/etcd/errors.ts'
 import type { EtcdPlace } from '../../../src/backends/etcd/keys.ts'
 import { holdersOf, keysOf, nameOf, placeOf } from '../../../src/backends/etcd/keys.ts'
 import type { Message, Sent } from '../../../src/backends/etcd/rpc.ts'
+import { EVENT } from '../../../src/backends/etcd/rpc.ts'
 import type { Timer } from '../../../src/time/runtime.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder } from '../../../verify/history.ts'
@@ -76,6 +77,8 @@ export class Cluster implements Site {
   readonly #watchers = new Set<Watcher>()
   /** Streams that end when their member has had no leader for a while. */
   readonly #streams = new Map<MemberSide, Member>()
+  /** How many watches each stream has created. A proxy uses this as the next ID. */
+  readonly #watchCounts = new WeakMap<MemberSide, number>()
   /** The entry that a key stands for. A key that changes gets another one. */
   readonly #entries = new WeakMap<Message<'KeyValue'>, KnownEntry>()
   readonly #inboxes = new Map<string, Inbox>()
@@ -196,7 +199,10 @@ export class Cluster implements Site {
         const { key = NO_BYTES, rangeEnd = NO_BYTES, watchId = 0 } = create
         const range = { key, rangeEnd }
         const end = this.subscriptions.counted(side.process, () => {})
-        const watcher: Watcher = { side, member, id: watchId, range, isIn: within(range), end }
+        const count = this.#watchCounts.get(side) ?? 0
+        this.#watchCounts.set(side, count + 1)
+        const id = this.#plan.isProxied ? count : watchId
+        const watcher: Watcher = { side, member, id, range, isIn: within(range), end }
         this.#watchers.add(watcher)
         this.#tell(watcher, { created: true })
       }
@@ -230,6 +236,7 @@ export class Cluster implements Site {
         return { ...granted, error: '', header: this.#header() }
       }
       case 'LeaseKeepAlive': {
+        if (this.#plan.isProxied) throw new Refusal(GRPC.canceled, 'context canceled')
         const { id = 0n } = message as Sent<'LeaseKeepAliveRequest'>
         const ttl = this.#leases.renew(id, leader)
         // The lease has ended, though it is not removed yet.
@@ -262,9 +269,17 @@ export class Cluster implements Site {
   }
 
   /** Sends the events in the range of the watch, in one message. */
-  #tellOf(watcher: Watcher, { events }: Change): void {
+  #tellOf(watcher: Watcher, { revision, events }: Change): void {
     const own = events.filter(({ kv }) => watcher.isIn(kv!.key.toString('latin1')))
-    if (own.length > 0) this.#tell(watcher, { events: own })
+    if (own.length > 0) this.#tell(watcher, { events: [...own, ...this.#forgeDeletes(watcher, revision)] })
+  }
+
+  /** Sometimes returns a deletion event for a key that still exists, to corrupt a client's cache. */
+  #forgeDeletes({ range }: Watcher, modRevision: number): Message<'Event'>[] {
+    const { falseDeleteRate } = this.#plan
+    if (!falseDeleteRate || !this.#random.chance(falseDeleteRate)) return []
+    const kvs = this.#keys.in(range)
+    return kvs.length === 0 ? [] : [{ type: EVENT.delete, kv: { ...this.#random.pick(kvs), modRevision } }]
   }
 
   /** A member tells a watch what it has applied, in order. */

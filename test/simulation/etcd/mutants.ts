@@ -70,15 +70,22 @@ export const etcdMutants: readonly Mutant[] = [
     seedsMax: 600,
   },
   {
-    name: 'copy-not-read-anew',
-    mistake: 'after a lost watch, the queue is not read again',
+    name: 'promotion-trusts-cache',
+    mistake: 'a waiter is promoted because it is first in the cached queue',
+    patches: [{ file: entries, find: '[firstInQueue(own)]', replace: '[]' }],
+    seedsMax: 600,
+  },
+  {
+    name: 'proxied-lease-not-replaced',
+    mistake: 'behind a proxy, a holder counts a cancelled keep-alive as a renewal',
     patches: [
       {
-        file: copy,
-        find: 'stands: () => void this.#read()',
-        replace: 'stands: () => void (this.#revision > 0 ? Promise.resolve(true) : this.#read())',
+        file: leases,
+        find: "if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'unsupported'",
+        replace:
+          "lease.until = sentAt + lease.ms\n      if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'renewed'",
       },
     ],
-    seedsMax: 5000,
+    seedsMax: 600,
   },
 ]

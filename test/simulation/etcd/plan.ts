@@ -24,6 +24,10 @@ export interface EtcdPlan {
   readonly silenceMs: number
   /** Faults that happen right after a message. Each message whose fault is `forget` causes the next one. */
   readonly behind: readonly EtcdFault[]
+  /** Keep-alives are cancelled and watches are renumbered, as by `etcd grpc-proxy`. */
+  readonly isProxied?: boolean
+  /** The share of watch responses that also report the deletion of a key that still exists. */
+  readonly falseDeleteRate?: number
 }
 
 /** Keeps the random numbers of these plans apart from those of other models. */
@@ -93,6 +97,7 @@ export function etcdPlanOf(seed: number): Plan {
       ]
   const behind = Array.from({ length: 4 }, member)
   const checkEveryMs = wide.pick([1, 50, 500])
+  const proxy = new Random(seed, FAMILY, 3)
   const wayMs = 2 * (network.delayMs + network.jitterMs)
   return {
     seed,
@@ -104,6 +109,8 @@ export function etcdPlanOf(seed: number): Plan {
       checkEveryMs,
       silenceMs: ttlMs * wide.between(0.3, 1.5),
       behind,
+      isProxied: proxy.chance(0.2),
+      falseDeleteRate: !isQuiet && proxy.chance(0.2) ? 0.3 : 0,
     },
     allowance: {
       // After a change of leaders, all leases begin anew.
