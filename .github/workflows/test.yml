@@ -22,6 +22,14 @@ jobs:
           persist-credentials: false
           # The tests of upgrades run an older version.
           fetch-depth: 0
+      # Go and micromamba install the current servers. Without them, tests fall back to Debian's.
+      - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
+        with:
+          go-version-file: tools/etcd/3.6/go.mod
+          cache-dependency-path: tools/etcd/3.6/go.sum
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
       - run: .ci/run
         env:
           # GitHub sets HOME to a folder of another user.
