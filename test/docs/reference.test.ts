@@ -87,6 +87,7 @@ describe('the reference', () => {
 describe('the pages of the backends', () => {
   const headings = [
     'URL and options',
+    'Sentinel',
     'Rights and settings',
     'Backups',
     'What is not promised',

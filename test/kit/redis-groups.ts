@@ -146,6 +146,22 @@ export class SentinelGroup {
     await eventually('another primary', async () => (await this.#primaryPort()) !== old.port)
   }
 
+  /** The primary and its replicas. */
+  get servers(): readonly RedisServer[] {
+    return this.#servers
+  }
+
+  /** Runs a planned failover. Resolves when the first sentinel names the new primary. */
+  async switchOver(): Promise<void> {
+    const oldPort = await this.#primaryPort()
+    // The sentinel refuses while no replica is ready, and while a failover is in progress.
+    await eventually('another primary', async () => {
+      if ((await this.#primaryPort()) !== oldPort) return true
+      await ask(this.#sentinels[0]!.port, 'SENTINEL', 'FAILOVER', 'main')
+      return false
+    })
+  }
+
   /** Starts each killed server again, empty, as a replica of the primary that leads now. */
   async heal(): Promise<void> {
     const primary = await this.primary()
@@ -316,7 +332,7 @@ async function portOf(port: number, key: string): Promise<number | undefined> {
 }
 
 /** Sends one command, on a connection of its own. */
-async function ask(port: number, command: string, ...args: string[]): Promise<unknown> {
+export async function ask(port: number, command: string, ...args: string[]): Promise<unknown> {
   const client = new Redis(port, { maxRetriesPerRequest: 0, retryStrategy: () => null, lazyConnect: true })
   client.on('error', () => {})
   try {

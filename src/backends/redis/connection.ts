@@ -166,7 +166,6 @@ interface IoRedisConnection extends IoRedisLike {
   readonly options?: {
     readonly db?: number
     readonly Connector?: unknown
-    readonly sentinels?: unknown
     /** A cluster has this: the options of each node. */
     readonly redisOptions?: object
   }
@@ -174,14 +173,11 @@ interface IoRedisConnection extends IoRedisLike {
 }
 
 /** Options for our own connection. They replace those of the user that would change requests or answers, or send something twice. */
-export const IO_REDIS: object = {
+const IO_REDIS: object = {
   lazyConnect: true,
   // Otherwise, the command line would not find the locks of a program whose client has a prefix.
   keyPrefix: '',
   retryStrategy: null,
-  sentinelRetryStrategy: () => null,
-  // Its connections to the sentinels would keep the process alive.
-  failoverDetector: false,
   // Otherwise, each answer "I don't know this script" could end the connection, before the script is sent.
   reconnectOnError: null,
   autoResendUnfulfilledCommands: false,
@@ -217,7 +213,7 @@ function ioRedis(client: IoRedisConnection): Client {
   return {
     cluster,
     open(events, closing) {
-      const isOwn = !options.Connector && !options.sentinels
+      const isOwn = !options.Connector
       const node = { ...IO_REDIS, ...(isOwn ? { Connector } : {}) }
       const connection = cluster
         ? // ioredis 5 would forget the password and TLS.
@@ -304,7 +300,7 @@ interface NodeRedisConnection extends NodeRedisLike {
   destroy?(): void
   disconnect?(): unknown
   unref?(): void
-  sendCommand?(...args: [string[]] | [isReadonly: boolean, string[]]): Promise<unknown>
+  sendCommand?(words: string[]): Promise<unknown>
   readonly masters?: readonly unknown[]
   /** Not documented. In a cluster, `defaults` are the options of each node. */
   readonly _options?: { readonly defaults?: object }
@@ -341,7 +337,7 @@ function nodeRedis(client: NodeRedisConnection): Client {
       const connection = client.duplicate(overrides) as NodeRedisConnection
       // In node-redis 4, this has another name.
       const close = (): unknown => (connection.destroy ? connection.destroy() : connection.disconnect!())
-      // A cluster and a group of sentinels connect to their nodes again by themselves.
+      // A cluster reconnects to its nodes by itself.
       connection.on('error', (error: Error) => {
         if (!connection.isOpen) events.lost(redisError(error))
       })
@@ -368,18 +364,13 @@ function nodeRedis(client: NodeRedisConnection): Client {
         async everywhere(...words) {
           // A program that ends waits for nothing, so with one server this is sent at once.
           const nodes = connection.nodeClient ? await primaries() : [connection]
-          return Promise.all(nodes.map((node) => command(node, words)))
+          return Promise.all(nodes.map((node) => node.sendCommand!(words)))
         },
         async *scan(pattern) {
-          for (const node of await primaries()) yield* scanNode(pattern, (...words) => command(node, words))
+          for (const node of await primaries()) yield* scanNode(pattern, (...words) => node.sendCommand!(words))
         },
         subscribe: (channel) => connection.subscribe(channel, hear),
       }
     },
   }
-}
-
-/** A client from `createSentinel` must also be told whether a replica may answer. */
-function command(node: NodeRedisConnection, words: string[]): Promise<unknown> {
-  return 'getMasterNode' in node ? node.sendCommand!(false, words) : node.sendCommand!(words)
 }

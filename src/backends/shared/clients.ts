@@ -32,6 +32,14 @@ export async function redisClient(): Promise<RedisClient> {
   throw notLoaded('redis', ['ioredis', 'redis'], errors)
 }
 
+export async function nodeRedisClient(): Promise<typeof redis> {
+  try {
+    return await import('redis')
+  } catch (error) {
+    throw notLoaded('redis', ['redis'], [error])
+  }
+}
+
 export async function postgresClient(): Promise<PostgresClient> {
   const errors: unknown[] = []
   try {

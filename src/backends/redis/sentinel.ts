@@ -1,0 +1,266 @@
+/**
+ * Finds the primary through Redis Sentinel, and closes the connections to it when it is replaced.
+ *
+ * In a planned failover, the old primary accepts writes for about ten more seconds. Its connections
+ * report no error in that time, so only the sentinels can tell that they lead to the wrong server.
+ *
+ * A client library only supplies plain connections, one socket each. Its own Sentinel mode may
+ * resend a command on a new socket, where WAIT would not cover the script that preceded it.
+ * `docs/decisions.md` has the other reasons.
+ */
+import { BackendError } from '../../contract.ts'
+import type { Clocks, Runtime } from '../../time/runtime.ts'
+import { realRuntime } from '../../time/runtime.ts'
+import type { Address } from '../shared/address.ts'
+import { Reconnecting } from '../shared/reconnecting.ts'
+import type { Client, Connection, Events } from './connection.ts'
+import { redisError } from './errors.ts'
+
+/** Events only trigger a query sooner. Polling bounds the delay if an event is missed. */
+const POLL_INTERVAL_MS = 1000
+/** After this time without a reply, the connections to a sentinel are replaced. */
+const QUERY_TIMEOUT_MS = 3000
+/** After the first sentinel has named a primary, how long a new connection waits for the others. */
+const GRACE_MS = 500
+/**
+ * How long a sentinel's last report counts. Otherwise, a short outage of the up-to-date sentinels
+ * would let a stale one lead clients back to the old primary. Reports must expire eventually,
+ * because epochs restart at 0 when an operator recreates the sentinels.
+ */
+const REPORT_TTL_MS = 30_000
+/**
+ * The sentinel that leads a failover names the new primary from `+promoted-slave` on. It publishes
+ * `+switch-master` only after it has reconfigured the other replicas, at least a second later.
+ */
+const FAILOVER_CHANNELS = ['+promoted-slave', '+switch-master']
+
+export interface SentinelOptions {
+  /** The name under which the sentinels monitor the primary. */
+  readonly name: string
+  readonly sentinels: readonly Address[]
+  /** Creates a client for one sentinel. */
+  sentinelAt(address: Address): Client
+  /** Creates a client for one server, from the address that the sentinels report. */
+  primaryAt(address: Address): Client
+}
+
+/** What one sentinel has reported about the primary. */
+interface Report {
+  readonly address: Address
+  /** Sentinel's `config-epoch`, which increases with each failover. */
+  readonly epoch: number
+  /** Whether the sentinel is connected to the server that it names. */
+  readonly isReachable: boolean
+  readonly receivedAt: number
+}
+
+interface TrackedConnection {
+  readonly events: Events
+  /** Undefined until the primary is chosen. */
+  address?: Address
+}
+
+/** Opens connections to the current primary. Each one is reported as lost after a failover. */
+export class SentinelClient implements Client {
+  readonly cluster = false
+  readonly #options: SentinelOptions
+  readonly #runtime: Runtime
+  readonly #monitors: readonly SentinelMonitor[]
+  /** The connections that are open or opening. The monitors run only while there is one. */
+  readonly #connections = new Set<TrackedConnection>()
+
+  constructor(options: SentinelOptions, runtime: Runtime = realRuntime) {
+    this.#runtime = runtime
+    this.#options = options
+    this.#monitors = options.sentinels.map(
+      (address) => new SentinelMonitor(options, address, runtime, () => this.#closeStaleConnections()),
+    )
+  }
+
+  async open(events: Events, closing: AbortSignal): Promise<Connection> {
+    closing.throwIfAborted()
+    const tracked: TrackedConnection = { events }
+    this.#connections.add(tracked)
+    closing.addEventListener('abort', () => {
+      this.#connections.delete(tracked)
+      if (this.#connections.size === 0) for (const monitor of this.#monitors) monitor.stop()
+    })
+    await this.#querySentinels()
+    closing.throwIfAborted()
+    const primary = this.#choosePrimary()
+    if (!primary) throw new BackendError('UNAVAILABLE', `redis: no sentinel names the primary ${this.#options.name}`)
+    tracked.address = primary
+    const connection = await this.#options.primaryAt(primary).open(events, closing)
+    closing.throwIfAborted()
+    for (const monitor of this.#monitors) monitor.start()
+    return connection
+  }
+
+  /** Refreshes the reports. Rejects if no sentinel names a primary. */
+  async #querySentinels(): Promise<void> {
+    const queries = this.#monitors.map((monitor) => monitor.query())
+    const expected = queries.filter((_, index) => this.#monitors[index]?.isResponsive)
+    try {
+      await Promise.any(queries)
+    } catch (error) {
+      throw discoveryError(this.#options.name, (error as AggregateError).errors as BackendError[])
+    }
+    await new Promise<void>((resolve) => {
+      const timer = this.#runtime.after(GRACE_MS, resolve)
+      void Promise.allSettled(expected).then(() => {
+        timer.cancel()
+        resolve()
+      })
+    })
+  }
+
+  /**
+   * The highest epoch wins, as it does among the sentinels. Reports with equal epochs differ only
+   * if a sentinel is misconfigured. The majority decides then, and reachability breaks a tie.
+   */
+  #choosePrimary(): Address | undefined {
+    const oldestAt = this.#runtime.monotonicMs() - REPORT_TTL_MS
+    const reports = this.#monitors.flatMap(({ report }) => (report && report.receivedAt > oldestAt ? [report] : []))
+    const votes = ({ address }: Report): number => reports.filter((other) => isSame(other.address, address)).length
+    const [best] = reports.toSorted(
+      (a, b) => b.epoch - a.epoch || votes(b) - votes(a) || Number(b.isReachable) - Number(a.isReachable),
+    )
+    return best?.address
+  }
+
+  #closeStaleConnections(): void {
+    const primary = this.#choosePrimary()
+    if (!primary) return
+    for (const { events, address } of this.#connections) {
+      if (!address || isSame(address, primary)) continue
+      const message = `redis: the primary ${this.#options.name} has moved from ${format(address)} to ${format(primary)}`
+      events.lost(new BackendError('UNAVAILABLE', message))
+    }
+  }
+}
+
+/** Keeps the report of one sentinel up to date. Its sockets and timers keep no process alive. */
+class SentinelMonitor {
+  /** The last reply. Undefined if the sentinel has never replied, or does not know the primary. */
+  report: Report | undefined
+  /** False from a timeout until the next reply. */
+  isResponsive = true
+  readonly #runtime: Runtime
+  readonly #name: string
+  readonly #address: Address
+  readonly #onReport: () => void
+  readonly #queries: Reconnecting<Connection>
+  /** Separate, because a subscribed RESP2 connection accepts no queries. */
+  readonly #subscription: Reconnecting<Connection>
+  #polling: AbortController | undefined
+
+  constructor(options: SentinelOptions, address: Address, runtime: Runtime, onReport: () => void) {
+    this.#runtime = runtime
+    this.#name = options.name
+    this.#address = address
+    this.#onReport = onReport
+    // If this query fails, the next poll repeats it.
+    const refresh = (): void => void this.query().catch(() => {})
+    const open = (lost: Events['lost'], closing: AbortSignal): Promise<Connection> =>
+      options.sentinelAt(address).open({ message: refresh, lost }, closing)
+    this.#queries = new Reconnecting(runtime, open)
+    this.#subscription = new Reconnecting(runtime, async (lost, closing) => {
+      const connection = await open(lost, closing)
+      // Polling alone follows a failover if this user may not subscribe.
+      await Promise.allSettled(FAILOVER_CHANNELS.map((channel) => connection.subscribe(channel)))
+      closing.throwIfAborted()
+      // Covers a failover that happened before the subscription was active.
+      refresh()
+      return connection
+    })
+  }
+
+  /** Starts to poll and to listen for failovers. Idempotent. */
+  start(): void {
+    if (this.#polling) return
+    this.#polling = new AbortController()
+    void this.#poll(this.#polling.signal)
+  }
+
+  /** Stops polling and closes both connections. The last report is kept. */
+  stop(): void {
+    this.#polling?.abort()
+    this.#polling = undefined
+    this.#disconnect(new BackendError('UNAVAILABLE', 'redis: the connection was closed'))
+  }
+
+  /** Updates `report`. Rejects with a `BackendError` if the sentinel names no primary. */
+  async query(): Promise<void> {
+    const timeout = this.#runtime.after(QUERY_TIMEOUT_MS, () => {
+      this.isResponsive = false
+      this.#disconnect(new BackendError('UNAVAILABLE', `redis: no reply within ${QUERY_TIMEOUT_MS} ms`))
+    })
+    try {
+      this.report = await this.#queries.use((connection) => readReport(connection, this.#name, this.#runtime))
+      this.isResponsive = true
+      this.#onReport()
+      if (!this.report) throw new BackendError('MISCONFIGURED', 'redis: it monitors no primary with this name')
+    } catch (cause) {
+      const { code, message } = redisError(cause)
+      throw new BackendError(code, `sentinel ${format(this.#address)}: ${message.replace(/^redis: /, '')}`, { cause })
+    } finally {
+      timeout.cancel()
+    }
+  }
+
+  async #poll(stopped: AbortSignal): Promise<void> {
+    try {
+      await this.query()
+      if (!stopped.aborted) this.#subscription.get().catch(() => {})
+    } catch {
+      // The next poll retries the query and the subscription. The other sentinels still report.
+    }
+    this.#runtime.after(POLL_INTERVAL_MS, () => {
+      if (!stopped.aborted) void this.#poll(stopped)
+    })
+  }
+
+  #disconnect(error: BackendError): void {
+    this.#queries.renew(error)
+    this.#subscription.renew(error)
+  }
+}
+
+/**
+ * During a failover, SENTINEL MASTER pairs the new epoch with the old address, so the address comes
+ * from a second command. In this order, a failover between the two cannot produce that pair either.
+ */
+async function readReport(connection: Connection, name: string, clocks: Clocks): Promise<Report | undefined> {
+  const [state, address] = await Promise.allSettled([
+    connection.everywhere('SENTINEL', 'MASTER', name),
+    connection.everywhere('SENTINEL', 'GET-MASTER-ADDR-BY-NAME', name),
+  ])
+  if (address.status === 'rejected') throw address.reason
+  const [reply] = address.value as [[host: string, port: string] | null]
+  if (!reply) return undefined
+  if (state.status === 'rejected') throw state.reason
+  const [fields] = state.value as [string[]]
+  const field = (key: string): string => fields.find((_, index) => index % 2 === 1 && fields[index - 1] === key) ?? ''
+  return {
+    address: { host: reply[0], port: Number(reply[1]) },
+    epoch: Number(field('config-epoch')),
+    isReachable: !/disconnected|s_down/.test(field('flags')),
+    receivedAt: clocks.monotonicMs(),
+  }
+}
+
+/** The error is permanent only if every sentinel's is: an unavailable one may know the primary. */
+function discoveryError(name: string, errors: readonly BackendError[]): BackendError {
+  const cause = errors.find(({ code }) => code === 'UNAVAILABLE') ?? errors[0]
+  const reasons = errors.map(({ message }) => message).join('; ')
+  const message = `redis: cannot find the primary ${name}; check its name and the sentinels (${reasons})`
+  return new BackendError(cause?.code ?? 'MISCONFIGURED', message, { cause })
+}
+
+function isSame(a: Address, b: Address): boolean {
+  return a.host === b.host && a.port === b.port
+}
+
+function format({ host, port }: Address): string {
+  return `${host}:${port}`
+}
