@@ -89,6 +89,7 @@ describe('the pages of the backends', () => {
     'URL and options',
     'Sentinel',
     'Rights and settings',
+    'Proxies',
     'Backups',
     'What is not promised',
     'Waiting and cost',
