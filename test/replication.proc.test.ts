@@ -69,7 +69,9 @@ async function startPostgres(track: Track): Promise<Topology> {
   const query = async (server: DatabaseServer, sql: string): Promise<unknown[]> => {
     const client = new pg.Client(toUrl(server))
     await client.connect()
-    return (await client.query(sql).finally(() => client.end())).rows
+    const { rows } = await client.query(sql)
+    await client.end()
+    return rows
   }
   const primary = track(await DatabaseServer.start(POSTGRES))
   // This hides the warning that tells a client that its wait for the standby was cancelled.
@@ -102,7 +104,9 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
   }
   const query = async (url: string, sql: string): Promise<RowDataPacket[]> => {
     const connection = await createConnection(url)
-    return (await connection.query<RowDataPacket[]>(sql).finally(() => connection.end()))[0]
+    const [rows] = await connection.query<RowDataPacket[]>(sql)
+    await connection.end()
+    return rows
   }
   const [primary, replica] = await Promise.all([
     start('--server-id=1', '--log-bin=binlog', `--rpl-semi-sync-master-timeout=${HOUR_MS}`),
@@ -142,10 +146,9 @@ async function startMongodb(track: Track): Promise<Topology> {
   const toUrl = ({ port }: DatabaseServer): string => `mongodb://127.0.0.1:${port}/shop?directConnection=true`
   const run = async (server: DatabaseServer, command: object): Promise<Record<string, unknown>> => {
     const client = new MongoClient(toUrl(server))
-    return client
-      .db('admin')
-      .command(command)
-      .finally(() => client.close())
+    const reply = await client.db('admin').command(command)
+    await client.close()
+    return reply
   }
   const readRoles = (): Promise<Record<string, unknown>[]> =>
     Promise.all(members.map((member) => run(member, { hello: 1 })))

@@ -74,7 +74,7 @@ describe.for([
 })
 
 test.skipIf(!mongodbUrl)('mongodb: locks work on a server that cannot check a deadline', async () => {
-  const backend = forTest(backendFor(mongodbUrl!))
+  const backend = forTest(backendFor(mongodbUrl))
   const admin = forTest(new MongoClient(mongodbUrl!)).db('admin')
   await warmUp(backend, 'unsupported')
   const BAD_VALUE = 2
