@@ -1,8 +1,12 @@
 /** Typical problems of locks in PostgreSQL, and what happens here. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
+import postgres3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { Proxy } from '../../verify/torture/wire.ts'
+import { openAt } from '../../src/backends/postgres/connection.ts'
+import { PostgresBackend } from '../../src/backends/postgres/index.ts'
+import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { GUARDED_MS } from '../../src/contract.ts'
 import { postgresCondition } from '../../src/guards/index.ts'
 import type { Lease, Locks } from '../../src/index.ts'
@@ -267,6 +271,23 @@ describe.skipIf(isMissing)('postgres', () => {
     await expect(locks.acquire('sync', { wait: '3s' })).rejects.toMatchObject({ code: 'UNREACHABLE' })
     await awaitNoStandby()
     expect(await locksAt().run('sync', { wait: '1m' }, () => 'ran')).toBe('ran')
+  })
+
+  test('postgres.js 3.4.7 reports no grant whose commit has failed', async () => {
+    await locksAt().run('rolled back', () => {})
+    // The next commit fails once, as a serialization failure can.
+    await admin.query(`CREATE SEQUENCE commits;
+      CREATE FUNCTION fail_once() RETURNS trigger LANGUAGE plpgsql AS $$
+        BEGIN IF nextval('public.commits') = 1 THEN RAISE serialization_failure; END IF; RETURN NULL; END $$;
+      CREATE CONSTRAINT TRIGGER fail_once AFTER UPDATE ON holdfast.names INITIALLY DEFERRED
+        FOR EACH ROW WHEN (NEW.name = 'lock:rolled back') EXECUTE FUNCTION fail_once()`)
+    onTestFinished(async () => void (await admin.query('DROP FUNCTION fail_once CASCADE')))
+    const location = parsePostgresUrl(url())
+    const backend = new PostgresBackend((...rest) =>
+      openAt(location, ...rest, 5000, async () => ({ postgres: postgres3 })),
+    )
+    expect(await forTest(connect(backend)).tryAcquire('rolled back')).toMatchObject({ state: 'held' })
+    expect(await locksAt().tryAcquire('rolled back')).toBeUndefined()
   })
 
   test('who waits for no standby by default waits for it before a grant', async () => {

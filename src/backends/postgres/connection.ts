@@ -16,6 +16,7 @@ import { passwordFor } from './passwords.ts'
 import type { ConnectionOptions, Pglite, PostgresJs, PostgresLike } from './client.ts'
 import { UNCONFIRMED } from './errors.ts'
 import { openPostgresJs } from './postgres-js.ts'
+import { createSerializer } from './serialize.ts'
 import type { PostgresLocation, PgSettings } from './url.ts'
 import { waysOf } from './url.ts'
 
@@ -157,13 +158,8 @@ async function openPg(client: PgClient, events: Events, closing: AbortSignal): P
     isOpen = false
     client.end().catch(() => {})
   })
-  let last: Promise<unknown> = Promise.resolve()
-  /** One query at a time, because the client warns about a second one. */
-  const inTurn = <T>(ask: () => Promise<T>): Promise<T> => {
-    const answer = last.then(ask)
-    last = answer.catch(() => {})
-    return answer
-  }
+  // One query at a time, because the client warns about a second one.
+  const inTurn = createSerializer()
   let isConfirmed = true
   client.on('notice', ({ routine }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'))
   client.on('notification', ({ channel, payload = '' }) => events.notified(channel, payload))

@@ -20,7 +20,7 @@ const SIGNS: readonly Sign[] = [
   ],
   [/^08P01 (?:database .* does not exist|no such database)/, 'MISCONFIGURED', 'the pooler does not know this database'],
   [/^PGlite is closed/, 'CLOSED', 'close the locks before their client'],
-  [/^28/, 'DENIED'],
+  [/^28|^08P01 .*authentication failed/, 'DENIED'],
   [
     /^42501/,
     'DENIED',

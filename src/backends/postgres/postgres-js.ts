@@ -12,8 +12,10 @@ import type postgres from 'postgres'
 import { BackendError } from '../../contract.ts'
 import { realRuntime } from '../../time/runtime.ts'
 import type { ConnectionOptions } from './client.ts'
+import { CommitMonitor } from './commit-monitor.ts'
 import type { Connection, Events, ResultRow } from './connection.ts'
 import { UNCONFIRMED } from './errors.ts'
+import { createSerializer } from './serialize.ts'
 
 const SSL_REQUEST = Buffer.from('0000000804d2162f', 'hex')
 
@@ -29,11 +31,12 @@ export async function openPostgresJs(
   let socket = raw
   let isOpen = false
   let isConfirmed = true
+  const commits = new CommitMonitor()
   const sql = create({
     ...{ host, port, user, password, database, max: 1, fetch_types: false },
     ...{ ssl: false, connect_timeout: 0, idle_timeout: null, max_lifetime: null },
     connection: { application_name: application_name ?? 'holdfast', ...(options ? { options } : {}) },
-    socket: async () => (socket = await connected(raw, target)),
+    socket: async () => (socket = await connected(raw, target)).on('data', (chunk: Buffer) => commits.read(chunk)),
     onnotice: ({ routine }: { routine?: string }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'),
     onnotify: (channel: string, payload: string) => events.notified(channel, payload),
     onclose() {
@@ -46,12 +49,15 @@ export async function openPostgresJs(
     socket.destroy()
     sql.end({ timeout: 0 }).catch(() => {})
   })
-  const query = async (text: string, values: readonly unknown[] = []): Promise<readonly ResultRow[]> => {
-    isConfirmed = true
-    const rows = await sql.unsafe(text, [...values] as never[])
-    if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED)
-    return rows
-  }
+  const inTurn = createSerializer()
+  const query = (text: string, values: readonly unknown[] = []): Promise<readonly ResultRow[]> =>
+    inTurn(async () => {
+      isConfirmed = true
+      const rows = await sql.unsafe(text, [...values] as never[])
+      await commits.waitForCommit()
+      if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED)
+      return rows
+    })
   const limit = realRuntime.after(connectionTimeoutMillis, () => raw.destroy(new Error('timeout expired')))
   try {
     const { state } = await sql.unsafe('SELECT 1')

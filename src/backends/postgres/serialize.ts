@@ -1,0 +1,10 @@
+/** Returns a function that runs each task after the previous one has settled. */
+export function createSerializer(): <T>(task: () => Promise<T>) => Promise<T> {
+  let last: Promise<unknown> = Promise.resolve()
+  return (task) => {
+    const result = last.then(task)
+    // The caller of the task handles its error.
+    last = result.catch(() => {})
+    return result
+  }
+}
