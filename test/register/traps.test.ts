@@ -1,6 +1,6 @@
 /** Faults between a read and a write, each in a few steps. */
 import { expect, test } from 'vitest'
-import type { Backend, Held } from '../../src/contract.ts'
+import type { Backend, Held, Standing } from '../../src/contract.ts'
 import type { Change, Store } from '../../src/backends/register/index.ts'
 import { Scene } from './kit.ts'
 
@@ -228,6 +228,30 @@ test('time does not run faster because a store reads its clock a little before t
     }
   const renewed = one.execute([{ verb: 'renew', claim: holder, ttlMs: 1000 } as const])[0]!
   expect(await scene.during(renewed)).toMatchObject({ state: 'held' })
+})
+
+test('a clock reading that is older than the document does not shorten a lease', async () => {
+  const scene = new Scene()
+  /** Tries the lock with a clock reading from now, and with the document from after `meanwhile`. */
+  const trySlowly = async (meanwhile: () => Promise<unknown>): Promise<Standing> => {
+    const nowMs = scene.clock.wallMs()
+    let proceed = (): void => {}
+    const delay = new Promise<void>((resolve) => (proceed = resolve))
+    const slow = scene.process({}, (store) => ({
+      read: (name) => delay.then(async () => ({ ...(await store.read(name)), nowMs })),
+    }))
+    const result = scene.ask(slow)
+    await scene.time.advance(1000)
+    await meanwhile()
+    proceed()
+    return scene.during(result)
+  }
+  const holder = scene.entry({ ttlMs: 4000 })
+  expect(await trySlowly(() => scene.join(scene.process(), holder))).toMatchObject({ state: 'refused' })
+  await scene.time.advance(2100)
+  expect(await trySlowly(() => scene.join(scene.process()))).toMatchObject({ state: 'refused' })
+  await scene.time.advance(800)
+  expect(await scene.join(scene.process())).toMatchObject({ state: 'refused' })
 })
 
 test('a lock is not free too soon when the clock of the store is set back', async () => {
