@@ -30,7 +30,7 @@ const ATTEMPT_MS = 1500
 interface Topology {
   readonly url: string
   cutReplication(): Promise<unknown> | void
-  /** Ends the primary's waits for its replicas, where a waiting write would block its own retry. */
+  /** Cancels the primary's waits for its replicas, as an operator can. */
   cancelWaits?(): Promise<unknown>
   /** Kills the primary, promotes a replica, and returns its URL. */
   failOver(): Promise<string>
@@ -126,6 +126,10 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
   return {
     url: primary.url,
     cutReplication: () => link.silence(),
+    async cancelWaits() {
+      for (const { Id, State } of await query(primary.url, 'SHOW PROCESSLIST'))
+        if (/semi-sync/i.test(String(State))) await query(primary.url, `KILL QUERY ${Id}`)
+    },
     async failOver() {
       await primary.server.kill()
       const [status] = await query(replica.url, 'SHOW SLAVE STATUS')

@@ -250,6 +250,27 @@ describe.skipIf(isMissing)('mysql', () => {
     expect(await waiting).toBe('ran')
   })
 
+  test('an account that is exempt from read_only stops locking on a demoted primary', async () => {
+    const locks = open()
+    for (const _ of [1, 2]) await locks.run('demoted', () => {})
+    const lease = await locks.acquire('demoted')
+    await set('read_only', 'ON')
+    const readOnlyError = expect.stringContaining('read-only') as string
+    await expect(open().tryAcquire('new')).rejects.toMatchObject({ message: readOnlyError })
+    await expect.poll(() => lease.renew().catch((error: unknown) => error)).toMatchObject({ code: 'UNREACHABLE' })
+    expect(await open().diagnose()).toContainEqual({ level: 'error', subject: 'replica', text: readOnlyError })
+    await admin.query('SET GLOBAL read_only = OFF')
+    await expect.poll(() => lease.renew().then(() => lease.state, String)).toBe('held')
+  })
+
+  test('diagnose reports a binary log that excludes the locks', async () => {
+    const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-do-db=other']
+    const filtered = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
+    forTest(filtered.server)
+    const text = expect.stringContaining('binlog_do_db') as string
+    expect(await open(filtered.url).diagnose()).toContainEqual({ level: 'error', subject: 'replication', text })
+  })
+
   test('a write that the server undoes, because another one was faster, is tried again', async () => {
     if (!process.env['MYSQLD']) await set('innodb_snapshot_isolation', '1')
     await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL SERIALIZABLE')

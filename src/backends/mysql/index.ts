@@ -25,6 +25,7 @@ import { answered } from '../register/document.ts'
 import { RegisterBackend } from '../register/backend.ts'
 import type { Change, Found, Store } from '../register/store.ts'
 import { CLOCKS_DIFFER_MS } from '../register/store.ts'
+import { diagnoseReplication } from './replication.ts'
 import type { MysqlPool } from './url.ts'
 
 /** The statement that creates the table. Other formats of rows, which an old server may have as its default, index only 767 bytes. */
@@ -41,7 +42,8 @@ export const TABLE = `CREATE TABLE IF NOT EXISTS holdfast (
 // transaction is open.
 // The clock is in UTC. In the server's own time zone, one hour comes twice when summer time ends, and leases would end an hour early.
 const NOW_MS = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000"
-const READ = `SELECT version, text, ${NOW_MS} AS now
+const READ = `SELECT version, text, ${NOW_MS} AS now, @@read_only AS readOnly
+  /*M!100303 , @@rpl_semi_sync_master_enabled AS semiSync */
   FROM (SELECT 1) AS one LEFT JOIN holdfast ON name = ? FOR UPDATE`
 // If a replica answers this, a waiter looks a little later.
 const HOLDERS = 'SELECT holders FROM holdfast WHERE name = ?'
@@ -71,6 +73,8 @@ const WRITERS = `SHOW GLOBAL VARIABLES WHERE Variable_name = 'wsrep_on' AND Valu
 /** Other settings of the server or the user would leave writes uncommitted, or cut off text that is too long. */
 const SESSION = "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES'"
 const CONNECTIONS_MAX = 4
+/** How long the role that a read has reported is trusted. It bounds the overlap of a switchover. */
+const ROLE_TTL_MS = 1000
 
 /** Another process was faster, and the server has undone our statement. */
 const FASTER: ReadonlySet<unknown> = new Set([
@@ -132,6 +136,23 @@ const SIGNS: readonly Sign[] = [
   [/^\w* (?:(?:08|40)\w{3}|70100) |^\w* \w* [29]\d{3} /, 'UNAVAILABLE'],
 ]
 
+interface ReadRow {
+  readonly version: string | null
+  readonly text: string | null
+  readonly now: string
+  /** A number, or a name since MariaDB 12. */
+  readonly readOnly: number | string
+  /** Only MariaDB returns this column. */
+  readonly semiSync?: number
+}
+
+/** The server's part in replication, as the last read has reported it. */
+interface Role {
+  readonly isReadOnly: boolean
+  readonly isSemiSyncMariadb: boolean
+  readonly checkedAt: number
+}
+
 /** Not documented. Each new connection reads these options. */
 interface PoolInside {
   readonly config: { readonly connectionConfig: PoolOptions }
@@ -176,6 +197,7 @@ class MysqlStore implements Store {
   readonly #patience = new Patience(realRuntime)
   readonly #server: Reconnecting<Pool>
   #disconnected = (): void => {}
+  #role: Role = { isReadOnly: false, isSemiSyncMariadb: false, checkedAt: -Infinity }
 
   constructor(options: PoolOptions, timeoutMs: number) {
     this.#timeoutMs = timeoutMs
@@ -190,8 +212,11 @@ class MysqlStore implements Store {
   async read(name: string): Promise<Found> {
     await this.#compareClocks()
     try {
+      const checkedAt = realRuntime.monotonicMs()
       const [row] = await this.#ask<RowDataPacket[]>(READ, [Buffer.from(name)])
-      const { version, text, now } = row as { version: string | null; text: string | null; now: string }
+      const { version, text, now, readOnly, semiSync } = row as ReadRow
+      const isReadOnly = !['0', 'OFF'].includes(String(readOnly))
+      this.#role = { isReadOnly, isSemiSyncMariadb: semiSync === 1, checkedAt }
       return { version: version ?? '', text: text ?? '', nowMs: Number(now) }
     } catch (thrown) {
       if (wasFaster(thrown)) return this.read(name)
@@ -205,9 +230,21 @@ class MysqlStore implements Store {
   }
 
   async write(change: Change): Promise<boolean> {
+    const { isReadOnly, isSemiSyncMariadb, checkedAt } = this.#role
+    // An administrator's account is exempt from read_only, and would keep locking on a demoted
+    // primary. The write cannot test the variable, because a replica may evaluate it again.
+    if (isReadOnly) {
+      const error = new BackendError('UNAVAILABLE', `mysql: ${PRIMARY}`)
+      // The address may lead to the new primary by now.
+      this.#server.renew(error)
+      throw error
+    }
+    // Refusing an optimistic write makes the caller read, which checks the role again.
+    if (change.deadlineAt !== undefined && realRuntime.monotonicMs() - checkedAt > ROLE_TTL_MS) return false
+    const [sql, values] = toStatement(change)
     try {
       if (realRuntime.random() < 1 / FORGET_AFTER) await this.#ask(FORGET)
-      const { affectedRows } = await this.#ask<ResultSetHeader>(...toStatement(change))
+      const { affectedRows } = await this.#ask<ResultSetHeader>(isSemiSyncMariadb ? failIfKilled(sql) : sql, values)
       return affectedRows === 1
     } catch (thrown) {
       if (wasFaster(thrown)) return false
@@ -232,6 +269,7 @@ class MysqlStore implements Store {
       findings.push(
         error('disk', 'after a crash two can hold one lock; set innodb_flush_log_at_trx_commit to 1, its default'),
       )
+    findings.push(...(await diagnoseReplication((sql) => this.#ask<RowDataPacket[]>(sql))))
     if (await this.#isAmongOthers()) findings.push(advice('table', AMONG_OTHERS))
     return findings
   }
@@ -315,6 +353,14 @@ function toStatement(change: Change): [sql: string, values: unknown[]] {
   if (replaces === '') return [INSERT, values]
   if (deadlineAt === undefined) return [UPDATE, [...values, replaces]]
   return [UPDATE_BY_DEADLINE, [...values, replaces, deadlineAt]]
+}
+
+/**
+ * After `KILL QUERY`, MariaDB stops waiting for a semi-synchronous replica and reports success. In a
+ * compound statement, the kill also aborts the next step, so the client gets an error instead.
+ */
+function failIfKilled(sql: string): string {
+  return `BEGIN NOT ATOMIC ${sql}; DO 0; END`
 }
 
 /** Like the promises of mysql2. But those record where each call came from, which takes a tenth of the time for a lock. */
