@@ -7,6 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import type { TestContext } from 'vitest'
 import { describe, expect, test, vi } from 'vitest'
+import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import type { Backend, Entry } from '../../src/contract.ts'
 import { FULL_CAPACITY } from '../../src/contract.ts'
 import { backendFor } from '../../src/connect.ts'
@@ -15,7 +16,8 @@ import { realRuntime } from '../../src/time/runtime.ts'
 import { textOf } from '../docs/pages.ts'
 import { ETCD, versionOf } from '../kit/binaries.ts'
 import { certify } from '../kit/certificates.ts'
-import { Etcd, patientLocks, startGrpcProxy } from '../kit/etcd.ts'
+import { connect } from '../kit/connect.ts'
+import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../kit/etcd.ts'
 import { hintsOf, verbsOf } from '../kit/verbs.ts'
 
 const TOKEN_S = 2
@@ -324,4 +326,18 @@ describe.concurrent('diagnose', () => {
     expect(held.state).toBe('held')
     expect(await held.release()).toBe('released')
   })
+})
+
+test('a client moves on from a learner to a voting member', async ({ onTestFinished }) => {
+  const etcd = await startEtcd(onTestFinished)
+  const learner = await etcd.addLearner()
+  onTestFinished(() => learner.end())
+  // The client starts at the first endpoint.
+  const client = new EtcdClient(
+    { endpoints: [learner.endpoint, ...etcd.endpoints] },
+    { runtime: { ...realRuntime, random: () => 0 } },
+  )
+  const locks = connect(new EtcdBackend(client), PATIENT)
+  onTestFinished(() => locks.close())
+  expect(await locks.run('x', { wait: '1m' }, () => 'ran')).toBe('ran')
 })

@@ -223,6 +223,33 @@ export class Etcd {
     return (await running).stdout.trim()
   }
 
+  /** Starts a non-voting member. The caller ends it. */
+  async addLearner(): Promise<EtcdMember> {
+    const port = await freePort()
+    const [own, peer] = [`http://127.0.0.1:${port}`, `http://127.0.0.1:${await freePort()}`]
+    const added = await this.etcdctl(['member', 'add', 'learner', '--learner', '--peer-urls', peer])
+    const cluster = /ETCD_INITIAL_CLUSTER="(.*)"/.exec(added)![1]!
+    const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-'))
+    const flags = [
+      ...['--name', 'learner', '--data-dir', directory, '--unsafe-no-fsync'],
+      ...['--listen-client-urls', own, '--advertise-client-urls', own],
+      ...['--listen-peer-urls', peer, '--initial-advertise-peer-urls', peer],
+      ...['--initial-cluster', cluster, '--initial-cluster-state', 'existing'],
+    ]
+    const learner = new EtcdMember(port, 'http', flags, directory)
+    learner.launch()
+    // A learner does not pass the health check, but reports its status once it serves clients.
+    await promisify(execFile)(ETCDCTL, [
+      '--endpoints',
+      own,
+      '--command-timeout=60s',
+      '--dial-timeout=60s',
+      'endpoint',
+      'status',
+    ])
+    return learner
+  }
+
   /** Resolves when all `members` are healthy. */
   async stands(members: readonly EtcdMember[] = this.members): Promise<void> {
     for (const end = performance.now() + STARTS_MS; performance.now() < end; await sleep(50)) {

@@ -46,6 +46,8 @@ const CODES_BY_MESSAGE: readonly (readonly [RegExp, number])[] = [
 
 /** Creates the error for a gRPC status, and restores its code if a proxy has dropped it. */
 export function parseStatus(code: number, message: string): EtcdError {
+  // A learner rejects requests until it is promoted. `unavailable` makes the client try another member.
+  if (message.includes('rpc not supported for learner')) return new EtcdError(GRPC.unavailable, message)
   const known = code === GRPC.unknown ? CODES_BY_MESSAGE.find(([pattern]) => pattern.test(message)) : undefined
   return new EtcdError(known?.[1] ?? code, message)
 }
