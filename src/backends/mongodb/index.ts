@@ -410,7 +410,9 @@ function placeIn(client: MongoClient, timeoutMs: number, database: string | unde
 async function assertSafeServer(db: Db): Promise<void> {
   // The Stable API does not include buildInfo. Any other failure recurs with the first command.
   const buildInfo = await db.command({ buildInfo: 1 }).catch(() => undefined)
-  if (!/^v?[01]\./.test(String(buildInfo?.['ferretdbVersion']))) return
+  const version: unknown = buildInfo?.['ferretdbVersion']
+  // An embedded FerretDB 1 reports its version as 'unknown'.
+  if (typeof version !== 'string' || /^v?[2-9]/.test(version)) return
   const message =
     'mongodb: this server is FerretDB 1, whose updates are not atomic and can grant a lock twice; use MongoDB, or lock in its PostgreSQL database'
   throw new BackendError('MISCONFIGURED', message)
