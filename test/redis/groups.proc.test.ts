@@ -118,6 +118,21 @@ test.each(['ioredis', 'node-redis'])('while a slot is on its way, a free lock wo
   await locks.run(name, () => {})
 })
 
+test('a command that fails while a slot is migrating leaves the queue intact', async () => {
+  const [locks, other] = [forTest(connect(cluster.url)), forTest(connect(cluster.url))]
+  const lease = await locks.acquire('migrating')
+  const waiting = locks.acquire('migrating').catch(() => undefined)
+  await expect.poll(async () => (await locks.inspect('migrating'))?.waiters.length).toBe(1)
+  const { fence } = (await locks.inspect('migrating'))!.waiters[0]!
+  // The tombstone needs a key that neither node has.
+  await cluster.migrate('holdfast:{lock:migrating}', () =>
+    expect(other.evict('migrating', fence)).rejects.toThrow('moving'),
+  )
+  expect(await other.tryAcquire('migrating')).toBeUndefined()
+  expect(await lease.release()).toBe('released')
+  await (await waiting)?.release()
+})
+
 test('a node of a cluster dies: its replica goes on, with larger fences', () =>
   sections(
     () => cluster.url,
