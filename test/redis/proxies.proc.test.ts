@@ -1,13 +1,17 @@
 /** Redis behind a sharding proxy, and a Redis Cluster behind a single endpoint. */
 import { Redis } from 'ioredis'
-import { createClient } from 'redis'
+import * as nodeRedis from 'redis'
 import { describe, expect, onTestFinished, test } from 'vitest'
+import { clientAt } from '../../src/backends/redis/driver.ts'
+import { RedisBackend } from '../../src/backends/redis/index.ts'
+import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { redisGuard } from '../../src/guards/index.ts'
 import type { Lease, Locks } from '../../src/index.ts'
 import { connect } from '../kit/connect.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
 import { clusterOfOne } from '../kit/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../kit/twemproxy.ts'
+import { expectReleasedAtExit } from './exit.ts'
 
 const PATIENT = { requestTimeoutMs: 60_000 } as const
 
@@ -44,7 +48,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   })
 
   test('the same holds through node-redis', async () => {
-    const client = createClient({ url, RESP: 2, disableClientInfo: true })
+    const client = nodeRedis.createClient({ url, RESP: 2, disableClientInfo: true })
     await client.connect()
     onTestFinished(() => client.destroy())
     await expectExclusiveBurst(forTest(connect(client, PATIENT)), open(), 'invoice')
@@ -84,6 +88,37 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     })
     await lease.renew()
     expect(await lease.release()).toBe('released')
+  })
+
+  test.for([
+    { driver: 'ioredis', load: async () => ({ ioredis: Redis }) },
+    { driver: 'node-redis', load: async () => ({ redis: nodeRedis }) },
+  ])('a database number is refused at the first lock, through $driver', async ({ load }) => {
+    const locks = forTest(connect(new RedisBackend(clientAt(parseRedisUrl(`${url}/9`), load)), PATIENT))
+    await expect(locks.acquire('numbered', { wait: '10m' })).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: expect.stringContaining('does not support SELECT') as string,
+    })
+  })
+
+  test('a new client acquires locks on one shard while the other is paused', async () => {
+    const names = createNames('partial')
+    const locks = open()
+    for (const name of names) await locks.run(name, () => {})
+    for (const healthy of shards) {
+      const [key = ''] = await forTest(new Redis(healthy.port)).keys('holdfast:{lock:partial:*}')
+      const paused = shards.filter((shard) => shard !== healthy)
+      for (const shard of paused) shard.freeze()
+      try {
+        expect(await open().run(key.slice('holdfast:{lock:'.length, -1), () => 'ran')).toBe('ran')
+      } finally {
+        for (const shard of paused) shard.thaw()
+      }
+    }
+  })
+
+  test('a process that exits releases its locks on all shards', async () => {
+    await expectReleasedAtExit(url, createNames('exit'))
   })
 
   test('a guard writes to the shard of its data key', async () => {

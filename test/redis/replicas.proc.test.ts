@@ -9,10 +9,12 @@ import { clientAt } from '../../src/backends/redis/driver.ts'
 import { RedisBackend, redis, redisAt } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import type { Locks } from '../../src/index.ts'
+import { Proxy } from '../../verify/torture/wire.ts'
 import type { TestOptions } from '../kit/connect.ts'
 import { connect } from '../kit/connect.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
 import { ReplicaGroup } from '../kit/redis-groups.ts'
+import { expectReleasedAtExit } from './exit.ts'
 
 /** The timeout for a healthy replica. A request with a broken one takes this long. */
 const SLOW = { replicaTimeoutMs: 3000 } as const
@@ -200,6 +202,35 @@ test('all replicas, or some: what is asked for is what counts', async () => {
   await (await one.acquire('x')).release()
   await expect(both.tryAcquire('x')).rejects.toMatchObject({ message: expect.stringContaining('1 of 2 replicas') })
   two.replicas[1]!.thaw()
+})
+
+test('a process that exits right after its first grant releases it', () =>
+  expectReleasedAtExit(`${group.primary.url}?replicas=1`, ['exiting']))
+
+test('a caller follows a switchover that demotes the primary during WAIT', async () => {
+  const own = forTest(await ReplicaGroup.start())
+  const next = forTest(await ReplicaGroup.start()).primary
+  const endpoint = forTest(await Proxy.start(own.primary.port))
+  const old = forTest(new Redis(own.primary.port))
+  const locks = forTest(connect(backendAt(`redis://127.0.0.1:${endpoint.port}`, 1, 30_000), PATIENT))
+  await locks.run('x', () => {})
+  own.wires[0]!.silence()
+  const acquiring = locks.acquire('x', { wait: '1m' })
+  await expect.poll(() => old.call('CLIENT', 'LIST')).toMatch(/\bflags=b\b/)
+  endpoint.leadNewTo(next.port)
+  await old.replicaof('127.0.0.1', next.port)
+  expect((await acquiring).state).toBe('held')
+})
+
+test('a writable replica is refused at the first lock, and by diagnose', async () => {
+  const replica = group.replicas[0]!
+  const replicaAdmin = forTest(new Redis(replica.port))
+  await replicaAdmin.config('SET', 'replica-read-only', 'no')
+  onTestFinished(async () => void (await replicaAdmin.config('SET', 'replica-read-only', 'yes')))
+  const reason = expect.stringContaining('writable replica') as string
+  const locks = locksAt(replica.url)
+  await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'MISCONFIGURED', message: reason })
+  expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
 })
 
 test('a cluster is refused, and why', () => {

@@ -1,15 +1,13 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
 import { BackendError } from '../../contract.ts'
-import { messageOf } from '../../problems.ts'
 import type { Runtime, Timer } from '../../time/runtime.ts'
 import type { Client, Connection, Script } from './connection.ts'
+import { isCommandRejected } from './errors.ts'
 
 /** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
 const READ_INFO: Script = {
   source: `return { redis.call('INFO', 'server'), redis.call('INFO', 'replication') }`,
 }
-/** A proxy needs a key to route a script. This one is never written. */
-const ROUTING_KEY = 'holdfast:{diagnose:}'
 
 /** Returns why locks are unsafe on the server that produced this `INFO` output, if they are. */
 export function findUnsafeSetup(info: string): string | undefined {
@@ -17,19 +15,23 @@ export function findUnsafeSetup(info: string): string | undefined {
     return 'this server is Garnet, whose scripts can grant a lock twice; use Redis or Valkey'
   if (/^role:active-replica\b/m.test(info))
     return 'this server is a KeyDB active replica, so its peer can grant the same lock; use a server with a single primary'
+  // A read-only replica rejects writes by itself, and may become the primary while a caller waits.
+  if (/^slave_read_only:0/m.test(info))
+    return 'this server is a writable replica, so its primary can grant the same lock; connect to the primary'
   return undefined
 }
 
-/** @throws BackendError `MISCONFIGURED` if the server is known to be unsafe for locks */
-export async function assertSafeServer(connection: Connection): Promise<void> {
+/**
+ * @param routingKey - Selects the shard behind a proxy. The key is not accessed.
+ * @throws BackendError `MISCONFIGURED` if the server is known to be unsafe for locks
+ */
+export async function assertSafeServer(connection: Connection, routingKey: string): Promise<void> {
   // Locks work without the permission for INFO. Any other failure recurs with the first command.
-  const sections = await connection.run(READ_INFO, [ROUTING_KEY], []).catch(() => [])
+  const sections = await connection.run(READ_INFO, [routingKey], []).catch(() => [])
   const reason = findUnsafeSetup([sections].flat().join('\n'))
   if (reason !== undefined) throw new BackendError('MISCONFIGURED', `redis: ${reason}`)
 }
 
-/** How a proxy rejects a command: Envoy replies with an error, and twemproxy closes the connection. */
-const REJECTION = /(?:unknown|unsupported) command|connection (?:was lost|is closed)|Socket closed|ECONNRESET|EPIPE/i
 /** A single closed connection can be a coincidence, so the probe must fail this often in a row. */
 const PROBE_ATTEMPTS = 3
 const PROBE_TIMEOUT_MS = 2000
@@ -65,7 +67,7 @@ export class OptionalCommand {
     try {
       return await request()
     } catch (error) {
-      if (REJECTION.test(messageOf(error)))
+      if (isCommandRejected(error))
         await (this.#pendingProbe ??= this.#runProbes().finally(() => (this.#pendingProbe = undefined)))
       throw this.#unsupportedError ?? error
     }
@@ -87,10 +89,7 @@ export class OptionalCommand {
     const send = async (): Promise<boolean> => {
       const connection = await this.#client.open({ message() {}, lost() {} }, closing.signal)
       await connection.everywhere('PING')
-      return connection.everywhere(...this.#probe).then(
-        () => false,
-        (error: unknown) => REJECTION.test(messageOf(error)),
-      )
+      return connection.everywhere(...this.#probe).then(() => false, isCommandRejected)
     }
     // A server that cannot be reached says nothing about the command.
     const isRejected = await Promise.race([send().catch(() => false), timeout])

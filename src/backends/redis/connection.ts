@@ -11,7 +11,7 @@ import { KEEP_ALIVE_MS } from '../shared/reconnecting.ts'
 import { messageOf } from '../../problems.ts'
 import { realRuntime } from '../../time/runtime.ts'
 import { nextTurn } from '../../time/turn.ts'
-import { redisError } from './errors.ts'
+import { isCommandRejected, redisError } from './errors.ts'
 import { Connector } from './socket.ts'
 
 /** A script, and the hash by which a server knows it. Without the hash, the source is sent at once. */
@@ -218,8 +218,8 @@ function ioRedis(client: IoRedisConnection): Client {
       const connection = cluster
         ? // ioredis 5 would forget the password and TLS.
           client.duplicate([], { ...IO_REDIS_CLUSTER, redisOptions: { ...options.redisOptions, ...node } })
-        : client.duplicate(node)
-      return openIoRedis(connection as IoRedisConnection, events, closing)
+        : client.duplicate({ ...node, db: 0 })
+      return openIoRedis(connection as IoRedisConnection, events, closing, options.db)
     },
   }
 }
@@ -233,7 +233,34 @@ const runIo =
       sent,
     )
 
-async function openIoRedis(connection: IoRedisConnection, events: Events, closing: AbortSignal): Promise<Connection> {
+/**
+ * Selects the database of a new connection. This is not left to the client library: if the server
+ * refuses, ioredis continues in database 0, where other clients do not see the locks.
+ */
+async function selectDatabase(
+  database: number,
+  send: (...words: [string, ...string[]]) => Promise<unknown>,
+): Promise<void> {
+  // A server that refuses a client says why, and closes the connection. That reply is only read if
+  // one small request comes first.
+  await send('PING')
+  if (database === 0) return
+  try {
+    await send('SELECT', String(database))
+  } catch (cause) {
+    if (!isCommandRejected(cause)) throw cause
+    const message =
+      'redis: this server or proxy does not support SELECT; remove the database number from the URL or the client'
+    throw new BackendError('MISCONFIGURED', message, { cause })
+  }
+}
+
+async function openIoRedis(
+  connection: IoRedisConnection,
+  events: Events,
+  closing: AbortSignal,
+  database = 0,
+): Promise<Connection> {
   let why: unknown
   // Without a listener, ioredis prints the error.
   connection.on('error', (error: Error & { lastNodeError?: Error }) => (why = error.lastNodeError ?? error))
@@ -242,17 +269,12 @@ async function openIoRedis(connection: IoRedisConnection, events: Events, closin
   connection.on('connect', () => connection.stream?.unref())
   connection.on('message', (_: string, text: string) => events.message(text))
   closing.addEventListener('abort', () => connection.disconnect())
-  const { db = 0 } = connection.options ?? {}
   try {
     await connection.connect()
-    // If the server refuses the database, ioredis goes on in database 0: 1. A holds in database 3.  2. B's user may not SELECT.  3. B is
-    // granted the same name, in database 0.
-    if (db !== 0) await connection.call('select', String(db))
-    // A server that refuses us says why, and hangs up. That is only read if one small request comes first.
-    else if (!connection.isCluster) await connection.call('ping')
+    if (!connection.isCluster) await selectDatabase(database, (...words) => connection.call(...words))
     connection.on('end', () => events.lost(redisError(why ?? new Error('the connection was lost'))))
   } catch (error) {
-    throw redisError(why ?? error)
+    throw error instanceof BackendError ? error : redisError(why ?? error)
   }
   const primaries = (): readonly IoRedisLike[] => connection.nodes?.('master') ?? [connection]
   let forMessages: Promise<Connection> | undefined
@@ -295,7 +317,7 @@ interface NodeRedisConnection extends NodeRedisLike {
   connect(): Promise<unknown>
   duplicate(overrides?: object): unknown
   /** Only a client of one server has this. */
-  readonly options?: { readonly socket?: { readonly tls?: boolean } }
+  readonly options?: { readonly database?: number; readonly socket?: { readonly tls?: boolean } }
   subscribe(channel: string, listener: (text: string) => void): Promise<unknown>
   destroy?(): void
   disconnect?(): unknown
@@ -334,18 +356,24 @@ function nodeRedis(client: NodeRedisConnection): Client {
       // Without an offline queue, a cluster asks a dead node for ever, and never looks for the new one.
       const defaults = { ...client._options?.defaults, disableOfflineQueue: false }
       const overrides = { socket, defaults, keyPrefix: '', commandOptions: {}, legacyMode: false }
-      const connection = client.duplicate(overrides) as NodeRedisConnection
+      const database = client.options?.database ?? 0
+      const connection = client.duplicate(
+        database === 0 ? overrides : { ...overrides, database: 0 },
+      ) as NodeRedisConnection
       // In node-redis 4, this has another name.
       const close = (): unknown => (connection.destroy ? connection.destroy() : connection.disconnect!())
       // A cluster reconnects to its nodes by itself.
+      let isReady = false
       connection.on('error', (error: Error) => {
-        if (!connection.isOpen) events.lost(redisError(error))
+        if (isReady && !connection.isOpen) events.lost(redisError(error))
       })
       closing.addEventListener('abort', () => connection.isOpen && close())
       // A caller who waits keeps the process alive. This connection does not.
       connection.unref?.()
       try {
         await connection.connect()
+        if (database !== 0) await selectDatabase(database, (...words) => connection.sendCommand!(words))
+        isReady = true
       } catch (error) {
         throw redisError(error)
       }

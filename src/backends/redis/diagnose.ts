@@ -16,16 +16,22 @@ type Facts = ReadonlyMap<string, string>
 /** Relatives of Redis that holdfast was not tested with. INFO has its own field for each. */
 const RELATIVES = { dragonfly_version: 'Dragonfly', kvrocks_version: 'Kvrocks', mvcc_depth: 'KeyDB' }
 
-/** @param replicas how many replicas must have a grant before it counts */
+/** What the client expects of replication. */
+interface Expectation {
+  /** How many replicas must have a grant before it counts. */
+  readonly replicas: number
+  readonly hasSentinels: boolean
+}
+
 export async function diagnose(
   server: Reconnecting<Connection>,
   backend: Backend,
-  replicas: number,
+  expectation: Expectation,
 ): Promise<Finding[]> {
   let found: Finding[]
   try {
     const connection = await server.get()
-    found = [...(await settings(connection, replicas)), ...(await times(connection))]
+    found = [...(await settings(connection, expectation)), ...(await times(connection))]
   } catch (cause) {
     const { code, message } = redisError(cause)
     // A user or a proxy may lack INFO, and locks work without it. Some proxies hang up.
@@ -38,18 +44,23 @@ export async function diagnose(
       ))
     )
       return [error('reachability', `no answer: ${message}`)]
-    found = [advice('settings', `they could not be checked: ${message}`)]
+    found = [
+      advice(
+        'settings',
+        `they could not be checked (${message}); if this is a proxy, run doctor against each server behind it`,
+      ),
+    ]
   }
   return [...found, await rights(backend)]
 }
 
-async function settings(connection: Connection, replicas: number): Promise<Finding[]> {
+async function settings(connection: Connection, expectation: Expectation): Promise<Finding[]> {
   const infos = (await connection.everywhere('INFO')) as string[]
   return infos.flatMap((info) => {
     const unsafeSetup = findUnsafeSetup(info)
     if (unsafeSetup !== undefined) return [error('setup', unsafeSetup)]
     const facts = new Map(info.split('\r\n').map((line) => line.split(':', 2) as [string, string]))
-    return [version(facts), ...eviction(facts), ...persistence(facts), replication(facts, replicas)]
+    return [version(facts), ...eviction(facts), ...persistence(facts), replication(facts, expectation)]
   })
 }
 
@@ -97,16 +108,21 @@ function persistence(facts: Facts): Finding[] {
   }
 }
 
-function replication(facts: Facts, wanted: number): Finding {
+function replication(facts: Facts, { replicas: wanted, hasSentinels }: Expectation): Finding {
   const there = Number(facts.get('connected_slaves') ?? 0)
   if (facts.get('role') === 'slave') return error('replication', 'this server is a replica; connect to the primary')
   if (there < wanted)
     return error('replication', `replicas is ${wanted}, but there are only ${there}: no lock can be granted or renewed`)
+  if (there === 0 && hasSentinels)
+    return advice(
+      'replication',
+      'no replica is connected at the moment, so the sentinels cannot fail over; check again later',
+    )
   if (there === 0) return ok('replication', 'there are no replicas, so no failover can lose a lock')
   if (wanted === 0)
     return advice(
       'replication',
-      `after a failover, a lock that is held can be granted again; set replicas to ${there} to prevent it`,
+      `after a failover, a lock that is held can be granted again; set replicas to ${there} to prevent it, at the price that locks stop while a replica is down`,
     )
   if (wanted < there)
     return advice(

@@ -84,7 +84,7 @@ export class Replicated implements Sender {
   }
 
   #tooFew(count: number, answer: unknown): BackendError {
-    const text = `only ${count} of ${this.#replicas} replicas have confirmed it within ${this.#timeoutMs} ms; check the replicas`
+    const text = `only ${count} of ${this.#replicas} replicas have confirmed it within ${this.#timeoutMs} ms; check the replicas. After a failover, wait until the old primary has rejoined as one`
     // A `leave` that found nothing may be the second one, and only the first one knows whether there was something.
     return new BackendError(answer === 0 ? 'UNAVAILABLE' : 'NOT_REPLICATED', `redis: ${text}`)
   }

@@ -71,7 +71,7 @@ export function parseRedisUrl(url: string): Location {
   const replicas = parameters.get('replicas')
   if (replicas !== undefined && kind === 'cluster') throw wrong(NO_REPLICAS_IN_A_CLUSTER)
   if (replicas !== undefined && !/^[1-9]\d?$/.test(replicas))
-    throw wrong(`replicas is a number from 1 to ${REPLICAS_MAX}`)
+    throw wrong(`replicas is a number from 1 to ${REPLICAS_MAX}; leave it out to wait for none`)
   const common = {
     ...{ kind, tls, ...login },
     ...(sslmode === 'require' ? { unchecked: true as const } : {}),

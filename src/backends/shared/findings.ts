@@ -8,6 +8,9 @@ import { pause, realRuntime } from '../../time/runtime.ts'
 /** If a round trip takes longer than this, short leases are risky. */
 const SLOW_MS = 50
 
+/** The subject of a failed trial lock, by error code. `doctor` derives its exit code from it. */
+const FAILED_CHECKS: Readonly<Record<string, string>> = { DENIED: 'rights', UNAVAILABLE: 'reachability' }
+
 export function ok(subject: string, text: string): Finding {
   return { level: 'ok', subject, text }
 }
@@ -50,7 +53,7 @@ export async function rights(backend: Backend, runtime: Runtime = realRuntime): 
           'no message arrived, so each waiter polls up to 20 times a second; on Redis, give the user the rights to channels: &holdfast:*. A proxy may not support them',
         )
   } catch (cause) {
-    const subject = codeOf(cause) === 'MISCONFIGURED' ? 'setup' : 'rights'
+    const subject = FAILED_CHECKS[codeOf(cause) ?? ''] ?? 'setup'
     return error(subject, `a lock could not be acquired and released: ${(cause as Error).message}`)
   } finally {
     unlisten()
