@@ -26,7 +26,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { randomInt } from 'node:crypto'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { delimiter, dirname, join } from 'node:path'
+import { delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { SERVERS, describeServers, installCurrentServers, installServer } from './servers.mjs'
 
@@ -200,7 +200,7 @@ function treeHash() {
   try {
     const git = (...args) => execFileSync('git', args, { cwd: root, encoding: 'utf8', env }).trim()
     const env = { ...process.env }
-    env.GIT_ALTERNATE_OBJECT_DIRECTORIES = join(root, git('rev-parse', '--git-path', 'objects'))
+    env.GIT_ALTERNATE_OBJECT_DIRECTORIES = resolve(root, git('rev-parse', '--git-path', 'objects'))
     env.GIT_OBJECT_DIRECTORY = scratch
     env.GIT_INDEX_FILE = join(scratch, 'index')
     git('add', '--all')
