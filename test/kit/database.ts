@@ -69,7 +69,8 @@ export const standbyOf = (primary: number): Kind => ({
     ...['-h', '127.0.0.1', '-p', `${primary}`, '-U', 'test', '-D', directory],
     ...['--write-recovery-conf', '--checkpoint=fast', '--no-sync'],
   ],
-  ready: /ready to accept read-only connections/,
+  // Before PostgreSQL 14, the message has no hyphen.
+  ready: /ready to accept read[- ]only connections/,
 })
 
 /**
@@ -118,6 +119,9 @@ const GALERA = '/usr/lib/galera/libgalera_smm.so'
 
 const mysqld = process.env['MYSQLD']
 
+/** Keeps TLS off unless a test supplies a certificate. MySQL 8.4 removed `--skip-ssl`. */
+const NO_CERTIFICATES = '--loose-auto-generate-certs=OFF'
+
 /** MySQL. Its administrators are `root` and `test`, both without a password. */
 const MYSQL: Kind = {
   packageName: 'MySQL (MYSQLD=$(node tools/servers.mjs mysql-9))',
@@ -126,12 +130,12 @@ const MYSQL: Kind = {
     const user = 'CREATE USER IF NOT EXISTS test;\nGRANT ALL ON *.* TO test WITH GRANT OPTION;\n'
     writeFileSync(join(directory, 'users.sql'), user)
     // The program refuses a folder that is not empty.
-    return [mysqld!, '--no-defaults', '--initialize-insecure', `--datadir=${directory}/data`]
+    return [mysqld!, '--no-defaults', '--initialize-insecure', NO_CERTIFICATES, `--datadir=${directory}/data`]
   },
   args: (directory, port) => [
     ...['--no-defaults', `--datadir=${directory}/data`, `--tmpdir=${directory}`, `--init-file=${directory}/users.sql`],
     // Without the first of these, its errors have no text.
-    ...[`--lc-messages-dir=${join(dirname(mysqld!), '../share')}`, '--loose-skip-ssl', '--loose-skip-mysqlx'],
+    ...[`--lc-messages-dir=${join(dirname(mysqld!), '../share')}`, NO_CERTIFICATES, '--loose-skip-mysqlx'],
     ...['--bind-address=127.0.0.1', `--port=${port}`, '--socket=socket'],
   ],
   ready: /ready for connections/,
@@ -163,7 +167,7 @@ export const GUARDED_MARIADB: Kind = {
     return ['sh', '-c', script, 'sh', MARIADB.program!, '--no-defaults', '--bootstrap', `--datadir=${directory}`]
   },
   args: (directory, port) => [
-    ...MARIADB.args(directory, port).filter((word) => !/^--(?:skip-grant-tables|loose-skip-ssl)$/.test(word)),
+    ...MARIADB.args(directory, port).filter((word) => word !== '--skip-grant-tables'),
     ...['ca=ca.crt', 'cert=server.crt', 'key=server.key'].map((file) => `--ssl-${file.replace('=', `=${directory}/`)}`),
   ],
 }

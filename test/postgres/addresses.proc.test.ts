@@ -13,6 +13,7 @@ import type { OpenConnection } from '../../src/backends/postgres/connection.ts'
 import { openAt, opener } from '../../src/backends/postgres/connection.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { connect } from '../../src/index.ts'
+import { findServer } from '../../tools/servers.mjs'
 import { Command } from '../cli/kit/holdfast.ts'
 import { certify } from '../kit/certificates.ts'
 import { DatabaseServer, POSTGRES, standbyOf } from '../kit/database.ts'
@@ -57,6 +58,8 @@ beforeAll(async () => {
   standby = await DatabaseServer.start(standbyOf(unencrypted.port))
   const admin = new pg.Client({ connectionString: `postgres://test@127.0.0.1:${server.port}/postgres` })
   await admin.connect()
+  // The default is md5 before PostgreSQL 14, and RULES demands SCRAM.
+  await admin.query("SET password_encryption = 'scram-sha-256'")
   for (const role of ['app', 'secured', 'plain'])
     await admin.query(`CREATE ROLE ${role} LOGIN PASSWORD 'a@b'; GRANT CREATE ON DATABASE postgres TO ${role}`)
   await admin.end()
@@ -93,7 +96,9 @@ const throughPostgresJs = (url: string): OpenConnection => at(url, async () => (
 /** Asks the same through psql. */
 function theirs(url: string): Promise<string> {
   return new Promise((done) => {
-    const psql = join(dirname(POSTGRES.program!), 'psql')
+    // The reference is the default version's psql, even on an old server: psql 12 lacks
+    // `channel_binding`, and ignores IP addresses in a certificate.
+    const psql = join(dirname(findServer('POSTGRES', {}) ?? POSTGRES.program!), 'psql')
     execFile(psql, ['-At', '-w', url, '-c', PROBE], (error, stdout) => done(error ? 'refused' : stdout.trim()))
   })
 }
