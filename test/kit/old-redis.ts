@@ -4,6 +4,8 @@ import { REDIS_SERVER, versionOf } from './binaries.ts'
 const [major = 0, minor = 0] = (versionOf(REDIS_SERVER) ?? '').split('.').map(Number)
 const IS_OLD = major < 6 || (major === 6 && minor < 2)
 
+export const IS_BEFORE_REDIS_7: boolean = major < 7
+
 /** The arguments of ACL SETUSER that this server knows. An old server has none for channels, and allows everybody to use all of them. */
 export function rights(words: readonly string[]): string[] {
   return words.filter((word) => !IS_OLD || !(word === 'resetchannels' || word.startsWith('&')))

@@ -2,6 +2,7 @@
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { connect as connectTo, createServer } from 'node:net'
+import { networkInterfaces } from 'node:os'
 import { pipeline } from 'node:stream'
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
@@ -12,6 +13,7 @@ import { connect } from '../kit/connect.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
 import { outlivesForgottenConnections } from '../kit/forgotten.ts'
+import { IS_BEFORE_REDIS_7 } from '../kit/old-redis.ts'
 import { RedisServer } from '../kit/redis.ts'
 
 const server = forFile(await RedisServer.start())
@@ -115,11 +117,16 @@ test('a server that accepts no more clients, or none like us, is named as the re
   }
 })
 
-test('a server in protected mode says so', async () => {
+test('a server in protected mode says so', async ({ skip }) => {
+  if (IS_BEFORE_REDIS_7) return skip('before Redis 7, `bind` turns protected mode off')
+  // Current servers trust all of 127.0.0.0/8, so the relay needs another source address.
+  const localAddress = Object.values(networkInterfaces())
+    .flat()
+    .find((each) => each?.family === 'IPv4' && !each.internal)?.address
+  if (localAddress === undefined) return skip('this machine has only loopback addresses')
   const shy = forTest(await RedisServer.start('--protected-mode', 'yes'))
-  // It only trusts 127.0.0.1.
   const relay = createServer((socket) => {
-    pipeline(socket, connectTo({ port: shy.port, host: '127.0.0.1', localAddress: '127.0.0.5' }), socket, () => {})
+    pipeline(socket, connectTo({ port: shy.port, host: '127.0.0.1', localAddress }), socket, () => {})
   })
   await once(relay.listen(0, '127.0.0.1'), 'listening')
   onTestFinished(() => void relay.close())

@@ -11,7 +11,7 @@ import type { Lease, Locks } from '../../src/index.ts'
 import { connect } from '../kit/connect.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 import { forTest } from '../kit/for-test.ts'
-import { rights } from '../kit/old-redis.ts'
+import { IS_BEFORE_REDIS_7, rights } from '../kit/old-redis.ts'
 import { RedisServer } from '../kit/redis.ts'
 
 let server: RedisServer
@@ -58,7 +58,8 @@ test('a queue of another format is refused, and its neighbours are not', async (
   expect(y.status).toBe('fulfilled')
 })
 
-test('nobody holds while the server refuses to write', async () => {
+// Before Redis 7, scripts ignore min-replicas-to-write.
+test.skipIf(IS_BEFORE_REDIS_7)('nobody holds while the server refuses to write', async () => {
   const locks = locksAt(server.port)
   // As with a full disk, the server reads, and refuses each write of a script.
   await admin.config('SET', 'min-replicas-to-write', '1')
