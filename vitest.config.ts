@@ -11,11 +11,40 @@ const startsProcesses = 'test/**/*.proc.test.ts'
 const quick = ['test/package.proc.test.ts', 'test/core/alive.proc.test.ts', 'test/file/rotation.proc.test.ts']
 /** The suite that every backend passes, with a real server. */
 const conformance = ['redis', 'etcd'].map((name) => ({ name, include: [`test/conformance/${name}.proc.test.ts`] }))
-/** The longest test begins first, so that the others run beside it. */
+
+/**
+ * Slow files, in the order in which they start. The CPU-bound ones (site, mutants, types) are
+ * spaced out, so that they rarely overlap.
+ */
+const slowFiles = [
+  'proof/faults',
+  'recipes/nights',
+  'redis/faults',
+  'docs/site',
+  'recipes/frameworks',
+  'upgrade/upgrade',
+  'core/exit',
+  'simulation/mutants',
+  'proof/command',
+  'register/mongodb',
+  'cli/guardian',
+  'conformance/postgres',
+  'ui/page',
+  'conformance/mongodb',
+  'tidying',
+  'types',
+  'outages',
+  'waiting',
+].map((name) => `/test/${name}.proc.test.ts`)
+
+/** Starts slow files first, so that no worker idles at the end. Vitest would go by file size. */
 class LongestFirst extends BaseSequencer {
   override async sort(files: Parameters<BaseSequencer['sort']>[0]): ReturnType<BaseSequencer['sort']> {
-    const isLongest = ({ moduleId }: (typeof files)[number]): boolean => moduleId.includes('proof/faults')
-    return (await super.sort(files)).sort((one, other) => Number(isLongest(other)) - Number(isLongest(one)))
+    const rank = ({ moduleId }: (typeof files)[number]): number => {
+      const index = slowFiles.findIndex((path) => moduleId.endsWith(path))
+      return index === -1 ? slowFiles.length : index
+    }
+    return (await super.sort(files)).sort((one, other) => rank(one) - rank(other))
   }
 }
 
