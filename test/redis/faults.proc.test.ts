@@ -11,6 +11,7 @@ import type { Lease, Locks } from '../../src/index.ts'
 import { connect } from '../kit/connect.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 import { forTest } from '../kit/for-test.ts'
+import { REDIS_CLI } from '../kit/binaries.ts'
 import { IS_BEFORE_REDIS_7, rights } from '../kit/old-redis.ts'
 import { RedisServer } from '../kit/redis.ts'
 
@@ -228,6 +229,9 @@ test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
   async (...missing) => {
     const renamed = missing.flatMap((each) => ['--rename-command', each, ''])
     const bare = forTest(await RedisServer.start('--requirepass', 'sesame', ...renamed))
+    // Valkey 9 hides a missing AUTH: before login, it answers unknown commands with NOAUTH.
+    const login = await promisify(execFile)(REDIS_CLI, ['-p', `${bare.port}`, 'AUTH', 'sesame'])
+    const code = login.stdout.startsWith('NOAUTH') ? 'DENIED' : 'MISCONFIGURED'
     const url = `redis://:sesame@127.0.0.1:${bare.port}`
     const client = new Redis(url)
     client.on('error', () => {})
@@ -235,7 +239,7 @@ test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
     for (const target of [url, client]) {
       const locks = forTest(connect(target))
       const error: unknown = await locks.acquire('x', { wait: '2s' }).catch((reason: unknown) => reason)
-      expect(error).toMatchObject({ code: 'MISCONFIGURED' })
+      expect(error).toMatchObject({ code })
       expect(inspect(error, { depth: 9, showHidden: true })).not.toContain('sesame')
     }
   },
