@@ -263,6 +263,18 @@ describe.skipIf(isMissing)('mysql', () => {
     await expect.poll(() => lease.renew().then(() => lease.state, String)).toBe('held')
   })
 
+  test.for(['MIXED', 'STATEMENT'])('with binlog_format = %s, no replica has to evaluate a deadline', async (format) => {
+    const settings = ['--server-id=1', '--log-bin=binlog', `--binlog-format=${format}`]
+    const logging = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
+    forTest(logging.server)
+    const locks = open(logging.url)
+    for (let round = 0; round < 10; round += 1) await locks.run('logged', () => {})
+    const [events] = await forTest(await createConnection(logging.url)).query<RowDataPacket[]>('SHOW BINLOG EVENTS')
+    const statements = events.filter((event) => event['Event_type'] === 'Query').map((event) => String(event['Info']))
+    expect(statements.filter((sql) => sql.includes('INSERT INTO holdfast'))).toHaveLength(1)
+    expect(statements.filter((sql) => sql.includes('UTC_TIMESTAMP(6)'))).toEqual([])
+  })
+
   test('diagnose reports a binary log that excludes the locks', async () => {
     const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-do-db=other']
     const filtered = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })

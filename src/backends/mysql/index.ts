@@ -42,7 +42,8 @@ export const TABLE = `CREATE TABLE IF NOT EXISTS holdfast (
 // transaction is open.
 // The clock is in UTC. In the server's own time zone, one hour comes twice when summer time ends, and leases would end an hour early.
 const NOW_MS = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000"
-const READ = `SELECT version, text, ${NOW_MS} AS now, @@read_only AS readOnly
+const READ = `SELECT version, text, ${NOW_MS} AS now, @@read_only AS readOnly,
+  @@log_bin AND @@binlog_format = 'STATEMENT' AS logsStatements
   /*M!100303 , @@rpl_semi_sync_master_enabled AS semiSync */
   FROM (SELECT 1) AS one LEFT JOIN holdfast ON name = ? FOR UPDATE`
 // If a replica answers this, a waiter looks a little later.
@@ -50,7 +51,9 @@ const HOLDERS = 'SELECT holders FROM holdfast WHERE name = ?'
 const ENDS_AT = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
 const INSERT = `INSERT INTO holdfast (version, text, holders, ends_at, name) VALUES (?, ?, ?, ${ENDS_AT}, ?)`
 const UPDATE = `UPDATE holdfast SET version = ?, text = ?, holders = ?, ends_at = ${ENDS_AT} WHERE name = ? AND version = ?`
-const UPDATE_BY_DEADLINE = `${UPDATE} AND ${NOW_MS} <= ?`
+// A replica must not evaluate the deadline again by its own clock. UUID() is nondeterministic, so
+// `binlog_format = MIXED` logs the changed row instead of the statement.
+const UPDATE_BY_DEADLINE = `${UPDATE} AND ${NOW_MS} <= ? AND UUID() IS NOT NULL`
 // `ends_at` has whole seconds, so a lease may last until the end of that second.
 const LIST = `SELECT name FROM holdfast WHERE name > ? AND name >= ? AND name < ? AND ends_at >= UTC_TIMESTAMP() ORDER BY name LIMIT 100`
 const FORGET = 'DELETE FROM holdfast WHERE ends_at < UTC_TIMESTAMP() - INTERVAL 1 DAY LIMIT 1000'
@@ -142,6 +145,7 @@ interface ReadRow {
   readonly now: string
   /** A number, or a name since MariaDB 12. */
   readonly readOnly: number | string
+  readonly logsStatements: number
   /** Only MariaDB returns this column. */
   readonly semiSync?: number
 }
@@ -150,7 +154,8 @@ interface ReadRow {
 interface Role {
   readonly isReadOnly: boolean
   readonly isSemiSyncMariadb: boolean
-  readonly checkedAt: number
+  /** Until when a write may skip its read. */
+  readonly trustedUntil: number
 }
 
 /** Not documented. Each new connection reads these options. */
@@ -197,7 +202,7 @@ class MysqlStore implements Store {
   readonly #patience = new Patience(realRuntime)
   readonly #server: Reconnecting<Pool>
   #disconnected = (): void => {}
-  #role: Role = { isReadOnly: false, isSemiSyncMariadb: false, checkedAt: -Infinity }
+  #role: Role = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
 
   constructor(options: PoolOptions, timeoutMs: number) {
     this.#timeoutMs = timeoutMs
@@ -214,9 +219,11 @@ class MysqlStore implements Store {
     try {
       const checkedAt = realRuntime.monotonicMs()
       const [row] = await this.#ask<RowDataPacket[]>(READ, [Buffer.from(name)])
-      const { version, text, now, readOnly, semiSync } = row as ReadRow
+      const { version, text, now, readOnly, logsStatements, semiSync } = row as ReadRow
       const isReadOnly = !['0', 'OFF'].includes(String(readOnly))
-      this.#role = { isReadOnly, isSemiSyncMariadb: semiSync === 1, checkedAt }
+      // With statement-based replication, a replica would evaluate the deadline by its own clock.
+      const trustedUntil = logsStatements === 1 ? -Infinity : checkedAt + ROLE_TTL_MS
+      this.#role = { isReadOnly, isSemiSyncMariadb: semiSync === 1, trustedUntil }
       return { version: version ?? '', text: text ?? '', nowMs: Number(now) }
     } catch (thrown) {
       if (wasFaster(thrown)) return this.read(name)
@@ -230,7 +237,7 @@ class MysqlStore implements Store {
   }
 
   async write(change: Change): Promise<boolean> {
-    const { isReadOnly, isSemiSyncMariadb, checkedAt } = this.#role
+    const { isReadOnly, isSemiSyncMariadb, trustedUntil } = this.#role
     // An administrator's account is exempt from read_only, and would keep locking on a demoted
     // primary. The write cannot test the variable, because a replica may evaluate it again.
     if (isReadOnly) {
@@ -240,7 +247,7 @@ class MysqlStore implements Store {
       throw error
     }
     // Refusing an optimistic write makes the caller read, which checks the role again.
-    if (change.deadlineAt !== undefined && realRuntime.monotonicMs() - checkedAt > ROLE_TTL_MS) return false
+    if (change.deadlineAt !== undefined && realRuntime.monotonicMs() > trustedUntil) return false
     const [sql, values] = toStatement(change)
     try {
       if (realRuntime.random() < 1 / FORGET_AFTER) await this.#ask(FORGET)
