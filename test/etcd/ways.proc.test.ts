@@ -7,6 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import type { TestContext } from 'vitest'
 import { describe, expect, test, vi } from 'vitest'
+import { GRPC, etcdError, parseStatus } from '../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import type { Backend, Entry } from '../../src/contract.ts'
 import { FULL_CAPACITY } from '../../src/contract.ts'
@@ -340,4 +341,18 @@ test('a client moves on from a learner to a voting member', async ({ onTestFinis
   const locks = connect(new EtcdBackend(client), PATIENT)
   onTestFinished(() => locks.close())
   expect(await locks.run('x', { wait: '1m' }, () => 'ran')).toBe('ran')
+})
+
+test('diagnose reports a URL that spans two clusters', async ({ onTestFinished }) => {
+  const clusters = [await startEtcd(onTestFinished), await startEtcd(onTestFinished)]
+  const locks = locksAt(
+    `etcd://${clusters.map(({ members }) => `127.0.0.1:${members[0]!.port}`).join()}`,
+    onTestFinished,
+  )
+  const text = expect.stringContaining('2 different clusters') as string
+  await expect.poll(() => locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
+})
+
+test('a write that is dropped during a leader transfer is retried', () => {
+  expect(etcdError(parseStatus(GRPC.unknown, 'raft proposal dropped')).code).toBe('UNAVAILABLE')
 })

@@ -87,6 +87,12 @@ export class EtcdClient {
     })
   }
 
+  /** Creates a separate client for each endpoint. The caller closes them. */
+  splitByEndpoint(): EtcdClient[] {
+    const parts = { runtime: this.runtime, open: this.#open }
+    return this.#options.endpoints.map((endpoint) => new EtcdClient({ ...this.#options, endpoints: [endpoint] }, parts))
+  }
+
   /** Ask another member from now on, unless this one has answered something within `silentMs`. */
   reconnect(silentMs: number): boolean {
     return this.#server.renew(new BackendError('UNAVAILABLE', 'etcd: there was no answer'), silentMs)

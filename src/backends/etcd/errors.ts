@@ -46,8 +46,10 @@ const CODES_BY_MESSAGE: readonly (readonly [RegExp, number])[] = [
 
 /** Creates the error for a gRPC status, and restores its code if a proxy has dropped it. */
 export function parseStatus(code: number, message: string): EtcdError {
-  // A learner rejects requests until it is promoted. `unavailable` makes the client try another member.
-  if (message.includes('rpc not supported for learner')) return new EtcdError(GRPC.unavailable, message)
+  // A learner, and a leader that is handing over, reject requests that another member can serve.
+  // `unavailable` makes the client try one.
+  if (/rpc not supported for learner|raft proposal dropped/.test(message))
+    return new EtcdError(GRPC.unavailable, message)
   const known = code === GRPC.unknown ? CODES_BY_MESSAGE.find(([pattern]) => pattern.test(message)) : undefined
   return new EtcdError(known?.[1] ?? code, message)
 }
@@ -72,7 +74,10 @@ function isTooLarge({ message }: EtcdError): boolean {
 
 /** The same request may succeed if it is sent again. */
 export function mayPass(error: unknown): boolean {
-  return isUnknown(error) || (error instanceof EtcdError && /too many requests|auth store is old/.test(error.message))
+  return (
+    isUnknown(error) ||
+    (error instanceof EtcdError && /too many requests|auth store is old|revision in header is old/.test(error.message))
+  )
 }
 
 /**
@@ -82,13 +87,16 @@ export function mayPass(error: unknown): boolean {
  */
 export function isTokenRefused(error: unknown): boolean {
   if (!(error instanceof EtcdError)) return false
-  return error.grpc === GRPC.unauthenticated || /auth store is old|user name is empty/.test(error.message)
+  return (
+    error.grpc === GRPC.unauthenticated ||
+    /auth store is old|revision in header is old|user name is empty/.test(error.message)
+  )
 }
 
 /** The text of an answer begins with its gRPC code. */
 const SIGNS: readonly Sign[] = [
   [/user name is empty/, 'DENIED', 'it needs a user; write etcd://user:password@host:2379'],
-  [/too many requests|auth store is old/, 'UNAVAILABLE'],
+  [/too many requests|auth store is old|revision in header is old/, 'UNAVAILABLE'],
   [/^(?:7|16) |^3 .*authentication failed/, 'DENIED', 'check the password and the rights'],
   [/^8 (?!.*message larger than max)/, 'STORE_FULL', 'compact and defragment it'],
 ]

@@ -23,7 +23,7 @@ export const SERVICES = {
 } as const
 
 const MESSAGES = {
-  ResponseHeader: { memberId: [2, 'id'], revision: [3, 'int'] },
+  ResponseHeader: { clusterId: [1, 'id'], memberId: [2, 'id'], revision: [3, 'int'] },
   KeyValue: {
     key: [1, 'bytes'],
     createRevision: [2, 'int'],

@@ -62,7 +62,7 @@ export class Keys {
   }
 
   header(): Message<'ResponseHeader'> {
-    return { memberId: 1n, revision: this.revision }
+    return { clusterId: 1n, memberId: 1n, revision: this.revision }
   }
 
   get size(): number {
