@@ -15,6 +15,7 @@ import { SentinelClient } from '../../src/backends/redis/sentinel.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import type { Address } from '../../src/backends/shared/address.ts'
 import type { Locks } from '../../src/index.ts'
+import type { Runtime } from '../../src/time/runtime.ts'
 import { realRuntime } from '../../src/time/runtime.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 import { certify } from '../kit/certificates.ts'
@@ -62,6 +63,12 @@ const WAYS = Object.entries<(sentinels: readonly Listening[], username?: string)
 /** The TTLs are so long that only a lost connection makes a holder or a waiter renew. */
 function locksOn(client: Client, replicas = 0): Locks {
   return forTest(connect(new RedisBackend(client, { replicas }), { ttl: '1h', wait: '1h', waitTtlMs: 3_600_000 }))
+}
+
+function createClient(sentinels: readonly Listening[], runtime: Runtime): Client {
+  const direct = ({ port }: Address): Client => clientAt(parseRedisUrl(`redis://127.0.0.1:${port}`))
+  const options = { name: 'main', sentinels: sentinels.map(addressOf), sentinelAt: direct, primaryAt: direct }
+  return new SentinelClient(options, runtime)
 }
 
 async function startServer(...args: string[]): Promise<RedisServer> {
@@ -158,9 +165,7 @@ test('without polling, the promotion alone moves a client, before +switch-master
   await refuseReconfiguration(old)
   const sentinel = await startSentinel(old)
   await ask(sentinel.port, 'SENTINEL', 'SET', 'main', 'failover-timeout', String(DOWN_MS))
-  const direct = ({ port }: Address): Client => clientAt(parseRedisUrl(`redis://127.0.0.1:${port}`))
-  const options = { name: 'main', sentinels: [addressOf(sentinel)], sentinelAt: direct, primaryAt: direct }
-  const locks = locksOn(new SentinelClient(options, { ...realRuntime, after: () => ({ cancel() {} }) }))
+  const locks = locksOn(createClient([sentinel], { ...realRuntime, after: () => ({ cancel() {} }) }))
   expect(await isGrantedBy(old, locks)).toBe(true)
   await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(1)
   await expect.poll(() => ask(sentinel.port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(2)
@@ -206,6 +211,23 @@ describe('the right primary is found although the first sentinel', () => {
     await expectPrimary(primary, [wrong, await delayed(right)])
   })
 
+  test('has the highest epoch, but names a server that is down', async () => {
+    const primary = await startServer()
+    const leftover = await startSentinel({ port: await freePort() }, 3)
+    await ask(leftover.port, 'SENTINEL', 'SET', 'main', 'down-after-milliseconds', '100')
+    await expect.poll(async () => String(await ask(leftover.port, 'SENTINEL', 'MASTER', 'main'))).toMatch('s_down')
+    await expectPrimary(primary, [leftover, await startSentinel(primary), await startSentinel(primary)])
+  })
+
+  test('is stale, and the majority replies a second later', async () => {
+    const [old, next] = [await startServer(), await startServer()]
+    const majority = [await delayed(await startSentinel(next, 1)), await delayed(await startSentinel(next, 1))]
+    for (const proxy of majority) proxy.slow(400, 'down')
+    // Only the short timers run, so that a query timeout on a busy machine cannot change the outcome.
+    const runtime: Runtime = { ...realRuntime, after: (ms, fire) => realRuntime.after(ms < 1000 ? ms : DOWN_MS, fire) }
+    expect(await isGrantedBy(next, locksOn(createClient([await startSentinel(old), ...majority], runtime)))).toBe(true)
+  })
+
   test('is unresponsive', async () => {
     const primary = await startServer()
     const hung = await startSentinel(primary)
@@ -237,9 +259,12 @@ describe('the right primary is found although the first sentinel', () => {
 test('a stale sentinel does not lead a client back when the current one goes down', async () => {
   const [old, next] = [await startServer(), await startServer()]
   const [stale, current] = [await startSentinel(old), await startSentinel(next, 1)]
-  const locks = locksOn(clientAt(parseRedisUrl(urlOf([stale, current]))))
+  let skippedMs = 0
+  const runtime: Runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
+  const locks = locksOn(createClient([stale, current], runtime))
   await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
   await current.kill()
+  skippedMs = 3_600_000
   await ask(next.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
   expect(await isGrantedBy(next, locks)).toBe(true)
 })

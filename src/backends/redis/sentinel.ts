@@ -20,12 +20,12 @@ import { redisError } from './errors.ts'
 const POLL_INTERVAL_MS = 1000
 /** After this time without a reply, the connections to a sentinel are replaced. */
 const QUERY_TIMEOUT_MS = 3000
-/** After the first sentinel has named a primary, how long a new connection waits for the others. */
+/** After a majority has named a primary, how long a new connection waits for the others. */
 const GRACE_MS = 500
 /**
- * How long a sentinel's last report counts. Otherwise, a short outage of the up-to-date sentinels
- * would let a stale one lead clients back to the old primary. Reports must expire eventually,
- * because epochs restart at 0 when an operator recreates the sentinels.
+ * After this time, the last report of an unavailable sentinel is ignored, provided that a majority
+ * has newer ones. Epochs restart at 0 when an operator recreates the sentinels. Without a majority,
+ * the report stays, so that a stale sentinel cannot lead clients back to the old primary.
  */
 const REPORT_TTL_MS = 30_000
 /**
@@ -51,6 +51,8 @@ interface Report {
   readonly epoch: number
   /** Whether the sentinel is connected to the server that it names. */
   readonly isReachable: boolean
+  /** Whether that server has been unreachable for `down-after-milliseconds`, with no failover. */
+  readonly isDown: boolean
   readonly receivedAt: number
 }
 
@@ -96,6 +98,10 @@ export class SentinelClient implements Client {
     return connection
   }
 
+  get #majority(): number {
+    return Math.floor(this.#monitors.length / 2) + 1
+  }
+
   /** Refreshes the reports. Rejects if no sentinel names a primary. */
   async #querySentinels(): Promise<void> {
     const queries = this.#monitors.map((monitor) => monitor.query())
@@ -105,6 +111,8 @@ export class SentinelClient implements Client {
     } catch (error) {
       throw discoveryError(this.#options.name, (error as AggregateError).errors as BackendError[])
     }
+    // The fastest sentinel may be stale, whereas a majority includes one that knows the last failover.
+    await Promise.race([whenFulfilled(queries, this.#majority), Promise.allSettled(expected)])
     await new Promise<void>((resolve) => {
       const timer = this.#runtime.after(GRACE_MS, resolve)
       void Promise.allSettled(expected).then(() => {
@@ -119,8 +127,11 @@ export class SentinelClient implements Client {
    * if a sentinel is misconfigured. The majority decides then, and reachability breaks a tie.
    */
   #choosePrimary(): Address | undefined {
-    const oldestAt = this.#runtime.monotonicMs() - REPORT_TTL_MS
-    const reports = this.#monitors.flatMap(({ report }) => (report && report.receivedAt > oldestAt ? [report] : []))
+    const all = this.#monitors.flatMap(({ report }) => report ?? [])
+    const recent = all.filter(({ receivedAt }) => receivedAt > this.#runtime.monotonicMs() - REPORT_TTL_MS)
+    const confirmed = recent.filter(({ isDown }) => !isDown)
+    // A majority overrules reports that are outdated, or that name a server which is down.
+    const reports = [confirmed, recent].find(({ length }) => length >= this.#majority) ?? all
     const votes = ({ address }: Report): number => reports.filter((other) => isSame(other.address, address)).length
     const [best] = reports.toSorted(
       (a, b) => b.epoch - a.epoch || votes(b) - votes(a) || Number(b.isReachable) - Number(a.isReachable),
@@ -245,6 +256,8 @@ async function readReport(connection: Connection, name: string, clocks: Clocks):
     address: { host: reply[0], port: Number(reply[1]) },
     epoch: Number(field('config-epoch')),
     isReachable: !/disconnected|s_down/.test(field('flags')),
+    // During a failover, the flags still describe the old primary.
+    isDown: /s_down/.test(field('flags')) && !/failover_in_progress/.test(field('flags')),
     receivedAt: clocks.monotonicMs(),
   }
 }
@@ -255,6 +268,19 @@ function discoveryError(name: string, errors: readonly BackendError[]): BackendE
   const reasons = errors.map(({ message }) => message).join('; ')
   const message = `redis: cannot find the primary ${name}; check its name and the sentinels (${reasons})`
   return new BackendError(cause?.code ?? 'MISCONFIGURED', message, { cause })
+}
+
+/** Resolves when `count` of the promises are fulfilled. It stays pending if too many reject. */
+function whenFulfilled(promises: readonly Promise<void>[], count: number): Promise<void> {
+  let remaining = count
+  return new Promise((resolve) => {
+    const countDown = (): void => {
+      remaining -= 1
+      if (remaining === 0) resolve()
+    }
+    // The caller handles the errors.
+    for (const promise of promises) promise.then(countDown, () => {})
+  })
 }
 
 function isSame(a: Address, b: Address): boolean {
