@@ -19,7 +19,8 @@ const conformance = ['redis', 'etcd'].map((name) => ({ name, include: [`test/con
 const slowFiles = [
   'proof/faults',
   'recipes/nights',
-  'redis/faults',
+  'redis/replicas',
+  'proof/proxies',
   'docs/site',
   'recipes/frameworks',
   'upgrade/upgrade',

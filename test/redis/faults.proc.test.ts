@@ -117,6 +117,15 @@ test('a connection that is lost in the middle of an acquisition costs nothing', 
   expect(await asked).toMatchObject({ state: 'held' })
 })
 
+test('a connection that breaks once at SELECT is not taken for a proxy without databases', async () => {
+  const proxy = forTest(await Proxy.start(server.port))
+  let selects = 0
+  proxy.breaksAt = (text) => /select/i.test(text) && (selects += 1) === 1
+  const locks = forTest(connect(`redis://127.0.0.1:${proxy.port}/9`, { requestTimeoutMs: 60_000 }))
+  expect(await locks.run('x', { wait: '1m' }, () => 'ran')).toBe('ran')
+  expect(selects).toBeGreaterThan(1)
+})
+
 test('a client that sends a release again after a lost answer does not make finished work fail', async () => {
   const [, proxy] = await wired()
   const client = new Redis(proxy.port)

@@ -1,6 +1,7 @@
 /** Redis behind a sharding proxy, and a Redis Cluster behind a single endpoint. */
 import { Redis } from 'ioredis'
 import * as nodeRedis from 'redis'
+import * as nodeRedis5 from 'redis5'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { clientAt } from '../../src/backends/redis/driver.ts'
 import { RedisBackend } from '../../src/backends/redis/index.ts'
@@ -52,6 +53,11 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     await client.connect()
     onTestFinished(() => client.destroy())
     await expectExclusiveBurst(forTest(connect(client, PATIENT)), open(), 'invoice')
+  })
+
+  test('a URL works through node-redis 5', async () => {
+    const client = clientAt(parseRedisUrl(url), async () => ({ redis: nodeRedis5 as never }))
+    expect(await forTest(connect(new RedisBackend(client), PATIENT)).tryAcquire('version 5')).toBeDefined()
   })
 
   test('waiters poll, and are served in order', async () => {

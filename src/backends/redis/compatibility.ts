@@ -1,8 +1,8 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
 import { BackendError } from '../../contract.ts'
 import type { Runtime, Timer } from '../../time/runtime.ts'
-import type { Client, Connection, Script } from './connection.ts'
-import { isCommandRejected } from './errors.ts'
+import type { Client, Connection, Events, Script } from './connection.ts'
+import { SelectRejectedError, isCommandRejected } from './errors.ts'
 
 /** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
 const READ_INFO: Script = {
@@ -35,6 +35,17 @@ export async function assertSafeServer(connection: Connection, routingKey: strin
 /** A single closed connection can be a coincidence, so the probe must fail this often in a row. */
 const PROBE_ATTEMPTS = 3
 const PROBE_TIMEOUT_MS = 2000
+
+/** Opens a connection. A rejected SELECT counts only if it recurs on further connections. */
+export async function openConnection(client: Client, events: Events, closing: AbortSignal): Promise<Connection> {
+  for (let attempt = 1; ; attempt += 1) {
+    try {
+      return await client.open(events, closing)
+    } catch (error) {
+      if (!(error instanceof SelectRejectedError) || attempt === PROBE_ATTEMPTS || closing.aborted) throw error
+    }
+  }
+}
 
 /** A command that some proxies do not forward. It is probed only after a request has failed. */
 export class OptionalCommand {

@@ -11,7 +11,7 @@ import { KEEP_ALIVE_MS } from '../shared/reconnecting.ts'
 import { messageOf } from '../../problems.ts'
 import { realRuntime } from '../../time/runtime.ts'
 import { nextTurn } from '../../time/turn.ts'
-import { isCommandRejected, redisError } from './errors.ts'
+import { SelectRejectedError, isCommandRejected, redisError } from './errors.ts'
 import { Connector } from './socket.ts'
 
 /** A script, and the hash by which a server knows it. Without the hash, the source is sent at once. */
@@ -249,9 +249,7 @@ async function selectDatabase(
     await send('SELECT', String(database))
   } catch (cause) {
     if (!isCommandRejected(cause)) throw cause
-    const message =
-      'redis: this server or proxy does not support SELECT; remove the database number from the URL or the client'
-    throw new BackendError('MISCONFIGURED', message, { cause })
+    throw new SelectRejectedError(cause)
   }
 }
 
