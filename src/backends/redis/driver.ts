@@ -158,7 +158,7 @@ function throughNodeRedis(location: DirectLocation, security: Security, driver: 
   const secure = { ...SOCKET, ...(tls ? { tls: true as const, ...tls } : {}) }
   // Protocol 2 is the one that every server knows.
   // It is the default before node-redis 6, where setting it sends a HELLO that twemproxy rejects.
-  const protocol = 'RedisClient' in driver || 'DEFAULT_RESP' in driver ? ({ RESP: 2 } as const) : {}
+  const protocol = 'DEFAULT_RESP' in driver ? ({ RESP: 2 } as const) : {}
   const common = { ...protocol, disableClientInfo: true } as const
   const login = { ...loginOf(location), database }
   const nodes = addresses.map((address) => ({ ...common, socket: { ...secure, ...address } }))
