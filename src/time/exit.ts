@@ -172,21 +172,24 @@ function actAll(): void {
 
 /**
  * Write now what `send` sends. node-redis would write in the next turn of the event loop, and there won't be one. An encrypted socket
- * writes only once in a turn, so everything for one socket leaves in one piece.
+ * writes only once in a turn, so everything for one socket leaves in one piece. Corking is not enough,
+ * because one system call takes at most 1,024 chunks.
  */
 function atOnce(send: () => void): void {
   const every = process.getBuiltinModule('node:net').Socket.prototype as { write: (...words: unknown[]) => boolean }
   const { write } = every
   const { setImmediate } = globalThis
-  const sockets = new Set<Writable>()
-  every.write = function (this: Writable, ...words) {
-    if (!sockets.has(this)) this.cork()
-    sockets.add(this)
-    return write.apply(this, words)
+  const chunks = new Map<Writable, Uint8Array[]>()
+  every.write = function (this: Writable, chunk, encoding) {
+    const pending = chunks.get(this) ?? []
+    const charset = typeof encoding === 'string' ? (encoding as BufferEncoding) : undefined
+    pending.push(typeof chunk === 'string' ? Buffer.from(chunk, charset) : (chunk as Uint8Array))
+    chunks.set(this, pending)
+    return true
   }
   Object.assign(globalThis, { setImmediate: (act: () => void) => act() })
   send()
   Object.assign(globalThis, { setImmediate })
   every.write = write
-  for (const socket of sockets) socket.uncork()
+  for (const [socket, pending] of chunks) socket.write(Buffer.concat(pending))
 }
