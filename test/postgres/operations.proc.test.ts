@@ -92,6 +92,6 @@ describe.skipIf(isMissing)('postgres', () => {
     const locks = forTest(connect(address('bare')))
     const reason = expect.stringContaining('holdfast needs PostgreSQL 12 or later') as string
     await expect(locks.acquire('a', { wait: '1h' })).rejects.toMatchObject({ code: 'MISCONFIGURED', message: reason })
-    expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'rights', text: reason })
+    expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
   })
 })

@@ -201,7 +201,7 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
     const text = expect.stringContaining('a majority of the members') as string
     await Promise.all([
       expect(locks.tryAcquire('a')).rejects.toMatchObject(error),
-      expect(locks.diagnose()).resolves.toContainEqual({ level: 'error', subject: 'rights', text }),
+      expect(locks.diagnose()).resolves.toContainEqual({ level: 'error', subject: 'setup', text }),
       // The primary alone has removed it.
       expect(lease.release()).resolves.toBe('released'),
       expect(locks.evict('c', evicted.fence)).rejects.toMatchObject(error),
