@@ -306,3 +306,21 @@ function attempt(work: () => unknown): unknown {
     return error
   }
 }
+
+test('a process whose unfinished segment is swept by a faster one continues with the finished segment', () => {
+  using here = place()
+  const { linkSync: link } = fs
+  fs.linkSync = (temporary, segment) => {
+    // The faster process links the same segment, and sweeps with a clock that is ahead.
+    link(temporary, segment)
+    unlinkSync(temporary)
+    link(temporary, segment)
+  }
+  syncBuiltinESMExports()
+  try {
+    expect(() => here.open('slower')).not.toThrow()
+  } finally {
+    fs.linkSync = link
+    syncBuiltinESMExports()
+  }
+})

@@ -395,7 +395,9 @@ export class Log {
       for (const part of [header, state]) writeAll(fd, encodeText(JSON.stringify(part)))
       linkSync(temporary, this.#path(number))
     } catch (error) {
-      if (codeOf(error) !== 'EEXIST') throw error
+      // A process that wins the race sweeps next. If its clock is ahead, it removes our file as stale.
+      const isSwept = codeOf(error) === 'ENOENT' && this.#highest() >= number
+      if (codeOf(error) !== 'EEXIST' && !isSwept) throw error
     } finally {
       closeSync(fd)
       remove(temporary)
