@@ -203,6 +203,7 @@ class MysqlStore implements Store {
   readonly #server: Reconnecting<Pool>
   #disconnected = (): void => {}
   #role: Role = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
+  #leftReadOnlyAt = -Infinity
 
   constructor(options: PoolOptions, timeoutMs: number) {
     this.#timeoutMs = timeoutMs
@@ -240,12 +241,7 @@ class MysqlStore implements Store {
     const { isReadOnly, isSemiSyncMariadb, trustedUntil } = this.#role
     // An administrator's account is exempt from read_only, and would keep locking on a demoted
     // primary. The write cannot test the variable, because a replica may evaluate it again.
-    if (isReadOnly) {
-      const error = new BackendError('UNAVAILABLE', `mysql: ${PRIMARY}`)
-      // The address may lead to the new primary by now.
-      this.#server.renew(error)
-      throw error
-    }
+    if (isReadOnly) throw this.#leaveReadOnlyServer()
     // Refusing an optimistic write makes the caller read, which checks the role again.
     if (change.deadlineAt !== undefined && realRuntime.monotonicMs() > trustedUntil) return false
     const [sql, values] = toStatement(change)
@@ -291,6 +287,20 @@ class MysqlStore implements Store {
     // Idle connections have said goodbye by then. The pool would wait for the others, even if the server is silent.
     await new Promise<void>(nextTurn)
     this.#server.close(closed('mysql'))
+  }
+
+  /**
+   * Replaces the connections, because the address may lead to the new primary by now. Holders renew
+   * after each disconnect, so doing this for every failed write would be a busy loop.
+   */
+  #leaveReadOnlyServer(): BackendError {
+    const error = new BackendError('UNAVAILABLE', `mysql: ${PRIMARY}`)
+    const now = realRuntime.monotonicMs()
+    if (now - this.#leftReadOnlyAt >= ROLE_TTL_MS) {
+      this.#leftReadOnlyAt = now
+      this.#server.renew(error)
+    }
+    return error
   }
 
   async #compareClocks(): Promise<void> {
