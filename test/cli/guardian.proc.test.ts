@@ -82,6 +82,8 @@ test('a wrapper that is killed -9 together with its guardian: the next one waits
   const first = await place.holds('x')
   const command = Number(place.read('pid'))
   const next = await place.waits('x', LOOK)
+  // A running wrapper could replace its guardian between the two kills.
+  first.kill('SIGSTOP')
   for (const pid of [guardianOf(first.pid)!, first.pid]) process.kill(pid, 'SIGKILL')
   await first.gone
   expect(await place.sh('x', 'true', '-n').ended).toMatchObject({ code: 75 })
