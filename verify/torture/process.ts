@@ -161,7 +161,9 @@ export class WorkerProcess {
   }
 
   #goneError(): WorkerGone {
-    return new WorkerGone(this.#killed ? `${this.name} was killed` : `${this.name} is gone: ${this.#stderr}`)
+    if (this.#killed) return new WorkerGone(`${this.name} was killed`)
+    const status = this.#child.signalCode ?? `exit code ${this.#child.exitCode}`
+    return new WorkerGone(`${this.name} is gone: ${this.#stderr} (${status})`)
   }
 }
 
