@@ -39,7 +39,7 @@ const USEFUL = [
 ]
 
 /** The long tests mostly wait: for leases that end, and for servers that come back. So more of them run at a time than there are cores. */
-const TOGETHER = ['--fileParallelism', '--maxWorkers', '4']
+const TOGETHER = ['--fileParallelism', '--maxWorkers', '3']
 
 const words = process.argv.slice(2)
 const [all, install] = ['--all', '--install'].map((flag) => takes(flag))
