@@ -9,6 +9,7 @@ import { clientAt } from '../../src/backends/redis/driver.ts'
 import { RedisBackend, redis, redisAt } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import type { Locks } from '../../src/index.ts'
+import { realRuntime } from '../../src/time/runtime.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 import type { TestOptions } from '../kit/connect.ts'
 import { connect } from '../kit/connect.ts'
@@ -231,6 +232,28 @@ test('a writable replica is refused at the first lock, and by diagnose', async (
   const locks = locksAt(replica.url)
   await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'MISCONFIGURED', message: reason })
   expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
+})
+
+test.for([0, 1])('a demoted primary that stays writable stops granting (replicas=%i)', async (replicas) => {
+  const own = forTest(await ReplicaGroup.start())
+  const next = forTest(await ReplicaGroup.start()).primary
+  const endpoint = forTest(await Proxy.start(own.primary.port))
+  const old = forTest(new Redis(own.primary.port))
+  await old.config('SET', 'replica-read-only', 'no')
+  let skippedMs = 0
+  const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
+  const client = clientAt(parseRedisUrl(`redis://127.0.0.1:${endpoint.port}`))
+  const locks = forTest(connect(new RedisBackend(client, { replicas }, { ...SLOW, runtime }), PATIENT))
+  await locks.run('x', () => {})
+  endpoint.leadNewTo(next.port)
+  await old.replicaof('127.0.0.1', next.port)
+  skippedMs = 1000
+
+  const names = ['a', 'b', 'c']
+  await Promise.all(names.map((name) => locks.acquire(name, { wait: '1m' })))
+
+  const keys = names.map((name) => `holdfast:{lock:${name}}`)
+  expect(await forTest(new Redis(next.port)).exists(keys)).toBe(names.length)
 })
 
 test('a cluster is refused, and why', () => {

@@ -9,6 +9,7 @@ import { clientOf } from '../../src/backends/redis/connection.ts'
 import { RedisBackend, redis } from '../../src/backends/redis/index.ts'
 import { connect } from '../kit/connect.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
+import { ask, clusterOfOne } from '../kit/redis-groups.ts'
 import { RedisServer } from '../kit/redis.ts'
 import { verbsOf } from '../kit/verbs.ts'
 import { watched } from './staged.ts'
@@ -52,9 +53,9 @@ test('a server without HELLO, as before Redis 6.0: a client of node-redis 6 is t
 })
 
 /** Starts a relay to the real server that replaces one field of INFO, and returns its URL. */
-async function startRelay(field: string, replacement: string): Promise<string> {
+async function startRelay(field: string, replacement: string, port = admin.options.port!): Promise<string> {
   const relay = createServer((client) => {
-    const upstream = connectTo(admin.options.port!, '127.0.0.1').setEncoding('latin1')
+    const upstream = connectTo(port, '127.0.0.1').setEncoding('latin1')
     upstream.on('data', (text: string) => client.write(text.replace(field, replacement), 'latin1'))
     upstream.on('error', () => client.destroy())
     client.on('error', () => {}).on('close', () => upstream.destroy())
@@ -79,4 +80,14 @@ test.for([
   })
   expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
   expect(await admin.exists('holdfast:{lock:unsafe}')).toBe(0)
+})
+
+test('a cluster that identifies as Garnet is refused at the first lock', async () => {
+  const { port } = forTest(await clusterOfOne()).server
+  const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', port))
+  await ask(port, 'CONFIG', 'SET', 'cluster-announce-port', relay.port)
+  const locks = forTest(connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }))
+  const results = await Promise.allSettled(['a', 'b'].map((name) => locks.acquire(name, { wait: '10m' })))
+  const refusal = { reason: { code: 'MISCONFIGURED', message: expect.stringContaining('Garnet') as string } }
+  expect(results).toMatchObject([refusal, refusal])
 })

@@ -1,6 +1,6 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
 import { BackendError } from '../../contract.ts'
-import type { Runtime, Timer } from '../../time/runtime.ts'
+import type { Clocks, Runtime, Timer } from '../../time/runtime.ts'
 import type { Client, Connection, Events, Script } from './connection.ts'
 import { SelectRejectedError, isCommandRejected } from './errors.ts'
 
@@ -30,6 +30,66 @@ export async function assertSafeServer(connection: Connection, routingKey: strin
   const sections = await connection.run(READ_INFO, [routingKey], []).catch(() => [])
   const reason = findUnsafeSetup([sections].flat().join('\n'))
   if (reason !== undefined) throw new BackendError('MISCONFIGURED', `redis: ${reason}`)
+}
+
+/** How long a passed check is trusted. It bounds the overlap after a demotion. */
+const CHECK_TTL_MS = 1000
+
+interface RecheckOptions {
+  readonly clocks: Clocks
+  /** Closes the connection. */
+  readonly lost: Events['lost']
+}
+
+/**
+ * Repeats `assertSafeServer` on a connection that has just passed it. A primary with
+ * `replica-read-only no` keeps its connections when it is demoted, and reports no error.
+ *
+ * The check is pipelined in front of a script, so it costs no round trip and needs no timer.
+ */
+export function recheckPeriodically(connection: Connection, { clocks, lost }: RecheckOptions): Connection {
+  let nextCheckAt = clocks.monotonicMs() + CHECK_TTL_MS
+  let pendingCheck: Promise<void> | undefined
+  const run: Connection['run'] = (script, keys, args, sent) => {
+    const now = clocks.monotonicMs()
+    if (now >= nextCheckAt) {
+      nextCheckAt = now + CHECK_TTL_MS
+      const check = checkOrClose(connection, keys, lost).then(() => {
+        if (pendingCheck === check) pendingCheck = undefined
+      })
+      pendingCheck = check
+    }
+    const reply = connection.run(script, keys, args, sent)
+    return pendingCheck ? resolveAfter(pendingCheck, reply) : reply
+  }
+  return { ...connection, run }
+}
+
+/**
+ * Pipelines `assertSafeServer` in front of each script, until one node of a cluster has passed it.
+ * A single check at connection time could reach an unresponsive node, and stall all other slots.
+ * One check suffices, because a demoted cluster node redirects writes.
+ */
+export function checkFirstNode(connection: Connection, lost: Events['lost']): Connection {
+  let isChecked = false
+  const run: Connection['run'] = (script, keys, args, sent) => {
+    if (isChecked) return connection.run(script, keys, args, sent)
+    const check = checkOrClose(connection, keys, lost).then(() => void (isChecked = true))
+    return resolveAfter(check, connection.run(script, keys, args, sent))
+  }
+  return { ...connection, run }
+}
+
+function checkOrClose(connection: Connection, [key = '']: readonly string[], lost: Events['lost']): Promise<void> {
+  return assertSafeServer(connection, key).catch((error: BackendError) => {
+    lost(error)
+    throw error
+  })
+}
+
+async function resolveAfter(check: Promise<void>, reply: Promise<unknown>): Promise<unknown> {
+  const [, result] = await Promise.all([check, reply])
+  return result
 }
 
 /** A single closed connection can be a coincidence, so the probe must fail this often in a row. */
