@@ -244,9 +244,22 @@ describe('the right primary is found although the first sentinel', () => {
   }
 
   test('and the second one still name the old primary, which accepts writes', async () => {
-    const [old, next] = [await startServer(), await startServer()]
+    const old = await startServer('--repl-diskless-sync-delay', '0')
+    const next = await startServer('--replicaof', '127.0.0.1', String(old.port))
+    await expect.poll(() => ask(old.port, 'INFO', 'replication')).toMatch('state=online')
+    // Sentinels learn of a failover through this server's hello channel.
+    await ask(next.port, 'ACL', 'SETUSER', 'default', 'resetchannels', '&holdfast:*')
     const stale = [await startSentinel(old, 1), await startSentinel(old, 1)]
+    for (const { port } of stale) await expect.poll(() => ask(port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(1)
+    await ask(next.port, 'REPLICAOF', 'NO', 'ONE')
+    await refuseReconfiguration(next)
     await expectEventualPrimary(next, [...stale, await delayed(await startSentinel(next, 2))])
+  })
+
+  test('is a leftover with the highest epoch, whose retired primary is still up', async () => {
+    const [retired, primary] = [await startServer(), await startServer()]
+    const leftover = await startSentinel(retired, 3)
+    await expectEventualPrimary(primary, [leftover, await startSentinel(primary), await startSentinel(primary)])
   })
 
   test('names another live server with the same epoch, against the majority', async () => {
@@ -310,9 +323,19 @@ describe.each(WAYS)('%s', (_, open) => {
     const primary = await startServer()
     const sentinel = await startSentinel(primary)
     // The permissions that the docs list, and CLIENT LIST for this test.
-    const queries = ['+ping', '+sentinel|master', '+sentinel|get-master-addr-by-name', '+client|list']
+    const queries = ['+ping', '+sentinel|master', '+sentinel|replicas', '+sentinel|get-master-addr-by-name']
     const events = ['+subscribe', '&+promoted-slave', '&+switch-master']
-    await ask(sentinel.port, 'ACL', 'SETUSER', 'default', '-@all', 'resetchannels', ...queries, ...events)
+    await ask(
+      sentinel.port,
+      'ACL',
+      'SETUSER',
+      'default',
+      '-@all',
+      'resetchannels',
+      '+client|list',
+      ...queries,
+      ...events,
+    )
     const locks = locksOn(open([sentinel]))
     await locks.acquire('a')
     await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(1)

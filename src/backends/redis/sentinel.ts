@@ -53,6 +53,8 @@ interface Report {
   readonly isReachable: boolean
   /** Whether that server has been unreachable for `down-after-milliseconds`, with no failover. */
   readonly isDown: boolean
+  /** The servers that a failover could promote. Undefined if this user may not list them. */
+  readonly replicas: readonly Address[] | undefined
   readonly receivedAt: number
 }
 
@@ -131,12 +133,25 @@ export class SentinelClient implements Client {
     const recent = all.filter(({ receivedAt }) => receivedAt > this.#runtime.monotonicMs() - REPORT_TTL_MS)
     const confirmed = recent.filter(({ isDown }) => !isDown)
     // A majority overrules reports that are outdated, or that name a server which is down.
-    const reports = [confirmed, recent].find(({ length }) => length >= this.#majority) ?? all
+    const candidates = [confirmed, recent].find(({ length }) => length >= this.#majority) ?? all
+    const reports = candidates.filter((report) => !this.#isForeign(report, candidates))
     const votes = ({ address }: Report): number => reports.filter((other) => isSame(other.address, address)).length
     const [best] = reports.toSorted(
       (a, b) => b.epoch - a.epoch || votes(b) - votes(a) || Number(b.isReachable) - Number(a.isReachable),
     )
     return best?.address
+  }
+
+  /**
+   * Whether a majority agrees on another primary, and does not know the reported server as its
+   * replica. Then the report is no result of a failover, but a leftover of an earlier deployment.
+   */
+  #isForeign({ address }: Report, reports: readonly Report[]): boolean {
+    const others = reports.filter((report) => !isSame(report.address, address))
+    const majority = [...Map.groupBy(others, (report) => format(report.address)).values()].find(
+      ({ length }) => length >= this.#majority,
+    )
+    return majority?.every(({ replicas }) => replicas?.every((replica) => !isSame(replica, address))) ?? false
   }
 
   #closeStaleConnections(): void {
@@ -242,7 +257,8 @@ class SentinelMonitor {
  * from a second command. In this order, a failover between the two cannot produce that pair either.
  */
 async function readReport(connection: Connection, name: string, clocks: Clocks): Promise<Report | undefined> {
-  const [state, address] = await Promise.allSettled([
+  const [replicas, state, address] = await Promise.allSettled([
+    connection.everywhere('SENTINEL', 'REPLICAS', name),
     connection.everywhere('SENTINEL', 'MASTER', name),
     connection.everywhere('SENTINEL', 'GET-MASTER-ADDR-BY-NAME', name),
   ])
@@ -251,15 +267,25 @@ async function readReport(connection: Connection, name: string, clocks: Clocks):
   if (!reply) return undefined
   if (state.status === 'rejected') throw state.reason
   const [fields] = state.value as [string[]]
-  const field = (key: string): string => fields.find((_, index) => index % 2 === 1 && fields[index - 1] === key) ?? ''
+  const field = (key: string): string => getField(fields, key)
   return {
     address: { host: reply[0], port: Number(reply[1]) },
     epoch: Number(field('config-epoch')),
     isReachable: !/disconnected|s_down/.test(field('flags')),
     // During a failover, the flags still describe the old primary.
     isDown: /s_down/.test(field('flags')) && !/failover_in_progress/.test(field('flags')),
+    replicas: replicas.status === 'fulfilled' ? (replicas.value[0] as string[][]).map(parseAddress) : undefined,
     receivedAt: clocks.monotonicMs(),
   }
+}
+
+/** @param fields - A flat list of keys and values. */
+function getField(fields: readonly string[], key: string): string {
+  return fields.find((_, index) => index % 2 === 1 && fields[index - 1] === key) ?? ''
+}
+
+function parseAddress(fields: readonly string[]): Address {
+  return { host: getField(fields, 'ip'), port: Number(getField(fields, 'port')) }
 }
 
 /** The error is permanent only if every sentinel's is: an unavailable one may know the primary. */
