@@ -343,15 +343,21 @@ test('a client moves on from a learner to a voting member', async ({ onTestFinis
   expect(await locks.run('x', { wait: '1m' }, () => 'ran')).toBe('ran')
 })
 
-test('diagnose reports a URL that spans two clusters', async ({ onTestFinished }) => {
-  const clusters = [await startEtcd(onTestFinished), await startEtcd(onTestFinished)]
-  const locks = locksAt(
-    `etcd://${clusters.map(({ members }) => `127.0.0.1:${members[0]!.port}`).join()}`,
-    onTestFinished,
-  )
-  const text = expect.stringContaining('2 different clusters') as string
-  await expect.poll(() => locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
-})
+test.for(['without', 'with'])(
+  'a URL that spans two clusters %s authentication is refused at the first lock, and by diagnose',
+  async (authentication, { onTestFinished }) => {
+    const clusters = [await startEtcd(onTestFinished), await startEtcd(onTestFinished)]
+    if (authentication === 'with') await Promise.all(clusters.map((etcd) => addUsers(etcd)))
+    // On a busy machine, one cluster could reply too late to be compared.
+    const runtime = { ...realRuntime, after: (ms: number, fire: () => void) => realRuntime.after(100 * ms, fire) }
+    const options = { endpoints: clusters.flatMap(({ endpoints }) => endpoints), user: 'holdfast', password: 'secret' }
+    const locks = connect(new EtcdBackend(new EtcdClient(options, { runtime })), PATIENT)
+    onTestFinished(() => locks.close())
+    const text = expect.stringContaining('2 different clusters') as string
+    await expect(locks.acquire('x', { wait: '1m' })).rejects.toMatchObject({ code: 'MISCONFIGURED', message: text })
+    expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
+  },
+)
 
 test('a write that is dropped during a leader transfer is retried', () => {
   expect(etcdError(parseStatus(GRPC.unknown, 'raft proposal dropped')).code).toBe('UNAVAILABLE')

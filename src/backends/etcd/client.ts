@@ -9,6 +9,7 @@ import { Reconnecting } from '../shared/reconnecting.ts'
 import { messageOf } from '../../problems.ts'
 import type { Runtime } from '../../time/runtime.ts'
 import { realRuntime } from '../../time/runtime.ts'
+import { assertOneCluster } from './cluster-id.ts'
 import type { Connection, HearWatch, OpenConnection, Security, WatchStream } from './connection.ts'
 import { openConnection } from './connection.ts'
 import { EtcdError, GRPC, isTokenRefused } from './errors.ts'
@@ -47,6 +48,8 @@ export class EtcdClient {
   /** Resolves with the token; with `undefined` while the cluster has no users. */
   #login: PendingToken | undefined
   #token: string | undefined
+  /** Compared once: a reconnect usually means that a member is unresponsive, and would wait for it. */
+  #hasComparedClusters = false
 
   constructor(options: ClientOptions, parts: ClientParts = {}) {
     this.#options = options
@@ -87,12 +90,6 @@ export class EtcdClient {
     })
   }
 
-  /** Creates a separate client for each endpoint. The caller closes them. */
-  splitByEndpoint(): EtcdClient[] {
-    const parts = { runtime: this.runtime, open: this.#open }
-    return this.#options.endpoints.map((endpoint) => new EtcdClient({ ...this.#options, endpoints: [endpoint] }, parts))
-  }
-
   /** Ask another member from now on, unless this one has answered something within `silentMs`. */
   reconnect(silentMs: number): boolean {
     return this.#server.renew(new BackendError('UNAVAILABLE', 'etcd: there was no answer'), silentMs)
@@ -111,8 +108,19 @@ export class EtcdClient {
     return this.#options.security?.() ?? {}
   }
 
-  /** Connect to the first member that accepts a connection. */
   async #connect(lost: (error: BackendError) => void, closing: AbortSignal): Promise<Connection> {
+    const { endpoints } = this.#options
+    const opening = this.#connectToAnyMember(lost, closing)
+    if (this.#hasComparedClusters || endpoints.length === 1) return opening
+    const open = (endpoint: string, signal: AbortSignal): Promise<Connection> =>
+      this.#open(endpoint, this.#security(), () => {}, signal)
+    const [connection] = await Promise.all([opening, assertOneCluster(endpoints, open, this.runtime, closing)])
+    this.#hasComparedClusters = !closing.aborted
+    return connection
+  }
+
+  /** Connects to the first member that accepts a connection. */
+  async #connectToAnyMember(lost: (error: BackendError) => void, closing: AbortSignal): Promise<Connection> {
     const troubles: string[] = []
     const ended = (error: Error): void => lost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
     const { endpoints } = this.#options

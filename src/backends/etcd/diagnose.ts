@@ -3,6 +3,7 @@ import type { Backend, Finding } from '../../contract.ts'
 import { advice, error, latency, ok, rights } from '../shared/findings.ts'
 import { realRuntime } from '../../time/runtime.ts'
 import type { EtcdClient } from './client.ts'
+import { MixedClustersError } from './cluster-id.ts'
 
 /**
  * The first patch without known defects that concern locks, by minor version of etcd 3. Older ones can give out smaller fences after a crash
@@ -10,10 +11,14 @@ import type { EtcdClient } from './client.ts'
  */
 const MENDED: Readonly<Record<number, number>> = { 4: 42, 5: 28, 6: 9 }
 
-/** A member that takes longer is left out of the comparison of cluster IDs. */
-const MEMBER_TIMEOUT_MS = 2000
-
 export async function diagnose(client: EtcdClient, backend: Backend): Promise<readonly Finding[]> {
+  try {
+    // The first call also connects, which is no part of the latency.
+    await client.call('Status', {})
+  } catch (cause) {
+    if (cause instanceof MixedClustersError) return [error('setup', cause.message)]
+    throw cause
+  }
   const sentAt = realRuntime.monotonicMs()
   const { version, leader, errors } = await client.call('Status', {})
   return [
@@ -23,22 +28,8 @@ export async function diagnose(client: EtcdClient, backend: Backend): Promise<re
       ? error('leader', 'this member knows no leader, so no lock can be granted or renewed through it')
       : ok('leader', 'this member knows the leader'),
     ...errors.map((text) => error('alarm', `${text}${advised(text)}`)),
-    ...(await compareClusterIds(client)),
     await rights(backend),
   ]
-}
-
-/** Each process picks one endpoint at random, so endpoints of different clusters do not share locks. */
-async function compareClusterIds(client: EtcdClient): Promise<Finding[]> {
-  const members = client.splitByEndpoint()
-  const closeAll = (): void => members.forEach((member) => member.close())
-  const timeout = realRuntime.after(MEMBER_TIMEOUT_MS, closeAll)
-  const replies = await Promise.allSettled(members.map((member) => member.call('Status', {})))
-  timeout.cancel()
-  closeAll()
-  const ids = new Set(replies.flatMap((reply) => (reply.status === 'fulfilled' ? [reply.value.header?.clusterId] : [])))
-  const text = `the URL names members of ${ids.size} different clusters, and each can grant the same lock; list the members of one cluster`
-  return ids.size > 1 ? [error('setup', text)] : []
 }
 
 export function versionOf(version: string): Finding {
