@@ -281,6 +281,16 @@ describe.skipIf(isMissing)('mysql', () => {
     forTest(filtered.server)
     const text = expect.stringContaining('binlog_do_db') as string
     expect(await open(filtered.url).diagnose()).toContainEqual({ level: 'error', subject: 'replication', text })
+    expect(await open(filtered.url).run('single server', () => 'ran')).toBe('ran')
+  })
+
+  test.skipIf(process.env['MYSQLD'])('with semi-synchronous replication, such a filter is refused', async () => {
+    const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-do-db=other', '--rpl-semi-sync-master-enabled']
+    const filtered = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
+    forTest(filtered.server)
+    const refusal = { code: 'MISCONFIGURED', message: expect.stringContaining('binlog_do_db') as string }
+    await expect(open(filtered.url).acquire('x')).rejects.toMatchObject(refusal)
+    await expect(open(filtered.url).diagnose()).rejects.toMatchObject(refusal)
   })
 
   test('a write that the server undoes, because another one was faster, is tried again', async () => {

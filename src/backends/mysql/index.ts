@@ -25,7 +25,7 @@ import { answered } from '../register/document.ts'
 import { RegisterBackend } from '../register/backend.ts'
 import type { Change, Found, Store } from '../register/store.ts'
 import { CLOCKS_DIFFER_MS } from '../register/store.ts'
-import { diagnoseReplication } from './replication.ts'
+import { assertLocksAreReplicated, diagnoseReplication } from './replication.ts'
 import type { MysqlPool } from './url.ts'
 
 /** The statement that creates the table. Other formats of rows, which an old server may have as its default, index only 767 bytes. */
@@ -69,9 +69,11 @@ const OTHERS = `SELECT 1 FROM information_schema.tables WHERE table_schema = DAT
 const AMONG_OTHERS =
   'the table `holdfast` is in the database of your application, and some migration tools drop it. Then two can hold one lock. ' +
   'Give the locks a database of their own, or exclude the table in the settings of Prisma or Drizzle'
-/** Returns a row if every server of a cluster can write: in Galera, or in group replication with several primaries. */
-const WRITERS = `SHOW GLOBAL VARIABLES WHERE Variable_name = 'wsrep_on' AND Value = 'ON'
-  OR Variable_name = 'group_replication_single_primary_mode' AND Value = 'OFF'`
+/** Returns a row for each kind of synchronous replication that is in use. */
+const TOPOLOGY = `SHOW GLOBAL VARIABLES WHERE Variable_name = 'group_replication_single_primary_mode' OR Value = 'ON'
+  AND Variable_name IN ('wsrep_on', 'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled')`
+/** The rows of `TOPOLOGY` with which every server can write. */
+const MULTI_PRIMARY = ['wsrep_on=ON', 'group_replication_single_primary_mode=OFF']
 
 /** Other settings of the server or the user would leave writes uncommitted, or cut off text that is too long. */
 const SESSION = "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES'"
@@ -216,7 +218,7 @@ class MysqlStore implements Store {
   }
 
   async read(name: string): Promise<Found> {
-    await this.#compareClocks()
+    if (this.clocksDifferMs === undefined) await this.#checkTopology()
     try {
       const checkedAt = realRuntime.monotonicMs()
       const [row] = await this.#ask<RowDataPacket[]>(READ, [Buffer.from(name)])
@@ -303,19 +305,17 @@ class MysqlStore implements Store {
     return error
   }
 
-  async #compareClocks(): Promise<void> {
-    this.clocksDifferMs ??= (await this.#mayHaveWriters()) ? CLOCKS_DIFFER_MS : 0
-  }
-
-  /** Whether there may be several servers that write. Those that have no answer include MySQL 5.7 after an upgrade that was not completed. */
-  #mayHaveWriters(): Promise<boolean> {
-    return this.#ask<RowDataPacket[]>(WRITERS).then(
-      (rows) => rows.length > 0,
-      (error: BackendError) => {
-        if (error.code !== 'UNEXPECTED') throw error
-        return true
-      },
-    )
+  /** Sets `clocksDifferMs`, unless the server's replication is unsafe. */
+  async #checkTopology(): Promise<void> {
+    const rows = await this.#ask<RowDataPacket[]>(TOPOLOGY).catch((error: BackendError) => {
+      // MySQL 5.7 rejects the statement after an incomplete upgrade.
+      if (error.code !== 'UNEXPECTED') throw error
+      return undefined
+    })
+    // A single server may filter its binary log for backups, and loses no locks by that.
+    if (rows && rows.length > 0) await assertLocksAreReplicated((sql) => this.#ask<RowDataPacket[]>(sql))
+    const mayHaveWriters = rows?.some((row) => MULTI_PRIMARY.includes(`${row['Variable_name']}=${row['Value']}`))
+    this.clocksDifferMs = (mayHaveWriters ?? true) ? CLOCKS_DIFFER_MS : 0
   }
 
   async #isAmongOthers(): Promise<boolean> {

@@ -1,5 +1,7 @@
-/** Reports replication settings with which a failover loses locks. */
+/** Detects replication settings with which locks do not reach the other servers. */
 import type { Finding } from '../../contract.ts'
+import { BackendError } from '../../contract.ts'
+import { codeOf } from '../../problems.ts'
 import { advice, error } from '../shared/findings.ts'
 
 type Row = Readonly<Record<string, unknown>>
@@ -10,18 +12,22 @@ const REPLICAS = "SELECT 1 FROM information_schema.processlist WHERE command LIK
 /** An outage of a replica can be expected to last longer than a timeout below this. */
 const SHORT_TIMEOUT_MS = 3_600_000
 
-export async function diagnoseReplication(query: Query): Promise<Finding[]> {
-  // These statements need privileges that locks do not. Without them, there is nothing to report.
-  const tryQuery = (sql: string): Promise<readonly Row[]> => query(sql).catch(() => [])
-  const [current] = await query('SELECT DATABASE() AS name')
-  // MySQL 8.4 renamed the statement.
-  const [binlog] = [...(await tryQuery('SHOW MASTER STATUS')), ...(await tryQuery('SHOW BINARY LOG STATUS'))]
-  if (binlog && !isLogged(String(current?.['name']), binlog)) {
-    const text =
-      'the binary log excludes this database, so a failover loses all locks; change binlog_do_db or binlog_ignore_db'
-    return [error('replication', text)]
-  }
+const EXCLUDED =
+  'the binary log excludes this database, so its locks are not replicated; change binlog_do_db or binlog_ignore_db'
 
+/**
+ * For a server whose writes are supposed to reach other servers before they count.
+ *
+ * @throws BackendError `MISCONFIGURED` if a binary log filter excludes the locks
+ */
+export async function assertLocksAreReplicated(query: Query): Promise<void> {
+  if (await isExcludedFromBinlog(query)) throw new BackendError('MISCONFIGURED', `mysql: ${EXCLUDED}`)
+}
+
+export async function diagnoseReplication(query: Query): Promise<Finding[]> {
+  if (await isExcludedFromBinlog(query)) return [error('replication', EXCLUDED)]
+
+  const tryQuery = (sql: string): Promise<readonly Row[]> => queryIfPermitted(query, sql)
   const variables = await tryQuery(SEMI_SYNC)
   const getVariable = (suffix: string): unknown =>
     variables.find((row) => new RegExp(`_(?:master|source)_${suffix}$`).test(String(row['Variable_name'])))?.['Value']
@@ -33,6 +39,24 @@ export async function diagnoseReplication(query: Query): Promise<Finding[]> {
   const text =
     'replication is asynchronous, so a failover can lose the newest locks; enable semi-synchronous replication'
   return (await tryQuery(REPLICAS)).length > 0 ? [advice('replication', text)] : []
+}
+
+/** The statements need privileges that locks do not. Without them, there is nothing to report. */
+function queryIfPermitted(query: Query, sql: string): Promise<readonly Row[]> {
+  return query(sql).catch((cause: unknown) => {
+    if (codeOf(cause) === 'UNAVAILABLE') throw cause
+    return []
+  })
+}
+
+async function isExcludedFromBinlog(query: Query): Promise<boolean> {
+  const [current] = await query('SELECT DATABASE() AS name')
+  // MySQL 8.4 renamed the statement.
+  const [binlog] = [
+    ...(await queryIfPermitted(query, 'SHOW MASTER STATUS')),
+    ...(await queryIfPermitted(query, 'SHOW BINARY LOG STATUS')),
+  ]
+  return binlog !== undefined && !isLogged(String(current?.['name']), binlog)
 }
 
 /** If `binlog_do_db` is set, the server ignores `binlog_ignore_db`. */
