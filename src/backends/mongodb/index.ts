@@ -233,6 +233,8 @@ class MongoStore implements Store {
         void client.close(true).catch(() => {})
       })
       const place = placeIn(await client.connect(), timeoutMs, database)
+      // The driver would reopen a closed client for the next command.
+      closing.throwIfAborted()
       await assertSafeServer(place.db)
       return place
     })
