@@ -6,7 +6,7 @@
  */
 import { connect } from 'holdfast'
 
-const locks = connect('redis://my-redis')
+const locks = connect('redis://my-redis', { handleSignals: true })
 
 const result = await locks.once('hourly-report', { every: '1h' }, async (lease) => {
   console.log(`this replica runs it, under fence ${lease.fence}`)

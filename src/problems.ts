@@ -76,7 +76,7 @@ export function warn(code: string, text: string, detail?: string): void {
   process.emitWarning(text, { type: TYPE, code: `HOLDFAST_${code}`, ...(detail && { detail }) })
 }
 
-/** The same when the program ends. `warn` waits for the next turn of the event loop, and there won't be one. */
-export function warnAtExit(code: string, text: string): void {
+/** Like `warn`, but synchronous, because the caller may exit the process before the next tick. */
+export function warnSync(code: string, text: string): void {
   process.emit('warning', Object.assign(new Error(text), { name: TYPE, code: `HOLDFAST_${code}` }))
 }

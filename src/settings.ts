@@ -4,6 +4,7 @@ import type { Duration } from './core/duration.ts'
 import { parseDuration } from './core/duration.ts'
 import { checkKnown, checkName, checkText, checkTtl, finite } from './core/request.ts'
 import { Session } from './core/session.ts'
+import { closeOnSignal } from './core/signal-handler.ts'
 import { Locks } from './locks.ts'
 import { ArgumentTypeError, describe } from './problems.ts'
 import type { Runtime } from './time/runtime.ts'
@@ -22,8 +23,20 @@ export interface ConnectOptions {
   readonly label?: string
   /** How long `run` waits for its function to end after a loss. `'5s'`. */
   readonly grace?: Duration
-  /** Release the locks when the program ends, even through an error, a signal or `process.exit()`. `true`. */
-  readonly releaseOnExit?: boolean
+  /**
+   * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
+   * process. A second signal ends it at once. It is meant for scripts and for development: if the
+   * application has its own listener for a signal, holdfast ignores that signal.
+   *
+   * Without it, a signal ends the process at once, and its locks stay taken until their TTL expires.
+   *
+   * @defaultValue `false`
+   * @example
+   * ```ts
+   * const locks = connect('redis://localhost', { handleSignals: true })
+   * ```
+   */
+  readonly handleSignals?: boolean
   /** Clocks, timers and random numbers, for simulations. */
   readonly runtime?: Runtime
   /** Redis: how many replicas must have confirmed a grant or a renewal before it counts. `0`. */
@@ -52,13 +65,13 @@ const TELL_EVERY_MS = 60_000
  */
 const LOCAL_TTL_MS = 600_000
 
-const KNOWN = new Set(['prefix', 'ttl', 'wait', 'margin', 'label', 'grace', 'releaseOnExit', 'runtime', 'replicas'])
+const KNOWN = new Set(['prefix', 'ttl', 'wait', 'margin', 'label', 'grace', 'handleSignals', 'runtime', 'replicas'])
 
 /** @param isUnnamed the user has named no server */
 export function locksOn(backend: Backend, options: ConnectOptions, limits: Limits = {}, isUnnamed = false): Locks {
   const { prefix = '', wait, margin, label, runtime = realRuntime } = options
   const { requestTimeoutMs = REQUEST_TIMEOUT_MS, tellAfterMs = TELL_AFTER_MS, tellEveryMs = TELL_EVERY_MS } = limits
-  const { grace = '5s', releaseOnExit = true } = options
+  const { grace = '5s', handleSignals = false } = options
   const { isLocal = false } = backend
   const { waitTtlMs = isLocal ? LOCAL_TTL_MS : WAIT_TTL_MS, turnMs = Math.min(TURN_MS, waitTtlMs) } = limits
   const usual = isLocal ? { ttlMs: LOCAL_TTL_MS, paceMs: TTL_MS } : { ttlMs: TTL_MS, paceMs: undefined }
@@ -77,18 +90,18 @@ export function locksOn(backend: Backend, options: ConnectOptions, limits: Limit
     graceMs: finite(grace, 'grace'),
     tellAfterMs,
     tellEveryMs,
-    releasesOnExit: releaseOnExit,
   })
+  if (handleSignals) session.afterClose(closeOnSignal(() => session.close()))
   return new Locks({ session, defaults }, isUnnamed)
 }
 
 export function checkOptions(options: ConnectOptions): void {
   checkKnown(options, KNOWN)
-  const { prefix, label, runtime, releaseOnExit = true } = options
+  const { prefix, label, runtime, handleSignals = false } = options
   if (prefix !== undefined && prefix !== '') checkName(prefix, 'prefix')
   checkText(label, 'label')
-  if (typeof releaseOnExit !== 'boolean')
-    throw new ArgumentTypeError(`releaseOnExit is ${describe(releaseOnExit)}; pass true or false`)
+  if (typeof handleSignals !== 'boolean')
+    throw new ArgumentTypeError(`handleSignals is ${describe(handleSignals)}; pass true or false`)
   if (runtime !== undefined && typeof (runtime as Partial<Runtime> | null)?.after !== 'function')
     throw new ArgumentTypeError(`runtime is ${describe(runtime)}; pass one of simulatedTime()`)
 }

@@ -165,7 +165,6 @@ export class Worker {
       graceMs: 60_000,
       tellAfterMs: Infinity,
       tellEveryMs: Infinity,
-      releasesOnExit: false,
     }
     const defaults = {
       prefix: '',

@@ -7,7 +7,6 @@ import type { QueueKind } from '../core/request.ts'
 import { QUEUE_KINDS } from '../core/request.ts'
 import { clean } from '../core/text.ts'
 import type { Inspection, Locks } from '../locks.ts'
-import { realRuntime } from '../time/runtime.ts'
 import { EXIT, ExitError } from './exit.ts'
 import type { Signals } from './hold/signals.ts'
 import { isWatched, say } from './voice.ts'
@@ -32,9 +31,7 @@ export async function open(url: string | undefined, options: ConnectOptions = {}
   if (backend.kind === 'memory') throw new ExitError(EXIT.config, NO_MEMORY)
   // Whoever watches a terminal sees how long it takes.
   const limits = { tellAfterMs: TELL_AFTER_MS, ...(isWatched() && { tellEveryMs: 1000 }) }
-  // A command has its own rules for signals and for its end. If it dies, its guardian must end the command before the lock is free.
-  const runtime = { ...realRuntime, atExit: () => () => {} }
-  return { backend, locks: connectWithin(limits, backend, { runtime, ...options }) }
+  return { backend, locks: connectWithin(limits, backend, options) }
 }
 
 /** Connects, calls `work`, and closes the connection. */

@@ -173,10 +173,6 @@ export class Attempt implements Renewable {
     this.#fail(error)
   }
 
-  atExit(): Command<'leave'> {
-    return { verb: 'leave', claim: this.claim, lingerMs: 0, forGood: this.#session.batcher.mayArrive(this.#join) }
-  }
-
   /** It does not hold yet. */
   get #isTrying(): boolean {
     return this.#state === 'joining' || this.#state === 'waiting'
@@ -269,7 +265,8 @@ export class Attempt implements Renewable {
     const { ttlMs, waitTtlMs } = this.#join.entry
     // A join that was not answered has probably made no place. If it has, that place costs the next one a turn.
     const keptMs = left ? ttlMs : Math.max(ttlMs, waitTtlMs)
-    void this.#session.leave(this.atExit(), keptMs, undefined, left)
+    const forGood = this.#session.batcher.mayArrive(this.#join)
+    void this.#session.leave({ verb: 'leave', claim: this.claim, lingerMs: 0, forGood }, keptMs, undefined, left)
     if (!this.#joining) return
     this.#session.batcher.forget(this.#join)
     this.#session.waitForJoin(this.#joining)

@@ -22,7 +22,6 @@ export interface Layer {
 /** All copies of this package in a process share it. A lock is found here, whichever copy took it. */
 const SHARED = Symbol.for('holdfast:layers')
 const shared = globalThis as { [SHARED]?: AsyncLocalStorage<readonly Layer[]> }
-const context = (shared[SHARED] ??= new AsyncLocalStorage())
 
 /**
  * Run `fn` under `lease`. This forgets all leases that were given back, even those that were lost before.
@@ -31,6 +30,8 @@ const context = (shared[SHARED] ??= new AsyncLocalStorage())
  * earlier leases in memory.
  */
 export function holding<T>(session: Session, lease: InternalLease, fn: () => T): T {
+  // Created at the first use, because an import must not change the global object.
+  const context = (shared[SHARED] ??= new AsyncLocalStorage())
   const outer = context.getStore()?.filter((each) => !each.lease.isGivenBack) ?? []
   return context.run([{ session, lease }, ...outer], fn)
 }
@@ -42,7 +43,7 @@ export function holding<T>(session: Session, lease: InternalLease, fn: () => T):
  * first write notices, and throws, which ends the function;  3. the second write finds no lease to check, and goes on.
  */
 export function layersAround(): readonly Layer[] {
-  return context.getStore()?.filter(({ lease }) => !lease.isGivenBack || lease.loss) ?? []
+  return shared[SHARED]?.getStore()?.filter(({ lease }) => !lease.isGivenBack || lease.loss) ?? []
 }
 
 /** The same, but only those of one connection. */

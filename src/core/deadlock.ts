@@ -3,6 +3,8 @@
  *
  * This is a warning, not an error, because nobody can know whether the code around the caller awaits the result.
  */
+import { readAncestorPids } from '../time/ancestors.ts'
+import { realRuntime } from '../time/runtime.ts'
 import { layersAround } from './context.ts'
 import { HeldError } from './errors.ts'
 import type { HeldLease } from './lease.ts'
@@ -12,7 +14,7 @@ import type { Request } from './request.ts'
 import { QUEUE_KINDS } from './request.ts'
 import type { Session } from './session.ts'
 import type { Under } from './who.ts'
-import { IS_NESTED, OUTER, decodeWho, isOuter } from './who.ts'
+import { OUTER, decodeWho } from './who.ts'
 
 /** How many locks, and how many waiters of each, are checked. */
 const LOOK_MAX = 100
@@ -65,7 +67,6 @@ export async function findDeadlock(
  * --every 1d` starts a program;  2. that wants to do the job `report` by `once`, and is refused;  3. it ends without an error, so the job counts as
  * done, night after night.
  *
- * @param holdersOf is called only if this code may be under a lock
  * @returns the error to fail with
  */
 export async function heldAround(
@@ -75,14 +76,15 @@ export async function heldAround(
   const around = [OUTER, ...layersAround().flatMap(({ lease }) => lease.parts)]
   const fences = around.flatMap((each) => (each?.name === name ? String(each.fence) : []))
   // Without an answer, the job is skipped like any other.
-  const holders = IS_NESTED || fences.length > 0 ? await holdersOf().catch(() => undefined) : undefined
+  const holders = await holdersOf().catch(() => undefined)
   const holder = holders?.find((each) => !each.lingering && (fences.includes(String(each.fence)) || isAround(each)))
   return holder && new HeldError(name, String(holder.who), 'This job runs under that lock. Take the lock only once.')
 }
 
 /** The holder has started this program, and held the lock when it did. */
 function isAround({ who, heldMs = 0 }: Inspected): boolean {
-  return isOuter(who) && heldMs > process.uptime() * 1000
+  const isEarlier = heldMs > process.uptime() * 1000
+  return isEarlier && who.host === realRuntime.identity.host && readAncestorPids().includes(Number(who.pid))
 }
 
 /**

@@ -50,13 +50,17 @@ export class WaitTimeoutError extends HoldfastError {
   /** Describes the holder, if it is known. */
   readonly holder: string | undefined
 
-  constructor(lock: string, waitedMs: number, ahead?: number, holder?: string) {
+  constructor(lock: string, waitedMs: number, ahead?: number, holder?: string, expiresInMs?: number) {
+    const expiry =
+      expiresInMs === undefined
+        ? ''
+        : ` If that process has crashed or exited without close(), its lease expires in ${seconds(expiresInMs)}.`
     const place = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     super(
       'WAIT_TIMEOUT',
       lock,
-      `"${lock}" was not granted within ${seconds(waitedMs)}${place}${held}. Try again, or set a longer wait.`,
+      `"${lock}" was not granted within ${seconds(waitedMs)}${place}${held}.${expiry} Try again, or set a longer wait.`,
     )
     this.waitedMs = waitedMs
     this.ahead = ahead

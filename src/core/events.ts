@@ -15,7 +15,7 @@ import type { LossReason } from './errors.ts'
 import { jsonable } from './json.ts'
 import type { Inspected } from './look.ts'
 
-export { warn, warnAtExit } from '../problems.ts'
+export { warn, warnSync } from '../problems.ts'
 
 export interface About {
   readonly name: string

@@ -36,7 +36,8 @@ export class Wait {
   #telling: Appointment | undefined
   /** When the last answer came; if there was none, when the last attempt began. */
   #answeredAt = 0
-  #holder: string | undefined
+  /** The holder that blocks the caller, and when its lease expires if it has stopped renewing. */
+  #holder: { readonly description: string | undefined; readonly expiresAt: number | undefined } | undefined
   /** The server has not answered since then; `undefined`: it answers. */
   #silentSince: number | undefined
   /** The last error of a request. A later request that gets no answer at all does not change it. */
@@ -199,14 +200,23 @@ export class Wait {
   findHolder(): void {
     const { name, queue } = this.#request
     const seen = (view: QueueView | undefined): void => {
-      this.#holder = describeWho(view?.holders.find(({ fence }) => fence !== this.fence)?.info)
+      const holder = view?.holders.find(({ fence }) => fence !== this.fence)
+      const { backend, patience } = this.#session
+      // A local backend frees the lock of a process that has ended.
+      const expiresAt = holder && !holder.lingering && !backend.isLocal ? patience.now() + holder.ttlMs : undefined
+      this.#holder = { description: describeWho(holder?.info), expiresAt }
     }
     look(this.#session, name, queue).then(seen, () => {})
   }
 
   /** The error when `wait` is over: somebody else held the lock, or the server has stopped answering. */
   tooLong(): unknown {
-    return this.#error() ?? new WaitTimeoutError(this.#request.name, this.waitedMs, this.ahead, this.#holder)
+    const { description, expiresAt = 0 } = this.#holder ?? {}
+    const remainingMs = expiresAt - this.#session.patience.now()
+    const expiresInMs = remainingMs > 0 ? remainingMs : undefined
+    return (
+      this.#error() ?? new WaitTimeoutError(this.#request.name, this.waitedMs, this.ahead, description, expiresInMs)
+    )
   }
 
   /** The error for a caller that gives up now; `undefined`: the server answers. */

@@ -13,7 +13,7 @@ import type { Request } from './request.ts'
 import type { Session } from './session.ts'
 import { clean, ordinal, stopwatch } from './text.ts'
 import type { Wait } from './wait.ts'
-import { IS_NESTED, isDone, troubleOf } from './who.ts'
+import { OUTER, isDone, troubleOf } from './who.ts'
 
 /** The code that asks for a lock. */
 export interface Caller {
@@ -52,7 +52,7 @@ export function tellOfWait(session: Session, request: Request, caller: Caller, w
     const isUsual = subject === name && kind === 'election'
     const isWarning = !isHeard && !isUsual && isFirst(subject)
     // A thousand waiters need one look at the queue.
-    if (!isHeard && !isWarning && !IS_NESTED && caller.held.length === 0) return
+    if (!isHeard && !isWarning && !OUTER && caller.held.length === 0) return
     const news = await newsOf(session, request, wait)
     const deadlock = news?.holders.length ? await findDeadlock(session, request, caller.held, news.holders) : undefined
     if (!news || isOver) return void (isWarning && warned.delete(subject))
@@ -61,7 +61,7 @@ export function tellOfWait(session: Session, request: Request, caller: Caller, w
     if (isHeard) return
     isOver = deadlock !== undefined
     if (deadlock && isFirst(deadlock.text)) warn(deadlock.code, deadlock.text, caller.stack)
-    else if (!deadlock && isWarning) warn('WAITING', text)
+    else if (!deadlock && isWarning) warn('WAITING', text + describeExpiry(session, news.holders))
   }
   const next = async (): Promise<void> => {
     // If the server does not answer, `wait.silence` soon says so.
@@ -88,9 +88,19 @@ async function newsOf(session: Session, { name, queue }: Request, wait: Wait): P
   // The caller may have lost its place a moment ago.
   const waiters = Math.max(1, view.waiters.length + (view.more ?? 0))
   const position = Math.min(Math.max(wait.ahead - holders.length, 0) + 1, waiters)
-  const silent = holders.flatMap((each) => (troubleOf(each) ? `\n${String(each.who)} ${troubleOf(each)}` : []))
+  const silent = holders.flatMap((each) => {
+    const trouble = troubleOf(each)
+    return trouble ? `\n${String(each.who)} ${trouble}; its lease expires in ${stopwatch(each.remainingMs)}` : []
+  })
   const text = `${start}: ${ordinal(position)} of ${waiters}, ${stopwatch(wait.waitedMs)}${heldText(holders)}`
   return { text: text + silent.join(''), position, waiters, holders }
+}
+
+/** The warning comes once, and usually before a holder that has exited misses its first renewal. */
+function describeExpiry({ backend }: Session, [holder]: readonly Inspected[]): string {
+  if (!holder || holder.lingering || backend.isLocal || troubleOf(holder)) return ''
+  const remaining = stopwatch(holder.remainingMs)
+  return `\nIf that process has crashed or exited without close(), its lease expires in ${remaining}.`
 }
 
 function heldText([holder, ...others]: readonly Inspected[]): string {

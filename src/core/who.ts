@@ -1,7 +1,6 @@
 /** The info of an entry describes its owner. This file writes it for the coordinator, and formats it for people. */
 import { GUARDED_MS } from '../contract.ts'
 import type { Identity } from '../time/runtime.ts'
-import { realRuntime } from '../time/runtime.ts'
 import { TEXT_MAX, clean, quoted, stopwatch } from './text.ts'
 
 /** Everybody who can look at the coordinator sees this. So it has no command line, no environment and no secret. */
@@ -22,8 +21,6 @@ export interface Who extends Identity {
   readonly heldMs?: number
   /** The lock under which the asking code runs. So people see who waits for whom. */
   readonly under?: Under
-  /** Tells the process from others with the same host and pid, as containers have them. */
-  readonly program?: string
   /** The name of the process, as in `locked by ${holder.who}`. */
   toString(): string
 }
@@ -33,35 +30,9 @@ export interface Under {
   readonly fence: string
 }
 
-const { HOLDFAST_NAME: name, HOLDFAST_FENCE: fence, HOLDFAST_PROGRAMS: inherited = '' } = process.env
+const { HOLDFAST_NAME: name, HOLDFAST_FENCE: fence } = process.env
 /** The lock of the `holdfast run` that started this process. */
 export const OUTER: Under | undefined = name === undefined || fence === undefined ? undefined : { name, fence }
-
-/** Started by itself again and again, a program would inherit an endless list. */
-const OUTER_MAX = 20
-const isThis = (program: string): boolean => program.startsWith(`${process.pid}-`)
-const programs = inherited.split(' ').slice(-OUTER_MAX)
-/** The programs that have asked for locks, and then started this one, perhaps through a shell. */
-const outer = new Set<unknown>(programs.filter((each) => each !== '' && !isThis(each)))
-/** Another thread or another copy of this package may have found a name for this process. */
-let program = programs.find(isThis)
-
-/** The `program` of this process. Programs that it starts from now on inherit it. */
-export function thisProgram(): string {
-  if (program === undefined) {
-    program = `${process.pid}-${Math.floor(realRuntime.random() * 1e9)}`
-    process.env['HOLDFAST_PROGRAMS'] = [...outer, program].join(' ')
-  }
-  return program
-}
-
-/** This program may have been started under a lock. */
-export const IS_NESTED: boolean = OUTER !== undefined || outer.size > 0
-
-/** Whether this process has started the running one, directly or not. */
-export function isOuter(who: Partial<Who>): boolean {
-  return outer.has(who.program)
-}
 
 export function encodeWho(who: { readonly [K in keyof Who]?: Who[K] | undefined }): string {
   return JSON.stringify(who)

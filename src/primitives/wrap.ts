@@ -1,6 +1,6 @@
 /** `wrap` makes a function for a scheduler, which knows nothing about locks. So the function never rejects because of one. */
 import { LeaseLostError } from '../core/errors.ts'
-import { warn, warnAtExit } from '../core/events.ts'
+import { warn, warnSync } from '../core/events.ts'
 import type { Lease } from '../core/lease.ts'
 import { codeOf, messageOf } from '../problems.ts'
 import type { Scope } from './lockable.ts'
@@ -34,7 +34,7 @@ export function wrap<A extends unknown[], T>(
       if (!signal.aborted) throw error
       if (!(reason instanceof LeaseLostError))
         // Many programs call `process.exit` as soon as `close` has resolved.
-        warnAtExit('CUT_OFF', `"${name}" was cut off, because its locks were closed; the next call runs it again.`)
+        warnSync('CUT_OFF', `"${name}" was cut off, because its locks were closed; the next call runs it again.`)
       // If the function threw a text, `once` has warned already.
       else if (Object.isExtensible(error)) warn('LOST', messageOf(reason))
       if (isStop(error, signal)) return undefined

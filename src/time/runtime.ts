@@ -6,7 +6,7 @@ import { AsyncResource } from 'node:async_hooks'
 import { closeSync, openSync, readSync } from 'node:fs'
 import { hostname, userInfo } from 'node:os'
 import { setInterval } from 'node:timers'
-import { atExit } from './exit.ts'
+import { onBeforeExit } from './before-exit.ts'
 
 export interface Clocks {
   /** Milliseconds that never go back, with a fraction. Stops while the machine sleeps. */
@@ -30,8 +30,8 @@ export interface Runtime extends Clocks {
   random(): number
   /** Describes this process to people who look at a queue. */
   readonly identity: Identity
-  /** Call `act` when this process ends, until the returned function is called. Nothing that `act` defers will happen. */
-  atExit?(act: (isAlone: boolean) => void): () => void
+  /** Calls `listener` when the event loop has run empty, until the returned function is called. */
+  onBeforeExit?(listener: () => void): () => void
 }
 
 export interface Identity {
@@ -102,7 +102,7 @@ export const realRuntime: Runtime = {
     return pool.toString('base64url', used - TOKEN_BYTES, used)
   },
   random: () => Math.random(),
-  atExit: (act) => atExit(realRuntime, act),
+  onBeforeExit,
   get identity() {
     identity ??= { host: hostname(), pid: process.pid, user: userName() }
     return identity

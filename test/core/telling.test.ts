@@ -54,7 +54,21 @@ test('a holder that has stopped is said to have stopped', async () => {
   other.runtime.kill()
   void locks.acquire('a')
   await time.advance(400_000)
-  expect(events.at(-1)!.text).toMatch(/\n.* has not renewed for \d:\d\d: dead, frozen or cut off$/)
+  expect(events.at(-1)!.text).toMatch(
+    /\n.* has not renewed for \d:\d\d: dead, frozen or cut off; its lease expires in \d:\d\d$/,
+  )
+})
+
+test('behind a holder that has just exited, the warning and the error say when its lease expires', async () => {
+  const warned = warnings()
+  const { time, locks, other } = world()
+  await other.locks.acquire('a', { ttl: '30s' })
+  other.runtime.kill()
+  const timeout = locks.acquire('a', { wait: '10s' }).catch((error: Error) => error.message)
+  await time.advance(10_000)
+  const hint = 'If that process has crashed or exited without close(), its lease expires in'
+  expect(warned).toEqual([expect.stringContaining(`${hint} 0:25.`)])
+  expect(await timeout).toContain(`${hint} 20 s.`)
 })
 
 test('whoever waits behind a job that is done hears that', async () => {

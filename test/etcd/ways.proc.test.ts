@@ -64,8 +64,7 @@ async function renewed(lease: Lease): Promise<void> {
 /** A program takes a lock for longer than anybody waits here, and ends at once. */
 async function endsAndGivesBack(url: string, onTestFinished: Finished): Promise<void> {
   const program = `import { connect } from 'holdfast'
-    await connect(process.argv[1], { ttl: '5m', wait: '60s' }).acquire('ended')
-    process.exit()`
+    await connect(process.argv[1], { ttl: '5m', wait: '60s' }).acquire('ended')`
   await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program, url])
   const next = await locksAt(url, onTestFinished).acquire('ended', { wait: '1m' })
   await next.release()

@@ -102,7 +102,7 @@ function programOf({
   every,
 }: Readonly<Record<'scheduler' | 'url' | 'prefix' | 'every', string>>): string {
   const changes = [
-    [`'${RECIPE_SERVER}'`, `'${url}', { ttl: '5s', prefix: '${prefix}' }`],
+    [`'${RECIPE_SERVER}', {`, `'${url}', { ttl: '5s', prefix: '${prefix}',`],
     ["'*/10 3-5 * * *'", "'* * * * * *'"],
     ["every: '1d'", `every: '${every}'`],
   ] as const

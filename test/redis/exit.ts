@@ -1,12 +1,12 @@
-/** A check for the releases that a process sends when it exits. */
+/** A check for the releases that a process sends when its event loop runs empty. */
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect } from 'vitest'
 import { connect } from '../kit/connect.ts'
 import { forTest } from '../kit/for-test.ts'
 
-/** Acquires `names` for an hour in a process that exits at once, and expects them to be free. */
-export async function expectReleasedAtExit(url: string, names: readonly string[]): Promise<void> {
+/** Acquires `names` for an hour in a process that has nothing else to do, and expects them to be free. */
+export async function expectReleasedBeforeExit(url: string, names: readonly string[]): Promise<void> {
   const program = `
     import { connect } from 'holdfast'
     const locks = connect(${JSON.stringify(url)}, { ttl: '1h' })

@@ -12,7 +12,7 @@ import { connect } from '../kit/connect.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
 import { clusterOfOne } from '../kit/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../kit/twemproxy.ts'
-import { expectReleasedAtExit } from './exit.ts'
+import { expectReleasedBeforeExit } from './exit.ts'
 
 const PATIENT = { requestTimeoutMs: 60_000 } as const
 
@@ -124,7 +124,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   })
 
   test('a process that exits releases its locks on all shards', async () => {
-    await expectReleasedAtExit(url, createNames('exit'))
+    await expectReleasedBeforeExit(url, [...createNames('exit'), ...Array.from({ length: 100 }, (_, n) => `more-${n}`)])
   })
 
   test('a guard writes to the shard of its data key', async () => {

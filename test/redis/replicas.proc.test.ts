@@ -15,7 +15,7 @@ import type { TestOptions } from '../kit/connect.ts'
 import { connect } from '../kit/connect.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
 import { ReplicaGroup } from '../kit/redis-groups.ts'
-import { expectReleasedAtExit } from './exit.ts'
+import { expectReleasedBeforeExit } from './exit.ts'
 
 /** The timeout for a healthy replica. A request with a broken one takes this long. */
 const SLOW = { replicaTimeoutMs: 3000 } as const
@@ -206,7 +206,7 @@ test('all replicas, or some: what is asked for is what counts', async () => {
 })
 
 test('a process that exits right after its first grant releases it', () =>
-  expectReleasedAtExit(`${group.primary.url}?replicas=1`, ['exiting']))
+  expectReleasedBeforeExit(`${group.primary.url}?replicas=1`, ['exiting']))
 
 test('a caller follows a switchover that demotes the primary during WAIT', async () => {
   const own = forTest(await ReplicaGroup.start())

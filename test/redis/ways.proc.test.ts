@@ -130,13 +130,12 @@ describe('TLS', () => {
 
   test.for([
     ['', 'url'],
-    [', through node-redis', `await (await import('redis')).createClient({ url }).connect()`],
+    [', through node-redis', `(await import('redis')).createClient({ url })`],
   ])('a program that ends gives its locks back%s', async ([, target]) => {
     await ran(`
       const url = 'rediss://127.0.0.1:${tlsPort}'
       const locks = connect(${target}, { ttl: '5m', wait: '60s' })
-      await Promise.all(Array.from({ length: 1000 }, (_, n) => locks.acquire('ended ' + n)))
-      process.exit()`)
+      await Promise.all(Array.from({ length: 1000 }, (_, n) => locks.acquire('ended ' + n)))`)
     const locks = locksAt(`redis://127.0.0.1:${server.port}`)
     await expect.poll(async () => (await Array.fromAsync(locks.list('ended'))).length).toBe(0)
   })

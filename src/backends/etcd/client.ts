@@ -47,7 +47,6 @@ export class EtcdClient {
   #place: number
   /** Resolves with the token; with `undefined` while the cluster has no users. */
   #login: PendingToken | undefined
-  #token: string | undefined
   /** Compared once: a reconnect usually means that a member is unresponsive, and would wait for it. */
   #hasComparedClusters = false
 
@@ -95,11 +94,6 @@ export class EtcdClient {
     return this.#server.renew(new BackendError('UNAVAILABLE', 'etcd: there was no answer'), silentMs)
   }
 
-  /** The program is ending: delete these keys before this returns. Nobody finds out whether that worked. */
-  deleteAtExit(keys: readonly Buffer[]): void {
-    this.#server.opened?.deleteAtExit?.(keys, this.#token)
-  }
-
   close(): void {
     this.#server.close(closed('etcd'))
   }
@@ -145,7 +139,7 @@ export class EtcdClient {
   #use<T>(ask: (connection: Connection, token: string | undefined, login: PendingToken) => Promise<T>): Promise<T> {
     return this.#server.use(async (connection) => {
       const login = (this.#login ??= this.#logIn(connection))
-      const token = (this.#token = await login)
+      const token = await login
       try {
         return await ask(connection, token, login)
       } catch (error) {

@@ -5,12 +5,9 @@
  */
 import type { ClientHttp2Session, ClientHttp2Stream, IncomingHttpHeaders, SecureClientSessionOptions } from 'node:http2'
 import { connect, constants } from 'node:http2'
-import type { Socket } from 'node:net'
 import { SOCKET } from '../shared/reconnecting.ts'
 import { realRuntime } from '../../time/runtime.ts'
 import { EtcdError, GRPC, parseStatus } from './errors.ts'
-import type { DeleteAtExit } from './exit.ts'
-import { openForExit } from './exit.ts'
 import type { Method, RequestOf, ResponseOf } from './rpc.ts'
 import { CODEC, PREFIX_BYTES, bodyOf, headersOf } from './rpc.ts'
 
@@ -42,8 +39,6 @@ export interface Connection {
   call<M extends Method>(method: M, requests: readonly RequestOf<M>[], token?: string): Promise<ResponseOf<M>[]>
   /** @throws EtcdError `unavailable` */
   watch(hear: HearWatch, token?: string): WatchStream
-  /** A simulated process never ends properly. */
-  readonly deleteAtExit?: DeleteAtExit
 }
 
 /**
@@ -68,22 +63,20 @@ export const openConnection: OpenConnection = async (endpoint, security, lost, c
   session.on('error', (error) => (why = error))
   closing.addEventListener('abort', () => session.destroy())
   const late = realRuntime.after(CONNECT_MS, () => session.destroy(new Error(`no connection within ${CONNECT_MS} ms`)))
-  const socket = await new Promise<Socket>((resolve, reject) => {
-    session.once('connect', (_, connected) => resolve(connected))
+  await new Promise<void>((resolve, reject) => {
+    session.once('connect', () => resolve())
     session.once('close', () => reject(why))
   }).finally(() => late.cancel())
   session.once('close', () => lost(why))
-  return new Http2Connection(endpoint, session, await openForExit(socket, security, CONNECT_MS))
+  return new Http2Connection(endpoint, session)
 }
 
 class Http2Connection implements Connection {
   readonly endpoint: string
-  readonly deleteAtExit: DeleteAtExit
   readonly #session: ClientHttp2Session
 
-  constructor(endpoint: string, session: ClientHttp2Session, deleteAtExit: DeleteAtExit) {
+  constructor(endpoint: string, session: ClientHttp2Session) {
     this.endpoint = endpoint
-    this.deleteAtExit = deleteAtExit
     this.#session = session
   }
 

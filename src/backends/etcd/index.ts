@@ -12,7 +12,7 @@ import { EtcdClient } from './client.ts'
 import { diagnose } from './diagnose.ts'
 import { Entries } from './entries.ts'
 import { etcdError } from './errors.ts'
-import { keyOf, keysFrom, nameOf } from './keys.ts'
+import { keysFrom, nameOf } from './keys.ts'
 import { EtcdLeases } from './leases.ts'
 import { Notifications } from './messages.ts'
 import { Queues } from './queues.ts'
@@ -74,12 +74,6 @@ export class EtcdBackend implements Backend {
         from = more ? Buffer.concat([kvs.at(-1)!.key, Buffer.of(0)]) : undefined
       }
     }
-  }
-
-  leaveAtExit(commands: readonly Command<'leave'>[]): void {
-    // A place that has to stay for a while ends with its lease.
-    const leaving = commands.filter(({ lingerMs }) => lingerMs === 0)
-    if (leaving.length > 0) this.#client.deleteAtExit(leaving.map(({ claim }) => keyOf(claim)))
   }
 
   reconnect(silentMs: number): boolean {

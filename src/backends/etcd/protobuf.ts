@@ -83,7 +83,7 @@ export class Codec<S extends Schema> {
 }
 
 /** Seven bits in each byte, the lowest first. */
-export function varint(value: number | bigint): Buffer {
+function varint(value: number | bigint): Buffer {
   const bytes: number[] = []
   let rest = BigInt(value)
   for (; rest > 0x7fn; rest >>= 7n) bytes.push(Number(rest & 0x7fn) | 0x80)

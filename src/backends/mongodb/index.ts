@@ -148,7 +148,10 @@ export async function mongoThrough(given: MongoLike): Promise<Backend> {
       const own = Object.fromEntries(Object.keys(ours(TIMEOUT_MS)).map((name) => [name, options[name]]))
       Object.assign(options, their.options, own)
       // A program ends when its clients are closed, even if it forgets to close the locks.
-      const stop = (): void => store.reconnect()
+      const stop = (): void => {
+        store.closesWhenIdle = () => (theirs as unknown as Inside).topology === undefined
+        store.reconnect()
+      }
       theirs.on('topologyClosed', stop)
       closing.addEventListener('abort', () => theirs.off('topologyClosed', stop))
       return client
@@ -188,7 +191,13 @@ class MongoStore implements Store {
   readonly kind = 'mongodb'
   clocksDifferMs = 0
   checksDeadline = true
+  /**
+   * An open client keeps the process alive. So after the application has closed its own client, a
+   * late request, such as the release before the process exits, must not leave ours open.
+   */
+  closesWhenIdle = (): boolean => false
   readonly #server: Reconnecting<Place>
+  #inFlight = 0
   #isIndexed = false
   /** How far the server's clock was ahead of ours at the last read, at most. A write may come a minute later. */
   #aheadMs = 0
@@ -386,6 +395,7 @@ class MongoStore implements Store {
   }
 
   async #ask<T>(act: (documents: Collection<StoredDocument>, db: Db) => Promise<T>): Promise<T> {
+    this.#inFlight += 1
     try {
       return await this.#server.use(({ documents, db }) => act(documents, db))
     } catch (cause) {
@@ -393,6 +403,10 @@ class MongoStore implements Store {
       // Perhaps the password is being changed.
       const mayPass = this.#server.hasWorked && numberOf(cause) === LOGIN
       throw mayPass ? new BackendError('UNAVAILABLE', error.message, { cause }) : error
+    } finally {
+      this.#inFlight -= 1
+      // One tick later, because a write follows its read at once.
+      if (this.closesWhenIdle()) nextTurn(() => this.#inFlight === 0 && this.reconnect())
     }
   }
 }

@@ -27,8 +27,6 @@ export interface Connection {
   readonly pid?: number
   query(text: string, values?: readonly unknown[]): Promise<readonly ResultRow[]>
   listen(channel: string): Promise<unknown>
-  /** Sends a statement at once, after those that are not answered yet. Nobody reads its answer. */
-  sendLast?(text: string): void
 }
 
 export interface Events {
@@ -45,8 +43,8 @@ const CONNECT_MS = 5000
 
 /** The part of a `pg` client that is used here. */
 interface PgClient {
-  /** Not documented. Without it, a silent connection would end minutes later, and the locks of a program that ends would stay. */
-  readonly connection?: { query(text: string): void; readonly stream?: { unref(): void } }
+  /** Not documented. It gives access to the socket. */
+  readonly connection?: { readonly stream?: { unref(): void } }
   readonly processID: number | null
   connect(): Promise<unknown>
   query(text: string, values?: readonly unknown[]): Promise<{ readonly rows: readonly ResultRow[] }>
@@ -177,7 +175,6 @@ async function openPg(client: PgClient, events: Events, closing: AbortSignal): P
         return rows
       }),
     listen: (channel) => inTurn(() => client.query(`LISTEN ${channel}`)),
-    sendLast: (text) => client.connection?.query(text),
   }
 }
 

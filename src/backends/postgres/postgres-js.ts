@@ -1,8 +1,7 @@
 /**
  * A connection through postgres.js, for projects without `pg`.
  *
- * The client gets a socket that is connected and encrypted. So the address means the same as with `pg`, and a program that ends can still
- * send its last statement.
+ * The client gets a socket that is connected and encrypted. So a URL means the same as with `pg`.
  */
 import { once } from 'node:events'
 import type { Socket } from 'node:net'
@@ -66,7 +65,6 @@ export async function openPostgresJs(
       ...(state?.pid ? { pid: state.pid } : {}),
       query,
       listen: (channel) => query(`LISTEN ${channel}`),
-      sendLast: (text) => socket.write(queryMessage(text)),
     }
   } finally {
     limit.cancel()
@@ -90,12 +88,4 @@ async function connected(socket: Socket, { host, port, ssl, sslnegotiation }: Co
   const secure = encrypt({ socket, host, ...name, ...(isDirect ? { ALPNProtocols: ['postgresql'] } : {}), ...ssl })
   await once(secure, 'secureConnect')
   return secure
-}
-
-/** A statement as the server reads it. */
-function queryMessage(text: string): Buffer {
-  const body = Buffer.from(`${text}\0`)
-  const head = Buffer.from('Q0000')
-  head.writeInt32BE(body.length + 4, 1)
-  return Buffer.concat([head, body])
 }

@@ -10,7 +10,6 @@ import { BackendError } from '../../contract.ts'
 import { KEEP_ALIVE_MS } from '../shared/reconnecting.ts'
 import { messageOf } from '../../problems.ts'
 import { realRuntime } from '../../time/runtime.ts'
-import { nextTurn } from '../../time/turn.ts'
 import { SelectRejectedError, isCommandRejected, redisError } from './errors.ts'
 import { Connector } from './socket.ts'
 
@@ -315,7 +314,7 @@ interface NodeRedisConnection extends NodeRedisLike {
   connect(): Promise<unknown>
   duplicate(overrides?: object): unknown
   /** Only a client of one server has this. */
-  readonly options?: { readonly database?: number; readonly socket?: { readonly tls?: boolean } }
+  readonly options?: { readonly database?: number; readonly socket?: object }
   subscribe(channel: string, listener: (text: string) => void): Promise<unknown>
   destroy?(): void
   disconnect?(): unknown
@@ -332,18 +331,6 @@ const runNode =
   ({ sha, source }, keys, args, sent) => {
     const options = { keys: [...keys], arguments: [...args] }
     return run(sha !== undefined && (() => client.evalSha(sha, options)), () => client.eval(source, options), sent)
-  }
-
-/**
- * The same, but each answer comes a turn of the event loop later. node-redis writes at the end of a turn, and an encrypted socket cannot write again
- * before the end of the next one. Otherwise: 1. A program gets its last lock.  2. It ends at once.  3. Its releases never leave.
- */
-const inTurns =
-  (run: RunScript): RunScript =>
-  async (...call) => {
-    const answers = await run(...call)
-    await new Promise<void>((resolve) => nextTurn(resolve))
-    return answers
   }
 
 function nodeRedis(client: NodeRedisConnection): Client {
@@ -382,13 +369,9 @@ function nodeRedis(client: NodeRedisConnection): Client {
           ? Promise.all(connection.masters!.map(async (node) => connection.nodeClient!(node)))
           : [connection]
       return {
-        run: connection.nodeClient
-          ? whileMoving(runNode(connection))
-          : client.options?.socket?.tls
-            ? inTurns(runNode(connection))
-            : runNode(connection),
+        run: connection.nodeClient ? whileMoving(runNode(connection)) : runNode(connection),
         async everywhere(...words) {
-          // A program that ends waits for nothing, so with one server this is sent at once.
+          // WAIT must follow its script without a delay, so one server gets this synchronously.
           const nodes = connection.nodeClient ? await primaries() : [connection]
           return Promise.all(nodes.map((node) => node.sendCommand!(words)))
         },

@@ -94,8 +94,8 @@ export class Reconnecting<Connection> {
   }
 
   /**
-   * Ask something on the connection: at once if it is open, because a program that ends has no later turn. If the connection ends before the
-   * answer comes, this rejects with the reason.
+   * Sends a request on the connection, synchronously if it is open, so that a caller can pipeline
+   * requests. If the connection ends before the reply, this rejects with the reason.
    */
   async use<T>(ask: (connection: Connection) => Promise<T>): Promise<T> {
     const connection = this.#opened ?? (await this.get())

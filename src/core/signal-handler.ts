@@ -1,0 +1,124 @@
+/** Implements the option `handleSignals`: closes clients on a signal, and then raises it again. */
+import { constants } from 'node:os'
+import { inspect } from 'node:util'
+import { codeOf } from '../problems.ts'
+import { pause, realRuntime } from '../time/runtime.ts'
+import { nextTick, nextTurn } from '../time/turn.ts'
+
+/** Ctrl-C, a service manager, and nodemon. */
+const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGUSR2'] as const
+/**
+ * A signal that is repeated within this time counts once. Under `npm run`, one Ctrl-C arrives from
+ * the terminal, and again from npm.
+ */
+const DUPLICATE_WINDOW_MS = 100
+/** Keeps the event loop alive until other listeners have received the signal that was raised. */
+const DELIVERY_MS = 100
+
+type CloseClient = () => Promise<void>
+
+/** All copies of this package share one handler, so that none ends the process too early. */
+const SHARED = Symbol.for('holdfast:signal-handler')
+
+/**
+ * Calls `close` on a signal for which the application has no listener, and ends the process when
+ * all registered clients are closed.
+ *
+ * @returns a function that cancels the registration
+ */
+export function closeOnSignal(close: CloseClient): () => Promise<void> {
+  const shared = globalThis as { [SHARED]?: Pick<SignalHandler, 'register'> }
+  return (shared[SHARED] ??= new SignalHandler()).register(close)
+}
+
+class SignalHandler {
+  readonly #clients = new Set<CloseClient>()
+  /** The events that have lost a listener in the current tick. */
+  readonly #removedFrom = new Set<unknown>()
+  #state: 'idle' | 'listening' | 'terminating' = 'idle'
+
+  register(close: CloseClient): () => Promise<void> {
+    this.#clients.add(close)
+    if (this.#state === 'idle') this.#listen()
+    return async () => {
+      // Node drops a pending signal when its listener is removed. Two ticks include a poll for it.
+      await new Promise<void>((resolve) => nextTurn(() => nextTurn(resolve)))
+      this.#clients.delete(close)
+      if (this.#clients.size > 0 || this.#state !== 'listening') return
+      this.#state = 'idle'
+      this.#removeListeners()
+    }
+  }
+
+  #listen(): void {
+    this.#state = 'listening'
+    for (const signal of SIGNALS) process.on(signal, this.#handleSignal)
+    process.on('removeListener', this.#handleRemoval)
+  }
+
+  #removeListeners(): void {
+    process.off('removeListener', this.#handleRemoval)
+    for (const signal of SIGNALS) process.off(signal, this.#handleSignal)
+  }
+
+  /** An earlier listener that was added with `once` is already gone when ours is called. */
+  readonly #handleRemoval = (event: unknown): void => {
+    this.#removedFrom.add(event)
+    nextTick(() => this.#removedFrom.delete(event))
+  }
+
+  readonly #handleSignal = (signal: NodeJS.Signals): void => {
+    if (this.#state === 'terminating') return
+    const hasOtherListener = this.#removedFrom.has(signal) || countListeners(signal) > 1
+    // From now on, this signal has the effect that it would have without holdfast.
+    if (hasOtherListener) process.off(signal, this.#handleSignal)
+    else void this.#terminate(signal)
+  }
+
+  async #terminate(signal: NodeJS.Signals): Promise<void> {
+    this.#state = 'terminating'
+    process.on('uncaughtException', reportUnlessClosed)
+    await pause(realRuntime, DUPLICATE_WINDOW_MS)
+    // Without a listener, a second signal ends even a process whose event loop is blocked.
+    this.#removeListeners()
+    if (process.pid === 1) for (const each of SIGNALS) process.on(each, raise)
+    // The loop also visits clients that connect in the meantime.
+    while (this.#clients.size > 0) {
+      const clients = [...this.#clients]
+      this.#clients.clear()
+      await Promise.allSettled(clients.map((close) => close()))
+    }
+    raise(signal)
+    await pause(realRuntime, DELIVERY_MS)
+    // A listener that was added since the first signal has kept the process alive.
+    process.off('uncaughtException', reportUnlessClosed)
+    this.#state = 'idle'
+    if (this.#clients.size > 0) this.#listen()
+  }
+}
+
+/**
+ * Counts the listeners of a signal, except those of the package `signal-exit`, which many libraries
+ * load. It also acts only if it is the last listener, so neither of us would end the process.
+ */
+function countListeners(signal: NodeJS.Signals): number {
+  const version4: unknown = Reflect.get(globalThis, Symbol.for('signal-exit emitter'))
+  const version3: unknown = Reflect.get(process, '__signal_exit_emitter__')
+  const copies = [version4, version3].map((emitter) => (Object(emitter) as { count?: number }).count ?? 0)
+  return copies.reduce((count, each) => count - each, process.listenerCount(signal))
+}
+
+/**
+ * Closing rejects waiters and aborts functions. In a script, those errors are uncaught, and would
+ * end the process before the other locks are released.
+ */
+function reportUnlessClosed(error: unknown): void {
+  const { cause } = Object(error) as Partial<Error>
+  if (codeOf(error) !== 'CLOSED' && codeOf(cause) !== 'CLOSED') process.stderr.write(`${inspect(error)}\n`)
+}
+
+function raise(signal: NodeJS.Signals): void {
+  // The first process of a container ignores signals without a listener, and Windows has none.
+  if (process.pid === 1 || process.platform === 'win32') process.exit(128 + constants.signals[signal])
+  process.kill(process.pid, signal)
+}

@@ -1,0 +1,19 @@
+/** Finds the processes that have started this one, directly or through a shell. */
+import { readFileSync } from 'node:fs'
+
+/** Returns their pids, the parent first. Without `/proc`, only the parent is known. */
+export function readAncestorPids(): number[] {
+  const pids: number[] = []
+  for (let pid = process.ppid; pid > 0 && !pids.includes(pid); pid = readParentPid(pid)) pids.push(pid)
+  return pids
+}
+
+/** Returns 0 if the parent is unknown. */
+function readParentPid(pid: number): number {
+  try {
+    return Number(/^PPid:\s*(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))?.[1] ?? 0)
+  } catch {
+    // The process has ended, or this system has no /proc. The result only serves diagnostics.
+    return 0
+  }
+}
