@@ -86,11 +86,12 @@ test('TypeScript reads the declarations without the package of any client', () =
   expect(imports.filter((line) => !line.includes(': node:'))).toEqual([])
 })
 
-test('the package brings no other package with it', () => {
+test('the only dependency is cross-spawn, pinned, and nothing installed has an install script', () => {
   const { dependencies, optionalDependencies } = JSON.parse(
     readFileSync(join(home, 'node_modules/holdfast/package.json'), 'utf8'),
   ) as Record<string, unknown>
-  expect({ dependencies, optionalDependencies }).toEqual({})
+  expect({ dependencies, optionalDependencies }).toEqual({ dependencies: { 'cross-spawn': '8.0.0' } })
+  expect(readFileSync(join(home, 'package-lock.json'), 'utf8')).not.toContain('hasInstallScript')
 })
 
 const CLIENTS = [

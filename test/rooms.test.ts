@@ -26,11 +26,12 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
 ]
 const WITHOUT_NODE = /^(?:contract|problems|queue\/|backends\/shared\/(?!platform))/
 
-/** Packages of the user, and a module that only Bun has. One file may import each. */
+/** Packages of the user, our one dependency, and a module that only Bun has. One file may import each. */
 const PACKAGES: Readonly<Record<string, string>> = {
   'adapters/otel': '@opentelemetry/api',
   'adapters/prometheus': 'prom-client',
   'backends/shared/clients': 'ioredis|redis|pg|postgres|mysql2/promise|mongodb',
+  'cli/hold/task': 'cross-spawn',
   'time/runtime': 'bun:ffi',
 }
 

@@ -4,10 +4,11 @@
  * If stdin is a terminal, the command stays in our process group. In its own group it would lose the terminal, and Ctrl-C. Otherwise it
  * leads its own group.
  */
-import { spawn } from 'node:child_process'
+import type { ChildProcess, SpawnOptions } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
 import type { Lease } from '../../core/lease.ts'
 import { WINDOWS } from '../../backends/shared/platform.ts'
+import { codeOf, messageOf } from '../../problems.ts'
 import { EXIT, ExitError } from '../exit.ts'
 import type { Ending } from '../exit.ts'
 import { typed } from '../text.ts'
@@ -15,7 +16,6 @@ import { INHERITED, IN_FOREGROUND, fromProc, inheritedFile, send, startOf } from
 import type { Task } from './task.ts'
 import type { Started } from './tree.ts'
 import { Tree } from './tree.ts'
-import { onWindows } from './windows.ts'
 
 /** The processes that the command left running get these instead, because background jobs ignore INT and QUIT. */
 const FOR_JOBS: Partial<Record<NodeJS.Signals, NodeJS.Signals>> = {
@@ -39,17 +39,15 @@ export class Child {
    * @param told called with its pid and start time, before anything else can happen in this process
    */
   constructor(
-    { command, descriptors }: Pick<Task, 'command' | 'descriptors'>,
+    { command, descriptors, spawn }: Pick<Task, 'command' | 'descriptors' | 'spawn'>,
     lease: Lease,
     lifeline: number | string | undefined,
     told: (self: Started) => void,
   ) {
-    const [name = '', ...words] = command
-    const { file, args, ...verbatim } = WINDOWS ? onWindows(name, words) : { file: name, args: words }
+    const [name = '', ...args] = command
     // Where there is no /proc, we find the command's processes by pid and group.
     const inherited = fromProc(() => openSync(inheritedFile(process.pid), 'r'))
-    const child = spawn(file, args, {
-      ...verbatim,
+    const child = spawnChecked(spawn, name, args, {
       env: { ...process.env, HOLDFAST_NAME: lease.name, HOLDFAST_FENCE: String(lease.fence) },
       stdio: Array.from({ length: Math.max(INHERITED + 1, ...descriptors) + 1 }, (_, fd) => {
         if (fd === INHERITED + 1) return typeof lifeline === 'number' ? lifeline : 'ignore'
@@ -95,6 +93,16 @@ export class Child {
   endOtherGroups(signal: NodeJS.Signals): void {
     if (IN_FOREGROUND) return
     for (const { pid, group } of this.tree.left) if (group !== this.#pid) send(pid, FOR_JOBS[signal] ?? signal)
+  }
+}
+
+/** @throws ExitError 126 if the command or an argument cannot be quoted safely for `cmd.exe` */
+function spawnChecked(spawn: Task['spawn'], file: string, args: string[], options: SpawnOptions): ChildProcess {
+  try {
+    return spawn(file, args, options)
+  } catch (error) {
+    if (codeOf(error) !== 'ERR_INVALID_ARG_VALUE') throw error
+    throw new ExitError(EXIT.notExecutable, `${typed(file)}: cannot be executed: ${messageOf(error)}`)
   }
 }
 

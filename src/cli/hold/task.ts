@@ -1,4 +1,5 @@
 /** The options and arguments that `run` and `lead` share: the command, and how to end it. */
+import { spawn } from 'node:child_process'
 import { WINDOWS } from '../../backends/shared/platform.ts'
 import type { Given } from '../command.ts'
 import type { OpenLocks } from '../server.ts'
@@ -25,6 +26,8 @@ export const ENVIRONMENT =
 export interface Task extends OpenLocks {
   readonly name: string
   readonly command: readonly string[]
+  /** Starts the command. On Windows, Node's own function cannot run a batch file such as `npx.cmd`. */
+  readonly spawn: typeof spawn
   /** The command is killed a quarter of this after it was asked to end. */
   readonly ttlMs: number
   readonly signal: NodeJS.Signals
@@ -44,6 +47,7 @@ export async function taskOf(url: string | undefined, { values, word, command }:
   return {
     name: word,
     command,
+    spawn: WINDOWS ? (await import('cross-spawn')).spawn : spawn,
     ttlMs: ttl ?? TTL_MS,
     signal,
     // On Windows it is expensive to find the processes that a command left running.
