@@ -44,7 +44,7 @@ test('holdfast/file is two small files, and its first lock loads neither a serve
   const [files, modules] = JSON.parse(inHome(text, 'commonjs')) as [number, string]
   expect(files).toBe(2)
   expect(modules).toContain('NativeModule net')
-  expect(modules).not.toMatch(/NativeModule (?:crypto|zlib|http|worker_threads)\b/)
+  expect(modules).not.toMatch(/NativeModule (?:zlib|http|worker_threads)\b/)
   const sizes = ['file.js', 'shared/core.js'].map(
     (name) => statSync(join(home, 'node_modules/holdfast/dist', name)).size,
   )

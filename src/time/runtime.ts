@@ -3,7 +3,6 @@
  * runtime by its own, so that the same code runs in virtual time.
  */
 import { AsyncResource } from 'node:async_hooks'
-import { closeSync, openSync, readSync } from 'node:fs'
 import { hostname, userInfo } from 'node:os'
 import { setInterval } from 'node:timers'
 import { onBeforeExit } from './before-exit.ts'
@@ -49,8 +48,6 @@ export function pause(runtime: Runtime, ms: number): Promise<void> {
 const LONGEST_TIMER_MS: number = 2 ** 31 - 1
 
 const TOKEN_BYTES = 16
-const pool = Buffer.allocUnsafe(TOKEN_BYTES * 1024)
-let used = pool.length
 
 /** The real function. Fake timers of a test would neither keep the process alive, nor let it end. */
 const real = { setInterval }
@@ -92,15 +89,8 @@ export const realRuntime: Runtime = {
       if (awaited === 0) anchor!.unref()
     }
   },
-  token() {
-    // A call to the random source takes longer than the rest of an acquisition. So one call draws the bits for many tokens.
-    if (used === pool.length) {
-      fillRandom(pool)
-      used = 0
-    }
-    used += TOKEN_BYTES
-    return pool.toString('base64url', used - TOKEN_BYTES, used)
-  },
+  // Loaded at the first use, because the CLI's help and its guardian need no token.
+  token: () => process.getBuiltinModule('node:crypto').randomBytes(TOKEN_BYTES).toString('base64url'),
   random: () => Math.random(),
   onBeforeExit,
   get identity() {
@@ -179,24 +169,6 @@ function clockOfLibc(): () => number {
       'Outside Node.js, that needs Linux or a Mac, and --allow-ffi on Deno; in a test, load holdfast before you fake the timers'
     throw new Error(text, { cause })
   }
-}
-
-/**
- * Fill `buffer` with random bytes from the kernel's own generator, where that is a file. `node:crypto` takes six milliseconds to load: a
- * tenth of the time until a command that needs a lock is started.
- */
-function fillRandom(buffer: Buffer): void {
-  try {
-    const file = openSync('/dev/urandom', 'r')
-    try {
-      if (readSync(file, buffer) === buffer.length) return
-    } finally {
-      closeSync(file)
-    }
-  } catch {
-    // There is no such file, as on Windows.
-  }
-  process.getBuiltinModule('node:crypto').randomFillSync(buffer)
 }
 
 let identity: Identity | undefined
