@@ -360,6 +360,8 @@ const VERBS: { readonly [V in Exclude<LogVerb['verb'], 'seal'>]: Written<V> } = 
   ),
   bury: fc.record({ verb: fc.constant('bury'), instance }),
   helpers: fc.record({ verb: fc.constant('helpers'), areThere: fc.boolean() }),
+  processes: fc.record({ verb: fc.constant('processes') }),
+  reap: fc.record({ verb: fc.constant('reap'), instance }),
   pipes: fc.record({ verb: fc.constant('pipes') }),
   reserve: fc.record({ verb: fc.constant('reserve'), fence: fc.constant(1) }),
 }

@@ -1,0 +1,96 @@
+/**
+ * Tracks the running child processes of this thread. A child may work under a lock after its parent
+ * has died, even if it is older than the lock: many programs start a pool and then lock per job.
+ *
+ * Node does not report `spawnSync`, `execSync` or the children of other threads.
+ */
+import type { ChildProcess } from 'node:child_process'
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { nextTick } from '../../time/turn.ts'
+import type { ProcessId } from './processes.ts'
+import { identifyProcess } from './processes.ts'
+
+/** Published before the process is created, so it has no pid yet. */
+const CREATED = 'child_process'
+
+/** The value is `undefined` while a child is being spawned, or if it cannot be identified. */
+const children = new Map<ChildProcess, ProcessId | undefined>()
+const observers = new Set<() => void>()
+
+/**
+ * Tracks child processes until the returned function is called. The subscription exists only while
+ * there is an observer.
+ *
+ * @param onChange called before a child is spawned, when its pid is known, and after it has exited
+ */
+export function observeChildren(onChange: () => void): () => void {
+  if (observers.size === 0) startTracking()
+  observers.add(onChange)
+  return () => {
+    if (observers.delete(onChange) && observers.size === 0) stopTracking()
+  }
+}
+
+export function hasChildren(): boolean {
+  return children.size > 0
+}
+
+/** Lists the running children. Returns `undefined` if any of them is not identified. */
+export function listChildren(): ProcessId[] | undefined {
+  const ids = [...children.values()]
+  return ids.every((id) => id !== undefined) ? ids : undefined
+}
+
+function startTracking(): void {
+  subscribe(CREATED, handleCreated)
+  for (const child of findEarlierChildren()) track(child)
+}
+
+function stopTracking(): void {
+  unsubscribe(CREATED, handleCreated)
+  for (const child of children.keys()) child.off('exit', handleExit)
+  children.clear()
+}
+
+/**
+ * Finds the children that were spawned before the subscription, except those that are `unref()`ed.
+ * The public API reports only that they exist, so the deprecated one (DEP0161) is called if they do.
+ */
+function findEarlierChildren(): ChildProcess[] {
+  if (!process.getActiveResourcesInfo?.().includes('ProcessWrap')) return []
+  const { ChildProcess } = process.getBuiltinModule('node:child_process')
+  const handles = (process as { _getActiveHandles?(): unknown[] })._getActiveHandles?.() ?? []
+  return handles.filter((handle) => handle instanceof ChildProcess)
+}
+
+function handleCreated(message: unknown): void {
+  const { process: child } = message as { readonly process: ChildProcess }
+  children.set(child, undefined)
+  notify()
+  nextTick(() => {
+    if (!children.has(child)) return
+    track(child)
+    notify()
+  })
+}
+
+/** Node reaps a child and sets its exit code in one step, so the pid cannot have been reused. */
+function track(child: ChildProcess): void {
+  const { pid, exitCode, signalCode } = child
+  // A child without a pid has failed to spawn: a missing command, or an invalid argument.
+  if (pid === undefined || exitCode !== null || signalCode !== null) {
+    children.delete(child)
+    return
+  }
+  children.set(child, identifyProcess(pid))
+  child.on('exit', handleExit)
+}
+
+function handleExit(this: ChildProcess): void {
+  children.delete(this)
+  notify()
+}
+
+function notify(): void {
+  for (const onChange of observers) onChange()
+}
