@@ -10,6 +10,7 @@
  * and all that depends on it, lives as long as any process has it open.
  *
  * A process that may not use sockets has a pipe instead (`pipe.ts`), and looks at the log and at the pipes of others several times a second.
+ * If another process has died before it opened a pipe, its pid is the only evidence (`processes.ts`).
  */
 import {
   chmodSync,
@@ -58,6 +59,8 @@ export interface ProcessEvents {
   poked(): void
   /** No process still has the socket of this instance open. */
   died(instance: string): void
+  /** Whether the process of this instance has exited. Asked if neither socket nor pipe can tell. */
+  hasExited(instance: string): boolean
 }
 
 type Liveness = 'alive' | 'dead' | 'unknown'
@@ -162,8 +165,9 @@ export class OtherProcesses {
    * Returns what makes this instance look alive to others after this process has ended. It is the descriptor of the socket or of the pipe, which
    * a child process inherits. Windows cannot pass on a pipe. There it is the name of a second pipe, on which another process can listen.
    */
-  lifeline(needsPipes: boolean): number | string {
-    this.listen(needsPipes)
+  lifeline(): number | string {
+    // A pid says nothing about the heirs of a descriptor, so a sandboxed waiter needs the pipe.
+    this.listen(!WINDOWS)
     this.#hasLifeline = true
     if (WINDOWS) return this.#path(standIn(this.#instance))
     if (this.#pipe !== undefined && this.#pipe >= 0) return this.#pipe
@@ -354,7 +358,7 @@ export class OtherProcesses {
   #judge(error: Error, instance: string): Liveness {
     const isOpen = WINDOWS ? undefined : isPipeOpen(this.#pipePath(instance))
     if (isOpen === true) return 'alive'
-    return isOpen === false || provesDeath(error, instance) ? 'dead' : 'unknown'
+    return isOpen === false || provesDeath(error, instance) || this.#events.hasExited(instance) ? 'dead' : 'unknown'
   }
 
   #path(instance: string): string {

@@ -56,6 +56,11 @@ export function identifyProcess(pid: number): ProcessId | undefined {
   return stat && { pid, startedAt: stat.startedAt, group: stat.group }
 }
 
+/** Whether the process behind a record has certainly exited. */
+export function hasOwnerExited({ namespace, owner }: ProcessRecord): boolean {
+  return namespace === identifySelf()?.namespace && hasExited(owner)
+}
+
 /** Whether the children of a dead owner, and their descendants, have certainly exited. */
 export function haveChildrenExited({ namespace, owner, children }: ProcessRecord): boolean {
   if (!children || namespace !== identifySelf()?.namespace || !children.every(hasExited)) return false
