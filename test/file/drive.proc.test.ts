@@ -1,23 +1,26 @@
 /** A directory that other machines may see. FUSE is such a place, too, and needs no second machine. */
 import { spawnSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, promises, rmSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, promises, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { Drive } from '../../src/backends/file/drive.ts'
 import type { Backend } from '../../src/contract.ts'
 import { register } from '../../src/backends/register/index.ts'
 import { connect } from '../../src/index.ts'
+import { realRuntime } from '../../src/time/runtime.ts'
 import { conforms, inRealTime } from '../conformance/kit/suite.ts'
 import { startWorkers, temporaryDirectory } from '../kit/workers.ts'
+
+const DAY_MS = 86_400_000
 
 conforms('a drive', () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
   mkdirSync(join(directory, 'names'))
   // Here, all processes read one clock.
   const open = (): Backend =>
-    register(Object.assign(new Drive(directory, { directory: 0o700, file: 0o600 }), { clocksDifferMs: 0 }))
+    register(Object.assign(new Drive(directory, () => ({ directory: 0o700, file: 0o600 })), { clocksDifferMs: 0 }))
   return inRealTime(open, () => rmSync(directory, { recursive: true }))
 })
 
@@ -41,10 +44,10 @@ test('behind FUSE, processes exclude each other, and whoever sees the disk below
 function plainDrive() {
   const directory = temporaryDirectory()
   mkdirSync(join(directory, 'names'))
-  const store = new Drive(directory, { directory: 0o700, file: 0o600 })
+  const store = new Drive(directory, () => ({ directory: 0o700, file: 0o600 }))
   const write = (name: string, replaces: string, version: string, endsInMs = 0): Promise<boolean> =>
     store.write({ name, replaces, version, text: '', holders: '', endsInMs })
-  return { store, write }
+  return { store, write, directory }
 }
 
 test('a process that was frozen before it writes does not count, though its number is free again', async () => {
@@ -68,7 +71,6 @@ test('a process that was frozen before it writes does not count, though its numb
 
 test('a name that nobody has used for a month is forgotten', async () => {
   const { store, write } = plainDrive()
-  const DAY_MS = 86_400_000
   for (const [name, endedDaysAgo] of [
     ['old', 31],
     ['recent', 29],
@@ -76,4 +78,84 @@ test('a name that nobody has used for a month is forgotten', async () => {
   ] as const)
     expect(await write(name, '', name, -endedDaysAgo * DAY_MS)).toBe(true)
   expect(await store.list('', '')).toEqual(['new', 'recent'])
+})
+
+/** Restores the spies on `node:fs/promises` and the clock after the test. */
+function applySpies(): void {
+  syncBuiltinESMExports()
+  onTestFinished(() => {
+    vi.restoreAllMocks()
+    syncBuiltinESMExports()
+  })
+}
+
+function advanceDays(days: number): void {
+  const at = realRuntime.wallMs() + days * DAY_MS
+  vi.spyOn(realRuntime, 'wallMs').mockReturnValue(at)
+  applySpies()
+}
+
+test.each([0, 40])('a new name reads no more after 200 names than after 10, %i days later', async (days) => {
+  async function countReads(count: number): Promise<number> {
+    const { write } = plainDrive()
+    for (let index = 0; index < count; index += 1) await write(`old:${index}`, '', '1')
+    advanceDays(days)
+    const [readFile, readdir] = [vi.spyOn(promises, 'readFile'), vi.spyOn(promises, 'readdir')]
+    applySpies()
+    await write('new', '', '1')
+    const entries = readdir.mock.settledResults.flatMap((each) => (each.type === 'fulfilled' ? each.value : []))
+    const reads = readFile.mock.calls.length + readdir.mock.calls.length + entries.length
+    vi.restoreAllMocks()
+    syncBuiltinESMExports()
+    return reads
+  }
+  const few = await countReads(10)
+  // Midnight may add one directory to the index.
+  expect(await countReads(200)).toBeLessThanOrEqual(few + 1)
+})
+
+test('new names remove all unused folders and abandoned ones, and a used folder only later', async () => {
+  const { store, write, directory } = plainDrive()
+  const writeMany = async (prefix: string, count: number): Promise<void> => {
+    for (let index = 0; index < count; index += 1) await write(`${prefix}:${index}`, '', '1')
+  }
+  await writeMany('old', 20)
+  await write('old:7', '1', '2', 20 * DAY_MS)
+  const expiry = join(directory, 'names', 'expiry')
+  const [day] = readdirSync(expiry) as [string]
+  mkdirSync(join(expiry, day, 'tmp.1.x'))
+  writeFileSync(join(expiry, day, 'tmp.1.x', '1'), '')
+  advanceDays(32)
+  await writeMany('new', 10)
+  expect(await store.list('old', '')).toEqual(['old:7'])
+  expect(readdirSync(expiry)).not.toContain(day)
+  advanceDays(32)
+  await writeMany('newer', 10)
+  expect(await store.list('old', '')).toEqual([])
+})
+
+test('a name that is locked while its folder is being removed keeps its queue', async () => {
+  const { store, write } = plainDrive()
+  await write('old', '', '1', -40 * DAY_MS)
+  const { readFile } = promises
+  vi.spyOn(promises, 'readFile').mockImplementationOnce(async (path, options) => {
+    const expired = await readFile(path, options)
+    expect(await write('old', '1', '2', DAY_MS)).toBe(true)
+    return expired
+  })
+  applySpies()
+  await write('new', '', '1')
+  expect(await store.read('old')).toMatchObject({ version: '2' })
+})
+
+test.each([
+  ['ENOSPC', 'STORE_FULL'],
+  ['EIO', 'UNAVAILABLE'],
+  ['EPERM', 'MISCONFIGURED'],
+])('a hard link that fails with %s is reported as %s', async (cause, code) => {
+  const { write } = plainDrive()
+  await write('a', '', '1')
+  vi.spyOn(promises, 'link').mockRejectedValue(Object.assign(new Error(cause), { code: cause }))
+  applySpies()
+  await expect(write('a', '1', '2')).rejects.toMatchObject({ code })
 })

@@ -82,7 +82,7 @@ test('on a drive, where each lock has a file, no addition is lost either', async
     await worker.do(
       async (stage, [directory, module]) => {
         const { Drive } = (await stage.load(module!)) as typeof drives
-        const store = new Drive(directory!, { directory: 0o700, file: 0o600 })
+        const store = new Drive(directory!, () => ({ directory: 0o700, file: 0o600 }))
         const { register } = (await stage.load(module!.replace('file/drive', 'register/index'))) as typeof registers
         Object.assign(stage, { locks: stage.holdfast.connect(register(store)) })
       },

@@ -45,6 +45,10 @@ export class SmallDisk {
     rmSync(this.#filler, { force: true })
   }
 
+  remount(access: 'ro' | 'rw'): void {
+    run('mount', '-o', `remount,${access}`, this.directory)
+  }
+
   end(): void {
     run('umount', '-l', this.directory)
     rmSync(this.directory, { recursive: true })
