@@ -31,7 +31,7 @@ async function startServer(): Promise<RedisServer> {
 function withFastSchedule(code: string, url: string): string {
   return code
     .replace('*/10 3-5 * * *', '* * * * * *')
-    .replace(`connect('${RECIPE_SERVER}')`, `connect('${url}', { ttl: '10s' })`)
+    .replace(new RegExp(`'${RECIPE_SERVER}'(?:, \\{(.*?)\\})?`), `'${url}', { ttl: '10s',$1 }`)
 }
 
 /** Most projects in TypeScript are ES modules, and their imports end in `.js`. */

@@ -102,12 +102,12 @@ function programOf({
   every,
 }: Readonly<Record<'scheduler' | 'url' | 'prefix' | 'every', string>>): string {
   const changes = [
-    [`'${RECIPE_SERVER}', {`, `'${url}', { ttl: '5s', prefix: '${prefix}',`],
+    [new RegExp(`'${RECIPE_SERVER}'(?:, \\{(.*?)\\})?`), `'${url}', { ttl: '5s', prefix: '${prefix}',$1 }`],
     ["'*/10 3-5 * * *'", "'* * * * * *'"],
     ["every: '1d'", `every: '${every}'`],
   ] as const
   return changes.reduce((code, [from, to]) => {
-    expect(code).toContain(from)
+    expect(code).toMatch(from)
     return code.replace(from, to)
   }, NIGHTLY[scheduler]!)
 }
