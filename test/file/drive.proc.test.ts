@@ -159,3 +159,34 @@ test.each([
   applySpies()
   await expect(write('a', '1', '2')).rejects.toMatchObject({ code })
 })
+
+test('a drive without hard links does not grant the first lock of a name', async () => {
+  const { store, write } = plainDrive()
+  vi.spyOn(promises, 'link').mockRejectedValue(Object.assign(new Error('ENOSYS'), { code: 'ENOSYS' }))
+  applySpies()
+  await expect(write('a', '', '1')).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+  expect(await store.read('a')).toMatchObject({ version: '' })
+})
+
+test('a version is flushed before it gets its name, and the name before the write succeeds', async () => {
+  const { write, directory } = plainDrive()
+  const steps: string[] = []
+  const { link, open, rename, writeFile } = promises
+  vi.spyOn(promises, 'writeFile').mockImplementation(async (path, data, options) => {
+    await writeFile(path, data, options)
+    if ((options as { flush?: boolean } | undefined)?.flush) steps.push('flush file')
+  })
+  vi.spyOn(promises, 'link').mockImplementation((...paths) => (steps.push('link'), link(...paths)))
+  vi.spyOn(promises, 'rename').mockImplementation((...paths) => (steps.push('rename'), rename(...paths)))
+  vi.spyOn(promises, 'open').mockImplementation(async (path, flags) => {
+    const handle = await open(path, flags)
+    const step = path === join(directory, 'names') ? 'sync names' : 'sync folder'
+    vi.spyOn(handle, 'sync').mockImplementation(async () => void steps.push(step))
+    return handle
+  })
+  applySpies()
+  await write('a', '', '1')
+  expect(steps.splice(0)).toEqual(['flush file', 'link', 'sync folder', 'rename', 'sync names'])
+  await write('a', '1', '2')
+  expect(steps).toEqual(['flush file', 'link', 'sync folder'])
+})

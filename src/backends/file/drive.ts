@@ -9,7 +9,20 @@
  *   names/expiry/             when to check which folder for removal (`drive-expiry.ts`)
  */
 import { createHash } from 'node:crypto'
-import { chmod, link, mkdir, readFile, readdir, rename, rm, rmdir, stat, unlink, writeFile } from 'node:fs/promises'
+import {
+  chmod,
+  link,
+  mkdir,
+  open,
+  readFile,
+  readdir,
+  rename,
+  rm,
+  rmdir,
+  stat,
+  unlink,
+  writeFile,
+} from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Backend } from '../../contract.ts'
 import { BackendError } from '../../contract.ts'
@@ -36,6 +49,8 @@ const REMEMBERED_MAX = 1000
 const READ_TRIES_MAX = 100
 /** How file systems without hard links refuse one. Windows reports EISDIR. */
 const NO_HARD_LINKS = new Set(['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EINVAL', 'EISDIR', 'EXDEV', 'EMLINK'])
+/** How Windows and some file systems refuse to sync a directory. They have no other barrier. */
+const NO_DIRECTORY_SYNC = new Set(['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EINVAL', 'EISDIR'])
 
 /** @throws BackendError if nobody may lock there */
 export function drive(directory: string, shared: boolean): Backend {
@@ -136,11 +151,12 @@ export class Drive implements Store {
     try {
       await mkdir(temporary)
       await chmod(temporary, this.#modes.directory)
-      await this.#writeFile(join(temporary, String(number)), encodeVersion(number, first))
+      // Linked like any later version, so that a drive without hard links grants nothing.
+      await this.#link(temporary, number, first)
       await rename(temporary, folder)
-      return true
     } catch (error) {
       await rm(temporary, { recursive: true, force: true })
+      if (error instanceof BackendError) throw error
       if (versionNumbers(await listDirectory(folder)).length > 0) return false
       // Windows never renames onto a directory, and has no distinct error for that.
       const isInTheWay = isNotEmpty(error) || (WINDOWS && (await stat(folder).catch(() => {})) !== undefined)
@@ -149,6 +165,8 @@ export class Drive implements Store {
       await removeFolder(folder, [])
       return false
     }
+    await syncDirectory(this.#names)
+    return true
   }
 
   /** Adds a name to the expiry index, and recreates the store if its directory was removed. */
@@ -202,7 +220,7 @@ export class Drive implements Store {
   }
 
   async #writeFile(path: string, bytes: Buffer): Promise<void> {
-    await writeFile(path, bytes)
+    await writeFile(path, bytes, { flush: true })
     await chmod(path, this.#modes.file)
   }
 
@@ -218,6 +236,7 @@ export class Drive implements Store {
         const text = `the lock store ${this.#directory} is on a drive without hard links; use a directory elsewhere: file:/some/dir`
         throw new BackendError('MISCONFIGURED', text, { cause })
       })
+      await syncDirectory(folder)
       return true
     } catch (error) {
       if (codeOf(error) === 'EEXIST') return false
@@ -290,6 +309,16 @@ async function readVersion(folder: string, number: number): Promise<VersionFile 
   } catch (error) {
     if (isMissing(error)) return undefined
     throw error
+  }
+}
+
+/** Makes new names in a directory durable. Otherwise a crash of the file server forgets a grant. */
+async function syncDirectory(directory: string): Promise<void> {
+  try {
+    const handle = await open(directory, 'r')
+    await handle.sync().finally(() => handle.close())
+  } catch (error) {
+    if (!NO_DIRECTORY_SYNC.has(codeOf(error) ?? '')) throw error
   }
 }
 

@@ -15,6 +15,8 @@ const SIGNS: readonly Sign[] = [
   [/^ENAMETOOLONG/, 'MISCONFIGURED', 'use a shorter path'],
   [/^ELOOP/, 'MISCONFIGURED', 'the links in its path form a loop; use another one'],
   [/^ENOENT.*boot_id/, 'MISCONFIGURED', 'mount /proc in this sandbox'],
+  // rclone reports a missing feature as an I/O error, which cannot be told from a transient one.
+  [/^EIO.*, link '/, 'UNAVAILABLE', 'if this persists, the drive has no hard links; use another directory'],
   // Too many open files, too little memory, a directory that somebody replaces, and a network drive that is away.
   [/^(?:EMFILE|ENFILE|ENOMEM|EAGAIN|EBUSY|EINTR|ENOENT|EIO|ESTALE|ETIMEDOUT)/, 'UNAVAILABLE'],
 ]
