@@ -284,7 +284,8 @@ describe.concurrent('certificates', () => {
     expect(released).toBe('released')
     await handOver(locks)
     const without = locksAt(`etcds://${host}?ca=${file('ca.crt')}`, onTestFinished)
-    await expect(without.acquire('x', { wait: 0 })).rejects.toMatchObject({ code: 'UNREACHABLE' })
+    const refusal = { code: 'MISCONFIGURED', message: expect.stringContaining('it may want a certificate') as string }
+    await expect(without.acquire('x', { wait: 0 })).rejects.toMatchObject(refusal)
     const members = locksAt(`etcds://127.0.0.1:1,${host}`, onTestFinished)
     const mayPass = { code: 'UNREACHABLE', message: expect.stringContaining('ECONNREFUSED') as string }
     await expect(members.acquire('x', { wait: 0 })).rejects.toMatchObject(mayPass)
