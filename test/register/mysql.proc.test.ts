@@ -10,6 +10,7 @@ import { drizzle } from 'drizzle-orm/mysql2'
 import { createConnection, createPool } from 'mysql2/promise'
 import { DataSource } from 'typeorm'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { TABLE } from '../../src/backends/mysql/index.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../kit/connect.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
@@ -341,3 +342,79 @@ test.skipIf(DatabaseServer.missing(CLUSTER))(
     expect(lease.remainingMs).toBeLessThanOrEqual(5000)
   },
 )
+
+describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the least rights', () => {
+  async function startNode(...settings: string[]): Promise<{ root: Connection; address: string }> {
+    const kind = galera(await freePort())
+    const args: typeof kind.args = (...place) => [
+      ...kind.args(...place).filter((word) => word !== '--skip-grant-tables'),
+      ...settings,
+    ]
+    const { port } = forTest(await DatabaseServer.start({ ...kind, args }))
+    const root = forTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
+    for (const sql of [
+      'CREATE DATABASE locks',
+      'USE locks',
+      TABLE,
+      'CREATE USER app@localhost',
+      'GRANT SELECT, INSERT, UPDATE, DELETE ON holdfast TO app@localhost',
+    ])
+      await root.query(sql)
+    return { root, address: `mysql://app@127.0.0.1:${port}/locks` }
+  }
+
+  async function expectRefusal(address: string, setting: string): Promise<void> {
+    const text = expect.stringContaining(setting) as string
+    const locks = open(address)
+    for (const name of ['first', 'second'])
+      await expect(locks.acquire(name)).rejects.toMatchObject({ code: 'MISCONFIGURED', message: text })
+    expect(await open(address).diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
+  }
+
+  test.each(['--binlog-do-db=other', '--binlog-ignore-db=locks --log-bin=binlog'])(
+    'a node that does not replicate locks is refused: %s',
+    async (settings) => {
+      const { root, address } = await startNode(...settings.split(' '))
+      await expectRefusal(address, 'binlog_do_db')
+      expect((await root.query('SELECT name FROM holdfast'))[0]).toEqual([])
+    },
+  )
+
+  test('a node that accepts writes without a quorum is refused', async () => {
+    const { root, address } = await startNode()
+    for (const option of ['pc.ignore_sb', 'pc.ignore_quorum']) {
+      for (const value of ['true', 'YES', 'On', '1']) {
+        await root.query(`SET GLOBAL wsrep_provider_options = '${option}=${value}'`)
+        await expectRefusal(address, option)
+      }
+      await root.query(`SET GLOBAL wsrep_provider_options = '${option}=No'`)
+    }
+    expect(await open(address).run('a', () => 'ran')).toBe('ran')
+  })
+
+  test('a filter that includes the locks is accepted, and the check leaves no row', async () => {
+    const { root, address } = await startNode('--binlog-do-db=locks')
+    const all = [open(address), open(address)]
+    await Promise.all(all.flatMap((locks) => ['a', 'b'].map((name) => locks.run(name, () => {}))))
+    const [rows] = await root.query('SELECT CAST(name AS CHAR) AS name FROM holdfast ORDER BY name')
+    expect(rows).toEqual([{ name: 'lock:a' }, { name: 'lock:b' }])
+  })
+
+  test('a node without the function that the check uses is accepted', async () => {
+    const { address } = await startNode()
+    const port = Number(new URL(address).port)
+    // The statement keeps its length, so that its packet stays valid.
+    const rename = (bytes: Buffer): Buffer =>
+      Buffer.from(bytes.toString('latin1').replaceAll('WSREP_LAST_', 'WSREP_LOST_'), 'latin1')
+    const proxy = createServer((client) => {
+      const node = connectTo(port, '127.0.0.1')
+      for (const socket of [client, node]) socket.on('error', () => {})
+      client.on('data', (bytes: Buffer) => node.write(rename(bytes))).on('close', () => node.destroy())
+      node.pipe(client)
+    })
+    onTestFinished(() => void proxy.close())
+    await once(proxy.listen(0, '127.0.0.1'), 'listening')
+    const locks = open(address.replace(`:${port}`, `:${(proxy.address() as AddressInfo).port}`))
+    expect(await locks.run('a', () => 'ran')).toBe('ran')
+  })
+})

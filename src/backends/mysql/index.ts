@@ -25,6 +25,7 @@ import { answered } from '../register/document.ts'
 import { RegisterBackend } from '../register/backend.ts'
 import type { Change, Found, Store } from '../register/store.ts'
 import { CLOCKS_DIFFER_MS } from '../register/store.ts'
+import { assertGaleraIsSafe } from './galera.ts'
 import { assertLocksAreReplicated, diagnoseReplication } from './replication.ts'
 import type { MysqlPool } from './url.ts'
 
@@ -69,8 +70,11 @@ const OTHERS = `SELECT 1 FROM information_schema.tables WHERE table_schema = DAT
 const AMONG_OTHERS =
   'the table `holdfast` is in the database of your application, and some migration tools drop it. Then two can hold one lock. ' +
   'Give the locks a database of their own, or exclude the table in the settings of Prisma or Drizzle'
-/** Returns a row for each kind of synchronous replication that is in use. */
-const TOPOLOGY = `SHOW GLOBAL VARIABLES WHERE Variable_name = 'group_replication_single_primary_mode' OR Value = 'ON'
+/**
+ * Returns a row for each kind of synchronous replication that is in use. The statement omits
+ * `GLOBAL`, because `wsrep_on` has only session scope in Percona XtraDB Cluster.
+ */
+const TOPOLOGY = `SHOW VARIABLES WHERE Variable_name = 'group_replication_single_primary_mode' OR Value = 'ON'
   AND Variable_name IN ('wsrep_on', 'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled')`
 /** The rows of `TOPOLOGY` with which every server can write. */
 const MULTI_PRIMARY = ['wsrep_on=ON', 'group_replication_single_primary_mode=OFF']
@@ -206,6 +210,9 @@ class MysqlStore implements Store {
   #disconnected = (): void => {}
   #role: Role = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
   #leftReadOnlyAt = -Infinity
+  #isGalera = false
+  /** Pending or passed. The check writes, so it precedes the first write, not the first read. */
+  #galeraCheck: Promise<void> | undefined
 
   constructor(options: PoolOptions, timeoutMs: number) {
     this.#timeoutMs = timeoutMs
@@ -248,6 +255,7 @@ class MysqlStore implements Store {
     if (change.deadlineAt !== undefined && realRuntime.monotonicMs() > trustedUntil) return false
     const [sql, values] = toStatement(change)
     try {
+      if (this.#isGalera) await this.#checkGalera()
       if (realRuntime.random() < 1 / FORGET_AFTER) await this.#ask(FORGET)
       const { affectedRows } = await this.#ask<ResultSetHeader>(isSemiSyncMariadb ? failIfKilled(sql) : sql, values)
       return affectedRows === 1
@@ -315,7 +323,18 @@ class MysqlStore implements Store {
     // A single server may filter its binary log for backups, and loses no locks by that.
     if (rows && rows.length > 0) await assertLocksAreReplicated((sql) => this.#ask<RowDataPacket[]>(sql))
     const mayHaveWriters = rows?.some((row) => MULTI_PRIMARY.includes(`${row['Variable_name']}=${row['Value']}`))
+    this.#isGalera = rows?.some((row) => row['Variable_name'] === 'wsrep_on') ?? false
     this.clocksDifferMs = (mayHaveWriters ?? true) ? CLOCKS_DIFFER_MS : 0
+  }
+
+  #checkGalera(): Promise<void> {
+    this.#galeraCheck ??= assertGaleraIsSafe((sql, values) => this.#ask<RowDataPacket[]>(sql, values)).catch(
+      (thrown: unknown) => {
+        this.#galeraCheck = undefined
+        throw thrown
+      },
+    )
+    return this.#galeraCheck
   }
 
   async #isAmongOthers(): Promise<boolean> {

@@ -1,0 +1,73 @@
+/** Detects Galera settings with which two nodes can grant the same lock. */
+import { BackendError } from '../../contract.ts'
+import { codeOf } from '../../problems.ts'
+import { realRuntime } from '../../time/runtime.ts'
+
+type Query = (sql: string, values?: unknown[]) => Promise<readonly Readonly<Record<string, unknown>>[]>
+
+/** `SHOW VARIABLES` may truncate this value. */
+const PROVIDER_OPTIONS = 'SELECT @@GLOBAL.wsrep_provider_options AS options'
+/** Galera reports a boolean as the operator has spelled it. */
+const IGNORED_QUORUM = /\b(pc\.ignore_(?:sb|quorum))\s*=\s*(?:true|yes|on|y|1)\s*(?:;|$)/i
+
+const NOT_REPLICATED = 'holdfast: not replicated'
+/**
+ * Inserts and deletes a row, and fails if the cluster assigned no transaction ID to either write.
+ * Binary log filters apply even if the log is off, but `SHOW MASTER STATUS` omits them then.
+ *
+ * The ID belongs to the session. A proxy cannot split a single statement across sessions.
+ */
+const PROBE = `BEGIN NOT ATOMIC
+  DECLARE previous_id BLOB DEFAULT WSREP_LAST_WRITTEN_GTID();
+  INSERT INTO holdfast (name, version, text, holders, ends_at) VALUES (?, '', '', '', '2000-01-01');
+  DELETE FROM holdfast WHERE name = ?;
+  IF WSREP_LAST_WRITTEN_GTID() = previous_id THEN
+    SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${NOT_REPLICATED}';
+  END IF;
+END`
+/** The server lacks compound statements (Percona), or the function (MariaDB before 10.4). */
+const UNSUPPORTED: ReadonlySet<unknown> = new Set([
+  'ER_PARSE_ERROR',
+  'ER_SP_DOES_NOT_EXIST',
+  'ER_PROCACCESS_DENIED_ERROR',
+])
+
+/**
+ * Checks that a Galera node replicates locks and needs a quorum. Writes to the table `holdfast`.
+ *
+ * @throws BackendError `MISCONFIGURED` if the node is unsafe
+ */
+export async function assertGaleraIsSafe(query: Query): Promise<void> {
+  const [row] = await query(PROVIDER_OPTIONS)
+  const options = row?.['options']
+  // With `wsrep_provider = none`, the server is not part of a cluster.
+  if (typeof options !== 'string' || options === '') return
+
+  const [, option] = IGNORED_QUORUM.exec(options) ?? []
+  if (option !== undefined) {
+    throw new BackendError(
+      'MISCONFIGURED',
+      `mysql: this Galera node has ${option} enabled, so both sides of a network partition can grant the same lock; disable it in wsrep_provider_options, and give a two-node cluster an arbitrator (garbd)`,
+    )
+  }
+  if (await skipsReplication(query)) {
+    throw new BackendError(
+      'MISCONFIGURED',
+      'mysql: this Galera node does not replicate writes to this database, so each node can grant the same lock; change binlog_do_db or binlog_ignore_db',
+    )
+  }
+}
+
+/** Returns `false` if the server cannot run the probe. */
+async function skipsReplication(query: Query): Promise<boolean> {
+  const name = `probe:${realRuntime.token()}`
+  try {
+    await query(PROBE, [name, name])
+    return false
+  } catch (thrown) {
+    const { cause, message } = thrown as BackendError
+    if (UNSUPPORTED.has(codeOf(cause))) return false
+    if (message.includes(NOT_REPLICATED)) return true
+    throw thrown
+  }
+}
