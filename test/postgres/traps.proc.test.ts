@@ -114,6 +114,18 @@ describe.skipIf(isMissing)('postgres', () => {
     expect(await other.run('pgpool', () => 'ran')).toBe('ran')
   })
 
+  test('if notifications are dropped, diagnose gives the advice for PostgreSQL', async () => {
+    const location = parsePostgresUrl(url())
+    const backend = new PostgresBackend((events, closing) =>
+      openAt(location, { ...events, notified: () => {} }, closing),
+    )
+    expect(await forTest(connect(backend)).diagnose()).toContainEqual({
+      level: 'advice',
+      subject: 'messages',
+      text: expect.stringContaining('the address of the database itself') as string,
+    })
+  })
+
   test('the row of a version that is too far away is refused, with both formats, and its neighbours are not', async () => {
     const locks = locksAt()
     await locks.run('far', () => {})

@@ -231,6 +231,8 @@ test('a user without rights for channels releases and waits: the waiter asks', a
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(2)
   expect(await first.release()).toBe('released')
   for (const each of waiting) expect(await (await each).release()).toBe('released')
+  const text = expect.stringContaining('&holdfast:*') as string
+  expect(await locks.diagnose()).toContainEqual({ level: 'advice', subject: 'messages', text })
 })
 
 test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(

@@ -44,6 +44,7 @@ export async function diagnose(
   const right = await rights(backend)
   const text =
     'no notifications come through the pooler, so waiters ask every 50 ms; give the address of the database itself'
-  findings.push(notifications.isDeaf && right.level !== 'error' ? advice('messages', text) : right)
+  const lacksNotifications = right.subject === 'messages' || (notifications.isDeaf && right.level !== 'error')
+  findings.push(lacksNotifications ? advice('messages', text) : right)
   return findings
 }

@@ -51,7 +51,9 @@ export async function diagnose(
       ),
     ]
   }
-  return [...found, await rights(backend)]
+  const trial = await rights(backend)
+  if (trial.subject !== 'messages') return [...found, trial]
+  return [...found, advice('messages', `${trial.text}, or the user may lack the rights to channels: &holdfast:*`)]
 }
 
 async function settings(connection: Connection, expectation: Expectation): Promise<Finding[]> {

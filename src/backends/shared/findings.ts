@@ -50,7 +50,7 @@ export async function rights(backend: Backend, runtime: Runtime = realRuntime): 
       ? ok('rights', 'this user has all rights that locks need')
       : advice(
           'messages',
-          'no message arrived, so each waiter polls up to 20 times a second; on Redis, give the user the rights to channels: &holdfast:*. A proxy may not support them',
+          'no message arrived, so each waiter polls up to 20 times a second. A proxy may not forward messages',
         )
   } catch (cause) {
     const subject = FAILED_CHECKS[codeOf(cause) ?? ''] ?? 'setup'
