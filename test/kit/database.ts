@@ -95,8 +95,12 @@ export const pooler = (server: number, ...more: string[]): Kind => ({
   ready: /process up/,
 })
 
-/** Pgpool before a primary and its standby. It sends to the standby what it takes for a read. */
-export const pgpool = (primary: number, standby: number): Kind => ({
+/**
+ * Pgpool before a primary and its standby. It sends to the standby what it takes for a read.
+ *
+ * @param overrides settings of Pgpool
+ */
+export const pgpool = (primary: number, standby: number, overrides: Readonly<Record<string, string>> = {}): Kind => ({
   packageName: 'pgpool2',
   program: globSync('/usr/sbin/pgpool').at(0),
   args: (directory, port) => {
@@ -107,6 +111,7 @@ export const pgpool = (primary: number, standby: number): Kind => ({
       ...{ pcp_listen_addresses: '', health_check_period: 0 },
       ...{ backend_hostname0: '127.0.0.1', backend_port0: primary, backend_weight0: 0 },
       ...{ backend_hostname1: '127.0.0.1', backend_port1: standby, backend_weight1: 1 },
+      ...overrides,
     }
     const lines = Object.entries(settings).map(([name, value]) => `${name} = '${value}'\n`)
     writeFileSync(join(directory, 'pgpool.conf'), lines.join(''))

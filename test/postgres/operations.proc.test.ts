@@ -8,7 +8,7 @@ import { schema } from '../../src/backends/postgres/index.ts'
 import { connect } from '../kit/connect.ts'
 import { Command } from '../cli/kit/holdfast.ts'
 import { sectionOf, textOf } from '../docs/pages.ts'
-import { DatabaseServer, POSTGRES } from '../kit/database.ts'
+import { DatabaseServer, POSTGRES, pgpool } from '../kit/database.ts'
 import { forTest } from '../kit/for-test.ts'
 
 const PAGE = 'docs/backends/postgres.md'
@@ -74,7 +74,55 @@ describe.skipIf(isMissing)('postgres', () => {
     const { stdout } = await new Command(['schema', 'postgres']).ended
     await run(to, stdout)
     await arrives(2)
+    const [refresh] = /ALTER SUBSCRIPTION \S+ REFRESH PUBLICATION/.exec(sectionOf(PAGE, 'Rights and settings'))!
+    await run(to, refresh.replace('…', 'orders'))
+    await expect(lockAt(to)).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+    await lockAt(from)
+    await arrives(3)
     await run(to, 'DROP SUBSCRIPTION orders')
+    expect(await lockAt(to)).toBe('ran')
+  })
+
+  test('a logical subscriber refuses locks until its subscription to them is disabled', async () => {
+    const subscriber = forTest(await DatabaseServer.start(POSTGRES))
+    await run(address('postgres'), 'CREATE DATABASE published')
+    const [from, to] = [address('published'), address('postgres', 'test', subscriber.port)]
+    // The functions run with the rights of their owner, who is rarely a superuser.
+    const asOwner = address('postgres', 'owner', subscriber.port)
+    await run(to, 'CREATE ROLE owner LOGIN; GRANT CREATE ON DATABASE postgres TO owner')
+    for (const url of [from, asOwner]) await run(url, schema())
+    for (const url of [from, to]) await run(url, 'CREATE TABLE prices (id int PRIMARY KEY)')
+    const subscribe = async (name: string, tables: string): Promise<void> => {
+      await run(from, `CREATE PUBLICATION ${name} FOR TABLE ${tables}`)
+      await run(to, `CREATE SUBSCRIPTION ${name} CONNECTION '${from}' PUBLICATION ${name}`)
+    }
+    await subscribe('prices', 'prices')
+    const locks = forTest(connect(asOwner))
+    expect(await locks.run('a', () => 'ran')).toBe('ran')
+
+    await subscribe('locks', 'holdfast.names, holdfast.entries, holdfast.gone')
+    const text = expect.stringMatching(/logical replication.*subscription "locks"/) as string
+    await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'MISCONFIGURED', message: text })
+    expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
+
+    await run(to, 'ALTER SUBSCRIPTION locks DISABLE')
+    expect(await locks.run('a', () => 'ran')).toBe('ran')
+  })
+
+  test('Pgpool sends locks to the primary even if it ignores comments', async ({ skip }) => {
+    if (DatabaseServer.missing(pgpool(0, 0))) return skip()
+    // A subscriber that has the schema but does not replicate it looks like any other database.
+    const subscriber = forTest(await DatabaseServer.start(POSTGRES))
+    for (const port of [server.port, subscriber.port]) await run(address('postgres', 'test', port), schema())
+    const settings = {
+      backend_clustering_mode: 'logical_replication',
+      allow_sql_comments: 'on',
+      write_function_list: 'nextval,setval',
+    }
+    const proxy = forTest(await DatabaseServer.start(pgpool(server.port, subscriber.port, settings)))
+    const pooled = forTest(connect(address('postgres', 'test', proxy.port)))
+    await pooled.acquire('pgpool')
+    expect(await forTest(connect(address('postgres'))).tryAcquire('pgpool')).toBeUndefined()
   })
 
   test('a database that the migration creates: the error and the page say where to lock', async () => {

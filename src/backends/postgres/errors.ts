@@ -32,6 +32,7 @@ const SIGNS: readonly Sign[] = [
     'UNAVAILABLE',
     'this server is a standby, or read-only for this user. If that does not pass, give the address of the primary',
   ],
+  [/^HF004/, 'MISCONFIGURED', 'connect to the publisher, or disable the subscription if this server replaces it'],
   [/^(?:22021|22P05)/, 'MISCONFIGURED', 'the database needs the encoding UTF8'],
   // The server cannot create or run the functions of holdfast.
   [/^(?:0A|42)/, 'MISCONFIGURED', TOO_OLD],
