@@ -12,6 +12,9 @@
  * Segment numbers only grow. The lowest segment is removed first, and only when the one after the next is there. So the highest segment is
  * always the current one. A process that finds its own segment removed has been left behind.
  *
+ * Only lingering entries, such as completed jobs, outlive a reboot. So the log is synced to disk
+ * only after a `leave` that lingers, and when a new segment inherits such an entry.
+ *
  *   log.N        segment N: a header, the state it starts from, then lines
  *   fence.F      fences up to F may have been handed out; synced to disk before one of them is
  *   s/INSTANCE   the socket of a process
@@ -21,6 +24,7 @@ import {
   closeSync,
   constants,
   fchmodSync,
+  fdatasyncSync,
   fstatSync,
   linkSync,
   openSync,
@@ -126,6 +130,7 @@ export class Log {
       const answers = this.#read(written)
       if (answers) {
         this.#assertLinked()
+        if (verbs.some(isLingeringLeave)) this.#syncToDisk()
         return answers
       }
       // A line after a seal is void, and is written again. Without a seal, the line may count, and writing it again would carry it out
@@ -168,6 +173,16 @@ export class Log {
 
   close(): void {
     closeSync(this.#segment.fd)
+  }
+
+  /**
+   * Makes everything that was read so far durable. After a rotation, the current segment's first
+   * state includes the lines of the previous segment.
+   */
+  #syncToDisk(): void {
+    fdatasyncSync(this.#segment.fd)
+    // The process that created the segment may not have synced its name.
+    syncNewFile(this.#directory, this.#segment.fd)
   }
 
   /** Writes a line. `undefined` means that it is torn before the end of its checksum, and counts for nobody. */
@@ -390,14 +405,15 @@ export class Log {
   #make(number: number, state: ReplicaState): void {
     const temporary = join(this.#directory, `tmp.${this.#instance}.${number}`)
     const header: Header = { format: FORMAT, ...this.#clock.identity }
+    const mustBeDurable = hasLingeringEntries(state)
     const fd = this.#create(temporary)
     try {
       for (const part of [header, state]) writeAll(fd, encodeText(JSON.stringify(part)))
-      linkSync(temporary, this.#path(number))
-    } catch (error) {
-      // A process that wins the race sweeps next. If its clock is ahead, it removes our file as stale.
-      const isSwept = codeOf(error) === 'ENOENT' && this.#highest() >= number
-      if (codeOf(error) !== 'EEXIST' && !isSwept) throw error
+      // If the name reached the disk first, a crash would leave an empty segment as the current one.
+      if (mustBeDurable) fdatasyncSync(fd)
+      this.#link(temporary, number)
+      // The name must be on disk before older segments are removed.
+      if (mustBeDurable) syncNewFile(this.#directory, fd)
     } finally {
       closeSync(fd)
       remove(temporary)
@@ -406,6 +422,17 @@ export class Log {
     const numbers = numbersIn(this.#directory, 'log.').sort((a, b) => a - b)
     for (const lower of numbers.slice(0, -2)) remove(this.#path(lower))
     this.#sweep()
+  }
+
+  /** Publishes a temporary file as a segment, unless another process has created that segment. */
+  #link(temporary: string, number: number): void {
+    try {
+      linkSync(temporary, this.#path(number))
+    } catch (error) {
+      // A process that wins the race sweeps next. If its clock is ahead, it removes our file as stale.
+      const isSwept = codeOf(error) === 'ENOENT' && this.#highest() >= number
+      if (codeOf(error) !== 'EEXIST' && !isSwept) throw error
+    }
   }
 
   /** Removes segments that were never finished, because their makers have died. */
@@ -482,6 +509,14 @@ export function sealNewest(directory: string, instance: string, wallMs: number):
     closeSync(fd)
   }
   return number
+}
+
+function isLingeringLeave(verb: LogVerb): boolean {
+  return verb.verb === 'leave' && verb.lingerMs > 0
+}
+
+function hasLingeringEntries({ table }: ReplicaState): boolean {
+  return table.queues.some(({ places }) => places.some(({ lingering }) => lingering))
 }
 
 function numbersIn(directory: string, prefix: string): number[] {

@@ -72,11 +72,8 @@ export function newestSegment(directory: string): string {
 }
 
 /** Seal the newest segment. */
-export function seal(directory: string): void {
-  appendFileSync(
-    newestSegment(directory),
-    encodeLine({ instance: 'newer', now: { monotonicMs: 0, wallMs: 0 }, verbs: [{ verb: 'seal' }] }),
-  )
+export function seal(directory: string, now = { monotonicMs: 0, wallMs: 0 }): void {
+  appendFileSync(newestSegment(directory), encodeLine({ instance: 'newer', now, verbs: [{ verb: 'seal' }] }))
 }
 
 /** After a crash of the machine, the end of a file may be zeros. */
