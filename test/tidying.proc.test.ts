@@ -66,16 +66,18 @@ describe.each(COORDINATORS)('%s', (kind, start) => {
     // Without a look at the data, such a lease would be renewed after minutes.
     const LONG = { ttl: '10m' } as const
 
-    test(`a holder ${kind === 'etcd' ? 'is told' : 'keeps its lock'}`, async () => {
-      const [one, newcomer] = [1, 2].map(() => forTest(connect(server.url)))
-      const lease = await one!.acquire('job', LONG)
-      await tidy(server.url)
-      // In etcd, a fence is the revision at which a key was made, so no key comes back.
-      if (kind === 'etcd') return expect.poll(() => lease.signal.aborted).toBe(true)
-      const fences = async () => (await newcomer!.inspect('job'))?.holders.map(({ fence }) => fence)
-      await expect.poll(fences).toEqual([lease.fence])
-      expect(await newcomer!.tryAcquire('job')).toBeUndefined()
-      expect(await lease.release()).toBe('released')
+    test('run rejects with LEASE_LOST, even if no other client has asked for the lock', async () => {
+      const locks = forTest(connect(server.url))
+      let lostFence = 0n
+      const running = locks.run('job', LONG, async (lease) => {
+        lostFence = lease.fence
+        await tidy(server.url)
+        await expect.poll(() => lease.signal.aborted).toBe(true)
+      })
+      await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+      const next = await forTest(connect(server.url)).acquire('job', { wait: 0 })
+      expect(next.fence).toBeGreaterThan(lostFence)
+      await next.release()
     })
 
     test('if somebody else was faster, the holder is told, and those who waited get the lock afterwards', async () => {
@@ -85,7 +87,7 @@ describe.each(COORDINATORS)('%s', (kind, start) => {
       await expect.poll(async () => (await one!.inspect('job'))?.waiters.length).toBe(1)
       await tidy(server.url)
       const faster = await newcomer!.tryAcquire('job')
-      if (faster) await expect.poll(() => lease.signal.aborted).toBe(true)
+      await expect.poll(() => lease.signal.aborted).toBe(true)
       await faster?.release()
       await lease.release()
       expect(await (await waiting).release()).toBe('released')

@@ -168,8 +168,8 @@ export interface Forgotten extends About {
   readonly name: string
   /** The last of them was ended by then. */
   readonly until: number
-  /** All connections have ended, too. So those who held hear of it, and come back before anybody who waited. */
-  readonly holdersFirst?: boolean
+  /** The fault also closed all connections, so holders notice it before waiters queue again. */
+  readonly closesConnections?: boolean
 }
 
 /** An entry is gone. */

@@ -43,7 +43,7 @@ export async function acquire(
         // Since the answer, this process was frozen, or the locks were closed. The caller must not get this lease.
         void outcome.release()
       }
-      if (outcome === 'gone') await wait.forHolders()
+      if (outcome === 'gone') await wait.awaitGracePeriod()
       wait.waited = true
       wait.checkAfterLapse()
     }

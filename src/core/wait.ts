@@ -15,10 +15,11 @@ import { tellOfWait } from './waiting.ts'
 import { describeWho } from './who.ts'
 
 /**
- * If the server has lost its data, holders come back before anybody else joins. They need a second for that at most (`RENEWAL_RETRY_MS`
- * in `session.ts`). NFS calls this time the grace period of a server.
+ * How long a waiter pauses before it queues again when the server has lost its entry. The previous
+ * holder may still be working. It needs up to a second to notice the loss (`CHECK_MS` and
+ * `RENEWAL_RETRY_MS` in `session.ts`), and has the rest of this time to stop.
  */
-const HOLDERS_FIRST_MS = 2000
+const DATA_LOSS_GRACE_MS = 2000
 /** How long a join may lose its races against others. A process that is far away may never win one, and its caller should hear of that. */
 const CROWD_MS = 60_000
 
@@ -173,9 +174,9 @@ export class Wait {
     await this.#pause(pauseMs + this.#request.ttlMs, isOver)
   }
 
-  /** Our place in the queue is gone. */
-  async forHolders(): Promise<void> {
-    await this.#pause(HOLDERS_FIRST_MS)
+  /** Gives the previous holder time to stop after the server has lost the queue. */
+  async awaitGracePeriod(): Promise<void> {
+    await this.#pause(DATA_LOSS_GRACE_MS)
   }
 
   /** Wait for `ms`, or until `isOver` resolves, the caller gives up, or the locks are closed. */

@@ -16,9 +16,8 @@ export interface Who extends Identity {
   readonly paceMs?: number
   /** How long it may hold at most. Near that end, it stops renewing. */
   readonly maxHoldMs?: number
-  /** How long it had waited and held before it took this place in the queue. The server has forgotten an earlier one. */
+  /** How long the caller had already waited when it queued again after losing its position. */
   readonly waitedMs?: number
-  readonly heldMs?: number
   /** The lock under which the asking code runs. So people see who waits for whom. */
   readonly under?: Under
   /** The name of the process, as in `locked by ${holder.who}`. */

@@ -154,10 +154,9 @@ export class Board {
   /** What was wrong a moment ago. Otherwise, the title would be "All is well" when people come to see why they were called. */
   #recently(now: number): string {
     const events = this.#history.events.filter(({ at, last = at }) => now - last < RECENT_MS)
-    const tags = new Set(events.map(({ tag }) => tag))
     const losses = events.filter(({ tag }) => tag === 'lost')
     const lost = new Set(losses.map(({ key }) => key)).size + losses.reduce((sum, { others = 0 }) => sum + others, 0)
-    const server = tags.has('data lost') ? 'the server lost its data' : tags.has('no answer') && 'the server was away'
+    const server = events.some(({ tag }) => tag === 'no answer') && 'the server was away'
     const locks = lost > 0 && `${count(lost, 'lock')} ${lost === 1 ? 'was' : 'were'} lost`
     return [server, locks].filter(Boolean).join(', and ')
   }
@@ -236,16 +235,12 @@ export class Board {
       if (view) known.set(key, watchedLockOf(view, around, before.get(key)))
       else known.delete(key)
     }
-    const back: Person[] = []
     for (const key of new Set([...(isWhole ? before.keys() : []), ...answers.keys()])) {
       const [was, is] = [before.get(key), known.get(key)]
       const [held, holds] = [holdersOf(was), holdersOf(is)]
-      const wereBack = held.filter(({ backAt }) => backAt !== undefined)
-      back.push(...without(holds, wereBack).filter(({ backAt = 0 }) => backAt > this.#answered - ANSWER_MS))
       // In the first look, and in the first one after a gap, every holder would seem new.
       if (at - this.#answered < GAP_MS && key.startsWith('election '))
-        for (const { text, backAt } of without(holds, held))
-          if (backAt === undefined) this.#tell('new leader', key, `${text} leads.`, at)
+        for (const { text } of without(holds, held)) this.#tell('new leader', key, `${text} leads.`, at)
       for (const each of without(held, holds)) {
         const taken = evictions.find(
           ({ kind, name, fence }) => String(fence) === each.fence && `${kind} ${name}` === key,
@@ -253,7 +248,6 @@ export class Board {
         this.#ended(was!, each, holds, at, taken)
       }
     }
-    if (back.length > 0) this.#tellOfLostData(back)
     this.#answered = at
     this.#known = known
     const locks = [...known.values()]
@@ -286,14 +280,6 @@ export class Board {
 
   #tell(tag: Unusual['tag'], key: string, text: string, at: number, process?: string): void {
     this.#history.add({ event: { at, tag, key, text, ...(process !== undefined && { process }) } })
-  }
-
-  /** The holders come back one by one, and this is one event. */
-  #tellOfLostData(back: readonly Person[]): void {
-    const at = Math.min(...back.map(({ backAt }) => backAt!))
-    this.#history.correct(at - BACK_MS, new Set(back.map(({ fence }) => fence)))
-    if (this.#history.events.some((each) => each.tag === 'data lost' && (each.last ?? each.at) > at - BACK_MS)) return
-    this.#tell('data lost', '', 'The server has lost its data. Holders that still renew keep their locks.', at)
   }
 
   #tellOfGap(at: number): void {

@@ -26,8 +26,6 @@ export interface Person {
   readonly askedAt: number
   /** The start of the hold, or of the wait. */
   readonly since: number
-  /** The server had lost its data, and the holder took the lock again at this time. */
-  readonly backAt?: number
   /** Nobody else can hold the lock meanwhile. */
   readonly isExclusive: boolean
   /** It is meant to wait while others work: a candidate in an election. */
@@ -147,16 +145,7 @@ export interface PageFinding {
 /** Something that a person should know in the morning. */
 export interface Unusual {
   readonly at: number
-  readonly tag:
-    | 'lost'
-    | 'taken away'
-    | 'asked'
-    | 'deadlock'
-    | 'long wait'
-    | 'new leader'
-    | 'data lost'
-    | 'no answer'
-    | 'not watched'
+  readonly tag: 'lost' | 'taken away' | 'asked' | 'deadlock' | 'long wait' | 'new leader' | 'no answer' | 'not watched'
   /** The lock that it is about, if it is about one. */
   readonly key: string
   readonly text: string

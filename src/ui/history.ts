@@ -88,20 +88,6 @@ export class History {
     if (this.#file !== undefined) this.#lines.push(`${JSON.stringify(line)}\n`)
   }
 
-  /**
-   * The server has lost its data, and the holders come back. So a hold that seemed to be over still goes on, or nobody knows how it ended.
-   *
-   * @param back the fences of those that hold again
-   */
-  correct(since: number, back: ReadonlySet<string>): void {
-    this.#holds = this.#holds.flatMap((hold): Past[] => {
-      if (back.has(hold.fence)) return []
-      return [hold.to >= since && hold.end === 'released' ? { ...hold, end: 'not seen' } : hold]
-    })
-    // The file says something else, so it is rewritten.
-    this.#size = -1
-  }
-
   /** The locks were read, and this many callers are waiting. Writes what was added. */
   read(now: number, waiting: number): void {
     const minute = Math.floor(now / MINUTE_MS)

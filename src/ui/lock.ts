@@ -1,7 +1,7 @@
 /** Describes a lock, its holders and its waiters for the page. */
 import type { Inspected } from '../core/look.ts'
 import { visible } from '../core/text.ts'
-import { earlierMs, isDone, plain, releaseCommand, silenceOf, unrenewedMs, whoText } from '../core/who.ts'
+import { isDone, plain, releaseCommand, silenceOf, unrenewedMs, whoText } from '../core/who.ts'
 import type { Inspection } from '../locks.ts'
 import type { WatchedLock, Person, State } from './data.ts'
 
@@ -75,7 +75,6 @@ function personOf({ name, kind }: Inspection, entry: Inspected, around: Surround
     fence: String(fence),
     askedAt,
     since,
-    ...(earlierMs(who.heldMs) > 0 && { backAt: at - (heldMs ?? 0) + earlierMs(who.heldMs) }),
     isExclusive: exclusive,
     standsBy: kind === 'election',
     waitedMs: (heldMs === undefined ? at : since) - askedAt,

@@ -42,12 +42,6 @@ const caught: [Mistake | Blunder, string][] = [
   ['whoever holds is evicted', 'nobody is evicted by another fence, or under another name'],
   ['an evicted entry joins again', 'whoever was evicted does not join again, and is told why'],
   ['a late join takes a place', 'an entry that has left for good does not join again, even if it was never there'],
-  ['whoever comes back gets a new fence', 'a holder that was forgotten comes back with its fence, or not at all'],
-  ['whoever comes back holds beside others', 'a holder that was forgotten comes back with its fence, or not at all'],
-  [
-    'a holder comes back after somebody else has joined',
-    'a holder that was forgotten does not come back after somebody else has joined',
-  ],
   ['nobody hears that it holds', 'a waiter hears that it holds when the holder leaves'],
   ['hints name the ticket of another', 'a waiter hears that it holds when the holder leaves'],
   ['a listener never ends', 'a listener that has stopped hears nothing'],

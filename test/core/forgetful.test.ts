@@ -1,9 +1,9 @@
-/** The server loses its data, or forgets who waits. People still see how long somebody has held or waited. */
+/** The server loses its data: holders lose their leases, and waiters queue again after a pause. */
 import { expect, test } from 'vitest'
 import { memory } from '../../src/backends/memory/index.ts'
-import type { Command, Entry, Hint } from '../../src/contract.ts'
+import type { Command, Hint } from '../../src/contract.ts'
 import { BackendError } from '../../src/contract.ts'
-import type { Backend, Inspected, Locks } from '../../src/index.ts'
+import type { Backend, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import type { Clocks } from '../../src/time/runtime.ts'
@@ -12,23 +12,18 @@ import { ask, handling } from '../kit/verbs.ts'
 
 interface ForgetfulServer {
   readonly forgetful: Backend
-  readonly joined: readonly Entry[]
-  /** Ends the connections. The server comes back with `known` alone. */
-  readonly forget: (known?: readonly Entry[]) => void
+  /** Restarts the server without its data, which closes all connections. */
+  readonly forget: () => void
   /** Somebody deletes all data, and no connection ends. */
   readonly flush: () => void
 }
 
 function forgetfulServer(clocks: Clocks): ForgetfulServer {
-  const joined: Entry[] = []
   let store = memory({ clocks })
   const listeners: ((hint: Hint) => void)[] = []
   const forgetful: Backend = {
     kind: 'forgetful',
-    execute: (commands) => {
-      for (const command of commands) if (command.verb === 'join') joined.push(command.entry)
-      return store.execute(commands)
-    },
+    execute: (commands) => store.execute(commands),
     listen: (hear) => {
       listeners.push(hear)
       return () => {}
@@ -37,64 +32,70 @@ function forgetfulServer(clocks: Clocks): ForgetfulServer {
     diagnose: async () => [],
     close: async () => {},
   }
-  const forget = (known: readonly Entry[] = []): void => {
+  const forget = (): void => {
     store = memory({ clocks })
-    for (const entry of known) void ask(store, { verb: 'join', entry })
     for (const hear of listeners) hear({ about: 'all' })
   }
-  return { forgetful, joined, forget, flush: () => (store = memory({ clocks })) }
+  return { forgetful, forget, flush: () => (store = memory({ clocks })) }
 }
 
-test('a hold and a wait count on though the server has lost its data', async () => {
+test.each(['forget', 'flush'] as const)(
+  '%s: run rejects with LEASE_LOST, even if no other client has asked for the lock',
+  async (fault) => {
+    const time = simulatedTime()
+    const server = forgetfulServer(time.runtime())
+    const runtime = time.runtime()
+    const locks = connect(server.forgetful, { runtime })
+    const outcome = locks.run('job', () => pause(runtime, 5000)).catch((error: unknown) => error)
+    await time.advance(500)
+    server[fault]()
+    expect(await time.during(outcome)).toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+  },
+)
+
+test('after data loss, a waiter is granted the lock only after the previous holder was told', async () => {
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
-  const [first, second, people] = [1, 2, 3].map(() => connect(forgetful, { runtime: time.runtime() })) as [
-    Locks,
-    Locks,
-    Locks,
-  ]
-  await first.acquire('job')
-  await time.advance(5000)
-  void second.acquire('job', { maxHold: '1h' })
-  await time.advance(60_000)
+  const slow = time.runtime()
+  const lease = await connect(forgetful, { runtime: slow }).acquire('job')
+  const next = connect(forgetful, { runtime: time.runtime() }).acquire('job')
+  const stateAtGrant = next.then(() => lease.state)
+  await time.advance(500)
+  slow.pause()
   forget()
-  await time.advance(30_000)
-  const view = (await time.during(people.inspect('job')))!
-  const secondsOf = ({ ageMs, heldMs }: Inspected) => [ageMs, heldMs].map((ms) => ms && Math.round(ms / 1000))
-  expect(view.holders.map(secondsOf)).toEqual([[95, 95]])
-  expect(view.waiters.map(secondsOf)).toEqual([[90, undefined]])
-  expect(view.waiters[0]!.who).toMatchObject({ maxHoldMs: 3_600_000 })
+  await time.advance(1000)
+  slow.continue()
+  expect(await time.during(stateAtGrant)).toBe('lost')
 })
 
-test('a holder comes back at once, though its lease needs no renewal until its maxHold', async () => {
+test('the age of a waiter includes the time that it waited before the data loss', async () => {
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
   const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
-  const lease = await first.acquire('job', { ttl: '30s', maxHold: '20s' })
+  await first.acquire('job')
+  void second.acquire('job', { maxHold: '1h' })
+  await time.advance(60_000)
   forget()
-  await time.settle()
-  expect(await second.tryAcquire('job')).toBeUndefined()
-  expect(lease.state).toBe('held')
+  await time.during(first.acquire('job'))
+  await time.advance(30_000)
+  const { waiters } = (await time.during(first.inspect('job')))!
+  expect(waiters.map(({ ageMs }) => Math.round(ageMs / 1000))).toEqual([90])
+  expect(waiters[0]!.who).toMatchObject({ maxHoldMs: 3_600_000 })
 })
 
-test('a program that was frozen for a minute does not come back, because others may have held and released since then', async () => {
+test('a holder notices a restart at once, though its lease needs no renewal until its maxHold', async () => {
   const time = simulatedTime()
-  const { forgetful, flush } = forgetfulServer(time.runtime())
-  const runtime = time.runtime()
-  const lease = await connect(forgetful, { runtime }).acquire('job', { ttl: '10m' })
-  runtime.pause()
-  // The server forgets free names after a minute, too.
-  flush()
-  await time.advance(60_000)
-  runtime.continue()
-  await time.advance(2000)
+  const { forgetful, forget } = forgetfulServer(time.runtime())
+  const lease = await connect(forgetful, { runtime: time.runtime() }).acquire('job', { ttl: '30s', maxHold: '20s' })
+  forget()
+  await time.settle()
   expect(lease.state).toBe('lost')
 })
 
 test.each([
-  ['nobody else has held since: the holder', false, 'held'],
-  ['somebody else holds by now: the first one', true, 'lost'],
-])('somebody deletes all data, and %s learns it within seconds', async (_, isTaken, state) => {
+  ['the lock is free', false],
+  ['another client holds the lock', true],
+])('a holder notices within a second that all data was deleted, if %s', async (_, isTaken) => {
   const time = simulatedTime()
   const { forgetful, flush } = forgetfulServer(time.runtime())
   const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
@@ -102,9 +103,9 @@ test.each([
   await time.advance(500)
   flush()
   if (isTaken) await second.acquire('job')
-  await time.advance(2000)
-  expect(lease.state).toBe(state)
-  expect(await second.tryAcquire('job')).toBeUndefined()
+  await time.advance(1000)
+  expect(lease.state).toBe('lost')
+  expect((await second.tryAcquire('job')) === undefined).toBe(isTaken)
 })
 
 test.each([
@@ -128,34 +129,27 @@ test.each([
   expect(lease.state).toBe('lost')
 })
 
-test('a lock that was restored after data loss does not hide the loss of newer locks', async () => {
+test('a lease that was renewed for longer lasts as long if the server loses only that renewal', async () => {
   const time = simulatedTime()
-  const { forgetful, flush } = forgetfulServer(time.runtime())
-  const [busy, other] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
-  const older = await Promise.all(Array.from({ length: 30 }, (_, index) => busy.acquire(`older:${index}`)))
-  const lease = await busy.acquire('newest')
-  await time.advance(200)
-  flush()
-  await time.during(Promise.all(older.map((each) => each.renew())))
-  await other.acquire('newest')
-  await time.advance(1000)
-  expect(lease.state).toBe('lost')
+  const store = memory({ clocks: time.runtime() })
+  let isReplicated = false
+  let hear = (_: Hint): void => {}
+  const backend: Backend = {
+    ...handling(store, {
+      // The primary acknowledges the renewal, but its replica never receives it.
+      renew: async (command) =>
+        isReplicated ? ask(store, command) : { state: 'held', fence: command.claim.fence!, ttlMs: command.ttlMs },
+    }),
+    listen: (listener) => ((hear = listener), () => {}),
+  }
+  const lease = await connect(backend, { runtime: time.runtime() }).acquire('job', { ttl: '30s', maxHold: '30m' })
+  await lease.renew('1h')
+  isReplicated = true
+  hear({ about: 'all' })
+  await time.advance(60_000)
+  expect(await connect(store, { runtime: time.runtime() }).tryAcquire('job')).toBeUndefined()
+  expect(lease.state).toBe('held')
 })
-
-test.each(['nothing', 'an old snapshot'])(
-  'a lease that was renewed for longer lasts as long when the server has %s',
-  async (what) => {
-    const time = simulatedTime()
-    const { forgetful, forget, joined } = forgetfulServer(time.runtime())
-    const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
-    const lease = await first.acquire('job', { ttl: '30s', maxHold: '30m' })
-    await lease.renew('1h')
-    forget(what === 'nothing' ? [] : [{ ...joined[0]!, formerFence: Number(lease.fence) }])
-    await time.advance(60_000)
-    expect(lease.state).toBe('held')
-    expect(await second.tryAcquire('job')).toBeUndefined()
-  },
-)
 
 test('a join that was sent twice is refused for good, also if the server has lost its data since', async () => {
   const time = simulatedTime()
@@ -173,7 +167,6 @@ test('a join that was sent twice is refused for good, also if the server has los
   const locks = connect({ ...backend, reconnect: () => true }, { runtime: time.runtime() })
   const lease = await time.during(locks.acquire('job'))
   store = memory({ clocks })
-  await time.during(lease.renew())
-  expect(await time.during(lease.release())).toBe('released')
-  expect([joins, left.map(({ forGood }) => forGood)]).toEqual([3, [true]])
+  expect(await time.during(lease.release())).toBe('gone')
+  expect([joins, left.map(({ forGood }) => forGood)]).toEqual([2, [true]])
 })

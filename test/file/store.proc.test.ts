@@ -3,7 +3,6 @@ import {
   appendFileSync,
   chmodSync,
   chownSync,
-  existsSync,
   mkdirSync,
   readdirSync,
   rmSync,
@@ -59,13 +58,12 @@ test('a store among the files of its user removes none of them, and hides none f
   expect(git('status', '--porcelain')).toBe('?? tmp.notes\n')
 })
 
-test('somebody removes the directory: whoever holds makes it again within seconds, and keeps the lock', async () => {
+test('somebody removes the directory: the holder loses its lease, and the next client gets the lock', async () => {
   const store = join(temporaryDirectory(), 'store')
   const lease = await forTest(connect(`file:${store}`)).acquire('a')
   rmSync(store, { recursive: true })
-  await expect.poll(() => existsSync(store)).toBe(true)
-  await lease.renew()
-  expect(await forTest(connect(`file:${store}`)).tryAcquire('a')).toBeUndefined()
+  await expect.poll(() => lease.state).toBe('lost')
+  expect(await forTest(connect(`file:${store}`)).tryAcquire('a')).toBeDefined()
 })
 
 test('on a full disk leases end by their deadline, errors say so, and all is well when there is room again', async ({
@@ -209,7 +207,9 @@ test('a process without the right to the store hears that', async ({ skip }) => 
   expect(await triesAt(make('own', 0o700, NOBODY))).toBe('held')
 })
 
-test('a holder outlives its file system, and one that became read-only is an error that says so', async ({ skip }) => {
+test('a holder loses its lease when its file system is unmounted, and a read-only one is an error that says so', async ({
+  skip,
+}) => {
   const small = smallDisk()
   if (!small) return skip(NO_SMALL_DISK)
   const { disk, store } = small
@@ -218,9 +218,8 @@ test('a holder outlives its file system, and one that became read-only is an err
   run('umount', '-l', disk.directory)
   const other = forTest(connect(`file:${store}`))
   // The store looks at its path from time to time.
-  await expect.poll(() => existsSync(store)).toBe(true)
-  await lease.renew()
-  expect(await other.tryAcquire('a')).toBeUndefined()
+  await expect.poll(() => lease.state).toBe('lost')
+  expect(await other.run('a', { wait: 0 }, () => 'ran')).toBe('ran')
   run('mount', '-t', 'tmpfs', '-o', 'ro', 'tmpfs', disk.directory)
   await expect
     .poll(() => other.tryAcquire('a').catch((error: unknown) => error))

@@ -156,7 +156,7 @@ describe('a directory that is taken away', () => {
     expect((await held(open())).fence).toBeGreaterThan(0)
   })
 
-  test('removed while others wait: they line up in the fresh store, behind the holder', async () => {
+  test('removed while others wait: the holder loses its lease before a waiter is granted the lock', async () => {
     const { directory } = place()
     const locks = [connect(file({ directory })), connect(file({ directory }))]
     onTestFinished(async () => void (await Promise.all(locks.map((each) => each.close()))))
@@ -165,9 +165,9 @@ describe('a directory that is taken away', () => {
     const waiting = two.acquire('a', { ttl: '60s' })
     await sleep(50)
     rmSync(directory, { recursive: true })
-    await expect.poll(async () => (await one.inspect('a'))?.waiters.length).toBe(1)
-    expect(await lease.release()).toBe('released')
-    expect((await waiting).fence).toBeGreaterThan(lease.fence)
+    const next = await waiting
+    expect(lease.state).toBe('lost')
+    expect(next.fence).toBeGreaterThan(lease.fence)
   })
 })
 

@@ -47,7 +47,7 @@ interface Who {
 type Terms = Omit<Entry, 'name' | 'id'>
 
 type Asked =
-  | (Who & { readonly verb: 'join'; readonly terms: Terms; readonly isBack?: boolean })
+  | (Who & { readonly verb: 'join'; readonly terms: Terms })
   | (Who & { readonly verb: 'renew'; readonly ttlMs: number })
   | (Who & { readonly verb: 'leave'; readonly lingerMs: number; readonly forGood?: boolean })
   | (Who & { readonly verb: 'evict' })
@@ -78,7 +78,7 @@ const terms: fc.Arbitrary<Terms> = fc.record(
 )
 const lingerMs = fc.constantFrom(0, 0, 0, 80, 400)
 const rarely = fc.constantFrom(false, false, false, false, true)
-const join = fc.record({ verb: fc.constant('join' as const), ...who, terms, isBack: rarely })
+const join = fc.record({ verb: fc.constant('join' as const), ...who, terms })
 const other: fc.Arbitrary<Asked> = fc.oneof(
   { weight: 5, arbitrary: fc.record({ verb: fc.constant('renew' as const), ...who, ttlMs: ms }) },
   { weight: 5, arbitrary: fc.record({ verb: fc.constant('leave' as const), ...who, lingerMs, forGood: rarely }) },
@@ -125,8 +125,6 @@ class Pair {
   readonly #fences = new Map<string, number>()
   readonly #news: News[] = []
   #now = START_MS
-  /** No two entries ever had the same fence. */
-  #former = 1000
   readonly #aheadMs = { server: 0, process: 0 }
 
   constructor(subject: Subject, run: string) {
@@ -229,8 +227,7 @@ class Pair {
     const own = { name, id: `${name} ${process} ${each.n}` }
     if (each.verb === 'join') {
       const weight = Math.min(each.terms.weight, each.terms.capacity)
-      const former = each.isBack && !this.#subject.isLog ? { formerFence: (this.#former -= 1) } : {}
-      return { verb: 'join', entry: { ...each.terms, ...former, weight, ...own } }
+      return { verb: 'join', entry: { ...each.terms, weight, ...own } }
     }
     // Mostly an entry that is there, of any process. With random ones, hardly any command would find an entry.
     const there = idsIn(this.#tables.get(name)!, name)

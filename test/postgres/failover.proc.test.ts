@@ -94,7 +94,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
     between.silence()
     const lease = await locks.acquire('account', { ttl: '1h' })
     const condition = postgresCondition(lease)
-    // Otherwise the holder may ask the standby first, and get its lock back.
+    // The holder must not notice the failover before its guarded write is refused.
     wire.silence()
     await failOver()
     const next = await others.acquire('account', { wait: '1m' })

@@ -89,12 +89,19 @@ describe.skipIf(isMissing)('postgres', () => {
     ['each table', ['TABLE holdfast.entries', 'TABLE holdfast.gone', 'TABLE holdfast.names']],
     ['one table', ['TABLE holdfast.entries']],
     ['the table of all names', ['TABLE holdfast.names']],
-    ['a function', ['FUNCTION holdfast.find_1']],
     ['the schema', ['SCHEMA holdfast']],
-  ])('a migration tool drops %s: the next call makes it again, and a holder keeps its lock', async (_, things) => {
+  ])('a migration tool drops %s: the next call makes it again, and a holder loses its lock', async (_, things) => {
     const [locks, others] = [locksAt(), locksAt()]
     const lease = await locks.acquire('dropped')
     for (const thing of things) await admin.query(`DROP ${thing} CASCADE`)
+    await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+    expect(await others.run('dropped', { wait: 0 }, ({ fence }) => fence)).toBeGreaterThan(lease.fence)
+  })
+
+  test('a migration tool drops a function: the next call makes it again, and a holder keeps its lock', async () => {
+    const [locks, others] = [locksAt(), locksAt()]
+    const lease = await locks.acquire('dropped')
+    await admin.query('DROP FUNCTION holdfast.find_1 CASCADE')
     await lease.renew()
     expect(await others.tryAcquire('dropped')).toBeUndefined()
     await lease.release()

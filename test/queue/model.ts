@@ -47,16 +47,11 @@ export type Mistake =
   | 'the owner of an evicted entry is not told'
   | 'an evicted entry joins again'
   | 'a late join takes a place'
-  | 'whoever comes back gets a new fence'
-  | 'whoever comes back holds beside others'
-  | 'a holder comes back after somebody else has joined'
 
 export class Model {
   readonly #mistake: Mistake | undefined
   #rows: Row[] = []
   #lastFence = 0
-
-  #drawn = 0
 
   /** The owner tokens of entries that have left for good, and until when their joins may still arrive. */
   readonly #gone = new Map<string, { readonly until: number; readonly isEvicted: boolean }>()
@@ -75,19 +70,15 @@ export class Model {
     const mayJoin = this.#errs(gone?.isEvicted ? 'an evicted entry joins again' : 'a late join takes a place')
     if (gone && gone.until > now.monotonicMs && !mayJoin) return this.#lost(entry, now)
     const rows = this.#queue(entry.name)
-    if (entry.formerFence !== undefined && !this.#mayComeBack(entry, rows)) return { state: 'lost' }
     const others = this.#errs('capacities are compared with the dead')
       ? this.#rows.filter(({ name }) => name === entry.name)
       : rows
     const capacity = others[0]?.capacity ?? entry.capacity
     if (capacity !== entry.capacity && !this.#errs('capacities are not compared'))
       return { ...this.#refused(rows, now), reason: 'capacity', capacity }
-    const drawn = this.#drawn
     const row: Row = {
       ...entry,
-      fence: this.#errs('whoever comes back gets a new fence')
-        ? this.#draw(rows, now)
-        : (entry.formerFence ?? this.#draw(rows, now)),
+      fence: this.#draw(rows, now),
       joinedAt: now.monotonicMs,
       until: 0,
       heldAt: undefined,
@@ -99,13 +90,11 @@ export class Model {
     const holds = this.#holds(row)
     if (!holds && !entry.wait && !this.#errs('a refused try stays')) {
       row.dead = true
-      this.#drawn = drawn
       this.#lastFence = Math.max(0, ...this.#rows.filter((each) => each !== row).map(({ fence }) => fence))
       this.#rows = this.#rows.filter((each) => each !== row)
       return { ...this.#refused(rows, now), reason: 'held' }
     }
     this.#lastFence = Math.max(this.#lastFence, row.fence)
-    if (entry.formerFence !== undefined) this.#rows.sort((one, other) => one.fence - other.fence)
     row.until = now.monotonicMs + (holds ? entry.ttlMs : entry.waitTtlMs)
     if (holds) row.heldAt = now.monotonicMs
     this.#grant(now)
@@ -253,7 +242,6 @@ export class Model {
   #draw(rows: readonly Row[], now: Moment): number {
     if (this.#errs('fences begin anew in an empty queue')) return Math.max(0, ...rows.map(({ fence }) => fence)) + 1
     this.#lastFence = Math.max(this.#lastFence + 1, Math.floor(now.wallMs * 1000))
-    this.#drawn = this.#lastFence
     return this.#lastFence
   }
 
@@ -293,14 +281,6 @@ export class Model {
 
   #refuseFrom(id: string, now: Moment, isEvicted: boolean): void {
     this.#gone.set(id, { until: now.monotonicMs + LATE_MS, isEvicted })
-  }
-
-  /** Whether there is room for a holder whose entry was lost, and nobody has joined since. */
-  #mayComeBack({ weight, capacity, formerFence = 0 }: Entry, rows: readonly Row[]): boolean {
-    if (formerFence <= this.#drawn && !this.#errs('a holder comes back after somebody else has joined')) return false
-    const taken = rows.reduce((sum, row) => sum + row.weight, 0)
-    const fits = taken + weight <= capacity || this.#errs('whoever comes back holds beside others')
-    return rows.every((row) => row.capacity === capacity) && fits
   }
 
   #errs(mistake: Mistake): boolean {

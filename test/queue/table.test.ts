@@ -51,9 +51,8 @@ const entries: fc.Arbitrary<Entry> = fc
     waitTtlMs: fc.constantFrom(20, 60, 300, 1000),
     turnMs: fc.constantFrom(10, 20, 40, 200),
     wait: fc.constantFrom(true, true, true, false),
-    isBack: fc.constantFrom(false, false, false, true),
   })
-  .map(({ claim, isBack, ...rest }) => ({ ...rest, ...claim, ...(isBack && { formerFence: 0 }) }))
+  .map(({ claim, ...rest }) => ({ ...rest, ...claim }))
 
 const verb: fc.Arbitrary<Verb> = fc.oneof(
   { weight: 4, arbitrary: entries.map((entry) => ({ verb: 'join' as const, entry })) },
@@ -76,13 +75,7 @@ const pass = fc.constantFrom(0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 10, 10, 30, 30, 50, 5
 const step: fc.Arbitrary<Step> = fc.tuple(verb, pass).map(([each, passMs]) => ({ ...each, passMs }))
 
 /** Without these settings, hardly any list would be longer than ten. */
-const steps = fc.array(step, { minLength: 1, maxLength: 60, size: 'max' }).map((all) =>
-  all.map((each, index): Step => {
-    if (each.verb !== 'join' || each.entry.formerFence === undefined) return each
-    // No two entries ever had the same fence. Whoever comes back later had an earlier one here.
-    return { ...each, entry: { ...each.entry, formerFence: 100 - index } }
-  }),
-)
+const steps = fc.array(step, { minLength: 1, maxLength: 60, size: 'max' })
 
 /** Carry out one command. @param fence the one that an `evict` names */
 function apply(queue: Table | Model, each: Verb, now: Moment, fence: number): unknown {

@@ -1,5 +1,4 @@
 /** A server that starts later than its clients, or is away for a while. A caller with a `wait` waits for it, with any client. */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
@@ -59,16 +58,18 @@ test.each(CLIENTS)('%s: a wrong password is an error at once, however long the w
   await expect(locksAt(target('wrong')).acquire('a', { wait: '10m' })).rejects.toMatchObject({ code: 'DENIED' })
 })
 
-test('a holder keeps its lock when the server comes back with an old snapshot', async () => {
+test('run rejects with LEASE_LOST when the server restarts from a snapshot that predates the grant', async () => {
   const [locks, others] = [locksAt(server.url), locksAt(server.url)]
   const admin = io() as Redis
   await locks.run('a', () => {})
   await admin.save()
-  const lease = await locks.acquire('a')
-  // The server counts its uptime in whole seconds.
-  await sleep(2000)
-  await server.kill()
-  await server.start()
-  await expect.poll(async () => (await others.inspect('a'))?.holders[0]?.fence).toBe(lease.fence)
-  expect(lease.state).toBe('held')
+  let lostFence = 0n
+  const running = locks.run('a', { ttl: '10m' }, async (lease) => {
+    lostFence = lease.fence
+    await server.kill()
+    await server.start()
+    await expect.poll(() => lease.signal.aborted).toBe(true)
+  })
+  await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+  expect(await others.run('a', { wait: 0 }, ({ fence }) => fence)).toBeGreaterThan(lostFence)
 })

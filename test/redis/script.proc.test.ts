@@ -90,7 +90,7 @@ test('when the clock is set back, a name is remembered until its last fence is p
 })
 
 test.each(['has expired', 'was evicted'])(
-  'a holder whose lease %s does not come back after others have held, though it hears of that only hours later',
+  'after a lease %s, the last fence is remembered for a day, so fences grow if the clock is set back',
   async (how) => {
     const { backends, setClock, end } = await open()
     onTestFinished(async () => {
@@ -101,15 +101,15 @@ test.each(['has expired', 'was evicted'])(
     const next = { ...paused, id: 'second' }
     const { evict, join, leave } = verbsOf(backends[0])
     await setClock(START_MS, START_MS)
-    const { fence: formerFence } = (await join(paused)) as Held
-    if (how === 'was evicted') await evict('paused', formerFence)
+    const { fence } = (await join(paused)) as Held
+    if (how === 'was evicted') await evict('paused', fence)
     else await setClock(START_MS + 10_000, START_MS + 10_000)
     expect(await join(next)).toMatchObject({ state: 'held' })
     await leave(next)
     // Redis counts the life of a key by its own clock.
     expect(await admin.pttl('holdfast:{paused}')).toBeGreaterThan(23 * 3_600_000)
-    await setClock(START_MS + 23 * 3_600_000, START_MS)
-    expect(await join({ ...paused, wait: false, formerFence })).toMatchObject({ state: 'lost' })
+    await setClock(START_MS - 3_600_000, START_MS)
+    expect(((await join({ ...paused, id: 'third' })) as Held).fence).toBeGreaterThan(fence)
   },
 )
 

@@ -497,34 +497,17 @@ test('a frozen process and a dead one both lose their lock, and only one of them
   expect(title).toMatch(/^Recently, 2 locks were lost. Now payout keeps host-\d+ pid \d+.* waiting$/)
 })
 
-test('a holder that comes back after the server has lost its data has released nothing', async () => {
-  const { watch, program, loseData } = scene()
-  const [alive, frozen] = [program(), program()]
-  await alive.locks.acquire('job')
-  await frozen.locks.acquire('other')
-  const before = await watch(20, JOB)
-  frozen.kill()
-  loseData()
-  const after = await watch(10, JOB)
-  expect(after.detail).toMatchObject({ earlier: [], holders: [{ since: before.detail!.holders[0]!.since }] })
-  expect(after.events).toMatchObject([{ tag: 'data lost' }])
-  expect(after.events[0]!.times ?? 1).toBe(1)
-  expect(endsIn(await watch(1, { open: 'lock other' }))).toEqual(['not seen'])
-})
-
-test('the same if the page could not reach the server meanwhile', async () => {
-  const { watch, program, loseData, store, time } = scene()
+test('a hold that ends because the server restarts without its data is not shown as released', async () => {
+  const { watch, program, loseData, store } = scene()
   await program().locks.acquire('job')
   await watch(10, JOB)
   store.isAway = true
   await watch(3, JOB)
   loseData()
-  await time.advance(1000)
-  // The page looks before the holder has come back.
   store.isAway = false
   const after = await watch(10, JOB)
-  expect(after.detail).toMatchObject({ earlier: [], holders: [{}] })
-  expect(after.title).toBe('Recently, the server lost its data. Now one lock is held, and nobody is waiting')
+  expect(after.detail).toMatchObject({ holders: [] })
+  expect(endsIn(after)).toEqual(['not seen'])
 })
 
 test('two dead processes of one machine are one finding', async () => {
@@ -578,11 +561,9 @@ test('after the server has lost its data, a long wait is not told again', async 
   void caller.locks.acquire('job')
   expect(tagsIn(await watch(70))).toEqual(['long wait'])
   loseData()
-  const { events } = await watch(20)
-  expect(events.map(({ tag, times = 1 }) => [tag, times])).toEqual([
-    ['data lost', 1],
-    ['long wait', 1],
-  ])
+  await holder.locks.acquire('job')
+  const { events } = await watch(80)
+  expect(events.map(({ tag, times = 1 }) => [tag, times])).toEqual([['long wait', 1]])
 })
 
 test('it says since when it watches, and when it did not', async () => {

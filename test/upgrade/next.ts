@@ -15,8 +15,8 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
   { file: 'backends/postgres/requests.ts', find: 'SELECT holdfast.act_1', replace: `SELECT holdfast.${own}` },
   {
     file: 'backends/postgres/requests.ts',
-    find: 'former_fence: formerFence }',
-    replace: 'former_fence: formerFence, more: { colour: "red" } }',
+    find: 'wait, inbox, info }',
+    replace: 'wait, inbox, info, more: { colour: "red" } }',
   },
   {
     file: 'backends/postgres/index.ts',

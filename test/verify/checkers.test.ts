@@ -194,24 +194,25 @@ test.each(cases)('%s', (_, broken, objection) => {
 })
 
 test('after a loss of data, a waiter that holds beside the former holder is no newcomer', () => {
-  const lost = (s: Story): Story => s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, holdersFirst: true })
+  const lost = (s: Story): Story => s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, closesConnections: true })
   const both = (): Story => lost(story().hold('a', 1, [0, 1, 20]).hold('b', 2, [2, 8, 20]))
   expect(found(both())).toEqual(['exclusion: "n": a and b held at once, for 12.0 ms'])
   const [, second] = found(seen(both(), 3, 'b', 2))
-  expect(second).toBe('holders-first: "n": a and b held at once, for 12.0 ms')
+  expect(second).toBe('grace-period: "n": a and b held at once, for 12.0 ms')
   const twice = seen(both(), 3, 'b', 2).at(4, 'c', { kind: 'forgotten', name: 'n', until: 4 })
   expect(found(twice)).toHaveLength(1)
   const frozen = seen(both(), 3, 'b', 2).at(4, 'a', { kind: 'pause', until: 3000, asleep: false })
   expect(found(frozen)).toHaveLength(1)
 })
 
-test('after a loss of data, those who held come back in any order, and others do not', () => {
+test('after a loss of data, a new queue begins, and its tickets must grow', () => {
   const both = (s: Story): Story =>
     queue(queue(entered(entered(s, 0, 1, 1, 2), 0, 2, 1, 2), 0, 'holds', 1), 0, 'holds', 2)
   const lost = (): Story => both(story()).at(5, 'c', { kind: 'forgotten', name: 'n', until: 5 })
-  const back = (s: Story, at: number, fence: number): Story => queue(entered(s, at, fence, 1, 2), at, 'holds', fence)
-  expect(found(back(back(lost(), 6, 2), 7, 1))).toEqual([])
-  expect(found(back(back(lost(), 6, 9), 7, 8))).toEqual(['fifo-order: "n": ticket 8 was drawn after 9'])
+  const granted = (s: Story, at: number, fence: number): Story => queue(entered(s, at, fence, 1, 2), at, 'holds', fence)
+  expect(found(granted(granted(lost(), 6, 1), 7, 2))).toEqual([])
+  expect(found(granted(granted(lost(), 6, 2), 7, 1))).toEqual(['fifo-order: "n": ticket 1 was drawn after 2'])
+  expect(found(granted(granted(lost(), 6, 9), 7, 8))).toEqual(['fifo-order: "n": ticket 8 was drawn after 9'])
 })
 
 const ends: Record<string, (s: Story) => Story> = {

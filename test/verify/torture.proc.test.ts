@@ -53,7 +53,7 @@ describe.concurrent('at the embedded store', () => {
     [
       'a fence that is a plain counter, and begins anew when a queue has been empty',
       'src/queue/table.ts',
-      '= formerFence ?? Math.max(this.#lastFence + 1, Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000))',
+      '= Math.max(this.#lastFence + 1, Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000))',
       '= (queue.places.at(-1)?.fence ?? 0) + 1',
       'fence-order',
     ],

@@ -256,7 +256,7 @@ const faults: readonly Fault<RedisPlace>[] = [
           await place.server.start()
           await place.recovers()
         }
-        await workers.forgets(allNames(workers.prefix), restart, { holdersFirst: true })
+        await workers.forgets(allNames(workers.prefix), restart, { closesConnections: true })
         await blocked
         await sleep(workers.ttlMs / 4)
       }

@@ -1,7 +1,6 @@
 /**
  * First in, first out: the coordinator grants nothing while a waiter with an earlier ticket stands in the queue. A request that fits
- * does not have to wait. A ticket is drawn once and never comes back. When a coordinator forgets, a new queue begins, and those who held may
- * come back with their tickets, in any order.
+ * does not have to wait. A ticket is drawn once and never comes back. When a coordinator forgets, a new queue begins.
  *
  * The coordinator's own log proves that no waiter was overtaken. User code cannot see that: two readers that were granted together may
  * hear of it in either order. Without such a log, there is the order of exclusive grants, which `fence-order` checks, and what somebody saw who
@@ -17,8 +16,6 @@ interface Line {
   passed: number
   readonly holding: Map<number, number>
   readonly seen: Set<number>
-  /** The tickets of those who held when the coordinator lost its data. */
-  readonly former: ReadonlySet<number>
   capacity: number
   heldWeight: number
   lastTicket: number
@@ -38,7 +35,7 @@ export function fifoOrder(history: History): Violation[] {
       void violations.push({ checker: 'fifo-order', text: `"${name}": ${text}`, events: shown })
     events.forEach((event, index) => {
       // After a loss of data every client enters the queue again, also one that had left.
-      if (event.kind === 'forgotten') line = newLine(new Set(line.holding.keys()))
+      if (event.kind === 'forgotten') line = newLine()
       else apply(line, event, object)
       // One request can cause several events with the same time. The state between them means nothing.
       if (events[index + 1]?.at !== event.at) idle(line, event, object)
@@ -69,14 +66,13 @@ function overtaken({ events, beliefs, forgettings }: History): Violation[] {
 
 type Object = (text: string, ...events: readonly Event[]) => void
 
-function newLine(former: ReadonlySet<number> = new Set()): Line {
+function newLine(): Line {
   return {
     waiting: new Map(),
     entered: [],
     passed: 0,
     holding: new Map(),
     seen: new Set(),
-    former,
     capacity: 0,
     heldWeight: 0,
     lastTicket: -1,
@@ -88,8 +84,7 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
   switch (event.kind) {
     case 'entered':
       if (line.seen.has(fence)) object(`ticket ${fence} came a second time`, event)
-      else if (fence < line.lastTicket && !line.former.has(fence))
-        object(`ticket ${fence} was drawn after ${line.lastTicket}`, event)
+      else if (fence < line.lastTicket) object(`ticket ${fence} was drawn after ${line.lastTicket}`, event)
       line.seen.add(fence)
       line.lastTicket = Math.max(line.lastTicket, fence)
       line.capacity = event.capacity

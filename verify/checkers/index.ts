@@ -5,7 +5,7 @@ import { exclusion } from './exclusion.ts'
 import { fenceOrder } from './fence-order.ts'
 import { fifoOrder } from './fifo-order.ts'
 import { guardedRegister } from './guarded-register.ts'
-import { holdersFirst } from './holders-first.ts'
+import { gracePeriod } from './grace-period.ts'
 import type { LivenessOptions } from './liveness.ts'
 import { liveness } from './liveness.ts'
 import { owned } from './owned.ts'
@@ -21,7 +21,7 @@ export interface CheckOptions extends LivenessOptions, ToldOptions {
 export function check(history: History, options: CheckOptions): Violation[] {
   return [
     ...exclusion(history),
-    ...holdersFirst(history),
+    ...gracePeriod(history),
     ...backed(history),
     ...fenceOrder(history),
     ...fifoOrder(history),

@@ -187,7 +187,7 @@ export class Workers {
   async forgets<T>(
     names: readonly string[],
     fault: () => Promise<T>,
-    { lateMs = 0, holdersFirst = false }: { readonly lateMs?: number; readonly holdersFirst?: boolean } = {},
+    { lateMs = 0, closesConnections = false }: { readonly lateMs?: number; readonly closesConnections?: boolean } = {},
   ): Promise<T> {
     const at = machineNow()
     try {
@@ -195,7 +195,7 @@ export class Workers {
     } finally {
       const until = machineNow() + lateMs
       for (const name of names)
-        this.#events.push({ kind: 'forgotten', process: 'fault', name, at, until, holdersFirst })
+        this.#events.push({ kind: 'forgotten', process: 'fault', name, at, until, closesConnections })
     }
   }
 

@@ -170,8 +170,6 @@ export class Entries {
   async #join(own: Own, entry: Entry, joins: Joins): Promise<Standing> {
     const { clock, leases, notifications, queues, runtime } = this.#parts
     const startedAt = clock.now()
-    // Its fence was a revision of an etcd that is gone. So this etcd cannot draw a larger one for the next holder.
-    if (entry.formerFence !== undefined) return this.#lost(entry, own)
     // The join was repeated, and finds its entry.
     if (own.fence !== 0) return this.renew(entry, entry.ttlMs)
     // An earlier join had no answer, and must not come in after this one. If it had a place, nobody was told of it, so it may lose it.

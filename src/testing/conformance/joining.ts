@@ -180,27 +180,4 @@ export const joining: Sentences = {
       assert.equal(await trial.leave(entry), true)
     }
   },
-  'a holder that was forgotten comes back with its fence, or not at all': async (trial) => {
-    const fences = [1001, 1000]
-    for (const formerFence of fences) {
-      const { entry, standing } = await trial.ask({ ...READER, formerFence })
-      // A coordinator need not know how to do this.
-      if (standing.state === 'lost') return
-      assert.equal(isHeld(standing).fence, formerFence)
-      await trial.stands({ ...entry, fence: formerFence }, 'held')
-    }
-    await trial.refused()
-    assert.equal((await trial.ask({ formerFence: 1002 })).standing.state, 'lost', 'there is no room for it')
-    assert.deepEqual(
-      (await trial.view())?.holders.map(({ fence }) => fence),
-      fences.toReversed(),
-    )
-    const { standing } = await trial.ask({ ...READER })
-    assert.ok(isHeld(standing).fence > 1001)
-  },
-  'a holder that was forgotten does not come back after somebody else has joined': async (trial) => {
-    await trial.leave(await trial.held())
-    assert.deepEqual((await trial.ask({ formerFence: 1000 })).standing, { state: 'lost' })
-    await trial.held()
-  },
 }

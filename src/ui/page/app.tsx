@@ -156,7 +156,7 @@ function Event({ event }: { readonly event: Unusual }): JSX.Element {
   )
 }
 
-const BAD: readonly Unusual['tag'][] = ['lost', 'data lost', 'no answer', 'deadlock']
+const BAD: readonly Unusual['tag'][] = ['lost', 'no answer', 'deadlock']
 /** These may be harmless, so the page shows all others first. */
 const MILD: readonly Unusual['tag'][] = ['new leader', 'long wait', 'not watched']
 

@@ -79,7 +79,7 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: table,
-        find: '= formerFence ?? Math.max(this.#lastFence + 1, Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000))',
+        find: '= Math.max(this.#lastFence + 1, Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000))',
         replace: '= (queue.places.at(-1)?.fence ?? 0) + 1',
       },
     ],
@@ -178,9 +178,9 @@ export const memoryMutants: readonly Mutant[] = [
     seedsMax: 400,
   },
   {
-    name: 'next-before-holders',
-    mistake: 'after a loss of data, the next one holds before the holders have come back',
-    patches: [{ file: 'core/wait.ts', find: 'HOLDERS_FIRST_MS = 2000', replace: 'HOLDERS_FIRST_MS = 0' }],
+    name: 'no-grace-period',
+    mistake: 'after data loss, a waiter is granted the lock before the previous holder has noticed',
+    patches: [{ file: 'core/wait.ts', find: 'DATA_LOSS_GRACE_MS = 2000', replace: 'DATA_LOSS_GRACE_MS = 0' }],
     seedsMax: 600,
   },
   {

@@ -24,7 +24,7 @@ const FORGETS = 6
 export function memoryPlanOf(seed: number): Plan {
   const plan = singlePlanOf(seed)
   if (seed % FORGETS > 0) return { ...plan, faults: withJumps(plan) }
-  // Holders come back first if they can. So nothing else goes wrong.
+  // Holders notice within the grace period only if no other fault delays them.
   const network = { ...plan.network, tailRate: 0, lossRate: 0, doubleRate: 0 }
   const atMs = new Random(seed, 8).between(0, plan.faultsUntilMs)
   return { ...plan, network, faults: [{ kind: 'forget', node: 0, atMs }] }

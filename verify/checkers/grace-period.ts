@@ -1,15 +1,16 @@
 /**
- * Holders first: when a server comes back without its data, nobody who was waiting holds beside a former holder. So waiters pause until the
- * holders have come back. Whoever asks for the first time in that moment cannot know that, and may hold too soon.
+ * Grace period: after a server restarts without its data, no waiter is granted the lock until the
+ * previous holder has been told. A client that first asks during that time cannot know of the loss,
+ * and may overlap with the holder.
  */
 import type { Granted, History, Violation } from '../history.ts'
 import { exclusion } from './exclusion.ts'
 
-/** Waiters pause for 2 s. A holder that stood still for longer than this may come too late. */
+/** Waiters pause for 2 s. A holder that stood still for longer than this may notice too late. */
 const IN_TIME_MS = 1500
 
-export function holdersFirst(history: History): Violation[] {
-  const losses = history.forgettings.filter((each) => each.holdersFirst)
+export function gracePeriod(history: History): Violation[] {
+  const losses = history.forgettings.filter((each) => each.closesConnections)
   if (losses.length === 0) return []
   const seen = history.events.filter((event) => event.kind === 'seen')
   return exclusion(history).flatMap((violation) => {
@@ -20,13 +21,13 @@ export function holdersFirst(history: History): Violation[] {
         !history.forgettings.some((each) => each.name === name && each.at > since && each.at < at)
       const waited = (hold: string): boolean =>
         seen.some((each) => each.hold === hold && each.name === name && each.at < at && hasPlace(each.at))
-      const comesInTime = ({ process }: Granted): boolean =>
+      const noticesInTime = ({ process }: Granted): boolean =>
         !history.pauses.get(process)?.some((each) => each.at < at + IN_TIME_MS && each.until > at + IN_TIME_MS)
       return (
-        grants.some((each) => each.name === name && each.at < at && comesInTime(each)) &&
+        grants.some((each) => each.name === name && each.at < at && noticesInTime(each)) &&
         grants.some((each) => each.name === name && each.at > at && waited(each.hold))
       )
     })
-    return isTooSoon ? [{ ...violation, checker: 'holders-first' }] : []
+    return isTooSoon ? [{ ...violation, checker: 'grace-period' }] : []
   })
 }
