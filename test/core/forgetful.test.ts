@@ -56,15 +56,13 @@ test.each(['forget', 'flush'] as const)(
 test('after data loss, a waiter is granted the lock only after the previous holder was told', async () => {
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
-  const slow = time.runtime()
-  const lease = await connect(forgetful, { runtime: slow }).acquire('job')
+  // The waiter notices the loss at once, and the holder only at its next periodic check.
+  const withoutHints: Backend = { ...forgetful, listen: () => () => {} }
+  const lease = await connect(withoutHints, { runtime: time.runtime() }).acquire('job')
   const next = connect(forgetful, { runtime: time.runtime() }).acquire('job')
   const stateAtGrant = next.then(() => lease.state)
   await time.advance(500)
-  slow.pause()
   forget()
-  await time.advance(1000)
-  slow.continue()
   expect(await time.during(stateAtGrant)).toBe('lost')
 })
 
