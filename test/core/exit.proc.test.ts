@@ -38,7 +38,7 @@ let programCount = 0
 /** @param launcher - A command that runs Node. */
 function start(code: string, url = redis.url, launcher: readonly string[] = []): Program {
   const name = `exit-${(programCount += 1)}:`
-  const [command = '', ...args] = [...launcher, process.execPath, '--input-type=module', '-e', code, url, name]
+  const [command, ...args] = [...launcher, process.execPath, '--input-type=module', '-e', code, url, name]
   const child = spawn(command, args)
   onTestFinished(() => void child.kill('SIGKILL'))
   const output = { stdout: '', stderr: '' }
@@ -49,7 +49,9 @@ function start(code: string, url = redis.url, launcher: readonly string[] = []):
     name,
     output,
     ended: new Promise((done) => child.once('close', (status, signal) => done(signal ?? status))),
-    prints: (line) => expect.poll(() => output.stdout + output.stderr, { timeout: 120_000 }).toContain(`${line}\n`),
+    async prints(line) {
+      await expect.poll(() => output.stdout + output.stderr, { timeout: 120_000 }).toContain(`${line}\n`)
+    },
   }
 }
 

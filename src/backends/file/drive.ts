@@ -316,7 +316,11 @@ async function readVersion(folder: string, number: number): Promise<VersionFile 
 async function syncDirectory(directory: string): Promise<void> {
   try {
     const handle = await open(directory, 'r')
-    await handle.sync().finally(() => handle.close())
+    try {
+      await handle.sync()
+    } finally {
+      await handle.close()
+    }
   } catch (error) {
     if (!NO_DIRECTORY_SYNC.has(codeOf(error) ?? '')) throw error
   }
