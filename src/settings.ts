@@ -91,7 +91,7 @@ export function locksOn(backend: Backend, options: ConnectOptions, limits: Limit
     tellAfterMs,
     tellEveryMs,
   })
-  if (handleSignals) session.afterClose(closeOnSignal(() => session.close()))
+  if (handleSignals) session.afterClose(closeOnSignal(session))
   return new Locks({ session, defaults }, isUnnamed)
 }
 

@@ -41,10 +41,9 @@ const missing = (): never => {
   throw new Error('a browser has no such thing')
 }
 export {
-  missing as closeSync,
   missing as hostname,
-  missing as openSync,
-  missing as readSync,
+  missing as inspect,
+  missing as readFileSync,
   missing as setImmediate,
   missing as unsubscribe,
   missing as userInfo,
@@ -54,5 +53,5 @@ export const { clearInterval, setInterval } = globalThis
 
 Object.assign(globalThis, {
   process: { env: {}, nextTick: missing, emitWarning: console.warn },
-  Buffer: { allocUnsafe: () => [], byteLength: (text: string) => text.length },
+  Buffer: { byteLength: (text: string) => text.length },
 })

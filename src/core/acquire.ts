@@ -29,6 +29,7 @@ export async function acquire(
 ): Promise<OwnEntry> {
   const wait = new Wait(session, request, caller)
   try {
+    if (session.closed) await session.rejectClosed(request.name)
     // After the first attempt, the place in the queue is new, but the caller has been waiting all along.
     for (let about = who; ; about = { ...who, waitedMs: Math.round(wait.waitedMs) }) {
       wait.checkBeforeAttempt()

@@ -14,6 +14,7 @@ import type { Renewable } from './keeper.ts'
 import type { Request } from './request.ts'
 import type { Session } from './session.ts'
 import { isFinal, retryAt } from './session.ts'
+import { describeExpiry, seconds } from './text.ts'
 import type { Wait } from './wait.ts'
 import { describeWho } from './who.ts'
 
@@ -129,7 +130,7 @@ export class Attempt implements Renewable {
       this.#reject(
         answer.reason === 'capacity'
           ? new CapacityMismatchError(name, capacity, answer.capacity ?? capacity)
-          : new HeldError(name, describeWho(answer.holder)),
+          : new HeldError(name, describeWho(answer.holder), this.#adviseOnHolder(answer.retryAfterMs)),
       )
     else if (answer.evicted) this.#reject(new EvictedError(name))
     else this.#resolve(wasSilent || this.#session.clock.now() < this.#keptUntil ? 'gone' : 'lapsed')
@@ -171,6 +172,12 @@ export class Attempt implements Renewable {
 
   closeDown(error: ClosedError): void {
     this.#fail(error)
+  }
+
+  #adviseOnHolder(expiresInMs: number): string {
+    const advice = 'To wait for it, set wait.'
+    // A local backend frees the lock of a process that has ended.
+    return this.#session.backend.isLocal ? advice : `${advice} ${describeExpiry(seconds(expiresInMs))}`
   }
 
   /** It does not hold yet. */

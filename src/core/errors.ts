@@ -5,7 +5,7 @@
 import { BackendError } from '../contract.ts'
 import { recognize } from '../problems.ts'
 import { jsonOf } from './json.ts'
-import { seconds } from './text.ts'
+import { describeExpiry, seconds } from './text.ts'
 
 export { BackendError } from '../contract.ts'
 export type { BackendErrorCode } from '../contract.ts'
@@ -51,10 +51,7 @@ export class WaitTimeoutError extends HoldfastError {
   readonly holder: string | undefined
 
   constructor(lock: string, waitedMs: number, ahead?: number, holder?: string, expiresInMs?: number) {
-    const expiry =
-      expiresInMs === undefined
-        ? ''
-        : ` If that process has crashed or exited without close(), its lease expires in ${seconds(expiresInMs)}.`
+    const expiry = expiresInMs === undefined ? '' : ` ${describeExpiry(seconds(expiresInMs))}`
     const place = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     super(

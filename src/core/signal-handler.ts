@@ -2,6 +2,7 @@
 import { constants } from 'node:os'
 import { inspect } from 'node:util'
 import { codeOf } from '../problems.ts'
+import { onBeforeExit } from '../time/before-exit.ts'
 import { pause, realRuntime } from '../time/runtime.ts'
 import { nextTick, nextTurn } from '../time/turn.ts'
 
@@ -15,35 +16,42 @@ const DUPLICATE_WINDOW_MS = 100
 /** Keeps the event loop alive until other listeners have received the signal that was raised. */
 const DELIVERY_MS = 100
 
-type CloseClient = () => Promise<void>
+/** The two phases in which a client shuts down. Other copies of this package implement it, too. */
+interface Terminable {
+  /** Refuses new calls, aborts the signals of all leases, and waits for running functions. */
+  drain(): Promise<void>
+  /** Releases what is still held. The process ends right afterwards. */
+  terminate(): Promise<void>
+}
 
 /** All copies of this package share one handler, so that none ends the process too early. */
 const SHARED = Symbol.for('holdfast:signal-handler')
 
 /**
- * Calls `close` on a signal for which the application has no listener, and ends the process when
+ * Closes `client` on a signal for which the application has no listener, and ends the process when
  * all registered clients are closed.
  *
  * @returns a function that cancels the registration
  */
-export function closeOnSignal(close: CloseClient): () => Promise<void> {
+export function closeOnSignal(client: Terminable): () => Promise<void> {
   const shared = globalThis as { [SHARED]?: Pick<SignalHandler, 'register'> }
-  return (shared[SHARED] ??= new SignalHandler()).register(close)
+  return (shared[SHARED] ??= new SignalHandler()).register(client)
 }
 
 class SignalHandler {
-  readonly #clients = new Set<CloseClient>()
+  readonly #clients = new Set<Terminable>()
   /** The events that have lost a listener in the current tick. */
   readonly #removedFrom = new Set<unknown>()
   #state: 'idle' | 'listening' | 'terminating' = 'idle'
+  #removeExitListener = (): void => {}
 
-  register(close: CloseClient): () => Promise<void> {
-    this.#clients.add(close)
+  register(client: Terminable): () => Promise<void> {
+    this.#clients.add(client)
     if (this.#state === 'idle') this.#listen()
     return async () => {
       // Node drops a pending signal when its listener is removed. Two ticks include a poll for it.
       await new Promise<void>((resolve) => nextTurn(() => nextTurn(resolve)))
-      this.#clients.delete(close)
+      this.#clients.delete(client)
       if (this.#clients.size > 0 || this.#state !== 'listening') return
       this.#state = 'idle'
       this.#removeListeners()
@@ -54,9 +62,15 @@ class SignalHandler {
     this.#state = 'listening'
     for (const signal of SIGNALS) process.on(signal, this.#handleSignal)
     process.on('removeListener', this.#handleRemoval)
+    // After synchronous work, the process could exit without having polled for a pending signal.
+    this.#removeExitListener = onBeforeExit(() => {
+      this.#removeExitListener()
+      nextTurn(() => {})
+    })
   }
 
   #removeListeners(): void {
+    this.#removeExitListener()
     process.off('removeListener', this.#handleRemoval)
     for (const signal of SIGNALS) process.off(signal, this.#handleSignal)
   }
@@ -82,18 +96,13 @@ class SignalHandler {
     // Without a listener, a second signal ends even a process whose event loop is blocked.
     this.#removeListeners()
     if (process.pid === 1) for (const each of SIGNALS) process.on(each, raise)
-    // The loop also visits clients that connect in the meantime.
-    while (this.#clients.size > 0) {
-      const clients = [...this.#clients]
-      this.#clients.clear()
-      await Promise.allSettled(clients.map((close) => close()))
-    }
+    // A function of one client may keep the process alive while a lease of another is still in use.
+    await Promise.allSettled([...this.#clients].map((client) => client.drain()))
+    await Promise.allSettled([...this.#clients].map((client) => client.terminate()))
     raise(signal)
     await pause(realRuntime, DELIVERY_MS)
-    // A listener that was added since the first signal has kept the process alive.
-    process.off('uncaughtException', reportUnlessClosed)
-    this.#state = 'idle'
-    if (this.#clients.size > 0) this.#listen()
+    // A listener that was added since the first signal must not keep a closed process alive.
+    exitAsIfKilled(signal)
   }
 }
 
@@ -119,6 +128,10 @@ function reportUnlessClosed(error: unknown): void {
 
 function raise(signal: NodeJS.Signals): void {
   // The first process of a container ignores signals without a listener, and Windows has none.
-  if (process.pid === 1 || process.platform === 'win32') process.exit(128 + constants.signals[signal])
+  if (process.pid === 1 || process.platform === 'win32') exitAsIfKilled(signal)
   process.kill(process.pid, signal)
+}
+
+function exitAsIfKilled(signal: NodeJS.Signals): never {
+  process.exit(128 + constants.signals[signal])
 }

@@ -44,6 +44,11 @@ export function seconds(ms: number): string {
   return `${ms < 10_000 ? (ms / 1000).toFixed(1) : Math.round(ms / 1000)} s`
 }
 
+/** Tells a caller how long a holder that has ended without releasing still blocks the lock. */
+export function describeExpiry(remaining: string): string {
+  return `If that process has crashed or exited without close(), its lease expires in ${remaining}.`
+}
+
 /** `2,905`, or with a noun `one lock`, `2,905 locks`. */
 export function count(number: number, noun: string = ''): string {
   const text = number.toLocaleString('en')

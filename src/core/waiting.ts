@@ -11,7 +11,7 @@ import type { Inspected } from './look.ts'
 import { inspected, look } from './look.ts'
 import type { Request } from './request.ts'
 import type { Session } from './session.ts'
-import { clean, ordinal, stopwatch } from './text.ts'
+import { clean, describeExpiry, ordinal, stopwatch } from './text.ts'
 import type { Wait } from './wait.ts'
 import { OUTER, isDone, troubleOf } from './who.ts'
 
@@ -61,7 +61,7 @@ export function tellOfWait(session: Session, request: Request, caller: Caller, w
     if (isHeard) return
     isOver = deadlock !== undefined
     if (deadlock && isFirst(deadlock.text)) warn(deadlock.code, deadlock.text, caller.stack)
-    else if (!deadlock && isWarning) warn('WAITING', text + describeExpiry(session, news.holders))
+    else if (!deadlock && isWarning) warn('WAITING', text + expiryLine(session, news.holders))
   }
   const next = async (): Promise<void> => {
     // If the server does not answer, `wait.silence` soon says so.
@@ -97,10 +97,9 @@ async function newsOf(session: Session, { name, queue }: Request, wait: Wait): P
 }
 
 /** The warning comes once, and usually before a holder that has exited misses its first renewal. */
-function describeExpiry({ backend }: Session, [holder]: readonly Inspected[]): string {
+function expiryLine({ backend }: Session, [holder]: readonly Inspected[]): string {
   if (!holder || holder.lingering || backend.isLocal || troubleOf(holder)) return ''
-  const remaining = stopwatch(holder.remainingMs)
-  return `\nIf that process has crashed or exited without close(), its lease expires in ${remaining}.`
+  return `\n${describeExpiry(stopwatch(holder.remainingMs))}`
 }
 
 function heldText([holder, ...others]: readonly Inspected[]): string {

@@ -1,9 +1,7 @@
 /** Notifies clients when the event loop has run empty, through one shared `beforeExit` listener. */
-import { nextTurn, nextTurnIfAlive } from './turn.ts'
+import { nextTick, nextTurn } from './turn.ts'
 
 const listeners = new Set<() => void>()
-/** Whether the loop has been empty since the other `beforeExit` listeners last ran. */
-let hasStayedIdle = false
 
 /**
  * Calls `listener` when the process is about to exit because it has no more work.
@@ -11,7 +9,7 @@ let hasStayedIdle = false
  * @returns a function that removes the listener
  */
 export function onBeforeExit(listener: () => void): () => void {
-  // Prepended, so that it can count the listeners that were added with `once`.
+  // Prepended, so that it can see what the other listeners start.
   if (listeners.size === 0) process.prependListener('beforeExit', handleBeforeExit)
   listeners.add(listener)
   return () => {
@@ -19,17 +17,18 @@ export function onBeforeExit(listener: () => void): () => void {
   }
 }
 
-/**
- * The application's own listeners may start more work that relies on a lock. So they get a round of
- * their own: one more tick makes Node emit the event again.
- */
+/** The application's own listeners may start work that relies on a lock. That work goes first. */
 function handleBeforeExit(): void {
-  if (hasStayedIdle || process.listenerCount('beforeExit') === 1) {
-    hasStayedIdle = false
-    for (const listener of listeners) listener()
-    return
-  }
-  hasStayedIdle = true
-  // An unreferenced immediate runs only if other work keeps the loop alive for a further tick.
-  nextTurn(() => nextTurnIfAlive(() => (hasStayedIdle = false)))
+  const resourceCount = process.getActiveResourcesInfo().length
+  afterPendingPromises(() => {
+    const hasNewWork = process.getActiveResourcesInfo().length > resourceCount
+    // The new resource may be an idle stream, such as stdout. One more tick repeats the event anyway.
+    if (hasNewWork) nextTurn(() => {})
+    else for (const listener of listeners) listener()
+  })
+}
+
+/** A tick that a promise callback schedules runs after all other promise callbacks. */
+function afterPendingPromises(fn: () => void): void {
+  void Promise.resolve().then(() => nextTick(fn))
 }

@@ -9,8 +9,3 @@ export const nextTick: (fn: () => void) => void = process.nextTick.bind(process)
 
 /** Call `fn` after the timers and sockets of this turn of the event loop have been served. */
 export const nextTurn: (fn: () => void) => void = setImmediate
-
-/** Like `nextTurn`, but it does not keep the process alive. */
-export function nextTurnIfAlive(fn: () => void): void {
-  setImmediate(fn).unref()
-}

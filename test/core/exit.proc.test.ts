@@ -10,6 +10,7 @@ import type { Coordinator } from '../cli/kit/servers.ts'
 import { COORDINATORS } from '../cli/kit/servers.ts'
 import { forFile, forTest } from '../kit/for-test.ts'
 import { RedisServer } from '../kit/redis.ts'
+import { temporaryDirectory } from '../kit/workers.ts'
 
 const redis = forFile(await RedisServer.start())
 
@@ -211,11 +212,16 @@ describe('when the event loop runs empty', () => {
     expect(await program.ended).toBe(0)
   })
 
-  test.for(['before', 'after'])('work from a beforeExit listener added %s the grant keeps its lock', async (order) => {
+  test.for([
+    ['before', 'sleep(20)'],
+    ['after', 'sleep(20)'],
+    ['after', 'new Promise(setImmediate)'],
+  ])('work from a beforeExit listener added %s the grant keeps its lock: %s', async ([order, work]) => {
     const listen = `
       let rounds = 0
       const flush = async () => {
-        await sleep(20)
+        await null
+        await ${work}
         console.log(lease.state)
         if ((rounds += 1) < 3) process.once('beforeExit', flush)
       }
@@ -227,10 +233,16 @@ describe('when the event loop runs empty', () => {
     expect(await listLocks(program)).toEqual([])
   })
 
+  test('a beforeExit listener that only prints does not prevent the release', async () => {
+    const program = start(`${PRELUDE}process.on('beforeExit', ready); await open().acquire(name + 'a')`)
+    expect(await program.ended).toBe(0)
+    expect(await listLocks(program)).toEqual([])
+  })
+
   test('a function that resumes after the release does not succeed, and the client still works', async () => {
     const program = start(`${PRELUDE}
       const locks = open()
-      const result = await locks.run(name + 'a', (lease) => new Promise((done) => lease.on('released', done))).catch((error) => error)
+      const result = await locks.run(name + 'a', ({ signal }) => new Promise((done) => (signal.onabort = done))).catch((error) => error)
       console.log(result.code, result.message)
       await locks.acquire(name + 'b')`)
     expect(await program.ended).toBe(0)
@@ -274,6 +286,65 @@ describe('handleSignals', () => {
     expect(await program.ended).toBe('SIGINT')
     expect(program.output).toEqual({ stdout: 'ready\nheld\n', stderr: expect.stringContaining('Error: planned') })
     expect(await listLocks(program)).toEqual([])
+  })
+
+  test('a lease from acquire is aborted at once, but held until the functions of all clients have ended', async () => {
+    const program = await startUntilReady(`
+      const lease = await open({ handleSignals: true }).acquire(name + 'a')
+      lease.on('lost', () => process.exit(1))
+      await open({ handleSignals: true }).run(name + 'b', async (other) => {
+        await workUntilAborted(other).catch(() => sleep(300))
+        console.log(lease.signal.aborted, lease.state)
+      })`)
+    program.child.kill('SIGTERM')
+    expect(await program.ended).toBe('SIGTERM')
+    expect(program.output.stdout).toBe('ready\ntrue held\n')
+    expect(await listLocks(program)).toEqual([])
+  })
+
+  test('a loop that retries on any error does not keep the process alive', async () => {
+    const program = await startUntilReady(`
+      const locks = open({ handleSignals: true })
+      for (;;) await locks.run(name + 'a', workUntilAborted).catch(() => {})`)
+    program.child.kill('SIGTERM')
+    expect(await program.ended).toBe('SIGTERM')
+    expect(await listLocks(program)).toEqual([])
+  })
+
+  describe('with file:', () => {
+    test.for([
+      ['run', `await locks.run(name + 'a', (lease) => (startChild(), workUntilAborted(lease)))`],
+      ['acquire', `await locks.acquire(name + 'a'); startChild(); await workUntilAborted({})`],
+    ])('a lock from %s is kept until the child process has exited', async ([, code]) => {
+      const url = `file:${temporaryDirectory()}`
+      const program = await startUntilReady(
+        `import { spawn } from 'node:child_process'
+        const locks = open({ handleSignals: true })
+        const startChild = () => console.error(spawn('sleep', ['60'], { stdio: 'ignore', detached: true }).pid)
+        ${code}`,
+        url,
+      )
+      program.child.kill('SIGTERM')
+      expect(await program.ended).toBe('SIGTERM')
+      const whileChildRuns = await listLocks(program, url)
+      process.kill(Number(program.output.stderr), 'SIGKILL')
+      expect(whileChildRuns).toEqual(['a'])
+      await expect.poll(() => listLocks(program, url)).toEqual([])
+    })
+
+    test('the lock of a function that ignores its signal is free when the process has ended', async () => {
+      const url = `file:${temporaryDirectory()}`
+      const locks = `connect(url, { handleSignals: true, grace: 100 })`
+      const program = await startUntilReady(`await ${locks}.run(name + 'a', () => (ready(), sleep(60_000)))`, url)
+      program.child.kill('SIGINT')
+      expect(await program.ended).toBe('SIGINT')
+      expect(await listLocks(program, url)).toEqual([])
+    })
+
+    test('a signal during the last synchronous work is not dropped', async () => {
+      const code = `await open({ handleSignals: true }).run(name, () => process.kill(process.pid, 'SIGINT'))`
+      expect(await start(PRELUDE + code, `file:${temporaryDirectory()}`).ended).toBe('SIGINT')
+    })
   })
 
   test('a function that ignores its signal keeps its lock', async () => {

@@ -69,6 +69,7 @@ test('behind a holder that has just exited, the warning and the error say when i
   const hint = 'If that process has crashed or exited without close(), its lease expires in'
   expect(warned).toEqual([expect.stringContaining(`${hint} 0:25.`)])
   expect(await timeout).toContain(`${hint} 20 s.`)
+  await expect(time.during(locks.acquire('a', { wait: 0 }))).rejects.toThrow(`${hint} 20 s.`)
 })
 
 test('whoever waits behind a job that is done hears that', async () => {

@@ -11,7 +11,6 @@ const functions = (own: string, writes: number): string =>
 
 /** @param older the functions of earlier versions, newest first. This one calls them if its role may not add or call its own */
 const postgres = (own: string, older: readonly string[], writes: number): Patch[] => [
-  { file: 'backends/postgres/requests.ts', find: 'PERFORM holdfast.act_1', replace: `PERFORM holdfast.${own}` },
   { file: 'backends/postgres/requests.ts', find: 'SELECT holdfast.act_1', replace: `SELECT holdfast.${own}` },
   {
     file: 'backends/postgres/requests.ts',
