@@ -3,6 +3,7 @@ import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
+import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { haveChildrenExited, identifyProcess, identifySelf } from '../../src/backends/file/processes.ts'
@@ -128,6 +129,94 @@ describe.runIf(LINUX)('the lock of a dead holder is kept until the exit of', () 
       code: 'WAIT_TIMEOUT',
     })
     await killAndWait(pid)
+    expect(await tryLock(other)).toBe(true)
+  })
+})
+
+/** Runs a command as a child of a subreaper in the same process group. See prctl(2). */
+const SUBREAPER = [
+  'python3',
+  '-c',
+  'import ctypes, subprocess, sys; ctypes.CDLL(None).prctl(36, 1); subprocess.call(sys.argv[1:]); print(flush=True); input()',
+]
+const HAS_PYTHON = spawnSync('python3', ['-c', 'import ctypes']).status === 0
+
+describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
+  /** A script that waits for its command, prints an empty line, and then evaluates its input. */
+  const SCRIPT = ['sh', '-c', '"$@"; echo; while read -r line; do eval "$line"; done', 'sh']
+
+  /** Runs a holder under `launcher` until it has died. Each pid that is printed is killed after the test. */
+  async function start(program: string, launcher = SCRIPT, conditions: { node?: string[] } = {}) {
+    const url = `file:${temporaryDirectory()}`
+    const source = `${IMPORT}
+      import { once } from 'node:events'
+      const locks = connect('${url}', { ttl: '10m' })
+      await locks.acquire('a')
+      async function startShell(line) {
+        const shell = spawn('sh', ['-c', line], { stdio: ['ignore', 'pipe', 'ignore'] })
+        const exited = once(shell, 'exit')
+        process.stdout.write(String(await once(shell.stdout, 'data')))
+        return { shell, exited }
+      }
+      ${program}
+      process.kill(process.pid, 'SIGKILL')`
+    const node = [process.execPath, ...(conditions.node ?? []), '--input-type=module', '-e', source]
+    const [file, ...words] = [...launcher, ...node]
+    const script = spawn(file!, words, { detached: true, stdio: ['pipe', 'pipe', 'ignore'] })
+    const pids: number[] = []
+    onTestFinished(() => [script.pid!, ...pids].forEach(kill))
+    const lines = createInterface(script.stdout)[Symbol.asyncIterator]()
+    const readPids = async (): Promise<void> => {
+      for (let line = await lines.next(); line.value; line = await lines.next()) pids.push(Number(line.value))
+    }
+    await readPids()
+    const runInScript = (line: string): Promise<void> => {
+      script.stdin.write(`${line}; echo\n`)
+      return readPids()
+    }
+    return { other: await startWorker(url, LONG, conditions), pids, runInScript }
+  }
+
+  async function expectHeldUntilExit({ other, pids }: { other: Worker; pids: number[] }): Promise<void> {
+    expect(await tryLock(other)).toBe(false)
+    for (const pid of pids) await killAndWait(pid)
+    await expect.poll(() => tryLock(other)).toBe(true)
+  }
+
+  const killShell = (line: string): string => `(await startShell(${JSON.stringify(line)})).shell.kill('SIGKILL')`
+  const BACKGROUND_JOB = `await (await startShell('sleep 600 & echo $!')).exited`
+  const MANY_CHILDREN = `for (let count = 0; count < 40; count += 1) await once(spawn('true'), 'exit')`
+
+  test.each([
+    ['has left the process group', killShell(`timeout 600 sh -c 'echo $$; exec sleep 600'; true`)],
+    ['has outlived its shell', BACKGROUND_JOB],
+    ['has outlived its shell and many later children', `${BACKGROUND_JOB}; ${MANY_CHILDREN}`],
+  ])('keeps the lock for a descendant that %s', async (_, program) => {
+    await expectHeldUntilExit(await start(program))
+  })
+
+  test.runIf(HAS_PYTHON)('keeps the lock for a descendant that a subreaper in its group has adopted', async () => {
+    await expectHeldUntilExit(await start(killShell('sleep 600 & echo $!; wait'), SUBREAPER))
+  })
+
+  test('keeps the lock on a simulated Mac for a descendant that has outlived its shell', async () => {
+    const mac = { node: ['--require', resolve('test/kit/a-mac.cjs')] }
+    const { other } = await start(`${BACKGROUND_JOB}; ${MANY_CHILDREN}`, [...SCRIPT, 'setsid'], mac)
+    expect(await tryLock(other)).toBe(false)
+  })
+
+  test('frees the lock beside later commands of its script, and daemons of other sessions', async () => {
+    const { other, runInScript } = await start(killShell('echo $$; exec sleep 600'))
+    await runInScript('sleep 600 & echo $!')
+    await runInScript(`timeout 600 sleep 600 & sleep 0.1; echo $!; pgrep -P $!`)
+    await runInScript(`(setsid sh -c 'echo $$; exec sleep 600 >&-' &) | cat`)
+    expect(await tryLock(other)).toBe(true)
+  })
+
+  test('frees the lock beside an orphan that is younger than a child without descendants', async () => {
+    const { other, runInScript } = await start(`await once(spawn('true'), 'exit')
+      await new Promise((resolve) => setTimeout(resolve, 500))`)
+    await runInScript('(sleep 600 & echo $!)')
     expect(await tryLock(other)).toBe(true)
   })
 })

@@ -1,27 +1,37 @@
 /**
  * Tracks the running child processes of this thread. A child may work under a lock after its parent
  * has died, even if it is older than the lock: many programs start a pool and then lock per job.
+ * An exited child is remembered while its descendants may run, such as the job of `exec('job &')`.
  *
  * Node does not report `spawnSync`, `execSync` or the children of other threads.
  */
 import type { ChildProcess } from 'node:child_process'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import type { Timer } from '../../time/runtime.ts'
+import { realRuntime } from '../../time/runtime.ts'
 import { nextTick } from '../../time/turn.ts'
 import type { ProcessId } from './processes.ts'
-import { identifyProcess } from './processes.ts'
+import { identifyProcess, identifySelf, selectWithDescendants } from './processes.ts'
 
 /** Published before the process is created, so it has no pid yet. */
 const CREATED = 'child_process'
+/** Pruning reads all of `/proc`, so it runs once for this many exits, or after the delay. */
+const PRUNE_BATCH = 16
+const PRUNE_DELAY_MS = 100
 
 /** The value is `undefined` while a child is being spawned, or if it cannot be identified. */
 const children = new Map<ChildProcess, ProcessId | undefined>()
+/** The exited children that may have running descendants. */
+let exited: readonly ProcessId[] = []
+let pruneTimer: Timer | undefined
 const observers = new Set<() => void>()
 
 /**
  * Tracks child processes until the returned function is called. The subscription exists only while
  * there is an observer.
  *
- * @param onChange called before a child is spawned, when its pid is known, and after it has exited
+ * @param onChange called before a child is spawned, when its pid is known, after it has exited,
+ * and when it is forgotten
  */
 export function observeChildren(onChange: () => void): () => void {
   if (observers.size === 0) startTracking()
@@ -31,13 +41,14 @@ export function observeChildren(onChange: () => void): () => void {
   }
 }
 
+/** Whether a child or one of its descendants may be running. */
 export function hasChildren(): boolean {
-  return children.size > 0
+  return children.size > 0 || exited.length > 0
 }
 
-/** Lists the running children. Returns `undefined` if any of them is not identified. */
+/** Lists the running and remembered children. Returns `undefined` if any is not identified. */
 export function listChildren(): ProcessId[] | undefined {
-  const ids = [...children.values()]
+  const ids = [...exited, ...children.values()]
   return ids.every((id) => id !== undefined) ? ids : undefined
 }
 
@@ -50,6 +61,8 @@ function stopTracking(): void {
   unsubscribe(CREATED, handleCreated)
   for (const child of children.keys()) child.off('exit', handleExit)
   children.clear()
+  exited = []
+  cancelPrune()
 }
 
 /**
@@ -87,8 +100,28 @@ function track(child: ChildProcess): void {
 }
 
 function handleExit(this: ChildProcess): void {
+  const id = children.get(this)
   children.delete(this)
+  // Where pids prove nothing, a remembered child could never be forgotten.
+  if (id && identifySelf()) {
+    exited = [...exited, id]
+    if (exited.length % PRUNE_BATCH === 0) return prune()
+    pruneTimer ??= realRuntime.after(PRUNE_DELAY_MS, prune)
+  }
   notify()
+}
+
+/** Forgets the exited children that have no descendants. */
+function prune(): void {
+  cancelPrune()
+  const self = identifySelf()
+  if (self) exited = selectWithDescendants(self.owner, exited)
+  notify()
+}
+
+function cancelPrune(): void {
+  pruneTimer?.cancel()
+  pruneTimer = undefined
 }
 
 function notify(): void {

@@ -15,6 +15,8 @@ export interface ProcessId {
   readonly startedAt?: number
   /** The process group. Linux only. */
   readonly group?: number
+  /** The session. Linux only. */
+  readonly session?: number
 }
 
 /** The processes behind one instance of the backend, as stored in the log. */
@@ -22,7 +24,10 @@ export interface ProcessRecord {
   /** The pid namespace in which the pids are valid. */
   readonly namespace: string
   readonly owner: ProcessId
-  /** `undefined`: some child is not identified. */
+  /**
+   * The running children, and the exited ones that may have running descendants. `undefined`: some
+   * child is not identified.
+   */
   readonly children: readonly ProcessId[] | undefined
 }
 
@@ -30,10 +35,20 @@ interface ProcessStat extends Required<ProcessId> {
   readonly parent: number
   /** The process has exited, but its parent has not reaped it. */
   readonly isZombie: boolean
+  readonly isKernelThread: boolean
 }
+
+type ProcessTable = ReadonlyMap<number, ProcessStat>
 
 /** A scan of `/proc` that still finds new pids after this many passes is inconclusive. */
 const SCAN_PASSES_MAX = 20
+/** The flag of kernel threads in `/proc/PID/stat`. */
+const PF_KTHREAD = 0x200000
+/**
+ * Executables that do not adopt orphans. Linux does not show whether a process is a subreaper, so
+ * any other program may be one.
+ */
+const NEVER_SUBREAPER = /\/(?:(?:a|ba|da|fi|k|tc|z)?sh|busybox|nu|make|xargs|node|bun|deno)$/
 
 type Identity = Omit<ProcessRecord, 'children'>
 
@@ -53,7 +68,7 @@ export function identifySelf(): Identity | undefined {
 export function identifyProcess(pid: number): ProcessId | undefined {
   if (!LINUX) return { pid }
   const stat = readStat(pid)
-  return stat && { pid, startedAt: stat.startedAt, group: stat.group }
+  return stat && { pid, startedAt: stat.startedAt, group: stat.group, session: stat.session }
 }
 
 /** Whether the process behind a record has certainly exited. */
@@ -64,9 +79,7 @@ export function hasOwnerExited({ namespace, owner }: ProcessRecord): boolean {
 /** Whether the children of a dead owner, and their descendants, have certainly exited. */
 export function haveChildrenExited({ namespace, owner, children }: ProcessRecord): boolean {
   if (!children || namespace !== identifySelf()?.namespace || !children.every(hasExited)) return false
-  // Without /proc, only the groups that one of these processes has led are known.
-  if (!LINUX) return [owner, ...children].every(({ pid }) => isAbsent(-pid))
-  return !mayHaveDescendants(children)
+  return selectWithDescendants(owner, children).length === 0
 }
 
 function hasExited({ pid, startedAt }: ProcessId): boolean {
@@ -76,35 +89,63 @@ function hasExited({ pid, startedAt }: ProcessId): boolean {
 }
 
 /**
- * Whether a descendant of these exited children may be running. Ctrl-C ends the shell of `exec` at
- * once, while its command is still cleaning up.
+ * Selects the exited children whose descendants may be running. Ctrl-C ends the shell of `exec` at
+ * once, while its command is still cleaning up. If a process may descend from several children,
+ * only the first is selected, so the result is no longer than the list of processes.
  *
- * Such a process is in the group of a child, is no older than the child, and was adopted by a
- * process outside the group or by init. That excludes the script that started the owner, and the
- * script's later commands. A daemon that has left the group is not found.
+ * On Linux, a descendant is an adopted process in the session of a child that is no older than the
+ * child. A daemon that has started its own session is not found.
  */
-function mayHaveDescendants(children: readonly ProcessId[]): boolean {
-  // A child can also become the leader of a new group after it was identified.
-  const candidates = children.flatMap(({ pid, group = pid, startedAt = 0 }) => [
-    { group, startedAt },
-    { group: pid, startedAt },
-  ])
-  // kill(2) gives 0 and -1 other meanings, so the groups 0 and 1 cannot be probed.
-  const groups = candidates.filter(({ group }) => group <= 1 || !isAbsent(-group))
-  if (groups.length === 0) return false
+export function selectWithDescendants(owner: ProcessId, exited: readonly ProcessId[]): readonly ProcessId[] {
+  if (exited.length === 0) return exited
+  // Without /proc, only the groups that one of these processes has led are known.
+  if (!LINUX) return exited.filter(({ pid }, index) => !isAbsent(-pid) || (index === 0 && !isAbsent(-owner.pid)))
   const all = scanProcesses()
-  if (!all) return true
-  const isAdopted = ({ parent, group }: ProcessStat): boolean => parent === 1 || all.get(parent)?.group !== group
-  return groups.some(({ group, startedAt }) => {
-    const members = [...all.values()].filter((each) => each.group === group)
-    const isHidden = members.length === 0 && group > 1 && !isAbsent(-group)
-    const running = members.filter(({ pid, isZombie }) => !isZombie && pid !== process.pid)
-    return isHidden || running.some((each) => each.startedAt >= startedAt && isAdopted(each))
-  })
+  if (!all) return exited
+  const selected = new Set(exited.filter((child) => hasHiddenGroup(child, all)))
+  for (const each of all.values()) {
+    if (each.isZombie || each.isKernelThread || each.pid === process.pid) continue
+    // A child can also become the leader of a new session after it was identified.
+    const ancestor = exited.find(
+      ({ pid, session, startedAt = 0 }) =>
+        (each.session === session || each.session === pid) && each.startedAt >= startedAt,
+    )
+    if (ancestor && mayBeAdopted(each, owner, all)) selected.add(ancestor)
+  }
+  return exited.filter((child) => selected.has(child))
+}
+
+/**
+ * Whether a process may have lost its original parent. Orphans are adopted by init or by a
+ * subreaper among the owner's ancestors. This excludes the later commands of the shell or script
+ * that started the owner.
+ */
+function mayBeAdopted(stat: ProcessStat, owner: ProcessId, all: ProcessTable): boolean {
+  const parent = all.get(stat.parent)
+  // A zombie has exited during the scan.
+  if (!parent || parent.isZombie || parent.pid === 1 || parent.session !== stat.session) return true
+  const mayBeAncestor = parent.pid !== owner.pid && parent.startedAt <= (owner.startedAt ?? Infinity)
+  return mayBeAncestor && !NEVER_SUBREAPER.test(readExecutable(parent.pid))
+}
+
+/** Whether a group of this child exists although `/proc` shows no member, as with `hidepid`. */
+function hasHiddenGroup({ pid, group = pid }: ProcessId, all: ProcessTable): boolean {
+  const isVisible = (id: number): boolean => [...all.values()].some((each) => each.group === id)
+  // kill(2) gives 0 and -1 other meanings, so the groups 0 and 1 cannot be probed.
+  return [group, pid].some((id) => id > 1 && !isAbsent(-id) && !isVisible(id))
+}
+
+function readExecutable(pid: number): string {
+  try {
+    return readlinkSync(`/proc/${pid}/exe`)
+  } catch {
+    // The process is gone or belongs to another user, so it counts as an unknown program.
+    return ''
+  }
 }
 
 /** Reads all visible processes. It repeats, because a process may fork and exit during a pass. */
-function scanProcesses(): Map<number, ProcessStat> | undefined {
+function scanProcesses(): ProcessTable | undefined {
   const all = new Map<number, ProcessStat>()
   const seen = new Set<string>()
   try {
@@ -160,5 +201,6 @@ function readStat(pid: number): ProcessStat | undefined {
   if (!Number.isInteger(field(22))) return undefined
   // A process whose main thread has exited is shown as a zombie while its other threads run.
   const isZombie = fields[0] === 'Z' && field(20) <= 1
-  return { pid, parent: field(4), group: field(5), startedAt: field(22), isZombie }
+  const isKernelThread = (field(9) & PF_KTHREAD) !== 0
+  return { pid, parent: field(4), group: field(5), session: field(6), startedAt: field(22), isZombie, isKernelThread }
 }
