@@ -229,6 +229,16 @@ test('a child that is spawned just before its parent exits keeps the lock', asyn
   expect(await tryLock(await startWorker(url, LONG))).toBe(false)
 })
 
+test('a child that is spawned after close() keeps a lock that was not released', async () => {
+  const url = `file:${temporaryDirectory()}`
+  await runHolder(`const locks = connect('${url}', { ttl: '10m', grace: '10ms' })
+    await new Promise((entered) => void locks.run('a', () => new Promise(() => entered())).catch(() => {}))
+    await locks.close()
+    console.log(String(spawn('sleep', ['600'], { stdio: 'ignore' }).pid))
+    process.kill(process.pid, 'SIGKILL')`)
+  expect(await tryLock(await startWorker(url, LONG))).toBe(false)
+})
+
 test.runIf(HAS_PID_NAMESPACES).each([
   ['its own /proc', PID_NAMESPACE],
   ['the outer /proc', PID_NAMESPACE.slice(0, -1)],

@@ -358,7 +358,16 @@ export class OtherProcesses {
   #judge(error: Error, instance: string): Liveness {
     const isOpen = WINDOWS ? undefined : isPipeOpen(this.#pipePath(instance))
     if (isOpen === true) return 'alive'
-    return isOpen === false || provesDeath(error, instance) || this.#events.hasExited(instance) ? 'dead' : 'unknown'
+    return isOpen === false || provesDeath(error, instance) || this.#hasExitedOpen(instance) ? 'dead' : 'unknown'
+  }
+
+  /**
+   * Whether the process of an instance has exited without closing it. `close()` removes the socket
+   * file and stops tracking children, so the record of a closed instance may lack a running child.
+   * The file is checked last, because the process may close and exit between the two checks.
+   */
+  #hasExitedOpen(instance: string): boolean {
+    return this.#events.hasExited(instance) && existsSync(join(this.#directory, instance))
   }
 
   #path(instance: string): string {
