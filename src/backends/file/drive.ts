@@ -40,7 +40,10 @@ import type { Version, VersionFile } from './drive-version.ts'
 import { decodeVersion, encodeVersion } from './drive-version.ts'
 import { fileError } from './errors.ts'
 
-/** A holder reads its queue once a second. It gets this long to restore an erased version. */
+/**
+ * How long a holder gets to restore an erased version. A client reads ten of its queues a second,
+ * so one with more locks may miss this, and loses the lock as after any other data loss.
+ */
 const RESTORE_GRACE_MS = 2000
 /** A temporary file that is older than this belongs to a writer that has died. */
 const TEMPORARY_AGE_MS = 600_000
