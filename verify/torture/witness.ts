@@ -124,13 +124,15 @@ export class Witness {
       id,
       lease,
       check: () => {
+        // Read first, because the process may be paused right after a successful check.
+        const checkedAt = machineNow()
         try {
           lease.assertHeld()
         } catch (error) {
           lost('check', error as LeaseLostError)
           throw error
         }
-        for (const { hold } of parts) this.note({ kind: 'checked', hold })
+        for (const { hold } of parts) this.note({ kind: 'checked', hold }, checkedAt)
       },
       release: async () => {
         isOver()
