@@ -107,7 +107,11 @@ export default defineConfig([
     },
   },
   // It starts beside every command, and needs little.
-  { ...common, input: { guardian: 'src/cli/hold/guardian.ts' }, output: { ...output, format: 'cjs', dir: 'dist/bin' } },
+  {
+    ...common,
+    input: { watchdog: 'src/cli/supervisor/watchdog.ts' },
+    output: { ...output, format: 'cjs', dir: 'dist/bin' },
+  },
   {
     ...common,
     plugins: [files],

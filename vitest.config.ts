@@ -8,7 +8,11 @@ import { BaseSequencer } from 'vitest/node'
 const startsProcesses = 'test/**/*.proc.test.ts'
 
 /** The process tests of `npm test`: they need no server, no root and no system package, and take seconds. */
-const quick = ['test/package.proc.test.ts', 'test/core/alive.proc.test.ts', 'test/file/rotation.proc.test.ts']
+const quick = [
+  'test/compatibility/package.proc.test.ts',
+  'test/core/process-liveness.proc.test.ts',
+  'test/backends/file/rotation.proc.test.ts',
+]
 /** The suite that every backend passes, with a real server. */
 const conformance = ['redis', 'etcd'].map((name) => ({ name, include: [`test/conformance/${name}.proc.test.ts`] }))
 
@@ -17,25 +21,25 @@ const conformance = ['redis', 'etcd'].map((name) => ({ name, include: [`test/con
  * spaced out, so that they rarely overlap.
  */
 const slowFiles = [
-  'proof/faults',
-  'recipes/nights',
-  'redis/replicas',
-  'proof/proxies',
+  'verify/faults',
+  'recipes/scheduled-job',
+  'backends/redis/replicas',
+  'verify/proxies',
   'docs/site',
   'recipes/frameworks',
-  'upgrade/upgrade',
+  'compatibility/upgrade/upgrade',
   'core/exit',
   'simulation/mutants',
-  'proof/command',
-  'register/mongodb',
-  'cli/guardian',
+  'verify/command',
+  'backends/mongodb/server',
+  'cli/watchdog',
   'conformance/postgres',
   'ui/page',
   'conformance/mongodb',
-  'tidying',
-  'types',
-  'outages',
-  'waiting',
+  'backends/external-deletion',
+  'compatibility/types',
+  'backends/outages',
+  'observability/slow-acquire',
 ].map((name) => `/test/${name}.proc.test.ts`)
 
 /** Starts slow files first, so that no worker idles at the end. Vitest would go by file size. */
@@ -50,7 +54,7 @@ class LongestFirst extends BaseSequencer {
 }
 
 const common = {
-  setupFiles: 'test/kit/seed.ts',
+  setupFiles: 'test/helpers/seed.ts',
   // The default is one second, in which a busy machine may not answer once.
   expect: { poll: { timeout: 30_000 } },
 } as const
@@ -73,7 +77,7 @@ const project = (name: string, include: readonly string[], exclude: readonly str
 export default defineConfig({
   test: {
     sequence: { sequencer: LongestFirst },
-    reporters: ['default', './test/kit/closing-line.ts'],
+    reporters: ['default', './test/helpers/closing-line.ts'],
     projects: [
       {
         test: {

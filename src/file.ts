@@ -12,11 +12,12 @@
 import { inFiles } from './backends/file/index.ts'
 import { parseFileUrl } from './backends/file/url.ts'
 import type { Locks } from './locks.ts'
-import { ArgumentTypeError, describe } from './problems.ts'
-import type { ConnectOptions } from './settings.ts'
-import { checkOptions, locksOn } from './settings.ts'
+import { ArgumentTypeError } from './errors.ts'
+import { describe } from './util/format.ts'
+import type { ConnectOptions } from './config.ts'
+import { checkOptions, locksOn } from './config.ts'
 
-export * from './core/errors.ts'
+export * from './errors.ts'
 
 /** As `connect` of `holdfast`, with the same locks. It only takes a `file:` URL. */
 export function connect(url: string, options: Omit<ConnectOptions, 'replicas'> = {}): Locks {

@@ -30,6 +30,7 @@ import { delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { SERVERS, describeServers, installCurrentServers, installServer } from './servers.mjs'
 
+const faultTests = ['test/verify/command', 'test/verify/faults', 'test/verify/proxies']
 const root = fileURLToPath(new URL('..', import.meta.url))
 const nodes = join(root, 'tools/nodes')
 const memory = join(root, '.matrix.json')
@@ -39,17 +40,17 @@ const binary = (name) => join(nodes, 'node_modules', name, 'bin/node')
 /** The tests that compare thousands of random cases with a rule, or with another implementation. */
 const randomTests = [
   'test/cli/secrets',
-  'test/core/clock',
-  'test/core/duration',
-  'test/etcd/proto',
-  'test/file/differential',
-  'test/guards/mariadb',
-  'test/guards/postgres',
-  'test/guards/redis',
-  'test/guards/sql',
-  'test/postgres/function',
-  'test/queue',
-  'test/redis/script',
+  'test/runtime/lease-clock',
+  'test/util/duration',
+  'test/backends/etcd/proto',
+  'test/backends/file/differential',
+  'test/fencing/mariadb',
+  'test/fencing/postgres',
+  'test/fencing/redis',
+  'test/fencing/sql',
+  'test/backends/postgres/function',
+  'test/backends/engine',
+  'test/backends/redis/script',
   'test/verify/checkers',
   'test/verify/porcupine',
 ]
@@ -58,14 +59,18 @@ const faults = [
   ...clients.map((client) => ({
     name: `faults: a client of ${client}`,
     env: { HOLDFAST_REDIS_CLIENT: client },
-    files: ['test/proof/faults'],
+    files: ['test/verify/faults'],
   })),
   {
     name: 'faults: ten times as long',
     env: { HOLDFAST_LONG: '1' },
-    files: ['test/proof/faults', 'test/file/rotation'],
+    files: ['test/verify/faults', 'test/backends/file/rotation'],
   },
-  { name: 'upgrade: beside the last release and the next one', env: { HOLDFAST_LONG: '1' }, files: ['test/upgrade'] },
+  {
+    name: 'upgrade: beside the last release and the next one',
+    env: { HOLDFAST_LONG: '1' },
+    files: ['test/compatibility/upgrade'],
+  },
   { name: 'simulation: every planted mistake', env: { HOLDFAST_LONG: '1' }, files: ['test/simulation/mutants'] },
   ...Array.from({ length: 10 }, (_, index) => ({
     name: `random cases, ${index + 1} of 10`,
@@ -82,7 +87,13 @@ const loaders = {
   name: 'loaders',
   node: () => process.execPath,
   env: {},
-  files: ['test/loaders', 'test/migrators', 'test/guards/orms', 'test/runtimes', 'test/windows'],
+  files: [
+    'test/compatibility/loaders',
+    'test/compatibility/migrators',
+    'test/fencing/orms',
+    'test/compatibility/runtimes',
+    'test/compatibility/windows',
+  ],
 }
 
 /** Each test installs the package, a client and a framework from npm. */
@@ -90,30 +101,35 @@ const installed = {
   name: 'installed: in empty folders, with older clients',
   node: () => process.execPath,
   env: {},
-  files: ['test/installed'],
+  files: ['test/compatibility/installed'],
 }
 
 const verify = {
   name: 'verify: every backend, with Porcupine',
   node: () => process.execPath,
   env: {},
-  files: ['test/proof', 'test/verify/porcupine'],
+  files: [...faultTests, 'test/verify/porcupine'],
 }
 
 /** The tests of each backend, by the variable that selects its server. */
 const backendTests = {
-  REDIS_SERVER: ['test/conformance/redis', 'test/redis', 'test/guards/redis'],
-  ETCD: ['test/conformance/etcd', 'test/etcd', 'test/proof'],
-  POSTGRES: ['test/conformance/postgres', 'test/postgres', 'test/guards/postgres'],
-  MONGOD: ['test/conformance/mongodb', 'test/register/mongodb', 'test/register/rights'],
-  MYSQLD: ['test/conformance/mysql', 'test/register/mysql', 'test/guards/mariadb', 'test/register/rights'],
+  REDIS_SERVER: ['test/conformance/redis', 'test/backends/redis', 'test/fencing/redis'],
+  ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...faultTests],
+  POSTGRES: ['test/conformance/postgres', 'test/backends/postgres', 'test/fencing/postgres'],
+  MONGOD: ['test/conformance/mongodb', 'test/backends/mongodb/server', 'test/backends/mysql/permissions'],
+  MYSQLD: [
+    'test/conformance/mysql',
+    'test/backends/mysql/server',
+    'test/fencing/mariadb',
+    'test/backends/mysql/permissions',
+  ],
 }
 
 const serverRows = Object.entries(SERVERS).map(([server, { variable }]) => ({
   name: `server: ${server}`,
   env: {},
   // The build of MySQL 5.7 has no TLS, which the tests of permissions need.
-  files: backendTests[variable].filter((file) => server !== 'mysql-5.7' || file !== 'test/register/rights'),
+  files: backendTests[variable].filter((file) => server !== 'mysql-5.7' || file !== 'test/backends/mysql/permissions'),
   server,
 }))
 

@@ -1,4 +1,4 @@
-/** The part of servers.mjs that test/kit uses. */
+/** The part of servers.mjs that test/helpers uses. */
 
 export function findServer(variable: 'REDIS_SERVER' | 'ETCD'): string
 export function findServer(variable: 'POSTGRES' | 'MONGOD' | 'MYSQLD', env?: NodeJS.ProcessEnv): string | undefined

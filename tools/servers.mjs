@@ -4,7 +4,7 @@
  *   node tools/servers.mjs                installs the current servers, which tests then use by default
  *   node tools/servers.mjs postgres-12    installs one server of `SERVERS`, and prints its path
  *
- *   POSTGRES=$(node tools/servers.mjs postgres-12) npx vitest run test/postgres
+ *   POSTGRES=$(node tools/servers.mjs postgres-12) npx vitest run test/backends/postgres
  *
  * This is JavaScript because tools/test.mjs also runs on Node.js versions that cannot strip types.
  */

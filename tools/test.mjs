@@ -16,7 +16,7 @@ import { fileURLToPath } from 'node:url'
 import { describeServers, findServer, installCurrentServers, versionOf } from './servers.mjs'
 
 const vitest = fileURLToPath(new URL('../node_modules/vitest/vitest.mjs', import.meta.url))
-/** The last line of a run, printed by test/kit/closing-line.ts. */
+/** The last line of a run, printed by test/helpers/closing-line.ts. */
 const CLOSING = /^(\d+) passed, \d+ failed$/
 const FAILURE = 'FAILED '
 

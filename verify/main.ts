@@ -20,10 +20,10 @@ import type { Ear } from './torture/telling.ts'
 import { EXIT_CODES, conclusionOf, tellTo } from './torture/telling.ts'
 import type { AnyArena, Planned } from './torture/verify.ts'
 import { verify } from './torture/verify.ts'
-import { textOf } from './arenas/here.ts'
-import { isMissing } from './arenas/databases.ts'
-import { ARENAS } from './arenas/index.ts'
-import { wordsOf } from '../test/kit/words.ts'
+import { textOf } from './environments/here.ts'
+import { isMissing } from './environments/databases.ts'
+import { ARENAS } from './environments/index.ts'
+import { wordsOf } from '../test/helpers/args.ts'
 
 const WORKER = resolve('verify/dist/worker.js')
 

@@ -43,9 +43,9 @@ jobs:
       matrix:
         include:
           - os: macos-latest
-            tests: test/file test/conformance/file.test.ts test/recipes/one-machine.proc.test.ts
+            tests: test/backends/file test/conformance/file.test.ts test/recipes/one-machine.proc.test.ts
           - os: windows-latest
-            tests: test/windows.proc.test.ts test/conformance/file.test.ts
+            tests: test/compatibility/windows.proc.test.ts test/conformance/file.test.ts
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     steps:

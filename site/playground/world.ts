@@ -3,13 +3,13 @@
  * users install, and `SET key NX PX`, as many people write it. An accident of a worker happens under both.
  */
 import { memory } from '../../src/backends/memory/index.ts'
-import { Session } from '../../src/core/session.ts'
-import { decodeWho } from '../../src/core/who.ts'
+import { Session } from '../../src/core/client-context.ts'
+import { decodeWho } from '../../src/core/owner-info.ts'
 import { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
-import type { Bar } from '../../src/ui/data.ts'
-import { faulty } from '../../test/kit/faults.ts'
+import type { Bar } from '../../src/ui/api-types.ts'
+import { faulty } from '../../test/helpers/faults.ts'
 
 /** A lease lasts six seconds without a renewal. The real default is 30 seconds, and no visitor waits for that. */
 const TTL_MS = 6000

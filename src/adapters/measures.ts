@@ -1,6 +1,6 @@
 /** Turns the events of this process into measurements. `otel.ts` and `prometheus.ts` pass them on to their libraries. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import { checkFunction, checkKnown } from '../core/request.ts'
+import { checkFunction, checkKnown } from '../util/validate.ts'
 import type { About, HoldfastEvents } from '../core/events.ts'
 import { acquisitions } from '../core/events.ts'
 

@@ -1,7 +1,7 @@
 /** Metrics for Prometheus, through `prom-client`. */
 import type { Registry } from 'prom-client'
 import { Counter, Gauge, Histogram, register as usual } from 'prom-client'
-import { checkObject } from '../problems.ts'
+import { checkObject } from '../util/validate.ts'
 import type { MeasureOptions } from './measures.ts'
 import { measure, metersOf } from './measures.ts'
 

@@ -1,6 +1,6 @@
 /** Exit codes, and how the program ends: with a code or by a signal. */
 import { constants } from 'node:os'
-import { codeOf } from '../problems.ts'
+import { codeOf } from '../util/error-info.ts'
 
 export const EXIT = {
   usage: 64,

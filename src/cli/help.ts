@@ -1,8 +1,8 @@
 /** Formats the text of --help. */
-import type { CliCommand, Options } from './command.ts'
-import { flagOf } from './command.ts'
+import type { CliCommand, Options } from './args.ts'
+import { flagOf } from './args.ts'
 import { EXITS } from './exit.ts'
-import { columns, wrapped } from './text.ts'
+import { columns, wrapped } from './terminal.ts'
 
 /** The width of the help, in columns. */
 const WIDTH = 79

@@ -1,13 +1,13 @@
 /** The command line of holdfast: finds the command that was typed. */
 import { readFileSync } from 'node:fs'
-import { didYouMean } from '../core/text.ts'
-import { parse } from './command.ts'
+import { didYouMean } from '../util/format.ts'
+import { parse } from './args.ts'
 import type { Ending } from './exit.ts'
 import { usageError } from './exit.ts'
 import { programHelp } from './help.ts'
 import { runCommand, runProgram } from './program.ts'
-import { COMMANDS, PROGRAM } from './table.ts'
-import { print, typed } from './text.ts'
+import { COMMANDS, PROGRAM } from './commands/index.ts'
+import { print, typed } from './terminal.ts'
 
 void runProgram(dispatch)
 

@@ -1,13 +1,13 @@
 /** Starts a command and ends the process. An error becomes a line for people and an exit code for scripts. */
-import { clean } from '../core/text.ts'
-import { messageOf } from '../problems.ts'
-import type { CliCommand } from './command.ts'
-import { parse } from './command.ts'
+import { clean } from '../util/format.ts'
+import { messageOf } from '../util/error-info.ts'
+import type { CliCommand } from './args.ts'
+import { parse } from './args.ts'
 import type { Ending } from './exit.ts'
 import { EXIT, ExitError, end, exitCodeOf, usageError } from './exit.ts'
 import { commandHelp, usageOf } from './help.ts'
-import { print, typed } from './text.ts'
-import { say, speak } from './voice.ts'
+import { print, typed } from './terminal.ts'
+import { say, speak } from './output.ts'
 
 /** Carries out the arguments of this process, then ends it. */
 export async function runProgram(carryOut: (args: readonly string[]) => Promise<Ending>): Promise<void> {

@@ -2,18 +2,18 @@
  * The waiting loop for all backends.
  *
  * A caller joins the queue. If the lock is free, this one request is enough. Each attempt has its own owner token: when a place is lost, or
- * the outcome of a join stays unknown, the next attempt gets a new token. Before that, `batcher.ts` may have sent the join once more with
+ * the outcome of a join stays unknown, the next attempt gets a new token. Before that, `dispatcher.ts` may have sent the join once more with
  * the old one.
  */
-import { codeOf } from '../problems.ts'
-import { Attempt } from './attempt.ts'
-import type { OwnEntry } from './entry.ts'
+import { codeOf } from '../util/error-info.ts'
+import { Attempt } from './acquire-attempt.ts'
+import type { OwnEntry } from './held-lock.ts'
 import { emit } from './events.ts'
-import type { Request } from './request.ts'
-import type { Session } from './session.ts'
-import { Wait } from './wait.ts'
-import type { Caller } from './waiting.ts'
-import type { Who } from './who.ts'
+import type { Request } from './options.ts'
+import type { Session } from './client-context.ts'
+import { Wait } from './acquire-retry.ts'
+import type { Caller } from '../observability/slow-acquire.ts'
+import type { Who } from './owner-info.ts'
 
 /**
  * Wait in the queue until the lock is granted.

@@ -11,11 +11,9 @@
  */
 import type { Channel, TracingChannel } from 'node:diagnostics_channel'
 import { channel, tracingChannel } from 'node:diagnostics_channel'
-import type { LossReason } from './errors.ts'
-import { jsonable } from './json.ts'
-import type { Inspected } from './look.ts'
-
-export { warn, warnSync } from '../problems.ts'
+import type { LossReason } from '../errors.ts'
+import { jsonable } from '../util/json.ts'
+import type { Inspected } from '../admin/inspect.ts'
 
 export interface About {
   readonly name: string

@@ -1,10 +1,10 @@
 /** Implements the option `handleSignals`: closes clients on a signal, and then raises it again. */
 import { constants } from 'node:os'
 import { inspect } from 'node:util'
-import { codeOf } from '../problems.ts'
-import { onBeforeExit } from '../time/before-exit.ts'
-import { pause, realRuntime } from '../time/runtime.ts'
-import { nextTick, nextTurn } from '../time/turn.ts'
+import { codeOf } from '../util/error-info.ts'
+import { onBeforeExit } from '../runtime/before-exit.ts'
+import { pause, realRuntime } from '../runtime/runtime.ts'
+import { nextTick, nextTurn } from '../runtime/next-tick.ts'
 
 /** Ctrl-C, a service manager, and nodemon. */
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGUSR2'] as const

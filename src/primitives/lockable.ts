@@ -1,12 +1,12 @@
 /** `run`, `acquire` and `tryAcquire`: the three ways to hold something, the same for every primitive. */
-import { holding } from '../core/context.ts'
-import { HeldError } from '../core/errors.ts'
-import { warn } from '../core/events.ts'
-import type { AnyLease, Lease, InternalLease } from '../core/lease.ts'
-import type { AcquireOptions, Defaults } from '../core/request.ts'
-import { checkFunction } from '../core/request.ts'
-import type { Session } from '../core/session.ts'
-import { ArgumentTypeError, checkObject, codeOf, messageOf } from '../problems.ts'
+import { holding } from './lock-context.ts'
+import { ArgumentTypeError, HeldError } from '../errors.ts'
+import { warn } from '../util/warnings.ts'
+import type { AnyLease, InternalLease, Lease } from '../core/lease.ts'
+import type { AcquireOptions, Defaults } from '../core/options.ts'
+import { checkFunction, checkObject } from '../util/validate.ts'
+import type { Session } from '../core/client-context.ts'
+import { codeOf, messageOf } from '../util/error-info.ts'
 
 /** Every primitive is made from a scope: the session, and the defaults for options. */
 export interface Scope {

@@ -1,10 +1,10 @@
 /** Mutexes and read-write locks. */
 import type { HeldLease } from '../core/lease.ts'
-import type { AcquireOptions, Shape } from '../core/request.ts'
-import { EXCLUSIVE, SHARED, requestOf } from '../core/request.ts'
+import type { AcquireOptions, Shape } from '../core/options.ts'
+import { EXCLUSIVE, SHARED, requestOf } from '../core/options.ts'
 import type { Scope, Lockable } from './lockable.ts'
 import { lockable } from './lockable.ts'
-import { obtain } from './obtain.ts'
+import { obtain } from './acquire-in-context.ts'
 
 /** A lock on one name. @param shape default: a mutex */
 export function lockOf(scope: Scope, name: string, shape: Shape = EXCLUSIVE): Lockable<AcquireOptions, HeldLease> {

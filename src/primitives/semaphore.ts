@@ -1,11 +1,12 @@
 /** A semaphore has a number of permits. Its holders take one or more each. */
 import type { HeldLease } from '../core/lease.ts'
-import type { AcquireOptions, Shape } from '../core/request.ts'
-import { OPTIONS, checkName, wholeNumber, requestOf } from '../core/request.ts'
-import type { Scope, Lockable } from './lockable.ts'
+import type { AcquireOptions, Shape } from '../core/options.ts'
+import { OPTIONS, requestOf } from '../core/options.ts'
+import { checkName, wholeNumber } from '../util/validate.ts'
+import type { Lockable, Scope } from './lockable.ts'
 import { lockable } from './lockable.ts'
-import { obtain } from './obtain.ts'
-import { ArgumentRangeError } from '../problems.ts'
+import { obtain } from './acquire-in-context.ts'
+import { ArgumentRangeError } from '../errors.ts'
 
 export interface SemaphoreOptions extends AcquireOptions {
   /** How many permits to take. Default 1. */

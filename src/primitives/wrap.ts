@@ -1,8 +1,8 @@
 /** `wrap` makes a function for a scheduler, which knows nothing about locks. So the function never rejects because of one. */
-import { LeaseLostError } from '../core/errors.ts'
-import { warn, warnSync } from '../core/events.ts'
+import { LeaseLostError } from '../errors.ts'
+import { warn, warnSync } from '../util/warnings.ts'
 import type { Lease } from '../core/lease.ts'
-import { codeOf, messageOf } from '../problems.ts'
+import { codeOf, messageOf } from '../util/error-info.ts'
 import type { Scope } from './lockable.ts'
 import { isStop } from './lockable.ts'
 import type { OnceOptions } from './once.ts'

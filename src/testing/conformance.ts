@@ -4,16 +4,15 @@
  * The tests are plain functions that reject when a promise is broken, so they work with any test runner. Each test uses its own names, so the
  * server may be shared.
  */
-import { checkFunction } from '../core/request.ts'
-import { checkObject } from '../problems.ts'
-import { looking } from './conformance/looking.ts'
-import { joining } from './conformance/joining.ts'
-import { lists } from './conformance/lists.ts'
-import { leaving } from './conformance/leaving.ts'
-import { renewing } from './conformance/renewing.ts'
-import type { Coordinator, Sentences } from './conformance/trial.ts'
-import { Trial } from './conformance/trial.ts'
-import { hinting } from './conformance/hinting.ts'
+import { checkFunction, checkObject } from '../util/validate.ts'
+import { looking } from './conformance/inspect.ts'
+import { joining } from './conformance/acquire.ts'
+import { lists } from './conformance/batches.ts'
+import { leaving } from './conformance/release.ts'
+import { renewing } from './conformance/renew.ts'
+import type { Coordinator, Sentences } from './conformance/harness.ts'
+import { Trial } from './conformance/harness.ts'
+import { hinting } from './conformance/events.ts'
 
 /**
  * The suite for one kind of backend.

@@ -6,7 +6,7 @@
  * repeated.
  */
 import { AsyncResource } from 'node:async_hooks'
-import type { Identity, Runtime, Timer } from '../time/runtime.ts'
+import type { Identity, Runtime, Timer } from '../runtime/runtime.ts'
 
 /** One simulated process. Durations are in the world's milliseconds, unless they go through the `Runtime`. */
 export interface SimulatedRuntime extends Runtime {

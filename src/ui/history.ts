@@ -5,8 +5,9 @@
  * A file can keep it, with one line of JSON for each thing. Before it grows too large, the last half of it is rewritten.
  */
 import { appendFileSync, existsSync, readFileSync, statSync, truncateSync, writeFileSync } from 'node:fs'
-import { ArgumentTypeError, messageOf } from '../problems.ts'
-import type { Past, Unusual } from './data.ts'
+import { ArgumentTypeError } from '../errors.ts'
+import { messageOf } from '../util/error-info.ts'
+import type { Past, Unusual } from './api-types.ts'
 
 export const DAY_MS = 86_400_000
 export const MINUTE_MS = 60_000

@@ -1,13 +1,14 @@
 /** The dashboard as a request handler for your own web server. `holdfast ui` uses it, too. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Http2ServerRequest, Http2ServerResponse } from 'node:http2'
-import { withoutPassword } from '../backends/shared/address.ts'
-import { checkKnown, checkText } from '../core/request.ts'
-import type { QueueKind } from '../core/request.ts'
+import { withoutPassword } from '../backends/shared/parse-url.ts'
+import { checkKnown, checkText } from '../util/validate.ts'
+import type { QueueKind } from '../core/options.ts'
 import type { Locks } from '../locks.ts'
-import { ArgumentTypeError, messageOf } from '../problems.ts'
+import { ArgumentTypeError } from '../errors.ts'
+import { messageOf } from '../util/error-info.ts'
 import { ASSETS } from './assets.ts'
-import { Board } from './board.ts'
+import { Board } from './poller.ts'
 import { ICON } from './icon.ts'
 
 interface UiOptions {

@@ -1,9 +1,9 @@
 /** Describes a lock, its holders and its waiters for the page. */
-import type { Inspected } from '../core/look.ts'
-import { visible } from '../core/text.ts'
-import { isDone, plain, releaseCommand, silenceOf, unrenewedMs, whoText } from '../core/who.ts'
+import type { Inspected } from '../admin/inspect.ts'
+import { visible } from '../util/format.ts'
+import { isDone, plain, releaseCommand, silenceOf, unrenewedMs, whoText } from '../core/owner-info.ts'
 import type { Inspection } from '../locks.ts'
-import type { WatchedLock, Person, State } from './data.ts'
+import type { WatchedLock, Person, State } from './api-types.ts'
 
 /**
  * After a longer gap, nobody knows how a hold ended, or whether somebody waited all the time. With very many names, that is how rarely the board

@@ -1,7 +1,7 @@
 /** Makes the rows of the timeline from the locks and their past. */
-import type { Bar, WatchedLock, Past, Person, LockRow } from './data.ts'
-import { STATES, nameIn } from './data.ts'
-import type { Findings } from './findings.ts'
+import type { Bar, WatchedLock, Past, Person, LockRow } from './api-types.ts'
+import { STATES, nameIn } from './api-types.ts'
+import type { Findings } from './alerts.ts'
 
 /** From this many on, names that begin the same way share a row, and so do problems with the same process. */
 const FOLD_FROM = 5

@@ -2,8 +2,8 @@
 import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import type { Command } from './kit/holdfast.ts'
-import { Place, until } from './kit/holdfast.ts'
+import type { Command } from './helpers/holdfast.ts'
+import { Place, until } from './helpers/holdfast.ts'
 
 /** Writes into the log that it leads, and after SIGTERM that it ends. */
 const LEADS = `trap 'echo "$WHO ends" >> $DIR/log; exit 3' TERM

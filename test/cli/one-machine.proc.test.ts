@@ -1,13 +1,13 @@
 /** A command or a program that names no server says that only this machine takes part, unless one machine is meant. */
 import { resolve } from 'node:path'
 import { expect, test } from 'vitest'
-import { Host } from '../recipes/kit/host.ts'
-import { BIN, Place } from './kit/holdfast.ts'
-import { Terminal, hasTmux } from './kit/terminal.ts'
+import { Host } from '../recipes/helpers/host.ts'
+import { BIN, Place } from './helpers/holdfast.ts'
+import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const ADVICE = 'only this machine takes part'
 /** Gives a program a home directory of its own, and so a store. */
-const ANOTHER_HOST = resolve('test/recipes/kit/another-host.cjs')
+const ANOTHER_HOST = resolve('test/recipes/helpers/another-host.cjs')
 
 test.skipIf(!hasTmux)('on a terminal (needs tmux)', async () => {
   const place = new Place()

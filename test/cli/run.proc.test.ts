@@ -4,8 +4,8 @@ import { chmodSync, chownSync, existsSync, mkdirSync, writeFileSync } from 'node
 import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { randomOf } from '../../verify/torture/random.ts'
-import { SEED } from '../kit/effort.ts'
-import { BIN, Command, Place, runs, until } from './kit/holdfast.ts'
+import { SEED } from '../helpers/effort.ts'
+import { BIN, Command, Place, runs, until } from './helpers/holdfast.ts'
 
 describe('exit codes', () => {
   test('the code of the command is ours, and a signal that killed it kills us', async () => {

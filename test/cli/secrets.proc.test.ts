@@ -2,10 +2,10 @@
 import { inspect } from 'node:util'
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { connect } from '../kit/connect.ts'
-import { forTest } from '../kit/for-test.ts'
-import { RedisServer } from '../kit/redis.ts'
-import { Command } from './kit/holdfast.ts'
+import { connect } from '../helpers/connect.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { RedisServer } from '../helpers/redis.ts'
+import { Command } from './helpers/holdfast.ts'
 
 /** Capital letters that no message contains, and all characters that mean something in a URL. */
 const SIGNS = [...'Q J X ZQ QX @ : / ? # & = % %40 %zz , [ ] \\'.split(' '), ' ', '\n', "'"]

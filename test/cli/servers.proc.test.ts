@@ -1,8 +1,8 @@
 /** `holdfast run` with a server on the network. These tests cover what differs from a local store. */
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import { Proxy } from '../../verify/torture/wire.ts'
-import { RedisServer } from '../kit/redis.ts'
-import { Place } from './kit/holdfast.ts'
+import { RedisServer } from '../helpers/redis.ts'
+import { Place } from './helpers/holdfast.ts'
 
 let server: RedisServer
 let wire: Proxy

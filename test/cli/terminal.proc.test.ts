@@ -1,7 +1,7 @@
 /** `holdfast run` at a real terminal. Only tmux gives a test a terminal on every system. Without tmux, these tests are skipped. */
 import { describe, expect, test } from 'vitest'
-import { Place, until } from './kit/holdfast.ts'
-import { Terminal, hasTmux } from './kit/terminal.ts'
+import { Place, until } from './helpers/holdfast.ts'
+import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const UNTIL_GO = 'touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
 

@@ -1,9 +1,9 @@
 /** The conformance suite through `etcd grpc-proxy`. The matrix also runs it with a namespace. */
 import { backendFor } from '../../src/connect.ts'
-import { MATRIX } from '../kit/effort.ts'
-import { Etcd, startGrpcProxy } from '../kit/etcd.ts'
-import { forFile } from '../kit/for-test.ts'
-import { conforms, inRealTime } from './kit/suite.ts'
+import { MATRIX } from '../helpers/effort.ts'
+import { Etcd, startGrpcProxy } from '../helpers/etcd.ts'
+import { forFile } from '../helpers/for-test.ts'
+import { conforms, inRealTime } from './helpers/suite.ts'
 
 const etcd = forFile(await Etcd.start())
 

@@ -3,9 +3,9 @@ import { afterAll, beforeAll } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { backendFor } from '../../src/connect.ts'
 import type { Coordinator } from '../../src/testing/index.ts'
-import { Etcd } from '../kit/etcd.ts'
-import { MATRIX } from '../kit/effort.ts'
-import { conforms, inRealTime } from './kit/suite.ts'
+import { Etcd } from '../helpers/etcd.ts'
+import { MATRIX } from '../helpers/effort.ts'
+import { conforms, inRealTime } from './helpers/suite.ts'
 
 let one: Etcd
 let three: Etcd | undefined

@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest'
-import { verbsOf } from '../kit/verbs.ts'
+import { verbsOf } from '../helpers/commands.ts'
 import type { Entry } from '../../src/contract.ts'
 import { memory } from '../../src/backends/memory/index.ts'
-import type { Fault, Plan, Preset, CallKind } from '../kit/faults.ts'
-import { faulty } from '../kit/faults.ts'
+import type { Fault, Plan, Preset, CallKind } from '../helpers/faults.ts'
+import { faulty } from '../helpers/faults.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 
 const entry = (id: string): Entry => ({

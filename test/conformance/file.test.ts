@@ -3,8 +3,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { file } from '../../src/backends/file/index.ts'
-import { fakeClock } from '../file/kit/fake-clock.ts'
-import { conforms } from './kit/suite.ts'
+import { fakeClock } from '../backends/file/helpers/fake-clock.ts'
+import { conforms } from './helpers/suite.ts'
 
 /** The sockets between two backends are real, so each step of simulated time gives them some real time. */
 const TURN_MS = 2

@@ -2,9 +2,9 @@ import { expect, test } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import { memory } from '../../src/backends/memory/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
-import { faulty } from '../kit/faults.ts'
-import { conforms } from './kit/suite.ts'
-import { viewOf } from './kit/view.ts'
+import { faulty } from '../helpers/faults.ts'
+import { conforms } from './helpers/suite.ts'
+import { viewOf } from './helpers/view.ts'
 
 conforms(
   'memory',

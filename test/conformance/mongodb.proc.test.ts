@@ -3,8 +3,8 @@ import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe } from 'vitest'
 import { mongoAt, mongoThrough } from '../../src/backends/mongodb/index.ts'
 import { LazyBackend } from '../../src/backends/shared/lazy.ts'
-import { DatabaseServer, MONGODB } from '../kit/database.ts'
-import { conforms, inRealTime } from './kit/suite.ts'
+import { DatabaseServer, MONGODB } from '../helpers/database.ts'
+import { conforms, inRealTime } from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.missing(MONGODB)
 let server: DatabaseServer | undefined

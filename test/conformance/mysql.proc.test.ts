@@ -4,9 +4,9 @@ import { createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe } from 'vitest'
 import { mysqlAt, mysqlThrough } from '../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
-import { DatabaseServer, MARIADB } from '../kit/database.ts'
-import { startMariadb } from '../kit/mariadb.ts'
-import { conforms, inRealTime } from './kit/suite.ts'
+import { DatabaseServer, MARIADB } from '../helpers/database.ts'
+import { startMariadb } from '../helpers/mariadb.ts'
+import { conforms, inRealTime } from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.missing(MARIADB)
 let server: DatabaseServer | undefined

@@ -6,10 +6,10 @@ import { afterAll, beforeAll, describe } from 'vitest'
 import { openAt } from '../../src/backends/postgres/connection.ts'
 import { PostgresBackend, postgres, postgresAt } from '../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
-import { hinting } from '../../src/testing/conformance/hinting.ts'
+import { hinting } from '../../src/testing/conformance/events.ts'
 import type { Coordinator } from '../../src/testing/index.ts'
-import { DatabaseServer, SYNCED_POSTGRES, pooler } from '../kit/database.ts'
-import { conforms, inRealTime } from './kit/suite.ts'
+import { DatabaseServer, SYNCED_POSTGRES, pooler } from '../helpers/database.ts'
+import { conforms, inRealTime } from './helpers/suite.ts'
 
 const isMissing = DatabaseServer.missing(SYNCED_POSTGRES)
 const hasNoPooler = isMissing || DatabaseServer.missing(pooler(0))

@@ -1,11 +1,11 @@
 /** Redis servers that are sharded behind a single `redis://` endpoint. */
 import { describe } from 'vitest'
 import { backendFor } from '../../src/connect.ts'
-import { hinting } from '../../src/testing/conformance/hinting.ts'
-import { forFile } from '../kit/for-test.ts'
-import { clusterOfOne } from '../kit/redis-groups.ts'
-import { isTwemproxyMissing, startTwemproxy } from '../kit/twemproxy.ts'
-import { conforms, inRealTime } from './kit/suite.ts'
+import { hinting } from '../../src/testing/conformance/events.ts'
+import { forFile } from '../helpers/for-test.ts'
+import { clusterOfOne } from '../helpers/redis-groups.ts'
+import { isTwemproxyMissing, startTwemproxy } from '../helpers/twemproxy.ts'
+import { conforms, inRealTime } from './helpers/suite.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */
 const LISTING = [

@@ -8,11 +8,11 @@ import { clientAt } from '../../src/backends/redis/driver.ts'
 import { RedisBackend, redis } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { backendFor } from '../../src/connect.ts'
-import { MATRIX } from '../kit/effort.ts'
-import { forFile } from '../kit/for-test.ts'
-import { ReplicaGroup } from '../kit/redis-groups.ts'
-import { RedisServer } from '../kit/redis.ts'
-import { conforms, inRealTime } from './kit/suite.ts'
+import { MATRIX } from '../helpers/effort.ts'
+import { forFile } from '../helpers/for-test.ts'
+import { ReplicaGroup } from '../helpers/redis-groups.ts'
+import { RedisServer } from '../helpers/redis.ts'
+import { conforms, inRealTime } from './helpers/suite.ts'
 
 const server = forFile(await RedisServer.start())
 const group = forFile(await ReplicaGroup.start())

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
-import type { Mistake } from '../queue/model.ts'
+import type { Mistake } from '../backends/engine/model.ts'
 import { conformance, simulatedTime } from '../../src/testing/index.ts'
-import type { Blunder } from './kit/wrong.ts'
-import { wrong } from './kit/wrong.ts'
+import type { Blunder } from './helpers/wrong.ts'
+import { wrong } from './helpers/wrong.ts'
 
 const suiteFor = (mistake?: Mistake | Blunder) =>
   conformance(async () => {

@@ -10,13 +10,13 @@ import { connect } from '../../src/index.ts'
 import * as otel from '../../src/adapters/otel.ts'
 import * as prometheus from '../../src/adapters/prometheus.ts'
 import * as redlockCompat from '../../src/adapters/redlock-compat.ts'
-import * as register from '../../src/backends/register/index.ts'
+import * as register from '../../src/backends/cas/index.ts'
 import * as light from '../../src/file.ts'
-import * as guards from '../../src/guards/index.ts'
+import * as guards from '../../src/fencing/index.ts'
 import * as testing from '../../src/testing/index.ts'
 import * as ui from '../../src/ui/index.ts'
-import { temporaryDirectory } from '../kit/workers.ts'
-import { world } from './kit.ts'
+import { temporaryDirectory } from '../helpers/workers.ts'
+import { world } from './helpers.ts'
 
 type Call = (locks: Locks, name: never, options: never) => unknown
 

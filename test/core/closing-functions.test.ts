@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { outcomeOf, warnings, world } from './kit.ts'
+import { outcomeOf, warnings, world } from './helpers.ts'
 
 /** A promise that resolves when the test calls `end`. */
 function work(): { readonly done: Promise<void>; end(): void } {

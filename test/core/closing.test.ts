@@ -1,8 +1,8 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, test } from 'vitest'
 import type { Command, Outcome } from '../../src/contract.ts'
-import { ask, handling } from '../kit/verbs.ts'
-import { outcomeOf, world } from './kit.ts'
+import { ask, handling } from '../helpers/commands.ts'
+import { outcomeOf, world } from './helpers.ts'
 
 test('what is asked for while the locks are being closed is refused, and nothing is left behind', async () => {
   const { locks, calls, isFree } = world()

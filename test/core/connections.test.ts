@@ -2,12 +2,12 @@
 import { describe, expect, test } from 'vitest'
 import { memory } from '../../src/backends/memory/index.ts'
 import type { Backend, Command, Outcome } from '../../src/contract.ts'
-import { BackendError } from '../../src/contract.ts'
+import { BackendError } from '../../src/errors.ts'
 import type { ConnectOptions, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { viewOf } from '../conformance/kit/view.ts'
+import { viewOf } from '../conformance/helpers/view.ts'
 
 interface Here {
   readonly time: SimulatedTime

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { channels } from '../../src/core/events.ts'
-import { outcomeOf, world } from './kit.ts'
+import { outcomeOf, world } from './helpers.ts'
 
 let seen: [event: string, message: Record<string, unknown>][]
 const note = (message: unknown, event: string | symbol) => {

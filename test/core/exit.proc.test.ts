@@ -6,11 +6,11 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import type { Coordinator } from '../cli/kit/servers.ts'
-import { COORDINATORS } from '../cli/kit/servers.ts'
-import { forFile, forTest } from '../kit/for-test.ts'
-import { RedisServer } from '../kit/redis.ts'
-import { temporaryDirectory } from '../kit/workers.ts'
+import type { Coordinator } from '../cli/helpers/servers.ts'
+import { COORDINATORS } from '../cli/helpers/servers.ts'
+import { forFile, forTest } from '../helpers/for-test.ts'
+import { RedisServer } from '../helpers/redis.ts'
+import { temporaryDirectory } from '../helpers/workers.ts'
 
 const redis = forFile(await RedisServer.start())
 

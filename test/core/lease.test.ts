@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest'
-import { handling } from '../kit/verbs.ts'
+import { handling } from '../helpers/commands.ts'
 import type { LeaseLostError } from '../../src/index.ts'
-import type { Plan } from '../kit/faults.ts'
-import { outcomeOf, world } from './kit.ts'
+import type { Plan } from '../helpers/faults.ts'
+import { outcomeOf, world } from './helpers.ts'
 
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */
 const losingRenewals =

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
-import { verbsOf } from '../kit/verbs.ts'
+import { verbsOf } from '../helpers/commands.ts'
 import { FULL_CAPACITY } from '../../src/contract.ts'
-import { world } from './kit.ts'
+import { world } from './helpers.ts'
 
 test('who is refused does not get to see what could steer a terminal', async () => {
   const { locks, coordinator } = world()

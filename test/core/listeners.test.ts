@@ -1,6 +1,6 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
-import { outcomeOf, world } from './kit.ts'
+import { outcomeOf, world } from './helpers.ts'
 
 /** Calls `hear` for each event of a channel, until the end of the test. */
 function observe(channel: string, hear: () => void): void {

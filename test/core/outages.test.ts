@@ -1,12 +1,12 @@
 /** A server that starts late or is away for a while. `wait` also covers this time. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
-import type { BackendErrorCode } from '../../src/contract.ts'
-import { BackendError } from '../../src/contract.ts'
+import type { BackendErrorCode } from '../../src/errors.ts'
+import { BackendError } from '../../src/errors.ts'
 import type { AcquireOptions, Locks } from '../../src/index.ts'
-import type { Fault } from '../kit/faults.ts'
-import type { ProcessOptions, World } from './kit.ts'
-import { outcomeOf, world } from './kit.ts'
+import type { Fault } from '../helpers/faults.ts'
+import type { ProcessOptions, World } from './helpers.ts'
+import { outcomeOf, world } from './helpers.ts'
 
 interface Away extends World {
   /** The fault of every request of the process. `undefined`: the server works. */

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
-import type { Plan } from '../kit/faults.ts'
-import { outcomeOf, world } from './kit.ts'
+import type { Plan } from '../helpers/faults.ts'
+import { outcomeOf, world } from './helpers.ts'
 
 test('release gives it back, once, however often it is called', async () => {
   const { locks, calls, isFree } = world()

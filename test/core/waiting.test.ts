@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
-import { handling } from '../kit/verbs.ts'
-import { BackendError } from '../../src/contract.ts'
-import { outcomeOf, world } from './kit.ts'
+import { handling } from '../helpers/commands.ts'
+import { BackendError } from '../../src/errors.ts'
+import { outcomeOf, world } from './helpers.ts'
 
 test('a waiter that hears a hint has its whole ttl before it gets the lease', async () => {
   const { time, other, locks, calls } = world()

@@ -6,11 +6,11 @@
  * A test fails if one of them is out of date.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
-import type { CliCommand, Option } from '../../src/cli/command.ts'
-import { flagOf } from '../../src/cli/command.ts'
+import type { CliCommand, Option } from '../../src/cli/args.ts'
+import { flagOf } from '../../src/cli/args.ts'
 import { EXITS } from '../../src/cli/exit.ts'
 import { usageOf } from '../../src/cli/help.ts'
-import { COMMANDS, PROGRAM } from '../../src/cli/table.ts'
+import { COMMANDS, PROGRAM } from '../../src/cli/commands/index.ts'
 import { publicApi } from './public-api.ts'
 
 const PUBLIC_API = 'test/public-api.txt'

@@ -32,12 +32,7 @@ function codesIn(source: string): string[] {
   return [...text.matchAll(/'([A-Z][A-Z_]{3,})'/g)].map(([, code]) => code!)
 }
 
-const errorCodes = [
-  ...[...readFileSync('src/core/errors.ts', 'utf8').matchAll(/(?:super\(|code = )\s*'([A-Z_]+)'/g)].map(
-    ([, code]) => code!,
-  ),
-  ...codesIn('src/contract.ts').filter((code) => code !== 'FULL_CAPACITY'),
-]
+const errorCodes = codesIn('src/errors.ts')
 
 describe('the reference', () => {
   test('names everything that the package exports', () => {
@@ -51,7 +46,7 @@ describe('the reference', () => {
   })
 
   test('the page of the guards names everything that they export', () => {
-    const all = [...readFileSync('src/guards/index.ts', 'utf8').matchAll(/^export (?:type )?\{([^}]+)\}/gm)]
+    const all = [...readFileSync('src/fencing/index.ts', 'utf8').matchAll(/^export (?:type )?\{([^}]+)\}/gm)]
       .flatMap(([, names]) => names!.split(','))
       .map((name) => name.trim())
     expect(all).toContain('redisGuard')
@@ -150,7 +145,7 @@ describe('the documents', () => {
   })
 
   test('say that no format has changed. The first change needs a table in docs/upgrading.md: the formats of each version', () => {
-    const files = ['redis/queue.lua', 'postgres/schema.ts', 'etcd/keys.ts', 'register/text.ts', 'file/log.ts']
+    const files = ['redis/queue.lua', 'postgres/schema.ts', 'etcd/keys.ts', 'cas/codec.ts', 'file/log.ts']
     const formats = files.map((file) => /(?:FORMAT|VERSION) = (\d+)/.exec(textOf(`src/backends/${file}`))![1])
     expect(formats).toEqual(files.map(() => '1'))
   })

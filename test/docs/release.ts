@@ -3,7 +3,7 @@
  * it. The workflow `release` runs this. It changes files, and GitHub throws its clone away afterwards.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
-import { pack } from '../kit/package.ts'
+import { pack } from '../helpers/package.ts'
 import { textOf } from './pages.ts'
 
 /** The README with links to the files of a release. @param name the repository, as GitHub writes it: `owner/holdfast` */

@@ -6,7 +6,7 @@ import { gzipSync } from 'node:zlib'
 import type { Browser, Page } from 'playwright-core'
 import { chromium } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { MISSING, hasBrowser, objections } from '../kit/browser.ts'
+import { MISSING, hasBrowser, objections } from '../helpers/browser.ts'
 
 const SITE = 'site/dist'
 /** Below a path, where many hosts put a site. Nobody answers there: the test reads the files. */

@@ -2,8 +2,8 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
-import type { Process } from '../core/kit.ts'
-import { outcomeOf, world } from '../core/kit.ts'
+import type { Process } from '../core/helpers.ts'
+import { outcomeOf, world } from '../core/helpers.ts'
 
 const LOST = { code: 'LEASE_LOST', reason: 'evicted' }
 

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { outcomeOf, world } from '../core/kit.ts'
+import { outcomeOf, world } from '../core/helpers.ts'
 
 test('the first candidate leads, and the next one when it resigns', async () => {
   const { time, locks, other } = world()

@@ -3,7 +3,7 @@ import { EventEmitter } from 'node:events'
 import { expect, test, vi } from 'vitest'
 import { memory } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
-import { warnings, world } from '../core/kit.ts'
+import { warnings, world } from '../core/helpers.ts'
 
 test('code that waits for itself gets a warning that shows the call', async () => {
   const warned = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})

@@ -2,8 +2,8 @@ import { expect, test } from 'vitest'
 import type { Lease, Locks } from '../../src/index.ts'
 import { memory } from '../../src/backends/memory/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { outcomeOf, warnings, world } from '../core/kit.ts'
-import { connect } from '../kit/connect.ts'
+import { outcomeOf, warnings, world } from '../core/helpers.ts'
+import { connect } from '../helpers/connect.ts'
 
 const HOUR = 3_600_000
 const never = (): Promise<never> => new Promise(() => {})

@@ -6,7 +6,7 @@
  */
 import { expect, test } from 'vitest'
 import type { AcquireOptions, AnyLease, Lockable, Locks } from '../../src/index.ts'
-import { world } from '../core/kit.ts'
+import { world } from '../core/helpers.ts'
 
 /** A lock on several names is granted when the last name is. */
 const SET = ['a', 'b']

@@ -2,8 +2,8 @@ import { EventEmitter, once } from 'node:events'
 import { runInNewContext } from 'node:vm'
 import { expect, test } from 'vitest'
 import type { LeaseLostError } from '../../src/index.ts'
-import type { Plan } from '../kit/faults.ts'
-import { outcomeOf, world, warnings } from '../core/kit.ts'
+import type { Plan } from '../helpers/faults.ts'
+import { outcomeOf, world, warnings } from '../core/helpers.ts'
 
 const deaf: Plan = (verb) => (verb === 'renew' ? { lose: 'request' } : undefined)
 

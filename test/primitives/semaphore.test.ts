@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { world } from '../core/kit.ts'
+import { world } from '../core/helpers.ts'
 
 test('all must agree on how many permits there are, as long as anybody holds', async () => {
   const { locks, other } = world()

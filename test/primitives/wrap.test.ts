@@ -2,9 +2,9 @@ import { expect, test } from 'vitest'
 import { memory } from '../../src/backends/memory/index.ts'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
-import { faulty } from '../kit/faults.ts'
+import { faulty } from '../helpers/faults.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import { warnings } from '../core/kit.ts'
+import { warnings } from '../core/helpers.ts'
 
 /** Replicas with one backend, and the warnings of all of them. */
 function replicas(count: number): { time: ReturnType<typeof simulatedTime>; all: Locks[]; warned: string[] } {

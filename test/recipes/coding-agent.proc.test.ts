@@ -4,8 +4,8 @@ import { mkdirSync, readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Program } from './kit/host.ts'
-import { Host } from './kit/host.ts'
+import type { Program } from './helpers/host.ts'
+import { Host } from './helpers/host.ts'
 
 const COPIES = 10
 const TURNS = 10

@@ -5,11 +5,11 @@ import type { ServerResponse } from 'node:http'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { expect, onTestFinished, test } from 'vitest'
-import { until } from '../cli/kit/until.ts'
+import { until } from '../cli/helpers/until.ts'
 import { RECIPES, blocksOf } from '../docs/pages.ts'
-import { TIMES } from '../kit/effort.ts'
-import type { Program } from './kit/host.ts'
-import { Host } from './kit/host.ts'
+import { TIMES } from '../helpers/effort.ts'
+import type { Program } from './helpers/host.ts'
+import { Host } from './helpers/host.ts'
 
 const blocks = RECIPES.flatMap(blocksOf).filter(({ hosts, language }) => !hosts && ['js', 'sh'].includes(language))
 const tried = new Set<string>()

@@ -6,17 +6,17 @@ import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { afterAll, beforeEach, describe, expect, test } from 'vitest'
 import { Redis } from 'ioredis'
-import { COMMANDS } from '../../src/cli/table.ts'
-import { redisGuard } from '../../src/guards/index.ts'
+import { COMMANDS } from '../../src/cli/commands/index.ts'
+import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
 import type { Block } from '../docs/pages.ts'
 import { RECIPE_SERVER, blocksOf, pages } from '../docs/pages.ts'
-import { until } from '../cli/kit/until.ts'
-import { REDIS_CLI } from '../kit/binaries.ts'
-import { freePort } from '../kit/free-port.ts'
-import { RedisServer } from '../kit/redis.ts'
-import type { Host, Program } from './kit/host.ts'
-import { BULLMQ, hasBullmq, threeHosts } from './kit/host.ts'
+import { until } from '../cli/helpers/until.ts'
+import { REDIS_CLI } from '../helpers/binaries.ts'
+import { freePort } from '../helpers/free-port.ts'
+import { RedisServer } from '../helpers/redis.ts'
+import type { Host, Program } from './helpers/host.ts'
+import { BULLMQ, hasBullmq, threeHosts } from './helpers/host.ts'
 
 const server = await RedisServer.start()
 const database = new Redis(server.port)
@@ -67,7 +67,7 @@ async function waiters(): Promise<number> {
 /** All hosts share this database, and nothing else. */
 const TELL = `${REDIS_CLI} -p ${server.port}`
 
-// test/recipes/nights.proc.test.ts runs it.
+// test/recipes/scheduled-job.proc.test.ts runs it.
 recipe('docs/recipes.md', 'locks.wrap(')
 
 describe('a cron job once on three hosts', () => {

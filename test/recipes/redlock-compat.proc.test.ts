@@ -5,7 +5,7 @@ import { Redis } from 'ioredis'
 import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
 import type { RedlockAbortSignal } from '../../src/adapters/redlock-compat.ts'
 import { ExecutionError, Redlock, ResourceLockedError } from '../../src/adapters/redlock-compat.ts'
-import { RedisServer } from '../kit/redis.ts'
+import { RedisServer } from '../helpers/redis.ts'
 
 const require = createRequire(import.meta.url)
 const server = await RedisServer.start()

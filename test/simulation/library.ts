@@ -4,8 +4,8 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import type { MemoryBackend } from '../../src/backends/memory/index.ts'
 import type { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import type { EtcdError } from '../../src/backends/etcd/errors.ts'
-import type { Table } from '../../src/queue/table.ts'
-import type { RegisterBackend } from '../../src/backends/register/backend.ts'
+import type { Table } from '../../src/backends/engine/lock-table.ts'
+import type { RegisterBackend } from '../../src/backends/cas/backend.ts'
 import type { connectWithin } from '../../src/connect.ts'
 import type { Register } from '../../verify/register.ts'
 
@@ -29,10 +29,10 @@ export const REGISTER = '../verify/register.ts'
 const FILES = [
   'connect.ts',
   'backends/memory/index.ts',
-  'backends/register/backend.ts',
+  'backends/cas/backend.ts',
   'backends/etcd/index.ts',
   'backends/etcd/errors.ts',
-  'queue/table.ts',
+  'backends/engine/lock-table.ts',
   REGISTER,
 ]
 

@@ -1,6 +1,7 @@
 /** A backend at the end of a simulated wire. Commands travel to the coordinator and outcomes travel back. */
 import type { Backend, Command, Finding, Hint, Outcome, QueueView } from '../../src/contract.ts'
-import { BackendError, nameOf } from '../../src/contract.ts'
+import { BackendError } from '../../src/errors.ts'
+import { nameOf } from '../../src/util/command.ts'
 import type { MessageKind } from './plan.ts'
 import type { Caller } from './site.ts'
 import type { Far, Subscriber, Wire } from './wire.ts'

@@ -17,7 +17,7 @@ import type { Mutant } from './mutant.ts'
 import { withMutant } from './mutant.ts'
 import { run } from './run.ts'
 import { report, shrink } from './shrink.ts'
-import { wordsOf } from '../kit/words.ts'
+import { wordsOf } from '../helpers/args.ts'
 
 const { values } = wordsOf(import.meta.url, {
   options: {

@@ -5,8 +5,8 @@ import { memoryMutants } from './memory/mutants.ts'
 import { memoryPlanOf } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'
 import type { Plan } from './plan.ts'
-import { registerMutants } from './register/mutants.ts'
-import { registerPlanOf } from './register/plan.ts'
+import { registerMutants } from './cas/mutants.ts'
+import { registerPlanOf } from './cas/plan.ts'
 
 export interface Model {
   readonly planOf: (seed: number) => Plan

@@ -2,7 +2,7 @@
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test, vi } from 'vitest'
-import { LONG } from '../kit/effort.ts'
+import { LONG } from '../helpers/effort.ts'
 
 // A minute of computing, or some more for every mistake, on a machine that may have other things to do.
 vi.setConfig({ testTimeout: 1_800_000 })

@@ -5,7 +5,7 @@
  * An entry is in the queue when the queue shows it. It holds when its position says so, or when anybody was told that it holds.
  */
 import type { EntryView, QueueView } from '../../src/contract.ts'
-import type { Queue, Place } from '../../src/queue/table.ts'
+import type { Queue, Place } from '../../src/backends/engine/lock-table.ts'
 import type { Recorder } from '../../verify/history.ts'
 
 /** An entry as it stands in the queue. */

@@ -5,7 +5,7 @@ import { memoryPlanOf } from './memory/plan.ts'
 import { MODELS } from './models.ts'
 import { patched } from './mutant.ts'
 import type { Plan } from './plan.ts'
-import { registerPlanOf } from './register/plan.ts'
+import { registerPlanOf } from './cas/plan.ts'
 import { run } from './run.ts'
 
 const library = await loadLibrary(source)

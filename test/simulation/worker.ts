@@ -3,7 +3,7 @@
  * happens to its leases is recorded.
  */
 import type { HeldLease, Lease } from '../../src/core/lease.ts'
-import type { AcquireOptions } from '../../src/core/request.ts'
+import type { AcquireOptions } from '../../src/core/options.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { Mode, Recorder } from '../../verify/history.ts'

@@ -6,8 +6,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { chromium } from 'playwright-core'
-import { RedisServer } from '../kit/redis.ts'
-import { Evening, dayBefore } from './evening.ts'
+import { RedisServer } from '../helpers/redis.ts'
+import { Evening, dayBefore } from './demo-workload.ts'
 
 const server = await RedisServer.start()
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-screens-'))

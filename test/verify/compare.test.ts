@@ -4,8 +4,8 @@ import { readFileSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
 import { expect, test, vi } from 'vitest'
 import type { Event } from '../../verify/history.ts'
-import { judge } from '../../verify/rivals/cell.ts'
-import { lineOf, pagesFrom, readResults } from '../../verify/rivals/page.ts'
+import { judge } from '../../verify/comparison/cell.ts'
+import { lineOf, pagesFrom, readResults } from '../../verify/comparison/page.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 
 const all = { mode: 'exclusive', weight: 1, capacity: 1, fence: 0 } as const

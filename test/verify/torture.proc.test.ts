@@ -1,4 +1,4 @@
-/** Trials with a `file:` store: with a planted mistake, and one that proves nothing. `test/proof` has those that hold. */
+/** Trials with a `file:` store: with a planted mistake, and one that proves nothing. `test/verify` has those that hold. */
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
@@ -7,7 +7,7 @@ import type { TestContext } from 'vitest'
 import type { Event } from '../../verify/history.ts'
 import type { Trial } from '../../verify/report.ts'
 import { verdictOf } from '../../verify/report.ts'
-import { file } from '../../verify/arenas/file.ts'
+import { file } from '../../verify/environments/file.ts'
 import type { Arena } from '../../verify/torture/trial.ts'
 import { trial } from '../../verify/torture/trial.ts'
 import type { VerifyOptions } from '../../verify/torture/verify.ts'
@@ -52,14 +52,14 @@ describe.concurrent('at the embedded store', () => {
   test.for([
     [
       'a fence that is a plain counter, and begins anew when a queue has been empty',
-      'src/queue/table.ts',
+      'src/backends/engine/lock-table.ts',
       '= Math.max(this.#lastFence + 1, Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000))',
       '= (queue.places.at(-1)?.fence ?? 0) + 1',
       'fence-order',
     ],
     [
       'an exclusive holder that leaves room for another',
-      'src/queue/table.ts',
+      'src/backends/engine/lock-table.ts',
       'queue.heldWeight + next.weight > queue.capacity',
       'next.weight > queue.capacity',
       'exclusion',

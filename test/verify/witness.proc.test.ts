@@ -1,6 +1,6 @@
 /** The history must not claim that a holder relied on its lease for longer than it did. */
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { realRuntime } from '../../src/time/runtime.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
 import { Witness } from '../../verify/torture/witness.ts'
 
 test('a pause right after assertHeld() does not move the recorded check', async () => {

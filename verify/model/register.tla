@@ -1,5 +1,5 @@
 ------------------------------ MODULE register ------------------------------
-(* How src/backends/register locks: processes share one document. Each reads it, and writes it if nobody has written it since.             *)
+(* How src/backends/cas locks: processes share one document. Each reads it, and writes it if nobody has written it since.             *)
 (* A write may arrive late, and its answer may be lost. A process may read the store's clock ahead of the time by up to Differ, and that   *)
 (* clock may jump ahead. As in queue.tla, a lease ends only when it is over by two clocks: that of the store, and that of the reader.      *)
 (* Rules is the set of rules that the processes keep. With all of them, all invariants hold. Without any one of them, TLC finds a way      *)

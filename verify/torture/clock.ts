@@ -1,5 +1,5 @@
 /** The time in a history that several processes write: all of them read the monotonic clock of the machine. */
-import { realRuntime } from '../../src/time/runtime.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
 import type { Event } from '../history.ts'
 
 /** Milliseconds, with a fraction. */

@@ -1,5 +1,5 @@
 /** Looks at the queues again and again, as an operator does, and records who stands in them. */
-import type { ConnectOptions } from '../../src/settings.ts'
+import type { ConnectOptions } from '../../src/config.ts'
 import { connect } from '../../src/connect.ts'
 import type { Seen } from '../history.ts'
 import { machineNow, sleep } from './clock.ts'

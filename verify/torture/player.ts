@@ -1,8 +1,8 @@
 /** The inside of a worker. It takes one turn after the other in several lanes, and carries out the requests of the trial. */
 import { spawn } from 'node:child_process'
-import type { ConnectOptions } from '../../src/settings.ts'
+import type { ConnectOptions } from '../../src/config.ts'
 import type { Lease } from '../../src/core/lease.ts'
-import { realRuntime } from '../../src/time/runtime.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
 import { FileRecorder } from '../history.ts'
 import { machineNow, sleep } from './clock.ts'
 import { SETUP } from './process.ts'

@@ -1,6 +1,6 @@
 /** The inside of a worker process: it answers calls, a line of JSON each, until its parent is gone. */
 import { createInterface } from 'node:readline'
-import { realRuntime } from '../../src/time/runtime.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
 
 /** A line that it prints: first its pid, then an answer to each call. */
 export interface Answer {

@@ -1,7 +1,7 @@
 /** Chooses the trials and runs one after the other. A trial that an earlier run has done is not repeated. */
 import type { Trial } from '../report.ts'
-import type { Fault } from './faults.ts'
-import { FAULTS } from './faults.ts'
+import type { Fault } from './nemesis.ts'
+import { FAULTS } from './nemesis.ts'
 import { wasStruck } from './felt.ts'
 import type { Arena, Place, TrialOptions } from './trial.ts'
 import { trial } from './trial.ts'

@@ -6,7 +6,7 @@
  */
 import { subscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../../src/core/events.ts'
-import type { LeaseLostError } from '../../src/core/errors.ts'
+import type { LeaseLostError } from '../../src/errors.ts'
 import { FULL_CAPACITY } from '../../src/contract.ts'
 import type { Mode, Note, Recorder } from '../history.ts'
 import { machineNow } from './clock.ts'

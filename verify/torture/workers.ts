@@ -5,7 +5,7 @@
 import { closeSync, existsSync, mkdtempSync, openSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
-import type { ConnectOptions } from '../../src/settings.ts'
+import type { ConnectOptions } from '../../src/config.ts'
 import type { Event } from '../history.ts'
 import { readEvents } from '../history.ts'
 import { eventually, machineNow, onMachineTime } from './clock.ts'

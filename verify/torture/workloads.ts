@@ -5,7 +5,7 @@
  * two. Then the register that checks fences must refuse the write. Now and then a worker comes back long after its release, as if it had
  * slept all the time.
  */
-import type { AcquireOptions } from '../../src/core/request.ts'
+import type { AcquireOptions } from '../../src/core/options.ts'
 import type { Lease } from '../../src/core/lease.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { Visitor } from '../register.ts'

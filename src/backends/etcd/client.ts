@@ -3,12 +3,13 @@
  *
  * The client never repeats a call whose answer did not come: the member may have carried it out, so the caller decides.
  */
-import { BackendError, closed } from '../../contract.ts'
-import { isForGood } from '../shared/failure.ts'
-import { Reconnecting } from '../shared/reconnecting.ts'
-import { messageOf } from '../../problems.ts'
-import type { Runtime } from '../../time/runtime.ts'
-import { realRuntime } from '../../time/runtime.ts'
+import { BackendError } from '../../errors.ts'
+import { closed } from '../shared/errors.ts'
+import { isForGood } from '../shared/error-mapping.ts'
+import { Reconnecting } from '../shared/connection-manager.ts'
+import { messageOf } from '../../util/error-info.ts'
+import type { Runtime } from '../../runtime/runtime.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import { assertOneCluster } from './cluster-id.ts'
 import type { Connection, HearWatch, OpenConnection, Security, WatchStream } from './connection.ts'
 import { openConnection } from './connection.ts'

@@ -1,6 +1,6 @@
 /** Detects a URL whose endpoints belong to different clusters. */
-import { BackendError } from '../../contract.ts'
-import type { Runtime } from '../../time/runtime.ts'
+import { BackendError } from '../../errors.ts'
+import type { Runtime } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
 
 /** After the first reply, how long the other members may take. A slower one is not compared. */

@@ -5,8 +5,8 @@
  */
 import type { ClientHttp2Session, ClientHttp2Stream, IncomingHttpHeaders, SecureClientSessionOptions } from 'node:http2'
 import { connect, constants } from 'node:http2'
-import { SOCKET } from '../shared/reconnecting.ts'
-import { realRuntime } from '../../time/runtime.ts'
+import { SOCKET } from '../shared/connection-manager.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import { EtcdError, GRPC, parseStatus } from './errors.ts'
 import type { Method, RequestOf, ResponseOf } from './rpc.ts'
 import { CODEC, PREFIX_BYTES, bodyOf, headersOf } from './rpc.ts'

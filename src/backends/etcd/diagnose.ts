@@ -1,7 +1,7 @@
 /** Examines the member that answers, and says what its state means for the guarantees. */
 import type { Backend, Finding } from '../../contract.ts'
-import { advice, error, latency, ok, rights } from '../shared/findings.ts'
-import { realRuntime } from '../../time/runtime.ts'
+import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './client.ts'
 import { MixedClustersError } from './cluster-id.ts'
 

@@ -1,7 +1,7 @@
 /** The errors of etcd, with their gRPC codes, and how they become errors of the contract. */
-import { BackendError } from '../../contract.ts'
-import type { Sign } from '../shared/failure.ts'
-import { failure } from '../shared/failure.ts'
+import { BackendError } from '../../errors.ts'
+import type { Sign } from '../shared/error-mapping.ts'
+import { failure } from '../shared/error-mapping.ts'
 
 /** https://grpc.io/docs/guides/status-codes/ */
 export const GRPC = {

@@ -1,20 +1,21 @@
 /**
- * The backend for etcd, with one member or a cluster. Each entry is a key with a lease of its own (`entries.ts`), and the queue of a name is the
- * order in which its keys were created (`queues.ts`). Every answer comes from etcd. A watch only says who should ask (`messages.ts`).
+ * The backend for etcd, with one member or a cluster. Each entry is a key with a lease of its own (`requests.ts`), and the queue of a name is the
+ * order in which its keys were created (`queues.ts`). Every answer comes from etcd. A watch only says who should ask (`notifications.ts`).
  */
 import type { Backend, Command, Finding, Hint, Outcome, QueueView } from '../../contract.ts'
-import { closed, unknownCommand } from '../../contract.ts'
-import { inOrder } from '../../queue/order.ts'
-import { ElapsedClock } from '../../time/elapsed.ts'
-import { looks } from '../shared/looks.ts'
+import { closed } from '../shared/errors.ts'
+import { unknownCommand } from '../../util/command.ts'
+import { inOrder } from '../engine/command-ordering.ts'
+import { ElapsedClock } from '../../runtime/lease-clock.ts'
+import { looks } from '../shared/inspect-many.ts'
 import type { ClientOptions } from './client.ts'
 import { EtcdClient } from './client.ts'
 import { diagnose } from './diagnose.ts'
-import { Entries } from './entries.ts'
+import { Entries } from './requests.ts'
 import { etcdError } from './errors.ts'
 import { keysFrom, nameOf } from './keys.ts'
 import { EtcdLeases } from './leases.ts'
-import { Notifications } from './messages.ts'
+import { Notifications } from './notifications.ts'
 import { Queues } from './queues.ts'
 import type { Sent } from './rpc.ts'
 

@@ -5,7 +5,7 @@
  * finds the key. The value is JSON, which people can read with `etcdctl`.
  */
 import type { Claim } from '../../contract.ts'
-import { wrongFormat } from '../../contract.ts'
+import { wrongFormat } from '../shared/errors.ts'
 import type { Message, Sent } from './rpc.ts'
 import { IS, OF } from './rpc.ts'
 

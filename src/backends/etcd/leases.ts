@@ -4,7 +4,7 @@
  * When an entry has left, and every request about it was answered, the next entry gets its lease. Otherwise the lease is revoked, so that
  * etcd refuses what still arrives.
  */
-import type { ElapsedClock } from '../../time/elapsed.ts'
+import type { ElapsedClock } from '../../runtime/lease-clock.ts'
 import type { EtcdClient } from './client.ts'
 import { EtcdError, GRPC } from './errors.ts'
 import type { EtcdPlace } from './keys.ts'

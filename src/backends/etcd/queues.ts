@@ -4,13 +4,13 @@
  */
 import type { EntryView, Lost, QueueView, Waiting } from '../../contract.ts'
 import { LATE_MS } from '../../contract.ts'
-import { nextTick } from '../../time/turn.ts'
+import { nextTick } from '../../runtime/next-tick.ts'
 import type { EtcdClient } from './client.ts'
 import type { EntryRecord, KeyRange, EtcdPlace } from './keys.ts'
 import { encode, goneKeyOf, holdersOf, keyOf, keysOf, placeOf, unchanged } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
-import type { EtcdQueue } from './messages.ts'
-import { Requests } from './requests.ts'
+import type { EtcdQueue } from './notifications.ts'
+import { Requests } from './operations.ts'
 import type { Message, Sent } from './rpc.ts'
 import { BY, IS, OF, ORDER } from './rpc.ts'
 

@@ -5,8 +5,8 @@
  */
 import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
-import type { Wrong } from '../shared/address.ts'
-import { addressesOf, parametersOf, partsOf, wrongUrl } from '../shared/address.ts'
+import type { Wrong } from '../shared/parse-url.ts'
+import { addressesOf, parametersOf, partsOf, wrongUrl } from '../shared/parse-url.ts'
 import type { Security } from './connection.ts'
 import type { ClientOptions } from './client.ts'
 

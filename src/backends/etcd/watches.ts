@@ -6,7 +6,7 @@
  * requests, and replies in order. `etcd grpc-proxy` assigns its own IDs and replies in any order,
  * so only one create request is in flight until the server has echoed a requested ID.
  */
-import type { Timer } from '../../time/runtime.ts'
+import type { Timer } from '../../runtime/runtime.ts'
 import type { EtcdClient, MemberStream } from './client.ts'
 import { EtcdError, GRPC, mayPass } from './errors.ts'
 import type { KeyRange } from './keys.ts'

@@ -7,9 +7,9 @@
  */
 import type { ChildProcess } from 'node:child_process'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import type { Timer } from '../../time/runtime.ts'
-import { realRuntime } from '../../time/runtime.ts'
-import { nextTick } from '../../time/turn.ts'
+import type { Timer } from '../../runtime/runtime.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import { nextTick } from '../../runtime/next-tick.ts'
 import type { ProcessId } from './processes.ts'
 import { identifyProcess, identifySelf, selectWithDescendants } from './processes.ts'
 

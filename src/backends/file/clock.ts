@@ -4,10 +4,10 @@
  * CLOCK_MONOTONIC shows the same number in every process. It starts again with each boot, and a Linux time namespace shifts it. So a store
  * remembers which clock its times came from.
  */
-import { BackendError } from '../../contract.ts'
+import { BackendError } from '../../errors.ts'
 import { bootId, timeNamespace } from '../shared/platform.ts'
-import type { Moment } from '../../queue/table.ts'
-import { machineMs } from '../../time/runtime.ts'
+import type { Moment } from '../engine/lock-table.ts'
+import { machineMs } from '../../runtime/runtime.ts'
 
 /** Identifies the clock of a store. Two times are comparable only if both fields are equal. */
 export interface ClockIdentity {

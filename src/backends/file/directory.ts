@@ -8,7 +8,7 @@
 import { chmodSync, existsSync, lstatSync, mkdirSync, realpathSync, statfsSync, statSync, writeFileSync } from 'node:fs'
 import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
-import { BackendError } from '../../contract.ts'
+import { BackendError } from '../../errors.ts'
 import { LINUX, WINDOWS } from '../shared/platform.ts'
 import { fileError } from './errors.ts'
 

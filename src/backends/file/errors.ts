@@ -1,8 +1,8 @@
 /** Translates errors of the file system into errors of the contract. */
-import type { BackendError } from '../../contract.ts'
-import type { Sign } from '../shared/failure.ts'
-import { failure } from '../shared/failure.ts'
-import { codeOf } from '../../problems.ts'
+import type { BackendError } from '../../errors.ts'
+import type { Sign } from '../shared/error-mapping.ts'
+import { failure } from '../shared/error-mapping.ts'
+import { codeOf } from '../../util/error-info.ts'
 
 const SIGNS: readonly Sign[] = [
   [/^ENOSPC/, 'STORE_FULL', 'free some space. Leases that cannot be renewed expire after their ttl'],

@@ -35,16 +35,17 @@ import {
   writeSync,
 } from 'node:fs'
 import { join } from 'node:path'
-import type { BackendErrorCode } from '../../contract.ts'
-import { BackendError, wrongFormat } from '../../contract.ts'
-import type { Moment } from '../../queue/table.ts'
+import type { BackendErrorCode } from '../../errors.ts'
+import { BackendError } from '../../errors.ts'
+import { wrongFormat } from '../shared/errors.ts'
+import type { Moment } from '../engine/lock-table.ts'
 import { NO_BOOT_ID, syncNewFile } from '../shared/platform.ts'
-import { codeOf } from '../../problems.ts'
+import { codeOf } from '../../util/error-info.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
 import type { Modes } from './directory.ts'
 import type { LogLine, LogVerb } from './log-line.ts'
 import { decodeLine, decodeText, eachLine, encodeLine, encodeText } from './log-line.ts'
-import type { VerbAnswer, ReplicaState } from './replica.ts'
+import type { ReplicaState, VerbAnswer } from './replica.ts'
 import { Replica } from './replica.ts'
 
 /** The format of the lines and of the state. It also changes with the rules of the queue, because each process replays the log by its own. */

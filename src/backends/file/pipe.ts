@@ -5,7 +5,7 @@
  * for writing that nobody reads, in no container.
  */
 import { closeSync, constants, openSync, renameSync } from 'node:fs'
-import { codeOf } from '../../problems.ts'
+import { codeOf } from '../../util/error-info.ts'
 
 const { O_NONBLOCK, O_RDWR, O_WRONLY } = constants
 

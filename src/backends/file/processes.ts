@@ -6,7 +6,7 @@
  * unsupported because it kills `cmd.exe` with its parent and leaves no trace of what that started.
  */
 import { readFileSync, readdirSync, readlinkSync } from 'node:fs'
-import { codeOf } from '../../problems.ts'
+import { codeOf } from '../../util/error-info.ts'
 import { LINUX } from '../shared/platform.ts'
 
 export interface ProcessId {

@@ -1,5 +1,5 @@
 /** Parses `file:` URLs. */
-import { decoded, wrongUrl } from '../shared/address.ts'
+import { decoded, wrongUrl } from '../shared/parse-url.ts'
 import { WINDOWS } from '../shared/platform.ts'
 
 /**

@@ -1,5 +1,5 @@
 /** Prepares the URL of a MongoDB server for its client, which parses it. */
-import { addressesOf, partsOf, wrongUrl } from '../shared/address.ts'
+import { addressesOf, partsOf, wrongUrl } from '../shared/parse-url.ts'
 
 /**
  * 1. The password is `p@ss/word`, and the URL is `mongodb://me:p@ss/word@host`.  2. The client takes `ss` for the host, and tries to reach it

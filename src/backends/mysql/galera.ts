@@ -1,7 +1,7 @@
 /** Detects Galera settings with which two nodes can grant the same lock. */
-import { BackendError } from '../../contract.ts'
-import { codeOf } from '../../problems.ts'
-import { realRuntime } from '../../time/runtime.ts'
+import { BackendError } from '../../errors.ts'
+import { codeOf } from '../../util/error-info.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 
 type Query = (sql: string, values?: unknown[]) => Promise<readonly Readonly<Record<string, unknown>>[]>
 

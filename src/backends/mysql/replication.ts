@@ -1,8 +1,8 @@
 /** Detects replication settings with which locks do not reach the other servers. */
 import type { Finding } from '../../contract.ts'
-import { BackendError } from '../../contract.ts'
-import { codeOf } from '../../problems.ts'
-import { advice, error } from '../shared/findings.ts'
+import { BackendError } from '../../errors.ts'
+import { codeOf } from '../../util/error-info.ts'
+import { advice, error } from '../shared/diagnostics.ts'
 
 type Row = Readonly<Record<string, unknown>>
 type Query = (sql: string) => Promise<readonly Row[]>

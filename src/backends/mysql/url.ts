@@ -1,7 +1,7 @@
 /** Parses the address of a MySQL or MariaDB server. Also describes the pool that a user may have, without its package. */
 import { readFileSync } from 'node:fs'
 import { isIP } from 'node:net'
-import { addressesOf, decoded, partsOf, wrongUrl } from '../shared/address.ts'
+import { addressesOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
 
 /** A pool of mysql2, with callbacks or promises. */
 export interface MysqlPool {

@@ -1,5 +1,5 @@
 /** The clients of PostgreSQL that users have, and the options of `pg`. */
-import type { Address } from '../shared/address.ts'
+import type { Address } from '../shared/parse-url.ts'
 import type { PgSettings } from './url.ts'
 
 /** One server, and one way to connect to it. The names are those of the options of `pg`. */
@@ -42,3 +42,18 @@ export interface Pglite {
 }
 
 export type PostgresLike = PgPool | PostgresJs | Pglite
+
+export type ResultRow = Readonly<Record<string, unknown>>
+
+export interface Connection {
+  /** The server process that the greeting named. The greeting of a pooler names a process that does not exist. */
+  readonly pid?: number
+  query(text: string, values?: readonly unknown[]): Promise<readonly ResultRow[]>
+  listen(channel: string): Promise<unknown>
+}
+
+export interface Events {
+  notified(channel: string, payload: string): void
+  /** The connection has ended. */
+  lost(error: Error): void
+}

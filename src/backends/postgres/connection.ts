@@ -6,34 +6,19 @@
  */
 import { readFileSync } from 'node:fs'
 import { Socket } from 'node:net'
-import type { PostgresClient } from '../shared/clients.ts'
-import { postgresClient } from '../shared/clients.ts'
-import { BackendError } from '../../contract.ts'
-import { KEEP_ALIVE_MS, SOCKET } from '../shared/reconnecting.ts'
-import { messageOf } from '../../problems.ts'
-import { realRuntime } from '../../time/runtime.ts'
-import { passwordFor } from './passwords.ts'
-import type { ConnectionOptions, Pglite, PostgresJs, PostgresLike } from './client.ts'
+import type { PostgresClient } from '../shared/load-driver.ts'
+import { postgresClient } from '../shared/load-driver.ts'
+import { BackendError } from '../../errors.ts'
+import { KEEP_ALIVE_MS, SOCKET } from '../shared/connection-manager.ts'
+import { messageOf } from '../../util/error-info.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import { passwordFor } from './pgpass.ts'
+import type { Connection, Events, ResultRow, ConnectionOptions, Pglite, PostgresJs, PostgresLike } from './client.ts'
 import { UNCONFIRMED } from './errors.ts'
 import { openPostgresJs } from './postgres-js.ts'
 import { createSerializer } from './serialize.ts'
-import type { PostgresLocation, PgSettings } from './url.ts'
+import type { PgSettings, PostgresLocation } from './url.ts'
 import { waysOf } from './url.ts'
-
-export type ResultRow = Readonly<Record<string, unknown>>
-
-export interface Connection {
-  /** The server process that the greeting named. The greeting of a pooler names a process that does not exist. */
-  readonly pid?: number
-  query(text: string, values?: readonly unknown[]): Promise<readonly ResultRow[]>
-  listen(channel: string): Promise<unknown>
-}
-
-export interface Events {
-  notified(channel: string, payload: string): void
-  /** The connection has ended. */
-  lost(error: Error): void
-}
 
 /** @param closing closes the connection, even before it is open */
 export type OpenConnection = (events: Events, closing: AbortSignal) => Promise<Connection>

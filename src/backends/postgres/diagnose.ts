@@ -1,9 +1,9 @@
 /** Reports the state of a database, and what that means for the guarantees. */
 import type { Backend, Finding } from '../../contract.ts'
-import { advice, error, latency, ok, rights } from '../shared/findings.ts'
-import { realRuntime } from '../../time/runtime.ts'
-import type { ResultRow } from './connection.ts'
-import type { Notifications } from './messages.ts'
+import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import type { ResultRow } from './client.ts'
+import type { Notifications } from './notifications.ts'
 
 const SETTINGS = `SELECT split_part(version(), ' on ', 1) AS version, current_setting('server_encoding') AS encoding,
   current_setting('fsync') AS fsync, current_setting('full_page_writes') AS pages, pg_is_in_recovery()::text AS standby,

@@ -1,8 +1,8 @@
 /** Translates errors of PostgreSQL and of its clients into errors of the contract. */
-import type { BackendError } from '../../contract.ts'
-import type { Sign } from '../shared/failure.ts'
-import { failure } from '../shared/failure.ts'
-import { codeOf } from '../../problems.ts'
+import type { BackendError } from '../../errors.ts'
+import type { Sign } from '../shared/error-mapping.ts'
+import { failure } from '../shared/error-mapping.ts'
+import { codeOf } from '../../util/error-info.ts'
 
 /** An operator has cancelled the wait for a standby. The standby may not have this commit, so the command counts as not answered. */
 export const UNCONFIRMED = 'postgres: no synchronous standby has confirmed this commit'

@@ -3,8 +3,8 @@
  * …). Unknown parameters belong to the ORM that uses the same address.
  */
 import { resolve } from 'node:path'
-import type { Address } from '../shared/address.ts'
-import { addressesOf, decoded, partsOf, wrongUrl } from '../shared/address.ts'
+import type { Address } from '../shared/parse-url.ts'
+import { addressesOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
 
 export interface PostgresLocation {
   /** The servers, in the order in which they are tried. A host that begins with a slash is the folder of a socket. */

@@ -1,6 +1,6 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
-import { BackendError } from '../../contract.ts'
-import type { Clocks, Runtime, Timer } from '../../time/runtime.ts'
+import { BackendError } from '../../errors.ts'
+import type { Clocks, Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Client, Connection, Events, Script } from './connection.ts'
 import { SelectRejectedError, isCommandRejected } from './errors.ts'
 

@@ -6,10 +6,10 @@
  * `Reconnecting` opens another one.
  */
 import { createHash } from 'node:crypto'
-import { BackendError } from '../../contract.ts'
-import { KEEP_ALIVE_MS } from '../shared/reconnecting.ts'
-import { messageOf } from '../../problems.ts'
-import { realRuntime } from '../../time/runtime.ts'
+import { BackendError } from '../../errors.ts'
+import { KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
+import { messageOf } from '../../util/error-info.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 import { SelectRejectedError, isCommandRejected, redisError } from './errors.ts'
 import { Connector } from './socket.ts'
 

@@ -1,8 +1,8 @@
 /** Reports the state of a server, and what that means for the guarantees. */
 import type { Backend, Finding } from '../../contract.ts'
-import { advice, error, latency, ok, rights } from '../shared/findings.ts'
-import { realRuntime } from '../../time/runtime.ts'
-import type { Reconnecting } from '../shared/reconnecting.ts'
+import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import type { Reconnecting } from '../shared/connection-manager.ts'
 import { findUnsafeSetup } from './compatibility.ts'
 import type { Connection } from './connection.ts'
 import { redisError } from './errors.ts'

@@ -8,11 +8,11 @@
  * resend a command on a new socket, where WAIT would not cover the script that preceded it.
  * `docs/decisions.md` has the other reasons.
  */
-import { BackendError } from '../../contract.ts'
-import type { Clocks, Runtime } from '../../time/runtime.ts'
-import { realRuntime } from '../../time/runtime.ts'
-import type { Address } from '../shared/address.ts'
-import { Reconnecting } from '../shared/reconnecting.ts'
+import { BackendError } from '../../errors.ts'
+import type { Clocks, Runtime } from '../../runtime/runtime.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import type { Address } from '../shared/parse-url.ts'
+import { Reconnecting } from '../shared/connection-manager.ts'
 import type { Client, Connection, Events } from './connection.ts'
 import { redisError } from './errors.ts'
 

@@ -2,8 +2,8 @@
 import type { Socket } from 'node:net'
 import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
-import { SOCKET } from '../shared/reconnecting.ts'
-import { realRuntime } from '../../time/runtime.ts'
+import { SOCKET } from '../shared/connection-manager.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
 
 /** If a server has not answered a TLS handshake after this time, it is asked without TLS. */
 const SILENT_MS = 1000

@@ -8,8 +8,8 @@
  *
  * All but the last take `?replicas=1`. With TLS, `?sslmode=require` accepts any certificate.
  */
-import type { Address } from '../shared/address.ts'
-import { addressesOf, parametersOf, decoded, partsOf, wrongUrl } from '../shared/address.ts'
+import type { Address } from '../shared/parse-url.ts'
+import { addressesOf, parametersOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
 
 export interface Location {
   readonly kind: 'single' | 'unix' | 'sentinel' | 'cluster'

@@ -1,15 +1,15 @@
 /** `holdfast doctor`: checks the server and prints what it found. */
 import { styleText } from 'node:util'
 import type { Finding } from '../../contract.ts'
-import { clean } from '../../core/text.ts'
-import { advice, error as failed } from '../../backends/shared/findings.ts'
-import { messageOf } from '../../problems.ts'
-import type { CliCommand } from '../command.ts'
-import { COMMON, define } from '../command.ts'
-import { ONLY_HERE, isUnnamed, withLocks } from '../server.ts'
+import { clean } from '../../util/format.ts'
+import { advice, error as failed } from '../../backends/shared/diagnostics.ts'
+import { messageOf } from '../../util/error-info.ts'
+import type { CliCommand } from '../args.ts'
+import { COMMON, define } from '../args.ts'
+import { ONLY_HERE, isUnnamed, withLocks } from '../open-client.ts'
 import { EXIT, exitCodeOf } from '../exit.ts'
-import { columns } from '../text.ts'
-import { answer } from '../voice.ts'
+import { columns } from '../terminal.ts'
+import { answer } from '../output.ts'
 
 /** Longer lines are hard to read, however wide the terminal is. */
 const WIDEST = 120

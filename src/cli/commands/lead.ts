@@ -1,16 +1,16 @@
 /** `holdfast lead NAME -- command…`: runs a command whenever this process is the leader. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { clean } from '../../core/text.ts'
-import { codeOf } from '../../problems.ts'
-import { realRuntime } from '../../time/runtime.ts'
-import type { CliCommand } from '../command.ts'
-import { COMMON, SECONDS, define } from '../command.ts'
-import { adviseServer, leave } from '../server.ts'
+import { clean } from '../../util/format.ts'
+import { codeOf } from '../../util/error-info.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import type { CliCommand } from '../args.ts'
+import { COMMON, SECONDS, define } from '../args.ts'
+import { adviseServer, leave } from '../open-client.ts'
 import type { Ending } from '../exit.ts'
 import { EXIT, exitCodeOf } from '../exit.ts'
-import { runUnderLock } from '../hold/holding.ts'
-import { ENVIRONMENT, HOLD, taskOf } from '../hold/task.ts'
-import { mention, say } from '../voice.ts'
+import { runUnderLock } from '../supervisor/run-command.ts'
+import { ENVIRONMENT, HOLD, taskOf } from '../supervisor/task.ts'
+import { mention, say } from '../output.ts'
 
 /** A command that fails at once is not started more often than this. */
 const AGAIN_MS = 5000

@@ -1,15 +1,15 @@
 /** `holdfast ls [START]`: prints a table of the names that are held or waited for. */
 import { styleText } from 'node:util'
-import { clean, stopwatch } from '../../core/text.ts'
-import type { Inspected } from '../../core/look.ts'
-import { isDone, unrenewedMs } from '../../core/who.ts'
+import { clean, stopwatch } from '../../util/format.ts'
+import type { Inspected } from '../../admin/inspect.ts'
+import { isDone, unrenewedMs } from '../../core/owner-info.ts'
 import type { Inspection } from '../../locks.ts'
-import type { CliCommand } from '../command.ts'
-import { COMMON, define } from '../command.ts'
-import { adviseServer, withLocks } from '../server.ts'
-import { processName, silencesIn } from '../people.ts'
-import { columns, print } from '../text.ts'
-import { answer } from '../voice.ts'
+import type { CliCommand } from '../args.ts'
+import { COMMON, define } from '../args.ts'
+import { adviseServer, withLocks } from '../open-client.ts'
+import { processName, silencesIn } from '../format-lock.ts'
+import { columns, print } from '../terminal.ts'
+import { answer } from '../output.ts'
 
 export const ls: CliCommand = define({
   takes: '[START]',

@@ -1,12 +1,12 @@
 /** `holdfast release NAME`: asks the holder to release it, or removes the holder or waiter with a fencing token, and nobody else. */
-import { QUEUE_KINDS } from '../../core/request.ts'
-import { clean, seconds } from '../../core/text.ts'
-import type { CliCommand } from '../command.ts'
-import { COMMON, define } from '../command.ts'
-import { adviseServer, queuesOf, withLocks } from '../server.ts'
+import { QUEUE_KINDS } from '../../core/options.ts'
+import { clean, seconds } from '../../util/format.ts'
+import type { CliCommand } from '../args.ts'
+import { COMMON, define } from '../args.ts'
+import { adviseServer, queuesOf, withLocks } from '../open-client.ts'
 import { EXIT, ExitError } from '../exit.ts'
-import { processName, report } from '../people.ts'
-import { answer, say } from '../voice.ts'
+import { processName, report } from '../format-lock.ts'
+import { answer, say } from '../output.ts'
 
 /** How long to wait for a holder that was asked. */
 const ASK_MS = 30_000

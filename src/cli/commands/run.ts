@@ -1,17 +1,17 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
-import { heldAround } from '../../core/deadlock.ts'
-import { clean, seconds } from '../../core/text.ts'
-import { isDone } from '../../core/who.ts'
+import { heldAround } from '../../observability/deadlock-detector.ts'
+import { clean, seconds } from '../../util/format.ts'
+import { isDone } from '../../core/owner-info.ts'
 import type { Inspection } from '../../locks.ts'
-import { isBusy } from '../../problems.ts'
-import type { CliCommand } from '../command.ts'
-import { COMMON, SECONDS, define } from '../command.ts'
-import { adviseServer, leave } from '../server.ts'
+import { isBusy } from '../../util/error-info.ts'
+import type { CliCommand } from '../args.ts'
+import { COMMON, SECONDS, define } from '../args.ts'
+import { adviseServer, leave } from '../open-client.ts'
 import { EXIT, ExitError, usageError } from '../exit.ts'
-import { runUnderLock } from '../hold/holding.ts'
-import { ENVIRONMENT, HOLD, taskOf } from '../hold/task.ts'
-import { report } from '../people.ts'
-import { isWatched } from '../voice.ts'
+import { runUnderLock } from '../supervisor/run-command.ts'
+import { ENVIRONMENT, HOLD, taskOf } from '../supervisor/task.ts'
+import { report } from '../format-lock.ts'
+import { isWatched } from '../output.ts'
 
 export const run: CliCommand = define({
   takes: 'NAME',

@@ -1,8 +1,8 @@
 /** `holdfast schema`: prints what a database needs, for people with their own migrations. */
-import type { CliCommand } from '../command.ts'
-import { COMMON, define } from '../command.ts'
+import type { CliCommand } from '../args.ts'
+import { COMMON, define } from '../args.ts'
 import { usageError } from '../exit.ts'
-import { print } from '../text.ts'
+import { print } from '../terminal.ts'
 
 export const schema: CliCommand = define({
   takes: 'postgres|mysql',

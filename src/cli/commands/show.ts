@@ -1,10 +1,10 @@
 /** `holdfast show NAME`: prints who holds a name, who waits for it, and how to release it. */
-import { clean } from '../../core/text.ts'
-import type { CliCommand } from '../command.ts'
-import { COMMON, define } from '../command.ts'
-import { adviseServer, queuesOf, withLocks } from '../server.ts'
-import { report } from '../people.ts'
-import { answer } from '../voice.ts'
+import { clean } from '../../util/format.ts'
+import type { CliCommand } from '../args.ts'
+import { COMMON, define } from '../args.ts'
+import { adviseServer, queuesOf, withLocks } from '../open-client.ts'
+import { report } from '../format-lock.ts'
+import { answer } from '../output.ts'
 
 export const show: CliCommand = define({
   takes: 'NAME',

@@ -2,12 +2,12 @@
 import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { codeOf, messageOf } from '../../problems.ts'
-import type { CliCommand } from '../command.ts'
-import { COMMON, define } from '../command.ts'
-import { adviseServer, withLocks } from '../server.ts'
+import { codeOf, messageOf } from '../../util/error-info.ts'
+import type { CliCommand } from '../args.ts'
+import { COMMON, define } from '../args.ts'
+import { adviseServer, withLocks } from '../open-client.ts'
 import { EXIT, ExitError } from '../exit.ts'
-import { answer } from '../voice.ts'
+import { answer } from '../output.ts'
 
 /**
  * An address instead of a name. Otherwise: 1. the browser has a page of another website open;  2. the name of that website is made to mean

@@ -1,9 +1,9 @@
 /** The dashboard in the browser. It asks for data once a second. In between it counts ages and leases itself. */
 import type { ComponentChildren, JSX } from 'preact'
 import { render } from 'preact'
-import { count, quoted } from '../../core/text.ts'
-import type { Snapshot, Unusual } from '../data.ts'
-import { nameIn } from '../data.ts'
+import { count, quoted } from '../../util/format.ts'
+import type { Snapshot, Unusual } from '../api-types.ts'
+import { nameIn } from '../api-types.ts'
 import { Detail } from './detail.tsx'
 import { Icon, Link, Name, address, choose, chosen, clock, close, now, page, showUntil } from './state.tsx'
 import { steady } from './steady.ts'

@@ -1,7 +1,7 @@
 /** Everything about one lock: what to do, who holds it, who is waiting, and who held it before. */
 import type { JSX } from 'preact'
-import { count, stopwatch } from '../../core/text.ts'
-import type { Detail as Lock, Person, State } from '../data.ts'
+import { count, stopwatch } from '../../util/format.ts'
+import type { Detail as Lock, Person, State } from '../api-types.ts'
 import { Icon, Link, Name, clock, close, now, page, saidTo, say } from './state.tsx'
 import { Who } from './track.tsx'
 

@@ -1,7 +1,7 @@
 /** What all parts of the page share: the question in its address, the clock, and small components. */
 import type { JSX } from 'preact'
-import type { State } from '../data.ts'
-import { nameIn } from '../data.ts'
+import type { State } from '../api-types.ts'
+import { nameIn } from '../api-types.ts'
 
 const script = (document.currentScript as HTMLScriptElement).src
 

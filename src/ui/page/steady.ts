@@ -1,6 +1,6 @@
 /** Nothing moves while somebody aims at it: 1. they see a lock, and move the pointer to it;  2. a finding appears above;  3. they hit another lock. */
-import type { PageFinding, Snapshot } from '../data.ts'
-import { isStuck } from '../data.ts'
+import type { PageFinding, Snapshot } from '../api-types.ts'
+import { isStuck } from '../api-types.ts'
 
 /** A pointer that rests for longer aims at nothing. */
 const AIM_MS = 30_000

@@ -1,7 +1,7 @@
 /** The timeline: one row for each name, with a bar for each hold, and the queue below. Above it, the last 24 hours in one strip. */
 import type { JSX } from 'preact'
-import { count, stopwatch } from '../../core/text.ts'
-import type { LockRow, Snapshot } from '../data.ts'
+import { count, stopwatch } from '../../util/format.ts'
+import type { LockRow, Snapshot } from '../api-types.ts'
 import { Icon, Link, Name, chosen, clock, now, page, showUntil } from './state.tsx'
 import type { Window } from './track.tsx'
 import { Area, Ticks, Track, Who, marksOf, percent } from './track.tsx'

@@ -1,6 +1,6 @@
 /** The bars of one lock over time. The dashboard and the playground share them. */
 import type { JSX } from 'preact'
-import type { Bar } from '../data.ts'
+import type { Bar } from '../api-types.ts'
 
 const TICKS = 6
 

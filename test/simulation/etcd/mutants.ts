@@ -1,8 +1,8 @@
 /** Known mistakes that only etcd with its leases, leaders and watches shows, to be put in on purpose. */
 import type { Mutant } from '../mutant.ts'
 
-const copy = 'backends/etcd/messages.ts'
-const entries = 'backends/etcd/entries.ts'
+const copy = 'backends/etcd/notifications.ts'
+const entries = 'backends/etcd/requests.ts'
 const queues = 'backends/etcd/queues.ts'
 const leases = 'backends/etcd/leases.ts'
 

@@ -3,11 +3,11 @@
  * of a server may.
  */
 import type { Backend, Command, Hint } from '../../../src/contract.ts'
-import { nameOf } from '../../../src/contract.ts'
-import type { Moment } from '../../../src/queue/table.ts'
+import { nameOf } from '../../../src/util/command.ts'
+import type { Moment } from '../../../src/backends/engine/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder } from '../../../verify/history.ts'
-import { ask, queuesOf } from '../../kit/verbs.ts'
+import { ask, queuesOf } from '../../helpers/commands.ts'
 import { Observer, lookAt } from '../observer.ts'
 import type { Library } from '../library.ts'
 import type { FarNode } from '../link.ts'

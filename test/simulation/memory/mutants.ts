@@ -2,10 +2,10 @@
 import { REGISTER } from '../library.ts'
 import type { Mutant } from '../mutant.ts'
 
-const attempt = 'core/attempt.ts'
-const entry = 'core/entry.ts'
-const keeper = 'core/keeper.ts'
-const table = 'queue/table.ts'
+const attempt = 'core/acquire-attempt.ts'
+const entry = 'core/held-lock.ts'
+const keeper = 'core/lease-renewer.ts'
+const table = 'backends/engine/lock-table.ts'
 
 export const memoryMutants: readonly Mutant[] = [
   {
@@ -143,7 +143,7 @@ export const memoryMutants: readonly Mutant[] = [
   {
     name: 'sleep-is-ignored',
     mistake: 'the time when the machine slept does not count',
-    patches: [{ file: 'time/elapsed.ts', find: 'this.#added += jump', replace: '' }],
+    patches: [{ file: 'runtime/lease-clock.ts', find: 'this.#added += jump', replace: '' }],
     seedsMax: 400,
   },
   {
@@ -180,7 +180,7 @@ export const memoryMutants: readonly Mutant[] = [
   {
     name: 'no-grace-period',
     mistake: 'after data loss, a waiter is granted the lock before the previous holder has noticed',
-    patches: [{ file: 'core/wait.ts', find: 'DATA_LOSS_GRACE_MS = 2000', replace: 'DATA_LOSS_GRACE_MS = 0' }],
+    patches: [{ file: 'core/acquire-retry.ts', find: 'DATA_LOSS_GRACE_MS = 2000', replace: 'DATA_LOSS_GRACE_MS = 0' }],
     seedsMax: 600,
   },
   {

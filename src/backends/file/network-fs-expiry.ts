@@ -1,0 +1,79 @@
+/**
+ * An index of the folders on a drive by expiry date, so that cleanup never lists all names.
+ *
+ *   names/expiry/DAY/HASH    the folder HASH may be unused after this day (days since 1970)
+ *   names/expiry/DAY/tmp.*   a folder that is being created, or whose creator has died
+ *
+ * The index is only a hint. Whether a folder is removed depends on its newest version alone.
+ */
+import { chmod, mkdir, opendir, readdir, rm, rmdir, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { codeOf } from '../../util/error-info.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import type { Modes } from './directory.ts'
+
+const DAY_MS = 86_400_000
+/** How long a folder is kept after its last entry has expired. */
+export const RETENTION_MS: number = 30 * DAY_MS
+/** Each new name adds one marker and checks up to this many, so the backlog shrinks. */
+const SWEEP_BATCH = 3
+
+export class ExpiryIndex {
+  readonly #directory: string
+  readonly #modes: Modes
+
+  constructor(namesDirectory: string, modes: Modes) {
+    this.#directory = join(namesDirectory, 'expiry')
+    this.#modes = modes
+  }
+
+  /** Schedules a check of a folder. Returns the directory of that day. */
+  async add(hash: string, endsAt: number): Promise<string> {
+    const bucket = join(this.#directory, String(Math.floor(endsAt / DAY_MS)))
+    for (const path of [this.#directory, bucket]) await this.#ensureDirectory(path)
+    await writeFile(join(bucket, hash), '', { mode: this.#modes.file, flag: 'wx' }).catch(ignoreExisting)
+    return bucket
+  }
+
+  /**
+   * Checks a bounded number of the markers that are due.
+   *
+   * @param removeIfUnused returns `false` if the folder must be checked again after the retention
+   */
+  async sweep(removeIfUnused: (hash: string) => Promise<boolean>): Promise<void> {
+    const now = realRuntime.wallMs()
+    const days = (await readdir(this.#directory)).filter((name) => /^\d+$/.test(name)).map(Number)
+    const oldest = Math.min(...days)
+    if ((oldest + 1) * DAY_MS + RETENTION_MS > now) return
+    const bucket = join(this.#directory, String(oldest))
+    const names = await readFirstEntries(bucket)
+    for (const name of names) {
+      // A folder that cannot be checked is postponed, so that it does not block the others.
+      if (isHash(name) && !(await removeIfUnused(name).catch(() => false))) await this.add(name, now)
+      await rm(join(bucket, name), { recursive: true, force: true })
+    }
+    if (names.length < SWEEP_BATCH) await rmdir(bucket)
+  }
+
+  async #ensureDirectory(path: string): Promise<void> {
+    const { directory: mode } = this.#modes
+    // The umask restricts the mode of mkdir, but a group that shares the store needs write access.
+    await mkdir(path, mode).then(() => chmod(path, mode), ignoreExisting)
+  }
+}
+
+/** Whether this is the name of a lock's folder. */
+export function isHash(name: string): boolean {
+  return /^[\da-f]{64}$/.test(name)
+}
+
+async function readFirstEntries(directory: string): Promise<string[]> {
+  const names: string[] = []
+  for await (const { name } of await opendir(directory, { bufferSize: SWEEP_BATCH }))
+    if (names.push(name) === SWEEP_BATCH) break
+  return names
+}
+
+function ignoreExisting(error: unknown): void {
+  if (codeOf(error) !== 'EEXIST') throw error
+}

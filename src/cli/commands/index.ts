@@ -1,0 +1,18 @@
+/** All commands, by name. */
+import type { CliCommand } from '../args.ts'
+import { doctor } from './doctor.ts'
+import { lead } from './lead.ts'
+import { ls } from './ls.ts'
+import { release } from './release.ts'
+import { run } from './run.ts'
+import { schema } from './schema.ts'
+import { show } from './show.ts'
+import { ui } from './ui.ts'
+
+export const COMMANDS: Readonly<Record<string, CliCommand>> = { run, lead, ls, show, ui, release, schema, doctor }
+
+/** The options of `holdfast` without a command. */
+export const PROGRAM = {
+  help: { short: 'h', help: 'print this help' },
+  version: { short: 'V', help: 'print the version' },
+} as const

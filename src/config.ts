@@ -1,0 +1,109 @@
+/** What `connect` can be told, and the locks that it makes of a backend. */
+import type { Backend } from './contract.ts'
+import type { Duration } from './util/duration.ts'
+import { parseDuration } from './util/duration.ts'
+import { checkKnown, checkName, checkText, finite } from './util/validate.ts'
+import { checkTtl } from './core/options.ts'
+import { Session } from './core/client-context.ts'
+import { closeOnSignal } from './core/signal-handler.ts'
+import { Locks } from './locks.ts'
+import { ArgumentTypeError } from './errors.ts'
+import { describe } from './util/format.ts'
+import type { Runtime } from './runtime/runtime.ts'
+import { realRuntime } from './runtime/runtime.ts'
+
+export interface ConnectOptions {
+  /** A prefix for every name, such as `'shop:'`. It keeps applications apart that share a server. */
+  readonly prefix?: string
+  /** Default for every lease: how long it lasts without renewal. `'30s'`, and `'10m'` on one machine (`file:`). */
+  readonly ttl?: Duration
+  /** Default for every acquisition: how long to wait. `Infinity`. */
+  readonly wait?: Duration
+  /** Default for every lease: how long before its end it counts as lost. A tenth of ttl, at least 100 ms. */
+  readonly margin?: Duration
+  /** Default for every acquisition: describes this program to people who look at a queue. */
+  readonly label?: string
+  /** How long `run` waits for its function to end after a loss. `'5s'`. */
+  readonly grace?: Duration
+  /**
+   * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
+   * process. A second signal ends it at once. It is meant for scripts and for development: if the
+   * application has its own listener for a signal, holdfast ignores that signal.
+   *
+   * Without it, a signal ends the process at once, and its locks stay taken until their TTL expires.
+   *
+   * @defaultValue `false`
+   * @example
+   * ```ts
+   * const locks = connect('redis://localhost', { handleSignals: true })
+   * ```
+   */
+  readonly handleSignals?: boolean
+  /** Clocks, timers and random numbers, for simulations. */
+  readonly runtime?: Runtime
+  /** Redis: how many replicas must have confirmed a grant or a renewal before it counts. `0`. */
+  readonly replicas?: number
+}
+
+/** Some of `SessionOptions`. */
+export interface Limits {
+  readonly requestTimeoutMs?: number | undefined
+  readonly waitTtlMs?: number | undefined
+  readonly turnMs?: number | undefined
+  readonly tellAfterMs?: number | undefined
+  readonly tellEveryMs?: number | undefined
+}
+
+export const REQUEST_TIMEOUT_MS = 5000
+/** An outage that is shorter changes no order. */
+const WAIT_TTL_MS = 120_000
+const TURN_MS = 6000
+const TTL_MS = 30_000
+const TELL_AFTER_MS = 5000
+const TELL_EVERY_MS = 60_000
+/**
+ * How long a lease and a waiter's place last on one machine. There, a process that does not renew is alive but busy, and some tools block
+ * their event loop for up to two minutes. It still renews as often as for the usual ttl.
+ */
+const LOCAL_TTL_MS = 600_000
+
+const KNOWN = new Set(['prefix', 'ttl', 'wait', 'margin', 'label', 'grace', 'handleSignals', 'runtime', 'replicas'])
+
+/** @param isUnnamed the user has named no server */
+export function locksOn(backend: Backend, options: ConnectOptions, limits: Limits = {}, isUnnamed = false): Locks {
+  const { prefix = '', wait, margin, label, runtime = realRuntime } = options
+  const { requestTimeoutMs = REQUEST_TIMEOUT_MS, tellAfterMs = TELL_AFTER_MS, tellEveryMs = TELL_EVERY_MS } = limits
+  const { grace = '5s', handleSignals = false } = options
+  const { isLocal = false } = backend
+  const { waitTtlMs = isLocal ? LOCAL_TTL_MS : WAIT_TTL_MS, turnMs = Math.min(TURN_MS, waitTtlMs) } = limits
+  const usual = isLocal ? { ttlMs: LOCAL_TTL_MS, paceMs: TTL_MS } : { ttlMs: TTL_MS, paceMs: undefined }
+  const defaults = {
+    prefix,
+    ...(options.ttl === undefined ? usual : { ttlMs: finite(options.ttl, 'ttl'), paceMs: undefined }),
+    waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
+    marginMs: margin === undefined ? undefined : finite(margin, 'margin'),
+    label,
+  }
+  checkTtl(defaults.ttlMs, defaults.marginMs)
+  const session = new Session(backend, runtime, {
+    requestTimeoutMs,
+    waitTtlMs,
+    turnMs,
+    graceMs: finite(grace, 'grace'),
+    tellAfterMs,
+    tellEveryMs,
+  })
+  if (handleSignals) session.afterClose(closeOnSignal(session))
+  return new Locks({ session, defaults }, isUnnamed)
+}
+
+export function checkOptions(options: ConnectOptions): void {
+  checkKnown(options, KNOWN)
+  const { prefix, label, runtime, handleSignals = false } = options
+  if (prefix !== undefined && prefix !== '') checkName(prefix, 'prefix')
+  checkText(label, 'label')
+  if (typeof handleSignals !== 'boolean')
+    throw new ArgumentTypeError(`handleSignals is ${describe(handleSignals)}; pass true or false`)
+  if (runtime !== undefined && typeof (runtime as Partial<Runtime> | null)?.after !== 'function')
+    throw new ArgumentTypeError(`runtime is ${describe(runtime)}; pass one of simulatedTime()`)
+}

@@ -1,0 +1,162 @@
+/**
+ * Sends commands to the backend in batches: all commands of one turn of the event loop travel together. Each has its own outcome.
+ *
+ * An old connection cannot be trusted: a firewall may have dropped it silently, and then neither an answer nor an error ever comes. So a
+ * command that gets no answer for part of its time, or whose connection breaks, is sent once more over a new connection. It keeps its owner
+ * token, so that the coordinator finds the entry if the first command was carried out. With a new token, that entry would be in its way.
+ */
+import type { Backend, Command, Outcome } from '../contract.ts'
+import { BackendError } from '../errors.ts'
+import { nameOf } from '../util/command.ts'
+import type { Appointment } from '../runtime/timer-queue.ts'
+import type { Patience } from '../runtime/timeout-clock.ts'
+
+/**
+ * A batch of this length is sent at once, without waiting for the end of the turn. So the server can start while this process makes the
+ * next commands. With 64 names, that is 1.6 times as fast.
+ */
+const BURST = 32
+/** If this part of a command's time has passed without an answer, the connection is suspect. The rest is for the second try. */
+const PART = 1 / 4
+/** The same for a new connection, which takes several requests to open. Then there is no second try, but the error says why. */
+const PART_OF_NEW = 0.9
+/** Being silent for this long is normal for a busy server or a busy process. */
+const SILENCE_MIN_MS = 250
+/** For how many names the time of the last answer is remembered. */
+const NAMES_MAX = 10_000
+
+interface AskedCommand {
+  readonly command: Command
+  readonly withinMs: number
+  readonly resolve: (outcome: never) => void
+  readonly reject: (error: unknown) => void
+}
+
+export class Batcher {
+  readonly #backend: Backend
+  readonly #patience: Patience
+  readonly #requestTimeoutMs: number
+  #unsent: AskedCommand[] = []
+  readonly #sendAll = (): void => {
+    const unsent = this.#unsent
+    this.#unsent = []
+    if (unsent.length > 0) this.#send(unsent)
+  }
+  /** The commands whose callers have given up. They are not sent again. */
+  readonly #forgotten = new WeakSet<Command>()
+  /** The commands whose connection ended before an answer came. They are sent once more. */
+  readonly #interrupted = new WeakSet<Command>()
+  /** Counts the connections. */
+  #connection = 0
+  /** How long the last answer took; `Infinity` while a connection is new. */
+  #tookMs = Infinity
+  readonly #answeredAt = new Map<string, number>()
+
+  constructor(backend: Backend, patience: Patience, requestTimeoutMs: number) {
+    this.#backend = backend
+    this.#patience = patience
+    this.#requestTimeoutMs = requestTimeoutMs
+  }
+
+  /** Carry out one command. @param withinMs how long its caller waits for the outcome */
+  ask<C extends Command>(command: C, withinMs: number = this.#requestTimeoutMs): Promise<Outcome<C>> {
+    return new Promise((resolve, reject) => {
+      this.#unsent.push({ command, withinMs, resolve, reject })
+      // Not queueMicrotask: the fake timers of a test hold that back.
+      if (this.#unsent.length === 1) void Promise.resolve().then(this.#sendAll)
+      else if (this.#unsent.length === BURST) this.#sendAll()
+    })
+  }
+
+  /** The caller of this join has given up, and leaves. From now on, it is not sent again, because it could come after the leave. */
+  forget(join: Command<'join'>): void {
+    this.#forgotten.add(join)
+  }
+
+  /** Whether the first request for this command may still arrive, whatever was answered to the second one. */
+  mayArrive(command: Command): boolean {
+    return this.#interrupted.has(command)
+  }
+
+  /** When a join or a renewal for `name` was last answered, by the clock of patience. */
+  answeredAt(name: string): number {
+    return this.#answeredAt.get(name) ?? -Infinity
+  }
+
+  /** Carry out a list now. */
+  execute<C extends Command>(commands: readonly C[], withinMs: number): readonly Promise<Outcome<C>>[] {
+    const asked: AskedCommand[] = []
+    const outcomes = commands.map(
+      (command) => new Promise<Outcome<C>>((resolve, reject) => asked.push({ command, withinMs, resolve, reject })),
+    )
+    this.#send(asked)
+    return outcomes
+  }
+
+  #send(asked: readonly AskedCommand[]): void {
+    const connection = this.#connection
+    const sentAt = this.#patience.now()
+    const limit = this.#backend.reconnect && this.#limit(sentAt, Math.min(...asked.map(({ withinMs }) => withinMs)))
+    let open = asked.length
+    const settle = (): void => {
+      open -= 1
+      if (open === 0) limit?.cancel()
+    }
+    for (const [index, outcome] of this.#execute(asked.map(({ command }) => command)).entries()) {
+      const each = asked[index]!
+      outcome.then(
+        (answer) => {
+          settle()
+          const now = this.#patience.now()
+          if (connection === this.#connection) this.#tookMs = now - sentAt
+          if (each.command.verb === 'join' || each.command.verb === 'renew') this.#note(nameOf(each.command), now)
+          each.resolve(answer as never)
+        },
+        (error: unknown) => {
+          settle()
+          this.#failed(each, error, this.#patience.now() - sentAt)
+        },
+      )
+    }
+  }
+
+  #note(name: string, answeredAt: number): void {
+    if (this.#answeredAt.size === NAMES_MAX) this.#answeredAt.clear()
+    this.#answeredAt.set(name, answeredAt)
+  }
+
+  #execute(commands: readonly Command[]): readonly Promise<unknown>[] {
+    try {
+      return this.#backend.execute(commands)
+    } catch (error) {
+      // A backend must not throw. If it does, the callers must be told, or they would wait forever.
+      return commands.map(() => Promise.reject(error))
+    }
+  }
+
+  /** If no answer comes, the connection is replaced. */
+  #limit(sentAt: number, withinMs: number): Appointment {
+    const connection = this.#connection
+    const slowMs = Math.min(2 * this.#tookMs, this.#requestTimeoutMs * PART_OF_NEW)
+    const silentMs = Math.max(withinMs * PART, slowMs, SILENCE_MIN_MS)
+    const check = (): void => {
+      if (connection !== this.#connection) return
+      if (this.#backend.reconnect!(silentMs)) {
+        this.#connection += 1
+        this.#tookMs = Infinity
+      } else limit = this.#patience.after(SILENCE_MIN_MS, check)
+    }
+    let limit = this.#patience.at(sentAt + silentMs, check)
+    return { cancel: () => limit.cancel() }
+  }
+
+  #failed({ command, withinMs, resolve, reject }: AskedCommand, error: unknown, tookMs: number): void {
+    const isLost = this.#backend.reconnect && (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
+    const isFirst = !this.#interrupted.has(command)
+    if (isLost) this.#interrupted.add(command)
+    // After half of its time, there is none left for a second try.
+    if (!isLost || !isFirst || tookMs > withinMs / 2 || this.#forgotten.has(command)) return reject(error)
+    // The first command may have removed the entry.
+    this.ask(command).then((outcome) => (outcome === false ? reject(error) : resolve(outcome as never)), reject)
+  }
+}

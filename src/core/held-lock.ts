@@ -1,0 +1,476 @@
+/**
+ * An entry of this process that holds. This is the life of an entry, from the join to its end:
+ *
+ *     joining ──► waiting ──► held ◄──► doubtful
+ *        │           │          │          │
+ *        └─────┬─────┘          └────┬─────┘
+ *              ▼                     ▼
+ *             over            lost or released
+ *
+ * `acquire-attempt.ts` has the left half. This file has the right one, and begins with the grant.
+ *
+ * A lease knows when it ends, even without an answer from the coordinator. The deadline counts from before the request was sent, on a clock
+ * that would rather run fast than slow. A timer checks it, so `signal` aborts without any I/O. After a blocked event loop, the user's next
+ * statement runs before the timer. So each method checks it as well. A property also answers by the clock, but it never ends the lease, because
+ * that calls listeners, and nobody expects that of `lease.state`.
+ *
+ * Each step tells users and observers last, because they may release the lease, or close the locks.
+ */
+import type { Claim, Command, Held, QueueView, Renewal } from '../contract.ts'
+import { messageOf } from '../util/error-info.ts'
+import { asksFor, queueOfAsks } from '../admin/request-release.ts'
+import type { Duration } from '../util/duration.ts'
+import type { ClosedError, LossReason } from '../errors.ts'
+import { LeaseLostError, UnreachableError } from '../errors.ts'
+import { emit } from './events.ts'
+import { warn } from '../util/warnings.ts'
+import type { Renewable } from './lease-renewer.ts'
+import { HeldLease } from './lease.ts'
+import type { Request } from './options.ts'
+import { checkTtl, marginOf, ttlFor, usableMs } from './options.ts'
+import { finite } from '../util/validate.ts'
+import type { Session } from './client-context.ts'
+import { retryAt, unconfirmed } from './client-context.ts'
+import { seconds } from '../util/format.ts'
+import type { Wait } from './acquire-retry.ts'
+
+/** `doubtful`: a renewal was not answered; it may still hold. `lost` and `released` are final. */
+export type LeaseState = 'held' | 'doubtful' | 'lost' | 'released'
+
+/** The events of a lease: the states that it enters, and `'asked'` when somebody asks its holder to release it. */
+export type LeaseEvent = LeaseState | 'asked'
+
+const GONE = 'is gone: the server no longer knows it.'
+
+/**
+ * A job that is done is not done again for this part of its period, because no schedule is exact: the next run may begin a moment earlier in its
+ * hour, the night in which summer time begins has 23 hours, and February has 28 days.
+ */
+const PERIOD_SHARE = 0.9
+
+/** How many leases this process has had. */
+let count = 0
+
+export class OwnEntry implements Renewable {
+  readonly claim: Required<Claim>
+  /** If the coordinator is also a store: the key of the entry. */
+  readonly key: string | undefined
+  renewAt: number
+  /** When the last request was sent that found the lock on the server. */
+  confirmedAt: number
+  /** What the user gets. */
+  readonly lease: HeldLease
+  running: boolean = false
+  /** Set when `close` was called while a function runs under this lease. */
+  closing: ClosedError | undefined
+
+  readonly #session: Session
+  readonly #join: Command<'join'>
+  #request: Request
+  #state: LeaseState = 'held'
+  /** The holder relies on its lease until then. */
+  #goodUntil: number
+  /** `maxHold`, and the period of a job, count from here. */
+  #heldSince: number
+  /** When the job under this lease began, by the wall clock. `undefined`: there is none, or it has succeeded. */
+  #jobSince: number | undefined
+  /** The longest ttl that was asked for. The coordinator keeps the entry no longer than this after the last request. */
+  #longestTtlMs: number
+  /** Others wait at least until then, also after the release. */
+  #keptUntil = 0
+  #loss: LeaseLostError | undefined
+  #doubt: unknown
+  #releasing: Promise<'released' | 'gone'> | undefined
+  #number = 0
+  /** The requests to release it that its user has heard of; `undefined`: nobody listens. */
+  #asks: Set<number> | undefined
+
+  /** @param join the command that made the entry @param sentAt when the request for this answer was sent */
+  constructor(
+    session: Session,
+    request: Request,
+    join: Command<'join'>,
+    { fence, ttlMs: keptMs, key }: Held,
+    sentAt: number,
+    wait: Wait,
+  ) {
+    const { ttlMs, marginMs } = request
+    this.#session = session
+    this.#request = request
+    this.#join = join
+    this.claim = { name: join.entry.name, id: join.entry.id, fence }
+    this.key = key
+    this.#longestTtlMs = ttlMs
+    this.#heldSince = session.clock.now()
+    this.confirmedAt = sentAt
+    this.#goodUntil = validity(sentAt, ttlMs, keptMs, marginMs)
+    this.renewAt = this.#renewal(sentAt, keptMs)
+    this.lease = new HeldLease(this, wait)
+  }
+
+  get name(): string {
+    return this.#request.name
+  }
+
+  get request(): Request {
+    return this.#request
+  }
+
+  get fence(): number {
+    return this.claim.fence
+  }
+
+  /**
+   * The TTL to request in a renewal. It covers the rest of a longer lease from `renew(ttl)`,
+   * because a failover may keep the entry but lose that renewal.
+   */
+  get ttlMs(): number {
+    const { ttlMs, marginMs } = this.#request
+    return Math.max(ttlMs, Math.floor(ttlFor(this.#goodUntil - this.#session.clock.now(), marginMs)))
+  }
+
+  get intervalMs(): number {
+    return this.#intervalOf(this.#request.ttlMs)
+  }
+
+  get endsAt(): number {
+    return Math.min(this.#goodUntil, this.#maxHoldUntil)
+  }
+
+  /** As it was when the user was last told. */
+  get state(): LeaseState {
+    return this.#state
+  }
+
+  get remainingMs(): number {
+    return this.#isHeld ? Math.max(0, this.endsAt - this.#session.clock.now()) : 0
+  }
+
+  /** Why it is lost. If that is so by the clock, the user may not have been told yet. */
+  get loss(): LeaseLostError | undefined {
+    return this.#lossAt(this.#session.clock.now())
+  }
+
+  /** `release` was called, perhaps after a loss. */
+  get isGivenBack(): boolean {
+    return this.#releasing !== undefined
+  }
+
+  /** From now on it is renewed, and hears hints. */
+  hold(): void {
+    this.#number = count += 1
+    this.#session.addHeldLock(this)
+    this.#session.keeper.plan(this)
+    emit('holdfast:acquire', () => ({ ...this.#about(), waitedMs: this.lease.waitedMs }))
+  }
+
+  answered(renewal: Renewal, sentAt: number, askedMs: number = this.ttlMs): void {
+    this.checkClock()
+    // A late answer does not bring back a lease that was lost or released.
+    if (!this.#isHeld) return
+    if (!this.#isOurs(renewal)) {
+      if (renewal.state === 'lost' && renewal.evicted)
+        return this.#lose(this.#lossOf('evicted', 'was ended by an operator.'))
+      return this.#lose(this.#lossOf('gone', GONE))
+    }
+    this.confirmedAt = Math.max(this.confirmedAt, sentAt)
+    // A coordinator may keep it for less than was asked.
+    const keptMs = renewal.ttlMs
+    this.#goodUntil = Math.max(this.#goodUntil, validity(sentAt, askedMs, keptMs, this.#request.marginMs))
+    this.renewAt = this.#renewal(sentAt, Math.min(askedMs, keptMs))
+    this.#session.keeper.plan(this)
+    if (this.#state === 'doubtful') this.#become('held')
+    this.#doubt = undefined
+    emit('holdfast:renew', () => ({ ...this.#about(), remainingMs: this.endsAt - this.#session.clock.now() }))
+  }
+
+  unanswered(error: unknown): void {
+    this.checkClock()
+    if (!this.#isHeld) return
+    this.renewAt = retryAt(this.#session, this.endsAt)
+    this.#session.keeper.plan(this)
+    // The last tries before the deadline have short timeouts. An earlier error says more than such a timeout, so keep it.
+    if (!(error instanceof UnreachableError)) this.#doubt = error
+    else this.#doubt ??= error
+    if (this.#state !== 'held') return
+    const remainingMs = Math.max(0, this.endsAt - this.#session.clock.now())
+    emit('holdfast:doubt', () => ({ ...this.#about(), remainingMs, error }))
+    this.#become('doubtful')
+  }
+
+  ended(): void {
+    this.checkClock()
+  }
+
+  /**
+   * A hint says that the lease may have ended. So this sends a renewal for it alone, even if another one is on its way: the answer to that one
+   * may be older than the hint, or wait for the answers of other leases.
+   */
+  hear(news: 'ask' | 'missed'): void {
+    this.checkClock()
+    if (!this.#isHeld) return
+    // The lease tells its user about a loss. If no answer comes, the next renewal asks again.
+    if (news === 'ask') this.renew().catch(() => {})
+    else {
+      // The server may have lost its data, and the holder must notice before waiters queue again.
+      // That includes a lease that needs no more renewals.
+      if (this.#lastsUntilMaxHold) this.renewAt = this.endsAt
+      this.#session.keeper.renewNow(this)
+    }
+  }
+
+  closeDown(error: ClosedError): void {
+    this.checkClock()
+    if (!this.#isHeld) return
+    // The function is told to end, and keeps the lease until then.
+    if (this.running) return this.interrupt(error)
+    this.#lose(this.#lossOf('closed', 'ended because its locks were closed.', error))
+    void this.release()
+  }
+
+  interrupt(error: ClosedError): void {
+    this.closing ??= error
+    this.lease.stop(error)
+  }
+
+  releaseBeforeExit(): void {
+    if (this.#jobSince !== undefined)
+      warn('CUT_OFF', `"${this.name}" was cut off, because this program has ended; the next call runs it again.`)
+    void this.release()
+    if (!this.running) return
+    // While the release is in flight, an unreferenced timer or socket can resume the function.
+    this.#loss ??= this.#lossOf('released', 'was released, because the event loop ran empty.')
+    this.lease.stop(this.#loss)
+  }
+
+  /**
+   * Don't make others wait for the end of a long lease: the entry only stays as long as that of a dead process whose child processes are
+   * still running. Once our socket is closed, others on this machine cannot see when this process ends.
+   */
+  outstay(): void {
+    const { paceMs, marginMs } = this.#request
+    if (paceMs === undefined || !this.#isHeld) return
+    this.#session.removeMember(this)
+    this.#goodUntil = Math.min(this.#goodUntil, this.#session.clock.now() + usableMs(paceMs, marginMs))
+    void this.#session.leave(this.#leaving(paceMs), this.#longestTtlMs)
+  }
+
+  async renew(ttl?: Duration): Promise<void> {
+    const ttlMs = ttl === undefined ? this.ttlMs : finite(ttl, 'ttl')
+    checkTtl(ttlMs, this.#request.marginMs)
+    this.#longestTtlMs = Math.max(this.#longestTtlMs, ttlMs)
+    const sentAt = this.#session.clock.now()
+    this.answered(await this.#ask({ verb: 'renew', claim: this.claim, ttlMs }), sentAt, ttlMs)
+  }
+
+  /** The user has the lease from now on. */
+  begin(request: Request): void {
+    this.#request = request
+    this.#heldSince = this.#session.clock.now()
+    this.#session.keeper.plan(this)
+  }
+
+  /** A job begins under this lease, which was granted just now. */
+  beginJob(): void {
+    this.#jobSince = this.#session.runtime.wallMs()
+  }
+
+  /** The job under this lease has succeeded, and is due again after `everyMs`. Call it before the release. */
+  succeed(everyMs: number): void {
+    const { clock, runtime } = this.#session
+    const passedMs = runtime.wallMs() - this.#jobSince!
+    this.#jobSince = undefined
+    // After a loss, the caller gets an error, and that is no success.
+    if (this.checkClock()) return
+    if (this.#releasing) return warn('UNCONFIRMED', unconfirmed(this.claim.name, 'the job has released its own lease'))
+    // On one machine, `clock` stands still while the machine sleeps. The next night comes all the same.
+    const sleptMs = Math.max(0, passedMs - (clock.now() - this.#heldSince))
+    this.#keptUntil = this.#heldSince + PERIOD_SHARE * everyMs - sleptMs
+  }
+
+  /** Tell the user from now on when somebody asks for a release. */
+  listenForAsks(): void {
+    this.#asks ??= new Set()
+  }
+
+  /**
+   * Somebody may have flushed the keys, dropped the tables or removed the directory. Otherwise: 1. A holds.  2. The data is deleted.  3. B holds,
+   * too, until A renews. If there is no answer, the renewals tell the user.
+   */
+  check(probesDataLoss: boolean): void {
+    const { batcher, clock, keeper } = this.#session
+    const { name, fence } = this.claim
+    const sentAt = clock.now()
+    const look = (queue: string, seen: (view: QueueView | null) => void): void => {
+      const heard = (view: QueueView | null): unknown => this.#isHeld && seen(view)
+      batcher.ask({ verb: 'look', name: queue, waiters: 0 }).then(heard, () => {})
+    }
+    if (probesDataLoss)
+      look(name, (view) => {
+        if (view?.holders.some((each) => each.fence === fence)) this.confirmedAt = Math.max(this.confirmedAt, sentAt)
+        else keeper.missed()
+      })
+    const asks = this.#asks
+    if (!asks) return
+    look(queueOfAsks(name), (view) => {
+      for (const [ask, by] of asksFor(view, fence)) {
+        const isNews = !asks.has(ask)
+        asks.add(ask)
+        // Whoever hears of the first one may release at once.
+        if (isNews && this.#isHeld) this.lease.tell('asked', by)
+      }
+    })
+  }
+
+  release(): Promise<'released' | 'gone'> {
+    const now = this.#session.clock.now()
+    this.checkClock(now)
+    if (this.#releasing) return this.#releasing
+    this.#releasing = this.#giveBack(now)
+    // This comes last, because a listener may release as well, and gets the same answer.
+    if (this.#state === 'released') this.lease.tell('released')
+    return this.#releasing
+  }
+
+  get #isHeld(): boolean {
+    return this.#state === 'held' || this.#state === 'doubtful'
+  }
+
+  get #maxHoldUntil(): number {
+    return this.#heldSince + this.#request.maxHoldMs
+  }
+
+  get #lastsUntilMaxHold(): boolean {
+    return this.#goodUntil >= this.#maxHoldUntil
+  }
+
+  #leaving(lingerMs: number): Command<'leave'> {
+    const forGood = this.#session.batcher.mayArrive(this.#join)
+    return { verb: 'leave', claim: this.claim, lingerMs, forGood }
+  }
+
+  /** How often to renew a lease of `ttlMs`: after a third of the time for which the holder may rely on it. */
+  #intervalOf(ttlMs: number): number {
+    const { marginMs, paceMs = Infinity } = this.#request
+    return usableMs(Math.min(ttlMs, paceMs), marginMs) / 3
+  }
+
+  /** When to renew. Never, if the lease is certain to last until its `maxHold`. */
+  #renewal(sentAt: number, keptMs: number): number {
+    if (this.#lastsUntilMaxHold) return Infinity
+    return sentAt + this.#intervalOf(Math.min(this.#request.ttlMs, keptMs))
+  }
+
+  /** End the lease if its time is over by the clock, and tell the user. @returns why it is lost */
+  checkClock(now: number = this.#session.clock.now()): LeaseLostError | undefined {
+    const loss = this.#lossAt(now)
+    if (!loss || !this.#isHeld) return loss
+    const isMaxHold = loss.reason === 'max-hold'
+    const { marginMs, ttlMs, paceMs = ttlMs } = this.#request
+    // After `maxHold`, the lease is no longer renewed. Give the holder time to stop after its signal has aborted, then let the next one in.
+    const lingerMs = marginOf(paceMs, marginMs)
+    // A listener of the signal may release at once, before the `leave` below.
+    if (isMaxHold) this.#keptUntil = now + lingerMs
+    this.#lose(loss)
+    if (isMaxHold) void this.#session.leave(this.#leaving(lingerMs), this.#longestTtlMs)
+    return loss
+  }
+
+  #lossAt(now: number): LeaseLostError | undefined {
+    // Whoever asks again gets the same error.
+    if (this.#isHeld && now >= this.endsAt) this.#loss ??= this.#overdue(now)
+    return this.#loss
+  }
+
+  #overdue(now: number): LeaseLostError {
+    const { maxHoldMs, ttlMs } = this.#request
+    // The earlier end counts: after a process was stopped, both may be over.
+    if (this.#maxHoldUntil <= this.#goodUntil)
+      return this.#lossOf('max-hold', `ended: it was held for its maxHold of ${seconds(maxHoldMs)}.`)
+    if (this.closing) {
+      const text = 'ended: its locks were closed, and its function went on for longer than grace.'
+      return this.#lossOf('closed', text, this.closing)
+    }
+    // Without an error, this process stood still, or the answer was still on its way.
+    const why = this.#doubt === undefined ? '' : ` (${messageOf(this.#doubt)})`
+    const text = `ended ${seconds(now - this.#goodUntil)} ago: no renewal was answered in time for its ttl of ${seconds(ttlMs)}${why}.`
+    return this.#lossOf('expired', text, this.#doubt)
+  }
+
+  /**
+   * Whether the answer says that this lease holds: the owner token is the same, and so is the fence. Otherwise: 1. an operator evicts our
+   * entry;  2. another one holds;  3. our join arrives once more, late or doubled, and draws a new fence;  4. that one holds, and we go on
+   * with the old fence, as if we had held all along.
+   */
+  #isOurs(renewal: Renewal): renewal is Held {
+    return renewal.state === 'held' && renewal.fence === this.claim.fence
+  }
+
+  #lossOf(reason: LossReason, detail: string, cause?: unknown): LeaseLostError {
+    return new LeaseLostError(
+      this.name,
+      reason,
+      BigInt(this.fence),
+      detail,
+      cause === undefined ? undefined : { cause },
+    )
+  }
+
+  #lose(loss: LeaseLostError): void {
+    this.#end('lost')
+    this.#noteLoss(loss)
+    this.lease.tell('lost')
+  }
+
+  #noteLoss(loss: LeaseLostError): void {
+    this.#loss = loss
+    const { reason } = loss
+    emit('holdfast:lost', () => ({ ...this.#about(), heldMs: this.#session.clock.now() - this.#heldSince, reason }))
+  }
+
+  async #giveBack(now: number): Promise<'released' | 'gone'> {
+    const heldMs = now - this.#heldSince
+    const isLate = !this.#isHeld
+    if (!isLate) this.#end('released')
+    // Leave even after a loss: the user is done now, so the next one doesn't have to wait until the coordinator ends the lease.
+    const lingerMs = Math.max(0, this.#keptUntil - now)
+    const isDone = lingerMs > 0 && !isLate
+    const wasThere = await this.#session.leave(this.#leaving(lingerMs), this.#longestTtlMs, now, undefined, isDone)
+    // Somebody else may have held at the same time. Note the loss, so that `run` reports it.
+    if (wasThere === false && !isLate) this.#noteLoss(this.#lossOf('gone', GONE))
+    const outcome = wasThere === true && !isLate ? 'released' : 'gone'
+    emit('holdfast:release', () => ({ ...this.#about(), heldMs, outcome }))
+    return outcome
+  }
+
+  #end(state: 'lost' | 'released'): void {
+    this.#state = state
+    this.#session.removeMember(this)
+  }
+
+  #become(state: LeaseState): void {
+    this.#state = state
+    this.lease.tell(state)
+  }
+
+  async #ask(command: Command<'renew'>): Promise<Renewal> {
+    try {
+      return await this.#session.bounded(this.name, () => this.#session.batcher.ask(command))
+    } catch (error) {
+      this.checkClock()
+      if (this.#loss) throw this.#loss
+      if (error instanceof UnreachableError) throw error
+      const text = `"${this.name}": the server did not answer; without a renewal the lease ends`
+      throw new UnreachableError(this.name, text, { cause: error })
+    }
+  }
+
+  #about(): { name: string; kind: string; fence: bigint; lease: number } {
+    return { name: this.name, kind: this.#request.kind, fence: BigInt(this.fence), lease: this.#number }
+  }
+}
+
+/** Until when a holder may rely on its lease: the ttl counts from before the request was sent, and the margin is taken off. */
+function validity(sentAt: number, askedMs: number, keptMs: number, marginMs: number | undefined): number {
+  return sentAt + usableMs(Math.min(askedMs, keptMs), marginMs)
+}

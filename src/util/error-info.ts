@@ -1,0 +1,26 @@
+/**
+ * Reads the code and the message of any thrown value.
+ *
+ * It avoids `instanceof Error`: in Jest, each test file has its own `Error` class, and Node's
+ * errors are not instances of it.
+ */
+
+/** The code of an error, such as `'ENOENT'`. */
+export function codeOf(thrown: unknown): string | undefined {
+  const code = (thrown as { readonly code?: unknown } | null | undefined)?.code
+  return typeof code === 'string' ? code : undefined
+}
+
+const BUSY: ReadonlySet<string | undefined> = new Set(['HELD', 'WAIT_TIMEOUT'])
+
+/** Whether a lock was not granted because somebody else has it. */
+export function isBusy(thrown: unknown): boolean {
+  return BUSY.has(codeOf(thrown))
+}
+
+/** The message of an error. An error about several addresses has none of its own, only those of its `errors`. */
+export function messageOf(thrown: unknown): string {
+  const { message, errors } = (thrown ?? {}) as { readonly message?: unknown; readonly errors?: unknown }
+  if (Array.isArray(errors) && errors.length > 0) return [...new Set(errors.map(messageOf))].join('; ')
+  return typeof message === 'string' ? message : String(thrown)
+}

@@ -1,0 +1,84 @@
+/** An optimistic write uses an estimate of the store's clock. A wrong estimate must not matter. */
+import { MongoClient } from 'mongodb'
+import { describe, expect, test, vi } from 'vitest'
+import { backendFor } from '../../../src/connect.ts'
+import type { Entry } from '../../../src/contract.ts'
+import type { Backend } from '../../../src/index.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../helpers/database.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+import { startMariadb } from '../../helpers/mariadb.ts'
+import { verbsOf } from '../../helpers/commands.ts'
+
+const TTL_MS = 20_000
+
+const mariadb = DatabaseServer.missing(MARIADB) ? undefined : await startMariadb()
+if (mariadb) forFile(mariadb.server)
+const mongodb = DatabaseServer.missing(SINGLE_MONGODB)
+  ? undefined
+  : forFile(
+      await DatabaseServer.start({
+        ...SINGLE_MONGODB,
+        args: (...place) => [...SINGLE_MONGODB.args(...place), '--setParameter=enableTestCommands=1'],
+      }),
+    )
+const mongodbUrl = mongodb && `mongodb://127.0.0.1:${mongodb.port}/shop`
+
+function createEntry(name: string, id: string): Entry {
+  return { name, id, weight: 1, capacity: 1, ttlMs: TTL_MS, waitTtlMs: TTL_MS, wait: false }
+}
+
+/** Runs `work` with both clocks of this process shifted. The server's clock stays correct. */
+async function withClocksShifted<T>(ms: number, work: () => Promise<T>): Promise<T> {
+  const spies = (['monotonicMs', 'wallMs'] as const).map((clock) => {
+    const read = realRuntime[clock].bind(realRuntime)
+    return vi.spyOn(realRuntime, clock).mockImplementation(() => read() + ms)
+  })
+  try {
+    return await work()
+  } finally {
+    for (const spy of spies) spy.mockRestore()
+  }
+}
+
+/** Uses a name until the backend writes it without reading it first. */
+async function warmUp(backend: Backend, name: string): Promise<void> {
+  const { join, leave } = verbsOf(backend)
+  for (const id of ['warm-1', 'warm-2']) {
+    await join(createEntry(name, id))
+    await leave(createEntry(name, id))
+  }
+}
+
+describe.for([
+  { kind: 'mysql', url: mariadb?.url },
+  { kind: 'mongodb', url: mongodbUrl },
+])('$kind', ({ url = '' }) => {
+  const open = (): Backend => forTest(backendFor(url))
+
+  test.skipIf(!url)('a client whose clocks ran ahead does not expire a live holder', async () => {
+    const [holder, client] = [verbsOf(open()), verbsOf(open())]
+    await holder.join(createEntry('ahead', 'holder'))
+    for (const id of ['1', '2']) await client.join(createEntry('ahead', id))
+    const result = await withClocksShifted(2 * TTL_MS, () => client.join(createEntry('ahead', '3')))
+    expect(result).toMatchObject({ state: 'refused' })
+  })
+
+  test.skipIf(!url)('a lease that a client acquires after its clocks were paused lasts for its ttl', async () => {
+    const paused = open()
+    await warmUp(paused, 'behind')
+    const result = await withClocksShifted(-2 * TTL_MS, () => verbsOf(paused).join(createEntry('behind', 'holder')))
+    expect(result).toMatchObject({ state: 'held' })
+    expect(await verbsOf(open()).join(createEntry('behind', 'other'))).toMatchObject({ state: 'refused' })
+  })
+})
+
+test.skipIf(!mongodbUrl)('mongodb: locks work on a server that cannot check a deadline', async () => {
+  const backend = forTest(backendFor(mongodbUrl))
+  const admin = forTest(new MongoClient(mongodbUrl!)).db('admin')
+  await warmUp(backend, 'unsupported')
+  const BAD_VALUE = 2
+  const data = { errorCode: BAD_VALUE, failCommands: ['update'] }
+  await admin.command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
+  expect(await verbsOf(backend).join(createEntry('unsupported', 'holder'))).toMatchObject({ state: 'held' })
+})

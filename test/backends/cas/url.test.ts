@@ -1,0 +1,37 @@
+/** The addresses of MySQL and MongoDB, as providers and other clients write them. */
+import { expect, test } from 'vitest'
+import { mongoUrl } from '../../../src/backends/mongodb/url.ts'
+import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
+
+const UNCHECKED = { rejectUnauthorized: false }
+
+test.each([
+  ['PlanetScale', 'ssl={"rejectUnauthorized":true}', { rejectUnauthorized: true }],
+  ['PlanetScale with Prisma', 'sslaccept=strict', { verifyIdentity: true }],
+  ['Aiven, DigitalOcean', 'ssl-mode=REQUIRED', UNCHECKED],
+  ['Amazon', 'ssl=Amazon%20RDS', 'Amazon RDS'],
+  ['Azure', 'ssl_mode=VERIFY_CA', { verifyIdentity: false }],
+  ['Go', 'tls=skip-verify', UNCHECKED],
+  ['Java', 'useSSL=true&allowPublicKeyRetrieval=true', { verifyIdentity: true }],
+  ['Java without encryption', 'useSSL=false', undefined],
+  ['an ORM', 'charset=utf8mb4&connection_limit=5&sslmode=prefer', undefined],
+])('an address of %s: %s', (_, query, ssl) => {
+  expect(parseMysqlUrl(`mysql://app:secret@host/shop?${query}`).ssl).toEqual(ssl)
+})
+
+test('a certificate that is not there is an error at once', () => {
+  expect(() => parseMysqlUrl('mysql://app:secret@host/shop?ssl-ca=/nowhere.pem')).toThrow('/nowhere.pem')
+})
+
+test('a MongoDB URL with a password that is not encoded is an error at once, which does not show a part of it', () => {
+  for (const password of ['p@ss/word', '12?c', '100%'])
+    expect(() => mongoUrl(`mongodb://app:${password}@host/shop`)).toThrow(/^mongodb:\/\/…: .* write/)
+  const cosmos = 'mongodb://app:secret%3D%3D@app.mongo.cosmos.azure.com:10255/?ssl=true&appName=@app@'
+  expect(mongoUrl(cosmos)).toBe(cosmos)
+})
+
+test('a MongoDB URL has the ports of its servers, or the path of a socket', () => {
+  expect(() => mongoUrl('mongodb://host:undefined/shop')).toThrow('write host:port')
+  for (const hosts of ['a:1,b', '[::1]:27017', '%2Ftmp%2Fmongodb-27017.sock'])
+    expect(mongoUrl(`mongodb://${hosts}/shop`)).toBe(`mongodb://${hosts}/shop`)
+})

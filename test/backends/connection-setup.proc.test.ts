@@ -1,0 +1,302 @@
+/**
+ * What people meet before their first lock works, on every kind of server: a socket in the address, encryption, a wrong password, a server that is
+ * away, and an error that nobody expects. A new kind of server does not compile without a row here.
+ */
+import { chmodSync, chownSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { Redis } from 'ioredis'
+import { MongoClient } from 'mongodb'
+import { createConnection, createPool } from 'mysql2/promise'
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import type { ServerKind, Target } from '../../src/connect.ts'
+import type { Locks } from '../../src/index.ts'
+import { connect } from '../helpers/connect.ts'
+import { ETCD, REDIS_SERVER, versionOf } from '../helpers/binaries.ts'
+import { certify } from '../helpers/certificates.ts'
+import { DatabaseServer, GUARDED_MARIADB, POSTGRES, SINGLE_MONGODB } from '../helpers/database.ts'
+import { Etcd } from '../helpers/etcd.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { freePort } from '../helpers/free-port.ts'
+import { RedisServer } from '../helpers/redis.ts'
+
+/** Addresses of one server, which has a certificate of an unknown authority. The user `app` has the password `secret`. */
+interface Ways {
+  readonly plain: string
+  /** Nobody listens there. */
+  readonly nobody: string
+  /** Through a unix socket, if the server has one. */
+  readonly socket?: string
+  /** With encryption. The address itself says that the certificate is good. */
+  readonly trusted: string
+  readonly untrusted: string
+  /** The server answers each request for the lock `broken` with an error that no table has. */
+  readonly broken: string
+  /** A client of the program, whose connections are all busy for a minute. `free` ends it. */
+  busy?(): { readonly client: Target; free(): unknown }
+  end(): Promise<unknown>
+}
+
+interface Kind {
+  readonly isMissing: boolean
+  start(): Promise<Ways>
+}
+
+const directory = mkdtempSync(join(tmpdir(), 'holdfast-servers-'))
+const file = (name: string): string => join(directory, name)
+beforeAll(() => {
+  certify(directory)
+  writeFileSync(file('both.pem'), readFileSync(file('server.key')) + readFileSync(file('server.crt'), 'utf8'))
+  // The databases run as another user.
+  chmodSync(directory, 0o777)
+  for (const name of ['server.key', 'both.pem']) chmodSync(file(name), 0o644)
+})
+afterAll(() => rmSync(directory, { recursive: true }))
+
+async function startRedis(...more: string[]): Promise<{ server: RedisServer; tls: number; admin: Redis }> {
+  const tls = await freePort()
+  const certificates = ['--tls-cert-file', file('server.crt'), '--tls-key-file', file('server.key')]
+  const secured = ['--tls-port', `${tls}`, '--tls-auth-clients', 'no', '--tls-ca-cert-file', file('ca.crt')]
+  const server = await RedisServer.start(...certificates, ...secured, '--requirepass', 'secret', ...more)
+  const admin = new Redis(server.port, { password: 'secret' })
+  return { server, tls, admin }
+}
+
+const KINDS: Readonly<Record<ServerKind, Kind>> = {
+  redis: {
+    isMissing: versionOf(REDIS_SERVER) === undefined,
+    async start() {
+      const { server, tls, admin } = await startRedis('--unixsocket', file('redis'))
+      const plain = `redis://:secret@127.0.0.1:${server.port}`
+      const first = connect(plain, { requestTimeoutMs: 60_000 })
+      await first.run('broken', () => {})
+      await first.close()
+      // Only the format is left.
+      const key = 'holdfast:{lock:broken}'
+      await admin.set(key, (await admin.getBuffer(key))!.subarray(0, 1))
+      admin.disconnect()
+      return {
+        ...{ plain, broken: plain, nobody: 'redis://127.0.0.1:1', socket: `redis+unix://:secret@${file('redis')}` },
+        trusted: `rediss://:secret@127.0.0.1:${tls}?sslmode=require`,
+        untrusted: `rediss://:secret@127.0.0.1:${tls}`,
+        busy() {
+          const client = new Redis(plain)
+          client.blpop('nothing', 60).catch(() => {})
+          return { client, free: () => client.disconnect() }
+        },
+        end: () => server.end(),
+      }
+    },
+  },
+  etcd: {
+    isMissing: versionOf(ETCD) === undefined,
+    async start() {
+      const started = [{}, { certificates: directory }, { words: ['--max-txn-ops', '1'] }]
+      const [users, secured, small] = await Promise.all(started.map((setting) => Etcd.start(1, setting)))
+      for (const words of ['user add root:secret', 'user grant-role root root', 'auth enable'])
+        await users!.etcdctl(words.split(' '))
+      const at = (etcd: Etcd): string => `127.0.0.1:${etcd.members[0]!.port}`
+      const untrusted = `etcds://${at(secured!)}?cert=${file('client.crt')}&key=${file('client.key')}`
+      return {
+        ...{ plain: `etcd://root:secret@${at(users!)}`, nobody: 'etcd://127.0.0.1:1', broken: `etcd://${at(small!)}` },
+        ...{ untrusted, trusted: `${untrusted}&ca=${file('ca.crt')}` },
+        end: () => Promise.all([users, secured, small].map((etcd) => etcd!.end())),
+      }
+    },
+  },
+  mysql: {
+    isMissing: DatabaseServer.missing(GUARDED_MARIADB),
+    async start() {
+      const args: typeof GUARDED_MARIADB.args = (...place) => [
+        ...GUARDED_MARIADB.args(...place).filter((word) => !/^--(?:socket|ssl)/.test(word)),
+        ...[`--socket=${file('mysql')}`, `--ssl-cert=${file('server.crt')}`, `--ssl-key=${file('server.key')}`],
+      ]
+      const server = await DatabaseServer.start({ ...GUARDED_MARIADB, args })
+      const plain = `mysql://app:secret@127.0.0.1:${server.port}/shop`
+      const admin = await createConnection({ port: server.port, user: 'root', multipleStatements: true })
+      await admin.query("CREATE DATABASE shop; CREATE USER app IDENTIFIED BY 'secret'; GRANT ALL ON shop.* TO app")
+      const first = connect(plain, { requestTimeoutMs: 60_000 })
+      await first.run('first', () => {})
+      await first.close()
+      await admin.query(`CREATE TRIGGER shop.refuse BEFORE INSERT ON shop.holdfast FOR EACH ROW
+        IF NEW.name = 'lock:broken' THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'not today'; END IF`)
+      await admin.end()
+      return {
+        ...{ plain, broken: plain, nobody: 'mysql://127.0.0.1:1/shop' },
+        socket: `mysql://app:secret@localhost/shop?socket=${file('mysql')}`,
+        ...{ trusted: `${plain}?ssl-ca=${file('ca.crt')}`, untrusted: `${plain}?ssl=true` },
+        busy() {
+          const client = createPool({ uri: plain, connectionLimit: 1 })
+          client.query('SELECT SLEEP(60)').catch(() => {})
+          return { client, free: () => client.end() }
+        },
+        end: () => server.end(),
+      }
+    },
+  },
+  mongodb: {
+    isMissing: DatabaseServer.missing(SINGLE_MONGODB),
+    async start() {
+      const args: typeof SINGLE_MONGODB.args = (...place) => [
+        ...SINGLE_MONGODB.args(...place).filter((word) => word !== '--nounixsocket'),
+        ...['--auth', `--unixSocketPrefix=${directory}`, '--tlsMode=preferTLS'],
+        ...[`--tlsCertificateKeyFile=${file('both.pem')}`, `--tlsCAFile=${file('ca.crt')}`],
+        '--tlsAllowConnectionsWithoutCertificates',
+      ]
+      const server = await DatabaseServer.start({ ...SINGLE_MONGODB, args })
+      const plain = `mongodb://app:secret@127.0.0.1:${server.port}/shop?authSource=admin`
+      // The first user may be made without a login.
+      const first = new MongoClient(`mongodb://127.0.0.1:${server.port}`)
+      await first.db('admin').command({ createUser: 'app', pwd: 'secret', roles: ['root'] })
+      await first.close()
+      const admin = new MongoClient(plain)
+      await admin.db().createCollection('holdfast', { validator: { _id: { $ne: 'lock:broken' } } })
+      await admin.close()
+      const socket = encodeURIComponent(file(`mongodb-${server.port}.sock`))
+      return {
+        ...{ plain, broken: plain, nobody: 'mongodb://127.0.0.1:1/shop' },
+        socket: `mongodb://app:secret@${socket}/shop?authSource=admin`,
+        ...{ trusted: `${plain}&tls=true&tlsCAFile=${file('ca.crt')}`, untrusted: `${plain}&tls=true` },
+        busy() {
+          const client = new MongoClient(plain, { maxPoolSize: 1 })
+          const orders = client.db().collection('orders')
+          const slow = async (): Promise<void> => {
+            await orders.insertOne({})
+            await orders.findOne({ $where: 'sleep(60000) || true' })
+          }
+          slow().catch(() => {})
+          return { client, free: () => client.close(true) }
+        },
+        end: () => server.end(),
+      }
+    },
+  },
+  postgres: {
+    isMissing: DatabaseServer.missing(POSTGRES),
+    async start() {
+      const args: typeof POSTGRES.args = (data, port) => {
+        writeFileSync(join(data, 'pg_hba.conf'), 'local all all trust\nhost all test all trust\nhost all all all md5\n')
+        // The server refuses a key that others can read.
+        const { uid, gid } = statSync(data)
+        const own = ['server.crt', 'server.key'].map((name) => {
+          writeFileSync(join(data, name), readFileSync(file(name)), { mode: 0o600 })
+          chownSync(join(data, name), uid, gid)
+          return join(data, name)
+        })
+        const settings = ['ssl=on', `ssl_cert_file=${own[0]}`, `ssl_key_file=${own[1]}`]
+        const all = [...settings, `unix_socket_directories=${directory}`]
+        return [...POSTGRES.args(data, port), ...all.flatMap((setting) => ['-c', setting])]
+      }
+      const server = await DatabaseServer.start({ ...POSTGRES, args })
+      const plain = `postgres://app:secret@127.0.0.1:${server.port}/postgres`
+      const admin = new pg.Client(`postgres://test@127.0.0.1:${server.port}/postgres`)
+      await admin.connect()
+      await admin.query("CREATE ROLE app LOGIN SUPERUSER PASSWORD 'secret'")
+      const first = connect(plain, { requestTimeoutMs: 60_000 })
+      await first.run('first', () => {})
+      await first.close()
+      await admin.query(`CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS
+        $$ BEGIN IF NEW.name = 'lock:broken' THEN RAISE 'not today'; END IF; RETURN NEW; END $$`)
+      const { rows } = await admin.query(
+        "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = 'holdfast'::regnamespace",
+      )
+      for (const { relname } of rows as { relname: string }[])
+        await admin.query(
+          `CREATE TRIGGER refuse BEFORE INSERT ON holdfast.${relname} FOR EACH ROW EXECUTE FUNCTION refuse()`,
+        )
+      await admin.end()
+      return {
+        ...{ plain, broken: plain, nobody: 'postgres://127.0.0.1:1/postgres' },
+        socket: `postgres://app:secret@/postgres?host=${directory}&port=${server.port}`,
+        trusted: `${plain}?sslmode=verify-full&sslrootcert=${file('ca.crt')}`,
+        untrusted: `${plain}?sslmode=verify-full`,
+        busy() {
+          const client = new pg.Pool({ connectionString: plain, max: 1 })
+          client.query('SELECT pg_sleep(60)').catch(() => {})
+          return { client, free: () => client.end() }
+        },
+        end: () => server.end(),
+      }
+    },
+  },
+}
+
+/** A caller that would wait for an hour. */
+function patient(url: string): Locks {
+  return forTest(connect(url, { wait: '1h' }))
+}
+
+for (const [kind, { isMissing, start }] of Object.entries(KINDS))
+  describe.skipIf(isMissing)(`on ${kind}:`, () => {
+    let ways: Ways
+    beforeAll(async () => void (ways = await start()))
+    afterAll(() => ways.end())
+
+    test('a lock works, also through a socket, and with encryption', async () => {
+      for (const url of [ways.plain, ways.socket, ways.trusted])
+        if (url !== undefined) expect(await patient(url).run('a', () => 'ran')).toBe('ran')
+    })
+
+    test('the longest name works, also for a candidate that is asked to resign', async () => {
+      const [leader, other] = [ways.plain, ways.plain].map((url) => forTest(connect(url, { prefix: 'p'.repeat(512) })))
+      const name = 'n'.repeat(512)
+      const lease = await leader!.election(name).acquire()
+      lease.on('asked', () => void lease.release())
+      expect(await other!.askToRelease(name, { kind: 'election' })).toBe(true)
+    })
+
+    test('a program whose connections are all busy gets a lock, and keeps it', async () => {
+      const { client, free } = ways.busy?.() ?? { client: ways.plain, free: () => {} }
+      const lease = await forTest(connect(client)).acquire('busy', { wait: '20s' })
+      await lease.renew()
+      expect(await lease.release()).toBe('released')
+      Promise.resolve(free()).catch(() => {})
+    })
+
+    test('a program that connects for each request leaves nothing behind on its client', async () => {
+      const { client, free } = ways.busy?.() ?? { client: ways.plain, free: () => {} }
+      const heard: Error[] = []
+      const hear = (warning: Error): void => void heard.push(warning)
+      process.on('warning', hear)
+      onTestFinished(() => void process.off('warning', hear))
+      // Node warns of the eleventh listener.
+      for (let times = 0; times < 12; times += 1) {
+        const locks = connect(client)
+        await locks.run('request', { wait: '20s' }, () => {})
+        await locks.close()
+      }
+      expect(heard).toEqual([])
+      Promise.resolve(free()).catch(() => {})
+    })
+
+    test('nobody listens: the error says so', async () => {
+      await expect(connect(ways.nobody).acquire('a')).rejects.toThrow('ECONNREFUSED')
+    })
+
+    test('the certificate of a stranger ends the wait, and the error names the next step', async () => {
+      const text = /^\w+: the server's certificate is not trusted; .* NODE_EXTRA_CA_CERTS \(.*certificate/
+      const error = { code: 'MISCONFIGURED', message: expect.stringMatching(text) as string }
+      await expect(patient(ways.untrusted).acquire('a')).rejects.toMatchObject(error)
+    })
+
+    test('the certificate of another host ends the wait, and the error does not blame the authority', async () => {
+      // An address of Redis cannot name the authority. `test/backends/redis/tls-auth.proc.test.ts` has this test for it.
+      if (ways.trusted.includes('sslmode=require')) return
+      const text = /^\w+: the server's certificate is for another host; .*localhost/
+      const error = { code: 'MISCONFIGURED', message: expect.stringMatching(text) as string }
+      await expect(
+        patient(ways.trusted.replace('@127.0.0.1', '@localhost').replace('//127.0.0.1', '//localhost')).acquire('a'),
+      ).rejects.toMatchObject(error)
+    })
+
+    test('a wrong password ends the wait', async () => {
+      await expect(patient(ways.plain.replace('secret', 'wrong')).acquire('a')).rejects.toMatchObject({
+        code: 'DENIED',
+      })
+    })
+
+    test('an error that nobody expects ends the wait', async () => {
+      await expect(patient(ways.broken).acquire('broken')).rejects.toMatchObject({ code: 'UNEXPECTED' })
+    })
+  })

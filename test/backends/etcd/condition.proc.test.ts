@@ -1,0 +1,64 @@
+/** Transactions of the user on etcd, with the condition that a lease is still held. */
+import { expect, test } from 'vitest'
+import type { Locks } from '../../../src/index.ts'
+import { connect } from '../../../src/index.ts'
+import { etcdCondition } from '../../../src/fencing/index.ts'
+import { Etcd, patientLocks } from '../../helpers/etcd.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+
+const cluster = forFile(await Etcd.start())
+
+const patient = (): Locks => forTest(patientLocks(cluster.endpoints[0]!.replace('http:', 'etcd:')))
+
+const base64 = (text: string): string => Buffer.from(text).toString('base64')
+
+/** Writes the balance while this condition is true, through the JSON interface of etcd. */
+async function write(value: string, { key, createRevision }: ReturnType<typeof etcdCondition>): Promise<boolean> {
+  const transaction = {
+    compare: [{ target: 'CREATE', key: base64(key), createRevision: String(createRevision) }],
+    success: [{ requestPut: { key: base64('balance'), value: base64(value) } }],
+  }
+  const response = await fetch(`${cluster.endpoints[0]}/v3/kv/txn`, {
+    method: 'POST',
+    body: JSON.stringify(transaction),
+  })
+  return ((await response.json()) as { succeeded?: boolean }).succeeded ?? false
+}
+
+test('a transaction writes while the lease is held, and nothing afterwards', async () => {
+  const locks = patient()
+  const lease = await locks.acquire('account')
+  const condition = etcdCondition(lease)
+  expect(await write('70', condition)).toBe(true)
+  await lease.release()
+  const next = await locks.acquire('account')
+  expect(await write('40', condition)).toBe(false)
+  expect(await cluster.etcdctl(['get', 'balance', '--print-value-only'])).toBe('70')
+  expect(await write('60', etcdCondition(next))).toBe(true)
+  await next.release()
+  expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'LEASE_LOST' }))
+})
+
+test('the condition counts for a lease that waited, and by its own name among many of one moment', async () => {
+  const locks = patient()
+  const names = Array.from({ length: 10 }, (_, index) => `many:${index}`)
+  const first = await Promise.all(names.map((name) => locks.acquire(name)))
+  expect(new Set(first.map((lease) => etcdCondition(lease).key)).size).toBe(10)
+  const waiting = locks.acquire('many:3')
+  await expect.poll(async () => (await locks.inspect('many:3'))?.waiters.length).toBe(1)
+  await first[3]!.release()
+  const lease = await waiting
+  expect(await write('1', etcdCondition(lease))).toBe(true)
+  expect(await write('2', etcdCondition(first[4]!))).toBe(true)
+  await locks.evict('many:3', lease.fence)
+  await expect.poll(() => lease.state).toBe('lost')
+  await Promise.all(first.map((each) => each.release()))
+})
+
+test('the condition needs a lease on etcd', async () => {
+  const elsewhere = connect('memory:')
+  const lease = await elsewhere.acquire('account')
+  expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'BAD_ARGUMENT' }))
+  await lease.release()
+  await elsewhere.close()
+})

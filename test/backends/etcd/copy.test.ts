@@ -1,0 +1,124 @@
+/** The copy of a queue, with events in every order in which a server may send them. It says who should ask. */
+import { expect, test } from 'vitest'
+import type { Member, EtcdQueue } from '../../../src/backends/etcd/notifications.ts'
+import { QueueCopy } from '../../../src/backends/etcd/notifications.ts'
+import { EtcdError, GRPC } from '../../../src/backends/etcd/errors.ts'
+import { encode, keyOf, keysOf, placeOf } from '../../../src/backends/etcd/keys.ts'
+import type { Message } from '../../../src/backends/etcd/rpc.ts'
+import { EVENT } from '../../../src/backends/etcd/rpc.ts'
+import type { WatcherEvents, Watches } from '../../../src/backends/etcd/watches.ts'
+import { FULL_CAPACITY } from '../../../src/contract.ts'
+import { simulatedTime } from '../../../src/testing/simulated.ts'
+
+/** A key that was created at a revision. Its id is one letter. */
+function kv(id: string, createRevision: number, modRevision = createRevision) {
+  const value = encode({ id, weight: FULL_CAPACITY, capacity: FULL_CAPACITY, keptMs: 1000, joinedAt: 0 })
+  return { key: keyOf({ name: 'q', id }), createRevision, modRevision, version: 1, value, lease: 1n }
+}
+
+const put = (id: string, revision: number): Message<'Event'> => ({ type: EVENT.put, kv: kv(id, revision) })
+const gone = (id: string, revision: number): Message<'Event'> => ({ type: EVENT.delete, kv: kv(id, 0, revision) })
+
+function made() {
+  const time = simulatedTime()
+  const told: number[] = []
+  const reads: ((queue: EtcdQueue) => void)[] = []
+  const watched: WatcherEvents[] = []
+  let isIdle = false
+  const watches: Pick<Watches, 'watch'> = {
+    watch(_range, events) {
+      watched.push(events)
+      return () => {}
+    },
+  }
+  const copy = new QueueCopy({
+    name: 'q',
+    range: keysOf('q'),
+    watches,
+    runtime: time.runtime(),
+    read: () => new Promise((resolve) => reads.push(resolve)),
+    tell: (hint) => void (hint.about === 'entry' && told.push(hint.fence)),
+    idle: () => (isIdle = true),
+  })
+  return {
+    copy,
+    time,
+    told,
+    isIdle: () => isIdle,
+    watch: () => watched.at(-1)!,
+    member: (id: string, fence: number): Member => ({ name: 'q', key: keyOf({ name: 'q', id }), fence }),
+    /** Answer the oldest read with the entries on the server at a revision. */
+    answer: async (revision: number, places: Record<string, number>): Promise<void> => {
+      reads.shift()!({ revision, places: Object.entries(places).map(([id, at]) => placeOf(kv(id, at))) })
+      await new Promise((resolve) => setImmediate(resolve))
+    },
+  }
+}
+
+test('who comes or leaves while the queue is read is missed by neither', async () => {
+  const { copy, told, watch, answer, member } = made()
+  copy.add(member('b', 12))
+  watch().stands()
+  watch().heard([put('b', 12)])
+  watch().heard([gone('a', 13)])
+  await answer(12, { a: 9, b: 12 })
+  expect(told).toEqual([12])
+})
+
+test('an event that is older than the read changes nothing', async () => {
+  const { copy, told, watch, answer, member } = made()
+  copy.add(member('b', 12))
+  watch().stands()
+  await answer(14, { c: 11, b: 12 })
+  watch().heard([put('a', 9), gone('a', 13)])
+  expect(told).toEqual([])
+  watch().heard([gone('c', 15)])
+  expect(told).toEqual([12])
+})
+
+test('an entry that the copy has not heard of yet is not taken for gone', async () => {
+  const { copy, told, watch, answer, member } = made()
+  watch().stands()
+  await answer(10, { a: 9 })
+  copy.add(member('b', 12))
+  watch().heard([put('x', 11)])
+  expect(told).toEqual([])
+  watch().heard([put('b', 12)])
+  watch().heard([gone('b', 13)])
+  expect(told).toEqual([12])
+})
+
+test('when the stream was opened again the queue is read again, because nobody told what happened meanwhile', async () => {
+  const { copy, told, watch, answer, member } = made()
+  copy.add(member('b', 12))
+  watch().stands()
+  await answer(12, { a: 9, b: 12 })
+  expect(told).toEqual([])
+  watch().stands()
+  await answer(13, { b: 12 })
+  expect(told).toEqual([12])
+})
+
+test('after a refused watch the queue is read anew, and who is gone hears of it', async () => {
+  const { copy, told, watch, answer, member, time } = made()
+  copy.add(member('a', 9))
+  watch().stands()
+  await answer(10, { a: 9 })
+  expect(told.splice(0)).toEqual([9])
+  watch().ended(new EtcdError(GRPC.permissionDenied, 'refused'))
+  await time.advance(1000)
+  watch().stands()
+  await answer(20, { b: 12 })
+  expect(told).toEqual([9])
+})
+
+test('a copy is given up a moment after nobody uses it', async () => {
+  const { copy, member, isIdle, time } = made()
+  const a = member('a', 9)
+  copy.add(a)
+  copy.remove(a)
+  await time.advance(900)
+  expect(isIdle()).toBe(false)
+  await time.advance(200)
+  expect(isIdle()).toBe(true)
+})

@@ -1,0 +1,153 @@
+/** Locks through `etcd grpc-proxy`, which differs from a member in watches, leases and errors. */
+import { expect, test, vi } from 'vitest'
+import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
+import { openConnection } from '../../../src/backends/etcd/connection.ts'
+import { EtcdError, GRPC, etcdError, parseStatus } from '../../../src/backends/etcd/errors.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { keyOf, keysFrom } from '../../../src/backends/etcd/keys.ts'
+import type { Message, Sent } from '../../../src/backends/etcd/rpc.ts'
+import { Watches } from '../../../src/backends/etcd/watches.ts'
+import type { Entry } from '../../../src/contract.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { connect } from '../../helpers/connect.ts'
+import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../../helpers/etcd.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+import { verbsOf } from '../../helpers/commands.ts'
+
+const etcd = forFile(await Etcd.start())
+const proxy = forFile(await startGrpcProxy(etcd))
+const admin = forFile(new EtcdClient({ endpoints: etcd.endpoints }))
+
+/** Creates a client of the proxy that records the responses on its watch streams. */
+function createClient() {
+  const responses: Message<'WatchResponse'>[] = []
+  const open: OpenConnection = async (...options) => {
+    const connection = await openConnection(...options)
+    return {
+      endpoint: connection.endpoint,
+      call: (...request) => connection.call(...request),
+      watch: (hear) =>
+        connection.watch((response) => {
+          responses.push(response)
+          hear(response)
+        }),
+    }
+  }
+  return { client: forTest(new EtcdClient({ endpoints: [`http://127.0.0.1:${proxy.port}`] }, { open })), responses }
+}
+
+function createEntry(name: string): Entry {
+  return { name, id: realRuntime.token(), weight: 1, capacity: 1, ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+}
+
+async function readLeaseId(entry: Entry): Promise<bigint> {
+  return (await admin.call('Range', { key: keyOf(entry) })).kvs[0]!.lease
+}
+
+/** Watches one key, and records the keys of the events that arrive. */
+function watchKey(watches: Watches, key: string) {
+  const state = { key, isCreated: false, received: [] as string[] }
+  const stop = watches.watch(
+    { key: Buffer.from(key), rangeEnd: Buffer.from(`${key}\0`) },
+    {
+      stands: () => void (state.isCreated = true),
+      heard: (events) => void state.received.push(...events.map(({ kv }) => String(kv?.key))),
+      ended: () => {},
+    },
+  )
+  return Object.assign(state, { stop })
+}
+
+test('each watch receives its own events, and cancelling one leaves the others alone', async () => {
+  const { client, responses } = createClient()
+  const watches = forTest(new Watches(client))
+  const all = Array.from({ length: 30 }, (_, index) => watchKey(watches, `key ${index}`))
+  await expect.poll(() => all.every(({ isCreated }) => isCreated)).toBe(true)
+  // The first is cancelled before its create reply, the second before its request is sent.
+  for (const watch of [watchKey(watches, 'in flight'), watchKey(watches, 'unsent')]) watch.stop()
+  for (const watch of all.splice(10, 5)) watch.stop()
+  all.push(watchKey(watches, 'last'))
+  await expect.poll(() => all.every(({ isCreated }) => isCreated)).toBe(true)
+  await expect.poll(() => responses.filter(({ canceled }) => canceled)).toHaveLength(6)
+  for (const { key } of all) await admin.call('Put', { key: Buffer.from(key) })
+  await expect.poll(() => all.flatMap(({ received }) => received)).toHaveLength(all.length)
+  expect(all.map(({ received }) => received)).toEqual(all.map(({ key }) => [key]))
+})
+
+test('releasing an unrelated lock does not free a permit of a full semaphore', async () => {
+  const { client, responses } = createClient()
+  const locks = forTest(connect(forTest(new EtcdBackend(client)), PATIENT))
+  const countWatches = (): number => responses.filter(({ created }) => created).length
+  await locks.semaphore('gpu', 2).acquire()
+  await expect.poll(countWatches).toBe(1)
+  const unrelated = await locks.acquire('unrelated')
+  await expect.poll(countWatches).toBe(2)
+  await forTest(patientLocks(proxy.url)).semaphore('gpu', 2).acquire()
+  await unrelated.release()
+  await expect.poll(() => responses.flatMap(({ events }) => events)).toHaveLength(2)
+  expect(await locks.semaphore('gpu', 2).tryAcquire()).toBeUndefined()
+})
+
+test('a join whose pooled lease was revoked takes a new one', async () => {
+  const { join, leave } = verbsOf(forTest(new EtcdBackend(createClient().client)))
+  const first = createEntry('revoked')
+  await join(first)
+  const id = await readLeaseId(first)
+  await leave(first)
+  await admin.call('LeaseRevoke', { id })
+  expect(await join(createEntry('revoked'))).toMatchObject({ state: 'held' })
+})
+
+test.each([
+  ['etcdserver: no leader', 'UNAVAILABLE'],
+  ['etcdserver: request timed out, possibly due to previous leader failure', 'UNAVAILABLE'],
+  ['context canceled', 'UNAVAILABLE'],
+  ['etcdserver: mvcc: database space exceeded', 'STORE_FULL'],
+  ['etcdserver: permission denied', 'DENIED'],
+  ['etcdserver: something new', 'UNEXPECTED'],
+])('"%s" without its gRPC code is reported as %s', (message, code) => {
+  expect(etcdError(parseStatus(GRPC.unknown, message))).toMatchObject({ code })
+})
+
+test('a holder and a waiter outlive their first leases, and the waiter is served', async () => {
+  const [locks, other] = [forTest(patientLocks(proxy.url)), forTest(patientLocks(proxy.url))]
+  const lease = await locks.acquire('report', { ttl: '4s' })
+  const waiter = other.acquire('report', { ttl: '4s' })
+  const readKeys = async () =>
+    (await admin.call('Range', keysFrom(''))).kvs.filter(({ key }) => key.includes('report/'))
+  await expect.poll(readKeys).toHaveLength(2)
+  const first = await readKeys()
+  for (const { lease: id } of first)
+    await expect.poll(async () => (await admin.call('LeaseTimeToLive', { id })).ttl).toBe(-1)
+  expect(await readKeys()).toMatchObject(first.map(({ key, createRevision }) => ({ key, createRevision })))
+  expect(await lease.release()).toBe('released')
+  expect(await (await waiter).release()).toBe('released')
+})
+
+test('a renewal with a shorter TTL does not shorten the lease', async () => {
+  const { join, renew } = verbsOf(forTest(new EtcdBackend(createClient().client)))
+  const entry = createEntry('longer')
+  await join(entry)
+  await renew(entry, 3_600_000)
+  expect(await renew(entry, 60_000)).toMatchObject({ state: 'held' })
+  expect((await admin.call('LeaseTimeToLive', { id: await readLeaseId(entry) })).ttl).toBeGreaterThan(3000)
+})
+
+test('a renewal that arrives late cannot undo a later keep-alive at a member', async () => {
+  const { client } = createClient()
+  const { join, renew } = verbsOf(forTest(new EtcdBackend(client)))
+  const entry = createEntry('late')
+  await join(entry)
+  const callProxy = client.callAll.bind(client)
+  let late: Sent<'TxnRequest'> = {}
+  const calls = vi.spyOn(client, 'callAll').mockImplementation(async (method, requests) => {
+    const request = requests[0] as Sent<'TxnRequest'>
+    if (!request.compare) return callProxy(method, requests)
+    late = request
+    throw new EtcdError(GRPC.unavailable, 'the connection was closed')
+  })
+  await expect(renew(entry, 60_000)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  calls.mockImplementation((method, requests) => admin.callAll(method, requests))
+  expect(await renew(entry, 60_000)).toMatchObject({ state: 'held' })
+  expect(await admin.call('Txn', late)).toMatchObject({ succeeded: false })
+})

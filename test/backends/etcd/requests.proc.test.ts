@@ -1,0 +1,241 @@
+/** Entries on a real server, when something unusual happens to their answers, their leases, or the client. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import { expect, test, vi } from 'vitest'
+import { FULL_CAPACITY } from '../../../src/contract.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import type { Lease, Locks } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { randomOf } from '../../../verify/torture/random.ts'
+import { Proxy } from '../../../verify/torture/wire.ts'
+import { SEED } from '../../helpers/effort.ts'
+import { Etcd, PATIENT, patientLocks } from '../../helpers/etcd.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+import { acquireBefore } from '../../helpers/outage.ts'
+import { verbsOf } from '../../helpers/commands.ts'
+
+const cluster = forFile(await Etcd.start())
+const admin = forFile(new EtcdClient({ endpoints: cluster.endpoints }))
+
+/** A client and its backend, which end with the test. */
+function opened(port = cluster.members[0]!.port) {
+  const client = new EtcdClient({ endpoints: [`http://127.0.0.1:${port}`] })
+  const backend = forTest(new EtcdBackend(client))
+  return { client, backend, ...verbsOf(backend) }
+}
+
+async function wired(): Promise<Proxy> {
+  return forTest(await Proxy.start(cluster.members[0]!.port))
+}
+
+function locksAt(options = {}): Locks {
+  return forTest(patientLocks(`etcd://127.0.0.1:${cluster.members[0]!.port}`, options))
+}
+
+const entryOf = (name: string, info = '') => {
+  const times = { ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+  return { name, id: realRuntime.token(), weight: FULL_CAPACITY, capacity: FULL_CAPACITY, info, ...times }
+}
+const keys = async () =>
+  (await admin.call('Range', { key: Buffer.from('holdfast/lock/'), rangeEnd: Buffer.from('holdfast/lock0') })).kvs
+
+const ways: [string, (locks: Locks) => Promise<Pick<Lease, 'release'>>][] = [
+  ['a writer', (locks) => locks.acquire('a')],
+  ['a reader', (locks) => locks.rw('a').read().acquire()],
+  ['the holder of a permit', (locks) => locks.semaphore('a', 3).acquire()],
+]
+test.each(ways)('%s asks again when the answer to its join was lost, and leaves nothing behind', async (_, acquire) => {
+  const wire = await wired()
+  const locks = connect(opened(wire.port).backend, PATIENT)
+  // This gives the process a lease, so that the next request is the join.
+  await (await acquire(locks)).release()
+  const asked = acquire(locks)
+  wire.silence('down')
+  await expect.poll(keys).not.toEqual([])
+  wire.reset()
+  wire.heal()
+  await (await asked).release()
+  expect(await keys()).toEqual([])
+})
+
+test('a waiter far behind reads only the front of the queue, and still learns its place, its turn and its eviction', async () => {
+  const { join, renew, leave, evict } = opened()
+  const entries = Array.from({ length: 30 }, () => entryOf('long'))
+  for (const entry of entries) await join(entry)
+  const [last, evicted] = [entries.at(-1)!, entries.at(-2)!]
+  await expect.poll(() => renew(last, 60_000)).toMatchObject({ state: 'waiting', ahead: 29 })
+  const { fence } = (await renew(evicted, 60_000)) as { readonly fence: number }
+  await evict('long', fence)
+  expect(await renew(evicted, 60_000)).toEqual({ state: 'lost', evicted: true })
+  for (const entry of entries.slice(0, -2)) await leave(entry)
+  expect(await renew(last, 60_000)).toMatchObject({ state: 'held' })
+  await leave(last)
+})
+
+test('many waiters are renewed with a few calls, and etcd saves none of them', async () => {
+  // On the shared server, the leases of other tests end, and etcd saves that.
+  const member = forTest(await Etcd.start()).members[0]!
+  const { backend, client, join, leave } = opened(member.port)
+  const entries = Array.from({ length: 49 }, () => entryOf('crowd'))
+  for (const entry of entries) await join(entry)
+  const saved = async (): Promise<string | undefined> => {
+    const metrics = await (await fetch(`${member.endpoint}/metrics`)).text()
+    return /^etcd_server_proposals_committed_total (\d+)$/m.exec(metrics)![1]
+  }
+  const before = await saved()
+  const calls = vi.spyOn(client, 'callAll')
+  const renewals = entries.slice(1).map((claim) => ({ verb: 'renew', claim, ttlMs: 60_000 }) as const)
+  const answers = await Promise.all(backend.execute(renewals))
+  expect(answers).toMatchObject(renewals.map((_, index) => ({ state: 'waiting', ahead: index + 1 })))
+  expect(calls.mock.calls.length).toBeLessThan(12)
+  expect(await saved()).toBe(before)
+  for (const entry of entries) await leave(entry)
+})
+
+test('the keep-alive of a short lease waits behind one other at most', async () => {
+  const { backend, client, join, leave } = opened()
+  const entries = Array.from({ length: 8 }, (_, index) => ({ ...entryOf(`short ${index}`), ttlMs: 2000 }))
+  await Promise.all(entries.map((entry) => join(entry)))
+  const calls = vi.spyOn(client, 'callAll')
+  await Promise.all(backend.execute(entries.map((claim) => ({ verb: 'renew', claim, ttlMs: 2000 }) as const)))
+  const beats = calls.mock.calls.filter(([method]) => method === 'LeaseKeepAlive')
+  expect(Math.max(...beats.map(([, requests]) => requests.length))).toBe(2)
+  await Promise.all(entries.map((entry) => leave(entry)))
+})
+
+test('a join needs no second try because the holder that it has seen is gone', async () => {
+  const [{ client, join, leave }, others] = [opened(), opened()]
+  const [first, second, third] = [entryOf('moving'), entryOf('moving'), entryOf('moving')]
+  await others.join(first)
+  await others.join(second)
+  const call = client.call.bind(client)
+  let tries = 0
+  vi.spyOn(client, 'call').mockImplementation(async (method, request) => {
+    // The first try finds the name taken, and brings the queue.
+    if ('compare' in request && (tries += 1) === 2) await others.leave(first)
+    return call(method, request)
+  })
+  expect(await join(third)).toMatchObject({ state: 'waiting', ahead: 1 })
+  expect(tries).toBe(2)
+  await Promise.all([others.leave(second), leave(third)])
+})
+
+test('a waiter far behind keeps its place when the time of a lingering entry is over', async () => {
+  const { join, renew, leave } = opened()
+  const entries = Array.from({ length: 30 }, () => entryOf('lingers'))
+  const last = entries.at(-1)!
+  for (const entry of entries) await join(entry)
+  await leave(entries[0]!, 1)
+  await sleep(10)
+  expect(await renew(last, 60_000)).toMatchObject({ state: 'waiting', ahead: 28 })
+  for (const entry of entries.slice(1)) await leave(entry)
+})
+
+test('with more holders than a waiter reads, it reads them all', async () => {
+  const { join, renew, leave } = opened()
+  const entries = Array.from({ length: 22 }, () => ({ ...entryOf('permits'), weight: 1, capacity: 20 }))
+  for (const entry of entries) await join(entry)
+  const states = async () => (await Promise.all(entries.map((entry) => renew(entry, 60_000)))).map(({ state }) => state)
+  expect(await states()).toEqual([...Array.from({ length: 20 }, () => 'held'), 'waiting', 'waiting'])
+  for (const entry of entries) await leave(entry)
+})
+
+test('tries that are refused together leave no leases behind', async () => {
+  const [holder, locks] = [locksAt(), locksAt()]
+  const held = await holder.acquire('tried')
+  const leases = async (): Promise<number> => (await cluster.etcdctl(['lease', 'list'])).split('\n').length
+  const before = await leases()
+  await Promise.all(Array.from({ length: 100 }, () => locks.tryAcquire('tried')))
+  expect((await leases()) - before).toBeLessThan(10)
+  await held.release()
+})
+
+test('calls of one process are served in their order, also when they come one after the other', async () => {
+  const [other, locks] = [locksAt(), locksAt()]
+  for (let round = 0; round < 5; round += 1) {
+    const first = await other.acquire('ordered')
+    const served: number[] = []
+    const calls: Promise<unknown>[] = []
+    for (let call = 0; call < 6; call += 1) {
+      calls.push(locks.run('ordered', () => served.push(call)))
+      await sleep(1)
+    }
+    await first.release()
+    await Promise.all(calls)
+    expect(served).toEqual([0, 1, 2, 3, 4, 5])
+  }
+})
+
+test.each([
+  ['for a request', 1_800_000],
+  ['for a message', 3_000_000],
+])('an entry that is too large %s is refused alone, and its neighbours hold', async (_, length) => {
+  const entries = [entryOf('small'), entryOf('large', 'x'.repeat(length)), entryOf('other')]
+  const { backend, leave } = opened()
+  const outcomes = backend.execute(entries.map((entry) => ({ verb: 'join', entry }) as const))
+  const [a, b, c] = await Promise.allSettled(outcomes)
+  expect(b).toMatchObject({ status: 'rejected', reason: { code: 'UNEXPECTED' } })
+  for (const each of [a, c]) expect(each).toMatchObject({ status: 'fulfilled', value: { state: 'held' } })
+  for (const entry of entries) await leave(entry)
+})
+
+test('values of any size and any bytes come back as they were', async () => {
+  const random = randomOf(SEED)
+  for (const size of [0, 1, 127, 128, 255, 256, 16_384, 1_000_000]) {
+    const value = Buffer.from(Array.from({ length: size }, () => 256 * random()))
+    await admin.call('Put', { key: Buffer.from('large'), value })
+    const { kvs } = await admin.call('Range', { key: Buffer.from('large') })
+    expect(kvs[0]!.value.equals(value)).toBe(true)
+  }
+})
+
+test('an operator revokes leases: a join comes in on a new one, and a renewal finds nothing', async () => {
+  const { join, leave, renew } = opened()
+  const [first, next] = [entryOf('gone'), entryOf('gone')]
+  await join(first)
+  const [key] = await keys()
+  await leave(first)
+  await admin.call('LeaseRevoke', { id: key!.lease })
+  expect(await join(next)).toMatchObject({ state: 'held' })
+  for (const { lease: id } of await keys()) await admin.call('LeaseRevoke', { id })
+  expect(await renew(next, 60_000)).toMatchObject({ state: 'lost' })
+  expect(await leave(next)).toBe(false)
+})
+
+test('a holder whose lease is revoked is told long before it would renew it, and nothing stays behind', async () => {
+  const locks = locksAt({ ttl: '1h' })
+  const lease = await locks.acquire('revoked')
+  for (const { lease: id } of await keys()) await admin.call('LeaseRevoke', { id })
+  await expect.poll(() => lease.state).toBe('lost')
+  expect(lease.signal.reason).toMatchObject({ reason: 'gone' })
+  await locks.run('revoked', () => {})
+  await locks.close()
+  await expect.poll(keys).toEqual([])
+})
+
+test('what lingers ends by itself when its process has left', async () => {
+  const ran = async (): Promise<boolean> => {
+    const locks = locksAt()
+    const outcome = await locks.once('daily', { every: '5s' }, () => {})
+    await locks.close()
+    return outcome.ran
+  }
+  expect(await ran()).toBe(true)
+  expect(await ran()).toBe(false)
+  // Nobody waits for the name, because each process tries once and ends.
+  await expect.poll(ran, { timeout: 60_000, interval: 500 }).toBe(true)
+})
+
+test('a caller with a wait outlives a member that comes later, and that is away for a while', async () => {
+  const late = forTest(await Etcd.start())
+  const [member] = late.members
+  await member!.kill()
+  const locks = forTest(connect(`etcd://127.0.0.1:${member!.port}`))
+  for (const _ of ['later', 'away']) {
+    const lease = await acquireBefore(locks, 'a', () => member!.launch())
+    expect(await lease.release()).toBe('released')
+    const set = await locks.acquire(['a', 'b'], { wait: '10m' })
+    await set.release()
+    await member!.kill()
+  }
+})

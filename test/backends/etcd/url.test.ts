@@ -1,0 +1,70 @@
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { expect, onTestFinished, test } from 'vitest'
+import { parseEtcdUrl } from '../../../src/backends/etcd/url.ts'
+import { connect } from '../../helpers/connect.ts'
+import { forTest } from '../../helpers/for-test.ts'
+
+test.each([
+  ['etcd://a', ['http://a:2379']],
+  ['etcd://a:1,b,[::1]:3', ['http://a:1', 'http://b:2379', 'http://[::1]:3']],
+  ['etcds://a/', ['https://a:2379']],
+])('%s names members', (url, endpoints) => {
+  expect(parseEtcdUrl(url).endpoints).toEqual(endpoints)
+})
+
+test('users and files', () => {
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-url-'))
+  onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
+  for (const name of ['ca', 'cert', 'key']) writeFileSync(join(directory, name), name)
+  const files = ['ca', 'cert', 'key'].map((name) => `${name}=${encodeURIComponent(join(directory, name))}`).join('&')
+  const client = parseEtcdUrl(`etcds://us%40er:p%3Ass@a?${files}`)
+  expect(client).toMatchObject({ endpoints: ['https://a:2379'], user: 'us@er', password: 'p:ss' })
+  const security = client.security as () => unknown
+  const read = { ca: Buffer.from('ca'), cert: Buffer.from('cert'), key: Buffer.from('key') }
+  expect(security()).toEqual(read)
+  // A certificate is replaced before it expires.
+  writeFileSync(join(directory, 'cert'), 'new')
+  expect(security()).toEqual({ ...read, cert: Buffer.from('new') })
+})
+
+test.each([
+  ['etcd:', 'not an etcd URL'],
+  ['etcd://', 'no list of hosts'],
+  ['etcd://a,,b', 'no list of hosts'],
+  ['etcd://a:port', 'no list of hosts'],
+  ['etcd://a/b', 'not an etcd URL'],
+  ['etcd://user@a', 'write user:password@'],
+  ['etcd://:secret@a', 'write user:password@'],
+  ['etcd://u:p%zz@a', 'not percent-encoded'],
+  ['etcd://a?replicas=1', 'it takes only ?ca=ca.crt&cert=me.crt'],
+  ['etcds://a?ca=a&ca=b', 'ca is given twice'],
+  ['etcd://a?ca=ca.crt', 'write etcds://'],
+  ['etcds://a?cert=me.crt', 'together'],
+  ['etcds://a?ca=/no/such/file', 'a certificate or its key cannot be read'],
+])('%s is refused', (url, said) => {
+  expect(() => connect(url)).toThrow(
+    expect.objectContaining({ code: 'MISCONFIGURED', message: expect.stringContaining(said) as string }),
+  )
+})
+
+test('certificates are read in connect, from the directory in which the program is at that time', async () => {
+  const before = process.cwd()
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-url-'))
+  onTestFinished(() => {
+    process.chdir(before)
+    rmSync(directory, { recursive: true, force: true })
+  })
+  process.chdir(directory)
+  writeFileSync('ca.crt', '')
+  const locks = forTest(connect('etcds://127.0.0.1:1?ca=./ca.crt', { requestTimeoutMs: 1000 }))
+  process.chdir(before)
+  // No server listens there. If the file were read now, the error would be MISCONFIGURED.
+  await expect(locks.tryAcquire('a')).rejects.toMatchObject({ code: expect.stringMatching(/^UN(REACH|AVAIL)ABLE$/) })
+})
+
+test('no message shows a password', () => {
+  expect(() => connect('etcd://user:secret@a?nonsense=1')).toThrow(/etcd:\/\/…: unknown parameter/)
+  expect(() => connect('etcd://user:secret@a?nonsense=1')).not.toThrow(/secret/)
+})

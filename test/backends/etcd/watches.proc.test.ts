@@ -1,0 +1,45 @@
+/** Watches on a real server, when their connection ends at a bad moment. */
+import { expect, test } from 'vitest'
+import type { Waiting } from '../../../src/contract.ts'
+import { FULL_CAPACITY } from '../../../src/contract.ts'
+import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
+import { openConnection } from '../../../src/backends/etcd/connection.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { Etcd } from '../../helpers/etcd.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+import { hintsOf, verbsOf } from '../../helpers/commands.ts'
+
+const { endpoints } = forFile(await Etcd.start())
+
+test('a connection ends in the turn in which a watch opens, and the waiter is told over the next one', async () => {
+  let watches = 0
+  const open: OpenConnection = async (endpoint, security, lost, closing) => {
+    const connection = await openConnection(endpoint, security, lost, closing)
+    return {
+      endpoint,
+      call: (...way) => connection.call(...way),
+      watch(...way) {
+        const stream = connection.watch(...way)
+        watches += 1
+        if (watches === 1) lost(new Error('the connection was lost'))
+        return stream
+      },
+    }
+  }
+  const holder = forTest(new EtcdBackend(new EtcdClient({ endpoints })))
+  const waiter = forTest(new EtcdBackend(new EtcdClient({ endpoints }, { open })))
+  const hints = hintsOf(waiter)
+  const entry = {
+    name: 'a',
+    weight: FULL_CAPACITY,
+    capacity: FULL_CAPACITY,
+    ttlMs: 60_000,
+    waitTtlMs: 60_000,
+    wait: true,
+  }
+  await verbsOf(holder).join({ ...entry, id: 'first' })
+  const { fence } = (await verbsOf(waiter).join({ ...entry, id: 'second' })) as Waiting
+  await expect.poll(() => watches).toBe(2)
+  await verbsOf(holder).leave({ ...entry, id: 'first' })
+  await expect.poll(() => hints).toEqual([{ about: 'entry', name: 'a', fence }])
+})

@@ -1,0 +1,110 @@
+/** Wrong watch events corrupt the cached queue. That may cost a round trip, but never a lock. */
+import { expect, test, vi } from 'vitest'
+import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
+import { openConnection } from '../../../src/backends/etcd/connection.ts'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { keyOf } from '../../../src/backends/etcd/keys.ts'
+import type { Message } from '../../../src/backends/etcd/rpc.ts'
+import { EVENT } from '../../../src/backends/etcd/rpc.ts'
+import type { Entry } from '../../../src/contract.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { Etcd } from '../../helpers/etcd.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+import { hintsOf, verbsOf } from '../../helpers/commands.ts'
+
+const TTL_MS = 60_000
+const { endpoints } = forFile(await Etcd.start())
+const admin = forFile(new EtcdClient({ endpoints }))
+const other = verbsOf(forFile(new EtcdBackend(new EtcdClient({ endpoints }))))
+
+function createEntry(name: string, capacity = 1, wait = true): Entry {
+  return { name, id: realRuntime.token(), weight: 1, capacity, ttlMs: TTL_MS, waitTtlMs: TTL_MS, wait }
+}
+
+/** Builds an event about an existing key, at a revision that etcd has not reached. */
+async function forgeEvent(type: keyof typeof EVENT, entry: Entry): Promise<Message<'Event'>> {
+  const { kvs, header } = await admin.call('Range', { key: keyOf(entry) })
+  return { type: EVENT[type], kv: { ...kvs[0]!, modRevision: header!.revision + 1000 } }
+}
+
+/** Joins with `entry` on a new backend, and waits until that backend has cached the queue. */
+async function joinAndWatch(entry: Entry) {
+  let inject: (...events: Message<'Event'>[]) => void = () => {}
+  let reads = 0
+  const open: OpenConnection = async (...options) => {
+    const connection = await openConnection(...options)
+    return {
+      endpoint: connection.endpoint,
+      call: (...request) => connection.call(...request).finally(() => (reads += 1)),
+      watch: (hear) =>
+        connection.watch((response) => {
+          if (response.created) {
+            reads = 0
+            inject = (...events) => hear({ ...response, created: false, events })
+          }
+          hear(response)
+        }),
+    }
+  }
+  const client = new EtcdClient({ endpoints }, { open })
+  const backend = forTest(new EtcdBackend(client))
+  const hints = hintsOf(backend)
+  await verbsOf(backend).join(entry)
+  reads = 0
+  await expect.poll(() => reads).toBe(1)
+  await new Promise(setImmediate)
+  return { ...verbsOf(backend), client, hints, inject: (...events: Message<'Event'>[]) => inject(...events) }
+}
+
+test('a join is refused although the cached queue lacks a holder', async () => {
+  const holder = createEntry('join', 2)
+  await other.join(holder)
+  const { join, inject } = await joinAndWatch(createEntry('join', 2))
+  inject(await forgeEvent('delete', holder))
+  expect(await join(createEntry('join', 2, false))).toMatchObject({ state: 'refused', reason: 'held' })
+})
+
+test.each([1, 2])('a waiter keeps waiting although the cached queue lacks one of %i holders', async (capacity) => {
+  const name = `promotion ${capacity}`
+  const holders = Array.from({ length: capacity }, () => createEntry(name, capacity))
+  for (const holder of holders) await other.join(holder)
+  const waiter = createEntry(name, capacity)
+  const { renew, inject, hints } = await joinAndWatch(waiter)
+  inject(await forgeEvent('delete', holders[0]!))
+  expect(hints).toHaveLength(1)
+  expect(await renew(waiter, TTL_MS)).toMatchObject({ state: 'waiting', ahead: capacity })
+})
+
+test.each([
+  ['only', true],
+  ['first', false],
+])('another capacity is refused although the %s cached request is from another lock', async (position, isOnly) => {
+  const [own, foreign] = [createEntry(`capacity ${position}`, 2), createEntry(`foreign ${position}`)]
+  await other.join(foreign)
+  const { join, inject } = await joinAndWatch(own)
+  const events = [await forgeEvent('delete', own), await forgeEvent('put', foreign)]
+  inject(...events, ...(isOnly ? [] : [await forgeEvent('put', own)]))
+  expect(await join(createEntry(own.name))).toMatchObject({ state: 'refused', reason: 'capacity' })
+})
+
+test('a holder survives a false deletion event, and is still notified of a real one', async () => {
+  const holder = createEntry('deleted')
+  const { renew, inject, hints } = await joinAndWatch(holder)
+  inject(await forgeEvent('delete', holder))
+  expect(hints.splice(0)).toHaveLength(1)
+  expect(await renew(holder, TTL_MS)).toMatchObject({ state: 'held' })
+  await admin.call('DeleteRange', { key: keyOf(holder) })
+  await expect.poll(() => hints).toHaveLength(1)
+  expect(await renew(holder, TTL_MS)).toEqual({ state: 'lost' })
+})
+
+test('with a correct cache, a mutex is handed over in one transaction', async () => {
+  const [holder, waiter] = [createEntry('fast path'), createEntry('fast path')]
+  await other.join(holder)
+  const { renew, client, hints } = await joinAndWatch(waiter)
+  await other.leave(holder)
+  await expect.poll(() => hints).toHaveLength(1)
+  const calls = vi.spyOn(client, 'callAll')
+  expect(await renew(waiter, TTL_MS)).toMatchObject({ state: 'held' })
+  expect(calls.mock.calls.map(([method]) => method)).toEqual(['LeaseGrant', 'Txn'])
+})

@@ -1,0 +1,238 @@
+/** A store after a restart of the machine, with another clock, or in another time namespace. */
+import { rmSync, statSync, truncateSync } from 'node:fs'
+import { Server } from 'node:net'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import type { FileClock } from '../../../src/backends/file/clock.ts'
+import type { FileOptions } from '../../../src/backends/file/index.ts'
+import { connect } from '../../../src/connect.ts'
+import { NO_BOOT_ID } from '../../../src/backends/shared/platform.ts'
+import { verbsOf } from '../../helpers/commands.ts'
+import type { FakeClock } from './helpers/fake-clock.ts'
+import { TTL_MS, entry, held, isFree, newestSegment, nul, place } from './helpers/place.ts'
+
+const HOUR_MS = 3_600_000
+
+describe('after a restart of the machine', () => {
+  test('the leases of the old boot are gone, and fences go on growing', async () => {
+    const { clock, open } = place()
+    const old = open()
+    const before = await held(old)
+    clock.reboot()
+    const backend = open()
+    const after = await held(backend)
+    expect(after.fence).toBeGreaterThan(before.fence)
+    expect((await verbsOf(backend).renew(before, TTL_MS)).state).toBe('lost')
+  })
+
+  test('waiters of the old boot are gone, too', async () => {
+    const { clock, open } = place()
+    const old = open()
+    await held(old)
+    expect((await verbsOf(old).join(entry({ wait: true }))).state).toBe('waiting')
+    clock.reboot()
+    expect(await isFree(open())).toBe(true)
+  })
+
+  test.each([
+    ['on time', 3000, 5000],
+    ['with a wall clock that was set back', -3_600_000, 8000],
+    ['with a wall clock that was set forward', 3_600_000, 0],
+  ])('a job that is done stays done for as long as the wall clock says: %s', async (_, offMs, leftMs) => {
+    const { clock, open } = place()
+    const old = open()
+    const holder = await held(old)
+    clock.advance(2000)
+    await verbsOf(old).leave(holder, 8000)
+    clock.reboot(offMs)
+    const backend = open()
+    if (leftMs > 0) {
+      expect(await isFree(backend)).toBe(false)
+      clock.advance(leftMs - 1)
+      expect(await isFree(backend)).toBe(false)
+      clock.advance(1)
+    }
+    expect(await isFree(backend)).toBe(true)
+  })
+
+  const damages: [how: string, damage: (path: string) => void][] = [
+    ['cut off', (path) => truncateSync(path, statSync(path).size - 50)],
+    ['filled with NULs at its end', (path) => nul(path, statSync(path).size - 600)],
+    ['filled with NULs', (path) => nul(path, 0)],
+    ['empty', (path) => truncateSync(path, 0)],
+    ['gone', (path) => rmSync(path)],
+  ]
+  test.each(damages)('fences grow though the wall clock was set back and the last segment is %s', async (_, damage) => {
+    const { clock, open, directory } = place()
+    const old = open()
+    let last = 0
+    for (let n = 0; n < 20; n += 1) {
+      const holder = await held(old)
+      last = holder.fence
+      await verbsOf(old).leave(holder)
+      clock.advance(60_000)
+    }
+    clock.reboot(-365 * 86_400_000)
+    damage(newestSegment(directory))
+    const next = await held(open())
+    expect(next.fence).toBeGreaterThan(last)
+  })
+
+  test('fences grow over many restarts at which the clock is set back each time', async () => {
+    const { clock, open, directory } = place()
+    let last = 0
+    for (let boot = 0; boot < 5; boot += 1) {
+      const { fence } = await held(open())
+      expect(fence).toBeGreaterThan(last)
+      last = fence
+      clock.reboot(-86_400_000)
+      truncateSync(newestSegment(directory), 0)
+    }
+  })
+})
+
+/** Clocks that a store cannot compare with its own: in a container with a boot id or a time namespace of its own. */
+const STRANGERS: [string, RegExp, (clock: FakeClock) => FileClock][] = [
+  [
+    'another boot id',
+    /boot id.*container/,
+    (clock) => ({ now: () => clock.now(), identity: { boot: 'of a container', namespace: 'one' } }),
+  ],
+  ['another time namespace', /time namespace.*directory/, (clock) => clock.elsewhere('two')],
+  [
+    'another boot id and another time namespace',
+    /boot id.*container/,
+    (clock) => ({
+      now: () => ({ ...clock.now(), monotonicMs: clock.now().monotonicMs + HOUR_MS }),
+      identity: { boot: 'of a container', namespace: 'two' },
+    }),
+  ],
+]
+
+describe.each(STRANGERS)('under %s, while the clock has not gone back', (_, message, clockOf) => {
+  test('a store in use is refused, also because a job is done, and its holder goes on', async () => {
+    const { clock, open } = place()
+    const backend = open()
+    const holder = await held(backend)
+    const refused = { code: 'STORE_MISMATCH', message: expect.stringMatching(message) as string }
+    const stranger = open({ clock: clockOf(clock) })
+    await expect(verbsOf(stranger).join(entry())).rejects.toMatchObject(refused)
+    expect((await verbsOf(backend).renew(holder, TTL_MS)).state).toBe('held')
+    await verbsOf(backend).leave(holder, 5000)
+    expect(await isFree(stranger).catch(() => false)).toBe(false)
+  })
+
+  test('a store that nobody uses is taken over and given back, and its fences grow', async () => {
+    const { clock, open } = place()
+    const [one, two] = [open(), open({ clock: clockOf(clock) })]
+    let last = 0
+    for (const backend of [one, two, one, two]) {
+      const holder = await held(backend)
+      expect(holder.fence).toBeGreaterThan(last)
+      last = holder.fence
+      const other = backend === one ? two : one
+      await expect(verbsOf(other).join(entry())).rejects.toMatchObject({ code: 'STORE_MISMATCH' })
+      await verbsOf(backend).leave(holder)
+    }
+  })
+})
+
+test.each([STRANGERS[0]!, STRANGERS[2]!])(
+  'under %s, leases end with their ttl, and jobs that are done stay done',
+  async (...[, , clockOf]) => {
+    const { clock, open } = place()
+    const backend = open()
+    const holder = await held(backend)
+    const once = await held(backend, { name: 'b' })
+    await verbsOf(backend).leave(once, 2 * TTL_MS)
+    clock.advance(TTL_MS)
+    const stranger = open({ clock: clockOf(clock) })
+    expect((await held(stranger)).fence).toBeGreaterThan(holder.fence)
+    expect((await verbsOf(stranger).join(entry({ name: 'b' }))).state).toBe('refused')
+    clock.advance(TTL_MS)
+    expect((await verbsOf(stranger).join(entry({ name: 'b' }))).state).toBe('held')
+  },
+)
+
+test('a process in a sandbox, which hides the boot id, shares the store with those outside', async () => {
+  const { clock, open } = place()
+  const inSandbox = { clock: { now: () => clock.now(), identity: { ...clock.identity, boot: NO_BOOT_ID } } }
+  const [outside, inside] = [open(), open(inSandbox)]
+  const first = await held(outside)
+  expect((await verbsOf(inside).join(entry())).state).toBe('refused')
+  await verbsOf(outside).leave(first)
+  await held(inside)
+  expect((await verbsOf(outside).join(entry())).state).toBe('refused')
+})
+
+test('where neither a socket nor a pipe can be made, the error says so', async () => {
+  const { open } = place()
+  const listen = vi.spyOn(Server.prototype, 'listen').mockReturnThis()
+  onTestFinished(() => listen.mockRestore())
+  vi.stubEnv('PATH', '')
+  onTestFinished(() => void vi.unstubAllEnvs())
+  await expect(verbsOf(open()).join(entry())).rejects.toMatchObject({
+    code: 'DENIED',
+    message: expect.stringContaining('neither a Unix socket nor a named pipe') as string,
+  })
+})
+
+describe('on Windows, which has no boot id', () => {
+  const onWindows = (clock: FakeClock): FileOptions => ({
+    clock: { now: () => clock.now(), identity: { boot: NO_BOOT_ID, namespace: 'host' } },
+  })
+
+  test('processes share a store, and after a restart its leases are gone, jobs that are done stay done, and fences grow', async () => {
+    const { clock, open } = place()
+    const backend = open(onWindows(clock))
+    const holder = await held(backend)
+    const once = await held(backend, { name: 'b' })
+    await verbsOf(backend).leave(once, 8000)
+    expect(await isFree(open(onWindows(clock)))).toBe(false)
+    clock.reboot(3000)
+    const after = open(onWindows(clock))
+    expect((await held(after)).fence).toBeGreaterThan(holder.fence)
+    expect((await verbsOf(after).join(entry({ name: 'b' }))).state).toBe('refused')
+    clock.advance(5000)
+    expect((await verbsOf(after).join(entry({ name: 'b' }))).state).toBe('held')
+  })
+
+  test('a store that its subsystem for Linux uses is refused', async () => {
+    const { clock, open } = place()
+    await held(open())
+    await expect(verbsOf(open(onWindows(clock))).join(entry())).rejects.toMatchObject({ code: 'STORE_MISMATCH' })
+  })
+})
+
+test('fences grow though the wall clock is set back while the store is in use', async () => {
+  const { clock, open } = place()
+  const backend = open()
+  const first = await held(backend)
+  clock.jumpWall(-86_400_000)
+  await verbsOf(backend).leave(first)
+  const second = await held(backend)
+  expect(second.fence).toBeGreaterThan(first.fence)
+  await verbsOf(backend).leave(second)
+  expect((await held(open())).fence).toBeGreaterThan(second.fence)
+})
+
+test('a wall clock that jumps ends no lease', async () => {
+  const { clock, open } = place()
+  const backend = open()
+  const holder = await held(backend)
+  clock.jumpWall(86_400_000)
+  expect(await isFree(open())).toBe(false)
+  expect((await verbsOf(backend).renew(holder, TTL_MS)).state).toBe('held')
+})
+
+test('a daily job runs on each day, though the machine sleeps at night', async () => {
+  const { clock, open } = place()
+  for (let day = 1; day <= 4; day += 1) {
+    const locks = connect(open())
+    expect(await locks.once('backup', { every: '24h' }, () => day)).toMatchObject({ ran: true, value: day })
+    expect((await locks.once('backup', { every: '24h' }, () => day)).ran).toBe(false)
+    await locks.close()
+    clock.advance(8 * HOUR_MS)
+    // The machine sleeps: only the wall clock goes on.
+    clock.jumpWall(16 * HOUR_MS)
+  }
+})

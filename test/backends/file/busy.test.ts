@@ -1,0 +1,123 @@
+/** Processes of one machine that live and do not renew, with the defaults. Time is simulated. Files and sockets are real. */
+import { expect, test } from 'vitest'
+import type { Entry } from '../../../src/contract.ts'
+import type { FileClock } from '../../../src/backends/file/clock.ts'
+import { memory } from '../../../src/backends/memory/index.ts'
+import { unrenewedMs } from '../../../src/core/owner-info.ts'
+import type { ConnectOptions, Locks } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { SimulatedTime } from '../../../src/testing/simulated.ts'
+import { outcomeOf, warnings } from '../../core/helpers.ts'
+import { handling } from '../../helpers/commands.ts'
+import { place } from './helpers/place.ts'
+
+const MINUTE_MS = 60_000
+
+/** A machine with a store. `start` starts a process on it. */
+function machine() {
+  const time = new SimulatedTime(1, async () => {
+    for (let turn = 0; turn < 5; turn += 1) await new Promise(setImmediate)
+  })
+  const kernel = time.runtime()
+  const clock: FileClock = {
+    now: () => ({ monotonicMs: kernel.monotonicMs(), wallMs: kernel.wallMs() }),
+    identity: { boot: 'one', namespace: 'one' },
+  }
+  const { open } = place()
+  const runtimes = [kernel]
+  const start = (options: ConnectOptions = {}) => {
+    const runtime = time.runtime()
+    runtimes.push(runtime)
+    return { runtime, locks: connect(open({ clock }), { runtime, ...options }) }
+  }
+  const sleep = async (ms: number): Promise<void> => {
+    for (const each of runtimes) each.sleep(ms)
+    await time.advance(ms)
+  }
+  return { time, start, sleep }
+}
+
+async function waiterOf(locks: Locks): Promise<number | undefined> {
+  return (await locks.inspect('job'))?.waiting
+}
+
+test('a busy process keeps its lock, and one that waits keeps its place', async () => {
+  const { time, start } = machine()
+  const [holder, first, second] = [start(), start(), start()]
+  const lease = await holder.locks.acquire('job')
+  const next = outcomeOf(first.locks.acquire('job'))
+  await expect.poll(() => waiterOf(holder.locks)).toBe(1)
+  const last = outcomeOf(second.locks.acquire('job'))
+  await expect.poll(() => waiterOf(holder.locks)).toBe(2)
+  holder.runtime.pause()
+  first.runtime.pause()
+  await time.advance(8 * MINUTE_MS)
+  expect([next.settled, last.settled, lease.state]).toEqual([false, false, 'held'])
+  holder.runtime.continue()
+  await lease.release()
+  await time.advance(MINUTE_MS)
+  expect(last.settled).toBe(false)
+  first.runtime.continue()
+  await time.advance(5000)
+  expect([next.value?.state, last.settled]).toEqual(['held', false])
+})
+
+test('others see within seconds that a holder does not answer, and never while it renews', async () => {
+  const { time, start } = machine()
+  const [holder, other] = [start(), start()]
+  await holder.locks.acquire('job')
+  const silentMs = async (): Promise<number | undefined> => unrenewedMs((await other.locks.inspect('job'))!.holders[0]!)
+  for (let second = 0; second < 60; second += 1) {
+    await time.advance(1000)
+    expect(await silentMs()).toBeUndefined()
+  }
+  holder.runtime.pause()
+  await time.advance(20_000)
+  expect(await silentMs()).toBeGreaterThan(10_000)
+  await time.advance(10 * MINUTE_MS)
+  expect(await other.locks.inspect('job')).toBeUndefined()
+})
+
+test('a machine that sleeps for an hour takes no lock away', async () => {
+  const { time, start, sleep } = machine()
+  const [holder, other] = [start(), start()]
+  const lease = await holder.locks.acquire('job')
+  const next = outcomeOf(other.locks.acquire('job'))
+  await expect.poll(() => waiterOf(holder.locks)).toBe(1)
+  await sleep(60 * MINUTE_MS)
+  expect(lease.state).toBe('held')
+  await time.advance(MINUTE_MS)
+  expect([lease.state, next.settled]).toEqual(['held', false])
+})
+
+test('after close, a function that goes on keeps its name for seconds, and not for the whole lease', async () => {
+  warnings()
+  const { time, start } = machine()
+  const [holder, other] = [start(), start()]
+  const job = holder.locks.run('job', async (lease) => {
+    await new Promise(() => {})
+    lease.assertHeld()
+  })
+  job.catch(() => {})
+  await expect.poll(async () => (await other.locks.inspect('job'))?.holders.length).toBe(1)
+  const next = outcomeOf(other.locks.acquire('job'))
+  await time.during(holder.locks.close())
+  await time.advance(20_000)
+  expect(next.settled).toBe(false)
+  await time.advance(20_000)
+  expect(next.value?.state).toBe('held')
+})
+
+test.each([
+  ['by default', true, {}, { ttlMs: 600_000, waitTtlMs: 600_000, orphanMs: 30_000 }],
+  ['with a ttl', true, { ttl: '5m' }, { ttlMs: 300_000, waitTtlMs: 300_000 }],
+  ['on a server', false, {}, { ttlMs: 30_000, waitTtlMs: 120_000 }],
+] as const)('how long an entry lasts %s', async (_, isLocal, options, expected) => {
+  const joined: Entry[] = []
+  const backend = handling(memory(), { join: (command, next) => (joined.push(command.entry), next()) })
+  const locks = connect({ ...backend, isLocal }, options)
+  await locks.run('job', () => {})
+  await locks.close()
+  const { ttlMs, waitTtlMs, orphanMs } = joined[0]!
+  expect({ ttlMs, waitTtlMs, orphanMs }).toEqual(expected)
+})

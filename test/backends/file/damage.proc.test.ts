@@ -1,0 +1,330 @@
+/** The same damage to a local store and to one on a network drive. */
+import fs, {
+  chmodSync,
+  existsSync,
+  mkdirSync,
+  readFileSync,
+  readdirSync,
+  renameSync,
+  rmSync,
+  statSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs'
+import { syncBuiltinESMExports } from 'node:module'
+import { dirname, join } from 'node:path'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { Drive } from '../../../src/backends/file/network-fs.ts'
+import { inFiles } from '../../../src/backends/file/index.ts'
+import { encodeText } from '../../../src/backends/file/log-line.ts'
+import { FORMAT } from '../../../src/backends/file/log.ts'
+import type { Backend } from '../../../src/contract.ts'
+import { connect } from '../../../src/index.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { NO_SMALL_DISK, SmallDisk } from '../../helpers/small-disk.ts'
+import { verbsOf } from '../../helpers/commands.ts'
+import { temporaryDirectory } from '../../helpers/workers.ts'
+import type { FakeClock } from './helpers/fake-clock.ts'
+import { fakeClock } from './helpers/fake-clock.ts'
+import { TTL_MS, entry, held, isFree, newestSegment, seal } from './helpers/place.ts'
+
+const NFS = 0x6969
+const HOUR_MS = 3_600_000
+
+interface Mode {
+  readonly isDrive: boolean
+  /** The file with the current state of the lock `a`. */
+  stateFile(directory: string): string
+  /** Leaves the temporary file of a writer that died long ago, and returns its path. */
+  abandonTemporary(directory: string): string
+  /** Replaces the state with that of a much later version of holdfast, which no process uses. */
+  writeNewerFormat(directory: string): Promise<void>
+}
+
+const MODES: Record<string, Mode> = {
+  'a local store': {
+    isDrive: false,
+    stateFile: newestSegment,
+    abandonTemporary(directory) {
+      const path = join(directory, `tmp.${'x'.repeat(22)}.9`)
+      writeFileSync(path, '')
+      utimesSync(path, 0, 0)
+      seal(directory)
+      return path
+    },
+    async writeNewerFormat(directory) {
+      writeFileSync(join(directory, 'log.9'), encodeText(JSON.stringify({ format: FORMAT + 2 })))
+    },
+  },
+  'a store on a drive': {
+    isDrive: true,
+    stateFile(directory) {
+      // The SHA-256 of `a`.
+      const folder = join(directory, 'names', 'ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb')
+      return join(folder, String(Math.max(...readdirSync(folder).map(Number).filter(Number.isSafeInteger))))
+    },
+    abandonTemporary(directory) {
+      const path = join(dirname(this.stateFile(directory)), 'tmp.1.x')
+      writeFileSync(path, '')
+      return path
+    },
+    async writeNewerFormat(directory) {
+      const store = new Drive(directory, () => ({ directory: 0o700, file: 0o600 }))
+      const { version: replaces } = await store.read('a')
+      const text = JSON.stringify({ format: 99, endsAt: Date.now() - 2 * HOUR_MS })
+      expect(await store.write({ name: 'a', replaces, version: 'newer', text, holders: '', endsInMs: 0 })).toBe(true)
+    },
+  },
+}
+
+/** Keeps the first line, which is the header in both modes, and the start of the second. */
+const cutOff = (bytes: Buffer): Buffer => bytes.subarray(0, bytes.indexOf('\n', 1) + 10)
+const zeroed = (bytes: Buffer): Buffer => Buffer.alloc(bytes.length)
+
+describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (_, mode) => {
+  interface Setup {
+    readonly directory: string
+    readonly clock: FakeClock
+    open(): Backend
+    damage(change: (bytes: Buffer) => Buffer | string): void
+  }
+
+  function setUp(root = temporaryDirectory()): Setup {
+    if (mode.isDrive) vi.spyOn(fs, 'statfsSync').mockReturnValue({ type: NFS } as never)
+    syncBuiltinESMExports()
+    onTestFinished(() => {
+      vi.restoreAllMocks()
+      syncBuiltinESMExports()
+    })
+    const directory = join(root, 'store')
+    const clock = fakeClock()
+    return {
+      directory,
+      clock,
+      open: () => forTest(inFiles({ directory, clock })),
+      damage(change) {
+        const path = mode.stateFile(directory)
+        writeFileSync(path, change(readFileSync(path)))
+      },
+    }
+  }
+
+  async function listNames(backend: Backend): Promise<string[]> {
+    const names: string[] = []
+    for await (const page of backend.list([''])) names.push(...page.map(({ name }) => name))
+    return names
+  }
+
+  const TAKE_AWAY: [how: string, take: (directory: string) => void][] = [
+    ['removed', (directory) => rmSync(directory, { recursive: true })],
+    ['moved away', (directory) => renameSync(directory, `${directory}.moved`)],
+    [
+      'replaced by an empty one',
+      (directory) => {
+        renameSync(directory, `${directory}.moved`)
+        mkdirSync(directory, { mode: 0o700 })
+      },
+    ],
+  ]
+
+  test.each(TAKE_AWAY)('whose directory is %s in use: the holder is told, and fences grow', async (_, take) => {
+    const { open, directory, clock } = setUp()
+    const [one, other] = [open(), open()]
+    expect(await isFree(other)).toBe(true)
+    const holder = await held(one)
+    take(directory)
+    clock.advance(1000)
+    expect(await listNames(other)).toEqual([])
+    expect((await held(other)).fence).toBeGreaterThan(holder.fence)
+    expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('lost')
+    expect(await isFree(one)).toBe(false)
+    expect(existsSync(join(directory, '.gitignore'))).toBe(true)
+  })
+
+  test('whose directory is removed between uses is created again', async () => {
+    const { open, directory, clock } = setUp()
+    const backend = open()
+    expect(await isFree(backend)).toBe(true)
+    rmSync(directory, { recursive: true })
+    clock.advance(1000)
+    await held(backend)
+    expect(await isFree(open())).toBe(false)
+  })
+
+  test('whose directory is replaced by one that all users can write to is refused', async () => {
+    const { open, directory, clock } = setUp()
+    const backend = open()
+    expect(await isFree(backend)).toBe(true)
+    rmSync(directory, { recursive: true })
+    mkdirSync(directory)
+    chmodSync(directory, 0o777)
+    clock.advance(1000)
+    for (let tries = 0; tries < 2; tries += 1)
+      await expect(isFree(backend)).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+  })
+
+  test.each<[string, (bytes: Buffer, old: Buffer) => Buffer | string]>([
+    ['emptied', () => ''],
+    ['zeroed', zeroed],
+    ['cut off', cutOff],
+    ['overwritten with garbage', () => 'garbage\n'],
+    ['overwritten with an old copy', (_, old) => old],
+  ])('whose state is %s in use: the holder keeps its lock', async (_, change) => {
+    const { open, directory, damage } = setUp()
+    const [one, other] = [open(), open()]
+    expect(await isFree(other)).toBe(true)
+    const old = readFileSync(mode.stateFile(directory))
+    const holder = await held(one)
+    damage((bytes) => change(bytes, old))
+    expect(await verbsOf(one).renew(holder, TTL_MS)).toMatchObject({ state: 'held', fence: holder.fence })
+    expect(await isFree(other)).toBe(false)
+    expect(await isFree(open())).toBe(false)
+  })
+
+  test('whose emptied state a newcomer finds first has one holder afterwards', async () => {
+    const { open, damage } = setUp()
+    const one = open()
+    const holder = await held(one)
+    damage(() => '')
+    const next = await held(open())
+    expect(next.fence).toBeGreaterThan(holder.fence)
+    expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('lost')
+  })
+
+  test.each<[string, (path: string) => void]>([
+    ['empty', (path) => writeFileSync(path, '')],
+    ['zeroed', (path) => writeFileSync(path, zeroed(readFileSync(path)))],
+    ['cut off', (path) => writeFileSync(path, cutOff(readFileSync(path)))],
+    ['gone', (path) => rmSync(path)],
+  ])('whose state is %s after a crash recovers, with larger fences', async (_, damage) => {
+    const { open, directory, clock } = setUp()
+    const before = open()
+    const holder = await held(before, { ttlMs: 100, waitTtlMs: 100 })
+    await before.close()
+    damage(mode.stateFile(directory))
+    clock.reboot()
+    const after = open()
+    await expect.poll(() => isFree(after)).toBe(true)
+    expect((await held(after)).fence).toBeGreaterThan(holder.fence)
+  })
+
+  test.each([
+    ['garbage', () => 'garbage\n'],
+    ['valid JSON of another program', () => '{}\n'],
+    ['cut off while a lease runs', cutOff],
+  ])('whose state is %s reports the file, and leaves it as it is', async (_, change) => {
+    const { open, directory, damage } = setUp()
+    await held(open(), { ttlMs: HOUR_MS })
+    damage(change)
+    const path = mode.stateFile(directory)
+    const bytes = readFileSync(path)
+    await expect(isFree(open())).rejects.toMatchObject({
+      code: 'STORE_DAMAGED',
+      message: expect.stringContaining(path),
+    })
+    expect(readFileSync(path)).toEqual(bytes)
+    if (!mode.isDrive) return
+    await held(open(), { name: 'b' })
+    expect(await listNames(open())).toContain('b')
+  })
+
+  test('ignores stray files, and leaves them alone', async () => {
+    const { open, directory } = setUp()
+    const one = open()
+    const holder = await held(one)
+    const all = readdirSync(directory, { recursive: true }).map((name) => join(directory, String(name)))
+    const strays = [directory, ...all.filter((path) => statSync(path).isDirectory())].flatMap((folder) =>
+      ['.DS_Store', '1e99', '99999999999999999999', '7.bak', 'tmp.notes'].map((name) => join(folder, name)),
+    )
+    for (const path of strays) writeFileSync(path, 'mine')
+    expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('held')
+    expect(await isFree(open())).toBe(false)
+    await held(open(), { name: 'b' })
+    expect(await listNames(open())).toEqual(['a', 'b'])
+    for (const path of strays) expect(readFileSync(path, 'utf8')).toBe('mine')
+  })
+
+  test('of which only a stray file is left recovers', async () => {
+    const { open, directory } = setUp()
+    const before = open()
+    await held(before)
+    await before.close()
+    const path = mode.stateFile(directory)
+    rmSync(path)
+    writeFileSync(join(dirname(path), '.DS_Store'), '')
+    await held(open())
+  })
+
+  test('removes the temporary file of a dead writer', async () => {
+    const { open, directory } = setUp()
+    const backend = open()
+    const holder = await held(backend)
+    const path = mode.abandonTemporary(directory)
+    expect(await verbsOf(backend).leave(holder)).toBe(true)
+    expect(existsSync(path)).toBe(false)
+  })
+
+  test('in a newer format that no process uses is replaced', async () => {
+    const { open, directory } = setUp()
+    const before = open()
+    expect(await isFree(before)).toBe(true)
+    await before.close()
+    await mode.writeNewerFormat(directory)
+    await held(open())
+    expect(await isFree(open())).toBe(false)
+  })
+
+  test('on a full disk reports STORE_FULL, leaves no temporary file, and loses nothing', async ({ skip }) => {
+    const disk = SmallDisk.mount('256k')
+    if (!disk) return skip(NO_SMALL_DISK)
+    const { open, directory } = setUp(forTest(disk).directory)
+    const backend = open()
+    const holder = await held(backend, { ttlMs: HOUR_MS })
+    disk.fill()
+    // The last page of a log has room for some more lines.
+    const renewMany = async (): Promise<void> => {
+      for (let round = 0; round < 1000; round += 1) await verbsOf(backend).renew(holder, HOUR_MS)
+    }
+    await expect(renewMany()).rejects.toMatchObject({ code: 'STORE_FULL' })
+    await expect(verbsOf(backend).join(entry({ name: 'b' }))).rejects.toMatchObject({ code: 'STORE_FULL' })
+    expect(readdirSync(directory, { recursive: true }).filter((name) => name.includes('tmp.'))).toEqual([])
+    disk.free()
+    expect(await verbsOf(backend).renew(holder, HOUR_MS)).toMatchObject({ state: 'held', fence: holder.fence })
+    expect(await isFree(open())).toBe(false)
+  })
+
+  test('on a read-only file system reports DENIED, and works once it is writable', async ({ skip }) => {
+    const disk = SmallDisk.mount('256k')
+    if (!disk) return skip(NO_SMALL_DISK)
+    const { open } = setUp(forTest(disk).directory)
+    const before = open()
+    expect(await isFree(before)).toBe(true)
+    await before.close()
+    disk.remount('ro')
+    const backend = open()
+    for (const name of ['a', 'b'])
+      await expect(verbsOf(backend).join(entry({ name }))).rejects.toMatchObject({ code: 'DENIED' })
+    disk.remount('rw')
+    await held(backend)
+  })
+
+  test('whose files the user may not open reports DENIED', async ({ skip }) => {
+    skip(process.getuid?.() !== 0, 'only root can become another user')
+    const root = temporaryDirectory()
+    const { open } = setUp(root)
+    chmodSync(root, 0o755)
+    expect(await isFree(open())).toBe(true)
+    process.seteuid!(65_534)
+    try {
+      await expect(isFree(open())).rejects.toMatchObject({ code: 'DENIED' })
+    } finally {
+      process.seteuid!(0)
+    }
+  })
+
+  test('behind a file is refused', async () => {
+    const { open, directory } = setUp()
+    writeFileSync(directory, '')
+    await expect(connect(open()).acquire('a')).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+  })
+})

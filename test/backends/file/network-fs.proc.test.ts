@@ -1,0 +1,192 @@
+/** A directory that other machines may see. FUSE is such a place, too, and needs no second machine. */
+import { spawnSync } from 'node:child_process'
+import { mkdirSync, mkdtempSync, promises, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { syncBuiltinESMExports } from 'node:module'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import { Drive } from '../../../src/backends/file/network-fs.ts'
+import type { Backend } from '../../../src/contract.ts'
+import { register } from '../../../src/backends/cas/index.ts'
+import { connect } from '../../../src/index.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
+import { startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+
+const DAY_MS = 86_400_000
+
+conforms('a drive', () => {
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
+  mkdirSync(join(directory, 'names'))
+  // Here, all processes read one clock.
+  const open = (): Backend =>
+    register(Object.assign(new Drive(directory, () => ({ directory: 0o700, file: 0o600 })), { clocksDifferMs: 0 }))
+  return inRealTime(open, () => rmSync(directory, { recursive: true }))
+})
+
+test('behind FUSE, processes exclude each other, and whoever sees the disk below is refused', async ({ skip }) => {
+  const [disk, drive] = [temporaryDirectory(), temporaryDirectory()]
+  skip(spawnSync('bindfs', [disk, drive]).status !== 0, 'this needs bindfs, and the right to mount')
+  onTestFinished(() => void spawnSync('umount', [drive]))
+  const [one, two] = await startWorkers(2, `file:${drive}/locks`)
+  await one!.do((stage) => stage.acquire('a'))
+  expect(await two!.do((stage) => stage.tryAcquire('a'))).toBe(false)
+  const next = two!.do((stage) => stage.acquire('a'))
+  await one!.do((stage) => stage.release('a'))
+  await next
+  await expect(connect(`file:${disk}/locks`).acquire('a')).rejects.toMatchObject({ code: 'STORE_MISMATCH' })
+  // The other way round.
+  await connect(`file:${disk}/own`).acquire('a')
+  await expect(connect(`file:${drive}/own`).acquire('a')).rejects.toMatchObject({ code: 'STORE_MISMATCH' })
+})
+
+/** A store on a disk, and a function that writes the next version of a name. */
+function plainDrive() {
+  const directory = temporaryDirectory()
+  mkdirSync(join(directory, 'names'))
+  const store = new Drive(directory, () => ({ directory: 0o700, file: 0o600 }))
+  const write = (name: string, replaces: string, version: string, endsInMs = 0): Promise<boolean> =>
+    store.write({ name, replaces, version, text: '', holders: '', endsInMs })
+  return { store, write, directory }
+}
+
+test('a process that was frozen before it writes does not count, though its number is free again', async () => {
+  const { store, write } = plainDrive()
+  await write('a', '', '1')
+  const { link } = promises
+  onTestFinished(() => {
+    promises.link = link
+    syncBuiltinESMExports()
+  })
+  promises.link = async (...paths) => {
+    promises.link = link
+    syncBuiltinESMExports()
+    for (const version of [2, 3, 4, 5]) expect(await write('a', String(version - 1), String(version))).toBe(true)
+    return link(...paths)
+  }
+  syncBuiltinESMExports()
+  await expect(write('a', '1', 'late')).rejects.toThrow('at the same time')
+  expect(await store.read('a')).toMatchObject({ version: '5' })
+})
+
+test('a name that nobody has used for a month is forgotten', async () => {
+  const { store, write } = plainDrive()
+  for (const [name, endedDaysAgo] of [
+    ['old', 31],
+    ['recent', 29],
+    ['new', 0],
+  ] as const)
+    expect(await write(name, '', name, -endedDaysAgo * DAY_MS)).toBe(true)
+  expect(await store.list('', '')).toEqual(['new', 'recent'])
+})
+
+/** Restores the spies on `node:fs/promises` and the clock after the test. */
+function applySpies(): void {
+  syncBuiltinESMExports()
+  onTestFinished(() => {
+    vi.restoreAllMocks()
+    syncBuiltinESMExports()
+  })
+}
+
+function advanceDays(days: number): void {
+  const at = realRuntime.wallMs() + days * DAY_MS
+  vi.spyOn(realRuntime, 'wallMs').mockReturnValue(at)
+  applySpies()
+}
+
+test.each([0, 40])('a new name reads no more after 200 names than after 10, %i days later', async (days) => {
+  async function countReads(count: number): Promise<number> {
+    const { write } = plainDrive()
+    for (let index = 0; index < count; index += 1) await write(`old:${index}`, '', '1')
+    advanceDays(days)
+    const [readFile, readdir] = [vi.spyOn(promises, 'readFile'), vi.spyOn(promises, 'readdir')]
+    applySpies()
+    await write('new', '', '1')
+    const entries = readdir.mock.settledResults.flatMap((each) => (each.type === 'fulfilled' ? each.value : []))
+    const reads = readFile.mock.calls.length + readdir.mock.calls.length + entries.length
+    vi.restoreAllMocks()
+    syncBuiltinESMExports()
+    return reads
+  }
+  const few = await countReads(10)
+  // Midnight may add one directory to the index.
+  expect(await countReads(200)).toBeLessThanOrEqual(few + 1)
+})
+
+test('new names remove all unused folders and abandoned ones, and a used folder only later', async () => {
+  const { store, write, directory } = plainDrive()
+  const writeMany = async (prefix: string, count: number): Promise<void> => {
+    for (let index = 0; index < count; index += 1) await write(`${prefix}:${index}`, '', '1')
+  }
+  await writeMany('old', 20)
+  await write('old:7', '1', '2', 20 * DAY_MS)
+  const expiry = join(directory, 'names', 'expiry')
+  const [day] = readdirSync(expiry) as [string]
+  mkdirSync(join(expiry, day, 'tmp.1.x'))
+  writeFileSync(join(expiry, day, 'tmp.1.x', '1'), '')
+  advanceDays(32)
+  await writeMany('new', 10)
+  expect(await store.list('old', '')).toEqual(['old:7'])
+  expect(readdirSync(expiry)).not.toContain(day)
+  advanceDays(32)
+  await writeMany('newer', 10)
+  expect(await store.list('old', '')).toEqual([])
+})
+
+test('a name that is locked while its folder is being removed keeps its queue', async () => {
+  const { store, write } = plainDrive()
+  await write('old', '', '1', -40 * DAY_MS)
+  const { readFile } = promises
+  vi.spyOn(promises, 'readFile').mockImplementationOnce(async (path, options) => {
+    const expired = await readFile(path, options)
+    expect(await write('old', '1', '2', DAY_MS)).toBe(true)
+    return expired
+  })
+  applySpies()
+  await write('new', '', '1')
+  expect(await store.read('old')).toMatchObject({ version: '2' })
+})
+
+test.each([
+  ['ENOSPC', 'STORE_FULL'],
+  ['EIO', 'UNAVAILABLE'],
+  ['EPERM', 'MISCONFIGURED'],
+])('a hard link that fails with %s is reported as %s', async (cause, code) => {
+  const { write } = plainDrive()
+  await write('a', '', '1')
+  vi.spyOn(promises, 'link').mockRejectedValue(Object.assign(new Error(cause), { code: cause }))
+  applySpies()
+  await expect(write('a', '1', '2')).rejects.toMatchObject({ code })
+})
+
+test('a drive without hard links does not grant the first lock of a name', async () => {
+  const { store, write } = plainDrive()
+  vi.spyOn(promises, 'link').mockRejectedValue(Object.assign(new Error('ENOSYS'), { code: 'ENOSYS' }))
+  applySpies()
+  await expect(write('a', '', '1')).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+  expect(await store.read('a')).toMatchObject({ version: '' })
+})
+
+test('a version is flushed before it gets its name, and the name before the write succeeds', async () => {
+  const { write, directory } = plainDrive()
+  const steps: string[] = []
+  const { link, open, rename, writeFile } = promises
+  vi.spyOn(promises, 'writeFile').mockImplementation(async (path, data, options) => {
+    await writeFile(path, data, options)
+    if ((options as { flush?: boolean } | undefined)?.flush) steps.push('flush file')
+  })
+  vi.spyOn(promises, 'link').mockImplementation((...paths) => (steps.push('link'), link(...paths)))
+  vi.spyOn(promises, 'rename').mockImplementation((...paths) => (steps.push('rename'), rename(...paths)))
+  vi.spyOn(promises, 'open').mockImplementation(async (path, flags) => {
+    const handle = await open(path, flags)
+    const step = path === join(directory, 'names') ? 'sync names' : 'sync folder'
+    vi.spyOn(handle, 'sync').mockImplementation(async () => void steps.push(step))
+    return handle
+  })
+  applySpies()
+  await write('a', '', '1')
+  expect(steps.splice(0)).toEqual(['flush file', 'link', 'sync folder', 'rename', 'sync names'])
+  await write('a', '1', '2')
+  expect(steps).toEqual(['flush file', 'link', 'sync folder'])
+})

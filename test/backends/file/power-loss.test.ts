@@ -1,0 +1,107 @@
+/** What the local store keeps when the machine loses everything that was not synced to disk. */
+import fs, { fstatSync, readdirSync, rmSync, statSync, truncateSync } from 'node:fs'
+import { syncBuiltinESMExports } from 'node:module'
+import { join } from 'node:path'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { verbsOf } from '../../helpers/commands.ts'
+import type { Place } from './helpers/place.ts'
+import { held, isFree, place, seal } from './helpers/place.ts'
+
+const DAY_MS = 86_400_000
+
+/** Records what the store syncs, so that a test can discard the rest. */
+class Disk {
+  syncCount = 0
+  /** Makes the next sync fail. */
+  isFailing = false
+  readonly #store: Place
+  readonly #syncedBytesByInode = new Map<number, number>()
+  #syncedNames: readonly string[] = []
+
+  constructor(store: Place) {
+    this.#store = store
+    const spies = (['fsyncSync', 'fdatasyncSync'] as const).map((name) =>
+      vi.spyOn(fs, name).mockImplementation((fd) => this.#sync(fd)),
+    )
+    syncBuiltinESMExports()
+    onTestFinished(() => {
+      for (const spy of spies) spy.mockRestore()
+      syncBuiltinESMExports()
+    })
+  }
+
+  /** A file system may or may not have written the names of new files by itself. */
+  losePower(unsyncedNames: string): void {
+    const { directory, clock } = this.#store
+    for (const name of readdirSync(directory).filter((each) => each.startsWith('log.'))) {
+      const path = join(directory, name)
+      if (unsyncedNames === 'lost' && !this.#syncedNames.includes(name)) rmSync(path)
+      else truncateSync(path, this.#syncedBytesByInode.get(statSync(path).ino) ?? 0)
+    }
+    clock.reboot(1000)
+  }
+
+  #sync(fd: number): void {
+    if (this.isFailing) {
+      this.isFailing = false
+      throw Object.assign(new Error('i/o error'), { code: 'EIO' })
+    }
+    this.syncCount += 1
+    const stats = fstatSync(fd)
+    if (stats.isDirectory()) this.#syncedNames = readdirSync(this.#store.directory)
+    else this.#syncedBytesByInode.set(stats.ino, stats.size)
+  }
+}
+
+// Windows cannot sync a directory.
+describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
+  'after a power loss in which unsynced file names are %s',
+  (unsyncedNames) => {
+    test.each([
+      ['in the first segment', 0, 0],
+      ['in a new segment', 1, 0],
+      ['before a rotation', 0, 1],
+      ['before its segment was removed', 0, 2],
+    ])('a job that was completed %s is still done', async (_, rotationsBefore, rotationsAfter) => {
+      const store = place()
+      const disk = new Disk(store)
+      const [worker, other] = [store.open(), store.open()]
+      const rotate = async (count: number): Promise<void> => {
+        for (let index = 0; index < count; index += 1) {
+          seal(store.directory, store.clock.now())
+          await isFree(other)
+        }
+      }
+      const job = await held(worker)
+      await isFree(other)
+      await rotate(rotationsBefore)
+      await verbsOf(worker).leave(job, DAY_MS)
+      await rotate(rotationsAfter)
+      disk.losePower(unsyncedNames)
+      expect(await isFree(store.open())).toBe(false)
+    })
+
+    test('a job is still done if only the retry of its release succeeded', async () => {
+      const store = place()
+      const disk = new Disk(store)
+      const worker = store.open()
+      const job = await held(worker)
+      disk.isFailing = true
+      await expect(verbsOf(worker).leave(job, DAY_MS)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+      await verbsOf(worker).leave(job, DAY_MS)
+      disk.losePower(unsyncedNames)
+      expect(await isFree(store.open())).toBe(false)
+    })
+  },
+)
+
+test('plain locks and their rotations do not wait for the disk', async () => {
+  const store = place()
+  const backend = store.open()
+  // The first lock reserves fencing tokens on disk.
+  await isFree(backend)
+  const disk = new Disk(store)
+  seal(store.directory)
+  expect(await isFree(backend)).toBe(true)
+  expect(disk.syncCount).toBe(0)
+})

@@ -1,0 +1,101 @@
+/** Processes that are stopped at random instants, also in the middle of a system call. */
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { pathToFileURL } from 'node:url'
+import { expect, test, vi } from 'vitest'
+import type * as drives from '../../../src/backends/file/network-fs.ts'
+import type * as registers from '../../../src/backends/cas/index.ts'
+import { until } from '../../../verify/torture/clock.ts'
+import { randomOf } from '../../../verify/torture/random.ts'
+import { SEED, TIMES } from '../../helpers/effort.ts'
+import type { Worker } from '../../helpers/workers.ts'
+import { startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+import { Collector, showSegments } from './helpers/chronicle.ts'
+
+vi.setConfig({ testTimeout: 120_000 * TIMES })
+const random = randomOf(SEED)
+/** The longest labels fill a segment soon. */
+const LABEL = 'x'.repeat(1000)
+
+/** Workers that add one to the number in a file, again and again. */
+function counting(workers: readonly Worker[], label?: string) {
+  const counter = join(temporaryDirectory(), 'counter')
+  writeFileSync(counter, '0'.padStart(12))
+  const work = { name: 'counter', counter, ...(label === undefined ? {} : { label }) }
+  const running = workers.map((worker) => worker.do((stage, work) => stage.sections(work), work))
+  const number = (): number => Number(readFileSync(counter, 'utf8'))
+  return {
+    async goesOn(): Promise<void> {
+      const before = number()
+      await until(() => number() >= before + 20, 'others at work')
+    },
+    /** No addition was lost, so no two workers held at once. */
+    async ends(): Promise<void> {
+      for (const worker of workers) void worker.do((stage) => (stage.enough = true))
+      const done = await Promise.all(running)
+      expect(number()).toBe(done.reduce((sum, each) => sum + each))
+    },
+  }
+}
+
+test('segments that come and go under four processes, stopped at random, are one log', async () => {
+  const store = temporaryDirectory()
+  const collector = new Collector(store)
+  const workers = await startWorkers(4, `file:${store}`, { ttl: '10m' })
+  await Promise.all(workers.map((worker) => worker.do(showSegments, { store, seen: collector.seen })))
+  const work = counting(workers, LABEL)
+  // On any machine, this many segments mean that a worker was stopped while a segment ended.
+  for (let round = 0; round < 150 * TIMES || collector.count <= 25; round += 1) {
+    const victims = workers.filter(() => random() < 0.3)
+    await Promise.all(victims.map((worker) => worker.stop()))
+    await sleep(5 * random())
+    for (const worker of victims) worker.continue()
+    await sleep(10 * random())
+  }
+  await work.goesOn()
+  await work.ends()
+  expect(collector.read()).toBe(0)
+})
+
+test('a process that is stopped at a random instant, and holds nothing that others want, stalls nobody', async () => {
+  // If somebody had to wait for the end of a lease, the test would take too long.
+  const [one, other, victim] = await startWorkers(3, `file:${temporaryDirectory()}`, { ttl: '10m' })
+  const work = counting([one!, other!])
+  const busy = victim!.do((stage) => stage.sections({ name: 'its own' }))
+  for (let round = 0; round < 60 * TIMES; round += 1) {
+    await sleep(20 * random())
+    await victim!.stop()
+    await work.goesOn()
+    victim!.continue()
+  }
+  await work.ends()
+  await victim!.do((stage) => (stage.enough = true))
+  await busy
+})
+
+test('on a drive, where each lock has a file, no addition is lost either', async () => {
+  const directory = temporaryDirectory()
+  mkdirSync(join(directory, 'names'))
+  const workers = await startWorkers(4, 'memory:')
+  for (const worker of workers)
+    await worker.do(
+      async (stage, [directory, module]) => {
+        const { Drive } = (await stage.load(module!)) as typeof drives
+        const store = new Drive(directory!, () => ({ directory: 0o700, file: 0o600 }))
+        const { register } = (await stage.load(module!.replace('file/network-fs', 'cas/index'))) as typeof registers
+        Object.assign(stage, { locks: stage.holdfast.connect(register(store)) })
+      },
+      [directory, pathToFileURL('src/backends/file/network-fs.ts').href],
+    )
+  const work = counting(workers)
+  for (let round = 0; round < 150 * TIMES; round += 1) {
+    const victims = workers.filter(() => random() < 0.3)
+    await Promise.all(victims.map((worker) => worker.stop()))
+    await sleep(20 * random())
+    for (const worker of victims) worker.continue()
+    await sleep(10 * random())
+  }
+  await work.goesOn()
+  await work.ends()
+})

@@ -1,0 +1,326 @@
+import fs, {
+  appendFileSync,
+  linkSync,
+  mkdtempSync,
+  readFileSync,
+  readdirSync,
+  rmSync,
+  statSync,
+  unlinkSync,
+  writeFileSync,
+} from 'node:fs'
+import { syncBuiltinESMExports } from 'node:module'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { expect, test } from 'vitest'
+import type { Entry, Held } from '../../../src/contract.ts'
+import { encodeLine } from '../../../src/backends/file/log-line.ts'
+import type { LogVerb } from '../../../src/backends/file/log-line.ts'
+import type { FileClock } from '../../../src/backends/file/clock.ts'
+import type { LogEvents } from '../../../src/backends/file/log.ts'
+import { Log } from '../../../src/backends/file/log.ts'
+import type { Replica } from '../../../src/backends/file/replica.ts'
+import { prepareDirectory } from '../../../src/backends/file/directory.ts'
+import type { FakeClock } from './helpers/fake-clock.ts'
+import { fakeClock } from './helpers/fake-clock.ts'
+
+const QUIET: LogEvents = { applied: () => {}, skipped: () => {} }
+
+interface Place {
+  readonly directory: string
+  readonly clock: FakeClock
+  open(instance: string, events?: Partial<LogEvents>, clock?: FileClock): Log
+}
+
+function place(): Place & Disposable {
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
+  const modes = prepareDirectory(directory, false, 's')
+  const clock = fakeClock()
+  const logs: Log[] = []
+  return {
+    directory,
+    clock,
+    open: (instance, events = {}, own = clock) => {
+      const log = new Log(directory, modes, instance, own, { ...QUIET, ...events })
+      logs.push(log)
+      return log
+    },
+    [Symbol.dispose]: () => {
+      for (const log of logs) log.close()
+      rmSync(directory, { recursive: true })
+    },
+  }
+}
+
+const join_ = (name: string, id: string, wanted: Partial<Entry> = {}): LogVerb => ({
+  verb: 'join',
+  entry: { name, id, weight: 1, capacity: 1, ttlMs: 10_000, waitTtlMs: 5000, wait: true, ...wanted },
+})
+const segments = (directory: string): number[] =>
+  readdirSync(directory)
+    .flatMap((name) => /^log\.(\d+)$/.exec(name)?.[1] ?? [])
+    .map(Number)
+    .sort((a, b) => a - b)
+const plain = (replica: Replica): unknown => JSON.parse(JSON.stringify(replica.dump()))
+const stateOf = (log: Log): unknown => plain(log.replica)
+
+test('what stands behind a seal is void, and is said again in the next segment', () => {
+  using here = place()
+  const one = here.open('one')
+  const two = here.open('two')
+  one.exchange([join_('a', '1')])
+  two.exchange([{ verb: 'seal' }])
+  // `one` has not read the seal yet, so its line comes after the seal.
+  const [standing] = one.exchange([join_('a', '2')])
+  expect(standing).toMatchObject({ state: 'waiting', ahead: 1 })
+  expect(readFileSync(join(here.directory, 'log.1'), 'utf8')).toContain('"id":"2"')
+  two.sync()
+  expect(stateOf(two)).toEqual(stateOf(one))
+  expect(two.replica.table.queue('a')?.places.map(({ id }) => id)).toEqual(['1', '2'])
+  expect(segments(here.directory)).toEqual([1, 2])
+})
+
+test('of two that make the same segment one does, and both go on in it', () => {
+  using here = place()
+  const one = here.open('one')
+  const two = here.open('two')
+  one.exchange([join_('a', '1')])
+  two.sync()
+  appendFileSync(
+    join(here.directory, 'log.1'),
+    encodeLine({ instance: 'x', now: here.clock.now(), verbs: [{ verb: 'seal' }] }),
+  )
+  one.sync()
+  two.sync()
+  expect(segments(here.directory)).toEqual([1, 2])
+  expect(two.exchange([join_('a', '2')])).toMatchObject([{ state: 'waiting' }])
+  one.sync()
+  expect(stateOf(one)).toEqual(stateOf(two))
+})
+
+test('who was stopped between its look and its making of a segment does not fork the store', () => {
+  using here = place()
+  const skipped: string[] = []
+  const late = here.open('late', { skipped: () => skipped.push('late') })
+  const others = here.open('others')
+  const path = (number: number): string => join(here.directory, `log.${number}`)
+  others.exchange([join_('a', '1')])
+  others.exchange([{ verb: 'seal' }])
+  // 1. `late` reads the seal of the first segment, looks, finds no second one, and is stopped. The test does this by hand:
+  const second = readFileSync(path(2))
+  // 2. Others create the next segments, and delete the second one.
+  for (let n = 2; n < 5; n += 1) {
+    others.exchange([join_('a', `${n}`)])
+    others.exchange([{ verb: 'seal' }])
+  }
+  expect(segments(here.directory)).toEqual([4, 5])
+  // 3. `late` continues, and creates the second segment again.
+  writeFileSync(join(here.directory, 'tmp.late.2'), second)
+  linkSync(join(here.directory, 'tmp.late.2'), path(2))
+  unlinkSync(join(here.directory, 'tmp.late.2'))
+  expect(late.exchange([join_('a', '9')])).toMatchObject([{ state: 'waiting', ahead: 4 }])
+  others.sync()
+  expect(stateOf(late)).toEqual(stateOf(others))
+  expect(skipped).toEqual(['late'])
+  // The next rotation deletes the file.
+  others.exchange([{ verb: 'seal' }])
+  expect(segments(here.directory)).toEqual([5, 6])
+})
+
+test('who was stopped between its look and its opening of a segment does not hold in one that was made again', () => {
+  using here = place()
+  const others = here.open('others')
+  const path = (number: number): string => join(here.directory, `log.${number}`)
+  others.exchange([join_('a', '1')])
+  others.exchange([{ verb: 'leave', claim: { name: 'a', id: '1' }, lingerMs: 0 }])
+  others.exchange([{ verb: 'seal' }])
+  const second = readFileSync(path(2))
+  // 1. The newcomer lists the directory, finds that the second segment is the newest, and is stopped.
+  afterNextListing(() => {
+    // 2. Others hold, and go on until the second segment is deleted.
+    others.exchange([join_('a', '2')])
+    for (let n = 2; n < 4; n += 1) others.exchange([{ verb: 'seal' }])
+    expect(segments(here.directory)).toEqual([3, 4])
+    // 3. A process that was stopped before it created the second segment continues, and creates it again.
+    writeFileSync(path(2), second)
+  })
+  // 4. The newcomer continues, and opens it.
+  const newcomer = here.open('newcomer')
+  expect(newcomer.exchange([join_('a', '3')])).toMatchObject([{ state: 'waiting', ahead: 1 }])
+  expect(stateOf(newcomer)).toEqual((others.sync(), stateOf(others)))
+})
+
+test('who goes on from a store that was removed makes nothing in the fresh one', () => {
+  using here = place()
+  const old = here.open('old')
+  old.exchange([join_('a', 'old')])
+  appendFileSync(
+    join(here.directory, 'log.1'),
+    encodeLine({ instance: 'x', now: here.clock.now(), verbs: [{ verb: 'seal' }] }),
+  )
+  unlinkSync(join(here.directory, 'log.1'))
+  const fresh = here.open('fresh')
+  expect(fresh.exchange([join_('a', 'fresh')])).toMatchObject([{ state: 'held' }])
+  expect(old.exchange([{ verb: 'renew', claim: { name: 'a', id: 'old' }, ttlMs: 10_000 }])).toEqual([{ state: 'lost' }])
+  expect(segments(here.directory)).toEqual([1])
+  expect(fresh.exchange([{ verb: 'renew', claim: { name: 'a', id: 'fresh' }, ttlMs: 10_000 }])).toMatchObject([
+    { state: 'held' },
+  ])
+})
+
+test('who slept over many segments catches up, and knows that it has missed something', () => {
+  using here = place()
+  let skips = 0
+  const sleeper = here.open('sleeper', { skipped: () => (skips += 1) })
+  const other = here.open('other')
+  sleeper.exchange([join_('a', 'sleeper')])
+  for (let n = 0; n < 50; n += 1) {
+    other.exchange([join_('a', `${n}`), join_(`b${n}`, `b${n}`)])
+    other.exchange([{ verb: 'seal' }])
+  }
+  expect(sleeper.exchange([{ verb: 'renew', claim: { name: 'a', id: 'sleeper' }, ttlMs: 10_000 }])).toMatchObject([
+    { state: 'held' },
+  ])
+  expect(skips).toBe(1)
+  other.sync()
+  expect(stateOf(sleeper)).toEqual(stateOf(other))
+  expect(sleeper.replica.table.placeCount).toBe(101)
+})
+
+test.each([
+  ['another time namespace', (clock: FakeClock) => clock.elsewhere('two').identity],
+  ['another boot id', () => ({ boot: 'of a container', namespace: 'one' })],
+])('who joins just when %s takes over a store at rest is not forgotten', (_, identityOf) => {
+  // The stranger reads its clock before each of its steps. In each round, another process joins at one of them.
+  for (let step = 1; step <= 6; step += 1) {
+    using here = place()
+    const local = here.open('local')
+    local.exchange([join_('a', 'gone')])
+    local.exchange([{ verb: 'leave', claim: { name: 'a', id: 'gone' }, lingerMs: 0 }])
+    let steps = 0
+    let joined: unknown
+    const now = () => {
+      steps += 1
+      if (steps === step) joined = attempt(() => local.exchange([join_('a', 'local')])[0])
+      return here.clock.now()
+    }
+    const stranger = attempt(() => {
+      const log = here.open('stranger', {}, { now, identity: identityOf(here.clock) })
+      return log.exchange([join_('a', 'stranger', { wait: false })])[0]
+    })
+    const outcomes = [joined, stranger].map((each) => (each as { state?: string; code?: string } | undefined) ?? {})
+    const holders = outcomes.filter(({ state }) => state === 'held')
+    expect(holders.length, `step ${step}: ${JSON.stringify(outcomes.map(({ state, code }) => state ?? code))}`).toBe(1)
+    const others = outcomes.filter(({ state }) => state !== 'held' && state !== undefined)
+    expect(others.length).toBe(0)
+  }
+})
+
+test('a segment is sealed when it has grown long, and not before', () => {
+  using here = place()
+  const log = here.open('one')
+  const claim = { name: 'a', id: '1' }
+  log.exchange([join_('a', '1')])
+  for (let n = 0; n < 20_000 && segments(here.directory).at(-1) === 1; n += 1) {
+    log.exchange([{ verb: 'renew', claim, ttlMs: 10_000 }])
+    log.tidy()
+  }
+  expect(segments(here.directory)).toEqual([1, 2])
+  expect(readFileSync(join(here.directory, 'log.1')).length).toBeGreaterThan(256 * 1024)
+  expect(readFileSync(join(here.directory, 'log.1')).length).toBeLessThan(300 * 1024)
+  // With a large state the next segments must be longer. Otherwise the log would consist mostly of states.
+  const many: LogVerb[] = Array.from({ length: 3000 }, (_, n) => join_(`name ${n}`, `id ${n}`))
+  log.exchange(many)
+  log.exchange([{ verb: 'seal' }])
+  const size = readFileSync(join(here.directory, 'log.3')).length
+  for (let n = 0; n < 3000; n += 1) {
+    log.exchange([{ verb: 'renew', claim, ttlMs: 10_000 }])
+    log.tidy()
+  }
+  expect(segments(here.directory)).toEqual([2, 3])
+  expect(size).toBeGreaterThan(256 * 1024)
+})
+
+test('a line larger than any buffer is read whole', () => {
+  using here = place()
+  const one = here.open('one')
+  const two = here.open('two')
+  const info = 'x'.repeat(300_000)
+  one.exchange([join_('a', '1', { info })])
+  two.exchange([join_('a', '2')])
+  one.sync()
+  expect(stateOf(one)).toEqual(stateOf(two))
+  expect(two.replica.table.place('1')?.info).toBe(info)
+})
+
+test('fences are reserved on disk before one of them is used', () => {
+  using here = place()
+  const log = here.open('one')
+  for (let n = 0; n < 20; n += 1) {
+    const [standing] = log.exchange([join_('a', `${n}`)])
+    const { fence } = standing as Held
+    log.reserve(fence)
+    const reserved = readdirSync(here.directory).flatMap((name) => /^fence\.(\d+)$/.exec(name)?.[1] ?? [])
+    expect(reserved).toHaveLength(1)
+    expect(Number(reserved[0])).toBeGreaterThanOrEqual(fence)
+    here.clock.advance(600_000)
+  }
+})
+
+test('who seals a segment that another has just sealed leaves the next one alone', () => {
+  using here = place()
+  const [one, other] = [here.open('one'), here.open('other')]
+  while (statSync(join(here.directory, 'log.1')).size < 300_000) one.exchange([join_('a', 'x'.repeat(500))])
+  other.sync()
+  one.tidy()
+  other.tidy()
+  expect(segments(here.directory)).toEqual([1, 2])
+  one.exchange([{ verb: 'leave', claim: { name: 'a', id: 'nobody' }, lingerMs: 0 }])
+  other.sync()
+  expect(segments(here.directory)).toEqual([1, 2])
+  expect(stateOf(one)).toEqual(stateOf(other))
+})
+
+/** Runs `work` right after the next listing of a directory, before the process makes its next system call. */
+function afterNextListing(work: () => void): void {
+  const { readdirSync } = fs
+  const restored = (): void => {
+    fs.readdirSync = readdirSync
+    syncBuiltinESMExports()
+  }
+  const looking = (...args: Parameters<typeof readdirSync>): ReturnType<typeof readdirSync> => {
+    const found = readdirSync(...args)
+    restored()
+    work()
+    return found
+  }
+  fs.readdirSync = looking as typeof readdirSync
+  syncBuiltinESMExports()
+}
+
+/** Returns the result, or the error that was thrown. */
+function attempt(work: () => unknown): unknown {
+  try {
+    return work()
+  } catch (error) {
+    return error
+  }
+}
+
+test('a process whose unfinished segment is swept by a faster one continues with the finished segment', () => {
+  using here = place()
+  const { linkSync: link } = fs
+  fs.linkSync = (temporary, segment) => {
+    // The faster process links the same segment, and sweeps with a clock that is ahead.
+    link(temporary, segment)
+    unlinkSync(temporary)
+    link(temporary, segment)
+  }
+  syncBuiltinESMExports()
+  try {
+    expect(() => here.open('slower')).not.toThrow()
+  } finally {
+    fs.linkSync = link
+    syncBuiltinESMExports()
+  }
+})

@@ -1,0 +1,199 @@
+import { execFileSync } from 'node:child_process'
+import type { Stats } from 'node:fs'
+import { chmodSync, chownSync, mkdirSync, readFileSync, readdirSync, statSync, symlinkSync } from 'node:fs'
+import { userInfo } from 'node:os'
+import { join } from 'node:path'
+import { expect, test } from 'vitest'
+import { file } from '../../../src/backends/file/index.ts'
+import { connect } from '../../../src/index.ts'
+import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+
+const ROOT = process.getuid?.() === 0
+
+const IMPORT = `import { file } from '${new URL('../../../src/backends/file/index.ts', import.meta.url).href}'`
+const NODE = ['--no-warnings', '--experimental-strip-types', '--input-type=module', '-e']
+
+test('the directory of a user comes from the account, whatever the environment says', () => {
+  const program = `${IMPORT}; console.log(file().directory)`
+  const directoryIn = (env: NodeJS.ProcessEnv): string =>
+    execFileSync(process.execPath, [...NODE, program], { env, encoding: 'utf8', cwd: '/' }).trim()
+  const expected = join(userInfo().homedir, '.local/state/holdfast')
+  expect(directoryIn({})).toBe(expected)
+  expect(directoryIn({ HOME: '/nowhere', XDG_STATE_HOME: '/else', XDG_RUNTIME_DIR: '/run/x', TMPDIR: '/t' })).toBe(
+    expected,
+  )
+  expect(directoryIn({ ...process.env, HOME: '' })).toBe(expected)
+})
+
+test('a user without an account, as in some containers, gives a directory', ({ skip }) => {
+  skip(!ROOT, 'only root can become a user without an account')
+  const directoryOf = (options: string): string => {
+    const program = `${IMPORT}
+      process.setuid(54321)
+      try { console.log(file(${options}).directory) } catch ({ message }) { console.log(message) }`
+    return execFileSync(process.execPath, [...NODE, program], { encoding: 'utf8' }).trim()
+  }
+  expect(directoryOf(`{ directory: '/var/lib/app/locks' }`)).toBe('/var/lib/app/locks')
+  expect(directoryOf('')).toContain('use a full path: file:/var/lib/app/locks')
+})
+
+test.each([
+  [0o000, '', '700', '600'],
+  [0o022, '', '700', '600'],
+  [0o077, '', '700', '600'],
+  [0o022, '?shared', '2770', '660'],
+  [0o077, '?shared', '2770', '660'],
+])(
+  'whatever the umask is (%o), only its owner or the group may use a store (file:…%s)',
+  async (umask, query, ...modes) => {
+    const store = join(temporaryDirectory(), 'store')
+    const worker = await startWorker(`file:${store}${query}`)
+    await worker.do((_, umask) => void process.umask(umask), umask)
+    await worker.do((stage) => stage.acquire('a'))
+    const all = everythingIn(store)
+    expect(all.length).toBeGreaterThanOrEqual(5)
+    for (const [path, stat] of all) {
+      // The mode of a fence file matters little: only its name counts, and others delete it but never write to it. Nor do they write to `.gitignore`.
+      if (query !== '' && /fence\.\d+$|\.gitignore$/.test(path)) continue
+      expect(`${path} ${(stat.mode & 0o7777).toString(8)}`).toBe(`${path} ${modes[stat.isDirectory() ? 0 : 1]}`)
+    }
+  },
+)
+
+test('two users of one group exclude each other in a shared store, and a dead one is succeeded at once', async ({
+  skip,
+}) => {
+  skip(!ROOT, 'only root can become two other users')
+  const root = temporaryDirectory()
+  const group = 54_321
+  chmodSync(root, 0o755)
+  const store = join(root, 'store')
+  mkdirSync(store)
+  chownSync(store, 0, group)
+  chmodSync(store, 0o2770)
+  const where = [`file:${store}?shared`, { ttl: '10m' }] as const
+  const [one, two, stranger] = await startWorkers(3, ...where)
+  for (const [worker, uid, gid] of [
+    [one!, 50_001, group],
+    [two!, 50_002, group],
+    [stranger!, 50_003, 50_003],
+  ] as const)
+    await worker.do(
+      (_, { uid, gid }) => {
+        process.umask(0o077)
+        process.setgroups!([])
+        process.setgid!(gid)
+        process.setuid!(uid)
+      },
+      { uid, gid },
+    )
+  await expect(stranger!.do((stage) => stage.tryAcquire('a'))).rejects.toMatchObject({ code: 'DENIED' })
+  await one!.do((stage) => stage.acquire('a'))
+  expect(await two!.do((stage) => stage.tryAcquire('a'))).toBe(false)
+  const granted = two!.do((stage) => stage.acquire('a'))
+  await one!.kill()
+  await granted
+  // Both users create segments.
+  const three = await startWorker(...where)
+  await two!.do((stage) => stage.release('a'))
+  await Promise.all([two!, three].map((worker) => worker.do((stage) => stage.sections({ name: 'b', count: 700 }))))
+})
+
+test('a directory that others may write to is refused, and the error says what to do', async () => {
+  const root = temporaryDirectory()
+  for (const [mode, shared, advice] of [
+    [0o770, false, /other users.*chmod go-w.*\?shared/],
+    [0o702, false, /other users/],
+    [0o777, true, /everybody.*chmod o-w/],
+    [0o755, true, /private to its owner.*new directory/],
+    [0o1777, false, /other users/],
+  ] as const) {
+    const directory = join(root, `${mode.toString(8)}-${shared}`)
+    mkdirSync(directory)
+    chmodSync(directory, mode)
+    await expect(file({ directory, shared }).diagnose()).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: expect.stringMatching(advice),
+    })
+  }
+})
+
+test('a store with a room of sockets that others may write to is refused', async () => {
+  const directory = temporaryDirectory()
+  mkdirSync(join(directory, 's'))
+  chmodSync(join(directory, 's'), 0o777)
+  await expect(file({ directory }).diagnose()).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+})
+
+test('a directory of another user is refused, and so is a link of another user', async ({ skip }) => {
+  skip(!ROOT, 'only root can give a directory away')
+  const root = temporaryDirectory()
+  chmodSync(root, 0o755)
+  const foreign = join(root, 'foreign')
+  mkdirSync(foreign, 0o700)
+  chownSync(foreign, 50_001, 50_001)
+  await expect(file({ directory: foreign }).diagnose()).rejects.toMatchObject({
+    code: 'DENIED',
+    message: expect.stringContaining('another user (uid 50001)'),
+  })
+  const link = join(root, 'link')
+  const own = join(root, 'own')
+  mkdirSync(own, 0o700)
+  symlinkSync(own, link)
+  await file({ directory: link }).diagnose()
+  execFileSync('chown', ['-h', '50001', link])
+  await expect(file({ directory: link }).diagnose()).rejects.toMatchObject({ code: 'DENIED' })
+})
+
+test('a hostile name is a name, and never a file', async () => {
+  const root = temporaryDirectory()
+  const store = join(root, 'store')
+  const locks = connect(`file:${store}`)
+  const names = [
+    '../../x',
+    '/etc/passwd',
+    '.',
+    '..',
+    'log.1',
+    's/x',
+    '$(touch x)',
+    '%00',
+    'a\\b',
+    '__proto__',
+    'ü'.repeat(256),
+    '"},{"verb":"seal"}]',
+  ]
+  const leases = await Promise.all(names.map((name) => locks.acquire(name)))
+  const other = connect(`file:${store}`)
+  for (const name of names) expect(await other.tryAcquire(name)).toBeUndefined()
+  const seen: string[] = []
+  for await (const { name } of other.list()) seen.push(name)
+  expect(seen.sort()).toEqual([...names].sort())
+  for (const name of ['a\0b', 'a\nb', 'x'.repeat(513)])
+    await expect(locks.acquire(name)).rejects.toMatchObject({ code: 'BAD_ARGUMENT' })
+  for (const lease of leases) expect(await lease.release()).toBe('released')
+  await locks.close()
+  await other.close()
+  expect(readdirSync(root)).toEqual(['store'])
+  expect(readdirSync(store).filter((name) => !/^(\.gitignore|s|log\.\d+|fence\.\d+)$/.test(name))).toEqual([])
+  expect(readdirSync(join(store, 's'))).toEqual([])
+})
+
+test('a store holds no command line and no environment', async () => {
+  const store = join(temporaryDirectory(), 'store')
+  const env = { ...process.env, SECRET: 'correct-horse' }
+  const worker = await startWorker(`file:${store}`, {}, { env, node: ['--title=battery-staple'] })
+  await worker.do((stage) => stage.acquire('a'))
+  const text = everythingIn(store)
+    .filter(([, stat]) => stat.isFile())
+    .map(([path]) => readFileSync(path, 'utf8'))
+    .join('')
+  expect(text).toContain(`\\"pid\\":${worker.pid}`)
+  expect(text).not.toMatch(/correct-horse|battery-staple|worker\.ts/)
+  expect(text).not.toContain(process.execPath)
+})
+
+function everythingIn(directory: string): [path: string, stat: Stats][] {
+  const paths = readdirSync(directory, { recursive: true }).map((name) => join(directory, String(name)))
+  return [directory, ...paths].map((path) => [path, statSync(path)])
+}

@@ -1,0 +1,263 @@
+import { execFileSync } from 'node:child_process'
+import {
+  appendFileSync,
+  chmodSync,
+  chownSync,
+  mkdirSync,
+  readdirSync,
+  rmSync,
+  utimesSync,
+  writeFileSync,
+} from 'node:fs'
+import { join } from 'node:path'
+import { expect, onTestFinished, test } from 'vitest'
+import type { Entry, Held } from '../../../src/contract.ts'
+import { FULL_CAPACITY } from '../../../src/contract.ts'
+import { file } from '../../../src/backends/file/index.ts'
+import { encodeLine } from '../../../src/backends/file/log-line.ts'
+import type { Lease } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { verbsOf } from '../../helpers/commands.ts'
+import { NO_SMALL_DISK, SmallDisk } from '../../helpers/small-disk.ts'
+import type { Worker } from '../../helpers/workers.ts'
+import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
+
+const ROOT = process.getuid?.() === 0
+const NOBODY = 65_534
+
+const lost = (lease: Lease): Promise<string> =>
+  new Promise((resolve) => void lease.on('lost', () => resolve((lease.signal.reason as { reason: string }).reason)))
+
+test('git leaves a store in a checkout alone, and so does everything that obeys .gitignore', async () => {
+  const checkout = temporaryDirectory()
+  const git = (...words: string[]): string =>
+    execFileSync('git', ['-c', 'user.name=a', '-c', 'user.email=a@example.net', ...words], {
+      cwd: checkout,
+      encoding: 'utf8',
+    })
+  git('init', '-q')
+  git('commit', '-q', '--allow-empty', '-m', 'first')
+  const [locks, others] = [1, 2].map(() => forTest(connect(`file:${checkout}/.locks`)))
+  const lease = await locks!.acquire('a')
+  writeFileSync(join(checkout, 'new.txt'), 'mine')
+  git('stash', '-u')
+  git('clean', '-fd')
+  expect(git('status', '--porcelain')).toBe('')
+  expect(await others!.tryAcquire('a')).toBeUndefined()
+  expect(lease.state).toBe('held')
+})
+
+test('a store among the files of its user removes none of them, and hides none from git', async () => {
+  const checkout = temporaryDirectory()
+  const git = (...words: string[]): string => execFileSync('git', words, { cwd: checkout, encoding: 'utf8' })
+  git('init', '-q')
+  writeFileSync(join(checkout, 'tmp.notes'), 'mine')
+  utimesSync(join(checkout, 'tmp.notes'), 0, 0)
+  await forTest(connect(`file:${checkout}`)).acquire('a')
+  expect(git('status', '--porcelain')).toBe('?? tmp.notes\n')
+})
+
+test('somebody removes the directory: the holder loses its lease, and the next client gets the lock', async () => {
+  const store = join(temporaryDirectory(), 'store')
+  const lease = await forTest(connect(`file:${store}`)).acquire('a')
+  rmSync(store, { recursive: true })
+  await expect.poll(() => lease.state).toBe('lost')
+  expect(await forTest(connect(`file:${store}`)).tryAcquire('a')).toBeDefined()
+})
+
+test('on a full disk leases end by their deadline, errors say so, and all is well when there is room again', async ({
+  skip,
+}) => {
+  const small = smallDisk()
+  if (!small) return skip(NO_SMALL_DISK)
+  const { disk, store } = small
+  const locks = forTest(connect(`file:${store}`, { ttl: '1500ms' }))
+  const lease = await locks.acquire('a')
+  const ended = lost(lease)
+  disk.fill()
+  // The last page of the log has room for some more lines.
+  const error = await failure(async () => {
+    const other = await locks.acquire('b')
+    await other.release()
+  })
+  expect(error).toMatchObject({ code: 'STORE_FULL', message: expect.stringContaining('free some space') })
+  await expect(locks.tryAcquire('c')).rejects.toMatchObject({ code: 'STORE_FULL' })
+  expect(await ended).toBe('expired')
+  disk.free()
+  const next = await locks.acquire('a')
+  expect(next.fence).toBeGreaterThan(lease.fence)
+  const others = forTest(connect(`file:${store}`))
+  expect(await others.tryAcquire('a')).toBeUndefined()
+  // The release of this lock may have found no room. Then its lease ends by its ttl.
+  await others.acquire('b')
+})
+
+test('a holder that dies while the disk is full makes room for the first waiter as soon as there is space again', async ({
+  skip,
+}) => {
+  const small = smallDisk()
+  if (!small) return skip(NO_SMALL_DISK)
+  const { disk, store } = small
+  const holder = await startWorker(`file:${store}`)
+  await holder.do((stage) => stage.acquire('a'))
+  // Renewals are minutes apart, so they don't help.
+  const locks = forTest(connect(`file:${store}`, { ttl: '10m' }))
+  const next = locks.acquire('a')
+  await expect.poll(() => locks.inspect('a').then((it) => it?.waiters.length)).toBe(1)
+  disk.fill()
+  await failure(async () => (await locks.tryAcquire('b'))?.release())
+  await holder.kill()
+  // Each look asks the kernel about the holder. So by now the waiter has asked, too, and could not write down the answer.
+  for (let looks = 0; looks < 20; looks += 1) await locks.inspect('a')
+  disk.free()
+  expect((await next).waited).toBe(true)
+})
+
+test('close() does not wait for space on a full disk, also after a job of `once`', async ({ skip }) => {
+  const small = smallDisk()
+  if (!small) return skip(NO_SMALL_DISK)
+  const locks = connect(`file:${small.store}`, { ttl: '10m' })
+  await locks.once('a', { every: '1h' }, async () => {
+    small.disk.fill()
+    await failure(async () => (await locks.tryAcquire('b'))?.release())
+  })
+  await locks.close()
+})
+
+test('a disk that is full just when a segment ends stops everybody, and loses nothing', async ({ skip }) => {
+  const small = smallDisk()
+  if (!small) return skip(NO_SMALL_DISK)
+  const { disk, store } = small
+  const opened = [1, 2, 3].map(() => file({ directory: store }))
+  onTestFinished(async () => void (await Promise.all(opened.map((each) => each.close()))))
+  const [one, two, three] = opened
+  const holder = entry('holder')
+  const { fence } = (await verbsOf(one!).join(holder)) as Held
+  expect((await verbsOf(two!).join(entry('waiter'))).state).toBe('waiting')
+  const now = { monotonicMs: 0, wallMs: 0 }
+  appendFileSync(join(store, 'log.1'), encodeLine({ instance: 'x', now, verbs: [{ verb: 'seal' }] }))
+  disk.fill()
+  for (let round = 0; round < 20; round += 1) {
+    await expect(verbsOf(one!).renew(holder, 60_000)).rejects.toMatchObject({ code: 'STORE_FULL' })
+    await expect(verbsOf(two!).join(entry('late'))).rejects.toMatchObject({ code: 'STORE_FULL' })
+  }
+  await expect(verbsOf(three!).join(entry('newcomer'))).rejects.toMatchObject({ code: 'STORE_FULL' })
+  disk.free()
+  expect(await verbsOf(one!).renew(holder, 60_000)).toMatchObject({ state: 'held', fence })
+  expect(await verbsOf(two!).renew(entry('waiter'), 60_000)).toMatchObject({ state: 'waiting', ahead: 1 })
+  expect(await verbsOf(three!).join(entry('newcomer'))).toMatchObject({ state: 'waiting', ahead: 2 })
+  expect(await verbsOf(one!).leave(holder)).toBe(true)
+  expect(await verbsOf(two!).renew(entry('waiter'), 60_000)).toMatchObject({ state: 'held' })
+  expect(readdirSync(store).filter((name) => name.startsWith('tmp.'))).toEqual([])
+})
+
+test('a death that could not be written down is still there for the next one to see', async ({ skip }) => {
+  skip(!can('prlimit', '--fsize=20000', 'true'), 'the size of files cannot be limited here')
+  const store = temporaryDirectory()
+  const where = [`file:${store}`, { ttl: '10m' }] as const
+  const [holder, other] = (await startWorkers(2, ...where)) as [Worker, Worker]
+  const limited = await startWorker(...where, { under: ['prlimit', '--fsize=20000'] })
+  await holder.do((stage) => stage.acquire('a'))
+  const waiting = limited.do((stage) => stage.acquire('a', { wait: '5s' }))
+  await expect.poll(() => other.do(({ locks }) => locks.inspect('a').then((it) => it?.waiters.length))).toBe(1)
+  await other.do((stage) => stage.sections({ name: 'b', count: 200 }))
+  await holder.kill()
+  await expect(waiting).rejects.toMatchObject({ code: 'STORE_FULL' })
+  await limited.kill()
+  await other.do((stage) => stage.acquire('a', { wait: '60s' }))
+})
+
+test('a process without the right to the store hears that', async ({ skip }) => {
+  skip(!ROOT, 'only root can become another user')
+  const root = temporaryDirectory()
+  chmodSync(root, 0o755)
+  const make = (name: string, mode: number, owner: number): string => {
+    const path = join(root, name)
+    mkdirSync(path, mode)
+    chownSync(path, owner, owner)
+    chmodSync(path, mode)
+    return path
+  }
+  const closed = make('closed', 0o700, 0)
+  const foreign = make('foreign', 0o755, 0)
+  await file({ directory: foreign }).diagnose()
+  chmodSync(join(foreign, 's'), 0o755)
+  const cases: [path: string, text: RegExp][] = [
+    [closed, /no access/],
+    [join(closed, 'deeper'), /no access/],
+    [foreign, /belongs to another user|no right/],
+    [join(root, 'new'), /no access/],
+    [make('readonly', 0o500, NOBODY), /no access/],
+  ]
+  const worker = await startWorker('memory:')
+  await worker.do((_, id) => {
+    process.setgroups!([])
+    process.setgid!(id)
+    process.setuid!(id)
+  }, NOBODY)
+  const triesAt = (path: string): Promise<string | undefined> =>
+    worker.do(async ({ holdfast }, url) => (await holdfast.connect(url).tryAcquire('a'))?.state, `file:${path}`)
+  for (const [path, text] of cases) {
+    const tried = triesAt(path)
+    await expect(tried).rejects.toMatchObject({ code: 'DENIED', message: expect.stringMatching(text) })
+    await expect(tried).rejects.toThrow(path)
+  }
+  // In a directory of its own, the user can use locks.
+  expect(await triesAt(make('own', 0o700, NOBODY))).toBe('held')
+})
+
+test('a holder loses its lease when its file system is unmounted, and a read-only one is an error that says so', async ({
+  skip,
+}) => {
+  const small = smallDisk()
+  if (!small) return skip(NO_SMALL_DISK)
+  const { disk, store } = small
+  const locks = forTest(connect(`file:${store}`))
+  const lease = await locks.acquire('a')
+  run('umount', '-l', disk.directory)
+  const other = forTest(connect(`file:${store}`))
+  // The store looks at its path from time to time.
+  await expect.poll(() => lease.state).toBe('lost')
+  expect(await other.run('a', { wait: 0 }, () => 'ran')).toBe('ran')
+  run('mount', '-t', 'tmpfs', '-o', 'ro', 'tmpfs', disk.directory)
+  await expect
+    .poll(() => other.tryAcquire('a').catch((error: unknown) => error))
+    .toMatchObject({ code: 'DENIED', message: expect.stringContaining('read-only') as string })
+})
+
+function entry(id: string): Entry {
+  return { name: 'a', id, weight: FULL_CAPACITY, capacity: FULL_CAPACITY, ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+}
+
+async function failure(work: () => Promise<unknown>): Promise<unknown> {
+  for (let round = 0; round < 1000; round += 1) {
+    try {
+      await work()
+    } catch (error) {
+      return error
+    }
+  }
+  throw new Error('it has not failed')
+}
+
+/** A file system of a few pages, with a store on it. */
+function smallDisk(): { disk: SmallDisk; store: string } | undefined {
+  const disk = SmallDisk.mount('256k')
+  if (!disk) return undefined
+  forTest(disk)
+  return { disk, store: join(disk.directory, 'store') }
+}
+
+function run(command: string, ...words: string[]): void {
+  execFileSync(command, words, { stdio: 'ignore' })
+}
+
+function can(command: string, ...words: string[]): boolean {
+  try {
+    run(command, ...words)
+    return true
+  } catch {
+    return false
+  }
+}

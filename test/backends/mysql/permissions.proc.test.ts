@@ -1,0 +1,175 @@
+/** A MariaDB server that somebody else has set up: with few rights, with encryption, or read-only. */
+import { readFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import type { Connection, PoolOptions, RowDataPacket } from 'mysql2/promise'
+import { createConnection, createPool } from 'mysql2/promise'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { TABLE } from '../../../src/backends/mysql/index.ts'
+import type { Locks } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { blocksOf } from '../../docs/pages.ts'
+import { DatabaseServer, GUARDED_MARIADB } from '../../helpers/database.ts'
+import { forTest } from '../../helpers/for-test.ts'
+
+const isMissing = DatabaseServer.missing(GUARDED_MARIADB)
+let server: DatabaseServer
+let url: string
+let admin: Connection
+
+beforeAll(async () => {
+  if (isMissing) return
+  server = await DatabaseServer.start(GUARDED_MARIADB)
+  url = `mysql://app:secret@127.0.0.1:${server.port}/shop`
+  admin = await createConnection(`mysql://root@127.0.0.1:${server.port}`)
+  await admin.query('CREATE DATABASE shop')
+  await admin.query("CREATE USER app IDENTIFIED BY 'secret'")
+  await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO app')
+})
+afterAll(async () => {
+  await admin?.end()
+  await server?.end()
+})
+
+function open(address = url): Locks {
+  return forTest(connect(address, { requestTimeoutMs: 10_000 }))
+}
+
+async function set(name: string): Promise<void> {
+  await admin.query(`SET GLOBAL ${name} = 1`)
+  onTestFinished(async () => void (await admin.query(`SET GLOBAL ${name} = 0`)))
+}
+
+/** Ends all connections of this user. */
+async function disconnect(user: string): Promise<void> {
+  const kills = "SELECT CONCAT('KILL ', id) AS text FROM information_schema.processlist WHERE user = ?"
+  // One that ends by itself meanwhile is an error.
+  for (const { text } of (await admin.query<RowDataPacket[]>(kills, [user]))[0])
+    await admin.query(String(text)).catch(() => {})
+}
+
+describe.skipIf(isMissing)('mysql', () => {
+  test('without the right to create the table, the error names the command that prints it, and then the lock works', async () => {
+    await expect(open().tryAcquire('a')).rejects.toThrow('`holdfast schema mysql`')
+    await admin.query(`USE shop`)
+    await admin.query(TABLE)
+    expect(await open().run('a', () => 'ran')).toBe('ran')
+  })
+
+  test('in a database of their own, which the lines of the page create, locks work', async () => {
+    const locks = `${url.slice(0, url.lastIndexOf('/'))}/locks`
+    await expect(open(locks).tryAcquire('a')).rejects.toThrow('create the database')
+    const { code } = blocksOf('docs/backends/mysql.md').find(({ language }) => language === 'mysql')!
+    for (const line of code.split('\n')) await admin.query(line)
+    expect(await open(locks).run('a', () => 'ran')).toBe('ran')
+  })
+
+  test('a server that sets another charset for each connection keeps names and labels as they are', async () => {
+    await admin.query('USE shop')
+    await admin.query(TABLE)
+    await admin.query("SET GLOBAL init_connect = 'SET NAMES latin1'")
+    onTestFinished(async () => void (await admin.query("SET GLOBAL init_connect = ''")))
+    for (const name of ['José', '订单', '🔒']) {
+      await open().acquire(name, { label: name })
+      await admin.query("SET GLOBAL init_connect = ''")
+      expect(await open().tryAcquire(name)).toBeUndefined()
+      expect((await open().inspect(name))?.holders).toMatchObject([{ who: { label: name } }])
+      await admin.query("SET GLOBAL init_connect = 'SET NAMES latin1'")
+    }
+  })
+
+  test('a server that wants encryption: the error names the parameter, and with it the lock works', async () => {
+    await set('require_secure_transport')
+    await expect(open().tryAcquire('b')).rejects.toThrow('?ssl=true')
+    await expect(open(`${url}?ssl=true`).tryAcquire('b')).rejects.toThrow('certificate')
+    expect(await open(`${url}?ssl=required`).run('b', () => 'ran')).toBe('ran')
+  })
+
+  test('the address may have the certificate of an authority, as for mysql2', async () => {
+    await set('require_secure_transport')
+    const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
+    const ca = readFileSync(join(dirname(String(row!['path'])), 'ca.crt'), 'utf8')
+    const options = encodeURIComponent(JSON.stringify({ ca }))
+    expect(await open(`${url}?ssl=${options}`).run('b', () => 'ran')).toBe('ran')
+    expect(() => connect(`${url}?ssl={ca}`)).toThrow('options in JSON')
+  })
+
+  test('the certificate must have the name of the server, unless only its authority counts', async () => {
+    const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
+    // It has the address 127.0.0.1.
+    const named = `${url.replace('127.0.0.1', 'localhost')}?ssl-ca=${join(dirname(String(row!['path'])), 'ca.crt')}`
+    await expect(open(named).tryAcquire('b')).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+    expect(await open(`${named}&ssl-mode=VERIFY_CA`).run('b', () => 'ran')).toBe('ran')
+  })
+
+  test('a user who needs a certificate: the address has it, and its key', async () => {
+    const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
+    const file = (name: string): string => join(dirname(String(row!['path'])), name)
+    await admin.query("CREATE USER certified IDENTIFIED BY 'secret' REQUIRE X509")
+    await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO certified')
+    const address = `${url.replace('app', 'certified')}?ssl-ca=${file('ca.crt')}`
+    await expect(open(address).tryAcquire('b')).rejects.toMatchObject({ code: 'DENIED' })
+    const complete = `${address}&ssl-cert=${file('client.crt')}&ssl-key=${file('client.key')}`
+    expect(await open(complete).run('b', () => 'ran')).toBe('ran')
+  })
+
+  test('a password that a program replaces in its pool, as with tokens of Amazon, counts for the next connection', async () => {
+    await admin.query("CREATE USER token IDENTIFIED BY 'old'")
+    await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO token')
+    const pool = forTest(createPool(url.replace('app:secret', 'token:old')))
+    const locks = forTest(connect(pool))
+    await locks.run('b', () => {})
+    await admin.query("ALTER USER token IDENTIFIED BY 'new'")
+    const { config } = pool.pool as unknown as { readonly config: { readonly connectionConfig: PoolOptions } }
+    config.connectionConfig.password = 'new'
+    await disconnect('token')
+    expect(await locks.run('b', { wait: '30s' }, () => 'ran')).toBe('ran')
+  })
+
+  test.each([
+    ['locked', 'ACCOUNT LOCK'],
+    ['expired', 'PASSWORD EXPIRE'],
+  ])(
+    'a user whose account or password is %s: the error says who can help, and whoever waits gets the lock then',
+    async (user, change) => {
+      await admin.query(`CREATE USER ${user} IDENTIFIED BY 'secret'`)
+      await admin.query(`GRANT ALL ON shop.* TO ${user}`)
+      const address = url.replace('app', user)
+      const locks = open(address)
+      await locks.run('b', () => {})
+      await admin.query(`ALTER USER ${user} ${change}`)
+      const message = expect.stringContaining('ALTER USER') as string
+      await expect(open(address).tryAcquire('b')).rejects.toMatchObject({ code: 'DENIED', message })
+
+      await disconnect(user)
+      await expect(locks.tryAcquire('b')).rejects.toMatchObject({ code: 'UNREACHABLE', message })
+      const waiting = locks.run('b', { wait: '30s' }, () => 'ran')
+      await admin.query(`ALTER USER ${user} IDENTIFIED BY 'secret' ACCOUNT UNLOCK`)
+      expect(await waiting).toBe('ran')
+    },
+  )
+
+  test.skipIf(process.env['MYSQLD'])('a host that the server does not let in: the error says so', async () => {
+    const args: typeof GUARDED_MARIADB.args = (...place) => [...GUARDED_MARIADB.args(...place), '--skip-name-resolve']
+    const { port } = forTest(await DatabaseServer.start({ ...GUARDED_MARIADB, args }))
+    const root = forTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
+    await root.query("DROP USER root@'127.0.0.1'")
+    const error = { code: 'DENIED', message: expect.stringContaining('let this host in') as string }
+    await expect(open(`mysql://root@127.0.0.1:${port}/shop`).tryAcquire('b')).rejects.toMatchObject(error)
+  })
+
+  test.each(['socket', 'socketPath', 'unix_socket'])(
+    'an address with %s leads to that socket, and not to the host',
+    async (name) => {
+      const [[row]] = await admin.query<RowDataPacket[]>('SELECT CONCAT(@@datadir, @@socket) AS path')
+      const address = `mysql://app:secret@localhost:1/shop?${name}=${String(row!['path'])}`
+      expect(await open(address).run('b', () => 'ran')).toBe('ran')
+    },
+  )
+
+  test('a replica: the error asks for the primary, and so does the diagnosis', async () => {
+    await set('read_only')
+    const error = 'give the address of the primary'
+    await expect(open().tryAcquire('c')).rejects.toThrow(error)
+    await expect(open().diagnose()).rejects.toThrow(error)
+  })
+})

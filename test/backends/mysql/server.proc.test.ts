@@ -1,0 +1,420 @@
+/** MySQL and MariaDB: their errors, their clocks, their settings, and crashes. */
+import { execFile } from 'node:child_process'
+import { once } from 'node:events'
+import type { AddressInfo } from 'node:net'
+import { connect as connectTo, createServer } from 'node:net'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { promisify } from 'node:util'
+import type { Connection, Pool, RowDataPacket } from 'mysql2/promise'
+import { drizzle } from 'drizzle-orm/mysql2'
+import { createConnection, createPool } from 'mysql2/promise'
+import { DataSource } from 'typeorm'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { TABLE } from '../../../src/backends/mysql/index.ts'
+import type { Locks } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { Proxy } from '../../../verify/torture/wire.ts'
+import type { TableState } from '../../../src/backends/engine/lock-table.ts'
+import { DatabaseServer, galera, MARIADB } from '../../helpers/database.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { freePort } from '../../helpers/free-port.ts'
+import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
+import { startMariadb } from '../../helpers/mariadb.ts'
+
+const isMissing = DatabaseServer.missing(MARIADB)
+let server: DatabaseServer
+let url: string
+let admin: Connection
+
+beforeAll(async () => {
+  if (isMissing) return
+  // In this zone, an hour comes twice on 25 October 2026.
+  process.env['TZ'] = 'Europe/Berlin'
+  ;({ server, url } = await startMariadb())
+  admin = await createConnection(url)
+})
+afterAll(async () => {
+  await admin?.end()
+  await server?.end()
+})
+
+function open(address = url): Locks {
+  return forTest(connect(address, { requestTimeoutMs: 20_000 }))
+}
+
+/** Sets a global setting until the end of the test. */
+async function set(name: string, value: string): Promise<void> {
+  const [[row]] = await admin.query<RowDataPacket[]>(`SELECT @@GLOBAL.${name} AS old`)
+  await admin.query(`SET GLOBAL ${name} = ${value}`)
+  onTestFinished(async () => void (await admin.query(`SET GLOBAL ${name} = ?`, [row!['old']])))
+}
+
+/** New connections cannot write, until the end of the test or until the returned function is called. */
+async function readOnly(): Promise<() => Promise<void>> {
+  await admin.query('SET GLOBAL TRANSACTION READ ONLY')
+  const end = async (): Promise<void> => void (await admin.query('SET GLOBAL TRANSACTION READ WRITE'))
+  onTestFinished(end)
+  return end
+}
+
+describe.skipIf(isMissing)('mysql', () => {
+  test('leases end by a clock that does not jump when summer time ends', async () => {
+    await open().run('a', () => {})
+    const read = async (at: string): Promise<number> => {
+      const seconds = Date.parse(at) / 1000
+      await admin.query(`SET timestamp = ${seconds}`)
+      const [[row]] = await admin.query<RowDataPacket[]>(
+        "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000 AS now, HOUR(NOW()) AS hour",
+      )
+      expect(row!['hour']).toBe(2)
+      return Number(row!['now'])
+    }
+    // The clock on the wall shows half past two both times.
+    expect(await read('2026-10-25T00:30:00Z')).toBe(Date.parse('2026-10-25T00:30:00Z'))
+    expect(await read('2026-10-25T01:30:00Z')).toBe(Date.parse('2026-10-25T01:30:00Z'))
+    await admin.query('SET timestamp = DEFAULT')
+  })
+
+  test('the settings of the server neither hold back a write nor cut it off', async () => {
+    await set('autocommit', '0')
+    await set('sql_mode', "''")
+    const [one, other] = [open(), open()]
+    const lease = await one.acquire('b', { label: 'ü'.repeat(60) })
+    expect(await other.tryAcquire('b')).toBeUndefined()
+    await lease.release()
+    await other.run('b', () => {})
+  })
+
+  test('whoever looks at a lock writes nothing, whatever letters its name has', async () => {
+    await open().acquire('José')
+    const versions = async (): Promise<unknown> => (await admin.query('SELECT name, version FROM holdfast'))[0]
+    const before = await versions()
+    expect(await open().inspect('José')).toMatchObject({ name: 'José' })
+    expect(await versions()).toEqual(before)
+  })
+
+  test('thousands of readers hold one lock', async () => {
+    const lock = open().rw('read by all').read()
+    const leases = await Promise.all(Array.from({ length: 3000 }, () => lock.acquire()))
+    expect((await open().inspect('read by all'))?.holders).toHaveLength(leases.length)
+    await Promise.all(leases.map((lease) => lease.release()))
+  })
+
+  test.each([
+    ['a database that is not there', async () => url.replace('shop', 'nowhere'), "Unknown database 'nowhere'"],
+    [
+      'a server that is read-only',
+      async () => {
+        await readOnly()
+        return url
+      },
+      'give the address of the primary',
+    ],
+    ['a server without encryption', async () => `${url}?ssl=true`, 'leave ssl out of the address'],
+  ] as const)('%s: the error names the next step', async (_, address, text) => {
+    await expect(open(await address()).tryAcquire('c')).rejects.toThrow(text)
+  })
+
+  test('the pool inside of TypeORM is one of mysql2', async () => {
+    const source = new DataSource({ type: 'mysql', url })
+    await source.initialize()
+    onTestFinished(() => source.destroy())
+    const locks = forTest(connect((source.driver as unknown as { readonly pool: Pool }).pool))
+    expect(await locks.run('typeorm', () => 'ran')).toBe('ran')
+  })
+
+  test('a database of Drizzle has a pool of mysql2', async () => {
+    const pool = createPool(url)
+    onTestFinished(() => pool.end())
+    expect(await forTest(connect(drizzle(pool))).run('drizzle', () => 'ran')).toBe('ran')
+  })
+
+  test('the locks can be closed while the timers of a test are faked', async () => {
+    const locks = connect(url)
+    await locks.run('faked', () => {})
+    const late = sleep(30_000, 'it hangs', { ref: false })
+    vi.useFakeTimers()
+    const closed = await Promise.race([locks.close(), late])
+    vi.useRealTimers()
+    expect(closed).toBeUndefined()
+  })
+
+  test('a connection that was refused leaves nothing in memory', async () => {
+    const program = `import { subscribe } from 'node:diagnostics_channel'
+      import { connect } from 'holdfast'
+      const sockets = []
+      subscribe('net.client.socket', ({ socket }) => sockets.push(new WeakRef(socket)))
+      const locks = connect('mysql://test@127.0.0.1:${await freePort()}/shop')
+      while (sockets.length < 30) await locks.tryAcquire('a').catch(() => {})
+      await new Promise((done) => setTimeout(done, 100))
+      gc()
+      console.log(sockets.slice(0, 30).filter((each) => each.deref()).length)
+      await locks.close()`
+    const { stdout } = await promisify(execFile)(process.execPath, [
+      '--expose-gc',
+      '--input-type=module',
+      '-e',
+      program,
+    ])
+    expect(Number(stdout)).toBeLessThan(15)
+  })
+
+  test('where no code may come from text, a pool with disableEval works, and the error for a URL names that option', async () => {
+    const program = `
+    import { connect } from 'holdfast'
+    import { createPool } from 'mysql2/promise'
+    for (const target of [createPool({ uri: '${url}', disableEval: true }), '${url}'])
+      await connect(target).run('a', () => 'ran').then(console.log, ({ message }) => console.log(message))
+    process.exit()`
+    const words = ['--disallow-code-generation-from-strings', '--input-type=module', '-e', program]
+    const { stdout } = await promisify(execFile)(process.execPath, words)
+    expect(stdout).toMatch(/^ran\n.*disableEval/)
+  })
+
+  test('among the tables of an application, the locks say once that a migration tool may drop theirs', async () => {
+    const heard: string[] = []
+    const hear = ({ message }: Error): void => void heard.push(message)
+    process.on('warning', hear)
+    onTestFinished(() => void process.off('warning', hear))
+    const subjects = async (database: string): Promise<string[]> => {
+      await Promise.all(
+        Array.from({ length: 3 }, () => open(url.replace('shop', database)).run('a', { wait: '1m' }, () => {})),
+      )
+      return (await open(url.replace('shop', database)).diagnose()).map(({ subject }) => subject)
+    }
+    await admin.query('CREATE DATABASE locks')
+    expect(await subjects('locks')).not.toContain('table')
+    expect(heard).toEqual([])
+    await admin.query('CREATE DATABASE app')
+    await admin.query('CREATE TABLE app.orders (id INT)')
+    expect(await subjects('app')).toContain('table')
+    expect(await subjects('app')).toContain('table')
+    expect(heard).toEqual([expect.stringContaining('database of their own')])
+  })
+
+  test('a forgotten connection costs a try and a waiter some time, and not the lock', async () => {
+    const wire = forTest(await Proxy.start(Number(new URL(url).port)))
+    const locks = forTest(connect(url.replace(/:\d+\//, `:${wire.port}/`), { requestTimeoutMs: 20_000 }))
+    await outlivesForgottenConnections(locks, wire, 'forgotten')
+  })
+
+  test('a release that was written, but whose answer is lost, is a release', async () => {
+    const wire = forTest(await Proxy.start(Number(new URL(url).port)))
+    const lease = await open(url.replace(/:\d+\//, `:${wire.port}/`)).acquire('answer')
+    const written = wire.stall(/Rows matched: 1/, 'down')
+    const released = lease.release()
+    await written
+    expect(await released).toBe('released')
+  })
+
+  /** The address of a proxy that changes statements on their way. Their length must stay the same. */
+  async function through(change: (statement: string) => string): Promise<string> {
+    const wire = createServer((client) => {
+      const server = connectTo(Number(new URL(url).port), '127.0.0.1')
+      client.on('data', (data) => server.write(change(data.toString('latin1')), 'latin1'))
+      client.on('close', () => server.destroy())
+      server.pipe(client)
+    })
+    onTestFinished(() => void wire.close())
+    await once(wire.listen(0, '127.0.0.1'), 'listening')
+    return url.replace(/:\d+\//, `:${(wire.address() as AddressInfo).port}/`)
+  }
+
+  test('a server that does not show its settings, such as MySQL 5.7 after half an upgrade, has locks', async () => {
+    // The server takes this for a mistake.
+    const address = await through((statement) => statement.replace('SHOW GLOBAL', 'SHOW GLOBUL'))
+    expect(await open(address).run('settings', () => 'ran')).toBe('ran')
+  })
+
+  test('a proxy that sends reads to a replica, such as ProxySQL, does no harm, however far behind the replica is', async () => {
+    await open().run('split', () => {})
+    // This stands for the copy of the table on the replica. The rules are those in the documentation of ProxySQL.
+    await admin.query('CREATE TABLE holdlate LIKE holdfast')
+    // Before the text of a statement come five bytes.
+    const isRead = (packet: string): boolean => packet.startsWith('SELECT', 5) && !packet.endsWith('FOR UPDATE')
+    const address = await through((packet) => (isRead(packet) ? packet.replaceAll('holdfast', 'holdlate') : packet))
+    const [one, other] = [open(address), open(address)]
+    const lease = await one.acquire('split')
+    expect(await other.tryAcquire('split')).toBeUndefined()
+    const next = other.acquire('split')
+    await lease.release()
+    expect((await next).fence).toBeGreaterThan(lease.fence)
+  })
+
+  test('a server that is read-only for a while is waited for', async () => {
+    const locks = open()
+    await locks.run('for a while', () => {})
+    const end = await readOnly()
+    const waiting = open().run('for a while', { wait: '10m' }, () => 'ran')
+    await sleep(1000)
+    await end()
+    expect(await waiting).toBe('ran')
+  })
+
+  test('an account that is exempt from read_only stops locking on a demoted primary', async () => {
+    const locks = open()
+    for (const _ of [1, 2]) await locks.run('demoted', () => {})
+    const lease = await locks.acquire('demoted')
+    await set('read_only', 'ON')
+    const readOnlyError = expect.stringContaining('read-only') as string
+    await expect(open().tryAcquire('new')).rejects.toMatchObject({ message: readOnlyError })
+    await expect.poll(() => lease.renew().catch((error: unknown) => error)).toMatchObject({ code: 'UNREACHABLE' })
+    expect(await open().diagnose()).toContainEqual({ level: 'error', subject: 'replica', text: readOnlyError })
+    await admin.query('SET GLOBAL read_only = OFF')
+    await expect.poll(() => lease.renew().then(() => lease.state, String)).toBe('held')
+  })
+
+  test.for(['MIXED', 'STATEMENT'])('with binlog_format = %s, no replica has to evaluate a deadline', async (format) => {
+    const settings = ['--server-id=1', '--log-bin=binlog', `--binlog-format=${format}`]
+    const logging = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
+    forTest(logging.server)
+    const locks = open(logging.url)
+    for (let round = 0; round < 10; round += 1) await locks.run('logged', () => {})
+    const [events] = await forTest(await createConnection(logging.url)).query<RowDataPacket[]>('SHOW BINLOG EVENTS')
+    const statements = events.filter((event) => event['Event_type'] === 'Query').map((event) => String(event['Info']))
+    expect(statements.filter((sql) => sql.includes('INSERT INTO holdfast'))).toHaveLength(1)
+    expect(statements.filter((sql) => sql.includes('UTC_TIMESTAMP(6)'))).toEqual([])
+  })
+
+  test('diagnose reports a binary log that excludes the locks', async () => {
+    const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-do-db=other']
+    const filtered = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
+    forTest(filtered.server)
+    const text = expect.stringContaining('binlog_do_db') as string
+    expect(await open(filtered.url).diagnose()).toContainEqual({ level: 'error', subject: 'replication', text })
+    expect(await open(filtered.url).run('single server', () => 'ran')).toBe('ran')
+  })
+
+  test.skipIf(process.env['MYSQLD'])('with semi-synchronous replication, such a filter is refused', async () => {
+    const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-do-db=other', '--rpl-semi-sync-master-enabled']
+    const filtered = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
+    forTest(filtered.server)
+    const refusal = { code: 'MISCONFIGURED', message: expect.stringContaining('binlog_do_db') as string }
+    await expect(open(filtered.url).acquire('x')).rejects.toMatchObject(refusal)
+    await expect(open(filtered.url).diagnose()).rejects.toMatchObject(refusal)
+  })
+
+  test('a write that the server undoes, because another one was faster, is tried again', async () => {
+    if (!process.env['MYSQLD']) await set('innodb_snapshot_isolation', '1')
+    await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL SERIALIZABLE')
+    onTestFinished(async () => void (await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL REPEATABLE READ')))
+    const locks = open()
+    await locks.run('faster', () => {})
+    await admin.query('BEGIN')
+    await admin.query("UPDATE holdfast SET ends_at = ends_at + INTERVAL 1 SECOND WHERE name = 'lock:faster'")
+    const lease = locks.acquire('faster')
+    const watcher = forTest(await createConnection(url))
+    const waiting = "SELECT 1 FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
+    // The server makes a new list only if nobody has read the old one for 100 ms.
+    const count = async (): Promise<number> => (await watcher.query<RowDataPacket[]>(waiting))[0].length
+    await expect.poll(count, { interval: 200 }).toBe(1)
+    await admin.query('COMMIT')
+    expect((await lease).fence).toBeGreaterThan(0)
+  })
+
+  test('old rows are deleted, and a fence is larger than those before', async () => {
+    const locks = open()
+    const first = await locks.run('old', ({ fence }) => fence)
+    await admin.query("UPDATE holdfast SET ends_at = '2020-01-01'")
+    const isThere = async (): Promise<boolean> => {
+      const [rows] = await admin.query<RowDataPacket[]>("SELECT name FROM holdfast WHERE name = 'lock:old'")
+      return rows.length > 0
+    }
+    while (await isThere())
+      await Promise.all(Array.from({ length: 50 }, (_, index) => locks.run(`new ${index}`, { wait: '1m' }, () => {})))
+    expect(await locks.run('old', ({ fence }) => fence)).toBeGreaterThan(first)
+  })
+})
+
+const CLUSTER = galera(await freePort())
+
+test.skipIf(DatabaseServer.missing(CLUSTER))(
+  'in a Galera cluster, where each server has a clock, leases last a second longer than their holders think',
+  async () => {
+    const node = forTest(await DatabaseServer.start(CLUSTER))
+    const admin = forTest(await createConnection(`mysql://test@127.0.0.1:${node.port}`))
+    await admin.query('CREATE DATABASE shop')
+    const locks = open(`mysql://test@127.0.0.1:${node.port}/shop`)
+    const lease = await locks.acquire('a', { ttl: '5s' })
+    const [[row]] = await admin.query<RowDataPacket[]>('SELECT text FROM shop.holdfast')
+    const { table } = JSON.parse(String(row!['text'])) as { readonly table: TableState }
+    expect(table.queues[0]!.places[0]!.keptMs).toBe(6000)
+    expect(lease.remainingMs).toBeLessThanOrEqual(5000)
+  },
+)
+
+describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the least rights', () => {
+  async function startNode(...settings: string[]): Promise<{ root: Connection; address: string }> {
+    const kind = galera(await freePort())
+    const args: typeof kind.args = (...place) => [
+      ...kind.args(...place).filter((word) => word !== '--skip-grant-tables'),
+      ...settings,
+    ]
+    const { port } = forTest(await DatabaseServer.start({ ...kind, args }))
+    const root = forTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
+    for (const sql of [
+      'CREATE DATABASE locks',
+      'USE locks',
+      TABLE,
+      'CREATE USER app@localhost',
+      'GRANT SELECT, INSERT, UPDATE, DELETE ON holdfast TO app@localhost',
+    ])
+      await root.query(sql)
+    return { root, address: `mysql://app@127.0.0.1:${port}/locks` }
+  }
+
+  async function expectRefusal(address: string, setting: string): Promise<void> {
+    const text = expect.stringContaining(setting) as string
+    const locks = open(address)
+    for (const name of ['first', 'second'])
+      await expect(locks.acquire(name)).rejects.toMatchObject({ code: 'MISCONFIGURED', message: text })
+    expect(await open(address).diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
+  }
+
+  test.each(['--binlog-do-db=other', '--binlog-ignore-db=locks --log-bin=binlog'])(
+    'a node that does not replicate locks is refused: %s',
+    async (settings) => {
+      const { root, address } = await startNode(...settings.split(' '))
+      await expectRefusal(address, 'binlog_do_db')
+      expect((await root.query('SELECT name FROM holdfast'))[0]).toEqual([])
+    },
+  )
+
+  test('a node that accepts writes without a quorum is refused', async () => {
+    const { root, address } = await startNode()
+    for (const option of ['pc.ignore_sb', 'pc.ignore_quorum']) {
+      for (const value of ['true', 'YES', 'On', '1']) {
+        await root.query(`SET GLOBAL wsrep_provider_options = '${option}=${value}'`)
+        await expectRefusal(address, option)
+      }
+      await root.query(`SET GLOBAL wsrep_provider_options = '${option}=No'`)
+    }
+    expect(await open(address).run('a', () => 'ran')).toBe('ran')
+  })
+
+  test('a filter that includes the locks is accepted, and the check leaves no row', async () => {
+    const { root, address } = await startNode('--binlog-do-db=locks')
+    const all = [open(address), open(address)]
+    await Promise.all(all.flatMap((locks) => ['a', 'b'].map((name) => locks.run(name, () => {}))))
+    const [rows] = await root.query('SELECT CAST(name AS CHAR) AS name FROM holdfast ORDER BY name')
+    expect(rows).toEqual([{ name: 'lock:a' }, { name: 'lock:b' }])
+  })
+
+  test('a node without the function that the check uses is accepted', async () => {
+    const { address } = await startNode()
+    const port = Number(new URL(address).port)
+    // The statement keeps its length, so that its packet stays valid.
+    const rename = (bytes: Buffer): Buffer =>
+      Buffer.from(bytes.toString('latin1').replaceAll('WSREP_LAST_', 'WSREP_LOST_'), 'latin1')
+    const proxy = createServer((client) => {
+      const node = connectTo(port, '127.0.0.1')
+      for (const socket of [client, node]) socket.on('error', () => {})
+      client.on('data', (bytes: Buffer) => node.write(rename(bytes))).on('close', () => node.destroy())
+      node.pipe(client)
+    })
+    onTestFinished(() => void proxy.close())
+    await once(proxy.listen(0, '127.0.0.1'), 'listening')
+    const locks = open(address.replace(`:${port}`, `:${(proxy.address() as AddressInfo).port}`))
+    expect(await locks.run('a', () => 'ran')).toBe('ran')
+  })
+})

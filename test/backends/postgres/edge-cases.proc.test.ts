@@ -1,0 +1,458 @@
+/** Typical problems of locks in PostgreSQL, and what happens here. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import pg from 'pg'
+import postgres3 from 'postgres3'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { Proxy } from '../../../verify/torture/wire.ts'
+import { openAt } from '../../../src/backends/postgres/connection.ts'
+import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
+import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
+import { GUARDED_MS } from '../../../src/contract.ts'
+import { postgresCondition } from '../../../src/fencing/index.ts'
+import type { Lease, Locks } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { Board } from '../../../src/ui/poller.ts'
+import { Command } from '../../cli/helpers/holdfast.ts'
+import { DatabaseServer, SYNCED_POSTGRES, pgpool, pooler, standbyOf } from '../../helpers/database.ts'
+import { forTest } from '../../helpers/for-test.ts'
+
+const isMissing = DatabaseServer.missing(SYNCED_POSTGRES)
+let server: DatabaseServer
+let admin: pg.Pool
+beforeAll(async () => {
+  if (isMissing) return
+  server = await DatabaseServer.start(SYNCED_POSTGRES)
+  admin = poolOf()
+})
+afterAll(async () => {
+  await admin?.end()
+  await server?.end()
+})
+
+const address = (port: number): string => `postgres://test@127.0.0.1:${port}/postgres`
+const url = (more = ''): string => `${address(server.port)}${more}`
+
+function poolOf(options: pg.PoolConfig = {}): pg.Pool {
+  const pool = new pg.Pool({ connectionString: url(), options: '-c default_transaction_read_only=off', ...options })
+  pool.on('error', () => {})
+  return pool
+}
+
+function locksAt(target: string | pg.Pool = url()): Locks {
+  return forTest(connect(target, { ttl: '30s' }))
+}
+
+/** Sets a parameter for new sessions, until the end of the test. */
+async function set(parameter: string, value: string): Promise<void> {
+  await admin.query(`ALTER ROLE test SET ${parameter} = '${value}'`)
+  onTestFinished(async () => void (await admin.query(`ALTER ROLE test RESET ${parameter}`)))
+}
+
+/** From now on, commits wait for a standby that does not exist. */
+async function awaitStandby(): Promise<void> {
+  onTestFinished(awaitNoStandby)
+  await admin.query("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
+  await admin.query('SELECT pg_reload_conf()')
+  // The server takes a moment to notice. Commits return until then.
+  const isNoticed = async (): Promise<boolean> => {
+    void admin.query("SELECT pg_logical_emit_message(true, '', '')")
+    const { rowCount } = await admin.query("SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+    return rowCount !== 0
+  }
+  await expect.poll(isNoticed).toBe(true)
+}
+
+async function awaitNoStandby(): Promise<void> {
+  await admin.query('ALTER SYSTEM RESET synchronous_standby_names')
+  await admin.query('SELECT pg_reload_conf()')
+}
+
+describe.skipIf(isMissing)('postgres', () => {
+  test('twenty processes use a new database at the same time', async () => {
+    await admin.query('DROP SCHEMA IF EXISTS holdfast CASCADE')
+    const all = Array.from({ length: 20 }, () => locksAt())
+    const fences = await Promise.all(all.map((locks) => locks.run('a', { wait: '1m' }, ({ fence }) => fence)))
+    expect(new Set(fences).size).toBe(20)
+  })
+
+  test('functions that another version has not made are added, and nobody loses a lock', async () => {
+    const lease = await locksAt().acquire('a')
+    await admin.query('ALTER FUNCTION holdfast.act_1 RENAME TO act_0')
+    onTestFinished(async () => void (await admin.query('DROP FUNCTION holdfast.act_0')))
+    expect(await locksAt().tryAcquire('a')).toBeUndefined()
+    await lease.renew()
+  })
+
+  // MikroORM sends the first list: a DROP for each table that it does not know. The functions stay behind.
+  test.each([
+    ['each table', ['TABLE holdfast.entries', 'TABLE holdfast.gone', 'TABLE holdfast.names']],
+    ['one table', ['TABLE holdfast.entries']],
+    ['the table of all names', ['TABLE holdfast.names']],
+    ['the schema', ['SCHEMA holdfast']],
+  ])('a migration tool drops %s: the next call makes it again, and a holder loses its lock', async (_, things) => {
+    const [locks, others] = [locksAt(), locksAt()]
+    const lease = await locks.acquire('dropped')
+    for (const thing of things) await admin.query(`DROP ${thing} CASCADE`)
+    await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+    expect(await others.run('dropped', { wait: 0 }, ({ fence }) => fence)).toBeGreaterThan(lease.fence)
+  })
+
+  test('a migration tool drops a function: the next call makes it again, and a holder keeps its lock', async () => {
+    const [locks, others] = [locksAt(), locksAt()]
+    const lease = await locks.acquire('dropped')
+    await admin.query('DROP FUNCTION holdfast.find_1 CASCADE')
+    await lease.renew()
+    expect(await others.tryAcquire('dropped')).toBeUndefined()
+    await lease.release()
+    expect(await others.run('dropped', () => 'ran')).toBe('ran')
+  })
+
+  test('Pgpool does not send locks to a standby, not even the first ones of a database', async ({ skip }) => {
+    const kinds = [standbyOf(server.port), pgpool(server.port, 0)]
+    if (kinds.some((kind) => DatabaseServer.missing(kind))) return skip()
+    const standby = forTest(await DatabaseServer.start(standbyOf(server.port)))
+    const proxy = forTest(await DatabaseServer.start(pgpool(server.port, standby.port)))
+    await admin.query('DROP SCHEMA IF EXISTS holdfast CASCADE')
+    const [one, other] = [locksAt(address(proxy.port)), locksAt(address(proxy.port))]
+    const lease = await one.acquire('pgpool')
+    expect(await other.tryAcquire('pgpool')).toBeUndefined()
+    await lease.release()
+    expect(await other.run('pgpool', () => 'ran')).toBe('ran')
+  })
+
+  test('if notifications are dropped, diagnose gives the advice for PostgreSQL', async () => {
+    const location = parsePostgresUrl(url())
+    const backend = new PostgresBackend((events, closing) =>
+      openAt(location, { ...events, notified: () => {} }, closing),
+    )
+    expect(await forTest(connect(backend)).diagnose()).toContainEqual({
+      level: 'advice',
+      subject: 'messages',
+      text: expect.stringContaining('the address of the database itself') as string,
+    })
+  })
+
+  test('the row of a version that is too far away is refused, with both formats, and its neighbours are not', async () => {
+    const locks = locksAt()
+    await locks.run('far', () => {})
+    await admin.query("UPDATE holdfast.names SET format = 3 WHERE name = 'lock:far'")
+    onTestFinished(async () => void (await admin.query("DELETE FROM holdfast.names WHERE name = 'lock:far'")))
+    const [far, near] = await Promise.allSettled([locks.tryAcquire('far'), locks.tryAcquire('near')])
+    expect(far).toMatchObject({
+      reason: { code: 'STORE_VERSION', message: expect.stringMatching(/format 3, .* format 1\./) as string },
+    })
+    expect(near.status).toBe('fulfilled')
+  })
+
+  test.each(['read committed', 'repeatable read', 'serializable'])(
+    'a lease has ended while a guarded transaction is open (%s): nobody else holds before its commit, and no later one begins',
+    async (isolation) => {
+      const [locks, others] = [locksAt(), locksAt()]
+      const lease = await locks.acquire('account', { ttl: '1s', maxHold: '1s' })
+      const condition = postgresCondition(lease)
+      const [client, late] = [await admin.connect(), await admin.connect()]
+      onTestFinished(() => [client, late].forEach((each) => each.release()))
+      for (const each of [client, late]) await each.query(`BEGIN ISOLATION LEVEL ${isolation}`)
+      // This query fixes the snapshot of the transaction.
+      await late.query('SELECT 1 FROM pg_class LIMIT 1')
+      await lease.renew()
+      await client.query(condition)
+      const next = others.acquire('account')
+      const states: string[] = []
+      void next.then(() => states.push('held'))
+      await expect.poll(() => lease.state).toBe('lost')
+      await sleep(1000)
+      states.push('committed')
+      await client.query('COMMIT')
+      await next
+      expect(states).toEqual(['committed', 'held'])
+      await expect(late.query(condition)).rejects.toMatchObject({
+        code: expect.stringMatching(isolation === 'read committed' ? 'HF001' : 'HF001|40001') as string,
+      })
+      await late.query('ROLLBACK')
+      await (await next).release()
+    },
+  )
+
+  test('a lock was taken away from a frozen transaction: others are still kept out, and holdfast release says so', async () => {
+    const lease = await locksAt().acquire('frozen')
+    const client = await admin.connect()
+    onTestFinished(() => client.release())
+    await client.query('BEGIN')
+    await client.query(postgresCondition(lease))
+    const next = locksAt().acquire('frozen')
+    const words = ['release', 'frozen', '--url', url(), '--fence', `${lease.fence}`]
+    for (let time = 1; time <= 2; time += 1)
+      expect(await new Command(words).ended).toMatchObject({
+        code: 75,
+        stdout: '',
+        stderr: expect.stringContaining('an open transaction of its holder keeps others out') as string,
+      })
+    await client.query('COMMIT')
+    expect((await next).fence).toBeGreaterThan(lease.fence)
+  })
+
+  test('nobody has asked for a lock that was taken away from a frozen transaction: whoever looks still sees its holder', async () => {
+    const locks = locksAt()
+    const lease = await locks.acquire('quiet')
+    const client = await admin.connect()
+    onTestFinished(() => client.release())
+    await client.query('BEGIN')
+    await client.query(postgresCondition(lease))
+    await locks.evict('quiet', lease.fence)
+    await sleep(4 * GUARDED_MS)
+    expect((await locks.inspect('quiet'))?.holders).toMatchObject([{ fence: lease.fence }])
+    await client.query('COMMIT')
+    expect(await locks.inspect('quiet')).toBeUndefined()
+  })
+
+  test('a program froze in a guarded transaction, and the dashboard names it as the one that keeps others waiting', async () => {
+    const lease = await locksAt().acquire('asleep', { label: 'sleeper' })
+    const client = await admin.connect()
+    onTestFinished(() => client.release())
+    await client.query('BEGIN')
+    await client.query(postgresCondition(lease))
+    await lease.release()
+    const next = locksAt().acquire('asleep')
+    let laterMs = 0
+    const board = new Board(locksAt(), url(), { ...realRuntime, wallMs: () => Date.now() + laterMs })
+    const stateOf = async (): Promise<unknown> => {
+      const { rows, waiting } = await board.snapshot({ text: 'asleep' }, false)
+      return [rows[0]?.state, waiting]
+    }
+    await expect.poll(stateOf, { timeout: 30_000 }).toEqual(['held', 1])
+    laterMs = 70_000
+    await expect.poll(stateOf, { timeout: 30_000 }).toEqual(['slow', 1])
+    const { title, findings } = await board.snapshot({}, false)
+    expect(title).toMatch(/^asleep keeps .* waiting$/)
+    expect(findings[0]!.more).toContain('(sleeper) has held it for')
+    await client.query('COMMIT')
+    await next
+  })
+
+  test('a job froze in a guarded transaction: nobody does it until that has ended, and then the next call does', async () => {
+    const [first, second] = [locksAt(), locksAt()]
+    const client = await admin.connect()
+    onTestFinished(() => client.release())
+    const fence = await new Promise<bigint>((begun) => {
+      const work = async (lease: Lease): Promise<void> => {
+        await client.query('BEGIN')
+        await client.query(postgresCondition(lease))
+        begun(lease.fence)
+        await new Promise(() => {})
+      }
+      void first.once('job', { every: '1h' }, work).catch(() => {})
+    })
+    await first.evict('job', fence)
+    const again = (): Promise<unknown> => second.once('job', { every: '1h' }, () => 'done')
+    expect(await again()).toEqual({ ran: false })
+    await client.query('ROLLBACK')
+    await expect.poll(again).toEqual({ ran: true, value: 'done' })
+  })
+
+  test('20 waiters do not hold up CREATE INDEX CONCURRENTLY', async () => {
+    await admin.query('CREATE TABLE IF NOT EXISTS plenty AS SELECT generate_series(1, 1000) AS id')
+    const all = Array.from({ length: 20 }, () => locksAt())
+    const turns = all.map((locks) =>
+      locks.run('migration', { wait: '5m' }, () => admin.query('CREATE INDEX CONCURRENTLY ON plenty (id)')),
+    )
+    await expect(Promise.all(turns)).resolves.toHaveLength(20)
+  })
+
+  test('a row that somebody has locked holds up its own name only, and a lease counts from after that', async () => {
+    const [locks, others] = [locksAt(), locksAt()]
+    await locks.run('stuck', () => {})
+    const client = await admin.connect()
+    onTestFinished(() => client.release())
+    await client.query("BEGIN; SELECT FROM holdfast.names WHERE name = 'lock:stuck' FOR UPDATE")
+    const stuck = locks.acquire('stuck', { ttl: '5s', wait: '1m' })
+    // This takes longer than the lease lasts.
+    for (let turn = 0; turn < 20; turn += 1) await locks.run('free', () => sleep(300))
+    await client.query('COMMIT')
+    await stuck
+    expect(await others.tryAcquire('stuck')).toBeUndefined()
+  })
+
+  test('leases are released while they are renewed', async () => {
+    const locks = locksAt()
+    for (let round = 0; round < 20; round += 1) {
+      const leases = await Promise.all(Array.from({ length: 12 }, (_, index) => locks.acquire(`many:${index}`)))
+      const renewed = Promise.allSettled(leases.map((lease) => lease.renew()))
+      expect(new Set(await Promise.all(leases.map((lease) => lease.release())))).toEqual(new Set(['released']))
+      await renewed
+    }
+  })
+
+  test('a synchronous standby that is missing grants nothing, and all goes on when it is not needed any more', async () => {
+    await awaitStandby()
+    const locks = forTest(connect(url(), { requestTimeoutMs: 1000 }))
+    await expect(locks.acquire('sync', { wait: '3s' })).rejects.toMatchObject({ code: 'UNREACHABLE' })
+    await awaitNoStandby()
+    expect(await locksAt().run('sync', { wait: '1m' }, () => 'ran')).toBe('ran')
+  })
+
+  test('postgres.js 3.4.7 reports no grant whose commit has failed', async () => {
+    await locksAt().run('rolled back', () => {})
+    // The next commit fails once, as a serialization failure can.
+    await admin.query(`CREATE SEQUENCE commits;
+      CREATE FUNCTION fail_once() RETURNS trigger LANGUAGE plpgsql AS $$
+        BEGIN IF nextval('public.commits') = 1 THEN RAISE serialization_failure; END IF; RETURN NULL; END $$;
+      CREATE CONSTRAINT TRIGGER fail_once AFTER UPDATE ON holdfast.names INITIALLY DEFERRED
+        FOR EACH ROW WHEN (NEW.name = 'lock:rolled back') EXECUTE FUNCTION fail_once()`)
+    onTestFinished(async () => void (await admin.query('DROP FUNCTION fail_once CASCADE')))
+    const location = parsePostgresUrl(url())
+    const backend = new PostgresBackend((...rest) =>
+      openAt(location, ...rest, 5000, async () => ({ postgres: postgres3 })),
+    )
+    expect(await forTest(connect(backend)).tryAcquire('rolled back')).toMatchObject({ state: 'held' })
+    expect(await locksAt().tryAcquire('rolled back')).toBeUndefined()
+  })
+
+  test('who waits for no standby by default waits for it before a grant', async () => {
+    await locksAt().run('first', () => {})
+    await awaitStandby()
+    const locks = forTest(connect(poolOf({ options: '-c synchronous_commit=local' }), { requestTimeoutMs: 1000 }))
+    await expect(locks.acquire('local', { wait: '3s' })).rejects.toMatchObject({ code: 'UNREACHABLE' })
+  })
+
+  test('an operator cancels the wait for a synchronous standby: nobody holds before the standby knows', async () => {
+    const locks = locksAt()
+    // This first lock creates the schema.
+    await locks.run('first', () => {})
+    await awaitStandby()
+    const waiting = async (): Promise<number[]> => {
+      const { rows } = await admin.query<{ pid: number }>(
+        "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%act_1%'",
+      )
+      return rows.map(({ pid }) => pid)
+    }
+    const states: string[] = []
+    const lease = locks.acquire('cancelled', { wait: '1m' })
+    void lease.then(() => states.push('held'))
+    await expect.poll(waiting).toHaveLength(1)
+    const [first] = await waiting()
+    await admin.query('SELECT pg_cancel_backend($1)', [first])
+    // The client repeats the request on another connection.
+    await expect.poll(async () => states.length > 0 || (await waiting()).some((pid) => pid !== first)).toBe(true)
+    states.push('confirmed')
+    await awaitNoStandby()
+    await (await lease).release()
+    expect(states).toEqual(['confirmed', 'held'])
+  })
+
+  test('a database in another encoding than UTF8 is an error of diagnose', async () => {
+    await admin.query("CREATE DATABASE old ENCODING 'SQL_ASCII' TEMPLATE template0")
+    const findings = await locksAt(url().replace('/postgres', '/old')).diagnose()
+    expect(findings).toContainEqual(expect.objectContaining({ level: 'error', subject: 'encoding' }))
+  })
+
+  test('a pool that is busy for longer than a ttl costs no lease', async () => {
+    const pool = forTest(poolOf({ max: 1 }))
+    const locks = locksAt(pool)
+    const lease = await locks.acquire('busy', { ttl: '6s' })
+    await pool.query('SELECT pg_sleep(9)')
+    expect(lease.state).toBe('held')
+    expect(await lease.release()).toBe('released')
+  })
+
+  test('who commits without a flush by default flushes grants all the same', async () => {
+    await set('synchronous_commit', 'off')
+    const [locks, others] = [locksAt(), locksAt()]
+    const lease = await locks.acquire('flushed')
+    await server.crash()
+    await expect.poll(() => others.tryAcquire('flushed').catch(() => 'away')).toBeUndefined()
+    await lease.release()
+  })
+
+  test('connections that the server ends cost no lease and no place', async () => {
+    const [locks, others] = [locksAt(), locksAt()]
+    const lease = await locks.acquire('cut')
+    const next = others.acquire('cut')
+    await expect.poll(async () => (await locks.inspect('cut'))?.waiters.length).toBe(1)
+    await admin.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'holdfast'")
+    await lease.renew()
+    expect(await lease.release()).toBe('released')
+    expect((await next).fence).toBeGreaterThan(lease.fence)
+  })
+
+  test.each(['repeatable read', 'serializable'])('%s by default only costs tries', async (isolation) => {
+    await set('default_transaction_isolation', isolation)
+    const all = Array.from({ length: 8 }, () => locksAt())
+    let [inside, most] = [0, 0]
+    const work = async (): Promise<void> => {
+      inside += 1
+      most = Math.max(most, inside)
+      await sleep(1)
+      inside -= 1
+    }
+    await Promise.all(all.flatMap((locks) => Array.from({ length: 10 }, () => locks.run('hot', work))))
+    expect(most).toBe(1)
+  })
+
+  test('a server that only reads for a while is waited for, and a short wait says why it ended', async () => {
+    await locksAt().run('a', () => {})
+    await set('default_transaction_read_only', 'on')
+    await expect(locksAt().acquire('a', { wait: '2s' })).rejects.toMatchObject({
+      code: 'UNREACHABLE',
+      message: expect.stringContaining('give the address of the primary') as string,
+    })
+    const waiting = locksAt().run('a', { wait: '10m' }, () => 'ran')
+    await sleep(1000)
+    await admin.query('ALTER ROLE test RESET default_transaction_read_only')
+    expect(await waiting).toBe('ran')
+  })
+
+  test('a role with the least rights locks, and reads no owner token', async () => {
+    await locksAt().run('a', () => {})
+    await admin.query(
+      `CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast TO app`,
+    )
+    const own = url().replace('test@', 'app@')
+    // A function that PostgreSQL finds in this schema would run with the rights of the owner.
+    await admin.query(`CREATE SCHEMA evil; GRANT ALL ON SCHEMA evil TO app; ALTER ROLE app SET search_path = evil, pg_catalog;
+      CREATE FUNCTION evil.random() RETURNS double precision LANGUAGE plpgsql AS $$ BEGIN RAISE 'called'; END $$;
+      GRANT EXECUTE ON FUNCTION evil.random TO app`)
+    const locks = locksAt(own)
+    const lease = await locks.acquire('a')
+    expect(await locksAt(own).tryAcquire('a')).toBeUndefined()
+    const app = new pg.Client({ connectionString: own })
+    await app.connect()
+    onTestFinished(() => app.end())
+    await expect(app.query('SELECT * FROM holdfast.names')).rejects.toMatchObject({ code: '42501' })
+    expect(await lease.release()).toBe('released')
+  })
+
+  test('a user without rights is told so at once', async () => {
+    await admin.query('CREATE ROLE stranger LOGIN')
+    await expect(locksAt(url().replace('test@', 'stranger@')).acquire('a', { wait: '1m' })).rejects.toMatchObject({
+      message: expect.stringContaining('permission denied') as string,
+    })
+  })
+
+  test('behind a pooler, waiters ask, and diagnose says what would be quicker', async ({ skip }) => {
+    if (DatabaseServer.missing(pooler(0))) return skip('pgbouncer is not installed')
+    const bouncer = forTest(await DatabaseServer.start(pooler(server.port)))
+    const address = url().replace(`:${server.port}`, `:${bouncer.port}`)
+    // The leases last long, so that no renewal notifies a waiter.
+    const all = Array.from({ length: 5 }, () => connect(address, { ttl: '1h', waitTtlMs: 3_600_000 }))
+    onTestFinished(async () => void (await Promise.all(all.map((locks) => locks.close()))))
+    const order: number[] = []
+    await Promise.all(all.map((locks, index) => locks.run('pooled', () => order.push(index))))
+    expect(order).toHaveLength(5)
+    expect(await all[0]!.diagnose()).toContainEqual({
+      level: 'advice',
+      subject: 'messages',
+      text: expect.stringContaining('the address of the database itself') as string,
+    })
+  })
+
+  test('a holder is cut off while the server crashes: it is told before somebody else holds', async () => {
+    const wire = forTest(await Proxy.start(server.port))
+    const lease = await locksAt(address(wire.port)).acquire('cut', { ttl: '2s' })
+    wire.silence()
+    await server.crash()
+    await locksAt().acquire('cut', { wait: '1m' })
+    expect(lease.signal.aborted).toBe(true)
+  })
+})

@@ -1,0 +1,187 @@
+/** Compares the functions in the database with the reference. */
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { FULL_CAPACITY } from '../../../src/contract.ts'
+import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
+import { openAt } from '../../../src/backends/postgres/connection.ts'
+import { create, schema } from '../../../src/backends/postgres/schema.ts'
+import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { DatabaseServer, POSTGRES } from '../../helpers/database.ts'
+import type { Step, Subject } from '../../helpers/differential.ts'
+import { START_MS, agreesWithReference, survivesWrongClocks } from '../../helpers/differential.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { verbsOf } from '../../helpers/commands.ts'
+
+const isMissing = DatabaseServer.missing(POSTGRES)
+let server: DatabaseServer
+let admin: pg.Client
+beforeAll(async () => {
+  if (isMissing) return
+  server = await DatabaseServer.start(POSTGRES)
+  admin = new pg.Client({ connectionString: url() })
+  await admin.connect()
+  await admin.query('CREATE TABLE server_clock (us bigint NOT NULL); INSERT INTO server_clock VALUES (0)')
+  await admin.query(create(schema('(SELECT us FROM public.server_clock)')))
+})
+afterAll(async () => {
+  await admin?.end()
+  await server?.end()
+})
+
+const url = (): string => `postgres://test@127.0.0.1:${server.port}/postgres`
+let processNow = START_MS
+const runtime = { ...realRuntime, wallMs: () => processNow }
+const backendAt = (): PostgresBackend =>
+  new PostgresBackend((...way) => openAt(parsePostgresUrl(url()), ...way), runtime)
+
+async function setClock(serverMs: number, processMs: number = serverMs): Promise<void> {
+  processNow = processMs
+  await admin.query(`UPDATE server_clock SET us = ${serverMs * 1000}`)
+}
+
+const open = (): Subject => ({
+  backends: [backendAt()],
+  setClock,
+  end: async () => void (await admin.query('TRUNCATE holdfast.names, holdfast.entries, holdfast.gone')),
+})
+
+const terms = { weight: 1, capacity: 1, ttlMs: 1000, waitTtlMs: 1000, wait: true }
+const joins = [0, 1].map((n) => ({ verb: 'join', name: 0, n, terms }) as const)
+const renews = (n: number, ttlMs: number) => ({ verb: 'renew', name: 0, n, ttlMs }) as const
+
+/** Rare cases that random tests found. In each, the third renewal is like the first, but has another answer. */
+const examples: readonly Step[][] = [
+  // It has the answer of the second, because a renewal never makes a lease shorter.
+  [
+    { process: 0, request: joins.slice(0, 1) },
+    { process: 0, request: [renews(0, 1), renews(0, 5000), renews(0, 1)] },
+  ],
+  // A waiter renews, then the holder, then the waiter again. Now the holder ends later.
+  [
+    { process: 0, request: joins },
+    { process: 0, request: [renews(1, 250), renews(0, 5000), renews(1, 250)] },
+  ],
+]
+
+describe.skipIf(isMissing)('postgres', () => {
+  test('a list of commands is answered as by the reference, and leaves the same queues', () =>
+    agreesWithReference(open, { runs: 150, examples }))
+
+  survivesWrongClocks(open)
+
+  test('a command of a later version gets no answer, and the others in its list do', async () => {
+    const commands = [{ verb: 'guess' }, { verb: 'look' }]
+    const { rows } = await admin.query<{ answers: string }>('SELECT holdfast.act_1($1, true, 0) AS answers', [
+      JSON.stringify([{ name: 'a', commands }]),
+    ])
+    expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0]]])
+  })
+
+  const count = async (what: string): Promise<number> => {
+    const { rows } = await admin.query<{ count: string }>(`SELECT count(*) FROM holdfast.${what}`)
+    return Number(rows[0]!.count)
+  }
+
+  test('as many old names are forgotten as new ones come', async () => {
+    const backend = forTest(backendAt())
+    const { join, leave } = verbsOf(backend)
+    const use = async (day: number): Promise<number> => {
+      await setClock(START_MS + day * 86_400_000)
+      for (let from = 0; from < 4000; from += 100) {
+        const entries = Array.from({ length: 100 }, (_, index) => {
+          const name = `${day}:${from + index}`
+          return {
+            name,
+            id: name,
+            weight: FULL_CAPACITY,
+            capacity: FULL_CAPACITY,
+            ttlMs: 1000,
+            waitTtlMs: 1000,
+            wait: false,
+          }
+        })
+        await Promise.all(entries.map((entry) => join(entry)))
+        // Some are released, some linger, as after `once`, and some die, with a waiter behind them.
+        const waiters = entries.slice(80).map((entry) => ({ ...entry, id: `${entry.id} waits`, wait: true }))
+        await Promise.all(waiters.map((entry) => join(entry)))
+        await Promise.all(entries.slice(0, 80).map((entry, index) => leave(entry, index < 40 ? 1000 : 0)))
+      }
+      return count('names')
+    }
+    expect(await use(10)).toBe(4000)
+    // It remembers a name for a day, because the clock may be set back.
+    expect(await use(10.9)).toBe(8000)
+    for (const day of [12, 14, 16]) expect(await use(day)).toBeLessThan(8000)
+    // A waiter is forgotten with its name.
+    expect(await count('entries')).toBe(await count('names WHERE total > 1'))
+  })
+
+  test('the short path for a free lock keeps the rules: fences grow, leases end, and a late join is refused', async () => {
+    const backend = forTest(backendAt())
+    const { join, leave } = verbsOf(backend)
+    const entryOf = (id: string) => ({ name: 'short', id, ...terms })
+    await setClock(START_MS)
+    for (const [index, id] of ['first', 'second', 'third'].entries()) {
+      expect(await join(entryOf(id))).toMatchObject({ state: 'held', fence: START_MS * 1000 + index })
+      expect(await leave(entryOf('stranger'), 0)).toBe(false)
+      if (id === 'third') await setClock(START_MS + terms.ttlMs)
+      expect(await leave(entryOf(id), 0)).toBe(id !== 'third')
+    }
+    await backend.execute([{ verb: 'leave', claim: entryOf('late'), lingerMs: 0, forGood: true }])[0]
+    expect(await join(entryOf('late'))).toMatchObject({ state: 'lost' })
+  })
+
+  test('a try that is refused writes nothing, and neither does whoever waits and has asked before', async () => {
+    const { join, renew } = verbsOf(forTest(backendAt()))
+    const entry = { name: 'full', id: 'holds', ...terms, ttlMs: 30_000, waitTtlMs: 120_000 }
+    const waiter = { ...entry, id: 'waits' }
+    const versions = async (): Promise<unknown> => {
+      const both = 'SELECT ctid FROM holdfast.names UNION ALL SELECT ctid FROM holdfast.entries'
+      return (await admin.query(both)).rows
+    }
+    await admin.query('TRUNCATE holdfast.names, holdfast.entries')
+    await setClock(START_MS)
+    await join(entry)
+    await join(waiter)
+    const before = await versions()
+    await setClock(START_MS + 29_000)
+    expect(await join({ ...entry, id: 'tries', wait: false })).toMatchObject({ state: 'refused' })
+    expect(await renew(waiter, 120_000)).toMatchObject({ state: 'waiting' })
+    expect(await versions()).toEqual(before)
+  })
+
+  test('whoever looks at a name that nobody uses leaves nothing in the database', async () => {
+    await admin.query('TRUNCATE holdfast.names, holdfast.entries')
+    expect(await verbsOf(forTest(backendAt())).look('seen')).toBeNull()
+    expect(await count('names')).toBe(0)
+  })
+
+  test('whoever holds for days is not forgotten when the clock of the server jumps by days', async () => {
+    const { join, renew } = verbsOf(forTest(backendAt()))
+    const entry = {
+      name: 'old',
+      id: 'old',
+      weight: FULL_CAPACITY,
+      capacity: FULL_CAPACITY,
+      ttlMs: 1000,
+      waitTtlMs: 1000,
+      wait: false,
+    }
+    const day = 86_400_000
+    await admin.query('TRUNCATE holdfast.names, holdfast.entries')
+    await setClock(START_MS)
+    await join(entry)
+    await setClock(START_MS + 500)
+    await renew(entry, 3 * day)
+    await setClock(START_MS + 2 * day)
+    await renew(entry, 2 * day)
+    await setClock(START_MS + 9 * day, START_MS + 2 * day)
+    // The table has one page.
+    await admin.query('SELECT holdfast.forget_1($1, 1)', [processNow * 1000])
+    expect(await renew(entry, 1000)).toMatchObject({ state: 'held' })
+    await setClock(START_MS + 99 * day)
+    await admin.query('SELECT holdfast.forget_1($1, 1)', [processNow * 1000])
+    expect(await count(`names WHERE name = 'old'`)).toBe(0)
+  })
+})

@@ -1,0 +1,202 @@
+/** How commands are sent: which commands share a call of the script, and in which order. */
+import { Redis } from 'ioredis'
+import { expect, onTestFinished, test } from 'vitest'
+import type { Client, RunScript } from '../../../src/backends/redis/connection.ts'
+import { clientOf, runnerOf } from '../../../src/backends/redis/connection.ts'
+import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { Naming } from '../../../src/backends/redis/keys.ts'
+import type { Sender } from '../../../src/backends/redis/batch.ts'
+import { Requests } from '../../../src/backends/redis/batch.ts'
+import type { Command, Entry } from '../../../src/contract.ts'
+import { connect } from '../../helpers/connect.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+import { RedisServer } from '../../helpers/redis.ts'
+import { verbsOf } from '../../helpers/commands.ts'
+import type { Runtime } from '../../../src/runtime/runtime.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { staged, setClock, START_MS, watched } from './staged.ts'
+
+const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
+
+/** Keeps the periodic data-loss check, which sends calls of its own, out of the counts. */
+const withoutTimers: Runtime = { ...realRuntime, after: () => ({ cancel() {} }) }
+
+function entry(name: string, id: string): Entry {
+  return { name, id, weight: 1, capacity: 1, ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+}
+
+test('each name has its own call, and a burst is pipelined in parts of 32', async () => {
+  const keyCounts = new Set<number>()
+  const pipelines: number[] = []
+  let calls = 0
+  const watchedClient = watched(clientOf(admin), (_, keys) => {
+    calls += 1
+    keyCounts.add(keys.length)
+  })
+  const client: Client = {
+    ...watchedClient,
+    async open(...args) {
+      const connection = await watchedClient.open(...args)
+      const pipeline = (send: () => void): void => {
+        const before = calls
+        connection.pipeline!(send)
+        pipelines.push(calls - before)
+      }
+      return { ...connection, pipeline }
+    },
+  }
+  const locks = forTest(connect(new RedisBackend(client), { runtime: withoutTimers }))
+  await locks.run('first', () => {})
+  keyCounts.clear()
+  const acquire = (count: number) => Promise.all(Array.from({ length: count }, (_, n) => locks.acquire(`name-${n}`)))
+  for (const [count, expected] of [
+    [20, [20]],
+    [50, [32, 18]],
+  ] as const) {
+    const leases = await acquire(count)
+    expect(pipelines.splice(0)).toEqual(expected)
+    expect(new Set(leases.map(({ name }) => name)).size).toBe(count)
+    expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(Array(count).fill('released'))
+    expect(pipelines.splice(0)).toEqual(expected)
+  }
+  expect([...keyCounts]).toEqual([4])
+})
+
+test('a key with other text in it fails no other name of the same list', async () => {
+  const backend = forTest(new RedisBackend(clientOf(admin)))
+  await admin.set('holdfast:{text}', 'é')
+  const joins = ['one', 'text', 'two'].map((name) => ({ verb: 'join', entry: entry(name, name) }) as const)
+  const outcomes = await Promise.allSettled(backend.execute<Command>(joins))
+  expect(outcomes.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
+  await admin.flushall()
+})
+
+test('if the server has evicted the head of a crowd, later ones hold and wait as usual', async () => {
+  const { join, renew } = verbsOf(forTest(new RedisBackend(clientOf(admin))))
+  for (const id of ['1', '2']) await join(entry('evicted', id))
+  await admin.del('holdfast:{evicted}')
+  expect(await join(entry('evicted', '3'))).toMatchObject({ state: 'held' })
+  expect(await join(entry('evicted', '4'))).toMatchObject({ state: 'waiting', ahead: 1 })
+  expect(await renew(entry('evicted', '3'), 60_000)).toMatchObject({ state: 'held' })
+  await admin.flushall()
+})
+
+test('a name that is something else on the server is an error of its own, and is not written over', async () => {
+  const backend = forTest(new RedisBackend(clientOf(admin)))
+  await admin.hset('holdfast:{other}', 'field', 'value')
+  const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
+  await verbsOf(backend).join(mine)
+  for (const list of [
+    [mine, other].map((claim) => ({ verb: 'renew', claim, ttlMs: 60_000 }) as const),
+    [mine, other].map((each) => ({ verb: 'join', entry: each }) as const),
+  ]) {
+    const [first, second] = await Promise.allSettled(backend.execute<Command>(list))
+    expect(first).toMatchObject({ status: 'fulfilled', value: { state: 'held' } })
+    expect(second).toMatchObject({ status: 'rejected', reason: { code: 'STORE_DAMAGED' } })
+  }
+  expect(await admin.hget('holdfast:{other}', 'field')).toBe('value')
+  await admin.flushall()
+})
+
+test.each(['holdfast:{other}', 'holdfast:{other}:places'])(
+  'a stranger overwrites %s, and the outcomes of other names are as before',
+  async (key) => {
+    const backend = forTest(new RedisBackend(clientOf(admin)))
+    const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
+    for (const each of [mine, other, { ...entry('other', 'second'), wait: true }]) await verbsOf(backend).join(each)
+    await admin.set(key, '')
+    const renewals = [mine, other].map((claim) => ({ verb: 'renew', claim, ttlMs: 60_000 }) as const)
+    const [first, second] = await Promise.allSettled(backend.execute<Command>(renewals))
+    expect(first).toMatchObject({ status: 'fulfilled', value: { state: 'held' } })
+    expect(second).toMatchObject({ status: 'rejected' })
+    await admin.flushall()
+  },
+)
+
+test('when the memory of the server is full, a release beside a renewal is carried out once', async () => {
+  const backend = forTest(new RedisBackend(clientOf(admin)))
+  const { join } = verbsOf(backend)
+  const [renewed, released] = [entry('renewed', 'holder'), entry('released', 'holder')]
+  for (const each of [renewed, released]) {
+    await join(each)
+    await join({ ...each, id: 'waiter' })
+  }
+  await admin.config('SET', 'maxmemory', '1')
+  onTestFinished(async () => {
+    await admin.config('SET', 'maxmemory', '0')
+    await admin.flushall()
+  })
+  const outcomes = backend.execute<Command>([
+    { verb: 'renew', claim: renewed, ttlMs: 120_000 },
+    { verb: 'leave', claim: released, lingerMs: 0 },
+  ])
+  expect(await Promise.all(outcomes)).toMatchObject([{ state: 'held' }, true])
+})
+
+function latch(): { readonly opened: Promise<void>; readonly open: () => void } {
+  let open = (): void => {}
+  const opened = new Promise<void>((resolve) => (open = resolve))
+  return { opened, open }
+}
+
+/** Requests to the server, and a record of the names in each call. */
+function observed(sender: Partial<Sender>, before: (names: readonly string[]) => Promise<void> = async () => {}) {
+  const run = runnerOf(admin)
+  const naming = new Naming()
+  const calls: string[][] = []
+  const sizes: number[] = []
+  const requests = new Requests(
+    Object.assign(sender, {
+      pipeline: (send: () => void) => send(),
+      run: async (...[script, keys, args]: Parameters<RunScript>) => {
+        const names = keys.flatMap((key) => naming.nameOf(key) ?? [])
+        calls.push(names)
+        sizes.push(args.filter((word) => word === 'join').length)
+        await before(names)
+        return run(script, keys, args)
+      },
+    }),
+    staged,
+    naming,
+    '',
+    realRuntime,
+  )
+  const join = (...names: string[]): Promise<unknown>[] =>
+    requests.ask(names.map((name) => ({ verb: 'join', entry: entry(name, 'id') })))
+  return { calls, sizes, join }
+}
+
+test('there is one call for each name, so a slow shard delays only its own names', async () => {
+  await setClock(admin, START_MS)
+  const slow = latch()
+  const { calls, join } = observed({}, async ([name]) => void (name === 'slow' && (await slow.opened)))
+  const [first, delayed, last] = join('a', 'slow', 'b', 'a') as [Promise<unknown>, Promise<unknown>, Promise<unknown>]
+  expect(calls).toEqual([['a'], ['slow'], ['b']])
+  await Promise.all([first, last])
+  slow.open()
+  expect(await delayed).toEqual(['held', START_MS * 1000, 60_000_000])
+  await admin.flushall()
+})
+
+test('while replicas are waited for, commands gather, and later ones do not overtake them', async () => {
+  await setClock(admin, START_MS)
+  const over = latch()
+  const sender: { blocked?: Promise<void> | undefined } = { blocked: over.opened }
+  const { calls, join } = observed(sender)
+  const answers = [...join('a'), ...join('b')]
+  expect(calls).toEqual([])
+  over.open()
+  sender.blocked = undefined
+  answers.push(...join('c'))
+  await Promise.all(answers)
+  expect(calls).toEqual([['a'], ['b'], ['c']])
+  await admin.flushall()
+})
+
+test('many commands are several calls, because a server does nothing else meanwhile', async () => {
+  await setClock(admin, START_MS)
+  const { sizes, join } = observed({})
+  await Promise.all(join(...Array.from({ length: 1100 }, () => 'many')))
+  expect(sizes).toEqual([500, 500, 100])
+  await admin.flushall()
+})

@@ -1,0 +1,319 @@
+/** Servers with unusual replies or settings. `test/verify` has the faults of servers and connections. */
+import { execFile } from 'node:child_process'
+import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
+import type { AddressInfo } from 'node:net'
+import { connect as connectTo, createServer } from 'node:net'
+import { inspect, promisify } from 'node:util'
+import { Redis } from 'ioredis'
+import { beforeEach, expect, onTestFinished, test } from 'vitest'
+import type { Lease, Locks } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { Proxy } from '../../../verify/torture/wire.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { REDIS_CLI } from '../../helpers/binaries.ts'
+import { IS_BEFORE_REDIS_7, rights } from '../../helpers/old-redis.ts'
+import { RedisServer } from '../../helpers/redis.ts'
+
+let server: RedisServer
+let admin: Redis
+// These end after the locks of the test, whose releases would otherwise be retried until they expire.
+beforeEach(async () => {
+  server = forTest(await RedisServer.start())
+  admin = forTest(new Redis(server.port))
+  admin.on('error', () => {})
+})
+
+function locksAt(port: number): Locks {
+  return forTest(connect(`redis://127.0.0.1:${port}`, { requestTimeoutMs: 60_000 }))
+}
+
+/** Locks with a proxy of their own. */
+async function wired(): Promise<readonly [Locks, Proxy]> {
+  const proxy = forTest(await Proxy.start(server.port))
+  return [locksAt(proxy.port), proxy]
+}
+
+async function lossOf(lease: Lease): Promise<string> {
+  if (!lease.signal.aborted) {
+    await new Promise((resolve) => lease.signal.addEventListener('abort', resolve, { once: true }))
+  }
+  return (lease.signal.reason as { reason: string }).reason
+}
+
+test('a queue of which a part is gone counts as gone', async () => {
+  const locks = locksAt(server.port)
+  const lease = await locks.acquire('x', { ttl: '3s' })
+  const waiter = locks.acquire('x', { ttl: '3s' })
+  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+  await admin.del('holdfast:{lock:x}:order')
+  expect(await lossOf(lease)).toBe('gone')
+  expect((await waiter).fence).toBeGreaterThan(lease.fence)
+})
+
+test('a queue of another format is refused, and its neighbours are not', async () => {
+  const locks = locksAt(server.port)
+  await admin.set('holdfast:{lock:x}', Buffer.from([0x02, 0x01]))
+  const [x, y] = await Promise.allSettled([locks.tryAcquire('x'), locks.tryAcquire('y')])
+  expect(x).toMatchObject({ status: 'rejected', reason: { code: 'STORE_VERSION' } })
+  expect(y.status).toBe('fulfilled')
+})
+
+// Before Redis 7, scripts ignore min-replicas-to-write.
+test.skipIf(IS_BEFORE_REDIS_7)('nobody holds while the server refuses to write', async () => {
+  const locks = locksAt(server.port)
+  // As with a full disk, the server reads, and refuses each write of a script.
+  await admin.config('SET', 'min-replicas-to-write', '1')
+  const tried = await locks.tryAcquire('x').catch((error: unknown) => error)
+  await admin.config('SET', 'min-replicas-to-write', '0')
+  expect(tried).toBeInstanceOf(Error)
+  expect(await locks.tryAcquire('x')).toMatchObject({ state: 'held' })
+})
+
+test('a damaged key hides no other name from a list', async () => {
+  const locks = locksAt(server.port)
+  const lease = await locks.acquire('a')
+  await admin.rpush('holdfast:{lock:b}', 'something else')
+  await admin.set('holdfast:{lock:c}', Buffer.from([0x02, 0x01]))
+  const seen = []
+  for await (const each of locks.list()) seen.push(each)
+  expect(seen.sort((a, b) => (a.name < b.name ? -1 : 1))).toMatchObject([
+    { name: 'a', holders: [{ fence: lease.fence }] },
+    { name: 'b', holders: [], waiters: [], trouble: expect.stringContaining('overwritten') },
+    { name: 'c', holders: [], waiters: [], trouble: expect.stringContaining('has format 2') },
+  ])
+  const ls = await promisify(execFile)(process.execPath, ['bin/holdfast.cjs', 'ls', '--url', server.url])
+  expect(ls.stdout).toMatch(/^b +cannot be read: redis: .*a key of a lock was overwritten/m)
+  await expect(locks.inspect('b')).rejects.toThrow('overwritten')
+})
+
+test('a list walks through the keys once, and only as far as somebody reads it', async () => {
+  // Three thousand locks at once take a busy machine a while.
+  const locks = forTest(connect(server.url, { requestTimeoutMs: 60_000 }))
+  const names = Array.from({ length: 3000 }, (_, index) => `job:${index}`)
+  await Promise.all(names.map((name) => locks.acquire(name)))
+  const scans = async (): Promise<number> =>
+    Number(/cmdstat_scan:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
+  const before = await scans()
+  const seen = new Set<string>()
+  for await (const { name } of locks.list('job:')) seen.add(name)
+  expect(seen).toEqual(new Set(names))
+  const whole = (await scans()) - before
+  for await (const { name } of locks.list()) if (name) break
+  expect((await scans()) - before - whole).toBeLessThan(whole)
+  // The server gives about a thousand keys at a time.
+  expect(whole).toBeLessThan(10)
+})
+
+test('a connection that is lost in the middle of an acquisition costs nothing', async () => {
+  const [locks, proxy] = await wired()
+  await (await locks.acquire('warm')).release()
+  proxy.silence('down')
+  const asked = locks.tryAcquire('x').catch((error: unknown) => error)
+  const others = locksAt(server.port)
+  await expect.poll(async () => (await others.inspect('x'))?.holders.length).toBe(1)
+  proxy.reset()
+  proxy.heal()
+  expect(await asked).toMatchObject({ state: 'held' })
+})
+
+test('a connection that breaks once at SELECT is not taken for a proxy without databases', async () => {
+  const proxy = forTest(await Proxy.start(server.port))
+  let selects = 0
+  proxy.breaksAt = (text) => /select/i.test(text) && (selects += 1) === 1
+  const locks = forTest(connect(`redis://127.0.0.1:${proxy.port}/9`, { requestTimeoutMs: 60_000 }))
+  expect(await locks.run('x', { wait: '1m' }, () => 'ran')).toBe('ran')
+  expect(selects).toBeGreaterThan(1)
+})
+
+test('a client that sends a release again after a lost answer does not make finished work fail', async () => {
+  const [, proxy] = await wired()
+  const client = new Redis(proxy.port)
+  client.on('error', () => {})
+  onTestFinished(() => client.disconnect())
+  const [locks, others] = [connect(client), locksAt(server.port)]
+  onTestFinished(() => locks.close())
+  const lease = await locks.acquire('warm')
+  const ran = locks.run('x', async () => {
+    await lease.release()
+    proxy.silence('down')
+    return 'done'
+  })
+  await expect.poll(() => lease.state).toBe('released')
+  await expect.poll(() => others.inspect('x')).toBeUndefined()
+  proxy.reset()
+  proxy.heal()
+  expect(await ran).toBe('done')
+})
+
+test('a connection for messages that has gone deaf is replaced, from the client as it is now', async () => {
+  await admin.config('SET', 'requirepass', 'first')
+  const client = new Redis(server.port, { password: 'first' })
+  onTestFinished(() => client.disconnect())
+  await client.ping()
+  const locks = forTest(connect(client))
+  const takeTurns = async (): Promise<void> => {
+    const lease = await locks.acquire('x')
+    const next = locks.acquire('x')
+    await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+    await lease.release()
+    await (await next).release()
+  }
+  await takeTurns()
+  // Some clouds give passwords that are valid for minutes. The open connection goes on, but a new one cannot log in.
+  await client.config('SET', 'requirepass', 'second')
+  client.options.password = 'second'
+  await client.call('CLIENT', 'KILL', 'TYPE', 'pubsub')
+  await takeTurns()
+  const listeners = async (): Promise<string> => String(await client.call('CLIENT', 'LIST', 'TYPE', 'pubsub'))
+  await expect.poll(listeners, { timeout: 30_000 }).toContain('sub=1')
+})
+
+test('a question about one name does not search the server, whatever else it holds', async () => {
+  const locks = locksAt(server.port)
+  const lease = await locks.acquire('x')
+  await admin.call('CONFIG', 'RESETSTAT')
+  expect((await locks.inspect('x'))?.holders).toHaveLength(1)
+  expect(await locks.election('x').leader()).toBeUndefined()
+  expect(await admin.info('commandstats')).not.toContain('cmdstat_scan')
+  await lease.release()
+})
+
+/** The rights that the documentation asks for. */
+const RIGHTS = /^ACL SETUSER holdfast (.*)$/m
+  .exec(readFileSync(new URL('../../../docs/backends/redis.md', import.meta.url), 'utf8'))![1]!
+  .split(' ')
+
+test('a user who may not read the settings can lock, and diagnose says what it did not check', async () => {
+  await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...rights([...RIGHTS, '-info']))
+  const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
+  const levels = (await locks.diagnose()).map(({ level, subject }) => [level, subject])
+  expect(levels).toEqual([
+    ['advice', 'settings'],
+    ['ok', 'rights'],
+  ])
+})
+
+test('behind a proxy that hangs up on INFO, as twemproxy does, diagnose says that locks work', async () => {
+  const proxy = createServer((client) => {
+    const upstream = connectTo(server.port, '127.0.0.1')
+    client.on('data', (bytes) => (/\r\nINFO\r\n$/i.test(String(bytes)) ? client.destroy() : upstream.write(bytes)))
+    client.on('error', () => {}).on('close', () => upstream.destroy())
+    upstream.on('error', () => client.destroy()).pipe(client)
+  })
+  await once(proxy.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void proxy.close())
+  const locks = forTest(connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`))
+  expect((await locks.diagnose()).map(({ level, subject }) => [level, subject])).toEqual([
+    ['advice', 'settings'],
+    ['ok', 'rights'],
+  ])
+})
+
+test.each([
+  ['may not use these keys', ['~other:*', '&*', '+@all']],
+  ['may not call one of the commands in the script', [...RIGHTS, '-get']],
+  ['may not ask for the time', [...RIGHTS, '-time']],
+  ['gives a wrong password', [...RIGHTS, 'resetpass', '>another']],
+])('a user who %s is told so by the first lock, and by diagnose', async (_, words) => {
+  await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...rights(words))
+  const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
+  await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'DENIED' })
+  expect(await locks.diagnose()).toContainEqual(expect.objectContaining({ level: 'error', subject: 'rights' }))
+})
+
+test('a user without rights for channels releases and waits: the waiter asks', async () => {
+  await admin.call('ACL', 'SETUSER', 'mute', 'on', '>secret', 'resetchannels', '~*', '+@all')
+  // Otherwise the waiter would ask again only after 20 minutes.
+  const locks = forTest(connect(`redis://mute:secret@127.0.0.1:${server.port}`, { ttl: '1h', waitTtlMs: 3_600_000 }))
+  const first = await locks.acquire('x')
+  const waiting = [locks.acquire('x'), locks.acquire('x')]
+  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(2)
+  expect(await first.release()).toBe('released')
+  for (const each of waiting) expect(await (await each).release()).toBe('released')
+  const text = expect.stringContaining('&holdfast:*') as string
+  expect(await locks.diagnose()).toContainEqual({ level: 'advice', subject: 'messages', text })
+})
+
+test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
+  'a server without %s is an error at once, which shows no password',
+  async (...missing) => {
+    const renamed = missing.flatMap((each) => ['--rename-command', each, ''])
+    const bare = forTest(await RedisServer.start('--requirepass', 'sesame', ...renamed))
+    // Valkey 9 hides a missing AUTH: before login, it answers unknown commands with NOAUTH.
+    const login = await promisify(execFile)(REDIS_CLI, ['-p', `${bare.port}`, 'AUTH', 'sesame'])
+    const code = login.stdout.startsWith('NOAUTH') ? 'DENIED' : 'MISCONFIGURED'
+    const url = `redis://:sesame@127.0.0.1:${bare.port}`
+    const client = new Redis(url)
+    client.on('error', () => {})
+    onTestFinished(() => client.disconnect())
+    for (const target of [url, client]) {
+      const locks = forTest(connect(target))
+      const error: unknown = await locks.acquire('x', { wait: '2s' }).catch((reason: unknown) => reason)
+      expect(error).toMatchObject({ code })
+      expect(inspect(error, { depth: 9, showHidden: true })).not.toContain('sesame')
+    }
+  },
+)
+
+test('a full memory: what is held is renewed and passed on, and nothing new is granted', async () => {
+  const [locks, others] = [locksAt(server.port), locksAt(server.port)]
+  const lease = await locks.acquire('x')
+  const next = others.acquire('x')
+  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+  await admin.config('SET', 'maxmemory', '1gb')
+  await admin.config('SET', 'maxmemory-policy', 'allkeys-lru')
+  expect(await locks.diagnose()).toContainEqual(expect.objectContaining({ level: 'error', subject: 'eviction' }))
+  await admin.config('SET', 'maxmemory-policy', 'noeviction')
+  await admin.config('SET', 'maxmemory', '1')
+  await expect(others.tryAcquire('y')).rejects.toMatchObject({ code: 'STORE_FULL' })
+  await lease.renew()
+  expect(await lease.release()).toBe('released')
+  expect(await (await next).release()).toBe('released')
+})
+
+test('the rights that the documentation asks for are enough', async () => {
+  await admin.call('ACL', 'SETUSER', 'holdfast', ...rights(RIGHTS))
+  const locks = forTest(connect(`redis://holdfast:secret@127.0.0.1:${server.port}`))
+  const lease = await locks.acquire('x', { ttl: '120s' })
+  await lease.renew()
+  const waiters = Array.from({ length: 3 }, () => locks.acquire('x'))
+  expect(await lease.release()).toBe('released')
+  for (const each of waiters) expect(await (await each).release()).toBe('released')
+  expect(await locks.once('job', { every: '1h' }, () => 'ran')).toMatchObject({ ran: true })
+  expect(await locks.tryAcquire('y')).toMatchObject({ state: 'held' })
+  expect(await locks.tryAcquire('y')).toBeUndefined()
+})
+
+test('a user who may not use the database of the address is told so, and holds in no other one', async () => {
+  await admin.call('ACL', 'SETUSER', 'elsewhere', ...rights([...RIGHTS, '-select']))
+  const url = `redis://elsewhere:secret@127.0.0.1:${server.port}`
+  const client = new Redis(`${url}/3`)
+  client.on('error', () => {})
+  // The client was refused before the test could add a listener.
+  await client.ping()
+  const refused = { DENIED: [`${url}/3`, client], MISCONFIGURED: [`redis://127.0.0.1:${server.port}/99`] }
+  for (const [code, targets] of Object.entries(refused))
+    for (const target of targets) {
+      const locks = forTest(connect(target))
+      await expect(locks.acquire('x')).rejects.toMatchObject({ code })
+    }
+  client.disconnect()
+  expect(await admin.dbsize()).toBe(0)
+})
+
+test('no key stays: after the last release of a name it is forgotten within two minutes', async () => {
+  const locks = locksAt(server.port)
+  await Promise.all(Array.from({ length: 200 }, (_, n) => locks.run(`x${n}`, async () => {})))
+  const lease = await locks.acquire('crowded')
+  const waiters = Array.from({ length: 5 }, () => locks.acquire('crowded'))
+  await lease.release()
+  for (const each of waiters) await (await each).release()
+  const keys = await admin.keys('*')
+  expect(keys).toHaveLength(201)
+  for (const key of keys) {
+    const leftMs = await admin.pttl(key)
+    expect(leftMs).toBeGreaterThan(0)
+    expect(leftMs).toBeLessThanOrEqual(120_000)
+  }
+})

@@ -1,0 +1,141 @@
+/** Redis behind a sharding proxy, and a Redis Cluster behind a single endpoint. */
+import { Redis } from 'ioredis'
+import * as nodeRedis from 'redis'
+import * as nodeRedis5 from 'redis5'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { clientAt } from '../../../src/backends/redis/driver.ts'
+import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
+import { redisGuard } from '../../../src/fencing/index.ts'
+import type { Lease, Locks } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+import { clusterOfOne } from '../../helpers/redis-groups.ts'
+import { isTwemproxyMissing, startTwemproxy } from '../../helpers/twemproxy.ts'
+import { expectReleasedBeforeExit } from './exit.ts'
+
+const PATIENT = { requestTimeoutMs: 60_000 } as const
+
+const twemproxy = isTwemproxyMissing() ? undefined : forFile(await startTwemproxy())
+
+function createNames(prefix: string): string[] {
+  return Array.from({ length: 20 }, (_, index) => `${prefix}:${index}`)
+}
+
+/** Acquires, renews and releases 20 locks in one tick each, while `other` tries to take them. */
+async function expectExclusiveBurst(locks: Locks, other: Locks, prefix: string): Promise<void> {
+  const names = createNames(prefix)
+  const leases = await Promise.all(names.map((name) => locks.acquire(name)))
+  const stolen: (Lease | undefined)[] = []
+  for (const name of names) stolen.push(await other.tryAcquire(name))
+  expect(stolen.filter(Boolean)).toHaveLength(0)
+  await Promise.all(leases.map((lease) => lease.renew()))
+  expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(names.map(() => 'released'))
+  for (const name of names) expect(await other.tryAcquire(name)).toBeDefined()
+}
+
+test('a burst of names works on a one-node cluster that is addressed as redis://', async () => {
+  const { url } = forTest(await clusterOfOne()).server
+  await expectExclusiveBurst(forTest(connect(url, PATIENT)), forTest(connect(url, PATIENT)), 'order')
+})
+
+describe.skipIf(!twemproxy)('behind twemproxy', () => {
+  const { url = '', port = 0, shards = [] } = twemproxy ?? {}
+  const open = (query = ''): Locks => forTest(connect(url + query, PATIENT))
+
+  test('locks that are acquired in the same tick exclude another client', async () => {
+    await expectExclusiveBurst(open(), open(), 'order')
+    for (const shard of shards) expect(await forTest(new Redis(shard.port)).dbsize()).toBeGreaterThan(0)
+  })
+
+  test('the same holds through node-redis', async () => {
+    const client = nodeRedis.createClient({ url, RESP: 2, disableClientInfo: true })
+    await client.connect()
+    onTestFinished(() => client.destroy())
+    await expectExclusiveBurst(forTest(connect(client, PATIENT)), open(), 'invoice')
+  })
+
+  test('a URL works through node-redis 5', async () => {
+    const client = clientAt(parseRedisUrl(url), async () => ({ redis: nodeRedis5 as never }))
+    expect(await forTest(connect(new RedisBackend(client), PATIENT)).tryAcquire('version 5')).toBeDefined()
+  })
+
+  test('waiters poll, and are served in order', async () => {
+    const holder = open()
+    const lease = await holder.acquire('queue')
+    const served: number[] = []
+    const waiters: Promise<unknown>[] = []
+    for (const index of [1, 2, 3]) {
+      // Without polling, a waiter with these options would renew only after 20 minutes.
+      const waiter = forTest(connect(url, { ...PATIENT, ttl: '1h', waitTtlMs: 3_600_000, turnMs: 3_600_000 }))
+      waiters.push(waiter.run('queue', () => served.push(index)))
+      await expect.poll(async () => (await holder.inspect('queue'))?.waiters.length).toBe(index)
+    }
+    await lease.release()
+    await Promise.all(waiters)
+    expect(served).toEqual([1, 2, 3])
+  })
+
+  test('replicas is refused at the first lock, and diagnose gives the same reason', async () => {
+    const reason = expect.stringContaining('does not support WAIT') as string
+    await expect(open('?replicas=1').acquire('replicated', { wait: '10m' })).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: reason,
+    })
+    expect(await open('?replicas=1').diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
+  })
+
+  test('list names the missing command, and held locks stay held', async () => {
+    const locks = open()
+    const lease = await locks.acquire('listed')
+    await expect(Array.fromAsync(locks.list())).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: expect.stringContaining('does not support SCAN') as string,
+    })
+    await lease.renew()
+    expect(await lease.release()).toBe('released')
+  })
+
+  test.for([
+    { driver: 'ioredis', load: async () => ({ ioredis: Redis }) },
+    { driver: 'node-redis', load: async () => ({ redis: nodeRedis }) },
+  ])('a database number is refused at the first lock, through $driver', async ({ load }) => {
+    const locks = forTest(connect(new RedisBackend(clientAt(parseRedisUrl(`${url}/9`), load)), PATIENT))
+    await expect(locks.acquire('numbered', { wait: '10m' })).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: expect.stringContaining('does not support SELECT') as string,
+    })
+  })
+
+  test('a new client acquires locks on one shard while the other is paused', async () => {
+    const names = createNames('partial')
+    const locks = open()
+    for (const name of names) await locks.run(name, () => {})
+    for (const healthy of shards) {
+      const [key = ''] = await forTest(new Redis(healthy.port)).keys('holdfast:{lock:partial:*}')
+      const paused = shards.filter((shard) => shard !== healthy)
+      for (const shard of paused) shard.freeze()
+      try {
+        expect(await open().run(key.slice('holdfast:{lock:'.length, -1), () => 'ran')).toBe('ran')
+      } finally {
+        for (const shard of paused) shard.thaw()
+      }
+    }
+  })
+
+  test('a process that exits releases its locks on all shards', async () => {
+    await expectReleasedBeforeExit(url, [...createNames('exit'), ...Array.from({ length: 100 }, (_, n) => `more-${n}`)])
+  })
+
+  test('a guard writes to the shard of its data key', async () => {
+    const client = forTest(new Redis(port, { protocol: 2, enableReadyCheck: false, disableClientInfo: true }))
+    const guard = redisGuard(client)
+    const keys = createNames('balance')
+    for (const key of keys) await guard.set({ name: 'accounts', fence: 2n }, key, 'new')
+    for (const key of keys) {
+      const staleWrite = guard.set({ name: 'accounts', fence: 1n }, key, 'stale')
+      await expect(staleWrite).rejects.toMatchObject({ code: 'STALE_FENCE' })
+      expect(await client.get(key)).toBe('new')
+    }
+  })
+})

@@ -1,0 +1,277 @@
+/** With the option `replicas`, a grant counts only if the replicas have it. */
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { Cluster, Redis } from 'ioredis'
+import { createClient } from 'redis'
+import { afterEach, describe, expect, onTestFinished, test } from 'vitest'
+import type { RedisLike } from '../../../src/backends/redis/index.ts'
+import { clientOf } from '../../../src/backends/redis/connection.ts'
+import { clientAt } from '../../../src/backends/redis/driver.ts'
+import { RedisBackend, redis, redisAt } from '../../../src/backends/redis/index.ts'
+import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
+import type { Locks } from '../../../src/index.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { Proxy } from '../../../verify/torture/wire.ts'
+import type { TestOptions } from '../../helpers/connect.ts'
+import { connect } from '../../helpers/connect.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+import { ReplicaGroup } from '../../helpers/redis-groups.ts'
+import { expectReleasedBeforeExit } from './exit.ts'
+
+/** The timeout for a healthy replica. A request with a broken one takes this long. */
+const SLOW = { replicaTimeoutMs: 3000 } as const
+const PATIENT = { requestTimeoutMs: 60_000 } as const
+
+const group = forFile(await ReplicaGroup.start())
+const admin = forFile(new Redis(group.primary.port))
+afterEach(() => group.heal())
+
+function backendAt(url: string, replicas: number, replicaTimeoutMs: number): RedisBackend {
+  return new RedisBackend(clientAt(parseRedisUrl(url)), { replicas }, { replicaTimeoutMs })
+}
+
+function locksAt(url: string, options: TestOptions = {}): Locks {
+  const { replicas = 0 } = parseRedisUrl(url)
+  return forTest(connect(backendAt(url, replicas, SLOW.replicaTimeoutMs), { ...PATIENT, ...options }))
+}
+
+/** Locks through a client that stays open until the locks are closed. */
+function locksThrough(client: RedisLike & { on: Redis['on'] }, end: () => void): Locks {
+  client.on('error', () => {})
+  const locks = connect(new RedisBackend(clientOf(client), { replicas: 1 }, SLOW), PATIENT)
+  onTestFinished(async () => {
+    await locks.close()
+    end()
+  })
+  return locks
+}
+
+function ioRedis(options: object = {}): Locks {
+  const client = new Redis(group.primary.port, options)
+  return locksThrough(client, () => client.disconnect())
+}
+
+async function nodeRedis(): Promise<Locks> {
+  const client = createClient({ url: group.primary.url })
+  await client.connect()
+  return locksThrough(client as never, () => client.destroy())
+}
+
+/** Returns a function that says whether the promise has settled. */
+function settled(work: Promise<unknown>): () => boolean {
+  let done = false
+  const settle = (): void => void (done = true)
+  work.then(settle, settle)
+  return () => done
+}
+
+/** Kill the connection that is blocked by WAIT. Returns how many there were. */
+async function killBlocked(): Promise<unknown> {
+  const clients = String(await admin.call('CLIENT', 'LIST'))
+  const blocked = clients.split('\n').find((line) => /\bflags=b\b/.test(line))
+  const id = /\bid=(\d+)/.exec(blocked ?? '')?.[1]
+  return id === undefined ? 0 : admin.call('CLIENT', 'KILL', 'ID', id)
+}
+
+const unreplicated = { code: 'NOT_REPLICATED', message: expect.stringContaining('0 of 1 replicas') }
+
+describe.each([
+  ['at an address', async () => locksAt(`${group.primary.url}?replicas=1`)],
+  ['through ioredis', async () => ioRedis()],
+  ['through ioredis, which would put commands together', async () => ioRedis({ enableAutoPipelining: true })],
+  ['through node-redis', nodeRedis],
+])('%s', (_, open) => {
+  test('a replica stands still: nothing is granted, what was is given back; then it goes on, and so do all', async () => {
+    const locks = await open()
+    const [replica] = group.replicas
+    expect(await (await locks.acquire('x')).release()).toBe('released')
+    const lease = await locks.acquire('kept')
+    replica!.freeze()
+    const asked = ['x', 'y'].map((name) => locks.tryAcquire(name))
+    await Promise.all(asked.map((each) => expect(each).rejects.toMatchObject(unreplicated)))
+    // A refusal needs no replica.
+    expect(await locks.tryAcquire('kept')).toBeUndefined()
+    for (const name of ['x', 'y']) await expect.poll(() => locks.inspect(name)).toBeUndefined()
+    replica!.thaw()
+    await lease.renew()
+    expect(await lease.release()).toBe('released')
+    expect(await (await locks.acquire('x')).release()).toBe('released')
+  })
+
+  test('the connection on which replicas are waited for is lost: that is no grant', async () => {
+    const locks = await open()
+    await (await locks.acquire('x')).release()
+    group.wires[0]!.silence()
+    const asked = locks.tryAcquire('x').catch((error: unknown) => error)
+    await expect.poll(killBlocked).toBe(1)
+    // The same join is sent once more, over a new connection. If there is time for that, it waits for the replica again.
+    expect(await asked).toMatchObject({ code: expect.stringMatching(/UNREACHABLE|NOT_REPLICATED/) })
+  })
+})
+
+test('whose turn it is while the replica is out of reach holds when the replica has it', async () => {
+  const locks = locksAt(`${group.primary.url}?replicas=1`, { waitTtlMs: 60_000 })
+  const first = await locks.acquire('x')
+  const next = locks.acquire('x')
+  const granted = settled(next)
+  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+  const waits = async (): Promise<number> =>
+    Number(/cmdstat_wait:calls=(\d+)/.exec(await admin.info('commandstats'))?.[1] ?? 0)
+  const before = await waits()
+  group.wires[0]!.silence()
+  expect(await first.release()).toBe('released')
+  // The primary grants the lock and notifies the waiter. The waiter asks, and learns that the replica does not have the grant. Since Redis
+  // 7.2 a blocking command is counted when it ends, here after a second.
+  await expect.poll(waits).toBeGreaterThan(before)
+  expect((await locks.inspect('x'))?.holders).toHaveLength(1)
+  expect(granted()).toBe(false)
+  group.wires[0]!.heal()
+  expect(await (await next).release()).toBe('released')
+})
+
+test.each([1, 3])(
+  '%i leases are in doubt while renewals are not replicated, and held again afterwards',
+  async (count) => {
+    const locks = locksAt(`${group.primary.url}?replicas=1`)
+    const names = Array.from({ length: count }, (_, index) => `x${index}`)
+    const leases = await Promise.all(names.map((name) => locks.acquire(name, { ttl: '20s' })))
+    const states = (): string[] => leases.map(({ state }) => state)
+    for (const lease of leases) await lease.renew()
+    const doubts: unknown[] = []
+    const note = (event: unknown): void => void doubts.push((event as { error: { code: string } }).error.code)
+    subscribe('holdfast:doubt', note)
+    onTestFinished(() => void unsubscribe('holdfast:doubt', note))
+    group.wires[0]!.silence()
+    await expect.poll(states).toEqual(names.map(() => 'doubtful'))
+    group.wires[0]!.heal()
+    await expect.poll(states).toEqual(names.map(() => 'held'))
+    expect(doubts).toContain('NOT_REPLICATED')
+  },
+)
+
+test('while a join waits for replicas, releases and renewals go on', async () => {
+  const backend = backendAt(group.primary.url, 1, 30_000)
+  const locks = forTest(connect(backend, { requestTimeoutMs: 30_000 }))
+  const [kept, evicted] = [await locks.acquire('kept'), await locks.acquire('evicted')]
+  group.wires[0]!.silence()
+  const join = locks.acquire('x')
+  const granted = settled(join)
+  await expect.poll(async () => (await locks.inspect('x'))?.holders.length).toBe(1)
+  expect(await kept.release()).toBe('released')
+  expect(await locks.evict('evicted', evicted.fence)).toBe(true)
+  await expect(evicted.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  expect(granted()).toBe(false)
+  group.wires[0]!.heal()
+  expect(await (await join).release()).toBe('released')
+})
+
+test('the end of a job counts when the replica has it, and a warning says if it never did', async () => {
+  const group = forTest(await ReplicaGroup.start())
+  const heard: string[] = []
+  const hear = ({ message }: Error): void => void heard.push(message)
+  process.on('warning', hear)
+  onTestFinished(() => void process.off('warning', hear))
+  const job = async (name: string): Promise<Locks> => {
+    const locks = forTest(connect(backendAt(group.primary.url, 1, 500), { ttl: '10s' }))
+    await locks.once(name, { every: '1h' }, () => group.wires[0]!.silence())
+    return locks
+  }
+  const locks = await job('late')
+  group.wires[0]!.heal()
+  await locks.close()
+  await job('never')
+  await expect.poll(() => heard).toEqual([expect.stringMatching(/^the work under "never" is done.* 0 of 1 replicas/)])
+  const next = forTest(connect((await group.failOver()).url))
+  expect(await next.once('late', { every: '1h' }, () => {})).toEqual({ ran: false })
+})
+
+test('a replica takes over that has not heard of renewals: their holder has lost before the next one holds', async () => {
+  const group = forTest(await ReplicaGroup.start())
+  const locks = forTest(connect(backendAt(group.primary.url, 1, 700), { ttl: '12s', requestTimeoutMs: 2000 }))
+  const lease = await locks.acquire('x')
+  group.wires[0]!.silence()
+  await expect.poll(() => lease.state).toBe('doubtful')
+  const next = await group.failOver()
+  await locksAt(next.url).acquire('x')
+  expect(lease.signal.aborted).toBe(true)
+})
+
+test('all replicas, or some: what is asked for is what counts', async () => {
+  const two = forTest(await ReplicaGroup.start(2))
+  const [one, both] = [locksAt(`${two.primary.url}?replicas=1`), locksAt(`${two.primary.url}?replicas=2`)]
+  await (await both.acquire('x')).release()
+  two.replicas[1]!.freeze()
+  await (await one.acquire('x')).release()
+  await expect(both.tryAcquire('x')).rejects.toMatchObject({ message: expect.stringContaining('1 of 2 replicas') })
+  two.replicas[1]!.thaw()
+})
+
+test('a process that exits right after its first grant releases it', () =>
+  expectReleasedBeforeExit(`${group.primary.url}?replicas=1`, ['exiting']))
+
+test('a caller follows a switchover that demotes the primary during WAIT', async () => {
+  const own = forTest(await ReplicaGroup.start())
+  const next = forTest(await ReplicaGroup.start()).primary
+  const endpoint = forTest(await Proxy.start(own.primary.port))
+  const old = forTest(new Redis(own.primary.port))
+  const locks = forTest(connect(backendAt(`redis://127.0.0.1:${endpoint.port}`, 1, 30_000), PATIENT))
+  await locks.run('x', () => {})
+  own.wires[0]!.silence()
+  const acquiring = locks.acquire('x', { wait: '1m' })
+  await expect.poll(() => old.call('CLIENT', 'LIST')).toMatch(/\bflags=b\b/)
+  endpoint.leadNewTo(next.port)
+  await old.replicaof('127.0.0.1', next.port)
+  expect((await acquiring).state).toBe('held')
+})
+
+test('a writable replica is refused at the first lock, and by diagnose', async () => {
+  const replica = group.replicas[0]!
+  const replicaAdmin = forTest(new Redis(replica.port))
+  await replicaAdmin.config('SET', 'replica-read-only', 'no')
+  onTestFinished(async () => void (await replicaAdmin.config('SET', 'replica-read-only', 'yes')))
+  const reason = expect.stringContaining('writable replica') as string
+  const locks = locksAt(replica.url)
+  await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'MISCONFIGURED', message: reason })
+  expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
+})
+
+test.for([0, 1])('a demoted primary that stays writable stops granting (replicas=%i)', async (replicas) => {
+  const own = forTest(await ReplicaGroup.start())
+  const next = forTest(await ReplicaGroup.start()).primary
+  const endpoint = forTest(await Proxy.start(own.primary.port))
+  const old = forTest(new Redis(own.primary.port))
+  await old.config('SET', 'replica-read-only', 'no')
+  let skippedMs = 0
+  const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
+  const client = clientAt(parseRedisUrl(`redis://127.0.0.1:${endpoint.port}`))
+  const locks = forTest(connect(new RedisBackend(client, { replicas }, { ...SLOW, runtime }), PATIENT))
+  await locks.run('x', () => {})
+  endpoint.leadNewTo(next.port)
+  await old.replicaof('127.0.0.1', next.port)
+  skippedMs = 1000
+
+  const names = ['a', 'b', 'c']
+  await Promise.all(names.map((name) => locks.acquire(name, { wait: '1m' })))
+
+  const keys = names.map((name) => `holdfast:{lock:${name}}`)
+  expect(await forTest(new Redis(next.port)).exists(keys)).toBe(names.length)
+})
+
+test('a cluster is refused, and why', () => {
+  const cluster = new Cluster([{ host: '127.0.0.1', port: 1 }], { lazyConnect: true })
+  expect(() => redis(cluster, { replicas: 1 })).toThrow('replicas does not work with a cluster')
+  expect(() => redisAt({ ...parseRedisUrl('redis+cluster://h'), replicas: 1 })).toThrow(
+    'replicas does not work with a cluster',
+  )
+})
+
+test('diagnose() tells how many replicas there are, and how many count', async () => {
+  const finding = async (replicas: number): Promise<unknown> => {
+    const backend = backendAt(group.primary.url, replicas, 100)
+    const findings = await backend.diagnose()
+    await backend.close()
+    return findings.find(({ subject }) => subject === 'replication')
+  }
+  expect(await finding(0)).toMatchObject({ level: 'advice', text: expect.stringContaining('set replicas to 1') })
+  expect(await finding(1)).toMatchObject({ level: 'ok' })
+  expect(await finding(2)).toMatchObject({ level: 'error', text: expect.stringContaining('no lock can be granted') })
+})

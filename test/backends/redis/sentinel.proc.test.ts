@@ -1,0 +1,408 @@
+/** Discovery of the primary through Redis Sentinel, and planned failovers. */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { Redis } from 'ioredis'
+import { Redis as Redis5 } from 'ioredis5'
+import * as nodeRedis from 'redis'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import type { Client } from '../../../src/backends/redis/connection.ts'
+import { clientAt, clientFrom } from '../../../src/backends/redis/driver.ts'
+import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { SentinelClient } from '../../../src/backends/redis/sentinel.ts'
+import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
+import type { Address } from '../../../src/backends/shared/parse-url.ts'
+import type { Locks } from '../../../src/index.ts'
+import type { Runtime } from '../../../src/runtime/runtime.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { Proxy } from '../../../verify/torture/wire.ts'
+import { certify } from '../../helpers/certificates.ts'
+import { connect } from '../../helpers/connect.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { freePort } from '../../helpers/free-port.ts'
+import { SentinelGroup, ask } from '../../helpers/redis-groups.ts'
+import { RedisServer } from '../../helpers/redis.ts'
+
+/** No sentinel starts a failover by itself during a test. */
+const DOWN_MS = 600_000
+const PASSWORD = 'secret'
+
+type Listening = Pick<RedisServer, 'port'>
+
+const addressOf = ({ port }: Listening): Address => ({ host: '127.0.0.1', port })
+const loginOf = (username?: string): object => (username ? { username, password: PASSWORD } : {})
+
+function urlOf(sentinels: readonly Listening[], username?: string): string {
+  const hosts = sentinels.map(({ port }) => `127.0.0.1:${port}`).join(',')
+  return `redis+sentinel://${username ? `${username}:${PASSWORD}@` : ''}${hosts}/main`
+}
+
+function ioRedisOptions(sentinels: readonly Listening[], username?: string): object {
+  return { name: 'main', sentinels: sentinels.map(addressOf), lazyConnect: true, ...loginOf(username) }
+}
+
+/** Every way to reach a primary through sentinels. */
+const WAYS = Object.entries<(sentinels: readonly Listening[], username?: string) => Client>({
+  'a URL through ioredis': (...args) => clientAt(parseRedisUrl(urlOf(...args))),
+  'a URL through node-redis': (...args) => clientAt(parseRedisUrl(urlOf(...args)), async () => ({ redis: nodeRedis })),
+  'an ioredis 6 client': (...args) => clientFrom(new Redis(ioRedisOptions(...args))),
+  'an ioredis 5 client': (...args) => clientFrom(new Redis5(ioRedisOptions(...args))),
+  'a createSentinel client': (sentinels, username) =>
+    clientFrom(
+      nodeRedis.createSentinel({
+        name: 'main',
+        sentinelRootNodes: sentinels.map(addressOf),
+        nodeClientOptions: loginOf(username),
+        masterPoolSize: 4,
+      }),
+    ),
+})
+
+/** The TTLs are so long that only a lost connection makes a holder or a waiter renew. */
+function locksOn(client: Client, replicas = 0): Locks {
+  return forTest(connect(new RedisBackend(client, { replicas }), { ttl: '1h', wait: '1h', waitTtlMs: 3_600_000 }))
+}
+
+function createClient(sentinels: readonly Listening[], runtime: Runtime): Client {
+  const direct = ({ port }: Address): Client => clientAt(parseRedisUrl(`redis://127.0.0.1:${port}`))
+  const options = { name: 'main', sentinels: sentinels.map(addressOf), sentinelAt: direct, primaryAt: direct }
+  return new SentinelClient(options, runtime)
+}
+
+async function startServer(...args: string[]): Promise<RedisServer> {
+  return forTest(await RedisServer.start(...args))
+}
+
+/** Starts a sentinel that reports `primary` with this epoch. */
+async function startSentinel(primary: Listening, epoch = 0): Promise<RedisServer> {
+  const sentinel = forTest(await RedisServer.sentinel('main', primary.port, undefined, DOWN_MS))
+  if (epoch > 0) await announce(sentinel, primary, epoch)
+  return sentinel
+}
+
+async function startEmptySentinel(): Promise<RedisServer> {
+  return forTest(await RedisServer.sentinel('other', await freePort(), undefined, DOWN_MS))
+}
+
+/** Sends the hello message with which another sentinel announces the result of a failover. */
+async function announce(sentinel: Listening, primary: Listening, epoch: number, password = ''): Promise<void> {
+  const hello = ['127.0.0.1', 1, 'f'.repeat(40), epoch, 'main', '127.0.0.1', primary.port, epoch]
+  const admin = new Redis(sentinel.port, { password })
+  await admin.publish('__sentinel__:hello', hello.join(','))
+  admin.disconnect()
+}
+
+/** Delays the replies of a sentinel, so that the others reply first. */
+async function delayed(sentinel: Listening): Promise<Proxy> {
+  const proxy = forTest(await Proxy.start(sentinel.port))
+  proxy.slow(10, 'down')
+  return proxy
+}
+
+/** Makes the server ignore the sentinels, which would demote it and close its connections. */
+async function refuseReconfiguration({ port }: Listening): Promise<void> {
+  await ask(port, 'ACL', 'SETUSER', 'default', '-replicaof', '-slaveof')
+}
+
+async function clientList({ port }: Listening, filter: string): Promise<string[]> {
+  const lines = String(await ask(port, 'CLIENT', 'LIST')).split('\n')
+  return lines.filter((line) => line.includes(filter))
+}
+
+let lockCount = 0
+
+/** Acquires a new lock, and returns whether `server` has it. A replica has its primary's locks. */
+async function isGrantedBy(server: Listening, locks: Locks): Promise<boolean> {
+  const name = `probe-${(lockCount += 1)}`
+  await locks.acquire(name, { wait: '20s' })
+  return (await ask(server.port, 'EXISTS', `holdfast:{lock:${name}}`)) === 1
+}
+
+test('after SENTINEL FAILOVER, holders and waiters move to the new primary', async () => {
+  const group = forTest(await SentinelGroup.start({ downMs: DOWN_MS }))
+  const old = await group.primary()
+  await refuseReconfiguration(old)
+  const addUser = (name: string): Promise<unknown> =>
+    Promise.all(group.servers.map(({ port }) => ask(port, 'ACL', 'SETUSER', name, 'on', 'nopass', '~*', '&*', '+@all')))
+  const pairs = []
+  for (const [index, [way, open]] of WAYS.entries()) {
+    const [holder, waiter] = [`app-holder-${index}`, `app-waiter-${index}`]
+    await Promise.all([addUser(holder), addUser(waiter)])
+    const holding = locksOn(open(group.addresses, holder), 1)
+    const lease = await holding.acquire(way)
+    await lease.renew()
+    const waiting = locksOn(open(group.addresses, waiter)).acquire(way)
+    waiting.catch(() => {})
+    await expect.poll(async () => String(await clientList(old, `user=${waiter}`)), { message: way }).toMatch(' sub=1')
+    pairs.push({ way, holder, holding, lease, waiting })
+  }
+
+  await group.switchOver()
+  const next = await group.primary()
+
+  await expect.poll(() => clientList(old, 'user=app-')).toEqual([])
+  for (const { way, holder, holding, lease, waiting } of pairs) {
+    // The test has made no call since the failover, so this is the holder's own renewal.
+    await expect
+      .poll(async () => String(await clientList(next, `user=${holder}`)), { message: way })
+      .toMatch('cmd=wait')
+    expect(await isGrantedBy(next, holding), way).toBe(true)
+    expect(await lease.release(), way).toBe('released')
+    expect((await waiting).fence, way).toBeGreaterThan(lease.fence)
+  }
+  expect(await ask(old.port, 'ROLE')).toContain('master')
+})
+
+test('without polling, the promotion alone moves a client, before +switch-master', async () => {
+  const old = await startServer('--repl-diskless-sync-delay', '0')
+  const next = await startServer('--replicaof', '127.0.0.1', String(old.port))
+  const stuck = await startServer('--replicaof', '127.0.0.1', String(old.port), '--replica-priority', '0')
+  await expect.poll(() => ask(old.port, 'INFO', 'replication')).toMatch(/(?:state=online.*){2}/s)
+  // The failover cannot end while this replica follows the old primary.
+  await refuseReconfiguration(stuck)
+  await refuseReconfiguration(old)
+  const sentinel = await startSentinel(old)
+  await ask(sentinel.port, 'SENTINEL', 'SET', 'main', 'failover-timeout', String(DOWN_MS))
+  const locks = locksOn(createClient([sentinel], { ...realRuntime, after: () => ({ cancel() {} }) }))
+  expect(await isGrantedBy(old, locks)).toBe(true)
+  await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(1)
+  await expect.poll(() => ask(sentinel.port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(2)
+
+  await expect.poll(() => ask(sentinel.port, 'SENTINEL', 'FAILOVER', 'main')).toBe('OK')
+
+  await expect.poll(() => isGrantedBy(old, locks)).toBe(false)
+  expect(await isGrantedBy(next, locks)).toBe(true)
+  expect(await ask(sentinel.port, 'SENTINEL', 'MASTER', 'main')).toContain('reconf_slaves')
+})
+
+test('a client that receives no events follows a failover by polling', async () => {
+  const [old, next] = [await startServer(), await startServer()]
+  await refuseReconfiguration(old)
+  const sentinel = await startSentinel(old)
+  await ask(sentinel.port, 'ACL', 'SETUSER', 'default', '-subscribe')
+  const clients = WAYS.map(([, open]) => locksOn(open([sentinel])))
+  for (const locks of clients) expect(await isGrantedBy(old, locks)).toBe(true)
+  await expect.poll(async () => String(await ask(sentinel.port, 'ACL', 'LOG'))).toMatch(/^count,10,/)
+
+  await announce(sentinel, next, 1)
+
+  for (const locks of clients) await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
+})
+
+describe('the right primary is found although the first sentinel', () => {
+  async function expectPrimary(primary: Listening, sentinels: readonly Listening[]): Promise<void> {
+    const results = WAYS.map(async ([way, open]) => [way, await isGrantedBy(primary, locksOn(open(sentinels)))])
+    expect(await Promise.all(results)).toEqual(WAYS.map(([way]) => [way, true]))
+  }
+
+  test('has lost its configuration', async () => {
+    const primary = await startServer()
+    await expectPrimary(primary, [await startEmptySentinel(), await delayed(await startSentinel(primary))])
+  })
+
+  test('names a dead address', async () => {
+    const primary = await startServer()
+    const [wrong, right] = [await startSentinel({ port: await freePort() }), await startSentinel(primary)]
+    await expect
+      .poll(async () => String(await ask(right.port, 'SENTINEL', 'MASTER', 'main')))
+      .toMatch('flags,master,link')
+    await expectPrimary(primary, [wrong, await delayed(right)])
+  })
+
+  test('has the highest epoch, but names a server that is down', async () => {
+    const primary = await startServer()
+    const leftover = await startSentinel({ port: await freePort() }, 3)
+    await ask(leftover.port, 'SENTINEL', 'SET', 'main', 'down-after-milliseconds', '100')
+    await expect.poll(async () => String(await ask(leftover.port, 'SENTINEL', 'MASTER', 'main'))).toMatch('s_down')
+    await expectPrimary(primary, [leftover, await startSentinel(primary), await startSentinel(primary)])
+  })
+
+  test('is stale, and the majority replies a second later', async () => {
+    const [old, next] = [await startServer(), await startServer()]
+    const majority = [await delayed(await startSentinel(next, 1)), await delayed(await startSentinel(next, 1))]
+    for (const proxy of majority) proxy.slow(400, 'down')
+    // Only the short timers run, so that a query timeout on a busy machine cannot change the outcome.
+    const runtime: Runtime = { ...realRuntime, after: (ms, fire) => realRuntime.after(ms < 1000 ? ms : DOWN_MS, fire) }
+    expect(await isGrantedBy(next, locksOn(createClient([await startSentinel(old), ...majority], runtime)))).toBe(true)
+  })
+
+  test('is unresponsive', async () => {
+    const primary = await startServer()
+    const hung = await startSentinel(primary)
+    hung.freeze()
+    await expectPrimary(primary, [hung, await startSentinel(primary)])
+  })
+
+  /** On a busy machine, the client may stop waiting for the right reply, and move on receiving it. */
+  async function expectEventualPrimary(primary: Listening, sentinels: readonly Listening[]): Promise<void> {
+    for (const [way, open] of WAYS) {
+      const locks = locksOn(open(sentinels))
+      await expect.poll(() => isGrantedBy(primary, locks), { message: way }).toBe(true)
+    }
+  }
+
+  test('and the second one still name the old primary, which accepts writes', async () => {
+    const old = await startServer('--repl-diskless-sync-delay', '0')
+    const next = await startServer('--replicaof', '127.0.0.1', String(old.port))
+    await expect.poll(() => ask(old.port, 'INFO', 'replication')).toMatch('state=online')
+    // Sentinels learn of a failover through this server's hello channel.
+    await ask(next.port, 'ACL', 'SETUSER', 'default', 'resetchannels', '&holdfast:*')
+    const stale = [await startSentinel(old, 1), await startSentinel(old, 1)]
+    for (const { port } of stale) await expect.poll(() => ask(port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(1)
+    await ask(next.port, 'REPLICAOF', 'NO', 'ONE')
+    await refuseReconfiguration(next)
+    await expectEventualPrimary(next, [...stale, await delayed(await startSentinel(next, 2))])
+  })
+
+  test('is a leftover with the highest epoch, whose retired primary is still up', async () => {
+    const [retired, primary] = [await startServer(), await startServer()]
+    const leftover = await startSentinel(retired, 3)
+    await expectEventualPrimary(primary, [leftover, await startSentinel(primary), await startSentinel(primary)])
+  })
+
+  test('names another live server with the same epoch, against the majority', async () => {
+    const [other, primary] = [await startServer(), await startServer()]
+    const majority = [await delayed(await startSentinel(primary)), await delayed(await startSentinel(primary))]
+    await expectEventualPrimary(primary, [await startSentinel(other), ...majority])
+  })
+})
+
+test('a stale sentinel does not lead a client back when the current one goes down', async () => {
+  const [old, next] = [await startServer(), await startServer()]
+  const [stale, current] = [await startSentinel(old), await startSentinel(next, 1)]
+  let skippedMs = 0
+  const runtime: Runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
+  const locks = locksOn(createClient([stale, current], runtime))
+  await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
+  await current.kill()
+  skippedMs = 3_600_000
+  await ask(next.port, 'CLIENT', 'KILL', 'TYPE', 'normal')
+  expect(await isGrantedBy(next, locks)).toBe(true)
+})
+
+describe.each(WAYS)('%s', (_, open) => {
+  test('a name that no sentinel knows is a permanent error', async () => {
+    const locks = locksOn(open([await startEmptySentinel(), await startEmptySentinel()]))
+    await expect(locks.acquire('a')).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: expect.stringMatching(/cannot find the primary main.*monitors no primary with this name/) as string,
+    })
+  })
+
+  test('the error is transient while another sentinel is down, and names that sentinel', async () => {
+    const port = await freePort()
+    const backend = forTest(new RedisBackend(open([await startEmptySentinel(), { port }])))
+    await expect(backend.execute([{ verb: 'look', name: 'a' }])[0]).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+      message: expect.stringContaining(`ECONNREFUSED 127.0.0.1:${port}`) as string,
+    })
+  })
+
+  // WAIT only covers the writes of its own socket.
+  test('a connection is one socket, which is never replaced and resends nothing', async () => {
+    const primary = await startServer()
+    const closing = new AbortController()
+    onTestFinished(() => closing.abort())
+    const lost = vi.fn<() => void>()
+    const connection = await open([await startSentinel(primary)]).open({ message() {}, lost }, closing.signal)
+    const ids = await Promise.all([1, 2, 3, 4].map(() => connection.everywhere('CLIENT', 'ID')))
+    expect(new Set(ids.flat()).size).toBe(1)
+    const inFlight = connection.everywhere('WAIT', '1', '0').catch(() => 'rejected')
+    await expect.poll(() => clientList(primary, 'cmd=wait')).toHaveLength(1)
+
+    await ask(primary.port, 'CLIENT', 'KILL', 'ID', String(ids[0]))
+
+    await expect.poll(() => lost).toHaveBeenCalled()
+    expect(await inFlight).toBe('rejected')
+    await expect(connection.everywhere('WAIT', '0', '0')).rejects.toThrow(/closed/)
+  })
+
+  test('the documented permissions suffice, and close() disconnects from the sentinels', async () => {
+    const primary = await startServer()
+    const sentinel = await startSentinel(primary)
+    // The permissions that the docs list, and CLIENT LIST for this test.
+    const queries = ['+ping', '+sentinel|master', '+sentinel|replicas', '+sentinel|get-master-addr-by-name']
+    const events = ['+subscribe', '&+promoted-slave', '&+switch-master']
+    await ask(
+      sentinel.port,
+      'ACL',
+      'SETUSER',
+      'default',
+      '-@all',
+      'resetchannels',
+      '+client|list',
+      ...queries,
+      ...events,
+    )
+    const locks = locksOn(open([sentinel]))
+    await locks.acquire('a')
+    await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(1)
+    await locks.close()
+    // The one that remains is the test's own.
+    await expect.poll(() => clientList(sentinel, 'id=')).toHaveLength(1)
+  })
+})
+
+test("the password, TLS options and address map of a user's client apply", async () => {
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-sentinel-'))
+  onTestFinished(() => rmSync(directory, { recursive: true }))
+  certify(directory)
+  const tlsAt = (port: number): string[] => [
+    ...['--tls-port', String(port), '--tls-auth-clients', 'no'],
+    ...['--tls-cert-file', join(directory, 'server.crt'), '--tls-key-file', join(directory, 'server.key')],
+  ]
+  const [oldTls, nextTls, sentinelTls] = [await freePort(), await freePort(), await freePort()]
+  const [old, next] = [await startServer(...tlsAt(oldTls)), await startServer(...tlsAt(nextTls))]
+  await refuseReconfiguration(old)
+  const sentinel = await startSentinel(old)
+  await sentinel.kill()
+  await sentinel.start(...tlsAt(sentinelTls))
+  await ask(sentinel.port, 'ACL', 'SETUSER', 'default', `>${PASSWORD}`)
+  const tls = { ca: readFileSync(join(directory, 'ca.crt')) }
+  const natMap = {
+    [`127.0.0.1:${old.port}`]: addressOf({ port: oldTls }),
+    [`127.0.0.1:${next.port}`]: addressOf({ port: nextTls }),
+  }
+  const options = {
+    ...ioRedisOptions([{ port: sentinelTls }]),
+    ...{ sentinelPassword: PASSWORD, sentinelTLS: tls, tls, enableTLSForSentinelMode: true },
+  }
+  const clients = [
+    new Redis({ ...options, natMap }),
+    new Redis5({ ...options, natMap: (address) => natMap[address] ?? null }),
+    nodeRedis.createSentinel({
+      name: 'main',
+      sentinelRootNodes: [addressOf({ port: sentinelTls })],
+      sentinelClientOptions: { password: PASSWORD, socket: { tls: true, ...tls } },
+      nodeClientOptions: { socket: { tls: true, ...tls } },
+      nodeAddressMap: natMap,
+    }),
+  ].map((client) => forTest(connect(client)))
+  for (const locks of clients) expect(await isGrantedBy(old, locks)).toBe(true)
+
+  await announce(sentinel, next, 1, PASSWORD)
+
+  for (const locks of clients) await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
+})
+
+test('the connections to the sentinels do not keep a program alive', async () => {
+  const primary = await startServer()
+  const [hung, sentinel] = [await startSentinel(primary), await startSentinel(primary)]
+  hung.freeze()
+  const program = `
+    import { connect } from 'holdfast'
+    import { createSentinel } from 'redis'
+    const sentinelRootNodes = ${JSON.stringify([hung, sentinel].map(addressOf))}
+    const targets = ['${urlOf([hung, sentinel])}', createSentinel({ name: 'main', sentinelRootNodes })]
+    await Promise.all(targets.map((target) => connect(target).run('a', { wait: '1m' }, () => {})))
+    process.stdin.resume()`
+  const child = spawn(process.execPath, ['--input-type=module', '-e', program], {
+    stdio: ['pipe', 'inherit', 'inherit'],
+  })
+  onTestFinished(() => void child.kill('SIGKILL'))
+  await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(2)
+  child.stdin.end()
+  expect(await once(child, 'exit')).toEqual([0, null])
+})

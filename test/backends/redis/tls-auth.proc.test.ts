@@ -1,0 +1,248 @@
+/** Different ways to connect: TLS, unix sockets, sentinels with a password. */
+import { execFile } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import type { AddressInfo } from 'node:net'
+import { connect as connectTo } from 'node:net'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { pipeline } from 'node:stream'
+import { createServer } from 'node:tls'
+import { promisify } from 'node:util'
+import { Redis } from 'ioredis'
+import * as nodeRedis from 'redis'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { clientAt } from '../../../src/backends/redis/driver.ts'
+import type { RedisLike } from '../../../src/backends/redis/index.ts'
+import { RedisBackend } from '../../../src/backends/redis/index.ts'
+import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
+import type { Locks } from '../../../src/index.ts'
+import { connect } from '../../helpers/connect.ts'
+import { certify } from '../../helpers/certificates.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { SentinelGroup, clusterOfOne } from '../../helpers/redis-groups.ts'
+import { freePort } from '../../helpers/free-port.ts'
+import { RedisServer } from '../../helpers/redis.ts'
+
+const directory = mkdtempSync(join(tmpdir(), 'holdfast-ways-'))
+const file = (name: string): string => join(directory, name)
+
+const { createClient, createSentinel } = nodeRedis
+
+let server: RedisServer
+let tlsPort: number
+beforeAll(async () => {
+  certify(directory)
+  ;[server, tlsPort] = await startWithTls('--unixsocket', file('redis.sock'))
+})
+afterAll(async () => {
+  await server.end()
+  rmSync(directory, { recursive: true, force: true })
+})
+
+async function startWithTls(...more: string[]): Promise<[server: RedisServer, tlsPort: number]> {
+  const port = await freePort()
+  return [await RedisServer.start(...tlsAt(port), ...more), port]
+}
+
+/** @param folder has the certificates */
+function tlsAt(port: number, folder = '.'): string[] {
+  const tls = ['--tls-port', String(port), '--tls-auth-clients', 'no', '--tls-ca-cert-file', file(`${folder}/ca.crt`)]
+  return [...tls, '--tls-cert-file', file(`${folder}/server.crt`), '--tls-key-file', file(`${folder}/server.key`)]
+}
+
+/** One caller holds, and the next one is notified by a message. */
+async function handOver(locks: Locks): Promise<void> {
+  const first = await locks.acquire('x')
+  const second = locks.acquire('x')
+  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+  expect(await first.release()).toBe('released')
+  expect(await (await second).release()).toBe('released')
+}
+
+function locksAt(target: string | RedisLike): Locks {
+  return forTest(connect(target))
+}
+
+/** Runs a program that trusts our certificate authority. Returns its output. */
+async function ran(program: string, folder = '.'): Promise<string> {
+  const env = { ...process.env, NODE_EXTRA_CA_CERTS: file(`${folder}/ca.crt`) }
+  const words = ['--input-type=module', '-e', `import { connect } from 'holdfast'; ${program}`]
+  const { stdout } = await promisify(execFile)(process.execPath, words, { timeout: 60_000, env })
+  return stdout.trim()
+}
+
+/** Returns `done` or the error. */
+function trusting(url: string, folder?: string): Promise<string> {
+  const program = `
+    const locks = connect('${url}')
+    try {
+      await locks.diagnose()
+      const first = await locks.acquire('z')
+      setTimeout(() => void first.release(), 100)
+      await (await locks.acquire('z')).release()
+      console.log('done')
+    } catch (error) {
+      console.log(error.code, error.message)
+    }
+    await locks.close()`
+  return ran(program, folder)
+}
+
+describe('TLS', () => {
+  test('at an address, with the authority in NODE_EXTRA_CA_CERTS', async () => {
+    expect(await trusting(`rediss://127.0.0.1:${tlsPort}`)).toBe('done')
+  })
+
+  test('a sentinel and its primary, both with TLS', async () => {
+    const sentinel = forTest(await RedisServer.sentinel('main', tlsPort))
+    await sentinel.kill()
+    const port = await freePort()
+    await sentinel.start(...tlsAt(port), '--tls-replication', 'yes')
+    expect(await trusting(`rediss+sentinel://127.0.0.1:${port}/main`)).toBe('done')
+  })
+
+  test('at an address with sslmode=require, any certificate will do', async () => {
+    await handOver(locksAt(`rediss://localhost:${tlsPort}?sslmode=require`))
+  })
+
+  test('a proxy that finds the server by its name hears that name', async () => {
+    const names = new Set<unknown>()
+    const [key, cert] = ['server.key', 'server.crt'].map((name) => readFileSync(file(name)))
+    const proxy = createServer({ key, cert }, (socket) => {
+      names.add(socket.servername)
+      pipeline(socket, connectTo(server.port, '127.0.0.1'), socket, () => {})
+    })
+    await once(proxy.listen(0, '127.0.0.1'), 'listening')
+    onTestFinished(() => void proxy.close())
+    await handOver(locksAt(`rediss://localhost:${(proxy.address() as AddressInfo).port}?sslmode=require`))
+    expect([...names]).toEqual(['localhost'])
+  })
+
+  test('a cluster has the name of its address, and its nodes have only numbers', async () => {
+    mkdirSync(file('named'))
+    certify(file('named'), 'DNS:localhost')
+    const port = await freePort()
+    forTest(await clusterOfOne({}, ...tlsAt(port, 'named'), '--tls-cluster', 'yes'))
+    expect(await trusting(`rediss+cluster://localhost:${port}`, 'named')).toBe('done')
+    expect(await trusting(`rediss+cluster://127.0.0.1:${port}`, 'named')).toMatch(/^MISCONFIGURED .*certificate/)
+  })
+
+  test.for([
+    ['', 'url'],
+    [', through node-redis', `(await import('redis')).createClient({ url })`],
+  ])('a program that ends gives its locks back%s', async ([, target]) => {
+    await ran(`
+      const url = 'rediss://127.0.0.1:${tlsPort}'
+      const locks = connect(${target}, { ttl: '5m', wait: '60s' })
+      await Promise.all(Array.from({ length: 1000 }, (_, n) => locks.acquire('ended ' + n)))`)
+    const locks = locksAt(`redis://127.0.0.1:${server.port}`)
+    await expect.poll(async () => (await Array.fromAsync(locks.list('ended'))).length).toBe(0)
+  })
+
+  test('an unknown authority is an error that says so', async () => {
+    const refused = locksAt(`rediss://127.0.0.1:${tlsPort}`).acquire('x')
+    await expect(refused).rejects.toMatchObject({
+      code: 'MISCONFIGURED',
+      message: expect.stringContaining('NODE_EXTRA_CA_CERTS'),
+    })
+  })
+
+  test('a certificate for another name is an error that says so', async () => {
+    expect(await trusting(`rediss://localhost:${tlsPort}`)).toMatch(
+      /^MISCONFIGURED redis: the server's certificate is for another host; .*localhost/,
+    )
+  })
+
+  test('a certificate that has expired is an error that says so', async () => {
+    mkdirSync(file('old'))
+    certify(file('old'), undefined, -1)
+    const port = await freePort()
+    forTest(await RedisServer.start(...tlsAt(port, 'old')))
+    const text = /^MISCONFIGURED redis: the server's certificate has expired/
+    expect(await trusting(`rediss://127.0.0.1:${port}`, 'old')).toMatch(text)
+  })
+
+  test('no TLS where there should be: the server ends the connection', async () => {
+    const refused = locksAt(`redis://127.0.0.1:${tlsPort}`).acquire('x')
+    await expect(refused).rejects.toMatchObject({ code: 'UNREACHABLE' })
+  })
+
+  test('TLS where there is none: the server waits for more, and the request timeout ends that', async () => {
+    const locks = forTest(connect(`rediss://127.0.0.1:${server.port}`, { requestTimeoutMs: 1000 }))
+    await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'UNREACHABLE' })
+  })
+
+  test('through a client that knows the authority', async () => {
+    const ca = readFileSync(file('ca.crt'))
+    const ioRedis = new Redis(tlsPort, '127.0.0.1', { tls: { ca } })
+    const other = createClient({ socket: { host: '127.0.0.1', port: tlsPort, tls: true, ca } })
+    onTestFinished(() => {
+      ioRedis.disconnect()
+      other.destroy()
+    })
+    await other.connect()
+    for (const client of [ioRedis, other]) await handOver(locksAt(client))
+  })
+})
+
+test('a client whose password is a function, as for tokens of a cloud: our own connection uses it, too', async () => {
+  const secured = forTest(await RedisServer.start('--requirepass', 'secret'))
+  const credentials = async (): Promise<object> => ({ username: 'default', password: 'secret' })
+  const credentialsProvider = { type: 'async-credentials-provider', credentials } as const
+  const client = createClient({ socket: { port: secured.port }, credentialsProvider })
+  onTestFinished(() => client.destroy())
+  await client.connect()
+  await handOver(locksAt(client))
+})
+
+test('a unix socket, and a database of its own', async () => {
+  const locks = locksAt(`redis+unix://${file('redis.sock')}?db=3`)
+  await handOver(locks)
+  const lease = await locks.acquire('here')
+  const admin = new Redis(server.port, { db: 3 })
+  onTestFinished(() => admin.disconnect())
+  expect(await admin.exists('holdfast:{lock:here}')).toBe(1)
+  expect(await lease.release()).toBe('released')
+  await admin.select(0)
+  expect(await admin.exists('holdfast:{lock:here}')).toBe(0)
+})
+
+test('a unix socket that is not there is an error that names it', async () => {
+  const refused = locksAt(`redis+unix://${file('none.sock')}`).acquire('x')
+  await expect(refused).rejects.toMatchObject({ code: 'UNREACHABLE', message: expect.stringContaining('none.sock') })
+})
+
+test('sentinels, and servers that want a password', async () => {
+  const group = forTest(await SentinelGroup.start({ password: 'p@ss' }))
+  await expect(locksAt(group.url).acquire('x')).rejects.toMatchObject({ code: 'DENIED' })
+  await handOver(locksAt(group.url.replace('://', '://:p%40ss@')))
+  await handOver(locksAt(`${group.url.replace('://', '://:p%40ss@')}?replicas=2`))
+  const { addresses, master } = parseRedisUrl(group.url)
+  const client = createSentinel({
+    name: master!,
+    sentinelRootNodes: [...addresses],
+    nodeClientOptions: { password: 'p@ss' },
+  })
+  client.on('error', () => {})
+  await client.connect()
+  onTestFinished(() => client.destroy())
+  const locks = locksAt(client)
+  await handOver(locks)
+  expect((await locks.diagnose()).find(({ subject }) => subject === 'version')).toBeDefined()
+})
+
+test('node-redis, where the project has no ioredis: every kind of address', async () => {
+  const [group, cluster] = await Promise.all([SentinelGroup.start({ password: 'p@ss' }), clusterOfOne()])
+  const urls = [
+    `redis://127.0.0.1:${server.port}/3`,
+    `redis+unix://${file('redis.sock')}?db=3`,
+    `rediss://localhost:${tlsPort}?sslmode=require`,
+    forTest(group).url.replace('://', '://:p%40ss@'),
+    forTest(cluster).url,
+  ]
+  for (const url of urls) {
+    const client = clientAt(parseRedisUrl(url), async () => ({ redis: nodeRedis }))
+    await handOver(forTest(connect(new RedisBackend(client))))
+  }
+})

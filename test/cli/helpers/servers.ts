@@ -1,0 +1,55 @@
+/** Every kind of server, for tests that run on each. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir, userInfo } from 'node:os'
+import { join } from 'node:path'
+import pg from 'pg'
+import { DatabaseServer, MONGODB, MARIADB, SYNCED_POSTGRES } from '../../helpers/database.ts'
+import { startMariadb } from '../../helpers/mariadb.ts'
+import { Etcd } from '../../helpers/etcd.ts'
+import { RedisServer } from '../../helpers/redis.ts'
+
+/** The backend behind a URL. */
+export interface Coordinator {
+  readonly url: string
+  end(): unknown
+}
+
+function fileStore(): Promise<Coordinator> {
+  const dir = mkdtempSync(join(tmpdir(), 'holdfast-look-'))
+  return Promise.resolve({ url: `file:${dir}`, end: () => rmSync(dir, { recursive: true, force: true }) })
+}
+
+async function etcdServer(): Promise<Coordinator> {
+  const etcd = await Etcd.start()
+  return { url: `etcd://127.0.0.1:${etcd.members[0]!.port}`, end: () => etcd.end() }
+}
+
+async function postgresServer(): Promise<Coordinator> {
+  const server = await DatabaseServer.start(SYNCED_POSTGRES)
+  const admin = new pg.Client({ connectionString: `postgres://test@127.0.0.1:${server.port}/postgres` })
+  await admin.connect()
+  // The address names no user, so PostgreSQL takes the user who runs the tests.
+  await admin.query(`CREATE ROLE "${userInfo().username}" SUPERUSER LOGIN`)
+  await admin.end()
+  return { url: `postgres://127.0.0.1:${server.port}/postgres`, end: () => server.end() }
+}
+
+async function mariadbServer(): Promise<Coordinator> {
+  const { server, url } = await startMariadb()
+  return { url, end: () => server.end() }
+}
+
+async function mongoServer(): Promise<Coordinator> {
+  const server = await DatabaseServer.start(MONGODB)
+  return { url: `mongodb://127.0.0.1:${server.port}/shop`, end: () => server.end() }
+}
+
+/** Every kind of server that the tests of the command line use. */
+export const COORDINATORS: readonly (readonly [string, () => Promise<Coordinator>])[] = [
+  ['file', fileStore],
+  ['redis', () => RedisServer.start()],
+  ['etcd', etcdServer],
+  ...(DatabaseServer.missing(SYNCED_POSTGRES) ? [] : [['postgres', postgresServer] as const]),
+  ...(DatabaseServer.missing(MARIADB) ? [] : [['mysql', mariadbServer] as const]),
+  ...(DatabaseServer.missing(MONGODB) ? [] : [['mongodb', mongoServer] as const]),
+]

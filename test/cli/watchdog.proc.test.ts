@@ -1,0 +1,217 @@
+/** The promise under test: whatever happens to the `holdfast` process, its command is gone before anyone else can hold the lock. */
+import { spawn } from 'node:child_process'
+import { readFileSync, writeFileSync } from 'node:fs'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { MATRIX } from '../helpers/effort.ts'
+import type { Command } from './helpers/holdfast.ts'
+import { BIN, Place, guardianOf, runs, until } from './helpers/holdfast.ts'
+
+/** How often each kill is repeated: `HOLDFAST_TRIALS=100 npx vitest run test/cli/watchdog`. */
+const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (MATRIX ? 3 : 1))
+
+/** Trees of processes. `note` writes down a pid. Each tree creates the file `up` when all of it runs. */
+const TREES = {
+  'a grandchild behind sh': 'sleep 1000 & note $!; touch $DIR/up; sleep 1000',
+  'a daemon in its own session': 'setsid sh -c "sleep 1000 & touch $DIR/up; sleep 1000" & note $!; sleep 1000',
+  'an orphan in its own session, without its environment':
+    '(env -i PATH=$PATH setsid sh -c "touch $DIR/up; sleep 1000" & note $!); sleep 1000',
+  'one that ignores TERM': 'trap "" TERM HUP INT; sh -c "sleep 1000" & note $!; touch $DIR/up; sleep 1000; sleep 1000',
+  'one that starts others without end': 'touch $DIR/up; while :; do sleep 0.01 & sleep 0.001; done',
+}
+
+/** The next command. It prints the processes of the tree that still run: those that were noted, and those with a mark in their environment. */
+const LOOK = `
+while read -r pid; do
+  { read -r a b state c < /proc/$pid/stat; } 2> /dev/null && [ "$state" != Z ] && echo $pid $state
+done < $DIR/pids
+grep -lsz "^HOLDFAST_TEST_TREE=$DIR$" /proc/[0-9]*/environ; exit 0`
+
+/** Starts a tree under the lock `x`. @param killSelf kills its wrapper at about the time when it starts its command: see kill-self.mjs */
+function plant(place: Place, tree: string, options: readonly string[] = [], killSelf?: string): Command {
+  const line = `note() { echo $1 >> $DIR/pids; }; note $$; ${tree}`
+  const node = killSelf === undefined ? [] : ['--import', new URL('kill-self.mjs', import.meta.url).href]
+  const env = { HOLDFAST_TEST_TREE: place.dir, ...(killSelf === undefined ? {} : { KILL_SELF: killSelf }) }
+  writeFileSync(place.path('pids'), '')
+  return place.start(['run', 'x', '--url', place.url, ...options, '--', 'sh', '-c', line], { node, env })
+}
+
+describe('a wrapper that is killed -9', () => {
+  test.each(Object.entries(TREES))('%s: all of it is gone before the next one starts', async (_, tree) => {
+    for (let each = 0; each < trials; each += 1) {
+      const place = new Place()
+      const first = plant(place, tree)
+      await place.has('up')
+      const next = await place.waits('x', LOOK)
+      first.kill('SIGKILL')
+      expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
+    }
+  })
+
+  test('at any moment from its start on, and before, in and after the start of its command', async () => {
+    const moments = ['before', 'after', 0, 300, 600, 1000, 2000, 4000].flatMap((when) =>
+      Array(trials).fill(String(when)),
+    )
+    for (const [at, when] of (moments as string[]).entries()) {
+      for (const killSelf of [undefined, when]) {
+        const place = new Place()
+        const first = plant(place, TREES['a daemon in its own session'], [], killSelf)
+        if (killSelf === undefined) {
+          await sleep(30 + 25 * (at % 12))
+          first.kill('SIGKILL')
+        }
+        expect(await first.ended).toMatchObject({ signal: 'SIGKILL' })
+        expect(await place.sh('x', LOOK).ended).toMatchObject({ code: 0, stdout: '' })
+      }
+    }
+  })
+
+  test('a run inside of a run ends with the outer one, and its own lock is free only then', async () => {
+    const place = new Place()
+    const inner = `'${process.execPath}' '${BIN}' run inner --url ${place.url} -- sh -c`
+    const outer = plant(place, `${inner} 'setsid sleep 1000 & echo $! >> $DIR/pids; touch $DIR/up; wait'`)
+    await place.has('up')
+    const next = await place.waits('inner', LOOK)
+    outer.kill('SIGKILL')
+    expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
+  })
+})
+
+test('a wrapper that is killed -9 together with its guardian: the next one waits for the command', async () => {
+  const place = new Place()
+  const first = await place.holds('x')
+  const command = Number(place.read('pid'))
+  const next = await place.waits('x', LOOK)
+  // A running wrapper could replace its guardian between the two kills.
+  first.kill('SIGSTOP')
+  for (const pid of [guardianOf(first.pid)!, first.pid]) process.kill(pid, 'SIGKILL')
+  await first.gone
+  expect(await place.sh('x', 'true', '-n').ended).toMatchObject({ code: 75 })
+  expect(runs(command)).toBe(true)
+  place.go()
+  expect(await next.ended).toMatchObject({ code: 0 })
+})
+
+describe('a wrapper that is stopped', () => {
+  test('past its ttl: the command is dead before the next one starts, and it ends with 79 when it goes on', async () => {
+    const place = new Place()
+    const holder = plant(place, TREES['one that ignores TERM'], ['--ttl', '10'])
+    await place.has('up')
+    const next = await place.waits('x', LOOK)
+    holder.kill('SIGSTOP')
+    // The wrapper lives, and has the mark, too.
+    expect((await next.ended).stdout).toBe(`/proc/${holder.pid}/environ\n`)
+    holder.kill('SIGCONT')
+    expect(await holder.ended).toMatchObject({
+      code: 79,
+      stderr: expect.stringContaining('the lease on "x" ended') as string,
+    })
+  })
+
+  test('a command that heeds TERM has the time to end by itself, and who reads its output reads on', async () => {
+    const place = new Place()
+    const line = `trap 'echo asked; exit 0' TERM; echo $PPID > $DIR/pid; touch $DIR/up; while :; do sleep 0.02; done`
+    writeFileSync(place.path('line'), line)
+    const run = `exec '${process.execPath}' '${BIN}' run x --url ${place.url} --ttl 15 -- sh $DIR/line`
+    const shell = `${run} > >(cat > $DIR/log; touch $DIR/read) 2>&1`
+    const holder = spawn('bash', ['-c', shell], { env: { ...process.env, DIR: place.dir }, stdio: 'ignore' })
+    onTestFinished(() => void holder.kill('SIGKILL'))
+    const ended = new Promise((done) => holder.once('exit', done))
+    await place.has('up')
+    holder.kill('SIGSTOP')
+    await until(() => place.read('log').includes('asked'), 'the end of the command')
+    holder.kill('SIGCONT')
+    // The command exited with 0, but it may have left work undone.
+    expect(await ended).toBe(79)
+    await place.has('read')
+    // The shell may write that its `sleep` was terminated, too.
+    expect(place.read('log')).toMatch(/^asked\n(.*\n)*.*the lease on "x"/m)
+  })
+
+  test('and a machine that stands still past its ttl: its guardian has its turn before the next one starts', async () => {
+    const place = new Place()
+    const holder = plant(place, TREES['one that ignores TERM'], ['--ttl', '10'])
+    await place.has('up')
+    const next = await place.waits('x', LOOK, '-v')
+    const guardian = guardianOf(holder.pid)!
+    holder.kill('SIGSTOP')
+    next.kill('SIGSTOP')
+    process.kill(guardian, 'SIGSTOP')
+    await sleep(11_000)
+    next.kill('SIGCONT')
+    // On a busy machine the processes may continue at different times. This delay does the same.
+    await sleep(300)
+    process.kill(guardian, 'SIGCONT')
+    const { stdout, stderr } = await next.ended
+    expect(stderr).toContain('the machine stood still')
+    expect(stdout).toBe(`/proc/${holder.pid}/environ\n`)
+  })
+})
+
+test('a lease that is not renewed: the command is asked to end, in time and once, then killed, and the code is 79', async () => {
+  const place = new Place()
+  const line = `trap 'echo asked >> $DIR/log' TERM USR1; touch $DIR/up; while :; do sleep 0.02; done`
+  const words = ['run', '--url', place.url, 'x', '--ttl', '16', '--signal', 'USR1']
+  const node = ['--import', new URL('break-store.mjs', import.meta.url).href]
+  const holder = place.start([...words, '--', 'sh', '-c', line], { node })
+  await place.has('up')
+  writeFileSync(place.path('broken'), '')
+  const { code, stderr } = await holder.ended
+  expect(place.read('log')).toBe('asked\n')
+  expect(stderr).toMatch(
+    /"x" was not renewed in time \(.+\), and its lease ends in [\d.]+ m?s; the command is asked to end \(SIGUSR1\)/,
+  )
+  expect(code).toBe(79)
+})
+
+test('a date that is corrected by an hour, or a sleep of the machine, ends no command that holds in a file: store', async () => {
+  const place = new Place()
+  // Only the wall clock shows either of them. The guardian starts without this hook, so it reads the real clock.
+  const leap = `data:text/javascript,import fs from 'node:fs'; const now = Date.now; Date.now = () => now() + 3600000 * fs.existsSync('${place.dir}/up')`
+  const line = 'touch $DIR/up; sleep 2.5; exit 5'
+  const words = ['run', '--url', place.url, 'x', '--', 'sh', '-c', line]
+  expect(await place.start(words, { node: ['--import', leap] }).ended).toMatchObject({ code: 5, stderr: '' })
+})
+
+describe('a guardian', () => {
+  test('that is killed is replaced, and the new one does its work', async () => {
+    const place = new Place()
+    const holder = plant(place, TREES['a grandchild behind sh'], ['-v'])
+    await place.has('up')
+    const guardian = guardianOf(holder.pid)!
+    process.kill(guardian, 'SIGKILL')
+    await until(() => ![undefined, guardian].includes(guardianOf(holder.pid)), 'another guardian')
+    expect(holder.stderr).toMatch(/the guardian ended \(SIGKILL\); another takes its place/)
+    const next = await place.waits('x', LOOK)
+    holder.kill('SIGKILL')
+    expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
+  })
+
+  test('that stood still past the ttl ends nothing, nor does it heed a service manager; it goes with its wrapper', async () => {
+    const place = new Place()
+    const holder = await place.holds('x', '--ttl', '8', '-v')
+    const guardian = guardianOf(holder.pid)!
+    // The guardian shows its code until it runs.
+    await until(() => !readFileSync(`/proc/${guardian}/cmdline`, 'latin1').includes('-e'), 'the guardian')
+    await sleep(500)
+    process.kill(guardian, 'SIGSTOP')
+    await sleep(9000)
+    for (const signal of ['SIGTERM', 'SIGHUP', 'SIGCONT'] as const) process.kill(guardian, signal)
+    await sleep(500)
+    expect(guardianOf(holder.pid)).toBe(guardian)
+    place.go()
+    expect(await holder.ended).toMatchObject({ code: 0 })
+    await until(() => !runs(guardian), 'the end of the guardian')
+  })
+})
+
+test('what escapes, as docs/cli/run.md says: one that lost its parent, left its session and closed its descriptors', async () => {
+  const place = new Place()
+  const free = `(setsid bash -c 'exec 15<&- 16<&-; echo $$ > $DIR/free; exec sleep 60' &)`
+  const holder = plant(place, `${free}; while [ ! -s $DIR/free ]; do sleep 0.02; done; touch $DIR/up; sleep 1000`)
+  await place.has('up')
+  const pid = place.read('free').trim()
+  onTestFinished(() => void process.kill(Number(pid), 'SIGKILL'))
+  holder.kill('SIGKILL')
+  expect((await place.sh('x', LOOK).ended).stdout).toBe(`/proc/${pid}/environ\n`)
+})

@@ -1,0 +1,221 @@
+/**
+ * Each way to install, build and test the package: in an empty folder outside of the clone, with only what the pages tell people to install.
+ * The quickest two are part of `npm run test:all`, and `npm run test:matrix installed` runs all of them.
+ */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { createInterface } from 'node:readline'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { COORDINATORS } from '../cli/helpers/servers.ts'
+import type { Coordinator } from '../cli/helpers/servers.ts'
+import { RECIPE_SERVER, blocksOf } from '../docs/pages.ts'
+import { MATRIX } from '../helpers/effort.ts'
+import { freePort } from '../helpers/free-port.ts'
+import { pack } from '../helpers/package.ts'
+
+const place = mkdtempSync(join(tmpdir(), 'holdfast-installed-'))
+const servers = new Map<string, Coordinator>()
+let packed: string
+
+beforeAll(async () => {
+  packed = join(place, pack(place).filename)
+  for (const [name, start] of COORDINATORS)
+    if (/redis|postgres|mysql|mongodb/.test(name)) servers.set(name, await start())
+})
+afterAll(async () => {
+  for (const each of servers.values()) await each.end()
+  rmSync(place, { recursive: true, force: true })
+})
+
+/** Returns the output of a command that must end with 0. */
+async function run(cwd: string, env: object, ...[file, ...words]: readonly string[]): Promise<string> {
+  // `npm` and `npx` tell their children the settings of the clone, and Next builds something else if it believes to be in a test.
+  const outer = Object.entries(process.env).filter(([name]) => !/^(?:npm_|NODE_ENV$|VITEST)/i.test(name))
+  const own = { ...Object.fromEntries(outer), CI: '1', NEXT_TELEMETRY_DISABLED: '1', ...env }
+  const child = spawn(file!, words, { cwd, env: own, stdio: ['ignore', 'pipe', 'pipe'] })
+  onTestFinished(() => void child.kill())
+  let said = ''
+  for (const output of [child.stdout, child.stderr]) output.on('data', (text: Buffer) => (said += String(text)))
+  const [code] = (await once(child, 'close')) as [number | null]
+  expect(code, said.slice(-4000)).toBe(0)
+  return said
+}
+
+const npm = (cwd: string, ...words: readonly string[]): Promise<string> =>
+  run(cwd, {}, 'npm', 'install', '--prefer-offline', '--no-audit', '--no-fund', ...words)
+
+/** A project that has holdfast and these packages. `command` runs one of their commands in its folder. */
+async function project(
+  packages: string,
+  files: Readonly<Record<string, string>>,
+): Promise<{ home: string; command(line: string, env?: object): Promise<string> }> {
+  const home = mkdtempSync(join(place, 'project-'))
+  onTestFinished(() => rmSync(home, { recursive: true, force: true }))
+  for (const [name, text] of Object.entries({ 'package.json': '{ "private": true }', ...files })) {
+    mkdirSync(dirname(join(home, name)), { recursive: true })
+    writeFileSync(join(home, name), text)
+  }
+  await npm(home, packed, ...packages.split(' '))
+  const PATH = `${home}/node_modules/.bin:${process.env['PATH']}`
+  return { home, command: (line, env) => run(home, { PATH, ...env }, ...line.split(' ')) }
+}
+
+const urlOf = (name: string): string => servers.get(name)!.url
+const has = (kind: string): boolean => COORDINATORS.some(([name]) => name === kind)
+
+/** Somebody waits until the first one has released. */
+const PROGRAM = `
+const main = async (url) => {
+  const locks = connect(url)
+  const first = await locks.acquire('a')
+  const second = locks.acquire('a')
+  while ((await locks.inspect('a')).waiters.length === 0);
+  await first.release()
+  await (await second).release()
+  await locks.close()
+  return 'it ran'
+}`
+const IMPORTS = `import { connect } from 'holdfast'${PROGRAM}`
+const REQUIRES = `const { connect } = require('holdfast')${PROGRAM}`
+
+test('esbuild: a program with Redis needs no other client', async () => {
+  const code = `${IMPORTS}\nmain(process.argv[2]).then(console.log)`
+  const { command } = await project('ioredis esbuild@0.28', { 'main.mjs': code })
+  await command('esbuild main.mjs --bundle --platform=node --outfile=alone/main.js --log-level=error')
+  expect(await command(`node alone/main.js ${urlOf('redis')}`)).toBe('it ran\n')
+})
+
+test.runIf(has('mysql'))('npm install -g: the command finds a client that is installed in the same way', async () => {
+  const home = mkdtempSync(join(place, 'global-'))
+  await npm(home, '-g', '--prefix', home, packed, 'mysql2')
+  expect(existsSync(join(home, 'share/man/man1/holdfast.1'))).toBe(true)
+  const words = ['run', 'migrate', '--', 'echo', 'migrated']
+  expect(await run(tmpdir(), { HOLDFAST_URL: urlOf('mysql') }, join(home, 'bin/holdfast'), ...words)).toBe('migrated\n')
+})
+
+test.each([
+  ['redis', 'require("redis").createClient(url)'],
+  ['mongodb', 'new (require("mongodb").MongoClient)(url)'],
+])('version 3 of the package %s: the error says which one works, for a URL and for a client', async (name, client) => {
+  if (!has(name)) return
+  const program = `
+    const { connect } = require('holdfast')
+    const url = process.argv[2]
+    const said = ({ code, message }) => console.log(code, message)
+    const main = async () => {
+      for (const target of [url, ${client}]) await connect(target).tryAcquire('a').catch(said)
+      process.exit()
+    }
+    main()`
+  const { command } = await project(`${name}@3`, { 'a.js': program })
+  const line = `MISCONFIGURED ${name}: .* version 4 or later.*\n`
+  expect(await command(`node a.js ${urlOf(name)}`)).toMatch(new RegExp(`^${line}${line}$`))
+})
+
+// Each test installs hundreds of packages.
+describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () => {
+  test.each(['--turbopack', '--webpack'])('next build %s, with the route of docs/frameworks.md', async (bundler) => {
+    const route = blocksOf('docs/frameworks.md').find(({ code }) => code.includes('export async function POST'))!
+    const { home, command } = await project(
+      'ioredis next@16 react@19 react-dom@19 typescript@5 @types/react@19 @types/node@24',
+      {
+        'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
+        'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, urlOf('redis')),
+        'app/orders/[id]/pay/pay.js': `export const pay = (_id) => 'paid'`,
+      },
+    )
+    await command(`next build ${bundler}`)
+    const port = await freePort()
+    const words = [`${home}/node_modules/next/dist/bin/next`, 'start', '-H', '127.0.0.1', '-p', String(port)]
+    const server = spawn(process.execPath, words, { cwd: home, stdio: ['ignore', 'pipe', 'inherit'] })
+    onTestFinished(() => void server.kill())
+    for await (const line of createInterface({ input: server.stdout })) if (line.includes('Ready')) break
+    const answer = await fetch(`http://127.0.0.1:${port}/orders/7/pay`, { method: 'POST' })
+    expect(await answer.text()).toBe('"paid"')
+  })
+
+  test.each([
+    ['11', 'typescript@5'],
+    ['12', 'typescript@6 webpack webpack-node-externals tsconfig-paths-webpack-plugin fork-ts-checker-webpack-plugin'],
+  ])('NestJS %s with webpack, into one file', async (version, tools) => {
+    const nest = ['common', 'core', 'platform-express', 'cli'].map((name) => `@nestjs/${name}@${version}`).join(' ')
+    const { command } = await project(`ioredis ${nest} ts-loader@9 @types/node@24 reflect-metadata rxjs ${tools}`, {
+      'nest-cli.json': JSON.stringify({ sourceRoot: 'src', compilerOptions: { webpack: true } }),
+      'tsconfig.json': JSON.stringify({
+        compilerOptions: {
+          ...{ module: 'nodenext', target: 'es2023', types: ['node'], rootDir: 'src', outDir: 'dist' },
+          ...{ strict: true, skipLibCheck: true },
+          ...{ experimentalDecorators: true, emitDecoratorMetadata: true },
+        },
+      }),
+      // Nest itself has packages that may be missing, and its documents say how to leave them out.
+      'webpack.config.js': `module.exports = (options, { IgnorePlugin }) => {
+        const checkResource = (name) => /^(@nestjs\\/(microservices|websockets)|class-)/.test(name)
+        return { ...options, externals: [], plugins: [...options.plugins, new IgnorePlugin({ checkResource })] }
+      }`,
+      'src/main.ts': `import 'reflect-metadata'
+        import { Injectable, Module } from '@nestjs/common'
+        import { NestFactory } from '@nestjs/core'
+        import { Locks, connect } from 'holdfast'
+        @Injectable()
+        class Reports {
+          constructor(private readonly locks: Locks) {}
+          make(): Promise<string> { return this.locks.run('report', async () => 'it ran') }
+        }
+        @Module({ providers: [Reports, { provide: Locks, useFactory: () => connect(process.argv[2]!) }] })
+        class AppModule {}
+        const main = async () => {
+          const app = await NestFactory.createApplicationContext(AppModule, { logger: false })
+          console.log(await app.get(Reports).make())
+          process.exit()
+        }
+        void main()`,
+    })
+    await command('nest build')
+    expect(await command(`node dist/main.js ${urlOf('redis')}`)).toBe('it ran\n')
+  })
+
+  test("Yarn with Plug'n'Play: the error names the missing client, and its advice helps", async () => {
+    const program = `${REQUIRES}\nmain(process.argv[2]).catch(({ message }) => message).then(console.log)`
+    const files = { 'yarn/package.json': '{}', 'yarn/yarn.lock': '', 'yarn/a.js': program }
+    const { command } = await project('@yarnpkg/cli-dist@4', files)
+    await command(`yarn --cwd yarn add holdfast@file:${packed}`)
+    const said = await command(`yarn --cwd yarn node a.js ${urlOf('redis')}`)
+    const [, advice] = /: (yarn add \w+)\./.exec(said) ?? []
+    expect(advice, said).toBeDefined()
+    await command(advice!.replace('yarn', 'yarn --cwd yarn'))
+    expect(await command(`yarn --cwd yarn node a.js ${urlOf('redis')}`)).toBe('it ran\n')
+  })
+
+  const spec = `test.each(process.env.URLS.split(' '))('%s', async (url) => expect(await main(url)).toBe('it ran'))`
+  test.each([
+    // Newer versions of mongodb cannot connect in Jest, also without holdfast.
+    ['jest', 'mongodb@7.2', { 'a.test.js': `${REQUIRES}\n${spec}` }],
+    ['vitest run', 'mongodb', { 'a.test.js': `import { expect, test } from 'vitest'\n${IMPORTS}\n${spec}` }],
+  ])('%s, with a test on each server', async (line, mongodb, files) => {
+    const { command } = await project(`ioredis pg mysql2 ${mongodb} ${line.split(' ', 1).join()}`, files)
+    await command(line, { URLS: [...servers.values()].map(({ url }) => url).join(' ') })
+  })
+
+  // The newest version, the last one of 2025, and the oldest that works.
+  test.each([
+    ['redis', 'ioredis', 'latest', '5.8.2', '3.2.2'],
+    ['redis', 'redis', 'latest', '5.10.0', '4.0.0'],
+    ['postgres', 'pg', 'latest', '8.16.3', '8.0.3'],
+    ['postgres', 'postgres', 'latest', '3.4.7', '3.0.0'],
+    ['mysql', 'mysql2', 'latest', '3.16.0', '2.3.3'],
+    // Old versions of Mongoose bring those between.
+    ['mongodb', 'mongodb', 'latest', '7.0.0', '6.0.0', '5.9.2', '4.0.0'],
+  ])('%s: each version of %s', async (server, name, ...versions) => {
+    if (!has(server)) return
+    for (const version of versions) {
+      const { command } = await project(`${name}@${version}`, {
+        'a.mjs': `${IMPORTS}\nmain(process.argv[2]).then(console.log)`,
+      })
+      expect(await command(`node a.mjs ${urlOf(server)}`), version).toBe('it ran\n')
+    }
+  })
+})

@@ -1,0 +1,224 @@
+/**
+ * Loads the package as users do: with compilers, test runners and bundlers. `npm run test:matrix loaders` installs them. Without them,
+ * these tests are skipped. test/compatibility/installed.proc.test.ts installs the package from nothing.
+ */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { basename, dirname, join, resolve } from 'node:path'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import type { Coordinator } from '../cli/helpers/servers.ts'
+import { COORDINATORS } from '../cli/helpers/servers.ts'
+import { install, pack } from '../helpers/package.ts'
+
+const TOOLS = resolve('tools/loaders/node_modules')
+
+/** Takes a lock on each kind of server. */
+const PROGRAM = `
+export async function main(directory) {
+  const said = [await connect('file:' + directory).run('a', async (lease) => typeof lease.fence)]
+  for (const url of String(process.env.HOLDFAST_URLS).split(' ')) {
+    const locks = connect(url === 'memory:' ? memory() : url)
+    said.push(await locks.run('a', async (lease) => typeof lease.fence))
+    await locks.close()
+  }
+  return said.join()
+}`
+const IMPORTS = `import { connect } from 'holdfast'\nimport { memory } from 'holdfast/testing'\n`
+const REQUIRES = `const { connect } = require('holdfast')\nconst { memory } = require('holdfast/testing')\n`
+/** The expected output: one word for the store, `memory:`, and each other server. */
+const RIGHT = Array<string>(COORDINATORS.length + 2)
+  .fill('bigint')
+  .join()
+
+const TYPED = `${IMPORTS}
+export async function main(): Promise<bigint> {
+  const locks = connect(memory(), { ttl: '30s' })
+  // @ts-expect-error: a number is no name
+  await locks.tryAcquire(1)
+  return locks.run('a', async (lease) => lease.fence)
+}
+`
+
+/** What the project has, apart from the package: the tools that its files import, and one client for each server. */
+const TOOLS_OF_PROJECT = ['@jest', '@rspack', '@types', 'esbuild', 'jest', 'ts-jest', 'typescript', 'vite']
+const CLIENTS = ['ioredis', 'mongodb', 'mysql2', 'pg', 'rolldown']
+
+/** The user's project. It is outside of the clone, which has every client. */
+let home: string
+let coordinators: readonly Coordinator[] = []
+
+beforeAll(async () => {
+  if (!existsSync(TOOLS)) return
+  home = mkdtempSync(join(tmpdir(), 'holdfast-loaders-'))
+  install(home, pack(home).filename)
+  const links = [
+    ...TOOLS_OF_PROJECT.map((name) => join(TOOLS, name)),
+    ...CLIENTS.map((name) => resolve('node_modules', name)),
+  ]
+  for (const link of links) symlinkSync(link, join(home, 'node_modules', basename(link)))
+  coordinators = await Promise.all(COORDINATORS.map(([, start]) => start()))
+  process.env['HOLDFAST_URLS'] = ['memory:', ...coordinators.map(({ url }) => url)].join(' ')
+})
+
+afterAll(async () => {
+  if (home) rmSync(home, { recursive: true, force: true })
+  for (const each of coordinators) await each.end()
+})
+
+function write(files: Readonly<Record<string, string>>): void {
+  for (const [name, text] of Object.entries(files)) {
+    mkdirSync(dirname(join(home, name)), { recursive: true })
+    writeFileSync(join(home, name), text)
+  }
+}
+
+const node = (words: readonly string[], cwd?: string): Promise<void> => run([process.execPath, ...words], cwd)
+
+/** Runs a program without blocking this process, because some of the servers run here. */
+async function run([file, ...words]: readonly string[], cwd: string = home): Promise<void> {
+  const child = spawn(file!, words, { cwd, stdio: ['ignore', 'pipe', 'pipe'] })
+  let said = ''
+  for (const output of [child.stdout, child.stderr]) output.on('data', (text: Buffer) => (said += String(text)))
+  const [code] = (await once(child, 'close')) as [number | null]
+  expect(said.slice(-4000) + code).toMatch(/0$/)
+}
+
+describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
+  const older = ['typescript-5.0', 'typescript', 'typescript-6']
+  const each = (compilers: readonly string[], module: string, moduleResolution: string, type = 'commonjs') =>
+    compilers.map((compiler) => ({ compiler, module, moduleResolution, type }))
+
+  test.each([
+    ...each(['typescript-5.0', 'typescript'], 'commonjs', 'node'),
+    ...each(older, 'node16', 'node16'),
+    ...each(older, 'node16', 'node16', 'module'),
+    ...each(older, 'esnext', 'bundler', 'module'),
+    ...each(['../../../node_modules/typescript'], 'nodenext', 'nodenext'),
+    ...each(['../../../node_modules/typescript'], 'esnext', 'bundler', 'module'),
+  ])('$compiler, module $module, resolution $moduleResolution, in a project of $type', async (settings) => {
+    const { compiler, module, moduleResolution, type } = settings
+    const options = { module, moduleResolution, target: 'es2022', types: ['node'], strict: true, skipLibCheck: true }
+    write({
+      'types/package.json': JSON.stringify({ type }),
+      'types/tsconfig.json': JSON.stringify({ compilerOptions: { ...options, noEmit: true }, files: ['a.ts'] }),
+      'types/a.ts': TYPED,
+    })
+    await node([join(TOOLS, compiler, 'bin/tsc'), '-p', 'types'])
+  })
+
+  const spec = `\ntest('it runs', async () => expect(await main(__dirname + '/store')).toBe('${RIGHT}'))\n`
+  const jest = (folder: string, files: Record<string, string>, config: object, flags: readonly string[] = []) => {
+    write({ ...files, [`${folder}/package.json`]: JSON.stringify({ jest: config }) })
+    return node([...flags, join(TOOLS, 'jest/bin/jest.js'), '--rootDir', join(home, folder)], join(home, folder))
+  }
+
+  test('Jest, in CommonJS', async () => {
+    const program = `${REQUIRES}${PROGRAM.replace('export ', '')}${spec}`
+    await jest('jest', { 'jest/a.test.js': program }, { transform: {} })
+  })
+
+  test('Jest, with ES modules', async () => {
+    const program = `${IMPORTS}const __dirname = import.meta.dirname${PROGRAM}${spec}`
+    await jest('jest-esm', { 'jest-esm/a.test.mjs': program }, { transform: {}, testMatch: ['**/*.mjs'] }, [
+      '--experimental-vm-modules',
+    ])
+  })
+
+  test('ts-jest', async () => {
+    const globals = `import { expect, test } from '@jest/globals'\n`
+    const program = `${globals}${IMPORTS}${PROGRAM.replace('directory', 'directory: string')}${spec}`
+    const options = { tsconfig: { module: 'commonjs', target: 'es2022', types: ['node'] } }
+    await jest('ts-jest', { 'ts-jest/a.test.ts': program }, { transform: { '\\.ts$': ['ts-jest', options] } })
+  })
+
+  test('Jest, while its timers are faked', async () => {
+    const program = `${REQUIRES}
+      test('it runs', async () => {
+        const locks = connect('file:' + __dirname + '/store')
+        jest.useFakeTimers()
+        expect(await locks.run('a', async () => 'ran')).toBe('ran')
+      })`
+    await jest('jest-timers', { 'jest-timers/a.test.js': program }, { transform: {} })
+  })
+
+  const MAIN = `${IMPORTS}${PROGRAM}
+    main('./store').then((said) => process.exit(said === '${RIGHT}' ? 0 : (console.log(said), 1)))`
+
+  /** Runs a bundle in a folder without any packages. @param runtime `null`: the bundle is a program of its own */
+  const alone = async (file: string, runtime: string | null = process.execPath): Promise<void> => {
+    const place = mkdtempSync(join(tmpdir(), 'holdfast-bundle-'))
+    try {
+      cpSync(join(home, dirname(file)), place, { recursive: true })
+      await run([...(runtime === null ? [] : [runtime]), join(place, file.slice(dirname(file).length))], place)
+    } finally {
+      rmSync(place, { recursive: true, force: true })
+    }
+  }
+
+  test.each(['esm', 'cjs'])('esbuild, into %s', async (format) => {
+    const file = `esbuild-${format}/main.${format === 'esm' ? 'mjs' : 'cjs'}`
+    const options = { entryPoints: ['main.mjs'], bundle: true, platform: 'node', format, outfile: file }
+    // mysql2 calls `require`, which an ES module lacks.
+    const banner = `import { createRequire } from 'node:module'\nconst require = createRequire(import.meta.url)`
+    const all = { ...options, banner: { js: format === 'esm' ? banner : '' } }
+    write({ 'main.mjs': MAIN, 'esbuild.mjs': `import { build } from 'esbuild'\nawait build(${JSON.stringify(all)})` })
+    await node(['esbuild.mjs'])
+    await alone(file)
+  })
+
+  test('esbuild, into a tool that locks on one machine, and needs nothing else', async () => {
+    const tool = `import { connect } from 'holdfast'\nawait connect('file:./store').run('a', () => {})`
+    const options = {
+      entryPoints: ['tool.mjs'],
+      bundle: true,
+      platform: 'node',
+      format: 'esm',
+      outfile: 'tool/main.mjs',
+    }
+    write({
+      'tool.mjs': tool,
+      'esbuild.mjs': `import { build } from 'esbuild'\nawait build(${JSON.stringify(options)})`,
+    })
+    await node(['esbuild.mjs'])
+    await alone('tool/main.mjs')
+  })
+
+  test('rolldown, into one file', async () => {
+    const options = { input: 'main.mjs', platform: 'node', output: { file: 'rolldown/main.mjs', codeSplitting: false } }
+    write({
+      'main.mjs': MAIN,
+      'rolldown.mjs': `import { build } from 'rolldown'\nawait build(${JSON.stringify(options)})`,
+    })
+    await node(['rolldown.mjs'])
+    await alone('rolldown/main.mjs')
+  })
+
+  test('Bun, compiled into one program', async () => {
+    write({ 'main.mjs': MAIN, 'bun/.keep': '' })
+    await run([join(TOOLS, '@oven/bun-linux-x64/bin/bun'), 'build', '--compile', 'main.mjs', '--outfile', 'bun/main'])
+    await alone('bun/main', null)
+  })
+
+  test('Rspack', async () => {
+    const config = { mode: 'production', target: 'node', entry: './main.mjs' }
+    const script = `import { rspack } from '@rspack/core'
+      const output = { path: import.meta.dirname + '/rspack', filename: 'main.cjs' }
+      rspack({ ...${JSON.stringify(config)}, context: import.meta.dirname, output }, (error, stats) => {
+        if (error || stats.hasErrors()) throw error ?? new Error(stats.toString())
+      })`
+    write({ 'main.mjs': MAIN, 'rspack.mjs': script })
+    await node(['rspack.mjs'])
+    await alone('rspack/main.cjs')
+  })
+
+  test('Vite, for a server', async () => {
+    const script = `import { build } from 'vite'
+      const rollupOptions = { output: { entryFileNames: 'main.mjs' } }
+      await build({ root: import.meta.dirname, build: { ssr: 'main.mjs', outDir: 'vite', rollupOptions }, ssr: { noExternal: true } })`
+    write({ 'main.mjs': MAIN, 'vite.mjs': script })
+    await node(['vite.mjs'])
+    await alone('vite/main.mjs')
+  })
+})

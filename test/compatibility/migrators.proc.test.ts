@@ -1,0 +1,245 @@
+/** The tools that docs/migrations.md names. `npm run test:matrix loaders` installs them. */
+import { execFile } from 'node:child_process'
+import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { delimiter, dirname, join, resolve } from 'node:path'
+import pg from 'pg'
+import { createConnection } from 'mysql2/promise'
+import { afterAll, describe, expect, onTestFinished, test } from 'vitest'
+import { connect } from '../../src/index.ts'
+import { sqlGuard } from '../../src/fencing/index.ts'
+import { textOf } from '../docs/pages.ts'
+import { DatabaseServer, GUARDED_MARIADB, MONGODB, POSTGRES } from '../helpers/database.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { RedisServer } from '../helpers/redis.ts'
+
+const TOOLS = resolve('tools/loaders/node_modules')
+
+/** How the tools call a database. The statement fails if it runs twice, and takes so long that the other replicas start meanwhile. */
+const DIALECTS = {
+  postgres: {
+    prisma: 'postgresql',
+    client: 'pg',
+    journal: '7',
+    sql: 'CREATE TABLE account AS SELECT 1 AS id FROM pg_sleep(1)',
+  },
+  mysql: { prisma: 'mysql', client: 'mysql2', journal: '5', sql: 'CREATE TABLE account AS SELECT SLEEP(1) AS id' },
+} as const
+
+/** The line of the page that keeps a tool away from the locks. */
+function lineFor(tool: string, database: string): string {
+  return new RegExp(`^\\| ${tool} \\| ${database} \\| \`(.+?)\``, 'm').exec(textOf('docs/migrations.md'))![1]!
+}
+const EXTERNAL = lineFor('Prisma', 'MySQL, MariaDB')
+
+type Files = Readonly<Record<string, string>>
+
+/** The command of each tool, and the files of a project with one migration. */
+const MIGRATORS: Readonly<
+  Record<string, readonly [command: string, files: (dialect: keyof typeof DIALECTS) => Files]>
+> = {
+  Prisma: [
+    'npx prisma migrate deploy',
+    (dialect) => ({
+      'prisma.config.js': `export default {
+        schema: 'prisma/schema.prisma',
+        datasource: { url: process.env.DATABASE_URL },
+        ${dialect === 'mysql' ? EXTERNAL : ''}
+      }`,
+      'prisma/schema.prisma': `datasource db {\n  provider = "${DIALECTS[dialect].prisma}"\n}\n`,
+      'prisma/migrations/migration_lock.toml': `provider = "${DIALECTS[dialect].prisma}"\n`,
+      'prisma/migrations/1_account/migration.sql': DIALECTS[dialect].sql,
+    }),
+  ],
+  Drizzle: [
+    'npx drizzle-kit migrate',
+    (dialect) => {
+      const { prisma: name, journal: version, sql } = DIALECTS[dialect]
+      const entries = [{ idx: 0, version, when: 1, tag: '0000_account', breakpoints: true }]
+      return {
+        'drizzle.config.js': `export default { dialect: '${name}', out: './drizzle', dbCredentials: { url: process.env.DATABASE_URL } }`,
+        'drizzle/meta/_journal.json': JSON.stringify({ version, dialect: name, entries }),
+        'drizzle/0000_account.sql': sql,
+      }
+    },
+  ],
+  Knex: [
+    'npx knex migrate:latest',
+    (dialect) => ({
+      'knexfile.js': `export default { client: '${DIALECTS[dialect].client}', connection: process.env.DATABASE_URL }`,
+      'migrations/1_account.js': `export const up = (knex) => knex.raw('${DIALECTS[dialect].sql}'); export const down = () => {}`,
+    }),
+  ],
+  TypeORM: [
+    'npx typeorm migration:run -d data-source.js',
+    (dialect) => ({
+      'data-source.js': `import { DataSource } from 'typeorm'
+        class Account1700000000000 { async up(runner) { await runner.query('${DIALECTS[dialect].sql}') } async down() {} }
+        export default new DataSource({ type: '${dialect}', url: process.env.DATABASE_URL, migrations: [Account1700000000000] })`,
+    }),
+  ],
+  Sequelize: [
+    'npx sequelize-cli db:migrate',
+    (dialect) => ({
+      'config/config.json': `{ "production": { "use_env_variable": "DATABASE_URL", "dialect": "${dialect}" } }`,
+      'migrations/1-account.cjs': `exports.up = (query) => query.sequelize.query('${DIALECTS[dialect].sql}')`,
+    }),
+  ],
+  Kysely: [
+    'npx kysely migrate:latest',
+    (dialect) => ({
+      'kysely.config.js': `import { MysqlDialect, PostgresDialect } from 'kysely'
+        import { defineConfig } from 'kysely-ctl'
+        import mysql from 'mysql2'
+        import pg from 'pg'
+        const url = process.env.DATABASE_URL
+        export default defineConfig({
+          dialect: ${
+            dialect === 'mysql'
+              ? 'new MysqlDialect({ pool: mysql.createPool(url) })'
+              : 'new PostgresDialect({ pool: new pg.Pool({ connectionString: url }) })'
+          },
+          migrations: { migrationFolder: 'migrations' },
+        })`,
+      'migrations/1_account.ts': `import { sql, type Kysely } from 'kysely'
+        export const up = (db: Kysely<unknown>) => sql\`${DIALECTS[dialect].sql}\`.execute(db)`,
+    }),
+  ],
+}
+
+const MONGO: Files = {
+  'migrate-mongo-config.js': `export default {
+    mongodb: { url: process.env.DATABASE_URL, options: {} }, migrationsDir: 'migrations', changelogCollectionName: 'changelog', moduleSystem: 'esm' }`,
+  'migrations/1-account.js': `export async function up(db) {
+    await db.createCollection('account')
+    await new Promise((go) => setTimeout(go, 1000))
+  }`,
+}
+
+const isInstalled = existsSync(TOOLS)
+// Prisma reads tables of MariaDB that only a server with users has.
+const KINDS = { postgres: POSTGRES, mysql: GUARDED_MARIADB, mongodb: MONGODB, redis: undefined }
+type Place = keyof typeof KINDS
+const isThere = (place: Place): boolean => isInstalled && !(KINDS[place] && DatabaseServer.missing(KINDS[place]))
+
+const servers = new Map<Place, DatabaseServer | RedisServer>()
+afterAll(async () => {
+  for (const server of servers.values()) await server.end()
+})
+
+/** The address of a database at a server that runs from now on. */
+async function urlOf(place: Place, database: string): Promise<string> {
+  const server = servers.get(place) ?? (await (KINDS[place] ? DatabaseServer.start(KINDS[place]) : RedisServer.start()))
+  servers.set(place, server)
+  const user = { postgres: 'test@', mysql: 'root@', mongodb: '', redis: '' }[place]
+  return `${place}://${user}127.0.0.1:${server.port}/${place === 'redis' ? '' : database}`
+}
+
+/** Runs a statement, and returns the number of rows. */
+async function rowsOf(url: string, sql: string): Promise<number> {
+  if (url.startsWith('mysql')) {
+    const connection = await createConnection(url)
+    const [rows] = await connection.query(sql)
+    await connection.end()
+    return (rows as unknown[]).length
+  }
+  const client = new pg.Client(url)
+  await client.connect()
+  const { rows } = await client.query(sql)
+  await client.end()
+  return rows.length
+}
+
+/** Three replicas run this tool behind `holdfast run` at the same time, in one project. */
+async function deploy(tool: string, command: string, files: Files, url: string, lockUrl: string): Promise<void> {
+  const line = `holdfast run migrate --wait 10m -- ${command}`
+  expect(/This was tested with .*/.exec(textOf('docs/migrations.md'))![0]).toContain(tool)
+  const script = line.replace('holdfast', `node ${resolve('bin/holdfast.cjs')}`)
+  const replica = inProject(files, { DATABASE_URL: url, HOLDFAST_URL: lockUrl })
+  const ended = await Promise.all([replica(script), replica(script), replica(script)])
+  expect(ended.filter(({ error }) => error !== null)).toEqual([])
+}
+
+/** Makes a project with these files, and returns a function that runs a command in it. */
+function inProject(files: Files, variables: Files): (script: string) => Promise<{ error: unknown; text: string }> {
+  // The project is inside of the folder of the tools, so that it finds them.
+  const project = mkdtempSync(join(dirname(TOOLS), 'project-'))
+  onTestFinished(() => rmSync(project, { recursive: true, force: true }))
+  for (const [file, text] of Object.entries({ 'package.json': '{ "type": "module" }', ...files })) {
+    mkdirSync(dirname(join(project, file)), { recursive: true })
+    writeFileSync(join(project, file), text)
+  }
+  const PATH = [resolve('node_modules/.bin'), dirname(process.execPath), process.env['PATH']].join(delimiter)
+  const env = { ...process.env, PATH, ...variables, NODE_ENV: 'production' }
+  return (script) =>
+    new Promise((done) =>
+      execFile('sh', ['-c', script], { cwd: project, env }, (error, out, err) => done({ error, text: out + err })),
+    )
+}
+
+describe.each([
+  ['postgres', 'postgres'],
+  ['postgres', 'redis'],
+  ['mysql', 'mysql'],
+] as const)('a migration of %s at deploy, with the lock on %s', (place, where) => {
+  test.skipIf(!isThere(place)).each(Object.entries(MIGRATORS))('%s', async (tool, [command, files]) => {
+    const name = `${tool}_${where}`.toLowerCase()
+    await rowsOf(await urlOf(place, place === 'mysql' ? '' : 'postgres'), `CREATE DATABASE ${name}`)
+    const url = await urlOf(place, name)
+    await deploy(tool, command, files(place), url, await urlOf(where, name))
+    expect(await rowsOf(url, 'SELECT * FROM account')).toBe(1)
+  })
+})
+
+/** Commands that make a database like its schema, and drop the rest. */
+const PUSHES: Readonly<
+  Record<
+    'Prisma' | 'Drizzle',
+    readonly [command: string, files: (dialect: keyof typeof DIALECTS, line: string) => Files]
+  >
+> = {
+  Prisma: [
+    'npx prisma db push --accept-data-loss',
+    (dialect, line) => ({
+      'prisma.config.js': `export default { schema: 'schema.prisma', datasource: { url: process.env.DATABASE_URL }, ${line} }`,
+      'schema.prisma': `datasource db {\n  provider = "${DIALECTS[dialect].prisma}"\n}\nmodel account {\n  id Int @id\n}\n`,
+    }),
+  ],
+  Drizzle: [
+    'npx drizzle-kit push --force',
+    (dialect, line) => {
+      const [core, table] = dialect === 'mysql' ? ['mysql-core', 'mysqlTable'] : ['pg-core', 'pgTable']
+      return {
+        'drizzle.config.js': `export default {
+          dialect: '${DIALECTS[dialect].prisma}', schema: './schema.js', dbCredentials: { url: process.env.DATABASE_URL }, ${line} }`,
+        'schema.js': `import { ${table}, text } from 'drizzle-orm/${core}'
+          export const account = ${table}('account', { name: text() })`,
+      }
+    },
+  ],
+}
+
+describe.each([
+  ['Prisma', 'mysql', EXTERNAL],
+  ['Drizzle', 'mysql', lineFor('Drizzle', 'MySQL, MariaDB')],
+  ['Prisma', 'postgres', ''],
+  ['Drizzle', 'postgres', ''],
+  ['Drizzle', 'postgres', lineFor('Drizzle 1.0', 'PostgreSQL')],
+] as const)('%s makes a database of %s like its schema', (tool, place, line) => {
+  test.skipIf(!isThere(place))(`and leaves locks and fences alone${line && `, with ${line}`}`, async () => {
+    const name = `push_${tool}_${line.length}`.toLowerCase()
+    await rowsOf(await urlOf(place, place === 'mysql' ? '' : 'postgres'), `CREATE DATABASE ${name}`)
+    const url = await urlOf(place, name)
+    await rowsOf(url, sqlGuard(place).schema)
+    await forTest(connect(url)).acquire('a', { ttl: '10m' })
+    const [command, files] = PUSHES[tool]
+    expect(await inProject(files(place, line), { DATABASE_URL: url })(command)).toMatchObject({ error: null })
+    expect(await rowsOf(url, 'SELECT * FROM account')).toBe(0)
+    expect(await forTest(connect(url)).tryAcquire('a')).toBeUndefined()
+    await rowsOf(url, `SELECT * FROM ${place === 'mysql' ? 'holdfast_fences' : 'holdfast.fences'}`)
+  })
+})
+
+test.skipIf(!isThere('mongodb'))('a migration of MongoDB at deploy: migrate-mongo', async () => {
+  const url = await urlOf('mongodb', 'shop')
+  await deploy('migrate-mongo', 'npx migrate-mongo up', MONGO, url, url)
+})

@@ -1,0 +1,140 @@
+/** The package as a user gets it: packed, and installed into a project. */
+import { execFileSync, spawnSync } from 'node:child_process'
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join, resolve } from 'node:path'
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
+import type { Packed } from '../helpers/package.ts'
+import { install, pack } from '../helpers/package.ts'
+
+/** The folder of the user's project. */
+let home: string
+let packed: Packed
+
+beforeAll(() => {
+  home = mkdtempSync(join(tmpdir(), 'holdfast-package-'))
+  packed = pack(home)
+  install(home, packed.filename)
+  // Some adapters need these packages of the user.
+  for (const name of ['@opentelemetry', 'prom-client'])
+    symlinkSync(resolve('node_modules', name), join(home, 'node_modules', name))
+})
+
+afterAll(() => rmSync(home, { recursive: true, force: true }))
+
+test('the pages name the file that npm pack makes', () => {
+  const text = ['README.md', 'docs/first-steps.md'].map((page) => readFileSync(page, 'utf8')).join('')
+  for (const [file] of text.matchAll(/holdfast-[\d.]+\.tgz/g)) expect(file).toBe(packed.filename)
+})
+
+const subpaths = Object.keys((JSON.parse(readFileSync('package.json', 'utf8')) as { exports: object }).exports)
+  .map((path) => path.replace('.', 'holdfast'))
+  .filter((name) => !name.endsWith('.json'))
+
+test('holdfast loads none of the adapters', () => {
+  const loaded = inHome(`require('holdfast'); console.log(Object.keys(require.cache).join('\\n'))`, 'commonjs')
+  expect(loaded).toContain('dist/index.js')
+  expect(loaded).not.toContain('adapters')
+})
+
+test('holdfast/file is two small files, and its first lock loads neither a server nor a module of Node that it can do without', () => {
+  const listed = `[Object.keys(require.cache).filter((path) => path.includes('dist')).length, process.moduleLoadList.join()]`
+  const text = `const { connect } = require('holdfast/file'); const locks = connect('file:./light')
+    locks.run('a', () => console.log(JSON.stringify(${listed}))).then(() => locks.close())`
+  const [files, modules] = JSON.parse(inHome(text, 'commonjs')) as [number, string]
+  expect(files).toBe(2)
+  expect(modules).toContain('NativeModule net')
+  expect(modules).not.toMatch(/NativeModule (?:zlib|http|worker_threads)\b/)
+  const sizes = ['file.js', 'shared/core.js'].map(
+    (name) => statSync(join(home, 'node_modules/holdfast/dist', name)).size,
+  )
+  // A bundler makes about half of this.
+  expect(sizes[0]! + sizes[1]!).toBeLessThan(200_000)
+})
+
+test.each(subpaths)('import and require of %s give the same names', (name) => {
+  const required = inHome(`console.log(Object.keys(require('${name}')).sort().join())`, 'commonjs')
+  // `import` also returns the whole module, under two names.
+  const names = `const { default: _, 'module.exports': __, ...names } = await import('${name}')`
+  const imported = inHome(`${names}; console.log(Object.keys(names).sort().join())`, 'module')
+  expect(required).not.toBe('\n')
+  expect(imported).toBe(required)
+})
+
+test.each(subpaths)('the classes of %s have their names, which frameworks write into logs', (name) => {
+  const renamed = `Object.entries(require('${name}')).filter(([key, it]) => /^class\\b/.test(it) && it.name !== key)`
+  expect(inHome(`console.log(${renamed}.length)`, 'commonjs')).toBe('0\n')
+})
+
+test('the package holds what users need, and nothing else', () => {
+  const { files, size } = packed
+  expect(size).toBeLessThan(300_000)
+  const folders = new Set(files.map((file) => file.split('/', 1).join()))
+  expect([...folders].sort()).toEqual(['LICENSE', 'README.md', 'bin', 'dist', 'llms.txt', 'man', 'package.json'])
+  expect(statSync(join(home, 'node_modules/holdfast/llms.txt')).size).toBeLessThan(8192)
+  expect(files.filter((file) => /\.tsbuildinfo$|\.d\.ts\.map$|(?<!\.d)\.ts$/.test(file))).toEqual([])
+  expect(files.filter((file) => file.includes('verify'))).toEqual([])
+})
+
+test('TypeScript reads the declarations without the package of any client', () => {
+  const declarations = packed.files.filter((file) => file.endsWith('.d.ts') && !file.includes('/adapters/'))
+  const imports = declarations.flatMap((file) =>
+    [
+      ...readFileSync(join(home, 'node_modules/holdfast', file), 'utf8').matchAll(/^(?:im|ex)port .* from '(\w.+)'/gm),
+    ].map(([, name]) => `${file}: ${name}`),
+  )
+  expect(imports.filter((line) => !line.includes(': node:'))).toEqual([])
+})
+
+test('the only dependency is cross-spawn, pinned, and nothing installed has an install script', () => {
+  const { dependencies, optionalDependencies } = JSON.parse(
+    readFileSync(join(home, 'node_modules/holdfast/package.json'), 'utf8'),
+  ) as Record<string, unknown>
+  expect({ dependencies, optionalDependencies }).toEqual({ dependencies: { 'cross-spawn': '8.0.0' } })
+  expect(readFileSync(join(home, 'package-lock.json'), 'utf8')).not.toContain('hasInstallScript')
+})
+
+const CLIENTS = [
+  ['redis', 'ioredis', 'ioredis or redis'],
+  ['postgres', 'pg', 'pg or postgres'],
+  ['mysql', 'mysql2', 'mysql2'],
+  ['mongodb', 'mongodb', 'mongodb'],
+] as const
+
+/** Looks for locks on a server where nobody listens. */
+function look(scheme: string): ReturnType<typeof spawnSync> {
+  const url = `${scheme}://me:secret@127.0.0.1:1/${scheme === 'redis' ? '' : 'shop'}`
+  const command = [join(home, 'node_modules/holdfast/bin/holdfast.cjs'), 'ls', '--url', url]
+  return spawnSync(process.execPath, command, { cwd: home, encoding: 'utf8' })
+}
+
+test.each(CLIENTS)('%s: without its client, the error says how to install it', (scheme, client, either) => {
+  const { status, stderr } = look(scheme)
+  expect(stderr).toContain(`the package ${either} is missing`)
+  expect(stderr).toContain(`npm install ${client}, or npm install -g ${client} `)
+  expect(stderr).not.toContain('secret')
+  expect(status).toBe(78)
+})
+
+test.each(CLIENTS)('%s: its client is found beside holdfast', (scheme, client) => {
+  const place = join(home, 'node_modules', client)
+  symlinkSync(resolve('node_modules', client), place)
+  onTestFinished(() => rmSync(place))
+  const { status, stderr } = look(scheme)
+  expect(stderr).not.toMatch(/missing|secret/)
+  expect(status).toBe(69)
+})
+
+test.each(CLIENTS)('%s: a client that does not load is not called missing', (scheme, client) => {
+  const place = join(home, 'node_modules', client)
+  mkdirSync(place)
+  onTestFinished(() => rmSync(place, { recursive: true }))
+  for (const file of ['index.js', 'promise.js']) writeFileSync(join(place, file), `require('its-own-part')`)
+  const { status, stderr } = look(scheme)
+  expect(stderr).toContain(`the package ${client} does not load: Cannot find module 'its-own-part'`)
+  expect(status).toBe(78)
+})
+
+function inHome(code: string, type: 'commonjs' | 'module'): string {
+  return execFileSync(process.execPath, [`--input-type=${type}`, '-e', code], { cwd: home, encoding: 'utf8' })
+}

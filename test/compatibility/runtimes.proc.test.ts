@@ -1,0 +1,275 @@
+/**
+ * Other runtimes (Bun, Deno), systems and processors, and processes with a faked clock. `npm run test:matrix loaders` installs the
+ * runtimes.
+ */
+import { execFileSync, spawn, spawnSync } from 'node:child_process'
+import { once } from 'node:events'
+import { readFileSync, readdirSync, renameSync, writeFileSync } from 'node:fs'
+import { join, resolve } from 'node:path'
+import { createInterface } from 'node:readline'
+import { pathToFileURL } from 'node:url'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { connect } from '../../src/index.ts'
+import { BIN, Place } from '../cli/helpers/holdfast.ts'
+import { COORDINATORS } from '../cli/helpers/servers.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { temporaryDirectory } from '../helpers/workers.ts'
+
+const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
+
+/** The output of a program. `before` runs before the library is loaded. */
+function printed(before: string, program: string): string {
+  const preload = `data:text/javascript,${encodeURIComponent(before)}`
+  const words = ['--import', preload, '--input-type=module', '-e', `import { connect } from ${LIBRARY}\n${program}`]
+  return execFileSync(process.execPath, words, { encoding: 'utf8' }).trim()
+}
+
+test.each([
+  ['begins with the process, so its leases would end at once', 0],
+  ['was faked and moved on by years, so it would see the leases of others as ended', 1e9],
+])('a process is refused whose clock %s', (_, aheadSeconds) => {
+  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const clock = `
+    const { hrtime } = process
+    const start = hrtime()
+    const fake = () => [hrtime(start)[0] + ${aheadSeconds}, hrtime(start)[1]]
+    const bigint = () => BigInt(fake()[0]) * 1000000000n + BigInt(fake()[1])
+    process.hrtime = Object.assign(fake, { bigint, ${aheadSeconds > 0 ? 'clock: {}' : ''} })`
+  const program = `console.log(await connect(${store}).acquire('a').then(() => 'held', ({ code, message }) => code + message))`
+  // With `enableGlobally`, Jest also holds back each tick from the start.
+  for (const before of [
+    clock,
+    `${clock}\nconst { nextTick } = process\nprocess.nextTick = Object.assign(nextTick, { bind: () => () => {} })`,
+  ])
+    expect(printed(before, program)).toMatch(
+      /^MISCONFIGURED.*cannot read the clock that all processes on the machine share/,
+    )
+})
+
+test('without /proc, as in a tight sandbox, the error says at once what is missing', () => {
+  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const hidden = `
+    const files = process.getBuiltinModule('node:fs'), { readFileSync: read } = files
+    files.readFileSync = (path, ...more) => read(String(path).startsWith('/proc/') ? '/none' + path : path, ...more)`
+  const program = `console.log(await connect(${store}).acquire('a').then(() => 'held', ({ code, message }) => code + message))`
+  expect(printed(hidden, program)).toMatch(/^MISCONFIGURED.*mount \/proc/)
+})
+
+test('under the permission model of Node, the error says that file: cannot work', () => {
+  const program = `require('./dist/index.js').connect('file:' + process.argv[1]).acquire('a').catch(({ code, message }) => console.log(code, message))`
+  const words = ['--permission', '--allow-fs-read=*', '--allow-fs-write=*', '-e', program, temporaryDirectory()]
+  expect(String(spawnSync(process.execPath, words).stdout)).toMatch(/^DENIED .*--permission/)
+})
+
+test('on a Mac, Bun and Deno read the clock that Node reads there', () => {
+  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const runtime = `
+    const { hrtime } = process
+    const start = hrtime()
+    process.hrtime = () => hrtime(start)
+    Object.defineProperty(process, 'platform', { value: 'darwin' })
+    const clock_gettime = (clock, time) => {
+      if (clock !== 4) throw new Error('this is not CLOCK_MONOTONIC_RAW')
+      time.set(hrtime().map(BigInt))
+    }
+    globalThis.Deno = { dlopen: (library) => ({ symbols: library.endsWith('libSystem.B.dylib') && { clock_gettime } }) }`
+  const boot = `
+    import processes from 'node:child_process'
+    import { syncBuiltinESMExports } from 'node:module'
+    processes.spawnSync = () => ({ status: 0, stdout: 'boot' })
+    syncBuiltinESMExports()`
+  const program = `console.log(await connect(${store}).run('a', () => 'held'))`
+  expect(printed(boot + runtime, program)).toBe('held')
+})
+
+test('a date that is far in the future does not use up the fences', () => {
+  const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
+  const program = `
+    for (const url of [${store}, 'memory:']) {
+      const locks = connect(url)
+      const fences = []
+      for (let turn = 0; turn < 3; turn += 1) fences.push(await locks.run('a', ({ fence }) => fence))
+      console.log(fences[0] < fences[1] && fences[1] < fences[2] && fences[2] < 2n ** 53n)
+      await locks.close()
+    }`
+  expect(printed('Date.now = () => Date.UTC(9999, 11, 31)', program)).toBe('true\ntrue')
+})
+
+const ARM64 = resolve('tools/emulated/arm64-node')
+const MAC = ['--require', resolve('test/helpers/a-mac.cjs')]
+/** The command with which each runtime runs a program as text, and the one for a file. */
+const RUNTIMES = {
+  bun: [['bun', '-e'], ['bun']],
+  deno: [
+    ['deno', 'eval'],
+    ['deno', 'run', '-A'],
+  ],
+  'Node as on a Mac': [
+    [process.execPath, ...MAC, '--input-type=module', '-e'],
+    [process.execPath, ...MAC],
+  ],
+  'Node on arm64': [[ARM64, '--input-type=module', '-e'], [ARM64]],
+} as const
+const others = Object.entries(RUNTIMES).map(([name, [text, file]]) => ({ name, text, file }))
+const isMissing = ([command]: readonly string[]): boolean => spawnSync(command!, ['--version']).status !== 0
+
+// The ttl is longer than the time limit of a test, because the end of the other process must be noticed at once.
+const SANDBOX = [process.execPath, ...MAC, '--require', resolve('test/helpers/a-sandbox.cjs')]
+const sandbox = {
+  name: 'Node as in a sandbox on a Mac',
+  text: [...SANDBOX, '--input-type=module', '-e'],
+  file: SANDBOX,
+}
+
+test.for([...others, sandbox])('$name and Node exclude each other', async ({ name, text }, { skip }) => {
+  if (isMissing(text)) return skip(`${name} is not installed`)
+  const url = `file:${join(temporaryDirectory(), 'store')}`
+  const program = `
+    import { connect } from ${LIBRARY}
+    const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
+    for (const name of ['a', 'b']) console.log(String((await locks.acquire(name)).fence))
+    setInterval(() => {}, 1000)`
+  const other = spawn(text[0], [...text.slice(1), program], { stdio: ['ignore', 'pipe', 'inherit'] })
+  onTestFinished(() => void other.kill('SIGKILL'))
+  const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
+  const locks = forTest(connect(url, { ttl: '10m' }))
+  const theirs = BigInt((await lines.next()).value as string)
+  expect(await locks.tryAcquire('a')).toBeUndefined()
+  await lines.next()
+  const next = locks.acquire('a')
+  other.kill('SIGKILL')
+  expect((await next).fence).toBeGreaterThan(theirs)
+})
+
+describe.each(COORDINATORS)('at %s', (_, start) => {
+  test.for(others)('$name is refused, and then waits for Node', async ({ name, text }, { skip }) => {
+    if (isMissing(text)) return skip(`${name} is not installed`)
+    const server = await start()
+    const { url } = server
+    onTestFinished(() => void server.end())
+    const locks = forTest(connect(url, { ttl: '10m' }))
+    const mine = await locks.acquire('a')
+    const program = `
+      import { connect } from ${LIBRARY}
+      const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
+      console.log(String(await locks.tryAcquire('a')))
+      console.log(String(await locks.run('a', ({ fence }) => fence)))
+      await locks.close()`
+    const other = spawn(text[0], [...text.slice(1), program], { stdio: ['ignore', 'pipe', 'inherit'] })
+    onTestFinished(() => void other.kill('SIGKILL'))
+    const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
+    expect((await lines.next()).value).toBe('undefined')
+    await mine.release()
+    expect(BigInt((await lines.next()).value as string)).toBeGreaterThan(mine.fence)
+  })
+})
+
+test.for(others)('$name takes turns at memory:', ({ name, text }, { skip }) => {
+  if (isMissing(text)) return skip(`${name} is not installed`)
+  const program = `
+    import { connect } from ${LIBRARY}
+    const locks = connect('memory:')
+    const order = []
+    const first = await locks.acquire('a')
+    const second = locks.run('a', () => order.push('second'))
+    order.push(await locks.tryAcquire('a') === undefined ? 'first' : 'both')
+    await first.release()
+    await second
+    console.log(order.join(' '))`
+  expect(execFileSync(text[0], [...text.slice(1), program], { encoding: 'utf8' })).toBe('first second\n')
+})
+
+test.for(others)(
+  '$name and Node: 500 sections each, one after the other, with growing fences',
+  async ({ name, text }, { skip }) => {
+    if (isMissing(text)) return skip(`${name} is not installed`)
+    const directory = temporaryDirectory()
+    const program = `
+      import { connect } from ${LIBRARY}
+      import { appendFileSync, readFileSync, writeFileSync } from 'node:fs'
+      const [count, log] = ${JSON.stringify([join(directory, 'count'), join(directory, 'log')])}
+      const locks = connect(${JSON.stringify(`file:${join(directory, 'store')}`)}, { ttl: '10m' })
+      for (let section = 0; section < 500; section += 1) {
+        await locks.run('a', async ({ fence }) => {
+          const before = Number(readFileSync(count))
+          await new Promise((resolve) => setImmediate(resolve))
+          writeFileSync(count, String(before + 1))
+          appendFileSync(log, fence + ' ')
+        })
+      }
+      await locks.close()`
+    writeFileSync(join(directory, 'count'), '0')
+    const others = [text, [process.execPath, '--input-type=module', '-e']].map(([command, ...words]) =>
+      spawn(command, [...words, program], { stdio: 'inherit' }),
+    )
+    onTestFinished(() => others.forEach((each) => void each.kill('SIGKILL')))
+    const codes = await Promise.all(others.map(async (each) => (await once(each, 'exit'))[0] as unknown))
+    expect(codes).toEqual([0, 0])
+    expect(readFileSync(join(directory, 'count'), 'utf8')).toBe('1000')
+    const fences = readFileSync(join(directory, 'log'), 'utf8').trim().split(' ').map(Number)
+    expect(fences).toEqual([...new Set(fences)].sort((a, b) => a - b))
+  },
+)
+
+test.for([...others, sandbox])(
+  'holdfast run on $name: when it is killed, its command is gone before the next one starts',
+  async ({ name, text, file }, { skip }) => {
+    if (isMissing(text)) return skip(`${name} is not installed`)
+    const place = new Place()
+    const words = [...file.slice(1), BIN, 'run', '--url', place.url, 'x', '--', 'sh', '-c']
+    const script = 'sleep 1000 & echo $! > $DIR/pid; touch $DIR/up; wait'
+    const holder = spawn(file[0], [...words, script], { env: { ...process.env, DIR: place.dir }, stdio: 'ignore' })
+    onTestFinished(() => void holder.kill('SIGKILL'))
+    await place.has('up')
+    const next = place.run(
+      'x',
+      '--',
+      'sh',
+      '-c',
+      '{ read -r a b state c < /proc/$(cat $DIR/pid)/stat; } 2> $DIR/gone; echo "$state"',
+    )
+    await next.says(/1st of 1/)
+    holder.kill('SIGKILL')
+    // Z: a zombie, which is dead but was not collected by its parent.
+    expect((await next.ended).stdout).toMatch(/^Z?\n$/)
+  },
+)
+
+test('on a Mac, a busy holder refuses connections, and keeps its lock until it is dead', async () => {
+  const place = temporaryDirectory()
+  const url = JSON.stringify(`file:${place}`)
+  const [node, ...words] = RUNTIMES['Node as on a Mac'][0]
+  const start = (line: readonly string[], program: string): AsyncIterator<string> & { readonly kill: () => void } => {
+    const child = spawn(line[0]!, [...line.slice(1), `import { connect } from ${LIBRARY}\n${program}`], {
+      stdio: ['ignore', 'pipe', 'inherit'],
+    })
+    const kill = (): void => void child.kill('SIGKILL')
+    onTestFinished(kill)
+    return Object.assign(createInterface({ input: child.stdout })[Symbol.asyncIterator](), { kill })
+  }
+  const hold = `await connect(${url}).acquire('a'); console.log('holds'); setInterval(() => {}, 1000)`
+  const holder = start([process.execPath, '--input-type=module', '-e'], hold)
+  await holder.next()
+  // In place of a hundred connections that wait: a socket that refuses.
+  const [socket] = readdirSync(join(place, 's')).map((name) => join(place, 's', name))
+  const refuses = `require('net').createServer().listen(process.argv[1], () => process.kill(process.pid, 'SIGKILL'))`
+  spawnSync(process.execPath, ['-e', refuses, `${socket}~`])
+  renameSync(`${socket}~`, socket!)
+  const waiter = start(
+    [node, ...words],
+    `const locks = connect(${url})
+     console.log(String(await locks.tryAcquire('a')))
+     console.log(await locks.run('a', () => 'next'))
+     await locks.close()`,
+  )
+  expect((await waiter.next()).value).toBe('undefined')
+  holder.kill()
+  expect((await waiter.next()).value).toBe('next')
+})
+
+test('a store works on a Mac though its path is too long for a socket there', () => {
+  const url = `file:${join(temporaryDirectory(), 'long'.repeat(30))}`
+  const [node, ...words] = RUNTIMES['Node as on a Mac'][1]
+  const ran = spawnSync(node, [...words, BIN, 'run', '--url', url, 'x', '--', 'echo', 'held'], { encoding: 'utf8' })
+  expect(ran).toMatchObject({ stdout: 'held\n', stderr: '', status: 0 })
+})

@@ -1,0 +1,101 @@
+/** The package as the compiler of a user sees it, in a strict project of its own. */
+import { spawnSync } from 'node:child_process'
+import { cpSync, mkdtempSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { dirname, join, resolve } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import { afterAll, beforeAll, expect, test } from 'vitest'
+import type * as Package from '../../src/index.ts'
+import { install, pack } from '../helpers/package.ts'
+
+const SETTINGS = {
+  ...{ target: 'es2020', module: 'nodenext', types: ['node'], noEmit: true, strict: true, skipLibCheck: false },
+  ...{ noUncheckedIndexedAccess: true, exactOptionalPropertyTypes: true, noPropertyAccessFromIndexSignature: true },
+  ...{ noImplicitOverride: true, verbatimModuleSyntax: true, noUncheckedSideEffectImports: true },
+}
+
+let home: string
+
+beforeAll(() => {
+  home = mkdtempSync(join(tmpdir(), 'holdfast-types-'))
+  install(home, pack(home).filename, { type: 'module' })
+  // Another package of the workspace has a copy of its own, because it has another version of a client.
+  mkdirSync(join(home, 'orders/node_modules'), { recursive: true })
+  cpSync(join(home, 'node_modules/holdfast'), join(home, 'orders/node_modules/holdfast'), { recursive: true })
+  for (const [folder, version] of Object.entries({ '.': '6.0.0', orders: '5.0.0' })) {
+    const client = join(home, folder, 'node_modules/ioredis/package.json')
+    mkdirSync(dirname(client))
+    writeFileSync(client, JSON.stringify({ name: 'ioredis', version }))
+  }
+  for (const name of ['@types', '@opentelemetry', 'prom-client', 'undici-types'])
+    symlinkSync(resolve('node_modules', name), join(home, 'node_modules', name))
+})
+
+afterAll(() => rmSync(home, { recursive: true, force: true }))
+
+/** @returns what the compiler says, without the place */
+function compile(files: Readonly<Record<string, string>>): string {
+  const config = { compilerOptions: SETTINGS, files: Object.keys(files) }
+  for (const [name, text] of Object.entries({ ...files, 'tsconfig.json': JSON.stringify(config) }))
+    writeFileSync(join(home, name), text)
+  const { stdout } = spawnSync(process.execPath, [resolve('node_modules/typescript/bin/tsc'), '-p', home])
+  return String(stdout).replaceAll(/^\S+: error /gm, '')
+}
+
+test('all parts of the package compile with all strict settings', () => {
+  const parts = ['register', 'guards', 'testing', 'redlock-compat', 'otel', 'prometheus', 'ui']
+  expect(
+    compile({
+      'all.ts': ['', ...parts.map((part) => `/${part}`)].map((part) => `import 'holdfast${part}'\n`).join(''),
+    }),
+  ).toBe('')
+})
+
+const CALLS = {
+  "locks.run('a', { wiat: '10s' }, () => 1)": /^TS2769: .*\n.*last overload.*\n.*'wiat' does not exist/,
+  "locks.acquire('a', { wait: '10sec' })":
+    /last overload.*\n.*'"10sec"' is not assignable to type 'Duration \| undefined'/,
+  "locks.tryAcquire('a', { wait: '10s' })": /last overload.*\n.*'wait' does not exist/,
+  "locks.once('a', { evry: '1h' }, () => 1)": /^TS2561: .*Did you mean to write 'every'/,
+  "connect('memory:', { ttl: '30' })": /^TS2322: Type '"30"' is not assignable/,
+  "connect('memory:', { ttl: String(process.env['TTL']) })":
+    /^TS2322: Type 'string' is not assignable to type 'Duration/,
+  "locks.run(['a', 'b'], { wait: '1.5h', ttl: '500ms' }, ({ fences }) => fences.size)": /^$/,
+  "connect('memory:', { ttl: String(process.env['TTL']) as Duration, wait: 5 })": /^$/,
+}
+
+test.each(Object.entries(CALLS))('the compiler explains %s', (call, words) => {
+  const text = `import { type Duration, connect } from 'holdfast'
+export const locks = connect('memory:')
+export const wait: Duration = '10s'
+export const call = () => ${call}\n`
+  expect(compile({ 'call.ts': text })).toMatch(words)
+})
+
+test('two copies in one program fit together', async () => {
+  const said = compile({
+    'orders/index.ts': `import type { Locks } from 'holdfast'
+import type { SimulatedTime } from 'holdfast/testing'
+export const pay = (locks: Locks, time: SimulatedTime) => locks.run('order', () => time.now)\n`,
+    'web.ts': `import { connect } from 'holdfast'
+import { simulatedTime } from 'holdfast/testing'
+import { pay } from './orders/index.js'
+export const paid: Promise<number> = pay(connect('memory:'), simulatedTime())\n`,
+  })
+  expect(said).toBe('')
+
+  const load = (folder: string): Promise<typeof Package> =>
+    import(pathToFileURL(join(home, folder, 'node_modules/holdfast/dist/index.js')).href)
+  const [{ connect }, other] = [await load('.'), await load('orders')]
+  const locks = connect('memory:')
+  await locks.acquire('order')
+  const error = await locks.acquire('order', { wait: 0 }).catch((thrown: unknown) => thrown)
+  const names = Object.entries(other).filter(
+    ([name, each]) => name.endsWith('Error') && error instanceof (each as never),
+  )
+  expect(names.map(([name]) => name)).toEqual(['HeldError', 'HoldfastError'])
+  class Own extends other.HeldError {}
+  expect(error).not.toBeInstanceOf(Own)
+  expect(new Own('a', undefined)).toBeInstanceOf(Own)
+  await locks.close()
+})

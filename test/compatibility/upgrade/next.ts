@@ -1,0 +1,93 @@
+/**
+ * The next two versions, as CONTRIBUTING.md wants them. The next one stores one more field, and reads a new format. The one after it writes
+ * that format.
+ */
+import type { Patch } from '../../simulation/mutant.ts'
+
+/** All functions, with another main one. It reads both formats. */
+const functions = (own: string, writes: number): string =>
+  `\${functions(clock).replaceAll('act_1', '${own}').replace('format <> 1', 'format > 2')` +
+  `.replace('front = queue.front WHERE', 'front = queue.front, format = ${writes} WHERE')}`
+
+/** @param older the functions of earlier versions, newest first. This one calls them if its role may not add or call its own */
+const postgres = (own: string, older: readonly string[], writes: number): Patch[] => [
+  { file: 'backends/postgres/batch.ts', find: 'SELECT holdfast.act_1', replace: `SELECT holdfast.${own}` },
+  {
+    file: 'backends/postgres/batch.ts',
+    find: 'wait, inbox, info }',
+    replace: 'wait, inbox, info, more: { colour: "red" } }',
+  },
+  {
+    file: 'backends/postgres/index.ts',
+    find: 'await connection.query(ON_PRIMARY + create())\n        return',
+    replace: `let why: unknown
+        try { await connection.query(ON_PRIMARY + create()) } catch (denied) { why = denied }
+        for (const name of ${JSON.stringify([own, ...older])})
+          try { return await connection.query(text.replace('${own}', name), values) } catch (other) {
+            if (!isSchemaMissing(other)) throw other
+            why ??= other
+          }
+        throw why
+        return`,
+  },
+  // The role may not call a function.
+  { file: 'backends/postgres/errors.ts', find: '42(?!501)', replace: '42' },
+  // The functions of the last version stay, for a roll-back.
+  {
+    file: 'backends/postgres/schema.ts',
+    find: '${functions(clock)}`',
+    replace: `\${functions(clock)}${functions('act_2', 1)}${own === 'act_2' ? '' : functions(own, writes)}\``,
+  },
+]
+
+const field: readonly Patch[] = [
+  {
+    file: 'core/acquire-attempt.ts',
+    find: 'wait: waitMs > 0, info }',
+    replace: 'wait: waitMs > 0, info, colour: "red" }',
+  },
+  {
+    file: 'backends/redis/batch.ts',
+    find: 'inbox: this.#inbox })',
+    replace: 'inbox: this.#inbox, colour: "red" })',
+  },
+  {
+    file: 'backends/etcd/queues.ts',
+    find: 'encode(record)',
+    replace: 'encode({ ...record, colour: "red" })',
+  },
+]
+
+/** A new command that does not change who holds. Only `file:` shows the commands of one version to the other. */
+const command: Patch = {
+  file: 'backends/file/index.ts',
+  find: 'const verbs = batch.map(({ verb }) => verb)',
+  replace: 'const verbs = [...batch.map(({ verb }) => verb), { verb: "paint", colour: "red" } as never]',
+}
+
+const reads: readonly Patch[] = [
+  {
+    file: 'backends/redis/queue.lua',
+    find: 'if format ~= FORMAT',
+    replace: 'if format > FORMAT + 1',
+  },
+  { file: 'backends/cas/codec.ts', find: 'text.format === FORMAT', replace: 'text.format! <= FORMAT + 1' },
+  { file: 'backends/etcd/keys.ts', find: 'holdfast === VERSION', replace: 'holdfast <= VERSION + 1' },
+  { file: 'backends/file/log.ts', find: 'header.format !== FORMAT', replace: 'header.format > FORMAT + 1' },
+]
+
+const writes: readonly Patch[] = [
+  { file: 'backends/redis/queue.lua', find: 'local FORMAT = ', replace: 'local FORMAT = 1 + ' },
+  { file: 'backends/cas/codec.ts', find: 'const FORMAT = ', replace: 'const FORMAT = 1 + ' },
+  { file: 'backends/etcd/keys.ts', find: 'const VERSION = ', replace: 'const VERSION = 1 + ' },
+  { file: 'backends/file/log.ts', find: 'const FORMAT = ', replace: 'const FORMAT = 1 + ' },
+]
+
+export const NEXT: readonly Patch[] = [...field, command, ...reads, ...postgres('act_2', ['act_1'], 1)]
+export const AFTER_NEXT: readonly Patch[] = [
+  ...field,
+  command,
+  ...reads,
+  ...writes,
+  ...postgres('act_3', ['act_2', 'act_1'], 2),
+]

@@ -1,0 +1,170 @@
+/** The server loses its data: holders lose their leases, and waiters queue again after a pause. */
+import { expect, test } from 'vitest'
+import { memory } from '../../src/backends/memory/index.ts'
+import type { Command, Hint } from '../../src/contract.ts'
+import { BackendError } from '../../src/errors.ts'
+import type { Backend, Locks } from '../../src/index.ts'
+import { connect } from '../../src/index.ts'
+import { simulatedTime } from '../../src/testing/simulated.ts'
+import type { Clocks } from '../../src/runtime/runtime.ts'
+import { pause } from '../../src/runtime/runtime.ts'
+import { ask, handling } from '../helpers/commands.ts'
+
+interface ForgetfulServer {
+  readonly forgetful: Backend
+  /** Restarts the server without its data, which closes all connections. */
+  readonly forget: () => void
+  /** Somebody deletes all data, and no connection ends. */
+  readonly flush: () => void
+}
+
+function forgetfulServer(clocks: Clocks): ForgetfulServer {
+  let store = memory({ clocks })
+  const listeners: ((hint: Hint) => void)[] = []
+  const forgetful: Backend = {
+    kind: 'forgetful',
+    execute: (commands) => store.execute(commands),
+    listen: (hear) => {
+      listeners.push(hear)
+      return () => {}
+    },
+    list: (prefixes, waiters) => store.list(prefixes, waiters),
+    diagnose: async () => [],
+    close: async () => {},
+  }
+  const forget = (): void => {
+    store = memory({ clocks })
+    for (const hear of listeners) hear({ about: 'all' })
+  }
+  return { forgetful, forget, flush: () => (store = memory({ clocks })) }
+}
+
+test.each(['forget', 'flush'] as const)(
+  '%s: run rejects with LEASE_LOST, even if no other client has asked for the lock',
+  async (fault) => {
+    const time = simulatedTime()
+    const server = forgetfulServer(time.runtime())
+    const runtime = time.runtime()
+    const locks = connect(server.forgetful, { runtime })
+    const outcome = locks.run('job', () => pause(runtime, 5000)).catch((error: unknown) => error)
+    await time.advance(500)
+    server[fault]()
+    expect(await time.during(outcome)).toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+  },
+)
+
+test('after data loss, a waiter is granted the lock only after the previous holder was told', async () => {
+  const time = simulatedTime()
+  const { forgetful, forget } = forgetfulServer(time.runtime())
+  // The waiter notices the loss at once, and the holder only at its next periodic check.
+  const withoutHints: Backend = { ...forgetful, listen: () => () => {} }
+  const lease = await connect(withoutHints, { runtime: time.runtime() }).acquire('job')
+  const next = connect(forgetful, { runtime: time.runtime() }).acquire('job')
+  const stateAtGrant = next.then(() => lease.state)
+  await time.advance(500)
+  forget()
+  expect(await time.during(stateAtGrant)).toBe('lost')
+})
+
+test('the age of a waiter includes the time that it waited before the data loss', async () => {
+  const time = simulatedTime()
+  const { forgetful, forget } = forgetfulServer(time.runtime())
+  const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
+  await first.acquire('job')
+  void second.acquire('job', { maxHold: '1h' })
+  await time.advance(60_000)
+  forget()
+  await time.during(first.acquire('job'))
+  await time.advance(30_000)
+  const { waiters } = (await time.during(first.inspect('job')))!
+  expect(waiters.map(({ ageMs }) => Math.round(ageMs / 1000))).toEqual([90])
+  expect(waiters[0]!.who).toMatchObject({ maxHoldMs: 3_600_000 })
+})
+
+test('a holder notices a restart at once, though its lease needs no renewal until its maxHold', async () => {
+  const time = simulatedTime()
+  const { forgetful, forget } = forgetfulServer(time.runtime())
+  const lease = await connect(forgetful, { runtime: time.runtime() }).acquire('job', { ttl: '30s', maxHold: '20s' })
+  forget()
+  await time.settle()
+  expect(lease.state).toBe('lost')
+})
+
+test.each([
+  ['the lock is free', false],
+  ['another client holds the lock', true],
+])('a holder notices within a second that all data was deleted, if %s', async (_, isTaken) => {
+  const time = simulatedTime()
+  const { forgetful, flush } = forgetfulServer(time.runtime())
+  const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
+  const lease = await first.acquire('job')
+  await time.advance(500)
+  flush()
+  if (isTaken) await second.acquire('job')
+  await time.advance(1000)
+  expect(lease.state).toBe('lost')
+  expect((await second.tryAcquire('job')) === undefined).toBe(isTaken)
+})
+
+test.each([
+  ['20 short locks', 20, 50],
+  ['200 short locks', 200, 50],
+  ['200 locks that it acquires after the loss', 200, 60_000],
+])('a process detects data loss within a second while it also holds %s', async (_, count, holdMs) => {
+  const time = simulatedTime()
+  const { forgetful, flush } = forgetfulServer(time.runtime())
+  const runtime = time.runtime()
+  const [busy, other] = [connect(forgetful, { runtime }), connect(forgetful, { runtime: time.runtime() })]
+  const lease = await busy.acquire('long')
+  await time.advance(1200)
+  flush()
+  await other.acquire('long')
+  const serve = async (name: string): Promise<void> => {
+    while (lease.state === 'held') await busy.run(name, () => pause(runtime, holdMs))
+  }
+  for (let index = 0; index < count; index += 1) void serve(`short:${index}`)
+  await time.advance(1000)
+  expect(lease.state).toBe('lost')
+})
+
+test('a lease that was renewed for longer lasts as long if the server loses only that renewal', async () => {
+  const time = simulatedTime()
+  const store = memory({ clocks: time.runtime() })
+  let isReplicated = false
+  let hear = (_: Hint): void => {}
+  const backend: Backend = {
+    ...handling(store, {
+      // The primary acknowledges the renewal, but its replica never receives it.
+      renew: async (command) =>
+        isReplicated ? ask(store, command) : { state: 'held', fence: command.claim.fence!, ttlMs: command.ttlMs },
+    }),
+    listen: (listener) => ((hear = listener), () => {}),
+  }
+  const lease = await connect(backend, { runtime: time.runtime() }).acquire('job', { ttl: '30s', maxHold: '30m' })
+  await lease.renew('1h')
+  isReplicated = true
+  hear({ about: 'all' })
+  await time.advance(60_000)
+  expect(await connect(store, { runtime: time.runtime() }).tryAcquire('job')).toBeUndefined()
+  expect(lease.state).toBe('held')
+})
+
+test('a join that was sent twice is refused for good, also if the server has lost its data since', async () => {
+  const time = simulatedTime()
+  const clocks = time.runtime()
+  let store = memory({ clocks })
+  let joins = 0
+  const left: Command<'leave'>[] = []
+  const backend = handling(memory({ clocks }), {
+    // The connection of the first one ends.
+    join: (command) =>
+      (joins += 1) === 1 ? Promise.reject(new BackendError('UNAVAILABLE', 'cut off')) : ask(store, command),
+    renew: (command) => ask(store, command),
+    leave: (command) => (left.push(command), ask(store, command)),
+  })
+  const locks = connect({ ...backend, reconnect: () => true }, { runtime: time.runtime() })
+  const lease = await time.during(locks.acquire('job'))
+  store = memory({ clocks })
+  expect(await time.during(lease.release())).toBe('gone')
+  expect([joins, left.map(({ forGood }) => forGood)]).toEqual([2, [true]])
+})

@@ -1,0 +1,141 @@
+import { spawn } from 'node:child_process'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { expect, onTestFinished, test } from 'vitest'
+
+const head = `
+  import { memory } from './src/testing/index.ts'
+  import { connect } from './test/helpers/connect.ts'
+  import { faulty } from './test/helpers/faults.ts'
+  process.on('unhandledRejection', (error) => { console.log('UNHANDLED', error); process.exit(99) })
+`
+
+/** Runs code as a program of its own. Returns its exit code and its output. A program that does not end is killed. */
+async function run(code: string): Promise<{ code: number | null; stdout: string }> {
+  // An older Node runs TypeScript only with the first flag.
+  const words = ['--experimental-strip-types', '--no-warnings', '--input-type=module', '-e', head + code]
+  const child = spawn(process.execPath, words, { stdio: ['ignore', 'pipe', 'inherit'] })
+  let stdout = ''
+  child.stdout.setEncoding('utf8').on('data', (text: string) => (stdout += text))
+  const limit = setTimeout(() => child.kill('SIGKILL'), 120_000)
+  const exit = await new Promise<number | null>((resolve) => child.on('close', resolve))
+  clearTimeout(limit)
+  return { code: exit, stdout }
+}
+
+test('a lease that is held does not keep a finished process alive', async () => {
+  const ended = await run(`
+    const locks = connect('memory:')
+    const lease = await locks.acquire('a', { ttl: '30s', maxHold: '1h' })
+    lease.signal.addEventListener('abort', () => {})
+    await locks.run('b', () => {})
+    await locks.semaphore('c', 2).acquire()
+    console.log(lease.state)
+  `)
+  expect(ended).toMatchObject({ code: 0, stdout: 'held\n' })
+})
+
+test('a process that waits for a dead holder does not end before its turn', async () => {
+  const ended = await run(`
+    const shared = memory()
+    const FULL_CAPACITY = 2 ** 31 - 1
+    const entry = { name: 'lock:a', id: 'dead', weight: FULL_CAPACITY, capacity: FULL_CAPACITY, ttlMs: 800, waitTtlMs: 800, wait: true }
+    await shared.execute([{ verb: 'join', entry }])[0]
+    const lease = await connect(shared).acquire('a')
+    console.log(lease.waited, lease.waitedMs > 700)
+  `)
+  expect(ended).toMatchObject({ code: 0, stdout: 'true true\n' })
+})
+
+test('a process that faked its timers while it waited ends', async () => {
+  const ended = await run(`
+    import { mock } from 'node:test'
+    const locks = connect('memory:')
+    const lease = await locks.acquire('a')
+    const next = locks.acquire('a')
+    mock.timers.enable({ apis: ['setTimeout', 'setInterval'] })
+    await lease.release()
+    await (await next).release()
+    mock.timers.reset()
+    console.log('done')
+  `)
+  expect(ended).toMatchObject({ code: 0, stdout: 'done\n' })
+})
+
+test('a process that waits for a silent coordinator stays alive until it knows', async () => {
+  const ended = await run(`
+    const execute = (commands) => commands.map(() => new Promise(() => {}))
+    const silent = Object.assign(memory(), { execute })
+    const locks = connect(silent, { requestTimeoutMs: 300 })
+    console.log(await locks.acquire('a').catch((error) => error.code))
+    console.log(await locks.tryAcquire('a').catch((error) => error.code))
+    await locks.close()
+    console.log('closed')
+  `)
+  expect(ended).toMatchObject({ code: 0, stdout: 'UNREACHABLE\nUNREACHABLE\nclosed\n' })
+})
+
+test('whatever fails while nobody looks, nothing is an unhandled rejection', async () => {
+  const ended = await run(`
+    const shared = memory()
+    for (const preset of ['broken', 'lossy', 'silent', 'chaos', 'deaf']) {
+      const locks = connect(faulty(shared, preset), { requestTimeoutMs: 50, ttl: 300, grace: 20 })
+      const quietly = (work) => work.catch(() => {})
+      const all = []
+      for (let n = 0; n < 20; n += 1) {
+        const signal = AbortSignal.timeout(5 * n)
+        all.push(
+          quietly(locks.run('a', { wait: 100, signal }, () => {})),
+          quietly(locks.run('a', { wait: 100 }, () => { throw new Error('broken') })),
+          quietly(locks.run(['a', 'b'], { wait: 50 }, () => new Promise(() => {}))),
+          quietly(locks.acquire('a', { wait: 100, maxHold: 50 })),
+          quietly(locks.once('d', { every: 10 }, () => {})),
+          quietly(locks.election('e').acquire({ wait: 20 })),
+        )
+      }
+      setTimeout(() => void locks.close(), 150)
+      await Promise.race([Promise.all(all), new Promise((resolve) => setTimeout(resolve, 800))])
+      await locks.close()
+    }
+    await new Promise((resolve) => setTimeout(resolve, 300))
+    console.log('quiet')
+    process.exit(0)
+  `)
+  expect(ended).toMatchObject({ code: 0, stdout: 'quiet\n' })
+})
+
+test('a store that breaks under its users makes no unhandled rejection either', async () => {
+  const root = mkdtempSync(join(tmpdir(), 'holdfast-'))
+  onTestFinished(() => rmSync(root, { recursive: true }))
+  const ended = await run(`
+    import { rmSync, writeFileSync } from 'node:fs'
+    const store = ${JSON.stringify(join(root, 'store'))}
+    const quietly = (work) => work.catch(() => {})
+    const pass = (ms) => new Promise((resolve) => setTimeout(resolve, ms))
+    const breaks = [
+      () => rmSync(store, { recursive: true }),
+      () => writeFileSync(store + '/log.7', 'this is no log'),
+      () => (rmSync(store, { recursive: true }), writeFileSync(store, 'a file in its place')),
+    ]
+    for (const broken of breaks) {
+      const [one, other] = [1, 2].map(() => connect('file:' + store, { ttl: 300, waitTtlMs: 300, requestTimeoutMs: 100, grace: 20 }))
+      const held = await one.acquire('a')
+      const all = []
+      for (let n = 0; n < 10; n += 1) all.push(quietly(other.acquire('a', { wait: 100 * n })), quietly(other.run(['a', 'b'], { wait: 50 }, () => {})))
+      const observing = (async () => { for await (const _ of other.election('e').observe()); })()
+      all.push(quietly(observing))
+      await pass(50)
+      broken()
+      await pass(700)
+      await quietly(held.release())
+      await Promise.all([one.close(), other.close()])
+      await Promise.all(all)
+      rmSync(store, { recursive: true, force: true })
+    }
+    await pass(300)
+    console.log('quiet')
+    process.exit(0)
+  `)
+  expect(ended).toMatchObject({ code: 0, stdout: 'quiet\n' })
+})

@@ -1,0 +1,135 @@
+/** The lines for ORMs in the documents, on a real PostgreSQL: `connect` with the database object, and a guard in a transaction. */
+import { execFileSync } from 'node:child_process'
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { join, resolve } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
+import { textOf } from '../docs/pages.ts'
+import { DatabaseServer, POSTGRES } from '../helpers/database.ts'
+
+interface Orm {
+  /** The code that creates the database object, and the code that closes it. */
+  readonly made: string
+  readonly ended: string
+  /** The line of docs/backends/postgres.md. */
+  readonly connected?: string
+}
+
+const ORMS: Readonly<Record<string, Orm>> = {
+  Drizzle: {
+    made: `const { sql } = await import('drizzle-orm')
+      const { drizzle } = await import('drizzle-orm/node-postgres')
+      const db = drizzle(url)`,
+    connected: 'connect(db)',
+    ended: 'await db.$client.end()',
+  },
+  Kysely: {
+    made: `const { CompiledQuery, Kysely, PostgresDialect } = await import('kysely')
+      const pool = new Pool({ connectionString: url })
+      const db = new Kysely({ dialect: new PostgresDialect({ pool }) })`,
+    connected: 'connect(pool)',
+    ended: 'await db.destroy()',
+  },
+  Knex: {
+    made: `const { default: Knex } = await import('knex')
+      const knex = Knex({ client: 'pg', connection: url })`,
+    connected: 'connect(new Pool(knex.client.connectionSettings))',
+    ended: 'await knex.destroy()',
+  },
+  TypeORM: {
+    made: `const { DataSource } = await import('typeorm')
+      const dataSource = await new DataSource({ type: 'postgres', url }).initialize()`,
+    connected: 'connect(dataSource.driver.master)',
+    ended: 'await dataSource.destroy()',
+  },
+  Prisma: {
+    made: `const { PrismaPg } = await import('@prisma/adapter-pg')
+      const { PrismaClient } = await import('./generated/client.ts')
+      const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })`,
+    ended: 'await prisma.$disconnect()',
+  },
+}
+
+/** Prisma has an install script, so only `npm run test:matrix loaders` installs it. */
+const LOADERS = resolve('tools/loaders')
+const hasPrisma = existsSync(join(LOADERS, 'node_modules/@prisma/client'))
+
+const isMissing = DatabaseServer.missing(POSTGRES)
+let server: DatabaseServer
+beforeAll(async () => {
+  if (!isMissing) server = await DatabaseServer.start(POSTGRES)
+})
+afterAll(() => server?.end())
+
+/** @param cwd the folder from which the program imports packages */
+function run({ made, ended }: Orm, code: string, cwd: string = resolve('.')): string {
+  const from = (file: string): string => JSON.stringify(pathToFileURL(resolve('dist', file)).href)
+  const program = `
+    import pg from 'pg'
+    import { connect } from ${from('index.js')}
+    import { sqlGuard } from ${from('fencing/index.js')}
+    const { Pool } = pg
+    const url = 'postgres://test@127.0.0.1:${server.port}/postgres'
+    ${made}
+    ${code}
+    ${ended}`
+  // Older versions of Node need the first word.
+  const words = ['--experimental-strip-types', '--input-type=module-typescript', '--no-warnings', '-e', program]
+  return execFileSync(process.execPath, words, { cwd, encoding: 'utf8' })
+}
+
+/** A new project in the folder of the loaders, with the client that Prisma generates. */
+function projectOfPrisma(): string {
+  const folder = mkdtempSync(join(LOADERS, 'prisma-'))
+  onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
+  const schema = `generator client {\n  provider = "prisma-client"\n  output = "./generated"\n  importFileExtension = "ts"\n}
+    datasource db {\n  provider = "postgresql"\n}`
+  writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
+  writeFileSync(join(folder, 'schema.prisma'), schema)
+  const command = join(LOADERS, 'node_modules/prisma/build/index.js')
+  execFileSync(process.execPath, [command, 'generate', '--schema', 'schema.prisma'], { cwd: folder, stdio: 'ignore' })
+  return folder
+}
+
+/** The code of docs/guards.md: how to begin a transaction, and the function `query` in it. */
+function guardOf(name: string): readonly [transaction: string, query: string] {
+  const [, transaction, query] = new RegExp(`^\\| ${name} \\| \`(.+)\` \\| \`(.+)\` \\|$`, 'm').exec(
+    textOf('docs/guards.md'),
+  )!
+  return [transaction!, query!]
+}
+
+const titled = Object.entries(ORMS)
+
+test.skipIf(isMissing).for(titled.filter(([, { connected }]) => connected))('%s: connect takes it', ([name, orm]) => {
+  expect(textOf('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connected}\` |`)
+  const code = `const locks = ${orm.connected}
+    console.log(await locks.run('a', ({ fence }) => typeof fence))
+    await locks.close()`
+  expect(run(orm, code)).toBe('bigint\n')
+})
+
+test.skipIf(isMissing).for(titled)('%s: a late holder is refused, in the transaction', ([name, orm], { skip }) => {
+  if (name === 'Prisma' && !hasPrisma) return skip('Prisma is not installed: npm run test:matrix loaders brings it')
+  const [transaction, query] = guardOf(name)
+  const code = `
+    const guard = sqlGuard('postgres')
+    const pool2 = new Pool({ connectionString: url })
+    await pool2.query(guard.schema)
+    await pool2.end()
+    const access = (fence, end) => {
+      const lease = { name: '${name}', fence }
+      const work = async (tx) => {
+        const query = ${query}
+        await guard.check(lease, query)
+        await end?.()
+      }
+      return ${transaction}
+    }
+    await access(2n)
+    await access(1n).catch(({ code }) => console.log(code))
+    // A transaction that fails also takes back what the check remembered.
+    await access(9n, () => { throw new Error('mine') }).catch(({ message }) => console.log(message))
+    await access(3n)`
+  expect(run(orm, code, name === 'Prisma' ? projectOfPrisma() : undefined)).toBe('STALE_FENCE\nmine\n')
+})

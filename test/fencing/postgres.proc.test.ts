@@ -1,0 +1,133 @@
+/** The guard on a real PostgreSQL, through `pg`. Skipped if the server is not installed. */
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import type { Holder } from '../../src/fencing/index.ts'
+import { connect } from '../helpers/connect.ts'
+import type { SqlRows } from '../../src/fencing/sql.ts'
+import { sqlGuard } from '../../src/fencing/index.ts'
+import { DatabaseServer, POSTGRES } from '../helpers/database.ts'
+import { forTest } from '../helpers/for-test.ts'
+import type { Cell, Found } from './helpers/cell.ts'
+import { everyGuard } from './helpers/cell.ts'
+
+const guard = sqlGuard('postgres')
+
+describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
+  let server: DatabaseServer
+  let pool: pg.Pool
+
+  beforeAll(async () => {
+    server = await DatabaseServer.start(POSTGRES)
+    pool = new pg.Pool({ host: '127.0.0.1', port: server.port, user: 'test', database: 'postgres', max: 20 })
+    await pool.query(guard.schema)
+    await pool.query('CREATE TABLE cell (name TEXT PRIMARY KEY, version INT NOT NULL, accesses INT NOT NULL)')
+  })
+  afterAll(async () => {
+    await pool.end()
+    await server.end()
+  })
+
+  const through =
+    (client: pg.ClientBase) =>
+    async (sql: string, params: (string | bigint)[]): Promise<SqlRows> =>
+      (await client.query(sql, params)).rows as object[]
+
+  async function transaction<T>(work: (client: pg.PoolClient) => Promise<T>, isolation = 'READ COMMITTED'): Promise<T> {
+    const client = await pool.connect()
+    try {
+      await client.query(`BEGIN ISOLATION LEVEL ${isolation}`)
+      const result = await work(client)
+      await client.query('COMMIT')
+      return result
+    } catch (error) {
+      await client.query('ROLLBACK')
+      throw error
+    } finally {
+      client.release()
+    }
+  }
+
+  async function touch(client: pg.ClientBase, name: string): Promise<Found> {
+    const sql = 'UPDATE cell SET accesses = accesses + 1 WHERE name = $1 RETURNING version, accesses AS "order"'
+    return (await client.query<Found>(sql, [name])).rows[0]!
+  }
+
+  describe.each(['READ COMMITTED', 'SERIALIZABLE'])('%s', (isolation) => {
+    everyGuard(
+      async (short): Promise<Cell> => {
+        const name = `${short} ${isolation}`
+        await pool.query('INSERT INTO cell VALUES ($1, 0, 0)', [name])
+        const access = (holder: Holder, version?: number): Promise<Found> =>
+          withRetries(() =>
+            transaction(async (client) => {
+              await guard.check({ ...holder, name }, through(client))
+              const found = await touch(client, name)
+              if (version !== undefined)
+                await client.query('UPDATE cell SET version = $1 WHERE name = $2', [version, name])
+              return found
+            }, isolation),
+          ).catch((error: unknown) => {
+            // The lock of the test has a shorter name.
+            if ((error as { lock?: string }).lock === name) Object.assign(error as object, { lock: short })
+            throw error
+          })
+        return {
+          read: (holder) => access(holder),
+          write: (holder, version) => access(holder, version),
+        }
+      },
+      { runs: 10 },
+    )
+  })
+
+  test('between check and commit nobody else gets in', async () => {
+    const late = { name: 'gap', fence: 1n }
+    let waiting: Promise<void> | undefined
+    const done: string[] = []
+    await transaction(async (client) => {
+      await guard.check(late, through(client))
+      waiting = transaction(async (other) => {
+        await guard.check({ name: 'gap', fence: 2n }, through(other))
+        done.push('the new holder is let in')
+      })
+      await expect.poll(async () => (await pool.query(`SELECT 1 FROM pg_locks WHERE NOT granted`)).rowCount).toBe(1)
+      done.push('the old holder commits')
+    })
+    await waiting
+    expect(done).toEqual(['the old holder commits', 'the new holder is let in'])
+    await expect(transaction((client) => guard.check(late, through(client)))).rejects.toMatchObject({
+      code: 'STALE_FENCE',
+    })
+  })
+
+  test('guards and locks share one schema, and programs that start at once create it together', async () => {
+    await pool.query('CREATE DATABASE fresh')
+    const url = `postgres://test@127.0.0.1:${server.port}/fresh`
+    const fresh = forTest(new pg.Pool({ connectionString: url, max: 20 }))
+    const locks = Array.from({ length: 10 }, () => forTest(connect(url, { requestTimeoutMs: 30_000 })))
+    await Promise.all(locks.flatMap((each) => [fresh.query(guard.schema), each.run('a', { wait: '1m' }, () => {})]))
+    const { rows } = await fresh.query("SELECT FROM pg_tables WHERE schemaname = 'public'")
+    expect(rows).toEqual([])
+  })
+
+  test('a program that may only read and write the table can also ask for it', async () => {
+    await pool.query(`CREATE ROLE few LOGIN; GRANT USAGE ON SCHEMA holdfast TO few;
+      GRANT SELECT, INSERT, UPDATE ON holdfast.fences TO few`)
+    await transaction(async (client) => {
+      await client.query('SET LOCAL ROLE few')
+      await client.query(guard.schema)
+      await guard.check({ name: 'few', fence: 1n }, through(client))
+    })
+  })
+})
+
+/** Repeats a transaction after a serialization failure, as the manual of PostgreSQL advises. */
+async function withRetries<T>(work: () => Promise<T>): Promise<T> {
+  for (;;) {
+    try {
+      return await work()
+    } catch (error) {
+      if ((error as { code?: string }).code !== '40001') throw error
+    }
+  }
+}

@@ -1,0 +1,79 @@
+import { DatabaseSync } from 'node:sqlite'
+import { describe, expect, test } from 'vitest'
+import type { Holder } from '../../src/fencing/index.ts'
+import { sqlGuard } from '../../src/fencing/index.ts'
+import type { Cell } from './helpers/cell.ts'
+import { everyGuard } from './helpers/cell.ts'
+
+const guard = sqlGuard('sqlite')
+
+describe('SQLite', () => {
+  everyGuard(async (name) => inSqlite(new DatabaseSync(':memory:'), name))
+})
+
+function inSqlite(database: DatabaseSync, name: string): Cell {
+  database.exec(guard.schema)
+  database.exec('CREATE TABLE cell (name TEXT PRIMARY KEY, version INTEGER, accesses INTEGER)')
+  database.prepare('INSERT INTO cell VALUES (?, 0, 0)').run(name)
+  const touch = database.prepare(
+    'UPDATE cell SET accesses = accesses + 1 WHERE name = ? RETURNING version, accesses AS "order"',
+  )
+  const put = database.prepare('UPDATE cell SET version = ? WHERE name = ?')
+  const access = (holder: Holder, version?: number): { version: number; order: number } => {
+    database.exec('BEGIN IMMEDIATE')
+    try {
+      guard.check(holder, (sql, params) => database.prepare(sql).all(...params))
+      const found = touch.get(name) as { version: number; order: number }
+      if (version !== undefined) put.run(version, name)
+      database.exec('COMMIT')
+      return found
+    } catch (error) {
+      database.exec('ROLLBACK')
+      throw error
+    }
+  }
+  return {
+    read: async (holder) => access(holder),
+    write: async (holder, version) => access(holder, version),
+  }
+}
+
+test('a driver that gives bigints, text or promises will do', async () => {
+  const database = new DatabaseSync(':memory:')
+  database.exec(guard.schema)
+  const rows = (sql: string, params: (string | bigint)[]): { x: bigint; s: bigint }[] => {
+    const statement = database.prepare(sql)
+    statement.setReadBigInts(true)
+    return statement.all(...params) as { x: bigint; s: bigint }[]
+  }
+  expect(guard.check({ name: 'a', fence: 7n }, rows)).toBeUndefined()
+  const text = async (sql: string, params: (string | bigint)[]): Promise<object[]> =>
+    rows(sql, params).map(({ x, s }) => ({ x: String(x), s: String(s) }))
+  await expect(guard.check({ name: 'a', fence: 8n }, text)).resolves.toBeUndefined()
+  await expect(guard.check({ name: 'a', fence: 7n }, text)).rejects.toMatchObject({ code: 'STALE_FENCE', newest: 8n })
+})
+
+test.each([
+  [undefined],
+  [[]],
+  [{ rows: [] }],
+  [[{ x: 1 }]],
+  [[{ x: null, s: null }]],
+  [
+    [
+      { x: 1, s: 1 },
+      { x: 1, s: 1 },
+    ],
+  ],
+])('an answer that is not the rows lets nobody in: %j', (answer) => {
+  expect(() => guard.check({ name: 'a', fence: 1n }, () => answer as never)).toThrow(
+    'query must return the rows of its statement',
+  )
+})
+
+test('wrong arguments are errors that say what to give', () => {
+  expect(() => sqlGuard('oracle' as never)).toThrow("unknown dialect 'oracle'; there are postgres, sqlite, mysql")
+  expect(() => sqlGuard('toString' as never)).toThrow('unknown dialect')
+  expect(() => guard.check({ name: 'a', fence: 1n }, undefined as never)).toThrow('check needs a function')
+  expect(() => guard.check({} as never, () => [])).toThrow('a name is undefined')
+})

@@ -1,0 +1,39 @@
+import { expect, test } from 'vitest'
+import { visitorOf } from '../../src/fencing/token-rule.ts'
+import { connect } from '../../src/index.ts'
+
+test('every kind of lease is a holder, but permits are none', async () => {
+  const locks = connect('memory:')
+  await locks.run('a', async (lease) =>
+    expect(visitorOf(lease)).toEqual({ name: 'a', fence: lease.fence, mode: 'exclusive' }),
+  )
+  const reading = await locks.rw('a').read().acquire()
+  expect(visitorOf(reading).mode).toBe('shared')
+  await reading.release()
+  const writing = await locks.rw('a').write().acquire()
+  expect(visitorOf(writing).mode).toBe('exclusive')
+  await locks.election('e').run((term) => expect(visitorOf(term).mode).toBe('exclusive'))
+  await locks.run(['b', 'c'], (set) => {
+    expect(visitorOf({ name: 'b', fence: set.fences.get('b')! }).mode).toBe('exclusive')
+  })
+  const permit = await locks.semaphore('s', 2).acquire()
+  expect(() => visitorOf(permit)).toThrow(expect.objectContaining({ code: 'BAD_ARGUMENT' }))
+  expect(() => visitorOf(permit)).toThrow('a semaphore has several holders at a time')
+  await locks.close()
+})
+
+test.each([
+  [undefined, 'the holder is undefined'],
+  ['a', "the holder is 'a'"],
+  [{ name: '', fence: 1n }, 'a name is empty'],
+  [{ name: 'a' }, 'fence is undefined; pass the bigint of a lease'],
+  [{ name: 'a', fence: 1 }, 'fence is 1; pass the bigint of a lease'],
+  [{ name: 'a', fence: '1' }, "fence is '1'"],
+  [{ name: 'a', fence: 0n }, 'fence is 0; a fence is above 0'],
+  [{ name: 'a', fence: -1n }, 'fence is -1'],
+  [{ name: 'a', fence: 2n ** 53n }, 'below 2^53'],
+  [{ name: 'a', fence: 1n, mode: 'write' }, "mode is 'write'"],
+])('%o is no holder', (holder, message) => {
+  expect(() => visitorOf(holder as never)).toThrow(message)
+  expect(() => visitorOf(holder as never)).toThrow(expect.objectContaining({ code: 'BAD_ARGUMENT' }))
+})

@@ -1,0 +1,12 @@
+/** `connect` for tests, with time limits that nobody else has to set: a busy machine answers late. */
+import type { Target } from '../../src/connect.ts'
+import type { ConnectOptions, Limits } from '../../src/config.ts'
+import { connectWithin } from '../../src/connect.ts'
+import type { Locks } from '../../src/locks.ts'
+
+export type TestOptions = ConnectOptions & Limits
+
+export function connect(target: Target, options: TestOptions = {}): Locks {
+  const { requestTimeoutMs, waitTtlMs, turnMs, tellAfterMs, tellEveryMs, ...rest } = options
+  return connectWithin({ requestTimeoutMs, waitTtlMs, turnMs, tellAfterMs, tellEveryMs }, target, rest)
+}

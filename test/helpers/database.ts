@@ -1,0 +1,329 @@
+/** Real SQL servers for tests. Each has a free port of the loopback and a folder of its own, and is ended by its pid. */
+import type { ChildProcess } from 'node:child_process'
+import { execFile, execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { chmodSync, chownSync, globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { createInterface } from 'node:readline'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { promisify } from 'node:util'
+import { MongoClient } from 'mongodb'
+import { findServer } from '../../tools/servers.mjs'
+import { certify } from './certificates.ts'
+import type { Dial } from './clocks.ts'
+import { freePort } from './free-port.ts'
+import { endsWithUs } from './server-cleanup.ts'
+
+const execute = promisify(execFile)
+
+type Words = readonly [program: string, ...args: string[]]
+
+interface Kind {
+  /** The Debian package that contains the server. */
+  readonly packageName: string
+  readonly program: string | undefined
+  /** Prepares the folder, if the server does not do that itself. */
+  readonly init?: (directory: string) => Words
+  readonly args: (directory: string, port: number) => string[]
+  readonly ready: RegExp
+  /** Prepares the server after each start. */
+  readonly begin?: (port: number) => Promise<void>
+}
+
+const postgresProgram = findServer('POSTGRES')
+const postgres = postgresProgram && dirname(postgresProgram)
+
+/** PostgreSQL. Its user is `test`. */
+export const POSTGRES: Kind = {
+  packageName: 'postgresql',
+  program: postgresProgram,
+  init: (directory) => [
+    join(postgres!, 'initdb'),
+    ...['-D', directory, '-U', 'test', '-A', 'trust', '-E', 'UTF8', '--no-locale', '--no-sync'],
+  ],
+  args: (directory, port) => {
+    const settings = [
+      'listen_addresses=127.0.0.1',
+      `port=${port}`,
+      'unix_socket_directories=',
+      'max_connections=200',
+      'fsync=off',
+    ]
+    return ['-D', directory, ...settings.flatMap((setting) => ['-c', setting])]
+  },
+  ready: /ready to accept connections/,
+}
+
+/** PostgreSQL as people should run it: committed data is on the disk. */
+export const SYNCED_POSTGRES: Kind = {
+  ...POSTGRES,
+  args: (directory, port) => POSTGRES.args(directory, port).map((word) => (word === 'fsync=off' ? 'fsync=on' : word)),
+}
+
+/** A standby of the server at port `primary`. It takes over after `SELECT pg_promote()`. */
+export const standbyOf = (primary: number): Kind => ({
+  ...POSTGRES,
+  init: (directory) => [
+    join(postgres!, 'pg_basebackup'),
+    ...['-h', '127.0.0.1', '-p', `${primary}`, '-U', 'test', '-D', directory],
+    ...['--write-recovery-conf', '--checkpoint=fast', '--no-sync'],
+  ],
+  // Before PostgreSQL 14, the message has no hyphen.
+  ready: /ready to accept read[- ]only connections/,
+})
+
+/**
+ * A pooler before a PostgreSQL server. It gives a connection to a client for one transaction at a time.
+ *
+ * @param more settings of PgBouncer
+ */
+export const pooler = (server: number, ...more: string[]): Kind => ({
+  packageName: 'pgbouncer',
+  program: globSync('/usr/sbin/pgbouncer').at(0),
+  args: (directory, port) => {
+    const lines = [
+      '[databases]',
+      `* = host=127.0.0.1 port=${server} user=test`,
+      '[pgbouncer]',
+      ...['listen_addr=127.0.0.1', `listen_port=${port}`, 'unix_socket_dir=', 'auth_type=any', 'pool_mode=transaction'],
+      ...more,
+    ]
+    writeFileSync(join(directory, 'pgbouncer.ini'), lines.join('\n'))
+    return [join(directory, 'pgbouncer.ini')]
+  },
+  ready: /process up/,
+})
+
+/**
+ * Pgpool before a primary and its standby. It sends to the standby what it takes for a read.
+ *
+ * @param overrides settings of Pgpool
+ */
+export const pgpool = (primary: number, standby: number, overrides: Readonly<Record<string, string>> = {}): Kind => ({
+  packageName: 'pgpool2',
+  program: globSync('/usr/sbin/pgpool').at(0),
+  args: (directory, port) => {
+    const settings = {
+      ...{ backend_clustering_mode: 'streaming_replication', load_balance_mode: 'on', sr_check_user: 'test' },
+      ...{ listen_addresses: '127.0.0.1', port, num_init_children: 10, sr_check_database: 'postgres' },
+      ...{ socket_dir: directory, pcp_socket_dir: directory, logdir: directory, pid_file_name: `${directory}/pid` },
+      ...{ pcp_listen_addresses: '', health_check_period: 0 },
+      ...{ backend_hostname0: '127.0.0.1', backend_port0: primary, backend_weight0: 0 },
+      ...{ backend_hostname1: '127.0.0.1', backend_port1: standby, backend_weight1: 1 },
+      ...overrides,
+    }
+    const lines = Object.entries(settings).map(([name, value]) => `${name} = '${value}'\n`)
+    writeFileSync(join(directory, 'pgpool.conf'), lines.join(''))
+    return ['-n', '-f', join(directory, 'pgpool.conf'), '-F', join(directory, 'none'), '-a', join(directory, 'none')]
+  },
+  ready: /successfully started/,
+})
+
+const GALERA = '/usr/lib/galera/libgalera_smm.so'
+
+const mysqld = process.env['MYSQLD']
+
+/** Keeps TLS off unless a test supplies a certificate. MySQL 8.4 removed `--skip-ssl`. */
+const NO_CERTIFICATES = '--loose-auto-generate-certs=OFF'
+
+/** MySQL. Its administrators are `root` and `test`, both without a password. */
+const MYSQL: Kind = {
+  packageName: 'MySQL (MYSQLD=$(node tools/servers.mjs mysql-9))',
+  program: mysqld,
+  init: (directory) => {
+    const user = 'CREATE USER IF NOT EXISTS test;\nGRANT ALL ON *.* TO test WITH GRANT OPTION;\n'
+    writeFileSync(join(directory, 'users.sql'), user)
+    // The program refuses a folder that is not empty.
+    return [mysqld!, '--no-defaults', '--initialize-insecure', NO_CERTIFICATES, `--datadir=${directory}/data`]
+  },
+  args: (directory, port) => [
+    ...['--no-defaults', `--datadir=${directory}/data`, `--tmpdir=${directory}`, `--init-file=${directory}/users.sql`],
+    // Without the first of these, its errors have no text.
+    ...[`--lc-messages-dir=${join(dirname(mysqld!), '../share')}`, NO_CERTIFICATES, '--loose-skip-mysqlx'],
+    ...['--bind-address=127.0.0.1', `--port=${port}`, '--socket=socket'],
+  ],
+  ready: /ready for connections/,
+}
+
+/** MariaDB, without passwords. `MYSQLD=/path/to/mysqld` chooses MySQL. */
+export const MARIADB: Kind = mysqld
+  ? MYSQL
+  : {
+      packageName: 'mariadb-server-core',
+      program: findServer('MYSQLD'),
+      args: (directory, port) => [
+        ...['--no-defaults', '--skip-grant-tables', `--datadir=${directory}`, `--tmpdir=${directory}`],
+        // The path of a socket has 107 bytes at most, so it is relative to the data.
+        ...['--bind-address=127.0.0.1', `--port=${port}`, '--socket=socket'],
+      ],
+      ready: /ready for connections/,
+    }
+
+/** MariaDB with users and rights, and with a certificate of its own. Its administrator is `root`. */
+export const GUARDED_MARIADB: Kind = {
+  ...MARIADB,
+  init: (directory) => {
+    certify(directory)
+    chmodSync(join(directory, 'server.key'), 0o644)
+    if (mysqld) return MYSQL.init!(directory)
+    const system = ['tables', 'tables_data'].map((part) => `/usr/share/mysql/mysql_system_${part}.sql`)
+    const script = `printf 'CREATE DATABASE mysql;\nUSE mysql;\n' | cat - ${system.join(' ')} | grep -v @current_hostname | "$@"`
+    return ['sh', '-c', script, 'sh', MARIADB.program!, '--no-defaults', '--bootstrap', `--datadir=${directory}`]
+  },
+  args: (directory, port) => [
+    ...MARIADB.args(directory, port).filter((word) => word !== '--skip-grant-tables'),
+    ...['ca=ca.crt', 'cert=server.crt', 'key=server.key'].map((file) => `--ssl-${file.replace('=', `=${directory}/`)}`),
+  ],
+}
+
+/** MariaDB as the first server of a Galera cluster. `cluster` is the port for the others. */
+export const galera = (cluster: number): Kind => ({
+  ...GUARDED_MARIADB,
+  packageName: 'galera-4',
+  program: globSync(GALERA).length > 0 && !mysqld ? MARIADB.program : undefined,
+  args: (directory, port) => [
+    ...MARIADB.args(directory, port),
+    ...['--wsrep-on=ON', `--wsrep-provider=${GALERA}`, '--wsrep-cluster-address=gcomm://', '--binlog-format=ROW'],
+    ...['--wsrep-node-address=127.0.0.1', `--wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:${cluster}`],
+  ],
+  ready: /Synchronized with group, ready for connections/,
+})
+
+/** One MongoDB server. */
+export const SINGLE_MONGODB: Kind = {
+  packageName: 'MongoDB (node tools/servers.mjs)',
+  program: findServer('MONGOD'),
+  args: (directory, port) => [
+    ...[`--dbpath=${directory}`, '--bind_ip=127.0.0.1', `--port=${port}`, '--nounixsocket'],
+    '--wiredTigerCacheSizeGB=0.25',
+  ],
+  ready: /"Waiting for connections"/,
+}
+
+/** A MongoDB server that is to be a member of a replica set. */
+export const MONGODB_MEMBER: Kind = {
+  ...SINGLE_MONGODB,
+  args: (directory, port) => [...SINGLE_MONGODB.args(directory, port), '--replSet=rs0'],
+}
+
+/** Makes a replica set of the servers at these ports, and waits until it has a primary. */
+export async function unite(...ports: number[]): Promise<void> {
+  const members = ports.map((port, _id) => ({ _id, host: `127.0.0.1:${port}` }))
+  const settings = { electionTimeoutMillis: 3000, heartbeatIntervalMillis: 1000 }
+  const first = new MongoClient(`mongodb://${members[0]!.host}/?directConnection=true`)
+  const united = first.db('admin').command({ replSetInitiate: { _id: 'rs0', members, settings } })
+  // After a crash, the server still knows its replica set, and refuses this.
+  await united.catch(() => {})
+  await first.close()
+  const all = new MongoClient(`mongodb://${members[0]!.host}/?replicaSet=rs0`)
+  await all.db('admin').command({ ping: 1 })
+  await all.close()
+}
+
+/** MongoDB as a replica set with one member. */
+export const MONGODB: Kind = { ...MONGODB_MEMBER, begin: unite }
+
+/** The same database, with a clock that a test can change. It runs as another user, who must be able to read the dial. */
+export function clocked(kind: Kind, { env }: Dial): Kind {
+  for (const path of Object.values(env)) chmodSync(dirname(path!), 0o755)
+  chmodSync(env['HOLDFAST_DIAL']!, 0o666)
+  const words = Object.entries(env).map(([name, value]) => `${name}=${value}`)
+  return { ...kind, program: 'env', args: (...place) => [...words, kind.program!, ...kind.args(...place)] }
+}
+
+export class DatabaseServer {
+  readonly port: number
+  readonly #directory: string
+  readonly #launch: () => Promise<ChildProcess>
+  #process: ChildProcess
+
+  private constructor(port: number, directory: string, launch: () => Promise<ChildProcess>, process: ChildProcess) {
+    this.port = port
+    this.#directory = directory
+    this.#launch = launch
+    this.#process = process
+  }
+
+  /** Whether the server is not installed. If so, it prints a warning. */
+  static missing({ packageName, program }: Kind): boolean {
+    if (program !== undefined) return false
+    console.warn(`${packageName} is not installed: what needs it is not tested`)
+    return true
+  }
+
+  static async start({ program, init, args, ready, begin }: Kind): Promise<DatabaseServer> {
+    const directory = mkdtempSync(join(tmpdir(), 'holdfast-database-'))
+    // The servers refuse to run as root.
+    const user = process.getuid?.() === 0 ? { uid: idOf('nobody', '-u'), gid: idOf('nobody', '-g') } : {}
+    if (user.uid !== undefined) chownSync(directory, user.uid, user.gid)
+    const spawnOptions = { ...user, cwd: directory }
+    const [initProgram, ...initArgs] = init?.(directory) ?? []
+    if (initProgram !== undefined) await execute(initProgram, initArgs, spawnOptions)
+    const port = await freePort()
+    const launch = async (): Promise<ChildProcess> => {
+      const server = spawn(program!, args(directory, port), { ...spawnOptions, stdio: ['ignore', 'pipe', 'pipe'] })
+      endsWithUs(server, 'SIGQUIT')
+      const output: string[] = []
+      await new Promise<void>((resolve, reject) => {
+        server.once('error', reject)
+        server.once('exit', () => reject(new Error(`${program} ended: ${output.join('\n')}`)))
+        for (const input of [server.stdout, server.stderr])
+          createInterface({ input }).on('line', (line) => {
+            output.push(line)
+            if (ready.test(line)) resolve()
+          })
+      })
+      await begin?.(port)
+      return server
+    }
+    return new DatabaseServer(port, directory, launch, await launch())
+  }
+
+  /** Kills all processes of the server at once, as a crash of the machine would. Linux only. */
+  async kill(): Promise<void> {
+    const { pid } = this.#process
+    const ended = once(this.#process, 'exit')
+    // MariaDB has no children.
+    const children = readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').match(/\d+/g) ?? []
+    for (const each of [pid!, ...children.map(Number)]) process.kill(each, 'SIGKILL')
+    await ended
+    // PostgreSQL refuses to start while a process of the old server is still there.
+    while (children.some(isRunning)) await sleep(5)
+  }
+
+  /** Kills it, and starts it again with its data. */
+  async crash(): Promise<void> {
+    await this.kill()
+    this.#process = await this.#launch()
+  }
+
+  /** The server stands still until `thaw`. */
+  freeze(): void {
+    this.#process.kill('SIGSTOP')
+  }
+
+  thaw(): void {
+    this.#process.kill('SIGCONT')
+  }
+
+  async end(): Promise<void> {
+    const ended = once(this.#process, 'exit')
+    // At this signal, PostgreSQL ends its own children. At SIGKILL it could not. `false`: it has ended already.
+    if (this.#process.kill('SIGQUIT')) await ended
+    rmSync(this.#directory, { recursive: true, force: true })
+  }
+}
+
+function idOf(user: string, which: '-u' | '-g'): number {
+  return Number(execFileSync('id', [which, user], { encoding: 'utf8' }))
+}
+
+/** Whether a process has not ended yet. One that nobody has asked for its exit code is a zombie. */
+function isRunning(pid: string): boolean {
+  try {
+    return !readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') Z ')
+  } catch {
+    return false
+  }
+}

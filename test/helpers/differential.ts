@@ -1,0 +1,403 @@
+/**
+ * Sends random commands to a backend and to the reference, `Table`, at the same times. The answers, the queues and the hints must be the
+ * same.
+ *
+ * There are few names, few entries and few durations, so that commands often meet.
+ */
+import assert from 'node:assert/strict'
+import fc from 'fast-check'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import type { Backend, Claim, Command, Entry, Outcome } from '../../src/contract.ts'
+import { FULL_CAPACITY } from '../../src/contract.ts'
+import { nameOf } from '../../src/util/command.ts'
+import type { Moment, Place, QueueCommand } from '../../src/backends/engine/lock-table.ts'
+import { Table } from '../../src/backends/engine/lock-table.ts'
+import { queuesOf, verbsOf } from './commands.ts'
+
+/** 1 January 2026. */
+export const START_MS = 1_767_225_600_000
+const HOUR_MS = 3_600_000
+
+/** An entry that began to hold, or whose turn may come sooner. */
+export type News = Pick<Place, 'name' | 'fence' | 'owner'>
+
+/** A backend under test. */
+export interface Subject {
+  /** One for each process. */
+  readonly backends: readonly Backend[]
+  /**
+   * The backend is a log, which the reference reads. So all names share one row of fences, a list changes nothing, and the owner of an
+   * entry that joins hears that it holds.
+   */
+  readonly isLog?: boolean
+  /** Sets the clock of the server, that of the processes, and one that is never wrong. */
+  readonly setClock: (serverMs: number, processMs: number, trueMs?: number) => Promise<void>
+  /** Another process writes to the log. @returns whether the reference must remove what has ended */
+  readonly disturb?: (isWhole: boolean) => boolean
+  /** @param news what the reference tells since the last comparison */
+  readonly compareNews?: (news: readonly News[]) => Promise<void>
+  readonly end: () => Promise<void>
+}
+
+/** A name, and one of the entries that a process has there. */
+interface Who {
+  readonly name: number
+  readonly n: number
+}
+
+type Terms = Omit<Entry, 'name' | 'id'>
+
+type Asked =
+  | (Who & { readonly verb: 'join'; readonly terms: Terms })
+  | (Who & { readonly verb: 'renew'; readonly ttlMs: number })
+  | (Who & { readonly verb: 'leave'; readonly lingerMs: number; readonly forGood?: boolean })
+  | (Who & { readonly verb: 'evict' })
+
+export type Step =
+  /** Commands in one list. */
+  | { readonly process: number; readonly request: readonly Asked[] }
+  | { readonly passMs: number }
+  | { readonly disturb: boolean }
+  /** By how much a clock is wrong from now on. */
+  | { readonly clock: 'server' | 'process'; readonly aheadMs: number }
+  | 'look'
+
+const who = { name: fc.nat(2), n: fc.nat(4) }
+/** Most entries live for long, compared with the steps of time. Otherwise a command would hardly ever find its entry. */
+const ms = fc.constantFrom(1, 50, 250, 1000, 5000)
+const terms: fc.Arbitrary<Terms> = fc.record(
+  {
+    weight: fc.constantFrom(1, 1, 2, 3, FULL_CAPACITY),
+    capacity: fc.constantFrom(1, 3, 3, 3, 3, 3, 3, FULL_CAPACITY),
+    ttlMs: ms,
+    waitTtlMs: ms,
+    turnMs: ms,
+    wait: fc.constantFrom(true, true, true, false),
+    info: fc.constantFrom('a', '{"host":"ü\\n"}'),
+  },
+  { requiredKeys: ['weight', 'capacity', 'ttlMs', 'waitTtlMs', 'wait'] },
+)
+const lingerMs = fc.constantFrom(0, 0, 0, 80, 400)
+const rarely = fc.constantFrom(false, false, false, false, true)
+const join = fc.record({ verb: fc.constant('join' as const), ...who, terms })
+const other: fc.Arbitrary<Asked> = fc.oneof(
+  { weight: 5, arbitrary: fc.record({ verb: fc.constant('renew' as const), ...who, ttlMs: ms }) },
+  { weight: 5, arbitrary: fc.record({ verb: fc.constant('leave' as const), ...who, lingerMs, forGood: rarely }) },
+  { weight: 1, arbitrary: fc.record({ verb: fc.constant('evict' as const), ...who }) },
+)
+const request = (asked: fc.Arbitrary<Asked>): fc.Arbitrary<Step> =>
+  fc.record({ process: fc.nat(2), request: fc.array(asked, { minLength: 1, maxLength: 6 }) })
+const step: fc.Arbitrary<Step> = fc.oneof(
+  { weight: 5, arbitrary: request(join) },
+  { weight: 5, arbitrary: request(other) },
+  { weight: 3, arbitrary: request(fc.oneof(join, other)) },
+  { weight: 5, arbitrary: fc.record({ passMs: fc.constantFrom(1, 1, 1, 50, 100, 1000) }) },
+  { weight: 3, arbitrary: fc.record({ disturb: fc.boolean() }) },
+  { weight: 1, arbitrary: fc.constant('look' as const) },
+  {
+    weight: 2,
+    arbitrary: fc.record({
+      clock: fc.constantFrom('server' as const, 'process' as const),
+      // The server forgets after five minutes who has left for good. It may do so a little earlier than the reference.
+      aheadMs: fc.constantFrom(0, 0, 0, 30, 600, 2000, 120_000, -30, -600, -2000, -120_000),
+    }),
+  },
+)
+
+/** @param open makes a backend whose server knows none of the names */
+export async function agreesWithReference(
+  open: () => Promise<Subject> | Subject,
+  { runs = 300, examples = [] }: { runs?: number; examples?: readonly Step[][] } = {},
+): Promise<void> {
+  let run = 0
+  const property = fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 30, size: 'max' }), async (steps) => {
+    const pair = new Pair(await open(), `run-${(run += 1)}`)
+    for (const each of steps) await pair.take(each)
+    await pair.end()
+  })
+  await fc.assert(property, { numRuns: runs, examples: examples.map((each): [Step[]] => [each]) })
+  expect(run).toBeGreaterThan(0)
+}
+
+/** The reference and the backend, side by side. */
+class Pair {
+  readonly #subject: Subject
+  readonly #tables: Map<string, Table>
+  readonly #fences = new Map<string, number>()
+  readonly #news: News[] = []
+  #now = START_MS
+  readonly #aheadMs = { server: 0, process: 0 }
+
+  constructor(subject: Subject, run: string) {
+    const log = new Table()
+    const names = ['a', 'b', 'c'].map((name) => `${run}:${name}`)
+    this.#subject = subject
+    this.#tables = new Map(names.map((name) => [name, subject.isLog ? log : new Table()]))
+  }
+
+  async take(step: Step): Promise<void> {
+    const at = await this.#setClock()
+    if (step === 'look') return this.#compareQueues(at)
+    // The processes of a log share the monotonic clock of their machine, which nobody can set.
+    if ('clock' in step) return void (this.#subject.isLog || (this.#aheadMs[step.clock] = step.aheadMs))
+    if ('passMs' in step) return void (this.#now += step.passMs)
+    if ('disturb' in step) return this.#disturb(step.disturb, at)
+    const process = step.process % this.#subject.backends.length
+    await this.#carryOut(
+      process,
+      step.request.map((each) => this.#command(process, each)),
+      at,
+    )
+  }
+
+  async end(): Promise<void> {
+    await this.#compareQueues(await this.#setClock())
+    await Promise.all(this.#subject.backends.map((backend) => backend.close()))
+    await this.#subject.end()
+  }
+
+  async #setClock(): Promise<Moment> {
+    const [serverMs, askerMs] = [this.#now + this.#aheadMs.server, this.#now + this.#aheadMs.process]
+    await this.#subject.setClock(serverMs, askerMs)
+    return { monotonicMs: serverMs, wallMs: serverMs, ...(this.#subject.isLog ? {} : { askerMs }) }
+  }
+
+  async #carryOut(process: number, commands: readonly QueueCommand[], at: Moment): Promise<void> {
+    const asked = Promise.all(this.#subject.backends[process]!.execute<Command>(commands))
+    for (const name of new Set(commands.map(nameOf))) this.#prune(name, at)
+    const expected = commands.map((command) => this.#expect(command, process, at))
+    for (const [index, answer] of (await asked).entries()) {
+      assertSame(answer, expected[index], commands[index]!)
+      const { entry } = commands[index] as { readonly entry?: Entry }
+      const { fence } = answer as { readonly fence?: number }
+      if (entry && fence !== undefined) this.#fences.set(entry.id, fence)
+    }
+    await this.#compareNews()
+  }
+
+  #expect(command: QueueCommand, process: number, at: Moment): unknown {
+    const table = this.#tables.get(nameOf(command))!
+    const before = table.granted.length
+    const outcome = table.carryOut(command, at, String(process))
+    // The answer to a join tells its owner that it holds.
+    if (command.verb === 'join' && !this.#subject.isLog) table.granted.length = before
+    return outcome
+  }
+
+  /** A server removes what has ended when it gets a command about the name. */
+  #prune(name: string, at: Moment): void {
+    this.#tables.get(name)!.leave({ name, id: 'nobody' }, at)
+  }
+
+  #disturb(isWhole: boolean, at: Moment): void {
+    const [log] = this.#tables.values()
+    if (!log || !this.#subject.disturb?.(isWhole)) return
+    log.pruneAll(at)
+    this.#collectNews()
+    // The next segment begins with a copy of the table, and a copy begins a new round through the names to forget.
+    const copy = Table.load(log.dump())
+    for (const name of this.#tables.keys()) this.#tables.set(name, copy)
+  }
+
+  async #compareQueues(at: Moment): Promise<void> {
+    for (const backend of this.#subject.backends) {
+      const views = await queuesOf(backend, [...this.#tables.keys()][0]!.slice(0, -1))
+      const expected = [...this.#tables].flatMap(([name, table]) => table.look(name, at) ?? [])
+      assert.deepEqual(views, expected)
+    }
+    await this.#compareNews()
+  }
+
+  /** Later commands may take back what is not told yet. */
+  #collectNews(): void {
+    for (const table of this.#tables.values()) {
+      for (const { name, fence, owner } of [...table.sooner.splice(0), ...table.granted.splice(0)])
+        this.#news.push({ name, fence, owner })
+      table.shifted.length = 0
+    }
+  }
+
+  async #compareNews(): Promise<void> {
+    this.#collectNews()
+    await this.#subject.compareNews?.(this.#news)
+    this.#news.length = 0
+  }
+
+  #command(process: number, each: Asked): QueueCommand {
+    const name = [...this.#tables.keys()][each.name]!
+    const own = { name, id: `${name} ${process} ${each.n}` }
+    if (each.verb === 'join') {
+      const weight = Math.min(each.terms.weight, each.terms.capacity)
+      return { verb: 'join', entry: { ...each.terms, weight, ...own } }
+    }
+    // Mostly an entry that is there, of any process. With random ones, hardly any command would find an entry.
+    const there = idsIn(this.#tables.get(name)!, name)
+    const claim: Claim = each.n === 0 || there.length === 0 ? own : { name, id: there[each.n % there.length]! }
+    switch (each.verb) {
+      case 'renew':
+        return { verb: 'renew', claim, ttlMs: each.ttlMs }
+      case 'leave':
+        return { verb: 'leave', claim, lingerMs: each.lingerMs, forGood: each.forGood ?? false }
+      case 'evict':
+        return { verb: 'evict', name, fence: this.#fences.get(claim.id) ?? 1 }
+    }
+  }
+}
+
+function idsIn(table: Table, name: string): readonly string[] {
+  return table.queue(name)?.places.map(({ id }) => id) ?? []
+}
+
+/**
+ * The key of a row is no part of the contract. A server stores evictions apart from the queue, so it may forget one sooner or later than the
+ * reference.
+ */
+function assertSame(answer: Outcome<Command>, expected: unknown, command: QueueCommand): void {
+  const plain = typeof answer === 'object' && answer && 'key' in answer ? { ...answer, key: undefined } : answer
+  const isLost = (each: unknown): boolean =>
+    typeof each === 'object' && each !== null && 'state' in each && each.state === 'lost'
+  if (isLost(plain) && isLost(expected)) return
+  assert.deepEqual(JSON.parse(JSON.stringify(plain)), JSON.parse(JSON.stringify(expected)), JSON.stringify(command))
+}
+
+/** What wrong clocks may do, and what they may not, on any server. */
+export function survivesWrongClocks(open: () => Promise<Subject> | Subject): void {
+  describe.each([false, true])('a clock is wrong while somebody holds (somebody waits: %s)', (isCrowded) => {
+    const whole = {
+      weight: FULL_CAPACITY,
+      capacity: FULL_CAPACITY,
+      ttlMs: 30_000,
+      waitTtlMs: 120_000,
+      turnMs: 6000,
+      wait: false,
+    }
+    const [holder, next, other] = ['holder', 'next', 'other'].map((id) => ({ ...whole, name: 'clocks', id })) as [
+      Entry,
+      Entry,
+      Entry,
+    ]
+
+    /** Somebody holds since `START_MS`. `at` sets the time, and by how much the clocks of the server and of the processes are wrong then. */
+    async function held() {
+      const { backends, setClock, end } = await open()
+      const [backend] = backends as [Backend]
+      onTestFinished(async () => {
+        await backend.close()
+        await end()
+      })
+      const verbs = verbsOf(backend)
+      const at = (ms: number, serverAheadMs = 0, processAheadMs = 0): Promise<void> =>
+        setClock(START_MS + ms + serverAheadMs, START_MS + ms + processAheadMs, START_MS + ms)
+      await at(0)
+      await verbs.join(holder)
+      if (isCrowded) await verbs.join({ ...whole, name: 'clocks', id: 'waiter', wait: true })
+      const isFree = async (entry: Entry): Promise<boolean> => {
+        const { state } = isCrowded
+          ? await verbs.renew({ name: 'clocks', id: 'waiter' }, 30_000)
+          : await verbs.join(entry)
+        return state === 'held'
+      }
+      return { ...verbs, at, isFree }
+    }
+
+    test.each([-HOUR_MS, -5000, 5000, HOUR_MS])(
+      'when the clock of the server jumps by %i ms, a living holder keeps its lease, and a dead one does not',
+      async (aheadMs) => {
+        const { at, isFree, renew } = await held()
+        await at(20_000, aheadMs)
+        expect(await isFree(next)).toBe(false)
+        expect(await renew(holder, 30_000)).toMatchObject({ state: 'held' })
+        await at(48_000, aheadMs)
+        expect(await isFree(next)).toBe(false)
+        await at(51_000, aheadMs)
+        expect(await isFree(next)).toBe(true)
+      },
+    )
+
+    test('a process whose clock stands still waits one more lease for a dead holder', async () => {
+      const { at, isFree } = await held()
+      await at(31_000, 0, -31_000)
+      expect(await isFree(next)).toBe(false)
+      await at(62_000, 0, -62_000)
+      expect(await isFree(next)).toBe(true)
+    })
+
+    test('when the clock of the server was set back, a dead holder is succeeded after one more lease, though others only try', async () => {
+      const { at, isFree } = await held()
+      await at(20_000, -HOUR_MS)
+      expect(await isFree(next)).toBe(false)
+      await at(49_000, -HOUR_MS)
+      expect(await isFree(next)).toBe(false)
+      await at(51_000, -HOUR_MS)
+      expect(await isFree(next)).toBe(true)
+    })
+
+    test('a process whose clock is an hour late waits one more lease for a dead holder, also if it asks by turns with others', async () => {
+      const { at, isFree } = await held()
+      await at(31_000, 0, -HOUR_MS)
+      expect(await isFree(other)).toBe(false)
+      await at(50_000)
+      expect(await isFree(next)).toBe(false)
+      await at(61_500, 0, -HOUR_MS)
+      expect(await isFree(other)).toBe(true)
+    })
+
+    test('the clock of a process ends no lease, and whoever only looks changes nothing', async () => {
+      const { at, isFree, look } = await held()
+      await at(20_000, 0, HOUR_MS)
+      await look('clocks')
+      expect(await isFree(next)).toBe(false)
+      await at(29_999)
+      expect(await isFree(next)).toBe(false)
+      await at(30_000)
+      expect(await isFree(next)).toBe(true)
+    })
+
+    test('a job that is done is due by the clock of the server, though a process is late', async () => {
+      const { at, isFree, leave } = await held()
+      await leave(holder, 20_000)
+      await at(19_000)
+      expect(await isFree(next)).toBe(false)
+      await at(20_000, 0, -10_000)
+      expect(await isFree(next)).toBe(true)
+    })
+
+    test('a request that was on its way for long shortens no lease', async () => {
+      const { at, isFree, renew } = await held()
+      await at(10_000)
+      await renew(holder, 30_000)
+      // This one was sent before, and arrives after it.
+      await at(10_100, 0, -10_000)
+      await renew(holder, 30_000)
+      await at(30_000, HOUR_MS)
+      expect(await isFree(next)).toBe(false)
+    })
+  })
+
+  test('waiters that died with their holder cost the next one a turn, and not one each', async () => {
+    const { backends, setClock, end } = await open()
+    const [backend] = backends as [Backend]
+    onTestFinished(async () => {
+      await backend.close()
+      await end()
+    })
+    const { join, renew } = verbsOf(backend)
+    const terms = {
+      name: 'dead',
+      weight: FULL_CAPACITY,
+      capacity: FULL_CAPACITY,
+      ttlMs: 30_000,
+      waitTtlMs: 120_000,
+      turnMs: 6000,
+    }
+    await setClock(START_MS, START_MS, START_MS)
+    for (let n = 0; n < 10; n += 1) await join({ ...terms, id: `dead ${n}`, wait: true })
+    await join({ ...terms, id: 'alive', wait: true })
+    let held = -1
+    for (let ms = 0; held < 0 && ms < 120_000; ms += 2000) {
+      await setClock(START_MS + ms, START_MS + ms, START_MS + ms)
+      if ((await renew({ name: 'dead', id: 'alive' }, 30_000)).state === 'held') held = ms
+    }
+    expect(held).toBe(36_000)
+  })
+}

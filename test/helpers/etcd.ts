@@ -1,0 +1,266 @@
+/** Real etcd members for tests. Each has free ports of the loopback and a directory of its own, and is ended by its pid. */
+import type { ChildProcess } from 'node:child_process'
+import { execFile, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { get } from 'node:http'
+import { connect } from 'node:net'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { promisify } from 'node:util'
+import type { Locks } from '../../src/index.ts'
+import type { TestOptions } from './connect.ts'
+import { connect as connectLocks } from './connect.ts'
+import { ETCD, ETCDCTL } from './binaries.ts'
+import { freePort } from './free-port.ts'
+import { endsWithUs } from './server-cleanup.ts'
+
+/** After a silence of ELECTION_MS, the members elect another leader. The shortest possible ttl is 1.5 times that, rounded up to seconds. */
+const [HEARTBEAT_MS, ELECTION_MS] = [50, 500]
+const STARTS_MS = 20_000
+/** For tests that are not about silence: a busy machine may take its time. */
+export const PATIENT = { requestTimeoutMs: 60_000 } as const
+
+export interface EtcdSetting {
+  /** The directory with the certificates that `certify` made. If it is set, every client needs one. */
+  readonly certificates?: string | undefined
+  /** More arguments for each member. */
+  readonly words?: readonly string[]
+}
+
+export class EtcdMember {
+  readonly port: number
+  readonly #scheme: string
+  readonly #words: readonly string[]
+  readonly #directory: string
+  #process: ChildProcess | undefined
+  #ended = false
+
+  constructor(port: number, scheme: string, words: readonly string[], directory: string) {
+    this.port = port
+    this.#scheme = scheme
+    this.#words = words
+    this.#directory = directory
+  }
+
+  get endpoint(): string {
+    return `${this.#scheme}://127.0.0.1:${this.port}`
+  }
+
+  /** Starts it, or starts it again with the data on its disk. */
+  launch(): void {
+    if (this.#ended) return
+    const member = spawn(ETCD, this.#words, { stdio: 'ignore' })
+    endsWithUs(member)
+    this.#process = member
+  }
+
+  /** Stops the process. Its connections stay open. */
+  freeze(): void {
+    this.#process?.kill('SIGSTOP')
+  }
+
+  thaw(): void {
+    this.#process?.kill('SIGCONT')
+  }
+
+  async kill(): Promise<void> {
+    const member = this.#process
+    if (!member || this.ended) return
+    const exited = once(member, 'exit')
+    member.kill('SIGKILL')
+    await exited
+  }
+
+  /** The process was killed, or could not start. */
+  get ended(): boolean {
+    const member = this.#process
+    return member !== undefined && (member.exitCode !== null || member.signalCode !== null)
+  }
+
+  /** Whether the member belongs to a cluster that has a leader. With certificates: whether it accepts connections. */
+  healthy(): Promise<boolean> {
+    return this.#scheme === 'http' ? this.#saysSo() : this.#listens()
+  }
+
+  #saysSo(): Promise<boolean> {
+    return new Promise((resolve) => {
+      const asked = get(`${this.endpoint}/health`, { timeout: 1000 }, (answer) => {
+        answer.resume()
+        resolve(answer.statusCode === 200)
+      })
+      asked.on('error', () => resolve(false))
+      asked.on('timeout', () => asked.destroy())
+    })
+  }
+
+  #listens(): Promise<boolean> {
+    return new Promise((resolve) => {
+      const socket = connect(this.port, '127.0.0.1', () => {
+        socket.destroy()
+        resolve(true)
+      })
+      socket.on('error', () => resolve(false))
+    })
+  }
+
+  async end(): Promise<void> {
+    this.#ended = true
+    await this.kill()
+    rmSync(this.#directory, { recursive: true, force: true })
+  }
+}
+
+/** Locks that never give up on a slow member. The connection ends with the member. */
+export function patientLocks(url: string, more: TestOptions = {}): Locks {
+  return connectLocks(url, { ...PATIENT, ...more })
+}
+
+function secured(certificates: string | undefined): string[] {
+  if (certificates === undefined) return []
+  const file = (name: string): string => join(certificates, name)
+  const own = ['--cert-file', file('server.crt'), '--key-file', file('server.key')]
+  return [...own, '--client-cert-auth', '--trusted-ca-file', file('ca.crt')]
+}
+
+/** A running `etcd grpc-proxy`. */
+export interface GrpcProxy {
+  /** The `etcd://` URL of the proxy. */
+  readonly url: string
+  readonly port: number
+  end(): Promise<void>
+}
+
+/**
+ * Starts `etcd grpc-proxy` in front of a cluster, and resolves when it answers requests. Enable
+ * authentication only afterwards, because the proxy's health check has no credentials.
+ *
+ * @param flags - Additional arguments, such as `--namespace=app/`.
+ */
+export async function startGrpcProxy(etcd: Etcd, flags: readonly string[] = []): Promise<GrpcProxy> {
+  const port = await freePort()
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-proxy-'))
+  const address = `127.0.0.1:${port}`
+  const addresses = [`--listen-addr=${address}`, `--advertise-client-url=${address}`]
+  const words = ['grpc-proxy', 'start', `--endpoints=${etcd.endpoints.join()}`, `--data-dir=${directory}`]
+  const proxy = new EtcdMember(port, 'http', [...words, ...addresses, ...flags], directory)
+  proxy.launch()
+  try {
+    await etcd.stands([proxy])
+  } catch (error) {
+    await proxy.end()
+    throw error
+  }
+  return { url: `etcd://${address}`, port, end: () => proxy.end() }
+}
+
+/** An etcd cluster of one member or three. */
+export class Etcd {
+  readonly members: readonly EtcdMember[]
+
+  private constructor(members: readonly EtcdMember[]) {
+    this.members = members
+  }
+
+  static async start(count: 1 | 3 = 1, setting: EtcdSetting = {}): Promise<Etcd> {
+    const etcd = await Etcd.#launch(count, setting)
+    try {
+      await etcd.stands()
+      return etcd
+    } catch (error) {
+      await etcd.end()
+      throw error
+    }
+  }
+
+  static async #launch(count: 1 | 3, setting: EtcdSetting): Promise<Etcd> {
+    const { certificates, words: more = [] } = setting
+    const places = await Promise.all(
+      Array.from({ length: count }, async (_, index) => ({
+        name: `m${index + 1}`,
+        port: await freePort(),
+        peer: `http://127.0.0.1:${await freePort()}`,
+        directory: mkdtempSync(join(tmpdir(), 'holdfast-etcd-')),
+      })),
+    )
+    const cluster = places.map(({ name, peer }) => `${name}=${peer}`).join(',')
+    const members = places.map(({ name, port, peer, directory }) => {
+      const scheme = certificates === undefined ? 'http' : 'https'
+      const own = `${scheme}://127.0.0.1:${port}`
+      const urls = ['--listen-client-urls', own, '--advertise-client-urls', own, '--listen-peer-urls', peer]
+      const all = ['--initial-advertise-peer-urls', peer, '--initial-cluster', cluster]
+      const times = ['--heartbeat-interval', String(HEARTBEAT_MS), '--election-timeout', String(ELECTION_MS)]
+      // No test cuts the power. With fsync, a disk that others keep busy would stop the server for longer than a ttl.
+      const quick = ['--unsafe-no-fsync']
+      const words = [
+        '--name',
+        name,
+        '--data-dir',
+        directory,
+        ...urls,
+        ...all,
+        ...times,
+        ...quick,
+        ...secured(certificates),
+      ]
+      return new EtcdMember(port, scheme, [...words, ...more], directory)
+    })
+    const etcd = new Etcd(members)
+    for (const member of members) member.launch()
+    return etcd
+  }
+
+  get endpoints(): string[] {
+    return this.members.map(({ endpoint }) => endpoint)
+  }
+
+  /** Runs `etcdctl` at these members. @param input a password that it asks for @returns the text that it prints */
+  async etcdctl(words: readonly string[], input?: string): Promise<string> {
+    const env = { ...process.env, ETCDCTL_API: '3', ETCDCTL_ENDPOINTS: this.endpoints.join() }
+    const running = promisify(execFile)(ETCDCTL, ['--command-timeout=60s', '--dial-timeout=60s', ...words], { env })
+    if (input !== undefined) running.child.stdin!.end(input)
+    return (await running).stdout.trim()
+  }
+
+  /** Starts a non-voting member. The caller ends it. */
+  async addLearner(): Promise<EtcdMember> {
+    const port = await freePort()
+    const [own, peer] = [`http://127.0.0.1:${port}`, `http://127.0.0.1:${await freePort()}`]
+    const added = await this.etcdctl(['member', 'add', 'learner', '--learner', '--peer-urls', peer])
+    const cluster = /ETCD_INITIAL_CLUSTER="(.*)"/.exec(added)![1]!
+    const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-'))
+    const flags = [
+      ...['--name', 'learner', '--data-dir', directory, '--unsafe-no-fsync'],
+      ...['--listen-client-urls', own, '--advertise-client-urls', own],
+      ...['--listen-peer-urls', peer, '--initial-advertise-peer-urls', peer],
+      ...['--initial-cluster', cluster, '--initial-cluster-state', 'existing'],
+    ]
+    const learner = new EtcdMember(port, 'http', flags, directory)
+    learner.launch()
+    // A learner does not pass the health check, but reports its status once it serves clients.
+    await promisify(execFile)(ETCDCTL, [
+      '--endpoints',
+      own,
+      '--command-timeout=60s',
+      '--dial-timeout=60s',
+      'endpoint',
+      'status',
+    ])
+    return learner
+  }
+
+  /** Resolves when all `members` are healthy. */
+  async stands(members: readonly EtcdMember[] = this.members): Promise<void> {
+    for (const end = performance.now() + STARTS_MS; performance.now() < end; await sleep(50)) {
+      if (members.some(({ ended }) => ended)) break
+      const healthy = await Promise.all(members.map((member) => member.healthy()))
+      if (healthy.every(Boolean)) return
+    }
+    throw new Error('etcd has not started')
+  }
+
+  async end(): Promise<void> {
+    await Promise.all(this.members.map((member) => member.end()))
+  }
+}

@@ -1,0 +1,132 @@
+/** Real Redis servers for tests. Each has a free port of the loopback, saves nothing unless asked, and is ended by its pid. */
+import type { ChildProcess } from 'node:child_process'
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import { REDIS_SERVER } from './binaries.ts'
+import { freePort } from './free-port.ts'
+import { endsWithUs } from './server-cleanup.ts'
+
+export interface ServerSetting {
+  /** Added to the environment of the server, for clocks that a test changes. */
+  readonly env?: NodeJS.ProcessEnv
+  /** The data directory. The test removes it. */
+  readonly directory?: string
+}
+
+export class RedisServer {
+  readonly port: number
+  readonly #directory: string
+  readonly #words: readonly string[]
+  readonly #env: NodeJS.ProcessEnv
+  #process: ChildProcess
+
+  private constructor(
+    port: number,
+    directory: string,
+    words: readonly string[],
+    env: NodeJS.ProcessEnv,
+    process: ChildProcess,
+  ) {
+    this.port = port
+    this.#directory = directory
+    this.#words = words
+    this.#env = env
+    this.#process = process
+  }
+
+  /** @param args more arguments for `redis-server` */
+  static start(...args: string[]): Promise<RedisServer> {
+    return RedisServer.startWith({}, ...args)
+  }
+
+  static startWith({ env = {}, directory }: ServerSetting, ...args: string[]): Promise<RedisServer> {
+    return RedisServer.#launch(env, (port, own) => {
+      const words = ['--port', String(port), '--bind', '127.0.0.1', '--dir', directory ?? own, '--save', '']
+      return [...words, ...args]
+    })
+  }
+
+  /** A sentinel that watches a primary under this name. `password` is the primary's. */
+  static sentinel(name: string, primaryPort: number, password?: string, downMs = 500): Promise<RedisServer> {
+    return RedisServer.#launch({}, (port, directory) => {
+      const lines = [
+        `port ${port}`,
+        'bind 127.0.0.1',
+        `dir ${directory}`,
+        `sentinel monitor ${name} 127.0.0.1 ${primaryPort} 2`,
+        `sentinel down-after-milliseconds ${name} ${downMs}`,
+        `sentinel failover-timeout ${name} 3000`,
+        ...(password === undefined ? [] : [`sentinel auth-pass ${name} ${password}`]),
+      ]
+      // The sentinel writes its own state into the same file.
+      const file = join(directory, 'sentinel.conf')
+      writeFileSync(file, `${lines.join('\n')}\n`)
+      return [file, '--sentinel']
+    })
+  }
+
+  static async #launch(
+    env: NodeJS.ProcessEnv,
+    wordsFor: (port: number, directory: string) => string[],
+  ): Promise<RedisServer> {
+    const directory = mkdtempSync(join(tmpdir(), 'holdfast-redis-'))
+    const port = await freePort()
+    const words = wordsFor(port, directory)
+    return new RedisServer(port, directory, words, env, await launch(words, env))
+  }
+
+  get url(): string {
+    return `redis://127.0.0.1:${this.port}`
+  }
+
+  /** Stops the process. Its connections stay open. */
+  freeze(): void {
+    this.#process.kill('SIGSTOP')
+  }
+
+  thaw(): void {
+    this.#process.kill('SIGCONT')
+  }
+
+  /** It was killed, and has not been started again. */
+  get ended(): boolean {
+    return this.#process.exitCode !== null || this.#process.signalCode !== null
+  }
+
+  /** Ends the process at once. Data that is not on disk yet is lost. */
+  async kill(): Promise<void> {
+    if (this.ended) return
+    const ended = once(this.#process, 'exit')
+    this.#process.kill('SIGKILL')
+    await ended
+  }
+
+  /** Starts the server again on the same port, with the data on its disk. @param args arguments besides those that it had */
+  async start(...args: string[]): Promise<void> {
+    this.#process = await launch([...this.#words, ...args], this.#env)
+  }
+
+  async end(): Promise<void> {
+    await this.kill()
+    rmSync(this.#directory, { recursive: true, force: true })
+  }
+}
+
+async function launch(words: readonly string[], env: NodeJS.ProcessEnv): Promise<ChildProcess> {
+  const server = spawn(REDIS_SERVER, words, { stdio: ['ignore', 'pipe', 'inherit'], env: { ...process.env, ...env } })
+  endsWithUs(server)
+  const output: string[] = []
+  await new Promise<void>((resolve, reject) => {
+    server.once('error', reject)
+    server.once('exit', () => reject(new Error(`redis-server ended: ${output.join('\n')}`)))
+    createInterface({ input: server.stdout }).on('line', (line) => {
+      output.push(line)
+      if (/Ready to accept connections|Sentinel ID is/.test(line)) resolve()
+    })
+  })
+  return server
+}

@@ -1,0 +1,66 @@
+/**
+ * Worker processes for tests. A test starts them, gives them work, stops, continues and kills them.
+ *
+ * A test sends functions: `worker.do(async ({ locks }) => ...)` runs in the worker. So the test contains both the work and the expected
+ * result. The function travels as text. It sees its two parameters and the globals of Node, and no variables around it.
+ */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { onTestFinished } from 'vitest'
+import type { ConnectOptions } from '../../src/index.ts'
+import { WorkerProcess } from '../../verify/torture/process.ts'
+import type { Setup, Stage } from './worker.ts'
+
+const ROOT = fileURLToPath(new URL('../..', import.meta.url))
+
+export interface WorkerOptions {
+  /** The command that starts the worker: `['unshare', '-n']`. */
+  readonly under?: readonly string[]
+  /** Arguments of Node. */
+  readonly node?: readonly string[]
+  readonly env?: NodeJS.ProcessEnv
+  /** The folder of another version of holdfast. */
+  readonly root?: string
+}
+
+export class Worker extends WorkerProcess {
+  constructor(setup: Setup, { under = [], node = [], env, root = ROOT }: WorkerOptions) {
+    // Node strips types by itself from 22.18 on.
+    const strip = process.features.typescript ? [] : ['--experimental-strip-types']
+    const program = join(root, 'test/helpers/worker.ts')
+    const line = [...under, process.execPath, '--no-warnings', ...strip, ...node, program, JSON.stringify(setup)]
+    super({ name: 'a worker', line, env }, () => {})
+  }
+
+  /** Runs `act` in the worker, with `word` as its argument. The argument and the answer travel as JSON, and fences as numbers. */
+  do<T>(act: (stage: Stage) => T | Promise<T>): Promise<T>
+  do<T, W>(act: (stage: Stage, word: W) => T | Promise<T>, word: W): Promise<T>
+  do(act: (stage: Stage, word: never) => unknown, word?: unknown): Promise<unknown> {
+    return this.ask(act.toString(), word)
+  }
+}
+
+/** Starts a process that locks at this address. It ends with the test. */
+export async function startWorker(
+  url: string,
+  options: Omit<ConnectOptions, 'runtime'> = {},
+  conditions: WorkerOptions = {},
+): Promise<Worker> {
+  const worker = new Worker({ url, options }, conditions)
+  onTestFinished(() => worker.kill())
+  await worker.ready
+  return worker
+}
+
+export function startWorkers(count: number, ...where: Parameters<typeof startWorker>): Promise<Worker[]> {
+  return Promise.all(Array.from({ length: count }, () => startWorker(...where)))
+}
+
+/** A directory that ends with the test. */
+export function temporaryDirectory(): string {
+  const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
+  onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
+  return directory
+}

@@ -1,0 +1,122 @@
+/**
+ * The rules for imports in `src/`, which CONTRIBUTING.md explains. The linter has the rules for clocks, timers and random numbers.
+ *
+ * This reads text, and not a syntax tree. The sources are formatted, so an import statement starts its line.
+ */
+import { globSync, readFileSync } from 'node:fs'
+import { dirname, join, normalize } from 'node:path/posix'
+import { expect, test } from 'vitest'
+
+const BASE = 'contract|errors|util/.*|runtime/.*'
+const SHARED = 'backends/shared/.*'
+const ENGINE = 'backends/engine/.*'
+/** Others import a backend by its index.ts, and the format of its URLs by its url.ts. */
+const BACKENDS = `${SHARED}|backends/\\w+/(?:index|url)`
+const FEATURES = 'core/.*|admin/.*|observability/.*|primitives/.*'
+const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|connect|index|locks`
+
+/** What each folder or file may import, apart from its own folder. The first matching row counts. */
+const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
+  [/^(?:errors$|util\/)/, 'contract|errors|util/.*'],
+  [/^backends\/(?:engine|shared)\//, BASE],
+  [/^core\//, `${BASE}|admin/(?:inspect|request-release)|observability/slow-acquire`],
+  [/^admin\//, `${BASE}|core/.*`],
+  [/^observability\//, `${BASE}|core/.*|admin/inspect|primitives/lock-context`],
+  [/^primitives\//, `${BASE}|${FEATURES}`],
+  [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
+  [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
+  [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection`],
+  [/^(?:config|connect|file|index|locks|adapters\/|testing\/|ui\/)/, LIBRARY],
+  [/^cli\//, `${LIBRARY}|ui/.*`],
+  [/^/, 'nothing'],
+]
+const WITHOUT_NODE = /^(?:contract|errors|util\/|backends\/engine\/|backends\/shared\/(?!platform))/
+
+/**
+ * Imports that close a cycle. Without them, the import graph has none, even counting imports of
+ * types. This list may only shrink.
+ */
+const CYCLE_EXCEPTIONS: readonly string[] = [
+  'core/acquire-retry > observability/slow-acquire',
+  'core/lease > core/held-lock',
+  'core/lease-renewer > core/client-context',
+]
+
+/** Packages of the user, our one dependency, and a module that only Bun has. One file may import each. */
+const PACKAGES: Readonly<Record<string, string>> = {
+  'adapters/otel': '@opentelemetry/api',
+  'adapters/prometheus': 'prom-client',
+  'backends/shared/load-driver': 'ioredis|redis|pg|postgres|mysql2/promise|mongodb',
+  'cli/supervisor/task': 'cross-spawn',
+  'runtime/runtime': 'bun:ffi',
+}
+
+const IMPORTS =
+  /^(?:import|export) (?:type )?(?:\w+,? )?(?:\{[^}]*\} |\*(?: as \w+)? )?from '(.+)'|^import '(.+)'|^(?! *(?:\/\/|\*)).*\bimport\('(.+?)'\)/gm
+
+function resolveImport(file: string, target: string): string {
+  return normalize(join(dirname(file), target)).replace(/\.ts$/, '')
+}
+
+/** @param file its path in `src/`, without the ending */
+function mayImport(file: string, target: string): boolean {
+  if (target.startsWith('node:')) return !WITHOUT_NODE.test(file)
+  if (!target.startsWith('.')) return PACKAGES[file]?.split('|').includes(target) ?? false
+  const path = resolveImport(file, target)
+  const [own] = /^(?:backends\/)?\w+\//.exec(file) ?? []
+  const [, imports] = RULES.find(([files]) => files.test(file))!
+  return (own !== undefined && path.startsWith(own)) || new RegExp(`^(?:${imports})$`).test(path)
+}
+
+/** Returns each import in `src/` as the importing file, without its extension, and the specifier. */
+function readImports(): (readonly [file: string, target: string])[] {
+  const files = globSync('**/*.ts', { cwd: 'src' }).map((path) => path.replaceAll('\\', '/').replace(/\.ts$/, ''))
+  return files.flatMap((file) => {
+    // Importing the types of a package loads nothing.
+    const text = readFileSync(`src/${file}.ts`, 'utf8').replaceAll(/^import type .* from '(?!\.|node:).*'$/gm, '')
+    return [...text.matchAll(IMPORTS)].map((found) => [file, found.slice(1).join('')] as const)
+  })
+}
+
+/** Returns the imports that are part of a cycle, ignoring `exceptions`. Each has the form `a > b`. */
+function findCyclicImports(exceptions: readonly string[]): string[] {
+  const edges = readImports()
+    .filter(([, target]) => target.startsWith('.'))
+    .map(([from, target]) => ({ from, to: resolveImport(from, target) }))
+    .filter(({ from, to }) => !exceptions.includes(`${from} > ${to}`))
+  const edgesByFile = Map.groupBy(edges, ({ from }) => from)
+  const cyclic = edges.filter(({ from, to }) => {
+    const reachable = new Set([to])
+    // The loop also visits the files that it adds.
+    for (const file of reachable) for (const edge of edgesByFile.get(file) ?? []) reachable.add(edge.to)
+    return reachable.has(from)
+  })
+  return [...new Set(cyclic.map(({ from, to }) => `${from} > ${to}`))]
+}
+
+test('src/ has no import cycles apart from the listed exceptions', () => {
+  expect(findCyclicImports(CYCLE_EXCEPTIONS)).toEqual([])
+})
+
+test('each listed exception is still needed', () => {
+  const isNeeded = (exception: string): boolean =>
+    findCyclicImports(CYCLE_EXCEPTIONS.filter((other) => other !== exception)).length > 0
+  expect(CYCLE_EXCEPTIONS.filter((exception) => !isNeeded(exception))).toEqual([])
+})
+
+test('every import in src/ keeps the rules of its folder', () => {
+  const imports = readImports()
+  expect(imports.length).toBeGreaterThan(500)
+  const broken = imports.filter(([file, target]) => !mayImport(file, target))
+  expect(broken.map(([file, target]) => `src/${file}.ts may not import ${target}`)).toEqual([])
+})
+
+test.each([
+  ['core/lease', '../primitives/mutex.ts'],
+  ['backends/file/index', '../memory/index.ts'],
+  ['fencing/redis', '../backends/redis/notifications.ts'],
+  ['backends/engine/lock-table', 'node:path'],
+  ['core/lease', 'ioredis'],
+])('%s may not import %s', (file, target) => {
+  expect(mayImport(file, target)).toBe(false)
+})

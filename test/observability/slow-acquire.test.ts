@@ -1,0 +1,102 @@
+/** Whoever waits for more than some seconds hears for whom. */
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { expect, onTestFinished, test } from 'vitest'
+import type { HoldfastEvents } from '../../src/index.ts'
+import { outcomeOf, warnings, world } from '../core/helpers.ts'
+
+type Waiting = HoldfastEvents['holdfast:waiting']
+
+function heard(): Waiting[] {
+  const events: Waiting[] = []
+  const hear = (event: unknown): void => void events.push(event as Waiting)
+  subscribe('holdfast:waiting', hear)
+  onTestFinished(() => void unsubscribe('holdfast:waiting', hear))
+  return events
+}
+
+test('a hundred waiters get one warning, which names the holder, and the error at the end does, too', async () => {
+  const warned = warnings()
+  const { time, locks, other } = world()
+  await other.locks.acquire('build')
+  const waiting = Array.from({ length: 100 }, () => outcomeOf(locks.acquire('build', { wait: '5m' })))
+  await time.advance(4900)
+  expect(warned).toEqual([])
+  await time.advance(400_000)
+  const { pid } = other.runtime.identity
+  expect(warned).toEqual([
+    expect.stringMatching(`^HOLDFAST_WAITING: waiting for build: .*; held 0:05 by .* pid ${pid}`),
+  ])
+  const holder = expect.stringContaining(`pid ${pid}`) as string
+  for (const { error } of waiting) expect(error).toMatchObject({ code: 'WAIT_TIMEOUT', holder, message: holder })
+})
+
+test('a program that listens hears it every minute instead, with its place', async () => {
+  const warned = warnings()
+  const events = heard()
+  const { time, locks, other } = world()
+  const holder = await other.locks.acquire('settings')
+  for (let n = 0; n < 2; n += 1) void locks.acquire('settings')
+  await time.advance(70_000)
+  expect(warned).toEqual([])
+  expect(events.map(({ position, waiters }) => `${position} of ${waiters}`).slice(0, 2)).toEqual(['1 of 2', '2 of 2'])
+  expect(events).toHaveLength(4)
+  expect(events[0]!.text).toContain(`by ${String(events[0]!.holders[0]!.who)}, lease`)
+  await holder.release()
+  await time.advance(200_000)
+  // The first one holds now, and only the second one goes on waiting.
+  expect(events.slice(4).every(({ text }) => text.startsWith('waiting for settings: 1st of 1'))).toBe(true)
+})
+
+test('a holder that has stopped is said to have stopped', async () => {
+  const events = heard()
+  const { time, locks, other } = world()
+  await other.locks.acquire('a', { ttl: '10m' })
+  other.runtime.kill()
+  void locks.acquire('a')
+  await time.advance(400_000)
+  expect(events.at(-1)!.text).toMatch(
+    /\n.* has not renewed for \d:\d\d: dead, frozen or cut off; its lease expires in \d:\d\d$/,
+  )
+})
+
+test('behind a holder that has just exited, the warning and the error say when its lease expires', async () => {
+  const warned = warnings()
+  const { time, locks, other } = world()
+  await other.locks.acquire('a', { ttl: '30s' })
+  other.runtime.kill()
+  const timeout = locks.acquire('a', { wait: '10s' }).catch((error: Error) => error.message)
+  await time.advance(10_000)
+  const hint = 'If that process has crashed or exited without close(), its lease expires in'
+  expect(warned).toEqual([expect.stringContaining(`${hint} 0:25.`)])
+  expect(await timeout).toContain(`${hint} 20 s.`)
+  await expect(time.during(locks.acquire('a', { wait: 0 }))).rejects.toThrow(`${hint} 20 s.`)
+})
+
+test('whoever waits behind a job that is done hears that', async () => {
+  const events = heard()
+  const { time, locks, other } = world()
+  await other.locks.once('a', { every: '1d' }, () => {})
+  void locks.acquire('a')
+  await time.advance(6000)
+  expect(events[0]!.text).toMatch(/^waiting for a: 1st of 1, 0:05; done by .*, and due again in 21h 35m$/)
+})
+
+test('candidates of an election stand by for days, without a warning', async () => {
+  const warned = warnings()
+  const { time, locks, other } = world()
+  await other.locks.election('leader').acquire()
+  void locks.election('leader').acquire()
+  await time.advance(600_000)
+  expect(warned).toEqual([])
+})
+
+test('a silent server brings one warning for all names, and none if the error says the same', async () => {
+  const warned = warnings()
+  const { time, locks } = world({ plan: () => ({ lose: 'request' }) })
+  const soon = outcomeOf(locks.acquire('a'))
+  await time.advance(10_000)
+  expect([soon.settled, warned]).toEqual([true, []])
+  for (const name of ['a', 'b', 'c']) void locks.acquire(name, { wait: '5m' }).catch(() => {})
+  await time.advance(200_000)
+  expect(warned).toEqual([expect.stringMatching(/^HOLDFAST_WAITING: .* the server \(memory\) does not answer: /)])
+})

@@ -1,0 +1,168 @@
+import { expect, test } from 'vitest'
+import { outcomeOf, world } from '../core/helpers.ts'
+
+test('several names are held together, in the order of their names', async () => {
+  const { locks, isFree } = world()
+  const set = await locks.acquire(['b', 'a', 'c'])
+  expect(set.names).toEqual(['a', 'b', 'c'])
+  const fences = set.names.map((name) => set.fences.get(name)!)
+  expect(fences).toEqual([...fences].sort((x, y) => (x < y ? -1 : 1)))
+  for (const name of set.names) expect(await isFree(name)).toBe(false)
+  set.assertHeld()
+  await set.renew('1m')
+  expect(set.remainingMs).toBeGreaterThan(50_000)
+  expect(await set.release()).toBe('released')
+  for (const name of set.names) expect(await isFree(name)).toBe(true)
+})
+
+test('those who take the same names in another order do not wait for each other', async () => {
+  const { time, process } = world()
+  let done = 0
+  const runs = [
+    ['a', 'b', 'c'],
+    ['c', 'b', 'a'],
+    ['b', 'c'],
+    ['c', 'a'],
+  ].flatMap((names) => Array.from({ length: 5 }, () => process().locks.run(names, () => void (done += 1))))
+  await time.during(Promise.all(runs), 10_000)
+  expect(done).toBe(20)
+})
+
+test('one deadline holds for all of them, and what was held is given back', async () => {
+  const { time, locks, other, process, isFree } = world()
+  const first = await other.locks.acquire('a')
+  await process().locks.acquire('b')
+  const waiting = outcomeOf(locks.acquire(['a', 'b'], { wait: '10s' }))
+  await time.advance(6000)
+  await first.release()
+  await time.advance(3900)
+  expect([waiting.settled, await isFree('a')]).toEqual([false, false])
+  await time.advance(200)
+  expect(waiting.error).toMatchObject({ code: 'WAIT_TIMEOUT', lock: 'b' })
+  expect(await isFree('a')).toBe(true)
+})
+
+test('a set says that somebody was in the way, also if nobody is when it is granted', async () => {
+  const { locks, other } = world()
+  const first = await other.locks.acquire('b')
+  const soon = locks.acquire(['a', 'b'])
+  await Promise.resolve()
+  await first.release()
+  const set = await soon
+  expect(set.waited).toBe(true)
+})
+
+test('the end of a wait is told at once, though the server is silent and cannot take the others back', async () => {
+  let isSilent = false
+  const { time, locks, other } = world({ plan: () => (isSilent ? { lose: 'request', silent: true } : undefined) })
+  await other.locks.acquire('b')
+  const controller = new AbortController()
+  const waiting = [{ signal: controller.signal }, { wait: 1000 }].map((options, index) =>
+    outcomeOf(locks.acquire([`a${index}`, 'b'], options)),
+  )
+  await time.advance(500)
+  isSilent = true
+  controller.abort('enough')
+  await time.settle()
+  expect(waiting.map(({ settled }) => settled)).toEqual([true, false])
+  await time.advance(600)
+  expect(waiting.map(({ settled }) => settled)).toEqual([true, true])
+})
+
+test('when one is lost while another is waited for, all are taken anew', async () => {
+  let isLost = true
+  const { time, locks, other, process } = world({
+    plan: (verb, { name }) => (verb === 'renew' && name.endsWith('a') && isLost ? { lose: 'request' } : undefined),
+  })
+  const last = await other.locks.acquire('b')
+  const waiting = outcomeOf(locks.acquire(['a', 'b']))
+  await time.settle()
+  const next = process().locks.acquire('a')
+  const between = await time.during(next)
+  isLost = false
+  await time.advance(20_000)
+  expect(waiting.settled).toBe(false)
+  // The lock starts again with the first name. While it waits for that, it has no place in the queue of the second.
+  expect((await locks.inspect('a'))?.waiters).toHaveLength(1)
+  expect((await locks.inspect('b'))?.waiters).toHaveLength(0)
+  await last.release()
+  await time.advance(10)
+  expect(waiting.settled).toBe(false)
+  await between.release()
+  await time.advance(10)
+  expect(waiting.value?.fences.get('a')).toBeGreaterThan(between.fence)
+  waiting.value?.assertHeld()
+})
+
+test('when one of them is lost, the set is', async () => {
+  const { time, locks, other } = world()
+  const set = await locks.acquire(['a', 'b'])
+  await other.locks.evict('b', set.fences.get('b')!)
+  await time.advance(11_000)
+  expect(set.signal.aborted).toBe(true)
+  expect(set.signal.reason).toMatchObject({ code: 'LEASE_LOST', lock: 'b' })
+  expect(() => set.assertHeld()).toThrow('"b"')
+  expect(set.remainingMs).toBe(0)
+  expect(await set.release()).toBe('gone')
+})
+
+test('one name in an array is a set of one', async () => {
+  const { locks } = world()
+  const set = await locks.acquire(['a'])
+  expect([set.names, set.waited, set.waitedMs]).toEqual([['a'], false, 0])
+  await set[Symbol.asyncDispose]()
+  expect(await locks.inspect('a')).toBeUndefined()
+})
+
+test.each(['request', 'reply'] as const)(
+  'if the %s for the last name is lost, nothing is left of them',
+  async (lose) => {
+    const { time, locks, isFree } = world({
+      plan: (verb, { name }) => (verb === 'join' && name.endsWith('b') ? { lose } : undefined),
+    })
+    const failed = outcomeOf(locks.tryAcquire(['a', 'b']))
+    await time.advance(20_000)
+    expect(failed.error).toMatchObject({ code: 'UNREACHABLE' })
+    for (const name of ['a', 'b']) expect(await isFree(name)).toBe(true)
+  },
+)
+
+/** The server goes away when it has granted `b`, the last name. */
+function awayAfterTheGrant(silent: boolean) {
+  let isAway = false
+  const place = world({
+    plan: (verb, { name }) => {
+      if (isAway) return { lose: 'request', silent }
+      isAway = verb === 'join' && name.endsWith('b')
+      return undefined
+    },
+  })
+  return { ...place, comeBack: () => (isAway = false) }
+}
+
+test.each([undefined, '1m', 0] as const)(
+  'an outage after the last grant is that of a holder, with wait: %s',
+  async (wait) => {
+    for (const silent of [false, true]) {
+      const { time, locks, comeBack } = awayAfterTheGrant(silent)
+      const set = await time.during(locks.acquire(['a', 'b'], wait === undefined ? {} : { wait }))
+      set.assertHeld()
+      comeBack()
+      await time.advance(60_000)
+      set.assertHeld()
+    }
+  },
+)
+
+test('wait and signal also count after the last grant, while the server is silent', async () => {
+  const controller = new AbortController()
+  const [short, aborted] = [awayAfterTheGrant(true), awayAfterTheGrant(true)]
+  const granted = outcomeOf(short.locks.acquire(['a', 'b'], { wait: '1s' }))
+  const ended = outcomeOf(aborted.locks.acquire(['a', 'b'], { signal: controller.signal }))
+  await short.time.advance(1100)
+  await aborted.time.settle()
+  expect([granted.value?.names, ended.settled]).toEqual([['a', 'b'], false])
+  controller.abort('enough')
+  await aborted.time.settle()
+  expect(ended.error).toBe('enough')
+})

@@ -1,0 +1,149 @@
+/** Simulates several machines on one. Each has its own home, temporary folder and name, and they share nothing. */
+import type { ChildProcess } from 'node:child_process'
+import { execFileSync, spawn } from 'node:child_process'
+import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { delimiter, dirname, join, resolve } from 'node:path'
+import { onTestFinished } from 'vitest'
+import { until } from '../../cli/helpers/until.ts'
+
+export interface Ended {
+  readonly code: number | null
+  readonly stdout: string
+  readonly stderr: string
+}
+
+/** The packages that programs of users import, in addition to holdfast. knip.json lists those that only documents import. */
+export const PACKAGES: readonly string[] = [
+  '@keyv',
+  '@nestjs',
+  'cron',
+  'croner',
+  'drizzle-orm',
+  'express',
+  'fastify',
+  'ioredis',
+  'keyv',
+  'mongodb',
+  'mysql2',
+  'node-cron',
+  'node-schedule',
+  'pg',
+  'reflect-metadata',
+  'rxjs',
+]
+
+/** This package has an install script, so only `npm run test:matrix loaders` installs it. */
+export const BULLMQ: string = resolve('tools/loaders/node_modules/bullmq')
+export const hasBullmq: boolean = existsSync(BULLMQ)
+
+const TSC = resolve('node_modules/typescript/bin/tsc')
+/** The usual compiler options for NestJS. test/docs checks the types. */
+const COMPILER =
+  '--ignoreConfig --noCheck --experimentalDecorators --emitDecoratorMetadata --module nodenext --target es2023'
+
+/** A program that runs on a host. */
+export class Program {
+  readonly ended: Promise<Ended>
+  stdout = ''
+  stderr = ''
+  readonly #child: ChildProcess
+
+  constructor(child: ChildProcess) {
+    this.#child = child
+    child.stdout!.setEncoding('utf8').on('data', (text: string) => (this.stdout += text))
+    child.stderr!.setEncoding('utf8').on('data', (text: string) => (this.stderr += text))
+    this.ended = new Promise((done) => {
+      child.once('close', (code) => done({ code, stdout: this.stdout, stderr: this.stderr }))
+    })
+  }
+
+  get running(): boolean {
+    return this.#child.exitCode === null && this.#child.signalCode === null
+  }
+
+  kill(signal: NodeJS.Signals): void {
+    this.#child.kill(signal)
+  }
+
+  says(what: string): Promise<void> {
+    return until(() => this.stdout.includes(what), `"${what}"; it says: ${this.stdout}${this.stderr}`)
+  }
+}
+
+export class Host {
+  readonly name: string
+  readonly home: string
+  readonly #programs: Program[] = []
+
+  constructor(name: string) {
+    this.name = name
+    this.home = mkdtempSync(join(tmpdir(), `holdfast-${name}-`))
+    mkdirSync(join(this.home, 'tmp'))
+    mkdirSync(join(this.home, 'node_modules/.bin'), { recursive: true })
+    symlinkSync(resolve('.'), join(this.home, 'node_modules/holdfast'))
+    for (const each of PACKAGES) symlinkSync(resolve('node_modules', each), join(this.home, 'node_modules', each))
+    if (hasBullmq) symlinkSync(BULLMQ, join(this.home, 'node_modules/bullmq'))
+    symlinkSync(resolve('bin/holdfast.cjs'), join(this.home, 'node_modules/.bin/holdfast'))
+    // As `npm init` writes it.
+    this.file('package.json', '{ "type": "commonjs" }')
+    onTestFinished(async () => {
+      for (const program of this.#programs) program.kill('SIGKILL')
+      await Promise.all(this.#programs.map(({ ended }) => ended))
+      rmSync(this.home, { recursive: true, force: true, maxRetries: 10 })
+    })
+  }
+
+  /** Creates a command for a recipe, in the home of this host. */
+  script(file: string, text: string): this {
+    writeFileSync(join(this.home, file), `#!/bin/sh\n${text}\n`, { mode: 0o755 })
+    return this
+  }
+
+  file(name: string, text: string): this {
+    writeFileSync(join(this.home, name), text)
+    return this
+  }
+
+  /** Runs a line in a shell, as cron does. @param env the variables of a crontab, or of a pod */
+  sh(line: string, env: NodeJS.ProcessEnv = {}): Program {
+    // `exec` replaces the shell by the command, so that a signal reaches the command.
+    return this.start(['/bin/sh', '-c', `exec ${line}`], env)
+  }
+
+  /** Makes `program.mjs` from the code of an example. */
+  compile(text: string): void {
+    this.file('program.mts', text)
+    execFileSync(process.execPath, [TSC, ...COMPILER.split(' '), 'program.mts'], { cwd: this.home })
+  }
+
+  /** Runs the code of an example. */
+  code(text: string, env: NodeJS.ProcessEnv = {}): Program {
+    this.compile(text)
+    return this.start([process.execPath, 'program.mjs'], env)
+  }
+
+  start([file, ...words]: readonly string[], env: NodeJS.ProcessEnv = {}): Program {
+    const preload = resolve('test/recipes/helpers/another-host.cjs')
+    const child = spawn(file!, words, {
+      cwd: this.home,
+      // The program gets none of our own variables. With HOLDFAST_URL, a recipe that forgets its server would still work.
+      env: {
+        PATH: [join(this.home, 'node_modules/.bin'), dirname(process.execPath), process.env['PATH']].join(delimiter),
+        HOME: this.home,
+        TMPDIR: join(this.home, 'tmp'),
+        HOSTNAME: this.name,
+        NODE_OPTIONS: `--require=${preload}`,
+        ...env,
+      },
+      stdio: ['ignore', 'pipe', 'pipe'],
+    })
+    const program = new Program(child)
+    this.#programs.push(program)
+    return program
+  }
+}
+
+export function threeHosts(): [Host, Host, Host] {
+  return [new Host('one'), new Host('two'), new Host('three')]
+}

@@ -1,0 +1,192 @@
+/**
+ * A simulated store for the register. It knows documents with versions, and nothing about locks. The observer reads the queue out of each
+ * document that is written.
+ */
+import type { Backend } from '../../../src/contract.ts'
+import type { Found, Store } from '../../../src/backends/cas/store.ts'
+import { decodeText } from '../../../src/backends/cas/codec.ts'
+import type { Table } from '../../../src/backends/engine/lock-table.ts'
+import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
+import type { Runtime } from '../../../src/runtime/runtime.ts'
+import type { Recorder, Violation } from '../../../verify/history.ts'
+import type { Look } from '../observer.ts'
+import { Observer, lookInto } from '../observer.ts'
+import type { Library } from '../library.ts'
+import type { MemoryPlan, SiteFault } from '../plan.ts'
+import type { Caller, Site, Ways } from '../site.ts'
+import { Subscriptions } from '../site.ts'
+import type { Far, Subscriber, World } from '../wire.ts'
+import { Wire } from '../wire.ts'
+
+export class DocumentSite implements Site, Far {
+  readonly label = 'the store'
+  readonly away = undefined
+  readonly slowMs = 0
+  readonly epoch = 0
+  readonly subscriptions: Subscriptions = new Subscriptions()
+  readonly violations: Violation[] = []
+  readonly excuses: [] = []
+  readonly fencesUntil: number = Infinity
+  readonly #documents = new Map<string, { readonly version: string; readonly text: string }>()
+  readonly #watchers = new Set<Subscriber>()
+  /** The owner tokens of entries whose `leave` was answered. */
+  readonly #left = new Set<string>()
+  readonly #plan: MemoryPlan
+  readonly #library: Library
+  readonly #clocks: SimulatedRuntime
+  readonly #world: World
+  readonly #recorder: Recorder
+  readonly #observer: Observer
+  readonly #operator: Backend
+  #jumpedMs = 0
+  #setBackMs = 0
+
+  constructor(plan: MemoryPlan, library: Library, clocks: SimulatedRuntime, world: World, recorder: Recorder) {
+    this.#plan = plan
+    this.#library = library
+    this.#clocks = clocks
+    this.#world = world
+    this.#recorder = recorder
+    this.#observer = new Observer('store', recorder)
+    // An operator's machine has a clock of its own, which does not jump.
+    const runtime: Runtime = {
+      wallMs: () => clocks.wallMs() - this.#jumpedMs,
+      monotonicMs: () => clocks.monotonicMs(),
+      after: (...timer) => clocks.after(...timer),
+      stayAlive: () => clocks.stayAlive(),
+      token: () => clocks.token(),
+      random: () => clocks.random(),
+      identity: clocks.identity,
+    }
+    this.#operator = new library.RegisterBackend(this.#near(0), { runtime })
+  }
+
+  connect({ inbox, runtime, random, faults }: Caller): Ways {
+    const timeoutMs = this.#plan.databaseTimeoutMs!
+    const wire = new Wire(inbox, this.#world, random(3), faults)
+    const near = this.#near(random(6).between(0, this.#plan.clocksDifferMs!))
+    const store: Store = {
+      ...near,
+      read: (name) => wire.send('join', this, name, () => near.read(name)),
+      write: (change) => wire.send('renew', this, change.name, () => near.write(change)),
+    }
+    const watch: NonNullable<Store['watch']> = (name, changed) => {
+      const watcher: Subscriber = { name, wire, hear: (holders) => changed(holders as string) }
+      let isOver = false
+      const end = this.subscriptions.counted(inbox.process, () => {
+        isOver = true
+        this.#watchers.delete(watcher)
+      })
+      const stand = (): void => {
+        const begin = async (): Promise<void> => void (isOver || this.#watchers.add(watcher))
+        const again = (): void => void (isOver || runtime.after(timeoutMs, stand))
+        wire.send('watch', this, name, begin).then(() => changed(), again)
+      }
+      stand()
+      return end
+    }
+    const options = { runtime, timeoutMs }
+    const whole = this.#plan.databaseWatches === true ? { ...store, watch } : store
+    const backend = new this.#library.RegisterBackend(whole, options)
+    const execute = backend.execute.bind(backend)
+    backend.execute = (commands) => {
+      const outcomes = execute(commands)
+      for (const [index, command] of commands.entries())
+        if (command.verb === 'leave')
+          outcomes[index]!.then(
+            () => this.#left.add(command.claim.id),
+            // The core hears of this error, and asks again.
+            () => {},
+          )
+      return outcomes
+    }
+    return { backend, wires: [wire] }
+  }
+
+  strike(fault: SiteFault): void {
+    if (fault.kind === 'clock') {
+      this.#recorder.note('store', { kind: 'fault', what: `clock jumps by ${fault.byMs}` })
+      this.#jumpedMs += fault.byMs
+      this.#setBackMs += Math.max(0, -fault.byMs)
+      return this.#clocks.jumpWall(fault.byMs)
+    }
+    if (fault.kind !== 'evict') return
+    this.#recorder.note('operator', { kind: 'fault', what: `evict from ${fault.name}` })
+    const seen = this.#observer.entries(`lock:${fault.name}`)[fault.atMs % 2 < 1 ? 0 : 1]
+    if (seen) void this.evict(`lock:${fault.name}`, seen.fence)
+  }
+
+  async evict(name: string, fence: number): Promise<void> {
+    const seen = this.#observer.entries(name).find((each) => each.fence === fence)
+    if (!seen) return
+    this.#observer.evicted(name, seen)
+    await this.#operator.execute([{ verb: 'evict', name, fence }])[0]
+  }
+
+  async forget(): Promise<void> {}
+
+  async entries(): Promise<number> {
+    let count = 0
+    for (const [name, { text }] of this.#documents) {
+      // After a clock was set back, a lease begins again when somebody asks. Here, nobody asks any more.
+      const nowMs = this.#clocks.wallMs() + this.#setBackMs
+      const view = this.#parse(text).look(name, { monotonicMs: nowMs, wallMs: nowMs })
+      count += (view?.holders.length ?? 0) + (view?.waiters.length ?? 0)
+      this.#observer.look(name, view ? this.#lookOf(name, text) : undefined)
+    }
+    return count
+  }
+
+  /** @param aheadMs by how much the clock of a router is ahead */
+  #near(aheadMs: number): Store {
+    const { clocksDifferMs = 0 } = this.#plan
+    const find = (name: string): Found => {
+      return { version: '', text: '', ...this.#documents.get(name), nowMs: this.#clocks.wallMs() + aheadMs }
+    }
+    return {
+      kind: 'simulated-store',
+      clocksDifferMs,
+      checksDeadline: true,
+      read: async (name) => find(name),
+      write: async ({ name, replaces, version, text, holders, deadlineAt = Infinity }) => {
+        const before = find(name)
+        if (before.version !== replaces || before.nowMs > deadlineAt) return false
+        this.#checkNew(name, before.text, text)
+        // While the clocks disagree, a queue loses some time.
+        if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
+        this.#documents.set(name, { version, text })
+        this.#observer.look(name, this.#lookOf(name, text))
+        if (clocksDifferMs > 0) this.#observer.mayLinger(name, clocksDifferMs)
+        for (const each of this.#watchers) if (each.name === name) each.wire.tell(each, holders, name)
+        return true
+      },
+      list: async () => [],
+      close: async () => {},
+    }
+  }
+
+  /** An entry that has left must not come back, because nobody would renew or release it. */
+  #checkNew(name: string, before: string, text: string): void {
+    const places = this.#parse(text).queue(name)?.places ?? []
+    for (const { id, fence } of places) {
+      if (!this.#left.has(id) || before.includes(id)) continue
+      this.violations.push({
+        checker: 'residue',
+        text: `entry ${fence} on "${name}" came back after its release`,
+        events: [],
+      })
+    }
+  }
+
+  #parse(text: string): Table {
+    return this.#library.Table.load(decodeText(text, 0, 'the document')!.table)
+  }
+
+  #lookOf(name: string, text: string): Look | undefined {
+    const rate = 1 + this.#plan.drift
+    const nowMs = this.#clocks.wallMs()
+    return lookInto(this.#parse(text).queue(name), ({ until, keptMs }) => {
+      return this.#world.now() + Math.min(until - nowMs, keptMs) / rate
+    })
+  }
+}

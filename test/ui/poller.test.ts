@@ -1,0 +1,714 @@
+import { mkdtempSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { expect, onTestFinished, test } from 'vitest'
+import { memory } from '../../src/backends/memory/index.ts'
+import type { Hint } from '../../src/contract.ts'
+import { BackendError } from '../../src/errors.ts'
+import type { Backend } from '../../src/index.ts'
+import { connect } from '../helpers/connect.ts'
+import { simulatedTime } from '../../src/testing/simulated.ts'
+import type { Question } from '../../src/ui/poller.ts'
+import { Board } from '../../src/ui/poller.ts'
+import type { Bar, LockRow, Snapshot } from '../../src/ui/api-types.ts'
+import { History } from '../../src/ui/history.ts'
+import { ui } from '../../src/ui/index.ts'
+
+/** A server whose list of all names takes some time. It may be away, and lose its data. */
+function scene(listMs = 0) {
+  const time = simulatedTime()
+  const runtime = time.runtime()
+  const clocks = time.runtime()
+  const store: { now: Backend; isAway: boolean } = { now: memory({ clocks }), isAway: false }
+  const hears = new Set<(hint: Hint) => void>()
+  const counts = { lists: 0, looks: 0 }
+  const list: Backend['list'] = async function* (prefixes, waiters) {
+    counts.lists += 1
+    await new Promise<void>((resolve) => runtime.after(listMs, resolve))
+    if (store.isAway) throw new BackendError('UNAVAILABLE', 'nobody is there')
+    yield* store.now.list(prefixes, waiters)
+  }
+  const execute: Backend['execute'] = (commands) => {
+    counts.looks += commands.filter(({ verb }) => verb === 'look').length
+    return store.isAway
+      ? commands.map(() => Promise.reject(new BackendError('UNAVAILABLE', 'nobody is there')))
+      : store.now.execute(commands)
+  }
+  const slow: Backend = {
+    kind: 'slow',
+    execute,
+    list,
+    listen: (hear) => {
+      hears.add(hear)
+      return () => void hears.delete(hear)
+    },
+    diagnose: async () => [],
+    close: async () => {},
+  }
+  const locks = connect(slow, { runtime, requestTimeoutMs: 60_000 })
+  const board = new Board(locks, 'redis://a b', runtime)
+  return {
+    time,
+    locks,
+    counts,
+    store,
+    board,
+    others: connect(store.now, { runtime: time.runtime() }),
+    /** Another process, which may die. */
+    program: (options: { readonly host?: string } = {}) => {
+      const own = time.runtime(options)
+      let isDead = false
+      const line: Backend = {
+        ...slow,
+        execute: (commands) => (isDead ? commands.map(() => new Promise(() => {})) : slow.execute(commands)),
+      }
+      const kill = (): void => {
+        own.kill()
+        isDead = true
+      }
+      return { locks: connect(line, { runtime: own, requestTimeoutMs: 60_000 }), kill }
+    },
+    loseData: () => {
+      store.now = memory({ clocks })
+      for (const hear of hears) hear({ about: 'all' })
+    },
+    /** Somebody watches for `ms`. @returns what the page says then */
+    watch: async (seconds: number, question: Question = {}): Promise<Snapshot> => {
+      for (let second = 1; second < seconds; second += 1) {
+        await time.during(board.snapshot(question, false))
+        await time.advance(1000)
+      }
+      return time.during(board.snapshot(question, false))
+    },
+  }
+}
+
+const endsIn = ({ detail }: Snapshot): readonly string[] => detail!.earlier.map(({ end }) => end)
+const tagsIn = ({ events }: Snapshot): readonly string[] => events.map(({ tag }) => tag)
+
+test('ten open pages cost what one does, and a long list is asked for seldom', async () => {
+  const { time, others, counts, board } = scene(1000)
+  await others.acquire('a')
+  for (let second = 0; second < 100; second += 1) {
+    await time.during(Promise.all(Array.from({ length: 10 }, () => board.snapshot({}, false))))
+    await time.advance(1000)
+  }
+  // Each list takes a second, and the board pauses for five seconds after it, but not after the first one.
+  expect(counts.lists).toBeLessThanOrEqual(18)
+  // The board reads the names on the pages each second, and what was taken away.
+  expect(counts.looks).toBeGreaterThan(140)
+  expect(counts.looks).toBeLessThanOrEqual(200)
+  const before = { ...counts }
+  await time.advance(600_000)
+  expect(counts).toEqual(before)
+})
+
+test('it says who holds, who waits, and what was before', async () => {
+  const { time, board, others } = scene()
+  const [one, two] = [await others.acquire('deploy:a', { label: 'seven' }), await others.acquire('deploy:b')]
+  await time.during(board.snapshot({}, false))
+  void others.acquire('deploy:b', { label: 'eight' })
+  void others.acquire('deploy:a').then((lease) => lease.release())
+  await time.advance(1000)
+  const open = { open: 'lock deploy:a' }
+  const { title, rows, names, waiting, detail } = await time.during(board.snapshot(open, false))
+  expect({ names, waiting, title }).toEqual({
+    names: 2,
+    waiting: 2,
+    title: 'All is well: 2 locks are held, and 2 callers are waiting',
+  })
+  expect(rows.map(({ name, state, waiting }) => [name, state, waiting])).toEqual([
+    ['deploy:a', 'held', 1],
+    ['deploy:b', 'held', 1],
+  ])
+  expect(detail).toMatchObject({
+    holders: [
+      {
+        fence: String(one.fence),
+        text: expect.stringContaining('(seven)') as string,
+        lingering: false,
+        release: "holdfast release deploy:a --url 'redis://a b'",
+      },
+    ],
+    waiting: 1,
+    also: [{ name: 'deploy:b' }],
+    earlier: [],
+  })
+  await two.release()
+  await time.advance(1000)
+  const later = await time.during(board.snapshot({ text: 'DEPLOY:B', open: 'lock deploy:b' }, false))
+  const eight = expect.stringContaining('(eight)') as string
+  expect(later.rows).toMatchObject([{ name: 'deploy:b', holder: { text: eight }, bars: [{}, { who: eight }] }])
+  expect(later.detail?.earlier).toMatchObject([{ key: 'lock deploy:b', end: 'released' }])
+})
+
+test('names that look alike share a row, unless one of them has a problem or is searched for', async () => {
+  const { time, board, others } = scene()
+  for (let order = 1; order <= 8; order += 1) await others.acquire(`order:${order}`)
+  await others.acquire('report')
+  const rows = async (text = ''): Promise<readonly unknown[]> => {
+    await time.advance(1000)
+    return (await time.during(board.snapshot({ text }, false))).rows.map(({ name, names }) => [name, names])
+  }
+  expect(await rows()).toEqual([
+    ['order:*', 8],
+    ['report', undefined],
+  ])
+  expect(await rows('order:')).toHaveLength(8)
+})
+
+test('a lock with a star in its name is no group of locks', async () => {
+  const { time, board, others } = scene()
+  for (const name of ['1', '2', '3', '4', '5', '*']) await others.acquire(`order:${name}`)
+  const { rows } = await time.during(board.snapshot({ text: 'order:' }, false))
+  const { rows: folded } = await time.during(board.snapshot({}, false))
+  expect(rows.map(({ key }) => key)).toContain('lock order:*')
+  expect(folded).toMatchObject([{ key: 'lock* order:', name: 'order:*', names: 6 }])
+})
+
+test('invisible letters of a name are shown in sentences, too', async () => {
+  const { time, board, others } = scene()
+  const name = 'pay\u202Eroll'
+  await others.acquire(name)
+  void others.acquire(name)
+  await time.advance(61_000)
+  const { title, findings, rows } = await time.during(board.snapshot({}, false))
+  expect(title).toMatch(/^pay⟨202e⟩roll keeps .* waiting$/)
+  for (const each of [findings[0], rows[0]]) expect(each).toMatchObject({ key: `lock ${name}`, name: 'pay⟨202e⟩roll' })
+})
+
+test('it says who waits for whom, if a holder waits itself', async () => {
+  const { time, board, others } = scene()
+  const never = new Promise<void>(() => {})
+  const nested = (outer: string, inner: string): void =>
+    void others.run(outer, () => others.run(inner, () => never)).catch(() => {})
+  void others.run('c', () => never)
+  nested('b', 'c')
+  await time.advance(100)
+  nested('a', 'b')
+  await time.advance(1000)
+  const sentences = async (): Promise<readonly string[]> =>
+    (await time.during(board.snapshot({}, false))).findings.map(({ name, what }) => `${name} ${what}`)
+  expect(await sentences()).toEqual(['a waits for b.', 'b waits for c.'])
+  // Two holders, each of which waits for the lock of the other.
+  let go = (): void => {}
+  const both = new Promise<void>((resolve) => (go = resolve))
+  void others.run('x', () => both.then(() => others.run('y', () => never)))
+  void others.run('y', () => both.then(() => others.run('x', () => never)))
+  await time.advance(100)
+  go()
+  await time.advance(1000)
+  expect(await sentences()).toEqual(['x and y wait for each other.', 'a waits for b.', 'b waits for c.'])
+})
+
+test('it says who waits for whom, if the program has a prefix and the page has none', async () => {
+  const time = simulatedTime()
+  const shared = memory({ clocks: time.runtime() })
+  const shop = connect(shared, { runtime: time.runtime(), prefix: 'shop:' })
+  const never = new Promise<void>(() => {})
+  void shop.run('inner', () => never)
+  await time.advance(100)
+  void shop.run('outer', () => shop.run('inner', () => never))
+  await time.advance(1000)
+  const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime())
+  const { findings } = await time.during(own.snapshot({}, false))
+  expect(findings).toMatchObject([{ name: 'shop:outer', what: 'waits for shop:inner.' }])
+})
+
+test('it names the frozen holder among thousands of healthy ones, and remembers the loss', async () => {
+  const time = simulatedTime()
+  const dying = time.runtime()
+  const shared = memory({ clocks: time.runtime() })
+  const [healthy, frozen] = [connect(shared, { runtime: time.runtime() }), connect(shared, { runtime: dying })]
+  await time.during(Promise.all(Array.from({ length: 3000 }, (_, index) => healthy.acquire(`user/${index}`))))
+  await frozen.acquire('ledger', { label: 'month end' })
+  const waiting = healthy.acquire('ledger')
+  const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime())
+  const look = async (): Promise<Awaited<ReturnType<Board['snapshot']>>> => time.during(own.snapshot({}, false))
+  await look()
+  dying.kill()
+  await time.advance(16_000)
+  const { title, stuck, findings } = await look()
+  expect(title).toMatch(/^host-\d+ pid \d+ \(month end\) has stopped renewing$/)
+  expect(stuck).toBe(1)
+  expect(findings).toMatchObject([{ key: 'lock ledger', more: expect.stringContaining('gets ledger in') as string }])
+  for (let second = 0; second < 20; second += 1) {
+    await time.advance(1000)
+    await look()
+  }
+  await waiting
+  const { events, title: after } = await look()
+  expect(events).toMatchObject([{ tag: 'lost', key: 'lock ledger' }])
+  expect(after).toMatch(/^Recently, one lock was lost. Now 3,001 locks are held/)
+})
+
+test('a holder that stops at its maxHold is not frozen, and a release that nobody saw is no loss', async () => {
+  const { time, board, locks } = scene()
+  const lease = await locks.acquire('job')
+  void locks.acquire('short', { maxHold: '29s' })
+  await time.advance(100)
+  await time.during(board.snapshot({}, false))
+  await time.advance(20_000)
+  expect((await time.during(board.snapshot({}, false))).stuck).toBe(0)
+  await lease.release()
+  await time.advance(20_000)
+  expect((await time.during(board.snapshot({}, false))).events).toEqual([])
+})
+
+test('with a file, it reads without a page, and knows the night after a restart', async () => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  const file = join(folder, 'night.jsonl')
+  const { time, locks } = scene()
+  const runtime = time.runtime()
+  expect(() => new Board(locks, undefined, runtime, join(folder, 'missing', 'file'))).toThrow('ENOENT')
+  void new Board(locks, undefined, runtime, file)
+  await time.advance(1000)
+  const lease = await locks.acquire('nightly', { label: 'report' })
+  await time.advance(60_000)
+  await lease.release()
+  await time.advance(3000)
+  await time.during(locks.close())
+  await time.advance(3000)
+  const later = new Board(connect('memory:'), undefined, runtime, file)
+  const { rows, detail } = await later.snapshot({ open: 'lock nightly' }, false)
+  expect(rows).toMatchObject([
+    { name: 'nightly', state: 'free', bars: [{ who: 'host-1 pid 1001 (report)', end: 'released' }] },
+  ])
+  expect(detail?.earlier).toHaveLength(1)
+})
+
+test('a night with a million holds stays within its bounds, and each loss is there in the morning', () => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  const file = join(folder, 'night.jsonl')
+  const start = 1_767_225_600_000
+  const history = new History(start, file)
+  let largest = 0
+  for (let second = 0; second < 86_000; second += 1) {
+    const now = start + second * 1000
+    for (let each = 0; each < 12; each += 1)
+      history.add({
+        hold: {
+          key: `lock order:${each}`,
+          who: 'web-1',
+          fence: String(now),
+          from: now - 500,
+          to: now,
+          waitedMs: 3,
+          end: 'released',
+        },
+      })
+    if (second % 1000 === 0) history.add({ event: { at: now, tag: 'lost', key: `lock ${second}`, text: 'lost' } })
+    if (second % 3 === 0) history.add({ event: { at: now, tag: 'new leader', key: 'election a', text: 'leads' } })
+    if (second % 60 === 0) history.read(now, second % 7)
+    if (second % 500 === 0) largest = Math.max(largest, statSync(file).size)
+  }
+  expect(largest).toBeLessThan(20_000_000)
+  const later = new History(start + 86_000_000, file)
+  for (const each of [history, later]) {
+    expect(each.events.filter(({ tag }) => tag === 'lost')).toHaveLength(86)
+    expect([...each.between(0, Infinity).values()].flat().length).toBeLessThanOrEqual(50_000)
+  }
+})
+
+test('a file that holdfast ui did not write stays as it is, and so do those beside it', () => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  const file = join(folder, 'app.jsonl')
+  // The last one is a log that was rotated a moment ago.
+  for (const text of ['{\n  "name": "shop"\n}\n', '{"event":"payment received"}\n', '{"holdfast":"started"}\n', '']) {
+    writeFileSync(file, text)
+    expect(() => new History(0, file)).toThrow('something else')
+    expect(readFileSync(file, 'utf8')).toBe(text)
+  }
+  rmSync(file)
+  writeFileSync(`${file}.new`, 'somebody else')
+  const history = new History(0, file)
+  history.read(0, 1)
+  expect(new History(0, file).watched).toEqual({ since: 0, until: 0 })
+  expect(readdirSync(folder)).toEqual(['app.jsonl', 'app.jsonl.new'])
+  expect(readFileSync(`${file}.new`, 'utf8')).toBe('somebody else')
+})
+
+test('a record that was rotated or removed goes on, and one that belongs to somebody else now does not', () => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  const file = join(folder, 'night.jsonl')
+  const history = new History(0, file)
+  const minutes = (): unknown => new History(0, file).watched
+  for (const [minute, change] of [() => {}, () => writeFileSync(file, ''), () => rmSync(file)].entries()) {
+    change()
+    history.read(minute * 60_000, 0)
+    expect(minutes()).toEqual({ since: 0, until: minute * 60_000 })
+  }
+  writeFileSync(file, 'somebody else')
+  history.read(180_000, 0)
+  expect(history.trouble).toContain('something else')
+  expect(readFileSync(file, 'utf8')).toBe('somebody else')
+})
+
+test('a record never has more bytes than promised, whatever the names are', () => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  const file = join(folder, 'night.jsonl')
+  const history = new History(0, file)
+  let largest = 0
+  for (let second = 0; second < 60; second += 1) {
+    const at = second * 1000
+    for (let each = 0; each < 2000; each += 1) {
+      const key = `lock ${'订单'.repeat(80)}${each}`
+      history.add({ hold: { key, who: 'web-1', fence: '1', from: at, to: at, waitedMs: 0, end: 'released' } })
+    }
+    history.read(at, 0)
+    largest = Math.max(largest, statSync(file).size)
+  }
+  expect(largest).toBeGreaterThan(15_000_000)
+  expect(largest).toBeLessThanOrEqual(20_000_000)
+  // The newest ones are left.
+  expect([...new History(60_000, file).between(59_000, 60_000).values()].flat()).toHaveLength(2000)
+})
+
+test('many are one: a thousand locks of a dead process, and a leader that changes every second', async () => {
+  const { watch, program, time } = scene()
+  const dying = program()
+  for (let name = 0; name < 1000; name += 1) void dying.locks.acquire(`tenant-${name}`)
+  await watch(3)
+  dying.kill()
+  const dead = await watch(20)
+  expect(dead.findings).toHaveLength(1)
+  expect(dead.stuck).toBe(1000)
+  expect(dead.rows).toMatchObject([{ names: 1000, state: 'stuck' }])
+  // A click on the row searches for the process, and shows its locks.
+  const [{ name: process }] = dead.rows as [LockRow]
+  expect((await watch(1, { text: process })).rows.length).toBeGreaterThan(50)
+  const after = await watch(20)
+  expect(after.lost).toBe(1000)
+  expect(after.events).toMatchObject([{ tag: 'lost', others: 999 }])
+  // They are still one row when nobody holds them any more, and a search for the process finds them.
+  expect(after.rows).toMatchObject([{ names: 1000, state: 'free', last: { end: 'lost' } }])
+  expect((await watch(1, { text: after.rows[0]!.name })).rows.length).toBeGreaterThan(50)
+  const candidates = [program(), program()]
+  for (let term = 0; term < 20; term += 1) {
+    const lease = await time.during(candidates[term % 2]!.locks.election('scheduler').acquire())
+    await watch(2)
+    await lease.release()
+  }
+  expect((await watch(2)).events).toMatchObject([{ tag: 'new leader', times: 20 }, { tag: 'lost' }])
+})
+
+test('many long waits do not push a loss out of the list', async () => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  const file = join(folder, 'night.jsonl')
+  const { time, locks } = scene()
+  const runtime = time.runtime()
+  const history = new History(runtime.wallMs(), file)
+  const at = runtime.wallMs()
+  history.add({ event: { at, tag: 'lost', key: 'lock ledger', text: 'lost' } })
+  for (let wait = 0; wait < 1000; wait += 1)
+    history.add({ event: { at: at + wait, tag: 'long wait', key: `lock ${wait}`, text: 'waited' } })
+  history.read(at, 0)
+  const { events } = await time.during(new Board(locks, undefined, runtime, file).snapshot({}, false))
+  expect(events.at(-1)).toMatchObject({ tag: 'lost', key: 'lock ledger' })
+  expect(events.length).toBeLessThan(500)
+})
+
+const JOB = { open: 'lock job' }
+
+test('each end of a hold has the word for what was seen', async () => {
+  const { watch, program, store, time } = scene()
+  const [first, dying, taken, unseen] = [program(), program(), program(), program()]
+  const operator = program({ host: 'bastion-1' })
+  const lease = await first.locks.acquire('job')
+  await watch(3, JOB)
+  await lease.release()
+  expect(endsIn(await watch(3, JOB))).toEqual(['released'])
+
+  const lost = await dying.locks.acquire('job')
+  await watch(3, JOB)
+  dying.kill()
+  const next = taken.locks.acquire('job')
+  const after = await watch(40, JOB)
+  expect(endsIn(after)).toEqual(['lost', 'released'])
+  expect(tagsIn(after)).toEqual(['lost'])
+  expect(lost.fence).toBe(BigInt(after.detail!.earlier[0]!.fence))
+  // An exclusive lock has one holder at a time.
+  expect(after.detail!.earlier[0]!.to).toBeLessThanOrEqual(after.detail!.holders[0]!.since)
+
+  expect(await time.during(operator.locks.evict('job', (await next).fence))).toBe(true)
+  const took = await watch(3, JOB)
+  expect(endsIn(took)).toEqual(['taken away', 'lost', 'released'])
+  const byWhom = expect.stringMatching(/^bastion-1 .* took it from /) as string
+  expect(took.events[0]).toMatchObject({ tag: 'taken away', key: 'lock job', text: byWhom })
+
+  // It is released while the page cannot reach the server.
+  await time.during(unseen.locks.acquire('job'))
+  await watch(3, JOB)
+  unseen.kill()
+  store.isAway = true
+  expect(await watch(40, JOB)).toMatchObject({ title: 'The server does not answer', findings: [] })
+  store.isAway = false
+  const back = await watch(3, JOB)
+  expect(endsIn(back)).toEqual(['not seen', 'taken away', 'lost', 'released'])
+  expect(tagsIn(back)).toEqual(['no answer', 'taken away', 'lost'])
+
+  // Nobody held a lock meanwhile.
+  store.isAway = true
+  await watch(5, JOB)
+  store.isAway = false
+  expect((await watch(3, JOB)).events[0]).toMatchObject({
+    tag: 'no answer',
+    text: expect.stringMatching(/\w\.$/) as string,
+  })
+})
+
+test('a frozen process and a dead one both lose their lock, and only one of them is seen again', async () => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  onTestFinished(() => rmSync(folder, { recursive: true }))
+  const file = join(folder, 'night.jsonl')
+  const { time, store, others } = scene()
+  const [dead, frozen] = [time.runtime(), time.runtime()]
+  const shop = connect(store.now, { runtime: frozen })
+  const board = new Board(others, undefined, time.runtime(), file)
+  await connect(store.now, { runtime: dead }).acquire('import')
+  await shop.acquire('payout')
+  await time.advance(2000)
+  dead.kill()
+  frozen.pause()
+  await time.advance(40_000)
+  frozen.continue()
+  const backAt = (): unknown =>
+    new History(0, file).events.map(({ tag, key, backAt }) => [tag, key, backAt !== undefined])
+  await time.advance(2000)
+  expect(backAt()).toEqual([
+    ['lost', 'lock import', false],
+    ['lost', 'lock payout', false],
+  ])
+  await shop.acquire('payout')
+  await time.advance(2000)
+  expect(backAt()).toEqual([
+    ['lost', 'lock import', false],
+    ['lost', 'lock payout', true],
+  ])
+  void others.acquire('payout')
+  await time.advance(70_000)
+  const { title } = await time.during(board.snapshot({}, false))
+  expect(title).toMatch(/^Recently, 2 locks were lost. Now payout keeps host-\d+ pid \d+.* waiting$/)
+})
+
+test('a hold that ends because the server restarts without its data is not shown as released', async () => {
+  const { watch, program, loseData, store } = scene()
+  await program().locks.acquire('job')
+  await watch(10, JOB)
+  store.isAway = true
+  await watch(3, JOB)
+  loseData()
+  store.isAway = false
+  const after = await watch(10, JOB)
+  expect(after.detail).toMatchObject({ holders: [] })
+  expect(endsIn(after)).toEqual(['not seen'])
+})
+
+test('two dead processes of one machine are one finding', async () => {
+  const { watch, program } = scene()
+  const both = [program({ host: 'db-1' }), program({ host: 'db-1' })]
+  for (const [index, { locks }] of both.entries()) await locks.acquire(`job-${index}`)
+  await watch(3)
+  for (const { kill } of both) kill()
+  expect((await watch(20)).title).toBe('2 processes of db-1 have stopped renewing')
+})
+
+test('a process with two labels has one name, and what it has lost shows since when it was silent', async () => {
+  const { watch, program } = scene()
+  const { locks, kill } = program({ host: 'shop-1' })
+  for (const label of ['month end', 'cron']) await locks.acquire(label, { label })
+  await watch(3)
+  kill()
+  expect((await watch(20)).title).toMatch(/^shop-1 pid \d+ has stopped renewing$/)
+  const { events, rows, all } = await watch(20)
+  // It also says which other locks are affected, and names the first one with its own label.
+  const text = expect.stringMatching(/^shop-1 pid \d+ \(cron\) did not renew for 30 s/) as string
+  expect(events).toMatchObject([{ key: 'lock cron', others: 1, text }])
+  for (const { bars } of rows) {
+    const [{ from, to, renewedAt }] = bars as [Bar]
+    expect(renewedAt).toBeGreaterThanOrEqual(from)
+    expect(renewedAt).toBeLessThan(to!)
+  }
+  // The number above the rows counts them all.
+  expect(all).toBe(2)
+})
+
+test('two processes that lose the same lock, one after the other, are two events', async () => {
+  const { watch, program } = scene()
+  for (const host of ['shop-1', 'shop-2']) {
+    const { locks, kill } = program({ host })
+    await locks.acquire('job')
+    await watch(3)
+    kill()
+    await watch(40)
+  }
+  const { events, title } = await watch(1)
+  expect(title).toMatch(/^Recently, one lock was lost\. /)
+  const lostBy = (host: string): unknown => expect.stringMatching(new RegExp(`^${host} .* did not renew`))
+  expect(events).toMatchObject([{ text: lostBy('shop-2') }, { text: lostBy('shop-1') }])
+})
+
+test('after the server has lost its data, a long wait is not told again', async () => {
+  const { watch, program, loseData } = scene()
+  const [holder, caller] = [program(), program()]
+  await holder.locks.acquire('job')
+  void caller.locks.acquire('job')
+  expect(tagsIn(await watch(70))).toEqual(['long wait'])
+  loseData()
+  await holder.locks.acquire('job')
+  const { events } = await watch(80)
+  expect(events.map(({ tag, times = 1 }) => [tag, times])).toEqual([['long wait', 1]])
+})
+
+test('it says since when it watches, and when it did not', async () => {
+  const { watch, time, others } = scene()
+  await others.acquire('job')
+  const start = (await watch(2)).watchedSince
+  await time.advance(3_600_000)
+  const later = await watch(1)
+  expect(later.watchedSince).toBe(start)
+  expect(later.events).toMatchObject([{ tag: 'not watched', text: 'For 1h 0m, this page did not look.' }])
+})
+
+test('one caller that waits for over a minute is a finding, unless that is usual for the name, or it stands by', async () => {
+  const { watch, program, time } = scene()
+  const [holder, caller, standby] = [program(), program(), program()]
+  const lease = await holder.locks.acquire('job')
+  void holder.locks.election('leader').acquire()
+  void standby.locks.election('leader').acquire()
+  const stop = new AbortController()
+  void caller.locks.acquire('job', { signal: stop.signal }).catch(() => {})
+  expect(await watch(50)).toMatchObject({ findings: [], waiting: 1 })
+  const late = await watch(20)
+  expect(late.title).toMatch(/^job keeps .* waiting$/)
+  expect(late.findings).toHaveLength(1)
+  // It gives up. That is in the list in the morning.
+  stop.abort()
+  expect(tagsIn(await watch(3))).toEqual(['long wait'])
+  await lease.release()
+
+  // Each batch takes two minutes, and the next one always waits for it.
+  const clock = time.runtime()
+  const titles: string[] = []
+  const run = () =>
+    void program().locks.run('batch', () => new Promise<void>((done) => void clock.after(120_000, done)))
+  run()
+  for (let batch = 0; batch < 5; batch += 1) {
+    run()
+    titles.push((await watch(100)).title)
+    await watch(20)
+  }
+  expect(titles[0]).toMatch(/^batch keeps .* waiting$/)
+  expect(titles[4]).toContain('one caller is waiting')
+  const { events } = await watch(1, { text: 'batch' })
+  expect(events).toMatchObject([{ tag: 'long wait', text: expect.stringMatching(/^kept .* waiting/) as string }])
+})
+
+test('callers that give up and ask again are kept waiting, too', async () => {
+  const { watch, program } = scene()
+  const [holder, caller] = [program(), program()]
+  await holder.locks.acquire('page')
+  let isOpen = true
+  const ask = async (): Promise<void> => {
+    while (isOpen) await caller.locks.acquire('page', { wait: '10s' }).catch(() => {})
+  }
+  void ask()
+  expect(await watch(50)).toMatchObject({ findings: [], waiting: 1 })
+  const { title, findings } = await watch(20)
+  expect(title).toMatch(/^page keeps .* waiting$/)
+  expect(findings[0]!.more).toMatch(/^Callers have been waiting for 1:\d\d, and some have given up\. /)
+  isOpen = false
+  await watch(20)
+})
+
+test('if there are more names than the page reads, it does not say that all is well with them', async () => {
+  const { watch, locks } = scene()
+  const leases = await Promise.all(Array.from({ length: 10_001 }, (_, at) => locks.acquire(`order/${at}`)))
+  expect(await watch(1)).toMatchObject({
+    title: 'All is well with the 10,000 names that this page reads: 10,000 locks are held, and nobody is waiting',
+    isPartial: true,
+  })
+  await Promise.all(leases.map((lease) => lease.release()))
+})
+
+test('the commands to copy name the whole lock', async () => {
+  const locks = connect('memory:', { prefix: 'shop:' })
+  await locks.acquire('order:45')
+  const { detail } = await new Board(locks, 'redis://host').snapshot({ open: 'lock order:45' }, false)
+  expect(detail).toMatchObject({
+    name: 'order:45',
+    holders: [{ release: 'holdfast release shop:order:45 --url redis://host' }],
+  })
+  // Without an address, the command would ask another server, and say that the lock is free.
+  const unnamed = await new Board(locks, undefined).snapshot({ open: 'lock order:45' }, false)
+  expect(unnamed.detail?.holders[0]).not.toHaveProperty('release')
+})
+
+test('the handler works below any path', async () => {
+  const handle = ui(connect('memory:'))
+  const get = (path: string, init?: RequestInit): Promise<Response> => handle(new Request(`http://host${path}`, init))
+  expect(await (await get('/admin/locks')).text()).toContain('<script src="./locks/app.js">')
+  // The path must not become a link to another host.
+  expect(await (await get('/https:evil.example')).text()).toContain('<script src="./https:evil.example/app.js">')
+  expect(await (await get('/admin/locks/')).text()).toContain('<script src="app.js">')
+  expect(await (await get('/admin/locks/data')).json()).toMatchObject({
+    server: 'memory',
+    title: 'Nothing is locked',
+    rows: [],
+    allowsRelease: false,
+  })
+  expect((await get('/', { method: 'DELETE' })).status).toBe(405)
+  const secret = ui(connect('memory:'), { url: 'postgres://u@h/db?password=abc&sslmode=require', allowRelease: true })
+  const shows = async (path: string, init?: RequestInit): Promise<Response> =>
+    secret(new Request(`http://host${path}`, init))
+  expect(await (await shows('/data')).json()).toMatchObject({ server: 'postgres://u@h/db?password=…&sslmode=require' })
+  expect(() => ui(undefined as never)).toThrow('ui needs the locks')
+  expect(() => ui(connect('memory:'), { allowRelase: true } as object)).toThrow("unknown option 'allowRelase'")
+})
+
+test('the timeline is as short as what there is to show, and a chosen one has its usual length', async () => {
+  const { time, board, others } = scene()
+  await others.acquire('a')
+  const shown = async (question = {}): Promise<number> => {
+    const { from, to } = await time.during(board.snapshot(question, false))
+    return Math.round((to - from) / 1000)
+  }
+  const lengths = [await shown()]
+  for (const seconds of [30, 60, 120, 3600]) {
+    await time.advance(seconds * 1000)
+    lengths.push(await shown())
+  }
+  expect(lengths).toEqual([20, 35, 103, 257, 900])
+  expect(await shown({ minutes: '60' })).toBe(3600)
+  // A click into the last 24 hours.
+  await time.advance(1000)
+  expect(await shown({ to: '1000000' })).toBe(900)
+})
+
+test('a window in the past has the locks of that time, and a lost one comes first', async () => {
+  const time = simulatedTime()
+  const dying = time.runtime()
+  const shared = memory({ clocks: time.runtime() })
+  const [healthy, frozen] = [connect(shared, { runtime: time.runtime() }), connect(shared, { runtime: dying })]
+  const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime(), true)
+  await frozen.acquire('z')
+  await healthy.acquire('a')
+  await time.advance(2000)
+  dying.kill()
+  await time.advance(60_000)
+  const { at } = await time.during(own.snapshot({}, false))
+  await time.advance(3_600_000)
+  for (const name of ['later', 'z']) await healthy.acquire(name)
+  await time.advance(2000)
+  const { rows } = await time.during(own.snapshot({ to: String(at) }, false))
+  expect(rows.map(({ name }) => name)).toEqual(['z', 'a'])
+  // Somebody else holds it now.
+  expect(rows[0]).toMatchObject({ state: 'free', last: { end: 'lost' } })
+  expect(rows[0]).not.toHaveProperty('holder')
+})

@@ -1,0 +1,64 @@
+import fc from 'fast-check'
+import { expect, test } from 'vitest'
+import { parseDuration } from '../../src/util/duration.ts'
+import { describe as shown } from '../../src/util/format.ts'
+
+test.each([
+  [1.5, 1.5],
+  [Infinity, Infinity],
+  ['1.5h', 5_400_000],
+] as const)('%j is %d ms', (value, ms) => {
+  expect(parseDuration(value, 'ttl')).toBe(ms)
+})
+
+test.each([
+  [-1, RangeError, 'ttl is -1; a duration is 0 or more'],
+  ['30', TypeError, "'30s' for seconds, or the number 30 for milliseconds"],
+  ['', TypeError, "ttl is ''"],
+  ['-5s', TypeError, "ttl is '-5s'"],
+  ['5S', TypeError, 'a duration is a number with a unit'],
+  ['1w', TypeError, "'1h', '1d'"],
+  ['x'.repeat(10_000), TypeError, 'a duration is a number with a unit'],
+  [undefined, TypeError, 'ttl is undefined; pass milliseconds as a number'],
+])('%j is refused, with the reason', (value, type, message) => {
+  const read = () => parseDuration(value as string, 'ttl')
+  expect(read).toThrow(type)
+  expect(read).toThrow(message)
+  expect(read).toThrow(expect.objectContaining({ code: 'BAD_ARGUMENT' }))
+})
+
+test('every number with a unit is read as that number times that unit', () => {
+  const units = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 }
+  const numbers = fc.oneof(
+    fc.nat(),
+    fc.tuple(fc.nat(9999), fc.nat(999)).map(([whole, part]) => Number(`${whole}.${part}`)),
+  )
+  fc.assert(
+    fc.property(numbers, fc.constantFrom(...(Object.keys(units) as (keyof typeof units)[])), (number, unit) => {
+      expect(parseDuration(`${number}${unit}`, 'ttl')).toBe(number * units[unit])
+    }),
+  )
+})
+
+test('whatever is given, it is a duration of 0 or more, or an error with a code', () => {
+  fc.assert(
+    fc.property(fc.anything(), (value) => {
+      try {
+        expect(parseDuration(value as string, 'ttl')).toBeGreaterThanOrEqual(0)
+      } catch (error) {
+        expect(error).toMatchObject({ code: 'BAD_ARGUMENT' })
+      }
+    }),
+  )
+})
+
+test('a value in a message is short, and does not show what it holds', () => {
+  expect([shown('a'), shown('x'.repeat(40)), shown('x'.repeat(41)), shown([1]), shown({ secret: 1 })]).toEqual([
+    "'a'",
+    `'${'x'.repeat(40)}'`,
+    'text of 41 characters',
+    'an array',
+    'an object',
+  ])
+  expect([shown(true), shown(5), shown(undefined), shown(null)]).toEqual(['true', '5', 'undefined', 'null'])
+})

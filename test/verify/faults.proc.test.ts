@@ -1,0 +1,54 @@
+/**
+ * Each fault of `npm run verify` strikes once at each kind of server, while processes take turns. Nothing that is promised may break.
+ *
+ * `HOLDFAST_REDIS_CLIENT=redis5`: only a Redis server, and the workers lock through a client of this package.
+ */
+import { resolve } from 'node:path'
+import { expect, test, vi } from 'vitest'
+import { isMissing } from '../../verify/environments/databases.ts'
+import { ARENAS } from '../../verify/environments/index.ts'
+import { judgementOf } from '../../verify/operations.ts'
+import { tellTo } from '../../verify/torture/telling.ts'
+import type { AnyArena } from '../../verify/torture/verify.ts'
+import { verify } from '../../verify/torture/verify.ts'
+import { MATRIX, SEED, TIMES } from '../helpers/effort.ts'
+
+// Trials mostly wait. Each has a server of its own, so some of them run at a time.
+vi.setConfig({ testTimeout: 900_000 * TIMES, maxConcurrency: 3 })
+
+const client = process.env['HOLDFAST_REDIS_CLIENT']
+const worker =
+  client === undefined
+    ? [resolve('verify/dist/worker.js')]
+    : ['--no-warnings', resolve('test/verify/through-client.ts'), client]
+
+/** @param mixture `mixed` has the faults that break no assumption, `mixed-broken` has the others */
+async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promise<void> {
+  const faults = arena.faults.filter(
+    ({ name, breaks }) => !name.startsWith('mixed') && (breaks === undefined) === (mixture === 'mixed'),
+  )
+  const [ended] = await verify([arena], {
+    seed: SEED,
+    minutes: 0,
+    each: false,
+    strikes: faults.length * TIMES,
+    faults: [mixture],
+    program: [process.execPath, ...worker],
+    tell: tellTo({ line: console.log, now: () => {} }),
+    ...(MATRIX && { judge: judgementOf }),
+  })
+  expect(ended).toMatchObject({ verdict: 'held', violations: [] })
+}
+
+const arenas = ARENAS.filter(({ name }) =>
+  client === undefined ? (MATRIX || !['sentinel', 'cluster'].includes(name)) && !isMissing(name) : name === 'redis',
+)
+
+test.concurrent.for(arenas)('$name: processes, connections and servers fail, and no two hold at once', (arena) =>
+  attack(arena, 'mixed'),
+)
+
+test.concurrent.for(arenas)(
+  '$name: servers lose data, and clocks run wrong: fencing tokens go on growing, and guarded data is right',
+  (arena) => attack(arena, 'mixed-broken'),
+)

@@ -1,0 +1,69 @@
+/**
+ * The checkers of `npm run verify`, with every worker connected through a proxy. Four processes run
+ * all workloads while holders are paused for longer than their leases.
+ */
+import { resolve } from 'node:path'
+import { test } from 'vitest'
+import { FAULTS } from '../../verify/torture/nemesis.ts'
+import type { Arena } from '../../verify/torture/trial.ts'
+import { trial } from '../../verify/torture/trial.ts'
+import { WORKLOADS } from '../../verify/torture/workloads.ts'
+import { DatabaseServer, POSTGRES, pooler } from '../helpers/database.ts'
+import { SEED, TIMES } from '../helpers/effort.ts'
+import { Etcd, startGrpcProxy } from '../helpers/etcd.ts'
+import { clusterOfOne } from '../helpers/redis-groups.ts'
+import { isTwemproxyMissing, startTwemproxy } from '../helpers/twemproxy.ts'
+
+interface Endpoint {
+  readonly url: string
+  end(): Promise<void>
+}
+
+async function startEtcdBehindProxy(): Promise<Endpoint> {
+  const etcd = await Etcd.start()
+  const proxy = await startGrpcProxy(etcd)
+  return { url: proxy.url, end: () => proxy.end().then(() => etcd.end()) }
+}
+
+async function startPostgresBehindPgBouncer(): Promise<Endpoint> {
+  const server = await DatabaseServer.start(POSTGRES)
+  const proxy = await DatabaseServer.start(pooler(server.port))
+  return { url: `postgres://test@127.0.0.1:${proxy.port}/postgres`, end: () => proxy.end().then(() => server.end()) }
+}
+
+async function startClusterOfOne(): Promise<Endpoint> {
+  const { server } = await clusterOfOne()
+  return server
+}
+
+function createArena(name: string, start: () => Promise<Endpoint>): Arena {
+  return {
+    name,
+    ttlMs: 2000,
+    workloads: WORKLOADS,
+    has: new Set(),
+    faults: [],
+    async open() {
+      const endpoint = await start()
+      const { url } = endpoint
+      return { url, lay: async () => ({ url }), recovers: async () => {}, end: () => endpoint.end() }
+    },
+  }
+}
+
+test.for([
+  { name: 'etcd grpc-proxy', start: startEtcdBehindProxy, isMissing: false },
+  { name: 'twemproxy', start: startTwemproxy, isMissing: isTwemproxyMissing() },
+  {
+    name: 'PgBouncer',
+    start: startPostgresBehindPgBouncer,
+    isMissing: DatabaseServer.missing(POSTGRES) || DatabaseServer.missing(pooler(0)),
+  },
+  { name: 'a one-node Redis Cluster', start: startClusterOfOne, isMissing: false },
+])('no two clients hold a lock through $name', async ({ name, start, isMissing }, { expect, skip }) => {
+  skip(isMissing)
+  const fault = FAULTS.find((each) => each.name === 'holder-frozen')!
+  const program = [process.execPath, resolve('verify/dist/worker.js')]
+  const result = await trial(createArena(name, start), fault, { seed: SEED, strikes: 2 * TIMES, seconds: 0, program })
+  expect(result).toMatchObject({ verdict: 'held', violations: [] })
+})

@@ -1,0 +1,132 @@
+/**
+ * Asks two judges whether locks behaved as locks: our checkers, and Porcupine, a checker by other authors. Needs Go.
+ *
+ *   npm run judge                        100,000 operations on each backend; some minutes
+ *   npm run judge -- redis etcd          some of them
+ *   npm run judge -- --operations 5000
+ *
+ * Clients in this process lock many names. Now and then one of them loses its connection, or the process stands still, so that leases end.
+ * Then faults are planted in the history, and both judges must find them. Exit code 0: they did, and refused nothing else.
+ */
+import type { Locks } from '../src/index.ts'
+import { connect } from '../src/index.ts'
+import { wordsOf } from '../test/helpers/args.ts'
+import { isMissing } from './environments/databases.ts'
+import { BACKENDS } from './environments/index.ts'
+import { exclusion } from './checkers/exclusion.ts'
+import { fenceOrder } from './checkers/fence-order.ts'
+import type { History } from './history.ts'
+import { MemoryRecorder, historyOf } from './history.ts'
+import { judgementOf } from './operations.ts'
+import { machineNow, sleep } from './torture/clock.ts'
+import { pick, randomOf } from './torture/random.ts'
+import type { Place } from './torture/trial.ts'
+import type { Visited } from './torture/visits.ts'
+import { Witness } from './torture/witness.ts'
+import { WORKLOADS, takeTurn } from './torture/workloads.ts'
+
+const CLIENTS = 3
+/** Each client does so many things at a time, at names that it picks among so many groups. With fewer names, databases would mostly read for waiters. */
+const LANES = 8
+const GROUPS = 20
+const TTL_MS = 2000
+/** The time between two faults. */
+const CALM_MS = 10_000
+
+/** `memory:` has no connection. Its clients share a process anyway, so they share the locks as well. */
+const MEMORY: (typeof BACKENDS)[number] = {
+  name: 'memory',
+  open: async () => {
+    const url = 'memory:'
+    return { url, lay: async () => ({ url }), recovers: async () => {}, end: async () => {} }
+  },
+}
+const ALL = [MEMORY, ...BACKENDS]
+
+const { values, positionals } = wordsOf(import.meta.url, {
+  allowPositionals: true,
+  options: { operations: { type: 'string', default: '100000' } },
+})
+
+/** Nothing is protected here: only the history counts. */
+const seen = { accepted: true, version: 0 }
+const visit = async (): Promise<Visited> => [seen, seen]
+const visits = { read: visit, write: visit, readLate: visit, writeLate: visit }
+
+async function historyAt(place: Place, operations: number): Promise<History> {
+  const recorder = new MemoryRecorder(machineNow)
+  // Only one client runs through a proxy, which needs more time than the lock.
+  const { url, wire } = await place.lay()
+  const open = (at: string): Locks => connect(at, { ttl: TTL_MS })
+  const first = open(url)
+  const others = Array.from({ length: CLIENTS - 1 }, () => (url === 'memory:' ? first : open(place.url)))
+  const clients = [first, ...others]
+  let isOver = false
+  const lanes = clients.flatMap((locks, client) => {
+    const witness = new Witness(`c${client}`, recorder)
+    return Array.from({ length: LANES }, async (_, lane) => {
+      const random = randomOf(client, lane)
+      const actor = { locks, witness, visits, ttlMs: TTL_MS, random, late: [] }
+      while (!isOver) {
+        const prefix = `judge/${Math.floor(random() * GROUPS)}/`
+        // A request fails while its server cannot be reached. The next one follows.
+        await takeTurn(pick(random, WORKLOADS), { ...actor, prefix }).catch(() => sleep(20))
+      }
+    })
+  })
+  const random = randomOf(operations)
+  while (recorder.events.reduce((sum, { kind }) => sum + (kind === 'granted' ? 2 : 0), 0) < operations) {
+    await sleep(CALM_MS)
+    const stillMs = TTL_MS * (1 + random())
+    if (wire && random() < 0.7) {
+      wire.silence()
+      await sleep(stillMs)
+      wire.heal()
+    } else Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, stillMs)
+  }
+  isOver = true
+  await Promise.all(lanes)
+  await Promise.all(clients.map((locks) => locks.close()))
+  await wire?.end()
+  return historyOf(recorder.events.toSorted((a, b) => a.at - b.at))
+}
+
+/** Prints a row of the table. Returns whether the judges agree that it is right. */
+async function judges({ name, open }: (typeof ALL)[number]): Promise<boolean> {
+  const place = await open({})
+  const history = await historyAt(place, Number(values.operations))
+  await place.end()
+  const ours = [...exclusion(history), ...fenceOrder(history)]
+  const porcupine = judgementOf(history)
+  if (!porcupine) throw new Error('Porcupine needs Go, from https://go.dev/dl')
+  const { operations, refused, planted, missed } = porcupine
+  const lost = [...history.holds.values()].filter((hold) => hold.lost).length
+  const found = `${planted.length - missed.length} of ${planted.length}`
+  console.log(
+    `| \`${name}:\` | ${operations.toLocaleString('en')} | ${lost} | ${ours.length} | ${refused.length} | ${found} |`,
+  )
+  return ours.length + refused.length + missed.length === 0
+}
+
+async function main(): Promise<number> {
+  const unknown = positionals.find((word) => !ALL.some(({ name }) => name === word))
+  if (unknown !== undefined) {
+    console.error(`there is no backend ${unknown}; there are ${ALL.map(({ name }) => name).join(', ')}`)
+    return 64
+  }
+  const isWanted = (name: string): boolean => (positionals.length === 0 ? !isMissing(name) : positionals.includes(name))
+  console.log(
+    '| backend | operations | leases lost | our checkers refuse | Porcupine refuses | planted faults that both find |',
+  )
+  console.log('|---|---:|---:|---:|---:|---:|')
+  let code = 0
+  for (const each of ALL.filter(({ name }) => isWanted(name))) {
+    const agree = await judges(each).catch((error: unknown) =>
+      console.error(`${each.name}: ${(error as Error).message}`),
+    )
+    if (!agree) code = 1
+  }
+  return code
+}
+
+process.exitCode = await main()

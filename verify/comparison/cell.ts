@@ -1,0 +1,247 @@
+/** One cell of the table: two processes want one lock, and a fault strikes the one that has it, or the server. */
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join, resolve } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { Event } from '../history.ts'
+import { historyOf, readEvents } from '../history.ts'
+import { timelineOf } from '../timeline.ts'
+import { machineNow, until } from '../torture/clock.ts'
+import { SETUP, WorkerProcess } from '../torture/process.ts'
+import { Cable } from '../torture/wire.ts'
+import { LOCKS, NAME, TTL_MS } from './locks.ts'
+import type { Servers } from './servers.ts'
+import { SERVERS } from './servers.ts'
+import type { Setup } from './worker.ts'
+
+const HOUR_MS = 3_600_000
+/** Longer than a lease, for faults that last and for what follows. */
+const LONG_MS = 1.5 * TTL_MS
+
+interface Scene {
+  readonly servers: Servers
+  /** For locks that are files. */
+  readonly directory: string
+  readonly a: WorkerProcess
+  /** The connections of A and of B. */
+  readonly cables: readonly Cable[]
+  readonly pass: (ms: number) => Promise<void>
+  /** Resolves when this process works under the lock. */
+  readonly works: (worker: WorkerProcess) => Promise<void>
+}
+
+interface Fault {
+  readonly about: string
+  readonly needs?: keyof Servers
+  /**
+   * - `B`: B asks for the lock after the fault. Some libraries ask only once, and would not meet it otherwise.
+   * - `A`: the same, and the fault decides when A asks.
+   */
+  readonly before?: 'A' | 'B'
+  readonly strike: (scene: Scene) => Promise<unknown>
+}
+
+/** The worst moment to lose data is after a renewal, because A asks again only when a part of its lease has passed. Some locks have no renewals. */
+async function afterRenewal({ cables: [own], pass }: Scene): Promise<void> {
+  const sent = new Promise<void>((resolve) => {
+    own!.breaksAt = (text) => (text.includes(NAME) && resolve(), false)
+  })
+  await Promise.race([sent, pass(TTL_MS)])
+  await pass(100)
+}
+
+export const FAULTS: Readonly<Record<string, Fault>> = {
+  frozen: {
+    about: 'the process of A stands still',
+    async strike({ a, pass }) {
+      await a.stop()
+      await pass(LONG_MS)
+      a.continue()
+    },
+  },
+  'cut off': {
+    about: 'nothing arrives between A and the server',
+    needs: 'restart',
+    async strike({ cables: [own], pass }) {
+      own!.silence()
+      await pass(LONG_MS)
+      own!.heal()
+    },
+  },
+  restart: {
+    about: 'the server is killed, and starts again from its disk',
+    needs: 'restart',
+    strike: ({ servers }) => servers.restart!(),
+  },
+  'data lost': {
+    about: 'an empty server starts, and takes the place of the old one',
+    needs: 'replace',
+    async strike(scene) {
+      const replace = await scene.servers.replace!()
+      await afterRenewal(scene)
+      const ports = await replace()
+      for (const cable of scene.cables) cable.leadNewTo(ports)
+    },
+  },
+  deleted: {
+    about: 'somebody deletes all keys, tables or files of the lock',
+    needs: 'deleteAll',
+    before: 'B',
+    async strike(scene) {
+      await afterRenewal(scene)
+      await scene.servers.deleteAll!(scene.directory)
+    },
+  },
+  failover: {
+    about: 'the server dies, and another one takes its place',
+    needs: 'failOver',
+    async strike({ servers, cables }) {
+      const ports = await servers.failOver!()
+      for (const cable of cables) cable.leadTo(ports)
+    },
+  },
+  clock: {
+    about: 'a clock jumps ahead by an hour',
+    needs: 'dial',
+    before: 'B',
+    strike: async ({ servers }) => servers.dial!.leap(HOUR_MS),
+  },
+  late: {
+    about: 'a request of A arrives after A has asked again, worked and released',
+    needs: 'restart',
+    before: 'A',
+    async strike({ a, cables: [own], pass, works }) {
+      // Some libraries read before they take the lock. So the last request with its name is the one that takes it.
+      const sent = own!.ports.map(() => 0)
+      const count = (text: string, place: number): number => (text.includes(NAME) ? (sent[place]! += 1) : 0)
+      own!.breaksAt = (text, place) => count(text, place) < 0
+      await a.ask('take')
+      const last = Math.max(...sent)
+      await a.ask('release')
+      sent.fill(0)
+      let isLate = false
+      own!.breaksAt = (text, place) => count(text, place) === last && (isLate = true)
+      const work = a.ask('work')
+      await works(a)
+      own!.breaksAt = () => false
+      await a.ask('finish')
+      await work
+      if (!isLate) throw new Error('no request was late')
+      own!.heal()
+      await pass(100)
+    },
+  },
+}
+
+/** The result of one round. */
+export interface Round {
+  /** How long two worked at the same time: from the first write of a holder to the last one of the holder before. 0: they never did. */
+  readonly bothMs: number
+  /** That holder was told to stop. */
+  readonly isTold: boolean
+  /** A process has ended, because its library threw an error that nobody can catch. */
+  readonly isGone: boolean
+  /** The longest time without a write. */
+  readonly idleMs: number
+  /** The events around the first late write, for people. */
+  readonly timeline: readonly string[]
+}
+
+/** Returns `undefined` if this fault is not possible here. */
+export async function play(lock: string, fault: string, signal: AbortSignal): Promise<Round | undefined> {
+  const { about, needs, before, strike } = FAULTS[fault]!
+  const [start, pair = start] = SERVERS[LOCKS[lock]!.server]
+  const servers: Servers = await (fault === 'failover' ? pair : start)()
+  const own = mkdtempSync(join(tmpdir(), 'holdfast-compare-'))
+  const directory = join(own, 'locks')
+  mkdirSync(directory)
+  const events: Event[] = []
+  const note = (what: string): number => events.push({ kind: 'fault', process: 'fault', at: machineNow(), what })
+  const pass = (ms: number): Promise<void> => sleep(ms, undefined, { signal })
+  const comes = (check: () => Promise<boolean>, what: string): Promise<void> =>
+    until(() => (signal.throwIfAborted(), check()), what, 12 * TTL_MS, 20)
+  const cables: Cable[] = []
+  const workers: WorkerProcess[] = []
+  const histories: string[] = []
+  const launch = async (name: string, clock: NodeJS.ProcessEnv = {}): Promise<WorkerProcess> => {
+    const cable = await Cable.start(servers.ports)
+    cables.push(cable)
+    const history = join(own, `${name}.ndjson`)
+    histories.push(history)
+    const isReplicated = servers.lag !== undefined
+    const setup: Setup = { process: name, lock, history, directory, ports: cable.ports, isReplicated }
+    const line = [process.execPath, resolve('verify/comparison/worker.ts')]
+    const env = { ...process.env, ...clock, [SETUP]: JSON.stringify(setup) }
+    const worker = new WorkerProcess({ name, line, env }, (event) => events.push(event))
+    workers.push(worker)
+    void worker.exited.then(() => events.push({ kind: 'crash', process: name, at: machineNow() }))
+    await worker.ready
+    // On a busy machine, the first try may take longer than the time limits of a library.
+    const once = async (): Promise<boolean> => (await worker.ask('take'), await worker.ask('release'), true)
+    const prepared = (): Promise<boolean> => once().catch(() => false)
+    await comes(prepared, `the first lock of ${name}`)
+    return worker
+  }
+  const isWriting = async (worker: WorkerProcess): Promise<boolean> => {
+    const count = await worker.ask('writes')
+    await pass(200)
+    return (await worker.ask('writes')) !== count
+  }
+  const works = (worker: WorkerProcess): Promise<void> => comes(() => isWriting(worker), `a write of ${worker.name}`)
+  try {
+    if (needs && !servers[needs]) return undefined
+    const a = await launch('A')
+    const b = await launch('B', servers.isClockOfB ? servers.dial!.env : {})
+    // The worst moment for a failover: the replica does not hear of the grant.
+    servers.lag?.()
+    const asked = machineNow()
+    if (before !== 'A') void a.ask('work')
+    if (before !== 'A' && !servers.lag) await works(a)
+    if (!before) void b.ask('work')
+    await pass(1000)
+    const from = servers.lag ? asked : machineNow()
+    note(about)
+    await strike({ servers, directory, a, cables, pass, works })
+    note('is over')
+    if (before) void b.ask('work')
+    await pass(LONG_MS)
+    // The process of A has ended if its library could not renew, and threw an error that nobody can catch.
+    await a.ask('finish').catch(() => {})
+    // If B never gets the lock, the time without a write says so.
+    await works(b).catch(() => signal.throwIfAborted())
+    return judge([...readEvents(histories), ...events], from, machineNow())
+  } finally {
+    await Promise.all(workers.map((worker) => worker.kill()))
+    await Promise.all(cables.map((cable) => cable.end()))
+    await servers.end()
+    servers.dial?.end()
+    rmSync(own, { recursive: true, force: true })
+  }
+}
+
+/** @param from when the fault began */
+export function judge(unsorted: readonly Event[], from: number, until: number): Round {
+  const events = unsorted.toSorted((a, b) => a.at - b.at)
+  const writes = events.filter((event) => event.kind === 'access')
+  const order = [...new Set(writes.map(({ hold }) => hold))]
+  let newest = 0
+  const late = writes.filter(({ hold }) => {
+    newest = Math.max(newest, order.indexOf(hold))
+    return order.indexOf(hold) < newest
+  })
+  const times = [from, ...writes.map(({ at }) => at).filter((at) => at > from), until]
+  const idleMs = Math.max(...times.slice(1).map((at, index) => at - times[index]!))
+  const isGone = events.some(({ kind }) => kind === 'crash')
+  const [one] = late
+  if (!one) return { bothMs: 0, isTold: true, isGone, idleMs, timeline: [] }
+  const both = [one.hold, order[order.indexOf(one.hold) + 1]]
+  const shown = events.filter((event) => 'hold' in event && both.includes(event.hold) && event.kind !== 'access')
+  const begins = order.map((hold) => writes.find((write) => write.hold === hold)!.at)
+  return {
+    bothMs: Math.max(...late.map(({ hold, at }) => at - begins[order.indexOf(hold) + 1]!)),
+    isTold: shown.some(({ kind, process }) => kind === 'lost' && process === one.process),
+    isGone,
+    idleMs,
+    timeline: timelineOf({ events: [...shown, one] }, historyOf(events)),
+  }
+}

@@ -1,0 +1,129 @@
+/**
+ * Measures which locks of Node.js hold when something fails. docs/which-locks-hold.md has the rules.
+ *
+ *   npm run compare                                     each lock with each fault three times: 45 minutes
+ *   npm run compare -- --lock redlock --fault frozen    those with these words in their names. Both options can be repeated
+ *   npm run compare -- --rounds 1 --jobs 8              each cell once, and 8 at a time instead of 4
+ *   npm run compare -- --out results.json               also write the results to a file
+ *   npm run compare -- --keep                           also write them to the documents. Cells that were not measured stay
+ *
+ * It starts its own servers: Redis, PostgreSQL, MariaDB, etcd and MongoDB (node tools/servers.mjs installs it). Ctrl-C ends all of them.
+ */
+import { spawnSync } from 'node:child_process'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { monitorEventLoopDelay } from 'node:perf_hooks'
+import { ensurePeers, pinned } from '../../bench/lib/peers.ts'
+import { Dial } from '../../test/helpers/clocks.ts'
+import { wordsOf } from '../../test/helpers/args.ts'
+import type { Round } from './cell.ts'
+import { FAULTS, play } from './cell.ts'
+import { LOCKS } from './locks.ts'
+import type { Results } from './page.ts'
+import { cellName, lineOf, readResults, writePages } from './page.ts'
+import { PROGRAMS } from './servers.ts'
+
+const { values } = wordsOf(import.meta.url, {
+  options: {
+    lock: { type: 'string', multiple: true, default: [''] },
+    fault: { type: 'string', multiple: true, default: [''] },
+    rounds: { type: 'string', default: '3' },
+    jobs: { type: 'string', default: '4' },
+    out: { type: 'string' },
+    keep: { type: 'boolean', default: false },
+  },
+})
+
+function versions(): Results['versions'] {
+  const { version, devDependencies } = JSON.parse(readFileSync('package.json', 'utf8')) as {
+    version: string
+    devDependencies: Record<string, string>
+  }
+  const packages = Object.entries({ ...devDependencies, ...pinned(), holdfast: version })
+  const measured = new Set(Object.values(LOCKS).map(({ packageName }) => packageName))
+  return Object.fromEntries([
+    // The same package in two versions: `npm:redlock@4.2.0`, under another name.
+    ...packages.filter(([name]) => measured.has(name)).map(([name, text]) => [name, text.replace(/^npm:.*@/, '')]),
+    ...Object.entries(servers),
+  ])
+}
+
+/** The versions of the servers that are installed. */
+function serversHere(): Readonly<Record<string, string>> {
+  return Object.fromEntries(
+    Object.entries(PROGRAMS).flatMap(([server, program]) => {
+      const { stdout } = program ? spawnSync(program, ['--version'], { encoding: 'utf8' }) : {}
+      if (stdout) return [[server, /\d+(?:\.\d+)+/.exec(stdout)![0]]]
+      console.error(`${server} is not installed: its locks are not measured`)
+      return []
+    }),
+  )
+}
+
+/** All connections go through this process. A longer delay could decide over a cell. */
+const MOST_DELAY_NS = 1e9
+
+const ending = new AbortController()
+for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => ending.abort())
+const say = (text: string): void => void (process.stderr.isTTY && process.stderr.write(`\r\u001B[K${text}`))
+
+const has = (name: string, words: readonly string[]): boolean => words.some((word) => name.includes(word))
+
+const servers = serversHere()
+const missing = Object.keys(PROGRAMS).filter((server) => !(server in servers))
+const names = Object.keys(LOCKS)
+  .filter((lock) => has(lock, values.lock) && !missing.some((server) => LOCKS[lock]!.server.includes(server)))
+  .flatMap((lock) => Object.keys(FAULTS).map((fault) => [lock, fault] as const))
+  .filter(([, fault]) => has(fault, values.fault))
+if (names.length === 0) {
+  console.error(
+    `no lock and fault have these words; there are ${Object.keys(LOCKS).join(', ')}, with ${Object.keys(FAULTS).join(', ')}`,
+  )
+  process.exit(64)
+}
+const plan = Array.from({ length: Number(values.rounds) }, () => names).flat()
+const count = plan.length
+const cells: Record<string, Round[]> = {}
+
+/** Measures one round after the other, until none is left. */
+async function measure(): Promise<void> {
+  for (let next = plan.shift(); next && !ending.signal.aborted; next = plan.shift()) {
+    const name = cellName(...next)
+    say(`${count - plan.length} of ${count}: ${name}`)
+    const delay = monitorEventLoopDelay()
+    delay.enable()
+    try {
+      const round = await play(...next, ending.signal)
+      if (delay.max > MOST_DELAY_NS) {
+        console.error(
+          `${name} is measured again, because this machine stood still for ${(delay.max / 1e9).toFixed(1)} s`,
+        )
+        plan.push(next)
+        continue
+      }
+      const rounds = (cells[name] ??= [])
+      // The page shows one timeline for each cell.
+      if (round) rounds.push(rounds.some(({ timeline }) => timeline.length > 0) ? { ...round, timeline: [] } : round)
+      say('')
+      console.log(lineOf(name, round ? [round] : []))
+    } catch (error) {
+      if (ending.signal.aborted) return
+      // One server that does not start is no reason to lose the other results.
+      console.error(`${name} was not measured: ${String(error)}`)
+      process.exitCode = 1
+    }
+  }
+}
+
+if (!Dial.possible) console.error('clocks cannot jump here: that takes a C compiler')
+// A busy disk would let requests take longer than the time limits of the libraries.
+if (existsSync('/dev/shm')) process.env['TMPDIR'] = '/dev/shm'
+ensurePeers((text) => console.error(text))
+await Promise.all(Array.from({ length: Number(values.jobs) }, measure))
+const results = { versions: versions(), cells }
+if (Number(values.rounds) > 1) for (const [name, rounds] of Object.entries(cells)) console.log(lineOf(name, rounds))
+if (values.out) writeFileSync(values.out, JSON.stringify(results, undefined, 1))
+if (values.keep) {
+  const before = readResults()
+  writePages({ versions: { ...before.versions, ...results.versions }, cells: { ...before.cells, ...cells } })
+}
+if (ending.signal.aborted) process.exitCode = 130

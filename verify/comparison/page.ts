@@ -1,0 +1,101 @@
+/** Writes the results of `npm run compare` into the documents, so that they say what was measured. */
+import { readFileSync, writeFileSync } from 'node:fs'
+import type { Round } from './cell.ts'
+import { FAULTS } from './cell.ts'
+import { LOCKS } from './locks.ts'
+import { PHONE, WIDE, frozenPicture } from './picture.ts'
+
+export interface Results {
+  /** By package and server. */
+  readonly versions: Readonly<Record<string, string>>
+  /** The rounds of each cell: `redlock using, frozen`. A cell that cannot be measured is empty. */
+  readonly cells: Readonly<Record<string, readonly Round[]>>
+}
+
+const RESULTS = 'verify/comparison/results.json'
+
+export function readResults(): Results {
+  return JSON.parse(readFileSync(RESULTS, 'utf8')) as Results
+}
+
+export function cellName(lock: string, fault: string): string {
+  return `${lock}, ${fault}`
+}
+
+const longest = (times: readonly number[]): string => `${(Math.max(...times) / 1000).toFixed(1)} s`
+
+/** Whether A and B worked at the same time, and for how long at most. */
+function summaryOf(rounds: readonly Round[]): string {
+  if (rounds.every(({ bothMs }) => bothMs === 0))
+    return rounds.some(({ isGone }) => isGone) ? 'held, process ended' : 'held'
+  return rounds.every(({ isTold }) => isTold)
+    ? `both, ${longest(rounds.map(({ bothMs }) => bothMs))}`
+    : 'both, not told'
+}
+
+/** One line about a cell, for a terminal. */
+export function lineOf(name: string, rounds: readonly Round[]): string {
+  if (rounds.length === 0) return `${name}: not possible here`
+  return `${name}: ${summaryOf(rounds)}; nobody worked for ${longest(rounds.map(({ idleMs }) => idleMs))}`
+}
+
+/** After a late request, nobody works at the same time as anybody else. The page says in words what it costs. */
+const COLUMNS = Object.keys(FAULTS).filter((fault) => fault !== 'late')
+
+function tableOf({ versions, cells }: Results): string[] {
+  const rows = Object.entries(LOCKS).map(([lock, { server, packageName, how }]) => {
+    const title = `${packageName.replace(/^redlock\d$/, 'redlock')} ${versions[packageName]} \`${how}\``
+    const texts = COLUMNS.map((fault) => cells[cellName(lock, fault)] ?? []).map((rounds) =>
+      rounds.length === 0 ? '–' : summaryOf(rounds).replace(/^both.*/, '**$&**'),
+    )
+    return `| ${[title, server, ...texts].join(' | ')} |`
+  })
+  return [`| lock | server | ${COLUMNS.join(' | ')} |`, `|---|---|${'---|'.repeat(COLUMNS.length)}`, ...rows]
+}
+
+function roundsOf({ versions, cells }: Results): string[] {
+  const servers = [...new Set(Object.values(LOCKS).map(({ server }) => server))]
+  const named = servers.flatMap((server) => (versions[server] ? [`${server} ${versions[server]}`] : []))
+  const least = Math.min(...Object.values(cells).flatMap(({ length }) => (length === 0 ? [] : [length])))
+  return [`${named.join(', ')}. Each cell was measured at least ${least === 1 ? 'once' : `${least} times`}.`]
+}
+
+/** How two end up working at the same time. */
+const STORIES: Readonly<Record<string, string>> = {
+  'redlock5 using, frozen': 'A wakes up, and writes before it notices anything',
+}
+
+function storiesOf({ cells }: Results): string[] {
+  return Object.entries(STORIES).flatMap(([name, title]) => {
+    const { timeline = [] } = cells[name]?.find(({ bothMs }) => bothMs > 0) ?? {}
+    return timeline.length === 0 ? [] : [`**${title}** (${name}):`, '', '```text', ...timeline, '```', '']
+  })
+}
+
+/** The documents with parts that this file writes: each between two comments with its name. */
+const PARTS: Readonly<Record<string, Readonly<Record<string, (results: Results) => string[]>>>> = {
+  'docs/which-locks-hold.md': { table: tableOf, rounds: roundsOf, stories: storiesOf },
+}
+
+/** @returns the text of each document, up to date */
+export function pagesFrom(results: Results): ReadonlyMap<string, string> {
+  const frozen = (lock: string) => results.cells[cellName(lock, 'frozen')]
+  return new Map([
+    ['docs/images/frozen.svg', frozenPicture(frozen, WIDE)],
+    ['docs/images/frozen-phone.svg', frozenPicture(frozen, PHONE)],
+    ...Object.entries(PARTS).map(([path, parts]): [string, string] => {
+      let text = readFileSync(path, 'utf8')
+      for (const [part, write] of Object.entries(parts)) {
+        const [start, end] = [`<!-- npm run compare writes: ${part} -->\n`, `\n<!-- end of: ${part} -->`]
+        const [before, after] = [text.split(start)[0]!, text.split(end)[1]!]
+        text = [before, start, '\n', write(results).join('\n'), '\n', end, after].join('')
+      }
+      return [path, text]
+    }),
+  ])
+}
+
+export function writePages(results: Results): void {
+  writeFileSync(RESULTS, `${JSON.stringify(results, undefined, 1)}\n`)
+  for (const [path, text] of pagesFrom(results)) writeFileSync(path, text)
+}

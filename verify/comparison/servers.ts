@@ -1,0 +1,276 @@
+/** The servers behind the locks of `npm run compare`, and their faults. All of them keep on disk what they have acknowledged. */
+import { readdirSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { Redis } from 'ioredis5'
+import { MongoClient } from 'mongodb'
+import { createConnection } from 'mysql2/promise'
+import pg from 'pg'
+import { ETCD, REDIS_SERVER } from '../../test/helpers/binaries.ts'
+import { Dial } from '../../test/helpers/clocks.ts'
+import {
+  DatabaseServer,
+  MARIADB,
+  MONGODB_MEMBER,
+  POSTGRES,
+  clocked,
+  standbyOf,
+  unite,
+} from '../../test/helpers/database.ts'
+import { leaderOf } from '../../test/helpers/etcd-leader.ts'
+import { Etcd } from '../../test/helpers/etcd.ts'
+import { startMariadb } from '../../test/helpers/mariadb.ts'
+import { ReplicaGroup } from '../../test/helpers/redis-groups.ts'
+import { RedisServer } from '../../test/helpers/redis.ts'
+import { Proxy } from '../torture/wire.ts'
+
+export interface Servers {
+  readonly ports: readonly number[]
+  /** The clock that decides when a lease ends. */
+  readonly dial?: Dial
+  /** There is no server: it is the clock of B, the process that waits. */
+  readonly isClockOfB?: boolean
+  /** The server is killed, and starts again with its data. */
+  restart?(): Promise<unknown>
+  /** Makes an empty server, which may take seconds. The result kills the old one, and returns the ports of the new one. */
+  replace?(): Promise<() => Promise<readonly number[]>>
+  /** Somebody tidies up: all data of the locks is deleted, on every server. Locks that are files have theirs in `directory`. */
+  deleteAll?(directory: string): Promise<unknown>
+  /** Replicas hear nothing of the primary from now on. */
+  lag?(): unknown
+  /** The server dies. Returns the ports of those that take its place. */
+  failOver?(): Promise<readonly number[]>
+  end(): unknown
+}
+
+type Start = () => Promise<Servers>
+type Kind = typeof POSTGRES
+
+/** A file that was written outlives the process, also before it is on the disk. */
+const DURABLE = ['--appendonly', 'yes', '--appendfsync', 'no']
+
+async function askPostgres(port: number, text: string): Promise<void> {
+  const client = new pg.Client(`postgres://test@127.0.0.1:${port}/postgres`)
+  await client.connect()
+  await client.query(text)
+  await client.end()
+}
+
+async function askMariadb(port: number, ...texts: readonly string[]): Promise<void> {
+  const connection = await createConnection(`mysql://test@127.0.0.1:${port}`)
+  for (const text of texts) await connection.query(text)
+  await connection.end()
+}
+
+async function dropMongodb(port: number): Promise<void> {
+  const client = new MongoClient(`mongodb://127.0.0.1:${port}/shop?directConnection=true`)
+  await client.db().dropDatabase()
+  await client.close()
+}
+
+function database(
+  kind: Kind,
+  drop: (port: number) => Promise<void>,
+  start = (own: Kind) => DatabaseServer.start(own),
+): Start {
+  return async () => {
+    const dial = Dial.make()!
+    const launch = (): Promise<DatabaseServer> => start(clocked(kind, dial))
+    let server = await launch()
+    return {
+      ports: [server.port],
+      dial,
+      restart: () => server.crash(),
+      async replace() {
+        const empty = await launch()
+        return async () => {
+          await server.kill()
+          await server.end()
+          server = empty
+          return [server.port]
+        }
+      },
+      deleteAll: () => drop(server.port),
+      end: () => server.end(),
+    }
+  }
+}
+
+/** A commit waits until the replica has it, for as long as that takes. */
+async function mariadbPair(): Promise<Servers> {
+  const numbered = (id: number): Kind => ({
+    ...MARIADB,
+    args: (...place) => [...MARIADB.args(...place), `--server-id=${id}`, '--log-bin=log'],
+  })
+  const { server: primary } = await startMariadb(numbered(1))
+  const between = await Proxy.start(primary.port)
+  const replica = await DatabaseServer.start(numbered(2))
+  const source = `MASTER_HOST='127.0.0.1', MASTER_PORT=${between.port}, MASTER_USER='test', MASTER_USE_GTID=no`
+  await askMariadb(
+    replica.port,
+    'SET GLOBAL rpl_semi_sync_slave_enabled = 1',
+    `CHANGE MASTER TO ${source}`,
+    'START SLAVE',
+  )
+  await askMariadb(
+    primary.port,
+    'SET GLOBAL rpl_semi_sync_master_timeout = 3600000',
+    "SET GLOBAL rpl_semi_sync_master_wait_point = 'AFTER_SYNC'",
+    'SET GLOBAL rpl_semi_sync_master_enabled = 1',
+  )
+  return {
+    ports: [primary.port],
+    lag: () => between.silence(),
+    async failOver() {
+      await primary.kill()
+      await askMariadb(replica.port, 'STOP SLAVE', 'RESET SLAVE ALL')
+      return [replica.port]
+    },
+    end: () => Promise.all([between.end(), replica.end(), primary.end()]),
+  }
+}
+
+async function flush(port: number): Promise<void> {
+  const client = new Redis(port)
+  await client.flushall()
+  await client.quit()
+}
+
+function redis(count: number): Start {
+  return async () => {
+    const dial = Dial.make()!
+    const clocked = await RedisServer.startWith({ env: dial.env }, ...DURABLE)
+    const others = await Promise.all(Array.from({ length: count - 1 }, () => RedisServer.start(...DURABLE)))
+    const all = [clocked, ...others]
+    const ports = all.map(({ port }) => port)
+    return {
+      ports,
+      dial,
+      restart: () => clocked.kill().then(() => clocked.start()),
+      replace: async () => async () => {
+        await clocked.kill()
+        await clocked.start('--appendonly', 'no')
+        return ports
+      },
+      deleteAll: () => Promise.all(ports.map(flush)),
+      failOver: () => clocked.kill().then(() => ports),
+      end: () => Promise.all(all.map((server) => server.end())),
+    }
+  }
+}
+
+async function redisPair(): Promise<Servers> {
+  const pair = await ReplicaGroup.start()
+  return {
+    ports: [pair.primary.port],
+    lag: () => pair.wires[0]!.silence(),
+    async failOver() {
+      const next = await pair.failOver()
+      // As under Sentinel, the old server comes back as the replica of the new one.
+      await pair.primary.start('--replicaof', '127.0.0.1', String(next.port))
+      return [next.port]
+    },
+    end: () => pair.end(),
+  }
+}
+
+async function postgresPair(): Promise<Servers> {
+  const primary = await DatabaseServer.start(POSTGRES)
+  const between = await Proxy.start(primary.port)
+  const standby = await DatabaseServer.start(standbyOf(between.port))
+  await askPostgres(primary.port, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+  await askPostgres(primary.port, 'SELECT pg_reload_conf()')
+  return {
+    ports: [primary.port],
+    lag: () => between.silence(),
+    async failOver() {
+      await primary.kill()
+      await askPostgres(standby.port, 'SELECT pg_promote()')
+      return [standby.port]
+    },
+    end: () => Promise.all([between.end(), standby.end(), primary.end()]),
+  }
+}
+
+async function mongodbTriple(): Promise<Servers> {
+  const members = await Promise.all([1, 2, 3].map(() => DatabaseServer.start(MONGODB_MEMBER)))
+  const ports = members.map(({ port }) => port)
+  await unite(...ports)
+  return {
+    ports,
+    async failOver() {
+      const client = new MongoClient(`mongodb://127.0.0.1:${ports[0]}/?directConnection=true`)
+      const { primary } = await client.db('admin').command({ hello: 1 })
+      await client.close()
+      await members.find(({ port }) => String(primary).endsWith(`:${port}`))!.kill()
+      return ports
+    },
+    end: () => Promise.all(members.map((member) => member.end())),
+  }
+}
+
+async function etcd(): Promise<Servers> {
+  let cluster = await Etcd.start(3)
+  const ports = cluster.members.map(({ port }) => port)
+  const killLeader = async () => {
+    const leader = cluster.members[await leaderOf(cluster)]!
+    await leader.kill()
+    return leader
+  }
+  return {
+    ports,
+    restart: async () => (await killLeader()).launch(),
+    async replace() {
+      // All members, because one of them alone would get the data from the others.
+      const empty = await Etcd.start(3)
+      return async () => {
+        await cluster.end()
+        cluster = empty
+        return cluster.members.map(({ port }) => port)
+      }
+    },
+    deleteAll: () => cluster.etcdctl(['del', '', '--from-key']),
+    failOver: () => killLeader().then(() => ports),
+    end: () => cluster.end(),
+  }
+}
+
+async function files(): Promise<Servers> {
+  return {
+    ports: [],
+    dial: Dial.make()!,
+    isClockOfB: true,
+    async deleteAll(directory) {
+      for (const name of readdirSync(directory)) rmSync(join(directory, name), { recursive: true })
+    },
+    end() {},
+  }
+}
+
+/** The programs that tell their versions. */
+export const PROGRAMS: Readonly<Partial<Record<ServerName, string>>> = {
+  Redis: REDIS_SERVER,
+  PostgreSQL: POSTGRES.program!,
+  MariaDB: MARIADB.program!,
+  MongoDB: MONGODB_MEMBER.program!,
+  etcd: ETCD,
+}
+
+/** How to start each kind of server. Some have others for a failover. */
+export const SERVERS = {
+  Redis: [redis(1), redisPair],
+  'three Redis servers': [redis(3)],
+  PostgreSQL: [database(POSTGRES, (port) => askPostgres(port, 'DROP SCHEMA IF EXISTS holdfast CASCADE')), postgresPair],
+  MariaDB: [
+    database(
+      MARIADB,
+      (port) => askMariadb(port, 'DROP TABLE IF EXISTS shop.holdfast'),
+      async (kind) => (await startMariadb(kind)).server,
+    ),
+    mariadbPair,
+  ],
+  MongoDB: [database({ ...MONGODB_MEMBER, begin: unite }, dropMongodb), mongodbTriple],
+  etcd: [etcd],
+  files: [files],
+} as const satisfies Readonly<Record<string, readonly [Start, failover?: Start]>>
+
+export type ServerName = keyof typeof SERVERS

@@ -1,0 +1,107 @@
+/** The faults of a database: PostgreSQL, MariaDB and MongoDB. */
+import type { Line } from '../torture/workers.ts'
+import type { Fault } from '../torture/nemesis.ts'
+import { inside } from '../torture/nemesis.ts'
+import { lineTo } from '../torture/lines.ts'
+import type { Arena, Place } from '../torture/trial.ts'
+import { WORKLOADS } from '../torture/workloads.ts'
+import { Dial } from '../../test/helpers/clocks.ts'
+import { DatabaseServer, MARIADB, MONGODB, POSTGRES, clocked } from '../../test/helpers/database.ts'
+import { startMariadb } from '../../test/helpers/mariadb.ts'
+import { SERVER_CLOCK } from './server-clock.ts'
+import { SERVER_FROZEN } from './server-frozen.ts'
+import { SLOW_CLOCKS } from './slow-clocks.ts'
+
+class DatabasePlace implements Place {
+  readonly server: DatabaseServer
+  readonly url: string
+  /** Changes the server's clock, if this machine can do that. */
+  readonly #dial: Dial | undefined
+
+  constructor({ server, url }: Started, dial: Dial | undefined) {
+    this.server = server
+    this.url = url
+    this.#dial = dial
+  }
+
+  leap(ms: number): void {
+    this.#dial!.leap(ms)
+  }
+
+  lay(): Promise<Line> {
+    return lineTo(this.url)
+  }
+
+  async recovers(): Promise<void> {
+    this.server.thaw()
+  }
+
+  async end(): Promise<void> {
+    await this.server.end()
+    this.#dial?.end()
+  }
+}
+
+const faults: readonly Fault<DatabasePlace>[] = [
+  SERVER_FROZEN,
+  ...SERVER_CLOCK,
+  {
+    name: 'restarted',
+    about: 'the server is killed while somebody holds, and starts again with its data',
+    strike: async (scene) => {
+      await inside(scene, async () => {
+        scene.workers.note('restart')
+        await scene.place.server.crash()
+      })
+    },
+  },
+]
+
+/** When its clock is set back, MongoDB itself confirms no more writes by a majority until the clock has caught up. */
+const isFair = (kind: string, { name }: Fault<DatabasePlace>): boolean => kind !== 'mongodb' || name !== 'clock-back'
+
+const KINDS = { postgres: POSTGRES, mysql: MARIADB, mongodb: MONGODB } as const
+type Kind = typeof POSTGRES
+
+interface Started {
+  readonly server: DatabaseServer
+  readonly url: string
+}
+
+/** Whether this is a database that is not installed. If so, it prints a warning. */
+export function isMissing(name: string): boolean {
+  return name in KINDS && DatabaseServer.missing(KINDS[name as keyof typeof KINDS])
+}
+
+function arenaOf(name: keyof typeof KINDS, start: (kind: Kind) => Promise<Started>): Arena<DatabasePlace> {
+  return {
+    name,
+    ttlMs: 1000,
+    workloads: WORKLOADS,
+    has: new Set(['wire']),
+    faults: [...SLOW_CLOCKS, ...faults.filter((fault) => isFair(name, fault))],
+    open: async () => {
+      const kind = KINDS[name]
+      if (kind.program === undefined) throw new Error(`${kind.packageName} is not installed`)
+      const dial = Dial.make()
+      return new DatabasePlace(await start(dial ? clocked(kind, dial) : kind), dial)
+    },
+  }
+}
+
+const at = (url: (port: number) => string) => async (kind: Kind) => {
+  const server = await DatabaseServer.start(kind)
+  return { server, url: url(server.port) }
+}
+
+export const postgres = arenaOf(
+  'postgres',
+  at((port) => `postgres://test@127.0.0.1:${port}/postgres`),
+)
+
+export const mysql = arenaOf('mysql', startMariadb)
+
+export const mongodb = arenaOf(
+  'mongodb',
+  at((port) => `mongodb://127.0.0.1:${port}/shop?directConnection=true`),
+)

@@ -1,0 +1,31 @@
+/** All kinds of servers that `npm run verify` attacks. */
+import type { AnyArena } from '../torture/verify.ts'
+import type { Arena, Place } from '../torture/trial.ts'
+import { any } from '../torture/verify.ts'
+import { Dial } from '../../test/helpers/clocks.ts'
+import { HERE } from './here.ts'
+import { mongodb, mysql, postgres } from './databases.ts'
+import { etcd } from './etcd.ts'
+import { file } from './file.ts'
+import { cluster, sentinel } from './redis-groups.ts'
+import { redis } from './redis.ts'
+
+/** One arena for each backend that several processes can share. */
+export const BACKENDS: readonly Pick<Arena, 'name' | 'open'>[] = [file, redis, etcd, postgres, mysql, mongodb]
+
+/** Adds the needs that this machine can meet. */
+function here<P extends Place>(arena: Arena<P>): AnyArena {
+  const has = new Set([...arena.has, ...HERE])
+  return any({ ...arena, has, clock: HERE.has('clock') ? (rate) => Dial.make(rate)! : undefined })
+}
+
+export const ARENAS: readonly AnyArena[] = [
+  here(file),
+  here(redis),
+  here(sentinel),
+  here(cluster),
+  here(etcd),
+  here(postgres),
+  here(mysql),
+  here(mongodb),
+]

@@ -1,0 +1,308 @@
+/** The faults of one Redis server. For failovers it gets a replica. */
+import { Redis } from 'ioredis'
+import { eventually, sleep } from '../torture/clock.ts'
+import type { Hand, Line } from '../torture/workers.ts'
+import type { Fault } from '../torture/nemesis.ts'
+import { forgets, inside } from '../torture/nemesis.ts'
+import { askedInVain } from '../torture/felt.ts'
+import { lineTo } from '../torture/lines.ts'
+import { pick } from '../torture/random.ts'
+import type { Arena, Place } from '../torture/trial.ts'
+import type { Cable } from '../torture/wire.ts'
+import { WORKLOADS, allNames, exclusiveNames } from '../torture/workloads.ts'
+import { WRITES } from '../../test/helpers/old-redis.ts'
+import { Dial } from '../../test/helpers/clocks.ts'
+import { RedisServer } from '../../test/helpers/redis.ts'
+import type { SmallDisk } from '../../test/helpers/small-disk.ts'
+import { diskFor, fill } from './full-disk.ts'
+import { SERVER_CLOCK } from './server-clock.ts'
+import { SERVER_FROZEN } from './server-frozen.ts'
+import { SLOW_CLOCKS } from './slow-clocks.ts'
+
+class RedisPlace implements Place {
+  readonly #cables: Cable[] = []
+  #server: RedisServer
+  #admin: Redis
+
+  /** Changes the server's clock, if this machine can do that. */
+  readonly #dial: Dial | undefined
+  /** The disk that the server writes to, if a fault wants to fill it. */
+  readonly disk: SmallDisk | undefined
+
+  private constructor(server: RedisServer, dial: Dial | undefined, disk: SmallDisk | undefined) {
+    this.#server = server
+    this.#admin = adminOf(server)
+    this.#dial = dial
+    this.disk = disk
+  }
+
+  static async open(disk: SmallDisk | undefined): Promise<RedisPlace> {
+    const dial = Dial.make()
+    const setting = { env: dial?.env ?? {}, ...(disk && { directory: disk.directory }) }
+    return new RedisPlace(await RedisServer.startWith(setting), dial, disk)
+  }
+
+  leap(ms: number): void {
+    this.#dial!.leap(ms)
+  }
+
+  get url(): string {
+    return this.#server.url
+  }
+
+  get server(): RedisServer {
+    return this.#server
+  }
+
+  get admin(): Redis {
+    return this.#admin
+  }
+
+  async lay(): Promise<Line> {
+    const line = await lineTo(this.url)
+    this.#cables.push(line.wire)
+    return line
+  }
+
+  /** Start a replica, and wait until it has all data. It shares the server's clock: a clock that is behind would lower the fences. */
+  async replica(): Promise<RedisServer> {
+    const env = this.#dial?.env ?? {}
+    const replica = await RedisServer.startWith({ env })
+    const admin = adminOf(replica)
+    // A command, not a start option. The replica later takes the place of the primary. With the option, a restart would make it follow the
+    // dead primary.
+    await admin.replicaof('127.0.0.1', this.#server.port)
+    await eventually(async () => (await admin.info('replication')).includes('master_link_status:up'), 'a replica')
+    admin.disconnect()
+    return replica
+  }
+
+  /** From now on the server writes its data to disk. `fsync` says how often. */
+  async persists(fsync: 'always' | 'everysec'): Promise<void> {
+    await this.#admin.config('SET', 'appendfsync', fsync, 'auto-aof-rewrite-percentage', '0', 'appendonly', 'yes')
+    await eventually(async () => !/aof_rewrite_\w+:1/.test(await this.#admin.info('persistence')), 'a log on the disk')
+  }
+
+  /** The server stops writing to disk, and its file is worth nothing any more. */
+  async forgetsWritten(): Promise<void> {
+    await this.#admin.config('SET', 'appendonly', 'no')
+  }
+
+  /** Whether the server accepts writes. */
+  writes(): Promise<boolean> {
+    return this.#admin.set('verify', 'x'.repeat(5000)).then(
+      () => true,
+      () => false,
+    )
+  }
+
+  /** End all connections of this type, except that of the log. */
+  async endConnections(type: string): Promise<void> {
+    const all = (await this.#admin.call('CLIENT', 'LIST', 'TYPE', type)) as string
+    for (const [, id, flags] of all.matchAll(/^id=(\d+) .* flags=(\S+)/gm))
+      if (!flags!.includes('O')) await this.#admin.call('CLIENT', 'KILL', 'ID', id!, 'SKIPME', 'yes')
+  }
+
+  /** Kill the server. The replica takes its place, with the data that it has. */
+  async failOver(replica: RedisServer): Promise<void> {
+    await this.#server.kill()
+    replica.thaw()
+    const admin = adminOf(replica)
+    await admin.replicaof('NO', 'ONE')
+    this.#admin.disconnect()
+    await this.#server.end()
+    this.#server = replica
+    this.#admin = admin
+    for (const cable of this.#cables) cable.leadTo([replica.port])
+  }
+
+  async recovers(): Promise<void> {
+    this.disk?.free()
+    this.#server.thaw()
+    if (this.#server.ended) await this.#server.start()
+    const answers = (): Promise<boolean> =>
+      this.#admin.ping().then(
+        () => true,
+        () => false,
+      )
+    await eventually(answers, 'an answer of the server')
+  }
+
+  async end(): Promise<void> {
+    this.#admin.disconnect()
+    await this.#server.end()
+    this.#dial?.end()
+    this.disk?.end()
+  }
+}
+
+function adminOf({ port }: RedisServer): Redis {
+  const admin = new Redis(port, { maxRetriesPerRequest: null })
+  admin.on('error', () => {})
+  return admin
+}
+
+const LOSES = 'the server keeps what it has acknowledged'
+
+const faults: readonly Fault<RedisPlace>[] = [
+  SERVER_FROZEN,
+  ...SERVER_CLOCK,
+  {
+    name: 'writes-paused',
+    about: 'the server takes no writes for longer than a lease',
+    strike: async ({ workers, random, place }) => {
+      const ms = Math.round(workers.ttlMs * (0.5 + random()))
+      workers.note(`pause writes for ${ms} ms`)
+      await place.admin.call('CLIENT', 'PAUSE', String(ms), ...WRITES)
+      await sleep(ms)
+    },
+  },
+  {
+    name: 'scripts-flushed',
+    about: 'the server forgets all scripts',
+    strike: async ({ workers, place }) => {
+      workers.note('flush the scripts')
+      await place.admin.script('FLUSH')
+    },
+  },
+  {
+    name: 'connections-ended',
+    about: 'the server ends all connections, or those that carry messages',
+    strike: async ({ workers, random, place }) => {
+      const type = pick(random, ['normal', 'pubsub'])
+      workers.note(`end connections: ${type}`)
+      await place.endConnections(type)
+    },
+  },
+  {
+    name: 'memory-full',
+    about: 'the server has no memory left, and may evict nothing',
+    strike: async ({ workers, place }) => {
+      workers.note('memory full')
+      await place.admin.config('SET', 'maxmemory', '1')
+      await sleep(workers.ttlMs)
+      workers.note('memory free')
+      await place.admin.config('SET', 'maxmemory', '0')
+    },
+  },
+  {
+    name: 'restarted',
+    about:
+      'the server is killed while somebody holds, and starts again from its disk, with all that it has acknowledged',
+    strike: async (scene) => {
+      const { workers, place } = scene
+      await place.persists('always')
+      await inside(scene, async () => {
+        workers.note('restart from the disk')
+        await place.server.kill()
+        await place.server.start('--appendonly', 'yes', '--appendfsync', 'always')
+        await place.recovers()
+      })
+      await place.forgetsWritten()
+    },
+  },
+  {
+    name: 'disk-full',
+    about: 'there is no room for the log that the server writes, for longer than a lease',
+    needs: 'small disk',
+    strike: async (scene) => {
+      const { place } = scene
+      await place.persists('everysec')
+      // Redis notices a full disk when the last page is full. It checks once a second whether there is room again.
+      await fill(scene, (room) => eventually(async () => (await place.writes()) === room, 'a server that has noticed'))
+      await place.forgetsWritten()
+    },
+    felt: askedInVain('UNREACHABLE'),
+  },
+  {
+    name: 'demoted',
+    about: 'the server is made a replica of one that does not answer, for longer than a lease: it refuses all writes',
+    strike: async ({ workers, random, place }) => {
+      workers.note('demote the server')
+      await place.admin.replicaof('127.0.0.1', 1)
+      await sleep(workers.ttlMs * (0.5 + random()))
+      workers.note('promote the server')
+      await place.admin.replicaof('NO', 'ONE')
+    },
+  },
+  {
+    name: 'evicted',
+    about: 'the server evicts keys, those of locks among them, while somebody holds',
+    breaks: LOSES,
+    strike: (scene) =>
+      forgets(scene, 'evict', async () => {
+        const { admin } = scene.place
+        await admin.config('SET', 'maxmemory-policy', 'allkeys-lru', 'maxmemory', '1')
+        // Redis evicts keys when it gets a write.
+        await admin.set('verify', 'a stranger').catch(() => {})
+        await admin.config('SET', 'maxmemory-policy', 'noeviction', 'maxmemory', '0')
+      }),
+  },
+  {
+    name: 'restarted-empty',
+    about: 'the server is killed, and starts again without its data, while somebody holds and others wait',
+    // Only those who ask for the first time in that moment may hold too soon.
+    breaks: LOSES,
+    strike: async (scene) => {
+      const { workers, place, random } = scene
+      const [victim] = workers.victims(random, 1) as [Hand]
+      const trouble = async (): Promise<void> => {
+        await sleep(workers.ttlMs / 4)
+        workers.note('restart')
+        // The holder is the last to notice.
+        const blocked = workers.block(victim, workers.ttlMs)
+        const restart = async (): Promise<void> => {
+          await place.server.kill()
+          await place.server.start()
+          await place.recovers()
+        }
+        await workers.forgets(allNames(workers.prefix), restart, { closesConnections: true })
+        await blocked
+        await sleep(workers.ttlMs / 4)
+      }
+      await inside(scene, trouble, victim, 10 * workers.ttlMs)
+    },
+  },
+  {
+    name: 'flushed',
+    about: 'all keys are deleted while somebody holds',
+    breaks: LOSES,
+    strike: (scene) => forgets(scene, 'flush', () => scene.place.admin.flushall()),
+  },
+  {
+    name: 'keys-deleted',
+    about: 'the keys of a lock are deleted by a stranger while somebody holds',
+    breaks: LOSES,
+    strike: (scene) =>
+      forgets(scene, 'delete keys', async () => {
+        const heads = exclusiveNames(scene.workers.prefix).map((name) => `holdfast:{lock:${name}}`)
+        await scene.place.admin.del(
+          ...heads.flatMap((head) => [head, `${head}:order`, `${head}:ends`, `${head}:places`]),
+        )
+      }),
+  },
+  {
+    name: 'failover',
+    about: 'a replica takes over that has not heard of the last grants',
+    breaks: LOSES,
+    strike: async (scene) => {
+      const { workers, place } = scene
+      const replica = await place.replica()
+      replica.freeze()
+      await inside(scene, async () => {
+        workers.note('failover')
+        await workers.forgets(allNames(workers.prefix), () => place.failOver(replica))
+        await sleep(workers.ttlMs / 2)
+      })
+    },
+  },
+]
+
+export const redis: Arena<RedisPlace> = {
+  name: 'redis',
+  ttlMs: 1000,
+  workloads: WORKLOADS,
+  has: new Set(['wire']),
+  faults: [...SLOW_CLOCKS, ...faults],
+  open: (fault) => RedisPlace.open(diskFor(fault)),
+}

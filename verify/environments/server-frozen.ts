@@ -1,0 +1,19 @@
+/** A fault of each server that a test starts: it stands still. */
+import { sleep } from '../torture/clock.ts'
+import type { Fault } from '../torture/nemesis.ts'
+
+interface Frozen {
+  readonly server: { freeze(): void; thaw(): void }
+}
+
+export const SERVER_FROZEN: Fault<Frozen> = {
+  name: 'server-frozen',
+  about: 'the server stands still for longer than a lease',
+  strike: async ({ workers, random, place }) => {
+    workers.note('freeze the server')
+    place.server.freeze()
+    await sleep(workers.ttlMs * (0.5 + random()))
+    workers.note('thaw the server')
+    place.server.thaw()
+  },
+}
