@@ -13,24 +13,34 @@ import { build, defineConfig } from 'rolldown'
 import { agentIndex } from './test/docs/agents.ts'
 import { manPage } from './test/docs/manual.ts'
 
-const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as { exports: Record<string, string> }
-const entries = Object.values(exports).flatMap((file) => /^\.\/dist\/(.+)\.js$/.exec(file)?.[1] ?? [])
+const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
+  exports: Record<string, string>
+}
+const entries = Object.values(exports).flatMap(
+  (file) => /^\.\/dist\/(.+)\.js$/.exec(file)?.[1] ?? [],
+)
 
 const { output: page } = await build({
   input: 'src/ui/page/app.tsx',
   platform: 'browser',
   write: false,
   // Preact is the only code of others in the package.
-  output: { format: 'iife', minify: true, postBanner: `/*\n${readFileSync('node_modules/preact/LICENSE', 'utf8')}*/` },
+  output: {
+    format: 'iife',
+    minify: true,
+    postBanner: `/*\n${readFileSync('node_modules/preact/LICENSE', 'utf8')}*/`,
+  },
 })
 
-const FILE = /readFileSync\(new URL\('(page\/app\.js|[\w./]+\.(?:lua|css))', import\.meta\.url\), 'utf8'\)/g
+const FILE =
+  /readFileSync\(new URL\('(page\/app\.js|[\w./]+\.(?:lua|css))', import\.meta\.url\), 'utf8'\)/g
 /** Puts files into the code that reads them, because a bundler of the user would leave them behind. */
 const files: Plugin = {
   name: 'files',
   transform: (code, id) =>
     code.replaceAll(FILE, (_, name: string) => {
-      const text = name === 'page/app.js' ? page[0].code : readFileSync(join(dirname(id), name), 'utf8')
+      const text =
+        name === 'page/app.js' ? page[0].code : readFileSync(join(dirname(id), name), 'utf8')
       return `\`${text.replaceAll(/[\\`]|\$\{/g, String.raw`\$&`)}\``
     }),
 }
@@ -55,7 +65,8 @@ const declarations: Plugin = {
     // The loop also visits the files that it adds.
     for (const name of needed) {
       const source = readFileSync(`.types/${name}.d.ts`, 'utf8').replaceAll(/^ +#private;\n/gm, '')
-      for (const [, path] of source.matchAll(/['"](\.[^'"]+)\.ts['"]/g)) needed.add(join(dirname(name), path!))
+      for (const [, path] of source.matchAll(/['"](\.[^'"]+)\.ts['"]/g))
+        needed.add(join(dirname(name), path!))
       this.emitFile({ type: 'asset', fileName: `${name}.d.ts`, source })
     }
     // The rest of the package is ES modules. This also tells TypeScript how to read the declarations.
@@ -77,9 +88,12 @@ const findLight: Plugin = {
   name: 'light',
   buildEnd() {
     // The loops also visit the modules that they add.
-    for (const id of light) for (const needed of this.getModuleInfo(id)!.importedIds) light.add(needed)
-    for (const id of light) for (const needed of this.getModuleInfo(id)!.dynamicallyImportedIds) onDrives.add(needed)
-    for (const id of onDrives) for (const needed of this.getModuleInfo(id)!.importedIds) onDrives.add(needed)
+    for (const id of light)
+      for (const needed of this.getModuleInfo(id)!.importedIds) light.add(needed)
+    for (const id of light)
+      for (const needed of this.getModuleInfo(id)!.dynamicallyImportedIds) onDrives.add(needed)
+    for (const id of onDrives)
+      for (const needed of this.getModuleInfo(id)!.importedIds) onDrives.add(needed)
   },
 }
 
@@ -94,7 +108,10 @@ export default defineConfig([
   {
     ...common,
     plugins: [files, requires, declarations, findLight],
-    input: { ...Object.fromEntries(entries.map((name) => [name, `src/${name}.ts`])), 'bin/main': 'src/cli/main.ts' },
+    input: {
+      ...Object.fromEntries(entries.map((name) => [name, `src/${name}.ts`])),
+      'bin/main': 'src/cli/main.ts',
+    },
     output: {
       ...{ ...output, format: 'cjs', dir: 'dist', cleanDir: true },
       codeSplitting: {

@@ -14,7 +14,10 @@ const quick = [
   'test/backends/file/rotation.proc.test.ts',
 ]
 /** The suite that every backend passes, with a real server. */
-const conformance = ['redis', 'etcd'].map((name) => ({ name, include: [`test/conformance/${name}.proc.test.ts`] }))
+const conformance = ['redis', 'etcd'].map((name) => ({
+  name,
+  include: [`test/conformance/${name}.proc.test.ts`],
+}))
 
 /**
  * Slow files, in the order in which they start. The CPU-bound ones (site, mutants, types) are
@@ -44,7 +47,9 @@ const slowFiles = [
 
 /** Starts slow files first, so that no worker idles at the end. Vitest would go by file size. */
 class LongestFirst extends BaseSequencer {
-  override async sort(files: Parameters<BaseSequencer['sort']>[0]): ReturnType<BaseSequencer['sort']> {
+  override async sort(
+    files: Parameters<BaseSequencer['sort']>[0],
+  ): ReturnType<BaseSequencer['sort']> {
     const rank = ({ moduleId }: (typeof files)[number]): number => {
       const index = slowFiles.findIndex((path) => moduleId.endsWith(path))
       return index === -1 ? slowFiles.length : index
@@ -71,7 +76,12 @@ const processes = {
 } as const
 
 const project = (name: string, include: readonly string[], exclude: readonly string[] = []) => ({
-  test: { ...processes, name, include: [...include], exclude: [...configDefaults.exclude, ...exclude] },
+  test: {
+    ...processes,
+    name,
+    include: [...include],
+    exclude: [...configDefaults.exclude, ...exclude],
+  },
 })
 
 export default defineConfig({
@@ -93,7 +103,11 @@ export default defineConfig({
       },
       project('processes', quick),
       ...conformance.map(({ name, include }) => project(name, include)),
-      project('long', [startsProcesses], [...quick, ...conformance.flatMap(({ include }) => include)]),
+      project(
+        'long',
+        [startsProcesses],
+        [...quick, ...conformance.flatMap(({ include }) => include)],
+      ),
     ],
   },
 })

@@ -35,7 +35,10 @@ type Workers = readonly Worker[]
 
 const { values: options, positionals } = wordsOf(import.meta.url, {
   allowPositionals: true,
-  options: { rounds: { type: 'string', default: '15' }, quick: { type: 'boolean', default: false } },
+  options: {
+    rounds: { type: 'string', default: '15' },
+    quick: { type: 'boolean', default: false },
+  },
 })
 const groups = Object.keys(GROUPS) as Group[]
 const known = ['start', 'crowd', ...groups]
@@ -85,7 +88,9 @@ async function handOvers([holder, ...others]: Workers, count: number): Promise<n
 /** How long it takes until so many callers have all had the same lock. In seconds. */
 async function crowdOf(workers: Workers, callers: number): Promise<number> {
   const start = performance.now()
-  await Promise.all(workers.map((worker) => worker.ask('crowd', { count: callers / workers.length })))
+  await Promise.all(
+    workers.map((worker) => worker.ask('crowd', { count: callers / workers.length })),
+  )
   return (performance.now() - start) / 1000
 }
 
@@ -98,8 +103,13 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
   redis: async () => [await RedisServer.start()],
   etcd: async () => {
     // Etcd's own defaults. With shorter ones, a busy machine has a new leader all the time.
-    const etcd = await Etcd.start(3, { words: ['--heartbeat-interval=100', '--election-timeout=1000'] })
-    return etcd.members.map(({ port }, place) => ({ port, end: async () => (place === 0 ? etcd.end() : undefined) }))
+    const etcd = await Etcd.start(3, {
+      words: ['--heartbeat-interval=100', '--election-timeout=1000'],
+    })
+    return etcd.members.map(({ port }, place) => ({
+      port,
+      end: async () => (place === 0 ? etcd.end() : undefined),
+    }))
   },
   postgres: async () => {
     const args: typeof SYNCED_POSTGRES.args = (...place) => [
@@ -112,13 +122,19 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
     const { server, url } = await startMariadb()
     const connection = await createConnection(url)
     // The server of the tests writes each page to the disk at once.
-    await connection.query(`SET GLOBAL max_connections = ${CONNECTIONS}, GLOBAL innodb_max_dirty_pages_pct = DEFAULT`)
+    await connection.query(
+      `SET GLOBAL max_connections = ${CONNECTIONS}, GLOBAL innodb_max_dirty_pages_pct = DEFAULT`,
+    )
     await connection.end()
     return [server]
   },
   mongodb: async () => [await DatabaseServer.start(MONGODB)],
 }
-const KINDS: Partial<Record<Group, typeof MARIADB>> = { postgres: SYNCED_POSTGRES, mysql: MARIADB, mongodb: MONGODB }
+const KINDS: Partial<Record<Group, typeof MARIADB>> = {
+  postgres: SYNCED_POSTGRES,
+  mysql: MARIADB,
+  mongodb: MONGODB,
+}
 
 /** Starts the servers of a group in a new place. `use` starts processes there. Afterwards, everything is deleted. */
 async function withServers<T>(
@@ -131,7 +147,8 @@ async function withServers<T>(
   const all: Worker[] = []
   try {
     return await use(async (name, count) => {
-      for (let started = 0; started < count; started += 1) all.push(await Worker.start(group, name, place))
+      for (let started = 0; started < count; started += 1)
+        all.push(await Worker.start(group, name, place))
       return all.slice(-count)
     })
   } finally {
@@ -158,9 +175,14 @@ function tableOf(group: Group): Promise<string> {
     const measures = [
       (name: string) => costOf(first(name), [...workers.values()].flat()),
       async (name: string) => [await first(name).ask<number>('names', TURN)],
-      ...waiters.map((count) => async (name: string) => [await handOvers(workers.get(name)!, count)]),
+      ...waiters.map((count) => async (name: string) => [
+        await handOvers(workers.get(name)!, count),
+      ]),
     ]
-    return compared(group, names, measures, [...COLUMNS, ...waiters.map((count) => `${count} waiters, hand-overs/s`)])
+    return compared(group, names, measures, [
+      ...COLUMNS,
+      ...waiters.map((count) => `${count} waiters, hand-overs/s`),
+    ])
   })
 }
 
@@ -171,7 +193,8 @@ function crowdRowOf(group: Group): Promise<string> {
     await bounded(crowdOf(workers, 500))
     const seconds = CROWDS.map((): number[] => [])
     for (let round = 0; round < CROWD_ROUNDS; round += 1)
-      for (const [index, callers] of CROWDS.entries()) seconds[index]!.push(await bounded(crowdOf(workers, callers)))
+      for (const [index, callers] of CROWDS.entries())
+        seconds[index]!.push(await bounded(crowdOf(workers, callers)))
     return rowOf([`\`${group}:\``, ...seconds.map((each) => short(median(each)))])
   })
 }
@@ -235,14 +258,20 @@ const versions = Object.entries(pinned()).map((pair) => pair.join(' '))
 console.log(`Node ${process.versions.node}, ${os.cpus().length} cores; ${versions.join(', ')}\n`)
 if (isWanted('start')) {
   const server = await RedisServer.start()
-  for (const start of [await starts(home, onOneMachine()), await starts(home, onRedis(server.port), 'ioredis')])
+  for (const start of [
+    await starts(home, onOneMachine()),
+    await starts(home, onRedis(server.port), 'ioredis'),
+  ])
     console.log(await compared('start', start.names, start.measures, start.columns))
   await server.end()
 }
-const isInstalled = (group: Group): boolean => !KINDS[group] || !DatabaseServer.missing(KINDS[group])
+const isInstalled = (group: Group): boolean =>
+  !KINDS[group] || !DatabaseServer.missing(KINDS[group])
 if (isWanted('crowd')) {
   console.log(headOf(CROWDS.map((callers) => `${short(callers)} callers, s`)))
-  for (const group of groups) if (group !== 'memory' && isInstalled(group)) console.log(await crowdRowOf(group))
+  for (const group of groups)
+    if (group !== 'memory' && isInstalled(group)) console.log(await crowdRowOf(group))
   console.log()
 }
-for (const group of groups) if (isWanted(group) && isInstalled(group)) console.log(await tableOf(group))
+for (const group of groups)
+  if (isWanted(group) && isInstalled(group)) console.log(await tableOf(group))

@@ -49,7 +49,9 @@ serve(
     /** So many callers want one name once. */
     async crowd({ count }: { readonly count: number }) {
       const locker = contestant.locker('crowd')
-      await Promise.all(Array.from({ length: count }, async () => locker.release(await locker.acquire())))
+      await Promise.all(
+        Array.from({ length: count }, async () => locker.release(await locker.acquire())),
+      )
     },
 
     /** Take the name that everybody wants. */

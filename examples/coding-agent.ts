@@ -35,7 +35,9 @@ function renewLogin(old: Login): Promise<Login> {
     const current = load('login.json') as Login
     if (current.access !== old.access) return current
     lease.assertHeld()
-    const response = await fetch(`${provider}/refresh`, { headers: { authorization: current.refresh } })
+    const response = await fetch(`${provider}/refresh`, {
+      headers: { authorization: current.refresh },
+    })
     const next = (await response.json()) as Login
     save('login.json', next)
     return next

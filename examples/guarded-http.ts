@@ -7,16 +7,18 @@ import type { AddressInfo } from 'node:net'
 import { DatabaseSync } from 'node:sqlite'
 import type { Lease } from 'holdfast'
 import { connect } from 'holdfast'
-import { sqlGuard } from 'holdfast/guards'
+import { sqlGuard } from 'holdfast/fencing'
 
 // The server.
 const database = new DatabaseSync(':memory:')
 const guard = sqlGuard('sqlite')
-database.exec(`${guard.schema}; CREATE TABLE account (balance INTEGER); INSERT INTO account VALUES (100)`)
+database.exec(
+  `${guard.schema}; CREATE TABLE account (balance INTEGER); INSERT INTO account VALUES (100)`,
+)
 
 const server = createServer((request, response) => {
-  const fence = request.headers['lock-fence']
-  if (typeof fence !== 'string' || !/^\d+$/.test(fence)) {
+  const fencingToken = request.headers['lock-fence']
+  if (typeof fencingToken !== 'string' || !/^\d+$/.test(fencingToken)) {
     response.writeHead(428).end('Send the fence of your lease.')
     return
   }
@@ -26,14 +28,19 @@ const server = createServer((request, response) => {
     database.exec('BEGIN IMMEDIATE')
     try {
       // The name of the lock belongs to the resource. The client must not choose it.
-      guard.check({ name: 'account:7', fence: BigInt(fence) }, (sql, params) => database.prepare(sql).all(...params))
-      if (request.method === 'PUT') database.prepare('UPDATE account SET balance = ?').run(Number(body))
+      guard.check({ name: 'account:7', fencingToken: BigInt(fencingToken) }, (sql, params) =>
+        database.prepare(sql).all(...params),
+      )
+      if (request.method === 'PUT')
+        database.prepare('UPDATE account SET balance = ?').run(Number(body))
       const balance = database.prepare('SELECT balance FROM account').get()?.['balance']
       database.exec('COMMIT')
       response.end(String(balance))
     } catch (error) {
       database.exec('ROLLBACK')
-      response.writeHead((error as { code?: string }).code === 'STALE_FENCE' ? 412 : 500).end()
+      response
+        .writeHead((error as { code?: string }).code === 'STALE_FENCING_TOKEN' ? 412 : 500)
+        .end()
     }
   })
 })
@@ -42,11 +49,15 @@ const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`
 
 // Its clients.
 async function ask(lease: Lease, init: RequestInit = {}): Promise<number> {
-  const response = await fetch(url, { ...init, headers: { 'lock-fence': String(lease.fence) } })
+  const response = await fetch(url, {
+    ...init,
+    headers: { 'lock-fence': String(lease.fencingToken) },
+  })
   if (response.status === 412) throw new Error('refused')
   return Number(await response.text())
 }
-const write = (lease: Lease, value: number): Promise<number> => ask(lease, { method: 'PUT', body: String(value) })
+const write = (lease: Lease, value: number): Promise<number> =>
+  ask(lease, { method: 'PUT', body: String(value) })
 
 const locks = connect()
 const first = await locks.acquire('account:7')
@@ -54,7 +65,7 @@ const stale = await ask(first)
 console.log(`the first holder reads ${stale}`)
 
 // The first holder is frozen for longer than its ttl, or cut off from the server. Its lease expires, and somebody else gets the lock.
-await locks.evict('account:7', first.fence)
+await locks.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
   await write(lease, (await ask(lease)) - 30)
   console.log(`the second holder leaves ${await ask(lease)}`)

@@ -3,7 +3,7 @@
  * the fence and runs the command in one step.
  */
 import { connect } from 'holdfast'
-import { redisGuard } from 'holdfast/guards'
+import { redisGuard } from 'holdfast/fencing'
 import { Redis } from 'ioredis'
 
 const client = new Redis()
@@ -15,9 +15,11 @@ await guard.set(first, 'account:7', 100)
 console.log(`the first holder reads ${await guard.get(first, 'account:7')}`)
 
 // The first holder is frozen for longer than its ttl, or cut off from the server. Its lease expires, and somebody else gets the lock.
-await locks.evict('account:7', first.fence)
+await locks.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
-  console.log(`the second holder leaves ${await guard.call<number>(lease, 'DECRBY', 'account:7', 30)}`)
+  console.log(
+    `the second holder leaves ${await guard.call<number>(lease, 'DECRBY', 'account:7', 30)}`,
+  )
 })
 
 // The first holder carries on where it stopped.
@@ -41,7 +43,7 @@ async function attempt(what: string, access: Promise<unknown>): Promise<void> {
     await access
     console.log(`the late ${what} was accepted`)
   } catch (error) {
-    if ((error as { code?: string }).code !== 'STALE_FENCE') throw error
+    if ((error as { code?: string }).code !== 'STALE_FENCING_TOKEN') throw error
     console.log(`the late ${what} is refused`)
   }
 }

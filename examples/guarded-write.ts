@@ -8,23 +8,25 @@ import { DatabaseSync } from 'node:sqlite'
 import { connect } from 'holdfast'
 
 const database = new DatabaseSync(':memory:')
-database.exec('CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL, fence INTEGER NOT NULL)')
+database.exec(
+  'CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL, fence INTEGER NOT NULL)',
+)
 database.exec('INSERT INTO account VALUES (7, 100, 0)')
 
 const locks = connect()
 const late = await locks.acquire('account:7')
-console.log(`the first holder reads ${read(late.fence)}`)
+console.log(`the first holder reads ${read(late.fencingToken)}`)
 
 // The first holder is frozen for longer than its ttl, or cut off from the server. Its lease expires, and somebody else gets the lock.
-await locks.evict('account:7', late.fence)
+await locks.forceRelease('account:7', late.fencingToken)
 
 await locks.run('account:7', async (lease) => {
-  write(read(lease.fence) - 30, lease.fence)
+  write(read(lease.fencingToken) - 30, lease.fencingToken)
 })
 
 // The first holder carries on where it stopped, and writes a value based on what it read before.
 try {
-  write(100 - 50, late.fence)
+  write(100 - 50, late.fencingToken)
 } catch (error) {
   console.log((error as Error).message)
 }
@@ -33,17 +35,19 @@ const balance = database.prepare('SELECT balance FROM account').get()?.['balance
 console.log(`the balance is ${Number(balance)}`)
 await locks.close()
 
-function read(fence: bigint): number {
+function read(fencingToken: bigint): number {
   const row = database
     .prepare('UPDATE account SET fence = :fence WHERE id = 7 AND fence <= :fence RETURNING balance')
-    .get({ fence })
-  if (!row) throw new Error(`refused: fence ${fence} is older than the last one`)
+    .get({ fencingToken })
+  if (!row) throw new Error(`refused: fence ${fencingToken} is older than the last one`)
   return Number(row['balance'])
 }
 
-function write(balance: number, fence: bigint): void {
+function write(balance: number, fencingToken: bigint): void {
   const { changes } = database
-    .prepare('UPDATE account SET balance = :balance, fence = :fence WHERE id = 7 AND fence <= :fence')
-    .run({ balance, fence })
-  if (changes === 0) throw new Error(`refused: fence ${fence} is older than the last one`)
+    .prepare(
+      'UPDATE account SET balance = :balance, fence = :fence WHERE id = 7 AND fence <= :fence',
+    )
+    .run({ balance, fencingToken })
+  if (changes === 0) throw new Error(`refused: fence ${fencingToken} is older than the last one`)
 }

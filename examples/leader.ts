@@ -11,15 +11,18 @@ const locks = connect('redis://my-redis')
 const stop = new AbortController()
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => stop.abort())
 
-for await (const term of locks.elect('poller', { label: `pid ${process.pid}`, signal: stop.signal })) {
-  console.log(`leader of term ${term.fence}`)
+for await (const term of locks.elect('poller', {
+  label: `pid ${process.pid}`,
+  signal: stop.signal,
+})) {
+  console.log(`leader of term ${term.fencingToken}`)
   const over = AbortSignal.any([stop.signal, term.signal])
   // After a freeze, `remainingMs` is 0 at once. The signal comes a moment later.
   while (!over.aborted && term.remainingMs > 0) {
     // Do one round of work here.
     await pause(100, undefined, { signal: over }).catch(() => {})
   }
-  console.log(`term ${term.fence} is over`)
+  console.log(`term ${term.fencingToken} is over`)
 }
 
 console.log('resigned')

@@ -6,11 +6,16 @@ export default {
   paths: () => {
     const linked = documents.flatMap(linksOf)
     const files = new Set(
-      linked.map(({ path }) => path).filter((path) => !/\.(?:md|svg|png)$/.test(path) && statSync(path).isFile()),
+      linked
+        .map(({ path }) => path)
+        .filter((path) => !/\.(?:md|svg|png)$/.test(path) && statSync(path).isFile()),
     )
     return [...files].map((file) => {
       const language = /\.(\w+)$/.exec(file)?.[1] ?? 'text'
-      return { params: { file }, content: `# ${file}\n\n\`\`\`${language}\n${readFileSync(file, 'utf8')}\`\`\`\n` }
+      return {
+        params: { file },
+        content: `# ${file}\n\n\`\`\`${language}\n${readFileSync(file, 'utf8')}\`\`\`\n`,
+      }
     })
   },
 }

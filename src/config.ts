@@ -48,8 +48,8 @@ export interface ConnectOptions {
 /** Some of `SessionOptions`. */
 export interface Limits {
   readonly requestTimeoutMs?: number | undefined
-  readonly waitTtlMs?: number | undefined
-  readonly turnMs?: number | undefined
+  readonly waiterTtlMs?: number | undefined
+  readonly claimTimeoutMs?: number | undefined
   readonly tellAfterMs?: number | undefined
   readonly tellEveryMs?: number | undefined
 }
@@ -67,19 +67,45 @@ const TELL_EVERY_MS = 60_000
  */
 const LOCAL_TTL_MS = 600_000
 
-const KNOWN = new Set(['prefix', 'ttl', 'wait', 'margin', 'label', 'grace', 'handleSignals', 'runtime', 'replicas'])
+const KNOWN = new Set([
+  'prefix',
+  'ttl',
+  'wait',
+  'margin',
+  'label',
+  'grace',
+  'handleSignals',
+  'runtime',
+  'replicas',
+])
 
 /** @param isUnnamed the user has named no server */
-export function locksOn(backend: Backend, options: ConnectOptions, limits: Limits = {}, isUnnamed = false): Locks {
+export function locksOn(
+  backend: Backend,
+  options: ConnectOptions,
+  limits: Limits = {},
+  isUnnamed = false,
+): Locks {
   const { prefix = '', wait, margin, label, runtime = realRuntime } = options
-  const { requestTimeoutMs = REQUEST_TIMEOUT_MS, tellAfterMs = TELL_AFTER_MS, tellEveryMs = TELL_EVERY_MS } = limits
+  const {
+    requestTimeoutMs = REQUEST_TIMEOUT_MS,
+    tellAfterMs = TELL_AFTER_MS,
+    tellEveryMs = TELL_EVERY_MS,
+  } = limits
   const { grace = '5s', handleSignals = false } = options
   const { isLocal = false } = backend
-  const { waitTtlMs = isLocal ? LOCAL_TTL_MS : WAIT_TTL_MS, turnMs = Math.min(TURN_MS, waitTtlMs) } = limits
-  const usual = isLocal ? { ttlMs: LOCAL_TTL_MS, paceMs: TTL_MS } : { ttlMs: TTL_MS, paceMs: undefined }
+  const {
+    waiterTtlMs = isLocal ? LOCAL_TTL_MS : WAIT_TTL_MS,
+    claimTimeoutMs = Math.min(TURN_MS, waiterTtlMs),
+  } = limits
+  const usual = isLocal
+    ? { ttlMs: LOCAL_TTL_MS, paceMs: TTL_MS }
+    : { ttlMs: TTL_MS, paceMs: undefined }
   const defaults = {
     prefix,
-    ...(options.ttl === undefined ? usual : { ttlMs: finite(options.ttl, 'ttl'), paceMs: undefined }),
+    ...(options.ttl === undefined
+      ? usual
+      : { ttlMs: finite(options.ttl, 'ttl'), paceMs: undefined }),
     waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
     marginMs: margin === undefined ? undefined : finite(margin, 'margin'),
     label,
@@ -87,8 +113,8 @@ export function locksOn(backend: Backend, options: ConnectOptions, limits: Limit
   checkTtl(defaults.ttlMs, defaults.marginMs)
   const session = new Session(backend, runtime, {
     requestTimeoutMs,
-    waitTtlMs,
-    turnMs,
+    waiterTtlMs,
+    claimTimeoutMs,
     graceMs: finite(grace, 'grace'),
     tellAfterMs,
     tellEveryMs,

@@ -11,12 +11,17 @@ export class HoldfastError extends Error {
   override readonly name: string = 'HoldfastError'
   readonly code: string
   /** The name that the error is about. */
-  readonly lock: string | undefined
+  readonly lockName: string | undefined
 
-  constructor(code: string, lock: string | undefined, message: string, options?: { cause?: unknown }) {
+  constructor(
+    code: string,
+    lock: string | undefined,
+    message: string,
+    options?: { cause?: unknown },
+  ) {
     super(message, options)
     this.code = code
-    this.lock = lock
+    this.lockName = lock
   }
 
   /** The properties of the error. As with any error, message and stack are left out. Fences become text. */
@@ -25,14 +30,14 @@ export class HoldfastError extends Error {
   }
 }
 
-/** `HELD`: somebody else holds the name, and the caller did not want to wait. */
-export class HeldError extends HoldfastError {
-  override readonly name = 'HeldError'
+/** `LOCK_HELD`: somebody else holds the name, and the caller did not want to wait. */
+export class LockHeldError extends HoldfastError {
+  override readonly name = 'LockHeldError'
   /** Describes the holder, if it is known. */
   readonly holder: string | undefined
 
   constructor(lock: string, holder: string | undefined, advice = 'To wait for it, set wait.') {
-    super('HELD', lock, `"${lock}" is held${by(holder)}. ${advice}`)
+    super('LOCK_HELD', lock, `"${lock}" is held${by(holder)}. ${advice}`)
     this.holder = holder
   }
 }
@@ -46,7 +51,13 @@ export class WaitTimeoutError extends HoldfastError {
   /** Describes the holder, if it is known. */
   readonly holder: string | undefined
 
-  constructor(lock: string, waitedMs: number, ahead?: number, holder?: string, expiresInMs?: number) {
+  constructor(
+    lock: string,
+    waitedMs: number,
+    ahead?: number,
+    holder?: string,
+    expiresInMs?: number,
+  ) {
     const expiry = expiresInMs === undefined ? '' : ` ${describeExpiry(seconds(expiresInMs))}`
     const place = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
@@ -61,13 +72,13 @@ export class WaitTimeoutError extends HoldfastError {
   }
 }
 
-/** `EVICTED`: an operator ended the wait. */
-export class EvictedError extends HoldfastError {
-  override readonly name = 'EvictedError'
+/** `FORCE_RELEASED`: an operator ended the wait. */
+export class ForceReleasedError extends HoldfastError {
+  override readonly name = 'ForceReleasedError'
 
   constructor(lock: string) {
     super(
-      'EVICTED',
+      'FORCE_RELEASED',
       lock,
       `an operator has removed this waiter from the queue for "${lock}". Ask again only if that was a mistake.`,
     )
@@ -79,9 +90,9 @@ export type LossReason =
   /** No renewal was answered in time: by the local clock somebody else may hold from now on. */
   | 'expired'
   /** The server said that the entry is gone: it was flushed, or ended by the server's clock. */
-  | 'gone'
+  | 'not-found'
   /** An operator ended it. */
-  | 'evicted'
+  | 'force-released'
   /** It was held for `maxHold`. */
   | 'max-hold'
   /** The `Locks` it came from were closed. */
@@ -93,36 +104,42 @@ export type LossReason =
 export class LeaseLostError extends HoldfastError {
   override readonly name = 'LeaseLostError'
   readonly reason: LossReason
-  readonly fence: bigint
+  readonly fencingToken: bigint
 
-  constructor(lock: string, reason: LossReason, fence: bigint, detail: string, options?: { cause?: unknown }) {
+  constructor(
+    lock: string,
+    reason: LossReason,
+    fencingToken: bigint,
+    detail: string,
+    options?: { cause?: unknown },
+  ) {
     const advice =
       reason === 'released'
         ? 'Acquire it again.'
-        : `Work done since then is not protected; check it with fence ${fence}.`
+        : `Work done since then is not protected; check it with fence ${fencingToken}.`
     super('LEASE_LOST', lock, `the lease on "${lock}" ${detail} ${advice}`, options)
     this.reason = reason
-    this.fence = fence
+    this.fencingToken = fencingToken
   }
 }
 
-/** `STALE_FENCE`: a resource turned a holder away, because it has already seen a later one. Nothing was read or written. */
-export class StaleFenceError extends HoldfastError {
-  override readonly name = 'StaleFenceError'
+/** `STALE_FENCING_TOKEN`: a resource turned a holder away, because it has already seen a later one. Nothing was read or written. */
+export class StaleFencingTokenError extends HoldfastError {
+  override readonly name = 'StaleFencingTokenError'
   /** The fence that was refused. */
-  readonly fence: bigint
+  readonly fencingToken: bigint
   /** The newest fence that the resource has seen. */
-  readonly newest: bigint
+  readonly latestToken: bigint
 
-  constructor(lock: string, fence: bigint, newest: bigint, options?: { cause?: unknown }) {
+  constructor(lock: string, fencingToken: bigint, newest: bigint, options?: { cause?: unknown }) {
     super(
-      'STALE_FENCE',
+      'STALE_FENCING_TOKEN',
       lock,
-      `fence ${fence} of "${lock}" was refused: the resource has already seen fence ${newest}. Stop: somebody else has, or had, the lock.`,
+      `fence ${fencingToken} of "${lock}" was refused: the resource has already seen fence ${newest}. Stop: somebody else has, or had, the lock.`,
       options,
     )
-    this.fence = fence
-    this.newest = newest
+    this.fencingToken = fencingToken
+    this.latestToken = newest
   }
 }
 
@@ -139,12 +156,12 @@ export class CapacityMismatchError extends HoldfastError {
   }
 }
 
-/** `UNREACHABLE`: the server did not answer in time, or grants nothing for now. `cause` is the last error of a request, if any. */
-export class UnreachableError extends HoldfastError {
-  override readonly name = 'UnreachableError'
+/** `UNAVAILABLE`: the server did not answer in time, or grants nothing for now. `cause` is the last error of a request, if any. */
+export class UnavailableError extends HoldfastError {
+  override readonly name = 'UnavailableError'
 
   constructor(lock: string | undefined, what: string, options?: { cause?: unknown }) {
-    super('UNREACHABLE', lock, what, options)
+    super('UNAVAILABLE', lock, what, options)
   }
 }
 
@@ -161,7 +178,17 @@ export class ClosedError extends HoldfastError {
  * Properties of an error that repeat what was sent. Clients add them (ioredis, mysql2, PGlite, postgres.js), and so do servers (PostgreSQL,
  * MongoDB). They contain owner tokens, and anyone who has one can release the lock.
  */
-const SENT = ['command', 'sql', 'query', 'params', 'parameters', 'detail', 'where', 'errInfo', 'errorResponse']
+const SENT = [
+  'command',
+  'sql',
+  'query',
+  'params',
+  'parameters',
+  'detail',
+  'where',
+  'errInfo',
+  'errorResponse',
+]
 
 /**
  * The coordinator could not do what was asked. `code` is stable; `cause` is the original error, without what was sent, because errors end
@@ -181,34 +208,34 @@ export class BackendError extends Error {
 
 /**
  * `UNAVAILABLE`, `NOT_REPLICATED` (done, but it might not outlive the coordinator, so it does not count) and `STORE_FULL` may pass by
- * themselves. The others will not: `DENIED` (no rights), `MISCONFIGURED` (it cannot be used for locks as it is), `STORE_GONE`,
- * `STORE_DAMAGED`, `STORE_VERSION` (made by another version), `STORE_MISMATCH` (made under another clock), `CLOSED`. With `UNEXPECTED`,
+ * themselves. The others will not: `PERMISSION_DENIED` (no rights), `INVALID_CONFIG` (it cannot be used for locks as it is), `STORE_NOT_FOUND`,
+ * `STORE_CORRUPT`, `INCOMPATIBLE_VERSION` (made by another version), `STORE_MISMATCH` (made under another clock), `CLOSED`. With `UNKNOWN`,
  * nobody can say: the coordinator has answered with an error that its backend does not know. It ends a new request. But whoever already has
  * an entry asks again, because the coordinator has worked before.
  */
 export type BackendErrorCode =
   | 'UNAVAILABLE'
   | 'NOT_REPLICATED'
-  | 'DENIED'
-  | 'MISCONFIGURED'
-  | 'STORE_GONE'
+  | 'PERMISSION_DENIED'
+  | 'INVALID_CONFIG'
+  | 'STORE_NOT_FOUND'
   | 'STORE_FULL'
-  | 'STORE_DAMAGED'
-  | 'STORE_VERSION'
+  | 'STORE_CORRUPT'
+  | 'INCOMPATIBLE_VERSION'
   | 'STORE_MISMATCH'
   | 'CLOSED'
-  | 'UNEXPECTED'
+  | 'UNKNOWN'
 
-/** `BAD_ARGUMENT`: an argument of the wrong type or form. */
+/** `INVALID_ARGUMENT`: an argument of the wrong type or form. */
 export class ArgumentTypeError extends TypeError {
   override readonly name = 'ArgumentTypeError'
-  readonly code = 'BAD_ARGUMENT'
+  readonly code = 'INVALID_ARGUMENT'
 }
 
-/** `BAD_ARGUMENT`: an argument outside of its range. */
+/** `INVALID_ARGUMENT`: an argument outside of its range. */
 export class ArgumentRangeError extends RangeError {
   override readonly name = 'ArgumentRangeError'
-  readonly code = 'BAD_ARGUMENT'
+  readonly code = 'INVALID_ARGUMENT'
 }
 
 function by(holder: string | undefined): string {
@@ -216,6 +243,6 @@ function by(holder: string | undefined): string {
 }
 
 recognize({
-  ...{ BackendError, CapacityMismatchError, ClosedError, EvictedError, HeldError },
-  ...{ HoldfastError, LeaseLostError, StaleFenceError, UnreachableError, WaitTimeoutError },
+  ...{ BackendError, CapacityMismatchError, ClosedError, ForceReleasedError, LockHeldError },
+  ...{ HoldfastError, LeaseLostError, StaleFencingTokenError, UnavailableError, WaitTimeoutError },
 })

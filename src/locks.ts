@@ -1,18 +1,18 @@
 /** The object that `connect` returns. It has a method for each primitive. */
-import type { Finding, QueueView } from './contract.ts'
+import type { Diagnostic, QueueSnapshot } from './contract.ts'
 import { ask } from './admin/request-release.ts'
 import { layersHere } from './primitives/lock-context.ts'
 import type { Duration } from './util/duration.ts'
 import { warn } from './util/warnings.ts'
 import { evict, evictions } from './admin/force-release.ts'
-import type { AnyLease, Lease } from './core/lease.ts'
-import type { Inspected } from './admin/inspect.ts'
+import type { BaseLease, Lease } from './core/lease.ts'
+import type { Participant } from './admin/inspect.ts'
 import { WAITERS_MAX, inspected, look } from './admin/inspect.ts'
 import type { AcquireOptions, QueueKind } from './core/options.ts'
 import { QUEUE_KINDS, queueName } from './core/options.ts'
 import { checkKnown, checkName, finite, positive } from './util/validate.ts'
 import type { Session } from './core/client-context.ts'
-import type { Who } from './core/owner-info.ts'
+import type { OwnerInfo } from './core/owner-info.ts'
 import type { Election } from './primitives/election.ts'
 import { elect, election } from './primitives/election.ts'
 import type { Lockable, Scope, TryOptions } from './primitives/lockable.ts'
@@ -22,7 +22,7 @@ import type { OnceOptions, OnceResult } from './primitives/once.ts'
 import { once } from './primitives/once.ts'
 import type { Semaphore } from './primitives/semaphore.ts'
 import { semaphore } from './primitives/semaphore.ts'
-import type { LeaseSet } from './primitives/multi-lock.ts'
+import type { MultiLease } from './primitives/multi-lock.ts'
 import { several } from './primitives/multi-lock.ts'
 import { wrap } from './primitives/wrap.ts'
 import { ArgumentTypeError } from './errors.ts'
@@ -43,36 +43,36 @@ interface QueueOptions {
 
 const KNOWN = new Set(['kind'])
 
-export interface AskOptions extends QueueOptions {
+export interface RequestReleaseOptions extends QueueOptions {
   /** Ask only the holder with this fence, which `inspect` shows. Default: all holders. */
-  readonly fence?: bigint
+  readonly fencingToken?: bigint
   /** How long to wait for the release. Default `'30s'`. */
   readonly wait?: Duration
 }
 
-const KNOWN_TO_ASK = new Set(['kind', 'fence', 'wait'])
+const KNOWN_TO_ASK = new Set(['kind', 'fencingToken', 'wait'])
 
 /** The holders and the first hundred waiters of a name, in order. Show it to people, but never base a decision on it. */
-export interface Inspection {
+export interface LockStatus {
   readonly name: string
   readonly kind: QueueKind
   readonly capacity: number
-  readonly holders: readonly Inspected[]
-  readonly waiters: readonly Inspected[]
+  readonly holders: readonly Participant[]
+  readonly waiters: readonly Participant[]
   /** How many are waiting, including those that are not in `waiters`. */
-  readonly waiting: number
+  readonly waiterCount: number
   /** Why this queue cannot be read. Then it shows no holders and no waiters. */
-  readonly trouble?: string
+  readonly error?: string
 }
 
 /** Somebody has taken a lock away. */
-export interface Eviction {
+export interface ForceRelease {
   readonly name: string
   readonly kind: QueueKind
   /** The fence of the holder or waiter that lost its place. */
-  readonly fence: bigint
+  readonly fencingToken: bigint
   /** Who did it. */
-  readonly who: Partial<Who>
+  readonly owner: Partial<OwnerInfo>
 }
 
 /** The warning below is given once per process. */
@@ -86,7 +86,7 @@ function warnOfOneMachine(): void {
   if (warned) return
   warned = true
   warn(
-    'ONE_MACHINE',
+    'LOCAL_BACKEND',
     'only this machine takes part. For several machines, name a server: HOLDFAST_URL=redis://host. ' +
       'If you only want this one, say so: HOLDFAST_URL=file:',
   )
@@ -106,7 +106,7 @@ export class Locks implements AsyncDisposable {
   }
 
   /** The kind of backend: `memory`, `file`, … */
-  get kind(): string {
+  get backendKind(): string {
     return this.#session.backend.kind
   }
 
@@ -122,32 +122,38 @@ export class Locks implements AsyncDisposable {
   }
 
   /** Hold `name` while `fn` runs. @see Lockable.run */
-  run<T>(names: readonly string[], fn: (lease: LeaseSet) => T | Promise<T>): Promise<T>
-  run<T>(names: readonly string[], options: AcquireOptions, fn: (lease: LeaseSet) => T | Promise<T>): Promise<T>
+  run<T>(names: readonly string[], fn: (lease: MultiLease) => T | Promise<T>): Promise<T>
+  run<T>(
+    names: readonly string[],
+    options: AcquireOptions,
+    fn: (lease: MultiLease) => T | Promise<T>,
+  ): Promise<T>
   run<T>(name: string, fn: (lease: Lease) => T | Promise<T>): Promise<T>
   run<T>(name: string, options: AcquireOptions, fn: (lease: Lease) => T | Promise<T>): Promise<T>
   async run<T>(names: Names, ...rest: RunArguments<T, never>): Promise<T> {
     // `run(fn)`: without this, the error would be about the function.
     if (typeof names === 'function') checkName(names)
-    return this.#lockable(names).run(...(rest as [AcquireOptions, (lease: AnyLease) => T | Promise<T>]))
+    return this.#lockable(names).run(
+      ...(rest as [AcquireOptions, (lease: BaseLease) => T | Promise<T>]),
+    )
   }
 
   /** Wait for `name`, or for all of several names. @see Lockable.acquire */
-  acquire(names: readonly string[], options?: AcquireOptions): Promise<LeaseSet>
+  acquire(names: readonly string[], options?: AcquireOptions): Promise<MultiLease>
   acquire(name: string, options?: AcquireOptions): Promise<Lease>
-  acquire(names: Names, options?: AcquireOptions): Promise<AnyLease> {
+  acquire(names: Names, options?: AcquireOptions): Promise<BaseLease> {
     return this.#lockable(names).acquire(options)
   }
 
   /** Take `name`, or all of several names, without waiting. Returns `undefined` if that is not possible. @see Lockable.tryAcquire */
-  tryAcquire(names: readonly string[], options?: TryOptions): Promise<LeaseSet | undefined>
+  tryAcquire(names: readonly string[], options?: TryOptions): Promise<MultiLease | undefined>
   tryAcquire(name: string, options?: TryOptions): Promise<Lease | undefined>
-  tryAcquire(names: Names, options?: TryOptions): Promise<AnyLease | undefined> {
+  tryAcquire(names: Names, options?: TryOptions): Promise<BaseLease | undefined> {
     return this.#lockable(names).tryAcquire(options)
   }
 
   /** Many readers or one writer. */
-  rw(name: string): ReadWriteLock {
+  readWriteLock(name: string): ReadWriteLock {
     checkName(name)
     return readWriteLock(this.#scope, name)
   }
@@ -185,7 +191,11 @@ export class Locks implements AsyncDisposable {
    *
    * A job that several machines schedule needs `connect('redis://…')` or `HOLDFAST_URL`: without a server, each machine runs it.
    */
-  async once<T>(name: string, options: OnceOptions, fn: (lease: Lease) => T | Promise<T>): Promise<OnceResult<T>> {
+  async once<T>(
+    name: string,
+    options: OnceOptions,
+    fn: (lease: Lease) => T | Promise<T>,
+  ): Promise<OnceResult<T>> {
     if (this.#unnamed) warnOfOneMachine()
     return once(this.#scope, name, options, fn)
   }
@@ -196,8 +206,8 @@ export class Locks implements AsyncDisposable {
    * `fn` has to succeed once in each period, as with `once`. The returned function passes its arguments on, after the lease.
    *
    * It only rejects with what `fn` throws. Otherwise a server that is down would crash a program that calls it from a timer. If there is no
-   * lease, or the job was cut off, the function resolves to `undefined`, and a warning says why: `HOLDFAST_SKIPPED`, `HOLDFAST_LOST`,
-   * `HOLDFAST_CUT_OFF`.
+   * lease, or the job was cut off, the function resolves to `undefined`, and a warning says why: `HOLDFAST_JOB_SKIPPED`, `HOLDFAST_LEASE_LOST`,
+   * `HOLDFAST_JOB_INTERRUPTED`.
    *
    * @example
    * ```ts
@@ -220,14 +230,14 @@ export class Locks implements AsyncDisposable {
    *
    * If the lease of any function around this code was lost, you get that one, because all work under it should stop.
    */
-  current(): Lease | LeaseSet | undefined {
+  current(): Lease | MultiLease | undefined {
     const around = layersHere(this.#session)
     const layer = around.find(({ lease }) => lease.loss) ?? around[0]
-    return layer?.lease as Lease | LeaseSet | undefined
+    return layer?.lease as Lease | MultiLease | undefined
   }
 
   /** The holders and the waiters of `name`. `undefined`: there are none. */
-  async inspect(name: string, options: QueueOptions = {}): Promise<Inspection | undefined> {
+  async inspect(name: string, options: QueueOptions = {}): Promise<LockStatus | undefined> {
     const view = await look(this.#session, name, this.#queue(name, options), WAITERS_MAX)
     return view && this.#inspection(view)
   }
@@ -236,29 +246,30 @@ export class Locks implements AsyncDisposable {
    * All names that start with `start` and have a holder or a waiter, of all kinds, in any order. More are fetched as you read on, so leave the loop
    * when you have seen enough.
    */
-  list(start = ''): AsyncIterableIterator<Inspection> {
-    if (typeof start !== 'string') throw new ArgumentTypeError(`start is ${describe(start)}; pass a string`)
+  list(start = ''): AsyncIterableIterator<LockStatus> {
+    if (typeof start !== 'string')
+      throw new ArgumentTypeError(`start is ${describe(start)}; pass a string`)
     return this.#list(start)
   }
 
   /**
-   * Ask whoever holds `name` to release it, and wait for that. The holder decides: it is told through `lease.on('asked', …)`, and a command under
+   * Ask whoever holds `name` to release it, and wait for that. The holder decides: it is told through `lease.on('release-requested', …)`, and a command under
    * `holdfast run` gets a signal. To take the lock away in any case, use `evict`.
    *
    * @returns true if everybody who was asked has released it within `wait`, and lets others in, or if nobody
    *   held it. False if nobody has the given `fence`
    */
-  async askToRelease(name: string, options: AskOptions = {}): Promise<boolean> {
+  async requestRelease(name: string, options: RequestReleaseOptions = {}): Promise<boolean> {
     checkName(name)
     checkKnown(options, KNOWN_TO_ASK)
-    const { fence, wait = '30s', ...rest } = options
-    if (fence !== undefined) checkFence(fence)
+    const { fencingToken, wait = '30s', ...rest } = options
+    if (fencingToken !== undefined) checkFencingToken(fencingToken)
     const { label } = this.#scope.defaults
     return ask(this.#session, {
       name,
       queue: this.#queue(name, rest),
       waitMs: positive(wait, 'wait', finite),
-      fence,
+      fencingToken,
       label,
     })
   }
@@ -269,20 +280,28 @@ export class Locks implements AsyncDisposable {
    *
    * @returns false if the queue has no entry with that fence (any more)
    */
-  async evict(name: string, fence: bigint, options: QueueOptions = {}): Promise<boolean> {
+  async forceRelease(
+    name: string,
+    fencingToken: bigint,
+    options: QueueOptions = {},
+  ): Promise<boolean> {
     const queue = this.#queue(name, options)
-    checkFence(fence)
-    return evict(this.#session, name, queue, fence)
+    checkFencingToken(fencingToken)
+    return evict(this.#session, name, queue, fencingToken)
   }
 
   /** What was taken away in the last minute, by `evict`, `holdfast release` or a dashboard, and by whom. */
-  async evictions(): Promise<readonly Eviction[]> {
+  async recentForceReleases(): Promise<readonly ForceRelease[]> {
     const all = await evictions(this.#session)
-    return all.map(({ who, fence, queue }) => ({ ...this.#named(queue), fence: BigInt(fence), who }))
+    return all.map(({ owner, fencingToken, queue }) => ({
+      ...this.#named(queue),
+      fencingToken: BigInt(fencingToken),
+      owner,
+    }))
   }
 
   /** Check the server, and report what its state and settings mean for the guarantees of the locks. */
-  async diagnose(): Promise<readonly Finding[]> {
+  async diagnose(): Promise<readonly Diagnostic[]> {
     return this.#session.askOnce(() => this.#session.backend.diagnose())
   }
 
@@ -306,14 +325,13 @@ export class Locks implements AsyncDisposable {
     await this.close()
   }
 
-  #lockable(names: Names): Lockable<AcquireOptions, AnyLease> {
-    return (Array.isArray(names) ? several(this.#scope, names) : lockOf(this.#scope, names as string)) as Lockable<
-      AcquireOptions,
-      AnyLease
-    >
+  #lockable(names: Names): Lockable<AcquireOptions, BaseLease> {
+    return (
+      Array.isArray(names) ? several(this.#scope, names) : lockOf(this.#scope, names as string)
+    ) as Lockable<AcquireOptions, BaseLease>
   }
 
-  async *#list(start: string): AsyncGenerator<Inspection> {
+  async *#list(start: string): AsyncGenerator<LockStatus> {
     const prefixes = QUEUE_KINDS.map((kind) => queueName(kind, this.#scope.defaults.prefix, start))
     const pages = this.#session.backend.list(prefixes, WAITERS_MAX)[Symbol.asyncIterator]()
     for (;;) {
@@ -330,7 +348,9 @@ export class Locks implements AsyncDisposable {
     checkKnown(options, KNOWN)
     const { kind = 'lock' } = options
     if (!QUEUE_KINDS.includes(kind))
-      throw new ArgumentTypeError(`unknown kind ${describe(kind)}; there are ${QUEUE_KINDS.join(', ')}`)
+      throw new ArgumentTypeError(
+        `unknown kind ${describe(kind)}; there are ${QUEUE_KINDS.join(', ')}`,
+      )
     return queueName(kind, this.#scope.defaults.prefix, name)
   }
 
@@ -340,19 +360,21 @@ export class Locks implements AsyncDisposable {
     return { name, kind: queue.slice(0, colon) as QueueKind }
   }
 
-  #inspection(view: QueueView): Inspection {
+  #inspection(view: QueueSnapshot): LockStatus {
     return {
       ...this.#named(view.name),
       capacity: view.capacity,
       holders: view.holders.map((entry) => inspected(entry, view.capacity)),
       waiters: view.waiters.map((entry) => inspected(entry, view.capacity)),
-      waiting: view.waiters.length + (view.more ?? 0),
-      ...(view.trouble === undefined ? {} : { trouble: view.trouble }),
+      waiterCount: view.waiters.length + (view.omittedWaiters ?? 0),
+      ...(view.error === undefined ? {} : { error: view.error }),
     }
   }
 }
 
-function checkFence(fence: unknown): void {
-  if (typeof fence !== 'bigint')
-    throw new ArgumentTypeError(`fence is ${describe(fence)}; pass a bigint, as inspect shows it`)
+function checkFencingToken(fencingToken: unknown): void {
+  if (typeof fencingToken !== 'bigint')
+    throw new ArgumentTypeError(
+      `fence is ${describe(fencingToken)}; pass a bigint, as inspect shows it`,
+    )
 }

@@ -70,10 +70,15 @@ function mayImport(file: string, target: string): boolean {
 
 /** Returns each import in `src/` as the importing file, without its extension, and the specifier. */
 function readImports(): (readonly [file: string, target: string])[] {
-  const files = globSync('**/*.ts', { cwd: 'src' }).map((path) => path.replaceAll('\\', '/').replace(/\.ts$/, ''))
+  const files = globSync('**/*.ts', { cwd: 'src' }).map((path) =>
+    path.replaceAll('\\', '/').replace(/\.ts$/, ''),
+  )
   return files.flatMap((file) => {
     // Importing the types of a package loads nothing.
-    const text = readFileSync(`src/${file}.ts`, 'utf8').replaceAll(/^import type .* from '(?!\.|node:).*'$/gm, '')
+    const text = readFileSync(`src/${file}.ts`, 'utf8').replaceAll(
+      /^import type (?:\{[^}]*\}|.*) from '(?!\.|node:).*'$/gm,
+      '',
+    )
     return [...text.matchAll(IMPORTS)].map((found) => [file, found.slice(1).join('')] as const)
   })
 }
@@ -88,7 +93,8 @@ function findCyclicImports(exceptions: readonly string[]): string[] {
   const cyclic = edges.filter(({ from, to }) => {
     const reachable = new Set([to])
     // The loop also visits the files that it adds.
-    for (const file of reachable) for (const edge of edgesByFile.get(file) ?? []) reachable.add(edge.to)
+    for (const file of reachable)
+      for (const edge of edgesByFile.get(file) ?? []) reachable.add(edge.to)
     return reachable.has(from)
   })
   return [...new Set(cyclic.map(({ from, to }) => `${from} > ${to}`))]

@@ -8,7 +8,8 @@ import { globSync, readFileSync, writeFileSync } from 'node:fs'
 /** The comment, and the paragraph or the block of code behind it. */
 const PLACES = /<!-- on npm:\s+([^]*?)\s+-->\n(?:(```\w+\n)[^]*?(\n```)|[^]*?)(?=\n\n|\n$)/g
 
-const nameOf = (file) => execFileSync('git', ['hash-object', file], { encoding: 'utf8' }).slice(0, 12)
+const nameOf = (file) =>
+  execFileSync('git', ['hash-object', file], { encoding: 'utf8' }).slice(0, 12)
 const names = new Map()
 
 for (const file of globSync(['*.md', 'docs/**/*.md', 'site/*.md'])) {

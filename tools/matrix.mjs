@@ -34,7 +34,9 @@ const faultTests = ['test/verify/command', 'test/verify/faults', 'test/verify/pr
 const root = fileURLToPath(new URL('..', import.meta.url))
 const nodes = join(root, 'tools/nodes')
 const memory = join(root, '.matrix.json')
-const names = Object.keys(JSON.parse(readFileSync(join(nodes, 'package.json'), 'utf8')).dependencies)
+const names = Object.keys(
+  JSON.parse(readFileSync(join(nodes, 'package.json'), 'utf8')).dependencies,
+)
 const binary = (name) => join(nodes, 'node_modules', name, 'bin/node')
 
 /** The tests that compare thousands of random cases with a rule, or with another implementation. */
@@ -71,7 +73,11 @@ const faults = [
     env: { HOLDFAST_LONG: '1' },
     files: ['test/compatibility/upgrade'],
   },
-  { name: 'simulation: every planted mistake', env: { HOLDFAST_LONG: '1' }, files: ['test/simulation/mutants'] },
+  {
+    name: 'simulation: every planted mistake',
+    env: { HOLDFAST_LONG: '1' },
+    files: ['test/simulation/mutants'],
+  },
   ...Array.from({ length: 10 }, (_, index) => ({
     name: `random cases, ${index + 1} of 10`,
     env: {},
@@ -116,7 +122,11 @@ const backendTests = {
   REDIS_SERVER: ['test/conformance/redis', 'test/backends/redis', 'test/fencing/redis'],
   ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...faultTests],
   POSTGRES: ['test/conformance/postgres', 'test/backends/postgres', 'test/fencing/postgres'],
-  MONGOD: ['test/conformance/mongodb', 'test/backends/mongodb/server', 'test/backends/mysql/permissions'],
+  MONGOD: [
+    'test/conformance/mongodb',
+    'test/backends/mongodb/server',
+    'test/backends/mysql/permissions',
+  ],
   MYSQLD: [
     'test/conformance/mysql',
     'test/backends/mysql/server',
@@ -129,15 +139,22 @@ const serverRows = Object.entries(SERVERS).map(([server, { variable }]) => ({
   name: `server: ${server}`,
   env: {},
   // The build of MySQL 5.7 has no TLS, which the tests of permissions need.
-  files: backendTests[variable].filter((file) => server !== 'mysql-5.7' || file !== 'test/backends/mysql/permissions'),
+  files: backendTests[variable].filter(
+    (file) => server !== 'mysql-5.7' || file !== 'test/backends/mysql/permissions',
+  ),
   server,
 }))
 
 const rowsOfNodes = names.map((name) => ({ name, node: () => binary(name), env: {}, files: [] }))
-const rowsOfFaults = [...faults, ...serverRows].map((row) => ({ ...row, node: () => process.execPath }))
+const rowsOfFaults = [...faults, ...serverRows].map((row) => ({
+  ...row,
+  node: () => process.execPath,
+}))
 const chosen = process.argv.slice(2)
 const rows = [...rowsOfNodes, loaders, installed, verify, ...rowsOfFaults]
-const wanted = rows.filter(({ name }) => chosen.length === 0 || chosen.some((word) => name.includes(word)))
+const wanted = rows.filter(
+  ({ name }) => chosen.length === 0 || chosen.some((word) => name.includes(word)),
+)
 
 if (wanted.length === 0) {
   const all = rows.map(({ name }) => name).join(', ')
@@ -147,7 +164,8 @@ if (wanted.length === 0) {
 
 const isMissing = ({ name }) => names.includes(name) && !existsSync(binary(name))
 if (wanted.some(isMissing)) installIn(nodes)
-if (wanted.includes(loaders)) for (const folder of ['tools/loaders', 'tools/emulated']) installIn(join(root, folder))
+if (wanted.includes(loaders))
+  for (const folder of ['tools/loaders', 'tools/emulated']) installIn(join(root, folder))
 
 await installCurrentServers()
 
@@ -158,7 +176,8 @@ for (const row of wanted) results.push(await runRow(row))
 console.log()
 console.table(Object.fromEntries(results.map(({ name, ...row }) => [name, row])))
 for (const { name, result, seed } of results)
-  if (result === 'failed') console.log(`to repeat: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
+  if (result === 'failed')
+    console.log(`to repeat: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
 process.exitCode = results.some(({ result }) => result === 'failed') ? 1 : 0
 
 async function runRow({ name, node, env, files, server }) {
@@ -194,7 +213,9 @@ function runTests(node, more, files) {
   const PATH = [dirname(node), ...runtimes, process.env.PATH].join(delimiter)
   const env = { ...process.env, HOLDFAST_MATRIX: '1', ...more, PATH }
   const runs = files.length === 0 ? [[all], [all, '--all']] : [[vitest, 'run', ...files]]
-  return runs.every((words) => spawnSync(node, words, { cwd: root, stdio: 'inherit', env }).status === 0)
+  return runs.every(
+    (words) => spawnSync(node, words, { cwd: root, stdio: 'inherit', env }).status === 0,
+  )
 }
 
 function green() {

@@ -160,7 +160,15 @@ function fromGo(directory) {
     isIncremental: true,
     async install(prefix) {
       const module = join(dirname(fileURLToPath(import.meta.url)), directory)
-      const args = ['build', '-trimpath', '-buildvcs=false', '-ldflags=-s -w', '-o', `${prefix}/bin/`, 'tool']
+      const args = [
+        'build',
+        '-trimpath',
+        '-buildvcs=false',
+        '-ldflags=-s -w',
+        '-o',
+        `${prefix}/bin/`,
+        'tool',
+      ]
       await run('go', args, module)
       // Go names the program after its module, go.etcd.io/etcd/server.
       if (!existsSync(join(prefix, 'bin/etcd'))) symlinkSync('server', join(prefix, 'bin/etcd'))
@@ -176,7 +184,13 @@ function fromMaven(artifact) {
     installer: 'mvn',
     async install(prefix) {
       mkdirSync(prefix)
-      const args = ['--quiet', '--batch-mode', copy, `-Dartifact=${artifact}`, `-DoutputDirectory=${prefix}`]
+      const args = [
+        '--quiet',
+        '--batch-mode',
+        copy,
+        `-Dartifact=${artifact}`,
+        `-DoutputDirectory=${prefix}`,
+      ]
       await run('mvn', args, prefix)
       await run('sh', ['-c', `jar -xf *.jar ${archive} && tar -xzf ${archive}`], prefix)
     },

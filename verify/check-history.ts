@@ -14,7 +14,7 @@ import { wordsOf } from '../test/helpers/args.ts'
 import { isMissing } from './environments/databases.ts'
 import { BACKENDS } from './environments/index.ts'
 import { exclusion } from './checkers/exclusion.ts'
-import { fenceOrder } from './checkers/fence-order.ts'
+import { fencingTokenOrder } from './checkers/fence-order.ts'
 import type { History } from './history.ts'
 import { MemoryRecorder, historyOf } from './history.ts'
 import { judgementOf } from './operations.ts'
@@ -59,7 +59,9 @@ async function historyAt(place: Place, operations: number): Promise<History> {
   const { url, wire } = await place.lay()
   const open = (at: string): Locks => connect(at, { ttl: TTL_MS })
   const first = open(url)
-  const others = Array.from({ length: CLIENTS - 1 }, () => (url === 'memory:' ? first : open(place.url)))
+  const others = Array.from({ length: CLIENTS - 1 }, () =>
+    url === 'memory:' ? first : open(place.url),
+  )
   const clients = [first, ...others]
   let isOver = false
   const lanes = clients.flatMap((locks, client) => {
@@ -75,7 +77,9 @@ async function historyAt(place: Place, operations: number): Promise<History> {
     })
   })
   const random = randomOf(operations)
-  while (recorder.events.reduce((sum, { kind }) => sum + (kind === 'granted' ? 2 : 0), 0) < operations) {
+  while (
+    recorder.events.reduce((sum, { kind }) => sum + (kind === 'granted' ? 2 : 0), 0) < operations
+  ) {
     await sleep(CALM_MS)
     const stillMs = TTL_MS * (1 + random())
     if (wire && random() < 0.7) {
@@ -96,7 +100,7 @@ async function judges({ name, open }: (typeof ALL)[number]): Promise<boolean> {
   const place = await open({})
   const history = await historyAt(place, Number(values.operations))
   await place.end()
-  const ours = [...exclusion(history), ...fenceOrder(history)]
+  const ours = [...exclusion(history), ...fencingTokenOrder(history)]
   const porcupine = judgementOf(history)
   if (!porcupine) throw new Error('Porcupine needs Go, from https://go.dev/dl')
   const { operations, refused, planted, missed } = porcupine
@@ -111,10 +115,13 @@ async function judges({ name, open }: (typeof ALL)[number]): Promise<boolean> {
 async function main(): Promise<number> {
   const unknown = positionals.find((word) => !ALL.some(({ name }) => name === word))
   if (unknown !== undefined) {
-    console.error(`there is no backend ${unknown}; there are ${ALL.map(({ name }) => name).join(', ')}`)
+    console.error(
+      `there is no backend ${unknown}; there are ${ALL.map(({ name }) => name).join(', ')}`,
+    )
     return 64
   }
-  const isWanted = (name: string): boolean => (positionals.length === 0 ? !isMissing(name) : positionals.includes(name))
+  const isWanted = (name: string): boolean =>
+    positionals.length === 0 ? !isMissing(name) : positionals.includes(name)
   console.log(
     '| backend | operations | leases lost | our checkers refuse | Porcupine refuses | planted faults that both find |',
   )

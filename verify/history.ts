@@ -11,7 +11,7 @@
  */
 import { closeSync, openSync, readFileSync, writeSync } from 'node:fs'
 
-export type Mode = 'exclusive' | 'shared' | 'permits'
+export type Mode = 'exclusive' | 'shared' | 'semaphore'
 
 interface About {
   /** Milliseconds on the scale of the history. */
@@ -27,7 +27,7 @@ interface OfHold extends About {
 interface OfEntry extends About {
   /** The queue. Two queues of one name (a lock, permits) are two names here. */
   readonly name: string
-  readonly fence: number
+  readonly fencingToken: number
   /** The hold that the entry belongs to, if the coordinator stores that. */
   readonly hold?: string | undefined
 }
@@ -43,7 +43,7 @@ export interface Ask extends OfHold {
 export interface Granted extends OfHold {
   readonly kind: 'granted'
   readonly name: string
-  readonly fence: number
+  readonly fencingToken: number
   readonly mode: Mode
   readonly weight: number
   readonly capacity: number
@@ -94,7 +94,7 @@ export interface Access extends OfHold {
   readonly kind: 'access'
   readonly register: string
   readonly does: 'read' | 'write'
-  readonly fence: number
+  readonly fencingToken: number
   readonly mode: 'exclusive' | 'shared'
   readonly accepted: boolean
   /** The version in the register before this access. */
@@ -216,7 +216,11 @@ export type Event =
   | End
 
 /** An event without what the recorder adds. */
-export type Note = Event extends infer E ? (E extends Event ? Omit<E, 'at' | 'process'> : never) : never
+export type Note = Event extends infer E
+  ? E extends Event
+    ? Omit<E, 'at' | 'process'>
+    : never
+  : never
 
 /** An objection of a checker, with the events that show it. */
 export interface Violation {
@@ -305,7 +309,9 @@ export class FileRecorder implements Recorder {
 
 /** Read what several recorders wrote, as one list in the order of time. */
 export function readEvents(paths: readonly string[]): Event[] {
-  return paths.flatMap((path) => parseEvents(readFileSync(path, 'utf8'), path)).sort((a, b) => a.at - b.at)
+  return paths
+    .flatMap((path) => parseEvents(readFileSync(path, 'utf8'), path))
+    .sort((a, b) => a.at - b.at)
 }
 
 /** @throws SyntaxError for a broken line. A last line without its end is dropped: its writer died in the middle of it. */
@@ -316,7 +322,9 @@ export function parseEvents(text: string, source = 'history'): Event[] {
     try {
       return JSON.parse(line) as Event
     } catch (error) {
-      throw new SyntaxError(`${source}:${index + 1} is no event: ${line.slice(0, 80)}`, { cause: error })
+      throw new SyntaxError(`${source}:${index + 1} is no event: ${line.slice(0, 80)}`, {
+        cause: error,
+      })
     }
   })
 }
@@ -379,7 +387,16 @@ export function historyOf(events: readonly Event[]): History {
     addBeliefs(beliefs, hold, hold.granted, Math.min(endOf(hold), crashedAt, evictedAt ?? Infinity))
   }
   const pauses = byName(paused, ({ process }) => process)
-  return { events, holds, crashes, pauses, evictions, forgettings, beliefs, endedAt: events.at(-1)?.at ?? 0 }
+  return {
+    events,
+    holds,
+    crashes,
+    pauses,
+    evictions,
+    forgettings,
+    beliefs,
+    endedAt: events.at(-1)?.at ?? 0,
+  }
 }
 
 /** When the hold ended for its user, deadlines aside; `Infinity` if it did not. */
@@ -388,7 +405,11 @@ export function endOf(hold: Hold): number {
 }
 
 /** The losses of data that were going on for a name at that time. Until their end, part of the coordinator may still know an entry. */
-export function forgettingsAt({ forgettings }: History, of: string, time: number): readonly Forgotten[] {
+export function forgettingsAt(
+  { forgettings }: History,
+  of: string,
+  time: number,
+): readonly Forgotten[] {
   return forgettings.filter(({ name, at, until }) => name === of && at <= time && time <= until)
 }
 
@@ -404,8 +425,14 @@ export function evidence(...holds: readonly Hold[]): Event[] {
 }
 
 /** Names an entry of the coordinator. */
-export function entryKey({ name, fence }: { readonly name: string; readonly fence: number }): string {
-  return `${fence} ${name}`
+export function entryKey({
+  name,
+  fencingToken,
+}: {
+  readonly name: string
+  readonly fencingToken: number
+}): string {
+  return `${fencingToken} ${name}`
 }
 
 export function byName<T>(items: Iterable<T>, nameOf: (item: T) => string): Map<string, T[]> {
@@ -419,7 +446,9 @@ export function byName<T>(items: Iterable<T>, nameOf: (item: T) => string): Map<
   return groups
 }
 
-type MutableHold = { -readonly [K in keyof Hold]: Hold[K] extends readonly (infer T)[] ? T[] : Hold[K] }
+type MutableHold = {
+  -readonly [K in keyof Hold]: Hold[K] extends readonly (infer T)[] ? T[] : Hold[K]
+}
 
 function holdOf(holds: Map<string, MutableHold>, event: OfHold): MutableHold {
   let hold = holds.get(event.hold)

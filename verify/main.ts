@@ -49,7 +49,8 @@ async function main(): Promise<number> {
   const faults = values.fault?.split(',') ?? []
   const known = new Set(arenas.flatMap((arena) => arena.faults.map(({ name }) => name)))
   for (const fault of faults)
-    if (!known.has(fault)) throw new UsageError(`there is no fault ${fault}; there are ${[...known].join(', ')}`)
+    if (!known.has(fault))
+      throw new UsageError(`there is no fault ${fault}; there are ${[...known].join(', ')}`)
   const ending = new AbortController()
   for (const signal of ['SIGINT', 'SIGTERM'] as const)
     process.once(signal, () => {
@@ -57,11 +58,15 @@ async function main(): Promise<number> {
       ending.abort()
     })
   mkdirSync(values.out, { recursive: true })
-  const strikes = values.strikes === undefined ? (values.long ? 20 : 1) : numberOf('strikes', values.strikes)
+  const strikes =
+    values.strikes === undefined ? (values.long ? 20 : 1) : numberOf('strikes', values.strikes)
   const kept = new Kept(values.out, strikes)
   const tell = tellTo(ear)
   const trials = await verify(arenas, {
-    seed: values.seed === undefined ? Math.floor(Math.random() * 2 ** 31) : numberOf('seed', values.seed),
+    seed:
+      values.seed === undefined
+        ? Math.floor(Math.random() * 2 ** 31)
+        : numberOf('seed', values.seed),
     minutes: values.long ? 0 : numberOf('minutes', values.minutes),
     each: values.long,
     strikes,
@@ -129,30 +134,41 @@ function printLeftOutFaults(arenas: readonly AnyArena[]): void {
     if (needs === undefined || needs === 'wire') continue
     wants.set(textOf(needs), (wants.get(textOf(needs)) ?? new Set()).add(name))
   }
-  for (const [want, names] of wants) console.error(`left out: ${[...names].join(', ')} (takes ${want})`)
+  for (const [want, names] of wants)
+    console.error(`left out: ${[...names].join(', ')} (takes ${want})`)
 }
 
 function list(arenas: typeof ARENAS): number {
   for (const arena of arenas) {
     console.log(arena.name)
     for (const { name, about, breaks } of arena.faults)
-      console.log(`  ${name.padEnd(22)}  ${about}${breaks === undefined ? '' : `; breaks: ${breaks}`}`)
+      console.log(
+        `  ${name.padEnd(22)}  ${about}${breaks === undefined ? '' : `; breaks: ${breaks}`}`,
+      )
   }
   return 0
 }
 
-function chosen<T extends { readonly name: string }>(what: string, given: string | undefined, all: readonly T[]): T[] {
+function chosen<T extends { readonly name: string }>(
+  what: string,
+  given: string | undefined,
+  all: readonly T[],
+): T[] {
   if (given === undefined) return all.filter(({ name }) => !isMissing(name))
   return given.split(',').map((word) => {
     const found = all.find(({ name }) => name === word)
-    if (!found) throw new UsageError(`there is no ${what} ${word}; there are ${all.map(({ name }) => name).join(', ')}`)
+    if (!found)
+      throw new UsageError(
+        `there is no ${what} ${word}; there are ${all.map(({ name }) => name).join(', ')}`,
+      )
     return found
   })
 }
 
 function numberOf(option: string, text: string): number {
   const number = Number(text)
-  if (!(number >= 0 && text.trim() !== '')) throw new UsageError(`--${option} is '${text}'; use a number`)
+  if (!(number >= 0 && text.trim() !== ''))
+    throw new UsageError(`--${option} is '${text}'; use a number`)
   return number
 }
 

@@ -6,9 +6,9 @@
  */
 import { spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
-import { FULL_CAPACITY } from '../src/contract.ts'
+import { MAX_CAPACITY } from '../src/contract.ts'
 import { exclusion } from './checkers/exclusion.ts'
-import { fenceOrder } from './checkers/fence-order.ts'
+import { fencingTokenOrder } from './checkers/fence-order.ts'
 import type { Hold, History } from './history.ts'
 import { withPlanted } from './planted.ts'
 
@@ -18,7 +18,7 @@ export interface Operation {
   readonly process: string
   /** `release`: the server answered that it has released. `expire`: the lease ended in any other way. */
   readonly op: 'acquire' | 'release' | 'expire'
-  readonly fence: number
+  readonly fencingToken: number
   /** How much of the lock it takes, and how much there is. A writer takes all, and a reader takes 1. */
   readonly weight?: number
   readonly capacity?: number
@@ -33,13 +33,13 @@ export function operationsOf({ holds, beliefs }: History): Operation[] {
   return [...holds.values()].flatMap((hold): Operation[] => {
     const { ask, granted, released, answered } = hold
     if (!granted) return []
-    const { name, fence, mode, weight, capacity } = granted
-    const about = { name, process: hold.process, fence }
+    const { name, fencingToken, mode, weight, capacity } = granted
+    const about = { name, process: hold.process, fencingToken }
     const from = ask?.at ?? granted.at
     const taken =
-      mode === 'permits'
+      mode === 'semaphore'
         ? { weight, capacity }
-        : { weight: mode === 'shared' ? 1 : FULL_CAPACITY, capacity: FULL_CAPACITY }
+        : { weight: mode === 'shared' ? 1 : MAX_CAPACITY, capacity: MAX_CAPACITY }
     const until = answered && { until: answered.at }
     return [
       { ...about, op: 'acquire', ...taken, from, until: granted.at },
@@ -72,7 +72,9 @@ export function judgementOf(history: History): Judgement | undefined {
   if (!refused) return undefined
   const { names: planted, history: faulty } = withPlanted(history)
   const seen = new Set(refusedByPorcupine(linesOf(operationsOf(faulty))))
-  const ours = new Set([...exclusion(faulty), ...fenceOrder(faulty)].map(({ text }) => text.split('"')[1]))
+  const ours = new Set(
+    [...exclusion(faulty), ...fencingTokenOrder(faulty)].map(({ text }) => text.split('"')[1]),
+  )
   const missed = planted.filter((name) => !seen.has(name) || !ours.has(name))
   return { operations: operations.length, refused, planted, missed }
 }
@@ -84,7 +86,11 @@ export function judgementOf(history: History): Judgement | undefined {
  */
 export function refusedByPorcupine(lines: string): readonly string[] | undefined {
   const cwd = fileURLToPath(new URL('porcupine/', import.meta.url))
-  const { error, status, stdout, stderr } = spawnSync('go', ['run', '.'], { cwd, input: lines, encoding: 'utf8' })
+  const { error, status, stdout, stderr } = spawnSync('go', ['run', '.'], {
+    cwd,
+    input: lines,
+    encoding: 'utf8',
+  })
   if (error) return undefined
   const names = stdout.split('\n').slice(0, -1)
   if (status !== 0 && names.length === 0) throw new Error(`Porcupine gave no answer: ${stderr}`)

@@ -15,29 +15,44 @@ const PLANTS: readonly Plant[] = [
   },
   // The next holder gets the fence of the first one.
   (event, first, { id }) =>
-    event.kind === 'granted' && event.hold === id ? { ...event, fence: first.granted!.fence } : event,
+    event.kind === 'granted' && event.hold === id
+      ? { ...event, fencingToken: first.granted!.fencingToken }
+      : event,
   // Both fences are swapped, so they go back.
   (event, first, next) => {
     if (event.kind !== 'granted') return event
     const other = event.hold === first.id ? next : event.hold === next.id ? first : undefined
-    return other ? { ...event, fence: other.granted!.fence } : event
+    return other ? { ...event, fencingToken: other.granted!.fencingToken } : event
   },
 ]
 
 /** The names with a planted fault, and their history. */
-export function withPlanted({ events, holds }: History): { readonly names: string[]; readonly history: History } {
+export function withPlanted({ events, holds }: History): {
+  readonly names: string[]
+  readonly history: History
+} {
   const grants = byName(
-    [...holds.values()].filter(({ granted }) => granted).toSorted((a, b) => a.granted!.at - b.granted!.at),
+    [...holds.values()]
+      .filter(({ granted }) => granted)
+      .toSorted((a, b) => a.granted!.at - b.granted!.at),
     ({ granted }) => granted!.name,
   )
   const pairs = [...grants].flatMap(([name, all]) => {
-    const at = all.findIndex((hold, index) => isPlain(hold) && index + 1 < all.length && isPlain(all[index + 1]!))
+    const at = all.findIndex(
+      (hold, index) => isPlain(hold) && index + 1 < all.length && isPlain(all[index + 1]!),
+    )
     return at === -1 ? [] : [[name, all[at]!, all[at + 1]!] as const]
   })
   const planted = events.map((event) =>
-    pairs.reduce((changed, [, first, next], index) => PLANTS[index % PLANTS.length]!(changed, first, next), event),
+    pairs.reduce(
+      (changed, [, first, next], index) => PLANTS[index % PLANTS.length]!(changed, first, next),
+      event,
+    ),
   )
-  return { names: pairs.map(([name]) => name), history: historyOf(planted.toSorted((a, b) => a.at - b.at)) }
+  return {
+    names: pairs.map(([name]) => name),
+    history: historyOf(planted.toSorted((a, b) => a.at - b.at)),
+  }
 }
 
 /** An exclusive holder that released in time, without a renewal. */

@@ -18,7 +18,7 @@ import type { Access, Recorder } from './history.ts'
 export interface Visitor {
   readonly process: string
   readonly hold: string
-  readonly fence: number
+  readonly fencingToken: number
   readonly mode: 'exclusive' | 'shared'
 }
 
@@ -36,8 +36,8 @@ export class Register {
   readonly #recorder: Recorder
   #version = 0
   #lastVersion = 0
-  #exclusiveFence = 0
-  #anyFence = 0
+  #exclusiveFencingToken = 0
+  #anyFencingToken = 0
 
   constructor(name: string, guarded: boolean, recorder: Recorder) {
     this.name = name
@@ -65,20 +65,21 @@ export class Register {
 
   #admit(visitor: Visitor): boolean {
     if (!this.guarded) return true
-    const { fence, mode } = visitor
-    if (fence < (mode === 'exclusive' ? this.#anyFence : this.#exclusiveFence)) return false
-    this.#anyFence = Math.max(this.#anyFence, fence)
-    if (mode === 'exclusive') this.#exclusiveFence = fence
+    const { fencingToken, mode } = visitor
+    if (fencingToken < (mode === 'exclusive' ? this.#anyFencingToken : this.#exclusiveFencingToken))
+      return false
+    this.#anyFencingToken = Math.max(this.#anyFencingToken, fencingToken)
+    if (mode === 'exclusive') this.#exclusiveFencingToken = fencingToken
     return true
   }
 
   #record(visitor: Visitor, access: Pick<Access, 'does' | 'accepted' | 'puts' | 'base'>): void {
-    const { process, hold, fence, mode } = visitor
+    const { process, hold, fencingToken, mode } = visitor
     this.#recorder.note(process, {
       kind: 'access',
       register: this.name,
       hold,
-      fence,
+      fencingToken,
       mode,
       version: this.#version,
       ...access,

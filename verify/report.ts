@@ -42,6 +42,7 @@ export interface Trial {
 /** One violated trial makes it `violated`. Otherwise one trial that proves nothing makes it `proved nothing`. */
 export function verdictOf(trials: readonly Pick<Trial, 'verdict'>[]): Verdict {
   if (trials.some(({ verdict }) => verdict === 'violated')) return 'violated'
-  if (trials.length === 0 || trials.some(({ verdict }) => verdict === 'proved nothing')) return 'proved nothing'
+  if (trials.length === 0 || trials.some(({ verdict }) => verdict === 'proved nothing'))
+    return 'proved nothing'
   return 'held'
 }

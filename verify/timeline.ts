@@ -23,11 +23,18 @@ export function timelineOf({ events }: Pick<Violation, 'events'>, history: Histo
   const holds = [...history.holds.values()].filter(({ id, granted }) => ids.has(id) && granted)
   const beliefs = history.beliefs.filter(({ hold }) => ids.has(hold.id))
   const start = Math.min(...events.map(({ at }) => at))
-  const end = Math.max(...events.map(({ at }) => at), ...beliefs.map((each) => Math.min(each.until, history.endedAt)))
+  const end = Math.max(
+    ...events.map(({ at }) => at),
+    ...beliefs.map((each) => Math.min(each.until, history.endedAt)),
+  )
   // The violation begins with the last grant, if there are several.
-  const zero = Math.max(...(holds.length > 1 ? holds.map(({ granted }) => granted!.at) : events.map(({ at }) => at)))
+  const zero = Math.max(
+    ...(holds.length > 1 ? holds.map(({ granted }) => granted!.at) : events.map(({ at }) => at)),
+  )
   const faults = history.events
-    .filter(({ kind, at }) => ['fault', 'crash', 'pause'].includes(kind) && at >= start && at <= end)
+    .filter(
+      ({ kind, at }) => ['fault', 'crash', 'pause'].includes(kind) && at >= start && at <= end,
+    )
     .sort((a, b) => Math.abs(a.at - zero) - Math.abs(b.at - zero))
     .slice(0, FAULTS_MAX)
   const bars = holds.map((hold) => {
@@ -47,14 +54,21 @@ export function timelineOf({ events }: Pick<Violation, 'events'>, history: Histo
     `█ believes that it holds, ${bars.join().includes('░') ? '░ stands still, ' : ''}· waits`,
     ...[...new Set([...events, ...faults])]
       .sort((a, b) => a.at - b.at)
-      .map((event) => `${offset(event.at - zero).padStart(12)}  ${event.process.padEnd(8)} ${wordsOf(event, zero)}`),
+      .map(
+        (event) =>
+          `${offset(event.at - zero).padStart(12)}  ${event.process.padEnd(8)} ${wordsOf(event, zero)}`,
+      ),
   ]
 }
 
 function barOf(marks: readonly Mark[], start: number, end: number): string {
   const cells = Array.from({ length: WIDTH }, (_, index) => {
-    const [from, until] = [index, index + 1].map((cell) => start + (cell * (end - start)) / WIDTH) as [number, number]
-    const seen = new Set(marks.filter((each) => each.from < until && each.until > from).map(({ what }) => what))
+    const [from, until] = [index, index + 1].map(
+      (cell) => start + (cell * (end - start)) / WIDTH,
+    ) as [number, number]
+    const seen = new Set(
+      marks.filter((each) => each.from < until && each.until > from).map(({ what }) => what),
+    )
     if (seen.has('holds')) return seen.has('stands still') ? '░' : '█'
     return seen.has('waits') ? '·' : ' '
   })
@@ -72,7 +86,7 @@ function wordsOf(event: Event, zero: number): string {
     case 'ask':
       return `asks for "${event.name}"`
     case 'granted':
-      return `holds "${event.name}"${withFence(event)}${event.until > event.at + ENDLESS_MS ? '' : `, until ${offset(event.until - zero)}`}`
+      return `holds "${event.name}"${withFencingToken(event)}${event.until > event.at + ENDLESS_MS ? '' : `, until ${offset(event.until - zero)}`}`
     case 'deadline':
       return `has renewed, until ${offset(event.until - zero)}`
     case 'released':
@@ -82,7 +96,7 @@ function wordsOf(event: Event, zero: number): string {
     case 'gave-up':
       return `does not get it: ${event.code}`
     case 'access':
-      return `${event.accepted ? `${event.does}s` : `is refused a ${event.does} of`} "${event.register}"${withFence(event)}`
+      return `${event.accepted ? `${event.does}s` : `is refused a ${event.does} of`} "${event.register}"${withFencingToken(event)}`
     case 'crash':
       return 'is gone for good'
     case 'pause':
@@ -90,10 +104,10 @@ function wordsOf(event: Event, zero: number): string {
     case 'fault':
       return event.what
     default:
-      return `${event.kind}${'fence' in event ? `, fence ${event.fence}` : ''}`
+      return `${event.kind}${'fencingToken' in event ? `, fence ${event.fencingToken}` : ''}`
   }
 }
 
-function withFence({ fence }: { readonly fence: number }): string {
-  return fence === 0 ? '' : ` with fence ${fence}`
+function withFencingToken({ fencingToken }: { readonly fencingToken: number }): string {
+  return fencingToken === 0 ? '' : ` with fence ${fencingToken}`
 }

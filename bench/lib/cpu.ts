@@ -19,15 +19,24 @@ export function cpuOfServers(others: readonly number[]): number {
   for (const pid of readdirSync('/proc').filter((name) => /^\d+$/.test(name)))
     try {
       // The name of a program may have spaces and brackets.
-      const [, parent, ...fields] = readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ').at(-1)!.split(' ').map(Number)
+      const [, parent, ...fields] = readFileSync(`/proc/${pid}/stat`, 'utf8')
+        .split(') ')
+        .at(-1)!
+        .split(' ')
+        .map(Number)
       const [user = 0, system = 0, ofEndedUser = 0, ofEndedSystem = 0] = fields.slice(9)
-      processes.set(Number(pid), { parent: parent!, us: (user + system + ofEndedUser + ofEndedSystem) * TICK_US })
+      processes.set(Number(pid), {
+        parent: parent!,
+        us: (user + system + ofEndedUser + ofEndedSystem) * TICK_US,
+      })
     } catch {
       // It has ended meanwhile.
     }
   const isServer = (pid: number): boolean => {
     const { parent } = processes.get(pid) ?? {}
-    return parent !== undefined && !others.includes(pid) && (parent === process.pid || isServer(parent))
+    return (
+      parent !== undefined && !others.includes(pid) && (parent === process.pid || isServer(parent))
+    )
   }
   return [...processes].reduce((sum, [pid, { us }]) => sum + (isServer(pid) ? us : 0), 0)
 }

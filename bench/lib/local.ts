@@ -20,11 +20,17 @@ function asyncMutex(): ReturnType<Open> {
 const properLockfile: Open = ({ directory }) => {
   type Lock = (path: string, options: object) => Promise<() => Promise<void>>
   const { lock } = peers('proper-lockfile') as { lock: Lock }
-  const options = { realpath: false, retries: { forever: true, factor: 1, minTimeout: AGAIN_MS, maxTimeout: AGAIN_MS } }
+  const options = {
+    realpath: false,
+    retries: { forever: true, factor: 1, minTimeout: AGAIN_MS, maxTimeout: AGAIN_MS },
+  }
   return {
     locker(name) {
       const path = join(directory, name)
-      return { acquire: () => lock(path, options), release: (held) => (held as () => Promise<void>)() }
+      return {
+        acquire: () => lock(path, options),
+        release: (held) => (held as () => Promise<void>)(),
+      }
     },
     close() {},
   }

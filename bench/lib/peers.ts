@@ -20,15 +20,22 @@ export function ensurePeers(progress: (text: string) => void): void {
 
 /** The pinned version of each package. */
 export function pinned(): Record<string, string> {
-  const { dependencies } = readJson(new URL('package.json', folder)) as { dependencies: Record<string, string> }
+  const { dependencies } = readJson(new URL('package.json', folder)) as {
+    dependencies: Record<string, string>
+  }
   // The same package in two versions: `npm:redlock@4.2.0`, under another name.
-  const versions = Object.entries(dependencies).map(([name, version]) => [name, version.replace(/^npm:.*@/, '')])
+  const versions = Object.entries(dependencies).map(([name, version]) => [
+    name,
+    version.replace(/^npm:.*@/, ''),
+  ])
   return Object.fromEntries(versions) as Record<string, string>
 }
 
 function installed(name: string): string | undefined {
   try {
-    const { version } = readJson(new URL(`node_modules/${name}/package.json`, folder)) as { version: string }
+    const { version } = readJson(new URL(`node_modules/${name}/package.json`, folder)) as {
+      version: string
+    }
     // One package has a `v` in its version.
     return version.replace(/^v/, '')
   } catch {

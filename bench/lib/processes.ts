@@ -26,7 +26,10 @@ export class Worker {
   #stderr = ''
 
   private constructor(words: readonly string[]) {
-    const options = { execArgv: ['--no-warnings'], stdio: ['ignore', 'ignore', 'pipe', 'ipc'] as const }
+    const options = {
+      execArgv: ['--no-warnings'],
+      stdio: ['ignore', 'ignore', 'pipe', 'ipc'] as const,
+    }
     this.#child = fork(PROGRAM, words, { ...options, stdio: [...options.stdio] })
     this.#child.stderr!.setEncoding('utf8').on('data', (text: string) => (this.#stderr += text))
     running.add(this.#child)
@@ -60,7 +63,9 @@ export class Worker {
 
   async #answer(): Promise<unknown> {
     const gone = new AbortController()
-    const exit = once(this.#child, 'exit', { signal: gone.signal }).then(() => [{ error: `it ended: ${this.#stderr}` }])
+    const exit = once(this.#child, 'exit', { signal: gone.signal }).then(() => [
+      { error: `it ended: ${this.#stderr}` },
+    ])
     exit.catch(() => {})
     const [{ answer, error }] = (await Promise.race([once(this.#child, 'message'), exit])) as [
       { readonly answer?: unknown; readonly error?: string },
@@ -72,7 +77,10 @@ export class Worker {
 }
 
 /** The worker's side: run the job that each message names, and send back the result. */
-export function serve(jobs: Readonly<Record<string, (options: never) => unknown>>, close: () => unknown): void {
+export function serve(
+  jobs: Readonly<Record<string, (options: never) => unknown>>,
+  close: () => unknown,
+): void {
   const run = async ({ job, options }: { job: string; options: never }): Promise<void> => {
     try {
       process.send!({ answer: await jobs[job]!(options) })

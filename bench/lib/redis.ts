@@ -19,7 +19,9 @@ const redlock5: Open = async (place) => {
     acquire(names: string[], ttl: number): Promise<Lock>
     on(event: string, listener: () => void): void
   }
-  const { default: Redlock } = peers('redlock') as { default: new (clients: Redis[], options: object) => Redlock }
+  const { default: Redlock } = peers('redlock') as {
+    default: new (clients: Redis[], options: object) => Redlock
+  }
   const client = await clientOf(place)
   const locks = new Redlock([client], { retryCount: -1, retryDelay: AGAIN_MS, retryJitter: 0 })
   locks.on('error', () => {})
@@ -37,10 +39,17 @@ const redisSemaphore: Open = async (place) => {
     acquire(): Promise<void>
     release(): Promise<void>
   }
-  const { Mutex } = peers('redis-semaphore') as { Mutex: new (client: unknown, key: string, options: object) => Mutex }
+  const { Mutex } = peers('redis-semaphore') as {
+    Mutex: new (client: unknown, key: string, options: object) => Mutex
+  }
   const client = await clientOf(place)
   // Without the callback, a lost lock would end in an unhandled rejection.
-  const options = { lockTimeout: TTL_MS, acquireTimeout: PATIENCE_MS, retryInterval: AGAIN_MS, onLockLost() {} }
+  const options = {
+    lockTimeout: TTL_MS,
+    acquireTimeout: PATIENCE_MS,
+    retryInterval: AGAIN_MS,
+    onLockLost() {},
+  }
   return {
     locker: (name) => ({
       acquire: async () => {
@@ -86,7 +95,12 @@ const redlockUniversal: Open = async (place) => {
   const { createLock, IoredisAdapter } = peers('redlock-universal') as Universal
   const client = await clientOf(place)
   const retries = { retryAttempts: PATIENCE_MS / AGAIN_MS, retryDelay: AGAIN_MS }
-  const options = { adapter: new IoredisAdapter(client), ttl: TTL_MS, performance: 'lean', ...retries }
+  const options = {
+    adapter: new IoredisAdapter(client),
+    ttl: TTL_MS,
+    performance: 'lean',
+    ...retries,
+  }
   return {
     locker(name) {
       const lock = createLock({ ...options, key: name })
@@ -97,13 +111,18 @@ const redlockUniversal: Open = async (place) => {
 }
 
 /** @param storeOf makes its store from its package, and says how to close it */
-export function verrou(storeOf: (place: Place) => Promise<readonly [store: unknown, close: () => unknown]>): Open {
+export function verrou(
+  storeOf: (place: Place) => Promise<readonly [store: unknown, close: () => unknown]>,
+): Open {
   interface Lock {
     acquire(): Promise<boolean>
     release(): Promise<void>
   }
   interface Core {
-    LockFactory: new (store: unknown, options: object) => { createLock(name: string, ttl: number): Lock }
+    LockFactory: new (
+      store: unknown,
+      options: object,
+    ) => { createLock(name: string, ttl: number): Lock }
   }
   return async (place) => {
     const { LockFactory } = (await import(peers.resolve('@verrou/core'))) as Core

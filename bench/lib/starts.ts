@@ -15,7 +15,9 @@ console.log((user + system) / 1000, process.memoryUsage.rss() / 1e6)`
 const required = (path: string): string => `require(${JSON.stringify(path)})`
 type Programs = Readonly<Record<string, string>>
 
-const inFiles = (entry: string): string => `const locks = ${required(resolve(entry))}.connect('file:' + process.argv[2])
+const inFiles = (
+  entry: string,
+): string => `const locks = ${required(resolve(entry))}.connect('file:' + process.argv[2])
     locks.acquire('a').then((lease) => { ${PRINTS}; return lease.release() })`
 
 export const onOneMachine = (): Programs => ({
@@ -44,14 +46,26 @@ export async function starts(
   readonly measures: readonly ((name: string) => Promise<readonly number[]>)[]
   readonly columns: readonly string[]
 }> {
-  const fileOf = (name: string, kind: string): string => join(home, `${name.replace(/\W/g, '')}.${kind}.cjs`)
+  const fileOf = (name: string, kind: string): string =>
+    join(home, `${name.replace(/\W/g, '')}.${kind}.cjs`)
   for (const [name, text] of Object.entries(programs)) {
     writeFileSync(fileOf(name, 'package'), text)
-    const output = { file: fileOf(name, 'built'), format: 'cjs', minify: true, codeSplitting: false } as const
+    const output = {
+      file: fileOf(name, 'built'),
+      format: 'cjs',
+      minify: true,
+      codeSplitting: false,
+    } as const
     const external = ['ioredis', 'redis', 'pg', 'postgres', 'mongodb', 'mysql2/promise'].filter(
       (each) => each !== client,
     )
-    await build({ input: fileOf(name, 'package'), platform: 'node', external, output, logLevel: 'silent' })
+    await build({
+      input: fileOf(name, 'package'),
+      platform: 'node',
+      external,
+      output,
+      logLevel: 'silent',
+    })
   }
   const started = async (name: string, kind: string): Promise<number[]> => {
     const { stdout } = await run(process.execPath, [
@@ -63,9 +77,18 @@ export async function starts(
   return {
     names: Object.keys(programs),
     measures: [
-      async (name) => [statSync(fileOf(name, 'built')).size / 1000, ...(await started(name, 'built'))],
+      async (name) => [
+        statSync(fileOf(name, 'built')).size / 1000,
+        ...(await started(name, 'built')),
+      ],
       (name) => started(name, 'package'),
     ],
-    columns: ['in one file: size, kB', 'first lock, ms', 'memory, MB', 'as a package: first lock, ms', 'memory, MB'],
+    columns: [
+      'in one file: size, kB',
+      'first lock, ms',
+      'memory, MB',
+      'as a package: first lock, ms',
+      'memory, MB',
+    ],
   }
 }

@@ -121,7 +121,9 @@ const mongoLocks: Open = async (place) => {
 
 /** What people could write themselves: a row for each lock. @param ask returns how many rows it has changed */
 function rows(
-  open: (place: Place) => Promise<readonly [ask: (text: string, id: string) => Promise<number>, end: () => unknown]>,
+  open: (
+    place: Place,
+  ) => Promise<readonly [ask: (text: string, id: string) => Promise<number>, end: () => unknown]>,
   [take, give]: readonly [take: string, give: string],
 ): Open {
   return async (place) => {
@@ -151,7 +153,10 @@ const rowInPostgres = rows(
       (await pool.query(text, [id.split(' ')[0], id])).rowCount ?? 0
     return [ask, () => pool.end()]
   },
-  ['INSERT INTO simple VALUES ($1, $2) ON CONFLICT DO NOTHING', 'DELETE FROM simple WHERE name = $1 AND id = $2'],
+  [
+    'INSERT INTO simple VALUES ($1, $2) ON CONFLICT DO NOTHING',
+    'DELETE FROM simple WHERE name = $1 AND id = $2',
+  ],
 )
 
 const rowInMysql = rows(
@@ -171,7 +176,11 @@ const verrouIn = (client: 'pg' | 'mysql2', urlOf: (place: Place) => string): Ope
       knexStore: (options: object) => { factory(): unknown }
     }
     type Knex = (options: object) => { destroy(): Promise<void> }
-    const knex = (peers('knex') as Knex)({ client, connection: urlOf(place), pool: { min: 1, max: 10 } })
+    const knex = (peers('knex') as Knex)({
+      client,
+      connection: urlOf(place),
+      pool: { min: 1, max: 10 },
+    })
     return [knexStore({ connection: knex }).factory(), () => knex.destroy()]
   })
 
@@ -190,7 +199,10 @@ function despiteDeadlocks(open: Open): Open {
     return {
       locker(name) {
         const locker = contestant.locker(name)
-        return { acquire: () => again(() => locker.acquire()), release: (held) => again(() => locker.release(held)) }
+        return {
+          acquire: () => again(() => locker.acquire()),
+          release: (held) => again(() => locker.release(held)),
+        }
       },
       close: () => contestant.close(),
     }

@@ -35,13 +35,18 @@ function linkOf(target: string, from: string): string {
 function menu(): DefaultTheme.SidebarItem[] {
   const page = join(ROOT, 'docs/README.md')
   const itemsOf = (list: string): DefaultTheme.SidebarItem[] =>
-    [...list.matchAll(/^- \[(.+?)\]\((.+?)\).*((?:\n {2}.*)*)/gm)].map(([, text, target, below]) => {
-      const items = itemsOf(below!.replaceAll('\n  ', '\n'))
-      const item = { text: text!.replaceAll('`', ''), link: linkOf(target!, page) }
-      return items.length === 0 ? item : { ...item, items, collapsed: true }
-    })
+    [...list.matchAll(/^- \[(.+?)\]\((.+?)\).*((?:\n {2}.*)*)/gm)].map(
+      ([, text, target, below]) => {
+        const items = itemsOf(below!.replaceAll('\n  ', '\n'))
+        const item = { text: text!.replaceAll('`', ''), link: linkOf(target!, page) }
+        return items.length === 0 ? item : { ...item, items, collapsed: true }
+      },
+    )
   const [, ...sections] = readFileSync(page, 'utf8').split(/^## /m)
-  return sections.map((section) => ({ text: section.slice(0, section.indexOf('\n')), items: itemsOf(section) }))
+  return sections.map((section) => ({
+    text: section.slice(0, section.indexOf('\n')),
+    items: itemsOf(section),
+  }))
 }
 
 /** The pages of the menu as a list in Markdown. */
@@ -61,7 +66,10 @@ export default defineConfig({
       ? [
           [
             'meta',
-            { property: 'og:image', content: `https://${repository.replace('/', '.github.io/')}/${PICTURE}` },
+            {
+              property: 'og:image',
+              content: `https://${repository.replace('/', '.github.io/')}/${PICTURE}`,
+            },
           ] as HeadConfig,
         ]
       : []),
@@ -90,13 +98,14 @@ export default defineConfig({
           if (token.type === 'table_open') heads = []
           if (token.type === 'tr_open') column = 0
           if (token.type === 'th_open') heads.push(tokens[index + 1]!.content)
-          if (token.type === 'td_open' && heads.length > 4) token.attrSet('data-head', heads[column++]!)
+          if (token.type === 'td_open' && heads.length > 4)
+            token.attrSet('data-head', heads[column++]!)
         }
       })
       // An indented block is like any other block of code. Without a language, it would make the page as wide as its longest line.
       md.renderer.rules.code_block = (tokens, index, ...rest) => {
         tokens[index]!.info = 'text'
-        return md.renderer.rules.fence!(tokens, index, ...rest)
+        return md.renderer.rules.fencingToken!(tokens, index, ...rest)
       }
       // Vue would look for a value of its own in `{{id}}`.
       md.renderer.rules.code_inline = (tokens, index, ...rest) => {
@@ -111,7 +120,10 @@ export default defineConfig({
     },
   },
   buildEnd({ outDir }) {
-    writeFileSync(join(outDir, 'llms.txt'), `${agentIndex()}\n## All pages\n\n${linksIn(menu()).join('\n')}\n`)
+    writeFileSync(
+      join(outDir, 'llms.txt'),
+      `${agentIndex()}\n## All pages\n\n${linksIn(menu()).join('\n')}\n`,
+    )
     copyFileSync(join(ROOT, 'docs/images', PICTURE), join(outDir, PICTURE))
   },
   locales: { root: { label: 'English', lang: 'en' }, ...chinese(join(ROOT, 'docs/zh')) },
@@ -135,14 +147,18 @@ export default defineConfig({
       { text: 'Documentation', link: '/documents' },
     ],
     // GitHub says which repository it builds. Elsewhere the site has no link to its source.
-    ...(repository && { socialLinks: [{ icon: 'github', link: `https://github.com/${repository}` }] }),
+    ...(repository && {
+      socialLinks: [{ icon: 'github', link: `https://github.com/${repository}` }],
+    }),
     // Most pages have no Chinese version, so the menu of languages leads to the first page.
     i18nRouting: false,
     sidebar: menu(),
     search: {
       provider: 'local',
       // The measurements at the end of one page would hide all answers to "frozen".
-      options: { _render: (text, env, md) => md.render(text, env).split('<h2 id="what-happened"')[0]! },
+      options: {
+        _render: (text, env, md) => md.render(text, env).split('<h2 id="what-happened"')[0]!,
+      },
     },
   },
 })

@@ -24,25 +24,29 @@ interface LaneProps {
 function LaneView({ lane, title, code, now, words }: LaneProps): JSX.Element {
   const window = { from: now - SHOWN_MS, to: now }
   // The next good write comes soon, and must not hide what went wrong.
-  const last = lane.writes.findLast(({ at, outcome }) => outcome !== 'done' && at > window.from) ?? lane.writes.at(-1)
+  const last =
+    lane.writes.findLast(({ at, outcome }) => outcome !== 'done' && at > window.from) ??
+    lane.writes.at(-1)
   const marks = [
     ...marksOf(lane.bars, now),
     ...lane.frozen.map((each) => ({ class: 'late-bar', ...each })),
-    ...lane.writes.map(({ at, who, outcome }) => {
-      return { class: `write ${outcome}`, from: at, title: `${who}: ${outcome}` }
+    ...lane.writes.map(({ at, owner, outcome }) => {
+      return { class: `write ${outcome}`, from: at, title: `${owner}: ${outcome}` }
     }),
   ]
   return (
     <section class="lane">
       <h3>
         {title} <code>{code}</code>{' '}
-        <span class={lane.value < lane.orders ? 'lost' : ''}>{words.row(lane.value, lane.orders)}</span>
+        <span class={lane.value < lane.orders ? 'lost' : ''}>
+          {words.row(lane.value, lane.orders)}
+        </span>
       </h3>
       <div class="stage">
         <Track marks={marks} window={window} />
       </div>
       <p class={last?.outcome} aria-live={last?.outcome === 'done' ? 'off' : 'polite'}>
-        {last && words.said[last.outcome](last.who)}
+        {last && words.said[last.outcome](last.owner)}
       </p>
     </section>
   )
@@ -111,8 +115,20 @@ export function mount(host: HTMLElement, language: keyof typeof WORDS): () => vo
               <WorkerView key={worker.name} worker={worker} words={words} />
             ))}
           </ul>
-          <LaneView lane={world.guarded} title="holdfast" code="locks.run(name, work)" now={now} words={words} />
-          <LaneView lane={world.plain} title="SET NX" code="SET name token NX PX 6000" now={now} words={words} />
+          <LaneView
+            lane={world.guarded}
+            title="holdfast"
+            code="locks.run(name, work)"
+            now={now}
+            words={words}
+          />
+          <LaneView
+            lane={world.plain}
+            title="SET NX"
+            code="SET name token NX PX 6000"
+            now={now}
+            words={words}
+          />
           <p class="legend">
             <span>
               <i class="late-bar" /> {words.still}
@@ -158,7 +174,10 @@ export function mount(host: HTMLElement, language: keyof typeof WORDS): () => vo
     if (isOver) return
     draw()
     if (!isCalm) seen.observe(host)
-    timer = setInterval(() => (isRunning && !document.hidden ? void move(TICK_MS) : draw()), TICK_MS)
+    timer = setInterval(
+      () => (isRunning && !document.hidden ? void move(TICK_MS) : draw()),
+      TICK_MS,
+    )
   }
   void begin()
   return () => {

@@ -72,7 +72,13 @@ export const WORDS: Readonly<Record<'en' | 'zh', Words>> = {
     cut: '断网',
     join: '联网',
     clock: '时钟 +1 小时',
-    states: { works: '工作中', waits: '等待中', frozen: '已冻结', dead: '已死', cut: '连不上锁服务器' },
+    states: {
+      works: '工作中',
+      waits: '等待中',
+      frozen: '已冻结',
+      dead: '已死',
+      cut: '连不上锁服务器',
+    },
     said: {
       done: (who) => `${who} 写入了数据。`,
       told: (who) => `${who} 得知锁已丢失，及时停了下来。`,

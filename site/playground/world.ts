@@ -2,7 +2,7 @@
  * Three workers add orders to one row of a database, in simulated time. Each of them works under two locks: that of holdfast, with the code that
  * users install, and `SET key NX PX`, as many people write it. An accident of a worker happens under both.
  */
-import { memory } from '../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { Session } from '../../src/core/client-context.ts'
 import { decodeWho } from '../../src/core/owner-info.ts'
 import { Locks } from '../../src/locks.ts'
@@ -19,7 +19,7 @@ const REMEMBERED = 40
 
 export interface Write {
   readonly at: number
-  readonly who: string
+  readonly owner: string
   /** `late`: it came from a worker that does not hold any more, and the row took it. `told`: the worker knew, and wrote nothing. */
   readonly outcome: 'done' | 'refused' | 'late' | 'told'
 }
@@ -35,13 +35,14 @@ export class Lane {
   orders = 0
 
   /** @param who holds now; `undefined`: nobody */
-  holds(who: string | undefined, at: number, isLost = false): void {
+  holds(owner: string | undefined, at: number, isLost = false): void {
     const last = this.bars.at(-1)
     if (last && last.to === undefined) {
-      if (last.who === who) return
+      if (last.owner === owner) return
       this.bars[this.bars.length - 1] = { ...last, to: at, end: isLost ? 'lost' : 'released' }
     }
-    if (who !== undefined) this.bars = [...this.bars.slice(-REMEMBERED), { who, from: at, lane: 0, isBusy: true }]
+    if (owner !== undefined)
+      this.bars = [...this.bars.slice(-REMEMBERED), { owner, from: at, lane: 0, isBusy: true }]
   }
 
   stoodStill(from: number, to: number): void {
@@ -67,7 +68,7 @@ class Key {
 
 export class World {
   readonly time = new SimulatedTime(Date.now() % 1e6, nextTask)
-  readonly store = memory({ clocks: this.time.runtime() })
+  readonly store = memoryBackend({ clocks: this.time.runtime() })
   readonly guarded: Lane = new Lane()
   readonly plain: Lane = new Lane()
   readonly key: Key = new Key()
@@ -90,16 +91,17 @@ export class World {
     const { now: from } = this
     const still = this.workers.filter(({ isFrozen }) => isFrozen).map(({ name }) => name)
     await this.time.advance(ms)
-    const view = await this.store.execute([{ verb: 'look', name: 'lock:row' }])[0]!
+    const view = await this.store.execute([{ op: 'inspect', name: 'lock:row' }])[0]!
     const holder = view?.holders[0]
-    const who = holder && decodeWho(holder.info).host
-    const before = this.workers.find(({ name }) => name === this.guarded.bars.at(-1)?.who)
-    this.guarded.holds(who, this.now, before?.isWorking ?? false)
+    const owner = holder && decodeWho(holder.metadata).host
+    const before = this.workers.find(({ name }) => name === this.guarded.bars.at(-1)?.owner)
+    this.guarded.holds(owner, this.now, before?.isWorking ?? false)
     if (this.key.until <= this.now) this.key.owner = undefined
     this.plain.holds(this.key.owner?.name, this.now)
     for (const lane of [this.guarded, this.plain]) {
       const last = lane.bars.at(-1)
-      if (last && last.to === undefined && still.includes(last.who)) lane.stoodStill(from, this.now)
+      if (last && last.to === undefined && still.includes(last.owner))
+        lane.stoodStill(from, this.now)
     }
     this.#tell()
     this.#isMoving = false
@@ -108,12 +110,21 @@ export class World {
   /** The worst day: the holders freeze, somebody else gets the locks, and then the first ones wake up and write. */
   #tell(): void {
     const lanes = [this.guarded, this.plain]
-    if (this.story === 'asked' && this.key.owner && this.workers.some(({ isWorking }) => isWorking)) {
+    if (
+      this.story === 'asked' &&
+      this.key.owner &&
+      this.workers.some(({ isWorking }) => isWorking)
+    ) {
       this.story = 'frozen'
       this.#frozenAt = this.now
-      for (const each of this.workers) if (each.isFrozen !== (each.isWorking || each === this.key.owner)) each.freeze()
+      for (const each of this.workers)
+        if (each.isFrozen !== (each.isWorking || each === this.key.owner)) each.freeze()
     }
-    if (this.story !== 'frozen' || !lanes.every(({ writes }) => (writes.at(-1)?.at ?? 0) > this.#frozenAt)) return
+    if (
+      this.story !== 'frozen' ||
+      !lanes.every(({ writes }) => (writes.at(-1)?.at ?? 0) > this.#frozenAt)
+    )
+      return
     this.story = undefined
     for (const each of this.workers) if (each.isFrozen) each.freeze()
   }
@@ -150,18 +161,22 @@ export class Worker {
     // A process that was killed writes nothing any more.
     this.#writes.clear()
     // The token of the simulation needs a `Buffer`.
-    const runtime = Object.assign(time.runtime({ host: this.name }), { token: () => String(Math.random()) })
+    const runtime = Object.assign(time.runtime({ host: this.name }), {
+      token: () => String(Math.random()),
+    })
     this.#runtime = runtime
     const network = faulty(
       store,
       () =>
-        this.isCut && this.#runtime === runtime ? { lose: 'request', silent: true } : { requestMs: 20, replyMs: 20 },
+        this.isCut && this.#runtime === runtime
+          ? { lose: 'request', silent: true }
+          : { requestMs: 20, replyMs: 20 },
       runtime,
     )
     const options = {
       requestTimeoutMs: 2000,
-      waitTtlMs: TTL_MS,
-      turnMs: TTL_MS,
+      waiterTtlMs: TTL_MS,
+      claimTimeoutMs: TTL_MS,
       graceMs: 60_000,
       tellAfterMs: Infinity,
       tellEveryMs: Infinity,
@@ -183,7 +198,7 @@ export class Worker {
     if (this.isFrozen) return this.#runtime.pause()
     // It was frozen just before its write. So that is the first thing that it does, and no timer runs before.
     for (const write of this.#writes) write()
-    this.#runtime.continue()
+    this.#runtime.resume()
   }
 
   /** As `kill -9` does. */
@@ -195,7 +210,7 @@ export class Worker {
 
   /** Somebody sets the clock of this machine forward. */
   setClock(): void {
-    this.#runtime.jumpWall(3_600_000)
+    this.#runtime.shiftWallClock(3_600_000)
   }
 
   async #repeat(runtime: SimulatedRuntime, work: () => Promise<void>): Promise<void> {
@@ -208,19 +223,19 @@ export class Worker {
 
   async #writeUnder(locks: Locks): Promise<void> {
     const { guarded: lane } = this.#world
-    await locks.run('row', async ({ signal, fence }) => {
+    await locks.run('row', async ({ signal, fencingToken }) => {
       this.isWorking = true
       let isTold = false
-      const told = new Promise<void>((resolve) => signal.addEventListener('abort', () => resolve())).then(
-        () => (isTold = true),
-      )
+      const told = new Promise<void>((resolve) =>
+        signal.addEventListener('abort', () => resolve()),
+      ).then(() => (isTold = true))
       const read = lane.value
       await Promise.race([this.#compute(), told])
       this.isWorking = false
       // The database compares the fencing tokens, with a guard of holdfast: docs/guards.md.
-      const outcome = isTold ? 'told' : fence < this.#world.newest ? 'refused' : 'done'
-      lane.wrote({ at: this.#world.now, who: this.name, outcome }, read)
-      if (outcome === 'done') this.#world.newest = fence
+      const outcome = isTold ? 'told' : fencingToken < this.#world.newest ? 'refused' : 'done'
+      lane.wrote({ at: this.#world.now, owner: this.name, outcome }, read)
+      if (outcome === 'done') this.#world.newest = fencingToken
     })
   }
 
@@ -231,7 +246,10 @@ export class Worker {
     key.until = time.now + TTL_MS
     const read = lane.value
     await this.#compute()
-    lane.wrote({ at: time.now, who: this.name, outcome: lane.value === read ? 'done' : 'late' }, read)
+    lane.wrote(
+      { at: time.now, owner: this.name, outcome: lane.value === read ? 'done' : 'late' },
+      read,
+    )
     if (key.owner === this) key.owner = undefined
   }
 

@@ -30,7 +30,12 @@ const METRICS = {
   waiting: ['lock.pending_requests', 'level', '{request}', 'Callers that are waiting for a lock'],
   renewals: ['lock.renewals', 'count', '{renewal}', 'Renewals that were answered'],
   losses: ['lock.losses', 'count', '{loss}', 'Leases that were lost'],
-  leaders: ['leader.transitions', 'count', '{transition}', 'How often this process became the leader'],
+  leaders: [
+    'leader.transitions',
+    'count',
+    '{transition}',
+    'How often this process became the leader',
+  ],
 } as const
 
 type Meter = (value: number, labels: Labels) => void
@@ -56,7 +61,7 @@ const GROUPS_MAX = 100
 
 /** @param code that of the error. For a call that was aborted, it is the code or the name of the reason */
 function outcomeOf(code: string): NonNullable<Labels['outcome']> {
-  if (code === 'HELD') return 'busy'
+  if (code === 'LOCK_HELD') return 'busy'
   if (code === 'WAIT_TIMEOUT') return 'timeout'
   return /^(?:abort|timeout|closed)/i.test(code) ? 'aborted' : 'error'
 }
@@ -71,7 +76,7 @@ export function measure(meters: Meters, options: MeasureOptions = {}): () => voi
   /** The leases that are held, by their number. A lost lease is released as well, and must not count twice. */
   const held = new Set<number>()
   const ends = (event: HoldfastEvents['holdfast:release' | 'holdfast:lost']): void => {
-    if (!held.delete(event.lease)) return
+    if (!held.delete(event.leaseId)) return
     meters.held(-1, labelsOf(event))
     meters.useTime(event.heldMs / 1000, labelsOf(event))
   }
@@ -79,12 +84,12 @@ export function measure(meters: Meters, options: MeasureOptions = {}): () => voi
   const listeners: { [E in keyof HoldfastEvents]?: (event: HoldfastEvents[E]) => void } = {
     'holdfast:acquire': (event) => {
       const labels = labelsOf(event)
-      held.add(event.lease)
+      held.add(event.leaseId)
       meters.held(1, labels)
       meters.waitTime(event.waitedMs / 1000, { ...labels, outcome: 'acquired' })
       if (event.kind === 'election') meters.leaders(1, labels)
     },
-    'holdfast:give-up': (event) => {
+    'holdfast:acquire-failed': (event) => {
       const outcome = outcomeOf(event.code)
       const error = outcome === 'error' ? { error: event.code } : {}
       meters.waitTime(event.waitedMs / 1000, { ...labelsOf(event), outcome, ...error })

@@ -23,7 +23,8 @@ export function instrument(options: MeasureOptions = {}): () => void {
       const histogram = meter.createHistogram(name, about)
       return (value, labels) => histogram.record(value, attributesOf(labels))
     }
-    const sum = shape === 'level' ? meter.createUpDownCounter(name, about) : meter.createCounter(name, about)
+    const sum =
+      shape === 'level' ? meter.createUpDownCounter(name, about) : meter.createCounter(name, about)
     return (value, labels) => sum.add(value, attributesOf(labels))
   })
   return (stop = measure(meters, options))

@@ -1,10 +1,10 @@
 /** Reads one queue, for people and for observers: once, or again and again. */
-import type { EntryView, QueueView } from '../contract.ts'
+import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { ClosedError } from '../errors.ts'
 import { jsonable } from '../util/json.ts'
 import type { Session } from '../core/client-context.ts'
 import { isFinal } from '../core/client-context.ts'
-import type { Who } from '../core/owner-info.ts'
+import type { OwnerInfo } from '../core/owner-info.ts'
 import { decodeWho, earlierMs } from '../core/owner-info.ts'
 
 /** An observer looks this often. */
@@ -14,9 +14,9 @@ const OBSERVE_MS = 1000
 export const WAITERS_MAX = 100
 
 /** A holder or a waiter, for people to read. Durations are in milliseconds. */
-export interface Inspected {
-  readonly fence: bigint
-  readonly who: Partial<Who>
+export interface Participant {
+  readonly fencingToken: bigint
+  readonly owner: Partial<OwnerInfo>
   /** How much of the capacity it takes. An exclusive holder takes all of it. */
   readonly weight: number
   readonly exclusive: boolean
@@ -27,20 +27,20 @@ export interface Inspected {
   /** How long the server keeps it without renewal. */
   readonly remainingMs: number
   /** The holder is gone, and still keeps others out for `remainingMs`: its job is done for this period, or it has to stop after its `maxHold`. */
-  readonly lingering: boolean
+  readonly retained: boolean
 }
 
-export function inspected(entry: EntryView, capacity: number): Inspected {
-  const who = decodeWho(entry.info)
+export function inspected(entry: RequestSnapshot, capacity: number): Participant {
+  const owner = decodeWho(entry.metadata)
   return jsonable({
-    fence: BigInt(entry.fence),
-    who,
+    fencingToken: BigInt(entry.fencingToken),
+    owner,
     weight: entry.weight,
     exclusive: entry.weight === capacity,
-    ageMs: entry.ageMs + earlierMs(who.waitedMs),
+    ageMs: entry.ageMs + earlierMs(owner.waitedMs),
     heldMs: entry.heldMs,
-    remainingMs: entry.ttlMs,
-    lingering: entry.lingering,
+    remainingMs: entry.remainingMs,
+    retained: entry.retained,
   })
 }
 
@@ -54,8 +54,12 @@ export async function look(
   name: string,
   queue: string,
   waiters: number = 0,
-): Promise<QueueView | undefined> {
-  return (await session.ask(name, () => session.batcher.ask({ verb: 'look', name: queue, waiters }))) ?? undefined
+): Promise<QueueSnapshot | undefined> {
+  return (
+    (await session.ask(name, () =>
+      session.batcher.ask({ op: 'inspect', name: queue, maxWaiters: waiters }),
+    )) ?? undefined
+  )
 }
 
 /**
@@ -67,7 +71,7 @@ export async function* observe(
   name: string,
   queue: string,
   signal: AbortSignal | undefined,
-): AsyncGenerator<QueueView | undefined> {
+): AsyncGenerator<QueueSnapshot | undefined> {
   if (session.closed) throw new ClosedError(name)
   let isAnswered = false
   const unlessAway = (error: unknown): undefined => {

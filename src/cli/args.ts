@@ -76,7 +76,8 @@ export function define<const O extends Options>(command: CliCommand<O>): CliComm
   return command
 }
 
-export const SECONDS = 'TIME is a number of seconds, or a number with a unit: 250ms, 30s, 5m, 1h, 1d.'
+export const SECONDS =
+  'TIME is a number of seconds, or a number with a unit: 250ms, 30s, 5m, 1h, 1d.'
 
 /** The options that all commands have. */
 export const COMMON = {
@@ -97,22 +98,38 @@ export function parse<O extends Options>(
   const short = args.find((text) => all.some(([name]) => name.length > 1 && text === `-${name}`))
   if (short !== undefined) throw usageError(`${short} needs another dash: -${short}`)
   const types = all.map(([name, option]) => {
-    return [name, { ...option, type: option.value === undefined ? ('boolean' as const) : ('string' as const) }] as const
+    return [
+      name,
+      { ...option, type: option.value === undefined ? ('boolean' as const) : ('string' as const) },
+    ] as const
   })
   try {
-    const given = parseArgs({ args: [...args], options: Object.fromEntries(types), allowPositionals: true })
+    const given = parseArgs({
+      args: [...args],
+      options: Object.fromEntries(types),
+      allowPositionals: true,
+    })
     const values = all.map(([name, { value }]) => {
       const text = given.values[name]
       if (value === undefined) return [name, text === true]
       // A script writes `--host "$HOST"`, and HOST is not set. That must not mean the default, or something wider.
       if (text === '')
-        throw usageError(`${flagOf(name)} is empty; is its variable set? To get the default, leave it out`)
+        throw usageError(
+          `${flagOf(name)} is empty; is its variable set? To get the default, leave it out`,
+        )
       const read = Object.hasOwn(READERS, value) ? READERS[value as keyof Read] : undefined
       return [name, read && typeof text === 'string' ? read(text, `--${name}`) : text]
     })
     return { values: Object.fromEntries(values) as Values<O>, words: given.positionals }
   } catch (error) {
-    if (!(error instanceof Error && 'code' in error && String(error.code).startsWith('ERR_PARSE_ARGS'))) throw error
+    if (
+      !(
+        error instanceof Error &&
+        'code' in error &&
+        String(error.code).startsWith('ERR_PARSE_ARGS')
+      )
+    )
+      throw error
     // Node's first sentence says what is wrong. The next ones suggest `--`, which means something else here.
     const text = typed(error.message.split(/\.(?:\s|$)/, 1).join())
     const unknown = /^Unknown option '(--[^'=]+)/.exec(text)?.[1] ?? ''
@@ -123,15 +140,19 @@ export function parse<O extends Options>(
 
 const READERS: { readonly [K in keyof Read]: (text: string, flag: string) => Read[K] } = {
   // A bare number is seconds, as for flock, timeout and sleep.
-  TIME: (text, flag) => (/^\d*\.?\d+$/.test(text) ? Number(text) * 1000 : parseDuration(typed(text), flag)),
+  TIME: (text, flag) =>
+    /^\d*\.?\d+$/.test(text) ? Number(text) * 1000 : parseDuration(typed(text), flag),
   N(text, flag) {
-    if (!/^\d{1,16}(\.\d{1,9})?$/.test(text)) throw usageError(`${flag} is '${typed(text)}'; use a number`)
+    if (!/^\d{1,16}(\.\d{1,9})?$/.test(text))
+      throw usageError(`${flag} is '${typed(text)}'; use a number`)
     return Number(text)
   },
   SIG(text, flag) {
     const name = `SIG${text.toUpperCase().replace(/^SIG/, '')}`
     if (!(name in constants.signals) || name === 'SIGSTOP')
-      throw usageError(`${flag} is '${typed(text)}'; use a signal that ends a command, such as TERM, INT or HUP`)
+      throw usageError(
+        `${flag} is '${typed(text)}'; use a signal that ends a command, such as TERM, INT or HUP`,
+      )
     return name as NodeJS.Signals
   },
   'K/N'(text, flag) {

@@ -17,21 +17,29 @@ export const EXIT = {
 /** All exit codes, as --help prints them, and the errors of the library that lead to them. */
 export const EXITS: readonly (readonly [code: string | number, when: string, errors?: string])[] = [
   ['0', 'success. run and lead end as their command did, even by the same signal'],
-  [EXIT.usage, 'wrong arguments', 'BAD_ARGUMENT CAPACITY_MISMATCH'],
+  [EXIT.usage, 'wrong arguments', 'INVALID_ARGUMENT CAPACITY_MISMATCH'],
   [
     EXIT.unavailable,
     'the server cannot be reached or used',
-    'UNREACHABLE UNAVAILABLE NOT_REPLICATED STORE_GONE STORE_FULL STORE_DAMAGED UNEXPECTED',
+    'UNAVAILABLE NOT_REPLICATED STORE_NOT_FOUND STORE_FULL STORE_CORRUPT UNKNOWN',
   ],
   [EXIT.ourBug, 'a bug in holdfast'],
-  [EXIT.held, 'somebody else has the lock; holdfast run -E changes this code', 'HELD WAIT_TIMEOUT EVICTED'],
-  [EXIT.denied, 'the server refused access', 'DENIED'],
+  [
+    EXIT.held,
+    'somebody else has the lock; holdfast run -E changes this code',
+    'LOCK_HELD WAIT_TIMEOUT FORCE_RELEASED',
+  ],
+  [EXIT.denied, 'the server refused access', 'PERMISSION_DENIED'],
   [
     EXIT.config,
     'a wrong URL, a setting that endangers the locks, or a Node.js that is too old',
-    'MISCONFIGURED STORE_VERSION STORE_MISMATCH',
+    'INVALID_CONFIG INCOMPATIBLE_VERSION STORE_MISMATCH',
   ],
-  [EXIT.lost, 'the lock was lost while the command ran, whatever the command exited with', 'LEASE_LOST'],
+  [
+    EXIT.lost,
+    'the lock was lost while the command ran, whatever the command exited with',
+    'LEASE_LOST',
+  ],
   [EXIT.notExecutable, 'the command cannot be executed'],
   [EXIT.notFound, 'the command was not found'],
   ['130, 143', 'INT or TERM ended holdfast'],
@@ -57,7 +65,8 @@ export function usageError(message: string): ExitError {
 /** The exit code for an error. An unknown error gets 70: a bug in holdfast. */
 export function exitCodeOf(error: unknown): number {
   if (error instanceof ExitError) return error.exitCode
-  const [code] = EXITS.find(([, , errors]) => errors?.split(' ').includes(codeOf(error) ?? '-')) ?? []
+  const [code] =
+    EXITS.find(([, , errors]) => errors?.split(' ').includes(codeOf(error) ?? '-')) ?? []
   return Number(code ?? EXIT.ourBug)
 }
 

@@ -15,7 +15,10 @@ export function usageOf({ takes, runs }: CliCommand, options = '[options]'): str
 }
 
 /** @param options the options of `holdfast` without a command */
-export function programHelp(commands: Readonly<Record<string, CliCommand>>, options: Options): string {
+export function programHelp(
+  commands: Readonly<Record<string, CliCommand>>,
+  options: Options,
+): string {
   const lines = Object.entries(commands).map(([name, command]) => {
     return [`holdfast ${name} ${usageOf(command, '')}`, command.summary]
   })
@@ -25,7 +28,9 @@ export function programHelp(commands: Readonly<Record<string, CliCommand>>, opti
 /** @param name as it is typed: `holdfast run` @param isWhole the whole help, and not only what fits on a terminal */
 export function commandHelp(name: string, command: CliCommand, isWhole: boolean): string {
   const { about, options, examples } = command
-  const paragraphs = (isWhole ? about : about.slice(0, 1)).map((text) => `${wrapped(text, WIDTH).join('\n')}\n`)
+  const paragraphs = (isWhole ? about : about.slice(0, 1)).map(
+    (text) => `${wrapped(text, WIDTH).join('\n')}\n`,
+  )
   const first = Object.fromEntries(Object.entries(options).slice(0, FIRST))
   const end = isWhole
     ? [

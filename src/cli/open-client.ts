@@ -6,7 +6,7 @@ import type { ConnectOptions } from '../config.ts'
 import type { QueueKind } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
 import { clean } from '../util/format.ts'
-import type { Inspection, Locks } from '../locks.ts'
+import type { LockStatus, Locks } from '../locks.ts'
 import { EXIT, ExitError } from './exit.ts'
 import type { Signals } from './supervisor/signals.ts'
 import { isWatched, say } from './output.ts'
@@ -23,8 +23,11 @@ const NO_MEMORY =
   'memory: is for the code of one process, and no other command sees its locks. For this machine, leave out --url and HOLDFAST_URL; ' +
   'for several machines, name a server, such as redis://host'
 
-/** @param url the typed `--url`; default: HOLDFAST_URL, or the store of this machine @throws BackendError `MISCONFIGURED` */
-export async function open(url: string | undefined, options: ConnectOptions = {}): Promise<OpenLocks> {
+/** @param url the typed `--url`; default: HOLDFAST_URL, or the store of this machine @throws BackendError `INVALID_CONFIG` */
+export async function open(
+  url: string | undefined,
+  options: ConnectOptions = {},
+): Promise<OpenLocks> {
   // `--help` starts quickly without it.
   const { backendFor, connectWithin } = await import('../connect.ts')
   const backend = backendFor(url)
@@ -35,11 +38,15 @@ export async function open(url: string | undefined, options: ConnectOptions = {}
 }
 
 /** Connects, calls `work`, and closes the connection. */
-export async function withLocks<T>(url: string | undefined, work: (locks: Locks) => Promise<T>): Promise<T> {
+export async function withLocks<T>(
+  url: string | undefined,
+  work: (locks: Locks) => Promise<T>,
+): Promise<T> {
   const { backend, locks } = await open(url)
   // Only `file:` has this.
   const { missing } = backend as Partial<FileBackend>
-  if (missing !== undefined && !isUnnamed(url)) say(`${clean(missing)} does not exist; the first lock creates it`)
+  if (missing !== undefined && !isUnnamed(url))
+    say(`${clean(missing)} does not exist; the first lock creates it`)
   try {
     return await work(locks)
   } finally {
@@ -77,7 +84,7 @@ export async function queuesOf(
   locks: Locks,
   name: string,
   kinds: readonly QueueKind[] = QUEUE_KINDS,
-): Promise<Inspection[]> {
+): Promise<LockStatus[]> {
   const views = await Promise.all(kinds.map((kind) => locks.inspect(name, { kind })))
   return views.filter((view) => view !== undefined)
 }

@@ -10,7 +10,9 @@ import { print, typed } from './terminal.ts'
 import { say, speak } from './output.ts'
 
 /** Carries out the arguments of this process, then ends it. */
-export async function runProgram(carryOut: (args: readonly string[]) => Promise<Ending>): Promise<void> {
+export async function runProgram(
+  carryOut: (args: readonly string[]) => Promise<Ending>,
+): Promise<void> {
   // We do not tell the guardian that we end. So it ends the command, too.
   process.on('uncaughtException', (error) => process.exit(tell(error)))
   // Node would print a warning with a call stack, which leads into holdfast and not to the mistake.
@@ -23,7 +25,11 @@ export async function runProgram(carryOut: (args: readonly string[]) => Promise<
 }
 
 /** @param name as it is typed: `holdfast run` @param args the words after it */
-export async function runCommand(name: string, command: CliCommand, args: readonly string[]): Promise<Ending> {
+export async function runCommand(
+  name: string,
+  command: CliCommand,
+  args: readonly string[],
+): Promise<Ending> {
   const end = command.runs ? args.indexOf('--') : -1
   const own = end < 0 ? args : args.slice(0, end)
   // A program that reads JSON gets JSON for a mistake in the options, too.
@@ -50,7 +56,8 @@ function checkWords(
   const rest = typed(more.join(' '))
   if (word === undefined && takes && !takes.startsWith('['))
     throw usageError(`${takes} is missing; write ${name} ${usageOf(command, '')}`)
-  if (word !== undefined && !takes) throw usageError(`leave out '${typed(word)}', because ${name} takes no argument`)
+  if (word !== undefined && !takes)
+    throw usageError(`leave out '${typed(word)}', because ${name} takes no argument`)
   if (runs && given.length === 0)
     throw usageError(
       rest === ''
@@ -59,7 +66,9 @@ function checkWords(
     )
   if (given[0] === '') throw usageError('the command after -- is empty; is its variable set?')
   if (rest !== '')
-    throw usageError(`leave out '${rest}', because ${name} takes only ${takes}. A time is one word, such as 5m`)
+    throw usageError(
+      `leave out '${rest}', because ${name} takes only ${takes}. A time is one word, such as 5m`,
+    )
 }
 
 /** Prints an error. @returns the exit code */

@@ -36,15 +36,24 @@ export function width(text: string): number {
  *
  * @param limit the width of the whole; a longer text in the last column is wrapped
  */
-export function columns(rows: readonly (readonly string[])[], indent: string = '  ', limit: number = Infinity): string {
+export function columns(
+  rows: readonly (readonly string[])[],
+  indent: string = '  ',
+  limit: number = Infinity,
+): string {
   const widths: number[] = []
   for (const row of rows)
-    for (const [at, cell] of row.slice(0, -1).entries()) widths[at] = Math.max(widths[at] ?? 0, width(cell))
+    for (const [at, cell] of row.slice(0, -1).entries())
+      widths[at] = Math.max(widths[at] ?? 0, width(cell))
   const lines = rows.flatMap((row) => {
-    const cells = row.slice(0, -1).map((cell, at) => cell + ' '.repeat(widths[at]! - width(cell) + 2))
+    const cells = row
+      .slice(0, -1)
+      .map((cell, at) => cell + ' '.repeat(widths[at]! - width(cell) + 2))
     const start = indent + cells.join('')
     const rest = ' '.repeat(width(start))
-    return wrapped(row.at(-1)!, limit - rest.length).map((line, at) => (at === 0 ? start : rest) + line)
+    return wrapped(row.at(-1)!, limit - rest.length).map(
+      (line, at) => (at === 0 ? start : rest) + line,
+    )
   })
   return lines.map((line) => `${line.trimEnd()}\n`).join('')
 }

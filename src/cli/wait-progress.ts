@@ -11,19 +11,24 @@ const TELL_MS = 60_000
 export function tellOfWait(): () => void {
   let told = ''
   const hear = (message: unknown): void => {
-    const event = message as HoldfastEvents['holdfast:waiting']
-    const { position, holders, waitedMs, text } = event
+    const event = message as HoldfastEvents['holdfast:slow-acquire']
+    const { position, holders, waitedMs, message: text } = event
     const [line = '', ...advice] = [...text.split('\n'), ...commandsIn(event)]
     const minute = isWatched() ? '' : Math.floor(waitedMs / TELL_MS)
-    const now = [minute, position, advice.length, ...holders.map(({ fence }) => fence)].join()
+    const now = [
+      minute,
+      position,
+      advice.length,
+      ...holders.map(({ fencingToken }) => fencingToken),
+    ].join()
     const news = isWatched() ? advice : [[line, ...advice].join('\n')]
     if (now !== told) for (const each of news) say(each, { type: 'lock.waiting', ...event })
     told = now
     if (isWatched()) redraw(line)
   }
-  subscribe('holdfast:waiting', hear)
+  subscribe('holdfast:slow-acquire', hear)
   return () => {
-    unsubscribe('holdfast:waiting', hear)
+    unsubscribe('holdfast:slow-acquire', hear)
     settle()
   }
 }

@@ -4,11 +4,16 @@
  * `join` sends the first command. Then the keeper renews the place. All answers come in through `answered`. An error of the join goes to
  * `#silent`, and one of the keeper to `unanswered`.
  */
-import type { Claim, Command, Held, Standing, Waiting } from '../contract.ts'
+import type { RequestRef, Command, HeldResult, AcquireResult, WaitingResult } from '../contract.ts'
 import type { Appointment } from '../runtime/timer-queue.ts'
-import { OwnEntry } from './held-lock.ts'
+import { HeldLock } from './held-lock.ts'
 import type { ClosedError } from '../errors.ts'
-import { CapacityMismatchError, EvictedError, HeldError, UnreachableError } from '../errors.ts'
+import {
+  CapacityMismatchError,
+  ForceReleasedError,
+  LockHeldError,
+  UnavailableError,
+} from '../errors.ts'
 import { emit } from './events.ts'
 import type { Renewable } from './lease-renewer.ts'
 import type { Request } from './options.ts'
@@ -28,12 +33,12 @@ const FIND_HOLDER_MS = 500
  * - `gone`: the server has forgotten the place
  * - `silent`: the server did not answer
  */
-type JoinOutcome = OwnEntry | 'lapsed' | 'gone' | 'silent'
+type JoinOutcome = HeldLock | 'lapsed' | 'gone' | 'silent'
 
 export class Attempt implements Renewable {
-  readonly claim: Claim
+  readonly claim: RequestRef
   /** 0 until it has a place. */
-  fence: number = 0
+  fencingToken: number = 0
   readonly ttlMs: number
   readonly intervalMs: number
   renewAt: number = Infinity
@@ -45,7 +50,7 @@ export class Attempt implements Renewable {
   readonly #session: Session
   readonly #request: Request
   readonly #wait: Wait
-  readonly #join: Command<'join'>
+  readonly #join: Command<'acquire'>
   #state: 'joining' | 'waiting' | 'held' | 'over' = 'joining'
   /** The server has promised to keep the place until then. */
   #keptUntil = Infinity
@@ -70,16 +75,28 @@ export class Attempt implements Renewable {
     this.#request = request
     this.#wait = wait
     this.ttlMs = ttlMs
-    this.claim = { name, id: session.runtime.token() }
-    const { waitTtlMs, turnMs } = session.options
-    this.intervalMs = Math.min(turnMs, ttlMs) / 3
+    this.claim = { name, ownerToken: session.runtime.token() }
+    const { waiterTtlMs, claimTimeoutMs } = session.options
+    this.intervalMs = Math.min(claimTimeoutMs, ttlMs) / 3
     // Where the coordinator notices that a process has ended, one that does not ask is only busy.
     const patience = session.backend.isLocal
-      ? { waitTtlMs: Math.min(waitTtlMs, ttlMs), ...(paceMs !== undefined && { orphanMs: paceMs }) }
-      : { waitTtlMs, turnMs: Math.min(turnMs, ttlMs) }
-    const { id } = this.claim
-    const entry = { ...patience, name, id, weight, capacity, ttlMs, wait: waitMs > 0, info }
-    this.#join = { verb: 'join', entry }
+      ? {
+          waiterTtlMs: Math.min(waiterTtlMs, ttlMs),
+          ...(paceMs !== undefined && { orphanGraceMs: paceMs }),
+        }
+      : { waiterTtlMs, claimTimeoutMs: Math.min(claimTimeoutMs, ttlMs) }
+    const { ownerToken } = this.claim
+    const entry = {
+      ...patience,
+      name,
+      ownerToken,
+      weight,
+      capacity,
+      ttlMs,
+      blocking: waitMs > 0,
+      metadata: info,
+    }
+    this.#join = { op: 'acquire', request: entry }
   }
 
   /** Take a place in the queue, and wait until it holds. Rejects with the error for the caller. */
@@ -111,28 +128,32 @@ export class Attempt implements Renewable {
     })
   }
 
-  answered(answer: Standing, sentAt: number): void {
+  answered(answer: AcquireResult, sentAt: number): void {
     // This renewal was sent before the grant, and may say that we are still waiting.
     if (this.#state === 'held') return
     if (this.#state === 'over') {
       // Leave again. Otherwise: 1. we gave up and left;  2. the join arrived late, and was carried out;  3. an entry without an owner
       // blocks the queue until its lease ends.
-      if (answer.state === 'held' || answer.state === 'waiting') this.#leave()
+      if (answer.status === 'held' || answer.status === 'waiting') this.#leave()
       return
     }
     const wasSilent = this.#wait.isSilent
     this.#wait.answered()
-    if (answer.state === 'held') return this.#hold(answer, sentAt)
-    if (answer.state === 'waiting') return this.#stand(answer, sentAt)
+    if (answer.status === 'held') return this.#hold(answer, sentAt)
+    if (answer.status === 'waiting') return this.#stand(answer, sentAt)
     this.#end('over')
     const { name, capacity } = this.#request
-    if (answer.state === 'refused')
+    if (answer.status === 'rejected')
       this.#reject(
-        answer.reason === 'capacity'
+        answer.reason === 'capacity-mismatch'
           ? new CapacityMismatchError(name, capacity, answer.capacity ?? capacity)
-          : new HeldError(name, describeWho(answer.holder), this.#adviseOnHolder(answer.retryAfterMs)),
+          : new LockHeldError(
+              name,
+              describeWho(answer.holderMetadata),
+              this.#adviseOnHolder(answer.retryAfterMs),
+            ),
       )
-    else if (answer.evicted) this.#reject(new EvictedError(name))
+    else if (answer.forceReleased) this.#reject(new ForceReleasedError(name))
     else this.#resolve(wasSilent || this.#session.clock.now() < this.#keptUntil ? 'gone' : 'lapsed')
   }
 
@@ -142,7 +163,7 @@ export class Attempt implements Renewable {
     this.renewAt = retryAt(this.#session, this.endsAt)
     this.#session.keeper.plan(this)
     // The keeper loses patience early if a lease in the same batch is about to end. That is not the server's fault.
-    this.#wait.unanswered(error instanceof UnreachableError ? undefined : error)
+    this.#wait.unanswered(error instanceof UnavailableError ? undefined : error)
   }
 
   /** The place may still be there: perhaps the server is frozen, and its clock with it, or this process was. So keep asking. */
@@ -177,7 +198,9 @@ export class Attempt implements Renewable {
   #adviseOnHolder(expiresInMs: number): string {
     const advice = 'To wait for it, set wait.'
     // A local backend frees the lock of a process that has ended.
-    return this.#session.backend.isLocal ? advice : `${advice} ${describeExpiry(seconds(expiresInMs))}`
+    return this.#session.backend.isLocal
+      ? advice
+      : `${advice} ${describeExpiry(seconds(expiresInMs))}`
   }
 
   /** It does not hold yet. */
@@ -186,14 +209,17 @@ export class Attempt implements Renewable {
   }
 
   /** We have a place in the queue. From now on we only renew it. */
-  #stand({ fence, ahead, ttlMs: keptMs, retryAfterMs }: Waiting, sentAt: number): void {
+  #stand(
+    { fencingToken, ahead, ttlMs: keptMs, retryAfterMs }: WaitingResult,
+    sentAt: number,
+  ): void {
     const { clock, keeper, options, patience } = this.#session
     const { name, kind, waitMs } = this.#request
     const isFirst = this.#state === 'joining'
     this.#state = 'waiting'
-    this.fence = fence
-    this.#wait.stands(fence, ahead)
-    this.#keptUntil = sentAt + Math.min(this.#join.entry.waitTtlMs, keptMs)
+    this.fencingToken = fencingToken
+    this.#wait.stands(fencingToken, ahead)
+    this.#keptUntil = sentAt + Math.min(this.#join.request.waiterTtlMs, keptMs)
     this.endsAt = this.#keptUntil + options.requestTimeoutMs
     const pauseMs = this.#askAgain ? 0 : Math.max(retryAfterMs, 0)
     this.#askAgain = false
@@ -208,16 +234,16 @@ export class Attempt implements Renewable {
         this.#timeout = patience.at(limit, giveUp)
       })
     if (keeper.unheard > this.#unheard) this.hear()
-    emit('holdfast:wait', () => ({ name, kind, fence: BigInt(fence), ahead }))
+    emit('holdfast:queued', () => ({ name, kind, fencingToken: BigInt(fencingToken), ahead }))
   }
 
   /** It is our turn. */
-  #hold(answer: Held, sentAt: number): void {
-    const entry = new OwnEntry(this.#session, this.#request, this.#join, answer, sentAt, this.#wait)
+  #hold(answer: HeldResult, sentAt: number): void {
+    const entry = new HeldLock(this.#session, this.#request, this.#join, answer, sentAt, this.#wait)
     const now = this.#session.clock.now()
     // The join has stood behind others for most of the lease. A renewal is faster, and brings a whole one.
     if (this.#state === 'joining' && this.#request.waitMs > 0 && now - sentAt > this.ttlMs / 2)
-      return this.#stand({ ...answer, state: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
+      return this.#stand({ ...answer, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
     if (entry.endsAt <= now) {
       // The answer took longer than the lease lasts. Somebody else may hold by now.
       this.#end('over')
@@ -269,11 +295,16 @@ export class Attempt implements Renewable {
 
   /** @param left called when the coordinator has answered, or the entry must have expired */
   #leave(left?: () => void): void {
-    const { ttlMs, waitTtlMs } = this.#join.entry
+    const { ttlMs, waiterTtlMs } = this.#join.request
     // A join that was not answered has probably made no place. If it has, that place costs the next one a turn.
-    const keptMs = left ? ttlMs : Math.max(ttlMs, waitTtlMs)
-    const forGood = this.#session.batcher.mayArrive(this.#join)
-    void this.#session.leave({ verb: 'leave', claim: this.claim, lingerMs: 0, forGood }, keptMs, undefined, left)
+    const keptMs = left ? ttlMs : Math.max(ttlMs, waiterTtlMs)
+    const tombstone = this.#session.batcher.mayArrive(this.#join)
+    void this.#session.leave(
+      { op: 'release', ref: this.claim, retainMs: 0, tombstone },
+      keptMs,
+      undefined,
+      left,
+    )
     if (!this.#joining) return
     this.#session.batcher.forget(this.#join)
     this.#session.waitForJoin(this.#joining)

@@ -1,6 +1,6 @@
 /** One caller's wait for a lock, over all its attempts: how long it lasts, even while the server does not answer, and which error ends it. */
-import type { QueueView } from '../contract.ts'
-import { BackendError, ClosedError, UnreachableError, WaitTimeoutError } from '../errors.ts'
+import type { QueueSnapshot } from '../contract.ts'
+import { BackendError, ClosedError, UnavailableError, WaitTimeoutError } from '../errors.ts'
 import { messageOf } from '../util/error-info.ts'
 import { emit } from './events.ts'
 import { look } from '../admin/inspect.ts'
@@ -26,7 +26,7 @@ export class Wait {
   /** By the clock of patience, like all times here. */
   readonly since: number
   /** The fence of our place in the queue, and how many were ahead of it by the last answer. */
-  fence = 0
+  fencingToken = 0
   ahead = 0
   /** Somebody else was first, in one of the attempts. */
   waited: boolean = false
@@ -37,7 +37,9 @@ export class Wait {
   /** When the last answer came; if there was none, when the last attempt began. */
   #answeredAt = 0
   /** The holder that blocks the caller, and when its lease expires if it has stopped renewing. */
-  #holder: { readonly description: string | undefined; readonly expiresAt: number | undefined } | undefined
+  #holder:
+    | { readonly description: string | undefined; readonly expiresAt: number | undefined }
+    | undefined
   /** The server has not answered since then; `undefined`: it answers. */
   #silentSince: number | undefined
   /** The last error of a request. A later request that gets no answer at all does not change it. */
@@ -61,7 +63,9 @@ export class Wait {
     const { waitMs, coversServer } = this.#request
     if (waitMs > 0 && coversServer) return this.since + waitMs
     if (this.#silentSince === undefined) return Infinity
-    return waitMs === 0 ? this.#silentSince : this.#silentSince + this.#session.options.requestTimeoutMs
+    return waitMs === 0
+      ? this.#silentSince
+      : this.#silentSince + this.#session.options.requestTimeoutMs
   }
 
   /** The last request was not answered. */
@@ -91,7 +95,8 @@ export class Wait {
   prolong(at: number): number {
     if (at > this.#answeredAt) this.answered(at)
     return (
-      Math.min(this.#answeredAt + this.#session.options.requestTimeoutMs, this.until) - this.#session.patience.now()
+      Math.min(this.#answeredAt + this.#session.options.requestTimeoutMs, this.until) -
+      this.#session.patience.now()
     )
   }
 
@@ -107,7 +112,7 @@ export class Wait {
     if (this.#session.closed) throw new ClosedError(name)
     if (waitMs > 0) throw new WaitTimeoutError(name, this.waitedMs, undefined)
     const text = `"${name}": the server answers too slowly for a ttl of ${seconds(ttlMs)}; use a longer one`
-    throw new UnreachableError(name, text)
+    throw new UnavailableError(name, text)
   }
 
   /**
@@ -119,11 +124,11 @@ export class Wait {
     this.#silentSince ??= this.#answeredAt
     this.#cause = cause ?? this.#cause
     const { name, kind } = this.#request
-    emit('holdfast:unreachable', () => ({
+    emit('holdfast:unavailable', () => ({
       name,
       kind,
-      silentMs: this.#silentMs,
-      text: `"${name}" has to wait: ${this.silence}`,
+      unavailableMs: this.#silentMs,
+      message: `"${name}" has to wait: ${this.silence}`,
     }))
     this.#tell()
   }
@@ -135,9 +140,9 @@ export class Wait {
   }
 
   /** We have a place in the queue. */
-  stands(fence: number, ahead: number): void {
+  stands(fencingToken: number, ahead: number): void {
     this.waited = true
-    this.fence = fence
+    this.fencingToken = fencingToken
     this.ahead = ahead
     this.#tell()
   }
@@ -199,12 +204,15 @@ export class Wait {
   /** `wait` is nearly over. Ask who holds the lock, because the error should say that. */
   findHolder(): void {
     const { name, queue } = this.#request
-    const seen = (view: QueueView | undefined): void => {
-      const holder = view?.holders.find(({ fence }) => fence !== this.fence)
+    const seen = (view: QueueSnapshot | undefined): void => {
+      const holder = view?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
       const { backend, patience } = this.#session
       // A local backend frees the lock of a process that has ended.
-      const expiresAt = holder && !holder.lingering && !backend.isLocal ? patience.now() + holder.ttlMs : undefined
-      this.#holder = { description: describeWho(holder?.info), expiresAt }
+      const expiresAt =
+        holder && !holder.retained && !backend.isLocal
+          ? patience.now() + holder.remainingMs
+          : undefined
+      this.#holder = { description: describeWho(holder?.metadata), expiresAt }
     }
     look(this.#session, name, queue).then(seen, () => {})
   }
@@ -215,7 +223,8 @@ export class Wait {
     const remainingMs = expiresAt - this.#session.patience.now()
     const expiresInMs = remainingMs > 0 ? remainingMs : undefined
     return (
-      this.#error() ?? new WaitTimeoutError(this.#request.name, this.waitedMs, this.ahead, description, expiresInMs)
+      this.#error() ??
+      new WaitTimeoutError(this.#request.name, this.waitedMs, this.ahead, description, expiresInMs)
     )
   }
 
@@ -225,13 +234,23 @@ export class Wait {
     const { name, waitMs, coversServer } = this.#request
     const cause = this.#cause
     // The wait ended in the middle of a request, as it may at any time. Nothing is wrong with the server.
-    if (this.#isAnswered && cause === undefined && this.#silentMs < this.#session.options.requestTimeoutMs)
+    if (
+      this.#isAnswered &&
+      cause === undefined &&
+      this.#silentMs < this.#session.options.requestTimeoutMs
+    )
       return new WaitTimeoutError(name, this.waitedMs, undefined)
     if (this.#serverError) return this.#serverError
     const advice = waitMs > 0 && !coversServer ? '. To wait for the server, too, set a wait' : ''
     const isRefused = cause !== undefined && this.#silentMs < 1000
-    const text = this.#text(isRefused ? 'cannot be reached' : `did not answer within ${seconds(this.#silentMs)}`)
-    return new UnreachableError(name, `"${name}": ${text}${advice}`, cause === undefined ? undefined : { cause })
+    const text = this.#text(
+      isRefused ? 'cannot be reached' : `did not answer within ${seconds(this.#silentMs)}`,
+    )
+    return new UnavailableError(
+      name,
+      `"${name}": ${text}${advice}`,
+      cause === undefined ? undefined : { cause },
+    )
   }
 
   /** The error of a server that did answer: its memory is full, or replicas are missing. */

@@ -7,31 +7,31 @@
  */
 import { codeOf } from '../util/error-info.ts'
 import { Attempt } from './acquire-attempt.ts'
-import type { OwnEntry } from './held-lock.ts'
+import type { HeldLock } from './held-lock.ts'
 import { emit } from './events.ts'
 import type { Request } from './options.ts'
 import type { Session } from './client-context.ts'
 import { Wait } from './acquire-retry.ts'
 import type { Caller } from '../observability/slow-acquire.ts'
-import type { Who } from './owner-info.ts'
+import type { OwnerInfo } from './owner-info.ts'
 
 /**
  * Wait in the queue until the lock is granted.
  *
  * @param who describes the owner to people who look at the queue, on top of what every entry says
- * @throws HeldError, WaitTimeoutError, CapacityMismatchError, EvictedError, UnreachableError, ClosedError, or the reason of the caller's signal
+ * @throws LockHeldError, WaitTimeoutError, CapacityMismatchError, ForceReleasedError, UnavailableError, ClosedError, or the reason of the caller's signal
  */
 export async function acquire(
   session: Session,
   request: Request,
   caller: Caller,
-  who?: Partial<Who>,
-): Promise<OwnEntry> {
+  owner?: Partial<OwnerInfo>,
+): Promise<HeldLock> {
   const wait = new Wait(session, request, caller)
   try {
     if (session.closed) await session.rejectClosed(request.name)
     // After the first attempt, the place in the queue is new, but the caller has been waiting all along.
-    for (let about = who; ; about = { ...who, waitedMs: Math.round(wait.waitedMs) }) {
+    for (let about = owner; ; about = { ...owner, waitedMs: Math.round(wait.waitedMs) }) {
       wait.checkBeforeAttempt()
       const attempt = new Attempt(session, request, session.info(request, about), wait)
       const outcome = await attempt.join()
@@ -52,7 +52,7 @@ export async function acquire(
     const { name, kind } = request
     // The code of an `AbortError` is a number, and its name says more.
     const code = (): string => codeOf(error) ?? (error instanceof Error ? error.name : 'ABORTED')
-    emit('holdfast:give-up', () => ({ name, kind, waitedMs: wait.waitedMs, code: code() }))
+    emit('holdfast:acquire-failed', () => ({ name, kind, waitedMs: wait.waitedMs, code: code() }))
     throw error
   } finally {
     wait.end()

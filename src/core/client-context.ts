@@ -1,7 +1,7 @@
 /** All locks of one `connect()` share a session: the backend, the clock, the keeper, and the leases and waiters that `close` ends. */
-import type { Backend, Claim, Command, QueueView } from '../contract.ts'
+import type { Backend, RequestRef, Command, QueueSnapshot } from '../contract.ts'
 import type { BackendErrorCode } from '../errors.ts'
-import { BackendError, ClosedError, UnreachableError } from '../errors.ts'
+import { BackendError, ClosedError, UnavailableError } from '../errors.ts'
 import { codeOf, messageOf } from '../util/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import type { Appointment } from '../runtime/timer-queue.ts'
@@ -14,16 +14,16 @@ import { warnSync } from '../util/warnings.ts'
 import { seconds } from '../util/format.ts'
 import { Keeper } from './lease-renewer.ts'
 import type { Request } from './options.ts'
-import type { Who } from './owner-info.ts'
+import type { OwnerInfo } from './owner-info.ts'
 import { OUTER, encodeWho } from './owner-info.ts'
 
 export interface SessionOptions {
   /** How long one request may take. */
   readonly requestTimeoutMs: number
   /** How long a waiter's place is kept if it does not ask. */
-  readonly waitTtlMs: number
+  readonly waiterTtlMs: number
   /** How long it is kept when its turn has come. So it asks three times as often. */
-  readonly turnMs: number
+  readonly claimTimeoutMs: number
   /** How long `run` waits for its function after a loss, and `close` for the functions that hold a lease. */
   readonly graceMs: number
   /** After how long a program hears whom it waits for, and how often after that. */
@@ -123,8 +123,14 @@ export class Session {
     this.agenda = new Agenda(runtime, this.clock)
     this.patience = new Patience(runtime)
     this.batcher = new Batcher(backend, this.patience, options.requestTimeoutMs)
-    this.keeper = new Keeper(this.#open, this.batcher, this.clock, this.agenda, options.requestTimeoutMs)
-    this.#stopListening = backend.listen((hint) => this.keeper.take(hint))
+    this.keeper = new Keeper(
+      this.#open,
+      this.batcher,
+      this.clock,
+      this.agenda,
+      options.requestTimeoutMs,
+    )
+    this.#stopListening = backend.subscribe((hint) => this.keeper.take(hint))
   }
 
   get closed(): boolean {
@@ -132,16 +138,17 @@ export class Session {
   }
 
   /** The info of an entry, which describes this process to people. The usual text is cached: making it takes a tenth of an acquisition. */
-  info({ label, ttlMs, paceMs }: Described, more?: Partial<Who>): string {
+  info({ label, ttlMs, paceMs }: Described, more?: Partial<OwnerInfo>): string {
     const usual = this.#usualInfo
-    if (!more && usual?.label === label && usual?.ttlMs === ttlMs && usual.paceMs === paceMs) return usual.text
+    if (!more && usual?.label === label && usual?.ttlMs === ttlMs && usual.paceMs === paceMs)
+      return usual.text
     // JSON leaves out what is undefined.
     const text = encodeWho({
       ...this.runtime.identity,
       label,
       ttlMs,
       paceMs,
-      under: OUTER,
+      parentLock: OUTER,
       ...more,
     })
     if (!more) this.#usualInfo = { label, ttlMs, paceMs, text }
@@ -157,7 +164,8 @@ export class Session {
   addHeldLock(lock: Monitored): void {
     this.#open.add(lock)
     // A local backend notices the exit by itself, and waits for the child processes of the holder.
-    if (!this.backend.isLocal) this.#removeExitListener ??= this.runtime.onBeforeExit?.(() => this.#releaseBeforeExit())
+    if (!this.backend.isLocal)
+      this.#removeExitListener ??= this.runtime.onBeforeExit?.(() => this.#releaseBeforeExit())
     if (this.#isCheckDue) return
     this.#isCheckDue = true
     this.agenda.after(CHECK_MS, () => this.#check())
@@ -207,8 +215,8 @@ export class Session {
   }
 
   /** Send a request to the coordinator. It rejects if there is no answer within `requestTimeoutMs`. */
-  ask<T>(lock: string | undefined, verb: () => Promise<T>): Promise<T> {
-    return this.closed ? this.rejectClosed(lock) : this.bounded(lock, verb)
+  ask<T>(lock: string | undefined, op: () => Promise<T>): Promise<T> {
+    return this.closed ? this.rejectClosed(lock) : this.bounded(lock, op)
   }
 
   /**
@@ -228,7 +236,8 @@ export class Session {
   askOnce<T>(request: () => Promise<T>): Promise<T> {
     return this.ask(undefined, async () => {
       // If there is no answer, the request itself says why.
-      if (this.backend.reconnect) await this.batcher.ask({ verb: 'look', name: 'diagnose:' }).catch(() => {})
+      if (this.backend.resetConnections)
+        await this.batcher.ask({ op: 'inspect', name: 'diagnose:' }).catch(() => {})
       return request()
     })
   }
@@ -244,18 +253,18 @@ export class Session {
    * @returns whether the entry was there; `undefined` if there was no answer within the request timeout
    */
   async leave(
-    command: Command<'leave'>,
+    command: Command<'release'>,
     ttlMs: number,
     now: number = this.clock.now(),
     left?: () => void,
     isDone = false,
   ): Promise<boolean | undefined> {
-    const { claim, lingerMs } = command
-    if (this.#leavesLocksToKernel && lingerMs === 0) {
+    const { ref, retainMs } = command
+    if (this.#leavesLocksToKernel && retainMs === 0) {
       left?.()
       return true
     }
-    const leave = (): Promise<boolean> => this.bounded(claim.name, () => this.batcher.ask(command))
+    const leave = (): Promise<boolean> => this.bounded(ref.name, () => this.batcher.ask(command))
     const over = (): void => {
       this.#hasLeft()
       left?.()
@@ -268,15 +277,17 @@ export class Session {
     } catch (error) {
       const answered = isFinal(error, true)
         ? Promise.resolve(false)
-        : this.#leaveAgain(leave, now + ttlMs, claim.fence !== undefined)
+        : this.#leaveAgain(leave, now + ttlMs, ref.fencingToken !== undefined)
       const again = answered.then(async (isAnswered) => {
-        const isKnown = !isDone || (isAnswered && (await this.#lingers(claim))) || this.clock.now() > now + lingerMs
+        const isKnown =
+          !isDone || (isAnswered && (await this.#lingers(ref))) || this.clock.now() > now + retainMs
         over()
-        if (!isKnown) warnSync('UNCONFIRMED', unconfirmed(claim.name, messageOf(error)))
+        if (!isKnown)
+          warnSync('JOB_COMPLETION_UNCONFIRMED', unconfirmed(ref.name, messageOf(error)))
       })
       // Meanwhile, the program stays alive. When the job is due again, nobody has to be kept out.
       if (isDone) {
-        const isOver = this.pause(lingerMs, (end) => void again.then(end))
+        const isOver = this.pause(retainMs, (end) => void again.then(end))
         this.#owed = Promise.all([this.#owed, isOver]).then(() => {})
       }
       // It was removed, but a failover may bring it back. So this goes on.
@@ -285,10 +296,11 @@ export class Session {
   }
 
   /** Whether an entry that has left is still there. It is not if it had expired before the request came through. */
-  async #lingers({ name, fence }: Claim): Promise<boolean> {
-    const look = (): Promise<QueueView | null> => this.batcher.ask({ verb: 'look', name, waiters: 0 })
+  async #lingers({ name, fencingToken }: RequestRef): Promise<boolean> {
+    const look = (): Promise<QueueSnapshot | null> =>
+      this.batcher.ask({ op: 'inspect', name, maxWaiters: 0 })
     const view = await this.bounded(name, look).catch(() => null)
-    return view?.holders.some((each) => each.fence === fence) ?? false
+    return view?.holders.some((each) => each.fencingToken === fencingToken) ?? false
   }
 
   /**
@@ -332,7 +344,9 @@ export class Session {
     this.#closed = true
     if (isFirst) for (const member of this.#open) member.closeDown(new ClosedError())
     this.#closing ??= this.#finish()
-    return own.length === 0 ? this.#closing : Promise.race([this.#closing, this.#functionsEnded(own)])
+    return own.length === 0
+      ? this.#closing
+      : Promise.race([this.#closing, this.#functionsEnded(own)])
   }
 
   /**
@@ -351,7 +365,8 @@ export class Session {
 
   /** The second phase, right before the process ends. */
   async terminate(): Promise<void> {
-    for (const lock of [...this.#open].filter(isMonitored)) if (!lock.running) lock.releaseBeforeExit()
+    for (const lock of [...this.#open].filter(isMonitored))
+      if (!lock.running) lock.releaseBeforeExit()
     await this.close()
   }
 
@@ -369,7 +384,7 @@ export class Session {
       if (!this.#leavesLocksToKernel) lease.outstay?.()
       // Many programs call `process.exit` as soon as `close` has resolved.
       warnSync(
-        'STILL_RUNNING',
+        'GRACE_PERIOD_EXCEEDED',
         `the function under "${lease.name}" is still running after the grace of ${seconds(this.options.graceMs)}, and may be cut off. ` +
           'Make it stop when the signal of its lease aborts, or set a longer grace.',
       )
@@ -387,7 +402,8 @@ export class Session {
 
   /** Wait until no function holds a lease, except those that hold one of `own`; for `graceMs` at most. */
   async #functionsEnded(own: readonly Closable[]): Promise<void> {
-    const others = (): boolean => [...this.#open].some((lease) => lease.running && !own.includes(lease))
+    const others = (): boolean =>
+      [...this.#open].some((lease) => lease.running && !own.includes(lease))
     if (!others()) return
     let look = (): void => {}
     await this.pause(this.options.graceMs, (end) => {
@@ -425,7 +441,11 @@ export class Session {
    * @param hasHeld it is the release of a holder
    * @returns whether the coordinator has carried it out
    */
-  async #leaveAgain(leave: () => Promise<boolean>, until: number, hasHeld: boolean): Promise<boolean> {
+  async #leaveAgain(
+    leave: () => Promise<boolean>,
+    until: number,
+    hasHeld: boolean,
+  ): Promise<boolean> {
     for (let pauseMs = RETRY_FIRST_MS; ; pauseMs = Math.min(2 * pauseMs, RETRY_LONGEST_MS)) {
       if ((this.closed && !hasHeld) || this.clock.now() + pauseMs >= until) return false
       const ms = pauseMs * (0.5 + this.runtime.random() / 2)
@@ -444,7 +464,7 @@ export class Session {
    * Wait for an answer, but no longer than `requestTimeoutMs`. Then this rejects. It also works while the locks are being closed, so that a
    * running function can renew its lease.
    */
-  async bounded<T>(lock: string | undefined, verb: () => Promise<T>): Promise<T> {
+  async bounded<T>(lock: string | undefined, op: () => Promise<T>): Promise<T> {
     const { requestTimeoutMs } = this.options
     let limit: Appointment | undefined
     // The caller must hear that no answer came. Otherwise a program could end in the middle of `close`.
@@ -453,9 +473,9 @@ export class Session {
       return await new Promise<T>((resolve, reject) => {
         limit = this.patience.after(requestTimeoutMs, () => {
           const text = `the server (${this.backend.kind}) did not answer within ${seconds(requestTimeoutMs)}`
-          reject(new UnreachableError(lock, text))
+          reject(new UnavailableError(lock, text))
         })
-        verb().then(resolve, reject)
+        op().then(resolve, reject)
       })
     } finally {
       alive()
@@ -484,7 +504,11 @@ export function retryAt({ clock, runtime }: Session, endsAt: number): number {
   return now + Math.max(10, Math.min(RENEWAL_RETRY_MS, leftMs / 8) * (0.5 + runtime.random() / 2))
 }
 
-const MAY_PASS: ReadonlySet<string> = new Set<BackendErrorCode>(['UNAVAILABLE', 'NOT_REPLICATED', 'STORE_FULL'])
+const MAY_PASS: ReadonlySet<string> = new Set<BackendErrorCode>([
+  'UNAVAILABLE',
+  'NOT_REPLICATED',
+  'STORE_FULL',
+])
 
 /**
  * Whether the coordinator answered with an error that a retry cannot fix.
@@ -493,5 +517,5 @@ const MAY_PASS: ReadonlySet<string> = new Set<BackendErrorCode>(['UNAVAILABLE', 
  */
 export function isFinal(error: unknown, hasWorked = false): boolean {
   if (!(error instanceof BackendError) || MAY_PASS.has(error.code)) return false
-  return !hasWorked || error.code !== 'UNEXPECTED'
+  return !hasWorked || error.code !== 'UNKNOWN'
 }

@@ -5,7 +5,7 @@
  * command that gets no answer for part of its time, or whose connection breaks, is sent once more over a new connection. It keeps its owner
  * token, so that the coordinator finds the entry if the first command was carried out. With a new token, that entry would be in its way.
  */
-import type { Backend, Command, Outcome } from '../contract.ts'
+import type { Backend, Command, CommandResult } from '../contract.ts'
 import { BackendError } from '../errors.ts'
 import { nameOf } from '../util/command.ts'
 import type { Appointment } from '../runtime/timer-queue.ts'
@@ -59,7 +59,10 @@ export class Batcher {
   }
 
   /** Carry out one command. @param withinMs how long its caller waits for the outcome */
-  ask<C extends Command>(command: C, withinMs: number = this.#requestTimeoutMs): Promise<Outcome<C>> {
+  ask<C extends Command>(
+    command: C,
+    withinMs: number = this.#requestTimeoutMs,
+  ): Promise<CommandResult<C>> {
     return new Promise((resolve, reject) => {
       this.#unsent.push({ command, withinMs, resolve, reject })
       // Not queueMicrotask: the fake timers of a test hold that back.
@@ -69,7 +72,7 @@ export class Batcher {
   }
 
   /** The caller of this join has given up, and leaves. From now on, it is not sent again, because it could come after the leave. */
-  forget(join: Command<'join'>): void {
+  forget(join: Command<'acquire'>): void {
     this.#forgotten.add(join)
   }
 
@@ -84,10 +87,16 @@ export class Batcher {
   }
 
   /** Carry out a list now. */
-  execute<C extends Command>(commands: readonly C[], withinMs: number): readonly Promise<Outcome<C>>[] {
+  execute<C extends Command>(
+    commands: readonly C[],
+    withinMs: number,
+  ): readonly Promise<CommandResult<C>>[] {
     const asked: AskedCommand[] = []
     const outcomes = commands.map(
-      (command) => new Promise<Outcome<C>>((resolve, reject) => asked.push({ command, withinMs, resolve, reject })),
+      (command) =>
+        new Promise<CommandResult<C>>((resolve, reject) =>
+          asked.push({ command, withinMs, resolve, reject }),
+        ),
     )
     this.#send(asked)
     return outcomes
@@ -96,7 +105,9 @@ export class Batcher {
   #send(asked: readonly AskedCommand[]): void {
     const connection = this.#connection
     const sentAt = this.#patience.now()
-    const limit = this.#backend.reconnect && this.#limit(sentAt, Math.min(...asked.map(({ withinMs }) => withinMs)))
+    const limit =
+      this.#backend.resetConnections &&
+      this.#limit(sentAt, Math.min(...asked.map(({ withinMs }) => withinMs)))
     let open = asked.length
     const settle = (): void => {
       open -= 1
@@ -109,7 +120,8 @@ export class Batcher {
           settle()
           const now = this.#patience.now()
           if (connection === this.#connection) this.#tookMs = now - sentAt
-          if (each.command.verb === 'join' || each.command.verb === 'renew') this.#note(nameOf(each.command), now)
+          if (each.command.op === 'acquire' || each.command.op === 'renew')
+            this.#note(nameOf(each.command), now)
           each.resolve(answer as never)
         },
         (error: unknown) => {
@@ -141,7 +153,7 @@ export class Batcher {
     const silentMs = Math.max(withinMs * PART, slowMs, SILENCE_MIN_MS)
     const check = (): void => {
       if (connection !== this.#connection) return
-      if (this.#backend.reconnect!(silentMs)) {
+      if (this.#backend.resetConnections!(silentMs)) {
         this.#connection += 1
         this.#tookMs = Infinity
       } else limit = this.#patience.after(SILENCE_MIN_MS, check)
@@ -150,13 +162,23 @@ export class Batcher {
     return { cancel: () => limit.cancel() }
   }
 
-  #failed({ command, withinMs, resolve, reject }: AskedCommand, error: unknown, tookMs: number): void {
-    const isLost = this.#backend.reconnect && (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
+  #failed(
+    { command, withinMs, resolve, reject }: AskedCommand,
+    error: unknown,
+    tookMs: number,
+  ): void {
+    const isLost =
+      this.#backend.resetConnections &&
+      (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
     const isFirst = !this.#interrupted.has(command)
     if (isLost) this.#interrupted.add(command)
     // After half of its time, there is none left for a second try.
-    if (!isLost || !isFirst || tookMs > withinMs / 2 || this.#forgotten.has(command)) return reject(error)
+    if (!isLost || !isFirst || tookMs > withinMs / 2 || this.#forgotten.has(command))
+      return reject(error)
     // The first command may have removed the entry.
-    this.ask(command).then((outcome) => (outcome === false ? reject(error) : resolve(outcome as never)), reject)
+    this.ask(command).then(
+      (outcome) => (outcome === false ? reject(error) : resolve(outcome as never)),
+      reject,
+    )
   }
 }

@@ -13,7 +13,7 @@ import type { Channel, TracingChannel } from 'node:diagnostics_channel'
 import { channel, tracingChannel } from 'node:diagnostics_channel'
 import type { LossReason } from '../errors.ts'
 import { jsonable } from '../util/json.ts'
-import type { Inspected } from '../admin/inspect.ts'
+import type { Participant } from '../admin/inspect.ts'
 
 export interface About {
   readonly name: string
@@ -22,54 +22,60 @@ export interface About {
 }
 
 interface AboutLease extends About {
-  readonly fence: bigint
+  readonly fencingToken: bigint
   /** The number of the lease in this process. The events of one lease share it. */
-  readonly lease: number
+  readonly leaseId: number
 }
 
 export interface HoldfastEvents {
   /** A caller has to wait, and has a place in the queue. */
-  'holdfast:wait': About & { readonly fence: bigint; readonly ahead: number }
+  'holdfast:queued': About & { readonly fencingToken: bigint; readonly ahead: number }
   /**
    * A caller has been waiting for 5 s; then for every minute. `text` says for whom, or that the server does not answer. You can show it as it is.
    * It may have several lines. Without a listener, the first one for each name is a warning.
    */
-  'holdfast:waiting': About & {
+  'holdfast:slow-acquire': About & {
     readonly waitedMs: number
-    readonly text: string
-    readonly holders: readonly Inspected[]
+    readonly message: string
+    readonly holders: readonly Participant[]
     /** The place among `waiters`. These two are missing if the server does not answer. */
     readonly position?: number
     readonly waiters?: number
   }
   /** The server has not answered a caller for `silentMs`. `text` says why. Published for each request that fails. */
-  'holdfast:unreachable': About & { readonly silentMs: number; readonly text: string }
+  'holdfast:unavailable': About & { readonly unavailableMs: number; readonly message: string }
   /** The lock was granted. */
   'holdfast:acquire': AboutLease & { readonly waitedMs: number }
   /** The caller did not get the lock. `code` is that of the error, or the name of the reason with which the caller aborted. */
-  'holdfast:give-up': About & { readonly waitedMs: number; readonly code: string }
+  'holdfast:acquire-failed': About & { readonly waitedMs: number; readonly code: string }
   /** A renewal was answered. */
   'holdfast:renew': AboutLease & { readonly remainingMs: number }
   /** A renewal was not answered, so nobody knows whether the lease still exists. */
-  'holdfast:doubt': AboutLease & { readonly remainingMs: number; readonly error: unknown }
+  'holdfast:suspended': AboutLease & { readonly remainingMs: number; readonly error: unknown }
   'holdfast:lost': AboutLease & { readonly heldMs: number; readonly reason: LossReason }
-  'holdfast:release': AboutLease & { readonly heldMs: number; readonly outcome: 'released' | 'gone' }
+  'holdfast:release': AboutLease & {
+    readonly heldMs: number
+    readonly outcome: 'released' | 'gone'
+  }
 }
 
 export const channels: { readonly [K in keyof HoldfastEvents]: Channel } = {
-  'holdfast:wait': channel('holdfast:wait'),
-  'holdfast:waiting': channel('holdfast:waiting'),
-  'holdfast:unreachable': channel('holdfast:unreachable'),
+  'holdfast:queued': channel('holdfast:queued'),
+  'holdfast:slow-acquire': channel('holdfast:slow-acquire'),
+  'holdfast:unavailable': channel('holdfast:unavailable'),
   'holdfast:acquire': channel('holdfast:acquire'),
-  'holdfast:give-up': channel('holdfast:give-up'),
+  'holdfast:acquire-failed': channel('holdfast:acquire-failed'),
   'holdfast:renew': channel('holdfast:renew'),
-  'holdfast:doubt': channel('holdfast:doubt'),
+  'holdfast:suspended': channel('holdfast:suspended'),
   'holdfast:lost': channel('holdfast:lost'),
   'holdfast:release': channel('holdfast:release'),
 }
 
 /** Publish, if anybody listens; `make` runs only then. */
-export function emit<K extends keyof HoldfastEvents>(event: K, make: () => HoldfastEvents[K]): void {
+export function emit<K extends keyof HoldfastEvents>(
+  event: K,
+  make: () => HoldfastEvents[K],
+): void {
   const target = channels[event]
   if (target.hasSubscribers) target.publish(jsonable(make()))
 }

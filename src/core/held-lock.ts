@@ -1,7 +1,7 @@
 /**
  * An entry of this process that holds. This is the life of an entry, from the join to its end:
  *
- *     joining ──► waiting ──► held ◄──► doubtful
+ *     joining ──► waiting ──► held ◄──► suspended
  *        │           │          │          │
  *        └─────┬─────┘          └────┬─────┘
  *              ▼                     ▼
@@ -16,16 +16,16 @@
  *
  * Each step tells users and observers last, because they may release the lease, or close the locks.
  */
-import type { Claim, Command, Held, QueueView, Renewal } from '../contract.ts'
+import type { RequestRef, Command, HeldResult, QueueSnapshot, RenewResult } from '../contract.ts'
 import { messageOf } from '../util/error-info.ts'
 import { asksFor, queueOfAsks } from '../admin/request-release.ts'
 import type { Duration } from '../util/duration.ts'
 import type { ClosedError, LossReason } from '../errors.ts'
-import { LeaseLostError, UnreachableError } from '../errors.ts'
+import { LeaseLostError, UnavailableError } from '../errors.ts'
 import { emit } from './events.ts'
 import { warn } from '../util/warnings.ts'
 import type { Renewable } from './lease-renewer.ts'
-import { HeldLease } from './lease.ts'
+import { LeaseHandle } from './lease.ts'
 import type { Request } from './options.ts'
 import { checkTtl, marginOf, ttlFor, usableMs } from './options.ts'
 import { finite } from '../util/validate.ts'
@@ -34,11 +34,11 @@ import { retryAt, unconfirmed } from './client-context.ts'
 import { seconds } from '../util/format.ts'
 import type { Wait } from './acquire-retry.ts'
 
-/** `doubtful`: a renewal was not answered; it may still hold. `lost` and `released` are final. */
-export type LeaseState = 'held' | 'doubtful' | 'lost' | 'released'
+/** `suspended`: a renewal was not answered; it may still hold. `lost` and `released` are final. */
+export type LeaseState = 'held' | 'suspended' | 'lost' | 'released'
 
 /** The events of a lease: the states that it enters, and `'asked'` when somebody asks its holder to release it. */
-export type LeaseEvent = LeaseState | 'asked'
+export type LeaseEvent = LeaseState | 'release-requested'
 
 const GONE = 'is gone: the server no longer knows it.'
 
@@ -51,21 +51,21 @@ const PERIOD_SHARE = 0.9
 /** How many leases this process has had. */
 let count = 0
 
-export class OwnEntry implements Renewable {
-  readonly claim: Required<Claim>
+export class HeldLock implements Renewable {
+  readonly claim: Required<RequestRef>
   /** If the coordinator is also a store: the key of the entry. */
   readonly key: string | undefined
   renewAt: number
   /** When the last request was sent that found the lock on the server. */
   confirmedAt: number
   /** What the user gets. */
-  readonly lease: HeldLease
+  readonly lease: LeaseHandle
   running: boolean = false
   /** Set when `close` was called while a function runs under this lease. */
   closing: ClosedError | undefined
 
   readonly #session: Session
-  readonly #join: Command<'join'>
+  readonly #join: Command<'acquire'>
   #request: Request
   #state: LeaseState = 'held'
   /** The holder relies on its lease until then. */
@@ -89,8 +89,8 @@ export class OwnEntry implements Renewable {
   constructor(
     session: Session,
     request: Request,
-    join: Command<'join'>,
-    { fence, ttlMs: keptMs, key }: Held,
+    join: Command<'acquire'>,
+    { fencingToken, ttlMs: keptMs, key }: HeldResult,
     sentAt: number,
     wait: Wait,
   ) {
@@ -98,14 +98,14 @@ export class OwnEntry implements Renewable {
     this.#session = session
     this.#request = request
     this.#join = join
-    this.claim = { name: join.entry.name, id: join.entry.id, fence }
+    this.claim = { name: join.request.name, ownerToken: join.request.ownerToken, fencingToken }
     this.key = key
     this.#longestTtlMs = ttlMs
     this.#heldSince = session.clock.now()
     this.confirmedAt = sentAt
     this.#goodUntil = validity(sentAt, ttlMs, keptMs, marginMs)
     this.renewAt = this.#renewal(sentAt, keptMs)
-    this.lease = new HeldLease(this, wait)
+    this.lease = new LeaseHandle(this, wait)
   }
 
   get name(): string {
@@ -116,8 +116,8 @@ export class OwnEntry implements Renewable {
     return this.#request
   }
 
-  get fence(): number {
-    return this.claim.fence
+  get fencingToken(): number {
+    return this.claim.fencingToken
   }
 
   /**
@@ -126,7 +126,10 @@ export class OwnEntry implements Renewable {
    */
   get ttlMs(): number {
     const { ttlMs, marginMs } = this.#request
-    return Math.max(ttlMs, Math.floor(ttlFor(this.#goodUntil - this.#session.clock.now(), marginMs)))
+    return Math.max(
+      ttlMs,
+      Math.floor(ttlFor(this.#goodUntil - this.#session.clock.now(), marginMs)),
+    )
   }
 
   get intervalMs(): number {
@@ -164,24 +167,30 @@ export class OwnEntry implements Renewable {
     emit('holdfast:acquire', () => ({ ...this.#about(), waitedMs: this.lease.waitedMs }))
   }
 
-  answered(renewal: Renewal, sentAt: number, askedMs: number = this.ttlMs): void {
+  answered(renewal: RenewResult, sentAt: number, askedMs: number = this.ttlMs): void {
     this.checkClock()
     // A late answer does not bring back a lease that was lost or released.
     if (!this.#isHeld) return
     if (!this.#isOurs(renewal)) {
-      if (renewal.state === 'lost' && renewal.evicted)
-        return this.#lose(this.#lossOf('evicted', 'was ended by an operator.'))
-      return this.#lose(this.#lossOf('gone', GONE))
+      if (renewal.status === 'not-found' && renewal.forceReleased)
+        return this.#lose(this.#lossOf('force-released', 'was ended by an operator.'))
+      return this.#lose(this.#lossOf('not-found', GONE))
     }
     this.confirmedAt = Math.max(this.confirmedAt, sentAt)
     // A coordinator may keep it for less than was asked.
     const keptMs = renewal.ttlMs
-    this.#goodUntil = Math.max(this.#goodUntil, validity(sentAt, askedMs, keptMs, this.#request.marginMs))
+    this.#goodUntil = Math.max(
+      this.#goodUntil,
+      validity(sentAt, askedMs, keptMs, this.#request.marginMs),
+    )
     this.renewAt = this.#renewal(sentAt, Math.min(askedMs, keptMs))
     this.#session.keeper.plan(this)
-    if (this.#state === 'doubtful') this.#become('held')
+    if (this.#state === 'suspended') this.#become('held')
     this.#doubt = undefined
-    emit('holdfast:renew', () => ({ ...this.#about(), remainingMs: this.endsAt - this.#session.clock.now() }))
+    emit('holdfast:renew', () => ({
+      ...this.#about(),
+      remainingMs: this.endsAt - this.#session.clock.now(),
+    }))
   }
 
   unanswered(error: unknown): void {
@@ -190,12 +199,12 @@ export class OwnEntry implements Renewable {
     this.renewAt = retryAt(this.#session, this.endsAt)
     this.#session.keeper.plan(this)
     // The last tries before the deadline have short timeouts. An earlier error says more than such a timeout, so keep it.
-    if (!(error instanceof UnreachableError)) this.#doubt = error
+    if (!(error instanceof UnavailableError)) this.#doubt = error
     else this.#doubt ??= error
     if (this.#state !== 'held') return
     const remainingMs = Math.max(0, this.endsAt - this.#session.clock.now())
-    emit('holdfast:doubt', () => ({ ...this.#about(), remainingMs, error }))
-    this.#become('doubtful')
+    emit('holdfast:suspended', () => ({ ...this.#about(), remainingMs, error }))
+    this.#become('suspended')
   }
 
   ended(): void {
@@ -235,7 +244,10 @@ export class OwnEntry implements Renewable {
 
   releaseBeforeExit(): void {
     if (this.#jobSince !== undefined)
-      warn('CUT_OFF', `"${this.name}" was cut off, because this program has ended; the next call runs it again.`)
+      warn(
+        'JOB_INTERRUPTED',
+        `"${this.name}" was cut off, because this program has ended; the next call runs it again.`,
+      )
     void this.release()
     if (!this.running) return
     // While the release is in flight, an unreferenced timer or socket can resume the function.
@@ -251,7 +263,10 @@ export class OwnEntry implements Renewable {
     const { paceMs, marginMs } = this.#request
     if (paceMs === undefined || !this.#isHeld) return
     this.#session.removeMember(this)
-    this.#goodUntil = Math.min(this.#goodUntil, this.#session.clock.now() + usableMs(paceMs, marginMs))
+    this.#goodUntil = Math.min(
+      this.#goodUntil,
+      this.#session.clock.now() + usableMs(paceMs, marginMs),
+    )
     void this.#session.leave(this.#leaving(paceMs), this.#longestTtlMs)
   }
 
@@ -260,7 +275,7 @@ export class OwnEntry implements Renewable {
     checkTtl(ttlMs, this.#request.marginMs)
     this.#longestTtlMs = Math.max(this.#longestTtlMs, ttlMs)
     const sentAt = this.#session.clock.now()
-    this.answered(await this.#ask({ verb: 'renew', claim: this.claim, ttlMs }), sentAt, ttlMs)
+    this.answered(await this.#ask({ op: 'renew', ref: this.claim, ttlMs }), sentAt, ttlMs)
   }
 
   /** The user has the lease from now on. */
@@ -282,7 +297,11 @@ export class OwnEntry implements Renewable {
     this.#jobSince = undefined
     // After a loss, the caller gets an error, and that is no success.
     if (this.checkClock()) return
-    if (this.#releasing) return warn('UNCONFIRMED', unconfirmed(this.claim.name, 'the job has released its own lease'))
+    if (this.#releasing)
+      return warn(
+        'JOB_COMPLETION_UNCONFIRMED',
+        unconfirmed(this.claim.name, 'the job has released its own lease'),
+      )
     // On one machine, `clock` stands still while the machine sleeps. The next night comes all the same.
     const sleptMs = Math.max(0, passedMs - (clock.now() - this.#heldSince))
     this.#keptUntil = this.#heldSince + PERIOD_SHARE * everyMs - sleptMs
@@ -299,25 +318,26 @@ export class OwnEntry implements Renewable {
    */
   check(probesDataLoss: boolean): void {
     const { batcher, clock, keeper } = this.#session
-    const { name, fence } = this.claim
+    const { name, fencingToken } = this.claim
     const sentAt = clock.now()
-    const look = (queue: string, seen: (view: QueueView | null) => void): void => {
-      const heard = (view: QueueView | null): unknown => this.#isHeld && seen(view)
-      batcher.ask({ verb: 'look', name: queue, waiters: 0 }).then(heard, () => {})
+    const look = (queue: string, seen: (view: QueueSnapshot | null) => void): void => {
+      const heard = (view: QueueSnapshot | null): unknown => this.#isHeld && seen(view)
+      batcher.ask({ op: 'inspect', name: queue, maxWaiters: 0 }).then(heard, () => {})
     }
     if (probesDataLoss)
       look(name, (view) => {
-        if (view?.holders.some((each) => each.fence === fence)) this.confirmedAt = Math.max(this.confirmedAt, sentAt)
+        if (view?.holders.some((each) => each.fencingToken === fencingToken))
+          this.confirmedAt = Math.max(this.confirmedAt, sentAt)
         else keeper.missed()
       })
     const asks = this.#asks
     if (!asks) return
     look(queueOfAsks(name), (view) => {
-      for (const [ask, by] of asksFor(view, fence)) {
+      for (const [ask, by] of asksFor(view, fencingToken)) {
         const isNews = !asks.has(ask)
         asks.add(ask)
         // Whoever hears of the first one may release at once.
-        if (isNews && this.#isHeld) this.lease.tell('asked', by)
+        if (isNews && this.#isHeld) this.lease.tell('release-requested', by)
       }
     })
   }
@@ -333,7 +353,7 @@ export class OwnEntry implements Renewable {
   }
 
   get #isHeld(): boolean {
-    return this.#state === 'held' || this.#state === 'doubtful'
+    return this.#state === 'held' || this.#state === 'suspended'
   }
 
   get #maxHoldUntil(): number {
@@ -344,9 +364,9 @@ export class OwnEntry implements Renewable {
     return this.#goodUntil >= this.#maxHoldUntil
   }
 
-  #leaving(lingerMs: number): Command<'leave'> {
-    const forGood = this.#session.batcher.mayArrive(this.#join)
-    return { verb: 'leave', claim: this.claim, lingerMs, forGood }
+  #leaving(retainMs: number): Command<'release'> {
+    const tombstone = this.#session.batcher.mayArrive(this.#join)
+    return { op: 'release', ref: this.claim, retainMs, tombstone }
   }
 
   /** How often to renew a lease of `ttlMs`: after a third of the time for which the holder may rely on it. */
@@ -368,11 +388,11 @@ export class OwnEntry implements Renewable {
     const isMaxHold = loss.reason === 'max-hold'
     const { marginMs, ttlMs, paceMs = ttlMs } = this.#request
     // After `maxHold`, the lease is no longer renewed. Give the holder time to stop after its signal has aborted, then let the next one in.
-    const lingerMs = marginOf(paceMs, marginMs)
+    const retainMs = marginOf(paceMs, marginMs)
     // A listener of the signal may release at once, before the `leave` below.
-    if (isMaxHold) this.#keptUntil = now + lingerMs
+    if (isMaxHold) this.#keptUntil = now + retainMs
     this.#lose(loss)
-    if (isMaxHold) void this.#session.leave(this.#leaving(lingerMs), this.#longestTtlMs)
+    if (isMaxHold) void this.#session.leave(this.#leaving(retainMs), this.#longestTtlMs)
     return loss
   }
 
@@ -386,7 +406,10 @@ export class OwnEntry implements Renewable {
     const { maxHoldMs, ttlMs } = this.#request
     // The earlier end counts: after a process was stopped, both may be over.
     if (this.#maxHoldUntil <= this.#goodUntil)
-      return this.#lossOf('max-hold', `ended: it was held for its maxHold of ${seconds(maxHoldMs)}.`)
+      return this.#lossOf(
+        'max-hold',
+        `ended: it was held for its maxHold of ${seconds(maxHoldMs)}.`,
+      )
     if (this.closing) {
       const text = 'ended: its locks were closed, and its function went on for longer than grace.'
       return this.#lossOf('closed', text, this.closing)
@@ -402,15 +425,15 @@ export class OwnEntry implements Renewable {
    * entry;  2. another one holds;  3. our join arrives once more, late or doubled, and draws a new fence;  4. that one holds, and we go on
    * with the old fence, as if we had held all along.
    */
-  #isOurs(renewal: Renewal): renewal is Held {
-    return renewal.state === 'held' && renewal.fence === this.claim.fence
+  #isOurs(renewal: RenewResult): renewal is HeldResult {
+    return renewal.status === 'held' && renewal.fencingToken === this.claim.fencingToken
   }
 
   #lossOf(reason: LossReason, detail: string, cause?: unknown): LeaseLostError {
     return new LeaseLostError(
       this.name,
       reason,
-      BigInt(this.fence),
+      BigInt(this.fencingToken),
       detail,
       cause === undefined ? undefined : { cause },
     )
@@ -425,7 +448,11 @@ export class OwnEntry implements Renewable {
   #noteLoss(loss: LeaseLostError): void {
     this.#loss = loss
     const { reason } = loss
-    emit('holdfast:lost', () => ({ ...this.#about(), heldMs: this.#session.clock.now() - this.#heldSince, reason }))
+    emit('holdfast:lost', () => ({
+      ...this.#about(),
+      heldMs: this.#session.clock.now() - this.#heldSince,
+      reason,
+    }))
   }
 
   async #giveBack(now: number): Promise<'released' | 'gone'> {
@@ -433,11 +460,17 @@ export class OwnEntry implements Renewable {
     const isLate = !this.#isHeld
     if (!isLate) this.#end('released')
     // Leave even after a loss: the user is done now, so the next one doesn't have to wait until the coordinator ends the lease.
-    const lingerMs = Math.max(0, this.#keptUntil - now)
-    const isDone = lingerMs > 0 && !isLate
-    const wasThere = await this.#session.leave(this.#leaving(lingerMs), this.#longestTtlMs, now, undefined, isDone)
+    const retainMs = Math.max(0, this.#keptUntil - now)
+    const isDone = retainMs > 0 && !isLate
+    const wasThere = await this.#session.leave(
+      this.#leaving(retainMs),
+      this.#longestTtlMs,
+      now,
+      undefined,
+      isDone,
+    )
     // Somebody else may have held at the same time. Note the loss, so that `run` reports it.
-    if (wasThere === false && !isLate) this.#noteLoss(this.#lossOf('gone', GONE))
+    if (wasThere === false && !isLate) this.#noteLoss(this.#lossOf('not-found', GONE))
     const outcome = wasThere === true && !isLate ? 'released' : 'gone'
     emit('holdfast:release', () => ({ ...this.#about(), heldMs, outcome }))
     return outcome
@@ -453,24 +486,34 @@ export class OwnEntry implements Renewable {
     this.lease.tell(state)
   }
 
-  async #ask(command: Command<'renew'>): Promise<Renewal> {
+  async #ask(command: Command<'renew'>): Promise<RenewResult> {
     try {
       return await this.#session.bounded(this.name, () => this.#session.batcher.ask(command))
     } catch (error) {
       this.checkClock()
       if (this.#loss) throw this.#loss
-      if (error instanceof UnreachableError) throw error
+      if (error instanceof UnavailableError) throw error
       const text = `"${this.name}": the server did not answer; without a renewal the lease ends`
-      throw new UnreachableError(this.name, text, { cause: error })
+      throw new UnavailableError(this.name, text, { cause: error })
     }
   }
 
-  #about(): { name: string; kind: string; fence: bigint; lease: number } {
-    return { name: this.name, kind: this.#request.kind, fence: BigInt(this.fence), lease: this.#number }
+  #about(): { name: string; kind: string; fencingToken: bigint; leaseId: number } {
+    return {
+      name: this.name,
+      kind: this.#request.kind,
+      fencingToken: BigInt(this.fencingToken),
+      leaseId: this.#number,
+    }
   }
 }
 
 /** Until when a holder may rely on its lease: the ttl counts from before the request was sent, and the margin is taken off. */
-function validity(sentAt: number, askedMs: number, keptMs: number, marginMs: number | undefined): number {
+function validity(
+  sentAt: number,
+  askedMs: number,
+  keptMs: number,
+  marginMs: number | undefined,
+): number {
   return sentAt + usableMs(Math.min(askedMs, keptMs), marginMs)
 }

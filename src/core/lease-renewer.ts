@@ -8,25 +8,25 @@
  * Entries are renewed in batches. When one renewal is due, all entries that are halfway through their interval are renewed with it. So a
  * thousand leases that were taken at different times soon need only two requests per interval.
  */
-import type { Claim, Hint, Renewal } from '../contract.ts'
+import type { RequestRef, BackendEvent, RenewResult } from '../contract.ts'
 import type { Agenda, Appointment } from '../runtime/timer-queue.ts'
 import type { Batcher } from './dispatcher.ts'
 import type { ElapsedClock } from '../runtime/lease-clock.ts'
-import { UnreachableError } from '../errors.ts'
+import { UnavailableError } from '../errors.ts'
 import type { Closable } from './client-context.ts'
 import { seconds } from '../util/format.ts'
 
 /** An entry that the keeper renews. Points in time are readings of the elapsed clock. */
 export interface Renewable extends Closable {
-  readonly claim: Claim
-  readonly fence: number
+  readonly claim: RequestRef
+  readonly fencingToken: number
   readonly ttlMs: number
   readonly intervalMs: number
   /** When to renew next. The keeper sets it to `Infinity` while a renewal is on its way; the entry sets it again. */
   renewAt: number
   /** If no renewal is answered by then, the keeper calls `ended`. */
   readonly endsAt: number
-  answered(renewal: Renewal, sentAt: number): void
+  answered(renewal: RenewResult, sentAt: number): void
   unanswered(error: unknown): void
   ended(): void
   /** `ask`: the answer about this entry may be different now, so ask. `missed`: hints were lost, and they may have been about any entry. */
@@ -88,15 +88,15 @@ export class Keeper {
   }
 
   /** Tell the owner of the entry. */
-  take(hint: Hint): void {
-    if (hint.about === 'all') return this.missed()
+  take(hint: BackendEvent): void {
+    if (hint.type === 'resync') return this.missed()
     // No map by fence and name: each lock would pay for it, and hints only come when somebody waits.
     for (const each of this.#members) {
       if (!isRenewable(each) || each.claim.name !== hint.name) continue
-      if (hint.about === 'busy') each.busy?.()
-      else if (each.fence === hint.fence) return each.hear('ask')
+      if (hint.type === 'contention') each.busy?.()
+      else if (each.fencingToken === hint.fencingToken) return each.hear('ask')
     }
-    if (hint.about === 'entry') this.unheard += 1
+    if (hint.type === 'request-changed') this.unheard += 1
   }
 
   /** Something may have happened to any entry. */
@@ -154,7 +154,10 @@ export class Keeper {
     // The timeout is at most half of the time that the first of them has left. So there is time for a retry.
     const timeoutMs = Math.min(this.#requestTimeoutMs, (firstEnd - sentAt) / 2)
     const limit = this.#agenda.at(sentAt + timeoutMs, () => {
-      const error = new UnreachableError(undefined, `a renewal was not answered within ${seconds(timeoutMs)}`)
+      const error = new UnavailableError(
+        undefined,
+        `a renewal was not answered within ${seconds(timeoutMs)}`,
+      )
       const silent = [...pending]
       pending.clear()
       for (const entry of silent) entry.unanswered(error)
@@ -164,7 +167,9 @@ export class Keeper {
       if (inTime && pending.size === 0) limit.cancel()
       return inTime
     }
-    const commands = entries.map(({ claim, ttlMs }) => ({ verb: 'renew', claim, ttlMs }) as const)
+    const commands = entries.map(
+      ({ claim, ttlMs }) => ({ op: 'renew', ref: claim, ttlMs }) as const,
+    )
     for (const [index, outcome] of this.#batcher.execute(commands, timeoutMs).entries()) {
       const entry = entries[index]!
       outcome.then(

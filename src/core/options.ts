@@ -1,9 +1,16 @@
 /** Checks the options of a caller, and fills in the defaults. After that, names are valid, and durations are in milliseconds. */
-import { FULL_CAPACITY } from '../contract.ts'
+import { MAX_CAPACITY } from '../contract.ts'
 import type { Duration } from '../util/duration.ts'
 import { parseDuration } from '../util/duration.ts'
 import { ArgumentRangeError } from '../errors.ts'
-import { checkKnown, checkName, checkSignal, checkText, finite, positive } from '../util/validate.ts'
+import {
+  checkKnown,
+  checkName,
+  checkSignal,
+  checkText,
+  finite,
+  positive,
+} from '../util/validate.ts'
 
 export interface LeaseOptions {
   /**
@@ -37,12 +44,17 @@ export interface Shape {
 }
 
 /** A lock and a read-write lock of one name share a queue; semaphores and elections have their own queues. */
-export const QUEUE_KINDS = ['lock', 'permits', 'election'] as const
+export const QUEUE_KINDS = ['lock', 'semaphore', 'election'] as const
 export type QueueKind = (typeof QUEUE_KINDS)[number]
-export type Mode = 'exclusive' | 'shared' | 'permits' | 'leader'
+export type Mode = 'exclusive' | 'shared' | 'semaphore' | 'leader'
 
-export const EXCLUSIVE: Shape = { kind: 'lock', mode: 'exclusive', weight: FULL_CAPACITY, capacity: FULL_CAPACITY }
-export const SHARED: Shape = { kind: 'lock', mode: 'shared', weight: 1, capacity: FULL_CAPACITY }
+export const EXCLUSIVE: Shape = {
+  kind: 'lock',
+  mode: 'exclusive',
+  weight: MAX_CAPACITY,
+  capacity: MAX_CAPACITY,
+}
+export const SHARED: Shape = { kind: 'lock', mode: 'shared', weight: 1, capacity: MAX_CAPACITY }
 
 /** All durations in milliseconds. */
 export interface Request extends Shape {
@@ -92,7 +104,8 @@ export function requestOf(
   checkSignal(options.signal)
   checkText(options.label, 'label')
   const ttlMs = options.ttl === undefined ? defaults.ttlMs : finite(options.ttl, 'ttl')
-  const marginMs = options.margin === undefined ? defaults.marginMs : finite(options.margin, 'margin')
+  const marginMs =
+    options.margin === undefined ? defaults.marginMs : finite(options.margin, 'margin')
   checkTtl(ttlMs, marginMs)
   const waitMs = options.wait === undefined ? defaults.waitMs : parseDuration(options.wait, 'wait')
   return {
@@ -101,7 +114,10 @@ export function requestOf(
     queue: queueName(shape.kind, defaults.prefix, name),
     ttlMs,
     // Longer than the margin, because a lease is renewed before that begins.
-    paceMs: options.ttl === undefined && defaults.paceMs !== undefined ? defaults.paceMs + (marginMs ?? 0) : undefined,
+    paceMs:
+      options.ttl === undefined && defaults.paceMs !== undefined
+        ? defaults.paceMs + (marginMs ?? 0)
+        : undefined,
     marginMs,
     waitMs: waitMs ?? Infinity,
     coversServer: waitMs !== undefined,

@@ -113,7 +113,9 @@ class SignalHandler {
 function countListeners(signal: NodeJS.Signals): number {
   const version4: unknown = Reflect.get(globalThis, Symbol.for('signal-exit emitter'))
   const version3: unknown = Reflect.get(process, '__signal_exit_emitter__')
-  const copies = [version4, version3].map((emitter) => (Object(emitter) as { count?: number }).count ?? 0)
+  const copies = [version4, version3].map(
+    (emitter) => (Object(emitter) as { count?: number }).count ?? 0,
+  )
   return copies.reduce((count, each) => count - each, process.listenerCount(signal))
 }
 
@@ -123,7 +125,8 @@ function countListeners(signal: NodeJS.Signals): number {
  */
 function reportUnlessClosed(error: unknown): void {
   const { cause } = Object(error) as Partial<Error>
-  if (codeOf(error) !== 'CLOSED' && codeOf(cause) !== 'CLOSED') process.stderr.write(`${inspect(error)}\n`)
+  if (codeOf(error) !== 'CLOSED' && codeOf(cause) !== 'CLOSED')
+    process.stderr.write(`${inspect(error)}\n`)
 }
 
 function raise(signal: NodeJS.Signals): void {

@@ -4,7 +4,7 @@
  * Each place in the queue is a key, and the revision that created the key is the fencing token. Nobody can overtake a holder. So a process holds the
  * lock for as long as its key exists with that revision. No clock is involved.
  */
-import type { HeldLease, Lease } from '../core/lease.ts'
+import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describe } from '../util/format.ts'
 
@@ -18,12 +18,18 @@ import { describe } from '../util/format.ts'
  * @param lease a lease on one name, held on etcd
  * @throws ArgumentTypeError if the lease is not held on etcd, or is one on several names; LeaseLostError
  */
-export function etcdCondition(lease: Lease): { readonly key: string; readonly createRevision: bigint } {
-  const entry = (lease as Partial<HeldLease> | null)?.entry
-  if (!entry) throw new ArgumentTypeError(`etcdCondition needs a lease on one name; this is ${describe(lease)}`)
+export function etcdCondition(lease: Lease): {
+  readonly key: string
+  readonly createRevision: bigint
+} {
+  const entry = (lease as Partial<LeaseHandle> | null)?.entry
+  if (!entry)
+    throw new ArgumentTypeError(
+      `etcdCondition needs a lease on one name; this is ${describe(lease)}`,
+    )
   lease.assertHeld()
   const { key } = entry
   if (key === undefined || key.startsWith('holdfast.names:'))
     throw new ArgumentTypeError(`"${lease.name}" is not a lock on etcd`)
-  return { key, createRevision: lease.fence }
+  return { key, createRevision: lease.fencingToken }
 }

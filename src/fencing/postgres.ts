@@ -4,7 +4,7 @@
  * The check locks the row for the name until the end of the transaction. The database only ends a lease once it has that row to itself. So nobody
  * else gets the lock before the commit, even if the lease expired long ago. No clock is involved.
  */
-import type { HeldLease, Lease } from '../core/lease.ts'
+import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describe } from '../util/format.ts'
 
@@ -20,7 +20,7 @@ import { describe } from '../util/format.ts'
  * @example
  * ```ts
  * import { connect } from 'holdfast'
- * import { postgresCondition } from 'holdfast/guards'
+ * import { postgresCondition } from 'holdfast/fencing'
  * import { Pool } from 'pg'
  *
  * const pool = new Pool({ connectionString: 'postgres://localhost' })
@@ -40,14 +40,20 @@ import { describe } from '../util/format.ts'
  */
 export function postgresCondition(lease: Lease): {
   readonly text: string
-  readonly values: [name: string, fence: string]
+  readonly values: [name: string, fencingToken: string]
 } {
-  const entry = (lease as Partial<HeldLease> | null)?.entry
-  if (!entry) throw new ArgumentTypeError(`postgresCondition needs a lease on one name; this is ${describe(lease)}`)
-  if (lease.mode === 'permits')
-    throw new ArgumentTypeError(`"${lease.name}" is a semaphore, which has several holders; use a mutex`)
+  const entry = (lease as Partial<LeaseHandle> | null)?.entry
+  if (!entry)
+    throw new ArgumentTypeError(
+      `postgresCondition needs a lease on one name; this is ${describe(lease)}`,
+    )
+  if (lease.mode === 'semaphore')
+    throw new ArgumentTypeError(
+      `"${lease.name}" is a semaphore, which has several holders; use a mutex`,
+    )
   lease.assertHeld()
   const [, name] = /^holdfast\.names:(.*)$/s.exec(entry.key ?? '') ?? []
-  if (name === undefined) throw new ArgumentTypeError(`"${lease.name}" is not a lock on PostgreSQL; use sqlGuard`)
-  return { text: 'SELECT holdfast.assert_held($1, $2)', values: [name, String(lease.fence)] }
+  if (name === undefined)
+    throw new ArgumentTypeError(`"${lease.name}" is not a lock on PostgreSQL; use sqlGuard`)
+  return { text: 'SELECT holdfast.assert_held($1, $2)', values: [name, String(lease.fencingToken)] }
 }

@@ -7,7 +7,7 @@
 import type { RedisLike, RunScript, Script } from '../backends/redis/connection.ts'
 import { runnerOf, scriptOf } from '../backends/redis/connection.ts'
 import type { Duration } from '../util/duration.ts'
-import { ArgumentTypeError, StaleFenceError } from '../errors.ts'
+import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
 import { checkKnown, finite, positive } from '../util/validate.ts'
 import { describe } from '../util/format.ts'
 import { messageOf } from '../util/error-info.ts'
@@ -22,11 +22,11 @@ type RedisValue = string | number | bigint
  *
  * @param client a connected client or cluster of ioredis or node-redis. The guard changes nothing on it.
  * @param options `keep` is how long a token is remembered after the last accepted access. Default: forever.
- * @throws BackendError `MISCONFIGURED` if `client` is something else
+ * @throws BackendError `INVALID_CONFIG` if `client` is something else
  * @example
  * ```ts
  * import { connect } from 'holdfast'
- * import { redisGuard } from 'holdfast/guards'
+ * import { redisGuard } from 'holdfast/fencing'
  * import { Redis } from 'ioredis'
  *
  * const client = new Redis()
@@ -38,7 +38,10 @@ type RedisValue = string | number | bigint
  * client.disconnect()
  * ```
  */
-export function redisGuard(client: RedisLike, options: { readonly keep?: Duration } = {}): RedisGuard {
+export function redisGuard(
+  client: RedisLike,
+  options: { readonly keep?: Duration } = {},
+): RedisGuard {
   return new RedisGuard(client, options)
 }
 
@@ -103,7 +106,12 @@ export class RedisGuard {
   }
 
   /** `SET key value`, with options: `guard.set(lease, 'a', 1, 'PX', 5000)`. */
-  async set(holder: Holder, key: string, value: RedisValue, ...options: readonly RedisValue[]): Promise<unknown> {
+  async set(
+    holder: Holder,
+    key: string,
+    value: RedisValue,
+    ...options: readonly RedisValue[]
+  ): Promise<unknown> {
     return this.call(holder, 'SET', key, value, ...options)
   }
 
@@ -111,7 +119,7 @@ export class RedisGuard {
    * Runs any command whose only key comes first: `guard.call(lease, 'HINCRBY', 'account:7', 'balance', -30)`. Returns the server's reply
    * unchanged. `Reply` is its type, and nothing verifies it. For several keys, or several commands in one step, use `script`.
    *
-   * @throws StaleFenceError, and the errors of the client
+   * @throws StaleFencingTokenError, and the errors of the client
    */
   async call<Reply = unknown>(
     holder: Holder,
@@ -132,7 +140,7 @@ export class RedisGuard {
    * @example
    * ```ts
    * import { connect } from 'holdfast'
-   * import { redisGuard } from 'holdfast/guards'
+   * import { redisGuard } from 'holdfast/fencing'
    * import { Redis } from 'ioredis'
    *
    * const client = new Redis()
@@ -154,7 +162,8 @@ export class RedisGuard {
     input?: { readonly keys?: readonly string[]; readonly args?: readonly RedisValue[] },
   ) => Promise<Reply> {
     checkString(lua, 'a script')
-    if (lua.trimStart().startsWith('#!')) throw new ArgumentTypeError('the script begins with #!; leave that line out')
+    if (lua.trimStart().startsWith('#!'))
+      throw new ArgumentTypeError('the script begins with #!; leave that line out')
     const script = guarded(lua)
     return async (holder, input = {}) => {
       checkKnown(input, INPUT)
@@ -162,17 +171,25 @@ export class RedisGuard {
     }
   }
 
-  async #send(script: Script, holder: Holder, keys: readonly string[], args: readonly RedisValue[]): Promise<unknown> {
+  async #send(
+    script: Script,
+    holder: Holder,
+    keys: readonly string[],
+    args: readonly RedisValue[],
+  ): Promise<unknown> {
     const visitor = visitorOf(holder)
-    const { name, fence, mode } = visitor
-    if (!Array.isArray(keys) || !Array.isArray(args)) throw new ArgumentTypeError('keys and args must be arrays')
+    const { name, fencingToken, mode } = visitor
+    if (!Array.isArray(keys) || !Array.isArray(args))
+      throw new ArgumentTypeError('keys and args must be arrays')
     for (const key of keys) checkString(key, 'a key')
-    const words = [String(fence), mode, String(this.#keepMs), ...args.map(textOf)]
+    const words = [String(fencingToken), mode, String(this.#keepMs), ...args.map(textOf)]
     try {
       return await this.#run(script, [...keys, keyOf(name)], words)
     } catch (error) {
       const newest = /^STALEFENCE (\d+)/.exec(messageOf(error))?.[1]
-      throw newest ? new StaleFenceError(name, fence, BigInt(newest), { cause: error }) : error
+      throw newest
+        ? new StaleFencingTokenError(name, fencingToken, BigInt(newest), { cause: error })
+        : error
     }
   }
 }
@@ -193,6 +210,7 @@ function checkString(value: unknown, what: string): void {
 }
 
 function textOf(value: RedisValue): string {
-  if (typeof value === 'string' || typeof value === 'number' || typeof value === 'bigint') return String(value)
+  if (typeof value === 'string' || typeof value === 'number' || typeof value === 'bigint')
+    return String(value)
   throw new ArgumentTypeError(`an argument is ${describe(value)}; pass a string or a number`)
 }

@@ -5,7 +5,7 @@
  * The statement always writes the row of the name, even if the fencing token is stale, and returns the remembered tokens. They show whether
  * the token was accepted. The row stays locked until the transaction ends, so no other holder can come between the check and the commit.
  */
-import { ArgumentTypeError, StaleFenceError } from '../errors.ts'
+import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
 import { checkFunction } from '../util/validate.ts'
 import type { Holder, Visitor } from './token-rule.ts'
 import { visitorOf } from './token-rule.ts'
@@ -31,7 +31,7 @@ export type SqlQuery<Answer> = (sql: string, params: (string | bigint)[]) => Ans
  * ```ts
  * import { DatabaseSync } from 'node:sqlite'
  * import { connect } from 'holdfast'
- * import { sqlGuard } from 'holdfast/guards'
+ * import { sqlGuard } from 'holdfast/fencing'
  *
  * const database = new DatabaseSync(':memory:')
  * const guard = sqlGuard('sqlite')
@@ -83,7 +83,8 @@ const STANDARD = {
   ...AMONG_OTHERS,
   text: 'TEXT',
   inHex: false,
-  update: (x: string, s: string) => `ON CONFLICT (name) DO UPDATE SET x = ${x}, s = ${s} RETURNING x, s`,
+  update: (x: string, s: string) =>
+    `ON CONFLICT (name) DO UPDATE SET x = ${x}, s = ${s} RETURNING x, s`,
   given: (column: 'x' | 's') => `excluded.${column}`,
   returns: true,
 }
@@ -130,7 +131,9 @@ export class SqlGuard {
 
   constructor(dialect: keyof typeof DIALECTS) {
     if (!Object.hasOwn(DIALECTS, dialect))
-      throw new ArgumentTypeError(`unknown dialect ${describe(dialect)}; there are ${Object.keys(DIALECTS).join(', ')}`)
+      throw new ArgumentTypeError(
+        `unknown dialect ${describe(dialect)}; there are ${Object.keys(DIALECTS).join(', ')}`,
+      )
     const { table, create, text, inHex, parameter, update, given, returns } = DIALECTS[dialect]
     // A shared access sends 0 as x, which does not raise x. And s can rise to every larger token: a token above s is never below x, so it
     // is never stale. So one statement serves both modes.
@@ -148,16 +151,20 @@ export class SqlGuard {
    * Checks the fencing token and remembers it. Call this first in the transaction that reads and writes your data. If it throws, roll back.
    *
    * @param query sends a statement in that transaction. If it returns a promise, `check` returns one, too.
-   * @throws StaleFenceError, and the errors of `query`
+   * @throws StaleFencingTokenError, and the errors of `query`
    */
   check(holder: Holder, query: SqlQuery<SqlRows>): void
   check(holder: Holder, query: SqlQuery<PromiseLike<SqlRows>>): Promise<void>
   check(holder: Holder, query: SqlQuery<SqlRows | PromiseLike<SqlRows>>): void | PromiseLike<void> {
     const visitor = visitorOf(holder)
     checkFunction(query, 'check')
-    const { fence, mode } = visitor
+    const { fencingToken, mode } = visitor
     const name = this.#inHex ? Buffer.from(visitor.name).toString('hex') : visitor.name
-    const raised = query(this.#raise, [name, mode === 'exclusive' ? fence : 0n, fence])
+    const raised = query(this.#raise, [
+      name,
+      mode === 'exclusive' ? fencingToken : 0n,
+      fencingToken,
+    ])
     const look = this.#look
     if (look === undefined) return whenThere(raised, (rows) => judge(visitor, rows))
     return whenThere(raised, () => whenThere(query(look, [name]), (rows) => judge(visitor, rows)))
@@ -165,21 +172,26 @@ export class SqlGuard {
 }
 
 /** Calls `use` with the answer of a driver, which may be a promise. */
-function whenThere<A, B>(value: A | PromiseLike<A>, use: (value: A) => B | PromiseLike<B>): B | PromiseLike<B> {
-  const isPromise = typeof (value as Partial<PromiseLike<A>> | null | undefined)?.then === 'function'
+function whenThere<A, B>(
+  value: A | PromiseLike<A>,
+  use: (value: A) => B | PromiseLike<B>,
+): B | PromiseLike<B> {
+  const isPromise =
+    typeof (value as Partial<PromiseLike<A>> | null | undefined)?.then === 'function'
   return isPromise ? Promise.resolve(value).then(use) : use(value as A)
 }
 
 /** Throws if the token is stale. The rows already contain a token that was accepted, and the rule accepts it again. */
-function judge({ name, fence, mode }: Visitor, rows: SqlRows): void {
-  const row = Array.isArray(rows) && rows.length === 1 ? (rows[0] as Partial<Record<'x' | 's', unknown>>) : {}
-  const [x, s] = [fenceOf(row.x), fenceOf(row.s)]
+function judge({ name, fencingToken, mode }: Visitor, rows: SqlRows): void {
+  const row =
+    Array.isArray(rows) && rows.length === 1 ? (rows[0] as Partial<Record<'x' | 's', unknown>>) : {}
+  const [x, s] = [fencingTokenOf(row.x), fencingTokenOf(row.s)]
   const limit = mode === 'exclusive' ? s : x
-  if (fence < limit) throw new StaleFenceError(name, fence, limit)
+  if (fencingToken < limit) throw new StaleFencingTokenError(name, fencingToken, limit)
 }
 
 /** Drivers give a 64-bit integer as text, as a bigint or as a number. */
-function fenceOf(value: unknown): bigint {
+function fencingTokenOf(value: unknown): bigint {
   if (typeof value === 'bigint') return value
   if (typeof value === 'string' && /^\d+$/.test(value)) return BigInt(value)
   if (typeof value === 'number' && Number.isSafeInteger(value)) return BigInt(value)

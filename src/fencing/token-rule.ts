@@ -16,11 +16,11 @@ import { checkName } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describe } from '../util/format.ts'
 
-/** The holder that accesses a resource. A `Lease` is a `Holder`. For a `LeaseSet`, write `{ name, fence: set.fences.get(name)! }`. */
+/** The holder that accesses a resource. A `Lease` is a `Holder`. For a `MultiLease`, write `{ name, fence: set.fences.get(name)! }`. */
 export interface Holder {
   /** The name of the lock that protects the resource. Tokens are remembered for each name separately. */
   readonly name: string
-  readonly fence: bigint
+  readonly fencingToken: bigint
   /** Default `'exclusive'`. A leader counts as exclusive. Permits are refused, because their tokens cannot be ordered. */
   readonly mode?: Mode
 }
@@ -28,12 +28,12 @@ export interface Holder {
 /** A validated holder. */
 export interface Visitor {
   readonly name: string
-  readonly fence: bigint
+  readonly fencingToken: bigint
   readonly mode: 'exclusive' | 'shared'
 }
 
 /** Fencing tokens are below this, because Lua and some database drivers represent them as floating-point numbers. */
-const FENCE_LIMIT = 2n ** 53n
+const FENCING_TOKEN_LIMIT = 2n ** 53n
 
 /**
  * Validates a holder.
@@ -43,25 +43,31 @@ const FENCE_LIMIT = 2n ** 53n
  */
 export function visitorOf(holder: Holder): Visitor {
   if (typeof holder !== 'object' || holder === null)
-    throw new ArgumentTypeError(`the holder is ${describe(holder)}; pass a lease, or { name, fence, mode }`)
-  const { name, fence, mode = 'exclusive' } = holder
+    throw new ArgumentTypeError(
+      `the holder is ${describe(holder)}; pass a lease, or { name, fence, mode }`,
+    )
+  const { name, fencingToken, mode = 'exclusive' } = holder
   checkName(name)
-  if (typeof fence !== 'bigint')
-    throw new ArgumentTypeError(`fence is ${describe(fence)}; pass the bigint of a lease, such as lease.fence`)
-  if (fence < 1n || fence >= FENCE_LIMIT)
-    throw new ArgumentRangeError(`fence is ${fence}; a fence is above 0 and below 2^53`)
+  if (typeof fencingToken !== 'bigint')
+    throw new ArgumentTypeError(
+      `fence is ${describe(fencingToken)}; pass the bigint of a lease, such as lease.fence`,
+    )
+  if (fencingToken < 1n || fencingToken >= FENCING_TOKEN_LIMIT)
+    throw new ArgumentRangeError(`fence is ${fencingToken}; a fence is above 0 and below 2^53`)
   switch (mode) {
     case 'exclusive':
     case 'leader':
-      return { name, fence, mode: 'exclusive' }
+      return { name, fencingToken, mode: 'exclusive' }
     case 'shared':
-      return { name, fence, mode }
-    case 'permits':
+      return { name, fencingToken, mode }
+    case 'semaphore':
       throw new ArgumentTypeError(
         `"${name}": a semaphore has several holders at a time, so a guard cannot tell who is late; ` +
           'use a mutex for the data.',
       )
     default:
-      throw new ArgumentTypeError(`mode is ${describe(mode)}; pass exclusive, shared, leader or permits`)
+      throw new ArgumentTypeError(
+        `mode is ${describe(mode)}; pass exclusive, shared, leader or permits`,
+      )
   }
 }

@@ -6,28 +6,39 @@ import { acquire } from '../core/acquire.ts'
 import type { Layer } from './lock-context.ts'
 import { layersAround } from './lock-context.ts'
 import { acquisitions } from '../core/events.ts'
-import type { HeldLease, InternalLease } from '../core/lease.ts'
+import type { LeaseHandle, InternalLease } from '../core/lease.ts'
 import type { Request } from '../core/options.ts'
 import type { Session } from '../core/client-context.ts'
 import type { Caller } from '../observability/slow-acquire.ts'
-import type { Who } from '../core/owner-info.ts'
+import type { OwnerInfo } from '../core/owner-info.ts'
 
 /** @param taken what the caller already has of a set of names */
-export async function obtain(session: Session, request: Request, taken: readonly HeldLease[] = []): Promise<HeldLease> {
+export async function obtain(
+  session: Session,
+  request: Request,
+  taken: readonly LeaseHandle[] = [],
+): Promise<LeaseHandle> {
   const around = layersAround()
   const outer = around.filter((each) => each.session === session).map(({ lease }) => lease)
   checkNotLost(outer, request)
   const innermost = taken.at(-1) ?? outer.find(({ loss }) => !loss)?.parts.at(-1)
-  const who = whoOf(request, innermost)
+  const owner = whoOf(request, innermost)
   const { name, kind } = request
-  const caller = taken.length === 0 && around.length === 0 ? NOBODY : callerOf(request, taken, around)
-  return (await acquisitions.tracePromise(() => acquire(session, request, caller, who), { name, kind })).lease
+  const caller =
+    taken.length === 0 && around.length === 0 ? NOBODY : callerOf(request, taken, around)
+  return (
+    await acquisitions.tracePromise(() => acquire(session, request, caller, owner), { name, kind })
+  ).lease
 }
 
 /** Most callers hold nothing. */
 const NOBODY: Caller = { held: [] }
 
-function callerOf({ name, waitMs }: Request, taken: readonly HeldLease[], around: readonly Layer[]): Caller {
+function callerOf(
+  { name, waitMs }: Request,
+  taken: readonly LeaseHandle[],
+  around: readonly Layer[],
+): Caller {
   const held = [...taken, ...around.flatMap(({ lease }) => lease.parts)]
   // This takes as long as half an acquisition. So a caller that waits for others only gets the names.
   const mayBeOwn = waitMs > 0 && held.some((each) => each.name === name)
@@ -48,10 +59,10 @@ function checkNotLost(around: readonly InternalLease[], { queue }: Request): voi
 }
 
 /** The parts of the info that are not the same for each entry. */
-function whoOf({ maxHoldMs }: Request, outer?: HeldLease): Partial<Who> | undefined {
+function whoOf({ maxHoldMs }: Request, outer?: LeaseHandle): Partial<OwnerInfo> | undefined {
   if (!outer && maxHoldMs === Infinity) return undefined
   return {
-    ...(outer && { under: { name: outer.name, fence: String(outer.fence) } }),
+    ...(outer && { parentLock: { name: outer.name, fencingToken: String(outer.fencingToken) } }),
     ...(maxHoldMs < Infinity && { maxHoldMs }),
   }
 }

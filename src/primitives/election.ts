@@ -1,15 +1,15 @@
 /** Elections: the candidates stand in a queue, and the first one is the leader. */
-import type { QueueView } from '../contract.ts'
-import { ClosedError, EvictedError } from '../errors.ts'
+import type { QueueSnapshot } from '../contract.ts'
+import { ClosedError, ForceReleasedError } from '../errors.ts'
 import { warn } from '../util/warnings.ts'
 import { jsonable } from '../util/json.ts'
-import type { HeldLease, Lease } from '../core/lease.ts'
+import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { look, observe } from '../admin/inspect.ts'
 import type { AcquireOptions, Request, Shape } from '../core/options.ts'
 import { checkKnown, checkName, checkSignal } from '../util/validate.ts'
 import { queueName, requestOf } from '../core/options.ts'
 import type { Session } from '../core/client-context.ts'
-import type { Who } from '../core/owner-info.ts'
+import type { OwnerInfo } from '../core/owner-info.ts'
 import { decodeWho } from '../core/owner-info.ts'
 import type { Lockable, Scope } from './lockable.ts'
 import { lockOf } from './mutex.ts'
@@ -21,9 +21,9 @@ const KNOWN_TO_OBSERVE = new Set(['signal'])
 /** The leader as others see it. */
 export interface Leader {
   /** The number of the term. */
-  readonly fence: bigint
+  readonly fencingToken: bigint
   /** The process, with the `label` that the candidate gave: its address, for example. */
-  readonly who: Partial<Who>
+  readonly owner: Partial<OwnerInfo>
 }
 
 export interface Election extends Lockable {
@@ -45,8 +45,8 @@ export function election(scope: Scope, name: string): Election {
     let seen: bigint | null | undefined = null
     for await (const view of observe(session, name, queue, signal)) {
       const current = leaderIn(view)
-      if (current?.fence === seen) continue
-      seen = current?.fence
+      if (current?.fencingToken === seen) continue
+      seen = current?.fencingToken
       yield current
     }
   }
@@ -63,10 +63,17 @@ export function election(scope: Scope, name: string): Election {
 }
 
 /** Campaign, lead, and campaign again. */
-export function elect(scope: Scope, name: string, options: AcquireOptions = {}): AsyncGenerator<Lease> {
+export function elect(
+  scope: Scope,
+  name: string,
+  options: AcquireOptions = {},
+): AsyncGenerator<Lease> {
   const request = requestOf(name, LEADER, options, scope.defaults)
   // Ignore the default `wait` of `connect`. It is meant for locks, and would end the loop while somebody else leads.
-  return terms(scope, options.wait === undefined ? { ...request, waitMs: Infinity, coversServer: true } : request)
+  return terms(
+    scope,
+    options.wait === undefined ? { ...request, waitMs: Infinity, coversServer: true } : request,
+  )
 }
 
 async function* terms({ session }: Scope, request: Request): AsyncGenerator<Lease> {
@@ -76,7 +83,7 @@ async function* terms({ session }: Scope, request: Request): AsyncGenerator<Leas
     // An operator ends a campaign or a term, but not the program: a replica that left the loop would never lead again.
     if (isEvicted) {
       const text = `an operator has removed this process from the election "${request.name}". It stands again, at the back of the queue.`
-      warn('EVICTED', `${text} To keep it out, stop the program.`)
+      warn('FORCE_RELEASED', `${text} To keep it out, stop the program.`)
     }
     const current = await campaign(session, request)
     if (!current) return
@@ -90,24 +97,31 @@ async function* terms({ session }: Scope, request: Request): AsyncGenerator<Leas
         ended()
       }
     }
-    isEvicted = current === 'evicted' || current.loss?.reason === 'evicted'
+    isEvicted = current === 'evicted' || current.loss?.reason === 'force-released'
   }
 }
 
 /** Stand until elected; `undefined` when the candidate's own signal ended the campaign, or `close()`. */
-async function campaign(session: Session, request: Request): Promise<HeldLease | 'evicted' | undefined> {
+async function campaign(
+  session: Session,
+  request: Request,
+): Promise<LeaseHandle | 'evicted' | undefined> {
   try {
     return await obtain(session, request)
   } catch (error) {
-    if (error instanceof EvictedError) return 'evicted'
-    if (error instanceof ClosedError || (request.signal?.aborted && error === request.signal.reason)) return undefined
+    if (error instanceof ForceReleasedError) return 'evicted'
+    if (
+      error instanceof ClosedError ||
+      (request.signal?.aborted && error === request.signal.reason)
+    )
+      return undefined
     throw error
   }
 }
 
-function leaderIn(view: QueueView | undefined): Leader | undefined {
+function leaderIn(view: QueueSnapshot | undefined): Leader | undefined {
   const first = view?.holders[0]
   // After its `maxHold`, a leader has time to stop, and leads no longer.
-  if (!first || first.lingering) return undefined
-  return jsonable({ fence: BigInt(first.fence), who: decodeWho(first.info) })
+  if (!first || first.retained) return undefined
+  return jsonable({ fencingToken: BigInt(first.fencingToken), owner: decodeWho(first.metadata) })
 }

@@ -1,8 +1,8 @@
 /** `run`, `acquire` and `tryAcquire`: the three ways to hold something, the same for every primitive. */
 import { holding } from './lock-context.ts'
-import { ArgumentTypeError, HeldError } from '../errors.ts'
+import { ArgumentTypeError, LockHeldError } from '../errors.ts'
 import { warn } from '../util/warnings.ts'
-import type { AnyLease, InternalLease, Lease } from '../core/lease.ts'
+import type { BaseLease, InternalLease, Lease } from '../core/lease.ts'
 import type { AcquireOptions, Defaults } from '../core/options.ts'
 import { checkFunction, checkObject } from '../util/validate.ts'
 import type { Session } from '../core/client-context.ts'
@@ -18,7 +18,7 @@ export interface Scope {
 export type TryOptions<O extends AcquireOptions = AcquireOptions> = Omit<O, 'wait'>
 
 /** Something that can be held. */
-export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends AnyLease = Lease> {
+export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends BaseLease = Lease> {
   /**
    * Hold the lock while `fn` runs, and release it when `fn` is done.
    *
@@ -55,7 +55,7 @@ export function lockable<O extends AcquireOptions, L extends InternalLease>(
         return await take({ ...options, wait: 0 } as O)
       } catch (error) {
         // Somebody else has it. That is a normal result of a try.
-        if (error instanceof HeldError) return undefined
+        if (error instanceof LockHeldError) return undefined
         throw error
       }
     },
@@ -65,7 +65,8 @@ export function lockable<O extends AcquireOptions, L extends InternalLease>(
 /** Check the options before they are copied, because a copy of `null` is an object. */
 function checkTry(options: unknown): void {
   checkObject(options)
-  if ('wait' in options) throw new ArgumentTypeError("tryAcquire has no option 'wait': it never waits")
+  if ('wait' in options)
+    throw new ArgumentTypeError("tryAcquire has no option 'wait': it never waits")
 }
 
 /** Run `fn` under a lease that is held, release it, and report a loss. */
@@ -90,7 +91,7 @@ export async function runHolding<L extends InternalLease, T>(
       // `run` has rejected with the loss, so nobody awaits this.
       if (leftBehind && !isStop(error, lease.signal))
         warn(
-          'LOST',
+          'LEASE_LOST',
           `the function under "${lease.parts[0]!.name}" has failed after its lease was lost: ${messageOf(error)}`,
         )
       throw error
@@ -111,9 +112,10 @@ export async function runHolding<L extends InternalLease, T>(
     if (loss && (error as Partial<Error> | undefined)?.cause === loss) throw loss
     // The function's own error says more about what it did. But the code that handles this error must know of the loss.
     if (loss && error !== loss) {
-      if (Object.isExtensible(error)) Object.defineProperty(error, 'leaseLost', { value: loss, configurable: true })
+      if (Object.isExtensible(error))
+        Object.defineProperty(error, 'leaseLost', { value: loss, configurable: true })
       // It is a string, or a frozen error.
-      else warn('LOST', messageOf(loss))
+      else warn('LEASE_LOST', messageOf(loss))
     }
     throw error
   }
@@ -127,14 +129,20 @@ export async function runHolding<L extends InternalLease, T>(
 export function isStop(thrown: unknown, { aborted, reason }: AbortSignal): boolean {
   // The second name is that of axios.
   const isIt = (error: Partial<Error>): boolean =>
-    error.name === 'AbortError' || error.name === 'CanceledError' || codeOf(error) === codeOf(reason)
+    error.name === 'AbortError' ||
+    error.name === 'CanceledError' ||
+    codeOf(error) === codeOf(reason)
   const { cause } = Object(thrown) as Partial<Error>
   // Only the first cause, because causes can be circular.
   return aborted && (isIt(Object(thrown)) || isIt(Object(cause)))
 }
 
 /** Await `work`. If the lease is lost, and `work` does not end within the grace, go on without it. */
-async function unlessAbandoned<T>(session: Session, lease: InternalLease, work: () => Promise<T>): Promise<T> {
+async function unlessAbandoned<T>(
+  session: Session,
+  lease: InternalLease,
+  work: () => Promise<T>,
+): Promise<T> {
   const undo: (() => void)[] = []
   const abandoned = new Promise<never>((_, reject) => {
     const lost = (): void => {

@@ -8,8 +8,13 @@
  */
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
-import { ArgumentTypeError, EvictedError, HeldError, WaitTimeoutError } from '../errors.ts'
-import type { AnyLease, HeldLease, InternalLease } from '../core/lease.ts'
+import {
+  ArgumentTypeError,
+  ForceReleasedError,
+  LockHeldError,
+  WaitTimeoutError,
+} from '../errors.ts'
+import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease.ts'
 import { Disposable } from '../core/lease.ts'
 import type { AcquireOptions, Request } from '../core/options.ts'
 import { EXCLUSIVE, requestOf } from '../core/options.ts'
@@ -19,20 +24,28 @@ import { lockable } from './lockable.ts'
 import { obtain } from './acquire-in-context.ts'
 
 /** Leases on several names that are held, lost and released together. */
-export interface LeaseSet extends AnyLease {
+export interface MultiLease extends BaseLease {
   /** The names, sorted. */
   readonly names: readonly string[]
   /** The fence of each name. */
-  readonly fences: ReadonlyMap<string, bigint>
+  readonly fencingTokens: ReadonlyMap<string, bigint>
 }
 
-export function several(scope: Scope, names: readonly string[]): Lockable<AcquireOptions, LeaseSet> {
+export function several(
+  scope: Scope,
+  names: readonly string[],
+): Lockable<AcquireOptions, MultiLease> {
   return lockable<AcquireOptions, HeldLeaseSet>(scope, (options) => takeAll(scope, names, options))
 }
 
-async function takeAll(scope: Scope, names: readonly string[], options: AcquireOptions): Promise<HeldLeaseSet> {
+async function takeAll(
+  scope: Scope,
+  names: readonly string[],
+  options: AcquireOptions,
+): Promise<HeldLeaseSet> {
   if (names.length === 0) throw new ArgumentTypeError('there are no names; pass at least one')
-  if (new Set(names).size < names.length) throw new ArgumentTypeError('a name is given twice; pass each name once')
+  if (new Set(names).size < names.length)
+    throw new ArgumentTypeError('a name is given twice; pass each name once')
   const { patience } = scope.session
   const requests = names.map((name) => requestOf(name, EXCLUSIVE, options, scope.defaults))
   requests.sort((a, b) => (a.queue < b.queue ? -1 : 1))
@@ -44,9 +57,13 @@ async function takeAll(scope: Scope, names: readonly string[], options: AcquireO
 }
 
 /** Take all names, one after the other. `undefined`: one was lost while the caller waited for another. */
-async function takeRound(scope: Scope, requests: readonly Request[], since: number): Promise<HeldLease[] | undefined> {
+async function takeRound(
+  scope: Scope,
+  requests: readonly Request[],
+  since: number,
+): Promise<LeaseHandle[] | undefined> {
   const { session } = scope
-  const leases: HeldLease[] = []
+  const leases: LeaseHandle[] = []
   const over = new AbortController()
   const undo: (() => void)[] = []
   const { signal } = requests[0]!
@@ -60,11 +77,20 @@ async function takeRound(scope: Scope, requests: readonly Request[], since: numb
       if (each.waitMs > 0 && waitMs <= 0)
         throw new WaitTimeoutError(each.name, session.patience.now() - since, undefined)
       // `maxHold` counts from the grant of the last name.
-      const lease = await obtain(session, { ...each, maxHoldMs: Infinity, waitMs, signal: over.signal }, leases)
+      const lease = await obtain(
+        session,
+        { ...each, maxHoldMs: Infinity, waitMs, signal: over.signal },
+        leases,
+      )
       leases.push(lease)
       undo.push(lease.watch('lost', () => over.abort(lease.loss)))
     }
-    await refresh(session, leases.slice(0, -1), since + (requests[0]!.waitMs || Infinity), over.signal)
+    await refresh(
+      session,
+      leases.slice(0, -1),
+      since + (requests[0]!.waitMs || Infinity),
+      over.signal,
+    )
     for (const lease of leases) lease.assertHeld()
     for (const [index, lease] of leases.entries()) lease.entry.begin(requests[index]!)
     return leases
@@ -72,12 +98,12 @@ async function takeRound(scope: Scope, requests: readonly Request[], since: numb
     const released = Promise.all(leases.map((lease) => lease.release()))
     // When a try reports that it was refused, it has let go of everything. Any other caller is told at once, because the server may be
     // silent.
-    if (error instanceof HeldError) await released
+    if (error instanceof LockHeldError) await released
     const lost = leases.find(({ loss }) => loss && loss === error)
     // The caller had none of the leases yet. So it hears what a waiter hears, and not of a loss.
     if (!lost) throw error
     if (lost.loss?.reason === 'closed') throw lost.loss.cause
-    if (lost.loss?.reason === 'evicted') throw new EvictedError(lost.name)
+    if (lost.loss?.reason === 'force-released') throw new ForceReleasedError(lost.name)
     return undefined
   } finally {
     for (const each of undo) each()
@@ -91,38 +117,41 @@ async function takeRound(scope: Scope, requests: readonly Request[], since: numb
  */
 async function refresh(
   session: Session,
-  leases: readonly HeldLease[],
+  leases: readonly LeaseHandle[],
   until: number,
   signal: AbortSignal,
 ): Promise<void> {
   if (leases.length === 0) return
   const answered = Promise.allSettled(leases.map((lease) => lease.renew()))
-  await session.pause(Math.min(until - session.patience.now(), session.options.requestTimeoutMs), (end) => {
-    signal.addEventListener('abort', end)
-    void answered.then(end)
-  })
+  await session.pause(
+    Math.min(until - session.patience.now(), session.options.requestTimeoutMs),
+    (end) => {
+      signal.addEventListener('abort', end)
+      void answered.then(end)
+    },
+  )
   signal.throwIfAborted()
 }
 
-class HeldLeaseSet extends Disposable implements LeaseSet, InternalLease {
+class HeldLeaseSet extends Disposable implements MultiLease, InternalLease {
   readonly names: readonly string[]
-  readonly fences: ReadonlyMap<string, bigint>
+  readonly fencingTokens: ReadonlyMap<string, bigint>
   readonly waitedMs: number
   readonly waited: boolean
-  readonly #parts: readonly HeldLease[]
+  readonly #parts: readonly LeaseHandle[]
   #signal: AbortSignal | undefined
 
-  constructor(parts: readonly HeldLease[], waitedMs: number) {
+  constructor(parts: readonly LeaseHandle[], waitedMs: number) {
     super()
     this.#parts = parts
     this.waitedMs = waitedMs
     // Somebody may have held the second name while we took the first one, and be gone by now.
     this.waited = parts.length > 1 || parts.some((lease) => lease.waited)
     this.names = parts.map(({ name }) => name)
-    this.fences = new Map(parts.map(({ name, fence }) => [name, fence]))
+    this.fencingTokens = new Map(parts.map(({ name, fencingToken }) => [name, fencingToken]))
   }
 
-  get parts(): readonly HeldLease[] {
+  get parts(): readonly LeaseHandle[] {
     return this.#parts
   }
 

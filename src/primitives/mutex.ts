@@ -1,5 +1,5 @@
 /** Mutexes and read-write locks. */
-import type { HeldLease } from '../core/lease.ts'
+import type { LeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, Shape } from '../core/options.ts'
 import { EXCLUSIVE, SHARED, requestOf } from '../core/options.ts'
 import type { Scope, Lockable } from './lockable.ts'
@@ -7,8 +7,12 @@ import { lockable } from './lockable.ts'
 import { obtain } from './acquire-in-context.ts'
 
 /** A lock on one name. @param shape default: a mutex */
-export function lockOf(scope: Scope, name: string, shape: Shape = EXCLUSIVE): Lockable<AcquireOptions, HeldLease> {
-  const take = (options: AcquireOptions): Promise<HeldLease> =>
+export function lockOf(
+  scope: Scope,
+  name: string,
+  shape: Shape = EXCLUSIVE,
+): Lockable<AcquireOptions, LeaseHandle> {
+  const take = (options: AcquireOptions): Promise<LeaseHandle> =>
     obtain(scope.session, requestOf(name, shape, options, scope.defaults))
   return lockable(scope, take)
 }
@@ -19,14 +23,14 @@ export function lockOf(scope: Scope, name: string, shape: Shape = EXCLUSIVE): Lo
  */
 export interface ReadWriteLock {
   /** The shared side. */
-  read(): Lockable
+  readLock(): Lockable
   /** The exclusive side. */
-  write(): Lockable
+  writeLock(): Lockable
 }
 
 export function readWriteLock(scope: Scope, name: string): ReadWriteLock {
   return {
-    read: () => lockOf(scope, name, SHARED),
-    write: () => lockOf(scope, name),
+    readLock: () => lockOf(scope, name, SHARED),
+    writeLock: () => lockOf(scope, name),
   }
 }

@@ -1,5 +1,5 @@
 /** A semaphore has a number of permits. Its holders take one or more each. */
-import type { HeldLease } from '../core/lease.ts'
+import type { LeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, Shape } from '../core/options.ts'
 import { OPTIONS, requestOf } from '../core/options.ts'
 import { checkName, wholeNumber } from '../util/validate.ts'
@@ -21,8 +21,8 @@ export interface Semaphore extends Lockable<SemaphoreOptions> {}
 export function semaphore(scope: Scope, name: string, permits: number): Semaphore {
   checkName(name)
   const capacity = wholeNumber(permits, 'permits', 1)
-  const one: Shape = { kind: 'permits', mode: 'permits', weight: 1, capacity }
-  const take = (options: SemaphoreOptions): Promise<HeldLease> => {
+  const one: Shape = { kind: 'semaphore', mode: 'semaphore', weight: 1, capacity }
+  const take = (options: SemaphoreOptions): Promise<LeaseHandle> => {
     const request = requestOf(name, one, options, scope.defaults, KNOWN)
     const weight = options.permits === undefined ? 1 : wholeNumber(options.permits, 'permits', 1)
     if (weight > capacity)
@@ -31,5 +31,5 @@ export function semaphore(scope: Scope, name: string, permits: number): Semaphor
       )
     return obtain(scope.session, { ...request, weight })
   }
-  return lockable<SemaphoreOptions, HeldLease>(scope, take)
+  return lockable<SemaphoreOptions, LeaseHandle>(scope, take)
 }

@@ -26,7 +26,7 @@ export function wrap<A extends unknown[], T>(
         // Some messages begin with the name.
         const why = messageOf(error).replace(`"${name}": `, '')
         // If the locks are closed, this program is about to end.
-        if (codeOf(error) !== 'CLOSED') warn('SKIPPED', `"${name}" was skipped: ${why}`)
+        if (codeOf(error) !== 'CLOSED') warn('JOB_SKIPPED', `"${name}" was skipped: ${why}`)
         return undefined
       }
       const { signal } = lease
@@ -34,9 +34,12 @@ export function wrap<A extends unknown[], T>(
       if (!signal.aborted) throw error
       if (!(reason instanceof LeaseLostError))
         // Many programs call `process.exit` as soon as `close` has resolved.
-        warnSync('CUT_OFF', `"${name}" was cut off, because its locks were closed; the next call runs it again.`)
+        warnSync(
+          'JOB_INTERRUPTED',
+          `"${name}" was cut off, because its locks were closed; the next call runs it again.`,
+        )
       // If the function threw a text, `once` has warned already.
-      else if (Object.isExtensible(error)) warn('LOST', messageOf(reason))
+      else if (Object.isExtensible(error)) warn('LEASE_LOST', messageOf(reason))
       if (isStop(error, signal)) return undefined
       throw error
     }

@@ -4,7 +4,8 @@ import { readFileSync } from 'node:fs'
 /** Returns their pids, the parent first. Without `/proc`, only the parent is known. */
 export function readAncestorPids(): number[] {
   const pids: number[] = []
-  for (let pid = process.ppid; pid > 0 && !pids.includes(pid); pid = readParentPid(pid)) pids.push(pid)
+  for (let pid = process.ppid; pid > 0 && !pids.includes(pid); pid = readParentPid(pid))
+    pids.push(pid)
   return pids
 }
 

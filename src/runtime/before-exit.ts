@@ -13,7 +13,8 @@ export function onBeforeExit(listener: () => void): () => void {
   if (listeners.size === 0) process.prependListener('beforeExit', handleBeforeExit)
   listeners.add(listener)
   return () => {
-    if (listeners.delete(listener) && listeners.size === 0) process.off('beforeExit', handleBeforeExit)
+    if (listeners.delete(listener) && listeners.size === 0)
+      process.off('beforeExit', handleBeforeExit)
   }
 }
 

@@ -90,7 +90,8 @@ export const realRuntime: Runtime = {
     }
   },
   // Loaded at the first use, because the CLI's help and its guardian need no token.
-  token: () => process.getBuiltinModule('node:crypto').randomBytes(TOKEN_BYTES).toString('base64url'),
+  token: () =>
+    process.getBuiltinModule('node:crypto').randomBytes(TOKEN_BYTES).toString('base64url'),
   random: () => Math.random(),
   onBeforeExit,
   get identity() {
@@ -154,7 +155,12 @@ interface ForeignFunctions {
 function clockOfLibc(): () => number {
   const { Deno: deno } = globalThis as { readonly Deno?: ForeignFunctions }
   const foreign = deno ?? (process.getBuiltinModule('bun:ffi') as ForeignFunctions | undefined)
-  const words = { args: ['i32', 'ptr'], returns: 'i32', parameters: ['i32', 'buffer'], result: 'i32' }
+  const words = {
+    args: ['i32', 'ptr'],
+    returns: 'i32',
+    parameters: ['i32', 'buffer'],
+    result: 'i32',
+  }
   try {
     const [library, clock] = CLOCKS[process.platform]!
     const { symbols } = foreign!.dlopen(library, { clock_gettime: words })

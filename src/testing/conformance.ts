@@ -10,7 +10,7 @@ import { joining } from './conformance/acquire.ts'
 import { lists } from './conformance/batches.ts'
 import { leaving } from './conformance/release.ts'
 import { renewing } from './conformance/renew.ts'
-import type { Coordinator, Sentences } from './conformance/harness.ts'
+import type { BackendFixture, Sentences } from './conformance/harness.ts'
 import { Trial } from './conformance/harness.ts'
 import { hinting } from './conformance/events.ts'
 
@@ -31,14 +31,17 @@ import { hinting } from './conformance/events.ts'
  * ```
  */
 export function conformance(
-  make: () => Promise<Coordinator>,
+  make: () => Promise<BackendFixture>,
   options: { readonly ttlMs?: number } = {},
 ): { readonly name: string; readonly run: () => Promise<void> }[] {
   checkFunction(make, 'conformance')
   checkObject(options)
   const { ttlMs = 1000 } = options
   const sentences = { ...joining, ...renewing, ...leaving, ...hinting, ...lists, ...looking }
-  return Object.entries(sentences).map(([name, test]) => ({ name, run: () => run(test, make, ttlMs) }))
+  return Object.entries(sentences).map(([name, test]) => ({
+    name,
+    run: () => run(test, make, ttlMs),
+  }))
 }
 
 /** How often a test runs at most. If it fails on a busy machine, it runs again with twice the ttl. */
@@ -46,12 +49,12 @@ const TRIES = 4
 
 async function run(
   test: Sentences[string],
-  make: () => Promise<Coordinator>,
+  make: () => Promise<BackendFixture>,
   ttlMs: number,
   tries = TRIES,
 ): Promise<void> {
   const coordinator = await make()
-  const trial = new Trial(coordinator, await coordinator.open(), ttlMs)
+  const trial = new Trial(coordinator, await coordinator.createBackend(), ttlMs)
   try {
     await test(trial)
   } catch (error) {

@@ -1,6 +1,6 @@
 /** Tools for tests of code that uses locks, and for authors of backends. */
-export { memory } from '../backends/memory/index.ts'
+export { memoryBackend } from '../backends/memory/index.ts'
 export { conformance } from './conformance.ts'
-export type { Coordinator } from './conformance/harness.ts'
+export type { BackendFixture } from './conformance/harness.ts'
 export { simulatedTime } from './simulated.ts'
 export type { SimulatedRuntime, SimulatedTime } from './simulated.ts'

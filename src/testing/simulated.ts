@@ -11,13 +11,13 @@ import type { Identity, Runtime, Timer } from '../runtime/runtime.ts'
 /** One simulated process. Durations are in the world's milliseconds, unless they go through the `Runtime`. */
 export interface SimulatedRuntime extends Runtime {
   /** Set the wall clock: forward, or back if negative. */
-  jumpWall(ms: number): void
+  shiftWallClock(ms: number): void
   /** The machine sleeps: its monotonic clock stands still and its timers with it; its wall clock goes on. */
-  sleep(ms: number): void
+  suspend(ms: number): void
   /** Stop the process, as SIGSTOP does: the clocks go on, the timers are held. */
   pause(): void
   /** Continue the process. Timers that were due meanwhile fire late, at the next `advance`. */
-  continue(): void
+  resume(): void
   /** End the process: none of its timers fires from now on. Promises that wait for no timer still go on. */
   kill(): void
 }
@@ -50,7 +50,7 @@ const HOUR_MS = 3_600_000
 /** @see simulatedTime */
 export class SimulatedTime {
   /** Run everything that can run at this instant. */
-  readonly settle: () => Promise<void>
+  readonly flush: () => Promise<void>
   /** Milliseconds of the world since the start. */
   now = 0
   readonly #seed: number
@@ -62,7 +62,7 @@ export class SimulatedTime {
    */
   constructor(seed = 1, settle: () => Promise<void> = drained) {
     this.#seed = seed
-    this.settle = settle
+    this.flush = settle
   }
 
   /**
@@ -82,28 +82,29 @@ export class SimulatedTime {
   /** Let `ms` pass. Timers fire in their order. Everything that a timer sets off runs before the next one. */
   async advance(ms: number): Promise<void> {
     const until = this.now + ms
-    await this.settle()
-    while (this.#fireNext(until)) await this.settle()
+    await this.flush()
+    while (this.#fireNext(until)) await this.flush()
     this.now = Math.max(this.now, until)
   }
 
   /** Go to the next timer and fire it. `false`: there is none. */
   async step(): Promise<boolean> {
-    await this.settle()
+    await this.flush()
     const fired = this.#fireNext(Infinity)
-    await this.settle()
+    await this.flush()
     return fired
   }
 
   /** Let time pass until `work` settles, and settle like it. Rejects after `withinMs`, or when no timer is left. */
-  async during<T>(work: Promise<T>, withinMs: number = HOUR_MS): Promise<T> {
+  async runUntilSettled<T>(work: Promise<T>, withinMs: number = HOUR_MS): Promise<T> {
     const until = this.now + withinMs
     let settled = false
     void Promise.allSettled([work]).then(() => (settled = true))
-    await this.settle()
+    await this.flush()
     while (!settled) {
-      if (!this.#fireNext(until)) throw new Error(`after ${withinMs} simulated ms it has not settled`)
-      await this.settle()
+      if (!this.#fireNext(until))
+        throw new Error(`after ${withinMs} simulated ms it has not settled`)
+      await this.flush()
     }
     return work
   }
@@ -149,7 +150,13 @@ class SimulatedProcess implements SimulatedRuntime {
   /** How far the wall clock is ahead of the monotonic one. */
   #wallLeadMs: number
 
-  constructor(world: SimulatedTime, number: number, random: () => number, host: string, drift: number) {
+  constructor(
+    world: SimulatedTime,
+    number: number,
+    random: () => number,
+    host: string,
+    drift: number,
+  ) {
     this.#world = world
     this.#rate = 1 + drift
     this.#at = world.now
@@ -187,17 +194,18 @@ class SimulatedProcess implements SimulatedRuntime {
   token(): string {
     this.#tokensDrawn += 1
     const bytes = Buffer.alloc(16)
-    for (let index = 0; index < 12; index += 4) bytes.writeUInt32LE(Math.floor(this.random() * 2 ** 32), index)
+    for (let index = 0; index < 12; index += 4)
+      bytes.writeUInt32LE(Math.floor(this.random() * 2 ** 32), index)
     // The counter makes each token of a process unique.
     bytes.writeUInt32LE(this.#tokensDrawn, 12)
     return bytes.toString('base64url')
   }
 
-  jumpWall(ms: number): void {
+  shiftWallClock(ms: number): void {
     this.#wallLeadMs += ms
   }
 
-  sleep(ms: number): void {
+  suspend(ms: number): void {
     const from = Math.max(this.#at, this.#world.now)
     this.#monotonicMs = this.#monotonicAt(from)
     this.#at = from + ms
@@ -208,7 +216,7 @@ class SimulatedProcess implements SimulatedRuntime {
     this.#paused = true
   }
 
-  continue(): void {
+  resume(): void {
     this.#paused = false
   }
 

@@ -38,8 +38,16 @@ export function judge(locks: readonly WatchedLock[], now: number, ended: () => E
     const host = hostOf(holder)
     const about =
       processes === 1
-        ? { name: labels === 1 ? holder.text : holder.process, what: 'has stopped renewing.', process: holder.process }
-        : { name: `${processes} processes of ${host}`, what: 'have stopped renewing.', process: host }
+        ? {
+            name: labels === 1 ? holder.text : holder.process,
+            what: 'has stopped renewing.',
+            process: holder.process,
+          }
+        : {
+            name: `${processes} processes of ${host}`,
+            what: 'have stopped renewing.',
+            process: host,
+          }
     find(
       late.map((each) => each.lock),
       { state: 'stuck', ...about, more },
@@ -49,7 +57,12 @@ export function judge(locks: readonly WatchedLock[], now: number, ended: () => E
   for (const chain of chains) {
     const [{ name }, next] = chain
     if (chain.at(-1) !== chain[0]) continue
-    find(chain, { state: 'deadlock', name, what: `and ${next.name} wait for each other.`, more: '' })
+    find(chain, {
+      state: 'deadlock',
+      name,
+      what: `and ${next.name} wait for each other.`,
+      more: '',
+    })
   }
   for (const late of keptWaiting(locks, now, ended)) {
     const [{ lock, first, since, usualMs }] = late as [Late]
@@ -63,7 +76,8 @@ export function judge(locks: readonly WatchedLock[], now: number, ended: () => E
       holder
         ? `${holder.text} has held ${late.length > 1 ? lock.name : 'it'} for ${timeOf(holder)}.`
         : 'Nobody holds it.',
-      usualMs !== undefined && `A hold usually takes ${usualMs < 60_000 ? seconds(usualMs) : stopwatch(usualMs)}.`,
+      usualMs !== undefined &&
+        `A hold usually takes ${usualMs < 60_000 ? seconds(usualMs) : stopwatch(usualMs)}.`,
     ]
     const about =
       late.length > 1
@@ -71,7 +85,12 @@ export function judge(locks: readonly WatchedLock[], now: number, ended: () => E
         : { name: lock.name, what: `keeps ${whom} waiting.` }
     find(
       late.map((each) => each.lock),
-      { state: 'slow', ...about, more: more.filter(Boolean).join(' '), ...(holder && { process: holder.process }) },
+      {
+        state: 'slow',
+        ...about,
+        more: more.filter(Boolean).join(' '),
+        ...(holder && { process: holder.process }),
+      },
     )
   }
   for (const [lock, next] of chains) {
@@ -81,7 +100,12 @@ export function judge(locks: readonly WatchedLock[], now: number, ended: () => E
   }
   for (const lock of locks)
     if (lock.trouble !== undefined)
-      find([lock], { state: 'unreadable', name: lock.name, what: 'cannot be read.', more: lock.trouble })
+      find([lock], {
+        state: 'unreadable',
+        name: lock.name,
+        what: 'cannot be read.',
+        more: lock.trouble,
+      })
   return found
 }
 
@@ -90,7 +114,9 @@ function silentIn(
   locks: readonly WatchedLock[],
 ): Iterable<readonly { readonly lock: WatchedLock; readonly holder: Person }[]> {
   const late = locks.flatMap((lock) => {
-    return lock.holders.filter(({ unrenewedMs }) => unrenewedMs !== undefined).map((holder) => ({ lock, holder }))
+    return lock.holders
+      .filter(({ unrenewedMs }) => unrenewedMs !== undefined)
+      .map((holder) => ({ lock, holder }))
   })
   const byWaiting = late.sort((a, b) => b.lock.waiting - a.lock.waiting)
   return Map.groupBy(byWaiting, ({ holder }) => hostOf(holder)).values()
@@ -111,12 +137,18 @@ interface Late {
 }
 
 /** The locks for which somebody has waited for too long, by the process that holds them. The longest wait comes first. */
-function keptWaiting(locks: readonly WatchedLock[], now: number, ended: () => Ended): Iterable<readonly Late[]> {
+function keptWaiting(
+  locks: readonly WatchedLock[],
+  now: number,
+  ended: () => Ended,
+): Iterable<readonly Late[]> {
   const long = locks.flatMap((lock) => {
     const first = lock.waiters.find(({ standsBy }) => !standsBy)
     const { keptSince: since = now } = lock
     // A job that is done keeps others out by design.
-    return first && now - since >= LONG_WAIT_MS && lock.state !== 'over' ? [{ lock, first, since }] : []
+    return first && now - since >= LONG_WAIT_MS && lock.state !== 'over'
+      ? [{ lock, first, since }]
+      : []
   })
   if (long.length === 0) return []
   const all = ended()
@@ -143,12 +175,16 @@ type Chain = readonly [WatchedLock, WatchedLock, ...WatchedLock[]]
 function chainsIn(locks: readonly WatchedLock[]): Chain[] {
   /** The holders that are themselves waiting, by fence: the queue that each one is in, and the name that it holds. */
   const waits = Map.groupBy(
-    locks.flatMap((queue) => queue.waiters.flatMap(({ under }) => (under ? { ...under, queue } : []))),
-    ({ fence }) => fence,
+    locks.flatMap((queue) =>
+      queue.waiters.flatMap(({ under }) => (under ? { ...under, queue } : [])),
+    ),
+    ({ fencingToken }) => fencingToken,
   )
   // Programs use the name without its prefix.
   const nextOf = ({ key, holders }: WatchedLock): WatchedLock | undefined =>
-    holders.flatMap(({ fence }) => waits.get(fence) ?? []).find(({ name }) => key.endsWith(name))?.queue
+    holders
+      .flatMap(({ fencingToken }) => waits.get(fencingToken) ?? [])
+      .find(({ name }) => key.endsWith(name))?.queue
   return locks.flatMap((first) => {
     const chain = [first]
     for (let next = nextOf(first); next; next = nextOf(next)) {
@@ -182,7 +218,7 @@ export function titleOf(
       .join(', and ')
     return isStuck(wrong[0]!.state) ? now : before + now
   }
-  const held = locks.filter(({ holders }) => holders.some(({ lingering }) => !lingering)).length
+  const held = locks.filter(({ holders }) => holders.some(({ retained }) => !retained)).length
   const waiting = waitingIn(locks)
   const isFree = held === 0 && waiting === 0
   const waits =
@@ -191,9 +227,12 @@ export function titleOf(
       : waiting === 1
         ? 'one caller is waiting'
         : `${count(waiting, 'caller')} are waiting`
-  const state = isFree ? 'nothing is locked' : `${count(held, 'lock')} ${held === 1 ? 'is' : 'are'} held, and ${waits}`
+  const state = isFree
+    ? 'nothing is locked'
+    : `${count(held, 'lock')} ${held === 1 ? 'is' : 'are'} held, and ${waits}`
   if (before) return before + state
-  if (isPartial) return `All is well with the ${count(locks.length, 'name')} that this page reads: ${state}`
+  if (isPartial)
+    return `All is well with the ${count(locks.length, 'name')} that this page reads: ${state}`
   return isFree ? 'Nothing is locked' : `All is well: ${state}`
 }
 

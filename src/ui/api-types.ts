@@ -6,7 +6,16 @@ import { visible } from '../util/format.ts'
  * has waited for a long time. `blocked`: the holder is itself waiting for another lock. `over`: a job is done, and not
  * due yet.
  */
-export const STATES = ['stuck', 'deadlock', 'unreadable', 'slow', 'blocked', 'held', 'over', 'free'] as const
+export const STATES = [
+  'stuck',
+  'deadlock',
+  'unreadable',
+  'slow',
+  'blocked',
+  'held',
+  'over',
+  'free',
+] as const
 export type State = (typeof STATES)[number]
 
 /** Nobody gets it, unless something happens. */
@@ -22,7 +31,7 @@ export interface Person {
   readonly process: string
   /** Empty if it is not known. */
   readonly user: string
-  readonly fence: string
+  readonly fencingToken: string
   readonly askedAt: number
   /** The start of the hold, or of the wait. */
   readonly since: number
@@ -39,9 +48,9 @@ export interface Person {
   readonly unrenewedMs?: number
   /** What that can mean: `dead, frozen or cut off`. */
   readonly silence?: string
-  readonly lingering: boolean
+  readonly retained: boolean
   /** The lock under which it waits. */
-  readonly under?: { readonly name: string; readonly fence: string }
+  readonly under?: { readonly name: string; readonly fencingToken: string }
   /** The shell command that asks this holder to release or, if it does not renew, takes the lock away. */
   readonly release?: string
   /** The shell command that shows whether its process still runs. */
@@ -77,8 +86,8 @@ export type End = 'released' | 'lost' | 'taken away' | 'not seen'
 /** A hold that is over. */
 export interface Past {
   readonly key: string
-  readonly who: string
-  readonly fence: string
+  readonly owner: string
+  readonly fencingToken: string
   readonly from: number
   /** If the end was not seen: when the holder was last seen. */
   readonly to: number
@@ -90,7 +99,7 @@ export interface Past {
 
 /** A hold in the timeline. `to` is missing while it lasts. */
 export interface Bar {
-  readonly who: string
+  readonly owner: string
   readonly from: number
   readonly to?: number
   /** Holds that overlap stand below each other. */
@@ -145,7 +154,15 @@ export interface PageFinding {
 /** Something that a person should know in the morning. */
 export interface Unusual {
   readonly at: number
-  readonly tag: 'lost' | 'taken away' | 'asked' | 'deadlock' | 'long wait' | 'new leader' | 'no answer' | 'not watched'
+  readonly tag:
+    | 'lost'
+    | 'taken away'
+    | 'asked'
+    | 'deadlock'
+    | 'long wait'
+    | 'new leader'
+    | 'no answer'
+    | 'not watched'
   /** The lock that it is about, if it is about one. */
   readonly key: string
   readonly text: string

@@ -4,7 +4,14 @@
  *
  * A file can keep it, with one line of JSON for each thing. Before it grows too large, the last half of it is rewritten.
  */
-import { appendFileSync, existsSync, readFileSync, statSync, truncateSync, writeFileSync } from 'node:fs'
+import {
+  appendFileSync,
+  existsSync,
+  readFileSync,
+  statSync,
+  truncateSync,
+  writeFileSync,
+} from 'node:fs'
 import { ArgumentTypeError } from '../errors.ts'
 import { messageOf } from '../util/error-info.ts'
 import type { Past, Unusual } from './api-types.ts'
@@ -21,7 +28,11 @@ const BYTES_MAX = 20_000_000
 const MARK = '{"holdfast":"the last 24 hours of holdfast ui","format":1}\n'
 
 /** `back`: a process that had lost locks asks for one again. */
-type Line = { hold: Past } | { event: Unusual } | { back: string; at: number } | { minute: number; waiting: number }
+type Line =
+  | { hold: Past }
+  | { event: Unusual }
+  | { back: string; at: number }
+  | { minute: number; waiting: number }
 
 export class History {
   #holds: Past[] = []
@@ -116,7 +127,9 @@ export class History {
       this.#happened(line.event)
     } else if ('back' in line) {
       const { back, at: backAt } = line
-      this.#events = this.#events.map((each) => (each.process === back ? { backAt, ...each } : each))
+      this.#events = this.#events.map((each) =>
+        each.process === back ? { backAt, ...each } : each,
+      )
     } else {
       this.#minutes.set(line.minute, line.waiting)
     }
@@ -127,7 +140,8 @@ export class History {
     const { at, tag, key, process, last = at, times = 1, others = 0 } = event
     const index = this.#events.findLastIndex((each) => {
       // Two processes that lose one lock are two events.
-      const isSame = (tag !== 'lost' && each.key === key) || (process !== undefined && each.process === process)
+      const isSame =
+        (tag !== 'lost' && each.key === key) || (process !== undefined && each.process === process)
       return each.tag === tag && isSame && at - (each.last ?? each.at) < AGAIN_MS
     })
     const before = this.#events[index]
@@ -151,14 +165,18 @@ export class History {
     const [gone] = this.#events.splice(Math.max(other, 0), 1)
     // It is gone from the list, but still counts.
     if (other === -1)
-      this.#events[0] = { ...this.#events[0]!, others: (this.#events[0]!.others ?? 0) + countOf([gone!]) }
+      this.#events[0] = {
+        ...this.#events[0]!,
+        others: (this.#events[0]!.others ?? 0) + countOf([gone!]),
+      }
   }
 
   #forget(now: number): void {
     const oldest = now - DAY_MS
     this.#holds = this.#holds.filter(({ to }) => to >= oldest)
     this.#events = this.#events.filter(({ at, last = at }) => last >= oldest)
-    for (const minute of this.#minutes.keys()) if (minute * MINUTE_MS < oldest) this.#minutes.delete(minute)
+    for (const minute of this.#minutes.keys())
+      if (minute * MINUTE_MS < oldest) this.#minutes.delete(minute)
   }
 
   #write(file: string, added: string): void {
@@ -214,5 +232,7 @@ function linesOf(file: string): string[] {
     throw new ArgumentTypeError(`record: the file cannot be written: ${messageOf(cause)}`)
   }
   if (text.startsWith(MARK)) return text.slice(MARK.length).split('\n')
-  throw new ArgumentTypeError(`record: ${file} has something else in it, or is empty; use the name of a new file`)
+  throw new ArgumentTypeError(
+    `record: ${file} has something else in it, or is empty; use the name of a new file`,
+  )
 }

@@ -20,12 +20,15 @@ interface UiOptions {
    * Watch the locks all the time, so that the page can show the last 24 hours. With the name of a file, it remembers them across restarts. Each
    * program needs its own file. Default: watch only while a page is open.
    */
-  readonly record?: boolean | string
+  readonly history?: boolean | string
 }
 
 /** Handles a `Request`, or a request of `node:http` or `node:http2`, and so of Express and similar frameworks. */
 export interface Dashboard {
-  (request: IncomingMessage | Http2ServerRequest, response: ServerResponse | Http2ServerResponse): Promise<void>
+  (
+    request: IncomingMessage | Http2ServerRequest,
+    response: ServerResponse | Http2ServerResponse,
+  ): Promise<void>
   // Next.js checks the last signature.
   (request: Request): Promise<Response>
 }
@@ -64,30 +67,43 @@ const HEADERS = {
  * ```
  */
 export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
-  checkKnown(options, new Set(['allowRelease', 'url', 'record']))
+  checkKnown(options, new Set(['allowRelease', 'url', 'history']))
   if (typeof (locks as Partial<Locks> | undefined)?.list !== 'function')
     throw new ArgumentTypeError('ui needs the locks: ui(connect(url))')
-  const { allowRelease = false, url, record } = options
+  const { allowRelease = false, url, history } = options
   checkText(url, 'url')
-  const board = new Board(locks, url === undefined ? undefined : withoutPassword(url), undefined, record)
+  const board = new Board(
+    locks,
+    url === undefined ? undefined : withoutPassword(url),
+    undefined,
+    history,
+  )
 
   const handle = async (request: Request): Promise<Response> => {
     const { pathname, searchParams } = new URL(request.url)
     const file = pathname.slice(pathname.lastIndexOf('/') + 1)
-    if (file === 'release') return allowRelease ? release(board, request) : answer(403, 'This dashboard is read-only.')
-    if (request.method !== 'GET' && request.method !== 'HEAD') return answer(405, 'Only GET is allowed.')
+    if (file === 'release')
+      return allowRelease ? release(board, request) : answer(403, 'This dashboard is read-only.')
+    if (request.method !== 'GET' && request.method !== 'HEAD')
+      return answer(405, 'Only GET is allowed.')
     const [type, read] = ASSETS.get(file) ?? []
     if (read) return answer(200, read(), type)
-    if (file === 'data') return json(await board.snapshot(Object.fromEntries(searchParams), allowRelease))
+    if (file === 'data')
+      return json(await board.snapshot(Object.fromEntries(searchParams), allowRelease))
     // The links in the page are relative, so it works under any path, with or without a slash at the end.
     return answer(200, page(file === '' ? '' : `./${file}/`), 'text/html')
   }
-  const serve = async (request: Request | Incoming, response: ServerResponse): Promise<Response | void> => {
+  const serve = async (
+    request: Request | Incoming,
+    response: ServerResponse,
+  ): Promise<Response | void> => {
     // A second argument proves nothing: Next.js gives one with a `Request`.
     if (typeof request.headers.get === 'function') return handle(request as Request)
     try {
       const answered = await handle(requestOf(request as Incoming))
-      response.writeHead(answered.status, Object.fromEntries(answered.headers)).end(await answered.text())
+      response
+        .writeHead(answered.status, Object.fromEntries(answered.headers))
+        .end(await answered.text())
     } catch (error) {
       response.writeHead(500).end(messageOf(error))
     }
@@ -101,7 +117,9 @@ type Incoming = IncomingMessage & { readonly originalUrl?: string }
 function requestOf({ method = 'GET', headers, url = '/', originalUrl = url }: Incoming): Request {
   // HTTP/2 has the host in `:authority`, and others that are not headers of a `Request`.
   const { ':authority': host, ...all } = headers
-  const sent = Object.entries({ host, ...all }).filter(([name, value]) => value !== undefined && !name.startsWith(':'))
+  const sent = Object.entries({ host, ...all }).filter(
+    ([name, value]) => value !== undefined && !name.startsWith(':'),
+  )
   return new Request(new URL(originalUrl, 'http://localhost'), {
     method,
     headers: sent.map(([name, value]) => [name, String(value)]),
@@ -109,7 +127,10 @@ function requestOf({ method = 'GET', headers, url = '/', originalUrl = url }: In
 }
 
 function answer(status: number, text: string, type = 'text/plain'): Response {
-  return new Response(text, { status, headers: { ...HEADERS, 'content-type': `${type}; charset=utf-8` } })
+  return new Response(text, {
+    status,
+    headers: { ...HEADERS, 'content-type': `${type}; charset=utf-8` },
+  })
 }
 
 function json(value: unknown): Response {
@@ -126,12 +147,21 @@ async function release(board: Board, { method, headers, url }: Request): Promise
   const host = headers.get('host') ?? ownHost
   // Behind a proxy, the host may be that of the upstream. So the browser's own word counts first.
   const site = headers.get('sec-fetch-site')
-  const isOwn = site ? site === 'same-origin' : !origin || (URL.canParse(origin) && new URL(origin).host === host)
+  const isOwn = site
+    ? site === 'same-origin'
+    : !origin || (URL.canParse(origin) && new URL(origin).host === host)
   if (method !== 'POST' || !isOwn || !headers.has('x-holdfast'))
     return answer(403, 'Only the dashboard itself can release a lock.')
   try {
-    const { name, kind, fence, ask } = Object.fromEntries(searchParams)
-    return json({ released: await board.release(name!, BigInt(fence!), kind as QueueKind, ask === 'true') })
+    const { name, kind, fencingToken, ask } = Object.fromEntries(searchParams)
+    return json({
+      released: await board.release(
+        name!,
+        BigInt(fencingToken!),
+        kind as QueueKind,
+        ask === 'true',
+      ),
+    })
   } catch (error) {
     return answer(400, messageOf(error))
   }

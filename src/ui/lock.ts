@@ -1,8 +1,15 @@
 /** Describes a lock, its holders and its waiters for the page. */
-import type { Inspected } from '../admin/inspect.ts'
+import type { Participant } from '../admin/inspect.ts'
 import { visible } from '../util/format.ts'
-import { isDone, plain, releaseCommand, silenceOf, unrenewedMs, whoText } from '../core/owner-info.ts'
-import type { Inspection } from '../locks.ts'
+import {
+  isDone,
+  plain,
+  releaseCommand,
+  silenceOf,
+  unrenewedMs,
+  whoText,
+} from '../core/owner-info.ts'
+import type { LockStatus } from '../locks.ts'
 import type { WatchedLock, Person, State } from './api-types.ts'
 
 /**
@@ -24,17 +31,23 @@ export interface Surroundings {
  * @param before the same lock a moment ago. Start times are taken from it. Otherwise, they would jump with the speed of each answer, and
  *   whenever the server stands still
  */
-export function watchedLockOf(view: Inspection, around: Surroundings, before?: WatchedLock): WatchedLock {
-  const { name, kind, trouble } = view
+export function watchedLockOf(
+  view: LockStatus,
+  around: Surroundings,
+  before?: WatchedLock,
+): WatchedLock {
+  const { name, kind, error } = view
   const { at } = around
   const holders = view.holders.map((each) => personOf(view, each, around, before))
   const waiters = view.waiters.map((each) => personOf(view, each, around, before))
-  const standby = kind === 'election' ? view.waiting : 0
+  const standby = kind === 'election' ? view.waiterCount : 0
   const [first] = standby > 0 ? [] : waiters
   const isSameHold =
     before !== undefined &&
     at - before.seenAt < GAP_MS &&
-    holders.every(({ fence }) => before.holders.some((each) => each.fence === fence))
+    holders.every(({ fencingToken }) =>
+      before.holders.some((each) => each.fencingToken === fencingToken),
+    )
   return {
     key: `${kind} ${name}`,
     name: visible(name),
@@ -42,26 +55,33 @@ export function watchedLockOf(view: Inspection, around: Surroundings, before?: W
     state: stateOf(view),
     holders,
     waiters,
-    waiting: view.waiting - standby,
+    waiting: view.waiterCount - standby,
     standby,
     seenAt: at,
-    ...(first && { keptSince: Math.min(first.since, (isSameHold && before.keptSince) || Infinity) }),
-    ...(trouble !== undefined && { trouble }),
+    ...(first && {
+      keptSince: Math.min(first.since, (isSameHold && before.keptSince) || Infinity),
+    }),
+    ...(error !== undefined && { trouble: error }),
   }
 }
 
-function stateOf({ holders, trouble }: Inspection): State {
-  if (trouble !== undefined) return 'unreadable'
+function stateOf({ holders, error }: LockStatus): State {
+  if (error !== undefined) return 'unreadable'
   if (holders.length === 0) return 'free'
   return holders.every(isDone) ? 'over' : 'held'
 }
 
-function personOf({ name, kind }: Inspection, entry: Inspected, around: Surroundings, before?: WatchedLock): Person {
+function personOf(
+  { name, kind }: LockStatus,
+  entry: Participant,
+  around: Surroundings,
+  before?: WatchedLock,
+): Person {
   const { at, prefix, url } = around
-  const { fence, heldMs, ageMs, remainingMs, lingering, exclusive, who } = entry
-  const text = whoText(who) ?? 'somebody'
-  const process = whoText({ ...who, label: '', user: '' }) ?? text
-  const isSame = (each: Person): boolean => each.fence === String(fence)
+  const { fencingToken, heldMs, ageMs, remainingMs, retained, exclusive, owner } = entry
+  const text = whoText(owner) ?? 'somebody'
+  const process = whoText({ ...owner, label: '', user: '' }) ?? text
+  const isSame = (each: Person): boolean => each.fencingToken === String(fencingToken)
   const [held, waited] = [before?.holders.find(isSame), before?.waiters.find(isSame)]
   const askedAt = (held ?? waited)?.askedAt ?? at - ageMs
   const since = heldMs === undefined ? askedAt : (held?.since ?? at - heldMs)
@@ -71,8 +91,8 @@ function personOf({ name, kind }: Inspection, entry: Inspected, around: Surround
   return {
     text,
     process,
-    user: plain(who.user),
-    fence: String(fence),
+    user: plain(owner.user),
+    fencingToken: String(fencingToken),
     askedAt,
     since,
     isExclusive: exclusive,
@@ -80,11 +100,13 @@ function personOf({ name, kind }: Inspection, entry: Inspected, around: Surround
     waitedMs: (heldMs === undefined ? at : since) - askedAt,
     until: at + remainingMs,
     // Other programs do not store how long their leases last.
-    leaseMs: Number(who.ttlMs) || remainingMs,
-    ...(lateMs !== undefined && { unrenewedMs: lateMs, silence: silenceOf(who) }),
-    lingering,
-    ...(who.under && { under: who.under }),
+    leaseMs: Number(owner.ttlMs) || remainingMs,
+    ...(lateMs !== undefined && { unrenewedMs: lateMs, silence: silenceOf(owner) }),
+    retained,
+    ...(owner.parentLock && { under: owner.parentLock }),
     ...(release && { release }),
-    ...(/^\w[\w.-]* pid \d+$/.test(process) && { check: `ssh ${process.replace(' pid ', ' ps -fp ')}` }),
+    ...(/^\w[\w.-]* pid \d+$/.test(process) && {
+      check: `ssh ${process.replace(' pid ', ' ps -fp ')}`,
+    }),
   }
 }

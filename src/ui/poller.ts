@@ -8,11 +8,20 @@
 import type { QueueKind } from '../core/options.ts'
 import { count, seconds, stopwatch } from '../util/format.ts'
 import { whoText } from '../core/owner-info.ts'
-import type { Eviction, Inspection, Locks } from '../locks.ts'
+import type { ForceRelease, LockStatus, Locks } from '../locks.ts'
 import { codeOf, messageOf } from '../util/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import type { Detail, End, Past, Person, Snapshot, State, Unusual, WatchedLock } from './api-types.ts'
+import type {
+  Detail,
+  End,
+  Past,
+  Person,
+  Snapshot,
+  State,
+  Unusual,
+  WatchedLock,
+} from './api-types.ts'
 import { isStuck, nameIn } from './api-types.ts'
 import type { Findings } from './alerts.ts'
 import { judge, titleOf, waitingIn } from './alerts.ts'
@@ -39,7 +48,10 @@ const NIGHT_PARTS = 144
 /** How long the title still mentions trouble after it is over. */
 const RECENT_MS = 600_000
 /** The findings that also go into the list of what happened. A frozen holder gets there when it loses the lock. */
-const EVENTS: { readonly [S in State]?: Unusual['tag'] } = { slow: 'long wait', deadlock: 'deadlock' }
+const EVENTS: { readonly [S in State]?: Unusual['tag'] } = {
+  slow: 'long wait',
+  deadlock: 'deadlock',
+}
 /** Within this time after an outage, every holder has said whether it still holds. */
 const BACK_MS = 5000
 
@@ -57,7 +69,7 @@ export interface Question {
 }
 
 /** The answers of the server about some locks, by key. `undefined`: no longer held or waited for. */
-type Answers = ReadonlyMap<string, Inspection | undefined>
+type Answers = ReadonlyMap<string, LockStatus | undefined>
 
 export class Board {
   readonly #locks: Locks
@@ -80,7 +92,12 @@ export class Board {
   #away: { since: number; text: string } | undefined
 
   /** @param record read all the time, and not only while a page is open. A text is the file that keeps the history @throws ArgumentTypeError if it cannot be written */
-  constructor(locks: Locks, url: string | undefined, runtime: Runtime = realRuntime, record: boolean | string = false) {
+  constructor(
+    locks: Locks,
+    url: string | undefined,
+    runtime: Runtime = realRuntime,
+    record: boolean | string = false,
+  ) {
     this.#locks = locks
     this.#url = url
     this.#runtime = runtime
@@ -103,21 +120,25 @@ export class Board {
     const to = Math.min(Math.max(Number(question.to) || latest, 0), latest)
     const recent = this.#history.between(to - WINDOW_MS, to)
     const usual = to < latest ? WINDOW_MS : windowFor([...this.#known.values()], recent, latest)
-    const from = to - Math.min(Math.max(Number(question.minutes) * MINUTE_MS || usual, 1000), DAY_MS)
+    const from =
+      to - Math.min(Math.max(Number(question.minutes) * MINUTE_MS || usual, 1000), DAY_MS)
     const past = this.#history.between(from, to)
     // This includes locks that are no longer held.
     const all = [...new Set([...this.#known.keys(), ...past.keys()])].map((key) => this.#lock(key))
     const locks =
       to === latest
         ? all
-        : all.map((lock) => before(lock, to)).filter(({ key, state }) => state === 'held' || past.has(key))
+        : all
+            .map((lock) => before(lock, to))
+            .filter(({ key, state }) => state === 'held' || past.has(key))
     const rows = rowsOf(
       locks.filter((lock) => matches(lock, past.get(lock.key) ?? [], question)),
       past,
       { from, to, now: at, search: text, findings: this.#findings },
     )
     const shown = rows.slice(0, ROWS_MAX)
-    for (const { key } of shown) if (this.#known.has(key)) this.#shown.set(key, this.#runtime.monotonicMs())
+    for (const { key } of shown)
+      if (this.#known.has(key)) this.#shown.set(key, this.#runtime.monotonicMs())
     const detail = this.#detail(open)
     const known = [...this.#known.values()]
     const isPartial = known.length >= NAMES_MAX
@@ -125,10 +146,12 @@ export class Board {
     const { trouble, events } = this.#history
     return {
       at,
-      server: this.#url ?? this.#locks.kind,
+      server: this.#url ?? this.#locks.backendKind,
       ...(this.#away && { away: this.#away }),
       ...(trouble !== undefined && { unwritten: trouble }),
-      title: this.#away ? 'The server does not answer' : titleOf(findings, known, this.#recently(at), isPartial),
+      title: this.#away
+        ? 'The server does not answer'
+        : titleOf(findings, known, this.#recently(at), isPartial),
       // Advice from old findings would mislead.
       findings: this.#away ? [] : findings.slice(0, FINDINGS_MAX),
       rows: shown,
@@ -155,7 +178,9 @@ export class Board {
   #recently(now: number): string {
     const events = this.#history.events.filter(({ at, last = at }) => now - last < RECENT_MS)
     const losses = events.filter(({ tag }) => tag === 'lost')
-    const lost = new Set(losses.map(({ key }) => key)).size + losses.reduce((sum, { others = 0 }) => sum + others, 0)
+    const lost =
+      new Set(losses.map(({ key }) => key)).size +
+      losses.reduce((sum, { others = 0 }) => sum + others, 0)
     const server = events.some(({ tag }) => tag === 'no answer') && 'the server was away'
     const locks = lost > 0 && `${count(lost, 'lock')} ${lost === 1 ? 'was' : 'were'} lost`
     return [server, locks].filter(Boolean).join(', and ')
@@ -199,11 +224,11 @@ export class Board {
       this.#listTook = took
     }
     // Read after the holders, so it says why one of them is gone.
-    this.#learn(answers, isWhole, await this.#locks.evictions())
+    this.#learn(answers, isWhole, await this.#locks.recentForceReleases())
   }
 
   async #list(): Promise<Answers> {
-    const views = new Map<string, Inspection>()
+    const views = new Map<string, LockStatus>()
     for await (const view of this.#locks.list()) {
       if (views.size === NAMES_MAX) break
       views.set(`${view.kind} ${view.name}`, view)
@@ -218,14 +243,16 @@ export class Board {
     const keys = new Set([...this.#shown.keys(), ...[...this.#findings.keys()].slice(0, ROWS_MAX)])
     const locks = [...keys].flatMap((key) => this.#known.get(key) ?? [])
     const answers = locks.map(async ({ key, kind }) => {
-      const view = await this.#locks.inspect(key.slice(kind.length + 1), { kind: kind as QueueKind })
+      const view = await this.#locks.inspect(key.slice(kind.length + 1), {
+        kind: kind as QueueKind,
+      })
       return [key, view] as const
     })
     return new Map(await Promise.all(answers))
   }
 
   /** @param isWhole `answers` has all locks; otherwise the others are unchanged */
-  #learn(answers: Answers, isWhole: boolean, evictions: readonly Eviction[]): void {
+  #learn(answers: Answers, isWhole: boolean, evictions: readonly ForceRelease[]): void {
     const at = this.#runtime.wallMs()
     this.#tellOfGap(at)
     const around = { at, prefix: this.#locks.prefix, url: this.#url }
@@ -240,10 +267,12 @@ export class Board {
       const [held, holds] = [holdersOf(was), holdersOf(is)]
       // In the first look, and in the first one after a gap, every holder would seem new.
       if (at - this.#answered < GAP_MS && key.startsWith('election '))
-        for (const { text } of without(holds, held)) this.#tell('new leader', key, `${text} leads.`, at)
+        for (const { text } of without(holds, held))
+          this.#tell('new leader', key, `${text} leads.`, at)
       for (const each of without(held, holds)) {
         const taken = evictions.find(
-          ({ kind, name, fence }) => String(fence) === each.fence && `${kind} ${name}` === key,
+          ({ kind, name, fencingToken }) =>
+            String(fencingToken) === each.fencingToken && `${kind} ${name}` === key,
         )
         this.#ended(was!, each, holds, at, taken)
       }
@@ -271,7 +300,10 @@ export class Board {
     for (const { tag, process, backAt, at, last = at } of this.#history.events)
       if (tag === 'lost' && backAt === undefined) gone.set(process, last)
     if (gone.size === 0) return
-    for (const { process, askedAt } of locks.flatMap(({ holders, waiters }) => [...holders, ...waiters])) {
+    for (const { process, askedAt } of locks.flatMap(({ holders, waiters }) => [
+      ...holders,
+      ...waiters,
+    ])) {
       if (askedAt <= (gone.get(process) ?? Infinity)) continue
       gone.delete(process)
       this.#history.add({ back: process, at: askedAt })
@@ -291,12 +323,32 @@ export class Board {
       this.#away = undefined
       this.#soundSince = at
     } else if (at - this.#answered > 2 * MINUTE_MS && this.#answered > -Infinity)
-      this.#tell('not watched', '', `For ${stopwatch(at - this.#answered)}, this page did not look.`, this.#answered)
+      this.#tell(
+        'not watched',
+        '',
+        `For ${stopwatch(at - this.#answered)}, this page did not look.`,
+        this.#answered,
+      )
   }
 
   /** @param holds who holds the lock now */
-  #ended({ key, seenAt }: WatchedLock, holder: Person, holds: readonly Person[], at: number, taken?: Eviction): void {
-    const { text: who, fence, process, since: from, leaseMs, until, isExclusive, silence } = holder
+  #ended(
+    { key, seenAt }: WatchedLock,
+    holder: Person,
+    holds: readonly Person[],
+    at: number,
+    taken?: ForceRelease,
+  ): void {
+    const {
+      text: owner,
+      fencingToken,
+      process,
+      since: from,
+      leaseMs,
+      until,
+      isExclusive,
+      silence,
+    } = holder
     // Candidates in an election stand by. That is not waiting.
     const waitedMs = holder.standsBy ? 0 : holder.waitedMs
     // After an outage, holders give up what they have lost meanwhile.
@@ -308,19 +360,38 @@ export class Board {
     const to = Math.max(from, Math.min(seenTo, ...next))
     const isLost = end === 'lost'
     const renewed = isLost && { renewedAt: Math.max(from, until - leaseMs) }
-    this.#history.add({ hold: { key, who, fence, from, to, waitedMs, end, ...renewed } })
-    if (isLost) this.#tell('lost', key, `${who} did not renew for ${seconds(leaseMs)}: ${silence}.`, to, process)
-    if (taken) this.#tell('taken away', key, `${whoText(taken.who)} took it from ${who}.`, to)
+    this.#history.add({ hold: { key, owner, fencingToken, from, to, waitedMs, end, ...renewed } })
+    if (isLost)
+      this.#tell(
+        'lost',
+        key,
+        `${owner} did not renew for ${seconds(leaseMs)}: ${silence}.`,
+        to,
+        process,
+      )
+    if (taken) this.#tell('taken away', key, `${whoText(taken.owner)} took it from ${owner}.`, to)
   }
 
   /** Somebody takes a lock away on this page, or asks its holder to release it. */
-  async release(name: string, fence: bigint, kind: QueueKind, isAsked: boolean): Promise<boolean> {
-    if (!isAsked) return this.#locks.evict(name, fence, { kind })
+  async release(
+    name: string,
+    fencingToken: bigint,
+    kind: QueueKind,
+    isAsked: boolean,
+  ): Promise<boolean> {
+    if (!isAsked) return this.#locks.forceRelease(name, fencingToken, { kind })
     const key = `${kind} ${name}`
-    const holder = this.#known.get(key)?.holders.find((each) => each.fence === String(fence))
-    const whom = holder?.text ?? `fence ${fence}`
-    this.#tell('asked', key, `Somebody asked ${whom} on this page to release it.`, this.#runtime.wallMs())
-    return this.#locks.askToRelease(name, { kind, fence, wait: '10s' })
+    const holder = this.#known
+      .get(key)
+      ?.holders.find((each) => each.fencingToken === String(fencingToken))
+    const whom = holder?.text ?? `fence ${fencingToken}`
+    this.#tell(
+      'asked',
+      key,
+      `Somebody asked ${whom} on this page to release it.`,
+      this.#runtime.wallMs(),
+    )
+    return this.#locks.requestRelease(name, { kind, fencingToken, wait: '10s' })
   }
 
   #lock(key: string): WatchedLock {
@@ -342,7 +413,9 @@ export class Board {
       waiters: lock.waiters.slice(0, WAITERS_MAX),
       ...(finding && { finding }),
       also: [...this.#known.values()]
-        .filter((other) => other.key !== key && other.holders.some((each) => each.process === process))
+        .filter(
+          (other) => other.key !== key && other.holders.some((each) => each.process === process),
+        )
         .map(({ key, name }) => ({ key, name, state: this.#lock(key).state })),
       earlier: past.slice(0, EARLIER_MAX),
     }
@@ -359,23 +432,36 @@ function endOf({ unrenewedMs, until }: Person, at: number): End {
 /** What is known of a lock at a time in the past, apart from the holds that are over. */
 function before(lock: WatchedLock, at: number): WatchedLock {
   const holders = lock.holders.filter(({ since }) => since < at)
-  return { ...lock, holders, waiters: [], waiting: 0, standby: 0, state: holders.length > 0 ? 'held' : 'free' }
+  return {
+    ...lock,
+    holders,
+    waiters: [],
+    waiting: 0,
+    standby: 0,
+    state: holders.length > 0 ? 'held' : 'free',
+  }
 }
 
 /** A job that is done has no holder. */
 function holdersOf(lock: WatchedLock | undefined): readonly Person[] {
-  return lock?.holders.filter(({ lingering }) => !lingering) ?? []
+  return lock?.holders.filter(({ retained }) => !retained) ?? []
 }
 
 function without(these: readonly Person[], others: readonly Person[]): readonly Person[] {
-  return these.filter(({ fence }) => !others.some((other) => other.fence === fence))
+  return these.filter(
+    ({ fencingToken }) => !others.some((other) => other.fencingToken === fencingToken),
+  )
 }
 
-function matches(lock: WatchedLock, past: readonly Past[], { only = '', text = '' }: Question): boolean {
+function matches(
+  lock: WatchedLock,
+  past: readonly Past[],
+  { only = '', text = '' }: Question,
+): boolean {
   const { name, kind, state, holders, waiters, waiting } = lock
   if ((only === 'waiting' && waiting === 0) || (only === 'stuck' && !isStuck(state))) return false
   const people = [...holders, ...waiters].flatMap((each) => [each.text, each.user])
-  return hasText([name, kind, ...people, ...past.map(({ who }) => who)], text)
+  return hasText([name, kind, ...people, ...past.map(({ owner }) => owner)], text)
 }
 
 function hasText(texts: readonly string[], wanted: string): boolean {

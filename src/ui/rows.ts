@@ -43,14 +43,21 @@ export function rowsOf(
     row.lostAt === undefined ? rankOf(row) : Math.min(rankOf(row), STATES.indexOf('held') - 0.5)
   return rows.sort(
     (a, b) =>
-      placeOf(a) - placeOf(b) || b.waiting - a.waiting || heldSince(a) - heldSince(b) || (a.name < b.name ? -1 : 1),
+      placeOf(a) - placeOf(b) ||
+      b.waiting - a.waiting ||
+      heldSince(a) - heldSince(b) ||
+      (a.name < b.name ? -1 : 1),
   )
 }
 
 /** What a lock has in common with others: the process that is or was the cause of its problem, or the beginning of its name. */
-function commonOf(lock: WatchedLock, last: Past | undefined, findings: Findings): string | undefined {
+function commonOf(
+  lock: WatchedLock,
+  last: Past | undefined,
+  findings: Findings,
+): string | undefined {
   if (STATES.indexOf(lock.state) < STATES.indexOf('held')) return findings.get(lock.key)?.process
-  if (lock.state === 'free' && last?.end === 'lost') return last.who
+  if (lock.state === 'free' && last?.end === 'lost') return last.owner
   return /^.+[:/]|^\D+(?=\d+$)/.exec(lock.name)?.[0]
 }
 
@@ -65,7 +72,9 @@ export function windowFor(
   now: number,
 ): number {
   const starts = [
-    ...locks.flatMap(({ holders, waiters }) => [...holders, ...waiters].map(({ askedAt }) => askedAt)),
+    ...locks.flatMap(({ holders, waiters }) =>
+      [...holders, ...waiters].map(({ askedAt }) => askedAt),
+    ),
     ...[...past.values()].flat().map(({ from }) => from),
   ]
   const first = starts.reduce((earliest, each) => Math.min(earliest, each), now)
@@ -96,22 +105,35 @@ function rowOf(
     ...waiters.filter(isCaller).map((each): Period => [each.since, now]),
   ].filter(([since, until]) => until - since > 1000 && until > from && since < to)
   const holds: Omit<Bar, 'lane' | 'isBusy'>[] = [
-    ...past.map(({ who, from, to, end, renewedAt }) => ({ who, from, to, end, ...(renewedAt && { renewedAt }) })),
+    ...past.map(({ owner, from, to, end, renewedAt }) => ({
+      owner,
+      from,
+      to,
+      end,
+      ...(renewedAt && { renewedAt }),
+    })),
     ...holders.map(({ text, since, unrenewedMs }) => {
-      return { who: text, from: since, ...(unrenewedMs !== undefined && { renewedAt: now - unrenewedMs }) }
+      return {
+        owner: text,
+        from: since,
+        ...(unrenewedMs !== undefined && { renewedAt: now - unrenewedMs }),
+      }
     }),
   ]
   const isDense = group.length > 1 || holds.length > BARS_MAX
   const holder = holders.find(({ unrenewedMs }) => unrenewedMs !== undefined) ?? oldest(holders)
   const next = oldest(waiters)
-  const last = past.reduce<Past | undefined>((one, other) => (one && one.to > other.to ? one : other), undefined)
+  const last = past.reduce<Past | undefined>(
+    (one, other) => (one && one.to > other.to ? one : other),
+    undefined,
+  )
   const lost = past.findLast(({ end }) => end === 'lost')
   return {
     key,
     name,
     kind,
     state: STATES.find((state) => group.some((lock) => lock.state === state))!,
-    held: group.filter((lock) => lock.holders.some(({ lingering }) => !lingering)).length,
+    held: group.filter((lock) => lock.holders.some(({ retained }) => !retained)).length,
     waiting: group.reduce((sum, lock) => sum + lock.waiting, 0),
     standby: group.reduce((sum, lock) => sum + lock.standby, 0),
     ...(holder && { holder }),
@@ -142,7 +164,11 @@ function oldest(people: readonly Person[]): Person | undefined {
   )
 }
 
-function barsOf(holds: readonly Omit<Bar, 'lane' | 'isBusy'>[], waits: readonly Period[], now: number): Bar[] {
+function barsOf(
+  holds: readonly Omit<Bar, 'lane' | 'isBusy'>[],
+  waits: readonly Period[],
+  now: number,
+): Bar[] {
   /** When each lane is free. */
   const lanes: number[] = []
   return holds
@@ -152,7 +178,11 @@ function barsOf(holds: readonly Omit<Bar, 'lane' | 'isBusy'>[], waits: readonly 
       const free = lanes.findIndex((end) => end <= hold.from + APART_MS)
       const lane = Math.min(free === -1 ? lanes.length : free, LANES_MAX - 1)
       lanes[lane] = until
-      return { ...hold, lane, isBusy: waits.some(([since, end]) => since < until && end > hold.from) }
+      return {
+        ...hold,
+        lane,
+        isBusy: waits.some(([since, end]) => since < until && end > hold.from),
+      }
     })
 }
 

@@ -10,7 +10,9 @@ export function recognize(classes: Readonly<Record<string, Function>>): void {
     Object.defineProperty(own, Symbol.hasInstance, {
       // Classes that users derive from it inherit this.
       value(this: Function, thrown: unknown): boolean {
-        return this === own ? mark in Object(thrown) : Function.prototype[Symbol.hasInstance].call(this, thrown)
+        return this === own
+          ? mark in Object(thrown)
+          : Function.prototype[Symbol.hasInstance].call(this, thrown)
       },
     })
   }

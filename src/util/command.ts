@@ -4,10 +4,17 @@ import { BackendError } from '../errors.ts'
 
 /** The name that a command is about. */
 export function nameOf(command: Command): string {
-  return 'entry' in command ? command.entry.name : 'claim' in command ? command.claim.name : command.name
+  return 'request' in command
+    ? command.request.name
+    : 'ref' in command
+      ? command.ref.name
+      : command.name
 }
 
 /** For the end of a `switch` over commands: the compiler names any command that is missing from it. */
 export function unknownCommand(command: never): never {
-  throw new BackendError('MISCONFIGURED', `this backend does not know the command ${JSON.stringify(command)}`)
+  throw new BackendError(
+    'INVALID_CONFIG',
+    `this backend does not know the command ${JSON.stringify(command)}`,
+  )
 }

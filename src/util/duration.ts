@@ -21,16 +21,21 @@ export type Duration = number | `${number}${keyof typeof UNIT_MS}`
 export function parseDuration(value: number | string, what: string): number {
   if (typeof value === 'string') return parseText(value, what)
   if (typeof value !== 'number') {
-    throw new ArgumentTypeError(`${what} is ${describe(value)}; pass milliseconds as a number, or text such as '30s'`)
+    throw new ArgumentTypeError(
+      `${what} is ${describe(value)}; pass milliseconds as a number, or text such as '30s'`,
+    )
   }
-  if (Number.isNaN(value) || value < 0) throw new ArgumentRangeError(`${what} is ${value}; a duration is 0 or more`)
+  if (Number.isNaN(value) || value < 0)
+    throw new ArgumentRangeError(`${what} is ${value}; a duration is 0 or more`)
   return value
 }
 
 function parseText(text: string, what: string): number {
   const match = /^(\d+(?:\.\d+)?)(ms|s|m|h|d)$/.exec(text)
   if (!match) {
-    const hint = /^\d+$/.test(text) ? ` ('${text}s' for seconds, or the number ${text} for milliseconds)` : ''
+    const hint = /^\d+$/.test(text)
+      ? ` ('${text}s' for seconds, or the number ${text} for milliseconds)`
+      : ''
     throw new ArgumentTypeError(
       `${what} is '${text}'; a duration is a number with a unit: '250ms', '30s', '5m', '1h', '1d'${hint}`,
     )

@@ -11,7 +11,7 @@ export function codeOf(thrown: unknown): string | undefined {
   return typeof code === 'string' ? code : undefined
 }
 
-const BUSY: ReadonlySet<string | undefined> = new Set(['HELD', 'WAIT_TIMEOUT'])
+const BUSY: ReadonlySet<string | undefined> = new Set(['LOCK_HELD', 'WAIT_TIMEOUT'])
 
 /** Whether a lock was not granted because somebody else has it. */
 export function isBusy(thrown: unknown): boolean {
@@ -20,7 +20,11 @@ export function isBusy(thrown: unknown): boolean {
 
 /** The message of an error. An error about several addresses has none of its own, only those of its `errors`. */
 export function messageOf(thrown: unknown): string {
-  const { message, errors } = (thrown ?? {}) as { readonly message?: unknown; readonly errors?: unknown }
-  if (Array.isArray(errors) && errors.length > 0) return [...new Set(errors.map(messageOf))].join('; ')
+  const { message, errors } = (thrown ?? {}) as {
+    readonly message?: unknown
+    readonly errors?: unknown
+  }
+  if (Array.isArray(errors) && errors.length > 0)
+    return [...new Set(errors.map(messageOf))].join('; ')
   return typeof message === 'string' ? message : String(thrown)
 }

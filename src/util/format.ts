@@ -29,7 +29,9 @@ export function stopwatch(ms: number): string {
   const minutes = Math.floor(total / 60)
   const hours = Math.floor(minutes / 60)
   if (hours >= 24) return `${Math.floor(hours / 24)}d ${hours % 24}h`
-  return hours > 0 ? `${hours}h ${minutes % 60}m` : `${minutes}:${String(total % 60).padStart(2, '0')}`
+  return hours > 0
+    ? `${hours}h ${minutes % 60}m`
+    : `${minutes}:${String(total % 60).padStart(2, '0')}`
 }
 
 /** `1st`, `2nd`, `3rd`, `11th`. */
@@ -63,7 +65,9 @@ export function count(number: number, noun: string = ''): string {
  */
 export function didYouMean(word: string, words: Iterable<string>): string {
   const most = word.length < 4 ? 1 : 2
-  const near = [...words].map((each) => ({ each, far: distance(word, each) })).filter(({ far }) => far <= most)
+  const near = [...words]
+    .map((each) => ({ each, far: distance(word, each) }))
+    .filter(({ far }) => far <= most)
   const [nearest] = near.sort((a, b) => a.far - b.far)
   return nearest ? `; did you mean ${nearest.each}?` : ''
 }
@@ -84,8 +88,10 @@ function distance(a: string, b: string): number {
 /** Describe any value in an error message. Long text is not quoted. */
 export function describe(value: unknown): string {
   if (value === null) return 'null'
-  if (typeof value === 'string') return value.length > 40 ? `text of ${value.length} characters` : `'${value}'`
-  if (typeof value === 'number' || typeof value === 'boolean' || value === undefined) return String(value)
+  if (typeof value === 'string')
+    return value.length > 40 ? `text of ${value.length} characters` : `'${value}'`
+  if (typeof value === 'number' || typeof value === 'boolean' || value === undefined)
+    return String(value)
   if (Array.isArray(value)) return 'an array'
   return typeof value === 'object' ? 'an object' : `a ${typeof value}`
 }

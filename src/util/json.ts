@@ -4,9 +4,14 @@
  */
 
 /** The properties of `source` that `keys` names, with fences as text. */
-export function jsonOf(source: object, keys: readonly string[] = Object.keys(source)): Record<string, unknown> {
+export function jsonOf(
+  source: object,
+  keys: readonly string[] = Object.keys(source),
+): Record<string, unknown> {
   const there = keys.filter((key) => key in source)
-  return Object.fromEntries(there.map((key) => [key, written((source as Record<string, unknown>)[key])]))
+  return Object.fromEntries(
+    there.map((key) => [key, written((source as Record<string, unknown>)[key])]),
+  )
 }
 
 /** Give `record` a `toJSON`, so that `JSON.stringify` can write it. Loops, copies and comparisons do not see the difference. */

@@ -9,14 +9,14 @@ import { Registry } from 'prom-client'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { instrument as otel } from '../../src/adapters/otel.ts'
 import { instrument as prometheus } from '../../src/adapters/prometheus.ts'
-import { memory } from '../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 
 /** Ten locks that are held for a second each, one refusal, one timeout, one loss, two terms, and one lock that stays held. */
 async function knownRun(): Promise<void> {
   const time = simulatedTime()
-  const store = memory({ clocks: time.runtime() })
+  const store = memoryBackend({ clocks: time.runtime() })
   const [one, two] = [1, 2].map(() => connect(store, { runtime: time.runtime() })) as [
     ReturnType<typeof connect>,
     ReturnType<typeof connect>,
@@ -28,8 +28,12 @@ async function knownRun(): Promise<void> {
   }
   const job = await one.acquire('job/nightly')
   expect(await two.tryAcquire('job/nightly')).toBeUndefined()
-  await expect(time.during(two.acquire('job/nightly', { wait: '5s' }))).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
-  await two.evict('job/nightly', job.fence)
+  await expect(
+    time.runUntilSettled(two.acquire('job/nightly', { wait: '5s' })),
+  ).rejects.toMatchObject({
+    code: 'WAIT_TIMEOUT',
+  })
+  await two.forceRelease('job/nightly', job.fencingToken)
   await time.advance(20_000)
   expect(job.state).toBe('lost')
   await job.release()
@@ -51,7 +55,9 @@ test('the numbers of a known run are exact in Prometheus, and a loss is counted 
   expect(values).toMatchObject({
     'lock_wait_time_seconds_count{group="order",kind="lock",outcome="acquired"}': '10',
     'lock_use_time_seconds_count{group="order",kind="lock"}': '10',
-    'lock_use_time_seconds_sum{group="order",kind="lock"}': expect.stringMatching(/^10(\.0\d*)?$/) as string,
+    'lock_use_time_seconds_sum{group="order",kind="lock"}': expect.stringMatching(
+      /^10(\.0\d*)?$/,
+    ) as string,
     'lock_wait_time_seconds_count{group="job",kind="lock",outcome="busy"}': '1',
     'lock_wait_time_seconds_count{group="job",kind="lock",outcome="timeout"}': '1',
     'lock_losses_total{group="job",kind="lock",reason="evicted"}': '1',
@@ -74,7 +80,9 @@ test('a module that is loaded again replaces the measurement, and counts nothing
   instrument({ register })
   onTestFinished(instrument({ register }))
   await connect('memory:').run('once', () => {})
-  expect(await register.metrics()).toContain('holdfast_lock_use_time_seconds_count{group="once",kind="lock"} 1\n')
+  expect(await register.metrics()).toContain(
+    'holdfast_lock_use_time_seconds_count{group="once",kind="lock"} 1\n',
+  )
 })
 
 test('OpenTelemetry has the same numbers, in seconds', async () => {
@@ -92,7 +100,9 @@ test('OpenTelemetry has the same numbers, in seconds', async () => {
   })
   await knownRun()
   await reader.forceFlush()
-  const all = exporter.getMetrics().flatMap(({ scopeMetrics }) => scopeMetrics.flatMap((scope) => scope.metrics))
+  const all = exporter
+    .getMetrics()
+    .flatMap(({ scopeMetrics }) => scopeMetrics.flatMap((scope) => scope.metrics))
   const valueOf = (name: string, group: string): unknown => {
     const { descriptor, dataPoints } = all.find((metric) => metric.descriptor.name === name)!
     const point = dataPoints.find(({ attributes }) => attributes['holdfast.lock.group'] === group)!
@@ -110,7 +120,9 @@ test('a hundred groups are told apart, and no more', async () => {
   onTestFinished(prometheus({ register }))
   const locks = connect('memory:')
   for (let user = 0; user < 150; user += 1) await locks.run(`${user}`, () => {})
-  const groups = new Set([...(await register.metrics()).matchAll(/group="(\w+)"/g)].map(([, group]) => group))
+  const groups = new Set(
+    [...(await register.metrics()).matchAll(/group="(\w+)"/g)].map(([, group]) => group),
+  )
   expect(groups.size).toBe(101)
   expect(groups).toContain('other')
 })
@@ -119,9 +131,14 @@ test('leases of two servers with the same name and fence are two', async () => {
   const register = new Registry()
   onTestFinished(prometheus({ register }))
   const time = simulatedTime()
-  const stores = [memory({ clocks: time.runtime() }), memory({ clocks: time.runtime() })]
-  const leases = await Promise.all(stores.map((store) => connect(store, { runtime: time.runtime() }).acquire('job')))
-  expect(leases[0]!.fence).toBe(leases[1]!.fence)
+  const stores = [
+    memoryBackend({ clocks: time.runtime() }),
+    memoryBackend({ clocks: time.runtime() }),
+  ]
+  const leases = await Promise.all(
+    stores.map((store) => connect(store, { runtime: time.runtime() }).acquire('job')),
+  )
+  expect(leases[0]!.fencingToken).toBe(leases[1]!.fencingToken)
   for (const lease of leases) await lease.release()
   expect(await register.metrics()).toContain('holdfast_lock_held_count{group="job",kind="lock"} 0')
 })
@@ -141,7 +158,9 @@ test('a caller that gives up by its signal is no error, and a group that throws 
   expect(outcomes.map(({ status }) => status)).toEqual(['rejected', 'rejected', 'rejected'])
   await locks.run('bad', () => {})
   const text = await register.metrics()
-  expect(text).toContain('lock_wait_time_seconds_count{group="job",kind="lock",outcome="aborted"} 3')
+  expect(text).toContain(
+    'lock_wait_time_seconds_count{group="job",kind="lock",outcome="aborted"} 3',
+  )
   expect(text).toContain('lock_pending_requests{group="job",kind="lock"} 0')
   expect(text).toContain('lock_held_count{group="other",kind="lock"} 0')
   await held.release()

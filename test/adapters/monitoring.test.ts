@@ -24,10 +24,14 @@ test('the dashboard for Grafana and the alerts ask for metrics and labels that e
   }
   const expressions = [
     ...panels.flatMap(({ targets }) => targets.map(({ expr }) => expr)),
-    ...[...readFileSync('examples/monitoring/alerts.yml', 'utf8').matchAll(/expr: (.*)/g)].map(([, expr]) => expr!),
+    ...[...readFileSync('examples/monitoring/alerts.yml', 'utf8').matchAll(/expr: (.*)/g)].map(
+      ([, expr]) => expr!,
+    ),
   ]
   expect(expressions.length).toBeGreaterThan(8)
-  const used = expressions.flatMap((expr) => [...expr.matchAll(/holdfast_\w+/g)].map(([name]) => name))
+  const used = expressions.flatMap((expr) =>
+    [...expr.matchAll(/holdfast_\w+/g)].map(([name]) => name),
+  )
   expect(
     used
       .map((name) => name.replace(/_(bucket|count|sum)$/, (end) => (known.has(name) ? end : '')))
@@ -40,7 +44,9 @@ test('the dashboard for Grafana and the alerts ask for metrics and labels that e
   expect(asked.filter((label) => label !== 'le' && !labels.has(label))).toEqual([])
 })
 
-const promtool = spawnSync('promtool', ['test', 'rules', 'examples/monitoring/alerts.test.yml'], { encoding: 'utf8' })
+const promtool = spawnSync('promtool', ['test', 'rules', 'examples/monitoring/alerts.test.yml'], {
+  encoding: 'utf8',
+})
 
 test.skipIf(promtool.error)('the alerts fire when they should, and at no other time', () => {
   expect(promtool.stdout + promtool.stderr).toContain('SUCCESS')

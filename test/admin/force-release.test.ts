@@ -4,37 +4,49 @@ import type { Locks } from '../../src/index.ts'
 import type { World } from '../core/helpers.ts'
 import { outcomeOf, warnings, world } from '../core/helpers.ts'
 
-type Kind = 'lock' | 'permits' | 'election'
+type Kind = 'lock' | 'semaphore' | 'election'
 
 /** Remove the first holder or the first waiter of `name`, and let its owner hear of it. */
-async function remove({ other, time }: World, who: 'holders' | 'waiters', name: string, kind: Kind): Promise<void> {
+async function remove(
+  { other, time }: World,
+  owner: 'holders' | 'waiters',
+  name: string,
+  kind: Kind,
+): Promise<void> {
   const view = await other.locks.inspect(name, { kind })
-  expect(await other.locks.evict(name, view![who][0]!.fence, { kind })).toBe(true)
-  await time.settle()
+  expect(await other.locks.forceRelease(name, view![owner][0]!.fencingToken, { kind })).toBe(true)
+  await time.flush()
 }
 
 type Work = () => unknown
 const WAYS: [string, Kind, (locks: Locks, work: Work) => Promise<unknown>][] = [
   ['run', 'lock', (locks, work) => locks.run('a', work)],
-  ['a reader', 'lock', (locks, work) => locks.rw('a').read().run(work)],
+  ['a reader', 'lock', (locks, work) => locks.readWriteLock('a').readLock().run(work)],
   ['several names', 'lock', (locks, work) => locks.run(['a', 'b'], work)],
-  ['a semaphore', 'permits', (locks, work) => locks.semaphore('a', 1).run(work)],
+  ['a semaphore', 'semaphore', (locks, work) => locks.semaphore('a', 1).run(work)],
   ['an election', 'election', (locks, work) => locks.election('a').run(work)],
 ]
-const ONCE: (typeof WAYS)[number] = ['once', 'lock', (locks, work) => locks.once('a', { every: '1h' }, work)]
+const ONCE: (typeof WAYS)[number] = [
+  'once',
+  'lock',
+  (locks, work) => locks.once('a', { every: '1h' }, work),
+]
 
-test.each(WAYS)('%s: a waiter that is removed hears EVICTED, and does not ask again', async (_, kind, take) => {
-  const place = world()
-  const { semaphore, election, mutex } = place.other.locks
-  const lock = { lock: mutex, permits: semaphore, election }[kind].call(place.other.locks, 'a', 1)
-  const holder = await lock.acquire()
-  const waiting = outcomeOf(take(place.locks, () => expect.unreachable()))
-  await place.time.settle()
-  await remove(place, 'waiters', 'a', kind)
-  expect(waiting.error).toMatchObject({ code: 'EVICTED', lock: 'a' })
-  await holder.release()
-  expect(await place.locks.inspect('a', { kind })).toBeUndefined()
-})
+test.each(WAYS)(
+  '%s: a waiter that is removed hears FORCE_RELEASED, and does not ask again',
+  async (_, kind, take) => {
+    const place = world()
+    const { semaphore, election, mutex } = place.other.locks
+    const lock = { lock: mutex, semaphore, election }[kind].call(place.other.locks, 'a', 1)
+    const holder = await lock.acquire()
+    const waiting = outcomeOf(take(place.locks, () => expect.unreachable()))
+    await place.time.flush()
+    await remove(place, 'waiters', 'a', kind)
+    expect(waiting.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
+    await holder.release()
+    expect(await place.locks.inspect('a', { kind })).toBeUndefined()
+  },
+)
 
 test.each([...WAYS, ONCE])(
   '%s: a holder that is removed hears LEASE_LOST, and does not hold again',
@@ -42,11 +54,11 @@ test.each([...WAYS, ONCE])(
     const place = world()
     let end = (): void => {}
     const ran = outcomeOf(take(place.locks, () => new Promise<void>((resolve) => (end = resolve))))
-    await place.time.settle()
+    await place.time.flush()
     await remove(place, 'holders', 'a', kind)
     end()
-    await place.time.settle()
-    expect(ran.error).toMatchObject({ code: 'LEASE_LOST', reason: 'evicted', lock: 'a' })
+    await place.time.flush()
+    expect(ran.error).toMatchObject({ code: 'LEASE_LOST', reason: 'force-released', lockName: 'a' })
     expect(await place.locks.inspect('a', { kind })).toBeUndefined()
   },
 )
@@ -55,10 +67,13 @@ test('several names: who has the first one, and waits for the second, is removed
   const place = world()
   await place.other.locks.acquire('b')
   const both = outcomeOf(place.locks.acquire(['a', 'b']))
-  await place.time.settle()
+  await place.time.flush()
   await remove(place, 'holders', 'a', 'lock')
-  expect(both.error).toMatchObject({ code: 'EVICTED', lock: 'a' })
-  expect([await place.locks.inspect('a'), (await place.locks.inspect('b'))?.waiters]).toEqual([undefined, []])
+  expect(both.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
+  expect([await place.locks.inspect('a'), (await place.locks.inspect('b'))?.waiters]).toEqual([
+    undefined,
+    [],
+  ])
 })
 
 test('elect: a removed candidate or leader stands again as the last one, and a warning says so', async () => {
@@ -70,29 +85,31 @@ test('elect: a removed candidate or leader stands again as the last one, and a w
   const loop = outcomeOf(
     (async () => {
       for await (const term of locks.elect('a', { label: 'second' })) {
-        terms.push(term.fence)
+        terms.push(term.fencingToken)
         await new Promise((resolve) => {
           term.signal.addEventListener('abort', resolve)
         })
       }
     })(),
   )
-  await time.settle()
+  await time.flush()
   const third = outcomeOf(process().locks.election('a').acquire({ label: 'third' }))
   const labels = async (): Promise<unknown[]> => {
     const { holders, waiters } = (await other.locks.inspect('a', { kind: 'election' }))!
-    return [...holders, ...waiters].map(({ who }) => who.label)
+    return [...holders, ...waiters].map(({ owner }) => owner.label)
   }
-  await time.settle()
+  await time.flush()
   expect(await labels()).toEqual(['first', 'second', 'third'])
   await remove(place, 'waiters', 'a', 'election')
   expect([await labels(), warned.length]).toEqual([['first', 'third', 'second'], 1])
   await leader.release()
-  await time.settle()
+  await time.flush()
   await third.value!.release()
-  await time.settle()
+  await time.flush()
   expect(terms).toHaveLength(1)
   await remove(place, 'holders', 'a', 'election')
   expect([terms.length, loop.settled]).toEqual([2, false])
-  expect(warned).toEqual(Array(2).fill(expect.stringMatching(/^HOLDFAST_EVICTED: .*"a".*stands again/)))
+  expect(warned).toEqual(
+    Array(2).fill(expect.stringMatching(/^HOLDFAST_FORCE_RELEASED: .*"a".*stands again/)),
+  )
 })

@@ -7,20 +7,25 @@ test('inspect shows who holds, since when, and who waits, in order', async () =>
   const lease = await other.locks.acquire('a', { ttl: '30s', label: 'first' })
   await time.advance(1000)
   void locks.acquire('a', { label: 'second' })
-  await time.settle()
+  await time.flush()
   void process().locks.acquire('a', { label: 'third' })
   await time.advance(500)
   const seen = (await locks.inspect('a'))!
   expect(seen).toMatchObject({ name: 'a', kind: 'lock' })
   expect(seen.holders).toMatchObject([
-    { fence: lease.fence, exclusive: true, lingering: false, who: { host: 'host-2', pid: 1002, label: 'first' } },
+    {
+      fencingToken: lease.fencingToken,
+      exclusive: true,
+      retained: false,
+      owner: { host: 'host-2', pid: 1002, label: 'first' },
+    },
   ])
   expect(seen.holders[0]?.ageMs).toBeCloseTo(1500, 0)
   expect(seen.holders[0]?.heldMs).toBeCloseTo(1500, 0)
   expect(seen.holders[0]?.remainingMs).toBeCloseTo(28_500, 0)
   expect(seen.waiters).toMatchObject([
-    { who: { label: 'second' }, heldMs: undefined },
-    { who: { label: 'third' }, heldMs: undefined },
+    { owner: { label: 'second' }, heldMs: undefined },
+    { owner: { label: 'third' }, heldMs: undefined },
   ])
 })
 
@@ -29,7 +34,7 @@ test('nobody is seen where nobody is, and each kind has its own queue', async ()
   expect(await locks.inspect('a')).toBeUndefined()
   await locks.semaphore('a', 3).acquire({ permits: 2 })
   expect(await locks.inspect('a')).toBeUndefined()
-  expect(await locks.inspect('a', { kind: 'permits' })).toMatchObject({
+  expect(await locks.inspect('a', { kind: 'semaphore' })).toMatchObject({
     capacity: 3,
     holders: [{ weight: 2, exclusive: false }],
   })
@@ -39,13 +44,18 @@ test('nobody is seen where nobody is, and each kind has its own queue', async ()
 
 test('info of strangers is shown as far as it can be read', async () => {
   const { locks, coordinator } = world()
-  const entry = { weight: 1, capacity: 10, ttlMs: 9e9, waitTtlMs: 9e9, wait: true }
+  const entry = { weight: 1, capacity: 10, ttlMs: 9e9, waiterTtlMs: 9e9, blocking: true }
   const infos = ['plain text', '[1]', '5', 'null', '{"host":"x","label":"y"}']
   for (const [n, info] of infos.entries())
-    await verbsOf(coordinator).join({ ...entry, name: 'lock:a', id: `${n}`, info })
-  await verbsOf(coordinator).join({ ...entry, name: 'lock:a', id: 'none' })
+    await verbsOf(coordinator).acquire({
+      ...entry,
+      name: 'lock:a',
+      ownerToken: `${n}`,
+      metadata: info,
+    })
+  await verbsOf(coordinator).acquire({ ...entry, name: 'lock:a', ownerToken: 'none' })
   const seen = await locks.inspect('a')
-  expect(seen?.holders.map(({ who }) => who)).toMatchObject([
+  expect(seen?.holders.map(({ owner }) => owner)).toMatchObject([
     { label: 'plain text' },
     {},
     {},
@@ -80,26 +90,36 @@ test('evict ends a lease by its fence, and its holder is told at its next renewa
   const { time, locks, other } = world()
   const lease = await locks.acquire('a', { ttl: '30s' })
   const next = outcomeOf(other.locks.acquire('a'))
-  await time.settle()
-  expect(await other.locks.evict('a', lease.fence - 1n)).toBe(false)
-  expect(await other.locks.evict('a', lease.fence)).toBe(true)
-  expect(await other.locks.evict('a', lease.fence)).toBe(false)
-  const [eviction] = (await locks.evictions()).filter(({ fence }) => fence === lease.fence)
-  expect(eviction).toMatchObject({ kind: 'lock', name: 'a', who: { host: expect.any(String) as string } })
+  await time.flush()
+  expect(await other.locks.forceRelease('a', lease.fencingToken - 1n)).toBe(false)
+  expect(await other.locks.forceRelease('a', lease.fencingToken)).toBe(true)
+  expect(await other.locks.forceRelease('a', lease.fencingToken)).toBe(false)
+  const [eviction] = (await locks.recentForceReleases()).filter(
+    ({ fencingToken }) => fencingToken === lease.fencingToken,
+  )
+  expect(eviction).toMatchObject({
+    kind: 'lock',
+    name: 'a',
+    owner: { host: expect.any(String) as string },
+  })
   await time.advance(10_001)
   expect(lease.state).toBe('lost')
   expect(next.value?.state).toBe('held')
   await time.advance(60_000)
-  expect(await locks.evictions()).toEqual([])
+  expect(await locks.recentForceReleases()).toEqual([])
 })
 
 test('a silent coordinator draws out no question for ever', async () => {
   const { time, locks } = world({ plan: 'silent' })
-  const unreachable = { code: 'UNREACHABLE' }
-  await expect(time.during(locks.inspect('a'))).rejects.toMatchObject(unreachable)
-  await expect(time.during(locks.list().next())).rejects.toMatchObject(unreachable)
-  await expect(time.during(locks.evict('a', 1n))).rejects.toMatchObject(unreachable)
-  await expect(time.during(locks.diagnose())).rejects.toMatchObject(unreachable)
-  await expect(time.during(locks.election('a').leader())).rejects.toMatchObject(unreachable)
-  await expect(time.during(locks.election('a').observe().next())).rejects.toMatchObject(unreachable)
+  const unreachable = { code: 'UNAVAILABLE' }
+  await expect(time.runUntilSettled(locks.inspect('a'))).rejects.toMatchObject(unreachable)
+  await expect(time.runUntilSettled(locks.list().next())).rejects.toMatchObject(unreachable)
+  await expect(time.runUntilSettled(locks.forceRelease('a', 1n))).rejects.toMatchObject(unreachable)
+  await expect(time.runUntilSettled(locks.diagnose())).rejects.toMatchObject(unreachable)
+  await expect(time.runUntilSettled(locks.election('a').leader())).rejects.toMatchObject(
+    unreachable,
+  )
+  await expect(time.runUntilSettled(locks.election('a').observe().next())).rejects.toMatchObject(
+    unreachable,
+  )
 })

@@ -2,7 +2,15 @@
  * What people meet before their first lock works, on every kind of server: a socket in the address, encryption, a wrong password, a server that is
  * away, and an error that nobody expects. A new kind of server does not compile without a row here.
  */
-import { chmodSync, chownSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import {
+  chmodSync,
+  chownSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
@@ -47,18 +55,36 @@ const directory = mkdtempSync(join(tmpdir(), 'holdfast-servers-'))
 const file = (name: string): string => join(directory, name)
 beforeAll(() => {
   certify(directory)
-  writeFileSync(file('both.pem'), readFileSync(file('server.key')) + readFileSync(file('server.crt'), 'utf8'))
+  writeFileSync(
+    file('both.pem'),
+    readFileSync(file('server.key')) + readFileSync(file('server.crt'), 'utf8'),
+  )
   // The databases run as another user.
   chmodSync(directory, 0o777)
   for (const name of ['server.key', 'both.pem']) chmodSync(file(name), 0o644)
 })
 afterAll(() => rmSync(directory, { recursive: true }))
 
-async function startRedis(...more: string[]): Promise<{ server: RedisServer; tls: number; admin: Redis }> {
+async function startRedis(
+  ...more: string[]
+): Promise<{ server: RedisServer; tls: number; admin: Redis }> {
   const tls = await freePort()
   const certificates = ['--tls-cert-file', file('server.crt'), '--tls-key-file', file('server.key')]
-  const secured = ['--tls-port', `${tls}`, '--tls-auth-clients', 'no', '--tls-ca-cert-file', file('ca.crt')]
-  const server = await RedisServer.start(...certificates, ...secured, '--requirepass', 'secret', ...more)
+  const secured = [
+    '--tls-port',
+    `${tls}`,
+    '--tls-auth-clients',
+    'no',
+    '--tls-ca-cert-file',
+    file('ca.crt'),
+  ]
+  const server = await RedisServer.start(
+    ...certificates,
+    ...secured,
+    '--requirepass',
+    'secret',
+    ...more,
+  )
   const admin = new Redis(server.port, { password: 'secret' })
   return { server, tls, admin }
 }
@@ -77,7 +103,12 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
       await admin.set(key, (await admin.getBuffer(key))!.subarray(0, 1))
       admin.disconnect()
       return {
-        ...{ plain, broken: plain, nobody: 'redis://127.0.0.1:1', socket: `redis+unix://:secret@${file('redis')}` },
+        ...{
+          plain,
+          broken: plain,
+          nobody: 'redis://127.0.0.1:1',
+          socket: `redis+unix://:secret@${file('redis')}`,
+        },
         trusted: `rediss://:secret@127.0.0.1:${tls}?sslmode=require`,
         untrusted: `rediss://:secret@127.0.0.1:${tls}`,
         busy() {
@@ -93,13 +124,19 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
     isMissing: versionOf(ETCD) === undefined,
     async start() {
       const started = [{}, { certificates: directory }, { words: ['--max-txn-ops', '1'] }]
-      const [users, secured, small] = await Promise.all(started.map((setting) => Etcd.start(1, setting)))
+      const [users, secured, small] = await Promise.all(
+        started.map((setting) => Etcd.start(1, setting)),
+      )
       for (const words of ['user add root:secret', 'user grant-role root root', 'auth enable'])
         await users!.etcdctl(words.split(' '))
       const at = (etcd: Etcd): string => `127.0.0.1:${etcd.members[0]!.port}`
       const untrusted = `etcds://${at(secured!)}?cert=${file('client.crt')}&key=${file('client.key')}`
       return {
-        ...{ plain: `etcd://root:secret@${at(users!)}`, nobody: 'etcd://127.0.0.1:1', broken: `etcd://${at(small!)}` },
+        ...{
+          plain: `etcd://root:secret@${at(users!)}`,
+          nobody: 'etcd://127.0.0.1:1',
+          broken: `etcd://${at(small!)}`,
+        },
         ...{ untrusted, trusted: `${untrusted}&ca=${file('ca.crt')}` },
         end: () => Promise.all([users, secured, small].map((etcd) => etcd!.end())),
       }
@@ -110,12 +147,22 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
     async start() {
       const args: typeof GUARDED_MARIADB.args = (...place) => [
         ...GUARDED_MARIADB.args(...place).filter((word) => !/^--(?:socket|ssl)/.test(word)),
-        ...[`--socket=${file('mysql')}`, `--ssl-cert=${file('server.crt')}`, `--ssl-key=${file('server.key')}`],
+        ...[
+          `--socket=${file('mysql')}`,
+          `--ssl-cert=${file('server.crt')}`,
+          `--ssl-key=${file('server.key')}`,
+        ],
       ]
       const server = await DatabaseServer.start({ ...GUARDED_MARIADB, args })
       const plain = `mysql://app:secret@127.0.0.1:${server.port}/shop`
-      const admin = await createConnection({ port: server.port, user: 'root', multipleStatements: true })
-      await admin.query("CREATE DATABASE shop; CREATE USER app IDENTIFIED BY 'secret'; GRANT ALL ON shop.* TO app")
+      const admin = await createConnection({
+        port: server.port,
+        user: 'root',
+        multipleStatements: true,
+      })
+      await admin.query(
+        "CREATE DATABASE shop; CREATE USER app IDENTIFIED BY 'secret'; GRANT ALL ON shop.* TO app",
+      )
       const first = connect(plain, { requestTimeoutMs: 60_000 })
       await first.run('first', () => {})
       await first.close()
@@ -157,7 +204,10 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
       return {
         ...{ plain, broken: plain, nobody: 'mongodb://127.0.0.1:1/shop' },
         socket: `mongodb://app:secret@${socket}/shop?authSource=admin`,
-        ...{ trusted: `${plain}&tls=true&tlsCAFile=${file('ca.crt')}`, untrusted: `${plain}&tls=true` },
+        ...{
+          trusted: `${plain}&tls=true&tlsCAFile=${file('ca.crt')}`,
+          untrusted: `${plain}&tls=true`,
+        },
         busy() {
           const client = new MongoClient(plain, { maxPoolSize: 1 })
           const orders = client.db().collection('orders')
@@ -176,7 +226,10 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
     isMissing: DatabaseServer.missing(POSTGRES),
     async start() {
       const args: typeof POSTGRES.args = (data, port) => {
-        writeFileSync(join(data, 'pg_hba.conf'), 'local all all trust\nhost all test all trust\nhost all all all md5\n')
+        writeFileSync(
+          join(data, 'pg_hba.conf'),
+          'local all all trust\nhost all test all trust\nhost all all all md5\n',
+        )
         // The server refuses a key that others can read.
         const { uid, gid } = statSync(data)
         const own = ['server.crt', 'server.key'].map((name) => {
@@ -239,11 +292,13 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
     })
 
     test('the longest name works, also for a candidate that is asked to resign', async () => {
-      const [leader, other] = [ways.plain, ways.plain].map((url) => forTest(connect(url, { prefix: 'p'.repeat(512) })))
+      const [leader, other] = [ways.plain, ways.plain].map((url) =>
+        forTest(connect(url, { prefix: 'p'.repeat(512) })),
+      )
       const name = 'n'.repeat(512)
       const lease = await leader!.election(name).acquire()
-      lease.on('asked', () => void lease.release())
-      expect(await other!.askToRelease(name, { kind: 'election' })).toBe(true)
+      lease.on('release-requested', () => void lease.release())
+      expect(await other!.requestRelease(name, { kind: 'election' })).toBe(true)
     })
 
     test('a program whose connections are all busy gets a lock, and keeps it', async () => {
@@ -275,8 +330,9 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
     })
 
     test('the certificate of a stranger ends the wait, and the error names the next step', async () => {
-      const text = /^\w+: the server's certificate is not trusted; .* NODE_EXTRA_CA_CERTS \(.*certificate/
-      const error = { code: 'MISCONFIGURED', message: expect.stringMatching(text) as string }
+      const text =
+        /^\w+: the server's certificate is not trusted; .* NODE_EXTRA_CA_CERTS \(.*certificate/
+      const error = { code: 'INVALID_CONFIG', message: expect.stringMatching(text) as string }
       await expect(patient(ways.untrusted).acquire('a')).rejects.toMatchObject(error)
     })
 
@@ -284,19 +340,25 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       // An address of Redis cannot name the authority. `test/backends/redis/tls-auth.proc.test.ts` has this test for it.
       if (ways.trusted.includes('sslmode=require')) return
       const text = /^\w+: the server's certificate is for another host; .*localhost/
-      const error = { code: 'MISCONFIGURED', message: expect.stringMatching(text) as string }
+      const error = { code: 'INVALID_CONFIG', message: expect.stringMatching(text) as string }
       await expect(
-        patient(ways.trusted.replace('@127.0.0.1', '@localhost').replace('//127.0.0.1', '//localhost')).acquire('a'),
+        patient(
+          ways.trusted.replace('@127.0.0.1', '@localhost').replace('//127.0.0.1', '//localhost'),
+        ).acquire('a'),
       ).rejects.toMatchObject(error)
     })
 
     test('a wrong password ends the wait', async () => {
-      await expect(patient(ways.plain.replace('secret', 'wrong')).acquire('a')).rejects.toMatchObject({
-        code: 'DENIED',
+      await expect(
+        patient(ways.plain.replace('secret', 'wrong')).acquire('a'),
+      ).rejects.toMatchObject({
+        code: 'PERMISSION_DENIED',
       })
     })
 
     test('an error that nobody expects ends the wait', async () => {
-      await expect(patient(ways.broken).acquire('broken')).rejects.toMatchObject({ code: 'UNEXPECTED' })
+      await expect(patient(ways.broken).acquire('broken')).rejects.toMatchObject({
+        code: 'UNKNOWN',
+      })
     })
   })

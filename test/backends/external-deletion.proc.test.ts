@@ -11,7 +11,8 @@ import { COORDINATORS } from '../cli/helpers/servers.ts'
 import { ETCDCTL, REDIS_CLI } from '../helpers/binaries.ts'
 import { forTest } from '../helpers/for-test.ts'
 
-const shell = (line: (place: URL) => string) => (url: string) => promisify(execFile)('sh', ['-c', line(new URL(url))])
+const shell = (line: (place: URL) => string) => (url: string) =>
+  promisify(execFile)('sh', ['-c', line(new URL(url))])
 const postgres = (sql: string) => async (url: string) => {
   const client = new pg.Client(url.replace('//', '//test@'))
   await client.connect()
@@ -25,7 +26,9 @@ const mysql = (sql: string) => async (url: string) => {
 }
 
 /** For each backend, the commands that delete the data. */
-const COMMANDS: Readonly<Record<string, Readonly<Record<string, (url: string) => Promise<unknown>>>>> = {
+const COMMANDS: Readonly<
+  Record<string, Readonly<Record<string, (url: string) => Promise<unknown>>>>
+> = {
   file: {
     'rm -rf DIRECTORY': shell(({ pathname }) => `rm -rf ${pathname}`),
     'find DIRECTORY -type f -delete': shell(({ pathname }) => `find ${pathname} -type f -delete`),
@@ -33,10 +36,14 @@ const COMMANDS: Readonly<Record<string, Readonly<Record<string, (url: string) =>
   },
   redis: {
     FLUSHALL: shell(({ port }) => `${REDIS_CLI} -p ${port} FLUSHALL`),
-    'DEL of each key': shell(({ port }) => `${REDIS_CLI} -p ${port} --scan | xargs -n 1 ${REDIS_CLI} -p ${port} DEL`),
+    'DEL of each key': shell(
+      ({ port }) => `${REDIS_CLI} -p ${port} --scan | xargs -n 1 ${REDIS_CLI} -p ${port} DEL`,
+    ),
   },
   etcd: {
-    'etcdctl del': shell(({ host }) => `ETCDCTL_API=3 ${ETCDCTL} --endpoints ${host} del --prefix ''`),
+    'etcdctl del': shell(
+      ({ host }) => `ETCDCTL_API=3 ${ETCDCTL} --endpoints ${host} del --prefix ''`,
+    ),
   },
   postgres: {
     'DROP SCHEMA': postgres('DROP SCHEMA holdfast CASCADE'),
@@ -68,15 +75,15 @@ describe.each(COORDINATORS)('%s', (kind, start) => {
 
     test('run rejects with LEASE_LOST, even if no other client has asked for the lock', async () => {
       const locks = forTest(connect(server.url))
-      let lostFence = 0n
+      let lostFencingToken = 0n
       const running = locks.run('job', LONG, async (lease) => {
-        lostFence = lease.fence
+        lostFencingToken = lease.fencingToken
         await tidy(server.url)
         await expect.poll(() => lease.signal.aborted).toBe(true)
       })
-      await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+      await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
       const next = await forTest(connect(server.url)).acquire('job', { wait: 0 })
-      expect(next.fence).toBeGreaterThan(lostFence)
+      expect(next.fencingToken).toBeGreaterThan(lostFencingToken)
       await next.release()
     })
 

@@ -21,7 +21,8 @@ test.for(servers)('%s: an outage does not change the order', async ([, start]) =
   url.port = String(wire.port)
   const looker = forTest(connect(server.url))
   const holder = await forTest(connect(server.url)).acquire('till', { ttl: '10m' })
-  const isWaiting = async (count: number): Promise<boolean> => (await looker.inspect('till'))?.waiting === count
+  const isWaiting = async (count: number): Promise<boolean> =>
+    (await looker.inspect('till'))?.waiterCount === count
   const served: number[] = []
   const turns: Promise<unknown>[] = []
   for (let place = 1; place <= WAITERS; place += 1) {

@@ -12,9 +12,16 @@ import pg from 'pg'
 import type { TestContext } from 'vitest'
 import { test } from 'vitest'
 import { backendFor } from '../../src/connect.ts'
-import type { Backend, Command, Entry } from '../../src/contract.ts'
+import type { Backend, Command, LockRequest } from '../../src/contract.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
-import { DatabaseServer, MARIADB, MONGODB_MEMBER, POSTGRES, standbyOf, unite } from '../helpers/database.ts'
+import {
+  DatabaseServer,
+  MARIADB,
+  MONGODB_MEMBER,
+  POSTGRES,
+  standbyOf,
+  unite,
+} from '../helpers/database.ts'
 import { leaderOf } from '../helpers/etcd-leader.ts'
 import { Etcd } from '../helpers/etcd.ts'
 import { startMariadb } from '../helpers/mariadb.ts'
@@ -80,13 +87,18 @@ async function startPostgres(track: Track): Promise<Topology> {
   const standby = track(await DatabaseServer.start(standbyOf(link.port)))
   await query(primary, "ALTER SYSTEM SET synchronous_standby_names = '*'")
   await query(primary, 'SELECT pg_reload_conf()')
-  while ((await query(primary, "SELECT FROM pg_stat_replication WHERE sync_state = 'sync'")).length === 0)
+  while (
+    (await query(primary, "SELECT FROM pg_stat_replication WHERE sync_state = 'sync'")).length === 0
+  )
     await sleep(50)
   return {
     url: toUrl(primary),
     cutReplication: () => link.silence(),
     cancelWaits: () =>
-      query(primary, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"),
+      query(
+        primary,
+        "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+      ),
     async failOver() {
       await primary.kill()
       await query(standby, 'SELECT pg_promote()')
@@ -98,7 +110,10 @@ async function startPostgres(track: Track): Promise<Topology> {
 
 async function startSemiSyncMariadb(track: Track): Promise<Topology> {
   const start = async (...settings: string[]): ReturnType<typeof startMariadb> => {
-    const started = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
+    const started = await startMariadb({
+      ...MARIADB,
+      args: (...place) => [...MARIADB.args(...place), ...settings],
+    })
     track(started.server)
     return started
   }
@@ -121,7 +136,10 @@ async function startSemiSyncMariadb(track: Track): Promise<Topology> {
       MASTER_USE_GTID = no, MASTER_LOG_FILE = '${position!['File']}', MASTER_LOG_POS = ${position!['Position']}`,
   )
   await query(replica.url, 'START SLAVE')
-  while ((await query(primary.url, "SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'"))[0]!['Value'] !== '1')
+  while (
+    (await query(primary.url, "SHOW STATUS LIKE 'Rpl_semi_sync_master_clients'"))[0]!['Value'] !==
+    '1'
+  )
     await sleep(50)
   return {
     url: primary.url,
@@ -145,9 +163,12 @@ async function startMongodb(track: Track): Promise<Topology> {
     ...MONGODB_MEMBER,
     args: (...place) => [...MONGODB_MEMBER.args(...place), '--setParameter=enableTestCommands=1'],
   }
-  const members = await Promise.all([1, 2, 3].map(async () => track(await DatabaseServer.start(kind))))
+  const members = await Promise.all(
+    [1, 2, 3].map(async () => track(await DatabaseServer.start(kind))),
+  )
   await unite(...members.map(({ port }) => port))
-  const toUrl = ({ port }: DatabaseServer): string => `mongodb://127.0.0.1:${port}/shop?directConnection=true`
+  const toUrl = ({ port }: DatabaseServer): string =>
+    `mongodb://127.0.0.1:${port}/shop?directConnection=true`
   const run = async (server: DatabaseServer, command: object): Promise<Record<string, unknown>> => {
     const client = new MongoClient(toUrl(server))
     const reply = await client.db('admin').command(command)
@@ -157,11 +178,14 @@ async function startMongodb(track: Track): Promise<Topology> {
   const readRoles = (): Promise<Record<string, unknown>[]> =>
     Promise.all(members.map((member) => run(member, { hello: 1 })))
   let roles = await readRoles()
-  for (; roles.filter((role) => role['secondary']).length !== 2; roles = await readRoles()) await sleep(100)
+  for (; roles.filter((role) => role['secondary']).length !== 2; roles = await readRoles())
+    await sleep(100)
   const primary = members.find((_, index) => !roles[index]!['secondary'])!
   const secondaries = members.filter((member) => member !== primary)
   const stopReplication = (mode: 'alwaysOn' | 'off'): Promise<unknown> =>
-    Promise.all(secondaries.map((member) => run(member, { configureFailPoint: 'stopReplProducer', mode })))
+    Promise.all(
+      secondaries.map((member) => run(member, { configureFailPoint: 'stopReplProducer', mode })),
+    )
   return {
     url: toUrl(primary),
     cutReplication: () => stopReplication('alwaysOn'),
@@ -173,8 +197,16 @@ async function startMongodb(track: Track): Promise<Topology> {
   }
 }
 
-function createEntry(name: string): Entry {
-  return { name, id: `owner-of-${name}`, weight: 1, capacity: 1, ttlMs: 120_000, waitTtlMs: 120_000, wait: false }
+function createEntry(name: string): LockRequest {
+  return {
+    name,
+    ownerToken: `owner-of-${name}`,
+    weight: 1,
+    capacity: 1,
+    ttlMs: 120_000,
+    waiterTtlMs: 120_000,
+    blocking: false,
+  }
 }
 
 async function expectNoUnreplicatedSuccess(
@@ -191,15 +223,21 @@ async function expectNoUnreplicatedSuccess(
     return backend
   }
   const topology = await start(track)
-  const [acquired, renewed, completed] = [createEntry('acquired'), createEntry('renewed'), createEntry('completed')]
+  const [acquired, renewed, completed] = [
+    createEntry('acquired'),
+    createEntry('renewed'),
+    createEntry('completed'),
+  ]
   const cases = [
-    { held: createEntry('warm-up'), command: { verb: 'join', entry: acquired } },
-    { held: renewed, command: { verb: 'renew', claim: renewed, ttlMs: HOUR_MS } },
+    { held: createEntry('warm-up'), command: { op: 'acquire', request: acquired } },
+    { held: renewed, command: { op: 'renew', ref: renewed, ttlMs: HOUR_MS } },
     // This is how a job records that it is done.
-    { held: completed, command: { verb: 'leave', claim: completed, lingerMs: HOUR_MS } },
+    { held: completed, command: { op: 'release', ref: completed, retainMs: HOUR_MS } },
   ].map(({ held, command }) => ({ held, command: command as Command, backend: open(topology.url) }))
   for (const { backend, held } of cases)
-    await expect.poll(() => ask(backend, { verb: 'join', entry: held })).toMatchObject({ state: 'held' })
+    await expect
+      .poll(() => ask(backend, { op: 'acquire', request: held }))
+      .toMatchObject({ status: 'held' })
 
   await topology.cutReplication()
   const acknowledged: string[] = []
@@ -207,8 +245,12 @@ async function expectNoUnreplicatedSuccess(
     const replies = cases.map(({ backend, command }) =>
       ask(backend, command).then(
         (result) => {
-          const isLost = typeof result === 'object' && result !== null && 'state' in result && result.state === 'lost'
-          if (!isLost) acknowledged.push(`${command.verb}, attempt ${attempt}`)
+          const isLost =
+            typeof result === 'object' &&
+            result !== null &&
+            'status' in result &&
+            result.status === 'not-found'
+          if (!isLost) acknowledged.push(`${command.op}, attempt ${attempt}`)
         },
         // An error promises nothing.
         () => {},
@@ -219,18 +261,19 @@ async function expectNoUnreplicatedSuccess(
       await topology.cancelWaits()
       await Promise.race([Promise.all(replies), sleep(ATTEMPT_MS)])
     }
-    for (const { backend } of cases) backend.reconnect?.(0)
+    for (const { backend } of cases) backend.resetConnections?.(0)
     // A connection is not replaced during its reconnect backoff.
     await sleep(100)
   }
 
   const successor = open(await topology.failOver())
-  await expect.poll(() => ask(successor, { verb: 'look', name: renewed.name })).not.toBeNull()
-  const inspect = async ({ name }: Entry) => (await ask(successor, { verb: 'look', name }))?.holders[0]
+  await expect.poll(() => ask(successor, { op: 'inspect', name: renewed.name })).not.toBeNull()
+  const inspect = async ({ name }: LockRequest) =>
+    (await ask(successor, { op: 'inspect', name }))?.holders[0]
   // The new primary knows none of the three commands, so none of them may have been acknowledged.
   expect(await inspect(acquired)).toBeUndefined()
-  expect((await inspect(renewed))?.ttlMs).toBeLessThan(HOUR_MS / 2)
-  expect(await inspect(completed)).toMatchObject({ lingering: false })
+  expect((await inspect(renewed))?.remainingMs).toBeLessThan(HOUR_MS / 2)
+  expect(await inspect(completed)).toMatchObject({ retained: false })
   expect(acknowledged).toEqual([])
 }
 

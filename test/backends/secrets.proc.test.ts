@@ -22,7 +22,9 @@ interface Place {
 const REFUSE = 'ALTER TABLE holdfast.names ADD CHECK (total = 0) NOT VALID'
 const FRONT = 'SELECT (front).id FROM holdfast.names'
 
-const PLACES: Readonly<Record<string, readonly [kind: typeof POSTGRES | undefined, start: () => Promise<Place>]>> = {
+const PLACES: Readonly<
+  Record<string, readonly [kind: typeof POSTGRES | undefined, start: () => Promise<Place>]>
+> = {
   mysql: [
     MARIADB,
     async () => {
@@ -83,7 +85,10 @@ const PLACES: Readonly<Record<string, readonly [kind: typeof POSTGRES | undefine
 test.for(Object.entries(PLACES))('%s', async ([, [kind, start]], { skip }) => {
   if (kind && DatabaseServer.missing(kind)) return skip()
   const { client, refuse } = await start()
-  const [holder, other] = [forTest(connect(client)), forTest(connect(client, { requestTimeoutMs: 2000 }))]
+  const [holder, other] = [
+    forTest(connect(client)),
+    forTest(connect(client, { requestTimeoutMs: 2000 })),
+  ]
   await holder.acquire('a', { ttl: '10m' })
   const [, token] = /"id":"([^"]+)"/.exec(await refuse())!
   const error = await other.acquire('a').catch((thrown: unknown) => thrown)

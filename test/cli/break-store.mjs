@@ -4,7 +4,8 @@ import { syncBuiltinESMExports } from 'node:module'
 
 const { writeSync, existsSync } = fs
 fs.writeSync = (file, ...rest) => {
-  if (file > 2 && existsSync(`${process.env.DIR}/broken`)) throw Object.assign(new Error('EIO'), { code: 'EIO' })
+  if (file > 2 && existsSync(`${process.env.DIR}/broken`))
+    throw Object.assign(new Error('EIO'), { code: 'EIO' })
   return writeSync(file, ...rest)
 }
 syncBuiltinESMExports()

@@ -11,9 +11,9 @@ import { runCommand } from '../../src/cli/program.ts'
 import { COMMANDS, PROGRAM } from '../../src/cli/commands/index.ts'
 import { width } from '../../src/cli/terminal.ts'
 import { speak } from '../../src/cli/output.ts'
-import type { Inspected } from '../../src/admin/inspect.ts'
+import type { Participant } from '../../src/admin/inspect.ts'
 import { ordinal } from '../../src/util/format.ts'
-import type { Inspection } from '../../src/locks.ts'
+import type { LockStatus } from '../../src/locks.ts'
 import { messageOf } from '../../src/util/error-info.ts'
 import { runs } from './helpers/holdfast.ts'
 
@@ -41,46 +41,50 @@ test.each([
   ['doctor a', "leave out 'a', because holdfast doctor takes no argument"],
 ])('holdfast %s: 64, and a line that says why', async (line, text) => {
   const [name = '', ...args] = line.split(' ')
-  const error = await runCommand(`holdfast ${name}`, COMMANDS[name]!, args).catch((reason: unknown) => reason)
+  const error = await runCommand(`holdfast ${name}`, COMMANDS[name]!, args).catch(
+    (reason: unknown) => reason,
+  )
   expect([exitCodeOf(error), messageOf(error)]).toEqual([64, expect.stringContaining(text)])
 })
 
 test('-h fits on a terminal', () => {
-  for (const line of programHelp(COMMANDS, PROGRAM).split('\n')) expect(line.length).toBeLessThan(80)
+  for (const line of programHelp(COMMANDS, PROGRAM).split('\n'))
+    expect(line.length).toBeLessThan(80)
   for (const [name, command] of Object.entries(COMMANDS)) {
-    const lines = (isWhole: boolean) => commandHelp(`holdfast ${name}`, command, isWhole).split('\n')
+    const lines = (isWhole: boolean) =>
+      commandHelp(`holdfast ${name}`, command, isWhole).split('\n')
     expect(lines(false).length).toBeLessThanOrEqual(21)
     for (const line of [...lines(false), ...lines(true)])
       if (!line.includes(' holdfast ')) expect(line.length).toBeLessThan(80)
   }
 })
 
-const who = { host: 'web-2', pid: 4121, user: 'alice', label: '\u001B[2Jnightly' }
+const owner = { host: 'web-2', pid: 4121, user: 'alice', label: '\u001B[2Jnightly' }
 
-function entry(fence: bigint, more: Partial<Inspected> = {}): Inspected {
+function entry(fencingToken: bigint, more: Partial<Participant> = {}): Participant {
   const times = { ageMs: 200_000, heldMs: 187_000, remainingMs: 24_000 }
-  return { fence, who, weight: 1, exclusive: true, lingering: false, ...times, ...more }
+  return { fencingToken, owner, weight: 1, exclusive: true, retained: false, ...times, ...more }
 }
 
-function view(more: Partial<Inspection> = {}): Inspection {
+function view(more: Partial<LockStatus> = {}): LockStatus {
   return {
     name: 'deploy/api',
     kind: 'lock',
     capacity: 1,
     holders: [entry(1n)],
     waiters: [entry(2n)],
-    waiting: 3,
+    waiterCount: 3,
     ...more,
   }
 }
 
 test('ls: a row for each holder, and a line for one that does not answer, with the command that takes the lock away', () => {
-  const late = entry(1n, { who: { host: 'db', ttlMs: 60_000 } })
-  const permits = [entry(4n, { weight: 2 }), entry(5n, { lingering: true })]
+  const late = entry(1n, { owner: { host: 'db', ttlMs: 60_000 } })
+  const permits = [entry(4n, { weight: 2 }), entry(5n, { retained: true })]
   const views = [
     view(),
-    view({ holders: [late], waiting: 0 }),
-    view({ kind: 'permits', capacity: 9, holders: permits }),
+    view({ holders: [late], waiterCount: 0 }),
+    view({ kind: 'semaphore', capacity: 9, holders: permits }),
   ]
   expect(tableOf(views)).toBe(
     [
@@ -97,7 +101,12 @@ test('ls: a row for each holder, and a line for one that does not answer, with t
 
 test('show: the last success of a job, and when it may run again', () => {
   const times = { heldMs: 3 * 3_600_000, remainingMs: 9 * 3_600_000 }
-  const done = view({ name: 'report', holders: [entry(7n, { ...times, lingering: true })], waiters: [], waiting: 0 })
+  const done = view({
+    name: 'report',
+    holders: [entry(7n, { ...times, retained: true })],
+    waiters: [],
+    waiterCount: 0,
+  })
   expect(report(done).replace(/\d\d:\d\d:\d\d/, 'TIME')).toBe(
     `  done by   web-2 pid 4121 ([2Jnightly)
   begun     TIME (3h 0m ago), fence 7
@@ -106,8 +115,10 @@ test('show: the last success of a job, and when it may run again', () => {
 `,
   )
   // On PostgreSQL, a program froze in a transaction that began with `postgresCondition`.
-  const frozen = entry(7n, { ...times, lingering: true, remainingMs: 50 })
-  expect(report(view({ holders: [frozen] }))).toMatch(/held by .*\n.*\n +its open transaction keeps others out\n/)
+  const frozen = entry(7n, { ...times, retained: true, remainingMs: 50 })
+  expect(report(view({ holders: [frozen] }))).toMatch(
+    /held by .*\n.*\n +its open transaction keeps others out\n/,
+  )
 })
 
 test('show: a holder that renews is asked, and the lock is taken from one that does not, at the server that was typed', () => {
@@ -123,10 +134,12 @@ test('show: a holder that renews is asked, and the lock is taken from one that d
 `,
   )
   speak({})
-  const late = entry(1n, { who: { ttlMs: 60_000 } })
-  expect(report(view({ holders: [late] }))).toMatch(/ +release +holdfast release deploy\/api --fence 1\n/)
+  const late = entry(1n, { owner: { ttlMs: 60_000 } })
+  expect(report(view({ holders: [late] }))).toMatch(
+    / +release +holdfast release deploy\/api --fence 1\n/,
+  )
   // Where a lease lasts long because the end of a process is noticed at once.
-  const busy = entry(1n, { remainingMs: 470_000, who: { ttlMs: 600_000, paceMs: 30_000 } })
+  const busy = entry(1n, { remainingMs: 470_000, owner: { ttlMs: 600_000, paceMs: 30_000 } })
   expect(report(view({ holders: [busy] }))).toMatch(
     /^ +has not renewed for 2:10: busy or stopped$[^]+ release deploy\/api --fence 1$/m,
   )
@@ -134,7 +147,9 @@ test('show: a holder that renews is asked, and the lock is taken from one that d
 
 test('text: its width in columns, and places as people say them', () => {
   expect(['abc', '漢字', 'e\u0301', '🔒', ''].map(width)).toEqual([3, 4, 1, 2, 0])
-  expect([1, 2, 3, 4, 11, 12, 21, 111].map(ordinal).join(' ')).toBe('1st 2nd 3rd 4th 11th 12th 21st 111th')
+  expect([1, 2, 3, 4, 11, 12, 21, 111].map(ordinal).join(' ')).toBe(
+    '1st 2nd 3rd 4th 11th 12th 21st 111th',
+  )
 })
 
 test('ps tells the same as /proc', () => {
@@ -142,11 +157,14 @@ test('ps tells the same as /proc', () => {
   expect(fromPs().find((each) => each.pid === process.pid)).toMatchObject({ pid, parent, group })
 })
 
-test.runIf(process.platform === 'linux')('a pid that another process has by now is left alone', async () => {
-  const bystander = spawn('sleep', ['100'], { detached: true })
-  const tree = new Tree(process.pid)
-  tree.plant({ pid: bystander.pid!, startedAt: startOf(bystander.pid!) - 1 })
-  await tree.kill()
-  expect(runs(bystander.pid!)).toBe(true)
-  bystander.kill('SIGKILL')
-})
+test.runIf(process.platform === 'linux')(
+  'a pid that another process has by now is left alone',
+  async () => {
+    const bystander = spawn('sleep', ['100'], { detached: true })
+    const tree = new Tree(process.pid)
+    tree.plant({ pid: bystander.pid!, startedAt: startOf(bystander.pid!) - 1 })
+    await tree.kill()
+    expect(runs(bystander.pid!)).toBe(true)
+    bystander.kill('SIGKILL')
+  },
+)

@@ -16,27 +16,40 @@ describe.runIf(process.platform === 'linux')('a command has, as with flock,', ()
     writeFileSync(place.path('probe.sh'), probe)
     const under = (prefix: string): string => {
       const shell = `cd ${place.dir}; umask 027; ulimit -Sc 0; ulimit -Sf 100000; exec 4>&1 7</etc/passwd 8>>log 9<>log; nice -n 5 ${prefix} sh probe.sh`
-      return execFileSync('sh', ['-c', shell], { encoding: 'utf8', env: { ...process.env, HOLDFAST_URL: place.url } })
+      return execFileSync('sh', ['-c', shell], {
+        encoding: 'utf8',
+        env: { ...process.env, HOLDFAST_URL: place.url },
+      })
     }
     // The numbers of pipes and sockets differ.
-    const [theirs, own] = [HOLDFAST, ''].map((prefix) => under(prefix).replaceAll(/(pipe|socket):\[\d+\]/g, '$1'))
+    const [theirs, own] = [HOLDFAST, ''].map((prefix) =>
+      under(prefix).replaceAll(/(pipe|socket):\[\d+\]/g, '$1'),
+    )
     expect(theirs).toBe(own)
   })
 
   test.skipIf(spawnSync('make', ['-v']).status !== 0)('the job server of make', () => {
     const place = new Place()
-    const makefile = 'all:\n\t+@$(LOCK) $(MAKE) --no-print-directory parts\nparts: a b\na b:\n\t@echo $@\n'
+    const makefile =
+      'all:\n\t+@$(LOCK) $(MAKE) --no-print-directory parts\nparts: a b\na b:\n\t@echo $@\n'
     writeFileSync(place.path('Makefile'), makefile)
     const env = { ...process.env, HOLDFAST_URL: place.url, LOCK: HOLDFAST, MAKEFLAGS: '' }
-    const { stdout, stderr } = spawnSync('make', ['-j2', '-C', place.dir, '-s'], { env, encoding: 'utf8' })
+    const { stdout, stderr } = spawnSync('make', ['-j2', '-C', place.dir, '-s'], {
+      env,
+      encoding: 'utf8',
+    })
     // Without it, make would warn.
-    expect({ made: stdout.trim().split('\n').sort(), stderr }).toEqual({ made: ['a', 'b'], stderr: '' })
+    expect({ made: stdout.trim().split('\n').sort(), stderr }).toEqual({
+      made: ['a', 'b'],
+      stderr: '',
+    })
   })
 })
 
 test('the guardian needs no file: a deploy may replace the package while the command runs', async () => {
   const place = new Place()
-  for (const name of ['bin', 'dist', 'package.json']) cpSync(name, place.path(`app/${name}`), { recursive: true })
+  for (const name of ['bin', 'dist', 'package.json'])
+    cpSync(name, place.path(`app/${name}`), { recursive: true })
   symlinkSync(resolve('node_modules'), place.path('app/node_modules'))
   const script = 'echo $$ > $DIR/pid; touch $DIR/up; sleep 60'
   const words = ['run', '--url', place.url, 'x', '-v', '--', 'sh', '-c', script]

@@ -11,8 +11,8 @@ import { RedisServer } from '../helpers/redis.ts'
 import type { Ended } from './helpers/holdfast.ts'
 import { Place, runs } from './helpers/holdfast.ts'
 
-const say = (place: Place, verb: string, ...words: string[]): Promise<Ended> =>
-  place.start([verb, '--url', place.url, ...words]).ended
+const say = (place: Place, op: string, ...words: string[]): Promise<Ended> =>
+  place.start([op, '--url', place.url, ...words]).ended
 
 test('ls and show say who holds and who waits, also as JSON', async () => {
   const place = new Place()
@@ -26,10 +26,14 @@ test('ls and show say who holds and who waits, also as JSON', async () => {
     stdout: 'no lock whose name begins with "other" is held\n',
     code: 0,
   })
-  const views = [{ name: 'list/a', kind: 'lock', holders: [{ who: { pid: holder.pid } }], waiters: [{}] }]
+  const views = [
+    { name: 'list/a', kind: 'lock', holders: [{ owner: { pid: holder.pid } }], waiters: [{}] },
+  ]
   expect(JSON.parse((await say(place, 'ls', '--json')).stdout)).toMatchObject(views)
   expect(JSON.parse((await say(place, 'show', 'list/a', '--json')).stdout)).toMatchObject(views)
-  expect((await say(place, 'show', 'list/a')).stdout).toMatch(new RegExp(`^  1st .* pid ${waiter.pid} `, 'm'))
+  expect((await say(place, 'show', 'list/a')).stdout).toMatch(
+    new RegExp(`^  1st .* pid ${waiter.pid} `, 'm'),
+  )
   place.go()
   await waiter.ended
   expect(await say(place, 'show', 'list/a')).toMatchObject({ code: 0, stdout: 'list/a is free\n' })
@@ -57,7 +61,10 @@ test('the command that show prints asks the holder, whatever kind of lock it is'
   const place = new Place()
   const holder = await place.holds('some', '--permits', '1/2')
   const line = /^ +release +holdfast (.+)$/m.exec((await say(place, 'show', 'some')).stdout)![1]!
-  expect(await place.start(line.split(' ')).ended).toMatchObject({ code: 0, stdout: 'some is released\n' })
+  expect(await place.start(line.split(' ')).ended).toMatchObject({
+    code: 0,
+    stdout: 'some is released\n',
+  })
   expect(await holder.ended).toMatchObject({ signal: 'SIGTERM' })
   expect(await say(place, 'release', 'some')).toMatchObject({
     code: 0,
@@ -68,11 +75,13 @@ test('the command that show prints asks the holder, whatever kind of lock it is'
 test('of a lock and an election with the same name, show has a command for each, and it asks no other', async () => {
   const place = new Place()
   const until = 'touch $DIR/$0; while :; do sleep 0.02; done'
-  const [lock, leader] = ['run', 'lead'].map((verb) =>
-    place.start([verb, 'both', '--url', place.url, '--', 'sh', '-c', until, verb]),
+  const [lock, leader] = ['run', 'lead'].map((op) =>
+    place.start([op, 'both', '--url', place.url, '--', 'sh', '-c', until, op]),
   )
   await Promise.all([place.has('run'), place.has('lead')])
-  const lines = [...(await say(place, 'show', 'both')).stdout.matchAll(/^ +release +holdfast (.+)$/gm)]
+  const lines = [
+    ...(await say(place, 'show', 'both')).stdout.matchAll(/^ +release +holdfast (.+)$/gm),
+  ]
   const [first, second] = lines.map(([, line]) => line!.split(' '))
   expect(await place.start(second!).ended).toMatchObject({ code: 0, stdout: 'both is released\n' })
   expect(runs(lock!.pid)).toBe(true)
@@ -85,20 +94,29 @@ test('of a lock and an election with the same name, show has a command for each,
 test('a command that was printed for a mail or a log names the server', async () => {
   const place = new Place()
   await place.holds('mailed')
-  const { stdout } = await place.start(['show', 'mailed'], { env: { HOLDFAST_URL: place.url } }).ended
+  const { stdout } = await place.start(['show', 'mailed'], { env: { HOLDFAST_URL: place.url } })
+    .ended
   expect(stdout).toContain(`release  holdfast release mailed --url ${place.url}\n`)
 })
 
 test('what a server says cannot control the terminal', async () => {
   const server = createServer((socket) => {
-    socket.on('error', () => {}).on('data', () => socket.write('-ERR \u001B]0;owned\u0007 hello\r\n'))
+    socket
+      .on('error', () => {})
+      .on('data', () => socket.write('-ERR \u001B]0;owned\u0007 hello\r\n'))
   })
   onTestFinished(() => void server.close())
   await once(server.listen(0, '127.0.0.1'), 'listening')
   const url = `redis://127.0.0.1:${(server.address() as AddressInfo).port}`
-  for (const words of [['ls'], ['show', 'x'], ['release', 'x'], ['run', 'x', '-n', '--', 'true'], ['doctor']]) {
-    const [verb = '', ...rest] = words
-    const { stdout, stderr } = await new Place().start([verb, '--url', url, ...rest]).ended
+  for (const words of [
+    ['ls'],
+    ['show', 'x'],
+    ['release', 'x'],
+    ['run', 'x', '-n', '--', 'true'],
+    ['doctor'],
+  ]) {
+    const [op = '', ...rest] = words
+    const { stdout, stderr } = await new Place().start([op, '--url', url, ...rest]).ended
     expect(stdout + stderr).toMatch(/hello/)
     expect(stdout + stderr).not.toMatch(/[^\P{Cc}\n]/u)
   }
@@ -106,7 +124,12 @@ test('what a server says cannot control the terminal', async () => {
 
 test('a job that was asked, and has finished its work, is done, and release says so', async () => {
   const place = new Place()
-  const holder = place.sh('x', 'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done', '--every', '10m')
+  const holder = place.sh(
+    'x',
+    'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done',
+    '--every',
+    '10m',
+  )
   await place.has('up')
   const { code, stdout, stderr } = await say(place, 'release', 'x')
   expect([code, stdout, (await holder.ended).code]).toEqual([75, '', 0])
@@ -120,18 +143,23 @@ test('a holder that does not heed it keeps the lock, until it is taken away by i
   const place = new Place()
   // SIGCONT does not end the command.
   const holder = await place.holds('kept', '--signal', 'CONT', '--ttl', '10')
-  const fence = place.read('fence').trim()
+  const fencingToken = place.read('fence').trim()
   const asked = await say(place, 'release', 'kept', '--wait', '1')
   expect(asked).toMatchObject({ code: 75, stdout: '' })
   expect(asked.stderr).toContain('"kept": was not released within 1.0 s; now:\n')
-  expect(asked.stderr).toContain(`  release  holdfast release kept --fence ${fence} --url ${place.url}\n`)
+  expect(asked.stderr).toContain(
+    `  release  holdfast release kept --fence ${fencingToken} --url ${place.url}\n`,
+  )
   const wrong = await say(place, 'release', 'kept', '--fence', '1')
   expect(wrong).toMatchObject({
     code: 75,
     stderr: expect.stringMatching(/nobody has fence 1, and nothing has changed/) as string,
   })
   expect(runs(holder.pid)).toBe(true)
-  expect(await say(place, 'release', 'kept', '--fence', fence)).toMatchObject({ code: 0, stderr: '' })
+  expect(await say(place, 'release', 'kept', '--fence', fencingToken)).toMatchObject({
+    code: 0,
+    stderr: '',
+  })
   expect(await holder.ended).toMatchObject({ code: 79 })
 })
 
@@ -144,7 +172,8 @@ test('doctor: 0 if the locks are safe, 69 where nobody is, 78 for a setting that
     stderr: '',
     stdout: expect.stringMatching(/^ok {2}store .*\n(.*\n)+file: safe\n$/) as string,
   })
-  const nowhere = await place.start(['doctor', '--url', `redis://127.0.0.1:${await freePort()}`]).ended
+  const nowhere = await place.start(['doctor', '--url', `redis://127.0.0.1:${await freePort()}`])
+    .ended
   expect(nowhere).toMatchObject({
     code: 69,
     stderr: '',

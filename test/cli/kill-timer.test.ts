@@ -16,7 +16,7 @@ function setUp() {
     countdown.set({ askAt: killAt - 5000, killAt })
   }
   const sleep = (ms: number): void => {
-    machine.sleep(ms)
+    machine.suspend(ms)
     time.block(ms)
   }
   const look = (): string[] => {
@@ -43,7 +43,7 @@ test('sleeps and steps of the wall clock from before a deadline was heard do not
   const { time, machine, holdsFor, sleep, look } = setUp()
   holdsFor(30_000)
   sleep(3_600_000)
-  machine.jumpWall(60_000)
+  machine.shiftWallClock(60_000)
   expect(look()).toEqual(['kill'])
   holdsFor(30_000)
   time.block(24_000)

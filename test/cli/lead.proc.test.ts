@@ -9,9 +9,9 @@ import { Place, until } from './helpers/holdfast.ts'
 const LEADS = `trap 'echo "$WHO ends" >> $DIR/log; exit 3' TERM
   echo "$WHO leads" >> $DIR/log; while :; do sleep 0.02; done`
 
-function candidate(place: Place, who: string, line: string, ...options: string[]): Command {
+function candidate(place: Place, owner: string, line: string, ...options: string[]): Command {
   const words = ['lead', '--url', place.url, 'job', ...options, '--', 'sh', '-c', line]
-  return place.start(words, { env: { WHO: who } })
+  return place.start(words, { env: { WHO: owner } })
 }
 
 const log = (place: Place): string => (existsSync(place.path('log')) ? place.read('log') : '')
@@ -23,7 +23,9 @@ test('TERM hands over: the command ends, the next one leads, and the code is tha
   const second = candidate(place, 'second', LEADS)
   await second.says(/waiting for job: 1st of 1/)
   const { stdout } = await place.start(['show', 'job', '--url', place.url]).ended
-  expect(stdout).toMatch(new RegExp(`^job: election\n  held by  \\S+ pid ${first.pid} \\(10\\.0\\.0\\.1\\)\n`))
+  expect(stdout).toMatch(
+    new RegExp(`^job: election\n  held by  \\S+ pid ${first.pid} \\(10\\.0\\.0\\.1\\)\n`),
+  )
   first.kill('SIGTERM')
   expect(await first.ended).toMatchObject({ code: 3 })
   await until(() => log(place) === 'first leads\nfirst ends\nsecond leads\n', 'the second leader')
@@ -31,9 +33,13 @@ test('TERM hands over: the command ends, the next one leads, and the code is tha
 
 test('it campaigns again when its command has ended, and others may lead meanwhile; INT ends the campaign', async () => {
   const place = new Place()
-  const start = (who: string): Command => candidate(place, who, 'echo "$WHO leads" >> $DIR/log', '-v')
+  const start = (owner: string): Command =>
+    candidate(place, owner, 'echo "$WHO leads" >> $DIR/log', '-v')
   const all = [start('a'), start('b')]
-  await until(() => (log(place).match(/a leads/g) ?? []).length >= 2 && log(place).includes('b leads'), 'terms')
+  await until(
+    () => (log(place).match(/a leads/g) ?? []).length >= 2 && log(place).includes('b leads'),
+    'terms',
+  )
   for (const each of all) {
     await each.says(/"job": the term ended \(0\)/)
     each.kill('SIGINT')
@@ -48,7 +54,9 @@ test('a loss ends the term and not the campaign', async () => {
   await until(() => log(place) === 'it leads\n', 'a leader')
   const locks = connect(place.url)
   const view = await locks.inspect('job', { kind: 'election' })
-  expect(await locks.evict('job', view!.holders[0]!.fence, { kind: 'election' })).toBe(true)
+  expect(
+    await locks.forceRelease('job', view!.holders[0]!.fencingToken, { kind: 'election' }),
+  ).toBe(true)
   await locks.close()
   // The lease is gone, so the command gets no time to end by itself.
   await until(() => log(place) === 'it leads\nit leads\n', 'the next term')
@@ -63,9 +71,9 @@ test('a candidate that an operator removes stands again', async () => {
   await second.says(/waiting for job: 1st of 1/)
   const locks = connect(place.url)
   const waiter = async (): Promise<bigint | undefined> =>
-    (await locks.inspect('job', { kind: 'election' }))?.waiters[0]?.fence
+    (await locks.inspect('job', { kind: 'election' }))?.waiters[0]?.fencingToken
   const removed = (await waiter())!
-  expect(await locks.evict('job', removed, { kind: 'election' })).toBe(true)
+  expect(await locks.forceRelease('job', removed, { kind: 'election' })).toBe(true)
   await second.says(/an operator has removed this candidate from "job"; it stands again/)
   let again: bigint | undefined
   await until(async () => (again = await waiter()) !== undefined, 'its next place')

@@ -35,7 +35,10 @@ test.each([['--url', 'memory:'], []])(
       ['ls', ...url],
     ]) {
       const { code, stderr } = await place.start(words, { env: { HOLDFAST_URL: 'memory:' } }).ended
-      expect({ code, stderr }).toEqual({ code: 78, stderr: expect.stringContaining('leave out --url') as string })
+      expect({ code, stderr }).toEqual({
+        code: 78,
+        stderr: expect.stringContaining('leave out --url') as string,
+      })
     }
   },
 )
@@ -49,7 +52,10 @@ test('a job of cron prints nothing, because cron would send it by mail; a servic
     for (const name of ['a', 'b']) await locks.once(name, { every: '1h' }, () => {})
     await locks.close()`
   expect((await host.code(program).ended).stderr.split(ADVICE).length).toBe(2)
-  expect(await host.code(program, { HOLDFAST_URL: 'file:' }).ended).toMatchObject({ code: 0, stderr: '' })
+  expect(await host.code(program, { HOLDFAST_URL: 'file:' }).ended).toMatchObject({
+    code: 0,
+    stderr: '',
+  })
   const service = host.sh("holdfast lead job -- sh -c 'echo leads; sleep 60'")
   await service.says('leads')
   service.kill('SIGTERM')

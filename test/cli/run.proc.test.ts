@@ -34,7 +34,10 @@ describe('exit codes', () => {
     )
     const busy = (...options: string[]) => place.run('x', '-n', ...options, '--', 'true').ended
     expect(await busy('-q')).toMatchObject({ code: 75, stderr: '' })
-    expect(await busy('-E', '3')).toMatchObject({ code: 3, stderr: expect.stringContaining('did not wait') as string })
+    expect(await busy('-E', '3')).toMatchObject({
+      code: 3,
+      stderr: expect.stringContaining('did not wait') as string,
+    })
     expect(await busy('-E', '0')).toMatchObject({ code: 0, stderr: '' })
     place.go()
     expect(await holder.ended).toMatchObject({ code: 0 })
@@ -43,14 +46,23 @@ describe('exit codes', () => {
   test('69, 77 and 78: the store is full, belongs to another user, or is open to others', async () => {
     const place = new Place()
     const words = ['run', 'x', '--url', place.url, '--', 'touch', place.path('up')]
-    const full = spawnSync('sh', ['-c', 'ulimit -f 0; exec "$0" "$@"', process.execPath, BIN, ...words])
+    const full = spawnSync('sh', [
+      '-c',
+      'ulimit -f 0; exec "$0" "$@"',
+      process.execPath,
+      BIN,
+      ...words,
+    ])
     expect(full.status).toBe(69)
     expect(existsSync(place.path('up'))).toBe(false)
     const at = (url: string) => place.start(['run', 'x', '--url', url, '--', 'true']).ended
     mkdirSync(place.path('theirs'), { mode: 0o700 })
     const isRoot = process.getuid!() === 0
     if (isRoot) chownSync(place.path('theirs'), 65_534, 65_534)
-    expect(await at(isRoot ? `file:${place.dir}/theirs` : 'file:/usr')).toMatchObject({ code: 77, stdout: '' })
+    expect(await at(isRoot ? `file:${place.dir}/theirs` : 'file:/usr')).toMatchObject({
+      code: 77,
+      stdout: '',
+    })
     mkdirSync(place.path('open'))
     chmodSync(place.path('open'), 0o777)
     expect(await at(`file:${place.dir}/open`)).toMatchObject({ code: 78 })
@@ -59,7 +71,16 @@ describe('exit codes', () => {
 
   test('70: a bug of holdfast ends the command, and is said to be one', async () => {
     const place = new Place()
-    const words = ['run', 'x', '--url', place.url, '--', 'sh', '-c', 'echo $$ > $DIR/pid; touch $DIR/up; sleep 60']
+    const words = [
+      'run',
+      'x',
+      '--url',
+      place.url,
+      '--',
+      'sh',
+      '-c',
+      'echo $$ > $DIR/pid; touch $DIR/up; sleep 60',
+    ]
     const bug = `data:text/javascript,import fs from 'node:fs'; const look = setInterval(() => { if (fs.existsSync('${place.dir}/up')) { clearInterval(look); throw new Error('boom') } }, 20)`
     const { code, stderr } = await place.start(words, { node: ['--import', bug] }).ended
     expect(stderr).toContain('holdfast: this is a bug in holdfast: Error: boom')
@@ -71,7 +92,8 @@ describe('exit codes', () => {
     const place = new Place()
     writeFileSync(place.path('script'), '#!/bin/sh\n')
     writeFileSync(place.path('bad'), '#!/no/such/interpreter\n', { mode: 0o755 })
-    const code = async (file: string) => (await place.run('x', '--every', '60', '--', file).ended).code
+    const code = async (file: string) =>
+      (await place.run('x', '--every', '60', '--', file).ended).code
     expect([await code(place.path('script')), await code(place.path('bad'))]).toEqual([126, 127])
     expect(await place.run('x', '-n', '--', 'no-such-command').ended).toMatchObject({
       code: 127,
@@ -80,16 +102,24 @@ describe('exit codes', () => {
   })
 
   test('a job that fails without a word is reported, for example in the mail of cron', async () => {
-    const { code, stderr } = await new Place().run('x', '--every', '60', '--', 'sh', '-c', 'exit 3').ended
-    expect([code, stderr]).toEqual([3, 'holdfast: "x" is not done (exit code 3), so the next call runs it again\n'])
+    const { code, stderr } = await new Place().run('x', '--every', '60', '--', 'sh', '-c', 'exit 3')
+      .ended
+    expect([code, stderr]).toEqual([
+      3,
+      'holdfast: "x" is not done (exit code 3), so the next call runs it again\n',
+    ])
   })
 
   test('79: taken away, and killed at once; or only the answer to the release says so', async () => {
     const place = new Place()
-    const holder = place.sh('x', 'trap "" TERM; echo $HOLDFAST_FENCE > $DIR/fence; touch $DIR/up; sleep 60', '--json')
+    const holder = place.sh(
+      'x',
+      'trap "" TERM; echo $HOLDFAST_FENCING_TOKEN > $DIR/fence; touch $DIR/up; sleep 60',
+      '--json',
+    )
     await place.has('up')
     const locks = connect(place.url)
-    expect(await locks.evict('x', BigInt(place.read('fence')))).toBe(true)
+    expect(await locks.forceRelease('x', BigInt(place.read('fence')))).toBe(true)
     await locks.close()
     const { code, stderr } = await holder.ended
     expect(code).toBe(79)
@@ -97,8 +127,12 @@ describe('exit codes', () => {
       .trimEnd()
       .split('\n')
       .map((line) => JSON.parse(line) as object)
-    expect(events.at(-1)).toMatchObject({ type: 'error', code: 79, text: expect.stringContaining('by an operator') })
-    const release = `${process.execPath} ${BIN} release x --url ${place.url} --fence $HOLDFAST_FENCE`
+    expect(events.at(-1)).toMatchObject({
+      type: 'error',
+      code: 79,
+      text: expect.stringContaining('by an operator'),
+    })
+    const release = `${process.execPath} ${BIN} release x --url ${place.url} --fence $HOLDFAST_FENCING_TOKEN`
     expect(await place.sh('x', release, '--ttl', '10m').ended).toMatchObject({
       code: 79,
       stderr: expect.stringContaining('"x" was lost before the command ended') as string,
@@ -111,7 +145,9 @@ describe('the command', () => {
     const place = new Place()
     const random = randomOf(SEED)
     const input = Buffer.from(Array.from({ length: 3_000_000 }, () => 256 * random()))
-    const { stdout, code } = await place.start(['run', '--url', place.url, 'x', '--', 'cat'], { input }).ended
+    const { stdout, code } = await place.start(['run', '--url', place.url, 'x', '--', 'cat'], {
+      input,
+    }).ended
     expect(Buffer.from(stdout, 'latin1').equals(input)).toBe(true)
     expect(code).toBe(0)
     // The command gets our own descriptors, and we did not make them non-blocking.
@@ -131,7 +167,7 @@ describe('the command', () => {
 
   test('it finds what it holds in its environment, and its name as it was typed', async () => {
     const place = new Place()
-    const line = 'echo $HOLDFAST_NAME $HOLDFAST_FENCE; tr "\\0" " " < /proc/$$/cmdline'
+    const line = 'echo $HOLDFAST_NAME $HOLDFAST_FENCING_TOKEN; tr "\\0" " " < /proc/$$/cmdline'
     const { stdout } = await place.sh('a b', line).ended
     expect(stdout).toMatch(/^a b [1-9]\d*\nsh -c /)
   })
@@ -168,17 +204,25 @@ describe('the command', () => {
   test('commands that wait for themselves or for each other are warned', async () => {
     const place = new Place()
     const nested = (...names: string[]): string =>
-      names.map((name) => `'${process.execPath}' '${BIN}' run ${name} --url ${place.url} -- `).join('')
-    const [one, two] = [place.sh('x', `${nested('x')} true`), place.sh('a', `${nested('b', 'a')} true`)]
+      names
+        .map((name) => `'${process.execPath}' '${BIN}' run ${name} --url ${place.url} -- `)
+        .join('')
+    const [one, two] = [
+      place.sh('x', `${nested('x')} true`),
+      place.sh('a', `${nested('b', 'a')} true`),
+    ]
     // Both hold before they ask for the other one.
     const meet = (mine: string, other: string): string =>
       `touch $DIR/${mine}; while [ ! -e $DIR/${other} ]; do sleep 0.02; done`
     const others = [['m', 'n'] as const, ['n', 'm'] as const].map(([mine, other]) =>
       place.sh(mine, `${meet(mine, other)}; ${nested(other)} true`),
     )
-    await one.says(/^"x" is held by .* pid \d+ .*, which has started this program.* Take the lock only once/m)
+    await one.says(
+      /^"x" is held by .* pid \d+ .*, which has started this program.* Take the lock only once/m,
+    )
     await two.says(/^"a" is held by .*, which has started this program/m)
-    for (const each of others) await each.says(/^"[mn]" is held by somebody who is waiting for "[mn]", which you hold/m)
+    for (const each of others)
+      await each.says(/^"[mn]" is held by somebody who is waiting for "[mn]", which you hold/m)
   })
 })
 
@@ -190,26 +234,35 @@ describe('what the command leaves running', () => {
   /** A place with a job that runs until the file `go` exists. */
   const withJob = (): Place => {
     const place = new Place()
-    const job = 'echo $$ > DIR/pid; touch DIR/up; while [ ! -e DIR/go ]; do sleep 0.02; done; echo job >> DIR/log'
+    const job =
+      'echo $$ > DIR/pid; touch DIR/up; while [ ! -e DIR/go ]; do sleep 0.02; done; echo job >> DIR/log'
     writeFileSync(place.path('job'), job.replaceAll('DIR', place.dir))
     return place
   }
 
   test.each([
     ['a job in the background', 'sh $DIR/job &'],
-    ['one in a session of its own, without its environment', '(env -i PATH=$PATH setsid sh $DIR/job &)'],
+    [
+      'one in a session of its own, without its environment',
+      '(env -i PATH=$PATH setsid sh $DIR/job &)',
+    ],
     ['one without the descriptors of its parent', byNode('')],
-  ])('%s: the lock is held until it has ended, and the code is that of the command', async (_, start) => {
-    const place = withJob()
-    const holder = place.sh('x', `${start}\nexit 3`)
-    await place.has('up')
-    const next = await place.waits('x', 'echo next >> $DIR/log')
-    await holder.says(/the command has ended, but left sh \(pid \d+\) .*running\. "x" is held until that ends, too/)
-    place.go()
-    expect(await holder.ended).toMatchObject({ code: 3 })
-    await next.ended
-    expect(place.read('log')).toBe('job\nnext\n')
-  })
+  ])(
+    '%s: the lock is held until it has ended, and the code is that of the command',
+    async (_, start) => {
+      const place = withJob()
+      const holder = place.sh('x', `${start}\nexit 3`)
+      await place.has('up')
+      const next = await place.waits('x', 'echo next >> $DIR/log')
+      await holder.says(
+        /the command has ended, but left sh \(pid \d+\) .*running\. "x" is held until that ends, too/,
+      )
+      place.go()
+      expect(await holder.ended).toMatchObject({ code: 3 })
+      await next.ended
+      expect(place.read('log')).toBe('job\nnext\n')
+    },
+  )
 
   test('TERM ends it, and leaves the code as it is', async () => {
     const place = withJob()
@@ -261,22 +314,36 @@ test('off a terminal, one line says who holds, the place and the lease; -v and -
   const events = lines.map((line) => JSON.parse(line) as { type: string })
   // On a busy machine, one of them says that it stood still.
   expect(events.filter(({ type }) => type !== 'note')).toMatchObject([
-    { type: 'lock.waiting', name: 'x', position: 2, holders: [{ who: { pid: holder.pid } }] },
+    { type: 'lock.waiting', name: 'x', position: 2, holders: [{ owner: { pid: holder.pid } }] },
     { type: 'lock.acquired', mode: 'exclusive' },
     { type: 'lock.released', outcome: 'released' },
   ])
   expect((await quiet.ended).stderr).toBe('')
-  expect((await place.run('x', '-v', '--', 'true').ended).stderr).toMatch(/^holdfast: acquired .*\n[^]*released "x"\n$/)
+  expect((await place.run('x', '-v', '--', 'true').ended).stderr).toMatch(
+    /^holdfast: acquired .*\n[^]*released "x"\n$/,
+  )
 })
 
 const canUnshare = spawnSync('unshare', ['--pid', '--fork', '--mount-proc', 'true']).status === 0
 
-test.skipIf(!canUnshare)('as the first process of a container: the end of the command is told by the code', () => {
-  const place = new Place()
-  const container = ['--pid', '--fork', '--kill-child', '--mount-proc', process.execPath, BIN, 'run', 'x']
-  const words = [...container, '--url', place.url, '--', 'sh', '-c', 'kill -TERM $$']
-  expect(spawnSync('unshare', words).status).toBe(143)
-})
+test.skipIf(!canUnshare)(
+  'as the first process of a container: the end of the command is told by the code',
+  () => {
+    const place = new Place()
+    const container = [
+      '--pid',
+      '--fork',
+      '--kill-child',
+      '--mount-proc',
+      process.execPath,
+      BIN,
+      'run',
+      'x',
+    ]
+    const words = [...container, '--url', place.url, '--', 'sh', '-c', 'kill -TERM $$']
+    expect(spawnSync('unshare', words).status).toBe(143)
+  },
+)
 
 test('an old Node gets one clear line', () => {
   const as = (version: string) =>
@@ -312,11 +379,26 @@ test('a start loads no client of a server, and writes no file but the store', as
 
 test('neither the words of a command nor its environment are written into the store', async () => {
   const place = new Place()
-  const words = ['run', '--url', place.url, 'x', '--', 'sh', '-c', 'touch $DIR/up; sleep 60', '--password=hunter2']
+  const words = [
+    'run',
+    '--url',
+    place.url,
+    'x',
+    '--',
+    'sh',
+    '-c',
+    'touch $DIR/up; sleep 60',
+    '--password=hunter2',
+  ]
   const { pid } = place.start(words, { env: { API_TOKEN: 'swordfish' } })
   await place.has('up')
   const has = (text: string) => spawnSync('grep', ['-r', text, place.path('store')]).status === 0
-  expect([String(pid), 'hunter2', 'swordfish', 'touch'].map(has)).toEqual([true, false, false, false])
+  expect([String(pid), 'hunter2', 'swordfish', 'touch'].map(has)).toEqual([
+    true,
+    false,
+    false,
+    false,
+  ])
 })
 
 test('the rest of the command line: help, version, and JSON for a mistake', async () => {

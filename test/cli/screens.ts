@@ -23,7 +23,17 @@ class Screen {
     this.#socket = join(home, `tmux-${sockets.length}`)
     sockets.push(this.#socket)
     const shell = `PS1='$ ' ENV= HOLDFAST_URL=file:${home}/store sh -i`
-    this.#tmux('-f', '/dev/null', 'new-session', '-d', '-x', String(columns), '-y', String(rows), shell)
+    this.#tmux(
+      '-f',
+      '/dev/null',
+      'new-session',
+      '-d',
+      '-x',
+      String(columns),
+      '-y',
+      String(rows),
+      shell,
+    )
     this.type(`cd ${home}; holdfast() { ${process.execPath} ${BIN} "$@"; }; clear`)
     // The shell would clear what is typed too early.
     execFileSync('sleep', ['1'])
@@ -40,7 +50,8 @@ class Screen {
 
   async shows(what: RegExp): Promise<void> {
     for (let tries = 0; !what.test(this.lines.join('\n')); tries += 1) {
-      if (tries > 200) throw new Error(`the terminal does not show ${String(what)}: ${this.lines.join('\n')}`)
+      if (tries > 200)
+        throw new Error(`the terminal does not show ${String(what)}: ${this.lines.join('\n')}`)
       await sleep(50)
     }
   }
@@ -98,7 +109,9 @@ async function gaveUp(): Promise<void> {
 
 async function look(): Promise<void> {
   const [holder, screen] = [new Screen(80, 6), new Screen(100, 30)]
-  holder.type('holdfast run paid-api --permits 2/3 -- sleep 30 & holdfast run deploy/api --label v2.4.1 -- sleep 30')
+  holder.type(
+    'holdfast run paid-api --permits 2/3 -- sleep 30 & holdfast run deploy/api --label v2.4.1 -- sleep 30',
+  )
   await sleep(2500)
   for (const words of ['ls', 'show deploy/api', 'doctor']) {
     screen.type(`holdfast ${words}`)

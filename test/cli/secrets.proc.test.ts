@@ -40,12 +40,15 @@ const url = fc
     end: fc.constantFrom(undefined, undefined, undefined, '', ':', 'h:port', '/', '?x=1'),
   })
   .map(({ scheme, slashes, user, at, end }) => {
-    return (secret: string): string => `${scheme}:${slashes}${user}:${secret}${at}${end ?? ENDS[scheme]}`
+    return (secret: string): string =>
+      `${scheme}:${slashes}${user}:${secret}${at}${end ?? ENDS[scheme]}`
   })
 
 /** The parts of a password that no text may contain: four characters, at least one of them a letter. */
 function secretsOf(secret: string): string[] {
-  const parts = Array.from({ length: Math.max(0, secret.length - 3) }, (_, at) => secret.slice(at, at + 4))
+  const parts = Array.from({ length: Math.max(0, secret.length - 3) }, (_, at) =>
+    secret.slice(at, at + 4),
+  )
   return parts.filter((part) => /[QJXZ]/.test(part))
 }
 
@@ -92,12 +95,13 @@ test('a password that a server refuses is in no cause of the error', async () =>
 })
 
 const typed = 'redis://:QJ@XZ/QJXZQJXZ@127.0.0.1:1'
-test.each([['doctor', '--url', typed], ['run', '--url', typed, 'job', '--', 'true'], [`--${typed}`]])(
-  'the command line prints no password: %s %s',
-  async (...words) => {
-    const { code, stdout, stderr } = await new Command(words).ended
-    expect(code).not.toBe(0)
-    expect(stdout + stderr).not.toBe('')
-    expectNone(stdout + stderr, 'QJXZQJXZ')
-  },
-)
+test.each([
+  ['doctor', '--url', typed],
+  ['run', '--url', typed, 'job', '--', 'true'],
+  [`--${typed}`],
+])('the command line prints no password: %s %s', async (...words) => {
+  const { code, stdout, stderr } = await new Command(words).ended
+  expect(code).not.toBe(0)
+  expect(stdout + stderr).not.toBe('')
+  expectNone(stdout + stderr, 'QJXZQJXZ')
+})

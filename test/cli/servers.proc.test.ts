@@ -38,8 +38,18 @@ test('a server that comes later is waited for, by those who said how long, and a
   await server.kill()
   const place = new Place(server.url)
   const patient = place.run('later', '--wait', '10m', '--', 'true')
-  const candidate = place.start(['lead', 'later', '--url', server.url, '--', 'sh', '-c', 'touch $DIR/led; sleep 600'])
-  for (const command of [patient, candidate]) await command.says(/waiting for later, .*ECONNREFUSED/)
+  const candidate = place.start([
+    'lead',
+    'later',
+    '--url',
+    server.url,
+    '--',
+    'sh',
+    '-c',
+    'touch $DIR/led; sleep 600',
+  ])
+  for (const command of [patient, candidate])
+    await command.says(/waiting for later, .*ECONNREFUSED/)
   const gone = { code: 69, stderr: expect.stringMatching(/ECONNREFUSED/) as string }
   for (const options of [['--wait', '0.5'], ['-n', '-E', '0'], []])
     expect(await place.run('later', ...options, '--', 'true').ended).toMatchObject(gone)

@@ -21,7 +21,9 @@ test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(
     const waiter = await place.waits('x')
     waiter.kill(signal)
     const ended = await waiter.ended
-    expect(ended.code ?? 128 + constants.signals[ended.signal!]).toBe(128 + constants.signals[signal])
+    expect(ended.code ?? 128 + constants.signals[ended.signal!]).toBe(
+      128 + constants.signals[signal],
+    )
     const locks = connect(place.url)
     expect((await locks.inspect('x'))?.waiters).toEqual([])
     await locks.close()
@@ -59,9 +61,13 @@ test.runIf(process.platform === 'linux').each(['the wrapper', 'the command'])(
     await place.has('up')
     // The guardian, the command, and the one that notices it.
     const children = (): number[] =>
-      readFileSync(`/proc/${command.pid}/task/${command.pid}/children`, 'latin1').trim().split(' ').map(Number)
+      readFileSync(`/proc/${command.pid}/task/${command.pid}/children`, 'latin1')
+        .trim()
+        .split(' ')
+        .map(Number)
     await until(() => children().length === 3, 'all processes of the service')
-    const all = first === 'the wrapper' ? [command.pid, ...children()] : [...children(), command.pid]
+    const all =
+      first === 'the wrapper' ? [command.pid, ...children()] : [...children(), command.pid]
     for (const pid of all) process.kill(pid, 'SIGTERM')
     await place.has('got')
     // It would be forwarded after a second.
@@ -94,14 +100,17 @@ test.for([
     true,
   ],
   ['finishes its work', 'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done', false],
-] as const)('after SIGTERM, a job that %s: it is done only if it has finished', async ([, line, isCutOff]) => {
-  const place = new Place()
-  const command = place.sh('x', line, '--every', '1h')
-  await place.has('up')
-  command.kill('SIGTERM')
-  await command.ended
-  expect((await place.run('x', '-n', '-q', '--', 'true').ended).code).toBe(isCutOff ? 0 : 75)
-})
+] as const)(
+  'after SIGTERM, a job that %s: it is done only if it has finished',
+  async ([, line, isCutOff]) => {
+    const place = new Place()
+    const command = place.sh('x', line, '--every', '1h')
+    await place.has('up')
+    command.kill('SIGTERM')
+    await command.ended
+    expect((await place.run('x', '-n', '-q', '--', 'true').ended).code).toBe(isCutOff ? 0 : 75)
+  },
+)
 
 test('only a job that exits with 0 is done', async () => {
   const place = new Place()
@@ -109,7 +118,9 @@ test('only a job that exits with 0 is done', async () => {
     await place.sh(line, line, '--every', '1h').ended
     return (await place.run(line, '-n', '-q', '--', 'true').ended).code
   }
-  expect([await next('exit 0'), await next('exit 3'), await next('kill -KILL $$')]).toEqual([75, 0, 0])
+  expect([await next('exit 0'), await next('exit 3'), await next('kill -KILL $$')]).toEqual([
+    75, 0, 0,
+  ])
 })
 
 test('when the command has ended, a signal ends us though the server does not answer; the rest of the command is left alone', async () => {
@@ -117,7 +128,11 @@ test('when the command has ended, a signal ends us though the server does not an
   const wire = forTest(await Proxy.start(server.port))
   const leaving = wire.stall(/\r\nleave\r\n/, 'up')
   const place = new Place(`redis://127.0.0.1:${wire.port}`)
-  const command = place.sh('x', 'sleep 30 > /dev/null 2>&1 & echo $! > $DIR/pid; exit 7', '--until-exit')
+  const command = place.sh(
+    'x',
+    'sleep 30 > /dev/null 2>&1 & echo $! > $DIR/pid; exit 7',
+    '--until-exit',
+  )
   await leaving
   // Long enough for the timer of the deadline, which must not treat the released lease as lost.
   await sleep(1500)
@@ -143,7 +158,7 @@ test('a signal right after the end of the command leaves time for the release, s
   expect((await command.ended).code).toBe(0)
   wire.heal()
   const locks = forTest(connect(place.url))
-  expect((await locks.inspect('x'))?.holders[0]?.lingering).toBe(true)
+  expect((await locks.inspect('x'))?.holders[0]?.retained).toBe(true)
 })
 
 test('a signal that comes twice at once, as from timeout or npm, was sent once: there is time to give the place up', async () => {
@@ -154,7 +169,8 @@ test('a signal that comes twice at once, as from timeout or npm, was sent once: 
   onTestFinished(() => {
     killed.mockRestore()
     clock.mockRestore()
-    for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const) process.removeAllListeners(signal)
+    for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)
+      process.removeAllListeners(signal)
   })
   const send = (): boolean => process.emit('SIGTERM', 'SIGTERM')
   send()
@@ -169,7 +185,8 @@ test('a signal that comes twice at once, as from timeout or npm, was sent once: 
 
 test('under nohup, a hang-up of the terminal ends nothing', async () => {
   const place = new Place()
-  const line = 'echo $PPID > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done; exit 5'
+  const line =
+    'echo $PPID > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done; exit 5'
   const words = [process.execPath, BIN, 'run', '--url', place.url, 'x', '--', 'sh', '-c', line]
   const env = { ...process.env, DIR: place.dir }
   const shell = spawn('bash', ['-c', 'nohup "$0" "$@"; exit', ...words], { env, stdio: 'ignore' })

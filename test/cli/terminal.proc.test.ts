@@ -12,7 +12,9 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     const ahead = await place.waits('x')
     const terminal = new Terminal(place, 100)
     terminal.type(`hf x -- sh -c 'read -r line < /dev/tty; echo "<$line>"'`)
-    await terminal.shows(new RegExp(`waiting for x: 2nd of 2, 0:\\d\\d; held 0:\\d\\d by \\S+ pid ${holder.pid} \\(`))
+    await terminal.shows(
+      new RegExp(`waiting for x: 2nd of 2, 0:\\d\\d; held 0:\\d\\d by \\S+ pid ${holder.pid} \\(`),
+    )
     ahead.kill('SIGTERM')
     await terminal.shows(/waiting for x: 1st of 1/)
     place.go()
@@ -24,14 +26,19 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
   test('Ctrl-C while waiting gives up, while the command runs it is the command’s', async () => {
     const place = new Place()
     const terminal = new Terminal(place, 100)
-    terminal.type(`hf asked -- sh -c 'trap "echo asked once >> $DIR/got; exit 9" INT; ${UNTIL_GO}'; echo code $?`)
+    terminal.type(
+      `hf asked -- sh -c 'trap "echo asked once >> $DIR/got; exit 9" INT; ${UNTIL_GO}'; echo code $?`,
+    )
     await place.has('up')
     const waiting = new Terminal(new Place(), 100)
     waiting.type(`hf asked --url ${place.url} -- true`)
     await waiting.shows(/1st of 1/)
     waiting.press('C-c')
     // When a command dies of SIGINT, the shell also drops the rest of its own line.
-    await until(() => /^\$\s*$/m.test(waiting.screen.trimEnd().split('\n').at(-1)!), 'the prompt after the waiting')
+    await until(
+      () => /^\$\s*$/m.test(waiting.screen.trimEnd().split('\n').at(-1)!),
+      'the prompt after the waiting',
+    )
     waiting.type('echo code $?')
     await waiting.shows(/code 130/)
     terminal.press('C-c')

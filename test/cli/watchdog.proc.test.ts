@@ -13,10 +13,12 @@ const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (MATRIX ? 3 : 1))
 /** Trees of processes. `note` writes down a pid. Each tree creates the file `up` when all of it runs. */
 const TREES = {
   'a grandchild behind sh': 'sleep 1000 & note $!; touch $DIR/up; sleep 1000',
-  'a daemon in its own session': 'setsid sh -c "sleep 1000 & touch $DIR/up; sleep 1000" & note $!; sleep 1000',
+  'a daemon in its own session':
+    'setsid sh -c "sleep 1000 & touch $DIR/up; sleep 1000" & note $!; sleep 1000',
   'an orphan in its own session, without its environment':
     '(env -i PATH=$PATH setsid sh -c "touch $DIR/up; sleep 1000" & note $!); sleep 1000',
-  'one that ignores TERM': 'trap "" TERM HUP INT; sh -c "sleep 1000" & note $!; touch $DIR/up; sleep 1000; sleep 1000',
+  'one that ignores TERM':
+    'trap "" TERM HUP INT; sh -c "sleep 1000" & note $!; touch $DIR/up; sleep 1000; sleep 1000',
   'one that starts others without end': 'touch $DIR/up; while :; do sleep 0.01 & sleep 0.001; done',
 }
 
@@ -28,25 +30,40 @@ done < $DIR/pids
 grep -lsz "^HOLDFAST_TEST_TREE=$DIR$" /proc/[0-9]*/environ; exit 0`
 
 /** Starts a tree under the lock `x`. @param killSelf kills its wrapper at about the time when it starts its command: see kill-self.mjs */
-function plant(place: Place, tree: string, options: readonly string[] = [], killSelf?: string): Command {
+function plant(
+  place: Place,
+  tree: string,
+  options: readonly string[] = [],
+  killSelf?: string,
+): Command {
   const line = `note() { echo $1 >> $DIR/pids; }; note $$; ${tree}`
-  const node = killSelf === undefined ? [] : ['--import', new URL('kill-self.mjs', import.meta.url).href]
-  const env = { HOLDFAST_TEST_TREE: place.dir, ...(killSelf === undefined ? {} : { KILL_SELF: killSelf }) }
+  const node =
+    killSelf === undefined ? [] : ['--import', new URL('kill-self.mjs', import.meta.url).href]
+  const env = {
+    HOLDFAST_TEST_TREE: place.dir,
+    ...(killSelf === undefined ? {} : { KILL_SELF: killSelf }),
+  }
   writeFileSync(place.path('pids'), '')
-  return place.start(['run', 'x', '--url', place.url, ...options, '--', 'sh', '-c', line], { node, env })
+  return place.start(['run', 'x', '--url', place.url, ...options, '--', 'sh', '-c', line], {
+    node,
+    env,
+  })
 }
 
 describe('a wrapper that is killed -9', () => {
-  test.each(Object.entries(TREES))('%s: all of it is gone before the next one starts', async (_, tree) => {
-    for (let each = 0; each < trials; each += 1) {
-      const place = new Place()
-      const first = plant(place, tree)
-      await place.has('up')
-      const next = await place.waits('x', LOOK)
-      first.kill('SIGKILL')
-      expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
-    }
-  })
+  test.each(Object.entries(TREES))(
+    '%s: all of it is gone before the next one starts',
+    async (_, tree) => {
+      for (let each = 0; each < trials; each += 1) {
+        const place = new Place()
+        const first = plant(place, tree)
+        await place.has('up')
+        const next = await place.waits('x', LOOK)
+        first.kill('SIGKILL')
+        expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
+      }
+    },
+  )
 
   test('at any moment from its start on, and before, in and after the start of its command', async () => {
     const moments = ['before', 'after', 0, 300, 600, 1000, 2000, 4000].flatMap((when) =>
@@ -69,7 +86,10 @@ describe('a wrapper that is killed -9', () => {
   test('a run inside of a run ends with the outer one, and its own lock is free only then', async () => {
     const place = new Place()
     const inner = `'${process.execPath}' '${BIN}' run inner --url ${place.url} -- sh -c`
-    const outer = plant(place, `${inner} 'setsid sleep 1000 & echo $! >> $DIR/pids; touch $DIR/up; wait'`)
+    const outer = plant(
+      place,
+      `${inner} 'setsid sleep 1000 & echo $! >> $DIR/pids; touch $DIR/up; wait'`,
+    )
     await place.has('up')
     const next = await place.waits('inner', LOOK)
     outer.kill('SIGKILL')
@@ -114,7 +134,10 @@ describe('a wrapper that is stopped', () => {
     writeFileSync(place.path('line'), line)
     const run = `exec '${process.execPath}' '${BIN}' run x --url ${place.url} --ttl 15 -- sh $DIR/line`
     const shell = `${run} > >(cat > $DIR/log; touch $DIR/read) 2>&1`
-    const holder = spawn('bash', ['-c', shell], { env: { ...process.env, DIR: place.dir }, stdio: 'ignore' })
+    const holder = spawn('bash', ['-c', shell], {
+      env: { ...process.env, DIR: place.dir },
+      stdio: 'ignore',
+    })
     onTestFinished(() => void holder.kill('SIGKILL'))
     const ended = new Promise((done) => holder.once('exit', done))
     await place.has('up')
@@ -170,7 +193,10 @@ test('a date that is corrected by an hour, or a sleep of the machine, ends no co
   const leap = `data:text/javascript,import fs from 'node:fs'; const now = Date.now; Date.now = () => now() + 3600000 * fs.existsSync('${place.dir}/up')`
   const line = 'touch $DIR/up; sleep 2.5; exit 5'
   const words = ['run', '--url', place.url, 'x', '--', 'sh', '-c', line]
-  expect(await place.start(words, { node: ['--import', leap] }).ended).toMatchObject({ code: 5, stderr: '' })
+  expect(await place.start(words, { node: ['--import', leap] }).ended).toMatchObject({
+    code: 5,
+    stderr: '',
+  })
 })
 
 describe('a guardian', () => {
@@ -192,7 +218,10 @@ describe('a guardian', () => {
     const holder = await place.holds('x', '--ttl', '8', '-v')
     const guardian = guardianOf(holder.pid)!
     // The guardian shows its code until it runs.
-    await until(() => !readFileSync(`/proc/${guardian}/cmdline`, 'latin1').includes('-e'), 'the guardian')
+    await until(
+      () => !readFileSync(`/proc/${guardian}/cmdline`, 'latin1').includes('-e'),
+      'the guardian',
+    )
     await sleep(500)
     process.kill(guardian, 'SIGSTOP')
     await sleep(9000)
@@ -208,7 +237,10 @@ describe('a guardian', () => {
 test('what escapes, as docs/cli/run.md says: one that lost its parent, left its session and closed its descriptors', async () => {
   const place = new Place()
   const free = `(setsid bash -c 'exec 15<&- 16<&-; echo $$ > $DIR/free; exec sleep 60' &)`
-  const holder = plant(place, `${free}; while [ ! -s $DIR/free ]; do sleep 0.02; done; touch $DIR/up; sleep 1000`)
+  const holder = plant(
+    place,
+    `${free}; while [ ! -s $DIR/free ]; do sleep 0.02; done; touch $DIR/up; sleep 1000`,
+  )
   await place.has('up')
   const pid = place.read('free').trim()
   onTestFinished(() => void process.kill(Number(pid), 'SIGKILL'))

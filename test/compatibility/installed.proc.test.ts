@@ -31,14 +31,21 @@ afterAll(async () => {
 })
 
 /** Returns the output of a command that must end with 0. */
-async function run(cwd: string, env: object, ...[file, ...words]: readonly string[]): Promise<string> {
+async function run(
+  cwd: string,
+  env: object,
+  ...[file, ...words]: readonly string[]
+): Promise<string> {
   // `npm` and `npx` tell their children the settings of the clone, and Next builds something else if it believes to be in a test.
-  const outer = Object.entries(process.env).filter(([name]) => !/^(?:npm_|NODE_ENV$|VITEST)/i.test(name))
+  const outer = Object.entries(process.env).filter(
+    ([name]) => !/^(?:npm_|NODE_ENV$|VITEST)/i.test(name),
+  )
   const own = { ...Object.fromEntries(outer), CI: '1', NEXT_TELEMETRY_DISABLED: '1', ...env }
   const child = spawn(file!, words, { cwd, env: own, stdio: ['ignore', 'pipe', 'pipe'] })
   onTestFinished(() => void child.kill())
   let said = ''
-  for (const output of [child.stdout, child.stderr]) output.on('data', (text: Buffer) => (said += String(text)))
+  for (const output of [child.stdout, child.stderr])
+    output.on('data', (text: Buffer) => (said += String(text)))
   const [code] = (await once(child, 'close')) as [number | null]
   expect(code, said.slice(-4000)).toBe(0)
   return said
@@ -84,24 +91,33 @@ const REQUIRES = `const { connect } = require('holdfast')${PROGRAM}`
 test('esbuild: a program with Redis needs no other client', async () => {
   const code = `${IMPORTS}\nmain(process.argv[2]).then(console.log)`
   const { command } = await project('ioredis esbuild@0.28', { 'main.mjs': code })
-  await command('esbuild main.mjs --bundle --platform=node --outfile=alone/main.js --log-level=error')
+  await command(
+    'esbuild main.mjs --bundle --platform=node --outfile=alone/main.js --log-level=error',
+  )
   expect(await command(`node alone/main.js ${urlOf('redis')}`)).toBe('it ran\n')
 })
 
-test.runIf(has('mysql'))('npm install -g: the command finds a client that is installed in the same way', async () => {
-  const home = mkdtempSync(join(place, 'global-'))
-  await npm(home, '-g', '--prefix', home, packed, 'mysql2')
-  expect(existsSync(join(home, 'share/man/man1/holdfast.1'))).toBe(true)
-  const words = ['run', 'migrate', '--', 'echo', 'migrated']
-  expect(await run(tmpdir(), { HOLDFAST_URL: urlOf('mysql') }, join(home, 'bin/holdfast'), ...words)).toBe('migrated\n')
-})
+test.runIf(has('mysql'))(
+  'npm install -g: the command finds a client that is installed in the same way',
+  async () => {
+    const home = mkdtempSync(join(place, 'global-'))
+    await npm(home, '-g', '--prefix', home, packed, 'mysql2')
+    expect(existsSync(join(home, 'share/man/man1/holdfast.1'))).toBe(true)
+    const words = ['run', 'migrate', '--', 'echo', 'migrated']
+    expect(
+      await run(tmpdir(), { HOLDFAST_URL: urlOf('mysql') }, join(home, 'bin/holdfast'), ...words),
+    ).toBe('migrated\n')
+  },
+)
 
 test.each([
   ['redis', 'require("redis").createClient(url)'],
   ['mongodb', 'new (require("mongodb").MongoClient)(url)'],
-])('version 3 of the package %s: the error says which one works, for a URL and for a client', async (name, client) => {
-  if (!has(name)) return
-  const program = `
+])(
+  'version 3 of the package %s: the error says which one works, for a URL and for a client',
+  async (name, client) => {
+    if (!has(name)) return
+    const program = `
     const { connect } = require('holdfast')
     const url = process.argv[2]
     const said = ({ code, message }) => console.log(code, message)
@@ -110,53 +126,83 @@ test.each([
       process.exit()
     }
     main()`
-  const { command } = await project(`${name}@3`, { 'a.js': program })
-  const line = `MISCONFIGURED ${name}: .* version 4 or later.*\n`
-  expect(await command(`node a.js ${urlOf(name)}`)).toMatch(new RegExp(`^${line}${line}$`))
-})
+    const { command } = await project(`${name}@3`, { 'a.js': program })
+    const line = `INVALID_CONFIG ${name}: .* version 4 or later.*\n`
+    expect(await command(`node a.js ${urlOf(name)}`)).toMatch(new RegExp(`^${line}${line}$`))
+  },
+)
 
 // Each test installs hundreds of packages.
 describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () => {
-  test.each(['--turbopack', '--webpack'])('next build %s, with the route of docs/frameworks.md', async (bundler) => {
-    const route = blocksOf('docs/frameworks.md').find(({ code }) => code.includes('export async function POST'))!
-    const { home, command } = await project(
-      'ioredis next@16 react@19 react-dom@19 typescript@5 @types/react@19 @types/node@24',
-      {
-        'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
-        'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, urlOf('redis')),
-        'app/orders/[id]/pay/pay.js': `export const pay = (_id) => 'paid'`,
-      },
-    )
-    await command(`next build ${bundler}`)
-    const port = await freePort()
-    const words = [`${home}/node_modules/next/dist/bin/next`, 'start', '-H', '127.0.0.1', '-p', String(port)]
-    const server = spawn(process.execPath, words, { cwd: home, stdio: ['ignore', 'pipe', 'inherit'] })
-    onTestFinished(() => void server.kill())
-    for await (const line of createInterface({ input: server.stdout })) if (line.includes('Ready')) break
-    const answer = await fetch(`http://127.0.0.1:${port}/orders/7/pay`, { method: 'POST' })
-    expect(await answer.text()).toBe('"paid"')
-  })
+  test.each(['--turbopack', '--webpack'])(
+    'next build %s, with the route of docs/frameworks.md',
+    async (bundler) => {
+      const route = blocksOf('docs/frameworks.md').find(({ code }) =>
+        code.includes('export async function POST'),
+      )!
+      const { home, command } = await project(
+        'ioredis next@16 react@19 react-dom@19 typescript@5 @types/react@19 @types/node@24',
+        {
+          'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
+          'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, urlOf('redis')),
+          'app/orders/[id]/pay/pay.js': `export const pay = (_id) => 'paid'`,
+        },
+      )
+      await command(`next build ${bundler}`)
+      const port = await freePort()
+      const words = [
+        `${home}/node_modules/next/dist/bin/next`,
+        'start',
+        '-H',
+        '127.0.0.1',
+        '-p',
+        String(port),
+      ]
+      const server = spawn(process.execPath, words, {
+        cwd: home,
+        stdio: ['ignore', 'pipe', 'inherit'],
+      })
+      onTestFinished(() => void server.kill())
+      for await (const line of createInterface({ input: server.stdout }))
+        if (line.includes('Ready')) break
+      const answer = await fetch(`http://127.0.0.1:${port}/orders/7/pay`, { method: 'POST' })
+      expect(await answer.text()).toBe('"paid"')
+    },
+  )
 
   test.each([
     ['11', 'typescript@5'],
-    ['12', 'typescript@6 webpack webpack-node-externals tsconfig-paths-webpack-plugin fork-ts-checker-webpack-plugin'],
+    [
+      '12',
+      'typescript@6 webpack webpack-node-externals tsconfig-paths-webpack-plugin fork-ts-checker-webpack-plugin',
+    ],
   ])('NestJS %s with webpack, into one file', async (version, tools) => {
-    const nest = ['common', 'core', 'platform-express', 'cli'].map((name) => `@nestjs/${name}@${version}`).join(' ')
-    const { command } = await project(`ioredis ${nest} ts-loader@9 @types/node@24 reflect-metadata rxjs ${tools}`, {
-      'nest-cli.json': JSON.stringify({ sourceRoot: 'src', compilerOptions: { webpack: true } }),
-      'tsconfig.json': JSON.stringify({
-        compilerOptions: {
-          ...{ module: 'nodenext', target: 'es2023', types: ['node'], rootDir: 'src', outDir: 'dist' },
-          ...{ strict: true, skipLibCheck: true },
-          ...{ experimentalDecorators: true, emitDecoratorMetadata: true },
-        },
-      }),
-      // Nest itself has packages that may be missing, and its documents say how to leave them out.
-      'webpack.config.js': `module.exports = (options, { IgnorePlugin }) => {
+    const nest = ['common', 'core', 'platform-express', 'cli']
+      .map((name) => `@nestjs/${name}@${version}`)
+      .join(' ')
+    const { command } = await project(
+      `ioredis ${nest} ts-loader@9 @types/node@24 reflect-metadata rxjs ${tools}`,
+      {
+        'nest-cli.json': JSON.stringify({ sourceRoot: 'src', compilerOptions: { webpack: true } }),
+        'tsconfig.json': JSON.stringify({
+          compilerOptions: {
+            ...{
+              module: 'nodenext',
+              target: 'es2023',
+              types: ['node'],
+              rootDir: 'src',
+              outDir: 'dist',
+            },
+            ...{ strict: true, skipLibCheck: true },
+            ...{ experimentalDecorators: true, emitDecoratorMetadata: true },
+          },
+        }),
+        // Nest itself has packages that may be missing, and its documents say how to leave them out.
+        'webpack.config.js': `module.exports = (options, { IgnorePlugin }) => {
         const checkResource = (name) => /^(@nestjs\\/(microservices|websockets)|class-)/.test(name)
         return { ...options, externals: [], plugins: [...options.plugins, new IgnorePlugin({ checkResource })] }
       }`,
-      'src/main.ts': `import 'reflect-metadata'
+        'src/main.ts': `import 'reflect-metadata'
         import { Injectable, Module } from '@nestjs/common'
         import { NestFactory } from '@nestjs/core'
         import { Locks, connect } from 'holdfast'
@@ -173,7 +219,8 @@ describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () =
           process.exit()
         }
         void main()`,
-    })
+      },
+    )
     await command('nest build')
     expect(await command(`node dist/main.js ${urlOf('redis')}`)).toBe('it ran\n')
   })
@@ -194,9 +241,16 @@ describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () =
   test.each([
     // Newer versions of mongodb cannot connect in Jest, also without holdfast.
     ['jest', 'mongodb@7.2', { 'a.test.js': `${REQUIRES}\n${spec}` }],
-    ['vitest run', 'mongodb', { 'a.test.js': `import { expect, test } from 'vitest'\n${IMPORTS}\n${spec}` }],
+    [
+      'vitest run',
+      'mongodb',
+      { 'a.test.js': `import { expect, test } from 'vitest'\n${IMPORTS}\n${spec}` },
+    ],
   ])('%s, with a test on each server', async (line, mongodb, files) => {
-    const { command } = await project(`ioredis pg mysql2 ${mongodb} ${line.split(' ', 1).join()}`, files)
+    const { command } = await project(
+      `ioredis pg mysql2 ${mongodb} ${line.split(' ', 1).join()}`,
+      files,
+    )
     await command(line, { URLS: [...servers.values()].map(({ url }) => url).join(' ') })
   })
 

@@ -4,7 +4,15 @@
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { cpSync, existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, dirname, join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
@@ -42,7 +50,16 @@ export async function main(): Promise<bigint> {
 `
 
 /** What the project has, apart from the package: the tools that its files import, and one client for each server. */
-const TOOLS_OF_PROJECT = ['@jest', '@rspack', '@types', 'esbuild', 'jest', 'ts-jest', 'typescript', 'vite']
+const TOOLS_OF_PROJECT = [
+  '@jest',
+  '@rspack',
+  '@types',
+  'esbuild',
+  'jest',
+  'ts-jest',
+  'typescript',
+  'vite',
+]
 const CLIENTS = ['ioredis', 'mongodb', 'mysql2', 'pg', 'rolldown']
 
 /** The user's project. It is outside of the clone, which has every client. */
@@ -74,21 +91,27 @@ function write(files: Readonly<Record<string, string>>): void {
   }
 }
 
-const node = (words: readonly string[], cwd?: string): Promise<void> => run([process.execPath, ...words], cwd)
+const node = (words: readonly string[], cwd?: string): Promise<void> =>
+  run([process.execPath, ...words], cwd)
 
 /** Runs a program without blocking this process, because some of the servers run here. */
 async function run([file, ...words]: readonly string[], cwd: string = home): Promise<void> {
   const child = spawn(file!, words, { cwd, stdio: ['ignore', 'pipe', 'pipe'] })
   let said = ''
-  for (const output of [child.stdout, child.stderr]) output.on('data', (text: Buffer) => (said += String(text)))
+  for (const output of [child.stdout, child.stderr])
+    output.on('data', (text: Buffer) => (said += String(text)))
   const [code] = (await once(child, 'close')) as [number | null]
   expect(said.slice(-4000) + code).toMatch(/0$/)
 }
 
 describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
   const older = ['typescript-5.0', 'typescript', 'typescript-6']
-  const each = (compilers: readonly string[], module: string, moduleResolution: string, type = 'commonjs') =>
-    compilers.map((compiler) => ({ compiler, module, moduleResolution, type }))
+  const each = (
+    compilers: readonly string[],
+    module: string,
+    moduleResolution: string,
+    type = 'commonjs',
+  ) => compilers.map((compiler) => ({ compiler, module, moduleResolution, type }))
 
   test.each([
     ...each(['typescript-5.0', 'typescript'], 'commonjs', 'node'),
@@ -97,21 +120,42 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
     ...each(older, 'esnext', 'bundler', 'module'),
     ...each(['../../../node_modules/typescript'], 'nodenext', 'nodenext'),
     ...each(['../../../node_modules/typescript'], 'esnext', 'bundler', 'module'),
-  ])('$compiler, module $module, resolution $moduleResolution, in a project of $type', async (settings) => {
-    const { compiler, module, moduleResolution, type } = settings
-    const options = { module, moduleResolution, target: 'es2022', types: ['node'], strict: true, skipLibCheck: true }
-    write({
-      'types/package.json': JSON.stringify({ type }),
-      'types/tsconfig.json': JSON.stringify({ compilerOptions: { ...options, noEmit: true }, files: ['a.ts'] }),
-      'types/a.ts': TYPED,
-    })
-    await node([join(TOOLS, compiler, 'bin/tsc'), '-p', 'types'])
-  })
+  ])(
+    '$compiler, module $module, resolution $moduleResolution, in a project of $type',
+    async (settings) => {
+      const { compiler, module, moduleResolution, type } = settings
+      const options = {
+        module,
+        moduleResolution,
+        target: 'es2022',
+        types: ['node'],
+        strict: true,
+        skipLibCheck: true,
+      }
+      write({
+        'types/package.json': JSON.stringify({ type }),
+        'types/tsconfig.json': JSON.stringify({
+          compilerOptions: { ...options, noEmit: true },
+          files: ['a.ts'],
+        }),
+        'types/a.ts': TYPED,
+      })
+      await node([join(TOOLS, compiler, 'bin/tsc'), '-p', 'types'])
+    },
+  )
 
   const spec = `\ntest('it runs', async () => expect(await main(__dirname + '/store')).toBe('${RIGHT}'))\n`
-  const jest = (folder: string, files: Record<string, string>, config: object, flags: readonly string[] = []) => {
+  const jest = (
+    folder: string,
+    files: Record<string, string>,
+    config: object,
+    flags: readonly string[] = [],
+  ) => {
     write({ ...files, [`${folder}/package.json`]: JSON.stringify({ jest: config }) })
-    return node([...flags, join(TOOLS, 'jest/bin/jest.js'), '--rootDir', join(home, folder)], join(home, folder))
+    return node(
+      [...flags, join(TOOLS, 'jest/bin/jest.js'), '--rootDir', join(home, folder)],
+      join(home, folder),
+    )
   }
 
   test('Jest, in CommonJS', async () => {
@@ -121,16 +165,23 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
 
   test('Jest, with ES modules', async () => {
     const program = `${IMPORTS}const __dirname = import.meta.dirname${PROGRAM}${spec}`
-    await jest('jest-esm', { 'jest-esm/a.test.mjs': program }, { transform: {}, testMatch: ['**/*.mjs'] }, [
-      '--experimental-vm-modules',
-    ])
+    await jest(
+      'jest-esm',
+      { 'jest-esm/a.test.mjs': program },
+      { transform: {}, testMatch: ['**/*.mjs'] },
+      ['--experimental-vm-modules'],
+    )
   })
 
   test('ts-jest', async () => {
     const globals = `import { expect, test } from '@jest/globals'\n`
     const program = `${globals}${IMPORTS}${PROGRAM.replace('directory', 'directory: string')}${spec}`
     const options = { tsconfig: { module: 'commonjs', target: 'es2022', types: ['node'] } }
-    await jest('ts-jest', { 'ts-jest/a.test.ts': program }, { transform: { '\\.ts$': ['ts-jest', options] } })
+    await jest(
+      'ts-jest',
+      { 'ts-jest/a.test.ts': program },
+      { transform: { '\\.ts$': ['ts-jest', options] } },
+    )
   })
 
   test('Jest, while its timers are faked', async () => {
@@ -151,7 +202,10 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
     const place = mkdtempSync(join(tmpdir(), 'holdfast-bundle-'))
     try {
       cpSync(join(home, dirname(file)), place, { recursive: true })
-      await run([...(runtime === null ? [] : [runtime]), join(place, file.slice(dirname(file).length))], place)
+      await run(
+        [...(runtime === null ? [] : [runtime]), join(place, file.slice(dirname(file).length))],
+        place,
+      )
     } finally {
       rmSync(place, { recursive: true, force: true })
     }
@@ -159,11 +213,20 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
 
   test.each(['esm', 'cjs'])('esbuild, into %s', async (format) => {
     const file = `esbuild-${format}/main.${format === 'esm' ? 'mjs' : 'cjs'}`
-    const options = { entryPoints: ['main.mjs'], bundle: true, platform: 'node', format, outfile: file }
+    const options = {
+      entryPoints: ['main.mjs'],
+      bundle: true,
+      platform: 'node',
+      format,
+      outfile: file,
+    }
     // mysql2 calls `require`, which an ES module lacks.
     const banner = `import { createRequire } from 'node:module'\nconst require = createRequire(import.meta.url)`
     const all = { ...options, banner: { js: format === 'esm' ? banner : '' } }
-    write({ 'main.mjs': MAIN, 'esbuild.mjs': `import { build } from 'esbuild'\nawait build(${JSON.stringify(all)})` })
+    write({
+      'main.mjs': MAIN,
+      'esbuild.mjs': `import { build } from 'esbuild'\nawait build(${JSON.stringify(all)})`,
+    })
     await node(['esbuild.mjs'])
     await alone(file)
   })
@@ -186,7 +249,11 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
   })
 
   test('rolldown, into one file', async () => {
-    const options = { input: 'main.mjs', platform: 'node', output: { file: 'rolldown/main.mjs', codeSplitting: false } }
+    const options = {
+      input: 'main.mjs',
+      platform: 'node',
+      output: { file: 'rolldown/main.mjs', codeSplitting: false },
+    }
     write({
       'main.mjs': MAIN,
       'rolldown.mjs': `import { build } from 'rolldown'\nawait build(${JSON.stringify(options)})`,
@@ -197,7 +264,14 @@ describe.runIf(existsSync(TOOLS))('holdfast is loaded by', () => {
 
   test('Bun, compiled into one program', async () => {
     write({ 'main.mjs': MAIN, 'bun/.keep': '' })
-    await run([join(TOOLS, '@oven/bun-linux-x64/bin/bun'), 'build', '--compile', 'main.mjs', '--outfile', 'bun/main'])
+    await run([
+      join(TOOLS, '@oven/bun-linux-x64/bin/bun'),
+      'build',
+      '--compile',
+      'main.mjs',
+      '--outfile',
+      'bun/main',
+    ])
     await alone('bun/main', null)
   })
 

@@ -22,12 +22,19 @@ const DIALECTS = {
     journal: '7',
     sql: 'CREATE TABLE account AS SELECT 1 AS id FROM pg_sleep(1)',
   },
-  mysql: { prisma: 'mysql', client: 'mysql2', journal: '5', sql: 'CREATE TABLE account AS SELECT SLEEP(1) AS id' },
+  mysql: {
+    prisma: 'mysql',
+    client: 'mysql2',
+    journal: '5',
+    sql: 'CREATE TABLE account AS SELECT SLEEP(1) AS id',
+  },
 } as const
 
 /** The line of the page that keeps a tool away from the locks. */
 function lineFor(tool: string, database: string): string {
-  return new RegExp(`^\\| ${tool} \\| ${database} \\| \`(.+?)\``, 'm').exec(textOf('docs/migrations.md'))![1]!
+  return new RegExp(`^\\| ${tool} \\| ${database} \\| \`(.+?)\``, 'm').exec(
+    textOf('docs/migrations.md'),
+  )![1]!
 }
 const EXTERNAL = lineFor('Prisma', 'MySQL, MariaDB')
 
@@ -119,7 +126,8 @@ const isInstalled = existsSync(TOOLS)
 // Prisma reads tables of MariaDB that only a server with users has.
 const KINDS = { postgres: POSTGRES, mysql: GUARDED_MARIADB, mongodb: MONGODB, redis: undefined }
 type Place = keyof typeof KINDS
-const isThere = (place: Place): boolean => isInstalled && !(KINDS[place] && DatabaseServer.missing(KINDS[place]))
+const isThere = (place: Place): boolean =>
+  isInstalled && !(KINDS[place] && DatabaseServer.missing(KINDS[place]))
 
 const servers = new Map<Place, DatabaseServer | RedisServer>()
 afterAll(async () => {
@@ -128,7 +136,9 @@ afterAll(async () => {
 
 /** The address of a database at a server that runs from now on. */
 async function urlOf(place: Place, database: string): Promise<string> {
-  const server = servers.get(place) ?? (await (KINDS[place] ? DatabaseServer.start(KINDS[place]) : RedisServer.start()))
+  const server =
+    servers.get(place) ??
+    (await (KINDS[place] ? DatabaseServer.start(KINDS[place]) : RedisServer.start()))
   servers.set(place, server)
   const user = { postgres: 'test@', mysql: 'root@', mongodb: '', redis: '' }[place]
   return `${place}://${user}127.0.0.1:${server.port}/${place === 'redis' ? '' : database}`
@@ -150,7 +160,13 @@ async function rowsOf(url: string, sql: string): Promise<number> {
 }
 
 /** Three replicas run this tool behind `holdfast run` at the same time, in one project. */
-async function deploy(tool: string, command: string, files: Files, url: string, lockUrl: string): Promise<void> {
+async function deploy(
+  tool: string,
+  command: string,
+  files: Files,
+  url: string,
+  lockUrl: string,
+): Promise<void> {
   const line = `holdfast run migrate --wait 10m -- ${command}`
   expect(/This was tested with .*/.exec(textOf('docs/migrations.md'))![0]).toContain(tool)
   const script = line.replace('holdfast', `node ${resolve('bin/holdfast.cjs')}`)
@@ -160,7 +176,10 @@ async function deploy(tool: string, command: string, files: Files, url: string, 
 }
 
 /** Makes a project with these files, and returns a function that runs a command in it. */
-function inProject(files: Files, variables: Files): (script: string) => Promise<{ error: unknown; text: string }> {
+function inProject(
+  files: Files,
+  variables: Files,
+): (script: string) => Promise<{ error: unknown; text: string }> {
   // The project is inside of the folder of the tools, so that it finds them.
   const project = mkdtempSync(join(dirname(TOOLS), 'project-'))
   onTestFinished(() => rmSync(project, { recursive: true, force: true }))
@@ -168,11 +187,15 @@ function inProject(files: Files, variables: Files): (script: string) => Promise<
     mkdirSync(dirname(join(project, file)), { recursive: true })
     writeFileSync(join(project, file), text)
   }
-  const PATH = [resolve('node_modules/.bin'), dirname(process.execPath), process.env['PATH']].join(delimiter)
+  const PATH = [resolve('node_modules/.bin'), dirname(process.execPath), process.env['PATH']].join(
+    delimiter,
+  )
   const env = { ...process.env, PATH, ...variables, NODE_ENV: 'production' }
   return (script) =>
     new Promise((done) =>
-      execFile('sh', ['-c', script], { cwd: project, env }, (error, out, err) => done({ error, text: out + err })),
+      execFile('sh', ['-c', script], { cwd: project, env }, (error, out, err) =>
+        done({ error, text: out + err }),
+      ),
     )
 }
 
@@ -181,13 +204,19 @@ describe.each([
   ['postgres', 'redis'],
   ['mysql', 'mysql'],
 ] as const)('a migration of %s at deploy, with the lock on %s', (place, where) => {
-  test.skipIf(!isThere(place)).each(Object.entries(MIGRATORS))('%s', async (tool, [command, files]) => {
-    const name = `${tool}_${where}`.toLowerCase()
-    await rowsOf(await urlOf(place, place === 'mysql' ? '' : 'postgres'), `CREATE DATABASE ${name}`)
-    const url = await urlOf(place, name)
-    await deploy(tool, command, files(place), url, await urlOf(where, name))
-    expect(await rowsOf(url, 'SELECT * FROM account')).toBe(1)
-  })
+  test.skipIf(!isThere(place)).each(Object.entries(MIGRATORS))(
+    '%s',
+    async (tool, [command, files]) => {
+      const name = `${tool}_${where}`.toLowerCase()
+      await rowsOf(
+        await urlOf(place, place === 'mysql' ? '' : 'postgres'),
+        `CREATE DATABASE ${name}`,
+      )
+      const url = await urlOf(place, name)
+      await deploy(tool, command, files(place), url, await urlOf(where, name))
+      expect(await rowsOf(url, 'SELECT * FROM account')).toBe(1)
+    },
+  )
 })
 
 /** Commands that make a database like its schema, and drop the rest. */
@@ -207,7 +236,8 @@ const PUSHES: Readonly<
   Drizzle: [
     'npx drizzle-kit push --force',
     (dialect, line) => {
-      const [core, table] = dialect === 'mysql' ? ['mysql-core', 'mysqlTable'] : ['pg-core', 'pgTable']
+      const [core, table] =
+        dialect === 'mysql' ? ['mysql-core', 'mysqlTable'] : ['pg-core', 'pgTable']
       return {
         'drizzle.config.js': `export default {
           dialect: '${DIALECTS[dialect].prisma}', schema: './schema.js', dbCredentials: { url: process.env.DATABASE_URL }, ${line} }`,
@@ -225,18 +255,29 @@ describe.each([
   ['Drizzle', 'postgres', ''],
   ['Drizzle', 'postgres', lineFor('Drizzle 1.0', 'PostgreSQL')],
 ] as const)('%s makes a database of %s like its schema', (tool, place, line) => {
-  test.skipIf(!isThere(place))(`and leaves locks and fences alone${line && `, with ${line}`}`, async () => {
-    const name = `push_${tool}_${line.length}`.toLowerCase()
-    await rowsOf(await urlOf(place, place === 'mysql' ? '' : 'postgres'), `CREATE DATABASE ${name}`)
-    const url = await urlOf(place, name)
-    await rowsOf(url, sqlGuard(place).schema)
-    await forTest(connect(url)).acquire('a', { ttl: '10m' })
-    const [command, files] = PUSHES[tool]
-    expect(await inProject(files(place, line), { DATABASE_URL: url })(command)).toMatchObject({ error: null })
-    expect(await rowsOf(url, 'SELECT * FROM account')).toBe(0)
-    expect(await forTest(connect(url)).tryAcquire('a')).toBeUndefined()
-    await rowsOf(url, `SELECT * FROM ${place === 'mysql' ? 'holdfast_fences' : 'holdfast.fences'}`)
-  })
+  test.skipIf(!isThere(place))(
+    `and leaves locks and fences alone${line && `, with ${line}`}`,
+    async () => {
+      const name = `push_${tool}_${line.length}`.toLowerCase()
+      await rowsOf(
+        await urlOf(place, place === 'mysql' ? '' : 'postgres'),
+        `CREATE DATABASE ${name}`,
+      )
+      const url = await urlOf(place, name)
+      await rowsOf(url, sqlGuard(place).schema)
+      await forTest(connect(url)).acquire('a', { ttl: '10m' })
+      const [command, files] = PUSHES[tool]
+      expect(await inProject(files(place, line), { DATABASE_URL: url })(command)).toMatchObject({
+        error: null,
+      })
+      expect(await rowsOf(url, 'SELECT * FROM account')).toBe(0)
+      expect(await forTest(connect(url)).tryAcquire('a')).toBeUndefined()
+      await rowsOf(
+        url,
+        `SELECT * FROM ${place === 'mysql' ? 'holdfast_fences' : 'holdfast.fences'}`,
+      )
+    },
+  )
 })
 
 test.skipIf(!isThere('mongodb'))('a migration of MongoDB at deploy: migrate-mongo', async () => {

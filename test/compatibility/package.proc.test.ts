@@ -1,6 +1,14 @@
 /** The package as a user gets it: packed, and installed into a project. */
 import { execFileSync, spawnSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs'
+import {
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
@@ -23,16 +31,23 @@ beforeAll(() => {
 afterAll(() => rmSync(home, { recursive: true, force: true }))
 
 test('the pages name the file that npm pack makes', () => {
-  const text = ['README.md', 'docs/first-steps.md'].map((page) => readFileSync(page, 'utf8')).join('')
+  const text = ['README.md', 'docs/first-steps.md']
+    .map((page) => readFileSync(page, 'utf8'))
+    .join('')
   for (const [file] of text.matchAll(/holdfast-[\d.]+\.tgz/g)) expect(file).toBe(packed.filename)
 })
 
-const subpaths = Object.keys((JSON.parse(readFileSync('package.json', 'utf8')) as { exports: object }).exports)
+const subpaths = Object.keys(
+  (JSON.parse(readFileSync('package.json', 'utf8')) as { exports: object }).exports,
+)
   .map((path) => path.replace('.', 'holdfast'))
   .filter((name) => !name.endsWith('.json'))
 
 test('holdfast loads none of the adapters', () => {
-  const loaded = inHome(`require('holdfast'); console.log(Object.keys(require.cache).join('\\n'))`, 'commonjs')
+  const loaded = inHome(
+    `require('holdfast'); console.log(Object.keys(require.cache).join('\\n'))`,
+    'commonjs',
+  )
   expect(loaded).toContain('dist/index.js')
   expect(loaded).not.toContain('adapters')
 })
@@ -61,26 +76,43 @@ test.each(subpaths)('import and require of %s give the same names', (name) => {
   expect(imported).toBe(required)
 })
 
-test.each(subpaths)('the classes of %s have their names, which frameworks write into logs', (name) => {
-  const renamed = `Object.entries(require('${name}')).filter(([key, it]) => /^class\\b/.test(it) && it.name !== key)`
-  expect(inHome(`console.log(${renamed}.length)`, 'commonjs')).toBe('0\n')
-})
+test.each(subpaths)(
+  'the classes of %s have their names, which frameworks write into logs',
+  (name) => {
+    const renamed = `Object.entries(require('${name}')).filter(([key, it]) => /^class\\b/.test(it) && it.name !== key)`
+    expect(inHome(`console.log(${renamed}.length)`, 'commonjs')).toBe('0\n')
+  },
+)
 
 test('the package holds what users need, and nothing else', () => {
   const { files, size } = packed
   expect(size).toBeLessThan(300_000)
   const folders = new Set(files.map((file) => file.split('/', 1).join()))
-  expect([...folders].sort()).toEqual(['LICENSE', 'README.md', 'bin', 'dist', 'llms.txt', 'man', 'package.json'])
+  expect([...folders].sort()).toEqual([
+    'LICENSE',
+    'README.md',
+    'bin',
+    'dist',
+    'llms.txt',
+    'man',
+    'package.json',
+  ])
   expect(statSync(join(home, 'node_modules/holdfast/llms.txt')).size).toBeLessThan(8192)
-  expect(files.filter((file) => /\.tsbuildinfo$|\.d\.ts\.map$|(?<!\.d)\.ts$/.test(file))).toEqual([])
+  expect(files.filter((file) => /\.tsbuildinfo$|\.d\.ts\.map$|(?<!\.d)\.ts$/.test(file))).toEqual(
+    [],
+  )
   expect(files.filter((file) => file.includes('verify'))).toEqual([])
 })
 
 test('TypeScript reads the declarations without the package of any client', () => {
-  const declarations = packed.files.filter((file) => file.endsWith('.d.ts') && !file.includes('/adapters/'))
+  const declarations = packed.files.filter(
+    (file) => file.endsWith('.d.ts') && !file.includes('/adapters/'),
+  )
   const imports = declarations.flatMap((file) =>
     [
-      ...readFileSync(join(home, 'node_modules/holdfast', file), 'utf8').matchAll(/^(?:im|ex)port .* from '(\w.+)'/gm),
+      ...readFileSync(join(home, 'node_modules/holdfast', file), 'utf8').matchAll(
+        /^(?:im|ex)port .* from '(\w.+)'/gm,
+      ),
     ].map(([, name]) => `${file}: ${name}`),
   )
   expect(imports.filter((line) => !line.includes(': node:'))).toEqual([])
@@ -90,7 +122,9 @@ test('the only dependency is cross-spawn, pinned, and nothing installed has an i
   const { dependencies, optionalDependencies } = JSON.parse(
     readFileSync(join(home, 'node_modules/holdfast/package.json'), 'utf8'),
   ) as Record<string, unknown>
-  expect({ dependencies, optionalDependencies }).toEqual({ dependencies: { 'cross-spawn': '8.0.0' } })
+  expect({ dependencies, optionalDependencies }).toEqual({
+    dependencies: { 'cross-spawn': '8.0.0' },
+  })
   expect(readFileSync(join(home, 'package-lock.json'), 'utf8')).not.toContain('hasInstallScript')
 })
 
@@ -108,13 +142,16 @@ function look(scheme: string): ReturnType<typeof spawnSync> {
   return spawnSync(process.execPath, command, { cwd: home, encoding: 'utf8' })
 }
 
-test.each(CLIENTS)('%s: without its client, the error says how to install it', (scheme, client, either) => {
-  const { status, stderr } = look(scheme)
-  expect(stderr).toContain(`the package ${either} is missing`)
-  expect(stderr).toContain(`npm install ${client}, or npm install -g ${client} `)
-  expect(stderr).not.toContain('secret')
-  expect(status).toBe(78)
-})
+test.each(CLIENTS)(
+  '%s: without its client, the error says how to install it',
+  (scheme, client, either) => {
+    const { status, stderr } = look(scheme)
+    expect(stderr).toContain(`the package ${either} is missing`)
+    expect(stderr).toContain(`npm install ${client}, or npm install -g ${client} `)
+    expect(stderr).not.toContain('secret')
+    expect(status).toBe(78)
+  },
+)
 
 test.each(CLIENTS)('%s: its client is found beside holdfast', (scheme, client) => {
   const place = join(home, 'node_modules', client)
@@ -129,12 +166,16 @@ test.each(CLIENTS)('%s: a client that does not load is not called missing', (sch
   const place = join(home, 'node_modules', client)
   mkdirSync(place)
   onTestFinished(() => rmSync(place, { recursive: true }))
-  for (const file of ['index.js', 'promise.js']) writeFileSync(join(place, file), `require('its-own-part')`)
+  for (const file of ['index.js', 'promise.js'])
+    writeFileSync(join(place, file), `require('its-own-part')`)
   const { status, stderr } = look(scheme)
   expect(stderr).toContain(`the package ${client} does not load: Cannot find module 'its-own-part'`)
   expect(status).toBe(78)
 })
 
 function inHome(code: string, type: 'commonjs' | 'module'): string {
-  return execFileSync(process.execPath, [`--input-type=${type}`, '-e', code], { cwd: home, encoding: 'utf8' })
+  return execFileSync(process.execPath, [`--input-type=${type}`, '-e', code], {
+    cwd: home,
+    encoding: 'utf8',
+  })
 }

@@ -20,7 +20,13 @@ const LIBRARY = JSON.stringify(pathToFileURL(resolve('dist/index.js')).href)
 /** The output of a program. `before` runs before the library is loaded. */
 function printed(before: string, program: string): string {
   const preload = `data:text/javascript,${encodeURIComponent(before)}`
-  const words = ['--import', preload, '--input-type=module', '-e', `import { connect } from ${LIBRARY}\n${program}`]
+  const words = [
+    '--import',
+    preload,
+    '--input-type=module',
+    '-e',
+    `import { connect } from ${LIBRARY}\n${program}`,
+  ]
   return execFileSync(process.execPath, words, { encoding: 'utf8' }).trim()
 }
 
@@ -42,7 +48,7 @@ test.each([
     `${clock}\nconst { nextTick } = process\nprocess.nextTick = Object.assign(nextTick, { bind: () => () => {} })`,
   ])
     expect(printed(before, program)).toMatch(
-      /^MISCONFIGURED.*cannot read the clock that all processes on the machine share/,
+      /^INVALID_CONFIG.*cannot read the clock that all processes on the machine share/,
     )
 })
 
@@ -52,12 +58,19 @@ test('without /proc, as in a tight sandbox, the error says at once what is missi
     const files = process.getBuiltinModule('node:fs'), { readFileSync: read } = files
     files.readFileSync = (path, ...more) => read(String(path).startsWith('/proc/') ? '/none' + path : path, ...more)`
   const program = `console.log(await connect(${store}).acquire('a').then(() => 'held', ({ code, message }) => code + message))`
-  expect(printed(hidden, program)).toMatch(/^MISCONFIGURED.*mount \/proc/)
+  expect(printed(hidden, program)).toMatch(/^INVALID_CONFIG.*mount \/proc/)
 })
 
 test('under the permission model of Node, the error says that file: cannot work', () => {
   const program = `require('./dist/index.js').connect('file:' + process.argv[1]).acquire('a').catch(({ code, message }) => console.log(code, message))`
-  const words = ['--permission', '--allow-fs-read=*', '--allow-fs-write=*', '-e', program, temporaryDirectory()]
+  const words = [
+    '--permission',
+    '--allow-fs-read=*',
+    '--allow-fs-write=*',
+    '-e',
+    program,
+    temporaryDirectory(),
+  ]
   expect(String(spawnSync(process.execPath, words).stdout)).toMatch(/^DENIED .*--permission/)
 })
 
@@ -111,7 +124,8 @@ const RUNTIMES = {
   'Node on arm64': [[ARM64, '--input-type=module', '-e'], [ARM64]],
 } as const
 const others = Object.entries(RUNTIMES).map(([name, [text, file]]) => ({ name, text, file }))
-const isMissing = ([command]: readonly string[]): boolean => spawnSync(command!, ['--version']).status !== 0
+const isMissing = ([command]: readonly string[]): boolean =>
+  spawnSync(command!, ['--version']).status !== 0
 
 // The ttl is longer than the time limit of a test, because the end of the other process must be noticed at once.
 const SANDBOX = [process.execPath, ...MAC, '--require', resolve('test/helpers/a-sandbox.cjs')]
@@ -121,47 +135,57 @@ const sandbox = {
   file: SANDBOX,
 }
 
-test.for([...others, sandbox])('$name and Node exclude each other', async ({ name, text }, { skip }) => {
-  if (isMissing(text)) return skip(`${name} is not installed`)
-  const url = `file:${join(temporaryDirectory(), 'store')}`
-  const program = `
+test.for([...others, sandbox])(
+  '$name and Node exclude each other',
+  async ({ name, text }, { skip }) => {
+    if (isMissing(text)) return skip(`${name} is not installed`)
+    const url = `file:${join(temporaryDirectory(), 'store')}`
+    const program = `
     import { connect } from ${LIBRARY}
     const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
     for (const name of ['a', 'b']) console.log(String((await locks.acquire(name)).fence))
     setInterval(() => {}, 1000)`
-  const other = spawn(text[0], [...text.slice(1), program], { stdio: ['ignore', 'pipe', 'inherit'] })
-  onTestFinished(() => void other.kill('SIGKILL'))
-  const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
-  const locks = forTest(connect(url, { ttl: '10m' }))
-  const theirs = BigInt((await lines.next()).value as string)
-  expect(await locks.tryAcquire('a')).toBeUndefined()
-  await lines.next()
-  const next = locks.acquire('a')
-  other.kill('SIGKILL')
-  expect((await next).fence).toBeGreaterThan(theirs)
-})
+    const other = spawn(text[0], [...text.slice(1), program], {
+      stdio: ['ignore', 'pipe', 'inherit'],
+    })
+    onTestFinished(() => void other.kill('SIGKILL'))
+    const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
+    const locks = forTest(connect(url, { ttl: '10m' }))
+    const theirs = BigInt((await lines.next()).value as string)
+    expect(await locks.tryAcquire('a')).toBeUndefined()
+    await lines.next()
+    const next = locks.acquire('a')
+    other.kill('SIGKILL')
+    expect((await next).fencingToken).toBeGreaterThan(theirs)
+  },
+)
 
 describe.each(COORDINATORS)('at %s', (_, start) => {
-  test.for(others)('$name is refused, and then waits for Node', async ({ name, text }, { skip }) => {
-    if (isMissing(text)) return skip(`${name} is not installed`)
-    const server = await start()
-    const { url } = server
-    onTestFinished(() => void server.end())
-    const locks = forTest(connect(url, { ttl: '10m' }))
-    const mine = await locks.acquire('a')
-    const program = `
+  test.for(others)(
+    '$name is refused, and then waits for Node',
+    async ({ name, text }, { skip }) => {
+      if (isMissing(text)) return skip(`${name} is not installed`)
+      const server = await start()
+      const { url } = server
+      onTestFinished(() => void server.end())
+      const locks = forTest(connect(url, { ttl: '10m' }))
+      const mine = await locks.acquire('a')
+      const program = `
       import { connect } from ${LIBRARY}
       const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
       console.log(String(await locks.tryAcquire('a')))
       console.log(String(await locks.run('a', ({ fence }) => fence)))
       await locks.close()`
-    const other = spawn(text[0], [...text.slice(1), program], { stdio: ['ignore', 'pipe', 'inherit'] })
-    onTestFinished(() => void other.kill('SIGKILL'))
-    const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
-    expect((await lines.next()).value).toBe('undefined')
-    await mine.release()
-    expect(BigInt((await lines.next()).value as string)).toBeGreaterThan(mine.fence)
-  })
+      const other = spawn(text[0], [...text.slice(1), program], {
+        stdio: ['ignore', 'pipe', 'inherit'],
+      })
+      onTestFinished(() => void other.kill('SIGKILL'))
+      const lines = createInterface({ input: other.stdout })[Symbol.asyncIterator]()
+      expect((await lines.next()).value).toBe('undefined')
+      await mine.release()
+      expect(BigInt((await lines.next()).value as string)).toBeGreaterThan(mine.fencingToken)
+    },
+  )
 })
 
 test.for(others)('$name takes turns at memory:', ({ name, text }, { skip }) => {
@@ -176,7 +200,9 @@ test.for(others)('$name takes turns at memory:', ({ name, text }, { skip }) => {
     await first.release()
     await second
     console.log(order.join(' '))`
-  expect(execFileSync(text[0], [...text.slice(1), program], { encoding: 'utf8' })).toBe('first second\n')
+  expect(execFileSync(text[0], [...text.slice(1), program], { encoding: 'utf8' })).toBe(
+    'first second\n',
+  )
 })
 
 test.for(others)(
@@ -199,15 +225,17 @@ test.for(others)(
       }
       await locks.close()`
     writeFileSync(join(directory, 'count'), '0')
-    const others = [text, [process.execPath, '--input-type=module', '-e']].map(([command, ...words]) =>
-      spawn(command, [...words, program], { stdio: 'inherit' }),
+    const others = [text, [process.execPath, '--input-type=module', '-e']].map(
+      ([command, ...words]) => spawn(command, [...words, program], { stdio: 'inherit' }),
     )
     onTestFinished(() => others.forEach((each) => void each.kill('SIGKILL')))
-    const codes = await Promise.all(others.map(async (each) => (await once(each, 'exit'))[0] as unknown))
+    const codes = await Promise.all(
+      others.map(async (each) => (await once(each, 'exit'))[0] as unknown),
+    )
     expect(codes).toEqual([0, 0])
     expect(readFileSync(join(directory, 'count'), 'utf8')).toBe('1000')
-    const fences = readFileSync(join(directory, 'log'), 'utf8').trim().split(' ').map(Number)
-    expect(fences).toEqual([...new Set(fences)].sort((a, b) => a - b))
+    const fencingTokens = readFileSync(join(directory, 'log'), 'utf8').trim().split(' ').map(Number)
+    expect(fencingTokens).toEqual([...new Set(fencingTokens)].sort((a, b) => a - b))
   },
 )
 
@@ -218,7 +246,10 @@ test.for([...others, sandbox])(
     const place = new Place()
     const words = [...file.slice(1), BIN, 'run', '--url', place.url, 'x', '--', 'sh', '-c']
     const script = 'sleep 1000 & echo $! > $DIR/pid; touch $DIR/up; wait'
-    const holder = spawn(file[0], [...words, script], { env: { ...process.env, DIR: place.dir }, stdio: 'ignore' })
+    const holder = spawn(file[0], [...words, script], {
+      env: { ...process.env, DIR: place.dir },
+      stdio: 'ignore',
+    })
     onTestFinished(() => void holder.kill('SIGKILL'))
     await place.has('up')
     const next = place.run(
@@ -239,10 +270,17 @@ test('on a Mac, a busy holder refuses connections, and keeps its lock until it i
   const place = temporaryDirectory()
   const url = JSON.stringify(`file:${place}`)
   const [node, ...words] = RUNTIMES['Node as on a Mac'][0]
-  const start = (line: readonly string[], program: string): AsyncIterator<string> & { readonly kill: () => void } => {
-    const child = spawn(line[0]!, [...line.slice(1), `import { connect } from ${LIBRARY}\n${program}`], {
-      stdio: ['ignore', 'pipe', 'inherit'],
-    })
+  const start = (
+    line: readonly string[],
+    program: string,
+  ): AsyncIterator<string> & { readonly kill: () => void } => {
+    const child = spawn(
+      line[0]!,
+      [...line.slice(1), `import { connect } from ${LIBRARY}\n${program}`],
+      {
+        stdio: ['ignore', 'pipe', 'inherit'],
+      },
+    )
     const kill = (): void => void child.kill('SIGKILL')
     onTestFinished(kill)
     return Object.assign(createInterface({ input: child.stdout })[Symbol.asyncIterator](), { kill })
@@ -270,6 +308,8 @@ test('on a Mac, a busy holder refuses connections, and keeps its lock until it i
 test('a store works on a Mac though its path is too long for a socket there', () => {
   const url = `file:${join(temporaryDirectory(), 'long'.repeat(30))}`
   const [node, ...words] = RUNTIMES['Node as on a Mac'][1]
-  const ran = spawnSync(node, [...words, BIN, 'run', '--url', url, 'x', '--', 'echo', 'held'], { encoding: 'utf8' })
+  const ran = spawnSync(node, [...words, BIN, 'run', '--url', url, 'x', '--', 'echo', 'held'], {
+    encoding: 'utf8',
+  })
   expect(ran).toMatchObject({ stdout: 'held\n', stderr: '', status: 0 })
 })

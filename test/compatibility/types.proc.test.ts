@@ -9,8 +9,19 @@ import type * as Package from '../../src/index.ts'
 import { install, pack } from '../helpers/package.ts'
 
 const SETTINGS = {
-  ...{ target: 'es2020', module: 'nodenext', types: ['node'], noEmit: true, strict: true, skipLibCheck: false },
-  ...{ noUncheckedIndexedAccess: true, exactOptionalPropertyTypes: true, noPropertyAccessFromIndexSignature: true },
+  ...{
+    target: 'es2020',
+    module: 'nodenext',
+    types: ['node'],
+    noEmit: true,
+    strict: true,
+    skipLibCheck: false,
+  },
+  ...{
+    noUncheckedIndexedAccess: true,
+    exactOptionalPropertyTypes: true,
+    noPropertyAccessFromIndexSignature: true,
+  },
   ...{ noImplicitOverride: true, verbatimModuleSyntax: true, noUncheckedSideEffectImports: true },
 }
 
@@ -21,7 +32,9 @@ beforeAll(() => {
   install(home, pack(home).filename, { type: 'module' })
   // Another package of the workspace has a copy of its own, because it has another version of a client.
   mkdirSync(join(home, 'orders/node_modules'), { recursive: true })
-  cpSync(join(home, 'node_modules/holdfast'), join(home, 'orders/node_modules/holdfast'), { recursive: true })
+  cpSync(join(home, 'node_modules/holdfast'), join(home, 'orders/node_modules/holdfast'), {
+    recursive: true,
+  })
   for (const [folder, version] of Object.entries({ '.': '6.0.0', orders: '5.0.0' })) {
     const client = join(home, folder, 'node_modules/ioredis/package.json')
     mkdirSync(dirname(client))
@@ -38,7 +51,11 @@ function compile(files: Readonly<Record<string, string>>): string {
   const config = { compilerOptions: SETTINGS, files: Object.keys(files) }
   for (const [name, text] of Object.entries({ ...files, 'tsconfig.json': JSON.stringify(config) }))
     writeFileSync(join(home, name), text)
-  const { stdout } = spawnSync(process.execPath, [resolve('node_modules/typescript/bin/tsc'), '-p', home])
+  const { stdout } = spawnSync(process.execPath, [
+    resolve('node_modules/typescript/bin/tsc'),
+    '-p',
+    home,
+  ])
   return String(stdout).replaceAll(/^\S+: error /gm, '')
 }
 
@@ -46,13 +63,16 @@ test('all parts of the package compile with all strict settings', () => {
   const parts = ['register', 'guards', 'testing', 'redlock-compat', 'otel', 'prometheus', 'ui']
   expect(
     compile({
-      'all.ts': ['', ...parts.map((part) => `/${part}`)].map((part) => `import 'holdfast${part}'\n`).join(''),
+      'all.ts': ['', ...parts.map((part) => `/${part}`)]
+        .map((part) => `import 'holdfast${part}'\n`)
+        .join(''),
     }),
   ).toBe('')
 })
 
 const CALLS = {
-  "locks.run('a', { wiat: '10s' }, () => 1)": /^TS2769: .*\n.*last overload.*\n.*'wiat' does not exist/,
+  "locks.run('a', { wiat: '10s' }, () => 1)":
+    /^TS2769: .*\n.*last overload.*\n.*'wiat' does not exist/,
   "locks.acquire('a', { wait: '10sec' })":
     /last overload.*\n.*'"10sec"' is not assignable to type 'Duration \| undefined'/,
   "locks.tryAcquire('a', { wait: '10s' })": /last overload.*\n.*'wait' does not exist/,
@@ -93,8 +113,8 @@ export const paid: Promise<number> = pay(connect('memory:'), simulatedTime())\n`
   const names = Object.entries(other).filter(
     ([name, each]) => name.endsWith('Error') && error instanceof (each as never),
   )
-  expect(names.map(([name]) => name)).toEqual(['HeldError', 'HoldfastError'])
-  class Own extends other.HeldError {}
+  expect(names.map(([name]) => name)).toEqual(['LockHeldError', 'HoldfastError'])
+  class Own extends other.LockHeldError {}
   expect(error).not.toBeInstanceOf(Own)
   expect(new Own('a', undefined)).toBeInstanceOf(Own)
   await locks.close()

@@ -9,5 +9,7 @@ const etcd = forFile(await Etcd.start())
 
 for (const flags of MATRIX ? [[], ['--namespace=app/']] : [[]]) {
   const { url } = forFile(await startGrpcProxy(etcd, flags))
-  conforms(['etcd grpc-proxy', ...flags].join(' '), () => inRealTime(() => backendFor(url)), { ttlMs: 4000 })
+  conforms(['etcd grpc-proxy', ...flags].join(' '), () => inRealTime(() => backendFor(url)), {
+    ttlMs: 4000,
+  })
 }

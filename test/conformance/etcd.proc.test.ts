@@ -2,7 +2,7 @@
 import { afterAll, beforeAll } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import { backendFor } from '../../src/connect.ts'
-import type { Coordinator } from '../../src/testing/index.ts'
+import type { BackendFixture } from '../../src/testing/index.ts'
 import { Etcd } from '../helpers/etcd.ts'
 import { MATRIX } from '../helpers/effort.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
@@ -21,7 +21,7 @@ beforeAll(async () => {
 })
 afterAll(() => Promise.all([one, three, two].map(async (each) => each?.end())))
 
-function through(cluster: Etcd): Coordinator {
+function through(cluster: Etcd): BackendFixture {
   return inRealTime(() => new EtcdBackend(new EtcdClient({ endpoints: cluster.endpoints })))
 }
 
@@ -34,5 +34,9 @@ conforms('etcd with one member', () => through(one), OPTIONS)
 if (MATRIX) {
   conforms('etcd of three members', () => through(three!), OPTIONS)
   conforms('etcd of three members, one of them gone', () => through(two!), OPTIONS)
-  conforms('etcd at an address', () => inRealTime(() => backendFor(one.endpoints[0]!.replace('http', 'etcd'))), OPTIONS)
+  conforms(
+    'etcd at an address',
+    () => inRealTime(() => backendFor(one.endpoints[0]!.replace('http', 'etcd'))),
+    OPTIONS,
+  )
 }

@@ -15,12 +15,12 @@ conforms(
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
     const clock = fakeClock()
     return {
-      open: () => file({ directory, clock }),
+      createBackend: () => file({ directory, clock }),
       advance: async (ms) => {
         clock.advance(ms)
         await sleep(TURN_MS)
       },
-      end: async () => rmSync(directory, { recursive: true }),
+      teardown: async () => rmSync(directory, { recursive: true }),
     }
   },
   { concurrent: false },

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
-import { memory } from '../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { SimulatedTime, simulatedTime } from '../../src/testing/simulated.ts'
 import { faulty } from '../helpers/faults.ts'
 import { conforms } from './helpers/suite.ts'
@@ -10,8 +10,8 @@ conforms(
   'memory',
   () => {
     const time = simulatedTime()
-    const shared = memory({ clocks: time.runtime() })
-    return { open: () => viewOf(shared), advance: (ms) => time.advance(ms) }
+    const shared = memoryBackend({ clocks: time.runtime() })
+    return { createBackend: () => viewOf(shared), advance: (ms) => time.advance(ms) }
   },
   { concurrent: false },
 )
@@ -21,24 +21,30 @@ conforms(
   'memory behind slow networks',
   () => {
     const time = new SimulatedTime(5)
-    const shared = memory({ clocks: time.runtime() })
+    const shared = memoryBackend({ clocks: time.runtime() })
     const open = (): Backend => {
       const runtime = time.runtime()
       const ways = () => ({ requestMs: runtime.random(), replyMs: runtime.random() })
-      return faulty(viewOf(shared), (verb) => (verb === 'hint' ? { ...ways(), againMs: 5 } : ways()), runtime)
+      return faulty(
+        viewOf(shared),
+        (op) => (op === 'hint' ? { ...ways(), againMs: 5 } : ways()),
+        runtime,
+      )
     }
     return {
-      open,
+      createBackend: open,
       advance: (ms) => time.advance(ms),
-      during: (work) => time.during(work),
+      runUntilSettled: (work) => time.runUntilSettled(work),
     }
   },
   { concurrent: false },
 )
 
 test('memory that is closed fails with a code, and can be closed again', async () => {
-  const backend = memory()
+  const backend = memoryBackend()
   await backend.close()
   await backend.close()
-  await expect(backend.execute([{ verb: 'look', name: 'a' }])[0]).rejects.toMatchObject({ code: 'CLOSED' })
+  await expect(backend.execute([{ op: 'inspect', name: 'a' }])[0]).rejects.toMatchObject({
+    code: 'CLOSED',
+  })
 })

@@ -7,7 +7,7 @@ import { openAt } from '../../src/backends/postgres/connection.ts'
 import { PostgresBackend, postgres, postgresAt } from '../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { hinting } from '../../src/testing/conformance/events.ts'
-import type { Coordinator } from '../../src/testing/index.ts'
+import type { BackendFixture } from '../../src/testing/index.ts'
 import { DatabaseServer, SYNCED_POSTGRES, pooler } from '../helpers/database.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
 
@@ -24,8 +24,10 @@ afterAll(async () => {
   await server?.end()
 })
 
-const url = ({ port }: DatabaseServer = server): string => `postgres://test@127.0.0.1:${port}/postgres`
-const at = (address: string): Coordinator => inRealTime(() => postgresAt(parsePostgresUrl(address)))
+const url = ({ port }: DatabaseServer = server): string =>
+  `postgres://test@127.0.0.1:${port}/postgres`
+const at = (address: string): BackendFixture =>
+  inRealTime(() => postgresAt(parsePostgresUrl(address)))
 
 describe.skipIf(isMissing)('postgres', () => {
   conforms('at an address', () => at(url()))
@@ -33,7 +35,9 @@ describe.skipIf(isMissing)('postgres', () => {
   conforms('at an address, through postgres.js', () =>
     inRealTime(() => {
       const location = parsePostgresUrl(url())
-      return new PostgresBackend((...way) => openAt(location, ...way, 5000, async () => ({ postgres: postgresJs })))
+      return new PostgresBackend((...way) =>
+        openAt(location, ...way, 5000, async () => ({ postgres: postgresJs })),
+      )
     }),
   )
 
@@ -56,9 +60,13 @@ describe.skipIf(isMissing)('postgres', () => {
 
 describe.skipIf(hasNoPooler)('postgres', () => {
   // It delivers no notifications.
-  conforms('through PgBouncer', () => inRealTime(() => postgresAt(parsePostgresUrl(url(bouncer)))), {
-    skip: Object.keys(hinting),
-  })
+  conforms(
+    'through PgBouncer',
+    () => inRealTime(() => postgresAt(parsePostgresUrl(url(bouncer)))),
+    {
+      skip: Object.keys(hinting),
+    },
+  )
 })
 
 const database = new PGlite()

@@ -20,7 +20,9 @@ const LISTING = [
 const cluster = forFile(await clusterOfOne())
 const twemproxy = isTwemproxyMissing() ? undefined : forFile(await startTwemproxy())
 
-conforms('a one-node Redis Cluster addressed as redis://', () => inRealTime(() => backendFor(cluster.server.url)))
+conforms('a one-node Redis Cluster addressed as redis://', () =>
+  inRealTime(() => backendFor(cluster.server.url)),
+)
 
 describe.skipIf(!twemproxy)('redis', () => {
   // twemproxy supports neither pub/sub nor SCAN.

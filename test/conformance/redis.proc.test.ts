@@ -31,14 +31,21 @@ function ioRedis(client: Redis | Redis5): readonly [RedisLike, () => void] {
   return [client, () => client.disconnect()]
 }
 
-async function nodeRedis<T extends RedisLike & { connect(): Promise<unknown>; destroy(): void }>(client: T) {
+async function nodeRedis<T extends RedisLike & { connect(): Promise<unknown>; destroy(): void }>(
+  client: T,
+) {
   await client.connect()
   return [client, () => client.destroy()] as const
 }
 
 conforms('redis at an address', () => inRealTime(() => backendFor(server.url)))
 conforms('redis at an address, through node-redis', () =>
-  inRealTime(() => new RedisBackend(clientAt(parseRedisUrl(server.url), async () => ({ redis: nodeRedisPackage })))),
+  inRealTime(
+    () =>
+      new RedisBackend(
+        clientAt(parseRedisUrl(server.url), async () => ({ redis: nodeRedisPackage })),
+      ),
+  ),
 )
 
 // The matrix tests every client and version. Here it is the newest version of each client, and one of them with a replica.

@@ -46,7 +46,7 @@ test('while a machine sleeps its monotonic clock stands and its wall clock goes 
   const [monotonic, wall] = [process.monotonicMs(), process.wallMs()]
   let firedAt = 0
   process.after(50, () => (firedAt = time.now))
-  process.sleep(1000)
+  process.suspend(1000)
   expect(process.wallMs()).toBe(wall)
   await time.advance(600)
   expect([process.monotonicMs() - monotonic, process.wallMs() - wall]).toEqual([0, 600])
@@ -58,7 +58,7 @@ test('while a machine sleeps its monotonic clock stands and its wall clock goes 
 test('a wall clock that is set changes nothing else', () => {
   const process = simulatedTime().runtime()
   const [monotonic, wall] = [process.monotonicMs(), process.wallMs()]
-  process.jumpWall(-5000)
+  process.shiftWallClock(-5000)
   expect([process.monotonicMs() - monotonic, process.wallMs() - wall]).toEqual([0, -5000])
 })
 
@@ -70,7 +70,7 @@ test('the timers of a paused process fire late, when it goes on', async () => {
   other.after(20, () => seen.push(`other ${time.now}`))
   paused.pause()
   await time.advance(100)
-  paused.continue()
+  paused.resume()
   await time.advance(0)
   expect(seen).toEqual(['other 20', 'paused 100'])
 })
@@ -90,7 +90,7 @@ test('in a blocked event loop time passes and nothing fires', async () => {
   let fired = false
   process.after(10, () => (fired = true))
   time.block(100)
-  await time.settle()
+  await time.flush()
   expect(fired).toBe(false)
   await time.advance(0)
   expect(fired).toBe(true)
@@ -109,8 +109,11 @@ test('the same seed gives the same tokens and numbers, and another seed others',
 test('during moves the clock until a promise settles, and gives up in time', async () => {
   const time = simulatedTime()
   const process = time.runtime()
-  const after = (ms: number) => new Promise<number>((resolve) => process.after(ms, () => resolve(time.now)))
-  expect(await time.during(after(500))).toBe(500)
-  await expect(time.during(Promise.reject(new Error('broken')))).rejects.toThrow('broken')
-  await expect(time.during(after(500), 100)).rejects.toThrow('after 100 simulated ms it has not settled')
+  const after = (ms: number) =>
+    new Promise<number>((resolve) => process.after(ms, () => resolve(time.now)))
+  expect(await time.runUntilSettled(after(500))).toBe(500)
+  await expect(time.runUntilSettled(Promise.reject(new Error('broken')))).rejects.toThrow('broken')
+  await expect(time.runUntilSettled(after(500), 100)).rejects.toThrow(
+    'after 100 simulated ms it has not settled',
+  )
 })

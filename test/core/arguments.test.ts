@@ -30,8 +30,8 @@ const CALLS: [what: string, call: Call][] = [
   ['mutex acquire', (locks, name, options) => locks.mutex(name).acquire(options)],
   ['mutex tryAcquire', (locks, name, options) => locks.mutex(name).tryAcquire(options)],
   ['mutex run', (locks, name, options) => locks.mutex(name).run(options, () => {})],
-  ['read', (locks, name, options) => locks.rw(name).read().acquire(options)],
-  ['write', (locks, name, options) => locks.rw(name).write().tryAcquire(options)],
+  ['read', (locks, name, options) => locks.readWriteLock(name).readLock().acquire(options)],
+  ['write', (locks, name, options) => locks.readWriteLock(name).writeLock().tryAcquire(options)],
   ['semaphore acquire', (locks, name, options) => locks.semaphore(name, 2).acquire(options)],
   ['semaphore tryAcquire', (locks, name, options) => locks.semaphore(name, 2).tryAcquire(options)],
   ['semaphore run', (locks, name, options) => locks.semaphore(name, 2).run(options, () => {})],
@@ -42,7 +42,7 @@ const CALLS: [what: string, call: Call][] = [
   ['elect', (locks, name, options) => locks.elect(name, options).next()],
   ['once', (locks, name, options) => locks.once(name, options, () => {})],
   ['inspect', (locks, name, options) => locks.inspect(name, options)],
-  ['evict', (locks, name, options) => locks.evict(name, 1n, options)],
+  ['forceRelease', (locks, name, options) => locks.forceRelease(name, 1n, options)],
 ]
 
 const names: [shown: string, name: unknown, message: string][] = [
@@ -67,14 +67,17 @@ test.each(CALLS)('%s refuses what is no name, with the reason', async (what, cal
   for (const [shown, name, message] of names) {
     const given = (async () => call(locks, name as never, options as never))()
     await expect(given, shown).rejects.toThrow(message)
-    await expect(given, shown).rejects.toMatchObject({ code: 'BAD_ARGUMENT' })
+    await expect(given, shown).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   }
 })
 
-test.each(['x', ' ', '🔒', 'x'.repeat(512), '漢'.repeat(170), '../..', 'a b:c/d*'])('%j is a name', async (name) => {
-  const { locks } = world()
-  await expect(locks.run(name, (lease) => lease.name)).resolves.toBe(name)
-})
+test.each(['x', ' ', '🔒', 'x'.repeat(512), '漢'.repeat(170), '../..', 'a b:c/d*'])(
+  '%j is a name',
+  async (name) => {
+    const { locks } = world()
+    await expect(locks.run(name, (lease) => lease.name)).resolves.toBe(name)
+  },
+)
 
 test.each([
   [{ ttl: 0 }, 'ttl is 0; use a duration above 0'],
@@ -93,7 +96,7 @@ test.each([
   const { locks, calls } = world()
   const given = locks.acquire('a', options as object)
   await expect(given).rejects.toThrow(message)
-  await expect(given).rejects.toMatchObject({ code: 'BAD_ARGUMENT' })
+  await expect(given).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   expect(calls).toEqual([])
 })
 
@@ -105,24 +108,29 @@ const noOptions: [shown: string, options: unknown, message: string][] = [
   ['a mistyped name', { tll: '5s' }, "unknown option 'tll'; "],
 ]
 
-test.each(CALLS)('%s refuses what are no options, with the reason, and asks nobody', async (_, call) => {
-  const { locks, calls } = world()
-  for (const [shown, options, message] of noOptions) {
-    const given = (async () => call(locks, 'a' as never, options as never))()
-    await expect(given, shown).rejects.toThrow(message)
-    await expect(given, shown).rejects.toMatchObject({ code: 'BAD_ARGUMENT' })
-  }
-  expect(calls).toEqual([])
-})
+test.each(CALLS)(
+  '%s refuses what are no options, with the reason, and asks nobody',
+  async (_, call) => {
+    const { locks, calls } = world()
+    for (const [shown, options, message] of noOptions) {
+      const given = (async () => call(locks, 'a' as never, options as never))()
+      await expect(given, shown).rejects.toThrow(message)
+      await expect(given, shown).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+    }
+    expect(calls).toEqual([])
+  },
+)
 
 test('what never waits has no options about waiting', async () => {
   const { locks } = world()
   const tried = locks.tryAcquire('a', { wait: '5s' } as object)
   await expect(tried).rejects.toThrow("tryAcquire has no option 'wait'")
-  await expect(tried).rejects.toMatchObject({ code: 'BAD_ARGUMENT' })
+  await expect(tried).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   for (const option of [{ signal: undefined }, { wait: '1h' }]) {
     const [key] = Object.keys(option)
-    await expect(locks.once('a', { every: '1h', ...option }, () => {})).rejects.toThrow(`unknown option '${key}'`)
+    await expect(locks.once('a', { every: '1h', ...option }, () => {})).rejects.toThrow(
+      `unknown option '${key}'`,
+    )
   }
 })
 
@@ -130,18 +138,29 @@ test('calls that give an object throw at once', () => {
   const { locks } = world()
   expect(() => locks.elect('a', { ttl: 'soon' as '1s' })).toThrow("ttl is 'soon'")
   expect(() => locks.elect('a', { label: 5 as never })).toThrow('label is 5; pass a string')
-  expect(() => locks.election('a').observe({ signal: 'x' as never })).toThrow("signal is 'x'; pass an AbortSignal")
+  expect(() => locks.election('a').observe({ signal: 'x' as never })).toThrow(
+    "signal is 'x'; pass an AbortSignal",
+  )
   expect(() => locks.list(null as never)).toThrow('start is null; pass a string')
 })
 
-test.each(['semaphore', 'constructor', '', null, 5])('there is no kind of queue that is called %j', async (kind) => {
-  const { locks, calls } = world()
-  for (const given of [locks.inspect('a', { kind: kind as never }), locks.evict('a', 1n, { kind: kind as never })]) {
-    await expect(given).rejects.toThrow(/^unknown kind .*; there are lock, permits, election$/)
-    await expect(given).rejects.toMatchObject({ name: 'ArgumentTypeError', code: 'BAD_ARGUMENT' })
-  }
-  expect(calls).toEqual([])
-})
+test.each(['semaphore', 'constructor', '', null, 5])(
+  'there is no kind of queue that is called %j',
+  async (kind) => {
+    const { locks, calls } = world()
+    for (const given of [
+      locks.inspect('a', { kind: kind as never }),
+      locks.forceRelease('a', 1n, { kind: kind as never }),
+    ]) {
+      await expect(given).rejects.toThrow(/^unknown kind .*; there are lock, permits, election$/)
+      await expect(given).rejects.toMatchObject({
+        name: 'ArgumentTypeError',
+        code: 'INVALID_ARGUMENT',
+      })
+    }
+    expect(calls).toEqual([])
+  },
+)
 
 test.each([
   [0, 'permits is 0; pass a whole number from 1'],
@@ -176,29 +195,39 @@ const ENTRIES: Readonly<Record<string, Readonly<Record<string, unknown>>>> = {
  */
 const FUNCTIONS = Object.entries(ENTRIES).flatMap(([entry, all]) =>
   Object.entries(all)
-    .filter(([name, value]) => typeof value === 'function' && /^(?!simulatedTime)[a-z]|^Redlock$/.test(name))
-    .map(([name, value]) => [`${entry}: ${name}`, value as new (...args: unknown[]) => unknown] as const),
+    .filter(
+      ([name, value]) =>
+        typeof value === 'function' && /^(?!simulatedTime)[a-z]|^Redlock$/.test(name),
+    )
+    .map(
+      ([name, value]) =>
+        [`${entry}: ${name}`, value as new (...args: unknown[]) => unknown] as const,
+    ),
 )
 
 test.each(FUNCTIONS)('%s(null) is refused, with the reason', (_, exported) => {
   const isClass = String(exported).startsWith('class')
   const call = exported as unknown as (...args: unknown[]) => unknown
   // A client of a user is judged by the backend.
-  const code = expect.stringMatching(/^(?:BAD_ARGUMENT|MISCONFIGURED)$/) as string
-  expect(() => (isClass ? new exported(null) : call(null))).toThrow(expect.objectContaining({ code }))
+  const code = expect.stringMatching(/^(?:INVALID_ARGUMENT|INVALID_CONFIG)$/) as string
+  expect(() => (isClass ? new exported(null) : call(null))).toThrow(
+    expect.objectContaining({ code }),
+  )
 })
 
 test('functions, values and fences are checked', async () => {
   const { locks } = world()
-  const bad = { code: 'BAD_ARGUMENT' }
+  const bad = { code: 'INVALID_ARGUMENT' }
   await expect(locks.run('a', {} as never)).rejects.toMatchObject(bad)
   await expect(locks.run('a', {}, undefined as never)).rejects.toThrow('run needs a function')
   await expect(locks.once('a', { every: '1h' }, 5 as never)).rejects.toMatchObject(bad)
   await expect(locks.once('a', { every: 0 }, () => {})).rejects.toThrow('every is 0')
-  await expect(locks.once('a', { every: '400d' }, () => {})).rejects.toThrow('the longest is a year')
+  await expect(locks.once('a', { every: '400d' }, () => {})).rejects.toThrow(
+    'the longest is a year',
+  )
   await expect(locks.once('a', {} as never, () => {})).rejects.toThrow('every is undefined')
   await expect(locks.election('a').acquire({ label: 5 as never })).rejects.toThrow('label is 5')
-  await expect(locks.evict('a', 5 as never)).rejects.toThrow('fence is 5; pass a bigint')
+  await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow('fence is 5; pass a bigint')
   await expect(locks.acquire([])).rejects.toThrow('there are no names')
   await expect(locks.acquire(['a', 'a'])).rejects.toThrow('a name is given twice')
   await expect(locks.acquire({} as never)).rejects.toMatchObject(bad)
@@ -244,38 +273,46 @@ test.each([
   const use = () => connect(...(given as ['memory:']))
   expect(use).toThrow(message)
   expect(use).toThrow(
-    expect.objectContaining({ code: expect.stringMatching(/^(BAD_ARGUMENT|MISCONFIGURED)$/) as string }),
+    expect.objectContaining({
+      code: expect.stringMatching(/^(INVALID_ARGUMENT|INVALID_CONFIG)$/) as string,
+    }),
   )
 })
 
-test.each(['"memory:"', "'memory:'", 'memory:\n', ' memory: ', 'MEMORY:'])('connect(%j) means memory:', async (url) => {
-  vi.stubEnv('HOLDFAST_URL', url)
-  for (const locks of [connect(url), connect()]) {
-    expect(locks.kind).toBe('memory')
-    await locks.close()
-  }
-})
+test.each(['"memory:"', "'memory:'", 'memory:\n', ' memory: ', 'MEMORY:'])(
+  'connect(%j) means memory:',
+  async (url) => {
+    vi.stubEnv('HOLDFAST_URL', url)
+    for (const locks of [connect(url), connect()]) {
+      expect(locks.backendKind).toBe('memory')
+      await locks.close()
+    }
+  },
+)
 
-test.each([undefined, '', ' ', '""'])('connect(%j) can be loaded by a build, but never locks anything', async (url) => {
-  const warned = once(process, 'warning')
-  const locks = connect(url as never, { replicas: 1 })
-  expect(await warned).toMatchObject([{ code: 'HOLDFAST_NO_URL' }])
-  const uses = [
-    locks.acquire('a'),
-    locks.tryAcquire('a'),
-    locks.once('a', { every: '1h' }, () => {}),
-    locks.inspect('a'),
-  ]
-  for (const use of uses) await expect(use).rejects.toMatchObject({ code: 'MISCONFIGURED' })
-  await locks.close()
-})
+test.each([undefined, '', ' ', '""'])(
+  'connect(%j) can be loaded by a build, but never locks anything',
+  async (url) => {
+    const warned = once(process, 'warning')
+    const locks = connect(url as never, { replicas: 1 })
+    expect(await warned).toMatchObject([{ code: 'HOLDFAST_NO_URL' }])
+    const uses = [
+      locks.acquire('a'),
+      locks.tryAcquire('a'),
+      locks.once('a', { every: '1h' }, () => {}),
+      locks.inspect('a'),
+    ]
+    for (const use of uses) await expect(use).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
+    await locks.close()
+  },
+)
 
 test('a HOLDFAST_URL that comes too late has no effect, and a warning says so', async () => {
   vi.stubEnv('HOLDFAST_URL', undefined)
   const warned = once(process, 'warning')
   const locks = connect()
   vi.stubEnv('HOLDFAST_URL', 'redis://host')
-  expect(await warned).toMatchObject([{ code: 'HOLDFAST_LATE_URL' }])
+  expect(await warned).toMatchObject([{ code: 'HOLDFAST_URL_SET_AFTER_CONNECT' }])
   await locks.close()
 })
 
@@ -286,7 +323,7 @@ test('an empty HOLDFAST_URL is refused, and one that is set is used', async () =
   expect(() => connect()).toThrow('unknown scheme nowhere:')
   vi.stubEnv('HOLDFAST_URL', 'memory:')
   const locks = connect()
-  expect(locks.kind).toBe('memory')
+  expect(locks.backendKind).toBe('memory')
   await locks.close()
 })
 

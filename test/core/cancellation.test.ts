@@ -2,26 +2,32 @@ import { expect, test } from 'vitest'
 import type { Plan } from '../helpers/faults.ts'
 import { outcomeOf, world } from './helpers.ts'
 
-const join: (fault: ReturnType<Plan>) => Plan = (fault) => (verb, _, n) =>
-  verb === 'join' && n === 1 ? fault : undefined
+const acquire: (fault: ReturnType<Plan>) => Plan = (fault) => (op, _, n) =>
+  op === 'acquire' && n === 1 ? fault : undefined
 
 test('whoever would not wait hears at once who holds', async () => {
   const { other, locks, calls } = world()
   await other.locks.acquire('a', { label: 'nightly report' })
   const refused = locks.acquire('a', { wait: 0 })
-  await expect(refused).rejects.toMatchObject({ code: 'HELD', lock: 'a' })
-  await expect(refused).rejects.toThrow(/"a" is held by host-2 pid 1002 \(nightly report\)\. To wait for it, set wait/)
+  await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', lockName: 'a' })
+  await expect(refused).rejects.toThrow(
+    /"a" is held by host-2 pid 1002 \(nightly report\)\. To wait for it, set wait/,
+  )
   expect(await locks.tryAcquire('a')).toBeUndefined()
-  expect(calls).toEqual(['join', 'join'])
+  expect(calls).toEqual(['acquire', 'acquire'])
 })
 
 test('after wait the place is given up, and the error says how it stood', async () => {
   const { time, other, process, locks } = world()
   const first = await other.locks.acquire('a')
   const impatient = locks.acquire('a', { wait: '10s' })
-  await time.settle()
+  await time.flush()
   const behind = outcomeOf(process().locks.acquire('a'))
-  await expect(time.during(impatient)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT', ahead: 1, lock: 'a' })
+  await expect(time.runUntilSettled(impatient)).rejects.toMatchObject({
+    code: 'WAIT_TIMEOUT',
+    ahead: 1,
+    lock: 'a',
+  })
   expect(time.now).toBeCloseTo(10_000, 0)
   expect((await other.locks.inspect('a'))?.waiters).toHaveLength(1)
   await first.release()
@@ -30,21 +36,21 @@ test('after wait the place is given up, and the error says how it stood', async 
 })
 
 test('a try at a coordinator that fails is told so, with the reason, and the place is left', async () => {
-  const { time, locks, isFree } = world({ plan: join({ lose: 'reply' }) })
+  const { time, locks, isFree } = world({ plan: acquire({ lose: 'reply' }) })
   const failed = outcomeOf(locks.tryAcquire('a'))
   await time.advance(1)
-  expect(failed.error).toMatchObject({ code: 'UNREACHABLE', cause: { code: 'UNAVAILABLE' } })
+  expect(failed.error).toMatchObject({ code: 'UNAVAILABLE', cause: { code: 'UNAVAILABLE' } })
   expect(await isFree('a')).toBe(true)
-  const other = world({ plan: join({ fail: new Error('no route') }) })
+  const other = world({ plan: acquire({ fail: new Error('no route') }) })
   const cause = { message: 'no route' }
-  await expect(other.locks.tryAcquire('a')).rejects.toMatchObject({ code: 'UNREACHABLE', cause })
+  await expect(other.locks.tryAcquire('a')).rejects.toMatchObject({ code: 'UNAVAILABLE', cause })
 })
 
 test('a join that lands after the caller gave up is left again', async () => {
-  const { time, locks, isFree } = world({ plan: join({ requestMs: 8000 }) })
+  const { time, locks, isFree } = world({ plan: acquire({ requestMs: 8000 }) })
   const gone = outcomeOf(locks.acquire('a'))
   await time.advance(5001)
-  expect(gone.error).toMatchObject({ code: 'UNREACHABLE' })
+  expect(gone.error).toMatchObject({ code: 'UNAVAILABLE' })
   await time.advance(3000)
   expect(await isFree('a')).toBe(true)
 })
@@ -64,8 +70,8 @@ test('a waiter that stood still for long takes a new place, and is not told that
 })
 
 test('a grant that comes later than it lasts is not handed out', async () => {
-  const { time, locks } = world({ plan: join({ replyMs: 1000 }), requestTimeoutMs: 10_000 })
-  const lease = await time.during(locks.acquire('a', { ttl: '1s' }))
+  const { time, locks } = world({ plan: acquire({ replyMs: 1000 }), requestTimeoutMs: 10_000 })
+  const lease = await time.runUntilSettled(locks.acquire('a', { ttl: '1s' }))
   expect(lease.remainingMs).toBeGreaterThan(800)
   expect(time.now).toBeLessThan(1100)
 })
@@ -75,7 +81,9 @@ const reason = new Error('enough')
 test('a signal that is aborted already: nothing is sent', async () => {
   const { locks, calls } = world()
   await expect(locks.acquire('a', { signal: AbortSignal.abort(reason) })).rejects.toBe(reason)
-  await expect(locks.acquire(['a', 'b'], { signal: AbortSignal.abort(reason) })).rejects.toBe(reason)
+  await expect(locks.acquire(['a', 'b'], { signal: AbortSignal.abort(reason) })).rejects.toBe(
+    reason,
+  )
   await expect(locks.run('a', { signal: AbortSignal.abort(reason) }, () => {})).rejects.toBe(reason)
   expect(calls).toEqual([])
 })
@@ -111,9 +119,11 @@ test('a signal that aborts after the grant has no effect', async () => {
 
 // Seed 12619 of the simulation: the renewals of both were one batch, and it had little time, because the lease was about to end.
 test('a waiter whose time is over is not told that the server is silent because a lease beside it was in a hurry', async () => {
-  const plan: Plan = (verb) => (verb === 'renew' ? { replyMs: 200 } : undefined)
-  const { time, other, locks } = world({ plan, waitTtlMs: 300 })
+  const plan: Plan = (op) => (op === 'renew' ? { replyMs: 200 } : undefined)
+  const { time, other, locks } = world({ plan, waiterTtlMs: 300 })
   await other.locks.acquire('a')
-  await time.during(locks.acquire('ends soon', { ttl: 300 }))
-  await expect(time.during(locks.acquire('a', { wait: 250 }))).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await time.runUntilSettled(locks.acquire('ends soon', { ttl: 300 }))
+  await expect(time.runUntilSettled(locks.acquire('a', { wait: 250 }))).rejects.toMatchObject({
+    code: 'WAIT_TIMEOUT',
+  })
 })

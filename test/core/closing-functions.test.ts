@@ -20,12 +20,12 @@ test('close releases a name only when its function has ended, and renews it unti
       return (lease.signal.reason as Error).name
     }),
   )
-  await time.settle()
+  await time.flush()
   const closing = outcomeOf(locks.close())
   await time.advance(4500)
   expect([closing.settled, await isFree('job')]).toEqual([false, false])
   end()
-  await time.settle()
+  await time.flush()
   expect(job.value).toBe('ClosedError')
   expect([closing.settled, await isFree('job')]).toEqual([true, true])
 })
@@ -35,16 +35,20 @@ test('a function that outlives the grace keeps its name until the lease expires,
   const { time, locks, isFree } = world()
   const { done, end } = work()
   const job = outcomeOf(locks.run('job', { ttl: '30s' }, () => done))
-  await time.settle()
-  await time.during(locks.close())
+  await time.flush()
+  await time.runUntilSettled(locks.close())
   expect(time.now).toBeLessThan(5100)
-  expect(warned).toEqual([expect.stringContaining('HOLDFAST_STILL_RUNNING: the function under "job" is still running')])
+  expect(warned).toEqual([
+    expect.stringContaining(
+      'HOLDFAST_GRACE_PERIOD_EXCEEDED: the function under "job" is still running',
+    ),
+  ])
   await time.advance(20_000)
   expect(await isFree('job')).toBe(false)
   await time.advance(15_000)
   expect(await isFree('job')).toBe(true)
   end()
-  await time.settle()
+  await time.flush()
   expect(job.error).toMatchObject({ code: 'LEASE_LOST', reason: 'closed' })
 })
 
@@ -58,10 +62,10 @@ test('close does not wait for the function that calls it, but for the others', a
       return isFree('closer')
     }),
   )
-  await time.settle()
+  await time.flush()
   expect(closer.settled).toBe(false)
   end()
-  await time.settle()
+  await time.flush()
   expect(closer.value).toBe(false)
   expect(await isFree('closer')).toBe(true)
 })
@@ -77,13 +81,13 @@ test('the turn of an election keeps its term while the locks are closed, and the
       }
     })(),
   )
-  await time.settle()
+  await time.flush()
   const next = outcomeOf(other.locks.election('leader').acquire())
   void locks.close()
   await time.advance(1000)
   expect(next.settled).toBe(false)
   end()
-  await time.settle()
+  await time.flush()
   expect(leading.error).toBeUndefined()
   expect(next.value?.state).toBe('held')
 })

@@ -1,6 +1,6 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, test } from 'vitest'
-import type { Command, Outcome } from '../../src/contract.ts'
+import type { Command, CommandResult } from '../../src/contract.ts'
 import { ask, handling } from '../helpers/commands.ts'
 import { outcomeOf, world } from './helpers.ts'
 
@@ -11,7 +11,7 @@ test('what is asked for while the locks are being closed is refused, and nothing
   lease.signal.addEventListener('abort', () => (asked = outcomeOf(locks.acquire('b'))))
   await locks.close()
   expect(asked?.error).toMatchObject({ code: 'CLOSED' })
-  expect(calls.filter((verb) => verb === 'join')).toHaveLength(1)
+  expect(calls.filter((op) => op === 'acquire')).toHaveLength(1)
   expect(await isFree('b')).toBe(true)
 })
 
@@ -22,7 +22,7 @@ test('a listener that closes the locks once more closes them once', async () => 
   lease.on('lost', () => void (again = locks.close()))
   await locks.close()
   await again
-  expect(calls.filter((verb) => verb === 'leave')).toHaveLength(1)
+  expect(calls.filter((op) => op === 'release')).toHaveLength(1)
 })
 
 test.each([['a'], [['a', 'b']]])(
@@ -30,17 +30,17 @@ test.each([['a'], [['a', 'b']]])(
   async (names) => {
     let land = (): void => {}
     // The request still arrives at the server, although this process has closed its side.
-    const late = <C extends Command>(command: C): Promise<Outcome<C>> =>
+    const late = <C extends Command>(command: C): Promise<CommandResult<C>> =>
       new Promise((resolve) => (land = () => resolve(ask(coordinator, command))))
     const { time, locks, coordinator, isFree } = world({
-      wrap: (near) => handling(near, { join: late }),
+      wrap: (near) => handling(near, { acquire: late }),
     })
     const asked = outcomeOf(locks.acquire(names as string))
     await time.advance(100)
     const closing = locks.close()
     await time.advance(100)
     land()
-    await time.during(closing)
+    await time.runUntilSettled(closing)
     expect(asked.error).toMatchObject({ code: 'CLOSED' })
     expect(await isFree('a')).toBe(true)
   },
@@ -48,20 +48,25 @@ test.each([['a'], [['a', 'b']]])(
 
 test('a job that was done while the server was away is not done again, though the locks were closed meanwhile', async () => {
   const { time, locks, isFree } = world({
-    plan: (verb) => (verb === 'leave' && time.now < 15_000 ? { lose: 'request' } : undefined),
+    plan: (op) => (op === 'release' && time.now < 15_000 ? { lose: 'request' } : undefined),
   })
-  expect(await time.during(locks.once('job', { every: '1h' }, () => 'done'))).toEqual({ ran: true, value: 'done' })
-  await time.during(locks.close())
+  expect(await time.runUntilSettled(locks.once('job', { every: '1h' }, () => 'done'))).toEqual({
+    ran: true,
+    value: 'done',
+  })
+  await time.runUntilSettled(locks.close())
   await time.advance(60_000)
   expect(await isFree('job')).toBe(false)
 })
 
 test('a lease that reached its maxHold while the server was away does not keep close() until its ttl is over', async () => {
-  const { time, locks } = world({ plan: (verb) => (verb === 'leave' ? { lose: 'request' } : undefined) })
+  const { time, locks } = world({
+    plan: (op) => (op === 'release' ? { lose: 'request' } : undefined),
+  })
   const lease = await locks.acquire('job', { ttl: '1d', margin: '1m', maxHold: '20s' })
   await time.advance(20_000)
   expect(lease.state).toBe('lost')
-  await time.during(locks.close(), 3_600_000)
+  await time.runUntilSettled(locks.close(), 3_600_000)
 })
 
 test('a job that never began is not done', async () => {
@@ -69,7 +74,7 @@ test('a job that never began is not done', async () => {
   const close = () => queueMicrotask(() => void locks.close())
   subscribe('holdfast:acquire', close)
   const job = outcomeOf(locks.once('job', { every: '1h' }, () => 'ran'))
-  await time.settle()
+  await time.flush()
   unsubscribe('holdfast:acquire', close)
   expect(job.error).toMatchObject({ code: 'CLOSED' })
   expect(await isFree('job')).toBe(true)

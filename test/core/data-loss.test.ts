@@ -1,7 +1,7 @@
 /** The server loses its data: holders lose their leases, and waiters queue again after a pause. */
 import { expect, test } from 'vitest'
-import { memory } from '../../src/backends/memory/index.ts'
-import type { Command, Hint } from '../../src/contract.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { Command, BackendEvent } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors.ts'
 import type { Backend, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
@@ -19,12 +19,12 @@ interface ForgetfulServer {
 }
 
 function forgetfulServer(clocks: Clocks): ForgetfulServer {
-  let store = memory({ clocks })
-  const listeners: ((hint: Hint) => void)[] = []
+  let store = memoryBackend({ clocks })
+  const listeners: ((hint: BackendEvent) => void)[] = []
   const forgetful: Backend = {
     kind: 'forgetful',
     execute: (commands) => store.execute(commands),
-    listen: (hear) => {
+    subscribe: (hear) => {
       listeners.push(hear)
       return () => {}
     },
@@ -33,10 +33,10 @@ function forgetfulServer(clocks: Clocks): ForgetfulServer {
     close: async () => {},
   }
   const forget = (): void => {
-    store = memory({ clocks })
-    for (const hear of listeners) hear({ about: 'all' })
+    store = memoryBackend({ clocks })
+    for (const hear of listeners) hear({ type: 'resync' })
   }
-  return { forgetful, forget, flush: () => (store = memory({ clocks })) }
+  return { forgetful, forget, flush: () => (store = memoryBackend({ clocks })) }
 }
 
 test.each(['forget', 'flush'] as const)(
@@ -49,7 +49,10 @@ test.each(['forget', 'flush'] as const)(
     const outcome = locks.run('job', () => pause(runtime, 5000)).catch((error: unknown) => error)
     await time.advance(500)
     server[fault]()
-    expect(await time.during(outcome)).toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+    expect(await time.runUntilSettled(outcome)).toMatchObject({
+      code: 'LEASE_LOST',
+      reason: 'not-found',
+    })
   },
 )
 
@@ -57,36 +60,42 @@ test('after data loss, a waiter is granted the lock only after the previous hold
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
   // The waiter notices the loss at once, and the holder only at its next periodic check.
-  const withoutHints: Backend = { ...forgetful, listen: () => () => {} }
+  const withoutHints: Backend = { ...forgetful, subscribe: () => () => {} }
   const lease = await connect(withoutHints, { runtime: time.runtime() }).acquire('job')
   const next = connect(forgetful, { runtime: time.runtime() }).acquire('job')
   const stateAtGrant = next.then(() => lease.state)
   await time.advance(500)
   forget()
-  expect(await time.during(stateAtGrant)).toBe('lost')
+  expect(await time.runUntilSettled(stateAtGrant)).toBe('lost')
 })
 
 test('the age of a waiter includes the time that it waited before the data loss', async () => {
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
-  const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
+  const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [
+    Locks,
+    Locks,
+  ]
   await first.acquire('job')
   void second.acquire('job', { maxHold: '1h' })
   await time.advance(60_000)
   forget()
-  await time.during(first.acquire('job'))
+  await time.runUntilSettled(first.acquire('job'))
   await time.advance(30_000)
-  const { waiters } = (await time.during(first.inspect('job')))!
+  const { waiters } = (await time.runUntilSettled(first.inspect('job')))!
   expect(waiters.map(({ ageMs }) => Math.round(ageMs / 1000))).toEqual([90])
-  expect(waiters[0]!.who).toMatchObject({ maxHoldMs: 3_600_000 })
+  expect(waiters[0]!.owner).toMatchObject({ maxHoldMs: 3_600_000 })
 })
 
 test('a holder notices a restart at once, though its lease needs no renewal until its maxHold', async () => {
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
-  const lease = await connect(forgetful, { runtime: time.runtime() }).acquire('job', { ttl: '30s', maxHold: '20s' })
+  const lease = await connect(forgetful, { runtime: time.runtime() }).acquire('job', {
+    ttl: '30s',
+    maxHold: '20s',
+  })
   forget()
-  await time.settle()
+  await time.flush()
   expect(lease.state).toBe('lost')
 })
 
@@ -96,7 +105,10 @@ test.each([
 ])('a holder notices within a second that all data was deleted, if %s', async (_, isTaken) => {
   const time = simulatedTime()
   const { forgetful, flush } = forgetfulServer(time.runtime())
-  const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [Locks, Locks]
+  const [first, second] = [1, 2].map(() => connect(forgetful, { runtime: time.runtime() })) as [
+    Locks,
+    Locks,
+  ]
   const lease = await first.acquire('job')
   await time.advance(500)
   flush()
@@ -110,40 +122,51 @@ test.each([
   ['20 short locks', 20, 50],
   ['200 short locks', 200, 50],
   ['200 locks that it acquires after the loss', 200, 60_000],
-])('a process detects data loss within a second while it also holds %s', async (_, count, holdMs) => {
-  const time = simulatedTime()
-  const { forgetful, flush } = forgetfulServer(time.runtime())
-  const runtime = time.runtime()
-  const [busy, other] = [connect(forgetful, { runtime }), connect(forgetful, { runtime: time.runtime() })]
-  const lease = await busy.acquire('long')
-  await time.advance(1200)
-  flush()
-  await other.acquire('long')
-  const serve = async (name: string): Promise<void> => {
-    while (lease.state === 'held') await busy.run(name, () => pause(runtime, holdMs))
-  }
-  for (let index = 0; index < count; index += 1) void serve(`short:${index}`)
-  await time.advance(1000)
-  expect(lease.state).toBe('lost')
-})
+])(
+  'a process detects data loss within a second while it also holds %s',
+  async (_, count, holdMs) => {
+    const time = simulatedTime()
+    const { forgetful, flush } = forgetfulServer(time.runtime())
+    const runtime = time.runtime()
+    const [busy, other] = [
+      connect(forgetful, { runtime }),
+      connect(forgetful, { runtime: time.runtime() }),
+    ]
+    const lease = await busy.acquire('long')
+    await time.advance(1200)
+    flush()
+    await other.acquire('long')
+    const serve = async (name: string): Promise<void> => {
+      while (lease.state === 'held') await busy.run(name, () => pause(runtime, holdMs))
+    }
+    for (let index = 0; index < count; index += 1) void serve(`short:${index}`)
+    await time.advance(1000)
+    expect(lease.state).toBe('lost')
+  },
+)
 
 test('a lease that was renewed for longer lasts as long if the server loses only that renewal', async () => {
   const time = simulatedTime()
-  const store = memory({ clocks: time.runtime() })
+  const store = memoryBackend({ clocks: time.runtime() })
   let isReplicated = false
-  let hear = (_: Hint): void => {}
+  let hear = (_: BackendEvent): void => {}
   const backend: Backend = {
     ...handling(store, {
       // The primary acknowledges the renewal, but its replica never receives it.
       renew: async (command) =>
-        isReplicated ? ask(store, command) : { state: 'held', fence: command.claim.fence!, ttlMs: command.ttlMs },
+        isReplicated
+          ? ask(store, command)
+          : { status: 'held', fencingToken: command.ref.fencingToken!, ttlMs: command.ttlMs },
     }),
-    listen: (listener) => ((hear = listener), () => {}),
+    subscribe: (listener) => ((hear = listener), () => {}),
   }
-  const lease = await connect(backend, { runtime: time.runtime() }).acquire('job', { ttl: '30s', maxHold: '30m' })
+  const lease = await connect(backend, { runtime: time.runtime() }).acquire('job', {
+    ttl: '30s',
+    maxHold: '30m',
+  })
   await lease.renew('1h')
   isReplicated = true
-  hear({ about: 'all' })
+  hear({ type: 'resync' })
   await time.advance(60_000)
   expect(await connect(store, { runtime: time.runtime() }).tryAcquire('job')).toBeUndefined()
   expect(lease.state).toBe('held')
@@ -152,19 +175,21 @@ test('a lease that was renewed for longer lasts as long if the server loses only
 test('a join that was sent twice is refused for good, also if the server has lost its data since', async () => {
   const time = simulatedTime()
   const clocks = time.runtime()
-  let store = memory({ clocks })
+  let store = memoryBackend({ clocks })
   let joins = 0
-  const left: Command<'leave'>[] = []
-  const backend = handling(memory({ clocks }), {
+  const left: Command<'release'>[] = []
+  const backend = handling(memoryBackend({ clocks }), {
     // The connection of the first one ends.
-    join: (command) =>
-      (joins += 1) === 1 ? Promise.reject(new BackendError('UNAVAILABLE', 'cut off')) : ask(store, command),
+    acquire: (command) =>
+      (joins += 1) === 1
+        ? Promise.reject(new BackendError('UNAVAILABLE', 'cut off'))
+        : ask(store, command),
     renew: (command) => ask(store, command),
-    leave: (command) => (left.push(command), ask(store, command)),
+    release: (command) => (left.push(command), ask(store, command)),
   })
-  const locks = connect({ ...backend, reconnect: () => true }, { runtime: time.runtime() })
-  const lease = await time.during(locks.acquire('job'))
-  store = memory({ clocks })
-  expect(await time.during(lease.release())).toBe('gone')
-  expect([joins, left.map(({ forGood }) => forGood)]).toEqual([2, [true]])
+  const locks = connect({ ...backend, resetConnections: () => true }, { runtime: time.runtime() })
+  const lease = await time.runUntilSettled(locks.acquire('job'))
+  store = memoryBackend({ clocks })
+  expect(await time.runUntilSettled(lease.release())).toBe('gone')
+  expect([joins, left.map(({ tombstone }) => tombstone)]).toEqual([2, [true]])
 })

@@ -28,23 +28,31 @@ test('waiting, holding, renewing and releasing are told', async () => {
   await lease.release()
   const about = { name: 'a', kind: 'lock' }
   expect(seen).toMatchObject([
-    ['acquire', { ...about, fence: first.fence }],
-    ['wait', { ...about, fence: lease.fence, ahead: 1 }],
-    ['acquire', { ...about, fence: lease.fence }],
-    ['release', { ...about, fence: first.fence, outcome: 'released' }],
-    ['renew', { ...about, fence: lease.fence }],
-    ['release', { ...about, fence: lease.fence, outcome: 'released' }],
+    ['acquire', { ...about, fencingToken: first.fencingToken }],
+    ['wait', { ...about, fencingToken: lease.fencingToken, ahead: 1 }],
+    ['acquire', { ...about, fencingToken: lease.fencingToken }],
+    ['release', { ...about, fencingToken: first.fencingToken, outcome: 'released' }],
+    ['renew', { ...about, fencingToken: lease.fencingToken }],
+    ['release', { ...about, fencingToken: lease.fencingToken, outcome: 'released' }],
   ])
   expect(seen[2]?.[1]['waitedMs']).toBeCloseTo(1000, 0)
   expect(seen[5]?.[1]['heldMs']).toBeCloseTo(10_000, 0)
 })
 
 test('doubt and loss are told, with the reason', async () => {
-  const { time, locks } = world({ plan: (verb) => (verb === 'renew' ? { lose: 'request' } : undefined) })
+  const { time, locks } = world({
+    plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
+  })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await time.advance(30_000)
-  expect(seen[1]).toMatchObject(['doubt', { fence: lease.fence, error: { code: 'UNAVAILABLE' } }])
-  expect(seen.at(-1)).toMatchObject(['lost', { fence: lease.fence, reason: 'expired' }])
+  expect(seen[1]).toMatchObject([
+    'doubt',
+    { fencingToken: lease.fencingToken, error: { code: 'UNAVAILABLE' } },
+  ])
+  expect(seen.at(-1)).toMatchObject([
+    'lost',
+    { fencingToken: lease.fencingToken, reason: 'expired' },
+  ])
 })
 
 test('giving up is told, with the code of the reason', async () => {
@@ -52,9 +60,9 @@ test('giving up is told, with the code of the reason', async () => {
   await other.locks.acquire('a')
   seen = []
   await locks.tryAcquire('a')
-  await time.during(locks.acquire('a', { wait: 10 })).catch(() => {})
+  await time.runUntilSettled(locks.acquire('a', { wait: 10 })).catch(() => {})
   await locks.acquire('a', { signal: AbortSignal.abort() }).catch(() => {})
   await locks.acquire('a', { signal: AbortSignal.abort('text') }).catch(() => {})
   const codes = seen.filter(([event]) => event === 'give-up').map(([, { code }]) => code)
-  expect(codes).toEqual(['HELD', 'WAIT_TIMEOUT', expect.anything(), 'ABORTED'])
+  expect(codes).toEqual(['LOCK_HELD', 'WAIT_TIMEOUT', expect.anything(), 'ABORTED'])
 })

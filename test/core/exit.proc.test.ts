@@ -39,7 +39,15 @@ let programCount = 0
 /** @param launcher - A command that runs Node. */
 function start(code: string, url = redis.url, launcher: readonly string[] = []): Program {
   const name = `exit-${(programCount += 1)}:`
-  const [command, ...args] = [...launcher, process.execPath, '--input-type=module', '-e', code, url, name]
+  const [command, ...args] = [
+    ...launcher,
+    process.execPath,
+    '--input-type=module',
+    '-e',
+    code,
+    url,
+    name,
+  ]
   const child = spawn(command, args)
   onTestFinished(() => void child.kill('SIGKILL'))
   const output = { stdout: '', stderr: '' }
@@ -51,12 +59,18 @@ function start(code: string, url = redis.url, launcher: readonly string[] = []):
     output,
     ended: new Promise((done) => child.once('close', (status, signal) => done(signal ?? status))),
     async prints(line) {
-      await expect.poll(() => output.stdout + output.stderr, { timeout: 120_000 }).toContain(`${line}\n`)
+      await expect
+        .poll(() => output.stdout + output.stderr, { timeout: 120_000 })
+        .toContain(`${line}\n`)
     },
   }
 }
 
-async function startUntilReady(code: string, url?: string, launcher?: readonly string[]): Promise<Program> {
+async function startUntilReady(
+  code: string,
+  url?: string,
+  launcher?: readonly string[],
+): Promise<Program> {
   const program = start(PRELUDE + code, url, launcher)
   await program.prints('ready')
   return program
@@ -98,7 +112,9 @@ const OBSERVER = `
 `
 
 test('importing any entry point changes nothing in the process', async () => {
-  const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as { exports: Record<string, string> }
+  const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
+    exports: Record<string, string>
+  }
   // These two load a package of the user.
   const paths = Object.keys(exports).filter((path) => !/\.json$|otel|prometheus/.test(path))
   const imports = paths.map((path) => `await import('holdfast${path.slice(1)}')`)
@@ -122,7 +138,9 @@ describe.each(COORDINATORS)('%s', (kind, startServer) => {
     expect(await program.ended).toBe(0)
     // SECURITY.md lists these.
     const documented = kind === 'file' ? 'observes children: true' : 'listeners beforeExit 1'
-    expect(program.output.stdout.split('\n').sort()).toEqual(['global Symbol(holdfast:layers)', documented].sort())
+    expect(program.output.stdout.split('\n').sort()).toEqual(
+      ['global Symbol(holdfast:layers)', documented].sort(),
+    )
   })
 
   test('when the event loop runs empty, all kinds of locks are released', async () => {
@@ -148,11 +166,14 @@ describe.each(COORDINATORS)('%s', (kind, startServer) => {
     ['process.exit()', 'process.exit(3)', 3],
     ['an uncaught error', `throw new Error('planned')`, 1],
     ['SIGTERM', `process.kill(process.pid, 'SIGTERM'); await sleep(60_000)`, 'SIGTERM'],
-  ] as const)('after %s, only a local lock is free before its lease expires', async ([, code, ending]) => {
-    const program = start(`${PRELUDE}await open().acquire(name + 'a'); ${code}`, server.url)
-    expect(await program.ended).toBe(ending)
-    expect(await listLocks(program, server.url)).toEqual(kind === 'file' ? [] : ['a'])
-  })
+  ] as const)(
+    'after %s, only a local lock is free before its lease expires',
+    async ([, code, ending]) => {
+      const program = start(`${PRELUDE}await open().acquire(name + 'a'); ${code}`, server.url)
+      expect(await program.ended).toBe(ending)
+      expect(await listLocks(program, server.url)).toEqual(kind === 'file' ? [] : ['a'])
+    },
+  )
 
   test('with handleSignals, Ctrl-C stops the work, releases, and ends the process quietly', async () => {
     const blocker = forTest(connect(server.url, { wait: '1m' }))
@@ -163,12 +184,12 @@ describe.each(COORDINATORS)('%s', (kind, startServer) => {
       await Promise.all([locks.acquire('awaited'), locks.run(name + 'b', workUntilAborted)])`,
       server.url,
     )
-    await expect.poll(async () => (await blocker.inspect('awaited'))?.waiting).toBe(1)
+    await expect.poll(async () => (await blocker.inspect('awaited'))?.waiterCount).toBe(1)
     program.child.kill('SIGINT')
     expect(await program.ended).toBe('SIGINT')
     expect(program.output.stderr).toBe('')
     expect(await listLocks(program, server.url)).toEqual([])
-    expect((await blocker.inspect('awaited'))?.waiting).toBe(0)
+    expect((await blocker.inspect('awaited'))?.waiterCount).toBe(0)
   })
 })
 
@@ -206,7 +227,10 @@ describe('when the event loop runs empty', () => {
 
   test('an unresponsive server does not keep the process alive', async () => {
     const server = forTest(await RedisServer.start())
-    const program = await startUntilReady(`await open().acquire(name); ready(); process.stdin.resume()`, server.url)
+    const program = await startUntilReady(
+      `await open().acquire(name); ready(); process.stdin.resume()`,
+      server.url,
+    )
     server.freeze()
     program.child.stdin.end()
     expect(await program.ended).toBe(0)
@@ -216,8 +240,10 @@ describe('when the event loop runs empty', () => {
     ['before', 'sleep(20)'],
     ['after', 'sleep(20)'],
     ['after', 'new Promise(setImmediate)'],
-  ])('work from a beforeExit listener added %s the grant keeps its lock: %s', async ([order, work]) => {
-    const listen = `
+  ])(
+    'work from a beforeExit listener added %s the grant keeps its lock: %s',
+    async ([order, work]) => {
+      const listen = `
       let rounds = 0
       const flush = async () => {
         await null
@@ -226,15 +252,20 @@ describe('when the event loop runs empty', () => {
         if ((rounds += 1) < 3) process.once('beforeExit', flush)
       }
       process.once('beforeExit', flush)`
-    const acquire = `const lease = await open().acquire(name + 'a')`
-    const program = start(PRELUDE + (order === 'before' ? [listen, acquire] : [acquire, listen]).join('\n'))
-    expect(await program.ended).toBe(0)
-    expect(program.output.stdout).toBe('held\nheld\nheld\n')
-    expect(await listLocks(program)).toEqual([])
-  })
+      const acquire = `const lease = await open().acquire(name + 'a')`
+      const program = start(
+        PRELUDE + (order === 'before' ? [listen, acquire] : [acquire, listen]).join('\n'),
+      )
+      expect(await program.ended).toBe(0)
+      expect(program.output.stdout).toBe('held\nheld\nheld\n')
+      expect(await listLocks(program)).toEqual([])
+    },
+  )
 
   test('a beforeExit listener that only prints does not prevent the release', async () => {
-    const program = start(`${PRELUDE}process.on('beforeExit', ready); await open().acquire(name + 'a')`)
+    const program = start(
+      `${PRELUDE}process.on('beforeExit', ready); await open().acquire(name + 'a')`,
+    )
     expect(await program.ended).toBe(0)
     expect(await listLocks(program)).toEqual([])
   })
@@ -246,7 +277,9 @@ describe('when the event loop runs empty', () => {
       console.log(result.code, result.message)
       await locks.acquire(name + 'b')`)
     expect(await program.ended).toBe(0)
-    expect(program.output.stdout).toMatch(/^LEASE_LOST .* was released, because the event loop ran empty/)
+    expect(program.output.stdout).toMatch(
+      /^LEASE_LOST .* was released, because the event loop ran empty/,
+    )
     expect(await listLocks(program)).toEqual([])
   })
 
@@ -258,7 +291,7 @@ describe('when the event loop runs empty', () => {
       void locks.once(name + 'report', { every: '1h' }, () => new Promise(() => {}))`)
     expect(await program.ended).toBe(0)
     expect(program.output.stderr.match(/\[HOLDFAST.*/g)).toEqual([
-      expect.stringMatching(/CUT_OFF.*report" was cut off/),
+      expect.stringMatching(/JOB_INTERRUPTED.*report" was cut off/),
     ])
     expect(await listLocks(program)).toEqual(['done'])
   })
@@ -284,7 +317,10 @@ describe('handleSignals', () => {
       })`)
     program.child.kill('SIGINT')
     expect(await program.ended).toBe('SIGINT')
-    expect(program.output).toEqual({ stdout: 'ready\nheld\n', stderr: expect.stringContaining('Error: planned') })
+    expect(program.output).toEqual({
+      stdout: 'ready\nheld\n',
+      stderr: expect.stringContaining('Error: planned'),
+    })
     expect(await listLocks(program)).toEqual([])
   })
 
@@ -335,7 +371,10 @@ describe('handleSignals', () => {
     test('the lock of a function that ignores its signal is free when the process has ended', async () => {
       const url = `file:${temporaryDirectory()}`
       const locks = `connect(url, { handleSignals: true, grace: 100 })`
-      const program = await startUntilReady(`await ${locks}.run(name + 'a', () => (ready(), sleep(60_000)))`, url)
+      const program = await startUntilReady(
+        `await ${locks}.run(name + 'a', () => (ready(), sleep(60_000)))`,
+        url,
+      )
       program.child.kill('SIGINT')
       expect(await program.ended).toBe('SIGINT')
       expect(await listLocks(program, url)).toEqual([])
@@ -353,7 +392,7 @@ describe('handleSignals', () => {
     )
     program.child.kill('SIGINT')
     expect(await program.ended).toBe('SIGINT')
-    expect(program.output.stderr).toContain('HOLDFAST_STILL_RUNNING')
+    expect(program.output.stderr).toContain('HOLDFAST_GRACE_PERIOD_EXCEEDED')
     expect(await listLocks(program)).toEqual(['a'])
   })
 
@@ -384,18 +423,21 @@ describe('handleSignals', () => {
     ['once', `process.once('SIGTERM', stop)`, ''],
     ['once, after connect()', '', `process.once('SIGTERM', stop)`],
     ['prependOnceListener', '', `process.prependOnceListener('SIGTERM', stop)`],
-  ])('a listener that the application has added with %s decides alone', async ([, before, after]) => {
-    const program = await startUntilReady(`
+  ])(
+    'a listener that the application has added with %s decides alone',
+    async ([, before, after]) => {
+      const program = await startUntilReady(`
       const stop = () => setTimeout(() => (console.log(lease.state), process.exit(7)), 500)
       ${before}
       const lease = await open({ handleSignals: true }).acquire(name + 'a')
       ${after}
       await workUntilAborted({})`)
-    program.child.kill('SIGTERM')
-    expect(await program.ended).toBe(7)
-    expect(program.output.stdout).toBe('ready\nheld\n')
-    expect(await listLocks(program)).toEqual(['a'])
-  })
+      program.child.kill('SIGTERM')
+      expect(await program.ended).toBe(7)
+      expect(program.output.stdout).toBe('ready\nheld\n')
+      expect(await listLocks(program)).toEqual(['a'])
+    },
+  )
 
   test.for([[['signal-exit']], [['signal-exit3']], [['signal-exit3', 'signal-exit']]])(
     'beside %s, locks are released and its hooks run',
@@ -416,7 +458,8 @@ describe('handleSignals', () => {
   test('the process ends only when another copy of holdfast has closed, too', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'holdfast-copy-'))
     onTestFinished(() => rmSync(folder, { recursive: true }))
-    for (const part of ['dist', 'package.json']) cpSync(part, join(folder, part), { recursive: true })
+    for (const part of ['dist', 'package.json'])
+      cpSync(part, join(folder, part), { recursive: true })
     symlinkSync(resolve('node_modules'), join(folder, 'node_modules'))
     const program = await startUntilReady(`
       await open({ handleSignals: true }).acquire(name + 'a')
@@ -441,7 +484,9 @@ describe('handleSignals', () => {
     const launcher = ['unshare', '--pid', '--fork', '--kill-child']
     if (spawnSync('unshare', [...launcher.slice(1), 'true']).status !== 0) return skip()
     const program = await startUntilReady(RUN, redis.url, launcher)
-    const { stdout } = spawnSync('ps', ['-o', 'pid=', '--ppid', String(program.child.pid)], { encoding: 'utf8' })
+    const { stdout } = spawnSync('ps', ['-o', 'pid=', '--ppid', String(program.child.pid)], {
+      encoding: 'utf8',
+    })
     process.kill(Number(stdout), 'SIGTERM')
     expect(await program.ended).toBe(143)
     expect(await listLocks(program)).toEqual([])

@@ -1,7 +1,7 @@
 /** Tools for the tests of the core: a backend in memory, processes that use it, and simulated time. */
 import { onTestFinished, vi } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
-import { memory } from '../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { ConnectOptions, Limits } from '../../src/config.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { Plan, Preset, CallKind } from '../helpers/faults.ts'
@@ -39,16 +39,24 @@ export interface World extends Process {
 /** Two processes on one backend. The process under test gets `options`. The `other` one has no faults. */
 export function world(options: ProcessOptions = {}): World {
   const time = simulatedTime()
-  const coordinator = memory({ clocks: time.runtime() })
-  const process = ({ plan = () => undefined, wrap = (backend) => backend, ...rest }: ProcessOptions = {}): Process => {
+  const coordinator = memoryBackend({ clocks: time.runtime() })
+  const process = ({
+    plan = () => undefined,
+    wrap = (backend) => backend,
+    ...rest
+  }: ProcessOptions = {}): Process => {
     const runtime = time.runtime()
     const calls: CallKind[] = []
-    const noted: Plan = (verb, target, n) => {
-      calls.push(verb)
-      return typeof plan === 'string' ? undefined : plan(verb, target, n)
+    const noted: Plan = (op, target, n) => {
+      calls.push(op)
+      return typeof plan === 'string' ? undefined : plan(op, target, n)
     }
     const near = wrap(viewOf(coordinator))
-    const backend = faulty(typeof plan === 'string' ? faulty(near, plan, runtime) : near, noted, runtime)
+    const backend = faulty(
+      typeof plan === 'string' ? faulty(near, plan, runtime) : near,
+      noted,
+      runtime,
+    )
     return { runtime, calls, locks: connect(backend, { runtime, ...rest }) }
   }
   const other = process()
@@ -70,7 +78,7 @@ export function outcomeOf<T>(work: Promise<T>): { value?: T; error?: unknown; se
   return outcome
 }
 
-/** The warnings of this process, from now until the end of the test: `HOLDFAST_LOST: the lease on …`. */
+/** The warnings of this process, from now until the end of the test: `HOLDFAST_LEASE_LOST: the lease on …`. */
 export function warnings(): string[] {
   const heard: string[] = []
   const spy = vi.spyOn(process, 'emitWarning').mockImplementation((text, options) => {

@@ -3,7 +3,7 @@ import { forTest } from '../helpers/for-test.ts'
 import { handling, verbsOf } from '../helpers/commands.ts'
 import type { Backend } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors.ts'
-import { memory } from '../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Locks } from '../../src/locks.ts'
 import { connect } from '../../src/connect.ts'
 import type { SimulatedTime } from '../../src/testing/simulated.ts'
@@ -20,13 +20,13 @@ interface Crowd {
 /** A process directly on a backend. `renew` can replace the backend's own renewal. */
 function crowd(renew?: Parameters<typeof handling>[1]['renew']): Crowd {
   const time = simulatedTime()
-  const backend = memory({ clocks: time.runtime() })
+  const backend = memoryBackend({ clocks: time.runtime() })
   const sizes: number[] = []
   const near = handling(backend, renew ? { renew } : {})
   const noted: Backend = {
     ...near,
     execute: (commands) => {
-      if (commands[0]!.verb === 'renew') sizes.push(commands.length)
+      if (commands[0]!.op === 'renew') sizes.push(commands.length)
       return near.execute(commands)
     },
   }
@@ -50,19 +50,27 @@ test('each hears its own answer', async () => {
   const { time, locks, backend } = crowd()
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
   const [, evicted] = leases
-  expect(await verbsOf(backend).evict(`lock:${evicted!.name}`, Number(evicted!.fence))).toBe(true)
+  expect(
+    await verbsOf(backend).forceRelease(`lock:${evicted!.name}`, Number(evicted!.fencingToken)),
+  ).toBe(true)
   await time.advance(9001)
-  expect(leases.map(({ state }) => state)).toEqual(names.map((_, index) => (index === 1 ? 'lost' : 'held')))
+  expect(leases.map(({ state }) => state)).toEqual(
+    names.map((_, index) => (index === 1 ? 'lost' : 'held')),
+  )
 })
 
 test('a renewal that fails puts its own lease into doubt, and the next one takes it away', async () => {
   let isAway = true
-  const { time, locks } = crowd(({ claim }, next) =>
-    isAway && claim.name !== 'lock:name 7' ? Promise.reject(new BackendError('UNAVAILABLE', 'for once')) : next(),
+  const { time, locks } = crowd(({ ref }, next) =>
+    isAway && ref.name !== 'lock:name 7'
+      ? Promise.reject(new BackendError('UNAVAILABLE', 'for once'))
+      : next(),
   )
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
   await time.advance(9001)
-  expect(leases.map(({ state }) => state)).toEqual(names.map((_, index) => (index === 7 ? 'held' : 'doubtful')))
+  expect(leases.map(({ state }) => state)).toEqual(
+    names.map((_, index) => (index === 7 ? 'held' : 'suspended')),
+  )
   isAway = false
   await time.advance(5000)
   expect(new Set(leases.map(({ state }) => state))).toEqual(new Set(['held']))
@@ -70,14 +78,16 @@ test('a renewal that fails puts its own lease into doubt, and the next one takes
 
 test('a renewal that is not answered puts its own lease into doubt; a late answer is still heard', async () => {
   let hold = true
-  const { time, locks } = crowd(async ({ claim }, next) => {
+  const { time, locks } = crowd(async ({ ref }, next) => {
     const renewal = await next()
-    if (hold && claim.name !== 'lock:name 7') await sleep(time, 6000)
+    if (hold && ref.name !== 'lock:name 7') await sleep(time, 6000)
     return renewal
   })
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
   await time.advance(14_001)
-  expect(leases.map(({ state }) => state)).toEqual(names.map((_, index) => (index === 7 ? 'held' : 'doubtful')))
+  expect(leases.map(({ state }) => state)).toEqual(
+    names.map((_, index) => (index === 7 ? 'held' : 'suspended')),
+  )
   hold = false
   await time.advance(1001)
   expect(new Set(leases.map(({ state }) => state))).toEqual(new Set(['held']))

@@ -7,16 +7,20 @@ import { outcomeOf, world } from './helpers.ts'
 /** The renewals from the `first` to the `last` are lost before they reach the backend. */
 const losingRenewals =
   (first: number, last = Infinity): Plan =>
-  (verb, _, n) =>
-    verb === 'renew' && n >= first && n <= last ? { lose: 'request' } : undefined
+  (op, _, n) =>
+    op === 'renew' && n >= first && n <= last ? { lose: 'request' } : undefined
 
 test('validity counts from before the request left, less the margin', async () => {
-  const { time, locks } = world({ plan: (verb) => (verb === 'join' ? { requestMs: 700, replyMs: 300 } : undefined) })
-  const lease = await time.during(locks.acquire('a', { ttl: '30s' }))
+  const { time, locks } = world({
+    plan: (op) => (op === 'acquire' ? { requestMs: 700, replyMs: 300 } : undefined),
+  })
+  const lease = await time.runUntilSettled(locks.acquire('a', { ttl: '30s' }))
   expect(lease.remainingMs).toBeCloseTo(30_000 - 3000 - 1000, 0)
-  const own = await time.during(locks.acquire('b', { ttl: '30s', margin: '10s' }))
+  const own = await time.runUntilSettled(locks.acquire('b', { ttl: '30s', margin: '10s' }))
   expect(own.remainingMs).toBeCloseTo(30_000 - 10_000 - 1000, 0)
-  const short = await time.during(locks.acquire('c', { ttl: 4000, margin: undefined as never }))
+  const short = await time.runUntilSettled(
+    locks.acquire('c', { ttl: 4000, margin: undefined as never }),
+  )
   expect(short.remainingMs).toBeCloseTo(4000 - 400 - 1000, 0)
 })
 
@@ -31,34 +35,35 @@ test('a lease is renewed after a third of the time that it is good for, as long 
   }
   expect(lease.state).toBe('held')
   expect(least).toBeGreaterThan(16_000)
-  expect(calls.filter((verb) => verb === 'renew').length).toBeCloseTo(30, -1)
+  expect(calls.filter((op) => op === 'renew').length).toBeCloseTo(30, -1)
 })
 
 test.each([
-  ['it waits', { state: 'waiting', fence: 1, ttlMs: 5000, ahead: 1, retryAfterMs: 5000 }],
-  ['another ticket holds', { state: 'held', fence: 1, ttlMs: 30_000 }],
+  ['it waits', { status: 'waiting', fencingToken: 1, ttlMs: 5000, ahead: 1, retryAfterMs: 5000 }],
+  ['another ticket holds', { status: 'held', fencingToken: 1, ttlMs: 30_000 }],
 ] as const)('a holder that is told that %s has lost', async (_, answer) => {
   const { time, locks } = world({
     wrap: (backend) => handling(backend, { renew: async () => answer }),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await time.advance(10_001)
-  expect(lease.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
+  expect(lease.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
 })
 
-test('a renewal that is not answered makes it doubtful, the next answer makes it held again', async () => {
+test('a renewal that is not answered makes it suspended, the next answer makes it held again', async () => {
   const { time, locks } = world({ plan: losingRenewals(1, 2) })
   const lease = await locks.acquire('a', { ttl: '30s' })
   const seen: string[] = []
-  for (const state of ['held', 'doubtful', 'lost', 'released'] as const) lease.on(state, () => seen.push(state))
+  for (const state of ['held', 'suspended', 'lost', 'released'] as const)
+    lease.on(state, () => seen.push(state))
   await time.advance(10_100)
-  expect(lease.state).toBe('doubtful')
+  expect(lease.state).toBe('suspended')
   lease.assertHeld()
   expect(lease.signal.aborted).toBe(false)
   await time.advance(10_000)
   expect(lease.state).toBe('held')
   await lease.release()
-  expect(seen).toEqual(['doubtful', 'held', 'released'])
+  expect(seen).toEqual(['suspended', 'held', 'released'])
 })
 
 test('without any answer it is lost at its deadline, before anybody else can hold', async () => {
@@ -67,15 +72,20 @@ test('without any answer it is lost at its deadline, before anybody else can hol
   let abortedAt = 0
   lease.signal.addEventListener('abort', () => (abortedAt = time.now))
   await time.advance(26_999)
-  expect([lease.state, abortedAt]).toEqual(['doubtful', 0])
+  expect([lease.state, abortedAt]).toEqual(['suspended', 0])
   await time.advance(2)
   expect(abortedAt).toBeCloseTo(27_000, 0)
   expect([lease.state, lease.remainingMs]).toEqual(['lost', 0])
   expect(await isFree('a')).toBe(false)
   const loss = lease.signal.reason as LeaseLostError
-  expect(loss).toMatchObject({ code: 'LEASE_LOST', reason: 'expired', fence: lease.fence, lock: 'a' })
+  expect(loss).toMatchObject({
+    code: 'LEASE_LOST',
+    reason: 'expired',
+    fencingToken: lease.fencingToken,
+    lockName: 'a',
+  })
   expect(loss.cause).toMatchObject({ code: 'UNAVAILABLE' })
-  expect(loss.message).toContain(`check it with fence ${lease.fence}`)
+  expect(loss.message).toContain(`check it with fence ${lease.fencingToken}`)
   expect(() => lease.assertHeld()).toThrow(loss)
   await time.advance(3100)
   expect(await isFree('a')).toBe(true)
@@ -83,7 +93,7 @@ test('without any answer it is lost at its deadline, before anybody else can hol
 
 test('a loss tells what went wrong first, and not of the haste before the deadline', async () => {
   const { time, locks } = world({
-    plan: (verb, _, n) => (verb === 'renew' ? { lose: 'request', silent: n > 1 } : undefined),
+    plan: (op, _, n) => (op === 'renew' ? { lose: 'request', silent: n > 1 } : undefined),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await time.advance(27_010)
@@ -101,13 +111,18 @@ test('renewals that fail are repeated with pauses, not in a hot loop', async () 
 
 // Seeds 110 and 1794 of the simulation: the holder believed an older answer, or learned of its loss only at its next renewal.
 test('a holder hears at once that its entry was ended, if it never renews and while an older answer is on its way', async () => {
-  const { time, locks, other } = world({ plan: (verb) => (verb === 'renew' ? { replyMs: 200 } : undefined) })
-  const [brief, long] = [await locks.acquire('a', { maxHold: '5s' }), await locks.acquire('b', { ttl: '30s' })]
-  await other.locks.evict('a', brief.fence)
+  const { time, locks, other } = world({
+    plan: (op) => (op === 'renew' ? { replyMs: 200 } : undefined),
+  })
+  const [brief, long] = [
+    await locks.acquire('a', { maxHold: '5s' }),
+    await locks.acquire('b', { ttl: '30s' }),
+  ]
+  await other.locks.forceRelease('a', brief.fencingToken)
   await time.advance(1000)
   expect(brief.state).toBe('lost')
   await time.advance(9100)
-  await other.locks.evict('b', long.fence)
+  await other.locks.forceRelease('b', long.fencingToken)
   await time.advance(1000)
   expect(long.state).toBe('lost')
 })
@@ -136,7 +151,11 @@ test.each(['state', 'remainingMs', 'signal'] as const)(
 
 test('a property never calls a listener: the timer does, or the next method', async () => {
   const { time, locks } = world()
-  const leases = [await locks.acquire('a'), await locks.acquire(['b', 'c']), await locks.acquire('d')] as const
+  const leases = [
+    await locks.acquire('a'),
+    await locks.acquire(['b', 'c']),
+    await locks.acquire('d'),
+  ] as const
   let told = 0
   for (const { signal } of leases) signal.addEventListener('abort', () => (told += 1))
   leases[0].on('lost', () => (told += 1))
@@ -164,10 +183,13 @@ test('renew makes it last from now on, also longer', async () => {
 test('renew says when the lease is lost, and when nobody answers', async () => {
   const { time, locks, other } = world({ plan: losingRenewals(2) })
   const lease = await locks.acquire('a', { ttl: '30s' })
-  await other.locks.evict('a', lease.fence)
-  await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'evicted' })
+  await other.locks.forceRelease('a', lease.fencingToken)
+  await expect(lease.renew()).rejects.toMatchObject({
+    code: 'LEASE_LOST',
+    reason: 'force-released',
+  })
   const second = await locks.acquire('a', { ttl: '30s' })
-  await expect(second.renew()).rejects.toMatchObject({ code: 'UNREACHABLE' })
+  await expect(second.renew()).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   expect(second.state).toBe('held')
   await time.advance(30_000)
   await expect(second.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'expired' })
@@ -201,7 +223,8 @@ test('a coordinator that keeps a lease for less than was asked is asked more oft
   const { time, locks } = world({
     wrap: (backend) =>
       handling(backend, {
-        join: ({ entry }, next) => next({ verb: 'join', entry: { ...entry, ttlMs: 5000 } }),
+        acquire: ({ request }, next) =>
+          next({ op: 'acquire', request: { ...request, ttlMs: 5000 } }),
         renew: (command, next) => next({ ...command, ttlMs: Math.min(command.ttlMs, 5000) }),
       }),
   })
@@ -225,10 +248,12 @@ test('a margin can be nearly as long as the ttl, and others wait for it after a 
 })
 
 test('a lease that comes to its maxHold takes no time from those that are renewed beside it', async () => {
-  const { time, locks } = world({ plan: (verb) => (verb === 'renew' ? { requestMs: 10, replyMs: 10 } : undefined) })
+  const { time, locks } = world({
+    plan: (op) => (op === 'renew' ? { requestMs: 10, replyMs: 10 } : undefined),
+  })
   const states: string[] = []
   const [short, long] = [await locks.acquire('a', { maxHold: 10_004 }), await locks.acquire('b')]
-  long.on('doubtful', () => states.push('doubtful'))
+  long.on('suspended', () => states.push('suspended'))
   await time.advance(10_100)
   expect([short.state, long.state, states]).toEqual(['lost', 'held', []])
   expect(long.remainingMs).toBeGreaterThan(25_000)
@@ -238,7 +263,7 @@ test('there are five events to hear of, and no others', async () => {
   const { locks } = world()
   const lease = await locks.acquire('a')
   expect(() => lease.on('lots' as 'lost', () => {})).toThrow(
-    /unknown event .*lots.*; there are held, doubtful, lost, released, asked/,
+    /unknown event .*lots.*; there are held, suspended, lost, released, asked/,
   )
 })
 

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { verbsOf } from '../helpers/commands.ts'
-import { FULL_CAPACITY } from '../../src/contract.ts'
+import { MAX_CAPACITY } from '../../src/contract.ts'
 import { world } from './helpers.ts'
 
 test('who is refused does not get to see what could steer a terminal', async () => {
@@ -11,16 +11,29 @@ test('who is refused does not get to see what could steer a terminal', async () 
     user: ['x'],
     label: '\u001B]0;owned\u0007job',
   })
-  const entry = { weight: FULL_CAPACITY, capacity: FULL_CAPACITY, ttlMs: 9e9, waitTtlMs: 9e9, wait: true }
-  await verbsOf(coordinator).join({ ...entry, name: 'lock:a', id: '1', info })
+  const entry = {
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs: 9e9,
+    waiterTtlMs: 9e9,
+    blocking: true,
+  }
+  await verbsOf(coordinator).acquire({ ...entry, name: 'lock:a', ownerToken: '1', metadata: info })
   const refused = locks.acquire('a', { wait: 0 })
-  await expect(refused).rejects.toMatchObject({ code: 'HELD', holder: 'ab (]0;ownedjob)' })
+  await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', holder: 'ab (]0;ownedjob)' })
   await expect(refused).rejects.toThrow('"a" is held by ab (]0;ownedjob).')
-  await verbsOf(coordinator).join({ ...entry, name: 'lock:b', id: '2', info: '\u0007' })
+  await verbsOf(coordinator).acquire({
+    ...entry,
+    name: 'lock:b',
+    ownerToken: '2',
+    metadata: '\u0007',
+  })
   await expect(locks.acquire('b', { wait: 0 })).rejects.toThrow('"b" is held by somebody else.')
   const long = JSON.stringify({ label: 'x'.repeat(2_000_000) })
-  await verbsOf(coordinator).join({ ...entry, name: 'lock:c', id: '3', info: long })
-  await expect(locks.acquire('c', { wait: 0 })).rejects.toMatchObject({ holder: `${'x'.repeat(60)}…` })
+  await verbsOf(coordinator).acquire({ ...entry, name: 'lock:c', ownerToken: '3', metadata: long })
+  await expect(locks.acquire('c', { wait: 0 })).rejects.toMatchObject({
+    holder: `${'x'.repeat(60)}…`,
+  })
 })
 
 test('defaults of the connection hold where a call says nothing', async () => {
@@ -28,7 +41,9 @@ test('defaults of the connection hold where a call says nothing', async () => {
   const lease = await locks.acquire('a')
   expect(lease.remainingMs).toBeCloseTo(3000, 0)
   await other.locks.acquire('b')
-  await expect(time.during(locks.acquire('b'))).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(time.runUntilSettled(locks.acquire('b'))).rejects.toMatchObject({
+    code: 'WAIT_TIMEOUT',
+  })
   expect(time.now).toBeCloseTo(2000, 0)
 })
 

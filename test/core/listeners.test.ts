@@ -14,30 +14,34 @@ test('a listener that releases, too, does not turn the release into a loss', asy
   lease.on('released', () => void lease.release())
   expect(await lease.release()).toBe('released')
   expect(lease.state).toBe('released')
-  expect(calls.filter((verb) => verb === 'leave')).toHaveLength(1)
+  expect(calls.filter((op) => op === 'release')).toHaveLength(1)
   await locks.run('a', (held) => void held.on('released', () => void held.release()))
   expect(await isFree('a')).toBe(true)
 })
 
 test('a listener may subscribe again from inside', async () => {
-  const { time, locks } = world({ plan: (verb, _, n) => (verb === 'renew' && n === 1 ? { lose: 'reply' } : undefined) })
+  const { time, locks } = world({
+    plan: (op, _, n) => (op === 'renew' && n === 1 ? { lose: 'reply' } : undefined),
+  })
   const lease = await locks.acquire('a')
   let heard = 0
   const again = (): void => {
     heard += 1
-    if (heard < 1000) lease.on('doubtful', again)
+    if (heard < 1000) lease.on('suspended', again)
   }
-  lease.on('doubtful', again)
+  lease.on('suspended', again)
   await time.advance(10_500)
   expect(heard).toBe(1)
 })
 
 test('an observer may close the locks when the server does not answer a waiter', async () => {
-  const { time, other, locks } = world({ plan: (verb) => (verb === 'renew' ? { lose: 'request' } : undefined) })
+  const { time, other, locks } = world({
+    plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
+  })
   await other.locks.acquire('a')
   const doubts: unknown[] = []
-  observe('holdfast:doubt', () => doubts.push(1))
-  observe('holdfast:unreachable', () => void locks.close())
+  observe('holdfast:suspended', () => doubts.push(1))
+  observe('holdfast:unavailable', () => void locks.close())
   const waiter = outcomeOf(locks.acquire('a'))
   await time.advance(5000)
   expect(waiter.error).toMatchObject({ code: 'CLOSED' })
@@ -46,11 +50,11 @@ test('an observer may close the locks when the server does not answer a waiter',
 
 test('an observer may end a wait as soon as it begins, and another waiter still hears an early hint', async () => {
   const { time, other, locks } = world({
-    plan: (verb, _, n) => (verb === 'join' && n === 2 ? { replyMs: 100 } : undefined),
+    plan: (op, _, n) => (op === 'acquire' && n === 2 ? { replyMs: 100 } : undefined),
   })
   const lease = await other.locks.acquire('a')
   const controller = new AbortController()
-  observe('holdfast:wait', () => controller.abort(new Error('no waiting')))
+  observe('holdfast:queued', () => controller.abort(new Error('no waiting')))
   const first = outcomeOf(locks.acquire('a', { signal: controller.signal }))
   const second = outcomeOf(locks.acquire('a'))
   await time.advance(50)

@@ -13,7 +13,9 @@ interface Away extends World {
   fault: Fault | undefined
 }
 
-const refused = (code: BackendErrorCode = 'UNAVAILABLE'): Fault => ({ fail: new BackendError(code, 'it says why') })
+const refused = (code: BackendErrorCode = 'UNAVAILABLE'): Fault => ({
+  fail: new BackendError(code, 'it says why'),
+})
 const SILENT: Fault = { lose: 'request', silent: true }
 
 /** A process whose server works until the test sets a fault. */
@@ -23,7 +25,8 @@ function near(options: ProcessOptions = {}): Away {
 }
 
 /** A process whose server is away. */
-const away = (fault = refused(), options: ProcessOptions = {}): Away => Object.assign(near(options), { fault })
+const away = (fault = refused(), options: ProcessOptions = {}): Away =>
+  Object.assign(near(options), { fault })
 
 /** All messages of a diagnostics channel, until the end of the test. */
 function eventsOf(event: string): unknown[] {
@@ -37,8 +40,8 @@ function eventsOf(event: string): unknown[] {
 const WAYS: [string, (locks: Locks, options: AcquireOptions) => Promise<unknown>][] = [
   ['acquire', (locks, options) => locks.acquire('a', options)],
   ['run', (locks, options) => locks.run('a', options, () => 'ran')],
-  ['a reader', (locks, options) => locks.rw('a').read().acquire(options)],
-  ['a writer', (locks, options) => locks.rw('a').write().acquire(options)],
+  ['a reader', (locks, options) => locks.readWriteLock('a').readLock().acquire(options)],
+  ['a writer', (locks, options) => locks.readWriteLock('a').writeLock().acquire(options)],
   ['permits', (locks, options) => locks.semaphore('a', 2).acquire(options)],
   ['several names', (locks, options) => locks.acquire(['a', 'b'], options)],
   ['a candidate', (locks, options) => locks.election('a').acquire(options)],
@@ -48,27 +51,37 @@ for (const [server, fault] of [
   ['refuses', refused()],
   ['is silent', SILENT],
 ] as const) {
-  test.each(WAYS)(`%s: a server that ${server} is waited for as long as the caller said`, async (_, take) => {
-    const here = away(fault)
-    const patient = outcomeOf(take(here.locks, { wait: '1m' }))
-    await here.time.advance(55_000)
-    expect(patient.settled).toBe(false)
-    here.fault = undefined
-    await here.time.advance(5000)
-    expect([patient.settled, patient.error]).toEqual([true, undefined])
-  })
+  test.each(WAYS)(
+    `%s: a server that ${server} is waited for as long as the caller said`,
+    async (_, take) => {
+      const here = away(fault)
+      const patient = outcomeOf(take(here.locks, { wait: '1m' }))
+      await here.time.advance(55_000)
+      expect(patient.settled).toBe(false)
+      here.fault = undefined
+      await here.time.advance(5000)
+      expect([patient.settled, patient.error]).toEqual([true, undefined])
+    },
+  )
 
-  test.each(WAYS)(`%s: a server that ${server} is an error at the end of the wait`, async (_, take) => {
-    const { time, locks } = away(fault)
-    await expect(time.during(take(locks, { wait: '20s' }))).rejects.toMatchObject({ code: 'UNREACHABLE' })
-    expect(time.now).toBeCloseTo(20_000, -1)
-  })
+  test.each(WAYS)(
+    `%s: a server that ${server} is an error at the end of the wait`,
+    async (_, take) => {
+      const { time, locks } = away(fault)
+      await expect(time.runUntilSettled(take(locks, { wait: '20s' }))).rejects.toMatchObject({
+        code: 'UNAVAILABLE',
+      })
+      expect(time.now).toBeCloseTo(20_000, -1)
+    },
+  )
 
   test.each(WAYS)(
     `%s: without a wait, a server that ${server} is an error after the request timeout`,
     async (_, take) => {
       const { time, locks } = away(fault)
-      await expect(time.during(take(locks, {}))).rejects.toMatchObject({ code: 'UNREACHABLE' })
+      await expect(time.runUntilSettled(take(locks, {}))).rejects.toMatchObject({
+        code: 'UNAVAILABLE',
+      })
       expect(time.now).toBeCloseTo(5000, -1)
     },
   )
@@ -77,59 +90,80 @@ for (const [server, fault] of [
 test('the error says for how long the server was away, and why', async () => {
   const { time, locks } = away()
   const text = '"a": the server (memory) did not answer within 60 s: it says why'
-  await expect(time.during(locks.acquire('a', { wait: '1m' }))).rejects.toMatchObject({ message: text })
+  await expect(time.runUntilSettled(locks.acquire('a', { wait: '1m' }))).rejects.toMatchObject({
+    message: text,
+  })
 })
 
 test('a try, and what time will not mend, fail at once', async () => {
   const { time, locks } = away()
-  const tries = [locks.tryAcquire('a'), locks.acquire('a', { wait: 0 }), locks.tryAcquire(['a', 'b'])]
+  const tries = [
+    locks.tryAcquire('a'),
+    locks.acquire('a', { wait: 0 }),
+    locks.tryAcquire(['a', 'b']),
+  ]
   const once = locks.once('a', { every: '1h' }, () => {})
   for (const each of [...tries, once])
-    await expect(each).rejects.toMatchObject({ code: 'UNREACHABLE', cause: { code: 'UNAVAILABLE' } })
-  const denied = away(refused('DENIED'))
+    await expect(each).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+      cause: { code: 'UNAVAILABLE' },
+    })
+  const denied = away(refused('PERMISSION_DENIED'))
   for (const [, take] of WAYS)
-    await expect(take(denied.locks, { wait: '1m' })).rejects.toMatchObject({ code: 'DENIED' })
-  await expect(denied.locks.elect('a').next()).rejects.toMatchObject({ code: 'DENIED' })
+    await expect(take(denied.locks, { wait: '1m' })).rejects.toMatchObject({
+      code: 'PERMISSION_DENIED',
+    })
+  await expect(denied.locks.elect('a').next()).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   expect([time.now, denied.time.now]).toEqual([0, 0])
 })
 
 test('an error that nobody expects ends a new request. A holder and a waiter ask again', async () => {
   const here = near()
-  const lease = await here.time.during(here.locks.acquire('a'))
+  const lease = await here.time.runUntilSettled(here.locks.acquire('a'))
   const waiter = outcomeOf(here.locks.acquire('a', { wait: '1h' }))
   await here.time.advance(1000)
-  here.fault = refused('UNEXPECTED')
-  await expect(here.time.during(here.locks.acquire('b', { wait: '1h' }))).rejects.toMatchObject({ code: 'UNEXPECTED' })
+  here.fault = refused('UNKNOWN')
+  await expect(
+    here.time.runUntilSettled(here.locks.acquire('b', { wait: '1h' })),
+  ).rejects.toMatchObject({
+    code: 'UNKNOWN',
+  })
   await here.time.advance(5000)
   here.fault = undefined
   await here.time.advance(5000)
   expect([lease.state, waiter.settled]).toEqual(['held', false])
-  here.fault = refused('UNEXPECTED')
+  here.fault = refused('UNKNOWN')
   await here.time.advance(150_000)
-  expect([lease.state, waiter.error]).toEqual(['lost', expect.objectContaining({ code: 'UNEXPECTED' })])
+  expect([lease.state, waiter.error]).toEqual([
+    'lost',
+    expect.objectContaining({ code: 'UNKNOWN' }),
+  ])
 })
 
 test('a release that is answered with an error that nobody expects is sent again', async () => {
   const here = near()
-  const lease = await here.time.during(here.locks.acquire('a', { ttl: '1h' }))
-  here.fault = refused('UNEXPECTED')
+  const lease = await here.time.runUntilSettled(here.locks.acquire('a', { ttl: '1h' }))
+  here.fault = refused('UNKNOWN')
   void lease.release()
   await here.time.advance(1000)
   here.fault = undefined
   await here.time.advance(3000)
-  expect(await here.time.during(here.locks.tryAcquire('a'))).toBeDefined()
+  expect(await here.time.runUntilSettled(here.locks.tryAcquire('a'))).toBeDefined()
 })
 
 test('a server whose memory is full for a while is waited for as well, and is asked with pauses', async () => {
-  const heard = eventsOf('holdfast:unreachable')
+  const heard = eventsOf('holdfast:unavailable')
   const here = away(refused('STORE_FULL'), {
-    plan: (verb) => (verb === 'join' ? here.fault : undefined),
+    plan: (op) => (op === 'acquire' ? here.fault : undefined),
   })
-  const [waiting, usual] = [outcomeOf(here.locks.acquire('a', { wait: '1m' })), outcomeOf(here.locks.acquire('a'))]
+  const [waiting, usual] = [
+    outcomeOf(here.locks.acquire('a', { wait: '1m' })),
+    outcomeOf(here.locks.acquire('a')),
+  ]
   await here.time.advance(30_000)
   expect(usual.error).toMatchObject({ code: 'STORE_FULL' })
   expect(heard[0]).toMatchObject({ text: '"a" has to wait: it says why' })
-  expect(here.calls.filter((verb) => verb === 'join').length).toBeLessThan(50)
+  expect(here.calls.filter((op) => op === 'acquire').length).toBeLessThan(50)
   here.fault = undefined
   await here.time.advance(3000)
   expect(waiting.value?.state).toBe('held')
@@ -138,13 +172,16 @@ test('a server whose memory is full for a while is waited for as well, and is as
 test('whoever stood in the queue before the outage goes on waiting, with a new place', async () => {
   const here = near()
   const first = await here.other.locks.acquire('a')
-  const [waiting, usual] = [outcomeOf(here.locks.acquire('a', { wait: '5m' })), outcomeOf(here.locks.acquire('a'))]
+  const [waiting, usual] = [
+    outcomeOf(here.locks.acquire('a', { wait: '5m' })),
+    outcomeOf(here.locks.acquire('a')),
+  ]
   await here.time.advance(1000)
   here.fault = refused()
   await here.time.advance(90_000)
   expect(usual.settled).toBe(false)
   await here.time.advance(60_000)
-  expect(usual.error).toMatchObject({ code: 'UNREACHABLE' })
+  expect(usual.error).toMatchObject({ code: 'UNAVAILABLE' })
   here.fault = undefined
   await here.time.advance(3000)
   expect((await here.locks.inspect('a'))?.waiters).toHaveLength(1)
@@ -160,7 +197,10 @@ test('a wait that ends while the server is away says so, also when somebody held
   await here.time.advance(1000)
   here.fault = refused()
   await here.time.advance(9100)
-  expect(waiting.error).toMatchObject({ code: 'UNREACHABLE', message: expect.stringContaining('it says why') })
+  expect(waiting.error).toMatchObject({
+    code: 'UNAVAILABLE',
+    message: expect.stringContaining('it says why'),
+  })
 })
 
 test('a signal or close() ends the waiting for a server at once', async () => {
@@ -171,10 +211,10 @@ test('a signal or close() ends the waiting for a server at once', async () => {
   )
   await time.advance(10_000)
   controller.abort('enough')
-  await time.settle()
+  await time.flush()
   expect(aborted!.error).toBe('enough')
   void locks.close()
-  await time.settle()
+  await time.flush()
   expect(closed!.error).toMatchObject({ code: 'CLOSED' })
 })
 
@@ -187,11 +227,16 @@ test('a long outage does not pile up requests', async () => {
 })
 
 test('those who observe hear for how long the server has been away, and why', async () => {
-  const heard = eventsOf('holdfast:unreachable')
+  const heard = eventsOf('holdfast:unavailable')
   const { time, locks } = away()
   void locks.acquire('a', { wait: '1m' }).catch(() => {})
   await time.advance(30_000)
-  expect(heard[0]).toEqual({ name: 'a', kind: 'lock', silentMs: 0, text: expect.stringContaining('it says why') })
+  expect(heard[0]).toEqual({
+    name: 'a',
+    kind: 'lock',
+    silentMs: 0,
+    text: expect.stringContaining('it says why'),
+  })
   expect((heard.at(-1) as { silentMs: number }).silentMs).toBeGreaterThan(20_000)
 })
 
@@ -204,7 +249,7 @@ test('elections outlast an outage: candidates, the one who led, and observers', 
   const leading = outcomeOf(
     (async () => {
       for await (const term of here.locks.elect('a', { signal: controller.signal })) {
-        terms.push(term.fence)
+        terms.push(term.fencingToken)
         await new Promise((resolve) => term.signal.addEventListener('abort', resolve))
       }
     })(),
@@ -212,7 +257,7 @@ test('elections outlast an outage: candidates, the one who led, and observers', 
   const observing = outcomeOf(
     (async () => {
       for await (const leader of here.locks.election('a').observe({ signal: controller.signal }))
-        seen.push(leader?.fence)
+        seen.push(leader?.fencingToken)
     })(),
   )
   await here.time.advance(1000)

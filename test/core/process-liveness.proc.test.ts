@@ -14,7 +14,13 @@ const head = `
 /** Runs code as a program of its own. Returns its exit code and its output. A program that does not end is killed. */
 async function run(code: string): Promise<{ code: number | null; stdout: string }> {
   // An older Node runs TypeScript only with the first flag.
-  const words = ['--experimental-strip-types', '--no-warnings', '--input-type=module', '-e', head + code]
+  const words = [
+    '--experimental-strip-types',
+    '--no-warnings',
+    '--input-type=module',
+    '-e',
+    head + code,
+  ]
   const child = spawn(process.execPath, words, { stdio: ['ignore', 'pipe', 'inherit'] })
   let stdout = ''
   child.stdout.setEncoding('utf8').on('data', (text: string) => (stdout += text))
@@ -39,9 +45,9 @@ test('a lease that is held does not keep a finished process alive', async () => 
 test('a process that waits for a dead holder does not end before its turn', async () => {
   const ended = await run(`
     const shared = memory()
-    const FULL_CAPACITY = 2 ** 31 - 1
-    const entry = { name: 'lock:a', id: 'dead', weight: FULL_CAPACITY, capacity: FULL_CAPACITY, ttlMs: 800, waitTtlMs: 800, wait: true }
-    await shared.execute([{ verb: 'join', entry }])[0]
+    const MAX_CAPACITY = 2 ** 31 - 1
+    const entry = { name: 'lock:a', id: 'dead', weight: MAX_CAPACITY, capacity: MAX_CAPACITY, ttlMs: 800, waiterTtlMs: 800, wait: true }
+    await shared.execute([{ verb: 'acquire', entry }])[0]
     const lease = await connect(shared).acquire('a')
     console.log(lease.waited, lease.waitedMs > 700)
   `)
@@ -73,7 +79,7 @@ test('a process that waits for a silent coordinator stays alive until it knows',
     await locks.close()
     console.log('closed')
   `)
-  expect(ended).toMatchObject({ code: 0, stdout: 'UNREACHABLE\nUNREACHABLE\nclosed\n' })
+  expect(ended).toMatchObject({ code: 0, stdout: 'UNAVAILABLE\nUNREACHABLE\nclosed\n' })
 })
 
 test('whatever fails while nobody looks, nothing is an unhandled rejection', async () => {
@@ -119,7 +125,7 @@ test('a store that breaks under its users makes no unhandled rejection either', 
       () => (rmSync(store, { recursive: true }), writeFileSync(store, 'a file in its place')),
     ]
     for (const broken of breaks) {
-      const [one, other] = [1, 2].map(() => connect('file:' + store, { ttl: 300, waitTtlMs: 300, requestTimeoutMs: 100, grace: 20 }))
+      const [one, other] = [1, 2].map(() => connect('file:' + store, { ttl: 300, waiterTtlMs: 300, requestTimeoutMs: 100, grace: 20 }))
       const held = await one.acquire('a')
       const all = []
       for (let n = 0; n < 10; n += 1) all.push(quietly(other.acquire('a', { wait: 100 * n })), quietly(other.run(['a', 'b'], { wait: 50 }, () => {})))

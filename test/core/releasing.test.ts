@@ -6,8 +6,12 @@ test('release gives it back, once, however often it is called', async () => {
   const { locks, calls, isFree } = world()
   const lease = await locks.acquire('a')
   const [first, second] = [lease.release(), lease.release()]
-  expect([await first, await second, await lease.release()]).toEqual(['released', 'released', 'released'])
-  expect(calls.filter((verb) => verb === 'leave')).toHaveLength(1)
+  expect([await first, await second, await lease.release()]).toEqual([
+    'released',
+    'released',
+    'released',
+  ])
+  expect(calls.filter((op) => op === 'release')).toHaveLength(1)
   expect(await isFree('a')).toBe(true)
   expect(lease.state).toBe('released')
   expect(lease.remainingMs).toBe(0)
@@ -17,7 +21,9 @@ test('release gives it back, once, however often it is called', async () => {
 })
 
 test('after a loss release says gone, and still gives back what is there', async () => {
-  const { time, locks, isFree } = world({ plan: (verb) => (verb === 'renew' ? { lose: 'request' } : undefined) })
+  const { time, locks, isFree } = world({
+    plan: (op) => (op === 'renew' ? { lose: 'request' } : undefined),
+  })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await time.advance(27_500)
   expect(lease.state).toBe('lost')
@@ -29,11 +35,12 @@ test('after a loss release says gone, and still gives back what is there', async
 test('with a silent coordinator release is bounded, says gone, and goes on trying for as long as the lease may last', async () => {
   const back = 60_000
   const { time, locks, isFree } = world({
-    plan: (verb) => (verb === 'leave' && time.now < back ? { lose: 'request', silent: true } : undefined),
+    plan: (op) =>
+      op === 'release' && time.now < back ? { lose: 'request', silent: true } : undefined,
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await lease.renew('1h')
-  expect(await time.during(lease.release())).toBe('gone')
+  expect(await time.runUntilSettled(lease.release())).toBe('gone')
   expect(time.now).toBeLessThan(5010)
   await time.advance(back - 5100)
   expect(await isFree('a')).toBe(false)
@@ -43,11 +50,11 @@ test('with a silent coordinator release is bounded, says gone, and goes on tryin
 
 test('close gives back what is held, also when the server is restarted meanwhile', async () => {
   const { time, locks, isFree } = world({
-    plan: (verb) => (verb === 'leave' && time.now < 3000 ? { lose: 'request' } : undefined),
+    plan: (op) => (op === 'release' && time.now < 3000 ? { lose: 'request' } : undefined),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   expect(await lease.release()).toBe('gone')
-  await time.during(locks.close())
+  await time.runUntilSettled(locks.close())
   expect(await isFree('a')).toBe(true)
 })
 
@@ -62,7 +69,7 @@ test('close gives back what is held, and its holders see it lost', async () => {
   expect(lease.state).toBe('lost')
   expect(await lease.release()).toBe('gone')
   expect(await isFree('a')).toBe(true)
-  expect(calls.filter((verb) => verb === 'close')).toHaveLength(1)
+  expect(calls.filter((op) => op === 'close')).toHaveLength(1)
 })
 
 test('close ends all waiting, and leaves the queues', async () => {
@@ -70,7 +77,7 @@ test('close ends all waiting, and leaves the queues', async () => {
   await other.locks.acquire('a')
   const waiting = outcomeOf(locks.acquire('a'))
   const several = outcomeOf(locks.acquire(['0', 'a']))
-  await time.settle()
+  await time.flush()
   await locks.close()
   expect([waiting.error, several.error]).toMatchObject([{ code: 'CLOSED' }, { code: 'CLOSED' }])
   expect((await other.locks.inspect('a'))?.waiters).toEqual([])
@@ -78,10 +85,11 @@ test('close ends all waiting, and leaves the queues', async () => {
 })
 
 test('close is bounded when the coordinator is silent', async () => {
-  const plan: Plan = (verb) => (verb === 'leave' || verb === 'close' ? { lose: 'request', silent: true } : undefined)
+  const plan: Plan = (op) =>
+    op === 'release' || op === 'close' ? { lose: 'request', silent: true } : undefined
   const { time, locks } = world({ plan })
   await locks.acquire('a')
-  await time.during(locks.close())
+  await time.runUntilSettled(locks.close())
   expect(time.now).toBeLessThan(10_020)
 })
 
@@ -95,7 +103,7 @@ test('after close everything rejects with CLOSED', async () => {
     () => locks.run('a', () => {}),
     () => locks.acquire(['a', 'b']),
     () => lock.acquire(),
-    () => locks.rw('a').read().acquire(),
+    () => locks.readWriteLock('a').readLock().acquire(),
     () => locks.semaphore('a', 2).acquire(),
     () => locks.election('a').acquire(),
     () => locks.election('a').leader(),
@@ -104,7 +112,7 @@ test('after close everything rejects with CLOSED', async () => {
     () => locks.once('a', { every: '1h' }, () => {}),
     () => locks.inspect('a'),
     () => locks.list().next(),
-    () => locks.evict('a', 1n),
+    () => locks.forceRelease('a', 1n),
     () => locks.diagnose(),
   ]
   for (const use of uses) await expect(use(), String(use)).rejects.toMatchObject({ code: 'CLOSED' })

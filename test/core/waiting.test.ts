@@ -10,7 +10,7 @@ test('a waiter that hears a hint has its whole ttl before it gets the lease', as
   await time.advance(5900)
   calls.length = 0
   await first.release()
-  await time.settle()
+  await time.flush()
   expect(calls).toEqual(['hint', 'renew'])
   const lease = waiting.value!
   expect(lease.remainingMs).toBeGreaterThan(26_000)
@@ -27,7 +27,7 @@ test('waiters of several processes are served in the order in which they came', 
       served.push(n)
       await new Promise((resolve) => time.runtime().after(50, () => resolve(undefined)))
     })
-    await time.settle()
+    await time.flush()
   }
   await time.advance(1000)
   expect(served).toEqual([0, 1, 2, 3, 4, 5])
@@ -35,7 +35,7 @@ test('waiters of several processes are served in the order in which they came', 
 
 test('a hint that comes while a renewal is on its way makes the waiter ask again', async () => {
   const { time, other, locks } = world({
-    plan: (verb, _, n) => (verb === 'renew' && n === 1 ? { replyMs: 500 } : undefined),
+    plan: (op, _, n) => (op === 'renew' && n === 1 ? { replyMs: 500 } : undefined),
   })
   const first = await other.locks.acquire('a')
   const waiting = outcomeOf(locks.acquire('a'))
@@ -64,13 +64,13 @@ test('a waiter that is evicted is told, and takes no new place', async () => {
   const { time, locks, other, calls } = world()
   const holder = await other.locks.acquire('a')
   const waiting = outcomeOf(locks.acquire('a'))
-  await time.settle()
+  await time.flush()
   const [waiter] = (await locks.inspect('a'))!.waiters
   calls.length = 0
-  expect(await other.locks.evict('a', waiter!.fence)).toBe(true)
-  await time.settle()
-  expect(waiting.error).toMatchObject({ code: 'EVICTED', lock: 'a' })
-  expect(calls).not.toContain('join')
+  expect(await other.locks.forceRelease('a', waiter!.fencingToken)).toBe(true)
+  await time.flush()
+  expect(waiting.error).toMatchObject({ code: 'FORCE_RELEASED', lockName: 'a' })
+  expect(calls).not.toContain('acquire')
   await holder.release()
   expect(await locks.inspect('a')).toBeUndefined()
 })
@@ -80,7 +80,7 @@ test('a waiter keeps its place for as long as it waits', async () => {
   const first = await other.locks.acquire('a')
   const served: string[] = []
   void locks.run('a', () => served.push('first'))
-  await time.settle()
+  await time.flush()
   void process().locks.run('a', () => served.push('second'))
   await time.advance(600_000)
   await first.release()
@@ -90,7 +90,7 @@ test('a waiter keeps its place for as long as it waits', async () => {
 
 test('a waiter hears at once of what time will not mend, and of what may pass when its place is lost', async () => {
   for (const [code, afterMs] of [
-    ['DENIED', 2100],
+    ['PERMISSION_DENIED', 2100],
     ['STORE_FULL', 130_000],
     ['NOT_REPLICATED', 130_000],
   ] as const) {
@@ -120,7 +120,7 @@ test('waiters that have queued for minutes keep their order through a pause long
   for (const { runtime } of waiters) runtime.pause()
   await time.advance(80_000)
   for (const { runtime } of waiters.toReversed()) {
-    runtime.continue()
+    runtime.resume()
     await time.advance(100)
   }
   await enqueue('newcomer')

@@ -5,9 +5,14 @@ import { textOf } from './pages.ts'
 
 const rows = [...textOf('docs/addresses.md').matchAll(/^\| (.+) \| `([a-z+]+:\/\/[^`]+)`/gm)]
 
-test.each(rows.map(([, provider, address]) => [provider!, address!] as const))('%s: %s', (_, address) => {
-  const parse = address.startsWith('postgres') ? parsePostgresUrl : parseRedisUrl
-  const folder = /\?host=(.+)/.exec(address)?.[1]
-  const host = folder ?? new URL(address.replace(/^[a-z+]+/, 'http')).hostname
-  expect(parse(address).addresses.map((each) => each.host.toLowerCase())).toEqual([host.toLowerCase()])
-})
+test.each(rows.map(([, provider, address]) => [provider!, address!] as const))(
+  '%s: %s',
+  (_, address) => {
+    const parse = address.startsWith('postgres') ? parsePostgresUrl : parseRedisUrl
+    const folder = /\?host=(.+)/.exec(address)?.[1]
+    const host = folder ?? new URL(address.replace(/^[a-z+]+/, 'http')).hostname
+    expect(parse(address).addresses.map((each) => each.host.toLowerCase())).toEqual([
+      host.toLowerCase(),
+    ])
+  },
+)

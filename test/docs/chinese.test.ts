@@ -41,10 +41,13 @@ ${behind}
   })
 })
 
-test.each(globSync('docs/images/*.zh.svg'))('%s is the English drawing with other words', (drawing) => {
-  const linesOf = (file: string) =>
-    textOf(file)
-      .replace(' lang="zh-CN"', '')
-      .replaceAll(/>[^<]+<\/(text|title)>/g, '></$1>')
-  expect(linesOf(drawing)).toBe(linesOf(drawing.replace('.zh', '')))
-})
+test.each(globSync('docs/images/*.zh.svg'))(
+  '%s is the English drawing with other words',
+  (drawing) => {
+    const linesOf = (file: string) =>
+      textOf(file)
+        .replace(' lang="zh-CN"', '')
+        .replaceAll(/>[^<]+<\/(text|title)>/g, '></$1>')
+    expect(linesOf(drawing)).toBe(linesOf(drawing.replace('.zh', '')))
+  },
+)

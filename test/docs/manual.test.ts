@@ -2,9 +2,12 @@ import { readFileSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { files, manPage } from './manual.ts'
 
-test.each([...files()])('%s says what the table of commands says; npm run manual writes it', (path, text) => {
-  expect(readFileSync(path, 'utf8')).toBe(text)
-})
+test.each([...files()])(
+  '%s says what the table of commands says; npm run manual writes it',
+  (path, text) => {
+    expect(readFileSync(path, 'utf8')).toBe(text)
+  },
+)
 
 test('no line of the man page begins with a command that was not meant', () => {
   const words = /^\.(?:TH|SH|SS|TP|PP|B|br|\\")/

@@ -59,9 +59,10 @@ function partsOf(name: string, command: CliCommand): string[] {
 }
 
 /** The part of a command that differs from `run`. `inherited` are the options that it shares with `run`. */
-function ownPartOf(
-  command: CliCommand,
-): Omit<CliCommand, 'options'> & { readonly options: readonly Row[]; readonly inherited: readonly Row[] } {
+function ownPartOf(command: CliCommand): Omit<CliCommand, 'options'> & {
+  readonly options: readonly Row[]
+  readonly inherited: readonly Row[]
+} {
   const rows = Object.entries(command.options)
   if (command === RUN) return { ...command, options: rows, inherited: [] }
   const isOfRun = ([, option]: Row): boolean => Object.values(RUN.options).includes(option)
@@ -99,7 +100,9 @@ function marked(text: string): string {
 }
 
 export function manPage(): string {
-  const { version } = JSON.parse(readFileSync('package.json', 'utf8')) as { readonly version: string }
+  const { version } = JSON.parse(readFileSync('package.json', 'utf8')) as {
+    readonly version: string
+  }
   const parts = [
     `.\\" Made by the build.`,
     `.TH HOLDFAST 1 "" "holdfast ${version}"`,
@@ -150,4 +153,5 @@ function roff(text: string): string {
   return /^[.']/.test(escaped) ? String.raw`\&${escaped}` : escaped
 }
 
-if (process.argv[1] === import.meta.filename) for (const [path, text] of files()) writeFileSync(path, text)
+if (process.argv[1] === import.meta.filename)
+  for (const [path, text] of files()) writeFileSync(path, text)

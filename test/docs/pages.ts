@@ -16,9 +16,9 @@ export interface Block {
 export const RECIPE_SERVER = 'redis://my-redis'
 
 /** Every document of the repository. */
-export const documents: readonly string[] = globSync('{*,docs/**/*,examples/*,examples/monitoring/*,verify/*}.md').map(
-  (path) => path.replaceAll('\\', '/'),
-)
+export const documents: readonly string[] = globSync(
+  '{*,docs/**/*,examples/*,examples/monitoring/*,verify/*}.md',
+).map((path) => path.replaceAll('\\', '/'))
 
 /**
  * The pages for users and for authors of backends. Tests run their snippets. Other pages report measurements and how to repeat them, which
@@ -34,7 +34,9 @@ export const pages: readonly string[] = [
 export const RECIPES: readonly string[] = ['docs/recipes.md', 'docs/in-your-tool.md']
 
 /** The pages in Chinese. They have the snippets of the English pages, so tests need not run them again. */
-export const chinesePages: readonly string[] = documents.filter((path) => path.startsWith('docs/zh/'))
+export const chinesePages: readonly string[] = documents.filter((path) =>
+  path.startsWith('docs/zh/'),
+)
 
 export function textOf(page: string): string {
   return readFileSync(page, 'utf8')
@@ -75,7 +77,9 @@ export function sectionOf(page: string, title: string): string {
   const start = lines.findIndex((line) => /^#+ /.test(line) && line.replace(/^#+ /, '') === title)
   if (start === -1) throw new Error(`${page} has no section '${title}'`)
   const level = lines[start]!.indexOf(' ')
-  const length = lines.slice(start + 1).findIndex((line) => /^#+ /.test(line) && line.indexOf(' ') <= level)
+  const length = lines
+    .slice(start + 1)
+    .findIndex((line) => /^#+ /.test(line) && line.indexOf(' ') <= level)
   return lines.slice(start, length === -1 ? undefined : start + 1 + length).join('\n')
 }
 

@@ -16,10 +16,14 @@ function exportsOf(file: string): Map<string, string> {
   const found = new Map<string, string>()
   // Each statement begins at the start of a line.
   for (const statement of text.split(/^(?=[a-z])/m)) {
-    const [, isType, names, from] = /^export (type )?(?:\{([^}]*)\}|\*) from '(.+)'/.exec(statement) ?? []
+    const [, isType, names, from] =
+      /^export (type )?(?:\{([^}]*)\}|\*) from '(.+)'/.exec(statement) ?? []
     const [, name] =
-      /^export (?:declare )?(?:abstract )?(?:class|const|function|interface|type) (\w+)/.exec(statement) ?? []
-    if (name !== undefined) found.set(name, `${found.get(name) ?? ''}${statement.replace(/^export (?:declare )?/, '')}`)
+      /^export (?:declare )?(?:abstract )?(?:class|const|function|interface|type) (\w+)/.exec(
+        statement,
+      ) ?? []
+    if (name !== undefined)
+      found.set(name, `${found.get(name) ?? ''}${statement.replace(/^export (?:declare )?/, '')}`)
     if (from === undefined) continue
     const others = exportsOf(join(dirname(file), from))
     const chosen =
@@ -32,14 +36,20 @@ function exportsOf(file: string): Map<string, string> {
     for (const [own = '', shown = own] of chosen) {
       const declaration = others.get(own) ?? `${own}\n`
       // Nobody can call the constructor of a class if only its type is exported.
-      found.set(shown, isType ? declaration.replace(/^ +constructor\([^]*?\);\n/m, '') : declaration)
+      found.set(
+        shown,
+        isType ? declaration.replace(/^ +constructor\([^]*?\);\n/m, '') : declaration,
+      )
     }
   }
   return found
 }
 
 /** Adds the options of calls, even if nobody can import their type. */
-function withOptions(names: Map<string, string>, all: ReadonlyMap<string, string>): Map<string, string> {
+function withOptions(
+  names: Map<string, string>,
+  all: ReadonlyMap<string, string>,
+): Map<string, string> {
   // This loop also reads what it adds.
   for (const [, text] of names)
     for (const [name] of text.matchAll(/\b\w+Options\b/g))
@@ -48,7 +58,9 @@ function withOptions(names: Map<string, string>, all: ReadonlyMap<string, string
 }
 
 export function publicApi(): string {
-  const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as { readonly exports: Record<string, string> }
+  const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
+    readonly exports: Record<string, string>
+  }
   const options = globSync(`${TYPES}/**/*.d.ts`).flatMap((path) =>
     [...textOf(path).matchAll(/^(?:export )?(interface (\w+Options) [^]*?^\}\n)/gm)].map(
       ([, text, name]) => [name!, text!] as const,
@@ -58,9 +70,9 @@ export function publicApi(): string {
   return Object.entries(exports)
     .filter(([, file]) => file.endsWith('.js'))
     .map(([path, file]) => {
-      const names = [...withOptions(exportsOf(file.replace('./dist/', '').replace('.js', '.ts')), all)].sort(
-        ([one], [other]) => (one < other ? -1 : 1),
-      )
+      const names = [
+        ...withOptions(exportsOf(file.replace('./dist/', '').replace('.js', '.ts')), all),
+      ].sort(([one], [other]) => (one < other ? -1 : 1))
       return `== ${path.replace('.', 'holdfast')}\n\n${names.map(([, text]) => text).join('')}`
     })
     .join('\n')

@@ -3,7 +3,16 @@ import { describe, expect, test } from 'vitest'
 import { channels } from '../../src/core/events.ts'
 import { connect } from '../../src/index.ts'
 import * as door from '../../src/index.ts'
-import { anchorOf, blocksOf, documents, headingsOf, linksOf, pages, proseOf, textOf } from './pages.ts'
+import {
+  anchorOf,
+  blocksOf,
+  documents,
+  headingsOf,
+  linksOf,
+  pages,
+  proseOf,
+  textOf,
+} from './pages.ts'
 
 /** The whole API reference. */
 const API = ['docs/api.md', ...globSync('docs/api/*.md')].map(textOf).join('\n')
@@ -36,9 +45,9 @@ const errorCodes = codesIn('src/errors.ts')
 
 describe('the reference', () => {
   test('names everything that the package exports', () => {
-    const types = [...readFileSync('src/index.ts', 'utf8').matchAll(/^export type \{([^}]+)\}/gm)].flatMap(
-      ([, names]) => names!.split(',').map((name) => name.trim()),
-    )
+    const types = [
+      ...readFileSync('src/index.ts', 'utf8').matchAll(/^export type \{([^}]+)\}/gm),
+    ].flatMap(([, names]) => names!.split(',').map((name) => name.trim()))
     const all = [...Object.keys(door), ...types.filter((name) => name !== '')]
     expect(all).toContain('connect')
     expect(all).toContain('Lease')
@@ -46,7 +55,9 @@ describe('the reference', () => {
   })
 
   test('the page of the guards names everything that they export', () => {
-    const all = [...readFileSync('src/fencing/index.ts', 'utf8').matchAll(/^export (?:type )?\{([^}]+)\}/gm)]
+    const all = [
+      ...readFileSync('src/fencing/index.ts', 'utf8').matchAll(/^export (?:type )?\{([^}]+)\}/gm),
+    ]
       .flatMap(([, names]) => names!.split(','))
       .map((name) => name.trim())
     expect(all).toContain('redisGuard')
@@ -92,10 +103,13 @@ describe('the pages of the backends', () => {
   ]
 
   // A page may leave out a heading.
-  test.each(globSync('docs/backends/*.md'))('%s has the headings of all others, in their order', (page) => {
-    const own = headingsOf(page).slice(1)
-    expect(own).toEqual(headings.filter((heading) => own.includes(heading)))
-  })
+  test.each(globSync('docs/backends/*.md'))(
+    '%s has the headings of all others, in their order',
+    (page) => {
+      const own = headingsOf(page).slice(1)
+      expect(own).toEqual(headings.filter((heading) => own.includes(heading)))
+    },
+  )
 })
 
 describe('the documents', () => {
@@ -109,13 +123,21 @@ describe('the documents', () => {
 
   test.each(documents)('%s names no file that is not there', (page) => {
     // `git log` also shows deleted files.
-    const named = [...proseOf(page).matchAll(/(?<!git log -- |[\w./-])((?:src|test|bench|docs|examples)\/[\w./-]*\w)/g)]
+    const named = [
+      ...proseOf(page).matchAll(
+        /(?<!git log -- |[\w./-])((?:src|test|bench|docs|examples)\/[\w./-]*\w)/g,
+      ),
+    ]
     expect(named.map(([, path]) => path!).filter((path) => !existsSync(path))).toEqual([])
   })
 
   test.each(documents)('%s names no npm script that is not there', (page) => {
-    const { scripts } = JSON.parse(readFileSync('package.json', 'utf8')) as { scripts: Record<string, string> }
-    const named = [...textOf(page).matchAll(/npm run (?:-s )?([\w:]+)/g)].map(([, script]) => script!)
+    const { scripts } = JSON.parse(readFileSync('package.json', 'utf8')) as {
+      scripts: Record<string, string>
+    }
+    const named = [...textOf(page).matchAll(/npm run (?:-s )?([\w:]+)/g)].map(
+      ([, script]) => script!,
+    )
     expect(named.filter((script) => !(script in scripts))).toEqual([])
   })
 
@@ -129,7 +151,9 @@ describe('the documents', () => {
     // A link to a file, then code that is in it.
     const named = [...text.matchAll(/\]\(\.\.\/([^)]+)\) `([^`]+)`/g)]
     expect(named.length).toBeGreaterThan(20)
-    expect(named.filter(([, path, code]) => !readFileSync(path!, 'utf8').includes(code!))).toEqual([])
+    expect(named.filter(([, path, code]) => !readFileSync(path!, 'utf8').includes(code!))).toEqual(
+      [],
+    )
   })
 
   test('have only blocks that a test runs', () => {
@@ -145,8 +169,16 @@ describe('the documents', () => {
   })
 
   test('say that no format has changed. The first change needs a table in docs/upgrading.md: the formats of each version', () => {
-    const files = ['redis/queue.lua', 'postgres/schema.ts', 'etcd/keys.ts', 'cas/codec.ts', 'file/log.ts']
-    const formats = files.map((file) => /(?:FORMAT|VERSION) = (\d+)/.exec(textOf(`src/backends/${file}`))![1])
+    const files = [
+      'redis/queue.lua',
+      'postgres/schema.ts',
+      'etcd/keys.ts',
+      'cas/codec.ts',
+      'file/log.ts',
+    ]
+    const formats = files.map(
+      (file) => /(?:FORMAT|VERSION) = (\d+)/.exec(textOf(`src/backends/${file}`))![1],
+    )
     expect(formats).toEqual(files.map(() => '1'))
   })
 

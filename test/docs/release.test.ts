@@ -7,7 +7,9 @@ import { readmeFor } from './release.ts'
 
 test('on npm, each link of the README leads to a file of the release', () => {
   const readme = readmeFor('me/holdfast', 'v1.2.3')
-  const targets = [...readme.matchAll(/(?:\]\(|src(?:set)?=")([^)"]+)/g)].map(([, target]) => target!)
+  const targets = [...readme.matchAll(/(?:\]\(|src(?:set)?=")([^)"]+)/g)].map(
+    ([, target]) => target!,
+  )
   const files = targets.map((target) =>
     /^https:\/\/(?:github\.com\/me\/holdfast\/blob|raw\.githubusercontent\.com\/me\/holdfast)\/v1\.2\.3\/([^#]+)/.exec(
       target,

@@ -12,7 +12,8 @@ export function readmeFor(name: string, tag: string): string {
   const images = `https://raw.githubusercontent.com/${name}/${tag}/`
   return textOf('README.md').replaceAll(
     /(!\[[^\]]*\]\(|\]\(|\bsrc(?:set)?=")(?!#|[a-z]+:)([^)\s"]+)/g,
-    (_, before: string, target: string) => `${before}${new URL(target, before === '](' ? pages : images).href}`,
+    (_, before: string, target: string) =>
+      `${before}${new URL(target, before === '](' ? pages : images).href}`,
   )
 }
 
@@ -29,13 +30,17 @@ function release(name: string, tag: string): void {
   const repository = { type: 'git', url: `git+https://github.com/${name}.git` }
   // The site, where GitHub Pages has it.
   const homepage = `https://${name.replace('/', '.github.io/')}/`
-  writeFileSync('package.json', `${JSON.stringify({ ...manifest, homepage, repository }, null, 2)}\n`)
+  writeFileSync(
+    'package.json',
+    `${JSON.stringify({ ...manifest, homepage, repository }, null, 2)}\n`,
+  )
   writeFileSync('README.md', readmeFor(name, tag))
   console.log(pack('.').filename)
 }
 
 if (process.argv[1] === import.meta.filename) {
   const { GITHUB_REPOSITORY: name, GITHUB_REF_NAME: tag } = process.env
-  if (!name || !tag) throw new Error('Set GITHUB_REPOSITORY=owner/name and GITHUB_REF_NAME=v1.2.3, as GitHub does')
+  if (!name || !tag)
+    throw new Error('Set GITHUB_REPOSITORY=owner/name and GITHUB_REF_NAME=v1.2.3, as GitHub does')
   release(name, tag)
 }

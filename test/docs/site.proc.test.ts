@@ -22,11 +22,14 @@ beforeAll(() => {
   // A busy machine may take minutes for the build.
 }, 900_000)
 
-const fileOf = (url: URL) => join(SITE, decodeURI(url.pathname.slice(new URL(ADDRESS).pathname.length)) || 'index.html')
+const fileOf = (url: URL) =>
+  join(SITE, decodeURI(url.pathname.slice(new URL(ADDRESS).pathname.length)) || 'index.html')
 
 test('no link leads to a missing page, or to a missing heading', () => {
   expect(pages).toContain('index.html')
-  const texts = new Map(pages.map((page) => [join(SITE, page), readFileSync(join(SITE, page), 'utf8')]))
+  const texts = new Map(
+    pages.map((page) => [join(SITE, page), readFileSync(join(SITE, page), 'utf8')]),
+  )
   const dead = pages.flatMap((page) =>
     [...texts.get(join(SITE, page))!.matchAll(/ (?:href|src)="([^"]+)"/g)]
       .map(([, target]) => new URL(target!, ADDRESS + page))
@@ -34,12 +37,16 @@ test('no link leads to a missing page, or to a missing heading', () => {
       .filter((url) => {
         const file = fileOf(url)
         const heading = decodeURIComponent(url.hash.slice(1))
-        return !existsSync(file) || (heading !== '' && !texts.get(file)?.includes(` id="${heading}"`))
+        return (
+          !existsSync(file) || (heading !== '' && !texts.get(file)?.includes(` id="${heading}"`))
+        )
       })
       .map((url) => `${page}: ${url.href.slice(ADDRESS.length)}`),
   )
   expect(dead).toEqual([])
-  const forAgents = [...readFileSync(join(SITE, 'llms.txt'), 'utf8').matchAll(/^- \[.*\]\((.*)\)$/gm)]
+  const forAgents = [
+    ...readFileSync(join(SITE, 'llms.txt'), 'utf8').matchAll(/^- \[.*\]\((.*)\)$/gm),
+  ]
   expect(forAgents.length).toBeGreaterThan(20)
   expect(forAgents.filter(([, page]) => !existsSync(join(SITE, page!)))).toEqual([])
 })
@@ -79,7 +86,9 @@ describe.skipIf(isMissing)('in a browser', () => {
     for (const word of ['heartbeat', 'watchdog', 'mutex', 'concurrency limit']) {
       await words.fill(word)
       await page
-        .getByRole('option', { name: word === 'concurrency limit' ? 'Semaphores' : 'run and acquire' })
+        .getByRole('option', {
+          name: word === 'concurrency limit' ? 'Semaphores' : 'run and acquire',
+        })
         .first()
         .waitFor()
     }
@@ -91,11 +100,16 @@ describe.skipIf(isMissing)('in a browser', () => {
 
   test('on the home page, a holder that wakes up too late is refused, and writes under the other lock', async () => {
     const scripts = new Set<string>()
-    page.on('request', (request) => request.resourceType() === 'script' && scripts.add(request.url()))
+    page.on(
+      'request',
+      (request) => request.resourceType() === 'script' && scripts.add(request.url()),
+    )
     await page.emulateMedia({ reducedMotion: 'no-preference' })
     await page.goto(ADDRESS)
     // It begins by itself as soon as somebody sees it, and stands still when both have written too late.
-    await page.getByRole('button', { name: 'Freeze the holder' }).evaluate((button) => button.scrollIntoView())
+    await page
+      .getByRole('button', { name: 'Freeze the holder' })
+      .evaluate((button) => button.scrollIntoView())
     await page.getByText('The database refused').waitFor()
     await page.getByText('order is lost').waitFor()
     await page.getByRole('button', { name: 'Resume' }).waitFor()
@@ -118,7 +132,8 @@ describe.skipIf(isMissing)('in a browser', () => {
       // All pages have the same head, so the open one can show the body of each. That takes a fraction of the time.
       const [, body] = /<body>([^]*)<\/body>/.exec(readFileSync(join(SITE, each), 'utf8'))!
       await page.evaluate(`document.body.innerHTML = ${JSON.stringify(body)}`)
-      if (await page.evaluate('document.documentElement.scrollWidth > innerWidth')) found.push(`${each} is too wide`)
+      if (await page.evaluate('document.documentElement.scrollWidth > innerWidth'))
+        found.push(`${each} is too wide`)
       // All pages have the same menu and the same colours, and a page of source code has nothing else.
       if (!/\.\w+\.html$/.test(each))
         found.push(...(await objections(page, 'main', false)).map((text) => `${each}: ${text}`))

@@ -53,7 +53,8 @@ const hidden: Record<string, string> = {
 }
 
 const blocks = pages.flatMap(blocksOf)
-const inLanguage = (language: string): Block[] => blocks.filter((block) => block.language === language)
+const inLanguage = (language: string): Block[] =>
+  blocks.filter((block) => block.language === language)
 /** The program of the first steps, and the commands of its two terminals: one test runs all three. */
 const ofTheTwoTerminals = blocks.filter(
   ({ page, code }) => page === 'docs/first-steps.md' && /working|^node work|^npx/.test(code),
@@ -90,9 +91,13 @@ beforeAll(async () => {
   for (const client of ['@electric-sql', '@types', ...PACKAGES])
     symlinkSync(resolve('node_modules', client), join(home, 'node_modules', client))
   symlinkSync(resolve('bin/holdfast.cjs'), join(home, 'node_modules/.bin/holdfast'))
-  writeFileSync(join(home, 'package.json'), JSON.stringify({ name: 'reader', private: true, type: 'module' }))
+  writeFileSync(
+    join(home, 'package.json'),
+    JSON.stringify({ name: 'reader', private: true, type: 'module' }),
+  )
   writeFileSync(join(home, 'report.ts'), 'export async function makeReport(): Promise<void> {}\n')
-  const agent = 'export const answer = async (_asked: Request, _signal: AbortSignal) => new Blob(["hi"]).stream()\n'
+  const agent =
+    'export const answer = async (_asked: Request, _signal: AbortSignal) => new Blob(["hi"]).stream()\n'
   writeFileSync(join(home, 'agent.ts'), agent)
   writeFileSync(
     join(home, 'pay.ts'),
@@ -100,7 +105,8 @@ beforeAll(async () => {
   )
   for (const block of [...inLanguage('ts'), ...inJavaScript])
     writeFileSync(join(home, `${fileOf(block)}.${block.language}`), programOf(block))
-  for (const example of examples) writeFileSync(join(home, example), reachable(textOf(join('examples', example))))
+  for (const example of examples)
+    writeFileSync(join(home, example), reachable(textOf(join('examples', example))))
   const compilerOptions = {
     target: 'es2023',
     module: 'nodenext',
@@ -128,57 +134,73 @@ test('every ts snippet and example has right types', () => {
   expect(complaints).toBe('')
 })
 
-test.for([...runnable('ts'), ...inJavaScript].map(titled))('%s runs', async ([, block], { skip }) => {
-  if (!hasPostgres && block.code.includes('postgres://')) return skip('PostgreSQL is not installed')
-  if (!hasMariadb && block.code.includes('mysql://')) return skip('MariaDB is not installed')
-  if (!hasMongo && block.code.includes('mongodb://')) return skip('MongoDB is not installed')
-  expect(await program([join(home, `${fileOf(block)}.js`)], fresh())).toMatchObject({ code: 0, stderr: '' })
-})
+test.for([...runnable('ts'), ...inJavaScript].map(titled))(
+  '%s runs',
+  async ([, block], { skip }) => {
+    if (!hasPostgres && block.code.includes('postgres://'))
+      return skip('PostgreSQL is not installed')
+    if (!hasMariadb && block.code.includes('mysql://')) return skip('MariaDB is not installed')
+    if (!hasMongo && block.code.includes('mongodb://')) return skip('MongoDB is not installed')
+    expect(await program([join(home, `${fileOf(block)}.js`)], fresh())).toMatchObject({
+      code: 0,
+      stderr: '',
+    })
+  },
+)
 
 test.for(inLanguage('sql').map(titled))('%s runs', ([, block]) => {
   const database = forTest(new DatabaseSync(':memory:'))
   expect(() => database.exec(block.code)).not.toThrow()
 })
 
-test.for(inLanguage('pgsql').map(titled))('%s is enough for a lock', async ([, { code }], { skip }) => {
-  if (!hasPostgres) return skip('PostgreSQL is not installed')
-  const admin = forTest(new pg.Client({ connectionString: reachable('postgres://localhost') }))
-  await admin.connect()
-  const [own, app] = [
-    connect(reachable('postgres://localhost')),
-    connect(reachable('postgres://localhost').replace('test@', 'app@')),
-  ]
-  onTestFinished(async () => void (await Promise.all([own.close(), app.close()])))
-  // The first use creates the schema.
-  await own.run('x', () => {})
-  await admin.query(`CREATE ROLE app LOGIN; ${code}`)
-  const holder = await app.acquire('x')
-  const waiter = app.acquire('x')
-  await holder.renew()
-  await holder.release()
-  await (await waiter).release()
-})
+test.for(inLanguage('pgsql').map(titled))(
+  '%s is enough for a lock',
+  async ([, { code }], { skip }) => {
+    if (!hasPostgres) return skip('PostgreSQL is not installed')
+    const admin = forTest(new pg.Client({ connectionString: reachable('postgres://localhost') }))
+    await admin.connect()
+    const [own, app] = [
+      connect(reachable('postgres://localhost')),
+      connect(reachable('postgres://localhost').replace('test@', 'app@')),
+    ]
+    onTestFinished(async () => void (await Promise.all([own.close(), app.close()])))
+    // The first use creates the schema.
+    await own.run('x', () => {})
+    await admin.query(`CREATE ROLE app LOGIN; ${code}`)
+    const holder = await app.acquire('x')
+    const waiter = app.acquire('x')
+    await holder.renew()
+    await holder.release()
+    await (await waiter).release()
+  },
+)
 
-test.for(inLanguage('redis').map(titled))('%s is enough for a lock and for an election', async ([, { code }]) => {
-  const admin = new Redis(redis.port)
-  onTestFinished(() => admin.disconnect())
-  await admin.call(...(code.split(' ') as [string, ...string[]]))
-  const locks = forTest(connect(`redis://holdfast:secret@127.0.0.1:${redis.port}`))
-  const holder = await locks.acquire('x')
-  const waiter = locks.acquire('x', { label: 'second' })
-  await holder.renew()
-  await holder.release()
-  await (await waiter).release()
-  for await (const term of locks.elect('y')) {
-    await term.release()
-    break
-  }
-})
+test.for(inLanguage('redis').map(titled))(
+  '%s is enough for a lock and for an election',
+  async ([, { code }]) => {
+    const admin = new Redis(redis.port)
+    onTestFinished(() => admin.disconnect())
+    await admin.call(...(code.split(' ') as [string, ...string[]]))
+    const locks = forTest(connect(`redis://holdfast:secret@127.0.0.1:${redis.port}`))
+    const holder = await locks.acquire('x')
+    const waiter = locks.acquire('x', { label: 'second' })
+    await holder.renew()
+    await holder.release()
+    await (await waiter).release()
+    for await (const term of locks.elect('y')) {
+      await term.release()
+      break
+    }
+  },
+)
 
 test.for(
   runnable('sh')
     // The installation has a test of its own, this is one of the tests that `npm test` stands for, and no test may publish anything.
-    .filter(({ page, code }) => page !== 'docs/releasing.md' && !/npm (?:pack|test|install holdfast)/.test(code))
+    .filter(
+      ({ page, code }) =>
+        page !== 'docs/releasing.md' && !/npm (?:pack|test|install holdfast)/.test(code),
+    )
     .map(titled),
 )('%s runs', async ([, { code }]) => {
   const { stdout, code: exitCode } = await shell(reachable(code), fresh())
@@ -188,7 +210,10 @@ test.for(
 
 test('the two terminals of the first steps: the second says who holds, and goes on when the first is killed', async () => {
   const [work, first, second] = ofTheTwoTerminals
-  expect([first?.code, second?.code]).toEqual(['node work.mjs', 'npx holdfast run demo -- echo "my turn"'])
+  expect([first?.code, second?.code]).toEqual([
+    'node work.mjs',
+    'npx holdfast run demo -- echo "my turn"',
+  ])
   const cwd = fresh()
   const locks = forTest(connect(storeOf(cwd)))
   writeFileSync(join(cwd, 'work.mjs'), work!.code)
@@ -198,8 +223,10 @@ test('the two terminals of the first steps: the second says who holds, and goes 
   let said = ''
   waiting.stderr.on('data', (text: Buffer) => (said += String(text)))
   await until(() => /holdfast: .*\n/.test(said))
-  const holder = (await locks.inspect('demo'))!.holders[0]!.who.pid!
-  expect(said).toMatch(new RegExp(`^holdfast: waiting for demo: 1st of 1, .*pid ${holder}.*lease 0:`, 'm'))
+  const holder = (await locks.inspect('demo'))!.holders[0]!.owner.pid!
+  expect(said).toMatch(
+    new RegExp(`^holdfast: waiting for demo: 1st of 1, .*pid ${holder}.*lease 0:`, 'm'),
+  )
   let printed = ''
   waiting.stdout.on('data', (text: Buffer) => (printed += String(text)))
   process.kill(holder, 'SIGKILL')
@@ -232,13 +259,17 @@ function fileOf({ page, line }: Block): string {
 /** The program of a snippet. Hidden declarations stand before its first line, on the same line, so line numbers stay right. */
 function programOf({ code }: Block): string {
   const text = code.replace(/(^|\s)\/\/.*$/gm, '')
-  const used = (name: string): boolean => new RegExp(`(?<![.\\w'/-])${name}(?![\\w'-])(?!:)`).test(text)
-  const declared = (name: string): boolean => new RegExp(`(?:const|let|import) (?:\\{[^}]*)?\\b${name}\\b`).test(text)
+  const used = (name: string): boolean =>
+    new RegExp(`(?<![.\\w'/-])${name}(?![\\w'-])(?!:)`).test(text)
+  const declared = (name: string): boolean =>
+    new RegExp(`(?:const|let|import) (?:\\{[^}]*)?\\b${name}\\b`).test(text)
   const needed = Object.keys(hidden).filter((name) => used(name) && !declared(name))
   // The hidden `locks` needs `connect`.
   if (needed.includes('locks') && !declared('connect')) needed.unshift('connect')
   // A program that runs until SIGTERM gets this signal.
-  const end = code.includes('SIGTERM') ? `setTimeout(() => process.kill(process.pid, 'SIGTERM'), 300); ` : ''
+  const end = code.includes('SIGTERM')
+    ? `setTimeout(() => process.kill(process.pid, 'SIGTERM'), 300); `
+    : ''
   return `${[...new Set(needed)].map((name) => hidden[name]).join('; ')}; export {}; ${end}${reachable(code)}\n`
 }
 
@@ -279,11 +310,20 @@ interface Outcome {
   readonly stderr: string
 }
 
-function program(words: readonly string[], cwd: string, file: string = process.execPath): Promise<Outcome> {
+function program(
+  words: readonly string[],
+  cwd: string,
+  file: string = process.execPath,
+): Promise<Outcome> {
   return new Promise((done) => {
-    execFile(file, words, { cwd, env: environment(cwd), timeout: 60_000 }, (error, stdout, stderr) => {
-      done({ code: error ? (error.code ?? error.signal ?? 'unknown') : 0, stdout, stderr })
-    })
+    execFile(
+      file,
+      words,
+      { cwd, env: environment(cwd), timeout: 60_000 },
+      (error, stdout, stderr) => {
+        done({ code: error ? (error.code ?? error.signal ?? 'unknown') : 0, stdout, stderr })
+      },
+    )
   })
 }
 

@@ -23,7 +23,9 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
     await first.end()
     pool = createPool({ ...login, database: 'app', connectionLimit: 20 })
     await pool.query(guard.schema)
-    await pool.query('CREATE TABLE cell (name VARCHAR(50) PRIMARY KEY, version INT NOT NULL, accesses INT NOT NULL)')
+    await pool.query(
+      'CREATE TABLE cell (name VARCHAR(50) PRIMARY KEY, version INT NOT NULL, accesses INT NOT NULL)',
+    )
   })
   afterAll(async () => {
     await pool.end()
@@ -82,32 +84,41 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
   )
 
   test('a transaction that began to read before the new holder came does not take an old look for the present', async () => {
-    await transaction((connection) => guard.check({ name: 'old', fence: 1n }, through(connection)))
+    await transaction((connection) =>
+      guard.check({ name: 'old', fencingToken: 1n }, through(connection)),
+    )
     const late = transaction(async (connection) => {
       await connection.query('SELECT * FROM holdfast_fences')
-      await transaction((other) => guard.check({ name: 'old', fence: 2n }, through(other)))
-      await guard.check({ name: 'old', fence: 1n }, through(connection))
+      await transaction((other) => guard.check({ name: 'old', fencingToken: 2n }, through(other)))
+      await guard.check({ name: 'old', fencingToken: 1n }, through(connection))
     })
-    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCE', newest: 2n })
+    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', newest: 2n })
   })
 
   test('prepared statements will do, and names that differ in their case are two', async () => {
     await transaction(async (connection) => {
-      await guard.check({ name: 'Name', fence: 2n ** 53n - 1n }, prepared(connection))
-      await guard.check({ name: 'name', fence: 1n }, prepared(connection))
-      await guard.check({ name: 'name ', fence: 1n }, prepared(connection))
+      await guard.check({ name: 'Name', fencingToken: 2n ** 53n - 1n }, prepared(connection))
+      await guard.check({ name: 'name', fencingToken: 1n }, prepared(connection))
+      await guard.check({ name: 'name ', fencingToken: 1n }, prepared(connection))
     })
-    const late = transaction((connection) => guard.check({ name: 'Name', fence: 2n ** 53n - 2n }, prepared(connection)))
-    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCE', newest: 2n ** 53n - 1n })
+    const late = transaction((connection) =>
+      guard.check({ name: 'Name', fencingToken: 2n ** 53n - 2n }, prepared(connection)),
+    )
+    await expect(late).rejects.toMatchObject({
+      code: 'STALE_FENCING_TOKEN',
+      newest: 2n ** 53n - 1n,
+    })
   })
 
   test('two connections with different charsets mean the same lock', async () => {
     const login = { host: '127.0.0.1', port: server.port, user: 'root', database: 'app' }
     const old = createPool({ ...login, charset: 'latin1' })
     onTestFinished(() => old.end())
-    await transaction((connection) => guard.check({ name: 'José', fence: 2n }, through(connection)))
-    const late = guard.check({ name: 'José', fence: 1n }, through(await old.getConnection()))
-    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCE', newest: 2n })
+    await transaction((connection) =>
+      guard.check({ name: 'José', fencingToken: 2n }, through(connection)),
+    )
+    const late = guard.check({ name: 'José', fencingToken: 1n }, through(await old.getConnection()))
+    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', newest: 2n })
   })
 })
 

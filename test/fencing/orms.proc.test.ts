@@ -74,7 +74,13 @@ function run({ made, ended }: Orm, code: string, cwd: string = resolve('.')): st
     ${code}
     ${ended}`
   // Older versions of Node need the first word.
-  const words = ['--experimental-strip-types', '--input-type=module-typescript', '--no-warnings', '-e', program]
+  const words = [
+    '--experimental-strip-types',
+    '--input-type=module-typescript',
+    '--no-warnings',
+    '-e',
+    program,
+  ]
   return execFileSync(process.execPath, words, { cwd, encoding: 'utf8' })
 }
 
@@ -87,32 +93,42 @@ function projectOfPrisma(): string {
   writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
   writeFileSync(join(folder, 'schema.prisma'), schema)
   const command = join(LOADERS, 'node_modules/prisma/build/index.js')
-  execFileSync(process.execPath, [command, 'generate', '--schema', 'schema.prisma'], { cwd: folder, stdio: 'ignore' })
+  execFileSync(process.execPath, [command, 'generate', '--schema', 'schema.prisma'], {
+    cwd: folder,
+    stdio: 'ignore',
+  })
   return folder
 }
 
 /** The code of docs/guards.md: how to begin a transaction, and the function `query` in it. */
 function guardOf(name: string): readonly [transaction: string, query: string] {
-  const [, transaction, query] = new RegExp(`^\\| ${name} \\| \`(.+)\` \\| \`(.+)\` \\|$`, 'm').exec(
-    textOf('docs/guards.md'),
-  )!
+  const [, transaction, query] = new RegExp(
+    `^\\| ${name} \\| \`(.+)\` \\| \`(.+)\` \\|$`,
+    'm',
+  ).exec(textOf('docs/guards.md'))!
   return [transaction!, query!]
 }
 
 const titled = Object.entries(ORMS)
 
-test.skipIf(isMissing).for(titled.filter(([, { connected }]) => connected))('%s: connect takes it', ([name, orm]) => {
-  expect(textOf('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connected}\` |`)
-  const code = `const locks = ${orm.connected}
+test.skipIf(isMissing).for(titled.filter(([, { connected }]) => connected))(
+  '%s: connect takes it',
+  ([name, orm]) => {
+    expect(textOf('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connected}\` |`)
+    const code = `const locks = ${orm.connected}
     console.log(await locks.run('a', ({ fence }) => typeof fence))
     await locks.close()`
-  expect(run(orm, code)).toBe('bigint\n')
-})
+    expect(run(orm, code)).toBe('bigint\n')
+  },
+)
 
-test.skipIf(isMissing).for(titled)('%s: a late holder is refused, in the transaction', ([name, orm], { skip }) => {
-  if (name === 'Prisma' && !hasPrisma) return skip('Prisma is not installed: npm run test:matrix loaders brings it')
-  const [transaction, query] = guardOf(name)
-  const code = `
+test.skipIf(isMissing).for(titled)(
+  '%s: a late holder is refused, in the transaction',
+  ([name, orm], { skip }) => {
+    if (name === 'Prisma' && !hasPrisma)
+      return skip('Prisma is not installed: npm run test:matrix loaders brings it')
+    const [transaction, query] = guardOf(name)
+    const code = `
     const guard = sqlGuard('postgres')
     const pool2 = new Pool({ connectionString: url })
     await pool2.query(guard.schema)
@@ -131,5 +147,8 @@ test.skipIf(isMissing).for(titled)('%s: a late holder is refused, in the transac
     // A transaction that fails also takes back what the check remembered.
     await access(9n, () => { throw new Error('mine') }).catch(({ message }) => console.log(message))
     await access(3n)`
-  expect(run(orm, code, name === 'Prisma' ? projectOfPrisma() : undefined)).toBe('STALE_FENCE\nmine\n')
-})
+    expect(run(orm, code, name === 'Prisma' ? projectOfPrisma() : undefined)).toBe(
+      'STALE_FENCING_TOKEN\nmine\n',
+    )
+  },
+)

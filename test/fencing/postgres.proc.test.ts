@@ -18,9 +18,17 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
 
   beforeAll(async () => {
     server = await DatabaseServer.start(POSTGRES)
-    pool = new pg.Pool({ host: '127.0.0.1', port: server.port, user: 'test', database: 'postgres', max: 20 })
+    pool = new pg.Pool({
+      host: '127.0.0.1',
+      port: server.port,
+      user: 'test',
+      database: 'postgres',
+      max: 20,
+    })
     await pool.query(guard.schema)
-    await pool.query('CREATE TABLE cell (name TEXT PRIMARY KEY, version INT NOT NULL, accesses INT NOT NULL)')
+    await pool.query(
+      'CREATE TABLE cell (name TEXT PRIMARY KEY, version INT NOT NULL, accesses INT NOT NULL)',
+    )
   })
   afterAll(async () => {
     await pool.end()
@@ -32,7 +40,10 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
     async (sql: string, params: (string | bigint)[]): Promise<SqlRows> =>
       (await client.query(sql, params)).rows as object[]
 
-  async function transaction<T>(work: (client: pg.PoolClient) => Promise<T>, isolation = 'READ COMMITTED'): Promise<T> {
+  async function transaction<T>(
+    work: (client: pg.PoolClient) => Promise<T>,
+    isolation = 'READ COMMITTED',
+  ): Promise<T> {
     const client = await pool.connect()
     try {
       await client.query(`BEGIN ISOLATION LEVEL ${isolation}`)
@@ -48,7 +59,8 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
   }
 
   async function touch(client: pg.ClientBase, name: string): Promise<Found> {
-    const sql = 'UPDATE cell SET accesses = accesses + 1 WHERE name = $1 RETURNING version, accesses AS "order"'
+    const sql =
+      'UPDATE cell SET accesses = accesses + 1 WHERE name = $1 RETURNING version, accesses AS "order"'
     return (await client.query<Found>(sql, [name])).rows[0]!
   }
 
@@ -68,7 +80,8 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
             }, isolation),
           ).catch((error: unknown) => {
             // The lock of the test has a shorter name.
-            if ((error as { lock?: string }).lock === name) Object.assign(error as object, { lock: short })
+            if ((error as { lock?: string }).lock === name)
+              Object.assign(error as object, { lock: short })
             throw error
           })
         return {
@@ -81,31 +94,39 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
   })
 
   test('between check and commit nobody else gets in', async () => {
-    const late = { name: 'gap', fence: 1n }
+    const late = { name: 'gap', fencingToken: 1n }
     let waiting: Promise<void> | undefined
     const done: string[] = []
     await transaction(async (client) => {
       await guard.check(late, through(client))
       waiting = transaction(async (other) => {
-        await guard.check({ name: 'gap', fence: 2n }, through(other))
+        await guard.check({ name: 'gap', fencingToken: 2n }, through(other))
         done.push('the new holder is let in')
       })
-      await expect.poll(async () => (await pool.query(`SELECT 1 FROM pg_locks WHERE NOT granted`)).rowCount).toBe(1)
+      await expect
+        .poll(async () => (await pool.query(`SELECT 1 FROM pg_locks WHERE NOT granted`)).rowCount)
+        .toBe(1)
       done.push('the old holder commits')
     })
     await waiting
     expect(done).toEqual(['the old holder commits', 'the new holder is let in'])
-    await expect(transaction((client) => guard.check(late, through(client)))).rejects.toMatchObject({
-      code: 'STALE_FENCE',
-    })
+    await expect(transaction((client) => guard.check(late, through(client)))).rejects.toMatchObject(
+      {
+        code: 'STALE_FENCING_TOKEN',
+      },
+    )
   })
 
   test('guards and locks share one schema, and programs that start at once create it together', async () => {
     await pool.query('CREATE DATABASE fresh')
     const url = `postgres://test@127.0.0.1:${server.port}/fresh`
     const fresh = forTest(new pg.Pool({ connectionString: url, max: 20 }))
-    const locks = Array.from({ length: 10 }, () => forTest(connect(url, { requestTimeoutMs: 30_000 })))
-    await Promise.all(locks.flatMap((each) => [fresh.query(guard.schema), each.run('a', { wait: '1m' }, () => {})]))
+    const locks = Array.from({ length: 10 }, () =>
+      forTest(connect(url, { requestTimeoutMs: 30_000 })),
+    )
+    await Promise.all(
+      locks.flatMap((each) => [fresh.query(guard.schema), each.run('a', { wait: '1m' }, () => {})]),
+    )
     const { rows } = await fresh.query("SELECT FROM pg_tables WHERE schemaname = 'public'")
     expect(rows).toEqual([])
   })
@@ -116,7 +137,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
     await transaction(async (client) => {
       await client.query('SET LOCAL ROLE few')
       await client.query(guard.schema)
-      await guard.check({ name: 'few', fence: 1n }, through(client))
+      await guard.check({ name: 'few', fencingToken: 1n }, through(client))
     })
   })
 })

@@ -26,7 +26,9 @@ async function ioRedis<T extends Redis | Redis5 | Cluster>(client: T): Promise<T
   return client
 }
 
-async function nodeRedis<T extends { connect(): Promise<unknown>; destroy(): void }>(client: T): Promise<T> {
+async function nodeRedis<T extends { connect(): Promise<unknown>; destroy(): void }>(
+  client: T,
+): Promise<T> {
   await client.connect()
   ends.push(() => client.destroy())
   return client
@@ -58,7 +60,7 @@ describe.each(clients)('%s', (title, open) => {
   test('GET, SET and DEL, and any other command', async () => {
     const name = `plain:${own}`
     const key = `{${name}}`
-    const [old, now] = [1n, 2n].map((fence) => ({ name, fence })) as [Holder, Holder]
+    const [old, now] = [1n, 2n].map((fencingToken) => ({ name, fencingToken })) as [Holder, Holder]
     expect(await guard.get(old, key)).toBe(null)
     expect(await guard.set(old, key, 5, 'PX', 60_000)).toBe('OK')
     expect(await guard.get(now, key)).toBe('5')
@@ -69,23 +71,35 @@ describe.each(clients)('%s', (title, open) => {
       guard.call(old, 'INCRBY', key, 1),
       guard.check(old),
     ])
-      await expect(late).rejects.toMatchObject({ code: 'STALE_FENCE', lock: name, fence: 1n, newest: 2n })
+      await expect(late).rejects.toMatchObject({
+        code: 'STALE_FENCING_TOKEN',
+        lockName: name,
+        fencingToken: 1n,
+        newest: 2n,
+      })
     expect(await guard.get(now, key)).toBe('7')
     await guard.check(now)
   })
 
   test('keys in braces lie with the fence of their name, and names may have braces', async () => {
-    expect(await guard.set({ name: 'acct:7', fence: 1n }, '{acct:7}:balance', 'a')).toBe('OK')
-    expect(await guard.set({ name: 'u:{7}', fence: 1n }, 'profile:{7}', 'b')).toBe('OK')
-    expect(await guard.get({ name: '{acct:7}', fence: 1n }, 'acct:7')).toBe(null)
-    await expect(guard.get({ name: 'u:{7}', fence: 1n }, 'profile:{7}')).resolves.toBe('b')
+    expect(await guard.set({ name: 'acct:7', fencingToken: 1n }, '{acct:7}:balance', 'a')).toBe(
+      'OK',
+    )
+    expect(await guard.set({ name: 'u:{7}', fencingToken: 1n }, 'profile:{7}', 'b')).toBe('OK')
+    expect(await guard.get({ name: '{acct:7}', fencingToken: 1n }, 'acct:7')).toBe(null)
+    await expect(guard.get({ name: 'u:{7}', fencingToken: 1n }, 'profile:{7}')).resolves.toBe('b')
   })
 
   test('what the server says of the command passes through, and the fence has been seen', async () => {
     const name = `w:${own}`
-    await guard.set({ name, fence: 1n }, name, 'text')
-    await expect(guard.call({ name, fence: 4n }, 'INCR', name)).rejects.toThrow('not an integer')
-    await expect(guard.get({ name, fence: 3n }, name)).rejects.toMatchObject({ code: 'STALE_FENCE', newest: 4n })
+    await guard.set({ name, fencingToken: 1n }, name, 'text')
+    await expect(guard.call({ name, fencingToken: 4n }, 'INCR', name)).rejects.toThrow(
+      'not an integer',
+    )
+    await expect(guard.get({ name, fencingToken: 3n }, name)).rejects.toMatchObject({
+      code: 'STALE_FENCING_TOKEN',
+      newest: 4n,
+    })
   })
 })
 
@@ -93,7 +107,9 @@ const TOUCH = `tonumber(redis.call('HGET', KEYS[1], 'version') or 0), redis.call
 
 function inRedis(guard: RedisGuard, key: string): Cell {
   const touch = guard.script(`return { ${TOUCH} }`)
-  const put = guard.script(`local found = { ${TOUCH} } redis.call('HSET', KEYS[1], 'version', ARGV[1]) return found`)
+  const put = guard.script(
+    `local found = { ${TOUCH} } redis.call('HSET', KEYS[1], 'version', ARGV[1]) return found`,
+  )
   const found = async (reply: Promise<unknown>): Promise<Found> => {
     const [version, order] = ((await reply) as (number | string)[]).map(Number)
     return { version: version!, order: order! }
@@ -106,19 +122,19 @@ function inRedis(guard: RedisGuard, key: string): Cell {
 
 test('the fence does not expire unless that is asked for', async () => {
   const guard = redisGuard(admin)
-  await guard.set({ name: 'kept', fence: 3n }, 'kept', 'x', 'PX', 1)
+  await guard.set({ name: 'kept', fencingToken: 3n }, 'kept', 'x', 'PX', 1)
   expect(await admin.ttl('holdfast:fence:{kept}')).toBe(-1)
   expect(await admin.hgetall('holdfast:fence:{kept}')).toEqual({ x: '3', s: '3' })
-  await redisGuard(admin, { keep: '10m' }).check({ name: 'passing', fence: 3n })
+  await redisGuard(admin, { keep: '10m' }).check({ name: 'passing', fencingToken: 3n })
   expect(await admin.pttl('holdfast:fence:{passing}')).toBeGreaterThan(0)
-  await redisGuard(admin, { keep: 1 }).check({ name: 'gone', fence: 3n })
+  await redisGuard(admin, { keep: 1 }).check({ name: 'gone', fencingToken: 3n })
   await expect.poll(() => admin.exists('holdfast:fence:{gone}')).toBe(0)
-  await expect(guard.check({ name: 'gone', fence: 1n })).resolves.toBeUndefined()
+  await expect(guard.check({ name: 'gone', fencingToken: 1n })).resolves.toBeUndefined()
 })
 
 test('a guard that remembers forever does so, even if the last one did not', async () => {
-  await redisGuard(admin, { keep: '10m' }).check({ name: 'both', fence: 1n })
-  await redisGuard(admin).check({ name: 'both', fence: 2n })
+  await redisGuard(admin, { keep: '10m' }).check({ name: 'both', fencingToken: 1n })
+  await redisGuard(admin).check({ name: 'both', fencingToken: 2n })
   expect(await admin.ttl('holdfast:fence:{both}')).toBe(-1)
 })
 
@@ -137,24 +153,30 @@ test('the rights that the page names are enough', async () => {
     '+get',
     '+set',
   )
-  const client = await ioRedis(new Redis(server.port, { username: 'app', password: 'secret', enableReadyCheck: false }))
+  const client = await ioRedis(
+    new Redis(server.port, { username: 'app', password: 'secret', enableReadyCheck: false }),
+  )
   const guard = redisGuard(client, { keep: '1m' })
-  await guard.set({ name: 'own', fence: 1n }, 'own', 'x')
-  expect(await redisGuard(client).get({ name: 'own', fence: 1n }, 'own')).toBe('x')
+  await guard.set({ name: 'own', fencingToken: 1n }, 'own', 'x')
+  expect(await redisGuard(client).get({ name: 'own', fencingToken: 1n }, 'own')).toBe('x')
 })
 
 test('a server that has forgotten the scripts is told them again', async () => {
   const guard = redisGuard(admin)
-  await guard.check({ name: 'flushed', fence: 1n })
+  await guard.check({ name: 'flushed', fencingToken: 1n })
   await admin.script('FLUSH')
-  await guard.check({ name: 'flushed', fence: 2n })
+  await guard.check({ name: 'flushed', fencingToken: 2n })
 })
 
 test('a fence that something else has overwritten lets nobody in', async () => {
   await admin.set('holdfast:fence:{spoilt}', 'x')
-  await expect(redisGuard(admin).get({ name: 'spoilt', fence: 1n }, 'spoilt')).rejects.toThrow('WRONGTYPE')
+  await expect(
+    redisGuard(admin).get({ name: 'spoilt', fencingToken: 1n }, 'spoilt'),
+  ).rejects.toThrow('WRONGTYPE')
   await admin.hset('holdfast:fence:{odd}', 'x', 'y', 's', 'z')
-  await expect(redisGuard(admin).get({ name: 'odd', fence: 1n }, 'odd')).rejects.toThrow('compare')
+  await expect(redisGuard(admin).get({ name: 'odd', fencingToken: 1n }, 'odd')).rejects.toThrow(
+    'compare',
+  )
 })
 
 test('a lock on the same server: the lease ends, the next one writes, and the first can neither read nor write', async () => {
@@ -162,10 +184,13 @@ test('a lock on the same server: the lease ends, the next one writes, and the fi
   const guard = redisGuard(admin)
   const first = await locks.acquire('real')
   expect(await guard.get(first, 'real')).toBe(null)
-  await locks.evict('real', first.fence)
+  await locks.forceRelease('real', first.fencingToken)
   await locks.run('real', async (lease) => void (await guard.set(lease, 'real', 'second')))
-  await expect(guard.set(first, 'real', 'first')).rejects.toMatchObject({ code: 'STALE_FENCE', fence: first.fence })
-  await expect(guard.get(first, 'real')).rejects.toMatchObject({ code: 'STALE_FENCE' })
+  await expect(guard.set(first, 'real', 'first')).rejects.toMatchObject({
+    code: 'STALE_FENCING_TOKEN',
+    fencingToken: first.fencingToken,
+  })
+  await expect(guard.get(first, 'real')).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
   expect(await admin.get('real')).toBe('second')
   await locks.close()
 })
@@ -173,24 +198,29 @@ test('a lock on the same server: the lease ends, the next one writes, and the fi
 test.each([
   ['a server', 'shop:', (options: object) => new Redis(server.port, options)],
   ['a cluster', '{shop}:', (options: object) => new Cluster([...cluster.addresses], options)],
-])('%s: a keyPrefix of the client is in front of the data and its fences', async (_, keyPrefix, open) => {
-  const client = await ioRedis(open({ keyPrefix }))
-  const lease = await forTest(connect(client)).acquire('mine')
-  await redisGuard(client).set(lease, 'mine', 'x')
-  const plain = await ioRedis(open({}))
-  expect(await plain.get(`${keyPrefix}mine`)).toBe('x')
-  expect(await plain.hget(`${keyPrefix}holdfast:fence:{mine}`, 'x')).toBe(String(lease.fence))
-})
+])(
+  '%s: a keyPrefix of the client is in front of the data and its fences',
+  async (_, keyPrefix, open) => {
+    const client = await ioRedis(open({ keyPrefix }))
+    const lease = await forTest(connect(client)).acquire('mine')
+    await redisGuard(client).set(lease, 'mine', 'x')
+    const plain = await ioRedis(open({}))
+    expect(await plain.get(`${keyPrefix}mine`)).toBe('x')
+    expect(await plain.hget(`${keyPrefix}holdfast:fence:{mine}`, 'x')).toBe(
+      String(lease.fencingToken),
+    )
+  },
+)
 
 test('wrong arguments are errors that say what to give, and nothing is sent', async () => {
-  expect(() => redisGuard({} as never)).toThrow(expect.objectContaining({ code: 'MISCONFIGURED' }))
+  expect(() => redisGuard({} as never)).toThrow(expect.objectContaining({ code: 'INVALID_CONFIG' }))
   expect(() => redisGuard(admin, { keyprefix: 'a' } as never)).toThrow("unknown option 'keyprefix'")
   expect(() => redisGuard(admin, { keep: 0 })).toThrow('keep is 0')
   expect(() => redisGuard(admin, { keep: Infinity })).toThrow('keep is Infinity')
   const guard = redisGuard(admin)
   expect(() => guard.script('#!lua flags=no-writes\nreturn 1')).toThrow('leave that line out')
   expect(() => guard.script('')).toThrow('a script is')
-  const holder = { name: 'args', fence: 1n }
+  const holder = { name: 'args', fencingToken: 1n }
   const wrong: readonly (readonly [promise: Promise<unknown>, message: string])[] = [
     [guard.get(undefined as never, 'a'), 'the holder is undefined'],
     [guard.get(holder, undefined as never), 'a key is undefined'],
@@ -199,7 +229,7 @@ test('wrong arguments are errors that say what to give, and nothing is sent', as
     [guard.call(holder, '', 'a'), 'a command is'],
     [guard.script('return 1')(holder, { keys: 'a' } as never), 'keys and args must be arrays'],
     [guard.script('return 1')(holder, { key: ['a'] } as never), "unknown option 'key'"],
-    [guard.get({ ...holder, mode: 'permits' }, 'a'), 'a semaphore has several holders'],
+    [guard.get({ ...holder, mode: 'semaphore' }, 'a'), 'a semaphore has several holders'],
   ]
   for (const [promise, message] of wrong) await expect(promise).rejects.toThrow(message)
   expect(await admin.exists('holdfast:fence:{args}')).toBe(0)

@@ -46,11 +46,14 @@ test('a driver that gives bigints, text or promises will do', async () => {
     statement.setReadBigInts(true)
     return statement.all(...params) as { x: bigint; s: bigint }[]
   }
-  expect(guard.check({ name: 'a', fence: 7n }, rows)).toBeUndefined()
+  expect(guard.check({ name: 'a', fencingToken: 7n }, rows)).toBeUndefined()
   const text = async (sql: string, params: (string | bigint)[]): Promise<object[]> =>
     rows(sql, params).map(({ x, s }) => ({ x: String(x), s: String(s) }))
-  await expect(guard.check({ name: 'a', fence: 8n }, text)).resolves.toBeUndefined()
-  await expect(guard.check({ name: 'a', fence: 7n }, text)).rejects.toMatchObject({ code: 'STALE_FENCE', newest: 8n })
+  await expect(guard.check({ name: 'a', fencingToken: 8n }, text)).resolves.toBeUndefined()
+  await expect(guard.check({ name: 'a', fencingToken: 7n }, text)).rejects.toMatchObject({
+    code: 'STALE_FENCING_TOKEN',
+    newest: 8n,
+  })
 })
 
 test.each([
@@ -66,14 +69,18 @@ test.each([
     ],
   ],
 ])('an answer that is not the rows lets nobody in: %j', (answer) => {
-  expect(() => guard.check({ name: 'a', fence: 1n }, () => answer as never)).toThrow(
+  expect(() => guard.check({ name: 'a', fencingToken: 1n }, () => answer as never)).toThrow(
     'query must return the rows of its statement',
   )
 })
 
 test('wrong arguments are errors that say what to give', () => {
-  expect(() => sqlGuard('oracle' as never)).toThrow("unknown dialect 'oracle'; there are postgres, sqlite, mysql")
+  expect(() => sqlGuard('oracle' as never)).toThrow(
+    "unknown dialect 'oracle'; there are postgres, sqlite, mysql",
+  )
   expect(() => sqlGuard('toString' as never)).toThrow('unknown dialect')
-  expect(() => guard.check({ name: 'a', fence: 1n }, undefined as never)).toThrow('check needs a function')
+  expect(() => guard.check({ name: 'a', fencingToken: 1n }, undefined as never)).toThrow(
+    'check needs a function',
+  )
   expect(() => guard.check({} as never, () => [])).toThrow('a name is undefined')
 })

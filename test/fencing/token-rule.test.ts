@@ -5,19 +5,25 @@ import { connect } from '../../src/index.ts'
 test('every kind of lease is a holder, but permits are none', async () => {
   const locks = connect('memory:')
   await locks.run('a', async (lease) =>
-    expect(visitorOf(lease)).toEqual({ name: 'a', fence: lease.fence, mode: 'exclusive' }),
+    expect(visitorOf(lease)).toEqual({
+      name: 'a',
+      fencingToken: lease.fencingToken,
+      mode: 'exclusive',
+    }),
   )
-  const reading = await locks.rw('a').read().acquire()
+  const reading = await locks.readWriteLock('a').readLock().acquire()
   expect(visitorOf(reading).mode).toBe('shared')
   await reading.release()
-  const writing = await locks.rw('a').write().acquire()
+  const writing = await locks.readWriteLock('a').writeLock().acquire()
   expect(visitorOf(writing).mode).toBe('exclusive')
   await locks.election('e').run((term) => expect(visitorOf(term).mode).toBe('exclusive'))
   await locks.run(['b', 'c'], (set) => {
-    expect(visitorOf({ name: 'b', fence: set.fences.get('b')! }).mode).toBe('exclusive')
+    expect(visitorOf({ name: 'b', fencingToken: set.fencingTokens.get('b')! }).mode).toBe(
+      'exclusive',
+    )
   })
   const permit = await locks.semaphore('s', 2).acquire()
-  expect(() => visitorOf(permit)).toThrow(expect.objectContaining({ code: 'BAD_ARGUMENT' }))
+  expect(() => visitorOf(permit)).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
   expect(() => visitorOf(permit)).toThrow('a semaphore has several holders at a time')
   await locks.close()
 })
@@ -25,15 +31,17 @@ test('every kind of lease is a holder, but permits are none', async () => {
 test.each([
   [undefined, 'the holder is undefined'],
   ['a', "the holder is 'a'"],
-  [{ name: '', fence: 1n }, 'a name is empty'],
+  [{ name: '', fencingToken: 1n }, 'a name is empty'],
   [{ name: 'a' }, 'fence is undefined; pass the bigint of a lease'],
-  [{ name: 'a', fence: 1 }, 'fence is 1; pass the bigint of a lease'],
-  [{ name: 'a', fence: '1' }, "fence is '1'"],
-  [{ name: 'a', fence: 0n }, 'fence is 0; a fence is above 0'],
-  [{ name: 'a', fence: -1n }, 'fence is -1'],
-  [{ name: 'a', fence: 2n ** 53n }, 'below 2^53'],
-  [{ name: 'a', fence: 1n, mode: 'write' }, "mode is 'write'"],
+  [{ name: 'a', fencingToken: 1 }, 'fence is 1; pass the bigint of a lease'],
+  [{ name: 'a', fencingToken: '1' }, "fence is '1'"],
+  [{ name: 'a', fencingToken: 0n }, 'fence is 0; a fence is above 0'],
+  [{ name: 'a', fencingToken: -1n }, 'fence is -1'],
+  [{ name: 'a', fencingToken: 2n ** 53n }, 'below 2^53'],
+  [{ name: 'a', fencingToken: 1n, mode: 'write' }, "mode is 'write'"],
 ])('%o is no holder', (holder, message) => {
   expect(() => visitorOf(holder as never)).toThrow(message)
-  expect(() => visitorOf(holder as never)).toThrow(expect.objectContaining({ code: 'BAD_ARGUMENT' }))
+  expect(() => visitorOf(holder as never)).toThrow(
+    expect.objectContaining({ code: 'INVALID_ARGUMENT' }),
+  )
 })

@@ -6,5 +6,7 @@ const { syncBuiltinESMExports } = require('node:module')
 
 const { spawnSync } = processes
 processes.spawnSync = (file, ...more) =>
-  file === 'ps' || file === '/usr/sbin/sysctl' ? { status: null, stdout: null } : spawnSync(file, ...more)
+  file === 'ps' || file === '/usr/sbin/sysctl'
+    ? { status: null, stdout: null }
+    : spawnSync(file, ...more)
 syncBuiltinESMExports()

@@ -9,7 +9,10 @@ import { parseArgs } from 'node:util'
  *
  * @param url `import.meta.url` of the program
  */
-export function wordsOf<T extends ParseArgsConfig>(url: string, config: T): ReturnType<typeof parseArgs<T>> {
+export function wordsOf<T extends ParseArgsConfig>(
+  url: string,
+  config: T,
+): ReturnType<typeof parseArgs<T>> {
   if (process.argv.includes('--help')) {
     const [, comment = ''] = /^\/\*\*(.*?)\*\//s.exec(readFileSync(new URL(url), 'utf8')) ?? []
     console.log(comment.replaceAll(/^ \* ?/gm, '').trim())

@@ -72,7 +72,9 @@ function compiled(): string | undefined {
   process.once('exit', () => rmSync(directory, { recursive: true, force: true }))
   const path = join(directory, 'clock.so')
   const source = fileURLToPath(new URL('clock.c', import.meta.url))
-  const { status, stderr } = spawnSync('cc', ['-O2', '-shared', '-fPIC', '-o', path, source], { encoding: 'utf8' })
+  const { status, stderr } = spawnSync('cc', ['-O2', '-shared', '-fPIC', '-o', path, source], {
+    encoding: 'utf8',
+  })
   if (status !== 0) throw new Error(`clock.c was not compiled: ${stderr}`)
   return (library = path)
 }

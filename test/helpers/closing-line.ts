@@ -12,22 +12,34 @@ type Outcome = 'passed' | 'interrupted' | 'failed'
 type Failure = { readonly message: string }
 
 export default class ClosingLine implements Reporter {
-  onTestRunEnd(modules: readonly TestModule[], unhandled: readonly Failure[], outcome: Outcome): void {
+  onTestRunEnd(
+    modules: readonly TestModule[],
+    unhandled: readonly Failure[],
+    outcome: Outcome,
+  ): void {
     process.stdout.write(`\n${closingLines(modules, unhandled, outcome).join('\n')}\n`)
   }
 }
 
-function closingLines(modules: readonly TestModule[], unhandled: readonly Failure[], outcome: Outcome): string[] {
+function closingLines(
+  modules: readonly TestModule[],
+  unhandled: readonly Failure[],
+  outcome: Outcome,
+): string[] {
   const tests = modules.flatMap((module) => [...module.children.allTests()])
   const passed = tests.filter((test) => test.result().state === 'passed').length
   const failures = [
     ...tests
       .filter((test) => test.result().state === 'failed')
-      .map((test) => line(`${test.module.relativeModuleId} > ${test.fullName}`, test.result().errors?.[0])),
+      .map((test) =>
+        line(`${test.module.relativeModuleId} > ${test.fullName}`, test.result().errors?.[0]),
+      ),
     ...modules.flatMap((module) => [
       ...module.errors().map((error) => line(module.relativeModuleId, error)),
       ...[...module.children.allSuites()].flatMap((suite) =>
-        suite.errors().map((error) => line(`${module.relativeModuleId} > ${suite.fullName}`, error)),
+        suite
+          .errors()
+          .map((error) => line(`${module.relativeModuleId} > ${suite.fullName}`, error)),
       ),
     ]),
     ...unhandled.map((error) => line('outside of any test', error)),

@@ -7,6 +7,11 @@ import type { Locks } from '../../src/locks.ts'
 export type TestOptions = ConnectOptions & Limits
 
 export function connect(target: Target, options: TestOptions = {}): Locks {
-  const { requestTimeoutMs, waitTtlMs, turnMs, tellAfterMs, tellEveryMs, ...rest } = options
-  return connectWithin({ requestTimeoutMs, waitTtlMs, turnMs, tellAfterMs, tellEveryMs }, target, rest)
+  const { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, tellAfterMs, tellEveryMs, ...rest } =
+    options
+  return connectWithin(
+    { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, tellAfterMs, tellEveryMs },
+    target,
+    rest,
+  )
 }

@@ -2,7 +2,15 @@
 import type { ChildProcess } from 'node:child_process'
 import { execFile, execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { chmodSync, chownSync, globSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import {
+  chmodSync,
+  chownSync,
+  globSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
@@ -58,7 +66,8 @@ export const POSTGRES: Kind = {
 /** PostgreSQL as people should run it: committed data is on the disk. */
 export const SYNCED_POSTGRES: Kind = {
   ...POSTGRES,
-  args: (directory, port) => POSTGRES.args(directory, port).map((word) => (word === 'fsync=off' ? 'fsync=on' : word)),
+  args: (directory, port) =>
+    POSTGRES.args(directory, port).map((word) => (word === 'fsync=off' ? 'fsync=on' : word)),
 }
 
 /** A standby of the server at port `primary`. It takes over after `SELECT pg_promote()`. */
@@ -86,7 +95,13 @@ export const pooler = (server: number, ...more: string[]): Kind => ({
       '[databases]',
       `* = host=127.0.0.1 port=${server} user=test`,
       '[pgbouncer]',
-      ...['listen_addr=127.0.0.1', `listen_port=${port}`, 'unix_socket_dir=', 'auth_type=any', 'pool_mode=transaction'],
+      ...[
+        'listen_addr=127.0.0.1',
+        `listen_port=${port}`,
+        'unix_socket_dir=',
+        'auth_type=any',
+        'pool_mode=transaction',
+      ],
       ...more,
     ]
     writeFileSync(join(directory, 'pgbouncer.ini'), lines.join('\n'))
@@ -100,14 +115,32 @@ export const pooler = (server: number, ...more: string[]): Kind => ({
  *
  * @param overrides settings of Pgpool
  */
-export const pgpool = (primary: number, standby: number, overrides: Readonly<Record<string, string>> = {}): Kind => ({
+export const pgpool = (
+  primary: number,
+  standby: number,
+  overrides: Readonly<Record<string, string>> = {},
+): Kind => ({
   packageName: 'pgpool2',
   program: globSync('/usr/sbin/pgpool').at(0),
   args: (directory, port) => {
     const settings = {
-      ...{ backend_clustering_mode: 'streaming_replication', load_balance_mode: 'on', sr_check_user: 'test' },
-      ...{ listen_addresses: '127.0.0.1', port, num_init_children: 10, sr_check_database: 'postgres' },
-      ...{ socket_dir: directory, pcp_socket_dir: directory, logdir: directory, pid_file_name: `${directory}/pid` },
+      ...{
+        backend_clustering_mode: 'streaming_replication',
+        load_balance_mode: 'on',
+        sr_check_user: 'test',
+      },
+      ...{
+        listen_addresses: '127.0.0.1',
+        port,
+        num_init_children: 10,
+        sr_check_database: 'postgres',
+      },
+      ...{
+        socket_dir: directory,
+        pcp_socket_dir: directory,
+        logdir: directory,
+        pid_file_name: `${directory}/pid`,
+      },
       ...{ pcp_listen_addresses: '', health_check_period: 0 },
       ...{ backend_hostname0: '127.0.0.1', backend_port0: primary, backend_weight0: 0 },
       ...{ backend_hostname1: '127.0.0.1', backend_port1: standby, backend_weight1: 1 },
@@ -115,7 +148,15 @@ export const pgpool = (primary: number, standby: number, overrides: Readonly<Rec
     }
     const lines = Object.entries(settings).map(([name, value]) => `${name} = '${value}'\n`)
     writeFileSync(join(directory, 'pgpool.conf'), lines.join(''))
-    return ['-n', '-f', join(directory, 'pgpool.conf'), '-F', join(directory, 'none'), '-a', join(directory, 'none')]
+    return [
+      '-n',
+      '-f',
+      join(directory, 'pgpool.conf'),
+      '-F',
+      join(directory, 'none'),
+      '-a',
+      join(directory, 'none'),
+    ]
   },
   ready: /successfully started/,
 })
@@ -135,12 +176,27 @@ const MYSQL: Kind = {
     const user = 'CREATE USER IF NOT EXISTS test;\nGRANT ALL ON *.* TO test WITH GRANT OPTION;\n'
     writeFileSync(join(directory, 'users.sql'), user)
     // The program refuses a folder that is not empty.
-    return [mysqld!, '--no-defaults', '--initialize-insecure', NO_CERTIFICATES, `--datadir=${directory}/data`]
+    return [
+      mysqld!,
+      '--no-defaults',
+      '--initialize-insecure',
+      NO_CERTIFICATES,
+      `--datadir=${directory}/data`,
+    ]
   },
   args: (directory, port) => [
-    ...['--no-defaults', `--datadir=${directory}/data`, `--tmpdir=${directory}`, `--init-file=${directory}/users.sql`],
+    ...[
+      '--no-defaults',
+      `--datadir=${directory}/data`,
+      `--tmpdir=${directory}`,
+      `--init-file=${directory}/users.sql`,
+    ],
     // Without the first of these, its errors have no text.
-    ...[`--lc-messages-dir=${join(dirname(mysqld!), '../share')}`, NO_CERTIFICATES, '--loose-skip-mysqlx'],
+    ...[
+      `--lc-messages-dir=${join(dirname(mysqld!), '../share')}`,
+      NO_CERTIFICATES,
+      '--loose-skip-mysqlx',
+    ],
     ...['--bind-address=127.0.0.1', `--port=${port}`, '--socket=socket'],
   ],
   ready: /ready for connections/,
@@ -153,7 +209,12 @@ export const MARIADB: Kind = mysqld
       packageName: 'mariadb-server-core',
       program: findServer('MYSQLD'),
       args: (directory, port) => [
-        ...['--no-defaults', '--skip-grant-tables', `--datadir=${directory}`, `--tmpdir=${directory}`],
+        ...[
+          '--no-defaults',
+          '--skip-grant-tables',
+          `--datadir=${directory}`,
+          `--tmpdir=${directory}`,
+        ],
         // The path of a socket has 107 bytes at most, so it is relative to the data.
         ...['--bind-address=127.0.0.1', `--port=${port}`, '--socket=socket'],
       ],
@@ -167,13 +228,26 @@ export const GUARDED_MARIADB: Kind = {
     certify(directory)
     chmodSync(join(directory, 'server.key'), 0o644)
     if (mysqld) return MYSQL.init!(directory)
-    const system = ['tables', 'tables_data'].map((part) => `/usr/share/mysql/mysql_system_${part}.sql`)
+    const system = ['tables', 'tables_data'].map(
+      (part) => `/usr/share/mysql/mysql_system_${part}.sql`,
+    )
     const script = `printf 'CREATE DATABASE mysql;\nUSE mysql;\n' | cat - ${system.join(' ')} | grep -v @current_hostname | "$@"`
-    return ['sh', '-c', script, 'sh', MARIADB.program!, '--no-defaults', '--bootstrap', `--datadir=${directory}`]
+    return [
+      'sh',
+      '-c',
+      script,
+      'sh',
+      MARIADB.program!,
+      '--no-defaults',
+      '--bootstrap',
+      `--datadir=${directory}`,
+    ]
   },
   args: (directory, port) => [
     ...MARIADB.args(directory, port).filter((word) => word !== '--skip-grant-tables'),
-    ...['ca=ca.crt', 'cert=server.crt', 'key=server.key'].map((file) => `--ssl-${file.replace('=', `=${directory}/`)}`),
+    ...['ca=ca.crt', 'cert=server.crt', 'key=server.key'].map(
+      (file) => `--ssl-${file.replace('=', `=${directory}/`)}`,
+    ),
   ],
 }
 
@@ -184,8 +258,16 @@ export const galera = (cluster: number): Kind => ({
   program: globSync(GALERA).length > 0 && !mysqld ? MARIADB.program : undefined,
   args: (directory, port) => [
     ...MARIADB.args(directory, port),
-    ...['--wsrep-on=ON', `--wsrep-provider=${GALERA}`, '--wsrep-cluster-address=gcomm://', '--binlog-format=ROW'],
-    ...['--wsrep-node-address=127.0.0.1', `--wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:${cluster}`],
+    ...[
+      '--wsrep-on=ON',
+      `--wsrep-provider=${GALERA}`,
+      '--wsrep-cluster-address=gcomm://',
+      '--binlog-format=ROW',
+    ],
+    ...[
+      '--wsrep-node-address=127.0.0.1',
+      `--wsrep-provider-options=gmcast.listen_addr=tcp://127.0.0.1:${cluster}`,
+    ],
   ],
   ready: /Synchronized with group, ready for connections/,
 })
@@ -229,7 +311,11 @@ export function clocked(kind: Kind, { env }: Dial): Kind {
   for (const path of Object.values(env)) chmodSync(dirname(path!), 0o755)
   chmodSync(env['HOLDFAST_DIAL']!, 0o666)
   const words = Object.entries(env).map(([name, value]) => `${name}=${value}`)
-  return { ...kind, program: 'env', args: (...place) => [...words, kind.program!, ...kind.args(...place)] }
+  return {
+    ...kind,
+    program: 'env',
+    args: (...place) => [...words, kind.program!, ...kind.args(...place)],
+  }
 }
 
 export class DatabaseServer {
@@ -238,7 +324,12 @@ export class DatabaseServer {
   readonly #launch: () => Promise<ChildProcess>
   #process: ChildProcess
 
-  private constructor(port: number, directory: string, launch: () => Promise<ChildProcess>, process: ChildProcess) {
+  private constructor(
+    port: number,
+    directory: string,
+    launch: () => Promise<ChildProcess>,
+    process: ChildProcess,
+  ) {
     this.port = port
     this.#directory = directory
     this.#launch = launch
@@ -255,14 +346,18 @@ export class DatabaseServer {
   static async start({ program, init, args, ready, begin }: Kind): Promise<DatabaseServer> {
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-database-'))
     // The servers refuse to run as root.
-    const user = process.getuid?.() === 0 ? { uid: idOf('nobody', '-u'), gid: idOf('nobody', '-g') } : {}
+    const user =
+      process.getuid?.() === 0 ? { uid: idOf('nobody', '-u'), gid: idOf('nobody', '-g') } : {}
     if (user.uid !== undefined) chownSync(directory, user.uid, user.gid)
     const spawnOptions = { ...user, cwd: directory }
     const [initProgram, ...initArgs] = init?.(directory) ?? []
     if (initProgram !== undefined) await execute(initProgram, initArgs, spawnOptions)
     const port = await freePort()
     const launch = async (): Promise<ChildProcess> => {
-      const server = spawn(program!, args(directory, port), { ...spawnOptions, stdio: ['ignore', 'pipe', 'pipe'] })
+      const server = spawn(program!, args(directory, port), {
+        ...spawnOptions,
+        stdio: ['ignore', 'pipe', 'pipe'],
+      })
       endsWithUs(server, 'SIGQUIT')
       const output: string[] = []
       await new Promise<void>((resolve, reject) => {

@@ -7,11 +7,21 @@
 import assert from 'node:assert/strict'
 import fc from 'fast-check'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import type { Backend, Claim, Command, Entry, Outcome } from '../../src/contract.ts'
-import { FULL_CAPACITY } from '../../src/contract.ts'
+import type {
+  Backend,
+  RequestRef,
+  Command,
+  LockRequest,
+  CommandResult,
+} from '../../src/contract.ts'
+import { MAX_CAPACITY } from '../../src/contract.ts'
 import { nameOf } from '../../src/util/command.ts'
-import type { Moment, Place, QueueCommand } from '../../src/backends/engine/lock-table.ts'
-import { Table } from '../../src/backends/engine/lock-table.ts'
+import type {
+  ClockReading,
+  QueueEntry,
+  QueueCommand,
+} from '../../src/backends/engine/lock-table.ts'
+import { LockTable } from '../../src/backends/engine/lock-table.ts'
 import { queuesOf, verbsOf } from './commands.ts'
 
 /** 1 January 2026. */
@@ -19,7 +29,7 @@ export const START_MS = 1_767_225_600_000
 const HOUR_MS = 3_600_000
 
 /** An entry that began to hold, or whose turn may come sooner. */
-export type News = Pick<Place, 'name' | 'fence' | 'owner'>
+export type News = Pick<QueueEntry, 'name' | 'fencingToken' | 'owner'>
 
 /** A backend under test. */
 export interface Subject {
@@ -45,13 +55,13 @@ interface Who {
   readonly n: number
 }
 
-type Terms = Omit<Entry, 'name' | 'id'>
+type Terms = Omit<LockRequest, 'name' | 'ownerToken'>
 
 type Asked =
-  | (Who & { readonly verb: 'join'; readonly terms: Terms })
-  | (Who & { readonly verb: 'renew'; readonly ttlMs: number })
-  | (Who & { readonly verb: 'leave'; readonly lingerMs: number; readonly forGood?: boolean })
-  | (Who & { readonly verb: 'evict' })
+  | (Who & { readonly op: 'acquire'; readonly terms: Terms })
+  | (Who & { readonly op: 'renew'; readonly ttlMs: number })
+  | (Who & { readonly op: 'release'; readonly retainMs: number; readonly tombstone?: boolean })
+  | (Who & { readonly op: 'forceRelease' })
 
 export type Step =
   /** Commands in one list. */
@@ -60,30 +70,38 @@ export type Step =
   | { readonly disturb: boolean }
   /** By how much a clock is wrong from now on. */
   | { readonly clock: 'server' | 'process'; readonly aheadMs: number }
-  | 'look'
+  | 'inspect'
 
-const who = { name: fc.nat(2), n: fc.nat(4) }
+const owner = { name: fc.nat(2), n: fc.nat(4) }
 /** Most entries live for long, compared with the steps of time. Otherwise a command would hardly ever find its entry. */
 const ms = fc.constantFrom(1, 50, 250, 1000, 5000)
 const terms: fc.Arbitrary<Terms> = fc.record(
   {
-    weight: fc.constantFrom(1, 1, 2, 3, FULL_CAPACITY),
-    capacity: fc.constantFrom(1, 3, 3, 3, 3, 3, 3, FULL_CAPACITY),
+    weight: fc.constantFrom(1, 1, 2, 3, MAX_CAPACITY),
+    capacity: fc.constantFrom(1, 3, 3, 3, 3, 3, 3, MAX_CAPACITY),
     ttlMs: ms,
-    waitTtlMs: ms,
-    turnMs: ms,
-    wait: fc.constantFrom(true, true, true, false),
-    info: fc.constantFrom('a', '{"host":"ü\\n"}'),
+    waiterTtlMs: ms,
+    claimTimeoutMs: ms,
+    blocking: fc.constantFrom(true, true, true, false),
+    metadata: fc.constantFrom('a', '{"host":"ü\\n"}'),
   },
-  { requiredKeys: ['weight', 'capacity', 'ttlMs', 'waitTtlMs', 'wait'] },
+  { requiredKeys: ['weight', 'capacity', 'ttlMs', 'waiterTtlMs', 'blocking'] },
 )
-const lingerMs = fc.constantFrom(0, 0, 0, 80, 400)
+const retainMs = fc.constantFrom(0, 0, 0, 80, 400)
 const rarely = fc.constantFrom(false, false, false, false, true)
-const join = fc.record({ verb: fc.constant('join' as const), ...who, terms })
+const join = fc.record({ op: fc.constant('acquire' as const), ...owner, terms })
 const other: fc.Arbitrary<Asked> = fc.oneof(
-  { weight: 5, arbitrary: fc.record({ verb: fc.constant('renew' as const), ...who, ttlMs: ms }) },
-  { weight: 5, arbitrary: fc.record({ verb: fc.constant('leave' as const), ...who, lingerMs, forGood: rarely }) },
-  { weight: 1, arbitrary: fc.record({ verb: fc.constant('evict' as const), ...who }) },
+  { weight: 5, arbitrary: fc.record({ op: fc.constant('renew' as const), ...owner, ttlMs: ms }) },
+  {
+    weight: 5,
+    arbitrary: fc.record({
+      op: fc.constant('release' as const),
+      ...owner,
+      retainMs,
+      tombstone: rarely,
+    }),
+  },
+  { weight: 1, arbitrary: fc.record({ op: fc.constant('forceRelease' as const), ...owner }) },
 )
 const request = (asked: fc.Arbitrary<Asked>): fc.Arbitrary<Step> =>
   fc.record({ process: fc.nat(2), request: fc.array(asked, { minLength: 1, maxLength: 6 }) })
@@ -93,7 +111,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   { weight: 3, arbitrary: request(fc.oneof(join, other)) },
   { weight: 5, arbitrary: fc.record({ passMs: fc.constantFrom(1, 1, 1, 50, 100, 1000) }) },
   { weight: 3, arbitrary: fc.record({ disturb: fc.boolean() }) },
-  { weight: 1, arbitrary: fc.constant('look' as const) },
+  { weight: 1, arbitrary: fc.constant('inspect' as const) },
   {
     weight: 2,
     arbitrary: fc.record({
@@ -110,11 +128,14 @@ export async function agreesWithReference(
   { runs = 300, examples = [] }: { runs?: number; examples?: readonly Step[][] } = {},
 ): Promise<void> {
   let run = 0
-  const property = fc.asyncProperty(fc.array(step, { minLength: 5, maxLength: 30, size: 'max' }), async (steps) => {
-    const pair = new Pair(await open(), `run-${(run += 1)}`)
-    for (const each of steps) await pair.take(each)
-    await pair.end()
-  })
+  const property = fc.asyncProperty(
+    fc.array(step, { minLength: 5, maxLength: 30, size: 'max' }),
+    async (steps) => {
+      const pair = new Pair(await open(), `run-${(run += 1)}`)
+      for (const each of steps) await pair.take(each)
+      await pair.end()
+    },
+  )
   await fc.assert(property, { numRuns: runs, examples: examples.map((each): [Step[]] => [each]) })
   expect(run).toBeGreaterThan(0)
 }
@@ -122,24 +143,25 @@ export async function agreesWithReference(
 /** The reference and the backend, side by side. */
 class Pair {
   readonly #subject: Subject
-  readonly #tables: Map<string, Table>
-  readonly #fences = new Map<string, number>()
+  readonly #tables: Map<string, LockTable>
+  readonly #fencingTokens = new Map<string, number>()
   readonly #news: News[] = []
   #now = START_MS
   readonly #aheadMs = { server: 0, process: 0 }
 
   constructor(subject: Subject, run: string) {
-    const log = new Table()
+    const log = new LockTable()
     const names = ['a', 'b', 'c'].map((name) => `${run}:${name}`)
     this.#subject = subject
-    this.#tables = new Map(names.map((name) => [name, subject.isLog ? log : new Table()]))
+    this.#tables = new Map(names.map((name) => [name, subject.isLog ? log : new LockTable()]))
   }
 
   async take(step: Step): Promise<void> {
     const at = await this.#setClock()
-    if (step === 'look') return this.#compareQueues(at)
+    if (step === 'inspect') return this.#compareQueues(at)
     // The processes of a log share the monotonic clock of their machine, which nobody can set.
-    if ('clock' in step) return void (this.#subject.isLog || (this.#aheadMs[step.clock] = step.aheadMs))
+    if ('clock' in step)
+      return void (this.#subject.isLog || (this.#aheadMs[step.clock] = step.aheadMs))
     if ('passMs' in step) return void (this.#now += step.passMs)
     if ('disturb' in step) return this.#disturb(step.disturb, at)
     const process = step.process % this.#subject.backends.length
@@ -156,53 +178,61 @@ class Pair {
     await this.#subject.end()
   }
 
-  async #setClock(): Promise<Moment> {
-    const [serverMs, askerMs] = [this.#now + this.#aheadMs.server, this.#now + this.#aheadMs.process]
+  async #setClock(): Promise<ClockReading> {
+    const [serverMs, askerMs] = [
+      this.#now + this.#aheadMs.server,
+      this.#now + this.#aheadMs.process,
+    ]
     await this.#subject.setClock(serverMs, askerMs)
     return { monotonicMs: serverMs, wallMs: serverMs, ...(this.#subject.isLog ? {} : { askerMs }) }
   }
 
-  async #carryOut(process: number, commands: readonly QueueCommand[], at: Moment): Promise<void> {
+  async #carryOut(
+    process: number,
+    commands: readonly QueueCommand[],
+    at: ClockReading,
+  ): Promise<void> {
     const asked = Promise.all(this.#subject.backends[process]!.execute<Command>(commands))
     for (const name of new Set(commands.map(nameOf))) this.#prune(name, at)
     const expected = commands.map((command) => this.#expect(command, process, at))
     for (const [index, answer] of (await asked).entries()) {
       assertSame(answer, expected[index], commands[index]!)
-      const { entry } = commands[index] as { readonly entry?: Entry }
-      const { fence } = answer as { readonly fence?: number }
-      if (entry && fence !== undefined) this.#fences.set(entry.id, fence)
+      const { entry } = commands[index] as { readonly entry?: LockRequest }
+      const { fencingToken } = answer as { readonly fencingToken?: number }
+      if (entry && fencingToken !== undefined)
+        this.#fencingTokens.set(entry.ownerToken, fencingToken)
     }
     await this.#compareNews()
   }
 
-  #expect(command: QueueCommand, process: number, at: Moment): unknown {
+  #expect(command: QueueCommand, process: number, at: ClockReading): unknown {
     const table = this.#tables.get(nameOf(command))!
     const before = table.granted.length
-    const outcome = table.carryOut(command, at, String(process))
+    const outcome = table.apply(command, at, String(process))
     // The answer to a join tells its owner that it holds.
-    if (command.verb === 'join' && !this.#subject.isLog) table.granted.length = before
+    if (command.op === 'acquire' && !this.#subject.isLog) table.granted.length = before
     return outcome
   }
 
   /** A server removes what has ended when it gets a command about the name. */
-  #prune(name: string, at: Moment): void {
-    this.#tables.get(name)!.leave({ name, id: 'nobody' }, at)
+  #prune(name: string, at: ClockReading): void {
+    this.#tables.get(name)!.release({ name, ownerToken: 'nobody' }, at)
   }
 
-  #disturb(isWhole: boolean, at: Moment): void {
+  #disturb(isWhole: boolean, at: ClockReading): void {
     const [log] = this.#tables.values()
     if (!log || !this.#subject.disturb?.(isWhole)) return
     log.pruneAll(at)
     this.#collectNews()
     // The next segment begins with a copy of the table, and a copy begins a new round through the names to forget.
-    const copy = Table.load(log.dump())
+    const copy = LockTable.load(log.dump())
     for (const name of this.#tables.keys()) this.#tables.set(name, copy)
   }
 
-  async #compareQueues(at: Moment): Promise<void> {
+  async #compareQueues(at: ClockReading): Promise<void> {
     for (const backend of this.#subject.backends) {
       const views = await queuesOf(backend, [...this.#tables.keys()][0]!.slice(0, -1))
-      const expected = [...this.#tables].flatMap(([name, table]) => table.look(name, at) ?? [])
+      const expected = [...this.#tables].flatMap(([name, table]) => table.inspect(name, at) ?? [])
       assert.deepEqual(views, expected)
     }
     await this.#compareNews()
@@ -211,8 +241,11 @@ class Pair {
   /** Later commands may take back what is not told yet. */
   #collectNews(): void {
     for (const table of this.#tables.values()) {
-      for (const { name, fence, owner } of [...table.sooner.splice(0), ...table.granted.splice(0)])
-        this.#news.push({ name, fence, owner })
+      for (const { name, fencingToken, owner } of [
+        ...table.sooner.splice(0),
+        ...table.granted.splice(0),
+      ])
+        this.#news.push({ name, fencingToken, owner })
       table.shifted.length = 0
     }
   }
@@ -225,154 +258,177 @@ class Pair {
 
   #command(process: number, each: Asked): QueueCommand {
     const name = [...this.#tables.keys()][each.name]!
-    const own = { name, id: `${name} ${process} ${each.n}` }
-    if (each.verb === 'join') {
+    const own = { name, ownerToken: `${name} ${process} ${each.n}` }
+    if (each.op === 'acquire') {
       const weight = Math.min(each.terms.weight, each.terms.capacity)
-      return { verb: 'join', entry: { ...each.terms, weight, ...own } }
+      return { op: 'acquire', request: { ...each.terms, weight, ...own } }
     }
     // Mostly an entry that is there, of any process. With random ones, hardly any command would find an entry.
     const there = idsIn(this.#tables.get(name)!, name)
-    const claim: Claim = each.n === 0 || there.length === 0 ? own : { name, id: there[each.n % there.length]! }
-    switch (each.verb) {
+    const claim: RequestRef =
+      each.n === 0 || there.length === 0 ? own : { name, ownerToken: there[each.n % there.length]! }
+    switch (each.op) {
       case 'renew':
-        return { verb: 'renew', claim, ttlMs: each.ttlMs }
-      case 'leave':
-        return { verb: 'leave', claim, lingerMs: each.lingerMs, forGood: each.forGood ?? false }
-      case 'evict':
-        return { verb: 'evict', name, fence: this.#fences.get(claim.id) ?? 1 }
+        return { op: 'renew', ref: claim, ttlMs: each.ttlMs }
+      case 'release':
+        return {
+          op: 'release',
+          ref: claim,
+          retainMs: each.retainMs,
+          tombstone: each.tombstone ?? false,
+        }
+      case 'forceRelease':
+        return {
+          op: 'forceRelease',
+          name,
+          fencingToken: this.#fencingTokens.get(claim.ownerToken) ?? 1,
+        }
     }
   }
 }
 
-function idsIn(table: Table, name: string): readonly string[] {
-  return table.queue(name)?.places.map(({ id }) => id) ?? []
+function idsIn(table: LockTable, name: string): readonly string[] {
+  return table.queue(name)?.places.map(({ ownerToken }) => ownerToken) ?? []
 }
 
 /**
  * The key of a row is no part of the contract. A server stores evictions apart from the queue, so it may forget one sooner or later than the
  * reference.
  */
-function assertSame(answer: Outcome<Command>, expected: unknown, command: QueueCommand): void {
-  const plain = typeof answer === 'object' && answer && 'key' in answer ? { ...answer, key: undefined } : answer
+function assertSame(
+  answer: CommandResult<Command>,
+  expected: unknown,
+  command: QueueCommand,
+): void {
+  const plain =
+    typeof answer === 'object' && answer && 'key' in answer ? { ...answer, key: undefined } : answer
   const isLost = (each: unknown): boolean =>
-    typeof each === 'object' && each !== null && 'state' in each && each.state === 'lost'
+    typeof each === 'object' && each !== null && 'status' in each && each.status === 'not-found'
   if (isLost(plain) && isLost(expected)) return
-  assert.deepEqual(JSON.parse(JSON.stringify(plain)), JSON.parse(JSON.stringify(expected)), JSON.stringify(command))
+  assert.deepEqual(
+    JSON.parse(JSON.stringify(plain)),
+    JSON.parse(JSON.stringify(expected)),
+    JSON.stringify(command),
+  )
 }
 
 /** What wrong clocks may do, and what they may not, on any server. */
 export function survivesWrongClocks(open: () => Promise<Subject> | Subject): void {
-  describe.each([false, true])('a clock is wrong while somebody holds (somebody waits: %s)', (isCrowded) => {
-    const whole = {
-      weight: FULL_CAPACITY,
-      capacity: FULL_CAPACITY,
-      ttlMs: 30_000,
-      waitTtlMs: 120_000,
-      turnMs: 6000,
-      wait: false,
-    }
-    const [holder, next, other] = ['holder', 'next', 'other'].map((id) => ({ ...whole, name: 'clocks', id })) as [
-      Entry,
-      Entry,
-      Entry,
-    ]
-
-    /** Somebody holds since `START_MS`. `at` sets the time, and by how much the clocks of the server and of the processes are wrong then. */
-    async function held() {
-      const { backends, setClock, end } = await open()
-      const [backend] = backends as [Backend]
-      onTestFinished(async () => {
-        await backend.close()
-        await end()
-      })
-      const verbs = verbsOf(backend)
-      const at = (ms: number, serverAheadMs = 0, processAheadMs = 0): Promise<void> =>
-        setClock(START_MS + ms + serverAheadMs, START_MS + ms + processAheadMs, START_MS + ms)
-      await at(0)
-      await verbs.join(holder)
-      if (isCrowded) await verbs.join({ ...whole, name: 'clocks', id: 'waiter', wait: true })
-      const isFree = async (entry: Entry): Promise<boolean> => {
-        const { state } = isCrowded
-          ? await verbs.renew({ name: 'clocks', id: 'waiter' }, 30_000)
-          : await verbs.join(entry)
-        return state === 'held'
+  describe.each([false, true])(
+    'a clock is wrong while somebody holds (somebody waits: %s)',
+    (isCrowded) => {
+      const whole = {
+        weight: MAX_CAPACITY,
+        capacity: MAX_CAPACITY,
+        ttlMs: 30_000,
+        waiterTtlMs: 120_000,
+        claimTimeoutMs: 6000,
+        blocking: false,
       }
-      return { ...verbs, at, isFree }
-    }
+      const [holder, next, other] = ['holder', 'next', 'other'].map((id) => ({
+        ...whole,
+        name: 'clocks',
+        ownerToken: id,
+      })) as [LockRequest, LockRequest, LockRequest]
 
-    test.each([-HOUR_MS, -5000, 5000, HOUR_MS])(
-      'when the clock of the server jumps by %i ms, a living holder keeps its lease, and a dead one does not',
-      async (aheadMs) => {
-        const { at, isFree, renew } = await held()
-        await at(20_000, aheadMs)
+      /** Somebody holds since `START_MS`. `at` sets the time, and by how much the clocks of the server and of the processes are wrong then. */
+      async function held() {
+        const { backends, setClock, end } = await open()
+        const [backend] = backends as [Backend]
+        onTestFinished(async () => {
+          await backend.close()
+          await end()
+        })
+        const ops = verbsOf(backend)
+        const at = (ms: number, serverAheadMs = 0, processAheadMs = 0): Promise<void> =>
+          setClock(START_MS + ms + serverAheadMs, START_MS + ms + processAheadMs, START_MS + ms)
+        await at(0)
+        await ops.acquire(holder)
+        if (isCrowded)
+          await ops.acquire({ ...whole, name: 'clocks', ownerToken: 'waiter', blocking: true })
+        const isFree = async (entry: LockRequest): Promise<boolean> => {
+          const { status } = isCrowded
+            ? await ops.renew({ name: 'clocks', ownerToken: 'waiter' }, 30_000)
+            : await ops.acquire(entry)
+          return status === 'held'
+        }
+        return { ...ops, at, isFree }
+      }
+
+      test.each([-HOUR_MS, -5000, 5000, HOUR_MS])(
+        'when the clock of the server jumps by %i ms, a living holder keeps its lease, and a dead one does not',
+        async (aheadMs) => {
+          const { at, isFree, renew } = await held()
+          await at(20_000, aheadMs)
+          expect(await isFree(next)).toBe(false)
+          expect(await renew(holder, 30_000)).toMatchObject({ status: 'held' })
+          await at(48_000, aheadMs)
+          expect(await isFree(next)).toBe(false)
+          await at(51_000, aheadMs)
+          expect(await isFree(next)).toBe(true)
+        },
+      )
+
+      test('a process whose clock stands still waits one more lease for a dead holder', async () => {
+        const { at, isFree } = await held()
+        await at(31_000, 0, -31_000)
         expect(await isFree(next)).toBe(false)
-        expect(await renew(holder, 30_000)).toMatchObject({ state: 'held' })
-        await at(48_000, aheadMs)
-        expect(await isFree(next)).toBe(false)
-        await at(51_000, aheadMs)
+        await at(62_000, 0, -62_000)
         expect(await isFree(next)).toBe(true)
-      },
-    )
+      })
 
-    test('a process whose clock stands still waits one more lease for a dead holder', async () => {
-      const { at, isFree } = await held()
-      await at(31_000, 0, -31_000)
-      expect(await isFree(next)).toBe(false)
-      await at(62_000, 0, -62_000)
-      expect(await isFree(next)).toBe(true)
-    })
+      test('when the clock of the server was set back, a dead holder is succeeded after one more lease, though others only try', async () => {
+        const { at, isFree } = await held()
+        await at(20_000, -HOUR_MS)
+        expect(await isFree(next)).toBe(false)
+        await at(49_000, -HOUR_MS)
+        expect(await isFree(next)).toBe(false)
+        await at(51_000, -HOUR_MS)
+        expect(await isFree(next)).toBe(true)
+      })
 
-    test('when the clock of the server was set back, a dead holder is succeeded after one more lease, though others only try', async () => {
-      const { at, isFree } = await held()
-      await at(20_000, -HOUR_MS)
-      expect(await isFree(next)).toBe(false)
-      await at(49_000, -HOUR_MS)
-      expect(await isFree(next)).toBe(false)
-      await at(51_000, -HOUR_MS)
-      expect(await isFree(next)).toBe(true)
-    })
+      test('a process whose clock is an hour late waits one more lease for a dead holder, also if it asks by turns with others', async () => {
+        const { at, isFree } = await held()
+        await at(31_000, 0, -HOUR_MS)
+        expect(await isFree(other)).toBe(false)
+        await at(50_000)
+        expect(await isFree(next)).toBe(false)
+        await at(61_500, 0, -HOUR_MS)
+        expect(await isFree(other)).toBe(true)
+      })
 
-    test('a process whose clock is an hour late waits one more lease for a dead holder, also if it asks by turns with others', async () => {
-      const { at, isFree } = await held()
-      await at(31_000, 0, -HOUR_MS)
-      expect(await isFree(other)).toBe(false)
-      await at(50_000)
-      expect(await isFree(next)).toBe(false)
-      await at(61_500, 0, -HOUR_MS)
-      expect(await isFree(other)).toBe(true)
-    })
+      test('the clock of a process ends no lease, and whoever only looks changes nothing', async () => {
+        const { at, isFree, inspect } = await held()
+        await at(20_000, 0, HOUR_MS)
+        await inspect('clocks')
+        expect(await isFree(next)).toBe(false)
+        await at(29_999)
+        expect(await isFree(next)).toBe(false)
+        await at(30_000)
+        expect(await isFree(next)).toBe(true)
+      })
 
-    test('the clock of a process ends no lease, and whoever only looks changes nothing', async () => {
-      const { at, isFree, look } = await held()
-      await at(20_000, 0, HOUR_MS)
-      await look('clocks')
-      expect(await isFree(next)).toBe(false)
-      await at(29_999)
-      expect(await isFree(next)).toBe(false)
-      await at(30_000)
-      expect(await isFree(next)).toBe(true)
-    })
+      test('a job that is done is due by the clock of the server, though a process is late', async () => {
+        const { at, isFree, release } = await held()
+        await release(holder, 20_000)
+        await at(19_000)
+        expect(await isFree(next)).toBe(false)
+        await at(20_000, 0, -10_000)
+        expect(await isFree(next)).toBe(true)
+      })
 
-    test('a job that is done is due by the clock of the server, though a process is late', async () => {
-      const { at, isFree, leave } = await held()
-      await leave(holder, 20_000)
-      await at(19_000)
-      expect(await isFree(next)).toBe(false)
-      await at(20_000, 0, -10_000)
-      expect(await isFree(next)).toBe(true)
-    })
-
-    test('a request that was on its way for long shortens no lease', async () => {
-      const { at, isFree, renew } = await held()
-      await at(10_000)
-      await renew(holder, 30_000)
-      // This one was sent before, and arrives after it.
-      await at(10_100, 0, -10_000)
-      await renew(holder, 30_000)
-      await at(30_000, HOUR_MS)
-      expect(await isFree(next)).toBe(false)
-    })
-  })
+      test('a request that was on its way for long shortens no lease', async () => {
+        const { at, isFree, renew } = await held()
+        await at(10_000)
+        await renew(holder, 30_000)
+        // This one was sent before, and arrives after it.
+        await at(10_100, 0, -10_000)
+        await renew(holder, 30_000)
+        await at(30_000, HOUR_MS)
+        expect(await isFree(next)).toBe(false)
+      })
+    },
+  )
 
   test('waiters that died with their holder cost the next one a turn, and not one each', async () => {
     const { backends, setClock, end } = await open()
@@ -381,22 +437,23 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
       await backend.close()
       await end()
     })
-    const { join, renew } = verbsOf(backend)
+    const { acquire, renew } = verbsOf(backend)
     const terms = {
       name: 'dead',
-      weight: FULL_CAPACITY,
-      capacity: FULL_CAPACITY,
+      weight: MAX_CAPACITY,
+      capacity: MAX_CAPACITY,
       ttlMs: 30_000,
-      waitTtlMs: 120_000,
-      turnMs: 6000,
+      waiterTtlMs: 120_000,
+      claimTimeoutMs: 6000,
     }
     await setClock(START_MS, START_MS, START_MS)
-    for (let n = 0; n < 10; n += 1) await join({ ...terms, id: `dead ${n}`, wait: true })
-    await join({ ...terms, id: 'alive', wait: true })
+    for (let n = 0; n < 10; n += 1)
+      await acquire({ ...terms, ownerToken: `dead ${n}`, blocking: true })
+    await acquire({ ...terms, ownerToken: 'alive', blocking: true })
     let held = -1
     for (let ms = 0; held < 0 && ms < 120_000; ms += 2000) {
       await setClock(START_MS + ms, START_MS + ms, START_MS + ms)
-      if ((await renew({ name: 'dead', id: 'alive' }, 30_000)).state === 'held') held = ms
+      if ((await renew({ name: 'dead', ownerToken: 'alive' }, 30_000)).status === 'held') held = ms
     }
     expect(held).toBe(36_000)
   })

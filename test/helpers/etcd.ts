@@ -138,12 +138,20 @@ export interface GrpcProxy {
  *
  * @param flags - Additional arguments, such as `--namespace=app/`.
  */
-export async function startGrpcProxy(etcd: Etcd, flags: readonly string[] = []): Promise<GrpcProxy> {
+export async function startGrpcProxy(
+  etcd: Etcd,
+  flags: readonly string[] = [],
+): Promise<GrpcProxy> {
   const port = await freePort()
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-proxy-'))
   const address = `127.0.0.1:${port}`
   const addresses = [`--listen-addr=${address}`, `--advertise-client-url=${address}`]
-  const words = ['grpc-proxy', 'start', `--endpoints=${etcd.endpoints.join()}`, `--data-dir=${directory}`]
+  const words = [
+    'grpc-proxy',
+    'start',
+    `--endpoints=${etcd.endpoints.join()}`,
+    `--data-dir=${directory}`,
+  ]
   const proxy = new EtcdMember(port, 'http', [...words, ...addresses, ...flags], directory)
   proxy.launch()
   try {
@@ -188,9 +196,21 @@ export class Etcd {
     const members = places.map(({ name, port, peer, directory }) => {
       const scheme = certificates === undefined ? 'http' : 'https'
       const own = `${scheme}://127.0.0.1:${port}`
-      const urls = ['--listen-client-urls', own, '--advertise-client-urls', own, '--listen-peer-urls', peer]
+      const urls = [
+        '--listen-client-urls',
+        own,
+        '--advertise-client-urls',
+        own,
+        '--listen-peer-urls',
+        peer,
+      ]
       const all = ['--initial-advertise-peer-urls', peer, '--initial-cluster', cluster]
-      const times = ['--heartbeat-interval', String(HEARTBEAT_MS), '--election-timeout', String(ELECTION_MS)]
+      const times = [
+        '--heartbeat-interval',
+        String(HEARTBEAT_MS),
+        '--election-timeout',
+        String(ELECTION_MS),
+      ]
       // No test cuts the power. With fsync, a disk that others keep busy would stop the server for longer than a ttl.
       const quick = ['--unsafe-no-fsync']
       const words = [
@@ -218,7 +238,11 @@ export class Etcd {
   /** Runs `etcdctl` at these members. @param input a password that it asks for @returns the text that it prints */
   async etcdctl(words: readonly string[], input?: string): Promise<string> {
     const env = { ...process.env, ETCDCTL_API: '3', ETCDCTL_ENDPOINTS: this.endpoints.join() }
-    const running = promisify(execFile)(ETCDCTL, ['--command-timeout=60s', '--dial-timeout=60s', ...words], { env })
+    const running = promisify(execFile)(
+      ETCDCTL,
+      ['--command-timeout=60s', '--dial-timeout=60s', ...words],
+      { env },
+    )
     if (input !== undefined) running.child.stdin!.end(input)
     return (await running).stdout.trim()
   }

@@ -8,17 +8,25 @@
  * A request that was sent still arrives after its caller has given up, as on a real network.
  */
 import { BackendError } from '../../src/errors.ts'
-import type { Backend, Command, Finding, Hint, Outcome, QueueView, Verb } from '../../src/contract.ts'
+import type {
+  Backend,
+  Command,
+  Diagnostic,
+  BackendEvent,
+  CommandResult,
+  QueueSnapshot,
+  Op,
+} from '../../src/contract.ts'
 import type { Runtime } from '../../src/runtime/runtime.ts'
 import { pause, realRuntime } from '../../src/runtime/runtime.ts'
 
 /** A plan decides about these: commands, the other methods of a backend, and hints. */
-export type CallKind = Verb | 'list' | 'diagnose' | 'close' | 'hint'
+export type CallKind = Op | 'list' | 'diagnose' | 'close' | 'hint'
 
 /** The entry or name that a call is about. For `list`, `name` is the prefix. It is `''` for a call that is about no name. */
 export interface CallTarget {
   readonly name: string
-  readonly id?: string
+  readonly ownerToken?: string
 }
 
 /** A fault says what happens to one call, or to one hint. */
@@ -38,7 +46,7 @@ export interface Fault {
 }
 
 /** Says what happens to the `n`-th call of a verb, counted from 1. `undefined`: nothing does. */
-export type Plan = (verb: CallKind, target: CallTarget, n: number) => Fault | undefined
+export type Plan = (op: CallKind, target: CallTarget, n: number) => Fault | undefined
 
 /**
  * `lossy`: every fifth request or reply is lost, with an error or in silence. `deaf`: hints never arrive. `silent`: nothing is ever
@@ -51,19 +59,27 @@ export type Preset = 'lossy' | 'deaf' | 'silent' | 'broken' | 'chaos'
  *
  * @param runtime its timers make the delays, and the presets use its random numbers
  */
-export function faulty(backend: Backend, plan: Plan | Preset, runtime: Runtime = realRuntime): Backend {
+export function faulty(
+  backend: Backend,
+  plan: Plan | Preset,
+  runtime: Runtime = realRuntime,
+): Backend {
   return new Faulty(backend, typeof plan === 'string' ? preset(plan, runtime) : plan, runtime)
 }
 
 function preset(name: Preset, runtime: Runtime): Plan {
   const upTo = (ms: number): number => runtime.random() * ms
   const oneIn = (n: number): boolean => runtime.random() < 1 / n
-  const lost = (): Fault => ({ lose: oneIn(2) ? 'request' : 'reply', silent: oneIn(2), requestMs: upTo(20) })
+  const lost = (): Fault => ({
+    lose: oneIn(2) ? 'request' : 'reply',
+    silent: oneIn(2),
+    requestMs: upTo(20),
+  })
   switch (name) {
     case 'lossy':
       return () => (oneIn(5) ? lost() : undefined)
     case 'deaf':
-      return (verb) => (verb === 'hint' ? { lose: 'request' } : undefined)
+      return (op) => (op === 'hint' ? { lose: 'request' } : undefined)
     case 'silent':
       return () => ({ lose: 'request', silent: true })
     case 'broken':
@@ -71,7 +87,10 @@ function preset(name: Preset, runtime: Runtime): Plan {
     case 'chaos':
       return () => {
         if (oneIn(10)) return lost()
-        const ways = { requestMs: upTo(oneIn(10) ? 2000 : 20), replyMs: upTo(oneIn(10) ? 2000 : 20) }
+        const ways = {
+          requestMs: upTo(oneIn(10) ? 2000 : 20),
+          replyMs: upTo(oneIn(10) ? 2000 : 20),
+        }
         return oneIn(10) ? { ...ways, againMs: upTo(5000) } : ways
       }
   }
@@ -93,33 +112,45 @@ class Faulty implements Backend {
   }
 
   /** Each command has its own fault. But commands for one name arrive in the order of the list. */
-  execute<C extends Command>(commands: readonly C[]): readonly Promise<Outcome<C>>[] {
+  execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
     const arrivals = new Map<string, Promise<void>>()
     return commands.map((command) => {
       const target = targetOf(command)
       const before = arrivals.get(target.name)
       let arrived = (): void => {}
-      if (commands.length > 1) arrivals.set(target.name, new Promise((resolve) => (arrived = resolve)))
-      return this.#carry(command.verb, target, () => this.#inner.execute([command])[0]!, before, arrived)
+      if (commands.length > 1)
+        arrivals.set(target.name, new Promise((resolve) => (arrived = resolve)))
+      return this.#carry(
+        command.op,
+        target,
+        () => this.#inner.execute([command])[0]!,
+        before,
+        arrived,
+      )
     })
   }
 
-  listen(hear: (hint: Hint) => void): () => void {
-    return this.#inner.listen((hint) =>
-      this.#deliver('hint', { name: hint.about === 'all' ? '' : hint.name }, () => hear(hint)),
+  subscribe(hear: (hint: BackendEvent) => void): () => void {
+    return this.#inner.subscribe((hint) =>
+      this.#deliver('hint', { name: hint.type === 'resync' ? '' : hint.name }, () => hear(hint)),
     )
   }
 
-  async *list(prefixes: readonly string[], waiters?: number): AsyncGenerator<readonly QueueView[]> {
+  async *list(
+    prefixes: readonly string[],
+    waiters?: number,
+  ): AsyncGenerator<readonly QueueSnapshot[]> {
     const pages = this.#inner.list(prefixes, waiters)[Symbol.asyncIterator]()
     for (;;) {
-      const { done, value } = await this.#carry('list', { name: prefixes[0] ?? '' }, () => pages.next())
+      const { done, value } = await this.#carry('list', { name: prefixes[0] ?? '' }, () =>
+        pages.next(),
+      )
       if (done) return
       yield value
     }
   }
 
-  diagnose(): Promise<readonly Finding[]> {
+  diagnose(): Promise<readonly Diagnostic[]> {
     return this.#carry('diagnose', { name: '' }, () => this.#inner.diagnose())
   }
 
@@ -134,13 +165,13 @@ class Faulty implements Backend {
    * @param arrived is called when it has arrived, or never will
    */
   async #carry<T>(
-    verb: CallKind,
+    op: CallKind,
     target: CallTarget,
     call: () => Promise<T>,
     before?: Promise<void>,
     arrived: () => void = () => {},
   ): Promise<T> {
-    const fault = this.#next(verb, target) ?? {}
+    const fault = this.#next(op, target) ?? {}
     try {
       if (fault.requestMs !== undefined) await this.#pass(fault.requestMs)
       if (before) await before
@@ -148,13 +179,13 @@ class Faulty implements Backend {
         await this.#pass(fault.replyMs)
         throw fault.fail
       }
-      if (fault.lose === 'request') return await this.#lost(verb, fault)
+      if (fault.lose === 'request') return await this.#lost(op, fault)
       if (fault.againMs !== undefined) this.#again(fault.againMs, call)
       // An error takes as long on its way back as a result.
       const answer = call()
       arrived()
       await Promise.allSettled([answer])
-      if (fault.lose === 'reply') return await this.#lost(verb, fault)
+      if (fault.lose === 'reply') return await this.#lost(op, fault)
       await this.#pass(fault.replyMs)
       return await answer
     } finally {
@@ -169,14 +200,14 @@ class Faulty implements Backend {
       .catch(() => {})
   }
 
-  async #lost(verb: CallKind, fault: Fault): Promise<never> {
+  async #lost(op: CallKind, fault: Fault): Promise<never> {
     if (fault.silent) await new Promise<never>(() => {})
     await this.#pass(fault.replyMs)
-    throw new BackendError('UNAVAILABLE', `the ${fault.lose} of ${verb} was lost`)
+    throw new BackendError('UNAVAILABLE', `the ${fault.lose} of ${op} was lost`)
   }
 
-  #deliver(verb: CallKind, target: CallTarget, message: () => void): void {
-    const fault = this.#next(verb, target)
+  #deliver(op: CallKind, target: CallTarget, message: () => void): void {
+    const fault = this.#next(op, target)
     if (!fault) return message()
     if (fault.lose !== undefined || fault.fail) return
     const requestMs = fault.requestMs ?? 0
@@ -184,10 +215,10 @@ class Faulty implements Backend {
     if (fault.againMs !== undefined) void this.#pass(requestMs + fault.againMs).then(message)
   }
 
-  #next(verb: CallKind, target: CallTarget): Fault | undefined {
-    const n = (this.#calls.get(verb) ?? 0) + 1
-    this.#calls.set(verb, n)
-    return this.#plan(verb, target, n)
+  #next(op: CallKind, target: CallTarget): Fault | undefined {
+    const n = (this.#calls.get(op) ?? 0) + 1
+    this.#calls.set(op, n)
+    return this.#plan(op, target, n)
   }
 
   async #pass(ms: number = 0): Promise<void> {
@@ -198,7 +229,8 @@ class Faulty implements Backend {
 }
 
 function targetOf(command: Command): CallTarget {
-  if ('entry' in command) return { name: command.entry.name, id: command.entry.id }
-  if ('claim' in command) return { name: command.claim.name, id: command.claim.id }
+  if ('request' in command)
+    return { name: command.request.name, ownerToken: command.request.ownerToken }
+  if ('ref' in command) return { name: command.ref.name, ownerToken: command.ref.ownerToken }
   return { name: command.name }
 }

@@ -4,7 +4,11 @@ import type { Locks } from '../../src/index.ts'
 import type { Proxy } from '../../verify/torture/wire.ts'
 
 /** A try, a waiter and a nightly job need some more time then, and still get what they ask for. */
-export async function outlivesForgottenConnections(locks: Locks, wire: Proxy, job: string): Promise<void> {
+export async function outlivesForgottenConnections(
+  locks: Locks,
+  wire: Proxy,
+  job: string,
+): Promise<void> {
   const first = await locks.acquire('a')
   const second = locks.acquire('a')
   await expect.poll(async () => (await locks.inspect('a'))?.waiters.length).toBe(1)

@@ -11,9 +11,13 @@ export async function startMariadb(
   const connection = await createConnection(address)
   await connection.query('CREATE DATABASE shop')
   // The server makes its files at its first start. If it crashes before they are on the disk, it does not start again.
-  await connection.query('SET GLOBAL innodb_max_dirty_pages_pct_lwm = 0, GLOBAL innodb_max_dirty_pages_pct = 0')
+  await connection.query(
+    'SET GLOBAL innodb_max_dirty_pages_pct_lwm = 0, GLOBAL innodb_max_dirty_pages_pct = 0',
+  )
   for (let dirty = 1; dirty > 0;) {
-    const [[row]] = await connection.query<RowDataPacket[]>("SHOW STATUS LIKE 'Innodb_buffer_pool_pages_dirty'")
+    const [[row]] = await connection.query<RowDataPacket[]>(
+      "SHOW STATUS LIKE 'Innodb_buffer_pool_pages_dirty'",
+    )
     dirty = Number(row!['Value'])
   }
   await connection.end()

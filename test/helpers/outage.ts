@@ -6,17 +6,21 @@ import type { HoldfastEvents, Lease, Locks } from '../../src/index.ts'
 function toldOf(name: string): Promise<string> {
   return new Promise((resolve) => {
     const hear = (message: unknown): void => {
-      const event = message as HoldfastEvents['holdfast:unreachable']
+      const event = message as HoldfastEvents['holdfast:unavailable']
       if (event.name !== name) return
-      unsubscribe('holdfast:unreachable', hear)
-      resolve(event.text)
+      unsubscribe('holdfast:unavailable', hear)
+      resolve(event.message)
     }
-    subscribe('holdfast:unreachable', hear)
+    subscribe('holdfast:unavailable', hear)
   })
 }
 
 /** Asks for `name` while the server is away. Calls `come` when the waiter has noticed that, and `come` brings the server back. */
-export async function acquireBefore(locks: Locks, name: string, come: () => unknown): Promise<Lease> {
+export async function acquireBefore(
+  locks: Locks,
+  name: string,
+  come: () => unknown,
+): Promise<Lease> {
   const told = toldOf(name)
   const lease = locks.acquire(name, { wait: '10m' })
   await Promise.race([told, lease])

@@ -22,7 +22,16 @@ export function pack(folder: string): Packed {
 /** @param manifest more fields for the package.json of the project */
 export function install(folder: string, file: string, manifest: object = {}): void {
   writeFileSync(join(folder, 'package.json'), JSON.stringify({ private: true, ...manifest }))
-  run('npm', 'install', '--prefix', folder, '--prefer-offline', '--no-audit', '--no-fund', join(folder, file))
+  run(
+    'npm',
+    'install',
+    '--prefix',
+    folder,
+    '--prefer-offline',
+    '--no-audit',
+    '--no-fund',
+    join(folder, file),
+  )
 }
 
 function run(command: string, ...args: readonly string[]): string {

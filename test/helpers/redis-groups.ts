@@ -19,7 +19,11 @@ export class ReplicaGroup {
   readonly replicas: readonly RedisServer[]
   readonly wires: readonly Proxy[]
 
-  private constructor(primary: RedisServer, replicas: readonly RedisServer[], wires: readonly Proxy[]) {
+  private constructor(
+    primary: RedisServer,
+    replicas: readonly RedisServer[],
+    wires: readonly Proxy[],
+  ) {
     this.primary = primary
     this.replicas = replicas
     this.wires = wires
@@ -78,8 +82,17 @@ export interface Topology {
 }
 
 /** A cluster whose only node has all slots. */
-export async function clusterOfOne(setting: ServerSetting = {}, ...words: string[]): Promise<Topology> {
-  const server = await RedisServer.startWith(setting, ...CLUSTERED, '--cluster-announce-ip', '127.0.0.1', ...words)
+export async function clusterOfOne(
+  setting: ServerSetting = {},
+  ...words: string[]
+): Promise<Topology> {
+  const server = await RedisServer.startWith(
+    setting,
+    ...CLUSTERED,
+    '--cluster-announce-ip',
+    '127.0.0.1',
+    ...words,
+  )
   await ask(server.port, 'CLUSTER', 'ADDSLOTS', ...SLOTS)
   const serves = async (): Promise<boolean> =>
     String(await ask(server.port, 'CLUSTER', 'INFO')).includes('cluster_state:ok')
@@ -108,13 +121,15 @@ export class SentinelGroup {
 
   /** @param password of the servers; the sentinels have none */
   static async start({ password, downMs }: SentinelSetting = {}): Promise<SentinelGroup> {
-    const login = password === undefined ? [] : ['--requirepass', password, '--masterauth', password]
+    const login =
+      password === undefined ? [] : ['--requirepass', password, '--masterauth', password]
     const primary = await RedisServer.start('--repl-diskless-sync-delay', '0', ...login)
     const follow = ['--replicaof', '127.0.0.1', String(primary.port)]
     const replica = (): Promise<RedisServer> => RedisServer.start(...follow, ...login)
     const replicas = [await replica(), await replica()]
     const sentinels: RedisServer[] = []
-    for (let n = 0; n < 3; n += 1) sentinels.push(await RedisServer.sentinel('main', primary.port, password, downMs))
+    for (let n = 0; n < 3; n += 1)
+      sentinels.push(await RedisServer.sentinel('main', primary.port, password, downMs))
     const group = new SentinelGroup([primary, ...replicas], sentinels)
     await group.#settled()
     return group
@@ -189,14 +204,23 @@ export class SentinelGroup {
       return views.every((view) => {
         const fields = view as string[]
         const of = (name: string): string | undefined => fields[fields.indexOf(name) + 1]
-        return of('num-slaves') === '2' && of('num-other-sentinels') === '2' && of('port') === String(port)
+        return (
+          of('num-slaves') === '2' &&
+          of('num-other-sentinels') === '2' &&
+          of('port') === String(port)
+        )
       })
     }
     await eventually('sentinels that know each other and the replicas', told)
   }
 
   async #primaryPort(): Promise<number> {
-    const [, port] = (await ask(this.#sentinels[0]!.port, 'SENTINEL', 'GET-MASTER-ADDR-BY-NAME', 'main')) as string[]
+    const [, port] = (await ask(
+      this.#sentinels[0]!.port,
+      'SENTINEL',
+      'GET-MASTER-ADDR-BY-NAME',
+      'main',
+    )) as string[]
     return Number(port)
   }
 }
@@ -261,7 +285,10 @@ export class ClusterGroup {
     const slot = String(await ask(from.port, 'CLUSTER', 'KEYSLOT', key))
     const primaries = await this.#primaries()
     const to = primaries.find((server) => server !== from)!
-    const [fromId, toId] = [await ask(from.port, 'CLUSTER', 'MYID'), await ask(to.port, 'CLUSTER', 'MYID')] as string[]
+    const [fromId, toId] = [
+      await ask(from.port, 'CLUSTER', 'MYID'),
+      await ask(to.port, 'CLUSTER', 'MYID'),
+    ] as string[]
     await ask(to.port, 'CLUSTER', 'SETSLOT', slot, 'IMPORTING', fromId!)
     await ask(from.port, 'CLUSTER', 'SETSLOT', slot, 'MIGRATING', toId!)
     await meanwhile?.()
@@ -269,9 +296,20 @@ export class ClusterGroup {
       const keys = (await ask(from.port, 'CLUSTER', 'GETKEYSINSLOT', slot, '1')) as string[]
       if (keys.length === 0) break
       await sleep(50)
-      await ask(from.port, 'MIGRATE', '127.0.0.1', String(to.port), '', '0', '5000', 'KEYS', ...keys)
+      await ask(
+        from.port,
+        'MIGRATE',
+        '127.0.0.1',
+        String(to.port),
+        '',
+        '0',
+        '5000',
+        'KEYS',
+        ...keys,
+      )
     }
-    for (const server of primaries) await ask(server.port, 'CLUSTER', 'SETSLOT', slot, 'NODE', toId!)
+    for (const server of primaries)
+      await ask(server.port, 'CLUSTER', 'SETSLOT', slot, 'NODE', toId!)
   }
 
   async end(): Promise<void> {
@@ -280,7 +318,8 @@ export class ClusterGroup {
 
   async #form(): Promise<void> {
     const [first] = this.servers
-    for (const { port } of this.servers.slice(1)) await ask(port, 'CLUSTER', 'MEET', '127.0.0.1', String(first!.port))
+    for (const { port } of this.servers.slice(1))
+      await ask(port, 'CLUSTER', 'MEET', '127.0.0.1', String(first!.port))
     for (const [n, { port }] of this.servers.slice(0, 3).entries()) {
       const [from, to] = [n, n + 1].map((third) => Math.floor((SLOTS.length * third) / 3))
       await ask(port, 'CLUSTER', 'ADDSLOTS', ...SLOTS.slice(from, to))
@@ -290,7 +329,12 @@ export class ClusterGroup {
       return views.every((view) => String(view).trim().split('\n').length === 6)
     })
     for (const [n, { port }] of this.servers.slice(3).entries()) {
-      await ask(port, 'CLUSTER', 'REPLICATE', String(await ask(this.servers[n]!.port, 'CLUSTER', 'MYID')))
+      await ask(
+        port,
+        'CLUSTER',
+        'REPLICATE',
+        String(await ask(this.servers[n]!.port, 'CLUSTER', 'MYID')),
+      )
     }
     await this.#serves()
   }
@@ -333,7 +377,11 @@ async function portOf(port: number, key: string): Promise<number | undefined> {
 
 /** Sends one command, on a connection of its own. */
 export async function ask(port: number, command: string, ...args: string[]): Promise<unknown> {
-  const client = new Redis(port, { maxRetriesPerRequest: 0, retryStrategy: () => null, lazyConnect: true })
+  const client = new Redis(port, {
+    maxRetriesPerRequest: 0,
+    retryStrategy: () => null,
+    lazyConnect: true,
+  })
   client.on('error', () => {})
   try {
     return await client.call(command, ...args)

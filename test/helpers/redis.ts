@@ -43,15 +43,32 @@ export class RedisServer {
     return RedisServer.startWith({}, ...args)
   }
 
-  static startWith({ env = {}, directory }: ServerSetting, ...args: string[]): Promise<RedisServer> {
+  static startWith(
+    { env = {}, directory }: ServerSetting,
+    ...args: string[]
+  ): Promise<RedisServer> {
     return RedisServer.#launch(env, (port, own) => {
-      const words = ['--port', String(port), '--bind', '127.0.0.1', '--dir', directory ?? own, '--save', '']
+      const words = [
+        '--port',
+        String(port),
+        '--bind',
+        '127.0.0.1',
+        '--dir',
+        directory ?? own,
+        '--save',
+        '',
+      ]
       return [...words, ...args]
     })
   }
 
   /** A sentinel that watches a primary under this name. `password` is the primary's. */
-  static sentinel(name: string, primaryPort: number, password?: string, downMs = 500): Promise<RedisServer> {
+  static sentinel(
+    name: string,
+    primaryPort: number,
+    password?: string,
+    downMs = 500,
+  ): Promise<RedisServer> {
     return RedisServer.#launch({}, (port, directory) => {
       const lines = [
         `port ${port}`,
@@ -117,7 +134,10 @@ export class RedisServer {
 }
 
 async function launch(words: readonly string[], env: NodeJS.ProcessEnv): Promise<ChildProcess> {
-  const server = spawn(REDIS_SERVER, words, { stdio: ['ignore', 'pipe', 'inherit'], env: { ...process.env, ...env } })
+  const server = spawn(REDIS_SERVER, words, {
+    stdio: ['ignore', 'pipe', 'inherit'],
+    env: { ...process.env, ...env },
+  })
   endsWithUs(server)
   const output: string[] = []
   await new Promise<void>((resolve, reject) => {

@@ -30,9 +30,13 @@ export type Sandbox = 'codex' | 'claude'
 export function sandbox(kind: Sandbox): readonly string[] | undefined {
   const inside = ['python3', '-c', PROGRAM, kind]
   // Node talks to its child processes by sockets, which are of no use in there.
-  const line = kind === 'codex' ? ['sh', '-c', 'cat | "$0" "$@" | cat', ...inside] : ['unshare', '--net', ...inside]
+  const line =
+    kind === 'codex'
+      ? ['sh', '-c', 'cat | "$0" "$@" | cat', ...inside]
+      : ['unshare', '--net', ...inside]
   const isPossible = process.platform === 'linux' && process.arch === 'x64'
-  return isPossible && spawnSync(line[0]!, [...line.slice(1), 'true'], { stdio: 'ignore' }).status === 0
+  return isPossible &&
+    spawnSync(line[0]!, [...line.slice(1), 'true'], { stdio: 'ignore' }).status === 0
     ? line
     : undefined
 }

@@ -19,9 +19,11 @@ export async function sections(
   meanwhile: (turns: () => Promise<void>) => Promise<void>,
   ttl: Duration = '20s',
 ): Promise<void> {
-  const workers: Locks[] = Array.from({ length: WORKERS }, () => connect(open(), { ttl, requestTimeoutMs: 2000 }))
+  const workers: Locks[] = Array.from({ length: WORKERS }, () =>
+    connect(open(), { ttl, requestTimeoutMs: 2000 }),
+  )
   onTestFinished(() => Promise.all(workers.map((locks) => locks.close())).then(() => {}))
-  const fences: bigint[] = []
+  const fencingTokens: bigint[] = []
   const rounds = workers.map(() => 0)
   let over = false
   let holding = 0
@@ -29,17 +31,19 @@ export async function sections(
   const work = async (locks: Locks, n: number): Promise<void> => {
     while (!over) {
       try {
-        await locks.run('counter', async ({ fence }) => {
+        await locks.run('counter', async ({ fencingToken }) => {
           holding += 1
           most = Math.max(most, holding)
-          fences.push(fence)
+          fencingTokens.push(fencingToken)
           await sleep(5)
           holding -= 1
           rounds[n]! += 1
         })
       } catch (error) {
         // While no server answers, an acquisition may fail. The worker then waits for its turn again.
-        expect((error as { code: string }).code).toMatch(/UNREACHABLE|UNAVAILABLE|NOT_REPLICATED|LEASE_LOST/)
+        expect((error as { code: string }).code).toMatch(
+          /UNAVAILABLE|UNAVAILABLE|NOT_REPLICATED|LEASE_LOST/,
+        )
         await sleep(50)
       }
     }
@@ -56,8 +60,8 @@ export async function sections(
   await turns()
   over = true
   await Promise.all(working)
-  expect(fences).toEqual(fences.toSorted((one, other) => (one < other ? -1 : 1)))
-  expect(new Set(fences).size).toBe(fences.length)
+  expect(fencingTokens).toEqual(fencingTokens.toSorted((one, other) => (one < other ? -1 : 1)))
+  expect(new Set(fencingTokens).size).toBe(fencingTokens.length)
   // The replicas had every grant when the primary died, because nothing here is written faster than they read.
   expect(most).toBe(1)
 }

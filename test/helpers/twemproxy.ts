@@ -15,7 +15,10 @@ export interface Twemproxy {
   end(): Promise<void>
 }
 
-const PROGRAM = { packageName: 'nutcracker', program: globSync('/usr/{,local/}{s,}bin/nutcracker').at(0) }
+const PROGRAM = {
+  packageName: 'nutcracker',
+  program: globSync('/usr/{,local/}{s,}bin/nutcracker').at(0),
+}
 
 /** Returns whether twemproxy is not installed, and prints a warning if so. */
 export function isTwemproxyMissing(): boolean {
@@ -42,7 +45,16 @@ export async function startTwemproxy(): Promise<Twemproxy> {
       const file = join(directory, 'nutcracker.yml')
       writeFileSync(file, `${config.join('\n')}\n`)
       // An empty log file name selects stderr.
-      return ['--conf-file', file, '--output', '', '--stats-addr', '127.0.0.1', '--stats-port', String(statsPort)]
+      return [
+        '--conf-file',
+        file,
+        '--output',
+        '',
+        '--stats-addr',
+        '127.0.0.1',
+        '--stats-port',
+        String(statsPort),
+      ]
     },
     // It prints this line before it listens.
     ready: /rabbit run/,

@@ -45,7 +45,7 @@ export class Stage {
   async acquire(name: string, options: holdfast.AcquireOptions = {}): Promise<number> {
     const lease = await this.locks.acquire(name, options)
     this.leases.set(name, lease)
-    return Number(lease.fence)
+    return Number(lease.fencingToken)
   }
 
   /** Returns whether it holds. */

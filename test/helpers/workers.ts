@@ -30,7 +30,15 @@ export class Worker extends WorkerProcess {
     // Node strips types by itself from 22.18 on.
     const strip = process.features.typescript ? [] : ['--experimental-strip-types']
     const program = join(root, 'test/helpers/worker.ts')
-    const line = [...under, process.execPath, '--no-warnings', ...strip, ...node, program, JSON.stringify(setup)]
+    const line = [
+      ...under,
+      process.execPath,
+      '--no-warnings',
+      ...strip,
+      ...node,
+      program,
+      JSON.stringify(setup),
+    ]
     super({ name: 'a worker', line, env }, () => {})
   }
 
@@ -54,7 +62,10 @@ export async function startWorker(
   return worker
 }
 
-export function startWorkers(count: number, ...where: Parameters<typeof startWorker>): Promise<Worker[]> {
+export function startWorkers(
+  count: number,
+  ...where: Parameters<typeof startWorker>
+): Promise<Worker[]> {
   return Promise.all(Array.from({ length: count }, () => startWorker(...where)))
 }
 

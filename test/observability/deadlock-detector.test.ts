@@ -5,7 +5,11 @@ import type { Process } from '../core/helpers.ts'
 import { warnings, world } from '../core/helpers.ts'
 
 /** Hold `outer`, and a moment later ask for `inner`. */
-function nest({ locks, runtime }: Process, outer: string | string[], inner: string | string[]): void {
+function nest(
+  { locks, runtime }: Process,
+  outer: string | string[],
+  inner: string | string[],
+): void {
   const work = async (): Promise<void> => {
     await new Promise<void>((resolve) => runtime.after(10, resolve))
     await locks.acquire(inner as string)
@@ -45,7 +49,9 @@ test.each(circles)('%s are warned', async (_, pairs) => {
   await time.advance(6000)
   expect(warned.length).toBeGreaterThan(0)
   for (const each of warned)
-    expect(each).toMatch(/^HOLDFAST_DEADLOCK: "[abc]" is held by somebody who is waiting for "[0abc]", which you hold/)
+    expect(each).toMatch(
+      /^HOLDFAST_DEADLOCK: "[abc]" is held by somebody who is waiting for "[0abc]", which you hold/,
+    )
 })
 
 test('a long wait alone is no deadlock', async () => {
@@ -55,7 +61,10 @@ test('a long wait alone is no deadlock', async () => {
   nest(process(), 'a', 'busy')
   nest(process(), 'b', 'a')
   await time.advance(12_000)
-  expect(warned.map((each) => each.split(':')[0])).toEqual(['HOLDFAST_WAITING', 'HOLDFAST_WAITING'])
+  expect(warned.map((each) => each.split(':')[0])).toEqual([
+    'HOLDFAST_SLOW_ACQUIRE',
+    'HOLDFAST_SLOW_ACQUIRE',
+  ])
 })
 
 test('who waits for a permit is warned when all holders wait for it, because another one could give a permit back', async () => {
@@ -68,6 +77,8 @@ test('who waits for a permit is warned when all holders wait for it, because ano
     void gpu(one).run(() => one.locks.acquire('a'))
     void two.locks.run('a', () => gpu(two).acquire())
     await time.advance(12_000)
-    expect(warned.some((each) => each.includes('"gpu" is held by somebody who is waiting for "a"'))).toBe(permits === 1)
+    expect(
+      warned.some((each) => each.includes('"gpu" is held by somebody who is waiting for "a"')),
+    ).toBe(permits === 1)
   }
 })

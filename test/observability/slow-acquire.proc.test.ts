@@ -15,17 +15,22 @@ await locks.close()`
 
 test.for(COORDINATORS)('%s: a waiter hears who holds the lock', async ([, start]) => {
   const server = forTest(await start())
-  const [holder, waiter] = [1, 2].map(() => forTest(connect(server.url, { label: 'the build', tellAfterMs: 100 })))
+  const [holder, waiter] = [1, 2].map(() =>
+    forTest(connect(server.url, { label: 'the build', tellAfterMs: 100 })),
+  )
   const told = new Promise<string>((resolve) => {
     const hear = (event: unknown): void => {
-      unsubscribe('holdfast:waiting', hear)
-      resolve((event as HoldfastEvents['holdfast:waiting']).text)
+      unsubscribe('holdfast:slow-acquire', hear)
+      resolve((event as HoldfastEvents['holdfast:slow-acquire']).message)
     }
-    subscribe('holdfast:waiting', hear)
+    subscribe('holdfast:slow-acquire', hear)
   })
   const lease = await holder!.acquire('build')
   const name = expect.stringContaining(`pid ${process.pid} (the build)`) as string
-  await expect(waiter!.acquire('build', { wait: '3s' })).rejects.toMatchObject({ code: 'WAIT_TIMEOUT', message: name })
+  await expect(waiter!.acquire('build', { wait: '3s' })).rejects.toMatchObject({
+    code: 'WAIT_TIMEOUT',
+    message: name,
+  })
   expect(await told).toEqual(name)
   expect(await told).toMatch(/^waiting for build: 1st of 1, 0:0\d; held 0:0\d by /)
   // A shell stands between the two programs.

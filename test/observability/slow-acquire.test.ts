@@ -4,13 +4,13 @@ import { expect, onTestFinished, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
 import { outcomeOf, warnings, world } from '../core/helpers.ts'
 
-type Waiting = HoldfastEvents['holdfast:waiting']
+type Waiting = HoldfastEvents['holdfast:slow-acquire']
 
 function heard(): Waiting[] {
   const events: Waiting[] = []
   const hear = (event: unknown): void => void events.push(event as Waiting)
-  subscribe('holdfast:waiting', hear)
-  onTestFinished(() => void unsubscribe('holdfast:waiting', hear))
+  subscribe('holdfast:slow-acquire', hear)
+  onTestFinished(() => void unsubscribe('holdfast:slow-acquire', hear))
   return events
 }
 
@@ -18,16 +18,21 @@ test('a hundred waiters get one warning, which names the holder, and the error a
   const warned = warnings()
   const { time, locks, other } = world()
   await other.locks.acquire('build')
-  const waiting = Array.from({ length: 100 }, () => outcomeOf(locks.acquire('build', { wait: '5m' })))
+  const waiting = Array.from({ length: 100 }, () =>
+    outcomeOf(locks.acquire('build', { wait: '5m' })),
+  )
   await time.advance(4900)
   expect(warned).toEqual([])
   await time.advance(400_000)
   const { pid } = other.runtime.identity
   expect(warned).toEqual([
-    expect.stringMatching(`^HOLDFAST_WAITING: waiting for build: .*; held 0:05 by .* pid ${pid}`),
+    expect.stringMatching(
+      `^HOLDFAST_SLOW_ACQUIRE: waiting for build: .*; held 0:05 by .* pid ${pid}`,
+    ),
   ])
   const holder = expect.stringContaining(`pid ${pid}`) as string
-  for (const { error } of waiting) expect(error).toMatchObject({ code: 'WAIT_TIMEOUT', holder, message: holder })
+  for (const { error } of waiting)
+    expect(error).toMatchObject({ code: 'WAIT_TIMEOUT', holder, message: holder })
 })
 
 test('a program that listens hears it every minute instead, with its place', async () => {
@@ -38,13 +43,18 @@ test('a program that listens hears it every minute instead, with its place', asy
   for (let n = 0; n < 2; n += 1) void locks.acquire('settings')
   await time.advance(70_000)
   expect(warned).toEqual([])
-  expect(events.map(({ position, waiters }) => `${position} of ${waiters}`).slice(0, 2)).toEqual(['1 of 2', '2 of 2'])
+  expect(events.map(({ position, waiters }) => `${position} of ${waiters}`).slice(0, 2)).toEqual([
+    '1 of 2',
+    '2 of 2',
+  ])
   expect(events).toHaveLength(4)
-  expect(events[0]!.text).toContain(`by ${String(events[0]!.holders[0]!.who)}, lease`)
+  expect(events[0]!.message).toContain(`by ${String(events[0]!.holders[0]!.owner)}, lease`)
   await holder.release()
   await time.advance(200_000)
   // The first one holds now, and only the second one goes on waiting.
-  expect(events.slice(4).every(({ text }) => text.startsWith('waiting for settings: 1st of 1'))).toBe(true)
+  expect(
+    events.slice(4).every(({ message }) => message.startsWith('waiting for settings: 1st of 1')),
+  ).toBe(true)
 })
 
 test('a holder that has stopped is said to have stopped', async () => {
@@ -54,7 +64,7 @@ test('a holder that has stopped is said to have stopped', async () => {
   other.runtime.kill()
   void locks.acquire('a')
   await time.advance(400_000)
-  expect(events.at(-1)!.text).toMatch(
+  expect(events.at(-1)!.message).toMatch(
     /\n.* has not renewed for \d:\d\d: dead, frozen or cut off; its lease expires in \d:\d\d$/,
   )
 })
@@ -69,7 +79,9 @@ test('behind a holder that has just exited, the warning and the error say when i
   const hint = 'If that process has crashed or exited without close(), its lease expires in'
   expect(warned).toEqual([expect.stringContaining(`${hint} 0:25.`)])
   expect(await timeout).toContain(`${hint} 20 s.`)
-  await expect(time.during(locks.acquire('a', { wait: 0 }))).rejects.toThrow(`${hint} 20 s.`)
+  await expect(time.runUntilSettled(locks.acquire('a', { wait: 0 }))).rejects.toThrow(
+    `${hint} 20 s.`,
+  )
 })
 
 test('whoever waits behind a job that is done hears that', async () => {
@@ -78,7 +90,9 @@ test('whoever waits behind a job that is done hears that', async () => {
   await other.locks.once('a', { every: '1d' }, () => {})
   void locks.acquire('a')
   await time.advance(6000)
-  expect(events[0]!.text).toMatch(/^waiting for a: 1st of 1, 0:05; done by .*, and due again in 21h 35m$/)
+  expect(events[0]!.message).toMatch(
+    /^waiting for a: 1st of 1, 0:05; done by .*, and due again in 21h 35m$/,
+  )
 })
 
 test('candidates of an election stand by for days, without a warning', async () => {
@@ -98,5 +112,7 @@ test('a silent server brings one warning for all names, and none if the error sa
   expect([soon.settled, warned]).toEqual([true, []])
   for (const name of ['a', 'b', 'c']) void locks.acquire(name, { wait: '5m' }).catch(() => {})
   await time.advance(200_000)
-  expect(warned).toEqual([expect.stringMatching(/^HOLDFAST_WAITING: .* the server \(memory\) does not answer: /)])
+  expect(warned).toEqual([
+    expect.stringMatching(/^HOLDFAST_SLOW_ACQUIRE: .* the server \(memory\) does not answer: /),
+  ])
 })

@@ -5,12 +5,16 @@ import type { Locks } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
 import { outcomeOf, world } from '../core/helpers.ts'
 
-const LOST = { code: 'LEASE_LOST', reason: 'evicted' }
+const LOST = { code: 'LEASE_LOST', reason: 'force-released' }
 
 /** An operator takes `name` away, and its holder hears of it. */
-async function takeAway(operator: Process, name: string, kind: 'lock' | 'permits' = 'lock'): Promise<void> {
+async function takeAway(
+  operator: Process,
+  name: string,
+  kind: 'lock' | 'semaphore' = 'lock',
+): Promise<void> {
   const [holder] = (await operator.locks.inspect(name, { kind }))!.holders
-  await operator.locks.evict(name, holder!.fence, { kind })
+  await operator.locks.forceRelease(name, holder!.fencingToken, { kind })
   await new Promise((resolve) => setImmediate(resolve))
 }
 
@@ -18,7 +22,7 @@ const checks: [string, (locks: Locks) => unknown][] = [
   ['asks for the current lease', (locks) => locks.current()?.assertHeld()],
   ['takes the lock again', (locks) => locks.run('a', () => {})],
   ['tries to take it', (locks) => locks.tryAcquire('a')],
-  ['only wants to read', (locks) => locks.rw('a').read().acquire()],
+  ['only wants to read', (locks) => locks.readWriteLock('a').readLock().acquire()],
   ['takes it with another name', (locks) => locks.acquire(['0', 'a'])],
   ['takes another name first', (locks) => locks.run('b', () => locks.current()?.assertHeld())],
 ]
@@ -38,7 +42,7 @@ test('the same with the permits of a semaphore', async () => {
   const { locks, other } = world()
   const gpus = locks.semaphore('gpu', 2)
   const ran = gpus.run(async () => {
-    await takeAway(other, 'gpu', 'permits')
+    await takeAway(other, 'gpu', 'semaphore')
     await expect(gpus.run(() => {})).rejects.toMatchObject(LOST)
   })
   await expect(ran).rejects.toMatchObject(LOST)
@@ -65,8 +69,8 @@ test('a timer of a function that has lost its lease may begin the next run, and 
     await locks.run('a', async (lease) => {
       seen.push(locks.current() === lease)
       runtime.after(1000, () => void next().catch(() => {}))
-      await other.locks.evict('a', lease.fence)
-      await time.settle()
+      await other.locks.forceRelease('a', lease.fencingToken)
+      await time.flush()
       expect(lease.state).toBe('lost')
     })
   }
@@ -79,7 +83,7 @@ test('after the loss of one name of a set, nobody takes another one of them agai
   const { locks, other, isFree } = world()
   const ran = locks.run(['a', 'b'], async (set) => {
     await takeAway(other, 'a')
-    await expect(locks.tryAcquire('b')).rejects.toMatchObject({ ...LOST, lock: 'a' })
+    await expect(locks.tryAcquire('b')).rejects.toMatchObject({ ...LOST, lockName: 'a' })
     expect(locks.current()).toBe(set)
   })
   await expect(ran).rejects.toMatchObject(LOST)
@@ -106,7 +110,7 @@ test('a listener runs as the request that it belongs to, whoever causes the even
   const note = (event: string) => () => heard.push(`${event}: ${user.getStore()}`)
   const asBob = user.run('bob', async () => {
     const lease = await locks.acquire('b')
-    lease.on('asked', note('asked'))
+    lease.on('release-requested', note('asked'))
     await locks.run(['c', 'd'], async (set) => {
       const closed = new Promise((resolve) => {
         set.signal.addEventListener('abort', resolve)
@@ -115,11 +119,11 @@ test('a listener runs as the request that it belongs to, whoever causes the even
       await closed
     })
   })
-  await time.settle()
-  const asking = other.locks.askToRelease('b', { wait: '1s' })
+  await time.flush()
+  const asking = other.locks.requestRelease('b', { wait: '1s' })
   await time.advance(2000)
   expect(await asking).toBe(false)
   const closing = user.run('carol', () => locks.close())
-  await time.during(Promise.all([asBob, closing]))
+  await time.runUntilSettled(Promise.all([asBob, closing]))
   expect(heard).toEqual(['asked: bob', 'closed: bob'])
 })

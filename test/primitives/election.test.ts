@@ -8,11 +8,16 @@ test('the first candidate leads, and the next one when it resigns', async () => 
   const second = outcomeOf(other.locks.election('a').acquire({ label: 'http://two' }))
   await time.advance(60_000)
   expect(second.settled).toBe(false)
-  expect(await locks.election('a').leader()).toMatchObject({ fence: first.fence, who: { label: 'http://one' } })
+  expect(await locks.election('a').leader()).toMatchObject({
+    fencingToken: first.fencingToken,
+    owner: { label: 'http://one' },
+  })
   expect(await first.release()).toBe('released')
   await time.advance(1)
-  expect(second.value?.fence).toBeGreaterThan(first.fence)
-  expect(await locks.election('a').leader()).toMatchObject({ who: { host: 'host-2', label: 'http://two' } })
+  expect(second.value?.fencingToken).toBeGreaterThan(first.fencingToken)
+  expect(await locks.election('a').leader()).toMatchObject({
+    owner: { host: 'host-2', label: 'http://two' },
+  })
 })
 
 test('nobody leads after the maxHold of a leader, while it has time to stop', async () => {
@@ -28,13 +33,13 @@ test('nobody leads after the maxHold of a leader, while it has time to stop', as
 
 test('one turn of the loop is one term, and its end resigns', async () => {
   const { locks, other } = world()
-  const fences: bigint[] = []
+  const fencingTokens: bigint[] = []
   for await (const term of locks.elect('a')) {
-    fences.push(term.fence)
-    expect((await other.locks.election('a').leader())?.fence).toBe(term.fence)
-    if (fences.length === 3) break
+    fencingTokens.push(term.fencingToken)
+    expect((await other.locks.election('a').leader())?.fencingToken).toBe(term.fencingToken)
+    if (fencingTokens.length === 3) break
   }
-  expect(new Set(fences).size).toBe(3)
+  expect(new Set(fencingTokens).size).toBe(3)
   expect(await other.locks.election('a').leader()).toBeUndefined()
 })
 
@@ -68,16 +73,23 @@ test('terms end when the signal aborts, also while campaigning', async () => {
   const again = new AbortController()
   await other.locks.election('a').acquire()
   const waiting = locks.elect('a', { signal: again.signal }).next()
-  await time.settle()
+  await time.flush()
   again.abort('enough')
   expect(await waiting).toEqual({ done: true, value: undefined })
-  expect(await locks.elect('a', { signal: AbortSignal.abort() }).next()).toEqual({ done: true, value: undefined })
+  expect(await locks.elect('a', { signal: AbortSignal.abort() }).next()).toEqual({
+    done: true,
+    value: undefined,
+  })
 })
 
 test('other errors end the loop', async () => {
   const { time, locks, other } = world()
   await other.locks.election('a').acquire()
-  await expect(time.during(locks.elect('a', { wait: '1s' }).next())).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(time.runUntilSettled(locks.elect('a', { wait: '1s' }).next())).rejects.toMatchObject(
+    {
+      code: 'WAIT_TIMEOUT',
+    },
+  )
   expect(await locks.election('a').tryAcquire()).toBeUndefined()
 })
 
@@ -88,7 +100,7 @@ test('observers see the leader, and each change within a second', async () => {
   const observing = outcomeOf(
     (async () => {
       for await (const leader of locks.election('a').observe({ signal: controller.signal }))
-        seen.push(leader ? leader.who.label : null)
+        seen.push(leader ? leader.owner.label : null)
     })(),
   )
   await time.advance(10)
@@ -107,7 +119,7 @@ test('observers see the leader, and each change within a second', async () => {
 test('an observer ends when the locks are closed', async () => {
   const { time, locks } = world()
   const observer = locks.election('a').observe()
-  await time.during(observer.next())
+  await time.runUntilSettled(observer.next())
   const next = observer.next()
   await locks.close()
   expect(await next).toEqual({ done: true, value: undefined })
@@ -119,7 +131,7 @@ test('run leads while its function runs', async () => {
     term.assertHeld()
     await term.renew()
     expect([term.remainingMs > 20_000, term.waited, term.waitedMs]).toEqual([true, false, 0])
-    return (await other.locks.election('a').leader())?.who.label
+    return (await other.locks.election('a').leader())?.owner.label
   })
   expect(value).toBe('here')
   const term = await locks.election('a').acquire()

@@ -5,8 +5,8 @@ test('several names are held together, in the order of their names', async () =>
   const { locks, isFree } = world()
   const set = await locks.acquire(['b', 'a', 'c'])
   expect(set.names).toEqual(['a', 'b', 'c'])
-  const fences = set.names.map((name) => set.fences.get(name)!)
-  expect(fences).toEqual([...fences].sort((x, y) => (x < y ? -1 : 1)))
+  const fencingTokens = set.names.map((name) => set.fencingTokens.get(name)!)
+  expect(fencingTokens).toEqual([...fencingTokens].sort((x, y) => (x < y ? -1 : 1)))
   for (const name of set.names) expect(await isFree(name)).toBe(false)
   set.assertHeld()
   await set.renew('1m')
@@ -23,8 +23,10 @@ test('those who take the same names in another order do not wait for each other'
     ['c', 'b', 'a'],
     ['b', 'c'],
     ['c', 'a'],
-  ].flatMap((names) => Array.from({ length: 5 }, () => process().locks.run(names, () => void (done += 1))))
-  await time.during(Promise.all(runs), 10_000)
+  ].flatMap((names) =>
+    Array.from({ length: 5 }, () => process().locks.run(names, () => void (done += 1))),
+  )
+  await time.runUntilSettled(Promise.all(runs), 10_000)
   expect(done).toBe(20)
 })
 
@@ -38,7 +40,7 @@ test('one deadline holds for all of them, and what was held is given back', asyn
   await time.advance(3900)
   expect([waiting.settled, await isFree('a')]).toEqual([false, false])
   await time.advance(200)
-  expect(waiting.error).toMatchObject({ code: 'WAIT_TIMEOUT', lock: 'b' })
+  expect(waiting.error).toMatchObject({ code: 'WAIT_TIMEOUT', lockName: 'b' })
   expect(await isFree('a')).toBe(true)
 })
 
@@ -54,7 +56,9 @@ test('a set says that somebody was in the way, also if nobody is when it is gran
 
 test('the end of a wait is told at once, though the server is silent and cannot take the others back', async () => {
   let isSilent = false
-  const { time, locks, other } = world({ plan: () => (isSilent ? { lose: 'request', silent: true } : undefined) })
+  const { time, locks, other } = world({
+    plan: () => (isSilent ? { lose: 'request', silent: true } : undefined),
+  })
   await other.locks.acquire('b')
   const controller = new AbortController()
   const waiting = [{ signal: controller.signal }, { wait: 1000 }].map((options, index) =>
@@ -63,7 +67,7 @@ test('the end of a wait is told at once, though the server is silent and cannot 
   await time.advance(500)
   isSilent = true
   controller.abort('enough')
-  await time.settle()
+  await time.flush()
   expect(waiting.map(({ settled }) => settled)).toEqual([true, false])
   await time.advance(600)
   expect(waiting.map(({ settled }) => settled)).toEqual([true, true])
@@ -72,13 +76,14 @@ test('the end of a wait is told at once, though the server is silent and cannot 
 test('when one is lost while another is waited for, all are taken anew', async () => {
   let isLost = true
   const { time, locks, other, process } = world({
-    plan: (verb, { name }) => (verb === 'renew' && name.endsWith('a') && isLost ? { lose: 'request' } : undefined),
+    plan: (op, { name }) =>
+      op === 'renew' && name.endsWith('a') && isLost ? { lose: 'request' } : undefined,
   })
   const last = await other.locks.acquire('b')
   const waiting = outcomeOf(locks.acquire(['a', 'b']))
-  await time.settle()
+  await time.flush()
   const next = process().locks.acquire('a')
-  const between = await time.during(next)
+  const between = await time.runUntilSettled(next)
   isLost = false
   await time.advance(20_000)
   expect(waiting.settled).toBe(false)
@@ -90,17 +95,17 @@ test('when one is lost while another is waited for, all are taken anew', async (
   expect(waiting.settled).toBe(false)
   await between.release()
   await time.advance(10)
-  expect(waiting.value?.fences.get('a')).toBeGreaterThan(between.fence)
+  expect(waiting.value?.fencingTokens.get('a')).toBeGreaterThan(between.fencingToken)
   waiting.value?.assertHeld()
 })
 
 test('when one of them is lost, the set is', async () => {
   const { time, locks, other } = world()
   const set = await locks.acquire(['a', 'b'])
-  await other.locks.evict('b', set.fences.get('b')!)
+  await other.locks.forceRelease('b', set.fencingTokens.get('b')!)
   await time.advance(11_000)
   expect(set.signal.aborted).toBe(true)
-  expect(set.signal.reason).toMatchObject({ code: 'LEASE_LOST', lock: 'b' })
+  expect(set.signal.reason).toMatchObject({ code: 'LEASE_LOST', lockName: 'b' })
   expect(() => set.assertHeld()).toThrow('"b"')
   expect(set.remainingMs).toBe(0)
   expect(await set.release()).toBe('gone')
@@ -118,11 +123,11 @@ test.each(['request', 'reply'] as const)(
   'if the %s for the last name is lost, nothing is left of them',
   async (lose) => {
     const { time, locks, isFree } = world({
-      plan: (verb, { name }) => (verb === 'join' && name.endsWith('b') ? { lose } : undefined),
+      plan: (op, { name }) => (op === 'acquire' && name.endsWith('b') ? { lose } : undefined),
     })
     const failed = outcomeOf(locks.tryAcquire(['a', 'b']))
     await time.advance(20_000)
-    expect(failed.error).toMatchObject({ code: 'UNREACHABLE' })
+    expect(failed.error).toMatchObject({ code: 'UNAVAILABLE' })
     for (const name of ['a', 'b']) expect(await isFree(name)).toBe(true)
   },
 )
@@ -131,9 +136,9 @@ test.each(['request', 'reply'] as const)(
 function awayAfterTheGrant(silent: boolean) {
   let isAway = false
   const place = world({
-    plan: (verb, { name }) => {
+    plan: (op, { name }) => {
       if (isAway) return { lose: 'request', silent }
-      isAway = verb === 'join' && name.endsWith('b')
+      isAway = op === 'acquire' && name.endsWith('b')
       return undefined
     },
   })
@@ -145,7 +150,9 @@ test.each([undefined, '1m', 0] as const)(
   async (wait) => {
     for (const silent of [false, true]) {
       const { time, locks, comeBack } = awayAfterTheGrant(silent)
-      const set = await time.during(locks.acquire(['a', 'b'], wait === undefined ? {} : { wait }))
+      const set = await time.runUntilSettled(
+        locks.acquire(['a', 'b'], wait === undefined ? {} : { wait }),
+      )
       set.assertHeld()
       comeBack()
       await time.advance(60_000)
@@ -160,9 +167,9 @@ test('wait and signal also count after the last grant, while the server is silen
   const granted = outcomeOf(short.locks.acquire(['a', 'b'], { wait: '1s' }))
   const ended = outcomeOf(aborted.locks.acquire(['a', 'b'], { signal: controller.signal }))
   await short.time.advance(1100)
-  await aborted.time.settle()
+  await aborted.time.flush()
   expect([granted.value?.names, ended.settled]).toEqual([['a', 'b'], false])
   controller.abort('enough')
-  await aborted.time.settle()
+  await aborted.time.flush()
   expect(ended.error).toBe('enough')
 })

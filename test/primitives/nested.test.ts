@@ -1,21 +1,26 @@
 /** Code under a lock that asks for another one, or for the same one. */
 import { EventEmitter } from 'node:events'
 import { expect, test, vi } from 'vitest'
-import { memory } from '../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { connect } from '../../src/index.ts'
 import { warnings, world } from '../core/helpers.ts'
 
 test('code that waits for itself gets a warning that shows the call', async () => {
   const warned = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
   const { time, locks } = world()
-  const nested = locks.run('a', () => locks.run('b', async () => locks.acquire('a', { wait: '1m' })))
-  await expect(time.during(nested)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  const nested = locks.run('a', () =>
+    locks.run('b', async () => locks.acquire('a', { wait: '1m' })),
+  )
+  await expect(time.runUntilSettled(nested)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
   expect(warned.mock.calls).toMatchObject([
     [
       expect.stringMatching(
         /^"a" is held by the code around this call.* pass the lease .* find it there with locks\.current\(\)\.$/,
       ),
-      { code: 'HOLDFAST_SELF_DEADLOCK', detail: expect.stringContaining('nested.test.ts') as string },
+      {
+        code: 'HOLDFAST_SELF_DEADLOCK',
+        detail: expect.stringContaining('nested.test.ts') as string,
+      },
     ],
   ])
   warned.mockRestore()
@@ -25,7 +30,7 @@ test('code that holds a name learns at once that it is not free, if it does not 
   const { locks } = world()
   await locks.run('a', async () => {
     expect(await locks.tryAcquire('a')).toBeUndefined()
-    await expect(locks.acquire('a', { wait: 0 })).rejects.toMatchObject({ code: 'HELD' })
+    await expect(locks.acquire('a', { wait: 0 })).rejects.toMatchObject({ code: 'LOCK_HELD' })
     expect(await locks.tryAcquire(['0', 'a'])).toBeUndefined()
   })
 })
@@ -51,23 +56,23 @@ test('a listener that nobody awaits gets what the function around it holds, when
       await new Promise<void>((resolve) => runtime.after(ms, resolve))
       done.push('function')
     })
-  await time.during(save(1000))
-  await time.settle()
+  await time.runUntilSettled(save(1000))
+  await time.flush()
   expect([done, warned]).toEqual([['function', 'listener'], []])
 })
 
 test('a name that is taken again through another connection brings a warning, if both lead to one queue', async () => {
   const warned = warnings()
   const { time, locks, other, runtime } = world()
-  const stranger = connect(memory({ clocks: runtime }), { runtime })
+  const stranger = connect(memoryBackend({ clocks: runtime }), { runtime })
   await stranger.acquire('a')
   await time.advance(1000)
   const asked = locks.run('a', async () => {
     await stranger.acquire('a', { wait: '1m' }).catch(() => {})
-    expect(warned).toEqual([expect.stringContaining('HOLDFAST_WAITING')])
+    expect(warned).toEqual([expect.stringContaining('HOLDFAST_SLOW_ACQUIRE')])
     await other.locks.run('a', { wait: '1m' }, () => {})
   })
-  await expect(time.during(asked)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(time.runUntilSettled(asked)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
   expect(warned.slice(1)).toEqual([expect.stringContaining('HOLDFAST_SELF_DEADLOCK')])
 })
 
@@ -77,7 +82,7 @@ test('the same through another copy of the package', async () => {
   vi.resetModules()
   const copy = (await import('../../src/index.ts')).connect(coordinator, { runtime })
   const asked = locks.run('a', () => copy.run('a', { wait: '1m' }, () => {}))
-  await expect(time.during(asked)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(time.runUntilSettled(asked)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
   expect(warned).toEqual([expect.stringContaining('HOLDFAST_SELF_DEADLOCK')])
 })
 
@@ -110,16 +115,16 @@ test('a hundred calls that wait for the code around them bring one warning', asy
   const nested = locks.run('a', () =>
     Promise.allSettled(Array.from({ length: 100 }, () => locks.acquire('a', { wait: '1m' }))),
   )
-  await time.during(nested)
+  await time.runUntilSettled(nested)
   expect(warned).toEqual([expect.stringContaining('HOLDFAST_SELF_DEADLOCK')])
 })
 
 test('a reader that wants to write waits for itself', async () => {
   const { time, locks } = world()
-  const lock = locks.rw('a')
-  await lock.read().run(async () => {
-    const writing = lock.write().acquire({ wait: '1s' })
-    await expect(time.during(writing)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  const lock = locks.readWriteLock('a')
+  await lock.readLock().run(async () => {
+    const writing = lock.writeLock().acquire({ wait: '1s' })
+    await expect(time.runUntilSettled(writing)).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
   })
 })
 

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import type { Lease, Locks } from '../../src/index.ts'
-import { memory } from '../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { outcomeOf, warnings, world } from '../core/helpers.ts'
 import { connect } from '../helpers/connect.ts'
@@ -22,7 +22,10 @@ test('of many schedulers that fire together one runs, and nobody runs it again f
   await time.advance(53 * 60_000)
   expect(await process().locks.once('report', { every: '1h' }, () => 1)).toEqual({ ran: false })
   await time.advance(2 * 60_000)
-  expect(await process().locks.once('report', { every: '1h' }, () => 2)).toEqual({ ran: true, value: 2 })
+  expect(await process().locks.once('report', { every: '1h' }, () => 2)).toEqual({
+    ran: true,
+    value: 2,
+  })
 })
 
 test('a success outlives the process', async () => {
@@ -33,34 +36,50 @@ test('a success outlives the process', async () => {
   expect(await other.locks.once('report', { every: '1h' }, () => {})).toEqual({ ran: false })
 })
 
-test.each<[how: string, why: string, run: (locks: Locks, stop: () => Promise<unknown>) => Promise<unknown>]>([
-  ['throws', 'no paper', (locks) => locks.once('report', { every: '1d' }, () => Promise.reject(new Error('no paper')))],
+test.each<
+  [how: string, why: string, run: (locks: Locks, stop: () => Promise<unknown>) => Promise<unknown>]
+>([
+  [
+    'throws',
+    'no paper',
+    (locks) => locks.once('report', { every: '1d' }, () => Promise.reject(new Error('no paper'))),
+  ],
   [
     'is cut off because its locks are closed',
     'close() was called',
     (locks, stop) => (void stop(), locks.once('report', { every: '1d' }, stopped)),
   ],
-  ['hangs until its maxHold', 'maxHold', (locks) => locks.once('report', { every: '1d', maxHold: '1m' }, never)],
+  [
+    'hangs until its maxHold',
+    'maxHold',
+    (locks) => locks.once('report', { every: '1d', maxHold: '1m' }, never),
+  ],
   [
     'loses its lock, and ends as if nothing had happened',
     'operator',
-    (locks) => locks.once('report', { every: '1d' }, ({ fence }) => locks.evict('report', fence)),
+    (locks) =>
+      locks.once('report', { every: '1d' }, ({ fencingToken }) =>
+        locks.forceRelease('report', fencingToken),
+      ),
   ],
 ])('a run that %s keeps nobody out, and rejects', async (_, why, run) => {
   const { time, locks, other } = world()
   const closing = async (): Promise<void> => {
-    await time.settle()
+    await time.flush()
     await locks.close()
   }
-  await expect(time.during(run(locks, closing))).rejects.toThrow(why)
+  await expect(time.runUntilSettled(run(locks, closing))).rejects.toThrow(why)
   await time.advance(10_000)
-  expect(await other.locks.once('report', { every: '1d' }, () => 'made')).toEqual({ ran: true, value: 'made' })
+  expect(await other.locks.once('report', { every: '1d' }, () => 'made')).toEqual({
+    ran: true,
+    value: 'made',
+  })
 })
 
 test('a run that was killed keeps others out until its lease expires', async () => {
   const { time, locks, runtime, other } = world()
   void locks.once('report', { every: '1d' }, never).catch(() => {})
-  await time.settle()
+  await time.flush()
   runtime.kill()
   expect(await other.locks.once('report', { every: '1d' }, () => {})).toEqual({ ran: false })
   await time.advance(31_000)
@@ -69,9 +88,11 @@ test('a run that was killed keeps others out until its lease expires', async () 
 
 test('a run that goes on after its locks were closed, and succeeds, is a success', async () => {
   const { time, locks, other } = world()
-  const run = outcomeOf(locks.once('report', { every: '1d' }, (lease) => stopped(lease).catch(() => 'saved')))
-  await time.settle()
-  await time.during(locks.close())
+  const run = outcomeOf(
+    locks.once('report', { every: '1d' }, (lease) => stopped(lease).catch(() => 'saved')),
+  )
+  await time.flush()
+  await time.runUntilSettled(locks.close())
   expect(run.value).toEqual({ ran: true, value: 'saved' })
   expect(await other.locks.once('report', { every: '1d' }, () => {})).toEqual({ ran: false })
 })
@@ -85,7 +106,7 @@ test('a run that takes longer than the period excludes others until its end, and
   )
   await time.advance(140_000)
   expect(await other.locks.once('report', { every: '1m' }, () => {})).toEqual({ ran: false })
-  await time.during(long)
+  await time.runUntilSettled(long)
   expect(await other.locks.once('report', { every: '1m' }, () => {})).toMatchObject({ ran: true })
 })
 
@@ -93,11 +114,11 @@ test('a success is known also when the coordinator does not answer at the end of
   let away = false
   const { time, locks, other } = world({ plan: () => (away ? { lose: 'request' } : undefined) })
   const run = locks.once('report', { every: '1h' }, () => (away = true))
-  await time.during(run)
+  await time.runUntilSettled(run)
   const closing = locks.close()
   await time.advance(2000)
   away = false
-  await time.during(closing)
+  await time.runUntilSettled(closing)
   await time.advance(60_000)
   expect(await other.locks.once('report', { every: '1h' }, () => {})).toEqual({ ran: false })
 })
@@ -107,7 +128,9 @@ test('if the release of a job comes after the end of its lease, people hear that
   for (let awaySeconds = 1; awaySeconds < 40; awaySeconds += 2) {
     heard.length = 0
     let away = false
-    const { time, locks, other, runtime } = world({ plan: () => (away ? { lose: 'request' } : undefined) })
+    const { time, locks, other, runtime } = world({
+      plan: () => (away ? { lose: 'request' } : undefined),
+    })
     // The last renewal is almost nine seconds old, so the server ends the lease sooner than a ttl after the release.
     const run = locks.once('report', { every: '1h' }, async () => {
       await new Promise<void>((resolve) => runtime.after(8900, resolve))
@@ -115,10 +138,13 @@ test('if the release of a job comes after the end of its lease, people hear that
     })
     await time.advance(8900 + awaySeconds * 1000)
     away = false
-    await time.during(run)
+    await time.runUntilSettled(run)
     await time.advance(40_000)
     const { ran } = await other.locks.once('report', { every: '1h' }, () => {})
-    expect({ awaySeconds, ran }).toEqual({ awaySeconds, ran: heard.some((text) => text.includes('UNCONFIRMED')) })
+    expect({ awaySeconds, ran }).toEqual({
+      awaySeconds,
+      ran: heard.some((text) => text.includes('UNCONFIRMED')),
+    })
   }
 })
 
@@ -142,21 +168,27 @@ test('a job that releases its own lease is told that nobody knows of its success
 test('a laptop that slept during a job does it again the next night', async () => {
   const time = simulatedTime()
   const runtime = time.runtime()
-  const locks = connect(Object.assign(memory({ clocks: runtime }), { isLocal: true }), { runtime })
+  const locks = connect(Object.assign(memoryBackend({ clocks: runtime }), { isLocal: true }), {
+    runtime,
+  })
   const work = (): Promise<void> => new Promise((resolve) => runtime.after(1000, resolve))
   const first = locks.once('report', { every: '1d' }, work)
-  await time.settle()
-  runtime.sleep(9 * HOUR)
+  await time.flush()
+  runtime.suspend(9 * HOUR)
   await time.advance(10 * HOUR)
   await first
   await time.advance(14 * HOUR)
-  expect(await time.during(locks.once('report', { every: '1d' }, work))).toMatchObject({ ran: true })
+  expect(await time.runUntilSettled(locks.once('report', { every: '1d' }, work))).toMatchObject({
+    ran: true,
+  })
 })
 
 test('a job under its own lock fails, so the one around it does not count as done', async () => {
   const { locks } = world()
   const inner = (): Promise<unknown> => locks.once('report', { every: '1h' }, () => {})
-  await expect(locks.once('report', { every: '1h' }, inner)).rejects.toThrow(/Take the lock only once/)
+  await expect(locks.once('report', { every: '1h' }, inner)).rejects.toThrow(
+    /Take the lock only once/,
+  )
   expect(await locks.run('other', inner)).toMatchObject({ ran: true })
   expect(await locks.run('other', inner)).toEqual({ ran: false })
 })
@@ -182,28 +214,33 @@ const SCHEDULES: [string, ...number[][]][] = [
   ['the same, and one clock is an hour behind', OFTEN, OFTEN, OFTEN.map((minute) => minute + 60)],
 ]
 
-test.each(SCHEDULES)("a job with every: '1d' is made once each night: %s", async (_, ...schedules) => {
-  const { time, process } = world()
-  const replicas = schedules.map((minutes) => ({ ...process(), minutes }))
-  const made: number[] = []
-  for (const [night, hours] of NIGHTS.entries()) {
-    made.push(0)
-    // Often, the first tries fail, and the report is late.
-    const brokenUntil = schedules[0]!.length === 1 ? 0 : (night * 70) % 175
-    let passedMs = 0
-    for (const minute of new Set(schedules.flat().sort((a, b) => a - b))) {
-      // No timer is exact. So some nights begin a moment earlier than the one before.
-      const atMs = minute * 60_000 + ((night * 7919) % 1000)
-      await time.advance(atMs - passedMs)
-      passedMs = atMs
-      const job = (): void => {
-        if (minute < brokenUntil) throw new Error('the database is away')
-        made[night]! += 1
+test.each(SCHEDULES)(
+  "a job with every: '1d' is made once each night: %s",
+  async (_, ...schedules) => {
+    const { time, process } = world()
+    const replicas = schedules.map((minutes) => ({ ...process(), minutes }))
+    const made: number[] = []
+    for (const [night, hours] of NIGHTS.entries()) {
+      made.push(0)
+      // Often, the first tries fail, and the report is late.
+      const brokenUntil = schedules[0]!.length === 1 ? 0 : (night * 70) % 175
+      let passedMs = 0
+      for (const minute of new Set(schedules.flat().sort((a, b) => a - b))) {
+        // No timer is exact. So some nights begin a moment earlier than the one before.
+        const atMs = minute * 60_000 + ((night * 7919) % 1000)
+        await time.advance(atMs - passedMs)
+        passedMs = atMs
+        const job = (): void => {
+          if (minute < brokenUntil) throw new Error('the database is away')
+          made[night]! += 1
+        }
+        const called = replicas.filter(({ minutes }) => minutes.includes(minute))
+        await time.runUntilSettled(
+          Promise.allSettled(called.map(({ locks }) => locks.once('report', { every: '1d' }, job))),
+        )
       }
-      const called = replicas.filter(({ minutes }) => minutes.includes(minute))
-      await time.during(Promise.allSettled(called.map(({ locks }) => locks.once('report', { every: '1d' }, job))))
+      await time.advance(hours * HOUR - passedMs)
     }
-    await time.advance(hours * HOUR - passedMs)
-  }
-  expect(made).toEqual(NIGHTS.map(() => 1))
-})
+    expect(made).toEqual(NIGHTS.map(() => 1))
+  },
+)

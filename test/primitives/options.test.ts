@@ -5,7 +5,7 @@
  * and at which time the other process gets the lock.
  */
 import { expect, test } from 'vitest'
-import type { AcquireOptions, AnyLease, Lockable, Locks } from '../../src/index.ts'
+import type { AcquireOptions, BaseLease, Lockable, Locks } from '../../src/index.ts'
 import { world } from '../core/helpers.ts'
 
 /** A lock on several names is granted when the last name is. */
@@ -13,8 +13,8 @@ const SET = ['a', 'b']
 
 const KINDS = {
   mutex: (locks: Locks) => locks.mutex('a'),
-  reader: (locks: Locks) => locks.rw('a').read(),
-  writer: (locks: Locks) => locks.rw('a').write(),
+  reader: (locks: Locks) => locks.readWriteLock('a').readLock(),
+  writer: (locks: Locks) => locks.readWriteLock('a').writeLock(),
   permit: (locks: Locks) => locks.semaphore('a', 3),
   set: (locks: Locks) => ({ acquire: (options?: AcquireOptions) => locks.acquire(SET, options) }),
 } satisfies Record<string, (locks: Locks) => Pick<Lockable, 'acquire'> | object>
@@ -70,28 +70,35 @@ interface Promised {
   readonly nextTo?: number
 }
 
-test.each(Object.keys(KINDS) as Kind[])('any two options of a %s keep what the reference promises', async (kind) => {
-  const broken: unknown[] = []
-  for (const play of plays(kind)) {
-    const right = promised(play)
-    const { told, label, nextAt } = await played(play)
-    const { nextFrom, nextTo = nextFrom } = right
-    const isRight =
-      told.length === right.told.length &&
-      told.every(([what, at], index) => what === right.told[index]![0] && isSoon(at, right.told[index]![1])) &&
-      label === right.label &&
-      (nextFrom === Infinity ? nextAt === Infinity : isSoon(nextAt, nextFrom, nextTo))
-    if (!isRight) broken.push({ play, told, label, nextAt, right })
-  }
-  expect(broken).toEqual([])
-})
+test.each(Object.keys(KINDS) as Kind[])(
+  'any two options of a %s keep what the reference promises',
+  async (kind) => {
+    const broken: unknown[] = []
+    for (const play of plays(kind)) {
+      const right = promised(play)
+      const { told, label, nextAt } = await played(play)
+      const { nextFrom, nextTo = nextFrom } = right
+      const isRight =
+        told.length === right.told.length &&
+        told.every(
+          ([what, at], index) =>
+            what === right.told[index]![0] && isSoon(at, right.told[index]![1]),
+        ) &&
+        label === right.label &&
+        (nextFrom === Infinity ? nextAt === Infinity : isSoon(nextAt, nextFrom, nextTo))
+      if (!isRight) broken.push({ play, told, label, nextAt, right })
+    }
+    expect(broken).toEqual([])
+  },
+)
 
 function* plays(kind: Kind): Generator<Play> {
   for (const [index, one] of SETTINGS.entries())
     for (const other of SETTINGS.slice(index + 1)) {
       const asked = { ...one, ...other }
       if (Object.keys(asked).length < 2) continue
-      for (const ending of ['releases', 'dies', 'is stopped', 'stays'] as const) yield { kind, asked, ending }
+      for (const ending of ['releases', 'dies', 'is stopped', 'stays'] as const)
+        yield { kind, asked, ending }
       yield { kind, asked, isHeld: true }
     }
 }
@@ -122,7 +129,8 @@ function promised(play: Play): Promised {
     told.push(['released', endsAt])
     return next(endsAt)
   }
-  if (ending === 'is stopped') told.push([maxHold < ttl ? 'max-hold' : 'expired', endsAt + STOPPED_MS])
+  if (ending === 'is stopped')
+    told.push([maxHold < ttl ? 'max-hold' : 'expired', endsAt + STOPPED_MS])
   // The last renewal was at any time of the hold, and the lease ends a ttl after it.
   return ending === 'stays' ? next(Infinity) : next(at + ttl, endsAt + ttl)
 }
@@ -135,7 +143,7 @@ function marginOf({ ttl = 30_000, margin = ttl / 10 }: Options): number {
 function answered({ asked, isHeld = false }: Play): Told {
   const { wait = Infinity, abortAfter = Infinity } = asked
   if (!isHeld) return ['granted', 0]
-  if (wait === 0) return ['HELD', 0]
+  if (wait === 0) return ['LOCK_HELD', 0]
   const answers: Told[] = [
     ['granted', FREE_AT],
     ['WAIT_TIMEOUT', wait],
@@ -148,7 +156,7 @@ function answered({ asked, isHeld = false }: Play): Told {
 async function played({ kind, asked, isHeld = false, ending = 'releases' }: Play) {
   const { time, locks, runtime, other, process } = world()
   const stage = time.runtime()
-  const whole = ({ locks: their }: { locks: Locks }): Promise<AnyLease> => {
+  const whole = ({ locks: their }: { locks: Locks }): Promise<BaseLease> => {
     if (kind === 'set') return their.acquire(SET)
     return kind === 'permit' ? their.semaphore('a', 3).acquire({ permits: 3 }) : their.acquire('a')
   }
@@ -165,16 +173,21 @@ async function played({ kind, asked, isHeld = false, ending = 'releases' }: Play
   const code = async (): Promise<void> => {
     try {
       const lease = await KINDS[kind](locks).acquire(optionsOf(asked))
-      const fence = 'fence' in lease ? lease.fence : lease.fences.get('a')
+      const fencingToken =
+        'fencingToken' in lease ? lease.fencingToken : lease.fencingTokens.get('a')
       tell('granted')
-      lease.signal.addEventListener('abort', () => tell((lease.signal.reason as { reason: string }).reason))
-      const view = await other.locks.inspect('a', { kind: kind === 'permit' ? 'permits' : 'lock' })
-      label = view?.holders.find((each) => each.fence === fence)?.who.label
+      lease.signal.addEventListener('abort', () =>
+        tell((lease.signal.reason as { reason: string }).reason),
+      )
+      const view = await other.locks.inspect('a', {
+        kind: kind === 'permit' ? 'semaphore' : 'lock',
+      })
+      label = view?.holders.find((each) => each.fencingToken === fencingToken)?.owner.label
       if (ending === 'releases') stage.after(HOLD_MS, () => void lease.release().then(tell))
       if (ending === 'dies') stage.after(HOLD_MS, () => runtime.kill())
       if (ending === 'is stopped') {
         stage.after(HOLD_MS, () => runtime.pause())
-        stage.after(HOLD_MS + STOPPED_MS, () => runtime.continue())
+        stage.after(HOLD_MS + STOPPED_MS, () => runtime.resume())
       }
     } catch (error) {
       tell(typeof error === 'string' ? error : (error as { code: string }).code)
@@ -185,7 +198,7 @@ async function played({ kind, asked, isHeld = false, ending = 'releases' }: Play
     stage.after(FREE_AT, () => void before.release())
   }
   void code()
-  await time.settle()
+  await time.flush()
   let nextAt = Infinity
   void whole(process()).then(() => (nextAt = time.now))
   await time.advance(HORIZON_MS)

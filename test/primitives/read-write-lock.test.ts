@@ -3,10 +3,10 @@ import { outcomeOf, world } from '../core/helpers.ts'
 
 test('a waiting writer stops later readers', async () => {
   const { time, locks, other, process } = world()
-  const reader = await locks.rw('a').read().acquire()
-  const writer = outcomeOf(other.locks.rw('a').write().acquire())
-  await time.settle()
-  const late = outcomeOf(process().locks.rw('a').read().acquire())
+  const reader = await locks.readWriteLock('a').readLock().acquire()
+  const writer = outcomeOf(other.locks.readWriteLock('a').writeLock().acquire())
+  await time.flush()
+  const late = outcomeOf(process().locks.readWriteLock('a').readLock().acquire())
   await time.advance(60_000)
   expect([writer.settled, late.settled]).toEqual([false, false])
   await reader.release()
@@ -14,5 +14,5 @@ test('a waiting writer stops later readers', async () => {
   expect([writer.settled, late.settled]).toEqual([true, false])
   await writer.value!.release()
   await time.advance(1)
-  expect(late.value?.fence).toBeGreaterThan(writer.value!.fence)
+  expect(late.value?.fencingToken).toBeGreaterThan(writer.value!.fencingToken)
 })

@@ -5,13 +5,13 @@ import type { LeaseLostError } from '../../src/index.ts'
 import type { Plan } from '../helpers/faults.ts'
 import { outcomeOf, world, warnings } from '../core/helpers.ts'
 
-const deaf: Plan = (verb) => (verb === 'renew' ? { lose: 'request' } : undefined)
+const deaf: Plan = (op) => (op === 'renew' ? { lose: 'request' } : undefined)
 
 test('run holds the lock while its function runs, and gives back what that returned', async () => {
   const { locks, isFree } = world()
   const value = await locks.run('a', { ttl: '30s' }, async (lease) => {
     expect(await isFree('a')).toBe(false)
-    expect(lease.fence).toBeGreaterThan(0n)
+    expect(lease.fencingToken).toBeGreaterThan(0n)
     return 'done'
   })
   expect(value).toBe('done')
@@ -28,19 +28,30 @@ test('when the function throws, the lock is given back and the error handed on a
       throw broken
     }),
   ).rejects.toBe(broken)
-  await expect(locks.run('a', () => Promise.reject('no error at all'))).rejects.toBe('no error at all')
+  await expect(locks.run('a', () => Promise.reject('no error at all'))).rejects.toBe(
+    'no error at all',
+  )
   expect(await isFree('a')).toBe(true)
 })
 
 test('when the lease is lost while the function resolves, run rejects with the loss', async () => {
   const { time, locks, runtime } = world({ plan: deaf })
-  const ran = locks.run('a', { ttl: '30s' }, () => new Promise((resolve) => runtime.after(28_000, () => resolve(1))))
-  await expect(time.during(ran)).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'expired' })
+  const ran = locks.run(
+    'a',
+    { ttl: '30s' },
+    () => new Promise((resolve) => runtime.after(28_000, () => resolve(1))),
+  )
+  await expect(time.runUntilSettled(ran)).rejects.toMatchObject({
+    code: 'LEASE_LOST',
+    reason: 'expired',
+  })
 })
 
 test('when the event loop was blocked past the ttl, run rejects although no timer has fired', async () => {
   const { time, locks } = world()
-  await expect(locks.run('a', { ttl: '30s' }, () => time.block(31_000))).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  await expect(locks.run('a', { ttl: '30s' }, () => time.block(31_000))).rejects.toMatchObject({
+    code: 'LEASE_LOST',
+  })
 })
 
 test('an error of the function comes first, with the loss attached', async () => {
@@ -49,7 +60,7 @@ test('an error of the function comes first, with the loss attached', async () =>
   const ran = locks.run('a', { ttl: '30s' }, (lease) => {
     return new Promise((_, reject) => lease.signal.addEventListener('abort', () => reject(broken)))
   })
-  await expect(time.during(ran)).rejects.toBe(broken)
+  await expect(time.runUntilSettled(ran)).rejects.toBe(broken)
   expect((broken as { leaseLost?: LeaseLostError }).leaseLost).toMatchObject({ code: 'LEASE_LOST' })
 })
 
@@ -62,7 +73,9 @@ test('an error that cannot be changed, or is none, is handed on as it is, and a 
       throw thrown
     })
     expect(await ran.catch((error: unknown) => error)).toBe(thrown)
-    expect(warned.splice(0)).toEqual([expect.stringContaining('HOLDFAST_LOST: the lease on "a"')])
+    expect(warned.splice(0)).toEqual([
+      expect.stringContaining('HOLDFAST_LEASE_LOST: the lease on "a"'),
+    ])
   }
 })
 
@@ -82,17 +95,21 @@ test('an error of another realm, as in Jest, has the loss attached', async () =>
 test('rethrowing the reason of the signal is the loss itself', async () => {
   const { time, locks } = world({ plan: deaf })
   const ran = locks.run('a', { ttl: '30s' }, (lease) => {
-    return new Promise((_, reject) => lease.signal.addEventListener('abort', () => reject(lease.signal.reason)))
+    return new Promise((_, reject) =>
+      lease.signal.addEventListener('abort', () => reject(lease.signal.reason)),
+    )
   })
-  const loss = await time.during(ran).catch((error: unknown) => error)
+  const loss = await time.runUntilSettled(ran).catch((error: unknown) => error)
   expect(loss).toMatchObject({ code: 'LEASE_LOST' })
   expect(loss).not.toHaveProperty('leaseLost')
 })
 
 test('a function of Node that the signal stops is the loss itself, too', async () => {
   const { time, locks } = world({ plan: deaf })
-  const ran = locks.run('a', { ttl: '30s' }, ({ signal }) => once(new EventEmitter(), 'never', { signal }))
-  await expect(time.during(ran)).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  const ran = locks.run('a', { ttl: '30s' }, ({ signal }) =>
+    once(new EventEmitter(), 'never', { signal }),
+  )
+  await expect(time.runUntilSettled(ran)).rejects.toMatchObject({ code: 'LEASE_LOST' })
 })
 
 test('a function that never settles is left behind when the lease is lost and the grace is over', async () => {
@@ -107,16 +124,23 @@ test('a function that never settles is left behind when the lease is lost and th
 test('the error of a function that was left behind is a warning', async () => {
   const warned = warnings()
   const { time, locks, runtime } = world({ plan: deaf, grace: 0 })
-  const late = () => new Promise((_, reject) => runtime.after(60_000, () => reject(new Error('late'))))
-  await expect(time.during(locks.run('a', { ttl: '30s' }, late))).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  const late = () =>
+    new Promise((_, reject) => runtime.after(60_000, () => reject(new Error('late'))))
+  await expect(time.runUntilSettled(locks.run('a', { ttl: '30s' }, late))).rejects.toMatchObject({
+    code: 'LEASE_LOST',
+  })
   await time.advance(60_000)
-  expect(warned).toEqual([expect.stringMatching(/^HOLDFAST_LOST: the function under "a" has failed .* late$/)])
+  expect(warned).toEqual([
+    expect.stringMatching(/^HOLDFAST_LEASE_LOST: the function under "a" has failed .* late$/),
+  ])
 })
 
 test('the name of a function that was left behind is given back when that has ended, within its margin', async () => {
   const { time, locks, other, runtime } = world({ plan: deaf, grace: '200ms' })
-  const ran = outcomeOf(locks.run('a', { ttl: '30s' }, () => new Promise<void>((end) => runtime.after(29_000, end))))
-  await time.settle()
+  const ran = outcomeOf(
+    locks.run('a', { ttl: '30s' }, () => new Promise<void>((end) => runtime.after(29_000, end))),
+  )
+  await time.flush()
   const next = outcomeOf(other.locks.acquire('a'))
   await time.advance(28_900)
   expect([ran.error, next.settled]).toMatchObject([{ code: 'LEASE_LOST' }, false])
@@ -128,8 +152,10 @@ test('run hands on why it did not get the lock, and does not call its function',
   const { time, locks, other } = world()
   await other.locks.acquire('a')
   const never = () => expect.unreachable()
-  await expect(locks.run('a', { wait: 0 }, never)).rejects.toMatchObject({ code: 'HELD' })
-  await expect(time.during(locks.run('a', { wait: '1s' }, never))).rejects.toMatchObject({ code: 'WAIT_TIMEOUT' })
+  await expect(locks.run('a', { wait: 0 }, never)).rejects.toMatchObject({ code: 'LOCK_HELD' })
+  await expect(time.runUntilSettled(locks.run('a', { wait: '1s' }, never))).rejects.toMatchObject({
+    code: 'WAIT_TIMEOUT',
+  })
   await expect(locks.run('a', { signal: AbortSignal.abort('no') }, never)).rejects.toBe('no')
 })
 
@@ -137,15 +163,17 @@ test('when the release says that the lease was gone, run rejects with the loss',
   const { locks, other } = world()
   let beside: unknown
   const ran = locks.run('a', async (lease) => {
-    await other.locks.evict('a', lease.fence)
+    await other.locks.forceRelease('a', lease.fencingToken)
     beside = await other.locks.tryAcquire('a')
     return 'done'
   })
-  await expect(ran).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'evicted' })
+  await expect(ran).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'force-released' })
   expect(beside).toBeDefined()
 })
 
 test('when nobody answers the release, the result of finished work is handed on', async () => {
-  const { time, locks } = world({ plan: (verb) => (verb === 'leave' ? { lose: 'reply' } : undefined) })
-  expect(await time.during(locks.run('a', () => 'done'))).toBe('done')
+  const { time, locks } = world({
+    plan: (op) => (op === 'release' ? { lose: 'reply' } : undefined),
+  })
+  expect(await time.runUntilSettled(locks.run('a', () => 'done'))).toBe('done')
 })

@@ -5,9 +5,11 @@ test('all must agree on how many permits there are, as long as anybody holds', a
   const { locks, other } = world()
   const lease = await locks.semaphore('a', 3).acquire()
   const differing = other.locks.semaphore('a', 5).acquire()
-  await expect(differing).rejects.toMatchObject({ code: 'CAPACITY_MISMATCH', lock: 'a' })
+  await expect(differing).rejects.toMatchObject({ code: 'CAPACITY_MISMATCH', lockName: 'a' })
   await expect(differing).rejects.toThrow('in use with 3 permits, not 5')
-  await expect(other.locks.semaphore('a', 5).tryAcquire()).rejects.toMatchObject({ code: 'CAPACITY_MISMATCH' })
+  await expect(other.locks.semaphore('a', 5).tryAcquire()).rejects.toMatchObject({
+    code: 'CAPACITY_MISMATCH',
+  })
   await lease.release()
   await (await other.locks.semaphore('a', 5).acquire({ permits: 5 })).release()
 })

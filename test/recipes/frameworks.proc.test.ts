@@ -74,7 +74,8 @@ test.each(Object.entries(NIGHTLY))(
       () => ({}),
     )
     for (const replica of replicas) await replica.says('up')
-    const atWork = (): Program[] => replicas.filter(({ running, stdout }) => running && stdout.includes('begins'))
+    const atWork = (): Program[] =>
+      replicas.filter(({ running, stdout }) => running && stdout.includes('begins'))
     await until(() => atWork().length > 0, 'a run')
     const [first] = atWork()
     // Meanwhile the schedulers of the other processes fire some more times.
@@ -83,7 +84,11 @@ test.each(Object.entries(NIGHTLY))(
     expect(replicas.map(({ running }) => running)).toEqual([true, true, true])
     expect(first!.stderr).toContain('Error: no paper')
     // On a busy machine, a scheduler may warn that it fires late.
-    expect(replicas.map(({ stderr }) => stderr.match(/HOLDFAST\w*|[A-Z]\w*Error/g))).toEqual([null, null, null])
+    expect(replicas.map(({ stderr }) => stderr.match(/HOLDFAST\w*|[A-Z]\w*Error/g))).toEqual([
+      null,
+      null,
+      null,
+    ])
     first!.kill('SIGKILL')
     await first!.ended
     await until(() => atWork().length > 0, 'a run of another replica')
@@ -92,12 +97,12 @@ test.each(Object.entries(NIGHTLY))(
     const failures = second!.stderr.match(stack)
     second!.kill('SIGTERM')
     await second!.ended
-    expect(second!.stderr).toContain('HOLDFAST_CUT_OFF')
+    expect(second!.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
     expect(second!.stderr.match(stack)).toEqual(failures)
     const third = replicas.find((each) => each !== first && each !== second)!
     await third.says('begins')
     await server.kill()
-    await until(() => third.stderr.includes('HOLDFAST_SKIPPED'), 'a warning')
+    await until(() => third.stderr.includes('HOLDFAST_JOB_SKIPPED'), 'a warning')
     expect(third.running).toBe(true)
   },
 )
@@ -108,7 +113,10 @@ test('NestJS: on SIGTERM, a job ends before a global module closes the database'
     class Database { onModuleDestroy() { console.log('the database is closed') } }
     @Global() @Module({ providers: [Database], exports: [Database] }) class DatabaseModule {}
     @Module({ imports: [DatabaseModule, LocksModule,`
-  const code = withFastSchedule(nest, server.url).replace('@Module({ imports: [LocksModule,', database)
+  const code = withFastSchedule(nest, server.url).replace(
+    '@Module({ imports: [LocksModule,',
+    database,
+  )
   expect(code).toContain('class DatabaseModule')
   const work = `export async function makeReport({ signal }) {
       console.log('begins')
@@ -151,9 +159,14 @@ test.each([
       return { paid: true }
     }`
   const ports = await Promise.all([freePort(), freePort(), freePort()])
-  const replicas = start(withFastSchedule(code, server.url), { 'pay.js': pay }, (at) => ({ PORT: String(ports[at]) }))
+  const replicas = start(withFastSchedule(code, server.url), { 'pay.js': pay }, (at) => ({
+    PORT: String(ports[at]),
+  }))
   const ask = (at: number, order: number, signal?: AbortSignal): Promise<Response> =>
-    fetch(`http://127.0.0.1:${ports[at]}/orders/${order}/pay`, { method: 'POST', ...(signal ? { signal } : {}) })
+    fetch(`http://127.0.0.1:${ports[at]}/orders/${order}/pay`, {
+      method: 'POST',
+      ...(signal ? { signal } : {}),
+    })
   for (const port of ports)
     await until(() => fetch(`http://127.0.0.1:${port}/`).then(Boolean, () => false), 'a web server')
 
@@ -191,10 +204,13 @@ test('one conversation has one answer at a time, until its stream has ended or t
     console.log(await (await next()).text())
     process.exit()`
   const code = programWith('./agent.js').replace(RECIPE_SERVER, server.url) + drive
-  const { stdout, stderr } = await inTypeScript(new Host('one')).file('agent.js', agent).code(code).ended
+  const { stdout, stderr } = await inTypeScript(new Host('one')).file('agent.js', agent).code(code)
+    .ended
   expect([stdout, stderr]).toEqual(['HELD\nhello\nhello\n', ''])
 })
 
 test('every program of the page has a test above', () => {
-  expect(blocks.filter(({ code }) => !tried.has(code)).map(({ page, line }) => `${page}:${line}`)).toEqual([])
+  expect(
+    blocks.filter(({ code }) => !tried.has(code)).map(({ page, line }) => `${page}:${line}`),
+  ).toEqual([])
 })

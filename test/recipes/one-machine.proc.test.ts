@@ -11,7 +11,9 @@ import { TIMES } from '../helpers/effort.ts'
 import type { Program } from './helpers/host.ts'
 import { Host } from './helpers/host.ts'
 
-const blocks = RECIPES.flatMap(blocksOf).filter(({ hosts, language }) => !hosts && ['js', 'sh'].includes(language))
+const blocks = RECIPES.flatMap(blocksOf).filter(
+  ({ hosts, language }) => !hosts && ['js', 'sh'].includes(language),
+)
 const tried = new Set<string>()
 
 /** The recipe with this text. All calls come before the tests, so that the last test knows which recipes have a test. */
@@ -48,7 +50,8 @@ test(
     /** As with some providers, the refresh token before the latest is accepted again as long as nobody has used the latest. */
     function refresh(token: number, program: number): number {
       const isRepeat = token === latest - 1 && !isUsed
-      if (token !== latest && !isRepeat) revoked ||= `refresh token ${token} was used again after ${latest}`
+      if (token !== latest && !isRepeat)
+        revoked ||= `refresh token ${token} was used again after ${latest}`
       const dies = token % KILL_EVERY === 0 && !killedAt.has(token)
       if (dies) {
         killedAt.add(token)
@@ -101,13 +104,19 @@ test(
       .file('provider.mjs', client)
       .file('tool.mjs', login + drive)
     function start(): void {
-      programs.push(host.start([process.execPath, 'tool.mjs'], { PROGRAM: String(programs.length) }))
+      programs.push(
+        host.start([process.execPath, 'tool.mjs'], { PROGRAM: String(programs.length) }),
+      )
     }
     for (let count = 0; count < PROCESSES; count += 1) start()
 
     const isOver = (): boolean => revoked !== '' || programs.every(({ running }) => !running)
     await until(isOver, 'the end of all processes', LIMIT_MS)
-    expect({ revoked, expired, latest }).toEqual({ revoked: '', expired: REFRESHES, latest: REFRESHES + 1 })
+    expect({ revoked, expired, latest }).toEqual({
+      revoked: '',
+      expired: REFRESHES,
+      latest: REFRESHES + 1,
+    })
     expect(killedAt.size).toBe(REFRESHES / KILL_EVERY)
     expect(programs.map(({ stderr }) => stderr).join('')).toBe('')
   },
@@ -133,11 +142,16 @@ test('one writer for a settings file: no change is lost, and nobody reads half a
   const ended = await Promise.all(programs.map((program) => program.ended))
   expect(ended).toEqual(ended.map(() => ({ code: 0, stdout: '', stderr: '' })))
   const last = await host.start(['cat', '.my-tool/settings.json']).ended
-  expect(JSON.parse(last.stdout)).toMatchObject({ sum: PROCESSES * CHANGES, 0: CHANGES, 9: CHANGES })
+  expect(JSON.parse(last.stdout)).toMatchObject({
+    sum: PROCESSES * CHANGES,
+    0: CHANGES,
+    9: CHANGES,
+  })
 })
 
 const checkout = recipe('git commit')
-const lineWith = (words: string): string => checkout.split('\n').find((line) => line.includes(words))!
+const lineWith = (words: string): string =>
+  checkout.split('\n').find((line) => line.includes(words))!
 
 test('one dev server for several agents: the second one is told who has it', async () => {
   const host = new Host('laptop')
@@ -147,7 +161,11 @@ test('one dev server for several agents: the second one is told who has it', asy
   const server = start()
   await server.says('serves')
   const refused = await start().ended
-  expect(refused).toMatchObject({ code: 75, stdout: '', stderr: expect.stringContaining('held by') as string })
+  expect(refused).toMatchObject({
+    code: 75,
+    stdout: '',
+    stderr: expect.stringContaining('held by') as string,
+  })
   // As the recipe says, this ends a server that nobody needs any more.
   expect((await host.sh('holdfast release port:3000').ended).code).toBe(0)
   expect((await server.ended).stdout).toBe('serves --port 3000\n')

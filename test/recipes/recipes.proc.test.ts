@@ -31,7 +31,9 @@ afterAll(async () => {
 const reachable = (text: string): string => text.replaceAll(RECIPE_SERVER, server.url)
 
 /** The recipes of frameworks have tests of their own. */
-const blocks = pages.flatMap(blocksOf).filter(({ hosts, page }) => hosts && page !== 'docs/frameworks.md')
+const blocks = pages
+  .flatMap(blocksOf)
+  .filter(({ hosts, page }) => hosts && page !== 'docs/frameworks.md')
 const tried = new Set<Block>()
 
 /** The recipe of a page that contains this text. All calls come before the tests, so that the last test knows which recipes have a test. */
@@ -51,7 +53,9 @@ const example = (name: string): string => reachable(readFileSync(`examples/${nam
 
 /** Reads a crontab: its variables, and its only job. */
 function crontab(text: string): { readonly env: NodeJS.ProcessEnv; readonly job: string } {
-  const variables = [...text.matchAll(/^(\w+)=(.*)$/gm)].map(([, name, value]) => [name!, value!] as const)
+  const variables = [...text.matchAll(/^(\w+)=(.*)$/gm)].map(
+    ([, name, value]) => [name!, value!] as const,
+  )
   const jobs = [...text.matchAll(/^(?:[\d*/,-]+ ){5}(.+)$/gm)].map(([, job]) => job!)
   expect(jobs.length).toBe(1)
   return { env: Object.fromEntries(variables), job: jobs[0]! }
@@ -60,7 +64,7 @@ function crontab(text: string): { readonly env: NodeJS.ProcessEnv; readonly job:
 /** The number of waiters on the server. */
 async function waiters(): Promise<number> {
   let count = 0
-  for await (const view of locks.list()) count += view.waiting
+  for await (const view of locks.list()) count += view.waiterCount
   return count
 }
 
@@ -121,7 +125,9 @@ describe('a cron job once on three hosts', () => {
     ended.push(await hosts[1].code(example('cron')).ended)
     expect(ended.map(({ stderr }) => stderr).join('')).toBe('')
     expect(ended.filter(({ stdout }) => stdout.startsWith('this replica runs it')).length).toBe(1)
-    expect(ended.filter(({ stdout }) => stdout.startsWith('another replica is running it')).length).toBe(3)
+    expect(
+      ended.filter(({ stdout }) => stdout.startsWith('another replica is running it')).length,
+    ).toBe(3)
   })
 })
 
@@ -160,13 +166,17 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
   test('by a Deployment', async () => {
     const command = JSON.parse(/command: (\[.*\])/.exec(yaml)![1]!) as string[]
     const [, name, value] = /env: \[\{ name: "(\w+)", value: "(.*)" \}\]/.exec(yaml)!
-    const pods = threeHosts().map((host) => host.script('scheduler.sh', SCHEDULER).start(command, { [name!]: value }))
+    const pods = threeHosts().map((host) =>
+      host.script('scheduler.sh', SCHEDULER).start(command, { [name!]: value }),
+    )
     await handOver(pods, 'leads', 'ends')
   })
 
   test('as --help has it', async () => {
     await handOver(
-      threeHosts().map((host) => host.script('scheduler.sh', SCHEDULER).sh(helpLine('lead', 'pods'))),
+      threeHosts().map((host) =>
+        host.script('scheduler.sh', SCHEDULER).sh(helpLine('lead', 'pods')),
+      ),
       'leads',
       'ends',
     )
@@ -189,15 +199,18 @@ test('one request at a time for each user, in several web servers', async () => 
     const response = await fetch(`http://127.0.0.1:${port}`, { headers: { 'x-user': user } })
     return Number(await response.text())
   }
-  const answers = (port: number): Promise<boolean> => points(port, 'first').then(Boolean, () => false)
+  const answers = (port: number): Promise<boolean> =>
+    points(port, 'first').then(Boolean, () => false)
   for (const port of ports) await until(() => answers(port), 'a web server')
-  const asked = [1, 2, 3, 4].flatMap(() => ports.flatMap((port) => [points(port, 'ada'), points(port, 'bob')]))
+  const asked = [1, 2, 3, 4].flatMap(() =>
+    ports.flatMap((port) => [points(port, 'ada'), points(port, 'bob')]),
+  )
   const given = await Promise.all(asked)
   // Two requests at once would read the same number, and one point would be lost.
   const each = ports.flatMap((_, at) => [1, 2, 3, 4].map((more) => 4 * at + more))
   expect(given.sort((a, b) => a - b)).toEqual(each.flatMap((number) => [number, number]))
   // A later holder has written meanwhile, as if this server had been frozen.
-  const later = { name: 'user:eve', fence: BigInt(Number.MAX_SAFE_INTEGER) }
+  const later = { name: 'user:eve', fencingToken: BigInt(Number.MAX_SAFE_INTEGER) }
   await redisGuard(database).set(later, 'points:eve', 7)
   expect(await points(ports[0], 'eve')).toBeNaN()
   expect(await database.get('points:eve')).toBe('7')
@@ -216,7 +229,12 @@ describe('short recipes, on three hosts at the same time', () => {
     }`
 
   /** @param drive the code that uses the recipe on each host */
-  async function printed(code: string, module: string, text: string, drive = ''): Promise<string[]> {
+  async function printed(
+    code: string,
+    module: string,
+    text: string,
+    drive = '',
+  ): Promise<string[]> {
     const programs = threeHosts().map((host) =>
       host
         .file('counts.mjs', COUNTS)
@@ -224,7 +242,9 @@ describe('short recipes, on three hosts at the same time', () => {
         .code(code + drive),
     )
     const ended = await Promise.all(programs.map((program) => program.ended))
-    expect(ended.map(({ code, stderr }) => ({ code, stderr }))).toEqual(ended.map(() => ({ code: 0, stderr: '' })))
+    expect(ended.map(({ code, stderr }) => ({ code, stderr }))).toEqual(
+      ended.map(() => ({ code: 0, stderr: '' })),
+    )
     return ended.flatMap(({ stdout }) => stdout.split('\n').filter((line) => line !== ''))
   }
 
@@ -253,7 +273,9 @@ describe('short recipes, on three hosts at the same time', () => {
     if (!hasBullmq) return skip('BullMQ is not installed: npm run test:matrix loaders brings it')
     const mail = `import { work } from './counts.mjs'
       export const send = async ({ data }) => console.log('sent', data.tenant, await work(data.tenant))`
-    const hosts = threeHosts().map((host) => host.file('counts.mjs', COUNTS).file('mail.mjs', mail).code(tenants))
+    const hosts = threeHosts().map((host) =>
+      host.file('counts.mjs', COUNTS).file('mail.mjs', mail).code(tenants),
+    )
     const { Queue } = createRequire(import.meta.url)(BULLMQ) as {
       Queue: new (
         name: string,
@@ -261,8 +283,10 @@ describe('short recipes, on three hosts at the same time', () => {
       ) => { add(name: string, data: object): Promise<unknown>; close(): Promise<void> }
     }
     const queue = new Queue('mail', { connection: { url: server.url } })
-    for (let job = 0; job < 12; job += 1) await queue.add('mail', { tenant: job % 3 === 0 ? 'small' : 'large' })
-    const sent = (): string[] => hosts.flatMap(({ stdout }) => stdout.split('\n').filter((line) => line !== ''))
+    for (let job = 0; job < 12; job += 1)
+      await queue.add('mail', { tenant: job % 3 === 0 ? 'small' : 'large' })
+    const sent = (): string[] =>
+      hosts.flatMap(({ stdout }) => stdout.split('\n').filter((line) => line !== ''))
     await until(() => sent().length === 12, 'twelve mails')
     await queue.close()
     expect(new Set(sent())).toEqual(new Set(['sent small 1', 'sent large 1']))
@@ -270,5 +294,7 @@ describe('short recipes, on three hosts at the same time', () => {
 })
 
 test('every recipe for several machines has a test above', () => {
-  expect(blocks.filter((block) => !tried.has(block)).map(({ page, line }) => `${page}:${line}`)).toEqual([])
+  expect(
+    blocks.filter((block) => !tried.has(block)).map(({ page, line }) => `${page}:${line}`),
+  ).toEqual([])
 })

@@ -19,7 +19,11 @@ interface Lock {
 }
 interface Client {
   acquire(resources: string[], duration: number): Promise<Lock>
-  using<T>(resources: string[], duration: number, work: (signal: RedlockAbortSignal) => Promise<T>): Promise<T>
+  using<T>(
+    resources: string[],
+    duration: number,
+    work: (signal: RedlockAbortSignal) => Promise<T>,
+  ): Promise<T>
 }
 type Make = new (clients: Redis[], settings?: object) => Client
 
@@ -46,7 +50,9 @@ describe.each<[string, Make]>([
   test('one holds, another one that does not retry is refused, and the next one comes in after the release', async () => {
     const lock = await make().acquire(['a', 'b'], 60_000)
     expect(lock.expiration).toBeGreaterThan(Date.now())
-    await expect(make({ retryCount: 0 }).acquire(['b'], 10_000)).rejects.toMatchObject({ name: 'ExecutionError' })
+    await expect(make({ retryCount: 0 }).acquire(['b'], 10_000)).rejects.toMatchObject({
+      name: 'ExecutionError',
+    })
     const next = make({ retryCount: -1 }).acquire(['b'], 10_000)
     await lock.release()
     await (await next).release()
@@ -58,7 +64,9 @@ describe.each<[string, Make]>([
     await sleep(1500)
     await (await make({ retryCount: 0 }).acquire(['short'], 60_000)).release()
     await expect(lock.release()).rejects.toMatchObject({ name: 'ExecutionError' })
-    await expect(make({ retryCount: 0 }).acquire(['long'], 1000)).rejects.toMatchObject({ name: 'ExecutionError' })
+    await expect(make({ retryCount: 0 }).acquire(['long'], 1000)).rejects.toMatchObject({
+      name: 'ExecutionError',
+    })
     await long.release()
   })
 
@@ -71,7 +79,9 @@ describe.each<[string, Make]>([
         return [signal.aborted, signal.error]
       })
       await sleep(11_000)
-      await expect(make({ retryCount: 0 }).acquire(['using'], 1000)).rejects.toMatchObject({ name: 'ExecutionError' })
+      await expect(make({ retryCount: 0 }).acquire(['using'], 1000)).rejects.toMatchObject({
+        name: 'ExecutionError',
+      })
       expect(await held).toEqual([false, undefined])
     },
   )
@@ -83,7 +93,9 @@ describe.each<[string, typeof Redlock4]>([
 ])('the methods of version 4: %s', (_, Kind) => {
   test('lock and unlock', async () => {
     const lock = await new Kind(clients()).lock('four', 10_000)
-    await expect(new Kind(clients(), { retryCount: 0 }).lock('four', 10_000)).rejects.toBeInstanceOf(Error)
+    await expect(
+      new Kind(clients(), { retryCount: 0 }).lock('four', 10_000),
+    ).rejects.toBeInstanceOf(Error)
     await lock.unlock()
     await (await new Kind(clients()).lock('four', 10_000)).unlock()
   })
@@ -92,7 +104,10 @@ describe.each<[string, typeof Redlock4]>([
 test('the signal of using aborts when the lock is lost, and says why', async () => {
   const redlock = new Redlock(clients())
   const lost = redlock.using(['a'], 10_000, async (signal) => {
-    await redlock.locks.evict('a', (await redlock.locks.inspect('a'))!.holders[0]!.fence)
+    await redlock.locks.forceRelease(
+      'a',
+      (await redlock.locks.inspect('a'))!.holders[0]!.fencingToken,
+    )
     await expect.poll(() => signal.aborted).toBe(true)
     throw signal.error!
   })
@@ -102,7 +117,9 @@ test('the signal of using aborts when the lock is lost, and says why', async () 
 
 test('what the routine throws stays as it is, and quit ends the client', async () => {
   const redlock = new Redlock(clients())
-  await expect(redlock.using(['a'], 10_000, () => Promise.reject(new TypeError('mine')))).rejects.toThrow(TypeError)
+  await expect(
+    redlock.using(['a'], 10_000, () => Promise.reject(new TypeError('mine'))),
+  ).rejects.toThrow(TypeError)
   await redlock.quit()
   await expect(redlock.acquire(['a'], 1000)).rejects.toMatchObject({ code: 'CLOSED' })
 })

@@ -38,7 +38,8 @@ class Night {
     const one = new Host('one')
     this.#hosts = url.startsWith('file:') ? [one, one, one] : threeHosts()
     const code = programOf({ scheduler, url, prefix: this.#prefix, every })
-    for (const host of new Set(this.#hosts)) host.file('package.json', '{ "type": "module" }').compile(code)
+    for (const host of new Set(this.#hosts))
+      host.file('package.json', '{ "type": "module" }').compile(code)
   }
 
   /** Lets the reports go on that wait for this. */
@@ -86,7 +87,10 @@ class Night {
   }
 
   until(condition: () => boolean): Promise<void> {
-    return until(condition, () => `the next step after ${this.log.join()}. The replicas say: ${this.said}`)
+    return until(
+      condition,
+      () => `the next step after ${this.log.join()}. The replicas say: ${this.said}`,
+    )
   }
 
   connect(): Locks {
@@ -102,7 +106,10 @@ function programOf({
   every,
 }: Readonly<Record<'scheduler' | 'url' | 'prefix' | 'every', string>>): string {
   const changes = [
-    [new RegExp(`'${RECIPE_SERVER}'(?:, \\{(.*?)\\})?`), `'${url}', { ttl: '5s', prefix: '${prefix}',$1 }`],
+    [
+      new RegExp(`'${RECIPE_SERVER}'(?:, \\{(.*?)\\})?`),
+      `'${url}', { ttl: '5s', prefix: '${prefix}',$1 }`,
+    ],
     ["'*/10 3-5 * * *'", "'* * * * * *'"],
     ["every: '1d'", `every: '${every}'`],
   ] as const
@@ -117,7 +124,10 @@ async function isMade(night: Night): Promise<void> {
   night.allow('end')
   await night.until(() => night.log.includes('made'))
   const locks = night.connect()
-  await until(async () => (await locks.inspect('report'))?.holders[0]?.lingering === true, 'the success')
+  await until(
+    async () => (await locks.inspect('report'))?.holders[0]?.retained === true,
+    'the success',
+  )
   expect(await locks.once('report', { every: '1d' }, () => 'again')).toEqual({ ran: false })
   expect(night.log.filter((line) => line === 'made')).toHaveLength(1)
 }
@@ -166,12 +176,21 @@ const PLACES: Readonly<Record<string, () => Promise<Place>>> = {
   },
   async file() {
     const folder = mkdtempSync(join(tmpdir(), 'holdfast-nights-'))
-    return { url: `file:${folder}`, end: async () => rmSync(folder, { recursive: true, force: true }) }
+    return {
+      url: `file:${folder}`,
+      end: async () => rmSync(folder, { recursive: true, force: true }),
+    }
   },
 }
-const kinds = Object.keys(PLACES).filter((kind) => kind !== 'postgres' || !DatabaseServer.missing(POSTGRES))
+const kinds = Object.keys(PLACES).filter(
+  (kind) => kind !== 'postgres' || !DatabaseServer.missing(POSTGRES),
+)
 
-const rows = [...kinds.map((kind) => [kind, 'croner'] as const), ['redis', 'node-cron'], ['redis', 'NestJS']] as const
+const rows = [
+  ...kinds.map((kind) => [kind, 'croner'] as const),
+  ['redis', 'node-cron'],
+  ['redis', 'NestJS'],
+] as const
 
 describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler) => {
   let place: Place
@@ -211,7 +230,7 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
     first.kill('SIGSTOP')
     await night.until(() => night.log.length === 2)
     first.kill('SIGCONT')
-    await night.until(() => first.stderr.includes('HOLDFAST_LOST'))
+    await night.until(() => first.stderr.includes('HOLDFAST_LEASE_LOST'))
     await isMade(night)
     expect(night.said).not.toMatch(STACK)
   })
@@ -221,7 +240,7 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
     const first = await night.begun()
     first.kill('SIGTERM')
     await first.ended
-    expect(first.stderr).toContain('HOLDFAST_CUT_OFF')
+    expect(first.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
     await night.begun()
     for (const each of night.replicas) each.kill('SIGTERM')
     await Promise.all(night.replicas.map(({ ended }) => ended))
@@ -253,18 +272,23 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
     expect(night.log.slice(0, 6)).toEqual(['begins', 'made', 'begins', 'made', 'begins', 'made'])
   })
 
-  test.skipIf(kind === 'file')('though the server of the locks restarts in the middle', async () => {
-    const night = evening().start()
-    await night.begun()
-    await place.restart!()
-    await isMade(night)
-    expect(night.said).not.toMatch(STACK)
-  })
+  test.skipIf(kind === 'file')(
+    'though the server of the locks restarts in the middle',
+    async () => {
+      const night = evening().start()
+      await night.begun()
+      await place.restart!()
+      await isMade(night)
+      expect(night.said).not.toMatch(STACK)
+    },
+  )
 
   test.skipIf(kind === 'file')('though nobody reaches that server at first', async () => {
     await place.leave!()
     const night = evening().start()
-    await night.until(() => night.replicas.every(({ stderr }) => stderr.includes('HOLDFAST_SKIPPED')))
+    await night.until(() =>
+      night.replicas.every(({ stderr }) => stderr.includes('HOLDFAST_JOB_SKIPPED')),
+    )
     place.back!()
     await night.begun()
     await isMade(night)

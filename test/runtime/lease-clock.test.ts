@@ -26,10 +26,10 @@ test('whatever the clocks do, elapsed time never goes back and is never less tha
       for (const { what, ms } of moves) {
         if (what === 'block') time.block(ms)
         if (what === 'sleep') {
-          runtime.sleep(ms)
+          runtime.suspend(ms)
           time.block(ms)
         }
-        if (what === 'jump') runtime.jumpWall(ms)
+        if (what === 'jump') runtime.shiftWallClock(ms)
         const now = clock.now()
         const least = what === 'sleep' && ms > 20 ? last + ms - 20 : last
         expect(now).toBeGreaterThanOrEqual(least)
@@ -48,7 +48,7 @@ test('the wall clock counts when it jumps ahead by more than it is ever slewed, 
   clock.onLeap(() => (leaps += 1))
   const from = runtime.monotonicMs()
   const added = (jumpMs: number): number => {
-    runtime.jumpWall(jumpMs)
+    runtime.shiftWallClock(jumpMs)
     return clock.now() - from
   }
   expect(added(100)).toBe(100)
@@ -76,7 +76,7 @@ test('an appointment is kept on time after a sleep that no timer has noticed', a
   let keptAt = 0
   agenda.at(from + 30_000, () => (keptAt = clock.now() - from))
   await time.advance(100)
-  runtime.sleep(60_000)
+  runtime.suspend(60_000)
   await time.advance(61_100)
   expect(keptAt).toBeGreaterThan(0)
 })
@@ -87,7 +87,7 @@ test('an appointment is kept on time after a jump of the wall clock that any rea
   let keptAt = Infinity
   agenda.at(from + 100, () => (keptAt = time.now))
   await time.advance(20)
-  runtime.jumpWall(50)
+  runtime.shiftWallClock(50)
   clock.now()
   await time.advance(200)
   expect(keptAt).toBeCloseTo(50, 0)
@@ -110,7 +110,7 @@ test('an appointment that is made or cancelled while another is kept is heeded',
 test('a reading of the monotonic clock that comes from elsewhere leaves out the sleeps of before, and counts those to come', () => {
   const { time, runtime, clock } = setUp()
   const sleep = (ms: number): void => {
-    runtime.sleep(ms)
+    runtime.suspend(ms)
     time.block(ms)
   }
   sleep(3_600_000)

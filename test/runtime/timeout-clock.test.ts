@@ -7,22 +7,24 @@ const HOUR_MS = 3_600_000
 test('a change of the date ends no wait, no request and no grace', async () => {
   const { time, other, locks, runtime } = world({
     grace: '10s',
-    plan: (verb) => (verb === 'look' ? { replyMs: 3000 } : undefined),
+    plan: (op) => (op === 'inspect' ? { replyMs: 3000 } : undefined),
   })
   await other.locks.acquire('a')
   const all = [
     locks.acquire('a', { wait: '10m' }),
     locks.acquire(['a', 'b'], { wait: '10m' }),
     locks.inspect('a').then(() => new Promise(() => {})),
-    locks.askToRelease('a', { wait: '10m' }),
+    locks.requestRelease('a', { wait: '10m' }),
   ].map(outcomeOf)
   await time.advance(1000)
-  runtime.jumpWall(HOUR_MS)
+  runtime.shiftWallClock(HOUR_MS)
   await time.advance(5000)
-  expect(all.map(({ settled, error }) => [settled, error])).toEqual(all.map(() => [false, undefined]))
+  expect(all.map(({ settled, error }) => [settled, error])).toEqual(
+    all.map(() => [false, undefined]),
+  )
   const lost = outcomeOf(locks.run('c', { maxHold: 1000 }, () => new Promise(() => {})))
   await time.advance(2000)
-  runtime.jumpWall(HOUR_MS)
+  runtime.shiftWallClock(HOUR_MS)
   await time.advance(5000)
   expect(lost.settled).toBe(false)
   await time.advance(5000)
@@ -33,7 +35,9 @@ test.each([
   ['right after it was asked', 0],
   ['shortly before the time limit', 4900],
 ])('a program that computes for a minute %s blames no server', async (_, afterMs) => {
-  const { time, locks } = world({ plan: (verb) => (verb === 'join' ? { replyMs: 4950 } : undefined) })
+  const { time, locks } = world({
+    plan: (op) => (op === 'acquire' ? { replyMs: 4950 } : undefined),
+  })
   const answer = outcomeOf(locks.run('a', () => 'ran'))
   await time.advance(afterMs)
   time.block(20_000)
@@ -74,15 +78,15 @@ test('a server that does not answer is reported after the time limit, also besid
     time.block(400)
     await time.advance(500)
   }
-  expect(answer.error).toMatchObject({ code: 'UNREACHABLE' })
+  expect(answer.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
 test.each([
   ['that answers others who want this lock is only busy', 'a', { state: 'held' }],
-  ['that answers only those who want another one does not answer', 'b', { code: 'UNREACHABLE' }],
+  ['that answers only those who want another one does not answer', 'b', { code: 'UNAVAILABLE' }],
 ])('a server %s', async (_, wanted, outcome) => {
   const { time, other, locks } = world({
-    plan: (verb, __, n) => (verb === 'join' && n === 2 ? { replyMs: 12_000 } : undefined),
+    plan: (op, __, n) => (op === 'acquire' && n === 2 ? { replyMs: 12_000 } : undefined),
   })
   const held = await Promise.all(['a', 'b'].map((name) => other.locks.acquire(name)))
   void locks.run(wanted, () => {})
@@ -95,7 +99,7 @@ test.each([
 
 test('whoever stops waiting while the server is busy with others is told that the wait is over', async () => {
   const { time, other, locks } = world({
-    plan: (verb, __, n) => (verb === 'join' && n === 2 ? { replyMs: 12_000 } : undefined),
+    plan: (op, __, n) => (op === 'acquire' && n === 2 ? { replyMs: 12_000 } : undefined),
   })
   await other.locks.acquire('a')
   void locks.run('a', () => {})
@@ -119,15 +123,17 @@ test('the time for which a program computed before it called does not count', as
 
 test('a server that refuses the tries of one turn one after the other is only busy', async () => {
   const { time, other, locks } = world({
-    plan: (verb, __, n) => (verb === 'join' ? { replyMs: 1000 * n } : undefined),
+    plan: (op, __, n) => (op === 'acquire' ? { replyMs: 1000 * n } : undefined),
   })
   await other.locks.acquire('a')
   const tries = Array.from({ length: 12 }, () => locks.tryAcquire('a'))
-  expect(await time.during(Promise.all(tries))).toEqual(tries.map(() => undefined))
+  expect(await time.runUntilSettled(Promise.all(tries))).toEqual(tries.map(() => undefined))
 })
 
 test('whoever can wait gets no lease that is nearly over because its join was slow', async () => {
-  const { time, locks } = world({ plan: (verb) => (verb === 'join' ? { replyMs: 2500 } : undefined) })
-  const lease = await time.during(locks.acquire('a', { ttl: '3s' }))
+  const { time, locks } = world({
+    plan: (op) => (op === 'acquire' ? { replyMs: 2500 } : undefined),
+  })
+  const lease = await time.runUntilSettled(locks.acquire('a', { ttl: '3s' }))
   expect(lease.remainingMs).toBeGreaterThan(2000)
 })

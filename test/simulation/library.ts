@@ -4,8 +4,8 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import type { MemoryBackend } from '../../src/backends/memory/index.ts'
 import type { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
 import type { EtcdError } from '../../src/backends/etcd/errors.ts'
-import type { Table } from '../../src/backends/engine/lock-table.ts'
-import type { RegisterBackend } from '../../src/backends/cas/backend.ts'
+import type { LockTable } from '../../src/backends/engine/lock-table.ts'
+import type { CasBackend } from '../../src/backends/cas/backend.ts'
 import type { connectWithin } from '../../src/connect.ts'
 import type { Register } from '../../verify/register.ts'
 
@@ -14,11 +14,11 @@ export const source: string = fileURLToPath(new URL('../../src', import.meta.url
 export interface Library {
   readonly connectWithin: typeof connectWithin
   readonly MemoryBackend: typeof MemoryBackend
-  readonly RegisterBackend: typeof RegisterBackend
+  readonly CasBackend: typeof CasBackend
   readonly EtcdBackend: typeof EtcdBackend
   readonly EtcdClient: typeof EtcdClient
   /** The simulated servers need these, too. */
-  readonly Table: typeof Table
+  readonly Table: typeof LockTable
   readonly EtcdError: typeof EtcdError
   readonly Register: typeof Register
 }

@@ -35,7 +35,9 @@ const HARMFUL_FROM = 1000
 
 // Every schedule makes many errors, and nobody reads their stack traces.
 Error.stackTraceLimit = values.trace ? 10 : 0
-process.exitCode = (await (values.mutants || values.mutant !== undefined ? catchAll() : simulate())) ? 0 : 1
+process.exitCode = (await (values.mutants || values.mutant !== undefined ? catchAll() : simulate()))
+  ? 0
+  : 1
 
 async function simulate(): Promise<boolean> {
   const [from = Number.NaN, to = from] = values.seeds.split('..').map(Number)
@@ -48,7 +50,9 @@ async function simulate(): Promise<boolean> {
     const outcome = await run(plan, library, { trace: values.trace })
     if (values.trace) console.log(report(outcome))
     if (outcome.violations.length > 0) {
-      console.log(`seed ${seed}: ${outcome.violations.map(({ checker, text }) => `${checker}: ${text}`).join('; ')}`)
+      console.log(
+        `seed ${seed}: ${outcome.violations.map(({ checker, text }) => `${checker}: ${text}`).join('; ')}`,
+      )
       if (!values.trace) console.log(report(await shrink(plan, library)))
       return false
     }
@@ -70,8 +74,13 @@ async function catchAll(): Promise<boolean> {
   const only = values.model === undefined ? undefined : modelOf(values.model)
   const wanted = Object.entries(MODELS).flatMap(([model, { mutants }]) =>
     mutants
-      .filter(({ name, seedsMax }) => (values.mutant ?? name) === name && seedsMax <= Number(values.within))
-      .flatMap((mutant) => ((only ?? model) === model ? [[model as ModelName, mutant] as const] : [])),
+      .filter(
+        ({ name, seedsMax }) =>
+          (values.mutant ?? name) === name && seedsMax <= Number(values.within),
+      )
+      .flatMap((mutant) =>
+        (only ?? model) === model ? [[model as ModelName, mutant] as const] : [],
+      ),
   )
   if (wanted.length === 0) throw new Error(`there is no such mistake; see the files mutants.ts`)
   let caught = 0

@@ -53,7 +53,8 @@ export function patched(
   for (const { file, find, replace } of patches) {
     const text = texts.get(file) ?? readFileSync(join(root, file), 'utf8')
     const found = text.split(find).length - 1
-    if (found !== 1) throw new Error(`mutant ${name}: ${file} has ${found} times, not once: ${find}`)
+    if (found !== 1)
+      throw new Error(`mutant ${name}: ${file} has ${found} times, not once: ${find}`)
     texts.set(
       file,
       text.replace(find, () => replace),

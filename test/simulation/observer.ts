@@ -4,13 +4,13 @@
  *
  * An entry is in the queue when the queue shows it. It holds when its position says so, or when anybody was told that it holds.
  */
-import type { EntryView, QueueView } from '../../src/contract.ts'
-import type { Queue, Place } from '../../src/backends/engine/lock-table.ts'
+import type { RequestSnapshot, QueueSnapshot } from '../../src/contract.ts'
+import type { Queue, QueueEntry } from '../../src/backends/engine/lock-table.ts'
 import type { Recorder } from '../../verify/history.ts'
 
 /** An entry as it stands in the queue. */
 export interface Seen {
-  readonly fence: number
+  readonly fencingToken: number
   readonly weight: number
   /** The hold that it belongs to. */
   readonly hold: string | undefined
@@ -57,27 +57,27 @@ export class Observer {
     const { holders = [], waiters = [], capacity = 0 } = look ?? {}
     const all = [...holders, ...waiters]
     for (const { seen } of known.values()) {
-      if (all.some(({ fence }) => fence === seen.fence)) continue
-      known.delete(seen.fence)
+      if (all.some(({ fencingToken }) => fencingToken === seen.fencingToken)) continue
+      known.delete(seen.fencingToken)
       this.left(name, seen)
     }
     for (const seen of all) this.#see(name, capacity, known, seen)
-    for (const { fence } of holders) this.#holds(name, fence)
+    for (const { fencingToken } of holders) this.#holds(name, fencingToken)
   }
 
   /** Records that somebody was told that this entry holds, or that it waits. */
-  told(name: string, fence: number, waits = false): void {
-    if (!waits) return this.#holds(name, fence)
-    const hold = this.#queues.get(name)?.get(fence)?.seen.hold
-    this.#recorder.note(this.#process, { kind: 'waits', name, fence, hold })
+  told(name: string, fencingToken: number, waits = false): void {
+    if (!waits) return this.#holds(name, fencingToken)
+    const hold = this.#queues.get(name)?.get(fencingToken)?.seen.hold
+    this.#recorder.note(this.#process, { kind: 'waits', name, fencingToken, hold })
   }
 
-  left(name: string, { fence, hold }: Pick<Seen, 'fence' | 'hold'>): void {
-    this.#recorder.note(this.#process, { kind: 'left', name, fence, hold })
+  left(name: string, { fencingToken, hold }: Pick<Seen, 'fencingToken' | 'hold'>): void {
+    this.#recorder.note(this.#process, { kind: 'left', name, fencingToken, hold })
   }
 
-  evicted(name: string, { fence, hold }: Pick<Seen, 'fence' | 'hold'>): void {
-    this.#recorder.note(this.#process, { kind: 'evicted', name, fence, hold })
+  evicted(name: string, { fencingToken, hold }: Pick<Seen, 'fencingToken' | 'hold'>): void {
+    this.#recorder.note(this.#process, { kind: 'evicted', name, fencingToken, hold })
   }
 
   /**
@@ -91,7 +91,7 @@ export class Observer {
     this.#queues.delete(name)
     this.look(name, look)
     const there = this.#queues.get(name)!
-    return before.filter(({ fence }) => !there.has(fence))
+    return before.filter(({ fencingToken }) => !there.has(fencingToken))
   }
 
   /**
@@ -100,58 +100,86 @@ export class Observer {
    */
   mayLinger(name: string, byMs: number): void {
     const queue = this.#queues.get(name) ?? new Map<number, Known>()
-    for (const [fence, known] of queue) {
+    for (const [fencingToken, known] of queue) {
       const atMostUntil = Math.max(known.atMostUntil, byMs + (known.seen.lingersUntil ?? -Infinity))
-      queue.set(fence, { ...known, atMostUntil })
+      queue.set(fencingToken, { ...known, atMostUntil })
     }
   }
 
-  #holds(name: string, fence: number): void {
-    const known = this.#queues.get(name)?.get(fence)
+  #holds(name: string, fencingToken: number): void {
+    const known = this.#queues.get(name)?.get(fencingToken)
     if (known?.holds) return
     if (known) known.holds = true
-    this.#recorder.note(this.#process, { kind: 'holds', name, fence, hold: known?.seen.hold })
+    this.#recorder.note(this.#process, {
+      kind: 'holds',
+      name,
+      fencingToken,
+      hold: known?.seen.hold,
+    })
   }
 
   #see(name: string, capacity: number, known: Map<number, Known>, now: Seen): void {
-    const { fence, weight, lingersUntil } = now
-    const before = known.get(fence)
+    const { fencingToken, weight, lingersUntil } = now
+    const before = known.get(fencingToken)
     const seen = before ? { ...now, hold: before.seen.hold } : now
-    const about = { name, fence, hold: seen.hold }
+    const about = { name, fencingToken, hold: seen.hold }
     if (!before) this.#recorder.note(this.#process, { kind: 'entered', ...about, weight, capacity })
     const atMostUntil = before?.atMostUntil ?? -Infinity
     const untilBefore = Math.max(before?.seen.lingersUntil ?? -Infinity, atMostUntil)
     if (lingersUntil !== undefined && lingersUntil > untilBefore + ROUNDING_MS)
       this.#recorder.note(this.#process, { kind: 'lingers', ...about, until: lingersUntil })
-    known.set(fence, { seen, holds: before?.holds ?? false, atMostUntil })
+    known.set(fencingToken, { seen, holds: before?.holds ?? false, atMostUntil })
   }
 }
 
 /** @param rate how fast the coordinator's clock runs, measured by the clock of the history */
-export function lookAt(view: QueueView | null | undefined, now: number, rate: number): Look | undefined {
+export function lookAt(
+  view: QueueSnapshot | null | undefined,
+  now: number,
+  rate: number,
+): Look | undefined {
   if (!view) return undefined
-  const seen = ({ fence, weight, info, lingering, ttlMs }: EntryView): Seen => ({
-    fence,
+  const seen = ({
+    fencingToken,
     weight,
-    hold: labelOf(info),
-    lingersUntil: lingering ? now + ttlMs / rate : undefined,
+    metadata,
+    retained,
+    remainingMs,
+  }: RequestSnapshot): Seen => ({
+    fencingToken,
+    weight,
+    hold: labelOf(metadata),
+    lingersUntil: retained ? now + remainingMs / rate : undefined,
   })
-  return { capacity: view.capacity, holders: view.holders.map(seen), waiters: view.waiters.map(seen) }
+  return {
+    capacity: view.capacity,
+    holders: view.holders.map(seen),
+    waiters: view.waiters.map(seen),
+  }
 }
 
 /** A queue in a document, as its last writer left it. An entry whose time is over stays until a writer removes it. */
-export function lookInto(queue: Queue | undefined, lingersUntil: (place: Place) => number): Look | undefined {
+export function lookInto(
+  queue: Queue | undefined,
+  lingersUntil: (place: QueueEntry) => number,
+): Look | undefined {
   if (!queue) return undefined
   const seen = queue.places.map((place) => ({
-    fence: place.fence,
+    fencingToken: place.fencingToken,
     weight: place.weight,
-    hold: labelOf(place.info),
-    lingersUntil: place.lingering ? lingersUntil(place) : undefined,
+    hold: labelOf(place.metadata),
+    lingersUntil: place.retained ? lingersUntil(place) : undefined,
   }))
-  return { capacity: queue.capacity, holders: seen.slice(0, queue.holders), waiters: seen.slice(queue.holders) }
+  return {
+    capacity: queue.capacity,
+    holders: seen.slice(0, queue.holders),
+    waiters: seen.slice(queue.holders),
+  }
 }
 
 /** The hold that an entry belongs to. Entries name it in the place for a label. Entries of a diagnosis name none. */
 export function labelOf(info: string | undefined): string | undefined {
-  return info === undefined || info === '' ? undefined : (JSON.parse(info) as { label?: string }).label
+  return info === undefined || info === ''
+    ? undefined
+    : (JSON.parse(info) as { label?: string }).label
 }

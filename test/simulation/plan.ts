@@ -31,7 +31,7 @@ export interface MemoryPlan {
   readonly databaseTimeoutMs?: number
   readonly databaseWatches?: boolean
   /** Each process reads another clock of the store. They differ by so much at most. */
-  readonly clocksDifferMs?: number
+  readonly maxClockSkewMs?: number
 }
 
 /** How much more time a coordinator may take than the network and the leases explain. */
@@ -39,7 +39,7 @@ export interface Allowance {
   /** From the last fault until the coordinator has recovered. */
   readonly healMs: number
   /** For each task that is served earlier. */
-  readonly turnMs: number
+  readonly claimTimeoutMs: number
   /** Until a waiter hears that it holds. */
   readonly noticeMs: number
   /** Until an entry is gone after a leave: so many round trips, and so much more time. */
@@ -75,8 +75,8 @@ export interface ProcessPlan {
   readonly stream: number
   readonly startAtMs: number
   readonly drift: number
-  readonly waitTtlMs: number
-  readonly turnMs: number
+  readonly waiterTtlMs: number
+  readonly claimTimeoutMs: number
   readonly requestTimeoutMs: number
   /** Each lane does its tasks one after the other. */
   readonly lanes: readonly (readonly TaskPlan[])[]
@@ -84,7 +84,7 @@ export interface ProcessPlan {
   readonly sendsLists: boolean
 }
 
-export type Shape = 'mutex' | 'read' | 'write' | 'permits'
+export type Shape = 'mutex' | 'read' | 'write' | 'semaphore'
 
 export interface TaskPlan {
   readonly gapMs: number
@@ -112,7 +112,15 @@ export interface TaskPlan {
 }
 
 /** `watch`: a look or a subscription. `connect`: a new connection. */
-export type MessageKind = 'join' | 'renew' | 'leave' | 'read' | 'wake' | 'watch' | 'connect' | 'enlist'
+export type MessageKind =
+  | 'acquire'
+  | 'renew'
+  | 'release'
+  | 'read'
+  | 'wake'
+  | 'watch'
+  | 'connect'
+  | 'enlist'
 
 /** A node is away, or slow. */
 type AwayFault =
@@ -132,9 +140,24 @@ type AwayFault =
     }
 
 export type FaultPlan =
-  | { readonly kind: 'pause' | 'sleep'; readonly process: string; readonly atMs: number; readonly forMs: number }
-  | { readonly kind: 'jump'; readonly process: string; readonly atMs: number; readonly byMs: number }
-  | { readonly kind: 'crash'; readonly process: string; readonly atMs: number; readonly restartAfterMs: number }
+  | {
+      readonly kind: 'pause' | 'sleep'
+      readonly process: string
+      readonly atMs: number
+      readonly forMs: number
+    }
+  | {
+      readonly kind: 'jump'
+      readonly process: string
+      readonly atMs: number
+      readonly byMs: number
+    }
+  | {
+      readonly kind: 'crash'
+      readonly process: string
+      readonly atMs: number
+      readonly restartAfterMs: number
+    }
   | {
       readonly kind: 'partition'
       readonly process: string
@@ -153,7 +176,7 @@ export type FaultPlan =
       readonly kind: 'message'
       readonly process: string
       readonly node?: number
-      readonly verb: MessageKind
+      readonly op: MessageKind
       readonly n: number
       /**
        * - `evict-again`: its entry is evicted, and then the message arrives once more.
@@ -179,7 +202,12 @@ export type MessageFault = Extract<FaultPlan, { kind: 'message' }>
 export type EtcdFault =
   | AwayFault
   /** The leader steps down, or dies and comes back; after a while there is another. */
-  | { readonly kind: 'election'; readonly atMs: number; readonly gapMs: number; readonly downMs: number }
+  | {
+      readonly kind: 'election'
+      readonly atMs: number
+      readonly gapMs: number
+      readonly downMs: number
+    }
   /** The leader stands still. If that takes long enough, there is another when it goes on. */
   | { readonly kind: 'freeze'; readonly atMs: number; readonly forMs: number }
   /** All members die, and come back with their disks. */
@@ -187,8 +215,13 @@ export type EtcdFault =
   /** The history is removed. With `resets`, connections are lost, so some watches may not have heard of the last changes. */
   | { readonly kind: 'reset'; readonly atMs: number }
 
-export type ProcessFault = Extract<FaultPlan, { kind: 'pause' | 'sleep' | 'jump' | 'crash' | 'partition' }>
-export type SiteFault = Extract<FaultPlan, { kind: 'evict' | 'clock' | 'away' | 'slow' | 'forget' }> | EtcdFault
+export type ProcessFault = Extract<
+  FaultPlan,
+  { kind: 'pause' | 'sleep' | 'jump' | 'crash' | 'partition' }
+>
+export type SiteFault =
+  | Extract<FaultPlan, { kind: 'evict' | 'clock' | 'away' | 'slow' | 'forget' }>
+  | EtcdFault
 
 export const CAPACITY = 3
 /** The largest drift that is allowed. The rates of two clocks differ by twice this, and by a hair more. */
@@ -198,7 +231,7 @@ export interface Setting {
   readonly long: boolean
   readonly ttlMs: number
   readonly names: readonly string[]
-  readonly leaning: 'mutex' | 'rw' | 'permits'
+  readonly leaning: 'mutex' | 'rw' | 'semaphore'
   readonly faultsUntilMs: number
 }
 
@@ -210,8 +243,8 @@ export function processOf(random: Random, stream: number, setting: Setting): Pro
     stream,
     startAtMs: random.chance(0.5) ? 0 : random.between(0, faultsUntilMs / 4),
     drift: random.pick([-DRIFT, DRIFT]),
-    waitTtlMs: 3 * ttlMs,
-    turnMs: ttlMs * random.pick([0.5, 1, 2]),
+    waiterTtlMs: 3 * ttlMs,
+    claimTimeoutMs: ttlMs * random.pick([0.5, 1, 2]),
     requestTimeoutMs: Math.max(150, ttlMs * random.pick([0.3, 0.6, 1.5])),
     lanes: Array.from({ length: random.chance(0.25) ? 2 : 1 }, () =>
       Array.from({ length: tasks }, () => taskOf(random, setting)),
@@ -221,12 +254,12 @@ export function processOf(random: Random, stream: number, setting: Setting): Pro
 }
 
 function taskOf(random: Random, { ttlMs, names, leaning }: Setting): TaskPlan {
-  const usual = { mutex: 1, read: 1, write: 1, permits: 1 }
+  const usual = { mutex: 1, read: 1, write: 1, semaphore: 1 }
   const shape: Shape = random.weighted(
     {
       mutex: { ...usual, mutex: 20 },
       rw: { ...usual, read: 10, write: 10 },
-      permits: { ...usual, permits: 20 },
+      semaphore: { ...usual, semaphore: 20 },
     }[leaning],
   )
   return {
@@ -239,7 +272,9 @@ function taskOf(random: Random, { ttlMs, names, leaning }: Setting): TaskPlan {
     marginMs: random.chance(0.8) ? Math.max(8, ttlMs * 0.03) : ttlMs * 0.3,
     waitMs: waitOf(random, ttlMs),
     // Often the task gives up at once, while the join is on its way.
-    abortAfterMs: random.chance(0.15) ? random.between(0, random.pick([10, ttlMs * 1.5])) : undefined,
+    abortAfterMs: random.chance(0.15)
+      ? random.between(0, random.pick([10, ttlMs * 1.5]))
+      : undefined,
     holdMs: random.chance(0.6) ? random.between(0, ttlMs * 0.3) : random.between(0, ttlMs * 1.6),
     accesses: random.whole(0, 3),
     thinkMs: random.chance(0.7) ? 10 : ttlMs * random.between(0.1, 0.5),

@@ -1,5 +1,5 @@
 /** Runs a plan in simulated time, and lets all checkers judge the history. The same plan gives the same history. */
-import { LATE_MS } from '../../src/contract.ts'
+import { TOMBSTONE_TTL_MS } from '../../src/contract.ts'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
@@ -12,7 +12,15 @@ import { Coordinator } from './memory/coordinator.ts'
 import type { Library } from './library.ts'
 import type { Subscriber, World } from './wire.ts'
 import { Inbox } from './wire.ts'
-import type { FaultPlan, MessageFault, Plan, ProcessFault, ProcessPlan, SitePlan, TaskPlan } from './plan.ts'
+import type {
+  FaultPlan,
+  MessageFault,
+  Plan,
+  ProcessFault,
+  ProcessPlan,
+  SitePlan,
+  TaskPlan,
+} from './plan.ts'
 import { Random } from './random.ts'
 import { DocumentSite } from './cas/site.ts'
 import type { Site } from './site.ts'
@@ -35,7 +43,11 @@ export interface Outcome {
   readonly lines: readonly string[]
 }
 
-export async function run(plan: Plan, library: Library, options: { readonly trace?: boolean } = {}): Promise<Outcome> {
+export async function run(
+  plan: Plan,
+  library: Library,
+  options: { readonly trace?: boolean } = {},
+): Promise<Outcome> {
   const schedule = new Schedule(plan, library, options.trace ?? false)
   await schedule.run()
   return schedule.outcome()
@@ -46,7 +58,11 @@ const TURNS_MAX = 2_000_000
 
 class HotLoop extends Error {}
 
-const hotLoop: Violation = { checker: 'liveness', text: 'something goes round and round without end', events: [] }
+const hotLoop: Violation = {
+  checker: 'liveness',
+  text: 'something goes round and round without end',
+  events: [],
+}
 
 class Schedule {
   readonly #plan: Plan
@@ -95,13 +111,13 @@ class Schedule {
 
   async run(): Promise<void> {
     const renewed = (message: unknown): void => {
-      const { kind, name, fence, remainingMs } = message as {
+      const { kind, name, fencingToken, remainingMs } = message as {
         kind: string
         name: string
-        fence: bigint
+        fencingToken: bigint
         remainingMs: number
       }
-      const key = `${kind}:${name} ${fence}`
+      const key = `${kind}:${name} ${fencingToken}`
       this.#stage.leases.get(key)?.renewed(key, remainingMs)
     }
     subscribe('holdfast:renew', renewed)
@@ -132,7 +148,10 @@ class Schedule {
       violations: [...objections.filter((each) => !isExcused(each)), ...this.#site.violations],
       overlaps: objections.filter((each) => OVERLAPS.has(each.checker) && isExcused(each)).length,
       grants: events.reduce((sum, { kind }) => sum + (kind === 'granted' ? 1 : 0), 0),
-      openLost: [...this.#stage.registers.values()].reduce((sum, [, open]) => sum + open.lostUpdates, 0),
+      openLost: [...this.#stage.registers.values()].reduce(
+        (sum, [, open]) => sum + open.lostUpdates,
+        0,
+      ),
       lines: this.#lines,
     }
   }
@@ -141,7 +160,8 @@ class Schedule {
   async #work(): Promise<void> {
     const healed = healedAt(this.#plan)
     const limit = healed + this.#bounds.answerMs + 1000
-    while (this.#time.now < limit && (this.#busy > 0 || this.#time.now < healed)) await this.#time.advance(STEP_MS)
+    while (this.#time.now < limit && (this.#busy > 0 || this.#time.now < healed))
+      await this.#time.advance(STEP_MS)
   }
 
   async #close(): Promise<void> {
@@ -152,10 +172,15 @@ class Schedule {
     const longest = Math.max(
       ...tasksOf(this.#plan).map(({ ttlMs, everyMs }) => ttlMs + everyMs),
       // The last timer of a session is for a waiter that has been silent for so long.
-      ...this.#plan.processes.map(({ waitTtlMs, requestTimeoutMs }) => waitTtlMs + requestTimeoutMs),
+      ...this.#plan.processes.map(
+        ({ waiterTtlMs, requestTimeoutMs }) => waiterTtlMs + requestTimeoutMs,
+      ),
     )
-    await this.#time.advance(1.1 * longest + 2000 + LATE_MS)
-    const subscriptions = alive.reduce((sum, { name }) => sum + this.#site.subscriptions.of(name), 0)
+    await this.#time.advance(1.1 * longest + 2000 + TOMBSTONE_TTL_MS)
+    const subscriptions = alive.reduce(
+      (sum, { name }) => sum + this.#site.subscriptions.of(name),
+      0,
+    )
     const entries = await this.#site.entries()
     const timers = (await this.#time.step()) ? 1 : 0
     this.#note('world', { kind: 'residue', entries, timers, subscriptions })
@@ -214,21 +239,23 @@ class Schedule {
         const until = now + fault.forMs
         inbox.standsStillUntil = until
         this.#note(name, { kind: 'pause', until, asleep })
-        if (asleep) return runtime.sleep(fault.forMs)
+        if (asleep) return runtime.suspend(fault.forMs)
         runtime.pause()
-        this.#at(until, () => runtime.continue())
+        this.#at(until, () => runtime.resume())
         return
       }
       case 'jump':
         this.#note(name, { kind: 'fault', what: `wall clock jumps by ${fault.byMs}` })
-        return runtime.jumpWall(fault.byMs)
+        return runtime.shiftWallClock(fault.byMs)
       case 'crash': {
         this.#note(name, { kind: 'crash' })
         runtime.kill()
         inbox.dead = true
         if (worker.idle) this.#busy += 1
         const plan = this.#plan.processes.find((each) => each.name === fault.process)!
-        const life = this.#workers.filter((each) => each.name.split('/', 1)[0] === fault.process).length
+        const life = this.#workers.filter(
+          (each) => each.name.split('/', 1)[0] === fault.process,
+        ).length
         this.#at(now + fault.restartAfterMs, () => this.#start(plan, life))
         return
       }
@@ -246,12 +273,25 @@ class Schedule {
 
   #siteOf(site: SitePlan, library: Library): Site {
     const random = new Random(this.#plan.seed, 5)
-    const clock = (host: string, drift: number): SimulatedRuntime => this.#time.runtime({ host, drift })
+    const clock = (host: string, drift: number): SimulatedRuntime =>
+      this.#time.runtime({ host, drift })
     switch (site.kind) {
       case 'memory':
         if (site.isDocumentStore)
-          return new DocumentSite(site, library, clock('store', site.drift), this.#world, this.#recorder)
-        return new Coordinator(site, library, clock('coordinator', site.drift), this.#world, this.#recorder)
+          return new DocumentSite(
+            site,
+            library,
+            clock('store', site.drift),
+            this.#world,
+            this.#recorder,
+          )
+        return new Coordinator(
+          site,
+          library,
+          clock('coordinator', site.drift),
+          this.#world,
+          this.#recorder,
+        )
       case 'etcd': {
         const clocks = site.members.map(({ drift }, index) => clock(`member ${index + 1}`, drift))
         return new Cluster(site, library, clocks, random, this.#world, this.#recorder)
@@ -284,9 +324,9 @@ class Schedule {
 const OVERLAPS = new Set(['exclusion', 'backed'])
 
 /** Whether a violation follows from faults that go beyond the promise. */
-function excuses({ excuses, fencesUntil }: Site, { checker, events }: Violation): boolean {
+function excuses({ excuses, fencingTokensUntil }: Site, { checker, events }: Violation): boolean {
   const granted = Math.max(...events.map(({ kind, at }) => (kind === 'granted' ? at : 0)))
-  if (checker === 'fence-order') return granted >= fencesUntil
+  if (checker === 'fence-order') return granted >= fencingTokensUntil
   if (!OVERLAPS.has(checker)) return false
   const asked = events.flatMap((event) => (event.kind === 'ask' ? [event.at] : []))
   const left = Math.max(...events.map(({ kind, at }) => (kind === 'left' ? at : 0)))
@@ -330,7 +370,8 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
   const timeoutMs = most(processes.map(({ requestTimeoutMs }) => requestTimeoutMs))
   const ttlMs = most(tasks.map((task) => task.ttlMs))
   const workMs = tasks.reduce(
-    (sum, { holdMs, everyMs, accesses, thinkMs }) => sum + holdMs + everyMs + (thinkMs + 40) * accesses + 500,
+    (sum, { holdMs, everyMs, accesses, thinkMs }) =>
+      sum + holdMs + everyMs + (thinkMs + 40) * accesses + 500,
     0,
   )
   return {
@@ -338,9 +379,13 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
     turnMs: 1,
     afterSleepMs: 1050,
     // Every task before it may take its time, and its process may die.
-    answerMs: 2 * workMs + tasks.length * (ttlMs + 2 * timeoutMs + allowance.turnMs),
+    answerMs: 2 * workMs + tasks.length * (ttlMs + 2 * timeoutMs + allowance.claimTimeoutMs),
     // If a wake is lost, the waiter learns that it holds when it next renews its place.
-    noticeMs: most(processes.map(({ turnMs }) => turnMs / 3)) + timeoutMs + 2 * wayMs + allowance.noticeMs,
+    noticeMs:
+      most(processes.map(({ claimTimeoutMs }) => claimTimeoutMs / 3)) +
+      timeoutMs +
+      2 * wayMs +
+      allowance.noticeMs,
     leaveMs: allowance.leaveWays * wayMs + allowance.leaveMs,
     requestMs,
     spentMs: requestMs + allowance.noticeMs,

@@ -29,13 +29,22 @@ export async function shrink(plan: Plan, library: Library): Promise<Outcome> {
 
 function* smaller(plan: Plan): Generator<Plan> {
   const { processes, faults, network } = plan
-  if (processes.length > 1) for (const each of without(processes)) yield { ...plan, processes: each }
+  if (processes.length > 1)
+    for (const each of without(processes)) yield { ...plan, processes: each }
   for (const each of without(faults)) yield { ...plan, faults: each }
-  for (const key of ['lossRate', 'doubleRate', 'tailRate', 'wakeLossRate', 'wakeLateRate', 'wakeAstrayRate'] as const) {
+  for (const key of [
+    'lossRate',
+    'doubleRate',
+    'tailRate',
+    'wakeLossRate',
+    'wakeLateRate',
+    'wakeAstrayRate',
+  ] as const) {
     if (network[key] > 0) yield { ...plan, network: { ...network, [key]: 0 } }
   }
   for (const [index, process] of processes.entries()) {
-    for (const each of fewerTasks(process)) yield { ...plan, processes: processes.with(index, each) }
+    for (const each of fewerTasks(process))
+      yield { ...plan, processes: processes.with(index, each) }
   }
 }
 

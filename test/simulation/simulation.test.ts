@@ -27,7 +27,8 @@ test.each([
 
 test('every planted mistake fits the sources of today', () => {
   for (const { mutants } of Object.values(MODELS))
-    for (const mutant of mutants) expect(patched(mutant, source).size, mutant.name).toBeGreaterThan(0)
+    for (const mutant of mutants)
+      expect(patched(mutant, source).size, mutant.name).toBeGreaterThan(0)
 })
 
 /**
@@ -54,13 +55,28 @@ async function seenIn(
   return { kinds, overlaps }
 }
 
-const EVERYWHERE = ['granted', 'released', 'lost', 'gave-up', 'deadline', 'access', 'crash', 'pause']
+const EVERYWHERE = [
+  'granted',
+  'released',
+  'lost',
+  'gave-up',
+  'deadline',
+  'access',
+  'crash',
+  'pause',
+]
 const QUEUE = [...EVERYWHERE, 'checked', 'lingers']
 
 test.each([
   ['one coordinator', memoryPlanOf, 100, true, [...QUEUE, 'evicted', 'forgotten']],
   ['register', registerPlanOf, 100, false, [...QUEUE, 'evicted']],
-  ['etcd', etcdPlanOf, 300, true, [...QUEUE, 'forgotten', 'leads', 'steps', 'dies', 'stands', 'resets', 'away']],
+  [
+    'etcd',
+    etcdPlanOf,
+    300,
+    true,
+    [...QUEUE, 'forgotten', 'leads', 'steps', 'dies', 'stands', 'resets', 'away'],
+  ],
 ] as const)('%s: many schedules break nothing, and something happens in them', async (...row) => {
   const [, plan, schedules, goesBeyond, wanted] = row
   const { kinds, overlaps } = await seenIn(schedules, plan, goesBeyond)

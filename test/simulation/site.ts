@@ -18,7 +18,7 @@ export interface Site {
   /** Faults that broke an assumption. */
   readonly excuses: readonly Excuse[]
   /** From this time on, a fence may be smaller than an earlier one. */
-  readonly fencesUntil: number
+  readonly fencingTokensUntil: number
 }
 
 /** From `at` on, two may believe at once that they hold, if one of them asked before `until`, and one after `since`. */

@@ -18,7 +18,7 @@ export interface Far {
   readonly slowMs: number
   /** Changes when all connections are lost, with everything that is on its way. */
   readonly epoch: number
-  evict(name: string, fence: number): Promise<void>
+  evict(name: string, fencingToken: number): Promise<void>
   /** Loses all data. Some servers do something else instead, which the plan has for the moment right after a message. */
   forget(): Promise<void>
 }
@@ -78,7 +78,13 @@ export interface Fate {
   readonly silent: boolean
 }
 
-const CALM = { againMs: undefined, evictAfterMs: undefined, forgets: false, lose: undefined, silent: false } as const
+const CALM = {
+  againMs: undefined,
+  evictAfterMs: undefined,
+  forgets: false,
+  lose: undefined,
+  silent: false,
+} as const
 
 export interface WireOptions {
   /** After so long, silence turns into an error, as on real connections. Default: never. */
@@ -118,33 +124,38 @@ export class Wire {
   }
 
   /** Sends a request about `name` to `far`. */
-  send<T>(verb: MessageKind, far: Far, name: string, act: () => Promise<T>): Promise<T> {
+  send<T>(op: MessageKind, far: Far, name: string, act: () => Promise<T>): Promise<T> {
     const { wires } = this.world
-    const fate = this.fate(verb)
-    const count = this.#counts.get(verb)!
+    const fate = this.fate(op)
+    const count = this.#counts.get(op)!
     const { epoch } = far
     const arrive = (): Promise<T> => {
       const answer = act()
       // This only writes the trace. The sender hears of an error below, and nobody hears of a second answer.
       answer.then(
-        (value) => this.world.trace && this.trace(`${verb} ${count} at ${far.label}: ${show(value)}`),
+        (value) => this.world.trace && this.trace(`${op} ${count} at ${far.label}: ${show(value)}`),
         () => {},
       )
       if (fate.forgets) void far.forget()
       return answer
     }
-    if (this.world.trace) this.trace(`${verb} ${count} leaves for ${far.label}${showFate(fate)}`)
+    if (this.world.trace) this.trace(`${op} ${count} leaves for ${far.label}${showFate(fate)}`)
     return new Promise((resolve, reject) => {
       const reset = (ms: number, silent = fate.silent): void => {
         const afterMs = silent ? this.#silenceMs : ms
         if (afterMs < Infinity)
-          wires.after(afterMs, () => this.inbox.deliver(() => reject(new Error('the connection was reset'))))
+          wires.after(afterMs, () =>
+            this.inbox.deliver(() => reject(new Error('the connection was reset'))),
+          )
       }
       if (fate.lose === 'request' || this.world.now() < this.cutUntil.requests)
         return reset(fate.requestMs + fate.replyMs)
       const requestMs = fate.requestMs + far.slowMs
       if (fate.againMs !== undefined)
-        wires.after(requestMs + fate.againMs, () => void (far.away === undefined && far.epoch === epoch && arrive()))
+        wires.after(
+          requestMs + fate.againMs,
+          () => void (far.away === undefined && far.epoch === epoch && arrive()),
+        )
       if (fate.againMs !== undefined && this.#isTcp) return reset(requestMs, false)
       wires.after(requestMs, () => {
         if (far.away === 'in silence') return reset(0, true)
@@ -156,9 +167,11 @@ export class Wire {
         }
         void arrive().then(
           (answer) => {
-            const { fence } = ([answer].flat()[0] ?? {}) as { readonly fence?: number }
-            if (fate.evictAfterMs !== undefined && fence !== undefined)
-              wires.after(fate.evictAfterMs, () => void far.evict(name, fence))
+            const { fencingToken } = ([answer].flat()[0] ?? {}) as {
+              readonly fencingToken?: number
+            }
+            if (fate.evictAfterMs !== undefined && fencingToken !== undefined)
+              wires.after(fate.evictAfterMs, () => void far.evict(name, fencingToken))
             back(() => resolve(answer))
           },
           (error: unknown) => back(() => reject(error)),
@@ -173,31 +186,39 @@ export class Wire {
    */
   tell(to: Subscriber, message: unknown, text: string): void {
     const { network, subscribers } = this.world
-    const random = [0, 1, 2, 3, 4].map(() => this.#random.next()) as [number, number, number, number, number]
+    const random = [0, 1, 2, 3, 4].map(() => this.#random.next()) as [
+      number,
+      number,
+      number,
+      number,
+      number,
+    ]
     const fault = this.messageFault('wake')
     const send = (ms: number, subscriber: Subscriber): void =>
       this.later(ms, () => {
         if (this.world.trace) this.trace(`wake ${text} arrives at ${subscriber.wire.inbox.process}`)
         subscriber.wire.inbox.deliver(() => subscriber.hear(message))
       })
-    if (random[0] < network.wakeLossRate || fault?.does === 'lose-request') return this.trace('a wake is lost')
+    if (random[0] < network.wakeLossRate || fault?.does === 'lose-request')
+      return this.trace('a wake is lost')
     const delayMs = this.delay()
     send(delayMs, to)
     if (random[1] < network.wakeLateRate) send(delayMs + random[2] * network.tailMs, to)
     if (fault?.does === 'late-request' || fault?.does === 'again') send(delayMs + fault.ms, to)
     if (random[3] < network.wakeAstrayRate || fault?.does === 'astray') {
       const others = [...subscribers].filter(({ name }) => name === to.name)
-      for (const other of others) if (other !== to) send(delayMs + random[4] * network.tailMs, other)
+      for (const other of others)
+        if (other !== to) send(delayMs + random[4] * network.tailMs, other)
     }
   }
 
   /** Draws the same number of random numbers for every message, so that one fault less does not change the rest. */
-  fate(verb: MessageKind): Fate {
+  fate(op: MessageKind): Fate {
     const { network } = this.world
     const random = this.#random
     const [request, reply] = [this.delay(), this.delay()]
     const [tail, long, lose, side, again, spread] = [0, 1, 2, 3, 4, 5].map(() => random.next())
-    const fault = this.messageFault(verb)
+    const fault = this.messageFault(op)
     if (this.world.healed()) return { ...CALM, requestMs: request, replyMs: reply }
     const tailMs = tail! < network.tailRate ? long! * network.tailMs : 0
     const lost = lose! < network.lossRate ? (side! < 0.5 ? 'request' : 'reply') : undefined
@@ -206,7 +227,10 @@ export class Wire {
     if (does === 'late-and-cut') this.later(request + reply + lateMs, () => this.#cut(4 * lateMs))
     return {
       requestMs: request + (side! < 0.5 ? tailMs : 0) + (does === 'late-request' ? lateMs : 0),
-      replyMs: reply + (side! < 0.5 ? 0 : tailMs) + (does === 'late-reply' || does === 'late-and-cut' ? lateMs : 0),
+      replyMs:
+        reply +
+        (side! < 0.5 ? 0 : tailMs) +
+        (does === 'late-reply' || does === 'late-and-cut' ? lateMs : 0),
       againMs:
         does === 'again' || does === 'evict-again'
           ? lateMs
@@ -228,10 +252,10 @@ export class Wire {
   }
 
   /** The fault that the plan has for this message, which is the next one of its kind. */
-  messageFault(verb: MessageKind): MessageFault | undefined {
-    const n = (this.#counts.get(verb) ?? 0) + 1
-    this.#counts.set(verb, n)
-    return this.#faults.find((fault) => fault.verb === verb && fault.n === n)
+  messageFault(op: MessageKind): MessageFault | undefined {
+    const n = (this.#counts.get(op) ?? 0) + 1
+    this.#counts.set(op, n)
+    return this.#faults.find((fault) => fault.op === op && fault.n === n)
   }
 
   delay(): number {

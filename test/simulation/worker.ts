@@ -2,7 +2,7 @@
  * One simulated process. It has real locks over simulated connections, and user code that works through its tasks. Everything that
  * happens to its leases is recorded.
  */
-import type { HeldLease, Lease } from '../../src/core/lease.ts'
+import type { LeaseHandle, Lease } from '../../src/core/lease.ts'
 import type { AcquireOptions } from '../../src/core/options.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
@@ -61,7 +61,9 @@ export class Worker {
     this.#plan = plan
     this.#random = random
     this.locks = stage.library.connectWithin(plan, backend, { runtime, grace: 500 })
-    this.done = Promise.all(plan.lanes.map((lane) => this.#work(lane))).then(() => (this.idle = true))
+    this.done = Promise.all(plan.lanes.map((lane) => this.#work(lane))).then(
+      () => (this.idle = true),
+    )
   }
 
   /** Records that a renewal was answered. */
@@ -101,8 +103,9 @@ export class Worker {
       return
     }
     const { wait: _, ...tryOptions } = options
-    const lease = task.waitMs === 0 ? await lockable.tryAcquire(tryOptions) : await lockable.acquire(options)
-    if (!lease) return this.#note({ kind: 'gave-up', hold, code: 'HELD' })
+    const lease =
+      task.waitMs === 0 ? await lockable.tryAcquire(tryOptions) : await lockable.acquire(options)
+    if (!lease) return this.#note({ kind: 'gave-up', hold, code: 'LOCK_HELD' })
     await this.#use(task, hold, lease)
     this.#note({ kind: 'released', hold })
     this.#note({ kind: 'answered', hold, outcome: await lease.release() })
@@ -119,7 +122,7 @@ export class Worker {
       label: hold,
       signal: abort.signal,
       ...(task.maxHoldMs === undefined ? {} : { maxHold: task.maxHoldMs }),
-      ...(task.shape === 'permits' ? { permits: task.permits } : {}),
+      ...(task.shape === 'semaphore' ? { permits: task.permits } : {}),
     }
   }
 
@@ -128,10 +131,10 @@ export class Worker {
       case 'mutex':
         return this.locks.mutex(name)
       case 'read':
-        return this.locks.rw(name).read()
+        return this.locks.readWriteLock(name).readLock()
       case 'write':
-        return this.locks.rw(name).write()
-      case 'permits':
+        return this.locks.readWriteLock(name).writeLock()
+      case 'semaphore':
         return this.locks.semaphore(name, CAPACITY)
     }
   }
@@ -139,17 +142,18 @@ export class Worker {
   /** Holds the lease for a while, and uses the registers. Sometimes it goes on after a loss, as careless code does. */
   async #use(task: TaskPlan, hold: string, lease: Lease): Promise<void> {
     const name = queueOf(task)
-    const mode: Mode = task.shape === 'mutex' || task.shape === 'write' ? 'exclusive' : modeOf(task.shape)
-    const [weight, capacity] = task.shape === 'permits' ? [task.permits, CAPACITY] : [1, 1]
-    const fence = Number(lease.fence)
-    const key = `${name} ${fence}`
+    const mode: Mode =
+      task.shape === 'mutex' || task.shape === 'write' ? 'exclusive' : modeOf(task.shape)
+    const [weight, capacity] = task.shape === 'semaphore' ? [task.permits, CAPACITY] : [1, 1]
+    const fencingToken = Number(lease.fencingToken)
+    const key = `${name} ${fencingToken}`
     this.#holds.set(key, hold)
     this.#stage.leases.set(key, this)
     this.#note({
       kind: 'granted',
       hold,
       name,
-      fence,
+      fencingToken,
       mode,
       weight,
       capacity,
@@ -161,18 +165,19 @@ export class Worker {
     if (lease.signal.aborted) lost()
     else lease.signal.addEventListener('abort', lost, { once: true })
 
-    if (task.everyMs > 0) (lease as HeldLease).entry.beginJob()
+    if (task.everyMs > 0) (lease as LeaseHandle).entry.beginJob()
     const steps = task.accesses + 1
     for (let step = 0; step < steps; step += 1) {
       await this.#pause(task.holdMs / steps)
       if (task.careful && !this.#check(hold, lease)) return
-      if (step === 0 && task.renewsFor > 0) await lease.renew(task.ttlMs * task.renewsFor).catch(() => {})
-      if (step < task.accesses && mode !== 'permits') await this.#access(task, hold, lease)
+      if (step === 0 && task.renewsFor > 0)
+        await lease.renew(task.ttlMs * task.renewsFor).catch(() => {})
+      if (step < task.accesses && mode !== 'semaphore') await this.#access(task, hold, lease)
     }
     lease.signal.removeEventListener('abort', lost)
     // The last look before the release: a lease that is lost by now must be recorded as lost.
     if (lease.signal.aborted) lost()
-    if (task.everyMs > 0) (lease as HeldLease).entry.succeed(task.everyMs)
+    if (task.everyMs > 0) (lease as LeaseHandle).entry.succeed(task.everyMs)
   }
 
   #check(hold: string, lease: Lease): boolean {
@@ -192,11 +197,13 @@ export class Worker {
     const visitor = (): Parameters<Register['read']>[0] => ({
       process: this.name,
       hold,
-      fence: Number(lease.fence),
+      fencingToken: Number(lease.fencingToken),
       mode: lease.mode === 'exclusive' ? 'exclusive' : 'shared',
     })
     const reader = visitor()
-    const [own, others] = await this.#visit(() => [guarded.read(reader), open.read(reader)] as const)
+    const [own, others] = await this.#visit(
+      () => [guarded.read(reader), open.read(reader)] as const,
+    )
     if (reader.mode === 'shared') return
     await this.#pause(this.#random.between(0, task.thinkMs))
     if (task.careful && !this.#check(hold, lease)) return
@@ -234,11 +241,11 @@ export class Worker {
 }
 
 function queueOf({ shape, name }: Pick<TaskPlan, 'shape' | 'name'>): string {
-  return `${shape === 'permits' ? 'permits' : 'lock'}:${name}`
+  return `${shape === 'semaphore' ? 'semaphore' : 'lock'}:${name}`
 }
 
-function modeOf(shape: 'read' | 'permits'): Mode {
-  return shape === 'read' ? 'shared' : 'permits'
+function modeOf(shape: 'read' | 'semaphore'): Mode {
+  return shape === 'read' ? 'shared' : 'semaphore'
 }
 
 function lossOf(lease: Lease): string {

@@ -11,7 +11,8 @@ class Program {
   #isDead = false
 
   constructor(url: string, host: string, pid: number, label?: string) {
-    const after: typeof realRuntime.after = (ms, act) => realRuntime.after(ms, () => (this.#isDead ? undefined : act()))
+    const after: typeof realRuntime.after = (ms, act) =>
+      realRuntime.after(ms, () => (this.#isDead ? undefined : act()))
     const runtime = { ...realRuntime, after, identity: { host, pid, user: 'app' } }
     this.locks = connect(url, { runtime, ...(label === undefined ? {} : { label }) })
   }
@@ -43,9 +44,14 @@ export class Evening {
     const hold = async ({ locks }: Program, name: string, ttl?: Duration): Promise<void> => {
       this.#leases.push(await locks.acquire(name, { wait: '10m', ...(ttl && { ttl }) }))
     }
-    const [db, cron] = [this.program('db-1', 912, 'pg_basebackup'), this.program('cron-1', 5210, 'nightly')]
+    const [db, cron] = [
+      this.program('db-1', 912, 'pg_basebackup'),
+      this.program('cron-1', 5210, 'nightly'),
+    ]
     await hold(db, 'snapshot')
-    void cron.locks.run('backup/main', () => cron.locks.run('snapshot', { wait: '10m' }, () => {})).catch(() => {})
+    void cron.locks
+      .run('backup/main', () => cron.locks.run('snapshot', { wait: '10m' }, () => {}))
+      .catch(() => {})
     for (const [at, host] of ['web-3', 'web-1', 'web-2'].entries()) {
       const election = this.program(host, 2040 + at).locks.election('scheduler')
       void election.acquire().then((lease) => this.#leases.push(lease))
@@ -54,10 +60,20 @@ export class Evening {
     for (let at = 1; at <= 5; at += 1)
       this.#repeat(this.program(`worker-${at}`, 4100 + at), () => 'ledger:close', 2500, 1500)
     for (let at = 1; at <= 4; at += 1)
-      this.#repeat(this.program(`api-${at}`, 810 + at), (turn) => `order:${(turn * 7 + at * 13) % 40}`, 900, 300)
+      this.#repeat(
+        this.program(`api-${at}`, 810 + at),
+        (turn) => `order:${(turn * 7 + at * 13) % 40}`,
+        900,
+        300,
+      )
     this.#repeat(this.program('vm-3', 77, 'reindex v12'), () => 'search/reindex', 30_000, 25_000)
     for (const [at, version] of ['12.20-1', '12.20-2', '12.20-3'].entries())
-      this.#repeat(this.program(`ci-${7 + at}`, 310 + at, `release ${version}`), () => 'deploy/api', 24_000, 40_000)
+      this.#repeat(
+        this.program(`ci-${7 + at}`, 310 + at, `release ${version}`),
+        () => 'deploy/api',
+        24_000,
+        40_000,
+      )
     for (let at = 1; at <= 3; at += 1) {
       const gpu = this.program(`gpu-${at}`, 6000 + at).locks.semaphore('gpu', 2)
       void this.#during(() => gpu.run({ wait: '10m' }, () => sleep(17_000 + at * 3000)))
@@ -80,10 +96,17 @@ export class Evening {
   }
 
   /** Holds a name again and again. */
-  #repeat({ locks }: Program, nameOf: (turn: number) => string, holdMs: number, pauseMs: number): void {
+  #repeat(
+    { locks }: Program,
+    nameOf: (turn: number) => string,
+    holdMs: number,
+    pauseMs: number,
+  ): void {
     let turn = 0
     void this.#during(async () => {
-      await locks.run(nameOf((turn += 1)), { wait: '10m' }, () => sleep(holdMs * (0.7 + ((turn * 37) % 60) / 100)))
+      await locks.run(nameOf((turn += 1)), { wait: '10m' }, () =>
+        sleep(holdMs * (0.7 + ((turn * 37) % 60) / 100)),
+      )
       await sleep(pauseMs)
     })
   }
@@ -101,17 +124,42 @@ export function dayBefore(file: string, now = Date.now()): void {
   for (let at = now - DAY_MS + MINUTE_MS; at < now - 20 * MINUTE_MS; at += MINUTE_MS) {
     const minute = Math.floor(at / MINUTE_MS)
     const crowd =
-      9 * Math.exp(-(((at - lost) / MINUTE_MS / 25) ** 2)) + 4 * Math.exp(-(((at - now) / MINUTE_MS / 90) ** 2))
-    for (const [index, key] of ['lock import/customers', 'lock search/reindex', 'lock deploy/api'].entries()) {
+      9 * Math.exp(-(((at - lost) / MINUTE_MS / 25) ** 2)) +
+      4 * Math.exp(-(((at - now) / MINUTE_MS / 90) ** 2))
+    for (const [index, key] of [
+      'lock import/customers',
+      'lock search/reindex',
+      'lock deploy/api',
+    ].entries()) {
       if ((minute + index * 5) % 17 !== 0) continue
-      const hold = { key, who: `ci-${(minute % 4) + 5} pid ${4000 + index} (nightly)`, fence: `${minute}${index}` }
+      const hold = {
+        key,
+        owner: `ci-${(minute % 4) + 5} pid ${4000 + index} (nightly)`,
+        fencingToken: `${minute}${index}`,
+      }
       const to = at + 3 * MINUTE_MS
-      history.add({ hold: { ...hold, from: at, to, waitedMs: (minute % 5) * 400, end: 'released' } })
+      history.add({
+        hold: { ...hold, from: at, to, waitedMs: (minute % 5) * 400, end: 'released' },
+      })
     }
     history.read(at, Math.round(crowd + 1.2 + Math.sin(minute / 70) + ((minute * 7) % 5) / 4))
   }
-  const hold = { key: 'lock payout:eu', who: process, fence: '1', from: lost - 9 * MINUTE_MS, to: lost }
+  const hold = {
+    key: 'lock payout:eu',
+    owner: process,
+    fencingToken: '1',
+    from: lost - 9 * MINUTE_MS,
+    to: lost,
+  }
   history.add({ hold: { ...hold, waitedMs: 0, end: 'lost' } })
-  history.add({ event: { at: lost, tag: 'lost', key: hold.key, text: `${process} did not renew for 30 s.`, process } })
+  history.add({
+    event: {
+      at: lost,
+      tag: 'lost',
+      key: hold.key,
+      text: `${process} did not renew for 30 s.`,
+      process,
+    },
+  })
   history.read(now, 0)
 }

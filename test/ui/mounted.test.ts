@@ -25,7 +25,14 @@ async function portOf(server: Server): Promise<number> {
 }
 
 async function overHttp1(server: Server, method: string, path: string): Promise<Answer> {
-  const sent = request({ port: await portOf(server), host: '127.0.0.1', method, path, headers: HEADERS, agent: false })
+  const sent = request({
+    port: await portOf(server),
+    host: '127.0.0.1',
+    method,
+    path,
+    headers: HEADERS,
+    agent: false,
+  })
   const [answer] = await once(sent.end(), 'response')
   return { status: answer.statusCode, text: (await answer.setEncoding('utf8').toArray()).join('') }
 }
@@ -33,7 +40,9 @@ async function overHttp1(server: Server, method: string, path: string): Promise<
 async function overHttp2(server: Server, method: string, path: string): Promise<Answer> {
   const origin = `http://127.0.0.1:${await portOf(server)}`
   const client = http2.connect(origin)
-  const stream = client.request({ ':method': method, ':path': path, origin, ...HEADERS }).setEncoding('utf8')
+  const stream = client
+    .request({ ':method': method, ':path': path, origin, ...HEADERS })
+    .setEncoding('utf8')
   const [headers] = await once(stream, 'response')
   const text = (await stream.toArray()).join('')
   client.close()
@@ -56,8 +65,16 @@ async function fastify2(dashboard: Dashboard): Promise<Server> {
 
 test.each<[string, typeof overHttp1, (dashboard: Dashboard) => Server | Promise<Server>]>([
   ['node:http', overHttp1, (dashboard) => createServer((...both) => void dashboard(...both))],
-  ['node:http2', overHttp2, (dashboard) => http2.createServer((...both) => void dashboard(...both))],
-  ['Express behind a parser', overHttp1, (all) => createServer(express().use(express.json()).use(PATH, all))],
+  [
+    'node:http2',
+    overHttp2,
+    (dashboard) => http2.createServer((...both) => void dashboard(...both)),
+  ],
+  [
+    'Express behind a parser',
+    overHttp1,
+    (all) => createServer(express().use(express.json()).use(PATH, all)),
+  ],
   ['Fastify', overHttp1, fastify],
   ['Fastify over HTTP/2', overHttp2, fastify2],
 ])('%s', async (_, ask, serve) => {
@@ -68,13 +85,16 @@ test.each<[string, typeof overHttp1, (dashboard: Dashboard) => Server | Promise<
   expect((await ask(server, 'HEAD', `${PATH}/style.css`)).status).toBe(200)
   expect((await ask(server, 'PUT', PATH)).status).toBe(405)
   const lease = await locks.acquire('a b')
-  lease.on('asked', () => void lease.release())
-  const release = (fence: bigint, isAsked: boolean): Promise<Answer> =>
-    ask(server, 'POST', `${PATH}/release?name=a+b&kind=lock&fence=${fence}&ask=${isAsked}`)
-  expect(await release(lease.fence, true)).toEqual({ status: 200, text: '{"released":true}' })
-  const { fence } = await locks.acquire('a b')
-  expect(await release(fence, false)).toEqual({ status: 200, text: '{"released":true}' })
-  expect(await release(fence, false)).toEqual({ status: 200, text: '{"released":false}' })
+  lease.on('release-requested', () => void lease.release())
+  const release = (fencingToken: bigint, isAsked: boolean): Promise<Answer> =>
+    ask(server, 'POST', `${PATH}/release?name=a+b&kind=lock&fence=${fencingToken}&ask=${isAsked}`)
+  expect(await release(lease.fencingToken, true)).toEqual({
+    status: 200,
+    text: '{"released":true}',
+  })
+  const { fencingToken } = await locks.acquire('a b')
+  expect(await release(fencingToken, false)).toEqual({ status: 200, text: '{"released":true}' })
+  expect(await release(fencingToken, false)).toEqual({ status: 200, text: '{"released":false}' })
   await locks.close()
 })
 
@@ -83,6 +103,8 @@ test('Next.js takes it for a route', async () => {
   type First<T> = T extends (first: infer First, ...rest: never[]) => unknown ? First : never
   const first: First<Dashboard> = new Request('http://localhost/admin/locks')
   // It also gets a second argument.
-  const { status } = await ui(connect('memory:'))(...([first, { params: {} }] as unknown as [Request]))
+  const { status } = await ui(connect('memory:'))(
+    ...([first, { params: {} }] as unknown as [Request]),
+  )
   expect(status).toBe(200)
 })

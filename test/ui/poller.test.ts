@@ -2,8 +2,8 @@ import { mkdtempSync, readFileSync, readdirSync, rmSync, statSync, writeFileSync
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { memory } from '../../src/backends/memory/index.ts'
-import type { Hint } from '../../src/contract.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { BackendEvent } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors.ts'
 import type { Backend } from '../../src/index.ts'
 import { connect } from '../helpers/connect.ts'
@@ -19,8 +19,8 @@ function scene(listMs = 0) {
   const time = simulatedTime()
   const runtime = time.runtime()
   const clocks = time.runtime()
-  const store: { now: Backend; isAway: boolean } = { now: memory({ clocks }), isAway: false }
-  const hears = new Set<(hint: Hint) => void>()
+  const store: { now: Backend; isAway: boolean } = { now: memoryBackend({ clocks }), isAway: false }
+  const hears = new Set<(hint: BackendEvent) => void>()
   const counts = { lists: 0, looks: 0 }
   const list: Backend['list'] = async function* (prefixes, waiters) {
     counts.lists += 1
@@ -29,7 +29,7 @@ function scene(listMs = 0) {
     yield* store.now.list(prefixes, waiters)
   }
   const execute: Backend['execute'] = (commands) => {
-    counts.looks += commands.filter(({ verb }) => verb === 'look').length
+    counts.looks += commands.filter(({ op }) => op === 'inspect').length
     return store.isAway
       ? commands.map(() => Promise.reject(new BackendError('UNAVAILABLE', 'nobody is there')))
       : store.now.execute(commands)
@@ -38,7 +38,7 @@ function scene(listMs = 0) {
     kind: 'slow',
     execute,
     list,
-    listen: (hear) => {
+    subscribe: (hear) => {
       hears.add(hear)
       return () => void hears.delete(hear)
     },
@@ -60,7 +60,8 @@ function scene(listMs = 0) {
       let isDead = false
       const line: Backend = {
         ...slow,
-        execute: (commands) => (isDead ? commands.map(() => new Promise(() => {})) : slow.execute(commands)),
+        execute: (commands) =>
+          isDead ? commands.map(() => new Promise(() => {})) : slow.execute(commands),
       }
       const kill = (): void => {
         own.kill()
@@ -69,16 +70,16 @@ function scene(listMs = 0) {
       return { locks: connect(line, { runtime: own, requestTimeoutMs: 60_000 }), kill }
     },
     loseData: () => {
-      store.now = memory({ clocks })
-      for (const hear of hears) hear({ about: 'all' })
+      store.now = memoryBackend({ clocks })
+      for (const hear of hears) hear({ type: 'resync' })
     },
     /** Somebody watches for `ms`. @returns what the page says then */
     watch: async (seconds: number, question: Question = {}): Promise<Snapshot> => {
       for (let second = 1; second < seconds; second += 1) {
-        await time.during(board.snapshot(question, false))
+        await time.runUntilSettled(board.snapshot(question, false))
         await time.advance(1000)
       }
-      return time.during(board.snapshot(question, false))
+      return time.runUntilSettled(board.snapshot(question, false))
     },
   }
 }
@@ -90,7 +91,9 @@ test('ten open pages cost what one does, and a long list is asked for seldom', a
   const { time, others, counts, board } = scene(1000)
   await others.acquire('a')
   for (let second = 0; second < 100; second += 1) {
-    await time.during(Promise.all(Array.from({ length: 10 }, () => board.snapshot({}, false))))
+    await time.runUntilSettled(
+      Promise.all(Array.from({ length: 10 }, () => board.snapshot({}, false))),
+    )
     await time.advance(1000)
   }
   // Each list takes a second, and the board pauses for five seconds after it, but not after the first one.
@@ -105,13 +108,18 @@ test('ten open pages cost what one does, and a long list is asked for seldom', a
 
 test('it says who holds, who waits, and what was before', async () => {
   const { time, board, others } = scene()
-  const [one, two] = [await others.acquire('deploy:a', { label: 'seven' }), await others.acquire('deploy:b')]
-  await time.during(board.snapshot({}, false))
+  const [one, two] = [
+    await others.acquire('deploy:a', { label: 'seven' }),
+    await others.acquire('deploy:b'),
+  ]
+  await time.runUntilSettled(board.snapshot({}, false))
   void others.acquire('deploy:b', { label: 'eight' })
   void others.acquire('deploy:a').then((lease) => lease.release())
   await time.advance(1000)
   const open = { open: 'lock deploy:a' }
-  const { title, rows, names, waiting, detail } = await time.during(board.snapshot(open, false))
+  const { title, rows, names, waiting, detail } = await time.runUntilSettled(
+    board.snapshot(open, false),
+  )
   expect({ names, waiting, title }).toEqual({
     names: 2,
     waiting: 2,
@@ -124,9 +132,9 @@ test('it says who holds, who waits, and what was before', async () => {
   expect(detail).toMatchObject({
     holders: [
       {
-        fence: String(one.fence),
+        fencingToken: String(one.fencingToken),
         text: expect.stringContaining('(seven)') as string,
-        lingering: false,
+        retained: false,
         release: "holdfast release deploy:a --url 'redis://a b'",
       },
     ],
@@ -136,9 +144,13 @@ test('it says who holds, who waits, and what was before', async () => {
   })
   await two.release()
   await time.advance(1000)
-  const later = await time.during(board.snapshot({ text: 'DEPLOY:B', open: 'lock deploy:b' }, false))
+  const later = await time.runUntilSettled(
+    board.snapshot({ text: 'DEPLOY:B', open: 'lock deploy:b' }, false),
+  )
   const eight = expect.stringContaining('(eight)') as string
-  expect(later.rows).toMatchObject([{ name: 'deploy:b', holder: { text: eight }, bars: [{}, { who: eight }] }])
+  expect(later.rows).toMatchObject([
+    { name: 'deploy:b', holder: { text: eight }, bars: [{}, { owner: eight }] },
+  ])
   expect(later.detail?.earlier).toMatchObject([{ key: 'lock deploy:b', end: 'released' }])
 })
 
@@ -148,7 +160,9 @@ test('names that look alike share a row, unless one of them has a problem or is 
   await others.acquire('report')
   const rows = async (text = ''): Promise<readonly unknown[]> => {
     await time.advance(1000)
-    return (await time.during(board.snapshot({ text }, false))).rows.map(({ name, names }) => [name, names])
+    return (await time.runUntilSettled(board.snapshot({ text }, false))).rows.map(
+      ({ name, names }) => [name, names],
+    )
   }
   expect(await rows()).toEqual([
     ['order:*', 8],
@@ -160,8 +174,8 @@ test('names that look alike share a row, unless one of them has a problem or is 
 test('a lock with a star in its name is no group of locks', async () => {
   const { time, board, others } = scene()
   for (const name of ['1', '2', '3', '4', '5', '*']) await others.acquire(`order:${name}`)
-  const { rows } = await time.during(board.snapshot({ text: 'order:' }, false))
-  const { rows: folded } = await time.during(board.snapshot({}, false))
+  const { rows } = await time.runUntilSettled(board.snapshot({ text: 'order:' }, false))
+  const { rows: folded } = await time.runUntilSettled(board.snapshot({}, false))
   expect(rows.map(({ key }) => key)).toContain('lock order:*')
   expect(folded).toMatchObject([{ key: 'lock* order:', name: 'order:*', names: 6 }])
 })
@@ -172,9 +186,10 @@ test('invisible letters of a name are shown in sentences, too', async () => {
   await others.acquire(name)
   void others.acquire(name)
   await time.advance(61_000)
-  const { title, findings, rows } = await time.during(board.snapshot({}, false))
+  const { title, findings, rows } = await time.runUntilSettled(board.snapshot({}, false))
   expect(title).toMatch(/^pay⟨202e⟩roll keeps .* waiting$/)
-  for (const each of [findings[0], rows[0]]) expect(each).toMatchObject({ key: `lock ${name}`, name: 'pay⟨202e⟩roll' })
+  for (const each of [findings[0], rows[0]])
+    expect(each).toMatchObject({ key: `lock ${name}`, name: 'pay⟨202e⟩roll' })
 })
 
 test('it says who waits for whom, if a holder waits itself', async () => {
@@ -188,7 +203,9 @@ test('it says who waits for whom, if a holder waits itself', async () => {
   nested('a', 'b')
   await time.advance(1000)
   const sentences = async (): Promise<readonly string[]> =>
-    (await time.during(board.snapshot({}, false))).findings.map(({ name, what }) => `${name} ${what}`)
+    (await time.runUntilSettled(board.snapshot({}, false))).findings.map(
+      ({ name, what }) => `${name} ${what}`,
+    )
   expect(await sentences()).toEqual(['a waits for b.', 'b waits for c.'])
   // Two holders, each of which waits for the lock of the other.
   let go = (): void => {}
@@ -198,12 +215,16 @@ test('it says who waits for whom, if a holder waits itself', async () => {
   await time.advance(100)
   go()
   await time.advance(1000)
-  expect(await sentences()).toEqual(['x and y wait for each other.', 'a waits for b.', 'b waits for c.'])
+  expect(await sentences()).toEqual([
+    'x and y wait for each other.',
+    'a waits for b.',
+    'b waits for c.',
+  ])
 })
 
 test('it says who waits for whom, if the program has a prefix and the page has none', async () => {
   const time = simulatedTime()
-  const shared = memory({ clocks: time.runtime() })
+  const shared = memoryBackend({ clocks: time.runtime() })
   const shop = connect(shared, { runtime: time.runtime(), prefix: 'shop:' })
   const never = new Promise<void>(() => {})
   void shop.run('inner', () => never)
@@ -211,27 +232,35 @@ test('it says who waits for whom, if the program has a prefix and the page has n
   void shop.run('outer', () => shop.run('inner', () => never))
   await time.advance(1000)
   const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime())
-  const { findings } = await time.during(own.snapshot({}, false))
+  const { findings } = await time.runUntilSettled(own.snapshot({}, false))
   expect(findings).toMatchObject([{ name: 'shop:outer', what: 'waits for shop:inner.' }])
 })
 
 test('it names the frozen holder among thousands of healthy ones, and remembers the loss', async () => {
   const time = simulatedTime()
   const dying = time.runtime()
-  const shared = memory({ clocks: time.runtime() })
-  const [healthy, frozen] = [connect(shared, { runtime: time.runtime() }), connect(shared, { runtime: dying })]
-  await time.during(Promise.all(Array.from({ length: 3000 }, (_, index) => healthy.acquire(`user/${index}`))))
+  const shared = memoryBackend({ clocks: time.runtime() })
+  const [healthy, frozen] = [
+    connect(shared, { runtime: time.runtime() }),
+    connect(shared, { runtime: dying }),
+  ]
+  await time.runUntilSettled(
+    Promise.all(Array.from({ length: 3000 }, (_, index) => healthy.acquire(`user/${index}`))),
+  )
   await frozen.acquire('ledger', { label: 'month end' })
   const waiting = healthy.acquire('ledger')
   const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime())
-  const look = async (): Promise<Awaited<ReturnType<Board['snapshot']>>> => time.during(own.snapshot({}, false))
+  const look = async (): Promise<Awaited<ReturnType<Board['snapshot']>>> =>
+    time.runUntilSettled(own.snapshot({}, false))
   await look()
   dying.kill()
   await time.advance(16_000)
   const { title, stuck, findings } = await look()
   expect(title).toMatch(/^host-\d+ pid \d+ \(month end\) has stopped renewing$/)
   expect(stuck).toBe(1)
-  expect(findings).toMatchObject([{ key: 'lock ledger', more: expect.stringContaining('gets ledger in') as string }])
+  expect(findings).toMatchObject([
+    { key: 'lock ledger', more: expect.stringContaining('gets ledger in') as string },
+  ])
   for (let second = 0; second < 20; second += 1) {
     await time.advance(1000)
     await look()
@@ -247,12 +276,12 @@ test('a holder that stops at its maxHold is not frozen, and a release that nobod
   const lease = await locks.acquire('job')
   void locks.acquire('short', { maxHold: '29s' })
   await time.advance(100)
-  await time.during(board.snapshot({}, false))
+  await time.runUntilSettled(board.snapshot({}, false))
   await time.advance(20_000)
-  expect((await time.during(board.snapshot({}, false))).stuck).toBe(0)
+  expect((await time.runUntilSettled(board.snapshot({}, false))).stuck).toBe(0)
   await lease.release()
   await time.advance(20_000)
-  expect((await time.during(board.snapshot({}, false))).events).toEqual([])
+  expect((await time.runUntilSettled(board.snapshot({}, false))).events).toEqual([])
 })
 
 test('with a file, it reads without a page, and knows the night after a restart', async () => {
@@ -261,19 +290,25 @@ test('with a file, it reads without a page, and knows the night after a restart'
   const file = join(folder, 'night.jsonl')
   const { time, locks } = scene()
   const runtime = time.runtime()
-  expect(() => new Board(locks, undefined, runtime, join(folder, 'missing', 'file'))).toThrow('ENOENT')
+  expect(() => new Board(locks, undefined, runtime, join(folder, 'missing', 'file'))).toThrow(
+    'ENOENT',
+  )
   void new Board(locks, undefined, runtime, file)
   await time.advance(1000)
   const lease = await locks.acquire('nightly', { label: 'report' })
   await time.advance(60_000)
   await lease.release()
   await time.advance(3000)
-  await time.during(locks.close())
+  await time.runUntilSettled(locks.close())
   await time.advance(3000)
   const later = new Board(connect('memory:'), undefined, runtime, file)
   const { rows, detail } = await later.snapshot({ open: 'lock nightly' }, false)
   expect(rows).toMatchObject([
-    { name: 'nightly', state: 'free', bars: [{ who: 'host-1 pid 1001 (report)', end: 'released' }] },
+    {
+      name: 'nightly',
+      state: 'free',
+      bars: [{ owner: 'host-1 pid 1001 (report)', end: 'released' }],
+    },
   ])
   expect(detail?.earlier).toHaveLength(1)
 })
@@ -291,16 +326,18 @@ test('a night with a million holds stays within its bounds, and each loss is the
       history.add({
         hold: {
           key: `lock order:${each}`,
-          who: 'web-1',
-          fence: String(now),
+          owner: 'web-1',
+          fencingToken: String(now),
           from: now - 500,
           to: now,
           waitedMs: 3,
           end: 'released',
         },
       })
-    if (second % 1000 === 0) history.add({ event: { at: now, tag: 'lost', key: `lock ${second}`, text: 'lost' } })
-    if (second % 3 === 0) history.add({ event: { at: now, tag: 'new leader', key: 'election a', text: 'leads' } })
+    if (second % 1000 === 0)
+      history.add({ event: { at: now, tag: 'lost', key: `lock ${second}`, text: 'lost' } })
+    if (second % 3 === 0)
+      history.add({ event: { at: now, tag: 'new leader', key: 'election a', text: 'leads' } })
     if (second % 60 === 0) history.read(now, second % 7)
     if (second % 500 === 0) largest = Math.max(largest, statSync(file).size)
   }
@@ -317,7 +354,12 @@ test('a file that holdfast ui did not write stays as it is, and so do those besi
   onTestFinished(() => rmSync(folder, { recursive: true }))
   const file = join(folder, 'app.jsonl')
   // The last one is a log that was rotated a moment ago.
-  for (const text of ['{\n  "name": "shop"\n}\n', '{"event":"payment received"}\n', '{"holdfast":"started"}\n', '']) {
+  for (const text of [
+    '{\n  "name": "shop"\n}\n',
+    '{"event":"payment received"}\n',
+    '{"holdfast":"started"}\n',
+    '',
+  ]) {
     writeFileSync(file, text)
     expect(() => new History(0, file)).toThrow('something else')
     expect(readFileSync(file, 'utf8')).toBe(text)
@@ -337,7 +379,11 @@ test('a record that was rotated or removed goes on, and one that belongs to some
   const file = join(folder, 'night.jsonl')
   const history = new History(0, file)
   const minutes = (): unknown => new History(0, file).watched
-  for (const [minute, change] of [() => {}, () => writeFileSync(file, ''), () => rmSync(file)].entries()) {
+  for (const [minute, change] of [
+    () => {},
+    () => writeFileSync(file, ''),
+    () => rmSync(file),
+  ].entries()) {
     change()
     history.read(minute * 60_000, 0)
     expect(minutes()).toEqual({ since: 0, until: minute * 60_000 })
@@ -358,7 +404,17 @@ test('a record never has more bytes than promised, whatever the names are', () =
     const at = second * 1000
     for (let each = 0; each < 2000; each += 1) {
       const key = `lock ${'订单'.repeat(80)}${each}`
-      history.add({ hold: { key, who: 'web-1', fence: '1', from: at, to: at, waitedMs: 0, end: 'released' } })
+      history.add({
+        hold: {
+          key,
+          owner: 'web-1',
+          fencingToken: '1',
+          from: at,
+          to: at,
+          waitedMs: 0,
+          end: 'released',
+        },
+      })
     }
     history.read(at, 0)
     largest = Math.max(largest, statSync(file).size)
@@ -390,7 +446,9 @@ test('many are one: a thousand locks of a dead process, and a leader that change
   expect((await watch(1, { text: after.rows[0]!.name })).rows.length).toBeGreaterThan(50)
   const candidates = [program(), program()]
   for (let term = 0; term < 20; term += 1) {
-    const lease = await time.during(candidates[term % 2]!.locks.election('scheduler').acquire())
+    const lease = await time.runUntilSettled(
+      candidates[term % 2]!.locks.election('scheduler').acquire(),
+    )
     await watch(2)
     await lease.release()
   }
@@ -409,7 +467,9 @@ test('many long waits do not push a loss out of the list', async () => {
   for (let wait = 0; wait < 1000; wait += 1)
     history.add({ event: { at: at + wait, tag: 'long wait', key: `lock ${wait}`, text: 'waited' } })
   history.read(at, 0)
-  const { events } = await time.during(new Board(locks, undefined, runtime, file).snapshot({}, false))
+  const { events } = await time.runUntilSettled(
+    new Board(locks, undefined, runtime, file).snapshot({}, false),
+  )
   expect(events.at(-1)).toMatchObject({ tag: 'lost', key: 'lock ledger' })
   expect(events.length).toBeLessThan(500)
 })
@@ -432,18 +492,20 @@ test('each end of a hold has the word for what was seen', async () => {
   const after = await watch(40, JOB)
   expect(endsIn(after)).toEqual(['lost', 'released'])
   expect(tagsIn(after)).toEqual(['lost'])
-  expect(lost.fence).toBe(BigInt(after.detail!.earlier[0]!.fence))
+  expect(lost.fencingToken).toBe(BigInt(after.detail!.earlier[0]!.fencingToken))
   // An exclusive lock has one holder at a time.
   expect(after.detail!.earlier[0]!.to).toBeLessThanOrEqual(after.detail!.holders[0]!.since)
 
-  expect(await time.during(operator.locks.evict('job', (await next).fence))).toBe(true)
+  expect(
+    await time.runUntilSettled(operator.locks.forceRelease('job', (await next).fencingToken)),
+  ).toBe(true)
   const took = await watch(3, JOB)
   expect(endsIn(took)).toEqual(['taken away', 'lost', 'released'])
   const byWhom = expect.stringMatching(/^bastion-1 .* took it from /) as string
   expect(took.events[0]).toMatchObject({ tag: 'taken away', key: 'lock job', text: byWhom })
 
   // It is released while the page cannot reach the server.
-  await time.during(unseen.locks.acquire('job'))
+  await time.runUntilSettled(unseen.locks.acquire('job'))
   await watch(3, JOB)
   unseen.kill()
   store.isAway = true
@@ -477,7 +539,7 @@ test('a frozen process and a dead one both lose their lock, and only one of them
   dead.kill()
   frozen.pause()
   await time.advance(40_000)
-  frozen.continue()
+  frozen.resume()
   const backAt = (): unknown =>
     new History(0, file).events.map(({ tag, key, backAt }) => [tag, key, backAt !== undefined])
   await time.advance(2000)
@@ -493,8 +555,10 @@ test('a frozen process and a dead one both lose their lock, and only one of them
   ])
   void others.acquire('payout')
   await time.advance(70_000)
-  const { title } = await time.during(board.snapshot({}, false))
-  expect(title).toMatch(/^Recently, 2 locks were lost. Now payout keeps host-\d+ pid \d+.* waiting$/)
+  const { title } = await time.runUntilSettled(board.snapshot({}, false))
+  expect(title).toMatch(
+    /^Recently, 2 locks were lost. Now payout keeps host-\d+ pid \d+.* waiting$/,
+  )
 })
 
 test('a hold that ends because the server restarts without its data is not shown as released', async () => {
@@ -550,7 +614,8 @@ test('two processes that lose the same lock, one after the other, are two events
   }
   const { events, title } = await watch(1)
   expect(title).toMatch(/^Recently, one lock was lost\. /)
-  const lostBy = (host: string): unknown => expect.stringMatching(new RegExp(`^${host} .* did not renew`))
+  const lostBy = (host: string): unknown =>
+    expect.stringMatching(new RegExp(`^${host} .* did not renew`))
   expect(events).toMatchObject([{ text: lostBy('shop-2') }, { text: lostBy('shop-1') }])
 })
 
@@ -573,7 +638,9 @@ test('it says since when it watches, and when it did not', async () => {
   await time.advance(3_600_000)
   const later = await watch(1)
   expect(later.watchedSince).toBe(start)
-  expect(later.events).toMatchObject([{ tag: 'not watched', text: 'For 1h 0m, this page did not look.' }])
+  expect(later.events).toMatchObject([
+    { tag: 'not watched', text: 'For 1h 0m, this page did not look.' },
+  ])
 })
 
 test('one caller that waits for over a minute is a finding, unless that is usual for the name, or it stands by', async () => {
@@ -597,7 +664,10 @@ test('one caller that waits for over a minute is a finding, unless that is usual
   const clock = time.runtime()
   const titles: string[] = []
   const run = () =>
-    void program().locks.run('batch', () => new Promise<void>((done) => void clock.after(120_000, done)))
+    void program().locks.run(
+      'batch',
+      () => new Promise<void>((done) => void clock.after(120_000, done)),
+    )
   run()
   for (let batch = 0; batch < 5; batch += 1) {
     run()
@@ -607,7 +677,9 @@ test('one caller that waits for over a minute is a finding, unless that is usual
   expect(titles[0]).toMatch(/^batch keeps .* waiting$/)
   expect(titles[4]).toContain('one caller is waiting')
   const { events } = await watch(1, { text: 'batch' })
-  expect(events).toMatchObject([{ tag: 'long wait', text: expect.stringMatching(/^kept .* waiting/) as string }])
+  expect(events).toMatchObject([
+    { tag: 'long wait', text: expect.stringMatching(/^kept .* waiting/) as string },
+  ])
 })
 
 test('callers that give up and ask again are kept waiting, too', async () => {
@@ -622,16 +694,21 @@ test('callers that give up and ask again are kept waiting, too', async () => {
   expect(await watch(50)).toMatchObject({ findings: [], waiting: 1 })
   const { title, findings } = await watch(20)
   expect(title).toMatch(/^page keeps .* waiting$/)
-  expect(findings[0]!.more).toMatch(/^Callers have been waiting for 1:\d\d, and some have given up\. /)
+  expect(findings[0]!.more).toMatch(
+    /^Callers have been waiting for 1:\d\d, and some have given up\. /,
+  )
   isOpen = false
   await watch(20)
 })
 
 test('if there are more names than the page reads, it does not say that all is well with them', async () => {
   const { watch, locks } = scene()
-  const leases = await Promise.all(Array.from({ length: 10_001 }, (_, at) => locks.acquire(`order/${at}`)))
+  const leases = await Promise.all(
+    Array.from({ length: 10_001 }, (_, at) => locks.acquire(`order/${at}`)),
+  )
   expect(await watch(1)).toMatchObject({
-    title: 'All is well with the 10,000 names that this page reads: 10,000 locks are held, and nobody is waiting',
+    title:
+      'All is well with the 10,000 names that this page reads: 10,000 locks are held, and nobody is waiting',
     isPartial: true,
   })
   await Promise.all(leases.map((lease) => lease.release()))
@@ -640,7 +717,10 @@ test('if there are more names than the page reads, it does not say that all is w
 test('the commands to copy name the whole lock', async () => {
   const locks = connect('memory:', { prefix: 'shop:' })
   await locks.acquire('order:45')
-  const { detail } = await new Board(locks, 'redis://host').snapshot({ open: 'lock order:45' }, false)
+  const { detail } = await new Board(locks, 'redis://host').snapshot(
+    { open: 'lock order:45' },
+    false,
+  )
   expect(detail).toMatchObject({
     name: 'order:45',
     holders: [{ release: 'holdfast release shop:order:45 --url redis://host' }],
@@ -652,10 +732,13 @@ test('the commands to copy name the whole lock', async () => {
 
 test('the handler works below any path', async () => {
   const handle = ui(connect('memory:'))
-  const get = (path: string, init?: RequestInit): Promise<Response> => handle(new Request(`http://host${path}`, init))
+  const get = (path: string, init?: RequestInit): Promise<Response> =>
+    handle(new Request(`http://host${path}`, init))
   expect(await (await get('/admin/locks')).text()).toContain('<script src="./locks/app.js">')
   // The path must not become a link to another host.
-  expect(await (await get('/https:evil.example')).text()).toContain('<script src="./https:evil.example/app.js">')
+  expect(await (await get('/https:evil.example')).text()).toContain(
+    '<script src="./https:evil.example/app.js">',
+  )
   expect(await (await get('/admin/locks/')).text()).toContain('<script src="app.js">')
   expect(await (await get('/admin/locks/data')).json()).toMatchObject({
     server: 'memory',
@@ -664,19 +747,26 @@ test('the handler works below any path', async () => {
     allowsRelease: false,
   })
   expect((await get('/', { method: 'DELETE' })).status).toBe(405)
-  const secret = ui(connect('memory:'), { url: 'postgres://u@h/db?password=abc&sslmode=require', allowRelease: true })
+  const secret = ui(connect('memory:'), {
+    url: 'postgres://u@h/db?password=abc&sslmode=require',
+    allowRelease: true,
+  })
   const shows = async (path: string, init?: RequestInit): Promise<Response> =>
     secret(new Request(`http://host${path}`, init))
-  expect(await (await shows('/data')).json()).toMatchObject({ server: 'postgres://u@h/db?password=…&sslmode=require' })
+  expect(await (await shows('/data')).json()).toMatchObject({
+    server: 'postgres://u@h/db?password=…&sslmode=require',
+  })
   expect(() => ui(undefined as never)).toThrow('ui needs the locks')
-  expect(() => ui(connect('memory:'), { allowRelase: true } as object)).toThrow("unknown option 'allowRelase'")
+  expect(() => ui(connect('memory:'), { allowRelase: true } as object)).toThrow(
+    "unknown option 'allowRelase'",
+  )
 })
 
 test('the timeline is as short as what there is to show, and a chosen one has its usual length', async () => {
   const { time, board, others } = scene()
   await others.acquire('a')
   const shown = async (question = {}): Promise<number> => {
-    const { from, to } = await time.during(board.snapshot(question, false))
+    const { from, to } = await time.runUntilSettled(board.snapshot(question, false))
     return Math.round((to - from) / 1000)
   }
   const lengths = [await shown()]
@@ -694,19 +784,27 @@ test('the timeline is as short as what there is to show, and a chosen one has it
 test('a window in the past has the locks of that time, and a lost one comes first', async () => {
   const time = simulatedTime()
   const dying = time.runtime()
-  const shared = memory({ clocks: time.runtime() })
-  const [healthy, frozen] = [connect(shared, { runtime: time.runtime() }), connect(shared, { runtime: dying })]
-  const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime(), true)
+  const shared = memoryBackend({ clocks: time.runtime() })
+  const [healthy, frozen] = [
+    connect(shared, { runtime: time.runtime() }),
+    connect(shared, { runtime: dying }),
+  ]
+  const own = new Board(
+    connect(shared, { runtime: time.runtime() }),
+    undefined,
+    time.runtime(),
+    true,
+  )
   await frozen.acquire('z')
   await healthy.acquire('a')
   await time.advance(2000)
   dying.kill()
   await time.advance(60_000)
-  const { at } = await time.during(own.snapshot({}, false))
+  const { at } = await time.runUntilSettled(own.snapshot({}, false))
   await time.advance(3_600_000)
   for (const name of ['later', 'z']) await healthy.acquire(name)
   await time.advance(2000)
-  const { rows } = await time.during(own.snapshot({ to: String(at) }, false))
+  const { rows } = await time.runUntilSettled(own.snapshot({ to: String(at) }, false))
   expect(rows.map(({ name }) => name)).toEqual(['z', 'a'])
   // Somebody else holds it now.
   expect(rows[0]).toMatchObject({ state: 'free', last: { end: 'lost' } })

@@ -13,13 +13,20 @@ const server = await RedisServer.start()
 const folder = mkdtempSync(join(tmpdir(), 'holdfast-screens-'))
 const file = join(folder, 'day')
 dayBefore(file)
-const ui = spawn(process.execPath, ['bin/holdfast.cjs', 'ui', '--url', server.url, '--record', file], {
-  stdio: ['ignore', 'pipe', 'inherit'],
-})
+const ui = spawn(
+  process.execPath,
+  ['bin/holdfast.cjs', 'ui', '--url', server.url, '--record', file],
+  {
+    stdio: ['ignore', 'pipe', 'inherit'],
+  },
+)
 const [address] = (await once(ui.stdout, 'data')) as [Buffer]
 await new Evening(server.url).begin()
 const browser = await chromium.launch({ executablePath: '/usr/bin/chromium' })
-const page = await browser.newPage({ viewport: { width: 1200, height: 860 }, deviceScaleFactor: 1.5 })
+const page = await browser.newPage({
+  viewport: { width: 1200, height: 860 },
+  deviceScaleFactor: 1.5,
+})
 await page.goto(String(address).trim())
 await page.getByRole('heading').getByText('has stopped renewing').waitFor()
 await page.locator('.server').evaluate((text) => (text.textContent = 'redis://my-redis'))

@@ -24,7 +24,7 @@ test.each([
   const read = () => parseDuration(value as string, 'ttl')
   expect(read).toThrow(type)
   expect(read).toThrow(message)
-  expect(read).toThrow(expect.objectContaining({ code: 'BAD_ARGUMENT' }))
+  expect(read).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
 })
 
 test('every number with a unit is read as that number times that unit', () => {
@@ -34,9 +34,13 @@ test('every number with a unit is read as that number times that unit', () => {
     fc.tuple(fc.nat(9999), fc.nat(999)).map(([whole, part]) => Number(`${whole}.${part}`)),
   )
   fc.assert(
-    fc.property(numbers, fc.constantFrom(...(Object.keys(units) as (keyof typeof units)[])), (number, unit) => {
-      expect(parseDuration(`${number}${unit}`, 'ttl')).toBe(number * units[unit])
-    }),
+    fc.property(
+      numbers,
+      fc.constantFrom(...(Object.keys(units) as (keyof typeof units)[])),
+      (number, unit) => {
+        expect(parseDuration(`${number}${unit}`, 'ttl')).toBe(number * units[unit])
+      },
+    ),
   )
 })
 
@@ -46,19 +50,24 @@ test('whatever is given, it is a duration of 0 or more, or an error with a code'
       try {
         expect(parseDuration(value as string, 'ttl')).toBeGreaterThanOrEqual(0)
       } catch (error) {
-        expect(error).toMatchObject({ code: 'BAD_ARGUMENT' })
+        expect(error).toMatchObject({ code: 'INVALID_ARGUMENT' })
       }
     }),
   )
 })
 
 test('a value in a message is short, and does not show what it holds', () => {
-  expect([shown('a'), shown('x'.repeat(40)), shown('x'.repeat(41)), shown([1]), shown({ secret: 1 })]).toEqual([
-    "'a'",
-    `'${'x'.repeat(40)}'`,
-    'text of 41 characters',
-    'an array',
-    'an object',
+  expect([
+    shown('a'),
+    shown('x'.repeat(40)),
+    shown('x'.repeat(41)),
+    shown([1]),
+    shown({ secret: 1 }),
+  ]).toEqual(["'a'", `'${'x'.repeat(40)}'`, 'text of 41 characters', 'an array', 'an object'])
+  expect([shown(true), shown(5), shown(undefined), shown(null)]).toEqual([
+    'true',
+    '5',
+    'undefined',
+    'null',
   ])
-  expect([shown(true), shown(5), shown(undefined), shown(null)]).toEqual(['true', '5', 'undefined', 'null'])
 })

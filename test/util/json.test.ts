@@ -1,19 +1,21 @@
 /** Everything that users get can be printed, copied and written as JSON, and never contains an owner token. */
 import { inspect } from 'node:util'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Command, Outcome } from '../../src/contract.ts'
+import type { Command, CommandResult } from '../../src/contract.ts'
 import { MemoryBackend } from '../../src/backends/memory/index.ts'
 import { redisError } from '../../src/backends/redis/errors.ts'
 import { channels } from '../../src/core/events.ts'
-import { LeaseLostError, StaleFenceError, connect } from '../../src/index.ts'
+import { LeaseLostError, StaleFencingTokenError, connect } from '../../src/index.ts'
 import { forTest } from '../helpers/for-test.ts'
 
 class Witness extends MemoryBackend {
   readonly tokens: string[] = []
 
-  override execute<C extends Command>(commands: readonly C[]): readonly Promise<Outcome<C>>[] {
+  override execute<C extends Command>(
+    commands: readonly C[],
+  ): readonly Promise<CommandResult<C>>[] {
     for (const command of commands as readonly Command[]) {
-      if (command.verb === 'join') this.tokens.push(command.entry.id)
+      if (command.op === 'acquire') this.tokens.push(command.request.ownerToken)
     }
     return super.execute(commands)
   }
@@ -25,7 +27,8 @@ function printable() {
   /** The value after `JSON.stringify` and `JSON.parse`. Checks that no form of it contains an owner token. */
   const written = (value: unknown): unknown => {
     const json = JSON.stringify(value)
-    const shown = json + inspect(value, { depth: Infinity, getters: true }) + inspect(structuredClone(value))
+    const shown =
+      json + inspect(value, { depth: Infinity, getters: true }) + inspect(structuredClone(value))
     expect(backend.tokens.length).toBeGreaterThan(0)
     for (const token of backend.tokens) expect(shown).not.toContain(token)
     return JSON.parse(json)
@@ -36,7 +39,13 @@ function printable() {
 test('a lease is written with its fence as text', async () => {
   const { locks, written } = printable()
   await locks.run('a', async (lease) => {
-    const said = { name: 'a', mode: 'exclusive', state: 'held', fence: String(lease.fence), waited: false }
+    const said = {
+      name: 'a',
+      mode: 'exclusive',
+      state: 'held',
+      fencingToken: String(lease.fencingToken),
+      waited: false,
+    }
     expect(written(lease)).toMatchObject(said)
   })
 })
@@ -44,25 +53,39 @@ test('a lease is written with its fence as text', async () => {
 test('a set of names is written with the fence of each', async () => {
   const { locks, written } = printable()
   const set = await locks.acquire(['a', 'b'])
-  const fences = Object.fromEntries([...set.fences].map(([name, fence]) => [name, String(fence)]))
-  expect(written(set)).toMatchObject({ names: ['a', 'b'], fences, waited: true })
+  const fencingTokens = Object.fromEntries(
+    [...set.fencingTokens].map(([name, fencingToken]) => [name, String(fencingToken)]),
+  )
+  expect(written(set)).toMatchObject({ names: ['a', 'b'], fencingTokens, waited: true })
 })
 
 test('a term and a leader can be written', async () => {
   const { locks, written } = printable()
   const term = await locks.election('a').acquire({ label: 'here' })
-  expect(written(term)).toMatchObject({ name: 'a', mode: 'leader', fence: String(term.fence) })
+  expect(written(term)).toMatchObject({
+    name: 'a',
+    mode: 'leader',
+    fencingToken: String(term.fencingToken),
+  })
   expect(written(await locks.election('a').leader())).toMatchObject({
-    who: { label: 'here' },
-    fence: String(term.fence),
+    owner: { label: 'here' },
+    fencingToken: String(term.fencingToken),
   })
 })
 
 test('an inspection, findings and the result of once can be written', async () => {
   const { locks, written } = printable()
-  const { fence } = await locks.acquire('a', { label: 'nightly' })
-  const holder = { fence: String(fence), who: { label: 'nightly' }, lingering: false }
-  expect(written(await locks.inspect('a'))).toMatchObject({ name: 'a', holders: [holder], waiters: [] })
+  const { fencingToken } = await locks.acquire('a', { label: 'nightly' })
+  const holder = {
+    fencingToken: String(fencingToken),
+    owner: { label: 'nightly' },
+    retained: false,
+  }
+  expect(written(await locks.inspect('a'))).toMatchObject({
+    name: 'a',
+    holders: [holder],
+    waiters: [],
+  })
   expect(written(await locks.diagnose())).toMatchObject([{ level: 'ok' }])
   expect(written(await locks.once('b', { every: '1m' }, () => 7))).toEqual({ ran: true, value: 7 })
 })
@@ -70,13 +93,25 @@ test('an inspection, findings and the result of once can be written', async () =
 test('an error is written with its fences as text', async () => {
   const { locks, written } = printable()
   const lease = await locks.acquire('a')
-  const fence = String(lease.fence)
+  const fencingToken = String(lease.fencingToken)
   await lease.release()
   const lost = await lease.renew().catch((error: unknown) => error)
   expect(lost).toBeInstanceOf(LeaseLostError)
-  expect(written(lost)).toEqual({ name: 'LeaseLostError', code: 'LEASE_LOST', lock: 'a', reason: 'released', fence })
-  const stale = new StaleFenceError('a', 1n, 2n)
-  expect(written(stale)).toEqual({ name: 'StaleFenceError', code: 'STALE_FENCE', lock: 'a', fence: '1', newest: '2' })
+  expect(written(lost)).toEqual({
+    name: 'LeaseLostError',
+    code: 'LEASE_LOST',
+    lockName: 'a',
+    reason: 'released',
+    fencingToken,
+  })
+  const stale = new StaleFencingTokenError('a', 1n, 2n)
+  expect(written(stale)).toEqual({
+    name: 'StaleFencingTokenError',
+    code: 'STALE_FENCING_TOKEN',
+    lockName: 'a',
+    fencingToken: '1',
+    newest: '2',
+  })
 })
 
 test('events can be written', async () => {
@@ -87,16 +122,16 @@ test('events can be written', async () => {
   onTestFinished(() => Object.values(channels).forEach((each) => each.unsubscribe(hear)))
   const lease = await locks.acquire('a')
   await lease.release()
-  const fence = String(lease.fence)
+  const fencingToken = String(lease.fencingToken)
   expect(written(heard)).toMatchObject([
-    { name: 'a', fence },
-    { fence, outcome: 'released' },
+    { name: 'a', fencingToken },
+    { fencingToken, outcome: 'released' },
   ])
 })
 
 test('an error of Redis does not show what was sent', () => {
   const command = { name: 'auth', args: ['me', 'secret'] }
   const error = redisError(Object.assign(new Error('WRONGPASS invalid'), { command }))
-  expect(error.code).toBe('DENIED')
+  expect(error.code).toBe('PERMISSION_DENIED')
   expect(inspect(error, { depth: Infinity })).not.toContain('secret')
 })

@@ -16,28 +16,45 @@ const BOUNDS = {
   leaveMs: 20,
   guarded: new Set(['r']),
 }
-const found = (s: Story): string[] => check(s.history(), BOUNDS).map(({ checker, text }) => `${checker}: ${text}`)
+const found = (s: Story): string[] =>
+  check(s.history(), BOUNDS).map(({ checker, text }) => `${checker}: ${text}`)
 
-const entry = { name: 'n', fence: 1, hold: 'a' }
+const entry = { name: 'n', fencingToken: 1, hold: 'a' }
 const shared = { mode: 'shared' } as const
 const end = (s: Story, at = 5000): Story => s.at(at, 'w', { kind: 'end' })
 const lost = { kind: 'lost', hold: 'a', by: 'signal', reason: 'expired' } as const
 const granted = { kind: 'granted', ...entry, mode: 'exclusive', weight: 1, capacity: 1 } as const
 const renewed = (until: number): Note => ({ kind: 'deadline', hold: 'a', until })
-const access = { kind: 'access', register: 'r', does: 'read', mode: 'exclusive', version: 0, accepted: true } as const
-const write = (hold: string, fence: number, base: number, puts: number) =>
-  ({ ...access, does: 'write', hold, fence, base, puts }) as const
+const access = {
+  kind: 'access',
+  register: 'r',
+  does: 'read',
+  mode: 'exclusive',
+  version: 0,
+  accepted: true,
+} as const
+const write = (hold: string, fencingToken: number, base: number, puts: number) =>
+  ({ ...access, does: 'write', hold, fencingToken, base, puts }) as const
 /** The coordinator's side of an entry, from its place in the queue on. */
-const entered = (s: Story, at: number, fence: number, weight = 1, capacity = 1): Story =>
-  s.at(at, 'c', { kind: 'entered', name: 'n', fence, weight, capacity })
-const queue = (s: Story, at: number, kind: 'holds' | 'waits' | 'left', fence: number): Story =>
-  s.at(at, 'c', { kind, name: 'n', fence })
-const seen = (s: Story, at: number, hold: string, fence: number): Story =>
-  s.at(at, 'operator', { kind: 'seen', name: 'n', fence, hold })
+const entered = (s: Story, at: number, fencingToken: number, weight = 1, capacity = 1): Story =>
+  s.at(at, 'c', { kind: 'entered', name: 'n', fencingToken, weight, capacity })
+const queue = (
+  s: Story,
+  at: number,
+  kind: 'holds' | 'waits' | 'left',
+  fencingToken: number,
+): Story => s.at(at, 'c', { kind, name: 'n', fencingToken })
+const seen = (s: Story, at: number, hold: string, fencingToken: number): Story =>
+  s.at(at, 'operator', { kind: 'seen', name: 'n', fencingToken, hold })
 /** The log of the coordinator has an entry for `a` from 1 on. */
 const logged = (released?: number, until = 100, granted = 1): Story => {
-  const s = story().hold('a', 1, released === undefined ? [0, granted] : [0, granted, released], { until, ttlMs: 100 })
-  return s.at(1, 'c', { kind: 'entered', ...entry, weight: 1, capacity: 1 }).at(1, 'c', { kind: 'holds', ...entry })
+  const s = story().hold('a', 1, released === undefined ? [0, granted] : [0, granted, released], {
+    until,
+    ttlMs: 100,
+  })
+  return s
+    .at(1, 'c', { kind: 'entered', ...entry, weight: 1, capacity: 1 })
+    .at(1, 'c', { kind: 'holds', ...entry })
 }
 
 type Case = readonly [rule: string, broken: Story, objection: string]
@@ -75,7 +92,12 @@ const cases: readonly Case[] = [
   ],
   [
     'a ticket that comes back',
-    queue(entered(queue(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 'left', 1), 2, 1), 2, 'holds', 1),
+    queue(
+      entered(queue(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 'left', 1), 2, 1),
+      2,
+      'holds',
+      1,
+    ),
     'fifo-order: "n": ticket 1 came a second time',
   ],
   [
@@ -83,7 +105,11 @@ const cases: readonly Case[] = [
     queue(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 'waits', 1),
     'fifo-order: "n": ticket 1 is told to wait, though it holds',
   ],
-  ['a waiter that fits', entered(story(), 0, 1), 'fifo-order: "n": ticket 1 waits at 0, though it fits'],
+  [
+    'a waiter that fits',
+    entered(story(), 0, 1),
+    'fifo-order: "n": ticket 1 waits at 0, though it fits',
+  ],
   [
     'a waiter that stands before a holder',
     seen(story().hold('b', 2, [0, 5, 9]), 6, 'a', 1),
@@ -91,7 +117,14 @@ const cases: readonly Case[] = [
   ],
   [
     'a lock that is taken after its holder has released',
-    seen(story().hold('a', 1, [0, 0, 5]).at(6, 'a', { kind: 'answered', hold: 'a', outcome: 'released' }), 7, 'a', 2),
+    seen(
+      story()
+        .hold('a', 1, [0, 0, 5])
+        .at(6, 'a', { kind: 'answered', hold: 'a', outcome: 'released' }),
+      7,
+      'a',
+      2,
+    ),
     'owned: "n": a released at 6, and stood in the queue at 7 with ticket 2',
   ],
   [
@@ -138,13 +171,13 @@ const cases: readonly Case[] = [
   [
     'a stale access that is accepted',
     story()
-      .at(0, 'a', { ...access, hold: 'a', fence: 2 })
-      .at(1, 'b', { ...access, hold: 'b', fence: 1 }),
+      .at(0, 'a', { ...access, hold: 'a', fencingToken: 2 })
+      .at(1, 'b', { ...access, hold: 'b', fencingToken: 1 }),
     'guarded-register: "r": a stale read of b with fence 1 was accepted',
   ],
   [
     'a live access that is refused',
-    story().at(0, 'a', { ...access, hold: 'a', fence: 2, accepted: false }),
+    story().at(0, 'a', { ...access, hold: 'a', fencingToken: 2, accepted: false }),
     'guarded-register: "r": a live read of a with fence 2 was refused',
   ],
   [
@@ -163,10 +196,14 @@ const cases: readonly Case[] = [
     'an error without a reason',
     story()
       .at(1, 'a', { kind: 'ask', hold: 'a', name: 'n', waits: true })
-      .at(5, 'a', { kind: 'gave-up', hold: 'a', code: 'UNREACHABLE' }),
+      .at(5, 'a', { kind: 'gave-up', hold: 'a', code: 'UNAVAILABLE' }),
     'liveness: a asked when all was well, and was told that the coordinator is silent',
   ],
-  ['a grant that arrives late', logged(undefined, 100, 20), 'liveness: a heard of its grant 19 ms late'],
+  [
+    'a grant that arrives late',
+    logged(undefined, 100, 20),
+    'liveness: a heard of its grant 19 ms late',
+  ],
   [
     'a lease that begins with less than its ttl',
     story()
@@ -174,7 +211,11 @@ const cases: readonly Case[] = [
       .at(1, 'a', { ...granted, wholeMs: 100, until: 91 }),
     'liveness: a began with 90 ms of its lease, not 98',
   ],
-  ['an entry that stays in the queue', end(logged(5)), 'liveness: the entry of a stood in the queue beyond 25'],
+  [
+    'an entry that stays in the queue',
+    end(logged(5)),
+    'liveness: the entry of a stood in the queue beyond 25',
+  ],
   [
     'something that is left over',
     story().at(9, 'w', { kind: 'residue', entries: 1, timers: 0, subscriptions: 0 }),
@@ -183,8 +224,8 @@ const cases: readonly Case[] = [
   [
     'an entry without an owner that is kept longer',
     story()
-      .at(0, 'c', { kind: 'lingers', name: 'n', fence: 1, until: 50 })
-      .at(1, 'c', { kind: 'lingers', name: 'n', fence: 1, until: 90 }),
+      .at(0, 'c', { kind: 'lingers', name: 'n', fencingToken: 1, until: 50 })
+      .at(1, 'c', { kind: 'lingers', name: 'n', fencingToken: 1, until: 90 }),
     'residue: lingering ticket 1 on "n" was kept longer',
   ],
 ]
@@ -194,7 +235,8 @@ test.each(cases)('%s', (_, broken, objection) => {
 })
 
 test('after a loss of data, a waiter that holds beside the former holder is no newcomer', () => {
-  const lost = (s: Story): Story => s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, closesConnections: true })
+  const lost = (s: Story): Story =>
+    s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, closesConnections: true })
   const both = (): Story => lost(story().hold('a', 1, [0, 1, 20]).hold('b', 2, [2, 8, 20]))
   expect(found(both())).toEqual(['exclusion: "n": a and b held at once, for 12.0 ms'])
   const [, second] = found(seen(both(), 3, 'b', 2))
@@ -209,10 +251,15 @@ test('after a loss of data, a new queue begins, and its tickets must grow', () =
   const both = (s: Story): Story =>
     queue(queue(entered(entered(s, 0, 1, 1, 2), 0, 2, 1, 2), 0, 'holds', 1), 0, 'holds', 2)
   const lost = (): Story => both(story()).at(5, 'c', { kind: 'forgotten', name: 'n', until: 5 })
-  const granted = (s: Story, at: number, fence: number): Story => queue(entered(s, at, fence, 1, 2), at, 'holds', fence)
+  const granted = (s: Story, at: number, fencingToken: number): Story =>
+    queue(entered(s, at, fencingToken, 1, 2), at, 'holds', fencingToken)
   expect(found(granted(granted(lost(), 6, 1), 7, 2))).toEqual([])
-  expect(found(granted(granted(lost(), 6, 2), 7, 1))).toEqual(['fifo-order: "n": ticket 1 was drawn after 2'])
-  expect(found(granted(granted(lost(), 6, 9), 7, 8))).toEqual(['fifo-order: "n": ticket 8 was drawn after 9'])
+  expect(found(granted(granted(lost(), 6, 2), 7, 1))).toEqual([
+    'fifo-order: "n": ticket 1 was drawn after 2',
+  ])
+  expect(found(granted(granted(lost(), 6, 9), 7, 8))).toEqual([
+    'fifo-order: "n": ticket 8 was drawn after 9',
+  ])
 })
 
 const ends: Record<string, (s: Story) => Story> = {
@@ -220,13 +267,17 @@ const ends: Record<string, (s: Story) => Story> = {
   'its loss was seen': (s) => s.hold('a', 1, [0, 0]).at(10, 'a', lost),
   'its process died': (s) => s.hold('a', 1, [0, 0]).at(10, 'a', { kind: 'crash' }),
   'it was released': (s) => s.hold('a', 1, [0, 0, 10]),
-  'an operator evicted it': (s) => s.hold('a', 1, [0, 0]).at(10, 'c', { kind: 'evicted', name: 'n', fence: 1 }),
-  'its renewal came too late': (s) => s.hold('a', 1, [0, 0, 30], { until: 10 }).at(21, 'a', renewed(40)),
+  'an operator evicted it': (s) =>
+    s.hold('a', 1, [0, 0]).at(10, 'c', { kind: 'evicted', name: 'n', fencingToken: 1 }),
+  'its renewal came too late': (s) =>
+    s.hold('a', 1, [0, 0, 30], { until: 10 }).at(21, 'a', renewed(40)),
 }
 
 test.each(Object.keys(ends))('a writer is over when %s, and not before', (name) => {
   expect(exclusion(ends[name]!(story()).hold('b', 2, [0, 10, 20], shared).history())).toEqual([])
-  expect(exclusion(ends[name]!(story()).hold('b', 2, [0, 9.9, 20], shared).history())).toHaveLength(1)
+  expect(exclusion(ends[name]!(story()).hold('b', 2, [0, 9.9, 20], shared).history())).toHaveLength(
+    1,
+  )
 })
 
 test('exclusion objects just when at some instant too many hold', () => {
@@ -235,8 +286,14 @@ test('exclusion objects just when at some instant too many hold', () => {
       const isGood = Array.from({ length: 16 }, (_, instant) => {
         const now = all.filter(({ from, until }) => from <= instant && instant < until)
         const count = (mode: string): number => now.filter((each) => each.mode === mode).length
-        const taken = now.reduce((sum, { mode, weight }) => sum + (mode === 'permits' ? weight : 0), 0)
-        return taken <= CAPACITY && (count('exclusive') === 0 || count('exclusive') + count('shared') === 1)
+        const taken = now.reduce(
+          (sum, { mode, weight }) => sum + (mode === 'semaphore' ? weight : 0),
+          0,
+        )
+        return (
+          taken <= CAPACITY &&
+          (count('exclusive') === 0 || count('exclusive') + count('shared') === 1)
+        )
       })
       expect(exclusion(storyOf(all).history()).length === 0).toBe(isGood.every(Boolean))
     }),

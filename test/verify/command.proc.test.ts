@@ -38,7 +38,17 @@ function directory(): string {
 
 test('what was done before is not done again, and what does not exist is not asked for', async () => {
   const out = directory()
-  const words = ['--long', '--backend', 'redis', '--fault', 'scripts-flushed', '--strikes', '1', '--out', out]
+  const words = [
+    '--long',
+    '--backend',
+    'redis',
+    '--fault',
+    'scripts-flushed',
+    '--strikes',
+    '1',
+    '--out',
+    out,
+  ]
   const first = await verify(...words)
   expect(first.stdout).toMatch(/^held {12}redis, scripts-flushed: \d/)
   const path = join(out, 'redis.scripts-flushed.json')
@@ -52,11 +62,19 @@ test('what was done before is not done again, and what does not exist is not ask
   const third = await verify(...words)
   expect(third.stdout).toMatch(/^held {12}redis, scripts-flushed: [1-9]/)
   expect(await verify('--backend', 'redis', '--fault', 'nope')).toMatchObject({ code: 64 })
-  expect(await verify('--backend', 'nowhere')).toMatchObject({ code: 64, stderr: expect.stringContaining('etcd') })
+  expect(await verify('--backend', 'nowhere')).toMatchObject({
+    code: 64,
+    stderr: expect.stringContaining('etcd'),
+  })
 })
 
 test('a machine that cannot do something says so, and what that takes', async () => {
-  const { stdout, stderr } = await verifyWith({ ...process.env, PATH: '' }, '--list', '--backend', 'file,redis')
+  const { stdout, stderr } = await verifyWith(
+    { ...process.env, PATH: '' },
+    '--list',
+    '--backend',
+    'file,redis',
+  )
   expect(stderr).toMatch(/^left out: clock-leaps, .*clock-slow, .*\(takes a C compiler\)$/m)
   expect(stderr).toMatch(/^left out: disk-full \(takes root, and the right to mount\)$/m)
   expect(stderr).toMatch(/^left out: other-clock \(takes root/m)

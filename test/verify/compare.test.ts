@@ -8,7 +8,7 @@ import { judge } from '../../verify/comparison/cell.ts'
 import { lineOf, pagesFrom, readResults } from '../../verify/comparison/page.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 
-const all = { mode: 'exclusive', weight: 1, capacity: 1, fence: 0 } as const
+const all = { mode: 'exclusive', weight: 1, capacity: 1, fencingToken: 0 } as const
 const of = (hold: string, at: number): { process: string; hold: string; at: number } => ({
   process: hold[0]!,
   hold,
@@ -27,7 +27,13 @@ const write = (hold: string, at: number): Event => ({
 })
 
 test('two work at once if the first one writes after the next one has begun', () => {
-  const inTurn = [grant('A1', 0), write('A1', 10), write('A1', 60), grant('B1', 100), write('B1', 110)]
+  const inTurn = [
+    grant('A1', 0),
+    write('A1', 10),
+    write('A1', 60),
+    grant('B1', 100),
+    write('B1', 110),
+  ]
   expect(judge(inTurn, 20, 120)).toMatchObject({ bothMs: 0, idleMs: 50 })
   const { timeline, ...round } = judge(
     [...inTurn, write('A1', 115), { kind: 'lost', ...of('A1', 118), by: 'check', reason: 'told' }],
@@ -43,7 +49,13 @@ test.each([
   ['both, 0.9 s', [0, 300, 900], true],
   ['both, not told', [0, 900], false],
 ])('a cell says "%s" if both worked for %j ms, and "told" is %j', (text, durations, isTold) => {
-  const rounds = durations.map((bothMs) => ({ bothMs, isTold, isGone: false, idleMs: 100, timeline: [] }))
+  const rounds = durations.map((bothMs) => ({
+    bothMs,
+    isTold,
+    isGone: false,
+    idleMs: 100,
+    timeline: [],
+  }))
   expect(lineOf('cell', rounds)).toBe(`cell: ${text}; nobody worked for 0.1 s`)
 })
 

@@ -25,7 +25,8 @@ const worker =
 /** @param mixture `mixed` has the faults that break no assumption, `mixed-broken` has the others */
 async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promise<void> {
   const faults = arena.faults.filter(
-    ({ name, breaks }) => !name.startsWith('mixed') && (breaks === undefined) === (mixture === 'mixed'),
+    ({ name, breaks }) =>
+      !name.startsWith('mixed') && (breaks === undefined) === (mixture === 'mixed'),
   )
   const [ended] = await verify([arena], {
     seed: SEED,
@@ -41,11 +42,14 @@ async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promi
 }
 
 const arenas = ARENAS.filter(({ name }) =>
-  client === undefined ? (MATRIX || !['sentinel', 'cluster'].includes(name)) && !isMissing(name) : name === 'redis',
+  client === undefined
+    ? (MATRIX || !['sentinel', 'cluster'].includes(name)) && !isMissing(name)
+    : name === 'redis',
 )
 
-test.concurrent.for(arenas)('$name: processes, connections and servers fail, and no two hold at once', (arena) =>
-  attack(arena, 'mixed'),
+test.concurrent.for(arenas)(
+  '$name: processes, connections and servers fail, and no two hold at once',
+  (arena) => attack(arena, 'mixed'),
 )
 
 test.concurrent.for(arenas)(

@@ -15,14 +15,16 @@ test('the records of several processes are read in the order of time, without th
   const [a, b] = paths.map((path) => new FileRecorder(path, () => now))
   a!.note('a', { kind: 'ask', hold: 'a', name: 'n', waits: true })
   now = 2
-  a!.note('a', { kind: 'gave-up', hold: 'a', code: 'HELD' })
+  a!.note('a', { kind: 'gave-up', hold: 'a', code: 'LOCK_HELD' })
   now = 1
   b!.note('b', { kind: 'crash' })
   a!.close()
   b!.close()
   appendFileSync(paths[0]!, '{"at":3,"proc')
   expect(readEvents(paths).map(({ kind }) => kind)).toEqual(['ask', 'crash', 'gave-up'])
-  expect(() => parseEvents('{"at":1}\nx\n{"at":2}\n', 'w.ndjson')).toThrow('w.ndjson:2 is no event: x')
+  expect(() => parseEvents('{"at":1}\nx\n{"at":2}\n', 'w.ndjson')).toThrow(
+    'w.ndjson:2 is no event: x',
+  )
 })
 
 test('a broken promise is shown as a bar for each hold, and in words', () => {

@@ -8,7 +8,8 @@ import type { Story } from './story.ts'
 import { spans, story, storyOf } from './story.ts'
 
 const hasGo = refusedByPorcupine('') !== undefined
-const refused = (histories: readonly History[]) => refusedByPorcupine(linesOf(histories.flatMap(operationsOf)))
+const refused = (histories: readonly History[]) =>
+  refusedByPorcupine(linesOf(histories.flatMap(operationsOf)))
 
 /** `a` has fence 1, and its lease is over at 10. */
 const cases: Record<string, (s: Story, name: string) => Story> = {
@@ -32,10 +33,14 @@ test.skipIf(!hasGo)('it accepts a lock, and refuses one with any planted fault',
 
 test.skipIf(!hasGo)('on thousands of small histories it says the same as our checker', () => {
   const histories = fc.sample(spans, 3000).map((all, index) => {
-    const lasting = all.filter(({ from, until }) => from < until).toSorted((a, b) => a.from - b.from)
+    const lasting = all
+      .filter(({ from, until }) => from < until)
+      .toSorted((a, b) => a.from - b.from)
     return storyOf(lasting, String(index)).history()
   })
-  const bad = histories.flatMap((history) => exclusion(history).map(({ text }) => text.split('"')[1]!))
+  const bad = histories.flatMap((history) =>
+    exclusion(history).map(({ text }) => text.split('"')[1]!),
+  )
   expect(bad.length).toBeGreaterThan(300)
   expect(refused(histories)).toEqual([...new Set(bad)].toSorted())
 })

@@ -28,7 +28,10 @@ async function startEtcdBehindProxy(): Promise<Endpoint> {
 async function startPostgresBehindPgBouncer(): Promise<Endpoint> {
   const server = await DatabaseServer.start(POSTGRES)
   const proxy = await DatabaseServer.start(pooler(server.port))
-  return { url: `postgres://test@127.0.0.1:${proxy.port}/postgres`, end: () => proxy.end().then(() => server.end()) }
+  return {
+    url: `postgres://test@127.0.0.1:${proxy.port}/postgres`,
+    end: () => proxy.end().then(() => server.end()),
+  }
 }
 
 async function startClusterOfOne(): Promise<Endpoint> {
@@ -46,7 +49,12 @@ function createArena(name: string, start: () => Promise<Endpoint>): Arena {
     async open() {
       const endpoint = await start()
       const { url } = endpoint
-      return { url, lay: async () => ({ url }), recovers: async () => {}, end: () => endpoint.end() }
+      return {
+        url,
+        lay: async () => ({ url }),
+        recovers: async () => {},
+        end: () => endpoint.end(),
+      }
     },
   }
 }
@@ -60,10 +68,18 @@ test.for([
     isMissing: DatabaseServer.missing(POSTGRES) || DatabaseServer.missing(pooler(0)),
   },
   { name: 'a one-node Redis Cluster', start: startClusterOfOne, isMissing: false },
-])('no two clients hold a lock through $name', async ({ name, start, isMissing }, { expect, skip }) => {
-  skip(isMissing)
-  const fault = FAULTS.find((each) => each.name === 'holder-frozen')!
-  const program = [process.execPath, resolve('verify/dist/worker.js')]
-  const result = await trial(createArena(name, start), fault, { seed: SEED, strikes: 2 * TIMES, seconds: 0, program })
-  expect(result).toMatchObject({ verdict: 'held', violations: [] })
-})
+])(
+  'no two clients hold a lock through $name',
+  async ({ name, start, isMissing }, { expect, skip }) => {
+    skip(isMissing)
+    const fault = FAULTS.find((each) => each.name === 'holder-frozen')!
+    const program = [process.execPath, resolve('verify/dist/worker.js')]
+    const result = await trial(createArena(name, start), fault, {
+      seed: SEED,
+      strikes: 2 * TIMES,
+      seconds: 0,
+      program,
+    })
+    expect(result).toMatchObject({ verdict: 'held', violations: [] })
+  },
+)

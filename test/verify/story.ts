@@ -22,11 +22,33 @@ export class Story {
   }
 
   /** Adds the request, the grant with `fence`, and the release of a hold. Its process has the first letter of `hold` as its name. */
-  hold(hold: string, fence: number, [ask, granted, released]: [number, number, number?], shape: Shape = {}): this {
-    const { name = 'n', mode = 'exclusive', weight = 1, capacity = 1, ttlMs = 1000, until = granted + 1000 } = shape
+  hold(
+    hold: string,
+    fencingToken: number,
+    [ask, granted, released]: [number, number, number?],
+    shape: Shape = {},
+  ): this {
+    const {
+      name = 'n',
+      mode = 'exclusive',
+      weight = 1,
+      capacity = 1,
+      ttlMs = 1000,
+      until = granted + 1000,
+    } = shape
     const process = hold[0]!
     this.at(ask, process, { kind: 'ask', hold, name, waits: true })
-    this.at(granted, process, { kind: 'granted', hold, name, fence, mode, weight, capacity, ttlMs, until })
+    this.at(granted, process, {
+      kind: 'granted',
+      hold,
+      name,
+      fencingToken,
+      mode,
+      weight,
+      capacity,
+      ttlMs,
+      until,
+    })
     if (released !== undefined) this.at(released, process, { kind: 'released', hold })
     return this
   }
@@ -54,7 +76,7 @@ export const spans: fc.Arbitrary<Span[]> = fc.array(
   fc.record({
     from: fc.integer({ min: 0, max: 12 }),
     until: fc.integer({ min: 0, max: 16 }),
-    mode: fc.constantFrom('exclusive', 'shared', 'permits'),
+    mode: fc.constantFrom('exclusive', 'shared', 'semaphore'),
     weight: fc.integer({ min: 1, max: CAPACITY }),
   }),
   { maxLength: 6 },
@@ -64,8 +86,13 @@ export const spans: fc.Arbitrary<Span[]> = fc.array(
 export function storyOf(all: readonly Span[], suffix = ''): Story {
   const told = story()
   for (const [index, { from, until, mode, weight }] of all.entries()) {
-    const name = `${mode === 'permits' ? 'p' : 'n'}${suffix}`
-    told.hold(`h${index}`, index + 1, [from, from, until], { name, mode, weight, capacity: CAPACITY })
+    const name = `${mode === 'semaphore' ? 'p' : 'n'}${suffix}`
+    told.hold(`h${index}`, index + 1, [from, from, until], {
+      name,
+      mode,
+      weight,
+      capacity: CAPACITY,
+    })
   }
   return told
 }

@@ -64,13 +64,16 @@ describe.concurrent('at the embedded store', () => {
       'next.weight > queue.capacity',
       'exclusion',
     ],
-  ] as const)('a planted mistake is caught: %s', async ([, path, find, replace, checker], { onTestFinished }) => {
-    const root = scratch(onTestFinished)
-    const worker = workerWithMistake(root, path, find, replace)
-    const [caught] = await verify([any(file)], optionsFor(worker, ['holder-frozen'], 1))
-    expect(caught!.verdict).toBe('violated')
-    expect(new Set(caught!.violations.map((each) => each.checker))).toContain(checker)
-  })
+  ] as const)(
+    'a planted mistake is caught: %s',
+    async ([, path, find, replace, checker], { onTestFinished }) => {
+      const root = scratch(onTestFinished)
+      const worker = workerWithMistake(root, path, find, replace)
+      const [caught] = await verify([any(file)], optionsFor(worker, ['holder-frozen'], 1))
+      expect(caught!.verdict).toBe('violated')
+      expect(new Set(caught!.violations.map((each) => each.checker))).toContain(checker)
+    },
+  )
 })
 
 describe.concurrent('what proves nothing', () => {
@@ -99,10 +102,20 @@ describe.concurrent('what proves nothing', () => {
     const kept: (readonly Event[])[] = []
     const keep = (_: Trial, events: readonly Event[]): void => void kept.push(events)
     const strike = (): Promise<void> => Promise.reject(new Error('the server did not come back'))
-    const ended = await trial({ ...arena, open: async () => place }, { ...idle, strike }, { ...options, keep })
-    expect(ended).toMatchObject({ verdict: 'proved nothing', why: 'the server did not come back', violations: [] })
+    const ended = await trial(
+      { ...arena, open: async () => place },
+      { ...idle, strike },
+      { ...options, keep },
+    )
+    expect(ended).toMatchObject({
+      verdict: 'proved nothing',
+      why: 'the server did not come back',
+      violations: [],
+    })
     const [healed] = kept[0]!.filter(({ kind }) => kind === 'healed')
-    expect(kept[0]!.filter(({ kind, at }) => kind === 'ask' && at < healed!.at).length).toBeGreaterThan(0)
+    expect(
+      kept[0]!.filter(({ kind, at }) => kind === 'ask' && at < healed!.at).length,
+    ).toBeGreaterThan(0)
   })
 
   test('a fault that nobody felt, whose history is kept', async ({ onTestFinished }) => {

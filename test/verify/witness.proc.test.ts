@@ -17,7 +17,12 @@ test('a pause right after assertHeld() does not move the recorded check', async 
     assertHeld: () => void (now += 60_000),
     release: async () => 'released' as const,
   }
-  const hold = await witness.asks({ names: ['a'], waits: true, take: async () => lease, fences: () => [1n] })
+  const hold = await witness.asks({
+    names: ['a'],
+    waits: true,
+    take: async () => lease,
+    fencingTokens: () => [1n],
+  })
   hold?.check()
   expect(checks).toEqual([1000])
 })

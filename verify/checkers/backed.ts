@@ -22,18 +22,26 @@ export function backed(history: History): Violation[] {
   }
   if (holding.size === 0) return []
   const object = (text: string, hold: Hold, ...more: readonly Event[]): void =>
-    void violations.push({ checker: 'backed', text: `${hold.id}: ${text}`, events: [...evidence(hold), ...more] })
+    void violations.push({
+      checker: 'backed',
+      text: `${hold.id}: ${text}`,
+      events: [...evidence(hold), ...more],
+    })
   for (const hold of history.holds.values()) {
     const { granted } = hold
     const left = granted && gone.get(entryKey(granted))
     if (left && forgettingsAt(history, granted.name, left.at).length > 0) continue
     if (granted && !holding.has(entryKey(granted)))
-      object(`was granted ${granted.fence}, and the coordinator lets nobody hold by that`, hold)
+      object(
+        `was granted ${granted.fencingToken}, and the coordinator lets nobody hold by that`,
+        hold,
+      )
   }
   for (const { hold, until } of history.beliefs) {
     const { name } = hold.granted!
     const left = gone.get(entryKey(hold.granted!))
-    if (!left || until <= left.at + SLACK_MS || forgettingsAt(history, name, left.at).length > 0) continue
+    if (!left || until <= left.at + SLACK_MS || forgettingsAt(history, name, left.at).length > 0)
+      continue
     object(`believed until ${until}, and its entry was gone at ${left.at}`, hold, left)
   }
   return violations

@@ -29,11 +29,18 @@ export function exclusion(history: History): Violation[] {
 }
 
 function excludes(one: Belief, other: Belief): boolean {
-  return one.mode === 'exclusive' || other.mode === 'exclusive' || (one.mode === 'permits' && other.mode === 'permits')
+  return (
+    one.mode === 'exclusive' ||
+    other.mode === 'exclusive' ||
+    (one.mode === 'semaphore' && other.mode === 'semaphore')
+  )
 }
 
 /** A holder with another capacity is granted only after all others are gone. So the newest belief has the capacity of all. */
 function isTooMuch(belief: Belief, others: readonly Belief[]): boolean {
-  if (belief.mode !== 'permits' || others.some(({ mode }) => mode === 'exclusive')) return others.length > 0
-  return others.reduce((sum, { weight }) => sum + weight, belief.weight) > belief.hold.granted!.capacity
+  if (belief.mode !== 'semaphore' || others.some(({ mode }) => mode === 'exclusive'))
+    return others.length > 0
+  return (
+    others.reduce((sum, { weight }) => sum + weight, belief.weight) > belief.hold.granted!.capacity
+  )
 }

@@ -13,16 +13,23 @@ interface Known extends Hold {
   readonly granted: Granted
 }
 
-export function fenceOrder(history: History): Violation[] {
+export function fencingTokenOrder(history: History): Violation[] {
   const violations: Violation[] = []
   for (const [name, byGrant] of byName(grantsOf(history), (hold) => hold.granted.name)) {
     const object = (text: string, one: Known, other: Known): void =>
-      void violations.push({ checker: 'fence-order', text: `"${name}": ${text}`, events: evidence(one, other) })
+      void violations.push({
+        checker: 'fence-order',
+        text: `"${name}": ${text}`,
+        events: evidence(one, other),
+      })
     unique(byGrant, object)
     afterGrant(byGrant, object)
     inGrantOrder(
       byGrant.filter(
-        (hold) => heldAtAll(hold) && !grantedAfterEviction(history, hold) && !grantedAcrossForgetting(history, hold),
+        (hold) =>
+          heldAtAll(hold) &&
+          !grantedAfterEviction(history, hold) &&
+          !grantedAcrossForgetting(history, hold),
       ),
       object,
     )
@@ -43,10 +50,10 @@ type Object = (text: string, one: Known, other: Known) => void
 function unique(holds: readonly Known[], object: Object): void {
   const seen = new Map<number, Known>()
   for (const hold of holds) {
-    const { fence } = hold.granted
-    const other = seen.get(fence)
-    if (other) object(`${other.id} and ${hold.id} both have fence ${fence}`, other, hold)
-    else seen.set(fence, hold)
+    const { fencingToken } = hold.granted
+    const other = seen.get(fencingToken)
+    if (other) object(`${other.id} and ${hold.id} both have fence ${fencingToken}`, other, hold)
+    else seen.set(fencingToken, hold)
   }
 }
 
@@ -57,10 +64,15 @@ function afterGrant(byGrant: readonly Known[], object: Object): void {
   let floor: Known | undefined
   for (const hold of byAsk) {
     for (; next < byGrant.length && byGrant[next]!.granted.at < hold.ask!.at; next += 1) {
-      if (!floor || byGrant[next]!.granted.fence > floor.granted.fence) floor = byGrant[next]!
+      if (!floor || byGrant[next]!.granted.fencingToken > floor.granted.fencingToken)
+        floor = byGrant[next]!
     }
-    if (floor && hold.granted.fence < floor.granted.fence)
-      object(`${hold.id} asked after the grant of ${floor.id}, and got a smaller fence`, floor, hold)
+    if (floor && hold.granted.fencingToken < floor.granted.fencingToken)
+      object(
+        `${hold.id} asked after the grant of ${floor.id}, and got a smaller fence`,
+        floor,
+        hold,
+      )
   }
 }
 
@@ -74,14 +86,16 @@ function heldAtAll({ granted }: Known): boolean {
  * late.
  */
 function grantedAfterEviction(history: History, { granted }: Known): boolean {
-  const evicted = history.evictions.size === 0 ? undefined : history.evictions.get(entryKey(granted))
+  const evicted =
+    history.evictions.size === 0 ? undefined : history.evictions.get(entryKey(granted))
   return evicted !== undefined && evicted.at < granted.at
 }
 
 /** The holder asked before the coordinator forgot its data. It may have been granted before that, and another holder since. */
 function grantedAcrossForgetting(history: History, { ask, granted }: Known): boolean {
   return history.forgettings.some(
-    ({ name, at, until }) => name === granted.name && at <= granted.at && (ask?.at ?? -Infinity) <= until,
+    ({ name, at, until }) =>
+      name === granted.name && at <= granted.at && (ask?.at ?? -Infinity) <= until,
   )
 }
 
@@ -89,8 +103,8 @@ function inGrantOrder(byGrant: readonly Known[], object: Object): void {
   let last: Known | undefined
   for (const hold of byGrant) {
     if (hold.granted.mode !== 'exclusive') continue
-    if (last && hold.granted.fence < last.granted.fence)
+    if (last && hold.granted.fencingToken < last.granted.fencingToken)
       object(`${hold.id} was granted after ${last.id}, with a smaller fence`, last, hold)
-    if (!last || hold.granted.fence > last.granted.fence) last = hold
+    if (!last || hold.granted.fencingToken > last.granted.fencingToken) last = hold
   }
 }

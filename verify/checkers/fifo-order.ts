@@ -24,7 +24,13 @@ interface Line {
 type Entered = Extract<Event, { kind: 'entered' }>
 type OfQueue = Extract<Event, { kind: 'entered' | 'holds' | 'waits' | 'left' | 'forgotten' }>
 
-const KINDS = new Set<string>(['entered', 'holds', 'waits', 'left', 'forgotten'] satisfies OfQueue['kind'][])
+const KINDS = new Set<string>([
+  'entered',
+  'holds',
+  'waits',
+  'left',
+  'forgotten',
+] satisfies OfQueue['kind'][])
 
 export function fifoOrder(history: History): Violation[] {
   const violations: Violation[] = []
@@ -49,16 +55,23 @@ function overtaken({ events, beliefs, forgettings }: History): Violation[] {
     events.filter((event) => event.kind === 'seen'),
     ({ name }) => name,
   )
-  const exclusive = beliefs.filter(({ mode }) => mode === 'exclusive').sort((a, b) => a.from - b.from)
+  const exclusive = beliefs
+    .filter(({ mode }) => mode === 'exclusive')
+    .sort((a, b) => a.from - b.from)
   return [...byName(exclusive, ({ hold }) => hold.granted!.name)].flatMap(([name, holding]) => {
     let next = 0
     return (looks.get(name) ?? []).flatMap((seen): Violation[] => {
       while (next < holding.length && holding[next]!.from < seen.at) next += 1
       const { hold, until = 0 } = holding[next - 1] ?? {}
-      if (!hold || until <= seen.at || seen.fence >= hold.granted!.fence) return []
+      if (!hold || until <= seen.at || seen.fencingToken >= hold.granted!.fencingToken) return []
       // After a loss of data, a queue may be as it was before.
-      if (forgettings.some((each) => each.name === name && each.at <= seen.at && hold.ask!.at <= each.until)) return []
-      const text = `"${name}": ${hold.id} holds with ticket ${hold.granted!.fence}, and ${seen.fence} stands before it`
+      if (
+        forgettings.some(
+          (each) => each.name === name && each.at <= seen.at && hold.ask!.at <= each.until,
+        )
+      )
+        return []
+      const text = `"${name}": ${hold.id} holds with ticket ${hold.granted!.fencingToken}, and ${seen.fencingToken} stands before it`
       return [{ checker: 'fifo-order', text, events: [...evidence(hold), seen] }]
     })
   })
@@ -80,40 +93,51 @@ function newLine(): Line {
 }
 
 function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): void {
-  const { fence } = event
+  const { fencingToken } = event
   switch (event.kind) {
     case 'entered':
-      if (line.seen.has(fence)) object(`ticket ${fence} came a second time`, event)
-      else if (fence < line.lastTicket) object(`ticket ${fence} was drawn after ${line.lastTicket}`, event)
-      line.seen.add(fence)
-      line.lastTicket = Math.max(line.lastTicket, fence)
+      if (line.seen.has(fencingToken)) object(`ticket ${fencingToken} came a second time`, event)
+      else if (fencingToken < line.lastTicket)
+        object(`ticket ${fencingToken} was drawn after ${line.lastTicket}`, event)
+      line.seen.add(fencingToken)
+      line.lastTicket = Math.max(line.lastTicket, fencingToken)
       line.capacity = event.capacity
-      line.waiting.set(fence, event)
-      line.entered.push(fence)
+      line.waiting.set(fencingToken, event)
+      line.entered.push(fencingToken)
       break
     case 'holds': {
-      const place = line.waiting.get(fence)
+      const place = line.waiting.get(fencingToken)
       if (!place) {
-        if (!line.holding.has(fence)) object(`ticket ${fence} holds, and does not stand in the queue`, event)
+        if (!line.holding.has(fencingToken))
+          object(`ticket ${fencingToken} holds, and does not stand in the queue`, event)
         break
       }
-      line.waiting.delete(fence)
-      line.holding.set(fence, place.weight)
+      line.waiting.delete(fencingToken)
+      line.holding.set(fencingToken, place.weight)
       line.heldWeight += place.weight
       // The entry that came first has the smallest ticket, as checked above.
       const first = firstWaiting(line)
-      if (first && first.fence < fence) object(`ticket ${fence} holds before ${first.fence}, which waits`, first, event)
+      if (first && first.fencingToken < fencingToken)
+        object(
+          `ticket ${fencingToken} holds before ${first.fencingToken}, which waits`,
+          first,
+          event,
+        )
       if (line.heldWeight > line.capacity && line.holding.size > 1)
-        object(`ticket ${fence} holds, but ${line.heldWeight} of ${line.capacity} are taken`, event)
+        object(
+          `ticket ${fencingToken} holds, but ${line.heldWeight} of ${line.capacity} are taken`,
+          event,
+        )
       break
     }
     case 'waits':
-      if (line.holding.has(fence)) object(`ticket ${fence} is told to wait, though it holds`, event)
+      if (line.holding.has(fencingToken))
+        object(`ticket ${fencingToken} is told to wait, though it holds`, event)
       break
     case 'left': {
-      line.heldWeight -= line.holding.get(fence) ?? 0
-      line.holding.delete(fence)
-      line.waiting.delete(fence)
+      line.heldWeight -= line.holding.get(fencingToken) ?? 0
+      line.holding.delete(fencingToken)
+      line.waiting.delete(fencingToken)
       break
     }
   }
@@ -122,7 +146,7 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
 function idle(line: Line, event: Event, object: Object): void {
   const first = firstWaiting(line)
   if (first && line.heldWeight + first.weight <= line.capacity)
-    object(`ticket ${first.fence} waits at ${event.at}, though it fits`, first, event)
+    object(`ticket ${first.fencingToken} waits at ${event.at}, though it fits`, first, event)
 }
 
 function firstWaiting(line: Line): Entered | undefined {

@@ -20,9 +20,13 @@ export function gracePeriod(history: History): Violation[] {
       const hasPlace = (since: number): boolean =>
         !history.forgettings.some((each) => each.name === name && each.at > since && each.at < at)
       const waited = (hold: string): boolean =>
-        seen.some((each) => each.hold === hold && each.name === name && each.at < at && hasPlace(each.at))
+        seen.some(
+          (each) => each.hold === hold && each.name === name && each.at < at && hasPlace(each.at),
+        )
       const noticesInTime = ({ process }: Granted): boolean =>
-        !history.pauses.get(process)?.some((each) => each.at < at + IN_TIME_MS && each.until > at + IN_TIME_MS)
+        !history.pauses
+          .get(process)
+          ?.some((each) => each.at < at + IN_TIME_MS && each.until > at + IN_TIME_MS)
       return (
         grants.some((each) => each.name === name && each.at < at && noticesInTime(each)) &&
         grants.some((each) => each.name === name && each.at > at && waited(each.hold))

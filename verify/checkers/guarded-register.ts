@@ -15,28 +15,46 @@ export function guardedRegister(history: History, registers: ReadonlySet<string>
   )
   for (const [register, events] of byName(accesses, (event) => event.register)) {
     const object = (text: string, ...shown: readonly Access[]): void =>
-      void violations.push({ checker: 'guarded-register', text: `"${register}": ${text}`, events: shown })
-    let exclusiveFence = -1
-    let anyFence = -1
+      void violations.push({
+        checker: 'guarded-register',
+        text: `"${register}": ${text}`,
+        events: shown,
+      })
+    let exclusiveFencingToken = -1
+    let anyFencingToken = -1
     let largest: Access | undefined
     let written: Access | undefined
     for (const event of events) {
-      const { fence, mode } = event
-      const welcome = fence >= (mode === 'exclusive' ? anyFence : exclusiveFence)
+      const { fencingToken, mode } = event
+      const welcome =
+        fencingToken >= (mode === 'exclusive' ? anyFencingToken : exclusiveFencingToken)
       const before = largest ? [largest] : []
       if (event.accepted && !welcome)
-        object(`a stale ${event.does} of ${event.hold} with fence ${fence} was accepted`, ...before, event)
+        object(
+          `a stale ${event.does} of ${event.hold} with fence ${fencingToken} was accepted`,
+          ...before,
+          event,
+        )
       if (!event.accepted && welcome)
-        object(`a live ${event.does} of ${event.hold} with fence ${fence} was refused`, ...before, event)
+        object(
+          `a live ${event.does} of ${event.hold} with fence ${fencingToken} was refused`,
+          ...before,
+          event,
+        )
       if (event.accepted && event.does === 'write') {
         if (event.base !== (written?.puts ?? 0))
-          object(`the update of ${written?.hold} was lost to ${event.hold}`, ...(written ? [written] : []), event)
+          object(
+            `the update of ${written?.hold} was lost to ${event.hold}`,
+            ...(written ? [written] : []),
+            event,
+          )
         written = event
       }
       if (!event.accepted) continue
-      if (fence >= anyFence) largest = event
-      anyFence = Math.max(anyFence, fence)
-      if (mode === 'exclusive') exclusiveFence = Math.max(exclusiveFence, fence)
+      if (fencingToken >= anyFencingToken) largest = event
+      anyFencingToken = Math.max(anyFencingToken, fencingToken)
+      if (mode === 'exclusive')
+        exclusiveFencingToken = Math.max(exclusiveFencingToken, fencingToken)
     }
   }
   return violations

@@ -2,7 +2,7 @@
 import type { History, Violation } from '../history.ts'
 import { backed } from './backed.ts'
 import { exclusion } from './exclusion.ts'
-import { fenceOrder } from './fence-order.ts'
+import { fencingTokenOrder } from './fence-order.ts'
 import { fifoOrder } from './fifo-order.ts'
 import { guardedRegister } from './guarded-register.ts'
 import { gracePeriod } from './grace-period.ts'
@@ -23,7 +23,7 @@ export function check(history: History, options: CheckOptions): Violation[] {
     ...exclusion(history),
     ...gracePeriod(history),
     ...backed(history),
-    ...fenceOrder(history),
+    ...fencingTokenOrder(history),
     ...fifoOrder(history),
     ...toldInTime(history, options),
     ...guardedRegister(history, options.guarded),

@@ -52,14 +52,25 @@ function answers(
     if (granted?.wholeMs !== undefined && granted.at > healedAt) {
       const leastMs = granted.wholeMs * CLOCKS_AGREE - spentMs
       if (granted.until - granted.at < leastMs)
-        object(`${hold.id} began with ${granted.until - granted.at} ms of its lease, not ${leastMs}`, evidence(hold))
+        object(
+          `${hold.id} began with ${granted.until - granted.at} ms of its lease, not ${leastMs}`,
+          evidence(hold),
+        )
     }
-    if (gaveUp?.code === 'UNREACHABLE' && ask.at > healedAt && gaveUp.at - ask.at >= requestMs)
-      object(`${hold.id} asked when all was well, and was told that the coordinator is silent`, evidence(hold))
+    if (gaveUp?.code === 'UNAVAILABLE' && ask.at > healedAt && gaveUp.at - ask.at >= requestMs)
+      object(
+        `${hold.id} asked when all was well, and was told that the coordinator is silent`,
+        evidence(hold),
+      )
   }
 }
 
-function entries(history: History, healedAt: number, options: LivenessOptions, object: Object): void {
+function entries(
+  history: History,
+  healedAt: number,
+  options: LivenessOptions,
+  object: Object,
+): void {
   const gone = new Map<string, number>()
   for (const event of history.events) {
     if (event.kind !== 'left' && event.kind !== 'lingers') continue
@@ -70,16 +81,30 @@ function entries(history: History, healedAt: number, options: LivenessOptions, o
     if (event.kind !== 'holds' && event.kind !== 'entered') continue
     const hold = event.hold === undefined ? undefined : history.holds.get(event.hold)
     if (!hold || history.crashes.has(hold.process)) continue
-    if (event.kind === 'holds' && event.at > healedAt && hold.granted?.fence === event.fence) {
+    if (
+      event.kind === 'holds' &&
+      event.at > healedAt &&
+      hold.granted?.fencingToken === event.fencingToken
+    ) {
       if (hold.granted.at > event.at + options.noticeMs)
-        object(`${hold.id} heard of its grant ${hold.granted.at - event.at} ms late`, [event, ...evidence(hold)])
+        object(`${hold.id} heard of its grant ${hold.granted.at - event.at} ms late`, [
+          event,
+          ...evidence(hold),
+        ])
     }
     // A hold may have tried more than once. The release ends the entry that was granted. Giving up ends all its entries.
-    const done = hold.granted ? (hold.granted.fence === event.fence ? hold.released : undefined) : hold.gaveUp
+    const done = hold.granted
+      ? hold.granted.fencingToken === event.fencingToken
+        ? hold.released
+        : undefined
+      : hold.gaveUp
     // During a fault, the release itself may be lost. Then the entry ends with its lease. `owned.ts` looks for one that comes after its release.
     if (event.kind !== 'entered' || !done || !hold.ask || hold.ask.at < healedAt) continue
     const limit = Math.max(done.at, event.at) + options.leaveMs
     if (history.endedAt > limit && (gone.get(entryKey(event)) ?? Infinity) > limit)
-      object(`the entry of ${hold.id} stood in the queue beyond ${limit}`, [event, ...evidence(hold)])
+      object(`the entry of ${hold.id} stood in the queue beyond ${limit}`, [
+        event,
+        ...evidence(hold),
+      ])
   }
 }

@@ -17,20 +17,31 @@ export function owned(history: History): Violation[] {
   const known = new Set<string>()
   for (const event of history.events) {
     if ((event.kind !== 'seen' && event.kind !== 'entered') || event.hold === undefined) continue
-    const { name, fence } = event
+    const { name, fencingToken } = event
     const hold = history.holds.get(event.hold)
     const { answered } = hold ?? {}
-    if (!hold || answered?.outcome !== 'released' || answered.at >= event.at || known.has(hold.id)) continue
-    // A coordinator that loses data may also forget a release.
-    if (history.forgettings.some((each) => each.name === name && answered.at <= each.until && each.at <= event.at))
+    if (!hold || answered?.outcome !== 'released' || answered.at >= event.at || known.has(hold.id))
       continue
-    if (history.events.some((each) => isRestart(each) && Math.abs(each.at - answered.at) < WRITTEN_MS)) continue
+    // A coordinator that loses data may also forget a release.
+    if (
+      history.forgettings.some(
+        (each) => each.name === name && answered.at <= each.until && each.at <= event.at,
+      )
+    )
+      continue
+    if (
+      history.events.some((each) => isRestart(each) && Math.abs(each.at - answered.at) < WRITTEN_MS)
+    )
+      continue
     const isBrief = history.events.some(
-      (each) => each.kind === 'left' && each.fence === fence && each.at - event.at < GIVEN_BACK_MS,
+      (each) =>
+        each.kind === 'left' &&
+        each.fencingToken === fencingToken &&
+        each.at - event.at < GIVEN_BACK_MS,
     )
     if (isBrief) continue
     known.add(hold.id)
-    const text = `"${name}": ${hold.id} released at ${answered.at}, and stood in the queue at ${event.at} with ticket ${fence}`
+    const text = `"${name}": ${hold.id} released at ${answered.at}, and stood in the queue at ${event.at} with ticket ${fencingToken}`
     violations.push({ checker: 'owned', text, events: [...evidence(hold), event] })
   }
   return violations

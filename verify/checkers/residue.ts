@@ -14,7 +14,7 @@ export function residue(history: History): Violation[] {
   const violations: Violation[] = []
   const object = (text: string, ...events: readonly Event[]): void =>
     void violations.push({ checker: 'residue', text, events })
-  const lingering = new Map<string, Extract<Event, { kind: 'lingers' }>>()
+  const retained = new Map<string, Extract<Event, { kind: 'lingers' }>>()
   for (const event of history.events) {
     switch (event.kind) {
       case 'residue':
@@ -22,14 +22,18 @@ export function residue(history: History): Violation[] {
           if (event[what] > 0) object(`${event[what]} ${what} are left`, event)
         break
       case 'lingers': {
-        const before = lingering.get(entryKey(event))
+        const before = retained.get(entryKey(event))
         if (before && event.until > before.until + SLACK_MS)
-          object(`lingering ticket ${event.fence} on "${event.name}" was kept longer`, before, event)
-        if (!before) lingering.set(entryKey(event), event)
+          object(
+            `lingering ticket ${event.fencingToken} on "${event.name}" was kept longer`,
+            before,
+            event,
+          )
+        if (!before) retained.set(entryKey(event), event)
         break
       }
       case 'forgotten':
-        for (const [key, before] of lingering) if (before.name === event.name) lingering.delete(key)
+        for (const [key, before] of retained) if (before.name === event.name) retained.delete(key)
         break
       default:
         break

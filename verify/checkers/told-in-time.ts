@@ -48,17 +48,30 @@ const CLOCKS_DIFFER = 1.02
 
 type Object = (text: string, ...events: readonly Event[]) => void
 
-function silentAtDeadline(history: History, hold: Hold, options: ToldOptions, object: Object): void {
+function silentAtDeadline(
+  history: History,
+  hold: Hold,
+  options: ToldOptions,
+  object: Object,
+): void {
   const deadline = lastDeadline(hold)
   const told = toldAt(history, hold)
   if (!isLate(history, hold, told, deadline, options)) return
   object(
-    told === Infinity ? `was never told that it ended at ${deadline}` : `ended at ${deadline}, and was told at ${told}`,
+    told === Infinity
+      ? `was never told that it ended at ${deadline}`
+      : `ended at ${deadline}, and was told at ${told}`,
   )
 }
 
 /** Whether user code learned of the loss at `told`, although it had to learn of it at `by`. */
-function isLate(history: History, hold: Hold, told: number, by: number, options: ToldOptions): boolean {
+function isLate(
+  history: History,
+  hold: Hold,
+  told: number,
+  by: number,
+  options: ToldOptions,
+): boolean {
   let limit = by + options.turnMs
   // The fast case: most holds need no excuse, and there may be many pauses.
   if (told <= limit) return false
@@ -79,15 +92,22 @@ function lastDeadline({ granted, deadlines }: Hold): number {
   return deadlines.at(-1)?.until ?? granted!.until
 }
 
-function checkedTooLate({ events }: History, hold: Hold, options: ToldOptions, object: Object): void {
+function checkedTooLate(
+  { events }: History,
+  hold: Hold,
+  options: ToldOptions,
+  object: Object,
+): void {
   // The deadline as its holder knew it. A renewal after the deadline does not count here: it is a separate violation.
   let deadline = hold.granted!.until
   let renewals = 0
   for (const check of hold.checked) {
     for (; (hold.deadlines[renewals]?.at ?? Infinity) <= check.at; renewals += 1)
       deadline = hold.deadlines[renewals]!.until
-    if (check.at > deadline + options.turnMs) object(`assertHeld() returned at ${check.at}, after ${deadline}`, check)
-    if (hold.lost && isBefore(events, hold.lost, check)) object('assertHeld() returned after the loss', check)
+    if (check.at > deadline + options.turnMs)
+      object(`assertHeld() returned at ${check.at}, after ${deadline}`, check)
+    if (hold.lost && isBefore(events, hold.lost, check))
+      object('assertHeld() returned after the loss', check)
   }
 }
 
@@ -111,10 +131,18 @@ function renewedGone(
 ): void {
   const { name, ttlMs } = hold.granted!
   if (!left || ttlMs === undefined) return
-  const goneAt = Math.max(left.at, ...forgettingsAt(history, name, left.at).map(({ until }) => until))
+  const goneAt = Math.max(
+    left.at,
+    ...forgettingsAt(history, name, left.at).map(({ until }) => until),
+  )
   const limit = goneAt + ttlMs * CLOCKS_DIFFER + options.turnMs + (options.renewedMs ?? 0)
   const renewed = hold.deadlines.find(({ until }) => until > limit)
-  if (renewed) object(`was renewed until ${renewed.until}, though its entry was gone at ${goneAt}`, left, renewed)
+  if (renewed)
+    object(
+      `was renewed until ${renewed.until}, though its entry was gone at ${goneAt}`,
+      left,
+      renewed,
+    )
 }
 
 function forgottenInSilence(

@@ -113,7 +113,8 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
     async strike({ a, cables: [own], pass, works }) {
       // Some libraries read before they take the lock. So the last request with its name is the one that takes it.
       const sent = own!.ports.map(() => 0)
-      const count = (text: string, place: number): number => (text.includes(NAME) ? (sent[place]! += 1) : 0)
+      const count = (text: string, place: number): number =>
+        text.includes(NAME) ? (sent[place]! += 1) : 0
       own!.breaksAt = (text, place) => count(text, place) < 0
       await a.ask('take')
       const last = Math.max(...sent)
@@ -148,7 +149,11 @@ export interface Round {
 }
 
 /** Returns `undefined` if this fault is not possible here. */
-export async function play(lock: string, fault: string, signal: AbortSignal): Promise<Round | undefined> {
+export async function play(
+  lock: string,
+  fault: string,
+  signal: AbortSignal,
+): Promise<Round | undefined> {
   const { about, needs, before, strike } = FAULTS[fault]!
   const [start, pair = start] = SERVERS[LOCKS[lock]!.server]
   const servers: Servers = await (fault === 'failover' ? pair : start)()
@@ -156,7 +161,8 @@ export async function play(lock: string, fault: string, signal: AbortSignal): Pr
   const directory = join(own, 'locks')
   mkdirSync(directory)
   const events: Event[] = []
-  const note = (what: string): number => events.push({ kind: 'fault', process: 'fault', at: machineNow(), what })
+  const note = (what: string): number =>
+    events.push({ kind: 'fault', process: 'fault', at: machineNow(), what })
   const pass = (ms: number): Promise<void> => sleep(ms, undefined, { signal })
   const comes = (check: () => Promise<boolean>, what: string): Promise<void> =>
     until(() => (signal.throwIfAborted(), check()), what, 12 * TTL_MS, 20)
@@ -169,7 +175,14 @@ export async function play(lock: string, fault: string, signal: AbortSignal): Pr
     const history = join(own, `${name}.ndjson`)
     histories.push(history)
     const isReplicated = servers.lag !== undefined
-    const setup: Setup = { process: name, lock, history, directory, ports: cable.ports, isReplicated }
+    const setup: Setup = {
+      process: name,
+      lock,
+      history,
+      directory,
+      ports: cable.ports,
+      isReplicated,
+    }
     const line = [process.execPath, resolve('verify/comparison/worker.ts')]
     const env = { ...process.env, ...clock, [SETUP]: JSON.stringify(setup) }
     const worker = new WorkerProcess({ name, line, env }, (event) => events.push(event))
@@ -177,7 +190,11 @@ export async function play(lock: string, fault: string, signal: AbortSignal): Pr
     void worker.exited.then(() => events.push({ kind: 'crash', process: name, at: machineNow() }))
     await worker.ready
     // On a busy machine, the first try may take longer than the time limits of a library.
-    const once = async (): Promise<boolean> => (await worker.ask('take'), await worker.ask('release'), true)
+    const once = async (): Promise<boolean> => (
+      await worker.ask('take'),
+      await worker.ask('release'),
+      true
+    )
     const prepared = (): Promise<boolean> => once().catch(() => false)
     await comes(prepared, `the first lock of ${name}`)
     return worker
@@ -187,7 +204,8 @@ export async function play(lock: string, fault: string, signal: AbortSignal): Pr
     await pass(200)
     return (await worker.ask('writes')) !== count
   }
-  const works = (worker: WorkerProcess): Promise<void> => comes(() => isWriting(worker), `a write of ${worker.name}`)
+  const works = (worker: WorkerProcess): Promise<void> =>
+    comes(() => isWriting(worker), `a write of ${worker.name}`)
   try {
     if (needs && !servers[needs]) return undefined
     const a = await launch('A')
@@ -235,7 +253,9 @@ export function judge(unsorted: readonly Event[], from: number, until: number): 
   const [one] = late
   if (!one) return { bothMs: 0, isTold: true, isGone, idleMs, timeline: [] }
   const both = [one.hold, order[order.indexOf(one.hold) + 1]]
-  const shown = events.filter((event) => 'hold' in event && both.includes(event.hold) && event.kind !== 'access')
+  const shown = events.filter(
+    (event) => 'hold' in event && both.includes(event.hold) && event.kind !== 'access',
+  )
   const begins = order.map((hold) => writes.find((write) => write.hold === hold)!.at)
   return {
     bothMs: Math.max(...late.map(({ hold, at }) => at - begins[order.indexOf(hold) + 1]!)),

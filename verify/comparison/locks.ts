@@ -53,7 +53,9 @@ function holdfast(urlOf: (place: Place) => string): Open {
 }
 
 /** For libraries that run a function under the lock, renew it, and pass a signal. */
-function running(run: (work: (signal: AbortSignal) => Promise<void>) => Promise<unknown>): Promise<Held> {
+function running(
+  run: (work: (signal: AbortSignal) => Promise<void>) => Promise<unknown>,
+): Promise<Held> {
   return new Promise((resolve, reject) => {
     let finish = (): void => {}
     const finished = new Promise<void>((done) => (finish = done))
@@ -66,10 +68,17 @@ function running(run: (work: (signal: AbortSignal) => Promise<void>) => Promise<
 }
 
 /** For libraries that let the program renew, and say when the lock expires. */
-function renewed(renew: () => Promise<unknown>, isExpired: () => boolean, release: () => unknown): Held {
+function renewed(
+  renew: () => Promise<unknown>,
+  isExpired: () => boolean,
+  release: () => unknown,
+): Held {
   let isRefused = false
   const timer = setInterval(() => void renew().catch(() => (isRefused = true)), TTL_MS / 3)
-  return { isLost: () => isRefused || isExpired(), release: () => (clearInterval(timer), release()) }
+  return {
+    isLost: () => isRefused || isExpired(),
+    release: () => (clearInterval(timer), release()),
+  }
 }
 
 /** Without a time limit, a silent connection would keep a library from learning that its lock is lost. */
@@ -131,7 +140,9 @@ const redisSemaphore: Open = (place) => {
   const clients = clientsOf(place, TTL_MS / 2)
   const options = { lockTimeout: TTL_MS, refreshInterval: TTL_MS / 5, onLockLost() {} }
   return async () => {
-    const mutex = clients[1] ? new RedlockMutex(clients, NAME, options) : new Mutex(clients[0]!, NAME, options)
+    const mutex = clients[1]
+      ? new RedlockMutex(clients, NAME, options)
+      : new Mutex(clients[0]!, NAME, options)
     await mutex.acquire()
     return { isLost: () => !mutex.isAcquired, release: () => mutex.release() }
   }
@@ -144,10 +155,14 @@ interface RedlockUniversal {
 }
 
 const redlockUniversal: Open = (place) => {
-  const { IoredisAdapter, createLock, createRedlock } = peers('redlock-universal') as RedlockUniversal
+  const { IoredisAdapter, createLock, createRedlock } = peers(
+    'redlock-universal',
+  ) as RedlockUniversal
   const adapters = clientsOf(place).map((client) => new IoredisAdapter(client))
   const options = { key: NAME, ttl: TTL_MS }
-  const lock = adapters[1] ? createRedlock({ adapters, ...options }) : createLock({ adapter: adapters[0], ...options })
+  const lock = adapters[1]
+    ? createRedlock({ adapters, ...options })
+    : createLock({ adapter: adapters[0], ...options })
   return () => running((work) => lock.using(work))
 }
 
@@ -156,7 +171,12 @@ interface Verrou {
     createLock(
       name: string,
       ttlMs: number,
-    ): { acquire(): Promise<boolean>; extend(): Promise<void>; isExpired(): boolean; release(): Promise<void> }
+    ): {
+      acquire(): Promise<boolean>
+      extend(): Promise<void>
+      isExpired(): boolean
+      release(): Promise<void>
+    }
   }
   readonly RedisStore: new (options: object) => unknown
 }
@@ -196,12 +216,16 @@ const getLock: Open = (place) => async () => {
 
 interface Etcd3 {
   readonly Etcd3: new (options: object) => {
-    lock(name: string): { ttl(seconds: number): { acquire(): Promise<{ release(): Promise<void> }> } }
+    lock(name: string): {
+      ttl(seconds: number): { acquire(): Promise<{ release(): Promise<void> }> }
+    }
   }
 }
 
 const etcd3: Open = ({ ports }) => {
-  const client = new (peers('etcd3') as Etcd3).Etcd3({ hosts: ports.map((port) => `http://127.0.0.1:${port}`) })
+  const client = new (peers('etcd3') as Etcd3).Etcd3({
+    hosts: ports.map((port) => `http://127.0.0.1:${port}`),
+  })
   return async () => {
     const lock = await client
       .lock(NAME)
@@ -217,7 +241,12 @@ const properLockfile: Open = ({ directory }) => {
   }
   return async () => {
     let isLost = false
-    const options = { stale: TTL_MS, update: 1000, realpath: false, onCompromised: () => (isLost = true) }
+    const options = {
+      stale: TTL_MS,
+      update: 1000,
+      realpath: false,
+      onCompromised: () => (isLost = true),
+    }
     const release = await lock(join(directory, NAME), options)
     return { isLost: () => isLost, release }
   }
@@ -230,7 +259,11 @@ const rows: Readonly<Record<ServerName, readonly Row[]>> = {
     ['redis-semaphore', 'Mutex', redisSemaphore],
     ['redlock-universal', 'createLock', redlockUniversal],
     ['@verrou/core', 'extend', verrou],
-    ['holdfast', 'redis:', holdfast((at) => `redis://${hostsOf(at)}${at.isReplicated ? '?replicas=1' : ''}`)],
+    [
+      'holdfast',
+      'redis:',
+      holdfast((at) => `redis://${hostsOf(at)}${at.isReplicated ? '?replicas=1' : ''}`),
+    ],
   ],
   'three Redis servers': [
     ['redlock4', 'extend', redlockExtended(redlock4)],
@@ -251,7 +284,10 @@ const rows: Readonly<Record<ServerName, readonly Row[]>> = {
     [
       'holdfast',
       'mongodb:',
-      holdfast((at) => `mongodb://${hostsOf(at)}/shop?${at.ports[1] ? 'replicaSet=rs0' : 'directConnection=true'}`),
+      holdfast(
+        (at) =>
+          `mongodb://${hostsOf(at)}/shop?${at.ports[1] ? 'replicaSet=rs0' : 'directConnection=true'}`,
+      ),
     ],
   ],
   etcd: [

@@ -42,7 +42,9 @@ function versions(): Results['versions'] {
   const measured = new Set(Object.values(LOCKS).map(({ packageName }) => packageName))
   return Object.fromEntries([
     // The same package in two versions: `npm:redlock@4.2.0`, under another name.
-    ...packages.filter(([name]) => measured.has(name)).map(([name, text]) => [name, text.replace(/^npm:.*@/, '')]),
+    ...packages
+      .filter(([name]) => measured.has(name))
+      .map(([name, text]) => [name, text.replace(/^npm:.*@/, '')]),
     ...Object.entries(servers),
   ])
 }
@@ -64,14 +66,19 @@ const MOST_DELAY_NS = 1e9
 
 const ending = new AbortController()
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => ending.abort())
-const say = (text: string): void => void (process.stderr.isTTY && process.stderr.write(`\r\u001B[K${text}`))
+const say = (text: string): void =>
+  void (process.stderr.isTTY && process.stderr.write(`\r\u001B[K${text}`))
 
-const has = (name: string, words: readonly string[]): boolean => words.some((word) => name.includes(word))
+const has = (name: string, words: readonly string[]): boolean =>
+  words.some((word) => name.includes(word))
 
 const servers = serversHere()
 const missing = Object.keys(PROGRAMS).filter((server) => !(server in servers))
 const names = Object.keys(LOCKS)
-  .filter((lock) => has(lock, values.lock) && !missing.some((server) => LOCKS[lock]!.server.includes(server)))
+  .filter(
+    (lock) =>
+      has(lock, values.lock) && !missing.some((server) => LOCKS[lock]!.server.includes(server)),
+  )
   .flatMap((lock) => Object.keys(FAULTS).map((fault) => [lock, fault] as const))
   .filter(([, fault]) => has(fault, values.fault))
 if (names.length === 0) {
@@ -102,7 +109,10 @@ async function measure(): Promise<void> {
       }
       const rounds = (cells[name] ??= [])
       // The page shows one timeline for each cell.
-      if (round) rounds.push(rounds.some(({ timeline }) => timeline.length > 0) ? { ...round, timeline: [] } : round)
+      if (round)
+        rounds.push(
+          rounds.some(({ timeline }) => timeline.length > 0) ? { ...round, timeline: [] } : round,
+        )
       say('')
       console.log(lineOf(name, round ? [round] : []))
     } catch (error) {
@@ -120,10 +130,14 @@ if (existsSync('/dev/shm')) process.env['TMPDIR'] = '/dev/shm'
 ensurePeers((text) => console.error(text))
 await Promise.all(Array.from({ length: Number(values.jobs) }, measure))
 const results = { versions: versions(), cells }
-if (Number(values.rounds) > 1) for (const [name, rounds] of Object.entries(cells)) console.log(lineOf(name, rounds))
+if (Number(values.rounds) > 1)
+  for (const [name, rounds] of Object.entries(cells)) console.log(lineOf(name, rounds))
 if (values.out) writeFileSync(values.out, JSON.stringify(results, undefined, 1))
 if (values.keep) {
   const before = readResults()
-  writePages({ versions: { ...before.versions, ...results.versions }, cells: { ...before.cells, ...cells } })
+  writePages({
+    versions: { ...before.versions, ...results.versions },
+    cells: { ...before.cells, ...cells },
+  })
 }
 if (ending.signal.aborted) process.exitCode = 130

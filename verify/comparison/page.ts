@@ -50,14 +50,24 @@ function tableOf({ versions, cells }: Results): string[] {
     )
     return `| ${[title, server, ...texts].join(' | ')} |`
   })
-  return [`| lock | server | ${COLUMNS.join(' | ')} |`, `|---|---|${'---|'.repeat(COLUMNS.length)}`, ...rows]
+  return [
+    `| lock | server | ${COLUMNS.join(' | ')} |`,
+    `|---|---|${'---|'.repeat(COLUMNS.length)}`,
+    ...rows,
+  ]
 }
 
 function roundsOf({ versions, cells }: Results): string[] {
   const servers = [...new Set(Object.values(LOCKS).map(({ server }) => server))]
-  const named = servers.flatMap((server) => (versions[server] ? [`${server} ${versions[server]}`] : []))
-  const least = Math.min(...Object.values(cells).flatMap(({ length }) => (length === 0 ? [] : [length])))
-  return [`${named.join(', ')}. Each cell was measured at least ${least === 1 ? 'once' : `${least} times`}.`]
+  const named = servers.flatMap((server) =>
+    versions[server] ? [`${server} ${versions[server]}`] : [],
+  )
+  const least = Math.min(
+    ...Object.values(cells).flatMap(({ length }) => (length === 0 ? [] : [length])),
+  )
+  return [
+    `${named.join(', ')}. Each cell was measured at least ${least === 1 ? 'once' : `${least} times`}.`,
+  ]
 }
 
 /** How two end up working at the same time. */
@@ -68,7 +78,9 @@ const STORIES: Readonly<Record<string, string>> = {
 function storiesOf({ cells }: Results): string[] {
   return Object.entries(STORIES).flatMap(([name, title]) => {
     const { timeline = [] } = cells[name]?.find(({ bothMs }) => bothMs > 0) ?? {}
-    return timeline.length === 0 ? [] : [`**${title}** (${name}):`, '', '```text', ...timeline, '```', '']
+    return timeline.length === 0
+      ? []
+      : [`**${title}** (${name}):`, '', '```text', ...timeline, '```', '']
   })
 }
 
@@ -86,7 +98,10 @@ export function pagesFrom(results: Results): ReadonlyMap<string, string> {
     ...Object.entries(PARTS).map(([path, parts]): [string, string] => {
       let text = readFileSync(path, 'utf8')
       for (const [part, write] of Object.entries(parts)) {
-        const [start, end] = [`<!-- npm run compare writes: ${part} -->\n`, `\n<!-- end of: ${part} -->`]
+        const [start, end] = [
+          `<!-- npm run compare writes: ${part} -->\n`,
+          `\n<!-- end of: ${part} -->`,
+        ]
         const [before, after] = [text.split(start)[0]!, text.split(end)[1]!]
         text = [before, start, '\n', write(results).join('\n'), '\n', end, after].join('')
       }

@@ -39,7 +39,9 @@ export const WIDE: Layout = {
   down: 0,
   result: 'x="576"',
   head: ['We froze the process that held the lock. Then we let it resume.'],
-  key: ['A writes even though B has the lock: data is lost. Measured with 5 s leases: npm run compare'],
+  key: [
+    'A writes even though B has the lock: data is lost. Measured with 5 s leases: npm run compare',
+  ],
 }
 /** The bars are below the words, which are large enough to read. */
 export const PHONE: Layout = {
@@ -49,26 +51,38 @@ export const PHONE: Layout = {
   down: 20,
   result: 'x="370" text-anchor="end"',
   head: ['We froze the process that held', 'the lock. Then we let it resume.'],
-  key: ['A writes even though B has the lock:', 'data is lost. Measured with 5 s leases:', 'npm run compare'],
+  key: [
+    'A writes even though B has the lock:',
+    'data is lost. Measured with 5 s leases:',
+    'npm run compare',
+  ],
 }
 
 const x = (at: number): number => Math.round(LEFT + (WIDTH * (at - START)) / (END - START))
 
 function bar(kind: string, from: number, to: number, text = ''): string {
-  const label = text === '' ? '' : `<text class="on-${kind}" x="${x(from) + 7}" y="14">${text}</text>`
+  const label =
+    text === '' ? '' : `<text class="on-${kind}" x="${x(from) + 7}" y="14">${text}</text>`
   return `<rect class="${kind}" x="${x(from)}" width="${x(to) - x(from)}" height="19" rx="2"/>${label}`
 }
 
 /** What happened, and how it ended. */
-function trackOf(rounds: readonly Round[]): readonly [drawing: string, kind: 'good' | 'bad' | 'slow', text: string] {
+function trackOf(
+  rounds: readonly Round[],
+): readonly [drawing: string, kind: 'good' | 'bad' | 'slow', text: string] {
   const late = rounds.filter(({ bothMs }) => bothMs > 0)
   const begins = Math.max(...rounds.map(({ idleMs }) => idleMs)) / 1000
   const frozen = `<rect class="frozen" x="${x(0)}" y="13" width="${x(WAKES) - x(0)}" height="6"/>`
   if (late.length === 0 && begins >= WAKES) {
-    const drawing = bar('a', START, 0, 'A') + bar('nobody', 0, WAKES, 'B waits') + frozen + bar('a', WAKES, END, 'A')
+    const drawing =
+      bar('a', START, 0, 'A') +
+      bar('nobody', 0, WAKES, 'B waits') +
+      frozen +
+      bar('a', WAKES, END, 'A')
     return [drawing, 'slow', 'everyone is stuck']
   }
-  const drawing = bar('a', START, 0, 'A') + bar('nobody', 0, begins) + bar('b', begins, END, 'B') + frozen
+  const drawing =
+    bar('a', START, 0, 'A') + bar('nobody', 0, begins) + bar('b', begins, END, 'B') + frozen
   if (late.length === 0) return [drawing, 'good', 'A stops in time']
   if (!late.every(({ isTold }) => isTold))
     return [drawing + bar('late', WAKES, END, 'both write'), 'bad', 'both keep writing']
@@ -77,7 +91,10 @@ function trackOf(rounds: readonly Round[]): readonly [drawing: string, kind: 'go
 }
 
 /** @param frozen the rounds in which the holder of this lock was frozen */
-export function frozenPicture(frozen: (lock: string) => readonly Round[] | undefined, layout: Layout): string {
+export function frozenPicture(
+  frozen: (lock: string) => readonly Round[] | undefined,
+  layout: Layout,
+): string {
   const { width, row, right, down, result } = layout
   const rows = ROWS.flatMap(([lock, name, how]) => {
     const rounds = frozen(lock)
@@ -91,12 +108,18 @@ export function frozenPicture(frozen: (lock: string) => readonly Round[] | undef
   const height = key + 20 * layout.key.length - 2
   const lines = rows.map(({ name, how, drawing, kind, text }, index) => {
     const back =
-      name === 'holdfast' ? `<rect class="ours" x="8" y="-5" width="${width - 16}" height="${row - 1}" rx="5"/>` : ''
+      name === 'holdfast'
+        ? `<rect class="ours" x="8" y="-5" width="${width - 16}" height="${row - 1}" rx="5"/>`
+        : ''
     const title = `<text x="18" y="14"><tspan class="name">${name}</tspan> <tspan class="quiet">${how}</tspan></text>`
     return `<g transform="translate(0 ${top + row * index})">${back}${title}<g transform="translate(${right} ${down})">${drawing}</g><text class="${kind}" ${result} y="14">${text}</text></g>`
   })
-  const head = layout.head.map((text, index) => `<text class="head" x="18" y="${36 + 26 * index}">${text}</text>`)
-  const words = layout.key.map((text, index) => `<text class="quiet" x="22" y="${20 * index}">${text}</text>`)
+  const head = layout.head.map(
+    (text, index) => `<text class="head" x="18" y="${36 + 26 * index}">${text}</text>`,
+  )
+  const words = layout.key.map(
+    (text, index) => `<text class="quiet" x="22" y="${20 * index}">${text}</text>`,
+  )
   return `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 ${width} ${height}" role="img" aria-labelledby="title" font-size="14">
 <title id="title">We froze the process that held the lock for 7.5 seconds, and let it resume. With ${bad} of ${rows.length} locks, two processes then write at once.</title>
 <defs><pattern id="ice" width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><rect class="stripe" width="3" height="7"/></pattern></defs>

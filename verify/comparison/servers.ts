@@ -139,7 +139,9 @@ function redis(count: number): Start {
   return async () => {
     const dial = Dial.make()!
     const clocked = await RedisServer.startWith({ env: dial.env }, ...DURABLE)
-    const others = await Promise.all(Array.from({ length: count - 1 }, () => RedisServer.start(...DURABLE)))
+    const others = await Promise.all(
+      Array.from({ length: count - 1 }, () => RedisServer.start(...DURABLE)),
+    )
     const all = [clocked, ...others]
     const ports = all.map(({ port }) => port)
     return {
@@ -259,7 +261,10 @@ export const PROGRAMS: Readonly<Partial<Record<ServerName, string>>> = {
 export const SERVERS = {
   Redis: [redis(1), redisPair],
   'three Redis servers': [redis(3)],
-  PostgreSQL: [database(POSTGRES, (port) => askPostgres(port, 'DROP SCHEMA IF EXISTS holdfast CASCADE')), postgresPair],
+  PostgreSQL: [
+    database(POSTGRES, (port) => askPostgres(port, 'DROP SCHEMA IF EXISTS holdfast CASCADE')),
+    postgresPair,
+  ],
   MariaDB: [
     database(
       MARIADB,

@@ -34,10 +34,26 @@ async function work(count: number): Promise<void> {
   const hold = `${setup.process}${count}`
   note({ kind: 'ask', hold, name: NAME, waits: true })
   const held = await take()
-  note({ kind: 'granted', hold, name: NAME, fence: 0, until: machineNow() + UNKNOWN_MS, ...EXCLUSIVE })
+  note({
+    kind: 'granted',
+    hold,
+    name: NAME,
+    fencingToken: 0,
+    until: machineNow() + UNKNOWN_MS,
+    ...EXCLUSIVE,
+  })
   while (!isOver && !held.isLost()) {
     const version = (writes += 1)
-    note({ kind: 'access', hold, register: NAME, does: 'write', fence: 0, mode: 'exclusive', accepted: true, version })
+    note({
+      kind: 'access',
+      hold,
+      register: NAME,
+      does: 'write',
+      fencingToken: 0,
+      mode: 'exclusive',
+      accepted: true,
+      version,
+    })
     await sleep(WRITES_EVERY_MS)
   }
   note(isOver ? { kind: 'released', hold } : { kind: 'lost', hold, by: 'check', reason: 'told' })

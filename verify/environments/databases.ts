@@ -58,7 +58,8 @@ const faults: readonly Fault<DatabasePlace>[] = [
 ]
 
 /** When its clock is set back, MongoDB itself confirms no more writes by a majority until the clock has caught up. */
-const isFair = (kind: string, { name }: Fault<DatabasePlace>): boolean => kind !== 'mongodb' || name !== 'clock-back'
+const isFair = (kind: string, { name }: Fault<DatabasePlace>): boolean =>
+  kind !== 'mongodb' || name !== 'clock-back'
 
 const KINDS = { postgres: POSTGRES, mysql: MARIADB, mongodb: MONGODB } as const
 type Kind = typeof POSTGRES
@@ -73,7 +74,10 @@ export function isMissing(name: string): boolean {
   return name in KINDS && DatabaseServer.missing(KINDS[name as keyof typeof KINDS])
 }
 
-function arenaOf(name: keyof typeof KINDS, start: (kind: Kind) => Promise<Started>): Arena<DatabasePlace> {
+function arenaOf(
+  name: keyof typeof KINDS,
+  start: (kind: Kind) => Promise<Started>,
+): Arena<DatabasePlace> {
   return {
     name,
     ttlMs: 1000,

@@ -113,7 +113,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
       for (const member of places.toReversed()) place.etcd.members[member]!.freeze()
       await sleep(workers.ttlMs * (1.1 + random()))
     },
-    felt: (history) => wasLost(history) || askedInVain('UNREACHABLE')(history),
+    felt: (history) => wasLost(history) || askedInVain('UNAVAILABLE')(history),
   },
   {
     name: 'all-restarted',
@@ -140,7 +140,9 @@ const faults: readonly Fault<EtcdPlace>[] = [
     strike: (scene) =>
       forgets(scene, 'revoke leases', async () => {
         const { workers, place } = scene
-        const entries = await Promise.all(exclusiveNames(workers.prefix).map((name) => place.entries(name)))
+        const entries = await Promise.all(
+          exclusiveNames(workers.prefix).map((name) => place.entries(name)),
+        )
         const ids = new Set(entries.flat().map(({ lease }) => lease))
         for (const id of ids) if (id !== 0n) await place.admin.call('LeaseRevoke', { id })
       }),
@@ -156,7 +158,11 @@ const faults: readonly Fault<EtcdPlace>[] = [
       place.etcd.members[leader]!.freeze()
       await sleep(workers.ttlMs * (1.2 + random()))
       workers.note('thaw the leader')
-      await workers.forgets(allNames(workers.prefix), async () => place.etcd.members[leader]!.thaw(), { lateMs: 1000 })
+      await workers.forgets(
+        allNames(workers.prefix),
+        async () => place.etcd.members[leader]!.thaw(),
+        { lateMs: 1000 },
+      )
       await sleep(1000)
     },
   },

@@ -73,7 +73,9 @@ const faults: readonly Fault<FilePlace>[] = [
       const { workers, place } = scene
       await inside(scene, async () => {
         workers.note('the store is removed')
-        await workers.forgets(allNames(workers.prefix), async () => place.remove(), { lateMs: 2 * workers.ttlMs })
+        await workers.forgets(allNames(workers.prefix), async () => place.remove(), {
+          lateMs: 2 * workers.ttlMs,
+        })
       })
     },
   },

@@ -11,7 +11,14 @@ import { cluster, sentinel } from './redis-groups.ts'
 import { redis } from './redis.ts'
 
 /** One arena for each backend that several processes can share. */
-export const BACKENDS: readonly Pick<Arena, 'name' | 'open'>[] = [file, redis, etcd, postgres, mysql, mongodb]
+export const BACKENDS: readonly Pick<Arena, 'name' | 'open'>[] = [
+  file,
+  redis,
+  etcd,
+  postgres,
+  mysql,
+  mongodb,
+]
 
 /** Adds the needs that this machine can meet. */
 function here<P extends Place>(arena: Arena<P>): AnyArena {

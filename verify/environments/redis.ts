@@ -72,15 +72,29 @@ class RedisPlace implements Place {
     // A command, not a start option. The replica later takes the place of the primary. With the option, a restart would make it follow the
     // dead primary.
     await admin.replicaof('127.0.0.1', this.#server.port)
-    await eventually(async () => (await admin.info('replication')).includes('master_link_status:up'), 'a replica')
+    await eventually(
+      async () => (await admin.info('replication')).includes('master_link_status:up'),
+      'a replica',
+    )
     admin.disconnect()
     return replica
   }
 
   /** From now on the server writes its data to disk. `fsync` says how often. */
   async persists(fsync: 'always' | 'everysec'): Promise<void> {
-    await this.#admin.config('SET', 'appendfsync', fsync, 'auto-aof-rewrite-percentage', '0', 'appendonly', 'yes')
-    await eventually(async () => !/aof_rewrite_\w+:1/.test(await this.#admin.info('persistence')), 'a log on the disk')
+    await this.#admin.config(
+      'SET',
+      'appendfsync',
+      fsync,
+      'auto-aof-rewrite-percentage',
+      '0',
+      'appendonly',
+      'yes',
+    )
+    await eventually(
+      async () => !/aof_rewrite_\w+:1/.test(await this.#admin.info('persistence')),
+      'a log on the disk',
+    )
   }
 
   /** The server stops writing to disk, and its file is worth nothing any more. */
@@ -100,7 +114,8 @@ class RedisPlace implements Place {
   async endConnections(type: string): Promise<void> {
     const all = (await this.#admin.call('CLIENT', 'LIST', 'TYPE', type)) as string
     for (const [, id, flags] of all.matchAll(/^id=(\d+) .* flags=(\S+)/gm))
-      if (!flags!.includes('O')) await this.#admin.call('CLIENT', 'KILL', 'ID', id!, 'SKIPME', 'yes')
+      if (!flags!.includes('O'))
+        await this.#admin.call('CLIENT', 'KILL', 'ID', id!, 'SKIPME', 'yes')
   }
 
   /** Kill the server. The replica takes its place, with the data that it has. */
@@ -209,14 +224,17 @@ const faults: readonly Fault<RedisPlace>[] = [
       const { place } = scene
       await place.persists('everysec')
       // Redis notices a full disk when the last page is full. It checks once a second whether there is room again.
-      await fill(scene, (room) => eventually(async () => (await place.writes()) === room, 'a server that has noticed'))
+      await fill(scene, (room) =>
+        eventually(async () => (await place.writes()) === room, 'a server that has noticed'),
+      )
       await place.forgetsWritten()
     },
-    felt: askedInVain('UNREACHABLE'),
+    felt: askedInVain('UNAVAILABLE'),
   },
   {
     name: 'demoted',
-    about: 'the server is made a replica of one that does not answer, for longer than a lease: it refuses all writes',
+    about:
+      'the server is made a replica of one that does not answer, for longer than a lease: it refuses all writes',
     strike: async ({ workers, random, place }) => {
       workers.note('demote the server')
       await place.admin.replicaof('127.0.0.1', 1)
@@ -240,7 +258,8 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'restarted-empty',
-    about: 'the server is killed, and starts again without its data, while somebody holds and others wait',
+    about:
+      'the server is killed, and starts again without its data, while somebody holds and others wait',
     // Only those who ask for the first time in that moment may hold too soon.
     breaks: LOSES,
     strike: async (scene) => {

@@ -28,7 +28,8 @@ export async function until(
   withinMs = 30_000,
   everyMs = 2,
 ): Promise<void> {
-  for (const limit = machineNow() + withinMs; machineNow() < limit; await sleep(everyMs)) if (await check()) return
+  for (const limit = machineNow() + withinMs; machineNow() < limit; await sleep(everyMs))
+    if (await check()) return
   throw new Error(`${what} has not come within ${withinMs} ms: ${check.toString()}`)
 }
 

@@ -22,7 +22,8 @@ export function wasRefused({ events, holds }: History): boolean {
 
 /** A request failed with one of these codes. */
 export function askedInVain(...codes: readonly string[]): (history: History) => boolean {
-  return (history) => someHold(history, ({ gaveUp }) => gaveUp !== undefined && codes.includes(gaveUp.code))
+  return (history) =>
+    someHold(history, ({ gaveUp }) => gaveUp !== undefined && codes.includes(gaveUp.code))
 }
 
 export function diedInside(history: History): boolean {
@@ -33,7 +34,10 @@ export function diedInside(history: History): boolean {
 }
 
 export function diedWaiting(history: History): boolean {
-  return someHold(history, ({ granted, gaveUp, process }) => !granted && !gaveUp && history.crashes.has(process))
+  return someHold(
+    history,
+    ({ granted, gaveUp, process }) => !granted && !gaveUp && history.crashes.has(process),
+  )
 }
 
 /** A worker held or waited when a fault struck. */

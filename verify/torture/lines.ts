@@ -4,7 +4,9 @@ import { Cable } from './wire.ts'
 
 /** @param url the address of servers that the trial has started */
 export async function lineTo(url: string): Promise<Line & { readonly wire: Cable }> {
-  const wire = await Cable.start([...url.matchAll(/127\.0\.0\.1:(\d+)/g)].map(([, port]) => Number(port)))
+  const wire = await Cable.start(
+    [...url.matchAll(/127\.0\.0\.1:(\d+)/g)].map(([, port]) => Number(port)),
+  )
   const ports = [...wire.ports]
   return { url: url.replaceAll(/(?<=127\.0\.0\.1:)\d+/g, () => String(ports.shift())), wire }
 }

@@ -10,7 +10,12 @@ export class Looks {
   readonly #over: Promise<void>
   #isOver = false
 
-  constructor(url: string, options: ConnectOptions, names: readonly string[], record: (event: Seen) => void) {
+  constructor(
+    url: string,
+    options: ConnectOptions,
+    names: readonly string[],
+    record: (event: Seen) => void,
+  ) {
     this.#over = this.#look(url, options, names, record)
   }
 
@@ -31,9 +36,19 @@ export class Looks {
       const queues = Promise.all(names.map((name) => locks.inspect(name)))
       // While the server is down, there is nothing to see.
       for (const queue of await queues.catch(() => []))
-        for (const { fence, who, lingering } of [...(queue?.holders ?? []), ...(queue?.waiters ?? [])])
-          if (!lingering)
-            record({ kind: 'seen', process: 'operator', at, name: queue!.name, fence: Number(fence), hold: who.label })
+        for (const { fencingToken, owner, retained } of [
+          ...(queue?.holders ?? []),
+          ...(queue?.waiters ?? []),
+        ])
+          if (!retained)
+            record({
+              kind: 'seen',
+              process: 'operator',
+              at,
+              name: queue!.name,
+              fencingToken: Number(fencingToken),
+              hold: owner.label,
+            })
     }
     await locks.close()
   }

@@ -64,7 +64,11 @@ export async function inside(
 }
 
 /** The server forgets its data while a worker holds. */
-export async function forgets(scene: Scene, what: string, act: () => Promise<unknown>): Promise<void> {
+export async function forgets(
+  scene: Scene,
+  what: string,
+  act: () => Promise<unknown>,
+): Promise<void> {
   const { workers } = scene
   await inside(scene, async () => {
     workers.note(what)
@@ -131,7 +135,8 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'holder-frozen',
-    about: 'a holder stands still for longer than its lease, and goes on in the middle of a statement',
+    about:
+      'a holder stands still for longer than its lease, and goes on in the middle of a statement',
     strike: (scene) => freeze(scene, 1.1, 2.1),
     felt: (history) => wasLost(history) && wasRefused(history),
   },
@@ -139,7 +144,9 @@ export const FAULTS: readonly Fault[] = [
     name: 'loop-blocked',
     about: 'a holder computes for longer than its lease, so that no timer fires',
     strike: async (scene) => {
-      await inside(scene, (victim) => scene.workers.block(victim, scene.workers.ttlMs * (1.1 + scene.random())))
+      await inside(scene, (victim) =>
+        scene.workers.block(victim, scene.workers.ttlMs * (1.1 + scene.random())),
+      )
     },
     felt: wasLost,
   },
@@ -200,7 +207,8 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'clock-leaps',
-    about: 'the wall clock of a holder leaps ahead by more than its lease, and back; or back, and ahead',
+    about:
+      'the wall clock of a holder leaps ahead by more than its lease, and back; or back, and ahead',
     needs: 'clock',
     strike: async (scene) => {
       const { workers, random } = scene
@@ -279,7 +287,8 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'requests-after-reset',
-    about: 'connections break, and the server gets what was sent last on them when its sender has long asked again',
+    about:
+      'connections break, and the server gets what was sent last on them when its sender has long asked again',
     needs: 'wire',
     strike: async ({ workers, random }) => {
       const { hands } = workers

@@ -39,7 +39,9 @@ export interface Acts {
   /** Returns the number of its turns so far. */
   turns(): number
   /** Acquire the lock and keep it. Returns when it holds. */
-  enter(word: { readonly name: string; readonly ttlMs?: number | undefined }): { readonly fence: number }
+  enter(word: { readonly name: string; readonly ttlMs?: number | undefined }): {
+    readonly fencingToken: number
+  }
   /** Ask for the lock, and return at once. */
   beg(word: { readonly name: string }): void
   /** Finish the turn that `enter` or `beg` began: read, write, release. Returns the outcome. */
@@ -64,8 +66,8 @@ export type Came = 'written' | 'refused' | 'released' | (string & {})
 /** The pause after a request that failed. */
 const AGAIN_MS = 20
 const WAIT_MS = 60_000
-/** A worker checks its event loop this often. If the check is later than `LATE_MS`, the worker records that it stood still. */
-const [TURNS_EVERY_MS, LATE_MS] = [50, 150]
+/** A worker checks its event loop this often. If the check is later than `TOMBSTONE_TTL_MS`, the worker records that it stood still. */
+const [TURNS_EVERY_MS, TOMBSTONE_TTL_MS] = [50, 150]
 
 interface Visit {
   readonly inside: Promise<Hold<Lease>>
@@ -114,7 +116,7 @@ class Player {
     turns: () => this.#turns,
     enter: async ({ name, ttlMs }) => {
       const { lease } = await this.#begin(name, ttlMs).inside
-      return { fence: lease.fence }
+      return { fencingToken: lease.fencingToken }
     },
     beg: ({ name }) => void this.#begin(name),
     finish: () => {
@@ -146,7 +148,7 @@ class Player {
   #watchTurns(since: number): void {
     realRuntime.after(TURNS_EVERY_MS, () => {
       const now = machineNow()
-      if (now - since > TURNS_EVERY_MS + LATE_MS)
+      if (now - since > TURNS_EVERY_MS + TOMBSTONE_TTL_MS)
         this.#witness.note({ kind: 'pause', until: now, asleep: false }, since)
       if (!this.left) this.#watchTurns(now)
     })
@@ -181,16 +183,22 @@ class Player {
     const hold = await this.#witness.asks({
       names: [name],
       waits: true,
-      take: (label): Promise<Lease | undefined> => locks.acquire(name, { label, ttl, wait: WAIT_MS }),
-      fences: ({ fence }) => [fence],
+      take: (label): Promise<Lease | undefined> =>
+        locks.acquire(name, { label, ttl, wait: WAIT_MS }),
+      fencingTokens: ({ fencingToken }) => [fencingToken],
     })
     return hold!
   }
 
   async #section(hold: Hold<Lease>, gone: Promise<void>): Promise<Came> {
     const { visits } = this.#actor
-    const { name, fence } = hold.lease
-    const visitor = { process: this.#setup.process, hold: hold.id, fence: Number(fence), mode: 'exclusive' } as const
+    const { name, fencingToken } = hold.lease
+    const visitor = {
+      process: this.#setup.process,
+      hold: hold.id,
+      fencingToken: Number(fencingToken),
+      mode: 'exclusive',
+    } as const
     const read = await visits.read(name, visitor)
     await gone
     try {

@@ -58,7 +58,10 @@ export class WorkerProcess {
     const [command, ...words] = line as [string, ...string[]]
     this.name = name
     this.#record = record
-    this.#child = spawn(command, words, { stdio: ['pipe', 'pipe', 'pipe'], env: env ?? process.env })
+    this.#child = spawn(command, words, {
+      stdio: ['pipe', 'pipe', 'pipe'],
+      env: env ?? process.env,
+    })
     this.#child.stderr!.setEncoding('utf8').on('data', (text: string) => (this.#stderr += text))
     // A write to a dying process fails. Its end answers the request.
     this.#child.stdin!.on('error', () => {})
@@ -72,7 +75,9 @@ export class WorkerProcess {
       })
     })
     this.ready = new Promise((resolve, reject) => {
-      createInterface({ input: this.#child.stdout! }).on('line', (line) => this.#hear(line, resolve))
+      createInterface({ input: this.#child.stdout! }).on('line', (line) =>
+        this.#hear(line, resolve),
+      )
       void this.exited.then(() => reject(this.#goneError()))
     })
   }
@@ -134,7 +139,8 @@ export class WorkerProcess {
     this.#killed = true
     this.#child.stdin!.end()
     await this.exited
-    if (this.#child.exitCode !== 0) throw new WorkerGone(`${this.name} did not end by itself: ${this.#stderr}`)
+    if (this.#child.exitCode !== 0)
+      throw new WorkerGone(`${this.name} did not end by itself: ${this.#stderr}`)
   }
 
   #signal(signal: NodeJS.Signals): void {

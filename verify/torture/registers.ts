@@ -88,7 +88,11 @@ export class Registers {
 }
 
 /** Read the register, or write a value that was made from version `base`. */
-function visit(register: Register, visitor: Visit['visitor'], base: number | undefined): Visited[number] {
+function visit(
+  register: Register,
+  visitor: Visit['visitor'],
+  base: number | undefined,
+): Visited[number] {
   if (base === undefined) return register.read(visitor)
   return { accepted: register.write(visitor, base), version: base }
 }

@@ -13,7 +13,11 @@ export interface Ear {
 }
 
 /** The exit code of each verdict. A run that proves nothing is not a success. */
-export const EXIT_CODES: Readonly<Record<Verdict, number>> = { held: 0, violated: 1, 'proved nothing': 2 }
+export const EXIT_CODES: Readonly<Record<Verdict, number>> = {
+  held: 0,
+  violated: 1,
+  'proved nothing': 2,
+}
 
 const MOST_SHOWN = 5
 
@@ -53,7 +57,9 @@ function linesAbout({
   const first = `${verdict.padEnd(14)}  ${coordinator}, ${fault}: ${about.join(', ')}`
   if (verdict === 'held') return [first]
   if (verdict === 'proved nothing') return [first, `    ${why}`]
-  const [shown, ...others] = violations.slice(0, MOST_SHOWN).map(({ checker, text }) => `    ${checker}: ${text}`)
+  const [shown, ...others] = violations
+    .slice(0, MOST_SHOWN)
+    .map(({ checker, text }) => `    ${checker}: ${text}`)
   const more = violations.length - MOST_SHOWN
   return [
     first,
@@ -67,7 +73,8 @@ function linesAbout({
 
 function answerOf({ operations, refused, planted }: Judgement): string {
   const all = counted(operations, 'acquire or release', 'acquires and releases')
-  const verdict = refused.length === 0 ? `accepts ${all}` : `refuses ${counted(refused.length, 'name')} in ${all}`
+  const verdict =
+    refused.length === 0 ? `accepts ${all}` : `refuses ${counted(refused.length, 'name')} in ${all}`
   return `Porcupine ${verdict}, and finds ${counted(planted.length, 'planted fault')}`
 }
 
@@ -79,7 +86,8 @@ const CONCLUSIONS: Readonly<Record<Verdict, string>> = {
 
 /** The conclusion in a sentence, and how much was done for it. */
 export function conclusionOf(trials: readonly Trial[]): string {
-  const sum = (of: 'strikes' | 'operations'): number => trials.reduce((total, { figures }) => total + figures[of], 0)
+  const sum = (of: 'strikes' | 'operations'): number =>
+    trials.reduce((total, { figures }) => total + figures[of], 0)
   const verdict = verdictOf(trials)
   const amount = `${counted(trials.length, 'trial')}, ${counted(sum('strikes'), 'strike')}, ${counted(sum('operations'), 'operation')}`
   return `${verdict}: ${CONCLUSIONS[verdict]} (${amount})`

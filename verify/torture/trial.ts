@@ -83,7 +83,11 @@ const TIDY_MS = 60_000
 /** The reason why a trial stopped early. */
 type Stopped = { readonly promise: 'broken' | 'unknown'; readonly text: string }
 
-export async function trial<P extends Place>(arena: Arena<P>, fault: Fault<P>, options: TrialOptions): Promise<Trial> {
+export async function trial<P extends Place>(
+  arena: Arena<P>,
+  fault: Fault<P>,
+  options: TrialOptions,
+): Promise<Trial> {
   const from = machineNow()
   const { events, guarded, strikes, stopped } = await recorded(arena, fault, options)
   const history = historyOf(events)
@@ -92,15 +96,26 @@ export async function trial<P extends Place>(arena: Arena<P>, fault: Fault<P>, o
   )
   const overlaps = violations.filter(({ checker }) => checker === 'exclusion').length
   // Two holders at once are expected when a fault breaks an assumption.
-  const broken = violations.filter(({ checker }) => fault.breaks === undefined || checker !== 'exclusion')
-  if (stopped?.promise === 'broken') broken.push({ checker: 'liveness', text: stopped.text, events: [] })
+  const broken = violations.filter(
+    ({ checker }) => fault.breaks === undefined || checker !== 'exclusion',
+  )
+  if (stopped?.promise === 'broken')
+    broken.push({ checker: 'liveness', text: stopped.text, events: [] })
   const porcupine = options.judge?.(history)
   if (porcupine && fault.breaks === undefined) {
     const { refused, missed } = porcupine
     for (const name of refused)
-      broken.push({ checker: 'porcupine', text: `"${name}": no order is that of one lock`, events: [] })
+      broken.push({
+        checker: 'porcupine',
+        text: `"${name}": no order is that of one lock`,
+        events: [],
+      })
     for (const name of missed)
-      broken.push({ checker: 'porcupine', text: `"${name}": a planted fault was missed`, events: [] })
+      broken.push({
+        checker: 'porcupine',
+        text: `"${name}": a planted fault was missed`,
+        events: [],
+      })
   }
   const figures: Figures = { ...counted(history), strikes, overlaps }
   const ended: Trial = {
@@ -129,8 +144,10 @@ function verdict<P>(
   const [first] = broken
   if (first) return { verdict: 'violated', why: first.text }
   if (stopped) return { verdict: 'proved nothing', why: stopped.text }
-  if (strikes === 0 || operations === 0) return { verdict: 'proved nothing', why: 'nothing was struck' }
-  if (!(fault.felt ?? wasStruck)(history)) return { verdict: 'proved nothing', why: 'nobody felt the fault' }
+  if (strikes === 0 || operations === 0)
+    return { verdict: 'proved nothing', why: 'nothing was struck' }
+  if (!(fault.felt ?? wasStruck)(history))
+    return { verdict: 'proved nothing', why: 'nobody felt the fault' }
   const why =
     fault.breaks === undefined
       ? 'every promise was kept'
@@ -211,7 +228,11 @@ async function recorded<P extends Place>(
  * If a worker ended by itself, or got stuck although the coordinator answers, a promise was broken. Any other error is a problem of the
  * trial or of the server.
  */
-async function stoppedBy(error: unknown, struck: number, url: string | undefined): Promise<Stopped> {
+async function stoppedBy(
+  error: unknown,
+  struck: number,
+  url: string | undefined,
+): Promise<Stopped> {
   const { message } = error as Error
   const suspicious = error instanceof WorkerGone || message.startsWith(NEXT_TURNS)
   if (!suspicious || url === undefined) return { promise: 'unknown', text: message }
@@ -220,7 +241,10 @@ async function stoppedBy(error: unknown, struck: number, url: string | undefined
   } catch (cause) {
     return { promise: 'unknown', text: (cause as Error).message }
   }
-  return { promise: struck > 0 || error instanceof WorkerGone ? 'broken' : 'unknown', text: message }
+  return {
+    promise: struck > 0 || error instanceof WorkerGone ? 'broken' : 'unknown',
+    text: message,
+  }
 }
 
 /** @throws the error of the coordinator, if it does not answer */
@@ -239,7 +263,8 @@ async function residue(url: string, prefix: string): Promise<Event> {
   let entries = NaN
   const left = async (): Promise<number> => {
     entries = 0
-    for await (const { holders, waiters } of locks.list(prefix)) entries += holders.length + waiters.length
+    for await (const { holders, waiters } of locks.list(prefix))
+      entries += holders.length + waiters.length
     return entries
   }
   try {
@@ -247,7 +272,14 @@ async function residue(url: string, prefix: string): Promise<Event> {
   } finally {
     await locks.close()
   }
-  return { kind: 'residue', process: 'trial', at: machineNow(), entries, timers: 0, subscriptions: 0 }
+  return {
+    kind: 'residue',
+    process: 'trial',
+    at: machineNow(),
+    entries,
+    timers: 0,
+    subscriptions: 0,
+  }
 }
 
 function counted({ events }: History): Pick<Figures, 'operations' | 'grants' | 'refused'> {

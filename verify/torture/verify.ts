@@ -61,7 +61,10 @@ const MIXED: readonly [string, string] = ['mixed', 'mixed-broken']
 const BESIDE_SECONDS = 8
 
 /** @returns the trials that were run. No new trial begins when `signal` has aborted. */
-export async function verify(arenas: readonly AnyArena[], options: VerifyOptions): Promise<Trial[]> {
+export async function verify(
+  arenas: readonly AnyArena[],
+  options: VerifyOptions,
+): Promise<Trial[]> {
   const plans = arenas.flatMap((arena) => arena.plans(options))
   const seconds = Math.max(1, (options.minutes * 60) / Math.max(1, plans.length) - BESIDE_SECONDS)
   const trials: Trial[] = []
@@ -82,10 +85,16 @@ function withMixed<P extends Place>(all: readonly Fault<P>[]): readonly Fault<P>
   return [...all, ...mixed(MIXED[0], kept), ...mixed(MIXED[1], broken)]
 }
 
-function plansOf<P extends Place>(arena: Arena<P>, all: readonly Fault<P>[], options: VerifyOptions): Plan[] {
+function plansOf<P extends Place>(
+  arena: Arena<P>,
+  all: readonly Fault<P>[],
+  options: VerifyOptions,
+): Plan[] {
   const { each, faults, tell, minutes: _minutes, done: _done, ...rest } = options
   const isMixed = ({ name }: Fault<P>): boolean => MIXED.includes(name)
-  const chosen = all.filter((fault) => (faults.length > 0 ? faults.includes(fault.name) : isMixed(fault) !== each))
+  const chosen = all.filter((fault) =>
+    faults.length > 0 ? faults.includes(fault.name) : isMixed(fault) !== each,
+  )
   return chosen.map((fault) => {
     const planned = { coordinator: arena.name, fault: fault.name }
     const progress = (struck: number): void => tell.struck(planned, struck)

@@ -28,7 +28,9 @@ export class Visits {
 
   private constructor(socket: Socket) {
     this.#socket = socket
-    createInterface({ input: socket }).on('line', (line) => this.#waiting.shift()?.(JSON.parse(line) as Visited))
+    createInterface({ input: socket }).on('line', (line) =>
+      this.#waiting.shift()?.(JSON.parse(line) as Visited),
+    )
   }
 
   static async open(path: string): Promise<Visits> {

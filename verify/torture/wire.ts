@@ -205,7 +205,8 @@ export class Cable implements Wire {
 
   /** `place` says which of the wires it is. */
   set breaksAt(check: Wire['breaksAt']) {
-    for (const [place, proxy] of this.#proxies.entries()) proxy.breaksAt = check && ((text) => check(text, place))
+    for (const [place, proxy] of this.#proxies.entries())
+      proxy.breaksAt = check && ((text) => check(text, place))
   }
 
   /** From now on the wires lead to other servers, as many as before. */

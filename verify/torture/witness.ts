@@ -7,7 +7,7 @@
 import { subscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../../src/core/events.ts'
 import type { LeaseLostError } from '../../src/errors.ts'
-import { FULL_CAPACITY } from '../../src/contract.ts'
+import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { Mode, Note, Recorder } from '../history.ts'
 import { machineNow } from './clock.ts'
 
@@ -35,7 +35,7 @@ export interface Shape {
   readonly capacity: number
 }
 
-export const EXCLUSIVE: Shape = { mode: 'exclusive', weight: FULL_CAPACITY, capacity: FULL_CAPACITY }
+export const EXCLUSIVE: Shape = { mode: 'exclusive', weight: MAX_CAPACITY, capacity: MAX_CAPACITY }
 
 export interface Ask<L> {
   readonly names: readonly string[]
@@ -44,7 +44,7 @@ export interface Ask<L> {
   /** @param id the id of the hold in the history. It is also the label of the lease, for people who look at the queue. */
   readonly take: (id: string) => Promise<L | undefined>
   /** The fence for each name, by which the resource knows the holder. */
-  readonly fences: (lease: L) => readonly bigint[]
+  readonly fencingTokens: (lease: L) => readonly bigint[]
 }
 
 export class Witness {
@@ -58,9 +58,10 @@ export class Witness {
     this.process = process
     this.#recorder = recorder
     subscribe('holdfast:renew', (message) => {
-      const { name, fence, remainingMs } = message as HoldfastEvents['holdfast:renew']
-      const hold = this.#granted.get(keyOf(name, fence))
-      if (hold !== undefined) this.note({ kind: 'deadline', hold, until: machineNow() + remainingMs })
+      const { name, fencingToken, remainingMs } = message as HoldfastEvents['holdfast:renew']
+      const hold = this.#granted.get(keyOf(name, fencingToken))
+      if (hold !== undefined)
+        this.note({ kind: 'deadline', hold, until: machineNow() + remainingMs })
     })
   }
 
@@ -71,10 +72,13 @@ export class Witness {
 
   /** Call `take` and record the outcome. `undefined`: the lock was not free, and the caller did not want to wait. */
   async asks<L extends Watched>(ask: Ask<L>): Promise<Hold<L> | undefined> {
-    const { names, waits, shape = EXCLUSIVE, take, fences } = ask
+    const { names, waits, shape = EXCLUSIVE, take, fencingTokens } = ask
     this.#count += 1
     const id = `${this.process}/${this.#count}`
-    const parts = names.map((name, index) => ({ name, hold: index === 0 ? id : `${id}.${index + 1}` }))
+    const parts = names.map((name, index) => ({
+      name,
+      hold: index === 0 ? id : `${id}.${index + 1}`,
+    }))
     for (const part of parts) this.note({ kind: 'ask', waits, ...part })
     const gaveUp = (code: string): void => {
       for (const { hold } of parts) this.note({ kind: 'gave-up', hold, code })
@@ -87,27 +91,34 @@ export class Witness {
       throw error
     }
     if (!lease) {
-      gaveUp('HELD')
+      gaveUp('LOCK_HELD')
       return undefined
     }
-    return this.#watch(lease, id, parts, fences(lease), shape)
+    return this.#watch(lease, id, parts, fencingTokens(lease), shape)
   }
 
   #watch<L extends Watched>(
     lease: L,
     id: string,
     parts: readonly { readonly name: string; readonly hold: string }[],
-    fences: readonly bigint[],
+    fencingTokens: readonly bigint[],
     shape: Shape,
   ): Hold<L> {
     // Read the clock first, because the recorded deadline may be too early and never too late.
     const until = machineNow() + lease.remainingMs
     for (const [index, part] of parts.entries()) {
-      this.note({ kind: 'granted', fence: Number(fences[index]), until, ...part, ...shape })
-      this.#granted.set(keyOf(part.name, fences[index]!), part.hold)
+      this.note({
+        kind: 'granted',
+        fencingToken: Number(fencingTokens[index]),
+        until,
+        ...part,
+        ...shape,
+      })
+      this.#granted.set(keyOf(part.name, fencingTokens[index]!), part.hold)
     }
     const isOver = (): void => {
-      for (const [index, { name }] of parts.entries()) this.#granted.delete(keyOf(name, fences[index]!))
+      for (const [index, { name }] of parts.entries())
+        this.#granted.delete(keyOf(name, fencingTokens[index]!))
     }
     const lost = (by: 'signal' | 'check', { reason }: LeaseLostError): void => {
       for (const { hold } of parts) this.note({ kind: 'lost', hold, by, reason })
@@ -148,6 +159,6 @@ export class Witness {
   }
 }
 
-function keyOf(name: string, fence: bigint): string {
-  return `${fence} ${name}`
+function keyOf(name: string, fencingToken: bigint): string {
+  return `${fencingToken} ${name}`
 }

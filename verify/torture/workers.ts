@@ -114,13 +114,21 @@ export class Workers {
 
   static async start(count: number, options: WorkersOptions): Promise<Workers> {
     // Use memory if possible, because each event is a separate write.
-    const directory = mkdtempSync(join(existsSync('/dev/shm') ? '/dev/shm' : tmpdir(), 'holdfast-verify-'))
-    const workers = new Workers(options, directory, await Registers.start(join(directory, 'registers')))
+    const directory = mkdtempSync(
+      join(existsSync('/dev/shm') ? '/dev/shm' : tmpdir(), 'holdfast-verify-'),
+    )
+    const workers = new Workers(
+      options,
+      directory,
+      await Registers.start(join(directory, 'registers')),
+    )
     try {
       await Promise.all(Array.from({ length: count }, () => workers.hire()))
       const { url, wire } = await options.lay()
       if (wire) workers.#wires.push(wire)
-      workers.#looks = new Looks(url, options.options, allNames(options.prefix), (event) => workers.#events.push(event))
+      workers.#looks = new Looks(url, options.options, allNames(options.prefix), (event) =>
+        workers.#events.push(event),
+      )
     } catch (error) {
       await workers.end()
       throw error
@@ -161,8 +169,15 @@ export class Workers {
     // Every user of the machine can read the arguments of a command, and the URL may contain a password. So the URL goes into the
     // environment.
     const env = { ...globalThis.process.env, ...clock?.env, [SETUP]: JSON.stringify(setup) }
-    const worker = new WorkerProcess({ name: process, line, env }, (event) => this.#events.push(event))
-    const hand = new Hand(worker, wire, clock, (at) => (rate === undefined ? at : clock!.machineTime(at)) - aheadMs)
+    const worker = new WorkerProcess({ name: process, line, env }, (event) =>
+      this.#events.push(event),
+    )
+    const hand = new Hand(
+      worker,
+      wire,
+      clock,
+      (at) => (rate === undefined ? at : clock!.machineTime(at)) - aheadMs,
+    )
     this.#hands.push(hand)
     await worker.ready
     await hand.does('work')
@@ -187,7 +202,10 @@ export class Workers {
   async forgets<T>(
     names: readonly string[],
     fault: () => Promise<T>,
-    { lateMs = 0, closesConnections = false }: { readonly lateMs?: number; readonly closesConnections?: boolean } = {},
+    {
+      lateMs = 0,
+      closesConnections = false,
+    }: { readonly lateMs?: number; readonly closesConnections?: boolean } = {},
   ): Promise<T> {
     const at = machineNow()
     try {
@@ -195,7 +213,14 @@ export class Workers {
     } finally {
       const until = machineNow() + lateMs
       for (const name of names)
-        this.#events.push({ kind: 'forgotten', process: 'fault', name, at, until, closesConnections })
+        this.#events.push({
+          kind: 'forgotten',
+          process: 'fault',
+          name,
+          at,
+          until,
+          closesConnections,
+        })
     }
   }
 
@@ -263,10 +288,15 @@ export class Workers {
 
   /** Wait until each live worker has completed `more` turns. */
   async goOn(more = 2): Promise<void> {
-    const before = await Promise.all(this.hands.map(async (hand) => [hand, await hand.does('turns')] as const))
+    const before = await Promise.all(
+      this.hands.map(async (hand) => [hand, await hand.does('turns')] as const),
+    )
     await Promise.all(
       before.map(([hand, turns]) =>
-        eventually(async () => !hand.alive || (await hand.does('turns')) >= turns + more, `${NEXT_TURNS}${hand.name}`),
+        eventually(
+          async () => !hand.alive || (await hand.does('turns')) >= turns + more,
+          `${NEXT_TURNS}${hand.name}`,
+        ),
       ),
     )
   }
@@ -287,7 +317,9 @@ export class Workers {
   /** The events that all workers recorded, and the attacks on them, in the order of time. Names are short: `x1`. */
   events(): Event[] {
     const written = this.#hands.flatMap(({ name, machineTime }) =>
-      readEvents([join(this.#directory, `${name}.ndjson`)]).map((event) => onMachineTime(event, machineTime)),
+      readEvents([join(this.#directory, `${name}.ndjson`)]).map((event) =>
+        onMachineTime(event, machineTime),
+      ),
     )
     return [...written, ...this.#events, ...this.registers.events]
       .map((event) => ('name' in event ? { ...event, name: basename(event.name) } : event))

@@ -16,11 +16,21 @@ import type { Visits } from './visits.ts'
 import type { Ask, Hold, Shape, Watched, Witness } from './witness.ts'
 import { EXCLUSIVE } from './witness.ts'
 
-export const WORKLOADS = ['exclusive', 'several', 'readers-writers', 'permits', 'election', 'once'] as const
+export const WORKLOADS = [
+  'exclusive',
+  'several',
+  'readers-writers',
+  'semaphore',
+  'election',
+  'once',
+] as const
 export type Workload = (typeof WORKLOADS)[number]
 
 /** The library under test: this one, or another one that has the locks which the workloads use. */
-export type Locking = Pick<Locks, 'acquire' | 'rw' | 'semaphore' | 'election' | 'once' | 'close'>
+export type Locking = Pick<
+  Locks,
+  'acquire' | 'readWriteLock' | 'semaphore' | 'election' | 'once' | 'close'
+>
 
 /** Everything that a turn needs. */
 export interface Actor {
@@ -59,7 +69,7 @@ const turns: Record<Workload, (actor: Actor) => Promise<void>> = {
   async exclusive(actor) {
     const name = pick(actor.random, exclusiveNames(actor.prefix))
     const hold = await askOne(actor, name, (options) => actor.locks.acquire(name, options))
-    if (hold) await section(actor, hold, [[name, hold.lease.fence]])
+    if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]])
   },
 
   async several(actor) {
@@ -67,26 +77,34 @@ const turns: Record<Workload, (actor: Actor) => Promise<void>> = {
     const hold = await ask(actor, {
       names,
       take: (options) => actor.locks.acquire(names, options),
-      fences: ({ fences }) => names.map((name) => fences.get(name)!),
+      fencingTokens: ({ fencingTokens }) => names.map((name) => fencingTokens.get(name)!),
     })
-    if (hold) await section(actor, hold, [...hold.lease.fences])
+    if (hold) await section(actor, hold, [...hold.lease.fencingTokens])
   },
 
   async 'readers-writers'(actor) {
     const name = `${actor.prefix}rw`
     const mode = actor.random() < 0.7 ? 'shared' : 'exclusive'
-    const lock = actor.locks.rw(name)
-    const side = mode === 'shared' ? lock.read() : lock.write()
-    const hold = await askOne(actor, name, (options) => side.acquire(options), { ...EXCLUSIVE, mode })
-    if (hold) await section(actor, hold, [[name, hold.lease.fence]], mode)
+    const lock = actor.locks.readWriteLock(name)
+    const side = mode === 'shared' ? lock.readLock() : lock.writeLock()
+    const hold = await askOne(actor, name, (options) => side.acquire(options), {
+      ...EXCLUSIVE,
+      mode,
+    })
+    if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]], mode)
   },
 
-  async permits(actor) {
-    const name = `${actor.prefix}permits`
+  async semaphore(actor) {
+    const name = `${actor.prefix}semaphore`
     const weight = 1 + Math.floor(actor.random() * 2)
     const semaphore = actor.locks.semaphore(name, CAPACITY)
-    const shape: Shape = { mode: 'permits', weight, capacity: CAPACITY }
-    const hold = await askOne(actor, name, (options) => semaphore.acquire({ ...options, permits: weight }), shape)
+    const shape: Shape = { mode: 'semaphore', weight, capacity: CAPACITY }
+    const hold = await askOne(
+      actor,
+      name,
+      (options) => semaphore.acquire({ ...options, permits: weight }),
+      shape,
+    )
     if (!hold) return
     await stay(actor)
     await hold.release()
@@ -96,7 +114,7 @@ const turns: Record<Workload, (actor: Actor) => Promise<void>> = {
     const name = `${actor.prefix}election`
     const candidacy = actor.locks.election(name)
     const hold = await askOne(actor, name, (options) => candidacy.acquire(options))
-    if (hold) await section(actor, hold, [[name, hold.lease.fence]])
+    if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]])
   },
 
   async once(actor) {
@@ -114,23 +132,28 @@ const turns: Record<Workload, (actor: Actor) => Promise<void>> = {
           .once(name, { every: 20, label }, job)
           .then(({ ran }) => void (ran || resolve(undefined)), reject)
       })
-    const hold = await actor.witness.asks({ names: [name], waits: false, take, fences: onlyFence })
-    if (hold) await section(actor, hold, [[name, hold.lease.fence]])
+    const hold = await actor.witness.asks({
+      names: [name],
+      waits: false,
+      take,
+      fencingTokens: onlyFencingToken,
+    })
+    if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]])
     finish()
     await ran
   },
 }
 
 /** A lease that another function releases. */
-class Lent implements WithFence {
+class Lent implements WithFencingToken {
   readonly #lease: Lease
 
   constructor(lease: Lease) {
     this.#lease = lease
   }
 
-  get fence(): bigint {
-    return this.#lease.fence
+  get fencingToken(): bigint {
+    return this.#lease.fencingToken
   }
 
   get signal(): AbortSignal {
@@ -151,24 +174,24 @@ class Lent implements WithFence {
   }
 }
 
-interface WithFence extends Watched {
-  readonly fence: bigint
+interface WithFencingToken extends Watched {
+  readonly fencingToken: bigint
 }
 
-function onlyFence({ fence }: { readonly fence: bigint }): readonly [bigint] {
-  return [fence]
+function onlyFencingToken({ fencingToken }: { readonly fencingToken: bigint }): readonly [bigint] {
+  return [fencingToken]
 }
 
-function askOne<L extends WithFence>(
+function askOne<L extends WithFencingToken>(
   actor: Actor,
   name: string,
   take: (options: AcquireOptions) => Promise<L>,
   shape: Shape = EXCLUSIVE,
 ): Promise<Hold<L> | undefined> {
-  return ask<L>(actor, { names: [name], take, fences: onlyFence, shape })
+  return ask<L>(actor, { names: [name], take, fencingTokens: onlyFencingToken, shape })
 }
 
-interface Wish<L> extends Pick<Ask<L>, 'names' | 'fences' | 'shape'> {
+interface Wish<L> extends Pick<Ask<L>, 'names' | 'fencingTokens' | 'shape'> {
   readonly take: (options: AcquireOptions) => Promise<L>
 }
 
@@ -197,19 +220,27 @@ async function ask<L extends Watched>(
 /** Errors that also happen without a fault. */
 function isUsual(error: unknown): boolean {
   const { code } = error as { readonly code?: unknown }
-  return code === 'HELD' || code === 'WAIT_TIMEOUT'
+  return code === 'LOCK_HELD' || code === 'WAIT_TIMEOUT'
 }
 
 /** Read, do something, write, release. */
 async function section(
   actor: Actor,
   hold: Hold,
-  places: readonly (readonly [name: string, fence: bigint])[],
+  places: readonly (readonly [name: string, fencingToken: bigint])[],
   mode: 'exclusive' | 'shared' = 'exclusive',
 ): Promise<void> {
   const { visits, witness, late, random } = actor
-  const own = places.map(([name, fence]) => {
-    return { name, visitor: { process: witness.process, hold: hold.id, fence: Number(fence), mode } }
+  const own = places.map(([name, fencingToken]) => {
+    return {
+      name,
+      visitor: {
+        process: witness.process,
+        hold: hold.id,
+        fencingToken: Number(fencingToken),
+        mode,
+      },
+    }
   })
   const read = await Promise.all(own.map(({ name, visitor }) => visits.read(name, visitor)))
   await stay(actor)
@@ -219,7 +250,8 @@ async function section(
     // The holder comes too late, and the guarded register will refuse it.
   }
   if (mode === 'exclusive')
-    for (const [index, { name, visitor }] of own.entries()) await visits.write(name, visitor, read[index]!)
+    for (const [index, { name, visitor }] of own.entries())
+      await visits.write(name, visitor, read[index]!)
   await hold.release()
   if (random() < 0.2 && late.length < LATE_MAX) late.push(...own)
 }
@@ -237,10 +269,14 @@ async function comeBack({ visits, late, random }: Actor): Promise<void> {
   const [old] = late.splice(Math.floor(random() * late.length), 1)
   if (!old) return
   const [fenced] = await visits.readLate(old.name, old.visitor)
-  if (fenced.accepted && old.visitor.mode === 'exclusive') await visits.writeLate(old.name, old.visitor, fenced.version)
+  if (fenced.accepted && old.visitor.mode === 'exclusive')
+    await visits.writeLate(old.name, old.visitor, fenced.version)
 }
 
 /** All names that workers lock. */
 export function allNames(prefix: string): readonly string[] {
-  return [...exclusiveNames(prefix), ...['rw', 'permits', 'election', 'once'].map((name) => `${prefix}${name}`)]
+  return [
+    ...exclusiveNames(prefix),
+    ...['rw', 'semaphore', 'election', 'once'].map((name) => `${prefix}${name}`),
+  ]
 }

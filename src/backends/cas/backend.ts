@@ -1,5 +1,12 @@
 /** The backend for every store: it has one document for each name that is in use. */
-import type { Backend, Command, Finding, Hint, Outcome, QueueView } from '../../contract.ts'
+import type {
+  Backend,
+  Command,
+  Diagnostic,
+  BackendEvent,
+  CommandResult,
+  QueueSnapshot,
+} from '../../contract.ts'
 import { closed } from '../shared/errors.ts'
 import { nameOf } from '../../util/command.ts'
 import { latency, rights } from '../shared/diagnostics.ts'
@@ -22,7 +29,7 @@ const IDLE_MAX = 1000
 /** Thousands of slow commands may ask whether a connection is dead. It is checked this often at most. */
 const CHECK_MS = 50
 
-export class RegisterBackend implements Backend {
+export class CasBackend implements Backend {
   readonly kind: string
   readonly #store: Store
   readonly #runtime: Runtime
@@ -40,18 +47,18 @@ export class RegisterBackend implements Backend {
     this.#store = store
     this.#runtime = runtime
     this.#timeoutMs = timeoutMs
-    store.onDisconnect?.(() => this.#listeners.tell({ about: 'all' }))
+    store.onDisconnect?.(() => this.#listeners.tell({ type: 'resync' }))
   }
 
-  execute<C extends Command>(commands: readonly C[]): readonly Promise<Outcome<C>>[] {
-    return commands.map((command) => this.#ask(command) as Promise<Outcome<C>>)
+  execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
+    return commands.map((command) => this.#ask(command) as Promise<CommandResult<C>>)
   }
 
-  listen(hear: (hint: Hint) => void): () => void {
+  subscribe(hear: (hint: BackendEvent) => void): () => void {
     return this.#listeners.add(hear)
   }
 
-  async *list(prefixes: readonly string[], waiters?: number): AsyncGenerator<QueueView[]> {
+  async *list(prefixes: readonly string[], waiters?: number): AsyncGenerator<QueueSnapshot[]> {
     for (const prefix of prefixes) {
       for (let last: string | undefined = ''; last !== undefined;) {
         if (this.#isClosed) throw closed(this.kind)
@@ -62,25 +69,32 @@ export class RegisterBackend implements Backend {
     }
   }
 
-  async diagnose(): Promise<readonly Finding[]> {
-    const look = (): Promise<unknown> => this.#ask({ verb: 'look', name: 'diagnose:' })
+  async diagnose(): Promise<readonly Diagnostic[]> {
+    const look = (): Promise<unknown> => this.#ask({ op: 'inspect', name: 'diagnose:' })
     // The first request also opens a connection.
     await look()
     const startedAt = this.#runtime.monotonicMs()
     await look()
     const tookMs = this.#runtime.monotonicMs() - startedAt
-    return [...((await this.#store.diagnose?.()) ?? []), latency(tookMs), await rights(this, this.#runtime)]
+    return [
+      ...((await this.#store.diagnose?.()) ?? []),
+      latency(tookMs),
+      await rights(this, this.#runtime),
+    ]
   }
 
   /**
    * A slow command proves nothing: it may have lost many races, or wait for a free connection behind a thousand others. But a connection is dead if the
    * store answers nothing at all, or others who have asked much later.
    */
-  reconnect(silentMs: number): boolean {
+  resetConnections(silentMs: number): boolean {
     const now = this.#runtime.monotonicMs()
     if (now - this.#checkedAt < CHECK_MS) return false
     this.#checkedAt = now
-    const oldest = [...this.#documents.values()].reduce((first, { askedAt }) => Math.min(first, askedAt), Infinity)
+    const oldest = [...this.#documents.values()].reduce(
+      (first, { askedAt }) => Math.min(first, askedAt),
+      Infinity,
+    )
     // Not the whole time, because a request is sent a little later than its command.
     const isSilent = now - Math.max(oldest, this.#answeredAt) >= 0.9 * silentMs
     const isDead = isSilent || this.#answeredTo - oldest >= silentMs / 2
@@ -105,12 +119,13 @@ export class RegisterBackend implements Backend {
     const known = this.#documents.get(name)
     if (known) return known
     if (this.#documents.size >= IDLE_MAX)
-      for (const [each, document] of this.#documents) if (document.isIdle) this.#documents.delete(each)
+      for (const [each, document] of this.#documents)
+        if (document.isIdle) this.#documents.delete(each)
     const options = {
       store: this.#store,
       runtime: this.#runtime,
       timeoutMs: this.#timeoutMs,
-      tell: (hint: Hint) => this.#listeners.tell(hint),
+      tell: (hint: BackendEvent) => this.#listeners.tell(hint),
       answeredTo: (askedAt: number) => {
         this.#answeredAt = this.#runtime.monotonicMs()
         this.#answeredTo = Math.max(this.#answeredTo, askedAt)

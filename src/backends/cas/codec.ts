@@ -1,8 +1,8 @@
 /** The text of a document, as JSON. Later versions may add fields, which stay as they are. */
 import { BackendError } from '../../errors.ts'
 import { wrongFormat } from '../shared/errors.ts'
-import type { Place, TableState } from '../engine/lock-table.ts'
-import { Table } from '../engine/lock-table.ts'
+import type { QueueEntry, TableState } from '../engine/lock-table.ts'
+import { LockTable } from '../engine/lock-table.ts'
 
 /** A program refuses a text with a format that it does not know. */
 export const FORMAT = 1
@@ -30,14 +30,20 @@ export function encodeText(text: Text): string {
  * NAMES` for each connection. 1. A locks `José`, and the server writes `JosÃ©`.  2. B looks for `José`, does not find it, and holds, too.
  */
 function inAscii(json: string): string {
-  return json.replaceAll(/[^ -~]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`)
+  return json.replaceAll(
+    /[^ -~]/g,
+    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  )
 }
 
-function changesOf(places: readonly Place[]): object[] {
-  const keys = Object.keys(places.reduce((all, place) => Object.assign(all, place), {})).sort() as (keyof Place)[]
+function changesOf(places: readonly QueueEntry[]): object[] {
+  const keys = Object.keys(
+    places.reduce((all, place) => Object.assign(all, place), {}),
+  ).sort() as (keyof QueueEntry)[]
   return places.map((place, index) => {
     const changes: Record<string, unknown> = {}
-    for (const key of keys) if (place[key] !== places[index - 1]?.[key]) changes[key] = place[key] ?? null
+    for (const key of keys)
+      if (place[key] !== places[index - 1]?.[key]) changes[key] = place[key] ?? null
     return changes
   })
 }
@@ -62,7 +68,10 @@ export function decodeText(json: string, nowMs: number, where: string): Text | u
   if (text?.endsAt !== undefined && text.endsAt + FORGOTTEN_MS < nowMs) return undefined
   throw typeof text?.format === 'number'
     ? wrongFormat(where, text.format, FORMAT)
-    : new BackendError('STORE_DAMAGED', `${where} was not written by holdfast; delete it when nobody holds the lock`)
+    : new BackendError(
+        'STORE_CORRUPT',
+        `${where} was not written by holdfast; delete it when nobody holds the lock`,
+      )
 }
 
 function fill(places: object[]): void {
@@ -78,4 +87,6 @@ export function queueIn(json: string): string {
   return json.slice(json.indexOf('"table":'))
 }
 
-export const EMPTY: string = queueIn(encodeText({ format: 0, endsAt: 0, table: new Table().dump() }))
+export const EMPTY: string = queueIn(
+  encodeText({ format: 0, endsAt: 0, table: new LockTable().dump() }),
+)

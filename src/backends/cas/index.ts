@@ -5,10 +5,10 @@
 import type { Backend } from '../../contract.ts'
 import { ArgumentTypeError } from '../../errors.ts'
 import { describe } from '../../util/format.ts'
-import { RegisterBackend } from './backend.ts'
+import { CasBackend } from './backend.ts'
 import type { Store } from './store.ts'
 
-export type { Change, Found, Store } from './store.ts'
+export type { WriteRequest, ReadResult, Store } from './store.ts'
 
 /**
  * Locks in your own store.
@@ -16,8 +16,8 @@ export type { Change, Found, Store } from './store.ts'
  * @example
  * ```ts
  * import { connect } from 'holdfast'
- * import type { Store } from 'holdfast/register'
- * import { register } from 'holdfast/register'
+ * import type { Store } from 'holdfast/store'
+ * import { register } from 'holdfast/store'
  *
  * const documents = new Map<string, { version: string; text: string }>()
  * const store: Store = {
@@ -37,9 +37,13 @@ export type { Change, Found, Store } from './store.ts'
  * ```
  * @throws ArgumentTypeError unless `store` has the methods of a `Store`
  */
-export function register(store: Store): Backend {
-  const missing = ['read', 'write', 'list', 'close'].filter((name) => typeof Object(store)[name] !== 'function')
+export function createBackend(store: Store): Backend {
+  const missing = ['read', 'compareAndSet', 'list', 'close'].filter(
+    (name) => typeof Object(store)[name] !== 'function',
+  )
   if (missing.length > 0)
-    throw new ArgumentTypeError(`register needs a Store; ${describe(store)} has no ${missing.join(', ')}`)
-  return new RegisterBackend(store)
+    throw new ArgumentTypeError(
+      `createBackend needs a Store; ${describe(store)} has no ${missing.join(', ')}`,
+    )
+  return new CasBackend(store)
 }

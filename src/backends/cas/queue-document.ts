@@ -4,18 +4,18 @@
  * A round reads the document, carries out all commands of this process for that name, and writes it. If another process has written it
  * meanwhile, the round begins again. So the document is a lock-free register. All the rules are in `src/backends/engine/lock-table.ts`.
  */
-import type { Command, Hint, Standing } from '../../contract.ts'
+import type { Command, BackendEvent, AcquireResult } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closed } from '../shared/errors.ts'
-import type { Moment, Place, QueueCommand, TableState } from '../engine/lock-table.ts'
-import { Table } from '../engine/lock-table.ts'
+import type { ClockReading, QueueEntry, QueueCommand, TableState } from '../engine/lock-table.ts'
+import { LockTable } from '../engine/lock-table.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { pause } from '../../runtime/runtime.ts'
 import { Patience } from '../../runtime/timeout-clock.ts'
 import { messageOf } from '../../util/error-info.ts'
 import { breakNeeded, sayStarving } from './starvation.ts'
-import type { Change, Store } from './store.ts'
-import { CLOCKS_DIFFER_MS } from './store.ts'
+import type { WriteRequest, Store } from './store.ts'
+import { MAX_CLOCK_SKEW_MS } from './store.ts'
 import type { Text } from './codec.ts'
 import { EMPTY, FORMAT, decodeText, encodeText, queueIn } from './codec.ts'
 
@@ -66,21 +66,22 @@ interface SeenDocument {
 
 /** The same, while this process changes it. */
 interface LoadedDocument extends SeenDocument {
-  readonly now: Moment
-  readonly table: Table
+  readonly now: ClockReading
+  readonly table: LockTable
   /** Whether it was read just now. Otherwise, somebody else may have written since then. */
   readonly isFresh: boolean
 }
 
 /** What the store gets, and what this process remembers of it. */
-type NextDocument = Omit<SeenDocument, 'version'> & Pick<Change, 'text' | 'holders' | 'endsInMs'>
+type NextDocument = Omit<SeenDocument, 'version'> &
+  Pick<WriteRequest, 'value' | 'holders' | 'ttlMs'>
 
 export interface DocumentOptions {
   readonly store: Store
   readonly runtime: Runtime
   /** How long a request to the store may take. */
   readonly timeoutMs: number
-  readonly tell: (hint: Hint) => void
+  readonly tell: (hint: BackendEvent) => void
   /** Called when the store has answered a request that was made at `askedAt`. */
   readonly answeredTo: (askedAt: number) => void
 }
@@ -172,8 +173,11 @@ export class Document {
       const failed = storeError(this.#options.store.kind, error)
       for (const { command, reject } of batch) {
         // For a `leave`, NOT_REPLICATED says that there was an entry.
-        const isWrong = failed.code === 'NOT_REPLICATED' && command.verb === 'leave' && !UNSURE.has(command)
-        reject(isWrong ? new BackendError('UNAVAILABLE', failed.message, { cause: failed }) : failed)
+        const isWrong =
+          failed.code === 'NOT_REPLICATED' && command.op === 'release' && !UNSURE.has(command)
+        reject(
+          isWrong ? new BackendError('UNAVAILABLE', failed.message, { cause: failed }) : failed,
+        )
       }
     }
   }
@@ -186,10 +190,11 @@ export class Document {
     })
     const next = nextOf(copy)
     const isReadOnly =
-      next.queue === copy.queue && !batch.some(({ command }, index) => mustBeDurable(command, outcomes[index]))
+      next.queue === copy.queue &&
+      !batch.some(({ command }, index) => mustBeDurable(command, outcomes[index]))
     const unanswered = (error: unknown): never => {
       for (const [index, { command }] of batch.entries())
-        if (command.verb === 'leave' && outcomes[index] === true) UNSURE.add(command)
+        if (command.op === 'release' && outcomes[index] === true) UNSURE.add(command)
       throw error
     }
     const isLate = isReadOnly ? !copy.isFresh : !(await this.#write(next, copy).catch(unanswered))
@@ -201,18 +206,24 @@ export class Document {
       return
     }
     for (const [index, { resolve }] of batch.entries()) {
-      const { state, fence } = (outcomes[index] ?? {}) as { readonly state?: string; readonly fence?: number }
-      if (state === 'waiting') this.#waiting.add(fence!)
-      else if (fence !== undefined) this.#waiting.delete(fence)
+      const { status, fencingToken } = (outcomes[index] ?? {}) as {
+        readonly status?: string
+        readonly fencingToken?: number
+      }
+      if (state === 'waiting') this.#waiting.add(fencingToken!)
+      else if (fencingToken !== undefined) this.#waiting.delete(fencingToken)
       resolve(outcomes[index])
     }
     this.#tell(copy.table)
   }
 
   #carryOut(command: Command, { table, now, isFresh }: LoadedDocument): unknown {
-    if (command.verb === 'look') return table.look(this.#name, now, command.waiters)
-    const extraMs = Math.min(this.#options.store.clocksDifferMs ?? 0, CLOCKS_DIFFER_MS)
-    return shorter(table.carryOut(longer(command, extraMs), now), extraMs + (isFresh ? 0 : CLOCK_TOLERANCE_MS))
+    if (command.op === 'inspect') return table.inspect(this.#name, now, command.maxWaiters)
+    const extraMs = Math.min(this.#options.store.maxClockSkewMs ?? 0, MAX_CLOCK_SKEW_MS)
+    return shorter(
+      table.apply(longer(command, extraMs), now),
+      extraMs + (isFresh ? 0 : CLOCK_TOLERANCE_MS),
+    )
   }
 
   async #read(): Promise<LoadedDocument> {
@@ -220,16 +231,17 @@ export class Document {
     const sentAt = runtime.monotonicMs()
     // The clock of this process, from before the request left. So a late answer makes no lease look older than it is.
     const askerMs = runtime.wallMs()
-    const { version, text, nowMs } = await this.#answer(store.read(this.#name))
+    const { version, value, nowMs } = await this.#answer(store.read(this.#name))
     this.#mustRead = false
     this.#readAt = sentAt
     this.#wayMs = runtime.monotonicMs() - sentAt
     this.#aheadMs = nowMs - sentAt
     this.#isAlone = version === this.#last?.version
-    if (this.#lates > 0 && !this.#isAlone) this.#options.tell({ about: 'busy', name: this.#name })
+    if (this.#lates > 0 && !this.#isAlone)
+      this.#options.tell({ type: 'contention', name: this.#name })
     const where = `${store.kind}: the document of '${this.#name}'`
-    const found = version === '' ? undefined : decodeText(text, nowMs, where)
-    this.#last = { found, version, queue: found ? queueIn(text) : EMPTY }
+    const found = version === '' ? undefined : decodeText(value, nowMs, where)
+    this.#last = { found, version, queue: found ? queueIn(value) : EMPTY }
     return loaded(this.#last, { nowMs, askerMs, lagMs: this.#wayMs }, true)
   }
 
@@ -244,16 +256,22 @@ export class Document {
   #remembered(batch: readonly UnansweredCommand[]): LoadedDocument | undefined {
     const { runtime, store } = this.#options
     const last = this.#last
-    if (!store.checksDeadline || !last?.found || this.#mustRead || batch.length === 0) return undefined
+    if (!store.checksDeadline || !last?.found || this.#mustRead || batch.length === 0)
+      return undefined
     const nowMs = runtime.monotonicMs()
     const isLikely = batch.every(({ command }) =>
       // A lingering place ends at a point in time.
-      command.verb === 'leave' ? command.lingerMs === 0 : this.#isAlone || command.verb === 'renew',
+      command.op === 'release' ? command.retainMs === 0 : this.#isAlone || command.op === 'renew',
     )
     const estimateMs = nowMs + this.#aheadMs
-    if (!isLikely || nowMs - this.#readAt > READ_MS || hasExpiryBy(last.found.table, estimateMs)) return undefined
+    if (!isLikely || nowMs - this.#readAt > READ_MS || hasExpiryBy(last.found.table, estimateMs))
+      return undefined
     this.#mustRead = true
-    return loaded(last, { nowMs: estimateMs, askerMs: runtime.wallMs(), lagMs: CLOCK_TOLERANCE_MS }, false)
+    return loaded(
+      last,
+      { nowMs: estimateMs, askerMs: runtime.wallMs(), lagMs: CLOCK_TOLERANCE_MS },
+      false,
+    )
   }
 
   /** @returns `false` if another process has written meanwhile, or the estimated time was wrong */
@@ -261,8 +279,14 @@ export class Document {
     const { store, runtime } = this.#options
     const version = runtime.token()
     const deadlineAt = base.isFresh ? undefined : base.now.wallMs + CLOCK_TOLERANCE_MS
-    const change = { ...content, name: this.#name, replaces: base.version, version, deadlineAt }
-    if (!(await this.#answer(store.write(change)))) return false
+    const change = {
+      ...content,
+      name: this.#name,
+      expectedVersion: base.version,
+      version,
+      deadlineAt,
+    }
+    if (!(await this.#answer(store.compareAndSet(change)))) return false
     this.#mustRead = false
     const wroteAt = runtime.monotonicMs()
     this.#last = { found, version, queue }
@@ -296,12 +320,15 @@ export class Document {
       // If this fails, so does the next round, which says why.
       sayStarving(store, this.#name, runtime.token(), breakMs).catch(() => {})
     }
-    const isUrgent = this.#unanswered.some(({ command }) => command.verb !== 'join')
+    const isUrgent = this.#unanswered.some(({ command }) => command.op !== 'acquire')
     if (isUrgent && this.#lates < TRIES) return
     const now = runtime.monotonicMs()
     if (this.#lates > 0) {
       // Up to twice as long each time. So in a crowd, soon only as many write at once as get through. Behind a long queue, nobody is in a hurry.
-      const longestMs = Math.min(PAUSE_MAX_MS + (isUrgent ? 0 : POLL_MORE_MS * this.#ahead), BREAK_MAX_MS)
+      const longestMs = Math.min(
+        PAUSE_MAX_MS + (isUrgent ? 0 : POLL_MORE_MS * this.#ahead),
+        BREAK_MAX_MS,
+      )
       const pauseMs = runtime.random() * Math.min(longestMs, this.#wayMs * 2 ** this.#lates)
       const timer = runtime.after(pauseMs, () => this.#endPause(), true)
       await new Promise<void>((resolve) => (this.#endPause = resolve))
@@ -314,7 +341,7 @@ export class Document {
   }
 
   /** Tells our waiters what has changed for them. */
-  #tell(table: Table): void {
+  #tell(table: LockTable): void {
     const name = this.#name
     const { places = [], holders: count = 0 } = table.queue(name) ?? {}
     const holding = places.slice(0, count)
@@ -323,13 +350,14 @@ export class Document {
     this.#holders = holders
     if (isOther) this.#movedAt = this.#options.runtime.monotonicMs()
     this.#pollMs = POLL_MS
-    for (const fence of this.#waiting) {
-      const ahead = places.findIndex((place) => place.fence === fence) - count
+    for (const fencingToken of this.#waiting) {
+      const ahead = places.findIndex((place) => place.fencingToken === fencingToken) - count
       const isWaiting = ahead >= 0
-      if (!isWaiting) this.#waiting.delete(fence)
+      if (!isWaiting) this.#waiting.delete(fencingToken)
       // A lingering place may end sooner than the lease before it, by which the first waiter has set its timer.
-      const isSooner = isOther && ahead === 0 && holding.some(({ lingering }) => lingering)
-      if (!isWaiting || isSooner) this.#options.tell({ about: 'entry', name, fence })
+      const isSooner = isOther && ahead === 0 && holding.some(({ retained }) => retained)
+      if (!isWaiting || isSooner)
+        this.#options.tell({ type: 'request-changed', name, fencingToken })
     }
   }
 
@@ -338,7 +366,7 @@ export class Document {
     const places = this.#last?.found?.table.queues[0]?.places ?? []
     const [next = 0] = (JSON.parse(this.#holders) as number[][]).at(-1) ?? []
     const first = Math.min(...this.#waiting)
-    return places.filter(({ fence }) => fence >= next && fence < first).length
+    return places.filter(({ fencingToken }) => fencingToken >= next && fencingToken < first).length
   }
 
   get #isListening(): boolean {
@@ -371,14 +399,17 @@ export class Document {
   async #look(news?: string): Promise<void> {
     const { store, runtime, timeoutMs } = this.#options
     const ask = (): Promise<string> | undefined =>
-      store.holders && answered(store.holders(this.#name), timeoutMs, this.#patience)
+      store.readSummary && answered(store.readSummary(this.#name), timeoutMs, this.#patience)
     // If this fails, so does the reading, which says why.
     const holders = news ?? (await ask()?.catch(() => undefined))
     // What is being read may be older than this news.
     if (this.#isRunning) return void (this.#isNews = true)
     const isOther = holders !== this.#holders
     // Without a document, our entries are gone.
-    if (!holders || (isOther && [...this.#waiting].some((fence) => holders.includes(String(fence))))) {
+    if (
+      !holders ||
+      (isOther && [...this.#waiting].some((fencingToken) => holders.includes(String(fencingToken))))
+    ) {
       this.#isNews = true
       return void this.#run()
     }
@@ -389,10 +420,14 @@ export class Document {
 }
 
 /** A reading or an estimate of the store's clock, with the fields of `Moment` that qualify it. */
-type StoreTime = { readonly nowMs: number } & Required<Pick<Moment, 'askerMs' | 'lagMs'>>
+type StoreTime = { readonly nowMs: number } & Required<Pick<ClockReading, 'askerMs' | 'lagMs'>>
 
-function loaded(last: SeenDocument, { nowMs, askerMs, lagMs }: StoreTime, isFresh: boolean): LoadedDocument {
-  const table = last.found ? Table.load(last.found.table) : new Table()
+function loaded(
+  last: SeenDocument,
+  { nowMs, askerMs, lagMs }: StoreTime,
+  isFresh: boolean,
+): LoadedDocument {
+  const table = last.found ? LockTable.load(last.found.table) : new LockTable()
   const now = { monotonicMs: nowMs, wallMs: nowMs, askerMs, lagMs }
   table.pruneAll(now)
   return { ...last, now, table, isFresh }
@@ -410,14 +445,14 @@ function hasExpiryBy({ queues, gone }: TableState, at: number): boolean {
  * new write waits for them.
  */
 function mustBeDurable(command: Command, result: unknown): boolean {
-  const { state } = Object(result) as Partial<Standing>
-  switch (command.verb) {
-    case 'join':
-      return state === 'held' || state === 'waiting'
+  const { status } = Object(result) as Partial<AcquireResult>
+  switch (command.op) {
+    case 'acquire':
+      return status === 'held' || status === 'waiting'
     case 'renew':
-      return state === 'held'
-    case 'leave':
-      return result === true || command.lingerMs > 0
+      return status === 'held'
+    case 'release':
+      return result === true || command.retainMs > 0
     default:
       return false
   }
@@ -430,24 +465,42 @@ function nextOf({ found: before, now, table }: LoadedDocument): NextDocument {
   const places = state.queues[0]?.places ?? []
   const holders = places.filter(({ heldAt }) => heldAt !== undefined).length
   // A clock that was ahead may have drawn the last fence. Until that is past, the next one must be larger.
-  const pastInMs = Math.max(0, table.lastFence / 1000 - now.wallMs)
-  const endsInMs = places.reduce((most, each) => Math.max(most, each.until - now.monotonicMs), pastInMs)
+  const pastInMs = Math.max(0, table.lastFencingToken / 1000 - now.wallMs)
+  const endsInMs = places.reduce(
+    (most, each) => Math.max(most, each.until - now.monotonicMs),
+    pastInMs,
+  )
   const found = { ...before, format: FORMAT, endsAt: now.wallMs + endsInMs, table: state }
   const text = encodeText(found)
-  return { found, queue: queueIn(text), text, holders: turnsText(places.slice(0, holders + 1)), endsInMs }
+  return {
+    found,
+    queue: queueIn(text),
+    value: text,
+    holders: turnsText(places.slice(0, holders + 1)),
+    ttlMs: endsInMs,
+  }
 }
 
 /** Who holds, and who is next. */
-function turnsText(places: readonly Place[]): string {
-  return JSON.stringify(places.map(({ fence, heldAt, lingering }) => [fence, heldAt !== undefined, lingering]))
+function turnsText(places: readonly QueueEntry[]): string {
+  return JSON.stringify(
+    places.map(({ fencingToken, heldAt, retained }) => [
+      fencingToken,
+      heldAt !== undefined,
+      retained,
+    ]),
+  )
 }
 
 /** Another process may read a clock that is ahead. For it, the lease must not end before the owner thinks so. */
 function longer(command: QueueCommand, ms: number): QueueCommand {
-  if (command.verb === 'renew') return { ...command, ttlMs: command.ttlMs + ms }
-  if (command.verb !== 'join') return command
-  const { entry } = command
-  return { ...command, entry: { ...entry, ttlMs: entry.ttlMs + ms, waitTtlMs: entry.waitTtlMs + ms } }
+  if (command.op === 'renew') return { ...command, ttlMs: command.ttlMs + ms }
+  if (command.op !== 'acquire') return command
+  const { request } = command
+  return {
+    ...command,
+    request: { ...request, ttlMs: request.ttlMs + ms, waiterTtlMs: request.waiterTtlMs + ms },
+  }
 }
 
 function shorter(outcome: unknown, ms: number): unknown {
@@ -464,7 +517,9 @@ function storeError(kind: string, cause: unknown): BackendError {
 /** Await `work`, but reject if the store is silent for too long. */
 export function answered<T>(work: Promise<T>, timeoutMs: number, patience: Patience): Promise<T> {
   return new Promise((resolve, reject) => {
-    const limit = patience.at(patience.now() + timeoutMs, () => reject(new Error(`no answer within ${timeoutMs} ms`)))
+    const limit = patience.at(patience.now() + timeoutMs, () =>
+      reject(new Error(`no answer within ${timeoutMs} ms`)),
+    )
     void work.then(resolve, reject).finally(() => limit.cancel())
   })
 }

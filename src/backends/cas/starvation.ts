@@ -3,7 +3,7 @@
  *
  * It writes a second document, with an empty queue. Its `endsAt` says until when the others should make breaks. No promise of safety depends on it.
  */
-import { Table } from '../engine/lock-table.ts'
+import { LockTable } from '../engine/lock-table.ts'
 import type { Store } from './store.ts'
 import type { Text } from './codec.ts'
 import { FORMAT, encodeText } from './codec.ts'
@@ -18,21 +18,31 @@ const noteOf = (name: string): string => `starving:${name.slice(0, 200)}`
 
 /** How long a break somebody needs; 0: nobody starves. */
 export async function breakNeeded(store: Store, name: string): Promise<number> {
-  const { version, text, nowMs } = await store.read(noteOf(name))
-  const note = version === '' ? undefined : (JSON.parse(text) as Note)
+  const { version, value, nowMs } = await store.read(noteOf(name))
+  const note = version === '' ? undefined : (JSON.parse(value) as Note)
   return note && note.endsAt > nowMs ? note.breakMs : 0
 }
 
 /** If this write is refused, somebody else has just said the same. */
-export async function sayStarving(store: Store, name: string, version: string, breakMs: number): Promise<void> {
+export async function sayStarving(
+  store: Store,
+  name: string,
+  version: string,
+  breakMs: number,
+): Promise<void> {
   const { version: replaces, nowMs } = await store.read(noteOf(name))
-  const note: Note = { format: FORMAT, endsAt: nowMs + STARVING_MS, breakMs, table: new Table().dump() }
-  await store.write({
+  const note: Note = {
+    format: FORMAT,
+    endsAt: nowMs + STARVING_MS,
+    breakMs,
+    table: new LockTable().dump(),
+  }
+  await store.compareAndSet({
     name: noteOf(name),
-    replaces,
+    expectedVersion: replaces,
     version,
-    text: encodeText(note),
+    value: encodeText(note),
     holders: '[]',
-    endsInMs: STARVING_MS,
+    ttlMs: STARVING_MS,
   })
 }

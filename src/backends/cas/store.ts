@@ -1,30 +1,30 @@
 /** Everything that the register needs from a store. All rules of locks are in `src/backends/engine/lock-table.ts`. */
-import type { Finding } from '../../contract.ts'
+import type { Diagnostic } from '../../contract.ts'
 
 /** Clocks of healthy machines differ by less. */
-export const CLOCKS_DIFFER_MS = 1000
+export const MAX_CLOCK_SKEW_MS = 1000
 
 /** A document, as the store has it now. */
-export interface Found {
+export interface ReadResult {
   /** A new one after each write, and never one that was used before. `''`: there is no document. */
   readonly version: string
-  readonly text: string
+  readonly value: string
   /** What the store's clock showed when it answered, in milliseconds since 1970. Leases expire by this clock. */
   readonly nowMs: number
 }
 
 /** A document that takes the place of an older one. */
-export interface Change {
+export interface WriteRequest {
   readonly name: string
   /** The version that it replaces. `''`: there was no document. */
-  readonly replaces: string
+  readonly expectedVersion: string
   /** The new version: random text that nobody has used before. */
   readonly version: string
-  readonly text: string
+  readonly value: string
   /** Who holds, and who is next. Waiters don't have to be told about a write that does not change this, such as a renewal. */
   readonly holders: string
   /** All entries of the document end within this time, if nobody writes it again. A day later, the store may delete it. */
-  readonly endsInMs: number
+  readonly ttlMs: number
   /**
    * The store must refuse the write if its own clock is past this time, in milliseconds since 1970.
    * Set only if the store has {@link Store.checksDeadline}, and only together with `replaces`.
@@ -40,23 +40,23 @@ export interface Store {
    * Processes may read different clocks: behind several routers, or because the store has none, and `nowMs` is `Date.now()`. This is how much they
    * can differ. All leases last that much longer than their holders think, a second at most. Default 0: there is one clock.
    */
-  readonly clocksDifferMs?: number
+  readonly maxClockSkewMs?: number
   /**
-   * Whether `write` checks {@link Change.deadlineAt} in the same atomic step as the version. The
+   * Whether `write` checks {@link WriteRequest.deadlineAt} in the same atomic step as the version. The
    * client may then skip the read before a write, which halves the requests of an uncontended lock.
    *
    * @defaultValue `false`: every write follows a read
    */
   readonly checksDeadline?: boolean
-  read(name: string): Promise<Found>
+  read(name: string): Promise<ReadResult>
   /**
    * Writes the document if nobody has written it since it had the version `replaces`. Resolves once the store can no longer lose it.
    *
    * @returns whether it was written. An error means that nobody knows
    */
-  write(change: Change): Promise<boolean>
+  compareAndSet(change: WriteRequest): Promise<boolean>
   /** The `holders` of the last write; `''`: there is no document. Without this method, a waiting process reads the whole document instead. */
-  holders?(name: string): Promise<string>
+  readSummary?(name: string): Promise<string>
   /** The next names that begin with `prefix` and come after `after`, sorted by their bytes. The last page is empty. */
   list(prefix: string, after: string): Promise<readonly string[]>
   /**
@@ -73,6 +73,6 @@ export interface Store {
    */
   reconnect?(): void
   /** Says what people should know before they trust this store. */
-  diagnose?(): Promise<readonly Finding[]>
+  diagnose?(): Promise<readonly Diagnostic[]>
   close(): Promise<void>
 }

@@ -1,10 +1,10 @@
 /** The order of commands whose requests could overtake each other on their way to a server. */
-import type { Command, Verb } from '../../contract.ts'
+import type { Command, Op } from '../../contract.ts'
 import { nameOf } from '../../util/command.ts'
 
 /** Commands about one name that follow each other and have the same verb. */
 interface Run {
-  readonly verb: Verb
+  readonly op: Op
   readonly outcomes: Promise<unknown>[]
   /** Settles when the run before this one has its outcomes. */
   readonly before: Promise<unknown> | undefined
@@ -22,8 +22,8 @@ export function inOrder(
   return commands.map((command) => {
     const name = nameOf(command)
     let run = runs.get(name)
-    if (run?.verb !== command.verb) {
-      run = { verb: command.verb, outcomes: [], before: run && Promise.allSettled(run.outcomes) }
+    if (run?.op !== command.op) {
+      run = { op: command.op, outcomes: [], before: run && Promise.allSettled(run.outcomes) }
       runs.set(name, run)
     }
     const outcome = run.before ? run.before.then(() => carryOut(command)) : carryOut(command)

@@ -15,36 +15,36 @@
  * when the clock of a server jumps ahead by an hour: 1. A holds.  2. The clock jumps.  3. B holds as well. `leftOf` has this rule.
  */
 import type {
-  Claim,
+  RequestRef,
   Command,
-  Entry,
-  EntryView,
-  Held,
-  Lost,
-  Outcome,
-  QueueView,
-  Refused,
-  Renewal,
-  Standing,
-  Verb,
-  Waiting,
+  LockRequest,
+  RequestSnapshot,
+  HeldResult,
+  NotFoundResult,
+  CommandResult,
+  QueueSnapshot,
+  RejectedResult,
+  RenewResult,
+  AcquireResult,
+  Op,
+  WaitingResult,
 } from '../../contract.ts'
-import { LATE_MS } from '../../contract.ts'
+import { TOMBSTONE_TTL_MS } from '../../contract.ts'
 import { unknownCommand } from '../../util/command.ts'
 
 /** A place in a queue. `until`, `joinedAt` and `heldAt` are points on the coordinator's clock. */
-export interface Place {
+export interface QueueEntry {
   readonly name: string
-  readonly id: string
-  fence: number
+  readonly ownerToken: string
+  fencingToken: number
   readonly weight: number
-  readonly waitTtlMs: number
-  readonly turnMs?: number
-  readonly orphanMs?: number
-  readonly info: string | undefined
+  readonly waiterTtlMs: number
+  readonly claimTimeoutMs?: number
+  readonly orphanGraceMs?: number
+  readonly metadata: string | undefined
   /** The place ends when this owner dies. A lingering place has no owner. */
   owner: string | undefined
-  /** Processes that the owner has started may still work under this place. So it outlives its owner, by `orphanMs` at most. */
+  /** Processes that the owner has started may still work under this place. So it outlives its owner, by `orphanGraceMs` at most. */
   hasHelpers?: boolean
   /** The owner has died, and the place is kept only because of {@link hasHelpers}. */
   isOrphaned?: boolean
@@ -56,13 +56,13 @@ export interface Place {
   wallUntil?: number
   readonly joinedAt: number
   heldAt: number | undefined
-  lingering: boolean
+  retained: boolean
 }
 
 export interface Queue {
   readonly name: string
   readonly capacity: number
-  readonly places: Place[]
+  readonly places: QueueEntry[]
   /** How many places at the front hold, and what they weigh together. */
   holders: number
   heldWeight: number
@@ -78,7 +78,7 @@ export interface Queue {
  * The coordinator's time at which a verb takes effect: `monotonicMs` for expiry, and the wall clock for fences. On one machine, the first one
  * never jumps. A server has only a clock that may jump, so there `askerMs` is what the clock of the asking process shows.
  */
-export interface Moment {
+export interface ClockReading {
   readonly monotonicMs: number
   readonly wallMs: number
   readonly askerMs?: number
@@ -99,11 +99,11 @@ const LATEST_WALL_MS = Date.UTC(2200, 0)
 const WAITED_PART = 1 / 4
 
 /** The commands that change a table. */
-export type QueueCommand = Command<Exclude<Verb, 'look'>>
+export type QueueCommand = Command<Exclude<Op, 'inspect'>>
 
 /** An entry that has left for good. Until then, its join may still arrive. */
-interface Gone {
-  readonly id: string
+interface Tombstone {
+  readonly ownerToken: string
   readonly until: number
   readonly isEvicted: boolean
 }
@@ -114,15 +114,19 @@ interface Gone {
  * In a log, two versions build the same state from the same lines. So if a rule of this file changes, the log needs a new format.
  */
 export interface TableState {
-  readonly lastFence: number
-  readonly queues: readonly { readonly name: string; readonly capacity: number; readonly places: readonly Place[] }[]
-  readonly gone: readonly Gone[]
+  readonly lastFencingToken: number
+  readonly queues: readonly {
+    readonly name: string
+    readonly capacity: number
+    readonly places: readonly QueueEntry[]
+  }[]
+  readonly gone: readonly Tombstone[]
 }
 
-const LOST = { state: 'lost' } as const
-const EVICTED = { state: 'lost', evicted: true } as const
+const LOST = { status: 'not-found' } as const
+const FORCE_RELEASED = { status: 'not-found', forceReleased: true } as const
 
-export class Table {
+export class LockTable {
   /**
    * The changes since the caller last emptied these lists.
    *
@@ -130,24 +134,24 @@ export class Table {
    * - `shifted`: waiting places that have another place before them now.
    * - `sooner`: evicted places, and first waiters whose turn may come sooner than they were told.
    */
-  readonly granted: Place[] = []
-  readonly shifted: Place[] = []
-  readonly sooner: Place[] = []
+  readonly granted: QueueEntry[] = []
+  readonly shifted: QueueEntry[] = []
+  readonly sooner: QueueEntry[] = []
 
   /** Whether the position or the owner of a place may have changed since the caller last set this to false. */
   moved = true
 
-  #lastFence = 0
+  #lastFencingToken = 0
   readonly #queues = new Map<string, Queue>()
-  readonly #places = new Map<string, Place>()
+  readonly #places = new Map<string, QueueEntry>()
   /** Goes through all queues, again and again. */
   #round = this.#queues.values()
-  #gone: readonly Gone[] = []
+  #gone: readonly Tombstone[] = []
   /** The fields of a later version. */
   #more: object = {}
 
-  get lastFence(): number {
-    return this.#lastFence
+  get lastFencingToken(): number {
+    return this.#lastFencingToken
   }
 
   /** Lingering places count, too. Two places may have the same id. */
@@ -156,28 +160,29 @@ export class Table {
   }
 
   /** Carry out a command that is about the entries of a queue. @param owner whose entries they are */
-  carryOut(command: QueueCommand, now: Moment, owner?: string): Outcome<QueueCommand> {
-    switch (command.verb) {
-      case 'join':
-        return this.join(command.entry, now, owner)
+  apply(command: QueueCommand, now: ClockReading, owner?: string): CommandResult<QueueCommand> {
+    switch (command.op) {
+      case 'acquire':
+        return this.acquire(command.request, now, owner)
       case 'renew':
-        return this.renew(command.claim, command.ttlMs, now)
-      case 'leave':
-        return this.leave(command.claim, now, command.lingerMs, command.forGood)
-      case 'evict':
-        return this.evict(command.name, command.fence, now)
+        return this.renew(command.ref, command.ttlMs, now)
+      case 'release':
+        return this.release(command.ref, now, command.retainMs, command.tombstone)
+      case 'forceRelease':
+        return this.forceRelease(command.name, command.fencingToken, now)
       default:
         return unknownCommand(command)
     }
   }
 
-  join(entry: Entry, now: Moment, owner?: string): Standing {
+  acquire(entry: LockRequest, now: ClockReading, owner?: string): AcquireResult {
     const queue = this.#pruned(entry.name, now)
     const known = this.#placeOf(entry)
     if (known && queue) return standing(queue, known, now)
     if (this.#goneOf(entry, now)) return this.#lost(entry, now)
-    if (queue && queue.capacity !== entry.capacity) return refused('capacity', queue, now)
-    if (queue && !entry.wait && !hasRoom(queue, entry.weight)) return refused('held', queue, now)
+    if (queue && queue.capacity !== entry.capacity) return refused('capacity-mismatch', queue, now)
+    if (queue && !entry.blocking && !hasRoom(queue, entry.weight))
+      return refused('busy', queue, now)
     if (!queue) this.#tidy(now)
     const joined = queue ?? this.#open(entry.name, entry.capacity)
     joined.seenAt = now.monotonicMs
@@ -185,7 +190,7 @@ export class Table {
     return standing(joined, place, now)
   }
 
-  renew(claim: Claim, ttlMs: number, now: Moment): Renewal {
+  renew(claim: RequestRef, ttlMs: number, now: ClockReading): RenewResult {
     const queue = this.#pruned(claim.name, now)
     const place = this.#placeOf(claim)
     if (!queue || !place) return this.#lost(claim, now)
@@ -193,16 +198,16 @@ export class Table {
     return standing(queue, place, now)
   }
 
-  leave(claim: Claim, now: Moment, lingerMs = 0, forGood = false): boolean {
-    if (forGood) this.#refuseFrom(claim.id, now, false)
+  release(claim: RequestRef, now: ClockReading, retainMs = 0, tombstone = false): boolean {
+    if (tombstone) this.#refuseFrom(claim.ownerToken, now, false)
     const queue = this.#pruned(claim.name, now)
     const place = this.#placeOf(claim)
     if (!queue || !place) return false
-    if (lingerMs > 0 && place.heldAt !== undefined) {
-      place.lingering = true
+    if (retainMs > 0 && place.heldAt !== undefined) {
+      place.retained = true
       place.owner = undefined
-      lease(place, lingerMs, now)
-      place.wallUntil = now.wallMs + lingerMs
+      lease(place, retainMs, now)
+      place.wallUntil = now.wallMs + retainMs
       this.#tellNobody(place)
       this.moved = true
       queue.earliestEnd = 0
@@ -215,12 +220,12 @@ export class Table {
     return true
   }
 
-  evict(name: string, fence: number, now: Moment): boolean {
+  forceRelease(name: string, fencingToken: number, now: ClockReading): boolean {
     const queue = this.#pruned(name, now)
-    const place = queue?.places.find((each) => each.fence === fence)
+    const place = queue?.places.find((each) => each.fencingToken === fencingToken)
     if (!queue || !place) return false
-    if (!place.lingering) {
-      this.#refuseFrom(place.id, now, true)
+    if (!place.retained) {
+      this.#refuseFrom(place.ownerToken, now, true)
       this.sooner.push(place)
     }
     this.#remove(queue, place, now)
@@ -234,11 +239,11 @@ export class Table {
   }
 
   /** `owner` has died. Its places end now, except for those under which somebody may still work. Lingering places stay. */
-  bury(owner: string, now: Moment): void {
+  removeOwner(owner: string, now: ClockReading): void {
     for (const place of this.#places.values()) {
       if (place.owner !== owner) continue
-      const { hasHelpers = false, orphanMs = Infinity } = place
-      place.until = Math.min(place.until, now.monotonicMs + (hasHelpers ? orphanMs : 0))
+      const { hasHelpers = false, orphanGraceMs = Infinity } = place
+      place.until = Math.min(place.until, now.monotonicMs + (hasHelpers ? orphanGraceMs : 0))
       place.isOrphaned = true
       this.moved = true
     }
@@ -249,7 +254,7 @@ export class Table {
   }
 
   /** Remove everything whose time has ended, in all queues. */
-  pruneAll(now: Moment): void {
+  pruneAll(now: ClockReading): void {
     for (const queue of this.#queues.values()) this.#prune(queue, now)
     this.#gone = this.#gone.filter(({ until }) => until > now.monotonicMs)
   }
@@ -258,30 +263,32 @@ export class Table {
     return this.#queues.get(name)
   }
 
-  place(id: string): Readonly<Place> | undefined {
+  place(id: string): Readonly<QueueEntry> | undefined {
     return this.#places.get(id)
   }
 
   /** The queues as people see them. This changes nothing, because only its log may change a replica. */
-  view(prefixes: readonly string[], now: Moment, waiters?: number): QueueView[] {
+  view(prefixes: readonly string[], now: ClockReading, waiters?: number): QueueSnapshot[] {
     const names = prefixes.flatMap((prefix) =>
       [...this.#queues.keys()].filter((each) => each.startsWith(prefix)).sort(),
     )
-    return names.flatMap((name) => this.look(name, now, waiters) ?? [])
+    return names.flatMap((name) => this.inspect(name, now, waiters) ?? [])
   }
 
   /** The same for one queue. `null`: nobody is in it. */
-  look(name: string, now: Moment, waiters: number = Infinity): QueueView | null {
+  inspect(name: string, now: ClockReading, waiters: number = Infinity): QueueSnapshot | null {
     const { capacity = 0, places = [] } = this.#queues.get(name) ?? {}
     const alive = places.filter((place) => leftOf(place, now) > 0)
     if (alive.length === 0) return null
     let weight = 0
     const holders = alive.filter((place) => (weight += place.weight) <= capacity).length
-    const entries = alive.slice(0, holders + waiters).map((place, index) => view(place, now, index < holders))
+    const entries = alive
+      .slice(0, holders + waiters)
+      .map((place, index) => view(place, now, index < holders))
     const more = alive.length - entries.length
     return {
       ...{ name, capacity, holders: entries.slice(0, holders), waiters: entries.slice(holders) },
-      ...(more > 0 ? { more } : {}),
+      ...(more > 0 ? { omittedWaiters: more } : {}),
     }
   }
 
@@ -292,21 +299,26 @@ export class Table {
       capacity,
       places,
     }))
-    return { ...this.#more, lastFence: this.#lastFence, queues, gone: this.#gone }
+    return { ...this.#more, lastFencingToken: this.#lastFencingToken, queues, gone: this.#gone }
   }
 
-  static load({ lastFence, queues, gone, ...more }: TableState): Table {
-    const table = new Table()
-    table.#lastFence = lastFence
+  static load({ lastFencingToken, queues, gone, ...more }: TableState): LockTable {
+    const table = new LockTable()
+    table.#lastFencingToken = lastFencingToken
     table.#gone = gone
     table.#more = more
     for (const { name, capacity, places, ...more } of queues) {
       const queue = table.#open(name, capacity, more)
       queue.earliestEnd = 0
       for (const place of places) {
-        const copy = { ...place, info: place.info, owner: place.owner, heldAt: place.heldAt }
+        const copy = {
+          ...place,
+          metadata: place.metadata,
+          owner: place.owner,
+          heldAt: place.heldAt,
+        }
         queue.places.push(copy)
-        table.#places.set(copy.id, copy)
+        table.#places.set(copy.ownerToken, copy)
         if (copy.heldAt === undefined) continue
         queue.holders += 1
         queue.heldWeight += copy.weight
@@ -322,24 +334,27 @@ export class Table {
     return queue
   }
 
-  #sit(queue: Queue, entry: Entry, now: Moment, owner: string | undefined): Place {
-    const { ttlMs, capacity, wait, ...lasting } = entry
-    const fence = Math.max(this.#lastFence + 1, Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000))
-    this.#lastFence = fence
-    const place: Place = {
-      info: undefined,
+  #sit(queue: Queue, entry: LockRequest, now: ClockReading, owner: string | undefined): QueueEntry {
+    const { ttlMs, capacity, blocking, ...lasting } = entry
+    const fencingToken = Math.max(
+      this.#lastFencingToken + 1,
+      Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000),
+    )
+    this.#lastFencingToken = fencingToken
+    const place: QueueEntry = {
+      metadata: undefined,
       ...lasting,
-      fence,
+      fencingToken,
       owner,
       until: 0,
       keptMs: 0,
       joinedAt: now.monotonicMs,
       heldAt: undefined,
-      lingering: false,
+      retained: false,
     }
-    lease(place, entry.waitTtlMs, now)
+    lease(place, entry.waiterTtlMs, now)
     queue.places.push(place)
-    this.#places.set(place.id, place)
+    this.#places.set(place.ownerToken, place)
     this.moved = true
     this.#grant(queue, now)
     if (place.heldAt !== undefined) lease(place, ttlMs, now)
@@ -348,7 +363,7 @@ export class Table {
   }
 
   /** Let the next places hold, as long as they fit. Their owners have one turn to ask, and get their own ttl then. */
-  #grant(queue: Queue, now: Moment): void {
+  #grant(queue: Queue, now: ClockReading): void {
     for (;;) {
       const next = queue.places[queue.holders]
       if (!next || queue.heldWeight + next.weight > queue.capacity) return
@@ -362,18 +377,18 @@ export class Table {
     }
   }
 
-  #remove(queue: Queue, place: Place, now: Moment): void {
+  #remove(queue: Queue, place: QueueEntry, now: ClockReading): void {
     this.#forget(queue, place)
     this.#grant(queue, now)
     if (queue.places.length === 0) this.#queues.delete(queue.name)
   }
 
-  #forget(queue: Queue, place: Place): void {
-    const index = indexOf(queue, place.fence)
+  #forget(queue: Queue, place: QueueEntry): void {
+    const index = indexOf(queue, place.fencingToken)
     queue.places.splice(index, 1)
     this.moved = true
     // A join that arrived twice may have given the id a new place while this one lingered. The new place stays known.
-    if (this.#places.get(place.id) === place) this.#places.delete(place.id)
+    if (this.#places.get(place.ownerToken) === place) this.#places.delete(place.ownerToken)
     const next = queue.places[index]
     if (next && next.heldAt === undefined) this.shifted.push(next)
     if (place.heldAt === undefined) return
@@ -384,12 +399,12 @@ export class Table {
   }
 
   /** The place began to hold, but its owner must no longer be told. */
-  #tellNobody(place: Place): void {
+  #tellNobody(place: QueueEntry): void {
     const granted = this.granted.lastIndexOf(place)
     if (granted !== -1) this.granted.splice(granted, 1)
   }
 
-  #pruned(name: string, now: Moment): Queue | undefined {
+  #pruned(name: string, now: ClockReading): Queue | undefined {
     const queue = this.#queues.get(name)
     if (!queue) return undefined
     this.#prune(queue, now)
@@ -402,19 +417,20 @@ export class Table {
    * If a holder has not given its place back, the waiters may be dead as well, as when a machine fails. So each has one turn to ask. Otherwise,
    * each of them would get the lock in turn.
    */
-  #prune(queue: Queue, now: Moment): void {
+  #prune(queue: Queue, now: ClockReading): void {
     const wasSetBack = now.monotonicMs < queue.seenAt
     queue.seenAt = now.monotonicMs
     if (now.monotonicMs < queue.earliestEnd && !wasSetBack) return
     const ended = queue.places.filter((each) => leftOf(each, now) <= 0)
     for (const place of ended) this.#forget(queue, place)
     const { lagMs = 0 } = now
-    const isSilent = ended.some(({ heldAt, lingering }) => heldAt !== undefined && !lingering)
+    const isSilent = ended.some(({ heldAt, retained }) => heldAt !== undefined && !retained)
     for (const place of queue.places) {
       const leftMs = leftOf(place, now)
-      const turnMs = isSilent && place.heldAt === undefined ? turnOf(place) : Infinity
+      const claimTimeoutMs = isSilent && place.heldAt === undefined ? turnOf(place) : Infinity
       const byClockMs = untilEnd(place, now)
-      if (leftMs > turnMs || leftMs > byClockMs) lease(place, Math.min(leftMs, turnMs), now)
+      if (leftMs > claimTimeoutMs || leftMs > byClockMs)
+        lease(place, Math.min(leftMs, claimTimeoutMs), now)
       else if (byClockMs > leftMs + lagMs) {
         // The clock was set back. The lease restarts at the latest time that it can be now.
         lease(place, leftMs, now)
@@ -437,7 +453,7 @@ export class Table {
    * Two replicas may be at different points of their rounds. So this removes only queues in which everything has ended by the monotonic
    * clock: no later command can tell whether they are still there.
    */
-  #tidy(now: Moment): void {
+  #tidy(now: ClockReading): void {
     for (let looks = 0; looks < 2 && this.#queues.size > 0; looks += 1) {
       const { value: queue } = this.#round.next()
       if (!queue) this.#round = this.#queues.values()
@@ -446,42 +462,47 @@ export class Table {
   }
 
   /** The answer for an entry that is not there. */
-  #lost(claim: Claim, now: Moment): Lost {
-    return this.#goneOf(claim, now)?.isEvicted ? EVICTED : LOST
+  #lost(claim: RequestRef, now: ClockReading): NotFoundResult {
+    return this.#goneOf(claim, now)?.isEvicted ? FORCE_RELEASED : LOST
   }
 
-  #goneOf({ id }: Claim, now: Moment): Gone | undefined {
-    return this.#gone.find((each) => each.id === id && each.until > now.monotonicMs)
+  #goneOf({ ownerToken }: RequestRef, now: ClockReading): Tombstone | undefined {
+    return this.#gone.find((each) => each.ownerToken === ownerToken && each.until > now.monotonicMs)
   }
 
-  #refuseFrom(id: string, now: Moment, isEvicted: boolean): void {
-    const others = this.#gone.filter((each) => each.id !== id && each.until > now.monotonicMs)
-    this.#gone = [...others, { id, until: now.monotonicMs + LATE_MS, isEvicted }]
+  #refuseFrom(id: string, now: ClockReading, isEvicted: boolean): void {
+    const others = this.#gone.filter(
+      (each) => each.ownerToken !== id && each.until > now.monotonicMs,
+    )
+    this.#gone = [
+      ...others,
+      { ownerToken: id, until: now.monotonicMs + TOMBSTONE_TTL_MS, isEvicted },
+    ]
   }
 
   /** The place of a claim. A lingering place has no owner, so no claim finds it. */
-  #placeOf(claim: Claim): Place | undefined {
-    const place = this.#places.get(claim.id)
-    return place && place.name === claim.name && !place.lingering ? place : undefined
+  #placeOf(claim: RequestRef): QueueEntry | undefined {
+    const place = this.#places.get(claim.ownerToken)
+    return place && place.name === claim.name && !place.retained ? place : undefined
   }
 }
 
 /** A lease of this length begins now. A request that was sent earlier may arrive later, and its clock does not count. */
-function lease(place: Place, ms: number, now: Moment): void {
+function lease(place: QueueEntry, ms: number, now: ClockReading): void {
   place.until = now.monotonicMs + ms
   place.keptMs = ms
   if (now.askerMs !== undefined) place.askedAt = Math.max(now.askerMs, place.askedAt ?? 0)
 }
 
 /** How long it keeps its place when its turn has come, until its owner asks. */
-function turnOf({ turnMs, waitTtlMs }: Place): number {
-  return turnMs ?? waitTtlMs
+function turnOf({ claimTimeoutMs, waiterTtlMs }: QueueEntry): number {
+  return claimTimeoutMs ?? waiterTtlMs
 }
 
-function prolong(place: Place, ttlMs: number, now: Moment): void {
+function prolong(place: QueueEntry, ttlMs: number, now: ClockReading): void {
   const leftMs = leftOf(place, now)
   if (place.heldAt === undefined) {
-    if (leftMs < place.waitTtlMs * (1 - WAITED_PART)) lease(place, place.waitTtlMs, now)
+    if (leftMs < place.waiterTtlMs * (1 - WAITED_PART)) lease(place, place.waiterTtlMs, now)
   } else {
     // A request that was sent earlier can land later, so a lease is never made shorter. But its holder counts from now.
     lease(place, Math.max(leftMs, ttlMs), now)
@@ -492,41 +513,46 @@ function hasRoom(queue: Queue, weight: number): boolean {
   return queue.holders === queue.places.length && queue.heldWeight + weight <= queue.capacity
 }
 
-function standing(queue: Queue, place: Place, now: Moment): Held | Waiting {
-  const { fence } = place
+function standing(queue: Queue, place: QueueEntry, now: ClockReading): HeldResult | WaitingResult {
+  const { fencingToken } = place
   const ttlMs = leftOf(place, now)
-  if (place.heldAt !== undefined) return { state: 'held', fence, ttlMs }
-  const ahead = indexOf(queue, fence)
+  if (place.heldAt !== undefined) return { status: 'held', fencingToken, ttlMs }
+  const ahead = indexOf(queue, fencingToken)
   // Only the first waiter is told when the first holder may end. Otherwise all waiters would ask at once at that time.
   const retryAfterMs = ahead === queue.holders ? firstLeft(queue, now) : ttlMs
-  return { state: 'waiting', fence, ttlMs, ahead, retryAfterMs }
+  return { status: 'waiting', fencingToken, ttlMs, ahead, retryAfterMs }
 }
 
-function refused(reason: Refused['reason'], queue: Queue, now: Moment): Refused {
-  const holder = queue.places[0]!.info
+function refused(
+  reason: RejectedResult['reason'],
+  queue: Queue,
+  now: ClockReading,
+): RejectedResult {
+  const holder = queue.places[0]!.metadata
   return {
-    state: 'refused',
+    status: 'rejected',
     reason,
     retryAfterMs: firstLeft(queue, now),
-    ...(holder === undefined ? {} : { holder }),
-    ...(reason === 'capacity' ? { capacity: queue.capacity } : {}),
+    ...(holder === undefined ? {} : { holderMetadata: holder }),
+    ...(reason === 'capacity-mismatch' ? { capacity: queue.capacity } : {}),
   }
 }
 
 /** The time until the first of the holders ends if it does not renew. */
-function firstLeft(queue: Queue, now: Moment): number {
+function firstLeft(queue: Queue, now: ClockReading): number {
   let first = Infinity
-  for (let index = 0; index < queue.holders; index += 1) first = Math.min(first, leftOf(queue.places[index]!, now))
+  for (let index = 0; index < queue.holders; index += 1)
+    first = Math.min(first, leftOf(queue.places[index]!, now))
   return first
 }
 
 /** The time until a place ends if it is not renewed. */
-function leftOf(place: Place, now: Moment): number {
-  const { keptMs, askedAt, lingering } = place
+function leftOf(place: QueueEntry, now: ClockReading): number {
+  const { keptMs, askedAt, retained } = place
   // If more is left than the lease is long, the coordinator's clock was set back. The lease begins again.
   const leftMs = Math.min(untilEnd(place, now), keptMs)
   // Nobody works under a lingering place, so there, the coordinator alone decides.
-  if (leftMs > 0 || lingering || askedAt === undefined || now.askerMs === undefined) return leftMs
+  if (leftMs > 0 || retained || askedAt === undefined || now.askerMs === undefined) return leftMs
   // Whoever asks may have seen less time pass. Then the coordinator's clock has jumped ahead.
   return Math.max(leftMs, Math.min(keptMs - (now.askerMs - askedAt), keptMs))
 }
@@ -535,31 +561,31 @@ function leftOf(place: Place, now: Moment): number {
  * The same by the coordinator's clocks. A lingering place ends by the one that is ahead, because the monotonic clock stands still while a machine
  * sleeps, and a laptop would skip a daily job.
  */
-function untilEnd({ until, wallUntil = Infinity }: Place, now: Moment): number {
+function untilEnd({ until, wallUntil = Infinity }: QueueEntry, now: ClockReading): number {
   return Math.min(until - now.monotonicMs, wallUntil - now.wallMs)
 }
 
 /** The index of the place with this fence, if it is there. Places stand in the order of their fences. */
-function indexOf(queue: Queue, fence: number): number {
+function indexOf(queue: Queue, fencingToken: number): number {
   let low = 0
   let high = queue.places.length - 1
   while (low < high) {
     const middle = (low + high) >>> 1
-    if (queue.places[middle]!.fence < fence) low = middle + 1
+    if (queue.places[middle]!.fencingToken < fencingToken) low = middle + 1
     else high = middle
   }
   return low
 }
 
-function view(place: Place, now: Moment, holds: boolean): EntryView {
+function view(place: QueueEntry, now: ClockReading, holds: boolean): RequestSnapshot {
   const nowMs = now.monotonicMs
   return {
-    fence: place.fence,
+    fencingToken: place.fencingToken,
     weight: place.weight,
     ageMs: Math.max(0, nowMs - place.joinedAt),
-    ttlMs: leftOf(place, now),
-    lingering: place.lingering,
+    remainingMs: leftOf(place, now),
+    retained: place.retained,
     ...(holds ? { heldMs: Math.max(0, nowMs - (place.heldAt ?? nowMs)) } : {}),
-    ...(place.info === undefined ? {} : { info: place.info }),
+    ...(place.metadata === undefined ? {} : { metadata: place.metadata }),
   }
 }

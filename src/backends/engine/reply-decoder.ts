@@ -1,5 +1,5 @@
 /** Translates between the contract and a queue that runs on a server, in a script or a function. Times are microseconds. */
-import type { Command, QueueView, Standing } from '../../contract.ts'
+import type { Command, QueueSnapshot, AcquireResult } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { unknownCommand } from '../../util/command.ts'
 
@@ -7,55 +7,61 @@ import { unknownCommand } from '../../util/command.ts'
 export type Numeric = number | string
 
 type ScriptAnswer =
-  | readonly ['held', fence: Numeric, ttl: Numeric]
-  | readonly ['waiting', fence: Numeric, ttl: Numeric, ahead: Numeric, retryAfter: Numeric]
-  | readonly ['refused', reason: 'held' | 'capacity', retryAfter: Numeric, capacity: Numeric, holder: string]
-  | readonly ['lost', evicted: Numeric]
+  | readonly ['held', fencingToken: Numeric, ttl: Numeric]
+  | readonly ['waiting', fencingToken: Numeric, ttl: Numeric, ahead: Numeric, retryAfter: Numeric]
+  | readonly [
+      'rejected',
+      reason: 'busy' | 'capacity-mismatch',
+      retryAfter: Numeric,
+      capacity: Numeric,
+      holder: string,
+    ]
+  | readonly ['not-found', evicted: Numeric]
 
 /** The outcome of a command, from the answer of the server. */
 export function outcomeOf(command: Command, said: unknown): unknown {
-  switch (command.verb) {
-    case 'join':
+  switch (command.op) {
+    case 'acquire':
       return standingOf(said)
     case 'renew':
       return standingOf(said)
-    case 'look':
+    case 'inspect':
       return viewOf(command.name, said as Looked)
-    case 'leave':
-    case 'evict':
+    case 'release':
+    case 'forceRelease':
       return yes(said)
     default:
       return unknownCommand(command)
   }
 }
 
-function standingOf(said: unknown): Standing {
+function standingOf(said: unknown): AcquireResult {
   const answer = said as ScriptAnswer
   switch (answer[0]) {
     case 'held':
-      return { state: 'held', fence: Number(answer[1]), ttlMs: millis(answer[2]) }
+      return { status: 'held', fencingToken: Number(answer[1]), ttlMs: millis(answer[2]) }
     case 'waiting': {
-      const [, fence, ttl, ahead, retryAfter] = answer
+      const [, fencingToken, ttl, ahead, retryAfter] = answer
       return {
-        state: 'waiting',
-        fence: Number(fence),
+        status: 'waiting',
+        fencingToken: Number(fencingToken),
         ttlMs: millis(ttl),
         ahead: Number(ahead),
         retryAfterMs: millis(retryAfter),
       }
     }
-    case 'refused': {
+    case 'rejected': {
       const [, reason, retryAfter, capacity, holder] = answer
       return {
-        state: 'refused',
+        status: 'rejected',
         reason,
         retryAfterMs: millis(retryAfter),
-        ...(holder === '' ? {} : { holder }),
-        ...(reason === 'capacity' ? { capacity: Number(capacity) } : {}),
+        ...(holder === '' ? {} : { holderMetadata: holder }),
+        ...(reason === 'capacity-mismatch' ? { capacity: Number(capacity) } : {}),
       }
     }
-    case 'lost':
-      return yes(answer[1]) ? { state: 'lost', evicted: true } : { state: 'lost' }
+    case 'not-found':
+      return yes(answer[1]) ? { status: 'not-found', forceReleased: true } : { status: 'not-found' }
     default:
       throw unknownAnswer(answer)
   }
@@ -65,8 +71,8 @@ function standingOf(said: unknown): Standing {
 const ASK_AGAIN_MS = 50
 
 /** The same answer for a process that no hint reaches. */
-export function withoutHints<S extends Standing>(answer: S): S {
-  if (answer.state !== 'waiting') return answer
+export function withoutHints<S extends AcquireResult>(answer: S): S {
+  if (answer.status !== 'waiting') return answer
   return { ...answer, retryAfterMs: Math.min(answer.retryAfterMs, ASK_AGAIN_MS * answer.ahead) }
 }
 
@@ -78,32 +84,35 @@ type Looked = readonly [
   count?: Numeric,
 ]
 type LookedEntry = readonly [
-  fence: Numeric,
+  fencingToken: Numeric,
   weight: Numeric,
   age: Numeric,
   held: Numeric,
   ttl: Numeric,
-  lingering: Numeric,
+  retained: Numeric,
   info: string,
 ]
 
-function viewOf(name: string, [capacity, holders, entries, count = 0]: Looked): QueueView | null {
+function viewOf(
+  name: string,
+  [capacity, holders, entries, count = 0]: Looked,
+): QueueSnapshot | null {
   if (entries.length === 0) return null
-  const places = entries.map(([fence, weight, age, held, ttl, lingering, info]) => ({
-    fence: Number(fence),
+  const places = entries.map(([fencingToken, weight, age, held, ttl, retained, info]) => ({
+    fencingToken: Number(fencingToken),
     weight: Number(weight),
     ageMs: millis(age),
-    ttlMs: millis(ttl),
-    lingering: yes(lingering),
+    remainingMs: millis(ttl),
+    retained: yes(retained),
     ...(Number(held) < 0 ? {} : { heldMs: millis(held) }),
-    ...(info === '' ? {} : { info }),
+    ...(info === '' ? {} : { metadata: info }),
   }))
   return {
     name,
     capacity: Number(capacity),
     holders: places.slice(0, Number(holders)),
     waiters: places.slice(Number(holders)),
-    ...(Number(count) > places.length ? { more: Number(count) - places.length } : {}),
+    ...(Number(count) > places.length ? { omittedWaiters: Number(count) - places.length } : {}),
   }
 }
 
@@ -124,7 +133,7 @@ function yes(answer: unknown): boolean {
 
 function unknownAnswer(answer: unknown): BackendError {
   return new BackendError(
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     `the server gave an answer that holdfast does not know: ${JSON.stringify(answer).slice(0, 80)}`,
   )
 }

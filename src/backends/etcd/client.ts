@@ -57,8 +57,13 @@ export class EtcdClient {
     this.runtime = parts.runtime ?? realRuntime
     // Clients that start together should not all ask the first member.
     this.#place = Math.floor(this.runtime.random() * options.endpoints.length)
-    const isUnavailable = (error: unknown): boolean => error instanceof EtcdError && error.grpc === GRPC.unavailable
-    this.#server = new Reconnecting(this.runtime, (lost, closing) => this.#connect(lost, closing), isUnavailable)
+    const isUnavailable = (error: unknown): boolean =>
+      error instanceof EtcdError && error.grpc === GRPC.unavailable
+    this.#server = new Reconnecting(
+      this.runtime,
+      (lost, closing) => this.#connect(lost, closing),
+      isUnavailable,
+    )
   }
 
   /**
@@ -69,7 +74,10 @@ export class EtcdClient {
   }
 
   /** The same for a method that takes a stream of requests. */
-  async callAll<M extends Method>(method: M, requests: readonly RequestOf<M>[]): Promise<ResponseOf<M>[]> {
+  async callAll<M extends Method>(
+    method: M,
+    requests: readonly RequestOf<M>[],
+  ): Promise<ResponseOf<M>[]> {
     const ask = (): Promise<ResponseOf<M>[]> =>
       this.#use((connection, token) => connection.call(method, requests, token))
     return ask().catch((error: unknown) => {
@@ -92,7 +100,10 @@ export class EtcdClient {
 
   /** Ask another member from now on, unless this one has answered something within `silentMs`. */
   reconnect(silentMs: number): boolean {
-    return this.#server.renew(new BackendError('UNAVAILABLE', 'etcd: there was no answer'), silentMs)
+    return this.#server.renew(
+      new BackendError('UNAVAILABLE', 'etcd: there was no answer'),
+      silentMs,
+    )
   }
 
   close(): void {
@@ -109,15 +120,22 @@ export class EtcdClient {
     if (this.#hasComparedClusters || endpoints.length === 1) return opening
     const open = (endpoint: string, signal: AbortSignal): Promise<Connection> =>
       this.#open(endpoint, this.#security(), () => {}, signal)
-    const [connection] = await Promise.all([opening, assertOneCluster(endpoints, open, this.runtime, closing)])
+    const [connection] = await Promise.all([
+      opening,
+      assertOneCluster(endpoints, open, this.runtime, closing),
+    ])
     this.#hasComparedClusters = !closing.aborted
     return connection
   }
 
   /** Connects to the first member that accepts a connection. */
-  async #connectToAnyMember(lost: (error: BackendError) => void, closing: AbortSignal): Promise<Connection> {
+  async #connectToAnyMember(
+    lost: (error: BackendError) => void,
+    closing: AbortSignal,
+  ): Promise<Connection> {
     const troubles: string[] = []
-    const ended = (error: Error): void => lost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
+    const ended = (error: Error): void =>
+      lost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
     const { endpoints } = this.#options
     for (const _ of endpoints) {
       const endpoint = endpoints[this.#place]!
@@ -137,7 +155,9 @@ export class EtcdClient {
   }
 
   /** Ask something on the current connection, as the user. */
-  #use<T>(ask: (connection: Connection, token: string | undefined, login: PendingToken) => Promise<T>): Promise<T> {
+  #use<T>(
+    ask: (connection: Connection, token: string | undefined, login: PendingToken) => Promise<T>,
+  ): Promise<T> {
     return this.#server.use(async (connection) => {
       const login = (this.#login ??= this.#logIn(connection))
       const token = await login
@@ -157,10 +177,12 @@ export class EtcdClient {
       return (await connection.call('Authenticate', [{ name, password }]))[0]!.token
     } catch (error) {
       // An operator first gives the clients their passwords, and switches users on afterwards.
-      if (error instanceof EtcdError && /authentication is not enabled/.test(error.message)) return undefined
+      if (error instanceof EtcdError && /authentication is not enabled/.test(error.message))
+        return undefined
       this.#login = undefined
       // Perhaps the password is being changed.
-      if (error instanceof EtcdError && this.#server.hasWorked) throw new EtcdError(GRPC.unavailable, error.message)
+      if (error instanceof EtcdError && this.#server.hasWorked)
+        throw new EtcdError(GRPC.unavailable, error.message)
       throw error
     }
   }

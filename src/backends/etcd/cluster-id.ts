@@ -10,7 +10,7 @@ const GRACE_MS = 500
 export class MixedClustersError extends BackendError {
   constructor(count: number) {
     const problem = `the URL names members of ${count} different clusters, and each can grant the same lock`
-    super('MISCONFIGURED', `etcd: ${problem}; list the members of one cluster`)
+    super('INVALID_CONFIG', `etcd: ${problem}; list the members of one cluster`)
   }
 }
 

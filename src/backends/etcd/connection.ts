@@ -3,7 +3,12 @@
  *
  * It sends no pings: etcd takes more than a few for an attack and closes the connection.
  */
-import type { ClientHttp2Session, ClientHttp2Stream, IncomingHttpHeaders, SecureClientSessionOptions } from 'node:http2'
+import type {
+  ClientHttp2Session,
+  ClientHttp2Stream,
+  IncomingHttpHeaders,
+  SecureClientSessionOptions,
+} from 'node:http2'
 import { connect, constants } from 'node:http2'
 import { SOCKET } from '../shared/connection-manager.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -12,7 +17,10 @@ import type { Method, RequestOf, ResponseOf } from './rpc.ts'
 import { CODEC, PREFIX_BYTES, bodyOf, headersOf } from './rpc.ts'
 
 /** The TLS options of a connection, as in `node:tls`. */
-export type Security = Pick<SecureClientSessionOptions, 'ca' | 'cert' | 'key' | 'rejectUnauthorized' | 'servername'>
+export type Security = Pick<
+  SecureClientSessionOptions,
+  'ca' | 'cert' | 'key' | 'rejectUnauthorized' | 'servername'
+>
 
 /** A member that accepts no connection within this time counts as down. */
 const CONNECT_MS = 1000
@@ -36,7 +44,11 @@ export interface Connection {
    *
    * @throws EtcdError with the answer of the server, or `unavailable`: nobody knows whether the call was carried out
    */
-  call<M extends Method>(method: M, requests: readonly RequestOf<M>[], token?: string): Promise<ResponseOf<M>[]>
+  call<M extends Method>(
+    method: M,
+    requests: readonly RequestOf<M>[],
+    token?: string,
+  ): Promise<ResponseOf<M>[]>
   /** @throws EtcdError `unavailable` */
   watch(hear: HearWatch, token?: string): WatchStream
 }
@@ -62,7 +74,9 @@ export const openConnection: OpenConnection = async (endpoint, security, lost, c
   let why = new Error('the connection was closed')
   session.on('error', (error) => (why = error))
   closing.addEventListener('abort', () => session.destroy())
-  const late = realRuntime.after(CONNECT_MS, () => session.destroy(new Error(`no connection within ${CONNECT_MS} ms`)))
+  const late = realRuntime.after(CONNECT_MS, () =>
+    session.destroy(new Error(`no connection within ${CONNECT_MS} ms`)),
+  )
   await new Promise<void>((resolve, reject) => {
     session.once('connect', () => resolve())
     session.once('close', () => reject(why))
@@ -80,7 +94,11 @@ class Http2Connection implements Connection {
     this.#session = session
   }
 
-  call<M extends Method>(method: M, requests: readonly RequestOf<M>[], token?: string): Promise<ResponseOf<M>[]> {
+  call<M extends Method>(
+    method: M,
+    requests: readonly RequestOf<M>[],
+    token?: string,
+  ): Promise<ResponseOf<M>[]> {
     return new Promise((resolve, reject) => {
       const answers: ResponseOf<M>[] = []
       const stream = this.#open(method, token, {
@@ -127,7 +145,10 @@ class Http2Connection implements Connection {
     events: { message: (bytes: Buffer) => void; ended: (error: EtcdError | undefined) => void },
   ): ClientHttp2Stream {
     if (this.#session.closed || this.#session.destroyed)
-      throw new EtcdError(GRPC.unavailable, `${method}: ${this.endpoint}: the connection was closed`)
+      throw new EtcdError(
+        GRPC.unavailable,
+        `${method}: ${this.endpoint}: the connection was closed`,
+      )
     const stream = this.#session.request(headersOf(method, token))
     let status: IncomingHttpHeaders = {}
     let failure: Error | undefined
@@ -147,11 +168,16 @@ class Http2Connection implements Connection {
     return stream
   }
 
-  #errorOf(method: Method, status: IncomingHttpHeaders, failure: Error | undefined): EtcdError | undefined {
+  #errorOf(
+    method: Method,
+    status: IncomingHttpHeaders,
+    failure: Error | undefined,
+  ): EtcdError | undefined {
     const { 'grpc-status': code, 'grpc-message': text, ':status': http } = status
     if (code === '0') return undefined
     if (code !== undefined) return parseStatus(Number(code), decodeURIComponent(String(text ?? '')))
-    const why = failure?.message ?? (http === undefined ? 'no answer' : `HTTP status ${String(http)}`)
+    const why =
+      failure?.message ?? (http === undefined ? 'no answer' : `HTTP status ${String(http)}`)
     return new EtcdError(GRPC.unavailable, `${method}: ${this.endpoint}: ${why}`)
   }
 }

@@ -1,5 +1,5 @@
 /** Examines the member that answers, and says what its state means for the guarantees. */
-import type { Backend, Finding } from '../../contract.ts'
+import type { Backend, Diagnostic } from '../../contract.ts'
 import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './client.ts'
@@ -11,7 +11,10 @@ import { MixedClustersError } from './cluster-id.ts'
  */
 const MENDED: Readonly<Record<number, number>> = { 4: 42, 5: 28, 6: 9 }
 
-export async function diagnose(client: EtcdClient, backend: Backend): Promise<readonly Finding[]> {
+export async function diagnose(
+  client: EtcdClient,
+  backend: Backend,
+): Promise<readonly Diagnostic[]> {
   try {
     // The first call also connects, which is no part of the latency.
     await client.call('Status', {})
@@ -25,25 +28,32 @@ export async function diagnose(client: EtcdClient, backend: Backend): Promise<re
     latency(realRuntime.monotonicMs() - sentAt),
     versionOf(version),
     leader === 0n
-      ? error('leader', 'this member knows no leader, so no lock can be granted or renewed through it')
+      ? error(
+          'leader',
+          'this member knows no leader, so no lock can be granted or renewed through it',
+        )
       : ok('leader', 'this member knows the leader'),
     ...errors.map((text) => error('alarm', `${text}${advised(text)}`)),
     await rights(backend),
   ]
 }
 
-export function versionOf(version: string): Finding {
+export function versionOf(version: string): Diagnostic {
   const [major = 0, minor = 0, patch = 0] = version.split(/[.-]/).map(Number)
   if (major < 3 || (major === 3 && minor < 4))
     return error('version', `version ${version} is too old; upgrade to 3.4 or later`)
   const mended = MENDED[minor]
   return major > 3 || mended === undefined || patch >= mended
     ? ok('version', `version ${version}`)
-    : advice('version', `version ${version} has defects that concern locks; upgrade to 3.${minor}.${mended} or later`)
+    : advice(
+        'version',
+        `version ${version} has defects that concern locks; upgrade to 3.${minor}.${mended} or later`,
+      )
 }
 
 function advised(alarm: string): string {
-  if (alarm.includes('NOSPACE')) return ': the store is full, so no new lock is granted; compact and defragment it'
+  if (alarm.includes('NOSPACE'))
+    return ': the store is full, so no new lock is granted; compact and defragment it'
   return alarm.includes('CORRUPT')
     ? ': the members disagree about the data; do not use this cluster before it is repaired'
     : ''

@@ -50,7 +50,8 @@ export function parseStatus(code: number, message: string): EtcdError {
   // `unavailable` makes the client try one.
   if (/rpc not supported for learner|raft proposal dropped/.test(message))
     return new EtcdError(GRPC.unavailable, message)
-  const known = code === GRPC.unknown ? CODES_BY_MESSAGE.find(([pattern]) => pattern.test(message)) : undefined
+  const known =
+    code === GRPC.unknown ? CODES_BY_MESSAGE.find(([pattern]) => pattern.test(message)) : undefined
   return new EtcdError(known?.[1] ?? code, message)
 }
 
@@ -64,7 +65,12 @@ function isUnknown(error: unknown): boolean {
 
 /** The store is full, and accepts nothing new. */
 export function isFull(error: unknown): boolean {
-  return error instanceof EtcdError && error.grpc === GRPC.resourceExhausted && !mayPass(error) && !isTooLarge(error)
+  return (
+    error instanceof EtcdError &&
+    error.grpc === GRPC.resourceExhausted &&
+    !mayPass(error) &&
+    !isTooLarge(error)
+  )
 }
 
 /** A message that is too long has the same gRPC code as a full store. */
@@ -76,7 +82,8 @@ function isTooLarge({ message }: EtcdError): boolean {
 export function mayPass(error: unknown): boolean {
   return (
     isUnknown(error) ||
-    (error instanceof EtcdError && /too many requests|auth store is old|revision in header is old/.test(error.message))
+    (error instanceof EtcdError &&
+      /too many requests|auth store is old|revision in header is old/.test(error.message))
   )
 }
 
@@ -95,9 +102,17 @@ export function isTokenRefused(error: unknown): boolean {
 
 /** The text of an answer begins with its gRPC code. */
 const SIGNS: readonly Sign[] = [
-  [/user name is empty/, 'DENIED', 'it needs a user; write etcd://user:password@host:2379'],
+  [
+    /user name is empty/,
+    'PERMISSION_DENIED',
+    'it needs a user; write etcd://user:password@host:2379',
+  ],
   [/too many requests|auth store is old|revision in header is old/, 'UNAVAILABLE'],
-  [/^(?:7|16) |^3 .*authentication failed/, 'DENIED', 'check the password and the rights'],
+  [
+    /^(?:7|16) |^3 .*authentication failed/,
+    'PERMISSION_DENIED',
+    'check the password and the rights',
+  ],
   [/^8 (?!.*message larger than max)/, 'STORE_FULL', 'compact and defragment it'],
 ]
 

@@ -2,7 +2,14 @@
  * The backend for etcd, with one member or a cluster. Each entry is a key with a lease of its own (`requests.ts`), and the queue of a name is the
  * order in which its keys were created (`queues.ts`). Every answer comes from etcd. A watch only says who should ask (`notifications.ts`).
  */
-import type { Backend, Command, Finding, Hint, Outcome, QueueView } from '../../contract.ts'
+import type {
+  Backend,
+  Command,
+  Diagnostic,
+  BackendEvent,
+  CommandResult,
+  QueueSnapshot,
+} from '../../contract.ts'
 import { closed } from '../shared/errors.ts'
 import { unknownCommand } from '../../util/command.ts'
 import { inOrder } from '../engine/command-ordering.ts'
@@ -52,16 +59,16 @@ export class EtcdBackend implements Backend {
     this.#entries = new Entries({ queues, leases, notifications, clock, runtime })
   }
 
-  execute<C extends Command>(commands: readonly C[]): readonly Promise<Outcome<C>>[] {
+  execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
     // One request to etcd can overtake the one before it.
-    return inOrder(commands, (command) => this.#carryOut(command)) as Promise<Outcome<C>>[]
+    return inOrder(commands, (command) => this.#carryOut(command)) as Promise<CommandResult<C>>[]
   }
 
-  listen(hear: (hint: Hint) => void): () => void {
+  subscribe(hear: (hint: BackendEvent) => void): () => void {
     return this.#notifications.listen(hear)
   }
 
-  async *list(prefixes: readonly string[], waiters?: number): AsyncGenerator<QueueView[]> {
+  async *list(prefixes: readonly string[], waiters?: number): AsyncGenerator<QueueSnapshot[]> {
     const known = new Set<string>()
     for (const prefix of prefixes) {
       const { key, rangeEnd } = keysFrom(prefix)
@@ -77,11 +84,11 @@ export class EtcdBackend implements Backend {
     }
   }
 
-  reconnect(silentMs: number): boolean {
+  resetConnections(silentMs: number): boolean {
     return this.#client.reconnect(silentMs)
   }
 
-  async diagnose(): Promise<readonly Finding[]> {
+  async diagnose(): Promise<readonly Diagnostic[]> {
     this.#checkOpen()
     try {
       return await diagnose(this.#client, this)
@@ -100,18 +107,18 @@ export class EtcdBackend implements Backend {
   async #carryOut(command: Command): Promise<unknown> {
     this.#checkOpen()
     try {
-      switch (command.verb) {
-        case 'join':
-          return await this.#entries.join(command.entry)
+      switch (command.op) {
+        case 'acquire':
+          return await this.#entries.join(command.request)
         case 'renew':
-          return await this.#entries.renew(command.claim, command.ttlMs)
-        case 'leave':
-          if (command.forGood) await this.#queues.refuse(command.claim.id)
-          return await this.#entries.leave(command.claim, command.lingerMs)
-        case 'look':
-          return await this.#queues.look(command.name, command.waiters)
-        case 'evict':
-          return await this.#queues.evict(command.name, command.fence)
+          return await this.#entries.renew(command.ref, command.ttlMs)
+        case 'release':
+          if (command.tombstone) await this.#queues.refuse(command.ref.ownerToken)
+          return await this.#entries.leave(command.ref, command.retainMs)
+        case 'inspect':
+          return await this.#queues.look(command.name, command.maxWaiters)
+        case 'forceRelease':
+          return await this.#queues.evict(command.name, command.fencingToken)
         default:
           return unknownCommand(command)
       }

@@ -4,7 +4,7 @@
  * `holdfast/lock/NAME/HEX` is an entry. The last part comes from its owner token, so a key is never used twice, and whoever has the token
  * finds the key. The value is JSON, which people can read with `etcdctl`.
  */
-import type { Claim } from '../../contract.ts'
+import type { RequestRef } from '../../contract.ts'
 import { wrongFormat } from '../shared/errors.ts'
 import type { Message, Sent } from './rpc.ts'
 import { IS, OF } from './rpc.ts'
@@ -19,8 +19,8 @@ export interface KeyRange {
 const BEHIND_SLASH = '0'
 
 /** The key of an entry. */
-export function keyOf({ name, id }: Claim): Buffer {
-  return Buffer.from(`${folder(name)}/${shortened(id)}`)
+export function keyOf({ name, ownerToken }: RequestRef): Buffer {
+  return Buffer.from(`${folder(name)}/${shortened(ownerToken)}`)
 }
 
 /** This key exists if the entry with this owner token has left for good. Its value is `evicted` if an operator has removed it. */
@@ -63,7 +63,7 @@ const VERSION = 1
 /** The value of a key. Points in time are milliseconds since 1970, by the clock of the process that wrote them. */
 export interface EntryRecord {
   /** The owner token. */
-  readonly id: string
+  readonly ownerToken: string
   readonly weight: number
   readonly capacity: number
   /** How long the entry is kept without renewal, in milliseconds. */
@@ -72,13 +72,13 @@ export interface EntryRecord {
   /** When its owner was told that it holds. */
   readonly heldAt?: number | undefined
   /** The entry no longer has an owner, and ends at this time. */
-  readonly lingersUntil?: number | undefined
-  readonly info?: string | undefined
+  readonly retainedUntil?: number | undefined
+  readonly metadata?: string | undefined
 }
 
 /** An entry as it is in etcd. */
 export interface EtcdPlace extends Pick<Message<'KeyValue'>, 'key' | 'modRevision' | 'lease'> {
-  readonly fence: number
+  readonly fencingToken: number
   readonly record: EntryRecord
 }
 
@@ -86,9 +86,15 @@ export function encode(record: EntryRecord): Buffer {
   return Buffer.from(JSON.stringify({ holdfast: VERSION, ...record }))
 }
 
-/** @throws BackendError `STORE_VERSION` if it comes from a version of holdfast that we do not understand */
-export function placeOf({ key, modRevision, lease, createRevision: fence, value }: Message<'KeyValue'>): EtcdPlace {
-  return { key, modRevision, lease, fence, record: decode(value.toString()) }
+/** @throws BackendError `INCOMPATIBLE_VERSION` if it comes from a version of holdfast that we do not understand */
+export function placeOf({
+  key,
+  modRevision,
+  lease,
+  createRevision: fencingToken,
+  value,
+}: Message<'KeyValue'>): EtcdPlace {
+  return { key, modRevision, lease, fencingToken, record: decode(value.toString()) }
 }
 
 function decode(text: string): EntryRecord {
@@ -105,11 +111,20 @@ export function holdersOf(places: readonly EtcdPlace[]): readonly EtcdPlace[] {
 }
 
 /** Condition: no key in the queue of `name` is older than the request with this fencing token. */
-export function firstInQueue({ name, fence }: { readonly name: string; readonly fence: number }): Sent<'Compare'> {
-  return { ...keysOf(name), of: OF.create, is: IS.greater, createRevision: fence - 1 }
+export function firstInQueue({
+  name,
+  fencingToken,
+}: {
+  readonly name: string
+  readonly fencingToken: number
+}): Sent<'Compare'> {
+  return { ...keysOf(name), of: OF.create, is: IS.greater, createRevision: fencingToken - 1 }
 }
 
 /** Condition: the key has not changed since it was read. */
-export function unchanged({ key, modRevision }: Pick<EtcdPlace, 'key' | 'modRevision'>): Sent<'Compare'> {
+export function unchanged({
+  key,
+  modRevision,
+}: Pick<EtcdPlace, 'key' | 'modRevision'>): Sent<'Compare'> {
   return { key, of: OF.modified, is: IS.equal, modRevision }
 }

@@ -88,7 +88,12 @@ export class EtcdLeases {
   /** The lease of an entry that another backend has put in, or whose join had no answer. */
   async of(place: EtcdPlace): Promise<EtcdLease> {
     const now = this.#clock.now()
-    return { id: place.lease, seconds: 0, ms: place.record.keptMs, until: now + (await this.leftMs(place)) }
+    return {
+      id: place.lease,
+      seconds: 0,
+      ms: place.record.keptMs,
+      until: now + (await this.leftMs(place)),
+    }
   }
 
   /** How long an entry is kept without renewal. Etcd tells this in whole seconds. */

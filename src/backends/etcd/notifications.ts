@@ -5,7 +5,7 @@
  * The copy is a cache, and may be wrong. A grant or a loss must rest on a linearizable read, or on
  * a comparison that etcd evaluates in a transaction.
  */
-import type { Hint } from '../../contract.ts'
+import type { BackendEvent } from '../../contract.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { Listeners } from '../shared/listeners.ts'
 import type { EtcdClient } from './client.ts'
@@ -32,7 +32,7 @@ export interface EtcdQueue {
 export interface Member {
   readonly name: string
   readonly key: Buffer
-  readonly fence: number
+  readonly fencingToken: number
   /** The last news that its owner was told. */
   news?: string
   /** The cached request, as it was when it reached the front of the cached queue. */
@@ -56,7 +56,7 @@ export class Notifications {
     this.#watches = new Watches(client)
   }
 
-  listen(hear: (hint: Hint) => void): () => void {
+  listen(hear: (hint: BackendEvent) => void): () => void {
     return this.#listeners.add(hear)
   }
 
@@ -66,8 +66,8 @@ export class Notifications {
   }
 
   /** How many are ahead of a waiter. -1: it is not known. */
-  aheadOf({ name, fence }: Member): number {
-    return this.queueOf(name)?.findIndex((place) => place.fence === fence) ?? -1
+  aheadOf({ name, fencingToken }: Member): number {
+    return this.queueOf(name)?.findIndex((place) => place.fencingToken === fencingToken) ?? -1
   }
 
   /** From now on, its owner is told when it is its turn, and when it ends. */
@@ -126,7 +126,7 @@ export interface QueueCopyParts {
   readonly watches: Pick<Watches, 'watch'>
   readonly runtime: Runtime
   readonly read: () => Promise<EtcdQueue>
-  readonly tell: (hint: Hint) => void
+  readonly tell: (hint: BackendEvent) => void
   /** The copy is no longer used. */
   readonly idle: () => void
 }
@@ -230,19 +230,25 @@ export class QueueCopy {
     const { name, tell } = this.#parts
     const places = [...this.#places.values()]
     const holding = holdersOf(places)
-    const lastFence = holding.at(-1)?.fence ?? 0
-    const lingering = holding.find(({ record }) => record.lingersUntil !== undefined)
+    const lastFencingToken = holding.at(-1)?.fencingToken ?? 0
+    const retained = holding.find(({ record }) => record.retainedUntil !== undefined)
     for (const member of members) {
-      const { fence } = member
+      const { fencingToken } = member
       const place = this.#places.get(member.key.toString())
       const isGone = !place
       // The copy may not have heard of the member yet.
-      if (isGone && this.#revision < fence) continue
+      if (isGone && this.#revision < fencingToken) continue
       // The first waiter has to know when a lingering entry ends.
-      const isNext = lingering && places[holding.length]?.fence === fence
-      const news = isGone ? 'gone' : fence <= lastFence ? 'holds' : isNext ? `next ${lingering.modRevision}` : ''
+      const isNext = retained && places[holding.length]?.fencingToken === fencingToken
+      const news = isGone
+        ? 'gone'
+        : fencingToken <= lastFencingToken
+          ? 'holds'
+          : isNext
+            ? `next ${retained.modRevision}`
+            : ''
       if (news === 'holds' && news !== member.news && place === places[0]) member.turn = place
-      if (news !== '' && news !== member.news) tell({ about: 'entry', name, fence })
+      if (news !== '' && news !== member.news) tell({ type: 'request-changed', name, fencingToken })
       member.news = news
       if (isGone) this.remove(member)
     }

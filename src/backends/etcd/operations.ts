@@ -55,14 +55,21 @@ export class Requests {
   async #send(batch: readonly PendingTransaction[]): Promise<void> {
     const [first, ...others] = batch as readonly [PendingTransaction, ...PendingTransaction[]]
     try {
-      if (others.length === 0) return first.resolve(await this.#client.call('Txn', first.transaction))
+      if (others.length === 0)
+        return first.resolve(await this.#client.call('Txn', first.transaction))
       const success = batch.map(({ transaction }) => readOf(transaction) ?? { transaction })
       const { outcomes, header } = await this.#client.call('Txn', { success })
       for (const [index, outcome] of outcomes.entries())
-        batch[index]!.resolve({ succeeded: true, outcomes: [outcome], ...outcome.transaction, header })
+        batch[index]!.resolve({
+          succeeded: true,
+          outcomes: [outcome],
+          ...outcome.transaction,
+          header,
+        })
     } catch (error) {
       // One of them may be the reason: it is too large, or its lease is gone. So each one is sent by itself.
-      if (others.length > 0 && !mayPass(error)) await Promise.all(batch.map((each) => this.#send([each])))
+      if (others.length > 0 && !mayPass(error))
+        await Promise.all(batch.map((each) => this.#send([each])))
       else if (error instanceof EtcdError && error.grpc === GRPC.notFound) first.resolve(undefined)
       else for (const { reject } of batch) reject(error)
     }
@@ -70,6 +77,9 @@ export class Requests {
 }
 
 /** The step of a transaction that is only a read. Etcd takes each nested transaction for a write: all members save it, and carry it out. */
-function readOf({ compare, success = [] }: Sent<'TxnRequest'>): (typeof success)[number] | undefined {
+function readOf({
+  compare,
+  success = [],
+}: Sent<'TxnRequest'>): (typeof success)[number] | undefined {
   return !compare && success.length === 1 && success[0]!.range ? success[0] : undefined
 }

@@ -14,13 +14,19 @@ type Plain = typeof DEFAULTS
 type Field = readonly [number: number, kind: string, many?: 'many']
 export type Schema = Readonly<Record<string, Readonly<Record<string, Field>>>>
 
-type One<S extends Schema, K> = K extends keyof Plain ? Plain[K] : K extends keyof S ? MessageOf<S, K> : never
+type One<S extends Schema, K> = K extends keyof Plain
+  ? Plain[K]
+  : K extends keyof S
+    ? MessageOf<S, K>
+    : never
 type ValueOf<S extends Schema, F extends Field> = F extends readonly [number, string, 'many']
   ? readonly One<S, F[1]>[]
   : One<S, F[1]> | (F[1] extends keyof S ? undefined : never)
 
 /** A message as it is received. Only a message in it can be missing. */
-export type MessageOf<S extends Schema, N extends keyof S> = { readonly [F in keyof S[N]]: ValueOf<S, S[N][F]> }
+export type MessageOf<S extends Schema, N extends keyof S> = {
+  readonly [F in keyof S[N]]: ValueOf<S, S[N][F]>
+}
 
 /** A message as it is sent. Each field can be left out. */
 export type Draft<T> = T extends Buffer
@@ -54,7 +60,8 @@ export class Codec<S extends Schema> {
   decode<N extends keyof S>(name: N, bytes: Buffer): MessageOf<S, N> {
     const fields = Object.entries(this.#schema[name]!)
     const message: Record<string, unknown> = {}
-    for (const [field, [, kind, many]] of fields) message[field] = many ? [] : DEFAULTS[kind as keyof Plain]
+    for (const [field, [, kind, many]] of fields)
+      message[field] = many ? [] : DEFAULTS[kind as keyof Plain]
     for (const [number, value] of fieldsIn(bytes)) {
       const known = fields.find(([, each]) => each[0] === number)
       if (!known) continue
@@ -68,9 +75,14 @@ export class Codec<S extends Schema> {
   /** A field: its number with its wire type, and its value. */
   #encoded(number: number, kind: string, value: unknown): Buffer[] {
     if (kind === 'int' || kind === 'id' || kind === 'bool')
-      return [varint(number * 8 + VARINT), varint(BigInt.asUintN(64, BigInt(value as number | bigint | boolean)))]
+      return [
+        varint(number * 8 + VARINT),
+        varint(BigInt.asUintN(64, BigInt(value as number | bigint | boolean))),
+      ]
     const isMessage = kind in this.#schema
-    const bytes = isMessage ? this.encode(kind, value as Draft<MessageOf<S, string>>) : Buffer.from(value as string)
+    const bytes = isMessage
+      ? this.encode(kind, value as Draft<MessageOf<S, string>>)
+      : Buffer.from(value as string)
     return [varint(number * 8 + LENGTH), varint(bytes.length), bytes]
   }
 
@@ -96,7 +108,8 @@ function* fieldsIn(bytes: Buffer): Generator<readonly [field: number, value: big
   /** Skip this many bytes. @returns where they begin */
   const pass = (length: number): number => {
     at += length
-    if (at > bytes.length) throw new Error('protocol buffers: a message ends in the middle of a field')
+    if (at > bytes.length)
+      throw new Error('protocol buffers: a message ends in the middle of a field')
     return at - length
   }
   const number = (): bigint => {

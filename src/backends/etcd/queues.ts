@@ -2,8 +2,13 @@
  * The queues, as they stand in the keys of etcd. The queue of a name is the order in which its keys were created, and the first ones hold. Each
  * change is a transaction, which does nothing if somebody else was faster.
  */
-import type { EntryView, Lost, QueueView, Waiting } from '../../contract.ts'
-import { LATE_MS } from '../../contract.ts'
+import type {
+  RequestSnapshot,
+  NotFoundResult,
+  QueueSnapshot,
+  WaitingResult,
+} from '../../contract.ts'
+import { TOMBSTONE_TTL_MS } from '../../contract.ts'
 import { nextTick } from '../../runtime/next-tick.ts'
 import type { EtcdClient } from './client.ts'
 import type { EntryRecord, KeyRange, EtcdPlace } from './keys.ts'
@@ -14,7 +19,7 @@ import { Requests } from './operations.ts'
 import type { Message, Sent } from './rpc.ts'
 import { BY, IS, OF, ORDER } from './rpc.ts'
 
-const EVICTED = 'evicted'
+const FORCE_RELEASED = 'evicted'
 /** How many places from the front a waiter reads. If it read all of them, the work of a crowd would grow with the square of its size. */
 export const FRONT = 16
 
@@ -59,7 +64,8 @@ export class Queues {
     const [front, own] = await Promise.all([this.read(name, FRONT), this.readEntry(key)])
     if (front.places.some((place) => place.key.equals(key))) return front
     // Others may hold as well, further behind. And if the time of a lingering entry is over, the front is shorter, even of a long queue.
-    if (front.places.length < FRONT || holdersOf(front.places).length === FRONT) return this.read(name)
+    if (front.places.length < FRONT || holdersOf(front.places).length === FRONT)
+      return this.read(name)
     return { ...front, places: [...front.places, ...own.places] }
   }
 
@@ -76,25 +82,36 @@ export class Queues {
     record: EntryRecord,
     seen: EtcdQueue,
     lease: EtcdLease,
-  ): Promise<Pick<Waiting, 'fence' | 'ahead'> | EtcdQueue | Lost | undefined> {
-    const { id, heldAt } = record
-    const key = keyOf({ name, id })
-    const gone = goneKeyOf(id)
+  ): Promise<
+    Pick<WaitingResult, 'fencingToken' | 'ahead'> | EtcdQueue | NotFoundResult | undefined
+  > {
+    const { ownerToken, heldAt } = record
+    const key = keyOf({ name, ownerToken })
+    const gone = goneKeyOf(ownerToken)
     const all = keysOf(name)
     const range = byCreation(all)
     const nobodyNew = { ...all, of: OF.modified, is: IS.less, modRevision: seen.revision + 1 }
     const last = seen.places.at(-1)!
     // The key is derived from `name`, so a cached request of another lock fails the comparison.
     const behind =
-      heldAt === undefined ? [created(key, 0), created(keyOf({ name, id: last.record.id }), last.fence)] : [nobodyNew]
+      heldAt === undefined
+        ? [
+            created(key, 0),
+            created(keyOf({ name, ownerToken: last.record.ownerToken }), last.fencingToken),
+          ]
+        : [nobodyNew]
     const answer = await this.#requests.ask({
       compare: [...behind, created(gone, 0)],
-      success: [{ put: { key, value: encode(record), lease: lease.id } }, { range: { ...range, countOnly: true } }],
+      success: [
+        { put: { key, value: encode(record), lease: lease.id } },
+        { range: { ...range, countOnly: true } },
+      ],
       failure: [{ range }, { range: { key: gone } }],
     })
     if (!answer) return undefined
     const [first, second] = answer.outcomes
-    if (answer.succeeded) return { fence: answer.header!.revision, ahead: second!.range!.count - 1 }
+    if (answer.succeeded)
+      return { fencingToken: answer.header!.revision, ahead: second!.range!.count - 1 }
     const [sign] = second!.range!.kvs
     return sign ? lostBy(sign) : this.#alive(first!.range!, answer.header!)
   }
@@ -107,14 +124,20 @@ export class Queues {
     conditions: readonly Sent<'Compare'>[] = [],
   ): Promise<boolean> {
     const put = { key: place.key, value: encode({ ...place.record, ...change }), lease: lease.id }
-    const answer = await this.#requests.ask({ compare: [unchanged(place), ...conditions], success: [{ put }] })
+    const answer = await this.#requests.ask({
+      compare: [unchanged(place), ...conditions],
+      success: [{ put }],
+    })
     if (answer && !answer.succeeded) this.#leases.giveBack(lease)
     return answer?.succeeded ?? false
   }
 
   /** @returns whether it was there */
   async remove(key: Buffer): Promise<boolean> {
-    return (await this.#requests.ask({ success: [{ delete: { key } }] }))!.outcomes[0]!.delete!.deleted > 0
+    return (
+      (await this.#requests.ask({ success: [{ delete: { key } }] }))!.outcomes[0]!.delete!.deleted >
+      0
+    )
   }
 
   /** From now on, no join with this owner token takes a place. */
@@ -123,24 +146,27 @@ export class Queues {
   }
 
   /** What the owner of a lost entry is told. */
-  async lost(id: string): Promise<Lost> {
+  async lost(id: string): Promise<NotFoundResult> {
     const { kvs } = await this.#client.call('Range', { key: goneKeyOf(id) })
     return lostBy(kvs[0])
   }
 
-  async evict(name: string, fence: number): Promise<boolean> {
+  async evict(name: string, fencingToken: number): Promise<boolean> {
     const { places } = await this.read(name)
-    const place = places.find((each) => each.fence === fence)
+    const place = places.find((each) => each.fencingToken === fencingToken)
     if (!place) return false
     const { key, record } = place
     // The owner finds the sign when it asks.
-    const sign = record.lingersUntil === undefined ? [await this.#sign(record.id, EVICTED)] : []
+    const sign =
+      record.retainedUntil === undefined
+        ? [await this.#sign(record.ownerToken, FORCE_RELEASED)]
+        : []
     const success = [{ delete: { key } }, ...sign]
     const answer = await this.#requests.ask({ compare: [unchanged(place)], success })
-    return answer?.succeeded || this.evict(name, fence)
+    return answer?.succeeded || this.evict(name, fencingToken)
   }
 
-  async look(name: string, waiters: number = Infinity): Promise<QueueView | null> {
+  async look(name: string, waiters: number = Infinity): Promise<QueueSnapshot | null> {
     const { places } = await this.read(name)
     if (places.length === 0) return null
     const holders = holdersOf(places).length
@@ -150,22 +176,23 @@ export class Queues {
     return {
       ...{ name, capacity: places[0]!.record.capacity },
       ...{ holders: views.slice(0, holders), waiters: views.slice(holders) },
-      ...(more > 0 ? { more } : {}),
+      ...(more > 0 ? { omittedWaiters: more } : {}),
     }
   }
 
-  async #view(place: EtcdPlace, holds: boolean): Promise<EntryView> {
-    const { weight, joinedAt, heldAt, lingersUntil, info } = place.record
+  async #view(place: EtcdPlace, holds: boolean): Promise<RequestSnapshot> {
+    const { weight, joinedAt, heldAt, retainedUntil, metadata } = place.record
     const now = this.#client.runtime.wallMs()
     return {
-      fence: place.fence,
+      fencingToken: place.fencingToken,
       weight,
       ageMs: Math.max(0, now - joinedAt),
-      ttlMs: lingersUntil === undefined ? await this.#leases.leftMs(place) : lingersUntil - now,
-      lingering: lingersUntil !== undefined,
+      remainingMs:
+        retainedUntil === undefined ? await this.#leases.leftMs(place) : retainedUntil - now,
+      retained: retainedUntil !== undefined,
       // A waiter that becomes a holder writes `heldAt` with its next renewal, a moment later.
       ...(holds ? { heldMs: Math.max(0, now - (heldAt ?? now)) } : {}),
-      ...(info === undefined ? {} : { info }),
+      ...(metadata === undefined ? {} : { metadata }),
     }
   }
 
@@ -175,23 +202,28 @@ export class Queues {
   }
 
   /** The entries that were read, without lingering ones whose time is over. These are deleted first. */
-  async #alive({ kvs }: Message<'RangeResponse'>, { revision }: Message<'ResponseHeader'>): Promise<EtcdQueue> {
+  async #alive(
+    { kvs }: Message<'RangeResponse'>,
+    { revision }: Message<'ResponseHeader'>,
+  ): Promise<EtcdQueue> {
     const all = kvs.map(placeOf)
     const now = this.#client.runtime.wallMs()
-    const over = all.filter(({ record }) => (record.lingersUntil ?? Infinity) <= now)
+    const over = all.filter(({ record }) => (record.retainedUntil ?? Infinity) <= now)
     await Promise.all(over.map(({ key }) => this.remove(key)))
     return { places: all.filter((place) => !over.includes(place)), revision }
   }
 
   /** The key that says that the entry with this owner token has left for good. */
   async #sign(id: string, why: string): Promise<{ readonly put: Sent<'PutRequest'> }> {
-    const lease = await this.#leases.take(LATE_MS)
+    const lease = await this.#leases.take(TOMBSTONE_TTL_MS)
     return { put: { key: goneKeyOf(id), value: Buffer.from(why), lease: lease.id } }
   }
 }
 
-function lostBy(sign: Message<'KeyValue'> | undefined): Lost {
-  return sign?.value.toString() === EVICTED ? { state: 'lost', evicted: true } : { state: 'lost' }
+function lostBy(sign: Message<'KeyValue'> | undefined): NotFoundResult {
+  return sign?.value.toString() === FORCE_RELEASED
+    ? { status: 'not-found', forceReleased: true }
+    : { status: 'not-found' }
 }
 
 function byCreation(range: KeyRange): Sent<'RangeRequest'> {

@@ -8,7 +8,16 @@
  *    for good has a key that says so.
  * 4. If the process dies, etcd ends the lease, and deletes the key with it.
  */
-import type { Claim, Entry, Held, Lost, Refused, Renewal, Standing, Waiting } from '../../contract.ts'
+import type {
+  RequestRef,
+  LockRequest,
+  HeldResult,
+  NotFoundResult,
+  RejectedResult,
+  RenewResult,
+  AcquireResult,
+  WaitingResult,
+} from '../../contract.ts'
 import type { ElapsedClock } from '../../runtime/lease-clock.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { pause } from '../../runtime/runtime.ts'
@@ -24,15 +33,15 @@ import type { Sent } from './rpc.ts'
 /** etcd ends a lease up to half a second late. This is the pause before the first waiter looks again. */
 const OVERDUE_MS = 100
 
-const LOST = { state: 'lost' } as const
-const GIVEN_UP = { state: 'refused', reason: 'held', retryAfterMs: 0 } as const
+const LOST = { status: 'not-found' } as const
+const GIVEN_UP = { status: 'rejected', reason: 'busy', retryAfterMs: 0 } as const
 const EMPTY: EtcdQueue = { places: [], revision: 0 }
 
 interface Own extends Member {
   /** Set when its join is sent. */
   lease?: EtcdLease | undefined
   /** 0 until the join was answered. */
-  fence: number
+  fencingToken: number
   holds: boolean
   hasLeft: boolean
   /**
@@ -68,13 +77,20 @@ export class Entries {
     this.#parts = parts
   }
 
-  join(entry: Entry): Promise<Standing> {
+  join(entry: LockRequest): Promise<AcquireResult> {
     const { name } = entry
     const key = keyOf(entry)
-    const own = this.#own.get(key.toString()) ?? { name, key, fence: 0, holds: false, hasLeft: false }
+    const own = this.#own.get(key.toString()) ?? {
+      name,
+      key,
+      fencingToken: 0,
+      holds: false,
+      hasLeft: false,
+    }
     this.#own.set(key.toString(), own)
     // The next join of this name waits for the end of this one, whatever its outcome is. Etcd grants it a lease meanwhile, if it may have to wait.
-    if (entry.wait && this.#joins.has(name)) this.#parts.leases.prepare(entry.turnMs ?? entry.waitTtlMs)
+    if (entry.blocking && this.#joins.has(name))
+      this.#parts.leases.prepare(entry.claimTimeoutMs ?? entry.waiterTtlMs)
     const joins = this.#joins.get(name) ?? { last: undefined, seen: EMPTY }
     this.#joins.set(name, joins)
     const standing = Promise.allSettled([joins.last]).then(() => this.#join(own, entry, joins))
@@ -84,7 +100,7 @@ export class Entries {
     return standing
   }
 
-  async renew(claim: Claim, ttlMs: number): Promise<Renewal> {
+  async renew(claim: RequestRef, ttlMs: number): Promise<RenewResult> {
     const { clock, leases, notifications, queues, runtime } = this.#parts
     const startedAt = clock.now()
     const own = await this.#find(claim)
@@ -96,7 +112,9 @@ export class Entries {
     const turn = own.turn && !own.holds ? ownedBy(claim, [own.turn]) : undefined
     own.turn = undefined
     if (turn?.lease === own.lease.id && (await this.#promoteIfFirst(own, turn, ttlMs)))
-      return own.hasLeft ? LOST : held(own, own.fence, Math.min(ttlMs, own.lease.until - startedAt))
+      return own.hasLeft
+        ? LOST
+        : held(own, own.fencingToken, Math.min(ttlMs, own.lease.until - startedAt))
     // A holder only reads its own entry, because it goes on holding as long as that is there.
     const read = (): Promise<EtcdQueue> =>
       own.holds ? queues.readEntry(own.key) : queues.readFront(claim.name, own.key)
@@ -114,9 +132,11 @@ export class Entries {
       if (!(await this.#moveKey(own, place, lease))) return this.renew(claim, ttlMs)
     }
     const keptMs = Math.min(place.record.keptMs, own.lease.until - startedAt)
-    const waiting = this.#waiting(place.fence, ahead, places, keptMs)
+    const waiting = this.#waiting(place.fencingToken, ahead, places, keptMs)
     if (ahead > holders.length)
-      return ahead === FRONT ? { ...waiting, ahead: Math.max(ahead, notifications.aheadOf(own)) } : waiting
+      return ahead === FRONT
+        ? { ...waiting, ahead: Math.max(ahead, notifications.aheadOf(own)) }
+        : waiting
     if (ahead === holders.length) {
       if ((await leases.leftMs(holders[0]!)) > 0) return waiting
       // The lease of the last holder should have ended, and etcd is late.
@@ -137,27 +157,28 @@ export class Entries {
       if (own.hasLeft) return LOST
     }
     own.holds = true
-    return held(own, place.fence, Math.min(ttlMs, own.lease.until - startedAt))
+    return held(own, place.fencingToken, Math.min(ttlMs, own.lease.until - startedAt))
   }
 
-  async leave(claim: Claim, lingerMs: number): Promise<boolean> {
+  async leave(claim: RequestRef, retainMs: number): Promise<boolean> {
     const { leases, queues, runtime } = this.#parts
     const own = await this.#find(claim)
     if (!own) return false
-    if (own.fence === 0) return this.#giveUp(own)
-    if (lingerMs > 0) {
+    if (own.fencingToken === 0) return this.#giveUp(own)
+    if (retainMs > 0) {
       const { places } = await queues.read(claim.name)
       const place = places.find(({ key }) => key.equals(own.key))
       // The answer to the first request was lost.
-      if (place?.record.lingersUntil !== undefined) {
+      if (place?.record.retainedUntil !== undefined) {
         this.#forget(own)
         return true
       }
       if (place && holdersOf(places).includes(place)) {
         // The date ends a lingering entry. The lease only cleans up, so it may last longer.
-        const lease = await leases.take(2 * lingerMs)
-        const lingersUntil = runtime.wallMs() + lingerMs
-        if (!(await queues.change(place, { lingersUntil, keptMs: lingerMs }, lease))) return this.leave(claim, lingerMs)
+        const lease = await leases.take(2 * retainMs)
+        const lingersUntil = runtime.wallMs() + retainMs
+        if (!(await queues.change(place, { retainedUntil: lingersUntil, keptMs: retainMs }, lease)))
+          return this.leave(claim, retainMs)
         this.#forget(own, own.lease)
         return true
       }
@@ -167,11 +188,11 @@ export class Entries {
     return isThere
   }
 
-  async #join(own: Own, entry: Entry, joins: Joins): Promise<Standing> {
+  async #join(own: Own, entry: LockRequest, joins: Joins): Promise<AcquireResult> {
     const { clock, leases, notifications, queues, runtime } = this.#parts
     const startedAt = clock.now()
     // The join was repeated, and finds its entry.
-    if (own.fence !== 0) return this.renew(entry, entry.ttlMs)
+    if (own.fencingToken !== 0) return this.renew(entry, entry.ttlMs)
     // An earlier join had no answer, and must not come in after this one. If it had a place, nobody was told of it, so it may lose it.
     if (own.lease) await leases.revoke(own.lease)
     // A free name is taken without looking at it first. A name that is watched is hardly ever free.
@@ -184,20 +205,27 @@ export class Entries {
         this.#forget(own)
         return refusal
       }
-      const answer = refusal ? await queues.read(entry.name) : await this.#add(own, entry, seen, startedAt)
-      if ('state' in answer) return answer
+      const answer = refusal
+        ? await queues.read(entry.name)
+        : await this.#add(own, entry, seen, startedAt)
+      if ('status' in answer) return answer
       seen = joins.seen = answer
     }
     return GIVEN_UP
   }
 
   /** @param seen the queue, as far as it is known @returns the queue as it is, if it is not as it was seen */
-  async #add(own: Own, entry: Entry, seen: EtcdQueue, startedAt: number): Promise<Held | Waiting | Lost | EtcdQueue> {
+  async #add(
+    own: Own,
+    entry: LockRequest,
+    seen: EtcdQueue,
+    startedAt: number,
+  ): Promise<HeldResult | WaitingResult | NotFoundResult | EtcdQueue> {
     const { leases, notifications, queues, runtime } = this.#parts
-    const { name, id, weight, capacity, info } = entry
+    const { name, ownerToken, weight, capacity, metadata } = entry
     const holds = fits(entry, seen.places)
     // A place is a lease of etcd, and lasts as long when its turn has come.
-    const keptMs = holds ? entry.ttlMs : (entry.turnMs ?? entry.waitTtlMs)
+    const keptMs = holds ? entry.ttlMs : (entry.claimTimeoutMs ?? entry.waiterTtlMs)
     const lease = await leases.take(keptMs)
     if (own.hasLeft) {
       leases.giveBack(lease)
@@ -207,41 +235,61 @@ export class Entries {
     own.lease = lease
     const joinedAt = runtime.wallMs()
     const heldAt = holds ? joinedAt : undefined
-    const answer = await queues.add(name, { id, weight, capacity, heldAt, keptMs, joinedAt, info }, seen, lease)
+    const answer = await queues.add(
+      name,
+      { ownerToken, weight, capacity, heldAt, keptMs, joinedAt, metadata },
+      seen,
+      lease,
+    )
     if (own.hasLeft) return seen
-    if (answer && 'fence' in answer) {
-      const { fence, ahead } = answer
-      Object.assign(own, { fence, holds })
+    if (answer && 'fencingToken' in answer) {
+      const { fencingToken, ahead } = answer
+      Object.assign(own, { fencingToken, holds })
       const ttlMs = Math.min(keptMs, lease.until - startedAt)
       if (holds) notifications.holds(own)
       else notifications.waits(own)
-      return holds ? held(own, fence, ttlMs) : this.#waiting(fence, ahead, seen.places, ttlMs)
+      return holds
+        ? held(own, fencingToken, ttlMs)
+        : this.#waiting(fencingToken, ahead, seen.places, ttlMs)
     }
     own.lease = undefined
     // The lease has ended.
     if (!answer) return seen
     leases.giveBack(lease)
-    if ('state' in answer) this.#forget(own)
+    if ('status' in answer) this.#forget(own)
     return answer
   }
 
   /** How long a waiter is kept, and when it should ask again. Only the first one has to know when the holders end. */
-  #waiting(fence: number, ahead: number, places: readonly EtcdPlace[], ttlMs: number): Waiting {
+  #waiting(
+    fencingToken: number,
+    ahead: number,
+    places: readonly EtcdPlace[],
+    ttlMs: number,
+  ): WaitingResult {
     const holders = holdersOf(places)
-    const retryAfterMs = ahead === holders.length ? freeAfter(holders, this.#parts.runtime.wallMs()) : ttlMs
-    return { state: 'waiting', fence, ahead, ttlMs, retryAfterMs }
+    const retryAfterMs =
+      ahead === holders.length ? freeAfter(holders, this.#parts.runtime.wallMs()) : ttlMs
+    return { status: 'waiting', fencingToken, ahead, ttlMs, retryAfterMs }
   }
 
   /** The entry of a claim. If another backend has made it, this one takes over what etcd knows. */
-  async #find(claim: Claim): Promise<Own | undefined> {
+  async #find(claim: RequestRef): Promise<Own | undefined> {
     const { leases, queues } = this.#parts
     const key = keyOf(claim)
     const known = this.#own.get(key.toString())
     const place = known ? undefined : ownedBy(claim, (await queues.read(claim.name)).places)
     if (!place) return known
-    const { fence, record } = place
+    const { fencingToken, record } = place
     const lease = await leases.of(place)
-    const own = { name: claim.name, key, fence, lease, holds: record.heldAt !== undefined, hasLeft: false }
+    const own = {
+      name: claim.name,
+      key,
+      fencingToken,
+      lease,
+      holds: record.heldAt !== undefined,
+      hasLeft: false,
+    }
     this.#own.set(key.toString(), own)
     return own
   }
@@ -251,10 +299,13 @@ export class Entries {
    *
    * @returns `undefined` if the key still exists
    */
-  async #confirmLoss(claim: Claim, own: Own): Promise<Lost | undefined> {
+  async #confirmLoss(claim: RequestRef, own: Own): Promise<NotFoundResult | undefined> {
     const { notifications, queues } = this.#parts
     // In parallel, so that a holder learns of a real loss after one round trip.
-    const [{ places }, lost] = await Promise.all([queues.readEntry(own.key), queues.lost(claim.id)])
+    const [{ places }, lost] = await Promise.all([
+      queues.readEntry(own.key),
+      queues.lost(claim.ownerToken),
+    ])
     if (!ownedBy(claim, places)) {
       this.#forget(own)
       return lost
@@ -283,7 +334,12 @@ export class Entries {
   }
 
   /** Put a holder on a lease that lasts longer. @returns `false`: the entry has changed meanwhile */
-  async #extend(own: Own, place: EtcdPlace, ttlMs: number, conditions?: readonly Sent<'Compare'>[]): Promise<boolean> {
+  async #extend(
+    own: Own,
+    place: EtcdPlace,
+    ttlMs: number,
+    conditions?: readonly Sent<'Compare'>[],
+  ): Promise<boolean> {
     const { leases, runtime } = this.#parts
     const isPromotion = place.record.heldAt === undefined
     // A renewal must never shorten a holder's lease, so it cannot use a pooled or a shorter one.
@@ -324,9 +380,9 @@ export class Entries {
     return isThere
   }
 
-  #lost({ id }: Claim, own: Own | undefined): Promise<Lost> {
+  #lost({ ownerToken }: RequestRef, own: Own | undefined): Promise<NotFoundResult> {
     if (own) this.#forget(own)
-    return this.#parts.queues.lost(id)
+    return this.#parts.queues.lost(ownerToken)
   }
 
   /** Forget an entry that is gone. @param lease it no longer has a key, and no request is on its way that would give it one */
@@ -338,37 +394,48 @@ export class Entries {
   }
 }
 
-function held({ key }: Own, fence: number, ttlMs: number): Held {
-  return { state: 'held', fence, ttlMs, key: key.toString() }
+function held({ key }: Own, fencingToken: number, ttlMs: number): HeldResult {
+  return { status: 'held', fencingToken, ttlMs, key: key.toString() }
 }
 
 /** Whether the entry would hold behind these. */
-function fits(entry: Entry, places: readonly EtcdPlace[]): boolean {
+function fits(entry: LockRequest, places: readonly EtcdPlace[]): boolean {
   return places.reduce((sum, { record }) => sum + record.weight, entry.weight) <= entry.capacity
 }
 
-function refusalOf(entry: Entry, places: readonly EtcdPlace[], wallMs: number): Refused | undefined {
+function refusalOf(
+  entry: LockRequest,
+  places: readonly EtcdPlace[],
+  wallMs: number,
+): RejectedResult | undefined {
   const [first, last] = [places[0], places.at(-1)]
   if (!first || !last) return undefined
-  const holder = first.record.info
+  const holder = first.record.metadata
   // The last request is the one whose existence etcd verifies when a waiter joins.
   const { capacity } = last.record
   const isSame = capacity === entry.capacity
-  if (isSame && (entry.wait || fits(entry, places))) return undefined
+  if (isSame && (entry.blocking || fits(entry, places))) return undefined
   const retryAfterMs = freeAfter(holdersOf(places), wallMs)
-  const refused = { state: 'refused', reason: isSame ? 'held' : 'capacity', retryAfterMs, capacity } as const
-  return holder === undefined ? refused : { ...refused, holder }
+  const refused = {
+    status: 'rejected',
+    reason: isSame ? 'busy' : 'capacity-mismatch',
+    retryAfterMs,
+    capacity,
+  } as const
+  return holder === undefined ? refused : { ...refused, holderMetadata: holder }
 }
 
 /** The place of a claim. A lingering entry has no owner. */
-function ownedBy({ id }: Claim, places: readonly EtcdPlace[]): EtcdPlace | undefined {
-  return places.find(({ record }) => record.id === id && record.lingersUntil === undefined)
+function ownedBy({ ownerToken }: RequestRef, places: readonly EtcdPlace[]): EtcdPlace | undefined {
+  return places.find(
+    ({ record }) => record.ownerToken === ownerToken && record.retainedUntil === undefined,
+  )
 }
 
 /** How long the first of these holders is kept without renewal, at most. */
 function freeAfter(holders: readonly EtcdPlace[], wallMs: number): number {
-  const left = holders.map(({ record: { keptMs, lingersUntil } }) =>
-    lingersUntil === undefined ? keptMs : lingersUntil - wallMs,
+  const left = holders.map(({ record: { keptMs, retainedUntil } }) =>
+    retainedUntil === undefined ? keptMs : retainedUntil - wallMs,
   )
   return Math.min(...left)
 }

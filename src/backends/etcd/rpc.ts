@@ -62,7 +62,11 @@ const MESSAGES = {
     success: [2, 'RequestOp', 'many'],
     failure: [3, 'RequestOp', 'many'],
   },
-  TxnResponse: { header: [1, 'ResponseHeader'], succeeded: [2, 'bool'], outcomes: [3, 'ResponseOp', 'many'] },
+  TxnResponse: {
+    header: [1, 'ResponseHeader'],
+    succeeded: [2, 'bool'],
+    outcomes: [3, 'ResponseOp', 'many'],
+  },
   /** A condition on a key, or on all keys of a range. */
   Compare: {
     is: [1, 'int'],
@@ -102,7 +106,12 @@ const MESSAGES = {
 
   /** Exactly one of these fields is set. */
   WatchRequest: { create: [1, 'WatchCreateRequest'], cancel: [2, 'WatchCancelRequest'] },
-  WatchCreateRequest: { key: [1, 'bytes'], rangeEnd: [2, 'bytes'], startRevision: [3, 'int'], watchId: [7, 'int'] },
+  WatchCreateRequest: {
+    key: [1, 'bytes'],
+    rangeEnd: [2, 'bytes'],
+    startRevision: [3, 'int'],
+    watchId: [7, 'int'],
+  },
   WatchCancelRequest: { watchId: [1, 'int'] },
   WatchResponse: {
     header: [1, 'ResponseHeader'],

@@ -14,7 +14,7 @@ const PORT = 2379
 const KNOWN = { ca: 'ca.crt', cert: 'me.crt', key: 'me.key' }
 const FILES: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
 
-/** @throws BackendError `MISCONFIGURED`; the message never shows a password */
+/** @throws BackendError `INVALID_CONFIG`; the message never shows a password */
 export function parseEtcdUrl(url: string): ClientOptions {
   const wrong = wrongUrl(url)
   const parts = partsOf(url, wrong)
@@ -26,7 +26,8 @@ export function parseEtcdUrl(url: string): ClientOptions {
     return `${tls ? 'https' : 'http'}://${host.includes(':') ? `[${host}]` : host}:${port}`
   })
   const parameters = parametersOf(query, KNOWN, wrong)
-  if (!tls && [...FILES].some((file) => parameters.has(file))) throw wrong('certificates need TLS; write etcds://')
+  if (!tls && [...FILES].some((file) => parameters.has(file)))
+    throw wrong('certificates need TLS; write etcds://')
   if (parameters.has('cert') !== parameters.has('key'))
     throw wrong('give a certificate together with its key: ?cert=…&key=…')
   if (credentials !== undefined && !/^[^:]+:/.test(credentials))
@@ -40,7 +41,8 @@ function securityOf(parameters: ReadonlyMap<string, string>, wrong: Wrong): () =
   const files = [...FILES].flatMap((name) =>
     parameters.has(name) ? [[name, resolve(parameters.get(name)!)] as const] : [],
   )
-  const read = (): Security => Object.fromEntries(files.map(([name, path]) => [name, readFileSync(path)]))
+  const read = (): Security =>
+    Object.fromEntries(files.map(([name, path]) => [name, readFileSync(path)]))
   try {
     read()
   } catch (cause) {

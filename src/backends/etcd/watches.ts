@@ -45,7 +45,13 @@ interface Routes {
 }
 
 function createRoutes(unsent: Iterable<number> = []): Routes {
-  return { unsent: new Set(unsent), inFlight: [], serverIds: new Map(), localIds: new Map(), canPipeline: false }
+  return {
+    unsent: new Set(unsent),
+    inFlight: [],
+    serverIds: new Map(),
+    localIds: new Map(),
+    canPipeline: false,
+  }
 }
 
 export class Watches {
@@ -168,7 +174,10 @@ export class Watches {
     if (canceled) {
       const stream = this.#stream!
       if (watcher.refusedOn && watcher.refusedOn !== stream)
-        return this.#finish(id, new EtcdError(GRPC.permissionDenied, cancelReason || 'the watch was refused'))
+        return this.#finish(
+          id,
+          new EtcdError(GRPC.permissionDenied, cancelReason || 'the watch was refused'),
+        )
       watcher.refusedOn = stream
       stream.refresh()
       return this.#lost(stream)

@@ -6,7 +6,7 @@
  */
 import { BackendError } from '../../errors.ts'
 import { bootId, timeNamespace } from '../shared/platform.ts'
-import type { Moment } from '../engine/lock-table.ts'
+import type { ClockReading } from '../engine/lock-table.ts'
 import { machineMs } from '../../runtime/runtime.ts'
 
 /** Identifies the clock of a store. Two times are comparable only if both fields are equal. */
@@ -18,7 +18,7 @@ export interface ClockIdentity {
 }
 
 export interface FileClock {
-  now(): Moment
+  now(): ClockReading
   readonly identity: ClockIdentity
 }
 
@@ -48,7 +48,7 @@ function firstReading(): number {
   try {
     return machineMs()
   } catch (cause) {
-    throw new BackendError('MISCONFIGURED', `file: ${(cause as Error).message}`, { cause })
+    throw new BackendError('INVALID_CONFIG', `file: ${(cause as Error).message}`, { cause })
   }
 }
 

@@ -5,7 +5,16 @@
  * the same user must exclude each other. If it cannot be used, the result is an error and never another directory: two places are no lock
  * at all.
  */
-import { chmodSync, existsSync, lstatSync, mkdirSync, realpathSync, statfsSync, statSync, writeFileSync } from 'node:fs'
+import {
+  chmodSync,
+  existsSync,
+  lstatSync,
+  mkdirSync,
+  realpathSync,
+  statfsSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs'
 import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
 import { BackendError } from '../../errors.ts'
@@ -34,7 +43,7 @@ const DRIVES = new Set([
 export function absolutePath(path: string): string {
   if (/^\$\{?\w/.test(path))
     throw new BackendError(
-      'MISCONFIGURED',
+      'INVALID_CONFIG',
       `file: no shell has replaced the variable in '${path}'; write out the whole path`,
     )
   return resolve(path.replace(/^~(?=[/\\]|$)/, () => checkedHome(homedir)))
@@ -43,7 +52,9 @@ export function absolutePath(path: string): string {
 /** The default store of this user: `~/.local/state/holdfast`, and on Windows `AppData\Local\holdfast`. */
 export function defaultDirectory(): string {
   const home = checkedHome(() => userInfo().homedir)
-  return WINDOWS ? join(home, 'AppData', 'Local', 'holdfast') : join(home, '.local', 'state', 'holdfast')
+  return WINDOWS
+    ? join(home, 'AppData', 'Local', 'holdfast')
+    : join(home, '.local', 'state', 'holdfast')
 }
 
 /**
@@ -58,7 +69,7 @@ function checkedHome(find: () => string): string {
     // This user id has no account, as in some containers. The error below says what to do.
   }
   throw new BackendError(
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     'this user has no home directory to keep locks in; use a full path: file:/var/lib/app/locks',
   )
 }
@@ -106,7 +117,11 @@ export function prepareDirectory(directory: string, shared: boolean, part: 's' |
 
 /** For example, a machine may see its own disk, and a container on it a drive. */
 function refuseOther(directory: string, part: 's' | 'names'): void {
-  if (isDrive(directory) === (part === 'names') && !existsSync(join(directory, part === 's' ? 'names' : 's'))) return
+  if (
+    isDrive(directory) === (part === 'names') &&
+    !existsSync(join(directory, part === 's' ? 'names' : 's'))
+  )
+    return
   throw new BackendError(
     'STORE_MISMATCH',
     `the lock store ${directory} is on a network drive for some programs, and on a local disk for others; give each kind a directory of its own`,
@@ -117,7 +132,9 @@ function refuseOther(directory: string, part: 's' | 'names'): void {
 export function isDrive(directory: string): boolean {
   if (!existsSync(directory) && dirname(directory) !== directory) return isDrive(dirname(directory))
   // On Windows, the real path of a network drive begins with its server. The numbers of the types are those of Linux.
-  return WINDOWS ? realpathSync.native(directory).startsWith('\\\\') : LINUX && DRIVES.has(statfsSync(directory).type)
+  return WINDOWS
+    ? realpathSync.native(directory).startsWith('\\\\')
+    : LINUX && DRIVES.has(statfsSync(directory).type)
 }
 
 /** Doesn't use the `recursive` option of mkdir, which loops forever where nothing can be made, as in /proc. */
@@ -147,23 +164,31 @@ function checkOwner(directory: string, shared: boolean): void {
     const whom = shared ? 'everybody' : 'other users'
     const fix = shared ? 'chmod o-w' : 'chmod go-w, or add ?shared to share it with a group'
     throw new BackendError(
-      'MISCONFIGURED',
+      'INVALID_CONFIG',
       `${whom} can write to the lock store ${directory}, and so forge locks; ${fix}`,
     )
   }
   if (shared && (stat.mode & 0o020) === 0) {
     throw new BackendError(
-      'MISCONFIGURED',
+      'INVALID_CONFIG',
       `the lock store ${directory} is private to its owner, so it cannot be shared; use a new directory, or leave out ?shared`,
     )
   }
   if (uid !== undefined && stat.uid !== uid && !shared) {
     throw new BackendError(
-      'DENIED',
+      'PERMISSION_DENIED',
       `the lock store ${directory} belongs to another user (uid ${stat.uid}); run this as that user, or use a directory of your own: file:/some/dir`,
     )
   }
-  if (!lstatSync(directory).isDirectory() && !shared && uid !== undefined && lstatSync(directory).uid !== uid) {
-    throw new BackendError('DENIED', `the lock store ${directory} is a link that belongs to another user`)
+  if (
+    !lstatSync(directory).isDirectory() &&
+    !shared &&
+    uid !== undefined &&
+    lstatSync(directory).uid !== uid
+  ) {
+    throw new BackendError(
+      'PERMISSION_DENIED',
+      `the lock store ${directory} is a link that belongs to another user`,
+    )
   }
 }

@@ -38,7 +38,7 @@ import { join } from 'node:path'
 import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
 import { wrongFormat } from '../shared/errors.ts'
-import type { Moment } from '../engine/lock-table.ts'
+import type { ClockReading } from '../engine/lock-table.ts'
 import { NO_BOOT_ID, syncNewFile } from '../shared/platform.ts'
 import { codeOf } from '../../util/error-info.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
@@ -107,7 +107,14 @@ export class Log {
   #pathCheckedAt = 0
 
   /** @param unused the number of a sealed segment that no process uses. If it has another format, a new log begins after it */
-  constructor(directory: string, modes: Modes, instance: string, clock: FileClock, events: LogEvents, unused?: number) {
+  constructor(
+    directory: string,
+    modes: Modes,
+    instance: string,
+    clock: FileClock,
+    events: LogEvents,
+    unused?: number,
+  ) {
     this.#directory = directory
     this.#modes = modes
     this.#instance = instance
@@ -123,21 +130,24 @@ export class Log {
   }
 
   /** Writes `verbs` as one line, so that all take effect at the same place, and returns the outcome of each. */
-  exchange(verbs: readonly LogVerb[]): VerbAnswer[] {
+  exchange(ops: readonly LogVerb[]): VerbAnswer[] {
     for (let tries = 0; tries < TRIES_MAX; tries += 1) {
       const before = this.#segment
-      const written = this.#append(verbs)
+      const written = this.#append(ops)
       if (!written) continue
       const answers = this.#read(written)
       if (answers) {
         this.#assertLinked()
-        if (verbs.some(isLingeringLeave)) this.#syncToDisk()
+        if (ops.some(isLingeringLeave)) this.#syncToDisk()
         return answers
       }
       // A line after a seal is void, and is written again. Without a seal, the line may count, and writing it again would carry it out
       // twice.
       if (this.#segment === before)
-        throw new BackendError('UNAVAILABLE', `the lock store ${this.#directory}: a line that was written is missing`)
+        throw new BackendError(
+          'UNAVAILABLE',
+          `the lock store ${this.#directory}: a line that was written is missing`,
+        )
     }
     throw new BackendError(
       'UNAVAILABLE',
@@ -152,9 +162,9 @@ export class Log {
   }
 
   /** Makes sure that `fence`, which was just drawn, will never be drawn again, not even after a crash of the machine. */
-  reserve(fence: number): void {
-    if (fence <= this.#replica.reserved) return
-    const upTo = fence + RESERVE_AHEAD
+  reserve(fencingToken: number): void {
+    if (fencingToken <= this.#replica.reserved) return
+    const upTo = fencingToken + RESERVE_AHEAD
     const fd = openSync(join(this.#directory, `fence.${upTo}`), 'a', this.#modes.file)
     try {
       syncNewFile(this.#directory, fd)
@@ -163,13 +173,14 @@ export class Log {
     }
     for (const lower of numbersIn(this.#directory, 'fence.').filter((each) => each < upTo))
       remove(join(this.#directory, `fence.${lower}`))
-    this.exchange([{ verb: 'reserve', fence: upTo }])
+    this.exchange([{ op: 'reserve', fencingToken: upTo }])
   }
 
   /** Ends a segment that has grown long. One try is enough: if our seal lands after that of another process, the segment has ended anyway. */
   tidy(): void {
     const { offset, headBytes } = this.#segment
-    if (offset > headBytes + Math.max(SEGMENT_BYTES, 4 * headBytes)) this.#read(this.#append([{ verb: 'seal' }]))
+    if (offset > headBytes + Math.max(SEGMENT_BYTES, 4 * headBytes))
+      this.#read(this.#append([{ op: 'seal' }]))
   }
 
   close(): void {
@@ -187,8 +198,8 @@ export class Log {
   }
 
   /** Writes a line. `undefined` means that it is torn before the end of its checksum, and counts for nobody. */
-  #append(verbs: readonly LogVerb[]): Written | undefined {
-    const line: LogLine = { instance: this.#instance, now: this.#clock.now(), verbs }
+  #append(ops: readonly LogVerb[]): Written | undefined {
+    const line: LogLine = { instance: this.#instance, now: this.#clock.now(), ops }
     const bytes = encodeLine(line)
     const written = writeSync(this.#segment.fd, bytes)
     // A line that lacks only its line end still counts, as soon as somebody writes the next one.
@@ -211,7 +222,7 @@ export class Log {
       // The line that we read last is no longer there. Somebody has emptied all logs, perhaps because the disk is full, or has put an old copy
       // back. So end this segment, and go on with what we know, unless somebody else was faster.
       if (length < TAIL_BYTES || tail.compare(this.#buffer, 0, TAIL_BYTES) !== 0) {
-        this.#append([{ verb: 'seal' }])
+        this.#append([{ op: 'seal' }])
         this.#advance()
         if (own) return undefined
         continue
@@ -249,7 +260,8 @@ export class Log {
     const { number, fd } = this.#segment
     // Another directory has another log, and our socket is not in it.
     if (inodeOf(this.#directory) !== this.#inode) throw this.#gone()
-    if (fstatSync(fd).nlink > 0 && this.#highest() === number) this.#make(number + 1, this.#replica.dump())
+    if (fstatSync(fd).nlink > 0 && this.#highest() === number)
+      this.#make(number + 1, this.#replica.dump())
     this.#segment = this.#open()
     closeSync(fd)
     if (this.#segment.number !== number + 1) this.#events.skipped()
@@ -289,7 +301,15 @@ export class Log {
     const path = this.#path(number)
     try {
       const fd = openSync(path, constants.O_RDWR | constants.O_APPEND)
-      return { number, fd, path, inode: fstatSync(fd).ino, headBytes: 0, offset: 0, tail: Buffer.alloc(TAIL_BYTES) }
+      return {
+        number,
+        fd,
+        path,
+        inode: fstatSync(fd).ino,
+        headBytes: 0,
+        offset: 0,
+        tail: Buffer.alloc(TAIL_BYTES),
+      }
     } catch (error) {
       if (codeOf(error) === 'ENOENT') return undefined
       throw error
@@ -308,7 +328,8 @@ export class Log {
     const { boot, namespace } = this.#clock.identity
     if (header && header.format !== FORMAT) {
       closeSync(segment.fd)
-      if (segment.number !== this.#unused) throw wrongFormat(`the lock store ${this.#directory}`, header.format, FORMAT)
+      if (segment.number !== this.#unused)
+        throw wrongFormat(`the lock store ${this.#directory}`, header.format, FORMAT)
       this.#make(segment.number + 1, this.#beginning())
       return undefined
     }
@@ -318,7 +339,7 @@ export class Log {
       if (!crashed) {
         throw this.#unfit(
           segment,
-          'STORE_DAMAGED',
+          'STORE_CORRUPT',
           `has a damaged ${segment.path}; once no process is using the store, remove its directory`,
         )
       }
@@ -338,7 +359,7 @@ export class Log {
   }
 
   /** This segment was made under another clock. Throws if a process that uses it may still live. Returns the segment's last time. */
-  #assertIdle(segment: Segment, header: Header, state: ReplicaState): Moment {
+  #assertIdle(segment: Segment, header: Header, state: ReplicaState): ClockReading {
     const { boot, namespace } = this.#clock.identity
     const last = this.#readToEnd(segment, state)
     const now = this.#clock.now()
@@ -387,9 +408,9 @@ export class Log {
    * Puts a new segment after one that cannot go on. The seal carries the old segment's own time, so that this time does not leap at the
    * end.
    */
-  #succeed(segment: Segment, now: Moment, begin: () => ReplicaState): void {
+  #succeed(segment: Segment, now: ClockReading, begin: () => ReplicaState): void {
     // A process that still appends to the segment, against all we know, must find out that it has ended.
-    const seal = encodeLine({ instance: this.#instance, now, verbs: [{ verb: 'seal' }] })
+    const seal = encodeLine({ instance: this.#instance, now, ops: [{ op: 'seal' }] })
     if (writeSync(segment.fd, seal) < seal.length) {
       throw this.#unfit(segment, 'STORE_FULL', 'has no room for one more line; free some space')
     }
@@ -438,7 +459,9 @@ export class Log {
 
   /** Removes segments that were never finished, because their makers have died. */
   #sweep(): void {
-    for (const name of readdirSync(this.#directory).filter((each) => /^tmp\.[\w-]{22}\.\d+$/.test(each))) {
+    for (const name of readdirSync(this.#directory).filter((each) =>
+      /^tmp\.[\w-]{22}\.\d+$/.test(each),
+    )) {
       const path = join(this.#directory, name)
       const madeAt = statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? Infinity
       if (this.#clock.now().wallMs - madeAt > LITTER_AGE_MS) remove(path)
@@ -447,7 +470,11 @@ export class Log {
 
   #create(path: string): number {
     remove(path)
-    const fd = openSync(path, constants.O_RDWR | constants.O_CREAT | constants.O_EXCL, this.#modes.file)
+    const fd = openSync(
+      path,
+      constants.O_RDWR | constants.O_CREAT | constants.O_EXCL,
+      this.#modes.file,
+    )
     // The umask restricts the mode that open sets, but a group that shares a store must be able to write to it.
     fchmodSync(fd, this.#modes.file)
     return fd
@@ -486,7 +513,7 @@ export class Log {
 
   #gone(): BackendError {
     const text = `the lock store ${this.#directory} was removed or moved while it was in use; find out by whom`
-    return new BackendError('STORE_GONE', text)
+    return new BackendError('STORE_NOT_FOUND', text)
   }
 
   #unfit(segment: Segment, code: BackendErrorCode, text: string): BackendError {
@@ -505,19 +532,19 @@ export function sealNewest(directory: string, instance: string, wallMs: number):
   const fd = openSync(join(directory, `log.${number}`), constants.O_WRONLY | constants.O_APPEND)
   try {
     // Its monotonic clock may not be ours.
-    writeAll(fd, encodeLine({ instance, now: { monotonicMs: 0, wallMs }, verbs: [{ verb: 'seal' }] }))
+    writeAll(fd, encodeLine({ instance, now: { monotonicMs: 0, wallMs }, ops: [{ op: 'seal' }] }))
   } finally {
     closeSync(fd)
   }
   return number
 }
 
-function isLingeringLeave(verb: LogVerb): boolean {
-  return verb.verb === 'leave' && verb.lingerMs > 0
+function isLingeringLeave(op: LogVerb): boolean {
+  return op.op === 'release' && op.retainMs > 0
 }
 
 function hasLingeringEntries({ table }: ReplicaState): boolean {
-  return table.queues.some(({ places }) => places.some(({ lingering }) => lingering))
+  return table.queues.some(({ places }) => places.some(({ retained }) => retained))
 }
 
 function numbersIn(directory: string, prefix: string): number[] {

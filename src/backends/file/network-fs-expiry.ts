@@ -31,7 +31,9 @@ export class ExpiryIndex {
   async add(hash: string, endsAt: number): Promise<string> {
     const bucket = join(this.#directory, String(Math.floor(endsAt / DAY_MS)))
     for (const path of [this.#directory, bucket]) await this.#ensureDirectory(path)
-    await writeFile(join(bucket, hash), '', { mode: this.#modes.file, flag: 'wx' }).catch(ignoreExisting)
+    await writeFile(join(bucket, hash), '', { mode: this.#modes.file, flag: 'wx' }).catch(
+      ignoreExisting,
+    )
     return bucket
   }
 
@@ -49,7 +51,8 @@ export class ExpiryIndex {
     const names = await readFirstEntries(bucket)
     for (const name of names) {
       // A folder that cannot be checked is postponed, so that it does not block the others.
-      if (isHash(name) && !(await removeIfUnused(name).catch(() => false))) await this.add(name, now)
+      if (isHash(name) && !(await removeIfUnused(name).catch(() => false)))
+        await this.add(name, now)
       await rm(join(bucket, name), { recursive: true, force: true })
     }
     if (names.length < SWEEP_BATCH) await rmdir(bucket)

@@ -35,9 +35,17 @@ export function decodeVersion(number: number, bytes: Buffer): VersionFile {
   const lines: (string | undefined)[] = []
   eachLine(bytes, (line) => lines.push(decodeText(line)) < 2)
   const [headerJson, bodyJson] = lines
-  if (headerJson === undefined) return { number, state: bytes.every((byte) => byte === 0) ? 'erased' : 'garbage' }
-  const header = JSON.parse(headerJson) as { readonly number: number } & Pick<Version, 'name' | 'endsAt'>
+  if (headerJson === undefined)
+    return { number, state: bytes.every((byte) => byte === 0) ? 'erased' : 'garbage' }
+  const header = JSON.parse(headerJson) as { readonly number: number } & Pick<
+    Version,
+    'name' | 'endsAt'
+  >
   if (header.number !== number) return { number, state: 'erased' }
   if (bodyJson === undefined) return { ...header, state: 'truncated' }
-  return { ...header, ...(JSON.parse(bodyJson) as Pick<Version, 'version' | 'text'>), state: 'intact' }
+  return {
+    ...header,
+    ...(JSON.parse(bodyJson) as Pick<Version, 'version' | 'text'>),
+    state: 'intact',
+  }
 }

@@ -28,9 +28,9 @@ import type { Backend } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { codeOf } from '../../util/error-info.ts'
 import { pause, realRuntime } from '../../runtime/runtime.ts'
-import { RegisterBackend } from '../cas/backend.ts'
-import type { Change, Found, Store } from '../cas/store.ts'
-import { CLOCKS_DIFFER_MS } from '../cas/store.ts'
+import { CasBackend } from '../cas/backend.ts'
+import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
+import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { ok } from '../shared/diagnostics.ts'
 import { WINDOWS } from '../shared/platform.ts'
 import type { Modes } from './directory.ts'
@@ -51,18 +51,27 @@ const TEMPORARY_AGE_MS = 600_000
 const REMEMBERED_MAX = 1000
 const READ_TRIES_MAX = 100
 /** How file systems without hard links refuse one. Windows reports EISDIR. */
-const NO_HARD_LINKS = new Set(['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EINVAL', 'EISDIR', 'EXDEV', 'EMLINK'])
+const NO_HARD_LINKS = new Set([
+  'EPERM',
+  'ENOTSUP',
+  'EOPNOTSUPP',
+  'ENOSYS',
+  'EINVAL',
+  'EISDIR',
+  'EXDEV',
+  'EMLINK',
+])
 /** How Windows and some file systems refuse to sync a directory. They have no other barrier. */
 const NO_DIRECTORY_SYNC = new Set(['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EINVAL', 'EISDIR'])
 
 /** @throws BackendError if nobody may lock there */
 export function drive(directory: string, shared: boolean): Backend {
-  return new RegisterBackend(new Drive(directory, () => prepareDirectory(directory, shared, 'names')))
+  return new CasBackend(new Drive(directory, () => prepareDirectory(directory, shared, 'names')))
 }
 
 export class Drive implements Store {
   readonly kind = 'file'
-  readonly clocksDifferMs: number = CLOCKS_DIFFER_MS
+  readonly maxClockSkewMs: number = MAX_CLOCK_SKEW_MS
   readonly checksDeadline = true
   readonly #directory: string
   readonly #names: string
@@ -82,27 +91,39 @@ export class Drive implements Store {
     this.#expiry = new ExpiryIndex(this.#names, this.#modes)
   }
 
-  read(name: string): Promise<Found> {
+  read(name: string): Promise<ReadResult> {
     return this.#guarded(async () => {
       let newest = await readNewest(this.#folder(name))
       if (newest && newest.state !== 'intact') {
         await this.#repair(name, newest)
         newest = await readNewest(this.#folder(name))
-        if (newest && newest.state !== 'intact') throw new Error(`the queue of '${name}' was damaged again`)
+        if (newest && newest.state !== 'intact')
+          throw new Error(`the queue of '${name}' was damaged again`)
       }
       if (newest) this.#remember(newest.number, newest)
-      return { version: newest?.version ?? '', text: newest?.text ?? '', nowMs: realRuntime.wallMs() }
+      return {
+        version: newest?.version ?? '',
+        value: newest?.text ?? '',
+        nowMs: realRuntime.wallMs(),
+      }
     })
   }
 
-  write({ name, replaces, version, text, endsInMs, deadlineAt = Infinity }: Change): Promise<boolean> {
+  compareAndSet({
+    name,
+    expectedVersion,
+    version,
+    value,
+    ttlMs,
+    deadlineAt = Infinity,
+  }: WriteRequest): Promise<boolean> {
     return this.#guarded(async () => {
       const last = await readNewest(this.#folder(name))
       // The caller reads again, which repairs the damage or reports it.
       if (last && last.state !== 'intact') return false
       const now = realRuntime.wallMs()
-      if ((last?.version ?? '') !== replaces || now > deadlineAt) return false
-      const next = { name, version, text, endsAt: now + endsInMs }
+      if ((last?.version ?? '') !== expectedVersion || now > deadlineAt) return false
+      const next = { name, version, text: value, endsAt: now + ttlMs }
       // Later numbers are larger, also if the folder was removed in between.
       const number = last ? last.number + 1 : Math.floor(now)
       const isWritten = await (last ? this.#append(number, next) : this.#createFolder(number, next))
@@ -115,13 +136,24 @@ export class Drive implements Store {
     return this.#guarded(async () => {
       const hashes = (await listDirectory(this.#names)).filter(isHash)
       const all = await Promise.all(hashes.map((hash) => readNewest(join(this.#names, hash))))
-      const names = all.flatMap((each) => (each?.state === 'intact' || each?.state === 'truncated' ? each.name : []))
-      return names.filter((name) => name.startsWith(prefix) && Buffer.from(name).compare(Buffer.from(after)) > 0).sort()
+      const names = all.flatMap((each) =>
+        each?.state === 'intact' || each?.state === 'truncated' ? each.name : [],
+      )
+      return names
+        .filter(
+          (name) => name.startsWith(prefix) && Buffer.from(name).compare(Buffer.from(after)) > 0,
+        )
+        .sort()
     })
   }
 
   async diagnose(): Promise<ReturnType<typeof ok>[]> {
-    return [ok('scope', 'all machines that see this directory take part, if their clocks agree to a second')]
+    return [
+      ok(
+        'scope',
+        'all machines that see this directory take part, if their clocks agree to a second',
+      ),
+    ]
   }
 
   async close(): Promise<void> {}
@@ -134,9 +166,13 @@ export class Drive implements Store {
     const numbers = versionNumbers(entries)
     // 1. We read number 7, and are frozen.  2. Others write 8, 9 and 10, and remove 8.  3. We write 8 once more, and it counts for nobody. Or
     // it did count, and others were quick.
-    if (Math.max(...numbers) !== number) throw new Error('somebody else has written at the same time')
+    if (Math.max(...numbers) !== number)
+      throw new Error('somebody else has written at the same time')
     // The last one stays for those who are about to read it.
-    const obsolete = [...numbers.filter((each) => each < number - 1).map(String), ...entries.filter(isAbandoned)]
+    const obsolete = [
+      ...numbers.filter((each) => each < number - 1).map(String),
+      ...entries.filter(isAbandoned),
+    ]
     await Promise.all(obsolete.map((each) => remove(join(folder, each))))
     return true
   }
@@ -162,7 +198,8 @@ export class Drive implements Store {
       if (error instanceof BackendError) throw error
       if (versionNumbers(await listDirectory(folder)).length > 0) return false
       // Windows never renames onto a directory, and has no distinct error for that.
-      const isInTheWay = isNotEmpty(error) || (WINDOWS && (await stat(folder).catch(() => {})) !== undefined)
+      const isInTheWay =
+        isNotEmpty(error) || (WINDOWS && (await stat(folder).catch(() => {})) !== undefined)
       if (!isInTheWay) throw error
       // Stray files in a folder whose versions were deleted would block the rename for ever.
       await removeFolder(folder, [])
@@ -190,7 +227,7 @@ export class Drive implements Store {
   /**
    * Supersedes a damaged newest version, with the same compare-and-swap as any other write.
    *
-   * @throws BackendError `STORE_DAMAGED` if the version may describe a lease that is still running
+   * @throws BackendError `STORE_CORRUPT` if the version may describe a lease that is still running
    */
   async #repair(name: string, damaged: VersionFile): Promise<void> {
     const folder = this.#folder(name)
@@ -199,7 +236,10 @@ export class Drive implements Store {
     const empty = { name, version: '', text: '', endsAt: realRuntime.wallMs() }
     if (remembered?.number === number) {
       await this.#append(number + 1, remembered)
-    } else if (damaged.state === 'truncated' && damaged.endsAt + this.clocksDifferMs < empty.endsAt) {
+    } else if (
+      damaged.state === 'truncated' &&
+      damaged.endsAt + this.maxClockSkewMs < empty.endsAt
+    ) {
       await this.#append(number + 1, empty)
     } else if (damaged.state === 'erased') {
       await pause(realRuntime, RESTORE_GRACE_MS)
@@ -209,7 +249,7 @@ export class Drive implements Store {
       await this.#append(number + 1, previous?.state === 'intact' ? previous : empty)
     } else {
       throw new BackendError(
-        'STORE_DAMAGED',
+        'STORE_CORRUPT',
         `the lock store ${this.#directory} has a damaged ${join(folder, String(number))}; once no process holds '${name}', remove ${folder}`,
       )
     }
@@ -219,7 +259,8 @@ export class Drive implements Store {
     this.#remembered.delete(version.name)
     this.#remembered.set(version.name, { ...version, number })
     const [oldest] = this.#remembered.keys()
-    if (oldest !== undefined && this.#remembered.size > REMEMBERED_MAX) this.#remembered.delete(oldest)
+    if (oldest !== undefined && this.#remembered.size > REMEMBERED_MAX)
+      this.#remembered.delete(oldest)
   }
 
   async #writeFile(path: string, bytes: Buffer): Promise<void> {
@@ -237,7 +278,7 @@ export class Drive implements Store {
         if ((await stat(temporary)).nlink === 2) return
         if (!NO_HARD_LINKS.has(codeOf(cause) ?? '')) throw cause
         const text = `the lock store ${this.#directory} is on a drive without hard links; use a directory elsewhere: file:/some/dir`
-        throw new BackendError('MISCONFIGURED', text, { cause })
+        throw new BackendError('INVALID_CONFIG', text, { cause })
       })
       await syncDirectory(folder)
       return true
@@ -267,10 +308,15 @@ async function removeIfUnused(folder: string): Promise<boolean> {
   const newest = await readNewest(folder)
   if (newest?.state === 'garbage') return false
   if (newest) {
-    const endsAt = newest.state === 'erased' ? (await stat(join(folder, String(newest.number)))).mtimeMs : newest.endsAt
+    const endsAt =
+      newest.state === 'erased'
+        ? (await stat(join(folder, String(newest.number)))).mtimeMs
+        : newest.endsAt
     if (endsAt + RETENTION_MS > realRuntime.wallMs()) return false
   }
-  const expired = versionNumbers(await listDirectory(folder)).filter((each) => each <= (newest?.number ?? -1))
+  const expired = versionNumbers(await listDirectory(folder)).filter(
+    (each) => each <= (newest?.number ?? -1),
+  )
   return removeFolder(folder, expired)
 }
 
@@ -282,7 +328,8 @@ async function removeIfUnused(folder: string): Promise<boolean> {
  */
 async function removeFolder(folder: string, numbers: readonly number[]): Promise<boolean> {
   // Oldest first, so that an older version never becomes the newest.
-  for (const number of numbers.toSorted((a, b) => a - b)) await rm(join(folder, String(number)), { force: true })
+  for (const number of numbers.toSorted((a, b) => a - b))
+    await rm(join(folder, String(number)), { force: true })
   const strays = (await listDirectory(folder)).filter((name) => !isVersionName(name))
   for (const name of strays) await rm(join(folder, name), { recursive: true, force: true })
   try {

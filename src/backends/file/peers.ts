@@ -124,7 +124,12 @@ export class OtherProcesses {
     // Exclusive: in a cluster, the primary process would listen in our place, and outlive us.
     if (WINDOWS) {
       const forAll = this.#mode !== 0o600
-      server.listen({ path: this.#path(this.#instance), exclusive: true, readableAll: forAll, writableAll: forAll })
+      server.listen({
+        path: this.#path(this.#instance),
+        exclusive: true,
+        readableAll: forAll,
+        writableAll: forAll,
+      })
     } else {
       // The socket is bound under another name and then renamed. Otherwise: 1. Until it listens, a socket refuses connections as the dead
       // do.  2. Node removes the name that it has bound when a thread is terminated or a program ends, and a missing file proves no death.
@@ -139,7 +144,7 @@ export class OtherProcesses {
         // An open socket would keep this process alive forever.
         server.close()
         if (!existsSync(this.#directory))
-          throw new BackendError('STORE_GONE', 'the directory was removed', { cause: error })
+          throw new BackendError('STORE_NOT_FOUND', 'the directory was removed', { cause: error })
         this.#lacksSocket = true
         return
       }
@@ -151,11 +156,13 @@ export class OtherProcesses {
 
   #openPipe(): void {
     // A child process has inherited our socket, and would not have the pipe. Without one, only the ttl shows to some that we have ended.
-    this.#pipe = this.#hasLifeline ? -1 : (openPipe(this.#pipePath(this.#instance), this.#mode) ?? -1)
+    this.#pipe = this.#hasLifeline
+      ? -1
+      : (openPipe(this.#pipePath(this.#instance), this.#mode) ?? -1)
     if (this.#pipe >= 0 || !this.#lacksSocket) return
     this.#pipe = undefined
     throw new BackendError(
-      'DENIED',
+      'PERMISSION_DENIED',
       `the lock store ${dirname(this.#directory)}: neither a Unix socket nor a named pipe can be made there; ` +
         'use a directory on another file system: file:/some/dir',
     )
@@ -171,7 +178,9 @@ export class OtherProcesses {
     this.#hasLifeline = true
     if (WINDOWS) return this.#path(standIn(this.#instance))
     if (this.#pipe !== undefined && this.#pipe >= 0) return this.#pipe
-    const { _handle: handle } = this.#server as Server & { readonly _handle?: { readonly fd: number } }
+    const { _handle: handle } = this.#server as Server & {
+      readonly _handle?: { readonly fd: number }
+    }
     return handle?.fd ?? -1
   }
 
@@ -192,9 +201,11 @@ export class OtherProcesses {
     this.#watching = instances.size > 0
     for (const [instance, other] of this.#others) {
       other.watched = instances.has(instance)
-      if (!other.watched && this.#others.size > 2 * instances.size + LITTER_MAX) this.#drop(instance, other)
+      if (!other.watched && this.#others.size > 2 * instances.size + LITTER_MAX)
+        this.#drop(instance, other)
     }
-    for (const instance of instances) if (instance !== this.#instance) this.#connected(instance).watched = true
+    for (const instance of instances)
+      if (instance !== this.#instance) this.#connected(instance).watched = true
   }
 
   /** Asks the kernel whether any process has the socket of this instance open. */
@@ -218,7 +229,9 @@ export class OtherProcesses {
 
   /** The pids of all processes that use the store, or may do so. On Windows, also those at other stores. */
   async pids(): Promise<readonly number[]> {
-    const [place, start] = WINDOWS ? [dirname(this.#path('')), basename(this.#path(''))] : [this.#directory, '']
+    const [place, start] = WINDOWS
+      ? [dirname(this.#path('')), basename(this.#path(''))]
+      : [this.#directory, '']
     const names = readdirSync(place).filter((name) => name.startsWith(start))
     const instances = names.map((name) => instanceIn(name.slice(start.length)))
     const answers = await Promise.all(instances.map((instance) => this.ask(instance)))
@@ -277,14 +290,20 @@ export class OtherProcesses {
     socket.on('error', () => {})
     socket.on('close', () => {
       this.#incoming.delete(socket)
-      if (instance !== undefined && this.#known.get(instance) === socket) this.#known.delete(instance)
+      if (instance !== undefined && this.#known.get(instance) === socket)
+        this.#known.delete(instance)
     })
   }
 
   #connected(instance: string): OtherProcess {
     let other = this.#others.get(instance)
     if (!other) {
-      other = { socket: undefined, watched: false, askAgainMs: ASK_AGAIN_FIRST_MS, retry: undefined }
+      other = {
+        socket: undefined,
+        watched: false,
+        askAgainMs: ASK_AGAIN_FIRST_MS,
+        retry: undefined,
+      }
       this.#others.set(instance, other)
     }
     if (!other.socket && !other.retry) this.#connect(instance, other)
@@ -312,7 +331,9 @@ export class OtherProcesses {
       } else if (other.watched) {
         // The process may have left the queue and ended before it could send its poke.
         this.#events.poked()
-        const stood = connectedAt !== undefined && realRuntime.monotonicMs() - connectedAt > ASK_AGAIN_LONGEST_MS
+        const stood =
+          connectedAt !== undefined &&
+          realRuntime.monotonicMs() - connectedAt > ASK_AGAIN_LONGEST_MS
         this.#askAgain(instance, other, stood)
       } else {
         this.#others.delete(instance)
@@ -322,7 +343,9 @@ export class OtherProcesses {
 
   /** The connection has ended without a refusal. Ask again, and do so at once if it had lasted for some time. */
   #askAgain(instance: string, other: OtherProcess, stood: boolean): void {
-    other.askAgainMs = stood ? ASK_AGAIN_FIRST_MS : Math.min(2 * other.askAgainMs, ASK_AGAIN_LONGEST_MS)
+    other.askAgainMs = stood
+      ? ASK_AGAIN_FIRST_MS
+      : Math.min(2 * other.askAgainMs, ASK_AGAIN_LONGEST_MS)
     other.retry = realRuntime.after(stood ? 0 : other.askAgainMs, () => {
       other.retry = undefined
       if (other.watched) this.#connect(instance, other)
@@ -345,7 +368,8 @@ export class OtherProcesses {
     if (names.length <= LITTER_MAX) return
     for (const name of names) {
       // A socket that was just bound does not listen yet, and would refuse connections as the dead do.
-      const madeAt = statSync(join(this.#directory, name), { throwIfNoEntry: false })?.mtimeMs ?? Infinity
+      const madeAt =
+        statSync(join(this.#directory, name), { throwIfNoEntry: false })?.mtimeMs ?? Infinity
       if (realRuntime.wallMs() - madeAt < LITTER_AGE_MS) continue
       const instance = instanceIn(name)
       void this.ask(instance).then((answer) => {
@@ -358,7 +382,9 @@ export class OtherProcesses {
   #judge(error: Error, instance: string): Liveness {
     const isOpen = WINDOWS ? undefined : isPipeOpen(this.#pipePath(instance))
     if (isOpen === true) return 'alive'
-    return isOpen === false || provesDeath(error, instance) || this.#hasExitedOpen(instance) ? 'dead' : 'unknown'
+    return isOpen === false || provesDeath(error, instance) || this.#hasExitedOpen(instance)
+      ? 'dead'
+      : 'unknown'
   }
 
   /**

@@ -78,7 +78,8 @@ export function hasOwnerExited({ namespace, owner }: ProcessRecord): boolean {
 
 /** Whether the children of a dead owner, and their descendants, have certainly exited. */
 export function haveChildrenExited({ namespace, owner, children }: ProcessRecord): boolean {
-  if (!children || namespace !== identifySelf()?.namespace || !children.every(hasExited)) return false
+  if (!children || namespace !== identifySelf()?.namespace || !children.every(hasExited))
+    return false
   return selectWithDescendants(owner, children).length === 0
 }
 
@@ -96,10 +97,16 @@ function hasExited({ pid, startedAt }: ProcessId): boolean {
  * On Linux, a descendant is an adopted process in the session of a child that is no older than the
  * child. A daemon that has started its own session is not found.
  */
-export function selectWithDescendants(owner: ProcessId, exited: readonly ProcessId[]): readonly ProcessId[] {
+export function selectWithDescendants(
+  owner: ProcessId,
+  exited: readonly ProcessId[],
+): readonly ProcessId[] {
   if (exited.length === 0) return exited
   // Without /proc, only the groups that one of these processes has led are known.
-  if (!LINUX) return exited.filter(({ pid }, index) => !isAbsent(-pid) || (index === 0 && !isAbsent(-owner.pid)))
+  if (!LINUX)
+    return exited.filter(
+      ({ pid }, index) => !isAbsent(-pid) || (index === 0 && !isAbsent(-owner.pid)),
+    )
   const all = scanProcesses()
   if (!all) return exited
   const selected = new Set(exited.filter((child) => hasHiddenGroup(child, all)))
@@ -124,7 +131,8 @@ function mayBeAdopted(stat: ProcessStat, owner: ProcessId, all: ProcessTable): b
   const parent = all.get(stat.parent)
   // A zombie has exited during the scan.
   if (!parent || parent.isZombie || parent.pid === 1 || parent.session !== stat.session) return true
-  const mayBeAncestor = parent.pid !== owner.pid && parent.startedAt <= (owner.startedAt ?? Infinity)
+  const mayBeAncestor =
+    parent.pid !== owner.pid && parent.startedAt <= (owner.startedAt ?? Infinity)
   return mayBeAncestor && !NEVER_SUBREAPER.test(readExecutable(parent.pid))
 }
 
@@ -202,5 +210,13 @@ function readStat(pid: number): ProcessStat | undefined {
   // A process whose main thread has exited is shown as a zombie while its other threads run.
   const isZombie = fields[0] === 'Z' && field(20) <= 1
   const isKernelThread = (field(9) & PF_KTHREAD) !== 0
-  return { pid, parent: field(4), group: field(5), session: field(6), startedAt: field(22), isZombie, isKernelThread }
+  return {
+    pid,
+    parent: field(4),
+    group: field(5),
+    session: field(6),
+    startedAt: field(22),
+    isZombie,
+    isKernelThread,
+  }
 }

@@ -10,11 +10,15 @@ export function parseFileUrl(url: string): { directory?: string; shared?: boolea
   const wrong = wrongUrl(url)
   // A question mark before a slash is part of the path.
   const [, path = '', query] = /^file:(.*?)(?:\?([^/\\?]*))?$/s.exec(url)!
-  if (query !== undefined && query !== 'shared') throw wrong('after the question mark, file: takes only ?shared')
+  if (query !== undefined && query !== 'shared')
+    throw wrong('after the question mark, file: takes only ?shared')
   if (path.startsWith('//') && !path.startsWith('///'))
     throw wrong('file: takes no host; write file:/dir or file:///dir')
   // Before a drive letter, the third slash is not part of the path.
   const start = WINDOWS && /^\/{3}[a-z]:/i.test(path) ? 3 : 2
   const directory = path.startsWith('///') ? decoded(path.slice(start), wrong) : path
-  return { ...(directory === '' ? {} : { directory }), ...(query === undefined ? {} : { shared: true }) }
+  return {
+    ...(directory === '' ? {} : { directory }),
+    ...(query === undefined ? {} : { shared: true }),
+  }
 }

@@ -6,9 +6,15 @@
  * majority of the servers has it, so a failover forgets no lock. A read may come from a server that is no longer the primary. That does no
  * harm, because the write that follows fails.
  */
-import type { Collection, Db, MongoClient, MongoClientOptions, TopologyDescriptionChangedEvent } from 'mongodb'
+import type {
+  Collection,
+  Db,
+  MongoClient,
+  MongoClientOptions,
+  TopologyDescriptionChangedEvent,
+} from 'mongodb'
 import { mongoClient } from '../shared/load-driver.ts'
-import type { Backend, Finding } from '../../contract.ts'
+import type { Backend, Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closed } from '../shared/errors.ts'
 import type { Sign } from '../shared/error-mapping.ts'
@@ -20,9 +26,9 @@ import { Patience } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextTurn } from '../../runtime/next-tick.ts'
 import { answered } from '../cas/queue-document.ts'
-import { RegisterBackend } from '../cas/backend.ts'
-import type { Change, Found, Store } from '../cas/store.ts'
-import { CLOCKS_DIFFER_MS } from '../cas/store.ts'
+import { CasBackend } from '../cas/backend.ts'
+import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
+import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 
 /** A client of the package `mongodb`, Mongoose, or one of its connections. */
 export interface MongoLike {
@@ -63,7 +69,13 @@ const PAGE = 100
 const HOLDERS = { 'updateDescription.updatedFields.holders': { $exists: true } }
 const CHANGES = [
   { $match: { $or: [{ operationType: { $ne: 'update' } }, HOLDERS] } },
-  { $project: { documentKey: 1, 'fullDocument.holders': 1, 'updateDescription.updatedFields.holders': 1 } },
+  {
+    $project: {
+      documentKey: 1,
+      'fullDocument.holders': 1,
+      'updateDescription.updatedFields.holders': 1,
+    },
+  },
 ]
 
 interface HoldersChange {
@@ -83,20 +95,28 @@ const DUPLICATE_KEY = 11_000
 const LOGIN = 18
 /** Each text begins with the name of the error and the number that the server has given to it. */
 const SIGNS: readonly Sign[] = [
-  [/^Mongo(?:Compatibility|Parse|InvalidArgument|Missing\w+)Error /, 'MISCONFIGURED'],
+  [/^Mongo(?:Compatibility|Parse|InvalidArgument|Missing\w+)Error /, 'INVALID_CONFIG'],
   // Atlas has one number for everything that it adds to MongoDB.
   [/^\w+ (?:14031 |8000 .*quota)/, 'STORE_FULL'],
-  [/^\w+ 13 .*requires authentication/, 'DENIED', 'put the user and the password into the URL'],
-  [/^\w+ 13 /, 'DENIED', 'this user needs the role readWrite on that database'],
+  [
+    /^\w+ 13 .*requires authentication/,
+    'PERMISSION_DENIED',
+    'put the user and the password into the URL',
+  ],
+  [/^\w+ 13 /, 'PERMISSION_DENIED', 'this user needs the role readWrite on that database'],
   // The driver looks for the user in the database that the URL names, and Docker creates it in another one.
   [
     /^\w+ 18 /,
-    'DENIED',
+    'PERMISSION_DENIED',
     'check the password. If the user was created in the database admin, add authSource=admin to the URL',
   ],
-  [/^\w+ 8000 /, 'DENIED', 'check the password, and what this user may do'],
+  [/^\w+ 8000 /, 'PERMISSION_DENIED', 'check the password, and what this user may do'],
   // Written, but not by a majority within the time limit. Or there is no majority.
-  [/^\w+ (?:64|100) /, 'NOT_REPLICATED', 'a lock needs a majority of the members that store data; check them'],
+  [
+    /^\w+ (?:64|100) /,
+    'NOT_REPLICATED',
+    'a lock needs a majority of the members that store data; check them',
+  ],
   [
     /^\w+ (?:10107|13435|10058) /,
     'UNAVAILABLE',
@@ -139,14 +159,22 @@ export async function mongoThrough(given: MongoLike): Promise<Backend> {
     // The first request says why.
   }
   const theirs = isMongoose ? one.getClient() : one
-  if (!theirs) throw new BackendError('MISCONFIGURED', 'mongodb: not connected; call mongoose.connect() first')
+  if (!theirs)
+    throw new BackendError(
+      'INVALID_CONFIG',
+      'mongodb: not connected; call mongoose.connect() first',
+    )
   checkVersion(theirs)
-  const { s: their, constructor } = theirs as unknown as Inside & { readonly constructor: typeof MongoClient }
+  const { s: their, constructor } = theirs as unknown as Inside & {
+    readonly constructor: typeof MongoClient
+  }
   const store = new MongoStore(
     async (closing) => {
       const client = new constructor('mongodb://localhost', ours(TIMEOUT_MS))
       const { options } = (client as unknown as Inside).s
-      const own = Object.fromEntries(Object.keys(ours(TIMEOUT_MS)).map((name) => [name, options[name]]))
+      const own = Object.fromEntries(
+        Object.keys(ours(TIMEOUT_MS)).map((name) => [name, options[name]]),
+      )
       Object.assign(options, their.options, own)
       // A program ends when its clients are closed, even if it forgets to close the locks.
       const stop = (): void => {
@@ -160,7 +188,7 @@ export async function mongoThrough(given: MongoLike): Promise<Backend> {
     TIMEOUT_MS,
     isMongoose ? one.name : undefined,
   )
-  return new RegisterBackend(store)
+  return new CasBackend(store)
 }
 
 /** Many clients before version 4 do not wait for a majority, so a failover could forget a lock. */
@@ -168,7 +196,7 @@ function checkVersion(client: Partial<MongoClient>): void {
   if (client.options) return
   const text =
     'mongodb: this client is too old; install version 4 or later of the package mongodb, or Mongoose 6 or later'
-  throw new BackendError('MISCONFIGURED', text)
+  throw new BackendError('INVALID_CONFIG', text)
 }
 
 /** @param timeoutMs how long a connection or an answer may take */
@@ -179,7 +207,7 @@ export function mongoAt(url: string, timeoutMs: number): Backend {
     checkVersion(client)
     return client
   }
-  return new RegisterBackend(new MongoStore(make, timeoutMs), { timeoutMs })
+  return new CasBackend(new MongoStore(make, timeoutMs), { timeoutMs })
 }
 
 /** Where the documents are, on an open connection. */
@@ -190,7 +218,7 @@ interface Place {
 
 class MongoStore implements Store {
   readonly kind = 'mongodb'
-  clocksDifferMs = 0
+  maxClockSkewMs = 0
   checksDeadline = true
   /**
    * An open client keeps the process alive. So after the application has closed its own client, a
@@ -213,7 +241,11 @@ class MongoStore implements Store {
   #trouble: unknown
 
   /** @param database default: the one that the URL names */
-  constructor(make: (closing: AbortSignal) => Promise<MongoClient>, timeoutMs: number, database?: string) {
+  constructor(
+    make: (closing: AbortSignal) => Promise<MongoClient>,
+    timeoutMs: number,
+    database?: string,
+  ) {
     this.#server = new Reconnecting(realRuntime, async (lost, closing) => {
       const client = await make(closing)
       const ended = (): void => this.#disconnected()
@@ -254,41 +286,61 @@ class MongoStore implements Store {
     this.#disconnected = hear
   }
 
-  read(name: string): Promise<Found> {
+  read(name: string): Promise<ReadResult> {
     return this.#ask(async (documents, db) => {
-      const [document, { localTime }] = await Promise.all([documents.findOne({ _id: name }), this.#hello(db)])
-      return { version: document?.version ?? '', text: document?.text ?? '', nowMs: localTime.getTime() }
+      const [document, { localTime }] = await Promise.all([
+        documents.findOne({ _id: name }),
+        this.#hello(db),
+      ])
+      return {
+        version: document?.version ?? '',
+        value: document?.text ?? '',
+        nowMs: localTime.getTime(),
+      }
     })
   }
 
-  holders(name: string): Promise<string> {
+  readSummary(name: string): Promise<string> {
     return this.#ask(
-      async (documents) => (await documents.findOne({ _id: name }, { projection: { holders: 1 } }))?.holders ?? '',
+      async (documents) =>
+        (await documents.findOne({ _id: name }, { projection: { holders: 1 } }))?.holders ?? '',
     )
   }
 
-  async write(change: Change): Promise<boolean> {
+  async compareAndSet(change: WriteRequest): Promise<boolean> {
     try {
       return await this.#write(change)
     } catch (error) {
-      if (change.deadlineAt === undefined || codeOf(error) !== 'UNEXPECTED') throw error
+      if (change.deadlineAt === undefined || codeOf(error) !== 'UNKNOWN') throw error
       // A compatible server may lack `$expr` or `$$NOW`. Any other cause fails the next write, too.
       this.checksDeadline = false
       return false
     }
   }
 
-  #write({ name: _id, replaces, version, text, holders, endsInMs, deadlineAt }: Change): Promise<boolean> {
+  #write({
+    name: _id,
+    expectedVersion,
+    version,
+    value,
+    holders,
+    ttlMs,
+    deadlineAt,
+  }: WriteRequest): Promise<boolean> {
     return this.#ask(async (documents) => {
       const document = {
         version,
-        text,
+        text: value,
         holders,
-        endsAt: new Date(realRuntime.monotonicMs() + this.#aheadMs + endsInMs),
+        endsAt: new Date(realRuntime.monotonicMs() + this.#aheadMs + ttlMs),
       }
-      if (replaces !== '') {
-        const inTime = deadlineAt === undefined ? {} : { $expr: { $lte: ['$$NOW', new Date(deadlineAt)] } }
-        const { matchedCount } = await documents.updateOne({ _id, version: replaces, ...inTime }, { $set: document })
+      if (expectedVersion !== '') {
+        const inTime =
+          deadlineAt === undefined ? {} : { $expr: { $lte: ['$$NOW', new Date(deadlineAt)] } }
+        const { matchedCount } = await documents.updateOne(
+          { _id, version: expectedVersion, ...inTime },
+          { $set: document },
+        )
         return matchedCount === 1
       }
       if (!this.#isIndexed) {
@@ -311,7 +363,9 @@ class MongoStore implements Store {
       const { localTime } = await this.#hello(db)
       const start = `^${prefix.replaceAll(/[^\w]/gu, String.raw`\$&`)}`
       const filter = { _id: { $gt: after, $regex: start }, endsAt: { $gt: localTime } }
-      const found = await documents.find(filter, { projection: { _id: 1 }, sort: { _id: 1 }, limit: PAGE }).toArray()
+      const found = await documents
+        .find(filter, { projection: { _id: 1 }, sort: { _id: 1 }, limit: PAGE })
+        .toArray()
       return found.map(({ _id }) => _id)
     })
   }
@@ -324,12 +378,17 @@ class MongoStore implements Store {
     return () => void this.#watchers.delete(changed)
   }
 
-  diagnose(): Promise<Finding[]> {
+  diagnose(): Promise<Diagnostic[]> {
     return this.#ask(async (_, db) => {
       const { msg, setName } = await this.#hello(db)
       if (msg === 'isdbgrid') return [ok('cluster', 'sharded; each lock is on one shard')]
       return setName === undefined
-        ? [advice('failover', 'this is a single server; if it is lost, so are its locks. A replica set keeps them')]
+        ? [
+            advice(
+              'failover',
+              'this is a single server; if it is lost, so are its locks. A replica set keeps them',
+            ),
+          ]
         : [ok('replica set', setName)]
     })
   }
@@ -340,7 +399,8 @@ class MongoStore implements Store {
 
   async close(): Promise<void> {
     // Otherwise, the server keeps the stream for ten minutes.
-    if (this.#stream) await answered(this.#stream.close(), CLOSE_MS, new Patience(realRuntime)).catch(() => {})
+    if (this.#stream)
+      await answered(this.#stream.close(), CLOSE_MS, new Patience(realRuntime)).catch(() => {})
     this.#server.close(closed('mongodb'))
   }
 
@@ -391,7 +451,7 @@ class MongoStore implements Store {
     const askedAt = realRuntime.monotonicMs()
     const hello = (await db.command({ hello: 1 })) as unknown as Hello
     this.#aheadMs = hello.localTime.getTime() - askedAt
-    if (hello.msg === 'isdbgrid') this.clocksDifferMs = CLOCKS_DIFFER_MS
+    if (hello.msg === 'isdbgrid') this.maxClockSkewMs = MAX_CLOCK_SKEW_MS
     return hello
   }
 
@@ -423,7 +483,7 @@ function placeIn(client: MongoClient, timeoutMs: number, database: string | unde
   return { db, documents: db.collection('holdfast') }
 }
 
-/** @throws BackendError `MISCONFIGURED` for FerretDB 1, which matches and updates in separate steps */
+/** @throws BackendError `INVALID_CONFIG` for FerretDB 1, which matches and updates in separate steps */
 async function assertSafeServer(db: Db): Promise<void> {
   // The Stable API does not include buildInfo. Any other failure recurs with the first command.
   const buildInfo = await db.command({ buildInfo: 1 }).catch(() => undefined)
@@ -432,11 +492,15 @@ async function assertSafeServer(db: Db): Promise<void> {
   if (typeof version !== 'string' || /^v?[2-9]/.test(version)) return
   const message =
     'mongodb: this server is FerretDB 1, whose updates are not atomic and can grant a lock twice; use MongoDB, or lock in its PostgreSQL database'
-  throw new BackendError('MISCONFIGURED', message)
+  throw new BackendError('INVALID_CONFIG', message)
 }
 
 /** @param isGiven whether the URL has the address of one of the servers */
-function awayError(error: Error | null | undefined, setName: string | null, isGiven: boolean): Error {
+function awayError(
+  error: Error | null | undefined,
+  setName: string | null,
+  isGiven: boolean,
+): Error {
   if (!error) return new Error(`none of these servers belongs to the replica set ${setName}`)
   // In Docker, a member often has a name that only the other containers know.
   const text = `${error.message}; this address comes from the replica set, and not from the URL. If there is only one server, add directConnection=true to the URL`

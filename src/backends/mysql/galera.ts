@@ -3,7 +3,10 @@ import { BackendError } from '../../errors.ts'
 import { codeOf } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 
-type Query = (sql: string, values?: unknown[]) => Promise<readonly Readonly<Record<string, unknown>>[]>
+type Query = (
+  sql: string,
+  values?: unknown[],
+) => Promise<readonly Readonly<Record<string, unknown>>[]>
 
 /** `SHOW VARIABLES` may truncate this value. */
 const PROVIDER_OPTIONS = 'SELECT @@GLOBAL.wsrep_provider_options AS options'
@@ -35,7 +38,7 @@ const UNSUPPORTED: ReadonlySet<unknown> = new Set([
 /**
  * Checks that a Galera node replicates locks and needs a quorum. Writes to the table `holdfast`.
  *
- * @throws BackendError `MISCONFIGURED` if the node is unsafe
+ * @throws BackendError `INVALID_CONFIG` if the node is unsafe
  */
 export async function assertGaleraIsSafe(query: Query): Promise<void> {
   const [row] = await query(PROVIDER_OPTIONS)
@@ -46,13 +49,13 @@ export async function assertGaleraIsSafe(query: Query): Promise<void> {
   const [, option] = IGNORED_QUORUM.exec(options) ?? []
   if (option !== undefined) {
     throw new BackendError(
-      'MISCONFIGURED',
+      'INVALID_CONFIG',
       `mysql: this Galera node has ${option} enabled, so both sides of a network partition can grant the same lock; disable it in wsrep_provider_options, and give a two-node cluster an arbitrator (garbd)`,
     )
   }
   if (await skipsReplication(query)) {
     throw new BackendError(
-      'MISCONFIGURED',
+      'INVALID_CONFIG',
       'mysql: this Galera node does not replicate writes to this database, so each node can grant the same lock; change binlog_do_db or binlog_ignore_db',
     )
   }

@@ -11,7 +11,7 @@ import { connect } from 'node:net'
 import type { PoolConnection } from 'mysql2'
 import type { Pool, PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import { mysqlClient } from '../shared/load-driver.ts'
-import type { Backend, Finding } from '../../contract.ts'
+import type { Backend, Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closed } from '../shared/errors.ts'
 import type { Sign } from '../shared/error-mapping.ts'
@@ -24,9 +24,9 @@ import { Patience } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextTurn } from '../../runtime/next-tick.ts'
 import { answered } from '../cas/queue-document.ts'
-import { RegisterBackend } from '../cas/backend.ts'
-import type { Change, Found, Store } from '../cas/store.ts'
-import { CLOCKS_DIFFER_MS } from '../cas/store.ts'
+import { CasBackend } from '../cas/backend.ts'
+import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
+import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { assertGaleraIsSafe } from './galera.ts'
 import { assertLocksAreReplicated, diagnoseReplication } from './replication.ts'
 import type { MysqlPool } from './url.ts'
@@ -97,7 +97,8 @@ const FASTER: ReadonlySet<unknown> = new Set([
 ])
 const NO_TABLE = 'ER_NO_SUCH_TABLE'
 
-const PRIMARY = 'this server is a replica, or read-only. If that does not pass, give the address of the primary'
+const PRIMARY =
+  'this server is a replica, or read-only. If that does not pass, give the address of the primary'
 /** Another connection may do better: since this one was opened, the server was replaced, or the user has got a new password. */
 const OF_CONNECTION =
   /^ER_(?:OPTION_PREVENTS_STATEMENT|READ_ONLY_MODE|CANT_EXECUTE_IN_READ_ONLY_TRANSACTION|MUST_CHANGE_PASSWORD) /
@@ -106,36 +107,56 @@ const SIGNS: readonly Sign[] = [
   // MariaDB says the same when it wants encryption, but does not mention that.
   [
     /^ER_ACCESS_DENIED_ERROR /,
-    'DENIED',
+    'PERMISSION_DENIED',
     'the password is wrong, or the server wants encryption: add ?ssl=true to the address',
   ],
   // Like `root` on Debian and Ubuntu.
   [
     /^ER_ACCESS_DENIED_NO_PASSWORD_ERROR /,
-    'DENIED',
+    'PERMISSION_DENIED',
     'this user logs in without a password, and only from the system account with the same name; create another user',
   ],
   // An expired password, a locked account, and too many wrong passwords. Those of MariaDB have other names in mysql2.
   [
     /^\w+ \w* (?:1820|1862|3118|3955|4150|4151) /,
-    'DENIED',
+    'PERMISSION_DENIED',
     'an administrator can unlock this user, or set a new password, with ALTER USER',
   ],
-  [/^ER_HOST_(?:NOT_PRIVILEGED|IS_BLOCKED) /, 'DENIED', 'an administrator has to let this host in'],
-  [/^ER_DBACCESS_DENIED_ERROR /, 'DENIED', 'create the database, and GRANT this user the rights to it'],
+  [
+    /^ER_HOST_(?:NOT_PRIVILEGED|IS_BLOCKED) /,
+    'PERMISSION_DENIED',
+    'an administrator has to let this host in',
+  ],
+  [
+    /^ER_DBACCESS_DENIED_ERROR /,
+    'PERMISSION_DENIED',
+    'create the database, and GRANT this user the rights to it',
+  ],
   [
     // The second one is PlanetScale.
     /^ER_TABLEACCESS_DENIED_ERROR |direct DDL is disabled/,
-    'DENIED',
+    'PERMISSION_DENIED',
     'the user needs SELECT, INSERT, UPDATE and DELETE on the table that `holdfast schema mysql` prints',
   ],
-  [/^ER_BAD_DB_ERROR /, 'MISCONFIGURED', 'create it first'],
-  [/^ER_NO_DB_ERROR /, 'MISCONFIGURED', 'write mysql://user:password@host/database'],
+  [/^ER_BAD_DB_ERROR /, 'INVALID_CONFIG', 'create it first'],
+  [/^ER_NO_DB_ERROR /, 'INVALID_CONFIG', 'write mysql://user:password@host/database'],
   // MySQL, TiDB, PlanetScale and Azure say it in different words.
-  [/insecure (?:connections|transport)|SSL connection is required/, 'MISCONFIGURED', 'add ?ssl=true to the address'],
+  [
+    /insecure (?:connections|transport)|SSL connection is required/,
+    'INVALID_CONFIG',
+    'add ?ssl=true to the address',
+  ],
   // In Cloudflare Workers, for example. mysql2 compiles a function for each kind of answer.
-  [/Code generation from strings/, 'MISCONFIGURED', 'pass a pool that has the option disableEval: true'],
-  [/^HANDSHAKE_NO_SSL_SUPPORT /, 'MISCONFIGURED', 'leave ssl out of the address, if the network is safe'],
+  [
+    /Code generation from strings/,
+    'INVALID_CONFIG',
+    'pass a pool that has the option disableEval: true',
+  ],
+  [
+    /^HANDSHAKE_NO_SSL_SUPPORT /,
+    'INVALID_CONFIG',
+    'leave ssl out of the address, if the network is safe',
+  ],
   [/^ER_(?:RECORD_FILE|DISK)_FULL /, 'STORE_FULL'],
   [OF_CONNECTION, 'UNAVAILABLE', PRIMARY],
   // The user has too many connections. The server has no memory, has left its group, or lost its majority.
@@ -177,13 +198,19 @@ export function mysqlThrough(pool: MysqlPool): Backend {
   const { config } = ('pool' in pool ? pool.pool : pool) as Partial<PoolInside>
   const { connectionConfig: given } = config ?? {}
   if (!given)
-    throw new BackendError('MISCONFIGURED', 'mysql: this is not a pool of mysql2; pass one, or the URL of the primary')
+    throw new BackendError(
+      'INVALID_CONFIG',
+      'mysql: this is not a pool of mysql2; pass one, or the URL of the primary',
+    )
   const { host, port, socketPath, localAddress, database, ssl, stream, authPlugins } = given
   const { enableCleartextPlugin, insecureAuth, disableEval } = given
   const all = { host, port, socketPath, localAddress, database, ssl, stream, authPlugins }
-  const options = Object.entries({ ...all, enableCleartextPlugin, insecureAuth, disableEval }).filter(
-    ([, value]) => value,
-  )
+  const options = Object.entries({
+    ...all,
+    enableCleartextPlugin,
+    insecureAuth,
+    disableEval,
+  }).filter(([, value]) => value)
   return mysqlAt(Object.defineProperties(Object.fromEntries(options), loginOf(given)))
 }
 
@@ -192,19 +219,22 @@ export function mysqlThrough(pool: MysqlPool): Backend {
  * the options of their pool, and the next connection needs it.
  */
 function loginOf(options: PoolOptions): PropertyDescriptorMap {
-  const latest = (name: 'user' | 'password'): PropertyDescriptor => ({ enumerable: true, get: () => options[name] })
+  const latest = (name: 'user' | 'password'): PropertyDescriptor => ({
+    enumerable: true,
+    get: () => options[name],
+  })
   return { user: latest('user'), password: latest('password') }
 }
 
 /** @param timeoutMs how long a connection or an answer may take */
 export function mysqlAt(options: PoolOptions, timeoutMs = 5000): Backend {
-  return new RegisterBackend(new MysqlStore(options, timeoutMs), { timeoutMs })
+  return new CasBackend(new MysqlStore(options, timeoutMs), { timeoutMs })
 }
 
 class MysqlStore implements Store {
   readonly kind = 'mysql'
   /** `undefined`: nobody has asked the server yet. */
-  clocksDifferMs?: number
+  maxClockSkewMs?: number
   readonly checksDeadline = true
   readonly #timeoutMs: number
   readonly #patience = new Patience(realRuntime)
@@ -219,15 +249,17 @@ class MysqlStore implements Store {
   constructor(options: PoolOptions, timeoutMs: number) {
     this.#timeoutMs = timeoutMs
     const ended = (): void => this.#disconnected()
-    this.#server = new Reconnecting(realRuntime, (_, closing) => open(options, timeoutMs, closing, ended))
+    this.#server = new Reconnecting(realRuntime, (_, closing) =>
+      open(options, timeoutMs, closing, ended),
+    )
   }
 
   onDisconnect(hear: () => void): void {
     this.#disconnected = hear
   }
 
-  async read(name: string): Promise<Found> {
-    if (this.clocksDifferMs === undefined) await this.#checkTopology()
+  async read(name: string): Promise<ReadResult> {
+    if (this.maxClockSkewMs === undefined) await this.#checkTopology()
     try {
       const checkedAt = realRuntime.monotonicMs()
       const [row] = await this.#ask<RowDataPacket[]>(READ, [Buffer.from(name)])
@@ -236,19 +268,19 @@ class MysqlStore implements Store {
       // With statement-based replication, a replica would evaluate the deadline by its own clock.
       const trustedUntil = logsStatements === 1 ? -Infinity : checkedAt + ROLE_TTL_MS
       this.#role = { isReadOnly, isSemiSyncMariadb: semiSync === 1, trustedUntil }
-      return { version: version ?? '', text: text ?? '', nowMs: Number(now) }
+      return { version: version ?? '', value: text ?? '', nowMs: Number(now) }
     } catch (thrown) {
       if (wasFaster(thrown)) return this.read(name)
       throw thrown
     }
   }
 
-  async holders(name: string): Promise<string> {
+  async readSummary(name: string): Promise<string> {
     const [row] = await this.#ask<RowDataPacket[]>(HOLDERS, [Buffer.from(name)])
     return String(row?.['holders'] ?? '')
   }
 
-  async write(change: Change): Promise<boolean> {
+  async compareAndSet(change: WriteRequest): Promise<boolean> {
     const { isReadOnly, isSemiSyncMariadb, trustedUntil } = this.#role
     // An administrator's account is exempt from read_only, and would keep locking on a demoted
     // primary. The write cannot test the variable, because a replica may evaluate it again.
@@ -259,7 +291,10 @@ class MysqlStore implements Store {
     try {
       if (this.#isGalera) await this.#checkGalera()
       if (realRuntime.random() < 1 / FORGET_AFTER) await this.#ask(FORGET)
-      const { affectedRows } = await this.#ask<ResultSetHeader>(isSemiSyncMariadb ? failIfKilled(sql) : sql, values)
+      const { affectedRows } = await this.#ask<ResultSetHeader>(
+        isSemiSyncMariadb ? failIfKilled(sql) : sql,
+        values,
+      )
       return affectedRows === 1
     } catch (thrown) {
       if (wasFaster(thrown)) return false
@@ -275,14 +310,17 @@ class MysqlStore implements Store {
     return rows.map((row) => String(row['name']))
   }
 
-  async diagnose(): Promise<Finding[]> {
+  async diagnose(): Promise<Diagnostic[]> {
     const rows = await this.#ask<RowDataPacket[]>(SETTINGS)
     const settings = new Map(rows.map((row) => [row['Variable_name'], String(row['Value'])]))
     const findings = [ok('version', settings.get('version')!)]
     if (settings.get('read_only') !== 'OFF') findings.push(error('replica', PRIMARY))
     if (settings.get('innodb_flush_log_at_trx_commit') !== '1')
       findings.push(
-        error('disk', 'after a crash two can hold one lock; set innodb_flush_log_at_trx_commit to 1, its default'),
+        error(
+          'disk',
+          'after a crash two can hold one lock; set innodb_flush_log_at_trx_commit to 1, its default',
+        ),
       )
     findings.push(...(await diagnoseReplication((sql) => this.#ask<RowDataPacket[]>(sql))))
     if (await this.#isAmongOthers()) findings.push(advice('table', AMONG_OTHERS))
@@ -315,27 +353,30 @@ class MysqlStore implements Store {
     return error
   }
 
-  /** Sets `clocksDifferMs`, unless the server's replication is unsafe. */
+  /** Sets `maxClockSkewMs`, unless the server's replication is unsafe. */
   async #checkTopology(): Promise<void> {
     const rows = await this.#ask<RowDataPacket[]>(TOPOLOGY).catch((error: BackendError) => {
       // MySQL 5.7 rejects the statement after an incomplete upgrade.
-      if (error.code !== 'UNEXPECTED') throw error
+      if (error.code !== 'UNKNOWN') throw error
       return undefined
     })
     // A single server may filter its binary log for backups, and loses no locks by that.
-    if (rows && rows.length > 0) await assertLocksAreReplicated((sql) => this.#ask<RowDataPacket[]>(sql))
-    const mayHaveWriters = rows?.some((row) => MULTI_PRIMARY.includes(`${row['Variable_name']}=${row['Value']}`))
+    if (rows && rows.length > 0)
+      await assertLocksAreReplicated((sql) => this.#ask<RowDataPacket[]>(sql))
+    const mayHaveWriters = rows?.some((row) =>
+      MULTI_PRIMARY.includes(`${row['Variable_name']}=${row['Value']}`),
+    )
     this.#isGalera = rows?.some((row) => row['Variable_name'] === 'wsrep_on') ?? false
-    this.clocksDifferMs = (mayHaveWriters ?? true) ? CLOCKS_DIFFER_MS : 0
+    this.maxClockSkewMs = (mayHaveWriters ?? true) ? MAX_CLOCK_SKEW_MS : 0
   }
 
   #checkGalera(): Promise<void> {
-    this.#galeraCheck ??= assertGaleraIsSafe((sql, values) => this.#ask<RowDataPacket[]>(sql, values)).catch(
-      (thrown: unknown) => {
-        this.#galeraCheck = undefined
-        throw thrown
-      },
-    )
+    this.#galeraCheck ??= assertGaleraIsSafe((sql, values) =>
+      this.#ask<RowDataPacket[]>(sql, values),
+    ).catch((thrown: unknown) => {
+      this.#galeraCheck = undefined
+      throw thrown
+    })
     return this.#galeraCheck
   }
 
@@ -343,7 +384,10 @@ class MysqlStore implements Store {
     return (await this.#ask<RowDataPacket[]>(OTHERS)).length > 0
   }
 
-  async #ask<T extends RowDataPacket[] | ResultSetHeader>(sql: string, values: unknown[] = []): Promise<T> {
+  async #ask<T extends RowDataPacket[] | ResultSetHeader>(
+    sql: string,
+    values: unknown[] = [],
+  ): Promise<T> {
     try {
       return await this.#query<T>(sql, values)
     } catch (thrown) {
@@ -352,7 +396,8 @@ class MysqlStore implements Store {
     try {
       const { warningStatus } = await this.#query<ResultSetHeader>(TABLE, [])
       // Without a warning from the server, this process has just created the table. So people are told once, and not every night by cron.
-      if (warningStatus === 0 && (await this.#isAmongOthers())) warn('SHARED_DATABASE', `mysql: ${AMONG_OTHERS}`)
+      if (warningStatus === 0 && (await this.#isAmongOthers()))
+        warn('SHARED_DATABASE', `mysql: ${AMONG_OTHERS}`)
       return await this.#query<T>(sql, values)
     } catch (thrown) {
       throw mysqlError(thrown)
@@ -367,7 +412,9 @@ class MysqlStore implements Store {
           ? new BackendError('UNAVAILABLE', mysqlError(thrown).message, { cause: thrown })
           : thrown
       }
-      const connection = await called<PoolConnection>((done) => pool.pool.getConnection(done)).catch(refused)
+      const connection = await called<PoolConnection>((done) =>
+        pool.pool.getConnection(done),
+      ).catch(refused)
       try {
         // The time limit of mysql2 keeps the process alive, even when its connection is lost.
         const asked = called<T>((done) => connection.query<T>(sql, values, done))
@@ -385,12 +432,12 @@ class MysqlStore implements Store {
   }
 }
 
-function toStatement(change: Change): [sql: string, values: unknown[]] {
-  const { name, replaces, version, text, holders, endsInMs, deadlineAt } = change
-  const values = [version, text, holders, Math.ceil(endsInMs / 1000), Buffer.from(name)]
-  if (replaces === '') return [INSERT, values]
-  if (deadlineAt === undefined) return [UPDATE, [...values, replaces]]
-  return [UPDATE_BY_DEADLINE, [...values, replaces, deadlineAt]]
+function toStatement(change: WriteRequest): [sql: string, values: unknown[]] {
+  const { name, expectedVersion, version, value, holders, ttlMs, deadlineAt } = change
+  const values = [version, value, holders, Math.ceil(ttlMs / 1000), Buffer.from(name)]
+  if (expectedVersion === '') return [INSERT, values]
+  if (deadlineAt === undefined) return [UPDATE, [...values, expectedVersion]]
+  return [UPDATE_BY_DEADLINE, [...values, expectedVersion, deadlineAt]]
 }
 
 /**
@@ -409,18 +456,28 @@ function called<T>(ask: (done: (error: Error | null, answer: T) => void) => void
 }
 
 /** @param ended called when a connection has ended */
-async function open(options: PoolOptions, timeoutMs: number, closing: AbortSignal, ended: () => void): Promise<Pool> {
+async function open(
+  options: PoolOptions,
+  timeoutMs: number,
+  closing: AbortSignal,
+  ended: () => void,
+): Promise<Pool> {
   const { createPool } = await mysqlClient()
   const limits = { connectTimeout: timeoutMs, connectionLimit: CONNECTIONS_MAX }
   const { host = 'localhost', port = 3306, socketPath } = options
   const stream = (): Socket => {
-    const socket = connect(socketPath === undefined ? { ...SOCKET, host, port } : { path: socketPath })
+    const socket = connect(
+      socketPath === undefined ? { ...SOCKET, host, port } : { path: socketPath },
+    )
     // The pool knows a connection only when it is open.
     destroyAt(closing, socket)
     return socket
   }
   const pool = createPool({ keepAliveInitialDelay: KEEP_ALIVE_MS, stream, ...options, ...limits })
-  Object.defineProperties((pool.pool as unknown as PoolInside).config.connectionConfig, loginOf(options))
+  Object.defineProperties(
+    (pool.pool as unknown as PoolInside).config.connectionConfig,
+    loginOf(options),
+  )
   pool.pool.on('connection', (connection) => {
     // If this fails, so does the statement behind it.
     connection.query(SESSION, () => {})
@@ -445,12 +502,16 @@ function wasFaster(thrown: unknown): boolean {
 }
 
 /** The server numbers its errors. Those of sockets have negative numbers. */
-function isAnswer(thrown: unknown): thrown is { readonly errno: number; readonly sqlState?: string } {
+function isAnswer(
+  thrown: unknown,
+): thrown is { readonly errno: number; readonly sqlState?: string } {
   return Number((thrown as { readonly errno?: unknown } | undefined)?.errno) > 0
 }
 
 function signOf(thrown: unknown): string {
-  return isAnswer(thrown) ? `${codeOf(thrown) ?? ''} ${thrown.sqlState ?? ''} ${thrown.errno}` : `${codeOf(thrown)} `
+  return isAnswer(thrown)
+    ? `${codeOf(thrown) ?? ''} ${thrown.sqlState ?? ''} ${thrown.errno}`
+    : `${codeOf(thrown)} `
 }
 
 function mysqlError(cause: unknown): BackendError {

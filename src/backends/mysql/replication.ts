@@ -1,5 +1,5 @@
 /** Detects replication settings with which locks do not reach the other servers. */
-import type { Finding } from '../../contract.ts'
+import type { Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { codeOf } from '../../util/error-info.ts'
 import { advice, error } from '../shared/diagnostics.ts'
@@ -18,19 +18,22 @@ const EXCLUDED =
 /**
  * For a server whose writes are supposed to reach other servers before they count.
  *
- * @throws BackendError `MISCONFIGURED` if a binary log filter excludes the locks
+ * @throws BackendError `INVALID_CONFIG` if a binary log filter excludes the locks
  */
 export async function assertLocksAreReplicated(query: Query): Promise<void> {
-  if (await isExcludedFromBinlog(query)) throw new BackendError('MISCONFIGURED', `mysql: ${EXCLUDED}`)
+  if (await isExcludedFromBinlog(query))
+    throw new BackendError('INVALID_CONFIG', `mysql: ${EXCLUDED}`)
 }
 
-export async function diagnoseReplication(query: Query): Promise<Finding[]> {
+export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
   if (await isExcludedFromBinlog(query)) return [error('replication', EXCLUDED)]
 
   const tryQuery = (sql: string): Promise<readonly Row[]> => queryIfPermitted(query, sql)
   const variables = await tryQuery(SEMI_SYNC)
   const getVariable = (suffix: string): unknown =>
-    variables.find((row) => new RegExp(`_(?:master|source)_${suffix}$`).test(String(row['Variable_name'])))?.['Value']
+    variables.find((row) =>
+      new RegExp(`_(?:master|source)_${suffix}$`).test(String(row['Variable_name'])),
+    )?.['Value']
   if (getVariable('enabled') === 'ON') {
     const timeoutMs = Number(getVariable('timeout'))
     const text = `semi-synchronous replication becomes asynchronous after ${timeoutMs} ms, and a failover can then lose locks; set its timeout to hours`
@@ -63,5 +66,7 @@ async function isExcludedFromBinlog(query: Query): Promise<boolean> {
 function isLogged(database: string, binlog: Row): boolean {
   const parseList = (column: string): string[] => String(binlog[column]).split(',').filter(Boolean)
   const included = parseList('Binlog_Do_DB')
-  return included.length > 0 ? included.includes(database) : !parseList('Binlog_Ignore_DB').includes(database)
+  return included.length > 0
+    ? included.includes(database)
+    : !parseList('Binlog_Ignore_DB').includes(database)
 }

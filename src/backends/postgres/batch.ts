@@ -2,7 +2,7 @@
  * Sends commands to the functions in the database (`schema.ts`), one call at a time. Commands that come meanwhile are sent with the next call. So a
  * busy name cannot use up a pool, and many commands share one flush to the disk.
  */
-import type { Command, Verb } from '../../contract.ts'
+import type { Command, Op } from '../../contract.ts'
 import { nameOf, unknownCommand } from '../../util/command.ts'
 import { micros } from '../engine/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
@@ -20,7 +20,7 @@ const TRIES_MAX = 20
 
 /** A command as the functions read it. */
 interface CommandJson {
-  readonly verb: Verb
+  readonly op: Op
   readonly id?: string
   readonly ttl?: number
   readonly [field: string]: unknown
@@ -62,16 +62,18 @@ export class Requests {
   /** Returns a promise of what the functions answer to each command. */
   ask(commands: readonly Command[]): Promise<unknown>[] {
     this.#lists += 1
-    const answers = commands.map((command) => this.#enqueue(nameOf(command), commandJson(command, this.#inbox)))
+    const answers = commands.map((command) =>
+      this.#enqueue(nameOf(command), commandJson(command, this.#inbox)),
+    )
     void this.#send()
     return answers
   }
 
   #enqueue(name: string, command: CommandJson): Promise<unknown> {
-    const { verb, id, ttl } = command
-    if (verb !== 'renew') this.#renewals.delete(name)
+    const { op, id, ttl } = command
+    if (op !== 'renew') this.#renewals.delete(name)
     const renewals = this.#renewals.get(name) ?? new Map<unknown, PendingRenewal>()
-    const last = verb === 'renew' ? renewals.get(id) : undefined
+    const last = op === 'renew' ? renewals.get(id) : undefined
     // A slow server gets one renewal for each entry. Without this, it would get another one after each timeout. In one list, each renewal
     // has an answer of its own: if a holder renews between two renewals of a waiter, the second one is told a later end.
     const answer =
@@ -80,7 +82,8 @@ export class Requests {
         : new Promise((resolve, reject) => {
             this.#pending.push({ name, command, resolve, reject, tries: 0 })
           })
-    if (verb === 'renew') this.#renewals.set(name, renewals.set(id, { ttl, list: this.#lists, answer }))
+    if (op === 'renew')
+      this.#renewals.set(name, renewals.set(id, { ttl, list: this.#lists, answer }))
     return answer
   }
 
@@ -94,7 +97,11 @@ export class Requests {
       // Commands about other names go first. Commands about the same names keep their order.
       const names = new Set(again.map(({ name }) => name))
       const isSame = ({ name }: PendingCommand): boolean => names.has(name)
-      this.#pending = [...this.#pending.filter((each) => !isSame(each)), ...again, ...this.#pending.filter(isSame)]
+      this.#pending = [
+        ...this.#pending.filter((each) => !isSame(each)),
+        ...again,
+        ...this.#pending.filter(isSame),
+      ]
     }
     this.#isSending = false
   }
@@ -129,7 +136,9 @@ export class Requests {
     for (const each of batch) byName.set(each.name, [...(byName.get(each.name) ?? []), each])
     // All processes send names in the same order. So no two of them wait for each other's new name.
     const names = [...byName.keys()].sort()
-    const requests = names.map((name) => [name, byName.get(name)!.map(({ command }) => command)] as const)
+    const requests = names.map(
+      (name) => [name, byName.get(name)!.map(({ command }) => command)] as const,
+    )
     try {
       const values = [batchJson(requests), names.length === 1, micros(this.#clocks.wallMs())]
       const [row] = await this.#run('SELECT holdfast.act_1($1, $2, $3) AS answers', values)
@@ -142,7 +151,8 @@ export class Requests {
         return []
       })
     } catch (error) {
-      if (isUndone(error) ? batch[0]!.tries < TRIES_MAX : names.length > 1 && isAnswered(error)) return batch
+      if (isUndone(error) ? batch[0]!.tries < TRIES_MAX : names.length > 1 && isAnswered(error))
+        return batch
       for (const { reject } of batch) reject(postgresError(error))
       return []
     }
@@ -156,21 +166,54 @@ function batchJson(requests: readonly (readonly [string, readonly CommandJson[]]
 
 /** The command in the form that the functions read. With the fence of its claim, they find an entry faster. */
 function commandJson(command: Command, inbox: string): CommandJson {
-  const { verb } = command
-  switch (verb) {
-    case 'join': {
-      const { id, weight, capacity, ttlMs, waitTtlMs, turnMs = waitTtlMs, wait, info } = command.entry
-      const times = { ttl: micros(ttlMs), wait_ttl: micros(waitTtlMs), turn: micros(turnMs) }
-      return { verb, id, weight, capacity, ...times, wait, inbox, info }
+  const { op } = command
+  switch (op) {
+    case 'acquire': {
+      const {
+        ownerToken,
+        weight,
+        capacity,
+        ttlMs,
+        waiterTtlMs,
+        claimTimeoutMs = waiterTtlMs,
+        blocking,
+        metadata,
+      } = command.request
+      const times = {
+        ttl: micros(ttlMs),
+        wait_ttl: micros(waiterTtlMs),
+        turn: micros(claimTimeoutMs),
+      }
+      return {
+        op,
+        id: ownerToken,
+        weight,
+        capacity,
+        ...times,
+        wait: blocking,
+        inbox,
+        info: metadata,
+      }
     }
     case 'renew':
-      return { verb, id: command.claim.id, fence: command.claim.fence, ttl: micros(command.ttlMs) }
-    case 'leave': {
-      const { claim, lingerMs, forGood = false } = command
-      return { verb, id: claim.id, fence: claim.fence, linger: micros(lingerMs), for_good: forGood }
+      return {
+        op,
+        id: command.ref.ownerToken,
+        fencingToken: command.ref.fencingToken,
+        ttl: micros(command.ttlMs),
+      }
+    case 'release': {
+      const { ref, retainMs, tombstone = false } = command
+      return {
+        op,
+        id: ref.ownerToken,
+        fencingToken: ref.fencingToken,
+        linger: micros(retainMs),
+        for_good: tombstone,
+      }
     }
-    case 'look':
-    case 'evict':
+    case 'inspect':
+    case 'forceRelease':
       return command
     default:
       return unknownCommand(command)

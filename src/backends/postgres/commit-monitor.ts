@@ -25,8 +25,10 @@ export class CommitMonitor {
     while (bytes.length >= HEADER_BYTES) {
       const end = 1 + bytes.readUInt32BE(1)
       if (bytes.length < end) break
-      if (bytes[0] === COMMAND_COMPLETE) this.#commit = new Promise((resolve) => (this.#resolveCommit = resolve))
-      else if (bytes[0] === ERROR_RESPONSE) this.#resolveCommit(parseError(bytes.toString('utf8', HEADER_BYTES, end)))
+      if (bytes[0] === COMMAND_COMPLETE)
+        this.#commit = new Promise((resolve) => (this.#resolveCommit = resolve))
+      else if (bytes[0] === ERROR_RESPONSE)
+        this.#resolveCommit(parseError(bytes.toString('utf8', HEADER_BYTES, end)))
       else if (bytes[0] === READY_FOR_QUERY) this.#resolveCommit(undefined)
       bytes = bytes.subarray(end)
     }

@@ -13,7 +13,15 @@ import { KEEP_ALIVE_MS, SOCKET } from '../shared/connection-manager.ts'
 import { messageOf } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { passwordFor } from './pgpass.ts'
-import type { Connection, Events, ResultRow, ConnectionOptions, Pglite, PostgresJs, PostgresLike } from './client.ts'
+import type {
+  Connection,
+  Events,
+  ResultRow,
+  ConnectionOptions,
+  Pglite,
+  PostgresJs,
+  PostgresLike,
+} from './client.ts'
 import { UNCONFIRMED } from './errors.ts'
 import { openPostgresJs } from './postgres-js.ts'
 import { createSerializer } from './serialize.ts'
@@ -40,10 +48,12 @@ interface PgClient {
   on(event: 'notice', hear: (notice: { routine?: string | undefined }) => void): unknown
 }
 
-/** @throws BackendError `MISCONFIGURED` for anything else */
+/** @throws BackendError `INVALID_CONFIG` for anything else */
 export function opener(client: PostgresLike): OpenConnection {
-  if ('exec' in client && 'listen' in client) return (events, closing) => openPglite(client, events, closing)
-  if ('unsafe' in client && 'options' in client) return (events, closing) => openLikePostgresJs(client, events, closing)
+  if ('exec' in client && 'listen' in client)
+    return (events, closing) => openPglite(client, events, closing)
+  if ('unsafe' in client && 'options' in client)
+    return (events, closing) => openLikePostgresJs(client, events, closing)
   if ('Client' in client && 'options' in client) {
     // The types do not say that a pool has the class of its clients.
     const { Client, options } = client as unknown as {
@@ -52,25 +62,40 @@ export function opener(client: PostgresLike): OpenConnection {
     }
     // A pool hides its password from a copy of all options. It may be replaced while the program runs.
     return (events, closing) =>
-      openPg(new Client({ ...DEFAULTS, ...options, ...UNLIMITED, password: options.password }), events, closing)
+      openPg(
+        new Client({ ...DEFAULTS, ...options, ...UNLIMITED, password: options.password }),
+        events,
+        closing,
+      )
   }
   const text = 'postgres() takes a Pool of pg, an instance of postgres.js, or a database of PGlite'
-  const more = 'query' in client ? ', but not a single Client or a driver for HTTP; pass the URL instead' : ''
-  throw new BackendError('MISCONFIGURED', text + more)
+  const more =
+    'query' in client ? ', but not a single Client or a driver for HTTP; pass the URL instead' : ''
+  throw new BackendError('INVALID_CONFIG', text + more)
 }
 
 /** A socket to a server. `pg` tells it only the host and the port. */
 class PgSocket extends Socket {
   override connect(...[port, host]: never[]): this {
-    return typeof port === 'number' ? super.connect({ ...SOCKET, port, host: host! }) : super.connect(port!)
+    return typeof port === 'number'
+      ? super.connect({ ...SOCKET, port, host: host! })
+      : super.connect(port!)
   }
 }
 
 /** Options of `pg` for one connection. Those of the user come after them. */
-const DEFAULTS = { keepAlive: true, keepAliveInitialDelayMillis: KEEP_ALIVE_MS, connectionTimeoutMillis: CONNECT_MS }
+const DEFAULTS = {
+  keepAlive: true,
+  keepAliveInitialDelayMillis: KEEP_ALIVE_MS,
+  connectionTimeoutMillis: CONNECT_MS,
+}
 
 /** The core decides how long a command may take. These replace the limits that the user has for queries. */
-const UNLIMITED = { query_timeout: undefined, statement_timeout: undefined, lock_timeout: undefined }
+const UNLIMITED = {
+  query_timeout: undefined,
+  statement_timeout: undefined,
+  lock_timeout: undefined,
+}
 
 /**
  * Connects to the first of the servers that can write.
@@ -93,14 +118,17 @@ export async function openAt(
     connectionTimeoutMillis: timeoutMs / addresses.length,
   }
   // They are read each time, because a certificate is replaced before it expires.
-  const certificates = Object.fromEntries(files.map(([option, path]) => [option, readFileSync(path)]))
+  const certificates = Object.fromEntries(
+    files.map(([option, path]) => [option, readFileSync(path)]),
+  )
   let failure: unknown
   for (const address of addresses)
     for (const way of address.host.startsWith('/') ? [false as const] : ways) {
       const ending = new AbortController()
       closing.addEventListener('abort', () => ending.abort())
       try {
-        const password = settings.password || process.env['PGPASSWORD'] || passwordFor({ ...common, ...address })
+        const password =
+          settings.password || process.env['PGPASSWORD'] || passwordFor({ ...common, ...address })
         const options = { ...common, ...address, password, ssl: way && { ...certificates, ...way } }
         const connection = await openWith(client, options, events, ending.signal)
         // Nobody listens to this, but a standby refuses it. Then the next server may be the primary.
@@ -124,7 +152,12 @@ function openWith(
 ): Promise<Connection> {
   if (postgres) return openPostgresJs(postgres, options, new PgSocket(), events, closing)
   // Older versions take no function as `stream`. A pool gets none, because its clients may have sockets of their own, such as a WebSocket.
-  const all: object = { ...DEFAULTS, stream: new PgSocket(), fallback_application_name: 'holdfast', ...options }
+  const all: object = {
+    ...DEFAULTS,
+    stream: new PgSocket(),
+    fallback_application_name: 'holdfast',
+    ...options,
+  }
   // The types of pg do not know `processID`.
   return openPg(new pg.Client(all) as unknown as PgClient, events, closing)
 }
@@ -135,7 +168,9 @@ async function openPg(client: PgClient, events: Events, closing: AbortSignal): P
     if (isOpen) events.lost(error)
   }
   client.on('error', lost)
-  client.on('end', () => lost(new BackendError('UNAVAILABLE', 'postgres: the connection has ended')))
+  client.on('end', () =>
+    lost(new BackendError('UNAVAILABLE', 'postgres: the connection has ended')),
+  )
   // This also ends a connection that is silent. Its queries reject.
   closing.addEventListener('abort', () => {
     isOpen = false
@@ -163,15 +198,29 @@ async function openPg(client: PgClient, events: Events, closing: AbortSignal): P
   }
 }
 
-async function openLikePostgresJs({ options }: PostgresJs, events: Events, closing: AbortSignal): Promise<Connection> {
+async function openLikePostgresJs(
+  { options }: PostgresJs,
+  events: Events,
+  closing: AbortSignal,
+): Promise<Connection> {
   // Otherwise: 1. The client reaches its server through a tunnel.  2. We connect to its host and port, where another server is.  3. Two hold.
   if (options.socket)
     throw new BackendError(
-      'MISCONFIGURED',
+      'INVALID_CONFIG',
       'postgres: holdfast cannot use the option socket of postgres.js; pass a URL, or a Pool of pg with the option stream',
     )
-  const [database, user, password] = await Promise.all([options.database, options.user, options.pass].map(resolved))
-  const { host: hosts, port: ports, path, ssl, sslnegotiation, channel_binding, connection } = options
+  const [database, user, password] = await Promise.all(
+    [options.database, options.user, options.pass].map(resolved),
+  )
+  const {
+    host: hosts,
+    port: ports,
+    path,
+    ssl,
+    sslnegotiation,
+    channel_binding,
+    connection,
+  } = options
   const { role, options: words } = (connection ?? {}) as PgSettings & { readonly role?: string }
   const [, folder, port] = /^(.*)\/\.s\.PGSQL\.(\d+)$/.exec(String(path)) ?? []
   return openAt(
@@ -179,14 +228,17 @@ async function openLikePostgresJs({ options }: PostgresJs, events: Events, closi
       addresses: folder
         ? [{ host: folder, port: Number(port) }]
         : hosts.map((host: string, index: number) => ({ host, port: ports[index]! })),
-      ways: typeof ssl === 'string' ? (waysOf(ssl, channel_binding) ?? [{}]) : [ssl as object | false],
+      ways:
+        typeof ssl === 'string' ? (waysOf(ssl, channel_binding) ?? [{}]) : [ssl as object | false],
       files: [],
       settings: {
         database,
         user,
         password,
         sslnegotiation,
-        options: role ? `${words ?? ''} -c role=${role.replaceAll(/[ \\]/g, String.raw`\$&`)}` : words,
+        options: role
+          ? `${words ?? ''} -c role=${role.replaceAll(/[ \\]/g, String.raw`\$&`)}`
+          : words,
       } as PgSettings,
     },
     events,
@@ -199,9 +251,14 @@ async function resolved(value: unknown): Promise<unknown> {
   return (typeof value === 'function' ? await (value as () => unknown)() : value) ?? undefined
 }
 
-async function openPglite(database: Pglite, events: Events, closing: AbortSignal): Promise<Connection> {
+async function openPglite(
+  database: Pglite,
+  events: Events,
+  closing: AbortSignal,
+): Promise<Connection> {
   return {
-    query: async (text, values = []) => (await database.query(text, [...values])).rows as readonly ResultRow[],
+    query: async (text, values = []) =>
+      (await database.query(text, [...values])).rows as readonly ResultRow[],
     listen(channel) {
       // If the database was closed before, nobody is listening.
       closing.addEventListener('abort', () => void database.unlisten(channel).catch(() => {}))

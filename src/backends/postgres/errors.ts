@@ -11,31 +11,47 @@ const TOO_OLD = 'holdfast needs PostgreSQL 12 or later, with the language plpgsq
 
 /** The codes are those of https://www.postgresql.org/docs/current/errcodes-appendix.html. Poolers have one code for all their errors. */
 const SIGNS: readonly Sign[] = [
-  [/password must be a .*string/, 'DENIED', 'the server wants a password, and there is none in the address'],
-  [/Tenant or user not found/, 'DENIED', 'this pooler wants the name of the project behind that of the user'],
+  [
+    /password must be a .*string/,
+    'PERMISSION_DENIED',
+    'the server wants a password, and there is none in the address',
+  ],
+  [
+    /Tenant or user not found/,
+    'PERMISSION_DENIED',
+    'this pooler wants the name of the project behind that of the user',
+  ],
   [
     /unsupported startup parameter/,
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     'the pooler refuses it; leave it out, or connect without the pooler',
   ],
-  [/^08P01 (?:database .* does not exist|no such database)/, 'MISCONFIGURED', 'the pooler does not know this database'],
+  [
+    /^08P01 (?:database .* does not exist|no such database)/,
+    'INVALID_CONFIG',
+    'the pooler does not know this database',
+  ],
   [/^PGlite is closed/, 'CLOSED', 'close the locks before their client'],
-  [/^28|^08P01 .*authentication failed/, 'DENIED'],
+  [/^28|^08P01 .*authentication failed/, 'PERMISSION_DENIED'],
   [
     /^42501/,
-    'DENIED',
+    'PERMISSION_DENIED',
     'its owner can run what `holdfast schema postgres` prints, and then: GRANT USAGE ON SCHEMA holdfast, GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast',
   ],
-  [/^3D000/, 'MISCONFIGURED', 'create it first, or lock in another database, such as postgres'],
+  [/^3D000/, 'INVALID_CONFIG', 'create it first, or lock in another database, such as postgres'],
   [
     /^25006/,
     'UNAVAILABLE',
     'this server is a standby, or read-only for this user. If that does not pass, give the address of the primary',
   ],
-  [/^HF004/, 'MISCONFIGURED', 'connect to the publisher, or disable the subscription if this server replaces it'],
-  [/^(?:22021|22P05)/, 'MISCONFIGURED', 'the database needs the encoding UTF8'],
+  [
+    /^HF004/,
+    'INVALID_CONFIG',
+    'connect to the publisher, or disable the subscription if this server replaces it',
+  ],
+  [/^(?:22021|22P05)/, 'INVALID_CONFIG', 'the database needs the encoding UTF8'],
   // The server cannot create or run the functions of holdfast.
-  [/^(?:0A|42)/, 'MISCONFIGURED', TOO_OLD],
+  [/^(?:0A|42)/, 'INVALID_CONFIG', TOO_OLD],
   [/^53100/, 'STORE_FULL'],
   // The connection, a conflict, too little memory, a lock of the database, an operator, the disk, and the server itself.
   [/^(?:08|40|53|55|57|58|XX)[0-9A-Z]{3} /, 'UNAVAILABLE'],
@@ -64,5 +80,9 @@ export function endsConnection(error: unknown): boolean {
 }
 
 export function postgresError(cause: unknown): BackendError {
-  return failure('postgres', cause, { signs: SIGNS, code: codeOf(cause), isAnswer: isAnswered(cause) })
+  return failure('postgres', cause, {
+    signs: SIGNS,
+    code: codeOf(cause),
+    isAnswer: isAnswered(cause),
+  })
 }

@@ -5,7 +5,7 @@
  * behind a pooler does not listen, and its waiters ask instead. They also ask if a notification that this process sends to itself does not
  * arrive.
  */
-import type { Hint } from '../../contract.ts'
+import type { BackendEvent } from '../../contract.ts'
 import { Listeners } from '../shared/listeners.ts'
 import type { Reconnecting } from '../shared/connection-manager.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
@@ -31,7 +31,7 @@ export class Notifications {
     this.inbox = `holdfast_${Buffer.from(runtime.token(), 'base64url').toString('hex')}`
   }
 
-  listen(hear: (hint: Hint) => void): () => void {
+  listen(hear: (hint: BackendEvent) => void): () => void {
     return this.#listeners.add(hear)
   }
 
@@ -54,16 +54,17 @@ export class Notifications {
     this.#test?.cancel()
     this.#test = undefined
     this.#isDeaf = false
-    if (payload === '') return this.#listeners.tell({ about: 'all' })
+    if (payload === '') return this.#listeners.tell({ type: 'resync' })
     // Every user of the database may send notifications, so any other text is ignored.
-    const [, fence, name] = /^(\d+) (.*)$/s.exec(payload) ?? []
-    if (name !== undefined) this.#listeners.tell({ about: 'entry', name, fence: Number(fence) })
+    const [, fencingToken, name] = /^(\d+) (.*)$/s.exec(payload) ?? []
+    if (name !== undefined)
+      this.#listeners.tell({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
   }
 
   /** The connection has ended. Waiters are told, and their next answer begins to listen again. */
   disconnected(): void {
     this.#listening = undefined
-    this.#listeners.tell({ about: 'all' })
+    this.#listeners.tell({ type: 'resync' })
   }
 
   close(): void {
@@ -86,12 +87,12 @@ export class Notifications {
     // The server process that answers is not the one that greeted us, so this is a pooler. Some clients return numbers as text.
     if (connection.pid !== undefined && connection.pid !== Number(row!['pid'])) {
       this.#isDeaf = true
-      return this.#listeners.tell({ about: 'all' })
+      return this.#listeners.tell({ type: 'resync' })
     }
     await connection.listen(this.inbox)
     this.#test ??= this.#runtime.after(OVERDUE_MS, () => {
       this.#isDeaf = true
-      this.#listeners.tell({ about: 'all' })
+      this.#listeners.tell({ type: 'resync' })
     })
     // An empty notification also tells our waiters to ask. Their grant may have come before this process listened.
     await connection.query('SELECT pg_notify($1, $2)', [this.inbox, ''])

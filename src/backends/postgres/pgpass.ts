@@ -19,14 +19,18 @@ export function passwordFor({ host, port, user, database = user }: Login): strin
   for (const line of linesOf(fileOfUser())) {
     if (line.startsWith('#')) continue
     const fields = [...line.matchAll(FIELDS)].map(([, field]) => field!.replaceAll(/\\(.)/g, '$1'))
-    if (wanted.every((value, index) => fields[index] === '*' || fields[index] === value)) return fields[4]
+    if (wanted.every((value, index) => fields[index] === '*' || fields[index] === value))
+      return fields[4]
   }
   return undefined
 }
 
 function fileOfUser(): string {
   const { PGPASSFILE, APPDATA = '' } = process.env
-  return PGPASSFILE || (WINDOWS ? join(APPDATA, 'postgresql', 'pgpass.conf') : join(homedir(), '.pgpass'))
+  return (
+    PGPASSFILE ||
+    (WINDOWS ? join(APPDATA, 'postgresql', 'pgpass.conf') : join(homedir(), '.pgpass'))
+  )
 }
 
 /** Like `psql`, this ignores a file that others may read. */

@@ -25,7 +25,16 @@ export async function openPostgresJs(
   events: Events,
   closing: AbortSignal,
 ): Promise<Connection> {
-  const { host, port, user, password, database, options, application_name, connectionTimeoutMillis } = target
+  const {
+    host,
+    port,
+    user,
+    password,
+    database,
+    options,
+    application_name,
+    connectionTimeoutMillis,
+  } = target
   let socket = raw
   let isOpen = false
   let isConfirmed = true
@@ -33,9 +42,14 @@ export async function openPostgresJs(
   const sql = create({
     ...{ host, port, user, password, database, max: 1, fetch_types: false },
     ...{ ssl: false, connect_timeout: 0, idle_timeout: null, max_lifetime: null },
-    connection: { application_name: application_name ?? 'holdfast', ...(options ? { options } : {}) },
-    socket: async () => (socket = await connected(raw, target)).on('data', (chunk: Buffer) => commits.read(chunk)),
-    onnotice: ({ routine }: { routine?: string }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'),
+    connection: {
+      application_name: application_name ?? 'holdfast',
+      ...(options ? { options } : {}),
+    },
+    socket: async () =>
+      (socket = await connected(raw, target)).on('data', (chunk: Buffer) => commits.read(chunk)),
+    onnotice: ({ routine }: { routine?: string }) =>
+      (isConfirmed &&= routine !== 'SyncRepWaitForLSN'),
     onnotify: (channel: string, payload: string) => events.notified(channel, payload),
     onclose() {
       if (isOpen) events.lost(new BackendError('UNAVAILABLE', 'postgres: the connection has ended'))
@@ -56,7 +70,9 @@ export async function openPostgresJs(
       if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED)
       return rows
     })
-  const limit = realRuntime.after(connectionTimeoutMillis, () => raw.destroy(new Error('timeout expired')))
+  const limit = realRuntime.after(connectionTimeoutMillis, () =>
+    raw.destroy(new Error('timeout expired')),
+  )
   try {
     const { state } = await sql.unsafe('SELECT 1')
     isOpen = true
@@ -70,7 +86,10 @@ export async function openPostgresJs(
   }
 }
 
-async function connected(socket: Socket, { host, port, ssl, sslnegotiation }: ConnectionOptions): Promise<Socket> {
+async function connected(
+  socket: Socket,
+  { host, port, ssl, sslnegotiation }: ConnectionOptions,
+): Promise<Socket> {
   if (host.startsWith('/')) socket.connect(`${host}/.s.PGSQL.${port}`)
   else socket.connect(port, host)
   // A caller who waits keeps the process alive. This connection does not.
@@ -84,7 +103,13 @@ async function connected(socket: Socket, { host, port, ssl, sslnegotiation }: Co
     if (String(answer) !== 'S') throw new Error('The server does not support SSL connections')
   }
   const name = isIP(host) ? {} : { servername: host }
-  const secure = encrypt({ socket, host, ...name, ...(isDirect ? { ALPNProtocols: ['postgresql'] } : {}), ...ssl })
+  const secure = encrypt({
+    socket,
+    host,
+    ...name,
+    ...(isDirect ? { ALPNProtocols: ['postgresql'] } : {}),
+    ...ssl,
+  })
   await once(secure, 'secureConnect')
   return secure
 }

@@ -42,14 +42,20 @@ const MODES = new Map<unknown, PostgresLocation['ways']>([
 const UNSUPPORTED = ['hostaddr', 'service', 'require_auth', 'requirepeer', 'sslcrl', 'sslcrldir']
 
 /** @param mode the value of `sslmode` @param binding that of `channel_binding` @param authority the file of its certificate */
-export function waysOf(mode: unknown, binding: unknown, authority?: string): PostgresLocation['ways'] | undefined {
+export function waysOf(
+  mode: unknown,
+  binding: unknown,
+  authority?: string,
+): PostgresLocation['ways'] | undefined {
   // Channel binding proves who the server is. So does its certificate, which every client can check.
   if (binding === 'require' || authority === 'system') return MODES.get('verify-full')
   // If there is a certificate of an authority, the server's is checked against it.
-  return MODES.get(mode)?.map((way) => (way === UNCHECKED && authority !== undefined ? ANY_NAME : way))
+  return MODES.get(mode)?.map((way) =>
+    way === UNCHECKED && authority !== undefined ? ANY_NAME : way,
+  )
 }
 
-/** @throws BackendError `MISCONFIGURED`; the message never shows a password */
+/** @throws BackendError `INVALID_CONFIG`; the message never shows a password */
 export function parsePostgresUrl(text: string): PostgresLocation {
   const wrong = wrongUrl(text)
   const parts = partsOf(text, wrong)
@@ -58,15 +64,18 @@ export function parsePostgresUrl(text: string): PostgresLocation {
   const { user, password, hosts, path, query = '' } = parts
   // 1. The password is `12?c`, and the URL is `postgres://me:12?c@host`.  2. The host would be `me`, and a part of the password its port.
   // 3. An error about that host would show it.
-  if (query.includes('@')) throw wrong('there is an @ after the question mark; write @ and ? as %40 and %3F')
+  if (query.includes('@'))
+    throw wrong('there is an @ after the question mark; write @ and ? as %40 and %3F')
   const pairs = query.split('&').map((pair) => /^([^=]*)=?(.*)$/s.exec(pair)!)
   const parameters = new Map(pairs.map(([, key, value]) => [key!, decoded(value!, wrong)]))
-  for (const each of UNSUPPORTED) if (parameters.has(each)) throw wrong(`${each} is not supported; leave it out`)
+  for (const each of UNSUPPORTED)
+    if (parameters.has(each)) throw wrong(`${each} is not supported; leave it out`)
   const given = (key: string): string | undefined =>
     parameters.get(key) || process.env[`PG${key.replace('_', '').toUpperCase()}`] || undefined
 
   const ports = (given('port') ?? '5432').split(',').map(Number)
-  if (!ports.every((port) => port > 0 && port < 65_536)) throw wrong('a port is a number from 1 to 65535')
+  if (!ports.every((port) => port > 0 && port < 65_536))
+    throw wrong('a port is a number from 1 to 65535')
   // The path of a socket may have colons in it, so these hosts have no port.
   const bare = hosts === '' ? given('host') : parameters.get('host')
   const addresses = bare
@@ -78,14 +87,17 @@ export function parsePostgresUrl(text: string): PostgresLocation {
 
   const authority = given('sslrootcert')
   const files = Object.entries({ ca: authority, cert: given('sslcert'), key: given('sslkey') })
-  const mode = given('sslmode') ?? (/^(?:1|true)$/.test(parameters.get('ssl') ?? '') ? 'require' : 'prefer')
+  const mode =
+    given('sslmode') ?? (/^(?:1|true)$/.test(parameters.get('ssl') ?? '') ? 'require' : 'prefer')
   const ways = waysOf(mode, given('channel_binding'), authority)
   if (!ways) throw wrong(`sslmode is one of ${[...MODES.keys()].join(', ')}`)
 
   return {
     addresses,
     ways,
-    files: files.flatMap(([option, file]) => (file && file !== 'system' ? [[option, resolve(file)] as const] : [])),
+    files: files.flatMap(([option, file]) =>
+      file && file !== 'system' ? [[option, resolve(file)] as const] : [],
+    ),
     settings: {
       user: parameters.get('user') || user,
       password: parameters.get('password') || password,

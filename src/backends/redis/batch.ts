@@ -57,7 +57,8 @@ export class Requests {
   /** Returns a promise of what the script answers to each command. */
   ask(commands: readonly Command[]): Promise<unknown>[] {
     const answers = commands.map(
-      (command) => new Promise((resolve, reject) => this.#pending.push({ command, resolve, reject })),
+      (command) =>
+        new Promise((resolve, reject) => this.#pending.push({ command, resolve, reject })),
     )
     this.#send()
     return answers
@@ -81,25 +82,41 @@ export class Requests {
 
   /** What a command has to say, as the script reads it. The last words are left out if they say nothing. */
   #words(command: Command): readonly string[] {
-    switch (command.verb) {
-      case 'join': {
-        const { id, ttlMs, weight, capacity, waitTtlMs, turnMs = waitTtlMs, wait, info } = command.entry
-        if (!this.#about || this.#about.info !== info)
-          this.#about = { info, text: JSON.stringify({ info, inbox: this.#inbox }) }
-        const words = [id, time(ttlMs), String(weight), String(capacity), this.#about.text]
-        words.push(wait ? time(waitTtlMs) : '0', wait ? time(turnMs) : '0')
+    switch (command.op) {
+      case 'acquire': {
+        const {
+          ownerToken,
+          ttlMs,
+          weight,
+          capacity,
+          waiterTtlMs,
+          claimTimeoutMs = waiterTtlMs,
+          blocking,
+          metadata,
+        } = command.request
+        if (!this.#about || this.#about.info !== metadata)
+          this.#about = {
+            info: metadata,
+            text: JSON.stringify({ info: metadata, inbox: this.#inbox }),
+          }
+        const words = [ownerToken, time(ttlMs), String(weight), String(capacity), this.#about.text]
+        words.push(blocking ? time(waiterTtlMs) : '0', blocking ? time(claimTimeoutMs) : '0')
         return words
       }
       case 'renew':
-        return [command.claim.id, time(command.ttlMs)]
-      case 'leave': {
-        const { claim, lingerMs, forGood = false } = command
-        return [claim.id, ...(lingerMs > 0 || forGood ? [time(lingerMs)] : []), ...(forGood ? ['1'] : [])]
+        return [command.ref.ownerToken, time(command.ttlMs)]
+      case 'release': {
+        const { ref, retainMs, tombstone = false } = command
+        return [
+          ref.ownerToken,
+          ...(retainMs > 0 || tombstone ? [time(retainMs)] : []),
+          ...(tombstone ? ['1'] : []),
+        ]
       }
-      case 'evict':
-        return [String(command.fence)]
-      case 'look':
-        return command.waiters === undefined ? [] : [String(command.waiters)]
+      case 'forceRelease':
+        return [String(command.fencingToken)]
+      case 'inspect':
+        return command.maxWaiters === undefined ? [] : [String(command.maxWaiters)]
       default:
         return unknownCommand(command)
     }
@@ -109,7 +126,7 @@ export class Requests {
     const args = [time(this.#clocks.wallMs())]
     for (const { command } of batch) {
       const words = this.#words(command)
-      args.push(String(words.length + 1), command.verb, ...words)
+      args.push(String(words.length + 1), command.op, ...words)
     }
     this.#client.run(script, this.#naming.of(name), args).then(
       (answers) => {
@@ -123,7 +140,7 @@ export class Requests {
         const error = redisError(cause)
         // If the memory is full, nothing was carried out, and the server can still renew and release.
         const isFull = error.code === 'STORE_FULL' && script === this.#scripts.usual
-        const again = isFull ? batch.filter(({ command }) => command.verb !== 'join') : []
+        const again = isFull ? batch.filter(({ command }) => command.op !== 'acquire') : []
         for (const each of batch) if (!again.includes(each)) each.reject(error)
         if (again.length > 0) this.#call(name, again, this.#scripts.whenFull)
       },

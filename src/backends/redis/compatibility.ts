@@ -23,13 +23,13 @@ export function findUnsafeSetup(info: string): string | undefined {
 
 /**
  * @param routingKey - Selects the shard behind a proxy. The key is not accessed.
- * @throws BackendError `MISCONFIGURED` if the server is known to be unsafe for locks
+ * @throws BackendError `INVALID_CONFIG` if the server is known to be unsafe for locks
  */
 export async function assertSafeServer(connection: Connection, routingKey: string): Promise<void> {
   // Locks work without the permission for INFO. Any other failure recurs with the first command.
   const sections = await connection.run(READ_INFO, [routingKey], []).catch(() => [])
   const reason = findUnsafeSetup([sections].flat().join('\n'))
-  if (reason !== undefined) throw new BackendError('MISCONFIGURED', `redis: ${reason}`)
+  if (reason !== undefined) throw new BackendError('INVALID_CONFIG', `redis: ${reason}`)
 }
 
 /** How long a passed check is trusted. It bounds the overlap after a demotion. */
@@ -47,7 +47,10 @@ interface RecheckOptions {
  *
  * The check is pipelined in front of a script, so it costs no round trip and needs no timer.
  */
-export function recheckPeriodically(connection: Connection, { clocks, lost }: RecheckOptions): Connection {
+export function recheckPeriodically(
+  connection: Connection,
+  { clocks, lost }: RecheckOptions,
+): Connection {
   let nextCheckAt = clocks.monotonicMs() + CHECK_TTL_MS
   let pendingCheck: Promise<void> | undefined
   const run: Connection['run'] = (script, keys, args, sent) => {
@@ -80,7 +83,11 @@ export function checkFirstNode(connection: Connection, lost: Events['lost']): Co
   return { ...connection, run }
 }
 
-function checkOrClose(connection: Connection, [key = '']: readonly string[], lost: Events['lost']): Promise<void> {
+function checkOrClose(
+  connection: Connection,
+  [key = '']: readonly string[],
+  lost: Events['lost'],
+): Promise<void> {
   return assertSafeServer(connection, key).catch((error: BackendError) => {
     lost(error)
     throw error
@@ -97,12 +104,17 @@ const PROBE_ATTEMPTS = 3
 const PROBE_TIMEOUT_MS = 2000
 
 /** Opens a connection. A rejected SELECT counts only if it recurs on further connections. */
-export async function openConnection(client: Client, events: Events, closing: AbortSignal): Promise<Connection> {
+export async function openConnection(
+  client: Client,
+  events: Events,
+  closing: AbortSignal,
+): Promise<Connection> {
   for (let attempt = 1; ; attempt += 1) {
     try {
       return await client.open(events, closing)
     } catch (error) {
-      if (!(error instanceof SelectRejectedError) || attempt === PROBE_ATTEMPTS || closing.aborted) throw error
+      if (!(error instanceof SelectRejectedError) || attempt === PROBE_ATTEMPTS || closing.aborted)
+        throw error
     }
   }
 }
@@ -130,7 +142,7 @@ export class OptionalCommand {
   /**
    * Runs a request that depends on the command.
    *
-   * @throws BackendError `MISCONFIGURED` if the server does not support the command, and otherwise
+   * @throws BackendError `INVALID_CONFIG` if the server does not support the command, and otherwise
    * the request's own error
    */
   async use<T>(request: () => Promise<T>): Promise<T> {
@@ -139,15 +151,18 @@ export class OptionalCommand {
       return await request()
     } catch (error) {
       if (isCommandRejected(error))
-        await (this.#pendingProbe ??= this.#runProbes().finally(() => (this.#pendingProbe = undefined)))
+        await (this.#pendingProbe ??= this.#runProbes().finally(
+          () => (this.#pendingProbe = undefined),
+        ))
       throw this.#unsupportedError ?? error
     }
   }
 
   async #runProbes(): Promise<void> {
-    for (let attempt = 0; attempt < PROBE_ATTEMPTS; attempt += 1) if (!(await this.#isProbeRejected())) return
+    for (let attempt = 0; attempt < PROBE_ATTEMPTS; attempt += 1)
+      if (!(await this.#isProbeRejected())) return
     const message = `redis: this server or proxy does not support ${this.#probe[0]}, ${this.#advice}`
-    this.#unsupportedError = new BackendError('MISCONFIGURED', message)
+    this.#unsupportedError = new BackendError('INVALID_CONFIG', message)
   }
 
   /** Whether a new connection answers `PING`, and then rejects the probe. */

@@ -78,7 +78,7 @@ export interface Client {
   open(events: Events, closing: AbortSignal): Promise<Connection>
 }
 
-/** @throws BackendError `MISCONFIGURED` if it is neither, or cannot subscribe: a pool, a pipeline, or a client with callbacks */
+/** @throws BackendError `INVALID_CONFIG` if it is neither, or cannot subscribe: a pool, a pipeline, or a client with callbacks */
 export function clientOf(client: RedisLike): Client {
   return isIoRedis(client) ? ioRedis(client) : nodeRedis(client as NodeRedisConnection)
 }
@@ -91,7 +91,7 @@ export function runnerOf(client: RedisLike): RunScript {
 /** Before version 4, clients of node-redis take callbacks, and ignore most of our options. */
 export function tooOld(): BackendError {
   return new BackendError(
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     'redis: the package redis is too old; install version 4 or later, or ioredis',
   )
 }
@@ -103,7 +103,7 @@ function isIoRedis(client: RedisLike): client is IoRedisConnection {
     if ('evalsha' in client) throw tooOld()
   }
   throw new BackendError(
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     'this is not a Redis client; pass new Redis() from ioredis, or createClient() from node-redis',
   )
 }
@@ -136,7 +136,8 @@ const whileMoving =
       return await run(script, keys, args)
     } catch (error) {
       // ioredis follows the nodes in a circle, and names only their last answer.
-      if (keys.length === 1 || !/TRYAGAIN|Too many Cluster redirections/.test(messageOf(error))) throw error
+      if (keys.length === 1 || !/TRYAGAIN|Too many Cluster redirections/.test(messageOf(error)))
+        throw error
       return whileMoving(run)(script, keys.slice(0, keys.length > 3 ? 3 : 1), args)
     }
   }
@@ -148,7 +149,10 @@ async function* scanNode(
 ): AsyncGenerator<readonly string[]> {
   let cursor = '0'
   do {
-    const [next, keys] = (await command('SCAN', cursor, 'MATCH', pattern, 'COUNT', '1000')) as [string, string[]]
+    const [next, keys] = (await command('SCAN', cursor, 'MATCH', pattern, 'COUNT', '1000')) as [
+      string,
+      string[],
+    ]
     yield keys
     cursor = next
   } while (cursor !== '0')
@@ -216,7 +220,10 @@ function ioRedis(client: IoRedisConnection): Client {
       const node = { ...IO_REDIS, ...(isOwn ? { Connector } : {}) }
       const connection = cluster
         ? // ioredis 5 would forget the password and TLS.
-          client.duplicate([], { ...IO_REDIS_CLUSTER, redisOptions: { ...options.redisOptions, ...node } })
+          client.duplicate([], {
+            ...IO_REDIS_CLUSTER,
+            redisOptions: { ...options.redisOptions, ...node },
+          })
         : client.duplicate({ ...node, db: 0 })
       return openIoRedis(connection as IoRedisConnection, events, closing, options.db)
     },
@@ -260,7 +267,10 @@ async function openIoRedis(
 ): Promise<Connection> {
   let why: unknown
   // Without a listener, ioredis prints the error.
-  connection.on('error', (error: Error & { lastNodeError?: Error }) => (why = error.lastNodeError ?? error))
+  connection.on(
+    'error',
+    (error: Error & { lastNodeError?: Error }) => (why = error.lastNodeError ?? error),
+  )
   let nodeError: Error | undefined
   connection.on('node error', (error: Error) => (nodeError = error))
   connection.on('connect', () => connection.stream?.unref())
@@ -268,7 +278,8 @@ async function openIoRedis(
   closing.addEventListener('abort', () => connection.disconnect())
   try {
     await connection.connect()
-    if (!connection.isCluster) await selectDatabase(database, (...words) => connection.call(...words))
+    if (!connection.isCluster)
+      await selectDatabase(database, (...words) => connection.call(...words))
     connection.on('end', () => events.lost(redisError(why ?? new Error('the connection was lost'))))
   } catch (error) {
     throw error instanceof BackendError ? error : redisError(why ?? error)
@@ -286,11 +297,15 @@ async function openIoRedis(
   /** A cluster may announce addresses that we cannot reach, as in Docker. Only an event names them. */
   const explained = (error: unknown): never => {
     const isVague = nodeError && messageOf(error).includes('Connection is closed')
-    throw isVague ? new Error(`a node that the cluster announces does not answer: ${messageOf(nodeError)}`) : error
+    throw isVague
+      ? new Error(`a node that the cluster announces does not answer: ${messageOf(nodeError)}`)
+      : error
   }
   const inCluster = whileMoving(runIo(connection))
   return {
-    run: connection.isCluster ? (...call) => inCluster(...call).catch(explained) : runIo(connection),
+    run: connection.isCluster
+      ? (...call) => inCluster(...call).catch(explained)
+      : runIo(connection),
     pipeline(send) {
       const { stream } = connection
       stream?.cork()
@@ -300,9 +315,11 @@ async function openIoRedis(
         stream?.uncork()
       }
     },
-    everywhere: (command, ...args) => Promise.all(primaries().map((node) => node.call(command, ...args))),
+    everywhere: (command, ...args) =>
+      Promise.all(primaries().map((node) => node.call(command, ...args))),
     async *scan(pattern) {
-      for (const node of primaries()) yield* scanNode(pattern, (command, ...args) => node.call(command, ...args))
+      for (const node of primaries())
+        yield* scanNode(pattern, (command, ...args) => node.call(command, ...args))
     },
     subscribe: async (channel) =>
       (connection.isCluster ? await (forMessages ??= atNode()) : connection).subscribe(channel),
@@ -330,14 +347,22 @@ const runNode =
   (client: NodeRedisLike): RunScript =>
   ({ sha, source }, keys, args, sent) => {
     const options = { keys: [...keys], arguments: [...args] }
-    return run(sha !== undefined && (() => client.evalSha(sha, options)), () => client.eval(source, options), sent)
+    return run(
+      sha !== undefined && (() => client.evalSha(sha, options)),
+      () => client.eval(source, options),
+      sent,
+    )
   }
 
 function nodeRedis(client: NodeRedisConnection): Client {
   return {
     cluster: client.nodeClient !== undefined,
     async open(events, closing) {
-      const socket = { ...client.options?.socket, socketTimeout: undefined, reconnectStrategy: false }
+      const socket = {
+        ...client.options?.socket,
+        socketTimeout: undefined,
+        reconnectStrategy: false,
+      }
       // Without an offline queue, a cluster asks a dead node for ever, and never looks for the new one.
       const defaults = { ...client._options?.defaults, disableOfflineQueue: false }
       const overrides = { socket, defaults, keyPrefix: '', commandOptions: {}, legacyMode: false }
@@ -346,7 +371,8 @@ function nodeRedis(client: NodeRedisConnection): Client {
         database === 0 ? overrides : { ...overrides, database: 0 },
       ) as NodeRedisConnection
       // In node-redis 4, this has another name.
-      const close = (): unknown => (connection.destroy ? connection.destroy() : connection.disconnect!())
+      const close = (): unknown =>
+        connection.destroy ? connection.destroy() : connection.disconnect!()
       // A cluster reconnects to its nodes by itself.
       let isReady = false
       connection.on('error', (error: Error) => {
@@ -357,7 +383,8 @@ function nodeRedis(client: NodeRedisConnection): Client {
       connection.unref?.()
       try {
         await connection.connect()
-        if (database !== 0) await selectDatabase(database, (...words) => connection.sendCommand!(words))
+        if (database !== 0)
+          await selectDatabase(database, (...words) => connection.sendCommand!(words))
         isReady = true
       } catch (error) {
         throw redisError(error)
@@ -376,7 +403,8 @@ function nodeRedis(client: NodeRedisConnection): Client {
           return Promise.all(nodes.map((node) => node.sendCommand!(words)))
         },
         async *scan(pattern) {
-          for (const node of await primaries()) yield* scanNode(pattern, (...words) => node.sendCommand!(words))
+          for (const node of await primaries())
+            yield* scanNode(pattern, (...words) => node.sendCommand!(words))
         },
         subscribe: (channel) => connection.subscribe(channel, hear),
       }

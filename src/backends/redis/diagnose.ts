@@ -1,5 +1,5 @@
 /** Reports the state of a server, and what that means for the guarantees. */
-import type { Backend, Finding } from '../../contract.ts'
+import type { Backend, Diagnostic } from '../../contract.ts'
 import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { Reconnecting } from '../shared/connection-manager.ts'
@@ -14,7 +14,11 @@ const CLOCK_OFF_MS = 1000
 type Facts = ReadonlyMap<string, string>
 
 /** Relatives of Redis that holdfast was not tested with. INFO has its own field for each. */
-const RELATIVES = { dragonfly_version: 'Dragonfly', kvrocks_version: 'Kvrocks', mvcc_depth: 'KeyDB' }
+const RELATIVES = {
+  dragonfly_version: 'Dragonfly',
+  kvrocks_version: 'Kvrocks',
+  mvcc_depth: 'KeyDB',
+}
 
 /** What the client expects of replication. */
 interface Expectation {
@@ -27,15 +31,16 @@ export async function diagnose(
   server: Reconnecting<Connection>,
   backend: Backend,
   expectation: Expectation,
-): Promise<Finding[]> {
-  let found: Finding[]
+): Promise<Diagnostic[]> {
+  let found: Diagnostic[]
   try {
     const connection = await server.get()
     found = [...(await settings(connection, expectation)), ...(await times(connection))]
   } catch (cause) {
     const { code, message } = redisError(cause)
     // A user or a proxy may lack INFO, and locks work without it. Some proxies hang up.
-    const works = (): Promise<unknown> => backend.execute([{ verb: 'look', name: 'diagnose:' }])[0]!
+    const works = (): Promise<unknown> =>
+      backend.execute([{ op: 'inspect', name: 'diagnose:' }])[0]!
     if (
       code === 'UNAVAILABLE' &&
       !(await works().then(
@@ -52,23 +57,35 @@ export async function diagnose(
     ]
   }
   const trial = await rights(backend)
-  if (trial.subject !== 'messages') return [...found, trial]
-  return [...found, advice('messages', `${trial.text}, or the user may lack the rights to channels: &holdfast:*`)]
+  if (trial.check !== 'messages') return [...found, trial]
+  return [
+    ...found,
+    advice(
+      'messages',
+      `${trial.message}, or the user may lack the rights to channels: &holdfast:*`,
+    ),
+  ]
 }
 
-async function settings(connection: Connection, expectation: Expectation): Promise<Finding[]> {
+async function settings(connection: Connection, expectation: Expectation): Promise<Diagnostic[]> {
   const infos = (await connection.everywhere('INFO')) as string[]
   return infos.flatMap((info) => {
     const unsafeSetup = findUnsafeSetup(info)
     if (unsafeSetup !== undefined) return [error('setup', unsafeSetup)]
     const facts = new Map(info.split('\r\n').map((line) => line.split(':', 2) as [string, string]))
-    return [version(facts), ...eviction(facts), ...persistence(facts), replication(facts, expectation)]
+    return [
+      version(facts),
+      ...eviction(facts),
+      ...persistence(facts),
+      replication(facts, expectation),
+    ]
   })
 }
 
-function version(facts: Facts): Finding {
+function version(facts: Facts): Diagnostic {
   const [, relative] = Object.entries(RELATIVES).find(([field]) => facts.has(field)) ?? []
-  if (relative) return advice('version', `holdfast was not tested with ${relative}; use Redis or Valkey`)
+  if (relative)
+    return advice('version', `holdfast was not tested with ${relative}; use Redis or Valkey`)
   const valkey = facts.get('valkey_version')
   if (valkey !== undefined) return ok('version', `Valkey ${valkey}`)
   const redis = facts.get('redis_version') ?? 'of unknown version'
@@ -78,18 +95,20 @@ function version(facts: Facts): Finding {
 }
 
 /** Returns nothing if the server does not say. */
-function eviction(facts: Facts): Finding[] {
+function eviction(facts: Facts): Diagnostic[] {
   const policy = facts.get('maxmemory_policy')
   if (policy === undefined) return []
   if (policy === 'noeviction') return [ok('eviction', 'if the memory is full, no lock is evicted')]
   const text = `maxmemory-policy is ${policy}, so the server can forget a lock when its memory is full; set it to noeviction`
   return [
-    facts.get('maxmemory') === '0' ? advice('eviction', `${text} before a maxmemory is set`) : error('eviction', text),
+    facts.get('maxmemory') === '0'
+      ? advice('eviction', `${text} before a maxmemory is set`)
+      : error('eviction', text),
   ]
 }
 
 /** Returns nothing if the server does not say. */
-function persistence(facts: Facts): Finding[] {
+function persistence(facts: Facts): Diagnostic[] {
   switch (facts.get('aof_enabled')) {
     case undefined:
       return []
@@ -110,11 +129,15 @@ function persistence(facts: Facts): Finding[] {
   }
 }
 
-function replication(facts: Facts, { replicas: wanted, hasSentinels }: Expectation): Finding {
+function replication(facts: Facts, { replicas: wanted, hasSentinels }: Expectation): Diagnostic {
   const there = Number(facts.get('connected_slaves') ?? 0)
-  if (facts.get('role') === 'slave') return error('replication', 'this server is a replica; connect to the primary')
+  if (facts.get('role') === 'slave')
+    return error('replication', 'this server is a replica; connect to the primary')
   if (there < wanted)
-    return error('replication', `replicas is ${wanted}, but there are only ${there}: no lock can be granted or renewed`)
+    return error(
+      'replication',
+      `replicas is ${wanted}, but there are only ${there}: no lock can be granted or renewed`,
+    )
   if (there === 0 && hasSentinels)
     return advice(
       'replication',
@@ -135,7 +158,7 @@ function replication(facts: Facts, { replicas: wanted, hasSentinels }: Expectati
 }
 
 /** Measures how long an answer takes on an open connection, and compares the clocks. */
-async function times(connection: Connection): Promise<Finding[]> {
+async function times(connection: Connection): Promise<Diagnostic[]> {
   const [before, sentAt] = [realRuntime.wallMs(), realRuntime.monotonicMs()]
   const answers = (await connection.everywhere('TIME')) as (readonly [string, string])[]
   const tookMs = realRuntime.monotonicMs() - sentAt
@@ -143,7 +166,7 @@ async function times(connection: Connection): Promise<Finding[]> {
   return [latency(tookMs), ...answers.map((answer) => clock(answer, here))]
 }
 
-function clock([seconds, micros]: readonly [string, string], here: number): Finding {
+function clock([seconds, micros]: readonly [string, string], here: number): Diagnostic {
   const offMs = Number(seconds) * 1000 + Number(micros) / 1000 - here
   const text = `its clock is ${Math.abs(offMs).toFixed(0)} ms ${offMs < 0 ? 'behind' : 'ahead of'} this machine's`
   return Math.abs(offMs) > CLOCK_OFF_MS

@@ -17,18 +17,25 @@ import { SCHEMES } from './url.ts'
 type IoRedis = NonNullable<RedisClient['ioredis']>
 type NodeRedis = NonNullable<RedisClient['redis']>
 type NodeRedisSentinelOptions = Parameters<NodeRedis['createSentinel']>[0]
-type AddressMap = Readonly<Record<string, Address>> | ((address: string) => Address | null | undefined)
+type AddressMap =
+  | Readonly<Record<string, Address>>
+  | ((address: string) => Address | null | undefined)
 
 /** A location that needs no sentinels. */
 type DirectLocation = Location & { readonly kind: Exclude<Location['kind'], 'sentinel'> }
 type Security = ReturnType<typeof securityOf>
 
-export function clientAt(location: Location, load: () => Promise<RedisClient> = redisClient): Client {
+export function clientAt(
+  location: Location,
+  load: () => Promise<RedisClient> = redisClient,
+): Client {
   const security = securityOf(location)
   const direct = (target: DirectLocation): Client =>
     lazyClient(target.kind === 'cluster', async () => {
       const { ioredis, redis } = await load()
-      return redis ? throughNodeRedis(target, security, redis) : throughIoRedis(target, security, ioredis)
+      return redis
+        ? throughNodeRedis(target, security, redis)
+        : throughIoRedis(target, security, ioredis)
     })
   const { kind, tls, master = '', addresses } = location
   if (kind !== 'sentinel') return direct({ ...location, kind })
@@ -75,11 +82,13 @@ function ioRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined 
     clientOf(redis.duplicate({ sentinels: undefined, path: '', lazyConnect: true, ...overrides }))
   return {
     name: options.name ?? '',
-    sentinels: options.sentinels.map(({ host = 'localhost', port = SCHEMES['redis+sentinel'].port, ...rest }) => ({
-      ...rest,
-      host,
-      port,
-    })),
+    sentinels: options.sentinels.map(
+      ({ host = 'localhost', port = SCHEMES['redis+sentinel'].port, ...rest }) => ({
+        ...rest,
+        host,
+        port,
+      }),
+    ),
     sentinelAt: (address) =>
       single({
         ...address,
@@ -99,7 +108,8 @@ function ioRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined 
 
 function nodeRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined {
   if (!('getMasterNode' in client)) return undefined
-  const { name, sentinelRootNodes, sentinelClientOptions, nodeClientOptions, nodeAddressMap } = readOptions(client)
+  const { name, sentinelRootNodes, sentinelClientOptions, nodeClientOptions, nodeAddressMap } =
+    readOptions(client)
   const single = (address: Address, options: typeof nodeClientOptions): Client =>
     lazyClient(false, async () => {
       const { createClient } = await nodeRedisClient()
@@ -127,8 +137,9 @@ function readOptions(client: RedisLike): NodeRedisSentinelOptions {
   const probe = Object.create(prototype) as RedisLike
   probe.duplicate()
   if (recorded?.sentinelRootNodes) return recorded
-  const message = 'redis: cannot read the options of this createSentinel() client; use a redis+sentinel:// URL'
-  throw new BackendError('MISCONFIGURED', message)
+  const message =
+    'redis: cannot read the options of this createSentinel() client; use a redis+sentinel:// URL'
+  throw new BackendError('INVALID_CONFIG', message)
 }
 
 /** Applies `natMap` of ioredis or `nodeAddressMap` of node-redis. */
@@ -137,7 +148,11 @@ function translate(address: Address, map: AddressMap | undefined): Address {
   return (typeof map === 'function' ? map(key) : map?.[key]) ?? address
 }
 
-function throughIoRedis(location: DirectLocation, security: Security, driver: IoRedis): Redis | Cluster {
+function throughIoRedis(
+  location: DirectLocation,
+  security: Security,
+  driver: IoRedis,
+): Redis | Cluster {
   const { kind, addresses, path, database: db } = location
   const own = { lazyConnect: true, ...loginOf(location), ...security }
   switch (kind) {
@@ -150,7 +165,11 @@ function throughIoRedis(location: DirectLocation, security: Security, driver: Io
   }
 }
 
-function throughNodeRedis(location: DirectLocation, security: Security, driver: NodeRedis): RedisLike {
+function throughNodeRedis(
+  location: DirectLocation,
+  security: Security,
+  driver: NodeRedis,
+): RedisLike {
   // An old client would connect at once, to another server, and end the program if there is none.
   if (!('createCluster' in driver)) throw tooOld()
   const { kind, addresses, path, database } = location
@@ -176,12 +195,20 @@ function throughNodeRedis(location: DirectLocation, security: Security, driver: 
   }
 }
 
-function loginOf({ username, password }: Location): { readonly username?: string; readonly password?: string } {
-  return { ...(username === undefined ? {} : { username }), ...(password === undefined ? {} : { password }) }
+function loginOf({ username, password }: Location): {
+  readonly username?: string
+  readonly password?: string
+} {
+  return {
+    ...(username === undefined ? {} : { username }),
+    ...(password === undefined ? {} : { password }),
+  }
 }
 
 /** A cluster and sentinels name servers by their IP addresses, but a provider's certificate only has the name that is in the URL. */
-function securityOf({ kind, tls, unchecked, addresses }: Location): { readonly tls?: ConnectionOptions } {
+function securityOf({ kind, tls, unchecked, addresses }: Location): {
+  readonly tls?: ConnectionOptions
+} {
   if (!tls) return {}
   const names = addresses.map(({ host }) => host)
   // A proxy may find the server by this name, and Node does not send it by itself.

@@ -1,7 +1,7 @@
 /**
  * Receives the messages of the server. A process has one connection for them, and one channel.
  */
-import type { Claim, Hint } from '../../contract.ts'
+import type { RequestRef, BackendEvent } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closed } from '../shared/errors.ts'
 import type { Reconnecting } from '../shared/connection-manager.ts'
@@ -47,7 +47,7 @@ export class Notifications {
     )
   }
 
-  listen(hear: (hint: Hint) => void): () => void {
+  listen(hear: (hint: BackendEvent) => void): () => void {
     return this.#listeners.add(hear)
   }
 
@@ -60,8 +60,8 @@ export class Notifications {
    * An entry of this process has to wait, so we listen to the server's hints from now on. A free lock needs no hints, and no second
    * connection. If the subscription fails, it is tried again after a while.
    */
-  waits({ id }: Claim): void {
-    this.#waiting.set(id, this.#runtime.monotonicMs())
+  waits({ ownerToken }: RequestRef): void {
+    this.#waiting.set(ownerToken, this.#runtime.monotonicMs())
     if (this.#hearing) return
     const hearing = this.#server
       .use((connection) => connection.subscribe(this.inbox))
@@ -81,9 +81,9 @@ export class Notifications {
    * The owner of an entry has learned by asking that it holds. The server says so in a hint as well. If this hint does not come, our
    * connection is deaf, because a load balancer has dropped it without a word, for example. Then we use a new one.
    */
-  holds({ id }: Claim): void {
-    const since = this.#waiting.get(id)
-    this.#waiting.delete(id)
+  holds({ ownerToken }: RequestRef): void {
+    const since = this.#waiting.get(ownerToken)
+    this.#waiting.delete(ownerToken)
     // A hint can overtake the answer that says "waiting".
     if (since === undefined || this.#doubt || this.#heardAt > since - OVERDUE_MS) return
     const before = this.#heardAt
@@ -93,18 +93,20 @@ export class Notifications {
     })
   }
 
-  isOver({ id }: Claim): void {
-    this.#waiting.delete(id)
+  isOver({ ownerToken }: RequestRef): void {
+    this.#waiting.delete(ownerToken)
   }
 
   /** The connection for commands has ended. The server may come back without its data, so holders ask at once. */
   disconnected(): void {
     this.renew()
-    this.#listeners.tell({ about: 'all' })
+    this.#listeners.tell({ type: 'resync' })
   }
 
   renew(): void {
-    this.#server.renew(new BackendError('UNAVAILABLE', 'redis: the connection for messages was silent'))
+    this.#server.renew(
+      new BackendError('UNAVAILABLE', 'redis: the connection for messages was silent'),
+    )
   }
 
   close(): void {
@@ -115,20 +117,21 @@ export class Notifications {
 
   #begins(isDeaf: boolean): void {
     this.#isDeaf = isDeaf
-    this.#listeners.tell({ about: 'all' })
+    this.#listeners.tell({ type: 'resync' })
   }
 
   /** The connection has ended. Waiters are told, and their next answer opens another one. */
   #ended(): void {
     this.#hearing = undefined
-    this.#listeners.tell({ about: 'all' })
+    this.#listeners.tell({ type: 'resync' })
   }
 
   #hear(text: string): void {
     this.#heardAt = this.#runtime.monotonicMs()
     // Anybody may publish here, so any other text is ignored.
-    const [, fence, head = ''] = /^(\d+) (.*)$/s.exec(text) ?? []
+    const [, fencingToken, head = ''] = /^(\d+) (.*)$/s.exec(text) ?? []
     const name = this.#naming.nameOf(head)
-    if (name !== undefined) this.#listeners.tell({ about: 'entry', name, fence: Number(fence) })
+    if (name !== undefined)
+      this.#listeners.tell({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
   }
 }

@@ -30,7 +30,12 @@ export class Replicated implements Sender {
   readonly #unsentWaits = new Map<Connection, Promise<unknown>>()
 
   /** @param server a connection that nothing else is sent on */
-  constructor(server: Reconnecting<Connection>, waitCommand: OptionalCommand, replicas: number, timeoutMs: number) {
+  constructor(
+    server: Reconnecting<Connection>,
+    waitCommand: OptionalCommand,
+    replicas: number,
+    timeoutMs: number,
+  ) {
     this.#server = server
     this.pipeline = createPipeline(server)
     this.#waitCommand = waitCommand
@@ -42,7 +47,11 @@ export class Replicated implements Sender {
     return this.#waitCommand.use(() => this.#runAndWait(script, keys, args))
   }
 
-  async #runAndWait(script: Script, keys: readonly string[], args: readonly string[]): Promise<unknown> {
+  async #runAndWait(
+    script: Script,
+    keys: readonly string[],
+    args: readonly string[],
+  ): Promise<unknown> {
     let waited: Promise<unknown> | undefined
     const said = this.#server.use((connection) =>
       connection.run(script, keys, args, () => {
@@ -60,7 +69,9 @@ export class Replicated implements Sender {
     const got = await waited
     if (got instanceof Error) throw got
     if (Number(got) >= this.#replicas) return answers
-    return answers.map((answer) => (needsReplicas(answer) ? ['error', this.#tooFew(Number(got), answer)] : answer))
+    return answers.map((answer) =>
+      needsReplicas(answer) ? ['error', this.#tooFew(Number(got), answer)] : answer,
+    )
   }
 
   /** Schedules a WAIT behind the scripts that the current tick sends on this connection. */
@@ -91,5 +102,8 @@ export class Replicated implements Sender {
 }
 
 function needsReplicas(answer: unknown): boolean {
-  return typeof answer === 'number' || (Array.isArray(answer) && (answer[0] === 'held' || answer[0] === 'waiting'))
+  return (
+    typeof answer === 'number' ||
+    (Array.isArray(answer) && (answer[0] === 'held' || answer[0] === 'waiting'))
+  )
 }

@@ -77,7 +77,8 @@ export class SentinelClient implements Client {
     this.#runtime = runtime
     this.#options = options
     this.#monitors = options.sentinels.map(
-      (address) => new SentinelMonitor(options, address, runtime, () => this.#closeStaleConnections()),
+      (address) =>
+        new SentinelMonitor(options, address, runtime, () => this.#closeStaleConnections()),
     )
   }
 
@@ -92,7 +93,11 @@ export class SentinelClient implements Client {
     await this.#querySentinels()
     closing.throwIfAborted()
     const primary = this.#choosePrimary()
-    if (!primary) throw new BackendError('UNAVAILABLE', `redis: no sentinel names the primary ${this.#options.name}`)
+    if (!primary)
+      throw new BackendError(
+        'UNAVAILABLE',
+        `redis: no sentinel names the primary ${this.#options.name}`,
+      )
     tracked.address = primary
     const connection = await this.#options.primaryAt(primary).open(events, closing)
     closing.throwIfAborted()
@@ -130,14 +135,18 @@ export class SentinelClient implements Client {
    */
   #choosePrimary(): Address | undefined {
     const all = this.#monitors.flatMap(({ report }) => report ?? [])
-    const recent = all.filter(({ receivedAt }) => receivedAt > this.#runtime.monotonicMs() - REPORT_TTL_MS)
+    const recent = all.filter(
+      ({ receivedAt }) => receivedAt > this.#runtime.monotonicMs() - REPORT_TTL_MS,
+    )
     const confirmed = recent.filter(({ isDown }) => !isDown)
     // A majority overrules reports that are outdated, or that name a server which is down.
     const candidates = [confirmed, recent].find(({ length }) => length >= this.#majority) ?? all
     const reports = candidates.filter((report) => !this.#isForeign(report, candidates))
-    const votes = ({ address }: Report): number => reports.filter((other) => isSame(other.address, address)).length
+    const votes = ({ address }: Report): number =>
+      reports.filter((other) => isSame(other.address, address)).length
     const [best] = reports.toSorted(
-      (a, b) => b.epoch - a.epoch || votes(b) - votes(a) || Number(b.isReachable) - Number(a.isReachable),
+      (a, b) =>
+        b.epoch - a.epoch || votes(b) - votes(a) || Number(b.isReachable) - Number(a.isReachable),
     )
     return best?.address
   }
@@ -151,7 +160,10 @@ export class SentinelClient implements Client {
     const majority = [...Map.groupBy(others, (report) => format(report.address)).values()].find(
       ({ length }) => length >= this.#majority,
     )
-    return majority?.every(({ replicas }) => replicas?.every((replica) => !isSame(replica, address))) ?? false
+    return (
+      majority?.every(({ replicas }) => replicas?.every((replica) => !isSame(replica, address))) ??
+      false
+    )
   }
 
   #closeStaleConnections(): void {
@@ -219,16 +231,25 @@ class SentinelMonitor {
   async query(): Promise<void> {
     const timeout = this.#runtime.after(QUERY_TIMEOUT_MS, () => {
       this.isResponsive = false
-      this.#disconnect(new BackendError('UNAVAILABLE', `redis: no reply within ${QUERY_TIMEOUT_MS} ms`))
+      this.#disconnect(
+        new BackendError('UNAVAILABLE', `redis: no reply within ${QUERY_TIMEOUT_MS} ms`),
+      )
     })
     try {
-      this.report = await this.#queries.use((connection) => readReport(connection, this.#name, this.#runtime))
+      this.report = await this.#queries.use((connection) =>
+        readReport(connection, this.#name, this.#runtime),
+      )
       this.isResponsive = true
       this.#onReport()
-      if (!this.report) throw new BackendError('MISCONFIGURED', 'redis: it monitors no primary with this name')
+      if (!this.report)
+        throw new BackendError('INVALID_CONFIG', 'redis: it monitors no primary with this name')
     } catch (cause) {
       const { code, message } = redisError(cause)
-      throw new BackendError(code, `sentinel ${format(this.#address)}: ${message.replace(/^redis: /, '')}`, { cause })
+      throw new BackendError(
+        code,
+        `sentinel ${format(this.#address)}: ${message.replace(/^redis: /, '')}`,
+        { cause },
+      )
     } finally {
       timeout.cancel()
     }
@@ -256,7 +277,11 @@ class SentinelMonitor {
  * During a failover, SENTINEL MASTER pairs the new epoch with the old address, so the address comes
  * from a second command. In this order, a failover between the two cannot produce that pair either.
  */
-async function readReport(connection: Connection, name: string, clocks: Clocks): Promise<Report | undefined> {
+async function readReport(
+  connection: Connection,
+  name: string,
+  clocks: Clocks,
+): Promise<Report | undefined> {
   const [replicas, state, address] = await Promise.allSettled([
     connection.everywhere('SENTINEL', 'REPLICAS', name),
     connection.everywhere('SENTINEL', 'MASTER', name),
@@ -274,7 +299,10 @@ async function readReport(connection: Connection, name: string, clocks: Clocks):
     isReachable: !/disconnected|s_down/.test(field('flags')),
     // During a failover, the flags still describe the old primary.
     isDown: /s_down/.test(field('flags')) && !/failover_in_progress/.test(field('flags')),
-    replicas: replicas.status === 'fulfilled' ? (replicas.value[0] as string[][]).map(parseAddress) : undefined,
+    replicas:
+      replicas.status === 'fulfilled'
+        ? (replicas.value[0] as string[][]).map(parseAddress)
+        : undefined,
     receivedAt: clocks.monotonicMs(),
   }
 }
@@ -293,7 +321,7 @@ function discoveryError(name: string, errors: readonly BackendError[]): BackendE
   const cause = errors.find(({ code }) => code === 'UNAVAILABLE') ?? errors[0]
   const reasons = errors.map(({ message }) => message).join('; ')
   const message = `redis: cannot find the primary ${name}; check its name and the sentinels (${reasons})`
-  return new BackendError(cause?.code ?? 'MISCONFIGURED', message, { cause })
+  return new BackendError(cause?.code ?? 'INVALID_CONFIG', message, { cause })
 }
 
 /** Resolves when `count` of the promises are fulfilled. It stays pending if too many reject. */

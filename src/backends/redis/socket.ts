@@ -32,7 +32,9 @@ export class Connector {
   /** Resolves when the connection is open. */
   connect(): Promise<Socket> {
     const { path, host, port, family, tls } = this.#options
-    const options = { ...SOCKET, ...(path ? { path } : { host, port, family }), ...tls } as { port: number }
+    const options = { ...SOCKET, ...(path ? { path } : { host, port, family }), ...tls } as {
+      port: number
+    }
     const socket = (this.#socket = tls ? connectTls(options) : connect(options))
     // A caller who waits keeps the process alive. This connection does not.
     socket.unref()

@@ -48,7 +48,7 @@ export const SCHEMES = {
   'rediss+cluster': { kind: 'cluster', tls: true, port: 6379 },
 } as const
 
-/** @throws BackendError `MISCONFIGURED`; the message never shows a password */
+/** @throws BackendError `INVALID_CONFIG`; the message never shows a password */
 export function parseRedisUrl(url: string): Location {
   const wrong = wrongUrl(url)
   const parts = partsOf(url, wrong)
@@ -62,12 +62,16 @@ export function parseRedisUrl(url: string): Location {
     if (!/^\d{1,5}$/.test(text)) throw wrong('a database is a number; write redis://host:6379/0')
     return Number(text)
   }
-  const login = { ...(username === '' ? {} : { username }), ...(password === '' ? {} : { password }) }
+  const login = {
+    ...(username === '' ? {} : { username }),
+    ...(password === '' ? {} : { password }),
+  }
   const own = { ...(kind === 'unix' ? { db: '1' } : {}), ...(tls ? { sslmode: 'require' } : {}) }
   // ioredis finds a server that has only an IPv6 address if the URL says `family=0`. Node tries all addresses by itself.
   const parameters = parametersOf(query, { ...own, replicas: '1', family: '0' }, wrong)
   const sslmode = parameters.get('sslmode') ?? 'verify-full'
-  if (!/^(?:require|verify-full)$/.test(sslmode)) throw wrong('sslmode is require, for any certificate, or verify-full')
+  if (!/^(?:require|verify-full)$/.test(sslmode))
+    throw wrong('sslmode is require, for any certificate, or verify-full')
   const replicas = parameters.get('replicas')
   if (replicas !== undefined && kind === 'cluster') throw wrong(NO_REPLICAS_IN_A_CLUSTER)
   if (replicas !== undefined && !/^[1-9]\d?$/.test(replicas))
@@ -80,7 +84,12 @@ export function parseRedisUrl(url: string): Location {
   if (kind === 'unix') {
     if (hosts !== '') throw wrong('a socket has no host; write redis+unix:///path/to/socket')
     if (path.length < 2) throw wrong('there is no path; write redis+unix:///path/to/socket')
-    return { ...common, addresses: [], path: decode(path), database: database(parameters.get('db')) }
+    return {
+      ...common,
+      addresses: [],
+      path: decode(path),
+      database: database(parameters.get('db')),
+    }
   }
   const addresses = addressesOf(hosts, port, wrong)
   const whole = { ...common, addresses }
@@ -89,16 +98,20 @@ export function parseRedisUrl(url: string): Location {
     case 'single':
       if (addresses.length > 1)
         throw wrong('it takes one host; for several, write redis+cluster:// or redis+sentinel://')
-      if (steps.length > 1) throw wrong('after the host comes only the number of a database; write redis://host:6379/0')
+      if (steps.length > 1)
+        throw wrong('after the host comes only the number of a database; write redis://host:6379/0')
       return { ...whole, database: database(steps[0]) }
     case 'sentinel': {
       const [master, number, ...more] = steps
       if (master === undefined || master === '' || more.length > 0)
-        throw wrong('after the hosts comes the name of the primary; write redis+sentinel://host:26379/mymaster')
+        throw wrong(
+          'after the hosts comes the name of the primary; write redis+sentinel://host:26379/mymaster',
+        )
       return { ...whole, master, database: database(number) }
     }
     case 'cluster':
-      if (steps.some((step) => step !== '')) throw wrong('a cluster has one database; write nothing after the hosts')
+      if (steps.some((step) => step !== ''))
+        throw wrong('a cluster has one database; write nothing after the hosts')
       return { ...whole, database: 0 }
   }
 }

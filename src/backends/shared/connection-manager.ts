@@ -19,7 +19,8 @@ export const SOCKET: object = {
 }
 
 /** Something accepts connections there, but does not understand us. */
-const STRANGE = /ECONNRESET|EPIPE|no answer|is closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
+const STRANGE =
+  /ECONNRESET|EPIPE|no answer|is closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
 
 /**
  * Opens a connection.
@@ -27,7 +28,10 @@ const STRANGE = /ECONNRESET|EPIPE|no answer|is closed|to \S+ closed|terminated|d
  * @param lost to be called when the connection is lost
  * @param closing aborts when the connection is no longer needed, even before it is open. Its requests must then reject
  */
-export type Open<Connection> = (lost: (error: BackendError) => void, closing: AbortSignal) => Promise<Connection>
+export type Open<Connection> = (
+  lost: (error: BackendError) => void,
+  closing: AbortSignal,
+) => Promise<Connection>
 
 export class Reconnecting<Connection> {
   readonly #open: Open<Connection>
@@ -45,7 +49,11 @@ export class Reconnecting<Connection> {
   readonly #cuts = new Set([() => {}])
 
   /** @param endsConnection whether a connection is useless after this error: it is broken, or by now it leads to the wrong server */
-  constructor(clocks: Clocks, open: Open<Connection>, endsConnection: (error: unknown) => boolean = () => false) {
+  constructor(
+    clocks: Clocks,
+    open: Open<Connection>,
+    endsConnection: (error: unknown) => boolean = () => false,
+  ) {
     this.#clocks = clocks
     this.#open = open
     this.#endsConnection = endsConnection
@@ -84,7 +92,11 @@ export class Reconnecting<Connection> {
         // A connection that was open is replaced at once.
         if (!this.#opened && !closing.signal.aborted)
           this.#pausesUntil = Math.max(this.#pausesUntil, this.#clocks.monotonicMs() + PAUSE_MS)
-        end(this.#hasWorked ? new BackendError('UNAVAILABLE', messageOf(error), { cause: error }) : error)
+        end(
+          this.#hasWorked
+            ? new BackendError('UNAVAILABLE', messageOf(error), { cause: error })
+            : error,
+        )
       }
       this.#open(lost, closing.signal).then((connection) => {
         if (!closing.signal.aborted) this.#opened = connection

@@ -16,31 +16,31 @@ export type Sign = readonly [sign: RegExp, code: BackendErrorCode, advice?: stri
 const FOR_GOOD: readonly Sign[] = [
   [
     /wrong version number|packet length too long|does not support SSL/,
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     'this server does not speak TLS on this port; check the port, or connect without TLS if the network is safe',
   ],
   // An alert comes from the server.
   [
     /SSL alert number/,
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     'the server refuses this client; it may want a certificate, or allow only some IP addresses, as MongoDB Atlas does',
   ],
   [
     /altnames/,
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     "the server's certificate is for another host; use a host name from the certificate in the address",
   ],
   [
     /certificate (?:has expired|is not yet valid)/,
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     "the server's certificate has expired or is not valid yet; renew it, or check the clock of this machine",
   ],
   [
     /certificate|SSL routines/i,
-    'MISCONFIGURED',
+    'INVALID_CONFIG',
     "the server's certificate is not trusted; if it comes from your own certificate authority, set NODE_EXTRA_CA_CERTS",
   ],
-  [/, open '/, 'MISCONFIGURED', 'a file cannot be read'],
+  [/, open '/, 'INVALID_CONFIG', 'a file cannot be read'],
 ]
 
 /** What servers and the proxies before them say when they cannot answer now. */
@@ -75,11 +75,17 @@ export function failure(
   const said = message.replace(/\.$/, '') || String(code)
   const other = otherFormat(kind, said)
   if (other) return other
-  const isFinal = (isAnswer && !PASSES.test(said)) || BUG.test((cause as Error | undefined)?.name ?? '')
-  const rest: Sign = [/^/, isFinal ? 'UNEXPECTED' : 'UNAVAILABLE']
+  const isFinal =
+    (isAnswer && !PASSES.test(said)) || BUG.test((cause as Error | undefined)?.name ?? '')
+  const rest: Sign = [/^/, isFinal ? 'UNKNOWN' : 'UNAVAILABLE']
   const text = `${code} ${said}`.trim()
   const found = [...signs, ...FOR_GOOD, rest].find(([sign]) => sign.test(text))!
   const [, known, advice] = found
-  const whole = advice === undefined ? said : FOR_GOOD.includes(found) ? `${advice} (${said})` : `${said}; ${advice}`
+  const whole =
+    advice === undefined
+      ? said
+      : FOR_GOOD.includes(found)
+        ? `${advice} (${said})`
+        : `${said}; ${advice}`
   return new BackendError(known, `${kind}: ${whole}`, { cause })
 }

@@ -17,11 +17,13 @@ export function wrongFormat(what: string, found: number, known: number): Backend
   const first = `first install the last version that writes format ${Math.max(found, known) - 1}, everywhere`
   const formats = `${what} has format ${found}, and this version of holdfast writes format ${known}`
   const text = `${formats}. The two versions are more than one step apart: ${first} (docs/upgrading.md)`
-  return new BackendError('STORE_VERSION', text)
+  return new BackendError('INCOMPATIBLE_VERSION', text)
 }
 
 /** The same, if one of our own scripts or functions on a server threw the error. */
 export function otherFormat(kind: string, said: string): BackendError | undefined {
   const [, found, known] = /HOLDFASTVERSION (\d+) (\d+)/.exec(said) ?? []
-  return found === undefined ? undefined : wrongFormat(`${kind}: the queue of this lock`, Number(found), Number(known))
+  return found === undefined
+    ? undefined
+    : wrongFormat(`${kind}: the queue of this lock`, Number(found), Number(known))
 }

@@ -13,9 +13,17 @@ import type * as redis from 'redis'
 import { BackendError } from '../../errors.ts'
 import { codeOf, messageOf } from '../../util/error-info.ts'
 
-type OneOf<A, B> = (A & { readonly [Name in keyof B]?: never }) | (B & { readonly [Name in keyof A]?: never })
-export type RedisClient = OneOf<{ readonly ioredis: typeof Redis }, { readonly redis: typeof redis }>
-export type PostgresClient = OneOf<{ readonly pg: typeof pg }, { readonly postgres: typeof postgres }>
+type OneOf<A, B> =
+  | (A & { readonly [Name in keyof B]?: never })
+  | (B & { readonly [Name in keyof A]?: never })
+export type RedisClient = OneOf<
+  { readonly ioredis: typeof Redis },
+  { readonly redis: typeof redis }
+>
+export type PostgresClient = OneOf<
+  { readonly pg: typeof pg },
+  { readonly postgres: typeof postgres }
+>
 
 export async function redisClient(): Promise<RedisClient> {
   const errors: unknown[] = []
@@ -77,11 +85,15 @@ function defaultOf<T>(loaded: { readonly default: T }): T {
 }
 
 /** @param errors one for each package */
-function notLoaded(kind: string, packages: readonly string[], errors: readonly unknown[]): BackendError {
+function notLoaded(
+  kind: string,
+  packages: readonly string[],
+  errors: readonly unknown[],
+): BackendError {
   const broken = packages.findIndex((name, index) => !isMissing(name, errors[index]))
   if (broken !== -1) {
     const text = `${kind}: the package ${packages[broken]} does not load: ${messageOf(errors[broken])}`
-    return new BackendError('MISCONFIGURED', text, { cause: errors[broken] })
+    return new BackendError('INVALID_CONFIG', text, { cause: errors[broken] })
   }
   const [first] = packages
   // With Plug'n'Play, Yarn does not look at what npm has installed.
@@ -91,7 +103,7 @@ function notLoaded(kind: string, packages: readonly string[], errors: readonly u
   const text =
     `${kind}: the package ${packages.join(' or ')} is missing. Install it beside holdfast: ${command}. ` +
     `Or pass your client itself: connect(client). Then build again, if you use a bundler`
-  return new BackendError('MISCONFIGURED', text, { cause: errors[0] })
+  return new BackendError('INVALID_CONFIG', text, { cause: errors[0] })
 }
 
 /** Whether the package itself was not found, and not one that it needs. Yarn has its own text. */
@@ -99,6 +111,8 @@ function isMissing(name: string, error: unknown): boolean {
   const isNotFound = /^(?:ERR_)?MODULE_NOT_FOUND$/.test(codeOf(error) ?? '')
   return (
     isNotFound &&
-    new RegExp(`^(?:Cannot find (?:module|package) '|.*tried to access )${name}\\b`).test(messageOf(error))
+    new RegExp(`^(?:Cannot find (?:module|package) '|.*tried to access )${name}\\b`).test(
+      messageOf(error),
+    )
   )
 }

@@ -32,7 +32,7 @@ export interface UrlParts {
  */
 export function wrongUrl(url: string): Wrong {
   const scheme = /^[a-z][a-z0-9+.-]*:(?:\/\/)?/.exec(url)?.[0] ?? ''
-  return (text) => new BackendError('MISCONFIGURED', `${scheme}…: ${text}`)
+  return (text) => new BackendError('INVALID_CONFIG', `${scheme}…: ${text}`)
 }
 
 /** Remove the passwords from a valid URL, so that it can be shown: the one before the host, and those after the question mark. */
@@ -42,7 +42,8 @@ export function withoutPassword(url: string): string {
 
 /** Take `scheme://credentials@hosts/path?query` apart. Returns `undefined` if the URL has another form. */
 export function partsOf(url: string, wrong: Wrong): UrlParts | undefined {
-  if (url.split('@').length > 2) throw wrong('there is more than one @ in it; write an @ in a password as %40')
+  if (url.split('@').length > 2)
+    throw wrong('there is more than one @ in it; write an @ in a password as %40')
   const match = /^([a-z+]+):\/\/(?:([^@?]*)@)?([^/?]*)(\/[^?]*)?(?:\?(.*))?$/s.exec(url)
   if (!match) return undefined
   const [, scheme = '', credentials, hosts = '', path = '', query] = match
@@ -69,7 +70,8 @@ export function addressesOf(hosts: string, usualPort: number, wrong: Wrong): Add
     const match = /^(\[[\da-f:.]+\]|[^:[\]]+)(?::(\d{1,5}))?$/i.exec(text)
     if (!match) throw wrong('it has no list of hosts; write host:port,host:port')
     const port = match[2] === undefined ? usualPort : Number(match[2])
-    if (match[2] !== undefined && (port < 1 || port > 65_535)) throw wrong('a port is a number from 1 to 65535')
+    if (match[2] !== undefined && (port < 1 || port > 65_535))
+      throw wrong('a port is a number from 1 to 65535')
     return { host: match[1]!.replaceAll(/[[\]]/g, ''), port }
   })
 }
@@ -85,7 +87,9 @@ export function parametersOf(
     const [key = '', value = ''] = pair.split('=', 2)
     if (!Object.hasOwn(known, key)) {
       const pairs = Object.entries(known).map((each) => each.join('='))
-      throw wrong(`unknown parameter; it takes only ?${pairs.join('&')}. In a password, write ? as %3F`)
+      throw wrong(
+        `unknown parameter; it takes only ?${pairs.join('&')}. In a password, write ? as %3F`,
+      )
     }
     if (parameters.has(key)) throw wrong(`${key} is given twice; give it once`)
     parameters.set(key, decoded(value, wrong))

@@ -35,7 +35,9 @@ export function bootId(): string {
   if (LINUX) return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
   const { spawnSync } = process.getBuiltinModule('node:child_process')
   // The sandbox of a coding agent does not allow this.
-  const { status, stdout } = spawnSync('/usr/sbin/sysctl', ['-n', 'kern.bootsessionuuid'], { encoding: 'utf8' })
+  const { status, stdout } = spawnSync('/usr/sbin/sysctl', ['-n', 'kern.bootsessionuuid'], {
+    encoding: 'utf8',
+  })
   return status === 0 ? stdout.trim() : NO_BOOT_ID
 }
 

@@ -1,6 +1,6 @@
 /** `holdfast doctor`: checks the server and prints what it found. */
 import { styleText } from 'node:util'
-import type { Finding } from '../../contract.ts'
+import type { Diagnostic } from '../../contract.ts'
 import { clean } from '../../util/format.ts'
 import { advice, error as failed } from '../../backends/shared/diagnostics.ts'
 import { messageOf } from '../../util/error-info.ts'
@@ -20,18 +20,25 @@ export const doctor: CliCommand = define({
     'Check a server before you trust it: its latency, version and clock, settings that endanger locks, and what this user may do.',
   ],
   options: COMMON,
-  examples: [{ text: 'before you trust a server', line: 'holdfast doctor --url redis://127.0.0.1' }],
+  examples: [
+    { text: 'before you trust a server', line: 'holdfast doctor --url redis://127.0.0.1' },
+  ],
   async start({ values: { url } }) {
     const { kind, findings } = await withLocks(url, async (locks) => {
       const unnamed = isUnnamed(url) ? [advice('server', ONLY_HERE)] : []
-      return { kind: locks.kind, findings: [...(await locks.diagnose().catch(unreachable)), ...unnamed] }
+      return {
+        kind: locks.backendKind,
+        findings: [...(await locks.diagnose().catch(unreachable)), ...unnamed],
+      }
     })
-    const error = findings.find(({ level }) => level === 'error')
-    const rows = findings.map(({ level, subject, text }) => {
-      return [level === 'error' ? 'ERROR' : level, clean(subject), clean(text)]
+    const error = findings.find(({ severity }) => severity === 'error')
+    const rows = findings.map(({ severity, check, message }) => {
+      return [severity === 'error' ? 'ERROR' : severity, clean(check), clean(message)]
     })
     const table = columns(rows, '', Math.min(process.stdout.columns || WIDEST, WIDEST))
-    const safe = findings.some(({ level }) => level === 'advice') ? 'safe, apart from the advice above' : 'safe'
+    const safe = findings.some(({ severity }) => severity === 'warning')
+      ? 'safe, apart from the advice above'
+      : 'safe'
     const verdict = error ? styleText('red', isAway(error) ? 'not reachable' : 'not safe') : safe
     answer(`${table}\n${kind}: ${verdict}\n`, { kind, well: !error, findings })
     return { code: error ? exitCodeFor(error) : 0 }
@@ -39,16 +46,16 @@ export const doctor: CliCommand = define({
 })
 
 /** @throws the error, if the server has answered */
-function unreachable(thrown: unknown): readonly Finding[] {
+function unreachable(thrown: unknown): readonly Diagnostic[] {
   if (exitCodeOf(thrown) !== EXIT.unavailable) throw thrown
   return [failed('reachability', `no answer: ${messageOf(thrown)}`)]
 }
 
-function isAway({ subject }: Finding): boolean {
-  return subject.endsWith('reachability')
+function isAway({ check }: Diagnostic): boolean {
+  return check.endsWith('reachability')
 }
 
-function exitCodeFor(error: Finding): number {
+function exitCodeFor(error: Diagnostic): number {
   if (isAway(error)) return EXIT.unavailable
-  return error.subject.endsWith('rights') ? EXIT.denied : EXIT.config
+  return error.check.endsWith('rights') ? EXIT.denied : EXIT.config
 }

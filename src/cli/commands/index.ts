@@ -9,7 +9,16 @@ import { schema } from './schema.ts'
 import { show } from './show.ts'
 import { ui } from './ui.ts'
 
-export const COMMANDS: Readonly<Record<string, CliCommand>> = { run, lead, ls, show, ui, release, schema, doctor }
+export const COMMANDS: Readonly<Record<string, CliCommand>> = {
+  run,
+  lead,
+  ls,
+  show,
+  ui,
+  release,
+  schema,
+  doctor,
+}
 
 /** The options of `holdfast` without a command. */
 export const PROGRAM = {

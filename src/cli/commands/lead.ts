@@ -41,21 +41,28 @@ export const lead: CliCommand = define({
     try {
       for (;;) {
         const since = realRuntime.monotonicMs()
-        const campaign = runUnderLock(task, () => election.acquire({ wait: Infinity, signal: signals.interruption }))
+        const campaign = runUnderLock(task, () =>
+          election.acquire({ wait: Infinity, signal: signals.interruption }),
+        )
         const ending = await campaign.catch((error: unknown): Ending => {
           const code = exitCodeOf(error)
-          const isEvicted = codeOf(error) === 'EVICTED'
+          const isEvicted = codeOf(error) === 'FORCE_RELEASED'
           // Elections exist because leaders lose their lease. Another campaign does not help against other errors.
-          if (signals.endedBy || !(isEvicted || code === EXIT.lost || code === EXIT.unavailable)) throw error
+          if (signals.endedBy || !(isEvicted || code === EXIT.lost || code === EXIT.unavailable))
+            throw error
           const removed = `an operator has removed this candidate from "${clean(task.name)}"; it stands again, at the back of the queue`
           say(isEvicted ? removed : (error as Error).message)
           return { code }
         })
         if (signals.endedBy) return ending
-        mention(`"${clean(task.name)}": the term ended (${'code' in ending ? ending.code : ending.signal})`)
+        mention(
+          `"${clean(task.name)}": the term ended (${'code' in ending ? ending.code : ending.signal})`,
+        )
         signals.wait()
         const pauseMs = AGAIN_MS - (realRuntime.monotonicMs() - since)
-        await sleep(Math.max(0, pauseMs), undefined, { signal: signals.interruption }).catch(() => {})
+        await sleep(Math.max(0, pauseMs), undefined, { signal: signals.interruption }).catch(
+          () => {},
+        )
         if (signals.endedBy) return { signal: signals.endedBy }
       }
     } finally {

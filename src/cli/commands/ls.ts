@@ -1,9 +1,9 @@
 /** `holdfast ls [START]`: prints a table of the names that are held or waited for. */
 import { styleText } from 'node:util'
 import { clean, stopwatch } from '../../util/format.ts'
-import type { Inspected } from '../../admin/inspect.ts'
+import type { Participant } from '../../admin/inspect.ts'
 import { isDone, unrenewedMs } from '../../core/owner-info.ts'
-import type { Inspection } from '../../locks.ts'
+import type { LockStatus } from '../../locks.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON, define } from '../args.ts'
 import { adviseServer, withLocks } from '../open-client.ts'
@@ -39,21 +39,24 @@ export const ls: CliCommand = define({
 })
 
 /** A holder has missed a renewal. */
-function isStuck({ holders }: Inspection): boolean {
+function isStuck({ holders }: LockStatus): boolean {
   return holders.some((each) => unrenewedMs(each) !== undefined)
 }
 
 /** Below the table is a line for each holder that does not answer. */
-export function tableOf(views: readonly Inspection[]): string {
-  const table = columns([['NAME', 'HELD BY', 'FOR', 'WAITING', 'LEASE'], ...views.flatMap(rowsOf)], '')
+export function tableOf(views: readonly LockStatus[]): string {
+  const table = columns(
+    [['NAME', 'HELD BY', 'FOR', 'WAITING', 'LEASE'], ...views.flatMap(rowsOf)],
+    '',
+  )
   return [table, ...views.flatMap(silencesIn).map((silence) => `${silence}\n`)].join('')
 }
 
-function rowsOf(view: Inspection): string[][] {
-  const { holders, waiting, trouble } = view
+function rowsOf(view: LockStatus): string[][] {
+  const { holders, waiterCount, error } = view
   const name = clean(view.name)
-  if (trouble !== undefined) return [[name, `cannot be read: ${clean(trouble)}`]]
-  const queue = waiting > 0 ? String(waiting) : ''
+  if (error !== undefined) return [[name, `cannot be read: ${clean(error)}`]]
+  const queue = waiterCount > 0 ? String(waiterCount) : ''
   if (holders.length === 0) return [[name, '', '', queue, '']]
   return holders.map((holder, at) => {
     const lease = stopwatch(holder.remainingMs)
@@ -68,8 +71,12 @@ function rowsOf(view: Inspection): string[][] {
 }
 
 /** What is special about a holder. An ordinary lock needs no word. */
-function remarks({ kind, capacity }: Inspection, holder: Inspected): string[] {
+function remarks({ kind, capacity }: LockStatus, holder: Participant): string[] {
   const { exclusive, weight } = holder
-  const part = { lock: exclusive ? [] : ['shared'], permits: [`${weight} of ${capacity}`], election: ['leader'] }[kind]
+  const part = {
+    lock: exclusive ? [] : ['shared'],
+    semaphore: [`${weight} of ${capacity}`],
+    election: ['leader'],
+  }[kind]
   return isDone(holder) ? [...part, 'done'] : part
 }

@@ -15,56 +15,95 @@ export const release: CliCommand = define({
   takes: 'NAME',
   summary: 'get a lock back from its holder',
   about: [
-    'Ask the holder to release NAME, and wait until it does. A command under holdfast run gets its --signal, and may finish its work. A program is told if it listens: lease.on("asked", …).',
+    'Ask the holder to release NAME, and wait until it does. A command under holdfast run gets its --signal, and may finish its work. A program is told if it listens: lease.on("release-requested", …).',
     'With --fence, take NAME away from the holder or waiter with that fence, which holdfast show prints. The holder may keep working until its next renewal. So only do this if it is dead, or if a database checks its fence.',
   ],
   options: {
-    fence: { value: 'N', help: 'take the lock away from the one with this fence, without asking' },
-    kind: { value: 'KIND', help: 'lock, permits or election; default: the first of them that somebody holds' },
-    wait: { short: 'w', value: 'TIME', help: 'how long to wait for a holder that was asked; default: 30s' },
+    fencingToken: {
+      value: 'N',
+      help: 'take the lock away from the one with this fence, without asking',
+    },
+    kind: {
+      value: 'KIND',
+      help: 'lock, permits or election; default: the first of them that somebody holds',
+    },
+    wait: {
+      short: 'w',
+      value: 'TIME',
+      help: 'how long to wait for a holder that was asked; default: 30s',
+    },
     ...COMMON,
   },
   examples: [
     { text: 'the holder is working', line: 'holdfast release deploy/api --wait 1m' },
     { text: 'the holder is dead', line: 'holdfast release deploy/api --fence 4711' },
   ],
-  async start({ values: { url, fence, kind: only, wait = ASK_MS }, word: name }) {
+  async start({ values: { url, fencingToken, kind: only, wait = ASK_MS }, word: name }) {
     const kinds = only ? [only] : QUEUE_KINDS
     return withLocks(url, async (locks) => {
       const before = await queuesOf(locks, name, kinds)
       if (before.length === 0) adviseServer(url)
       const asked = before.filter(({ holders }) => holders.length > 0).slice(0, 1)
-      const isFree = fence === undefined && asked.length === 0
+      const isFree = fencingToken === undefined && asked.length === 0
       // If a job is done, there is nobody to ask. Wait only if it ends soon.
-      const pending = asked.filter(({ holders }) => holders.some((one) => !one.lingering || one.remainingMs < wait))
-      const working = pending.flatMap(({ holders }) => holders.filter(({ lingering }) => !lingering))
-      if (fence === undefined && working.length > 0)
+      const pending = asked.filter(({ holders }) =>
+        holders.some((one) => !one.retained || one.remainingMs < wait),
+      )
+      const working = pending.flatMap(({ holders }) => holders.filter(({ retained }) => !retained))
+      if (fencingToken === undefined && working.length > 0)
         say(`asked ${working.map(processName).join(', ')}; waiting up to ${seconds(wait)}`)
       const outcomes = await Promise.all(
-        fence === undefined
-          ? pending.map(({ kind }) => locks.askToRelease(name, { kind, wait }))
-          : before.map(({ kind }) => locks.evict(name, BigInt(Math.trunc(fence)), { kind })),
+        fencingToken === undefined
+          ? pending.map(({ kind }) => locks.requestRelease(name, { kind, wait }))
+          : before.map(({ kind }) =>
+              locks.forceRelease(name, BigInt(Math.trunc(fencingToken)), { kind }),
+            ),
       )
       if (!isFree && !outcomes.includes(true)) {
         const after = await queuesOf(locks, name, kinds)
-        const isOver = after.some(({ kind, holders }) => kind === asked[0]?.kind && holders[0]?.lingering)
-        const late = isOver ? 'its job is done, and not due yet' : `was not released within ${seconds(wait)}`
-        const why = fence === undefined ? late : `nobody has fence ${fence}, and nothing has changed`
+        const isOver = after.some(
+          ({ kind, holders }) => kind === asked[0]?.kind && holders[0]?.retained,
+        )
+        const late = isOver
+          ? 'its job is done, and not due yet'
+          : `was not released within ${seconds(wait)}`
+        const why =
+          fencingToken === undefined
+            ? late
+            : `nobody has fence ${fencingToken}, and nothing has changed`
         const now = after.map((view) => `\n${report(view, true).trimEnd()}`).join('')
-        throw new ExitError(EXIT.held, `"${clean(name)}": ${why}; ${now ? 'now:' : 'nobody holds it'}${now}`)
+        throw new ExitError(
+          EXIT.held,
+          `"${clean(name)}": ${why}; ${now ? 'now:' : 'nobody holds it'}${now}`,
+        )
       }
-      const holder = before.flatMap(({ holders }) => holders).find((one) => Number(one.fence) === fence)
+      const holder = before
+        .flatMap(({ holders }) => holders)
+        .find((one) => Number(one.fencingToken) === fencingToken)
       // On PostgreSQL, a transaction that began with `postgresCondition` keeps others out until it ends.
-      const left = holder && locks.kind === 'postgres' ? await queuesOf(locks, name, kinds) : []
-      if (left.some(({ holders }) => holders.some((one) => one.fence === holder?.fence))) {
+      const left =
+        holder && locks.backendKind === 'postgres' ? await queuesOf(locks, name, kinds) : []
+      if (
+        left.some(({ holders }) => holders.some((one) => one.fencingToken === holder?.fencingToken))
+      ) {
         const why = 'was taken away, but an open transaction of its holder keeps others out'
-        throw new ExitError(EXIT.held, `"${clean(name)}": ${why}; end that in the database, with pg_terminate_backend`)
+        throw new ExitError(
+          EXIT.held,
+          `"${clean(name)}": ${why}; end that in the database, with pg_terminate_backend`,
+        )
       }
       const done = holder
-        ? `released${holder.lingering ? '' : '. If its holder is alive, it may keep working until its next renewal'}`
-        : `still held, and the waiter with fence ${fence} has left`
-      const said = isFree ? 'free, so nobody was asked' : fence === undefined ? 'released' : done
-      answer(`${clean(name)} is ${said}\n`, { name, released: fence === undefined || holder !== undefined })
+        ? `released${holder.retained ? '' : '. If its holder is alive, it may keep working until its next renewal'}`
+        : `still held, and the waiter with fence ${fencingToken} has left`
+      const said = isFree
+        ? 'free, so nobody was asked'
+        : fencingToken === undefined
+          ? 'released'
+          : done
+      answer(`${clean(name)} is ${said}\n`, {
+        name,
+        released: fencingToken === undefined || holder !== undefined,
+      })
       return { code: 0 }
     })
   },

@@ -2,7 +2,7 @@
 import { heldAround } from '../../observability/deadlock-detector.ts'
 import { clean, seconds } from '../../util/format.ts'
 import { isDone } from '../../core/owner-info.ts'
-import type { Inspection } from '../../locks.ts'
+import type { LockStatus } from '../../locks.ts'
 import { isBusy } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON, SECONDS, define } from '../args.ts'
@@ -37,7 +37,10 @@ export const run: CliCommand = define({
     },
     shared: { short: 's', help: 'share the lock with other --shared holders' },
     permits: { short: 'p', value: 'K/N', help: 'take K of the N permits of this name' },
-    every: { value: 'TIME', help: 'the command is a job that has to succeed once in this time, such as 1d' },
+    every: {
+      value: 'TIME',
+      help: 'the command is a job that has to succeed once in this time, such as 1d',
+    },
     ...HOLD,
     ...COMMON,
   },
@@ -47,9 +50,18 @@ export const run: CliCommand = define({
       text: 'a cron job once on three hosts',
       line: 'holdfast run job --url redis://my-redis --every 1d -- ./job.sh',
     },
-    { text: 'in cron, skip this run if the last one is still running', line: 'holdfast run sync -n -E 0 -- ./sync.sh' },
-    { text: 'at most two at a time on this machine', line: 'holdfast run gpu --permits 1/2 --wait 10m -- ./train.sh' },
-    { text: 'a shell one-liner', line: "holdfast run backup -- sh -c 'tar c data | gzip > data.tgz'" },
+    {
+      text: 'in cron, skip this run if the last one is still running',
+      line: 'holdfast run sync -n -E 0 -- ./sync.sh',
+    },
+    {
+      text: 'at most two at a time on this machine',
+      line: 'holdfast run gpu --permits 1/2 --wait 10m -- ./train.sh',
+    },
+    {
+      text: 'a shell one-liner',
+      line: "holdfast run backup -- sh -c 'tar c data | gzip > data.tgz'",
+    },
   ],
   async start(given) {
     const { url, shared, permits, every } = given.values
@@ -58,28 +70,42 @@ export const run: CliCommand = define({
     const wait = atOnce ? 0 : given.values.wait
     if (atOnce && given.values.wait !== undefined)
       throw usageError(`${atOnce} does not wait, but --wait does; leave one out`)
-    const kinds = [shared && '--shared', permits && '--permits', every !== undefined && '--every'].filter(Boolean)
+    const kinds = [
+      shared && '--shared',
+      permits && '--permits',
+      every !== undefined && '--every',
+    ].filter(Boolean)
     // Two holders at once would both do the job.
-    if (kinds.length > 1) throw usageError(`${kinds.join(' and ')} are two kinds of locks; leave one out`)
+    if (kinds.length > 1)
+      throw usageError(`${kinds.join(' and ')} are two kinds of locks; leave one out`)
     if (!Number.isInteger(busyCode) || busyCode > 255)
       throw usageError(`--conflict-exit-code is ${busyCode}; use a number from 0 to 255`)
     // Jobs usually involve several machines, so the user may have forgotten to name a server.
     if (every !== undefined) adviseServer(url)
     const task = await taskOf(url, given)
     const { name, locks, signals } = task
-    const kind = permits ? 'permits' : 'lock'
+    const kind = permits ? 'semaphore' : 'lock'
     const isQuiet = task.quiet || (busyCode === 0 && !isWatched())
     try {
       // Without a wait there is nothing to say about it, however slow the machine is.
-      return await runUnderLock({ ...task, everyMs: every, quiet: task.quiet || wait === 0 }, async () => {
-        const options = { signal: signals.interruption, ...(wait === undefined ? {} : { wait }) }
-        if (permits) return locks.semaphore(name, permits.of).acquire({ ...options, permits: permits.take })
-        return (shared ? locks.rw(name).read() : locks.mutex(name)).acquire(options)
-      })
+      return await runUnderLock(
+        { ...task, everyMs: every, quiet: task.quiet || wait === 0 },
+        async () => {
+          const options = { signal: signals.interruption, ...(wait === undefined ? {} : { wait }) }
+          if (permits)
+            return locks.semaphore(name, permits.of).acquire({ ...options, permits: permits.take })
+          return (shared ? locks.readWriteLock(name).readLock() : locks.mutex(name)).acquire(
+            options,
+          )
+        },
+      )
     } catch (error) {
       if (!isBusy(error)) throw error
-      const inspect = (): Promise<Inspection | undefined> => locks.inspect(name, { kind })
-      const mistake = every === undefined ? undefined : await heldAround(name, async () => (await inspect())?.holders)
+      const inspect = (): Promise<LockStatus | undefined> => locks.inspect(name, { kind })
+      const mistake =
+        every === undefined
+          ? undefined
+          : await heldAround(name, async () => (await inspect())?.holders)
       if (mistake) throw new ExitError(EXIT.held, clean(mistake.message))
       const view = isQuiet ? undefined : await inspect().catch(() => undefined)
       const how = wait ? `gave up after ${seconds(wait)}` : 'did not wait'

@@ -11,7 +11,12 @@ export const schema: CliCommand = define({
     'Print the SQL that creates the schema holdfast in PostgreSQL, or the table holdfast in MySQL and MariaDB. Put it into a migration if the user of your application may not create it.',
   ],
   options: { help: COMMON.help },
-  examples: [{ text: 'create the schema by hand', line: 'holdfast schema postgres | psql postgres://localhost/app' }],
+  examples: [
+    {
+      text: 'create the schema by hand',
+      line: 'holdfast schema postgres | psql postgres://localhost/app',
+    },
+  ],
   async start({ word }) {
     switch (word) {
       case 'postgres':
@@ -21,7 +26,9 @@ export const schema: CliCommand = define({
         print(1, `${(await import('../../backends/mysql/index.ts')).TABLE};`)
         break
       default:
-        throw usageError('unknown database; type holdfast schema postgres, or holdfast schema mysql')
+        throw usageError(
+          'unknown database; type holdfast schema postgres, or holdfast schema mysql',
+        )
     }
     return { code: 0 }
   },

@@ -27,12 +27,21 @@ export const ui: CliCommand = define({
     port: { short: 'p', value: 'N', help: 'the port to listen on; default: a free one' },
     host: { value: 'ADDRESS', help: 'the address to listen on; default: 127.0.0.1' },
     'allow-release': { help: 'let the page ask holders to release, and take locks away' },
-    record: { value: 'FILE', help: 'remember the last 24 hours in this file of at most 20 MB, also after a restart' },
+    record: {
+      value: 'FILE',
+      help: 'remember the last 24 hours in this file of at most 20 MB, also after a restart',
+    },
     ...COMMON,
   },
   examples: [{ text: 'the locks on a Redis server', line: 'holdfast ui --url redis://my-redis' }],
   async start({ values }) {
-    const { url, host = '127.0.0.1', port = 0, 'allow-release': allowRelease, record = true } = values
+    const {
+      url,
+      host = '127.0.0.1',
+      port = 0,
+      'allow-release': allowRelease,
+      record = true,
+    } = values
     adviseServer(url)
     // No other command needs these.
     const { ui: dashboard } = await import('../../ui/index.ts')
@@ -44,13 +53,19 @@ export const ui: CliCommand = define({
     const path = password ? '/' : `/${randomBytes(16).toString('base64url')}/`
     return withLocks(url, async (locks) => {
       // People copy commands from the page into other terminals, where HOLDFAST_URL has another value, or none.
-      const handle = dashboard(locks, { allowRelease, record, url: url ?? process.env['HOLDFAST_URL'] ?? 'file:' })
+      const handle = dashboard(locks, {
+        allowRelease,
+        history: record,
+        url: url ?? process.env['HOLDFAST_URL'] ?? 'file:',
+      })
       const server = createServer((incoming, outgoing) => {
         const isInvited = password
           ? isSame(passwordOf(incoming), password)
-          : isSame(incoming.url!.slice(0, path.length), path) && NO_NAME.test(incoming.headers.host ?? '')
+          : isSame(incoming.url!.slice(0, path.length), path) &&
+            NO_NAME.test(incoming.headers.host ?? '')
         if (isInvited) void handle(incoming, outgoing)
-        else if (password) outgoing.writeHead(401, { 'www-authenticate': 'Basic realm="holdfast"' }).end()
+        else if (password)
+          outgoing.writeHead(401, { 'www-authenticate': 'Basic realm="holdfast"' }).end()
         else outgoing.writeHead(403).end('Open the whole URL that holdfast ui has printed.')
       })
       server.maxConnections = CONNECTIONS_MAX
@@ -58,13 +73,18 @@ export const ui: CliCommand = define({
         await once(server.listen(port, host), 'listening')
       } catch (error) {
         const why = codeOf(error) === 'EADDRINUSE' ? `port ${port} is in use` : messageOf(error)
-        throw new ExitError(port > 65_535 ? EXIT.usage : EXIT.unavailable, `${why}; use another --port or --host`)
+        throw new ExitError(
+          port > 65_535 ? EXIT.usage : EXIT.unavailable,
+          `${why}; use another --port or --host`,
+        )
       }
       const { port: given } = server.address() as AddressInfo
       const address = `http://${host.includes(':') ? `[${host}]` : host}:${given}${path}`
       answer(`${address}\n`, { url: address })
       const signal = await Promise.race(
-        (['SIGINT', 'SIGTERM', 'SIGHUP'] as const).map((each) => once(process, each).then(() => each)),
+        (['SIGINT', 'SIGTERM', 'SIGHUP'] as const).map((each) =>
+          once(process, each).then(() => each),
+        ),
       )
       server.close()
       server.closeAllConnections()

@@ -48,7 +48,11 @@ export class Child {
     // Where there is no /proc, we find the command's processes by pid and group.
     const inherited = fromProc(() => openSync(inheritedFile(process.pid), 'r'))
     const child = spawnChecked(spawn, name, args, {
-      env: { ...process.env, HOLDFAST_NAME: lease.name, HOLDFAST_FENCE: String(lease.fence) },
+      env: {
+        ...process.env,
+        HOLDFAST_NAME: lease.name,
+        HOLDFAST_FENCING_TOKEN: String(lease.fencingToken),
+      },
       stdio: Array.from({ length: Math.max(INHERITED + 1, ...descriptors) + 1 }, (_, fd) => {
         if (fd === INHERITED + 1) return typeof lifeline === 'number' ? lifeline : 'ignore'
         if (fd === INHERITED) return inherited ?? 'ignore'
@@ -92,17 +96,26 @@ export class Child {
    */
   endOtherGroups(signal: NodeJS.Signals): void {
     if (IN_FOREGROUND) return
-    for (const { pid, group } of this.tree.left) if (group !== this.#pid) send(pid, FOR_JOBS[signal] ?? signal)
+    for (const { pid, group } of this.tree.left)
+      if (group !== this.#pid) send(pid, FOR_JOBS[signal] ?? signal)
   }
 }
 
 /** @throws ExitError 126 if the command or an argument cannot be quoted safely for `cmd.exe` */
-function spawnChecked(spawn: Task['spawn'], file: string, args: string[], options: SpawnOptions): ChildProcess {
+function spawnChecked(
+  spawn: Task['spawn'],
+  file: string,
+  args: string[],
+  options: SpawnOptions,
+): ChildProcess {
   try {
     return spawn(file, args, options)
   } catch (error) {
     if (codeOf(error) !== 'ERR_INVALID_ARG_VALUE') throw error
-    throw new ExitError(EXIT.notExecutable, `${typed(file)}: cannot be executed: ${messageOf(error)}`)
+    throw new ExitError(
+      EXIT.notExecutable,
+      `${typed(file)}: cannot be executed: ${messageOf(error)}`,
+    )
   }
 }
 
@@ -110,6 +123,8 @@ function notStarted(file: string, error: NodeJS.ErrnoException): unknown {
   if (!error.syscall?.startsWith('spawn')) return error
   if (error.code !== 'ENOENT')
     return new ExitError(EXIT.notExecutable, `${typed(file)}: cannot be executed: ${error.code}`)
-  const why = /\s/.test(file) ? 'it is one word with spaces; leave out the quotes' : 'or its interpreter is missing'
+  const why = /\s/.test(file)
+    ? 'it is one word with spaces; leave out the quotes'
+    : 'or its interpreter is missing'
   return new ExitError(EXIT.notFound, `${typed(file)}: command not found, ${why}`)
 }

@@ -17,7 +17,7 @@ const TICK_MS = 100
  * A timer that is later than this means a standstill. On most machines, timers are never so late. Together with the tick, this is the
  * margin of a ttl of 3.5 s. Longer ttls have a longer margin.
  */
-const LATE_MS = 250
+const TOMBSTONE_TTL_MS = 250
 /** A guardian needs tens of milliseconds to find and end a tree. On a machine that has to catch up, it needs several times that. */
 const SETTLE_MS = 1000
 
@@ -28,7 +28,7 @@ export function watchStandstill(): () => Promise<void> {
   let [tickedAt, stoodAt] = [clock.now(), -Infinity]
   const tick = (): void => {
     const now = clock.now()
-    if (now - tickedAt > TICK_MS + LATE_MS) stoodAt = now
+    if (now - tickedAt > TICK_MS + TOMBSTONE_TTL_MS) stoodAt = now
     tickedAt = now
   }
   const timer = setInterval(tick, TICK_MS).unref()

@@ -106,7 +106,8 @@ export class Tree {
   #find(): readonly Process[] {
     const listed = processes()
     // Without a list, we only find the command, and what is in its group.
-    if (listed.length === 0) return [...this.#known.keys()].flatMap((pid) => nameless(-pid) ?? nameless(pid) ?? [])
+    if (listed.length === 0)
+      return [...this.#known.keys()].flatMap((pid) => nameless(-pid) ?? nameless(pid) ?? [])
     const all = listed.filter(({ pid }) => pid !== process.pid && pid !== this.#wrapper)
     for (const { pid, startedAt } of all) {
       // Another process has this pid now. The kernel reuses a pid only when no session or group still has that number.
@@ -116,7 +117,8 @@ export class Tree {
     for (let before = -1; before !== this.#known.size;) {
       before = this.#known.size
       for (const { pid, startedAt, parent, session, group } of all)
-        if ([parent, session, group].some((each) => this.#known.has(each))) this.#known.set(pid, startedAt)
+        if ([parent, session, group].some((each) => this.#known.has(each)))
+          this.#known.set(pid, startedAt)
     }
     return all.filter(({ pid }) => this.#known.has(pid))
   }
@@ -128,7 +130,11 @@ async function gone(
   longestMs: number,
   counts: (process: Process) => boolean = () => true,
 ): Promise<void> {
-  for (let pauseMs = 1, left = these; left.length > 0; pauseMs = Math.min(pauseMs * 1.5, longestMs)) {
+  for (
+    let pauseMs = 1, left = these;
+    left.length > 0;
+    pauseMs = Math.min(pauseMs * 1.5, longestMs)
+  ) {
     await new Promise((resolve) => setTimeout(resolve, pauseMs))
     left = left.filter((each) => {
       const now = processOf(each.pid)

@@ -87,9 +87,17 @@ export function givenDescriptors(): number[] {
   const open = (fromProc(() => readdirSync('/proc/self/fd')) ?? []).flatMap((entry) => {
     const path = `/proc/self/fd/${entry}`
     // The mode of the link says whether the descriptor can be read or written. One of them was open for the list only.
-    return fromProc(() => ({ fd: Number(entry), target: readlinkSync(path), mode: lstatSync(path).mode })) ?? []
+    return (
+      fromProc(() => ({
+        fd: Number(entry),
+        target: readlinkSync(path),
+        mode: lstatSync(path).mode,
+      })) ?? []
+    )
   })
-  const first = Math.min(...open.flatMap(({ fd, target }) => (target.startsWith('anon_inode:') ? fd : [])))
+  const first = Math.min(
+    ...open.flatMap(({ fd, target }) => (target.startsWith('anon_inode:') ? fd : [])),
+  )
   const isOwn = ({ fd, target, mode }: (typeof open)[number]): boolean =>
     target.startsWith('anon_inode:') ||
     (fd > first &&
@@ -110,11 +118,17 @@ export function inheritedFile(wrapper: number): string {
 /** Whether `pid` still has the descriptor that this wrapper gave to its command. A well-written daemon closes it. */
 export function inherits(pid: number, wrapper: number): boolean {
   // When the wrapper is dead, the kernel may add: (deleted).
-  return fromProc(() => readlinkSync(`/proc/${pid}/fd/${INHERITED}`))?.split(' ')[0] === inheritedFile(wrapper)
+  return (
+    fromProc(() => readlinkSync(`/proc/${pid}/fd/${INHERITED}`))?.split(' ')[0] ===
+    inheritedFile(wrapper)
+  )
 }
 
 export function isGuardian(pid: number): boolean {
-  return fromProc(() => readFileSync(`/proc/${pid}/cmdline`, 'latin1'))?.startsWith(`${GUARDIAN}\0`) ?? false
+  return (
+    fromProc(() => readFileSync(`/proc/${pid}/cmdline`, 'latin1'))?.startsWith(`${GUARDIAN}\0`) ??
+    false
+  )
 }
 
 /** Parses `pid (name) state parent group session …`. The name may contain any character. */
@@ -134,7 +148,9 @@ function readStat(pid: number): (Process & { readonly dead: boolean }) | undefin
 /** macOS uses this. It is exported for a test. */
 export function fromPs(): Process[] {
   const { spawnSync } = process.getBuiltinModule('node:child_process')
-  const { stdout } = spawnSync('ps', ['-A', '-o', 'pid=,ppid=,pgid=,stat=,comm='], { encoding: 'utf8' })
+  const { stdout } = spawnSync('ps', ['-A', '-o', 'pid=,ppid=,pgid=,stat=,comm='], {
+    encoding: 'utf8',
+  })
   return (stdout ?? '').split('\n').flatMap((line) => {
     const [pid, parent, group, state, ...name] = line.trim().split(/\s+/)
     if (!pid || state === undefined || state.startsWith('Z')) return []
@@ -168,8 +184,8 @@ function fromWindows(): Process[] {
   const { spawnSync } = process.getBuiltinModule('node:child_process')
   for (const [command, words] of Object.entries(LIST_WINDOWS)) {
     const { stdout } = spawnSync(command, words, { encoding: 'latin1', windowsHide: true })
-    const found = [...(stdout ?? '').replaceAll('\0', '').matchAll(/^(\d+) +(\d+) *(\d*)/gm)].map(([, ...each]) =>
-      each.map(Number),
+    const found = [...(stdout ?? '').replaceAll('\0', '').matchAll(/^(\d+) +(\d+) *(\d*)/gm)].map(
+      ([, ...each]) => each.map(Number),
     )
     const startedAt = new Map(found.map(([, pid, at]) => [pid, at]))
     const own = startedAt.get(process.pid) ?? 0
@@ -183,7 +199,9 @@ function fromWindows(): Process[] {
 
 /** A process of which only the pid is known, if it runs. A negative pid is a process group, as for kill(2). */
 export function nameless(pid: number): Process | undefined {
-  return send(pid, 0) ? { ...withParent(pid, 0), name: 'a process', session: Math.abs(pid) } : undefined
+  return send(pid, 0)
+    ? { ...withParent(pid, 0), name: 'a process', session: Math.abs(pid) }
+    : undefined
 }
 
 function withParent(pid: number, parent: number): Process {

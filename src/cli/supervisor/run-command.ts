@@ -2,7 +2,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HoldfastEvents } from '../../core/events.ts'
-import type { HeldLease, Lease } from '../../core/lease.ts'
+import type { LeaseHandle, Lease } from '../../core/lease.ts'
 import { clean, seconds, stopwatch } from '../../util/format.ts'
 import { codeOf, messageOf } from '../../util/error-info.ts'
 import { machineMs } from '../../runtime/runtime.ts'
@@ -36,28 +36,41 @@ export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): P
   const stopTelling = quiet ? () => {} : tellOfWait()
   const settled = watchStandstill()
   const guard = new Guard(backend)
-  let lease: HeldLease | undefined
+  let lease: LeaseHandle | undefined
   try {
-    lease = (await acquire().finally(stopTelling)) as HeldLease
-    const { fence, mode, waitedMs, remainingMs: ttlMs } = lease
-    const event = { type: 'lock.acquired', name, fence: String(fence), mode, waitedMs, ttlMs }
-    mention(`acquired "${clean(name)}" after ${seconds(waitedMs)}, fence ${fence}, wrapper pid ${process.pid}`, event)
+    lease = (await acquire().finally(stopTelling)) as LeaseHandle
+    const { fencingToken, mode, waitedMs, remainingMs } = lease
+    const event = {
+      type: 'lock.acquired',
+      name,
+      fencingToken: String(fencingToken),
+      mode,
+      waitedMs,
+      ttlMs: remainingMs,
+    }
+    mention(
+      `acquired "${clean(name)}" after ${seconds(waitedMs)}, fence ${fencingToken}, wrapper pid ${process.pid}`,
+      event,
+    )
     await settled()
     return await hold(task, lease, guard)
   } catch (error) {
     if (signals.interruption.aborted && error === signals.interruption.reason)
       return { signal: error as NodeJS.Signals }
     if (codeOf(error) !== 'LEASE_LOST') throw error
-    throw new ExitError(EXIT.unavailable, `"${clean(name)}" was lost before the command was started`)
+    throw new ExitError(
+      EXIT.unavailable,
+      `"${clean(name)}" was lost before the command was started`,
+    )
   } finally {
     if (lease) await signals.unlessHurried(lease.release())
     guard.tell({ isDone: true })
   }
 }
 
-async function hold(task: Task, lease: HeldLease, guard: Guard): Promise<Ending> {
+async function hold(task: Task, lease: LeaseHandle, guard: Guard): Promise<Ending> {
   const { name, signal, signals, ttlMs } = task
-  const about = { name, fence: String(lease.fence) }
+  const about = { name, fencingToken: String(lease.fencingToken) }
   if (task.everyMs !== undefined) lease.entry.beginJob()
   let isAsked = false
   /** Why the last renewal failed. */
@@ -94,7 +107,9 @@ async function hold(task: Task, lease: HeldLease, guard: Guard): Promise<Ending>
   signals.forwardTo((received, isShared) => {
     if (received === 'SIGTSTP') {
       // Nobody renews the lease meanwhile, so the guardian ends the command at the deadline.
-      say(`stopping; "${clean(name)}" is held for ${stopwatch(lease.remainingMs)} more, then the command is ended`)
+      say(
+        `stopping; "${clean(name)}" is held for ${stopwatch(lease.remainingMs)} more, then the command is ended`,
+      )
       child.forward(received, isShared)
       return stopSelf()
     }
@@ -106,30 +121,37 @@ async function hold(task: Task, lease: HeldLease, guard: Guard): Promise<Ending>
   countdown.run()
 
   const doubted = (message: unknown): void => {
-    const event = message as HoldfastEvents['holdfast:doubt']
-    if (event.fence === lease.fence && event.name === name) doubt = ` (${clean(messageOf(event.error))})`
+    const event = message as HoldfastEvents['holdfast:suspended']
+    if (event.fencingToken === lease.fencingToken && event.name === name)
+      doubt = ` (${clean(messageOf(event.error))})`
   }
   const renewed = (message: unknown): void => {
     const event = message as HoldfastEvents['holdfast:renew']
-    if (event.fence !== lease.fence || event.name !== name) return
+    if (event.fencingToken !== lease.fencingToken || event.name !== name) return
     doubt = ''
-    mention(`renewed "${clean(name)}"`, { type: 'lock.renewed', ...about, ttlMs: event.remainingMs })
+    mention(`renewed "${clean(name)}"`, {
+      type: 'lock.renewed',
+      ...about,
+      ttlMs: event.remainingMs,
+    })
     // A renewal that came too late changes nothing: the command may have stopped halfway, so it must not look successful. Otherwise:
     // 1. we are stopped;  2. the guardian asks the command to end;  3. we go on, and renew;  4. it exits with 0, half done.
     if (countdown.over) return
     countdown.set(deadline())
     guard.tell(deadline())
   }
-  subscribe('holdfast:doubt', doubted)
+  subscribe('holdfast:suspended', doubted)
   subscribe('holdfast:renew', renewed)
   const unlisten = [
-    () => unsubscribe('holdfast:doubt', doubted),
+    () => unsubscribe('holdfast:suspended', doubted),
     () => unsubscribe('holdfast:renew', renewed),
     lease.on('lost', () => {
       countdown.set({ askAt: 0, killAt: 0 })
       countdown.run()
     }),
-    lease.on('asked', (by = 'somebody') => ask(`${by} asks for "${clean(name)}"`, { type: 'lock.asked', by })),
+    lease.on('release-requested', (by = 'somebody') =>
+      ask(`${by} asks for "${clean(name)}"`, { type: 'lock.asked', by }),
+    ),
   ]
 
   try {
@@ -196,6 +218,6 @@ async function ended({ tree }: Child): Promise<void> {
 }
 
 /** Why the lease was lost; `undefined`: it was not. */
-function lossText({ loss }: HeldLease): string | undefined {
+function lossText({ loss }: LeaseHandle): string | undefined {
   return loss && clean(loss.message).replace(/\.$/, '')
 }

@@ -29,7 +29,8 @@ export class Witness {
   async saw(signal: NodeJS.Signals, isOver: () => boolean): Promise<boolean> {
     const heardAt = realRuntime.monotonicMs()
     while (realRuntime.monotonicMs() - heardAt < NOTICE_MS && !isOver()) {
-      if (heardAt - (this.#endedAt.get(signal) ?? -Infinity) < NOTICE_MS) return this.#endedAt.delete(signal)
+      if (heardAt - (this.#endedAt.get(signal) ?? -Infinity) < NOTICE_MS)
+        return this.#endedAt.delete(signal)
       await sleep(LOOK_MS)
     }
     return false

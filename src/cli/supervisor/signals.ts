@@ -81,7 +81,8 @@ export class Signals {
     const isEnding = ENDING.includes(signal)
     if (isEnding) this.endedBy ??= signal
     // The terminal has sent Ctrl-Z to the command, too.
-    if (this.#forward && OF_JOBS.includes(signal)) return this.#forward(signal, signal === 'SIGTSTP' && IN_FOREGROUND)
+    if (this.#forward && OF_JOBS.includes(signal))
+      return this.#forward(signal, signal === 'SIGTSTP' && IN_FOREGROUND)
     if (signal === 'SIGTSTP') return stopSelf()
     if (isRepeated) return
     if (this.#forward) return void this.#forwardOnce(signal, this.#forward)

@@ -11,16 +11,22 @@ import { Signals } from './signals.ts'
 const TTL_MS = 30_000
 
 export const HOLD = {
-  ttl: { value: 'TIME', help: 'how long the lease lasts without renewal; default: 30s, or 10m on one machine' },
+  ttl: {
+    value: 'TIME',
+    help: 'how long the lease lasts without renewal; default: 30s, or 10m on one machine',
+  },
   signal: { value: 'SIG', help: 'the signal that asks the command to end; default: TERM' },
-  'until-exit': { short: 'o', help: 'release the lock when the command ends, even if it left processes running' },
+  'until-exit': {
+    short: 'o',
+    help: 'release the lock when the command ends, even if it left processes running',
+  },
   label: { value: 'TEXT', help: 'a description for people who look at the lock' },
   quiet: { short: 'q', help: 'print only errors' },
   verbose: { short: 'v', help: 'print every step' },
 } as const
 
 export const ENVIRONMENT =
-  'The command gets the variables HOLDFAST_NAME and HOLDFAST_FENCE. holdfast itself only prints to stderr.'
+  'The command gets the variables HOLDFAST_NAME and HOLDFAST_FENCING_TOKEN. holdfast itself only prints to stderr.'
 
 /** A command that runs under a lock. */
 export interface Task extends OpenLocks {
@@ -42,7 +48,10 @@ export interface Task extends OpenLocks {
 }
 
 /** Connects to the server for a command. @param url the typed `--url` */
-export async function taskOf(url: string | undefined, { values, word, command }: Given<typeof HOLD>): Promise<Task> {
+export async function taskOf(
+  url: string | undefined,
+  { values, word, command }: Given<typeof HOLD>,
+): Promise<Task> {
   const { ttl, signal = 'SIGTERM', label, quiet } = values
   return {
     name: word,
@@ -55,6 +64,9 @@ export async function taskOf(url: string | undefined, { values, word, command }:
     descriptors: givenDescriptors(),
     quiet,
     signals: new Signals(),
-    ...(await open(url, { ...(ttl === undefined ? {} : { ttl }), ...(label === undefined ? {} : { label }) })),
+    ...(await open(url, {
+      ...(ttl === undefined ? {} : { ttl }),
+      ...(label === undefined ? {} : { label }),
+    })),
   }
 }

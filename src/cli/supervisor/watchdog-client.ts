@@ -55,11 +55,13 @@ export class Guard {
    */
   async start(orders: Orders): Promise<void> {
     this.#orders = orders
-    const lifeline = 'lifeline' in this.#backend ? (this.#backend.lifeline as () => number | string)() : undefined
+    const lifeline =
+      'lifeline' in this.#backend ? (this.#backend.lifeline as () => number | string)() : undefined
     this.lifeline = lifeline
     this.#spawn()
     if (typeof lifeline !== 'string') return
-    for (let tries = 0; tries < TRIES_MAX && !(await listens(lifeline)); tries += 1) await sleep(TRY_AGAIN_MS)
+    for (let tries = 0; tries < TRIES_MAX && !(await listens(lifeline)); tries += 1)
+      await sleep(TRY_AGAIN_MS)
   }
 
   /** When this returns, the message is in the pipe. It is lost only if the guardian dies, and then the next one gets it. */
@@ -76,15 +78,19 @@ export class Guard {
     code ??= readFileSync(new URL('./watchdog.js', import.meta.url), 'utf8')
     // The guardian must know how to recognise the command before the command exists. Otherwise: 1. the command is started;  2. this process is
     // killed;  3. nobody knows what to end.
-    const guardian = spawn(process.execPath, ['-e', code, String(process.pid), this.#backend.kind, pipe], {
-      argv0: GUARDIAN,
-      cwd: '/',
-      // NODE_OPTIONS could keep the guardian from starting, so it is left out.
-      env: {},
-      detached: true,
-      windowsHide: true,
-      stdio: ['pipe', 'ignore', 'ignore', typeof lifeline === 'number' ? lifeline : 'ignore'],
-    })
+    const guardian = spawn(
+      process.execPath,
+      ['-e', code, String(process.pid), this.#backend.kind, pipe],
+      {
+        argv0: GUARDIAN,
+        cwd: '/',
+        // NODE_OPTIONS could keep the guardian from starting, so it is left out.
+        env: {},
+        detached: true,
+        windowsHide: true,
+        stdio: ['pipe', 'ignore', 'ignore', typeof lifeline === 'number' ? lifeline : 'ignore'],
+      },
+    )
     this.#process = guardian
     guardian.unref()
     // A broken pipe can be ignored: the guardian has ended, and `exit` reports that.
@@ -94,7 +100,8 @@ export class Guard {
       if (this.#orders.isDone || this.#process !== guardian) return
       this.#process = undefined
       mention(`the guardian ended (${reason}); another takes its place`)
-      this.#earlyDeaths = realRuntime.monotonicMs() - startedAt < EARLY_DEATH_MS ? this.#earlyDeaths + 1 : 0
+      this.#earlyDeaths =
+        realRuntime.monotonicMs() - startedAt < EARLY_DEATH_MS ? this.#earlyDeaths + 1 : 0
       if (this.#earlyDeaths < EARLY_DEATHS_MAX) this.#spawn()
       else setTimeout(() => this.#spawn(), EARLY_DEATH_MS).unref()
     }

@@ -42,7 +42,8 @@ const countdown = new Countdown(clocksOf(backendKind), {
 })
 
 // A service manager signals every process of a service, also the guardian. The guardian exits only when it is no longer needed.
-for (const each of ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2'] as const) process.on(each, () => {})
+for (const each of ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2'] as const)
+  process.on(each, () => {})
 // In some sandboxes, Node may not ask what kind of socket this is. Then it has an empty stream, as if the wrapper were dead.
 const isUnknown = process.stdin.constructor.name === 'Readable'
 const input: NodeJS.ReadableStream = isUnknown ? createReadStream('', { fd: 0 }) : process.stdin

@@ -8,14 +8,17 @@ const PERMITS = { capacity: 4 } as const
 export const joining: Sentences = {
   'an entry that meets nobody holds at once': async (trial) => {
     const { standing } = await trial.ask()
-    const { fence, ttlMs } = isHeld(standing)
-    assert.ok(fence > 0, 'a fence is above 0')
+    const { fencingToken, ttlMs } = isHeld(standing)
+    assert.ok(fencingToken > 0, 'a fence is above 0')
     within(ttlMs, 0, trial.ttlMs, 'the time it is kept')
   },
   'a try is refused while somebody holds, and hears who that is': async (trial) => {
-    await trial.held({ info: '{"host":"first"}' })
-    const { reason, holder, retryAfterMs } = await trial.refused()
-    assert.deepEqual({ reason, holder }, { reason: 'held', holder: '{"host":"first"}' })
+    await trial.held({ metadata: '{"host":"first"}' })
+    const { reason, holderMetadata, retryAfterMs } = await trial.refused()
+    assert.deepEqual(
+      { reason, holder: holderMetadata },
+      { reason: 'busy', holder: '{"host":"first"}' },
+    )
     within(retryAfterMs, 0, trial.ttlMs, 'the time after which to ask again')
   },
   'a try that is refused leaves nothing behind': async (trial) => {
@@ -29,8 +32,8 @@ export const joining: Sentences = {
   },
   'a repeated join finds its entry': async (trial) => {
     const { entry, standing } = await trial.ask()
-    const again = await trial.carryOut({ verb: 'join', entry: entry })
-    assert.equal(isHeld(again).fence, isHeld(standing).fence)
+    const again = await trial.carryOut({ op: 'acquire', request: entry })
+    assert.equal(isHeld(again).fencingToken, isHeld(standing).fencingToken)
     assert.equal(await trial.leave(entry), true)
     // One leave is enough for both.
     await trial.held()
@@ -39,8 +42,8 @@ export const joining: Sentences = {
     const holder = await trial.held()
     const first = await trial.waiting()
     const second = await trial.waiting()
-    const again = isWaiting(await trial.carryOut({ verb: 'join', entry: first }))
-    assert.deepEqual([again.fence, again.ahead], [first.fence, 1])
+    const again = isWaiting(await trial.carryOut({ op: 'acquire', request: first }))
+    assert.deepEqual([again.fencingToken, again.ahead], [first.fencingToken, 1])
     assert.equal((await trial.view())?.waiters.length, 2)
     await trial.leave(holder)
     await trial.stands(first, 'held')
@@ -50,10 +53,13 @@ export const joining: Sentences = {
     const lapsed = await trial.held({ ttlMs: trial.ttlMs / 2 })
     await trial.advance(0.75)
     const holder = await trial.held()
-    const again = await trial.carryOut({ verb: 'join', entry: lapsed })
-    assert.notEqual(again.state, 'held', 'somebody else holds by now')
-    if (again.state === 'waiting')
-      assert.ok(again.fence > holder.fence, 'it stands behind the holder, with a new ticket')
+    const again = await trial.carryOut({ op: 'acquire', request: lapsed })
+    assert.notEqual(again.status, 'held', 'somebody else holds by now')
+    if (again.status === 'waiting')
+      assert.ok(
+        again.fencingToken > holder.fencingToken,
+        'it stands behind the holder, with a new ticket',
+      )
     await trial.stands(holder, 'held')
   },
   'a try does not overtake those who wait': async (trial) => {
@@ -61,15 +67,21 @@ export const joining: Sentences = {
     await trial.waiting({ ...PERMITS, weight: 2 })
     await trial.refused({ ...PERMITS, weight: 1 })
   },
-  'when several entries join at the same time, one holds, and each has its own fence': async (trial) => {
+  'when several entries join at the same time, one holds, and each has its own fence': async (
+    trial,
+  ) => {
     const joins = await Promise.all(Array.from({ length: 10 }, () => trial.ask()))
-    const fences = new Set(joins.map(({ standing }) => ('fence' in standing ? standing.fence : 0)))
-    assert.equal(fences.size, 10)
-    assert.equal(joins.filter(({ standing }) => standing.state === 'held').length, 1)
+    const fencingTokens = new Set(
+      joins.map(({ standing }) => ('fencingToken' in standing ? standing.fencingToken : 0)),
+    )
+    assert.equal(fencingTokens.size, 10)
+    assert.equal(joins.filter(({ standing }) => standing.status === 'held').length, 1)
   },
   'of several tries at the same time, at most one holds': async (trial) => {
-    const joins = await Promise.all(Array.from({ length: 10 }, () => trial.ask({ wait: false })))
-    assert.ok(joins.filter(({ standing }) => standing.state === 'held').length <= 1)
+    const joins = await Promise.all(
+      Array.from({ length: 10 }, () => trial.ask({ blocking: false })),
+    )
+    assert.ok(joins.filter(({ standing }) => standing.status === 'held').length <= 1)
   },
   'a place in the queue tells how many stand before it, and never gets worse': async (trial) => {
     const holder = await trial.held({ capacity: 2, weight: 2 })
@@ -88,7 +100,9 @@ export const joining: Sentences = {
     assert.deepEqual(seen, [3, 3, 2])
     await trial.stands(first, 'held')
   },
-  'an entry holds when the weights up to and including its own fit, and not by itself': async (trial) => {
+  'an entry holds when the weights up to and including its own fit, and not by itself': async (
+    trial,
+  ) => {
     const two = await trial.held({ ...PERMITS, weight: 2 })
     const one = await trial.held({ ...PERMITS, weight: 1 })
     const heavy = await trial.waiting({ ...PERMITS, weight: 2 })
@@ -110,7 +124,9 @@ export const joining: Sentences = {
     await trial.held()
     await trial.refused(READER)
   },
-  'a waiting writer stops later readers, and is served after the last earlier one': async (trial) => {
+  'a waiting writer stops later readers, and is served after the last earlier one': async (
+    trial,
+  ) => {
     const readers = [await trial.held(READER), await trial.held(READER)] as const
     const writer = await trial.waiting()
     const late = [await trial.waiting(READER), await trial.waiting(READER)] as const
@@ -122,11 +138,12 @@ export const joining: Sentences = {
     await trial.leave(writer)
     for (const each of late) await trial.stands(each, 'held')
   },
-  'an entry with another capacity than the queue is refused, and told which one the queue has': async (trial) => {
-    await trial.held({ capacity: 3, weight: 1 })
-    const { reason, capacity } = await trial.refused({ capacity: 5, weight: 1, wait: true })
-    assert.deepEqual({ reason, capacity }, { reason: 'capacity', capacity: 3 })
-  },
+  'an entry with another capacity than the queue is refused, and told which one the queue has':
+    async (trial) => {
+      await trial.held({ capacity: 3, weight: 1 })
+      const { reason, capacity } = await trial.refused({ capacity: 5, weight: 1, blocking: true })
+      assert.deepEqual({ reason, capacity }, { reason: 'capacity-mismatch', capacity: 3 })
+    },
   'capacities are compared among entries that are alive': async (trial) => {
     const first = await trial.held({ capacity: 3, weight: 1 })
     await trial.leave(first)
@@ -138,9 +155,9 @@ export const joining: Sentences = {
     let last = 0
     for (let n = 0; n < 5; n += 1) {
       const holder = await trial.held({ ttlMs: n === 3 ? trial.ttlMs / 4 : trial.ttlMs })
-      assert.ok(holder.fence > last, `${holder.fence} must be larger than ${last}`)
-      assert.ok(holder.fence < 2 ** 53, `${holder.fence} must be below 2^53`)
-      last = holder.fence
+      assert.ok(holder.fencingToken > last, `${holder.fencingToken} must be larger than ${last}`)
+      assert.ok(holder.fencingToken < 2 ** 53, `${holder.fencingToken} must be below 2^53`)
+      last = holder.fencingToken
       if (n === 3) await trial.advance(0.5)
       else await trial.leave(holder)
     }
@@ -150,31 +167,37 @@ export const joining: Sentences = {
     await trial.leave(before)
     await trial.answer(trial.backend.close())
     const after = await trial.held({ on: await trial.another() })
-    assert.ok(after.fence > before.fence)
+    assert.ok(after.fencingToken > before.fencingToken)
   },
   'an id counts for the name that it joined, and for no other': async (trial) => {
     // One name begins with the other.
     const other = await trial.held({ name: `${trial.name}:2` })
     const one = await trial.held()
     const mixed = { ...one, name: other.name }
-    await trial.stands(mixed, 'lost')
+    await trial.stands(mixed, 'not-found')
     assert.equal(await trial.leave(mixed), false)
     await trial.stands(one, 'held')
     await trial.leave(one)
     await trial.stands(other, 'held')
   },
   'waiters hold in the order in which they joined': async (trial) => {
-    const patient = { ttlMs: 60 * trial.ttlMs, waitTtlMs: 60 * trial.ttlMs }
+    const patient = { ttlMs: 60 * trial.ttlMs, waiterTtlMs: 60 * trial.ttlMs }
     const line = [await trial.held(patient)]
     for (let n = 0; n < 5; n += 1) line.push(await trial.waiting(patient))
     const joins = await Promise.all(Array.from({ length: 100 }, () => trial.ask(patient)))
-    const together = joins.map(({ entry, standing }) => ({ ...entry, fence: isWaiting(standing).fence }))
-    line.push(...together.sort((a, b) => a.fence - b.fence))
+    const together = joins.map(({ entry, standing }) => ({
+      ...entry,
+      fencingToken: isWaiting(standing).fencingToken,
+    }))
+    line.push(...together.sort((a, b) => a.fencingToken - b.fencingToken))
     for (const [place, entry] of line.entries()) {
       await trial.stands(entry, 'held')
       const next = line[place + 1]
       if (next) {
-        assert.ok(next.fence > entry.fence, 'tickets are drawn in the order of the queue')
+        assert.ok(
+          next.fencingToken > entry.fencingToken,
+          'tickets are drawn in the order of the queue',
+        )
         await trial.stands(next, 'waiting')
       }
       assert.equal(await trial.leave(entry), true)

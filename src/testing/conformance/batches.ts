@@ -12,18 +12,27 @@ export const lists: Sentences = {
     const gone = await trial.held({ name: `${trial.name}:gone` })
     await trial.leave(gone)
     await trial.advance(0.7)
-    const claims = [waiter, gone, other, trial.entry(), holder, { ...holder, name: other.name }].map(claimOf)
+    const claims = [
+      waiter,
+      gone,
+      other,
+      trial.entry(),
+      holder,
+      { ...holder, name: other.name },
+    ].map(claimOf)
     const { ttlMs } = trial
-    const renewals = await trial.carryOutAll(claims.map((claim) => ({ verb: 'renew', claim, ttlMs }) as const))
+    const renewals = await trial.carryOutAll(
+      claims.map((claim) => ({ op: 'renew', ref: claim, ttlMs }) as const),
+    )
     assert.deepEqual(
-      renewals.map((each) => [each.state, 'fence' in each ? each.fence : undefined]),
+      renewals.map((each) => [each.status, 'fencingToken' in each ? each.fencingToken : undefined]),
       [
-        ['waiting', waiter.fence],
-        ['lost', undefined],
-        ['held', other.fence],
-        ['lost', undefined],
-        ['held', holder.fence],
-        ['lost', undefined],
+        ['waiting', waiter.fencingToken],
+        ['not-found', undefined],
+        ['held', other.fencingToken],
+        ['not-found', undefined],
+        ['held', holder.fencingToken],
+        ['not-found', undefined],
       ],
     )
     assert.deepEqual(await trial.carryOutAll([]), [])
@@ -34,27 +43,32 @@ export const lists: Sentences = {
   },
   'commands for one name take effect in the order of the list': async (trial) => {
     const holder = await trial.held()
-    const [next, last] = [trial.entry({ wait: false }), trial.entry()]
+    const [next, last] = [trial.entry({ blocking: false }), trial.entry()]
     const outcomes = await trial.carryOutAll<Command>([
-      { verb: 'leave', claim: claimOf(holder), lingerMs: 0 },
-      { verb: 'join', entry: next },
-      { verb: 'join', entry: last },
-      { verb: 'look', name: trial.name },
+      { op: 'release', ref: claimOf(holder), retainMs: 0 },
+      { op: 'acquire', request: next },
+      { op: 'acquire', request: last },
+      { op: 'inspect', name: trial.name },
     ])
-    const states = outcomes.map((each) => (typeof each === 'object' && each && 'state' in each ? each.state : each))
+    const states = outcomes.map((each) =>
+      typeof each === 'object' && each && 'status' in each ? each.status : each,
+    )
     assert.deepEqual(states.slice(0, 3), [true, 'held', 'waiting'])
-    await trial.stands({ ...next, fence: (outcomes[1] as { fence: number }).fence }, 'held')
+    await trial.stands(
+      { ...next, fencingToken: (outcomes[1] as { fencingToken: number }).fencingToken },
+      'held',
+    )
   },
   'commands and outcomes are plain data, which survives JSON': async (trial) => {
-    const entry = trial.entry({ info: '{"host":"first"}' })
+    const entry = trial.entry({ metadata: '{"host":"first"}' })
     const commands: Command[] = [
-      { verb: 'join', entry },
-      { verb: 'join', entry: trial.entry({ wait: false }) },
-      { verb: 'renew', claim: claimOf(entry), ttlMs: trial.ttlMs },
-      { verb: 'renew', claim: claimOf(trial.entry()), ttlMs: trial.ttlMs },
-      { verb: 'look', name: trial.name },
-      { verb: 'look', name: `${trial.name}:nobody` },
-      { verb: 'leave', claim: claimOf(entry), lingerMs: 0 },
+      { op: 'acquire', request: entry },
+      { op: 'acquire', request: trial.entry({ blocking: false }) },
+      { op: 'renew', ref: claimOf(entry), ttlMs: trial.ttlMs },
+      { op: 'renew', ref: claimOf(trial.entry()), ttlMs: trial.ttlMs },
+      { op: 'inspect', name: trial.name },
+      { op: 'inspect', name: `${trial.name}:nobody` },
+      { op: 'release', ref: claimOf(entry), retainMs: 0 },
     ]
     for (const command of commands) {
       const outcome = await trial.carryOut(JSON.parse(JSON.stringify(command)) as Command)

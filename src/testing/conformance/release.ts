@@ -9,11 +9,16 @@ export const leaving: Sentences = {
     assert.equal(await trial.leave(left), true)
     const lapsed = await trial.held({ ttlMs: trial.ttlMs / 2 })
     await trial.advance(0.75)
-    const lingering = await trial.held({ ttlMs: 4 * trial.ttlMs })
-    await trial.leave(lingering, trial.ttlMs)
-    for (const [who, entry] of Object.entries({ left, lapsed, lingering, stranger: trial.entry() })) {
-      assert.equal((await trial.renew(entry, 10 * trial.ttlMs)).state, 'lost', who)
-      assert.equal(await trial.leave(entry), false, who)
+    const retained = await trial.held({ ttlMs: 4 * trial.ttlMs })
+    await trial.leave(retained, trial.ttlMs)
+    for (const [owner, entry] of Object.entries({
+      left,
+      lapsed,
+      retained,
+      stranger: trial.entry(),
+    })) {
+      assert.equal((await trial.renew(entry, 10 * trial.ttlMs)).status, 'not-found', owner)
+      assert.equal(await trial.leave(entry), false, owner)
     }
     await trial.refused(READER)
     await trial.advance(1.3)
@@ -29,7 +34,11 @@ export const leaving: Sentences = {
     const holder = await trial.held()
     const first = await trial.waiting()
     const second = await trial.waiting()
-    assert.equal(await trial.leave(first, 10 * trial.ttlMs), true, 'a waiter has nothing to linger with')
+    assert.equal(
+      await trial.leave(first, 10 * trial.ttlMs),
+      true,
+      'a waiter has nothing to linger with',
+    )
     assert.equal(isWaiting(await trial.renew(second)).ahead, 1)
     await trial.stands(holder, 'held')
     await trial.leave(holder)
@@ -60,19 +69,26 @@ export const leaving: Sentences = {
   },
   'after a holder has lingered, the first waiter holds': async (trial) => {
     const holder = await trial.held()
-    const waiter = await trial.waiting({ waitTtlMs: 10 * trial.ttlMs })
+    const waiter = await trial.waiting({ waiterTtlMs: 10 * trial.ttlMs })
     await trial.leave(holder, trial.ttlMs / 2)
     await trial.stands(waiter, 'waiting')
     await trial.advance(0.75)
     await trial.stands(waiter, 'held')
   },
-  'an entry that has left for good does not join again, even if it was never there': async (trial) => {
+  'an entry that has left for good does not join again, even if it was never there': async (
+    trial,
+  ) => {
     const [left, late] = [await trial.held(), trial.entry()]
     assert.equal(await trial.leave(left, 0, true), true)
     assert.equal(await trial.leave(late, 0, true), false)
-    for (const entry of [left, late]) assert.deepEqual(await trial.carryOut({ verb: 'join', entry }), { state: 'lost' })
+    for (const entry of [left, late])
+      assert.deepEqual(await trial.carryOut({ op: 'acquire', request: entry }), {
+        status: 'not-found',
+      })
     const holder = await trial.held()
-    assert.deepEqual(await trial.carryOut({ verb: 'join', entry: late }), { state: 'lost' })
+    assert.deepEqual(await trial.carryOut({ op: 'acquire', request: late }), {
+      status: 'not-found',
+    })
     await trial.stands(holder, 'held')
   },
 }

@@ -10,7 +10,7 @@ export const renewing: Sentences = {
     await trial.refused()
     await trial.advance(0.6)
     await trial.held()
-    await trial.stands(holder, 'lost')
+    await trial.stands(holder, 'not-found')
   },
   'a holder that is renewed keeps holding': async (trial) => {
     const holder = await trial.held()
@@ -34,7 +34,7 @@ export const renewing: Sentences = {
   },
   'a renewal can make a lease last longer than its ttl': async (trial) => {
     const holder = await trial.held({ ttlMs: trial.ttlMs / 2 })
-    assert.equal((await trial.renew(holder, 2 * trial.ttlMs)).state, 'held')
+    assert.equal((await trial.renew(holder, 2 * trial.ttlMs)).status, 'held')
     await trial.advance(1.2)
     await trial.refused()
   },
@@ -45,26 +45,26 @@ export const renewing: Sentences = {
     await trial.advance(1.3)
     await trial.held()
   },
-  'a waiter that is renewed keeps its place, its waitTtlMs at a time': async (trial) => {
+  'a waiter that is renewed keeps its place, its waiterTtlMs at a time': async (trial) => {
     await trial.held({ ttlMs: 10 * trial.ttlMs })
     const waiter = await trial.waiting()
-    await trial.waiting({ waitTtlMs: 10 * trial.ttlMs })
+    await trial.waiting({ waiterTtlMs: 10 * trial.ttlMs })
     for (let n = 0; n < 3; n += 1) {
       await trial.advance(0.6)
       assert.equal(isWaiting(await trial.renew(waiter)).ahead, 1)
     }
   },
-  'a waiter is kept for its waitTtlMs at most, whatever it asks for': async (trial) => {
+  'a waiter is kept for its waiterTtlMs at most, whatever it asks for': async (trial) => {
     await trial.held({ ttlMs: 10 * trial.ttlMs })
-    const waiter = await trial.waiting({ ttlMs: 10 * trial.ttlMs, waitTtlMs: trial.ttlMs / 2 })
+    const waiter = await trial.waiting({ ttlMs: 10 * trial.ttlMs, waiterTtlMs: trial.ttlMs / 2 })
     const { ttlMs } = isWaiting(await trial.renew(waiter, 20 * trial.ttlMs))
     within(ttlMs, 0, trial.ttlMs / 2, 'the time a waiter is kept')
     await trial.advance(0.75)
-    await trial.stands(waiter, 'lost')
+    await trial.stands(waiter, 'not-found')
   },
-  'a waiter is kept for its waitTtlMs, even if it asks for less': async (trial) => {
+  'a waiter is kept for its waiterTtlMs, even if it asks for less': async (trial) => {
     await trial.held({ ttlMs: 10 * trial.ttlMs })
-    const waiter = await trial.waiting({ ttlMs: trial.ttlMs / 4, waitTtlMs: 1.5 * trial.ttlMs })
+    const waiter = await trial.waiting({ ttlMs: trial.ttlMs / 4, waiterTtlMs: 1.5 * trial.ttlMs })
     await trial.advance(1)
     await trial.stands(waiter, 'waiting')
     await trial.advance(1)
@@ -72,17 +72,17 @@ export const renewing: Sentences = {
   },
   'a waiter that is not renewed loses its place, and those behind it move up': async (trial) => {
     const holder = await trial.held({ ttlMs: 10 * trial.ttlMs })
-    const dead = await trial.waiting({ waitTtlMs: trial.ttlMs / 2 })
-    const behind = await trial.waiting({ waitTtlMs: 10 * trial.ttlMs })
+    const dead = await trial.waiting({ waiterTtlMs: trial.ttlMs / 2 })
+    const behind = await trial.waiting({ waiterTtlMs: 10 * trial.ttlMs })
     await trial.advance(0.75)
     assert.equal(isWaiting(await trial.renew(behind)).ahead, 1)
     await trial.leave(holder)
     await trial.stands(behind, 'held')
-    await trial.stands(dead, 'lost')
+    await trial.stands(dead, 'not-found')
   },
   'the first waiter hears when the lease before it would end, and holds then': async (trial) => {
     await trial.held()
-    const { entry, standing } = await trial.ask({ waitTtlMs: 10 * trial.ttlMs })
+    const { entry, standing } = await trial.ask({ waiterTtlMs: 10 * trial.ttlMs })
     const { retryAfterMs } = isWaiting(standing)
     within(retryAfterMs, 0, trial.ttlMs, 'the time after which to ask again')
     await trial.advance(retryAfterMs / trial.ttlMs + 0.05)
@@ -92,11 +92,18 @@ export const renewing: Sentences = {
     const holder = await trial.held()
     const waiter = await trial.waiting({ ttlMs: 3 * trial.ttlMs })
     await trial.leave(holder)
-    within(isHeld(await trial.renew(waiter)).ttlMs, trial.ttlMs, 3 * trial.ttlMs, 'the time it is kept')
+    within(
+      isHeld(await trial.renew(waiter)).ttlMs,
+      trial.ttlMs,
+      3 * trial.ttlMs,
+      'the time it is kept',
+    )
     await trial.advance(2)
     await trial.refused()
   },
-  'an entry whose turn has come but that is never renewed ends as a waiter would': async (trial) => {
+  'an entry whose turn has come but that is never renewed ends as a waiter would': async (
+    trial,
+  ) => {
     const holder = await trial.held()
     await trial.waiting({ ttlMs: 10 * trial.ttlMs })
     await trial.leave(holder)

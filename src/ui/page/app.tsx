@@ -5,7 +5,19 @@ import { count, quoted } from '../../util/format.ts'
 import type { Snapshot, Unusual } from '../api-types.ts'
 import { nameIn } from '../api-types.ts'
 import { Detail } from './detail.tsx'
-import { Icon, Link, Name, address, choose, chosen, clock, close, now, page, showUntil } from './state.tsx'
+import {
+  Icon,
+  Link,
+  Name,
+  address,
+  choose,
+  chosen,
+  clock,
+  close,
+  now,
+  page,
+  showUntil,
+} from './state.tsx'
 import { steady } from './steady.ts'
 import { Night, Timeline } from './timeline.tsx'
 
@@ -163,9 +175,14 @@ const MILD: readonly Unusual['tag'][] = ['new leader', 'long wait', 'not watched
 function Events({ events: all, findings, watchedSince, at, from, to }: Snapshot): JSX.Element {
   const isNow = chosen('to') === ''
   const events = isNow ? all : all.filter((each) => each.at <= to && (each.last ?? each.at) >= from)
-  const byWeight = events.toSorted((a, b) => Number(MILD.includes(a.tag)) - Number(MILD.includes(b.tag)))
+  const byWeight = events.toSorted(
+    (a, b) => Number(MILD.includes(a.tag)) - Number(MILD.includes(b.tag)),
+  )
   const shown = new Set(byWeight.slice(0, EVENTS_SHOWN))
-  const [first, rest] = [events.filter((each) => shown.has(each)), events.filter((each) => !shown.has(each))]
+  const [first, rest] = [
+    events.filter((each) => shown.has(each)),
+    events.filter((each) => !shown.has(each)),
+  ]
   const keyOf = (each: Unusual): string => `${each.at} ${each.tag} ${each.key}`
   return (
     <section class="log">
@@ -177,7 +194,9 @@ function Events({ events: all, findings, watchedSince, at, from, to }: Snapshot)
             : isNow && 'in the last 24 hours'}
         </small>
       </h2>
-      {events.length === 0 && <p>{isNow && findings.length > 0 ? 'Nothing else' : 'Nothing unusual'}.</p>}
+      {events.length === 0 && (
+        <p>{isNow && findings.length > 0 ? 'Nothing else' : 'Nothing unusual'}.</p>
+      )}
       <ol>
         {first.map((each) => (
           <Event key={keyOf(each)} event={each} />
@@ -233,14 +252,18 @@ function App(): JSX.Element {
         {all === 0 && isNow ? (
           <p class="empty">
             Take a lock, and it appears here{server.includes(':') && ':'}{' '}
-            {server.includes(':') && <code>{`holdfast run demo --url ${quoted(server)} -- sleep 60`}</code>}
+            {server.includes(':') && (
+              <code>{`holdfast run demo --url ${quoted(server)} -- sleep 60`}</code>
+            )}
           </p>
         ) : (
           <>
             <Filters {...snapshot} />
             <Timeline {...snapshot} />
             <div class="foot">
-              {matching > rows.length && <p>{`The first ${rows.length} of ${count(matching)} rows.`}</p>}
+              {matching > rows.length && (
+                <p>{`The first ${rows.length} of ${count(matching)} rows.`}</p>
+              )}
               {isPartial && <p>The server has more names than this page reads.</p>}
               <p class="legend">
                 {Object.entries(LEGEND).map(([sign, meaning]) => (
@@ -250,8 +273,8 @@ function App(): JSX.Element {
                 ))}
               </p>
               <p class="keys">
-                <kbd>j</kbd> <kbd>k</kbd> move <kbd>↵</kbd> open <kbd>Esc</kbd> close <kbd>w</kbd> waiting <kbd>←</kbd>{' '}
-                <kbd>→</kbd> time
+                <kbd>j</kbd> <kbd>k</kbd> move <kbd>↵</kbd> open <kbd>Esc</kbd> close <kbd>w</kbd>{' '}
+                waiting <kbd>←</kbd> <kbd>→</kbd> time
               </p>
             </div>
           </>
@@ -270,10 +293,12 @@ function App(): JSX.Element {
 }
 
 function draw(): void {
-  const row = (): number | undefined => root.querySelector('.row[aria-current]')?.getBoundingClientRect().top
+  const row = (): number | undefined =>
+    root.querySelector('.row[aria-current]')?.getBoundingClientRect().top
   const details = (): Element | null => root.querySelector('aside')
   const [before, wasOpen] = [row(), details()]
-  page.stoppedAt = snapshot?.away?.since ?? (isSilent() ? page.answeredAt + page.aheadMs : undefined)
+  page.stoppedAt =
+    snapshot?.away?.since ?? (isSilent() ? page.answeredAt + page.aheadMs : undefined)
   render(<App />, root)
   // The page has made room for the details. The row that was clicked stays under the pointer.
   if (before !== undefined && !wasOpen && details()) scrollBy(0, (row() ?? before) - before)
@@ -303,7 +328,8 @@ const KEYS: Readonly<Record<string, () => void>> = {
 }
 
 document.addEventListener('keydown', (event) => {
-  const isTyping = event.target instanceof HTMLInputElement || document.querySelector('dialog[open]') !== null
+  const isTyping =
+    event.target instanceof HTMLInputElement || document.querySelector('dialog[open]') !== null
   if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return
   const act = KEYS[event.key]
   if (!act) return

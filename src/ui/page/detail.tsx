@@ -21,21 +21,38 @@ const ASK = 'Ask it to release. It may finish its work first:'
 const END = 'Let others run it again now:'
 const TAKE = 'Take the lock away. If the process still runs, it may write until its next renewal:'
 
-async function release({ key, name, kind }: Lock, { text, fence }: Person, isAsked: boolean): Promise<void> {
+async function release(
+  { key, name, kind }: Lock,
+  { text, fencingToken }: Person,
+  isAsked: boolean,
+): Promise<void> {
   const at = now()
-  say(fence, () =>
-    isAsked ? `Asked ${stopwatch(now() - at)} ago. It may finish its work first.` : `Taking ${name} from ${text}…`,
+  say(fencingToken, () =>
+    isAsked
+      ? `Asked ${stopwatch(now() - at)} ago. It may finish its work first.`
+      : `Taking ${name} from ${text}…`,
   )
-  const which = new URLSearchParams({ name: key.slice(kind.length + 1), kind, fence, ask: String(isAsked) })
+  const which = new URLSearchParams({
+    name: key.slice(kind.length + 1),
+    kind,
+    fencingToken,
+    ask: String(isAsked),
+  })
   try {
-    const response = await fetch(page.beside(`release?${which}`), { method: 'POST', headers: { 'x-holdfast': 'page' } })
+    const response = await fetch(page.beside(`release?${which}`), {
+      method: 'POST',
+      headers: { 'x-holdfast': 'page' },
+    })
     const why = response.ok
       ? `its holder ${isAsked ? 'did not answer within 10 s' : 'no longer had it'}`
       : await response.text()
     const isReleased = response.ok && ((await response.json()) as { released: boolean }).released
-    say(fence, isReleased ? `${text} no longer has ${name}.` : `${name} was not released: ${why}.`)
+    say(
+      fencingToken,
+      isReleased ? `${text} no longer has ${name}.` : `${name} was not released: ${why}.`,
+    )
   } catch {
-    say(fence, `Nobody knows whether ${name} is released: the dashboard does not answer.`)
+    say(fencingToken, `Nobody knows whether ${name} is released: the dashboard does not answer.`)
   }
   page.changed(true)
 }
@@ -99,8 +116,19 @@ interface HolderProps {
 }
 
 function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
-  const { text, user, fence, since, waitedMs, until, leaseMs, unrenewedMs, check, lingering } = person
-  const id = `take-${fence}`
+  const {
+    text,
+    user,
+    fencingToken,
+    since,
+    waitedMs,
+    until,
+    leaseMs,
+    unrenewedMs,
+    check,
+    retained,
+  } = person
+  const id = `take-${fencingToken}`
   const leftMs = until - now()
   // It would not hear a request to release.
   const isSilent = unrenewedMs !== undefined
@@ -108,14 +136,14 @@ function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
     Process: text,
     ...(user && { User: user }),
     Since: `${clock(since)}${waitedMs > 1000 ? `, after waiting ${stopwatch(waitedMs)}` : ''}`,
-    Fence: fence,
+    FencingToken: fencingToken,
   }
   return (
     <section>
       <h3>
-        {lingering ? 'Done' : 'Held'}{' '}
+        {retained ? 'Done' : 'Held'}{' '}
         <small>
-          {lingering ? 'begun' : 'for'} {stopwatch(now() - since)} {lingering && 'ago'}
+          {retained ? 'begun' : 'for'} {stopwatch(now() - since)} {retained && 'ago'}
         </small>
       </h3>
       <div class={isSilent ? 'lease late' : 'lease'}>
@@ -132,10 +160,10 @@ function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
           </div>
         ))}
       </dl>
-      {isSilent && <Command does="See whether it still runs:" text={check} to={fence} />}
+      {isSilent && <Command does="See whether it still runs:" text={check} to={fencingToken} />}
       {allowsRelease ? (
         <p class="acts">
-          {!isSilent && !lingering && (
+          {!isSilent && !retained && (
             <button type="button" onClick={() => void release(lock, person, true)}>
               Ask to release
             </button>
@@ -149,14 +177,18 @@ function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
           </button>
         </p>
       ) : (
-        <Command does={lingering ? END : isSilent ? TAKE : ASK} text={person.release} to={fence} />
+        <Command
+          does={retained ? END : isSilent ? TAKE : ASK}
+          text={person.release}
+          to={fencingToken}
+        />
       )}
-      <Answer to={fence} />
+      <Answer to={fencingToken} />
       <dialog id={id} aria-labelledby={`${id}-title`}>
         <h2 id={`${id}-title`}>Take {lock.name} away?</h2>
         <p>
-          {text} holds it. If that process still runs, it may go on writing until its next renewal. Only a resource that
-          checks fence {fence} refuses those writes.
+          {text} holds it. If that process still runs, it may go on writing until its next renewal.
+          Only a resource that checks fence {fencingToken} refuses those writes.
         </p>
         <form method="dialog" class="acts">
           <button type="submit">Keep it</button>
@@ -197,9 +229,16 @@ export function Detail({ lock, allowsRelease, isOld }: DetailProps): JSX.Element
           {finding?.more} {ADVICE[state]}
         </p>
       )}
-      {holders.every(({ fence }) => fence !== page.said.to) && <Answer to={page.said.to} />}
+      {holders.every(({ fencingToken }) => fencingToken !== page.said.to) && (
+        <Answer to={page.said.to} />
+      )}
       {holders.map((person) => (
-        <Holder key={person.fence} lock={lock} person={person} allowsRelease={allowsRelease} />
+        <Holder
+          key={person.fencingToken}
+          lock={lock}
+          person={person}
+          allowsRelease={allowsRelease}
+        />
       ))}
       {also.length > 0 && (
         <section>
@@ -224,8 +263,8 @@ export function Detail({ lock, allowsRelease, isOld }: DetailProps): JSX.Element
             {waiting > 0 ? 'Waiting' : 'On standby'} <small>{count(waiting + standby)}</small>
           </h3>
           <ol class="meters">
-            {waiters.map(({ fence, text, since }) => (
-              <li key={fence}>
+            {waiters.map(({ fencingToken, text, since }) => (
+              <li key={fencingToken}>
                 <Who text={text} />
                 <Meter share={(now() - since) / longest} />
                 {stopwatch(now() - since)}
@@ -249,11 +288,11 @@ export function Detail({ lock, allowsRelease, isOld }: DetailProps): JSX.Element
               </tr>
             </thead>
             <tbody>
-              {earlier.map(({ from, to, who, waitedMs, end }) => (
-                <tr key={`${from} ${who}`}>
+              {earlier.map(({ from, to, owner, waitedMs, end }) => (
+                <tr key={`${from} ${owner}`}>
                   <td>{clock(from)}</td>
                   <td>
-                    <bdi>{who}</bdi>
+                    <bdi>{owner}</bdi>
                   </td>
                   <td>{stopwatch(to - from)}</td>
                   <td>{stopwatch(waitedMs)}</td>

@@ -15,7 +15,9 @@ const TICKS_MAX = 8
 
 /** Round times, in the time zone of the browser. */
 function Clock({ from, to }: Window): JSX.Element {
-  const step = STEPS.map((minutes) => minutes * 60_000).find((each) => (to - from) / each <= TICKS_MAX)!
+  const step = STEPS.map((minutes) => minutes * 60_000).find(
+    (each) => (to - from) / each <= TICKS_MAX,
+  )!
   const zone = new Date(to).getTimezoneOffset() * 60_000 + page.aheadMs
   // On a phone, a time at the left edge would be cut in half.
   const first = Math.ceil((from + (to - from) / 20 - zone) / step) * step + zone
@@ -23,7 +25,16 @@ function Clock({ from, to }: Window): JSX.Element {
 }
 
 /** A click moves the window of the timeline. */
-export function Night({ night, from, to, at, events, waiting, lost, watchedSince }: Snapshot): JSX.Element | null {
+export function Night({
+  night,
+  from,
+  to,
+  at,
+  events,
+  waiting,
+  lost,
+  watchedSince,
+}: Snapshot): JSX.Element | null {
   const day = { from: night.from, to: at }
   // The first hour would be a thin line at the right edge. The list above says since when there is something to see.
   if (at - watchedSince < HOUR_MS) return null
@@ -53,7 +64,10 @@ export function Night({ night, from, to, at, events, waiting, lost, watchedSince
           ))}
         <i
           class="window"
-          style={{ right: `${100 - percent(to, day)}%`, width: `${percent(to, day) - percent(from, day)}%` }}
+          style={{
+            right: `${100 - percent(to, day)}%`,
+            width: `${percent(to, day) - percent(from, day)}%`,
+          }}
         />
       </div>
       <Clock {...day} />
@@ -77,7 +91,8 @@ function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
   if (!holder)
     return (
       <small>
-        {[isNow() && 'free', last && LAST[last.end]].filter(Boolean).join(', ')} {last && <Who text={last.who} />}
+        {[isNow() && 'free', last && LAST[last.end]].filter(Boolean).join(', ')}{' '}
+        {last && <Who text={last.owner} />}
       </small>
     )
   const time = stopwatch(now() - holder.since)
@@ -87,7 +102,12 @@ function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
         {count(held)} held, longest {time}
       </small>
     )
-  const word = { stuck: 'not renewing', deadlock: 'deadlock', blocked: 'also waiting', over: 'done' }[state as string]
+  const word = {
+    stuck: 'not renewing',
+    deadlock: 'deadlock',
+    blocked: 'also waiting',
+    over: 'done',
+  }[state as string]
   return (
     <small>
       <b>{time}</b> {word && <em>{word}</em>} <Who text={holder.text} />
@@ -97,23 +117,31 @@ function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
 
 function Line({ row, window }: { readonly row: LockRow; readonly window: Window }): JSX.Element {
   const { key, name, kind, state, names, waiting, standby, next, holder } = row
-  const waits = [waiting > 0 && `${count(waiting)} waiting`, standby > 0 && `${count(standby)} on standby`]
+  const waits = [
+    waiting > 0 && `${count(waiting)} waiting`,
+    standby > 0 && `${count(standby)} on standby`,
+  ]
     .filter(Boolean)
     .join(', ')
   const inTime =
     holder?.unrenewedMs === undefined
       ? stopwatch(next ? now() - next.since : 0)
       : `in ${stopwatch(holder.until - now())}`
-  const marks = marksOf(row.bars, window.to, ({ who, from, to, end }) => {
+  const marks = marksOf(row.bars, window.to, ({ owner, from, to, end }) => {
     const held = stopwatch((to ?? window.to) - from)
-    return `${who}: ${clock(from)} to ${to === undefined ? 'now' : clock(to)}, held ${held}${end ? `, ${end}` : ''}`
+    return `${owner}: ${clock(from)} to ${to === undefined ? 'now' : clock(to)}, held ${held}${end ? `, ${end}` : ''}`
   })
   if (row.density && holder?.unrenewedMs !== undefined && isNow())
     marks.push({ class: 'late-bar', from: now() - holder.unrenewedMs, to: window.to })
   if (row.density && row.lostAt !== undefined) marks.push({ class: 'cross', from: row.lostAt })
   return (
     <li>
-      <Link open={key} title={name} class={`row ${state}`} aria-current={chosen('open') === key ? 'true' : undefined}>
+      <Link
+        open={key}
+        title={name}
+        class={`row ${state}`}
+        aria-current={chosen('open') === key ? 'true' : undefined}
+      >
         <span class="who">
           <span>
             <Icon state={state} /> <Name text={name} />{' '}

@@ -38,7 +38,10 @@ export function Ticks({
   step = (to - from) / TICKS,
   first = from + step / 2,
 }: TicksProps): JSX.Element {
-  const at = Array.from({ length: Math.floor((to - first) / step) + 1 }, (_, index) => first + index * step)
+  const at = Array.from(
+    { length: Math.floor((to - first) / step) + 1 },
+    (_, index) => first + index * step,
+  )
   return (
     <div class="ticks" aria-hidden="true">
       {at.map((each) => (
@@ -60,24 +63,37 @@ export function Area({
   readonly most?: number
   readonly class: string
 }): JSX.Element {
-  const steps = counts.map((count, index) => `V${(100 - (100 * count) / most).toFixed(1)}H${index + 1}`).join('')
+  const steps = counts
+    .map((count, index) => `V${(100 - (100 * count) / most).toFixed(1)}H${index + 1}`)
+    .join('')
   return (
-    <svg {...rest} viewBox={`0 0 ${counts.length} 100`} preserveAspectRatio="none" aria-hidden="true">
+    <svg
+      {...rest}
+      viewBox={`0 0 ${counts.length} 100`}
+      preserveAspectRatio="none"
+      aria-hidden="true"
+    >
       <path d={`M0 100${steps}V100Z`} />
     </svg>
   )
 }
 
 /** A bar for each hold, with stripes since its last renewal if it missed one, and a cross where it was lost. */
-export function marksOf(bars: readonly Bar[], now: number, titleOf = ({ who }: Bar): string => who): Mark[] {
+export function marksOf(
+  bars: readonly Bar[],
+  now: number,
+  titleOf = ({ owner }: Bar): string => owner,
+): Mark[] {
   return bars.flatMap((bar) => {
-    const { who, from, to = now, lane, isBusy, end, renewedAt } = bar
+    const { owner, from, to = now, lane, isBusy, end, renewedAt } = bar
     const title = titleOf(bar)
     const isLost = end === 'lost' || end === 'taken away'
     const lost = isLost ? ' lost' : ''
     return [
-      { class: `bar${isBusy ? '' : ' calm'}${lost}`, from, to, title, lane, text: who },
-      ...(renewedAt === undefined ? [] : [{ class: `late-bar${lost}`, from: renewedAt, to, title, lane }]),
+      { class: `bar${isBusy ? '' : ' calm'}${lost}`, from, to, title, lane, text: owner },
+      ...(renewedAt === undefined
+        ? []
+        : [{ class: `late-bar${lost}`, from: renewedAt, to, title, lane }]),
       ...(isLost ? [{ class: 'cross at-end', from: to, title }] : []),
     ]
   })

@@ -1,5 +1,5 @@
-import { RegisterBackend } from '../../../src/backends/cas/backend.ts'
-import type { Change } from '../../../src/backends/cas/index.ts'
+import { CasBackend } from '../../../src/backends/cas/backend.ts'
+import type { WriteRequest } from '../../../src/backends/cas/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { survivesWrongClocks } from '../../helpers/differential.ts'
 
@@ -9,10 +9,22 @@ survivesWrongClocks(() => {
   const store = {
     kind: 'map',
     checksDeadline: true,
-    read: async (name: string) => ({ version: '', text: '', ...documents.get(name), nowMs: clocks.serverMs }),
-    async write({ name, replaces, version, text, deadlineAt = Infinity }: Change) {
-      if ((documents.get(name)?.version ?? '') !== replaces || clocks.serverMs > deadlineAt) return false
-      documents.set(name, { version, text })
+    read: async (name: string) => ({
+      version: '',
+      value: '',
+      ...documents.get(name),
+      nowMs: clocks.serverMs,
+    }),
+    async compareAndSet({
+      name,
+      expectedVersion,
+      version,
+      value,
+      deadlineAt = Infinity,
+    }: WriteRequest) {
+      if ((documents.get(name)?.version ?? '') !== expectedVersion || clocks.serverMs > deadlineAt)
+        return false
+      documents.set(name, { version, text: value })
       return true
     },
     list: async () => [],
@@ -20,11 +32,16 @@ survivesWrongClocks(() => {
   }
   return {
     backends: [
-      new RegisterBackend(store, {
-        runtime: { ...realRuntime, wallMs: () => clocks.processMs, monotonicMs: () => clocks.trueMs },
+      new CasBackend(store, {
+        runtime: {
+          ...realRuntime,
+          wallMs: () => clocks.processMs,
+          monotonicMs: () => clocks.trueMs,
+        },
       }),
     ],
-    setClock: async (serverMs, processMs, trueMs) => void Object.assign(clocks, { serverMs, processMs, trueMs }),
+    setClock: async (serverMs, processMs, trueMs) =>
+      void Object.assign(clocks, { serverMs, processMs, trueMs }),
     end: async () => {},
   }
 })

@@ -7,7 +7,11 @@ for (const [name, faults] of Object.entries({
   'at once': {},
   'with a watch': { watches: true },
   slow: { latencyMs: 3 },
-  'slow, with a watch, refuses a third of the writes': { latencyMs: 3, watches: true, refuses: 1 / 3 },
+  'slow, with a watch, refuses a third of the writes': {
+    latencyMs: 3,
+    watches: true,
+    refuses: 1 / 3,
+  },
   'slow, refuses a third of the writes': { latencyMs: 3, refuses: 1 / 3 },
 }))
   conforms(
@@ -15,9 +19,9 @@ for (const [name, faults] of Object.entries({
     () => {
       const scene = new Scene((seed += 1))
       return {
-        open: () => scene.process(faults),
+        createBackend: () => scene.process(faults),
         advance: (ms) => scene.time.advance(ms),
-        during: (work) => scene.during(work),
+        runUntilSettled: (work) => scene.during(work),
       }
     },
     { concurrent: false },

@@ -14,16 +14,18 @@ const locksOf = (scene: Scene, backend: Backend): Locks =>
 const overtaken =
   (scene: Scene, isOver: () => boolean) =>
   (store: Store): Partial<Store> => ({
-    write(change) {
+    compareAndSet(change) {
       const document = scene.documents.all.get(change.name)
       if (document && !isOver()) document.version = scene.clock.token()
-      return store.write(change)
+      return store.compareAndSet(change)
     },
   })
 
 test('callers in 50 processes all get the lock from a slow store, though they have set no wait', async () => {
   const scene = new Scene()
-  const processes = Array.from({ length: 50 }, () => locksOf(scene, scene.process({ latencyMs: 100 })))
+  const processes = Array.from({ length: 50 }, () =>
+    locksOf(scene, scene.process({ latencyMs: 100 })),
+  )
   const calls = processes.map((locks) => locks.run('a', () => 'ran'))
   expect(new Set(await scene.during(Promise.all(calls)))).toEqual(new Set(['ran']))
 })
@@ -54,23 +56,23 @@ test('whoever never wins a race is told so: after a minute, or soon if it only w
   )
   const [patient, trying] = [outcomeOf(locks.acquire('a')), outcomeOf(locks.tryAcquire('a'))]
   await scene.time.advance(6000)
-  expect([patient.settled, trying.error]).toMatchObject([false, { code: 'UNREACHABLE' }])
+  expect([patient.settled, trying.error]).toMatchObject([false, { code: 'UNAVAILABLE' }])
   await scene.time.advance(60_000)
-  expect(patient.error).toMatchObject({ code: 'UNREACHABLE' })
+  expect(patient.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
 test('a store that refuses each write, though nobody else writes, is not taken for busy', async () => {
   const scene = new Scene()
   const caller = outcomeOf(locksOf(scene, scene.process({ latencyMs: 5, refuses: 1 })).acquire('a'))
   await scene.time.advance(6000)
-  expect(caller.error).toMatchObject({ code: 'UNREACHABLE' })
+  expect(caller.error).toMatchObject({ code: 'UNAVAILABLE' })
 })
 
 test.each([1, 2, 3, 4, 5])(
   'a join pauses for long behind a long queue, but a new command does not (seed %i)',
   async (seed) => {
     const scene = new Scene(seed)
-    const long = { ttlMs: 600_000, waitTtlMs: 600_000, wait: true }
+    const long = { ttlMs: 600_000, waiterTtlMs: 600_000, blocking: true }
     let isOver = true
     const backend = scene.process(
       { latencyMs: 1 },
@@ -79,16 +81,18 @@ test.each([1, 2, 3, 4, 5])(
     const holder = scene.entry(long)
     await scene.join(backend, holder)
     const others = scene.process()
-    await scene.during(Promise.all(Array.from({ length: 300 }, () => scene.ask(others, scene.entry(long)))))
+    await scene.during(
+      Promise.all(Array.from({ length: 300 }, () => scene.ask(others, scene.entry(long)))),
+    )
     isOver = false
     let tries = 0
-    backend.listen(({ about }) => (tries += about === 'busy' ? 1 : 0))
+    backend.subscribe(({ type }) => (tries += type === 'contention' ? 1 : 0))
     void scene.ask(backend, scene.entry(long))
     await scene.time.advance(2000)
     expect(tries).toBeLessThan(20)
     isOver = true
     const askedAt = scene.time.now
-    expect(await scene.join(backend)).toMatchObject({ state: 'refused' })
+    expect(await scene.join(backend)).toMatchObject({ status: 'rejected' })
     expect(await scene.leave(backend, holder)).toBe(true)
     expect(scene.time.now - askedAt).toBeLessThan(30)
   },

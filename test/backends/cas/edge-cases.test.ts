@@ -1,20 +1,23 @@
 /** Faults between a read and a write, each in a few steps. */
 import { expect, test } from 'vitest'
-import type { Backend, Held, Standing } from '../../../src/contract.ts'
-import type { Change, Store } from '../../../src/backends/cas/index.ts'
+import type { Backend, HeldResult, AcquireResult } from '../../../src/contract.ts'
+import type { WriteRequest, Store } from '../../../src/backends/cas/index.ts'
 import { Scene } from './helpers.ts'
 
 /** A process whose writes arrive only when the test says so. `answers`: whether it hears of them. */
-function delayed(scene: Scene, answers = true): { readonly backend: Backend; readonly arrive: () => Promise<boolean> } {
+function delayed(
+  scene: Scene,
+  answers = true,
+): { readonly backend: Backend; readonly arrive: () => Promise<boolean> } {
   let arrive = async (): Promise<boolean> => false
   const backend = scene.process(
     {},
     (store) => ({
-      write: (change: Change) =>
+      compareAndSet: (change: WriteRequest) =>
         new Promise((resolve, reject) => {
           if (!answers) reject(new Error('no answer'))
           arrive = async () => {
-            const isWritten = await store.write(change)
+            const isWritten = await store.compareAndSet(change)
             resolve(isWritten)
             return isWritten
           }
@@ -31,10 +34,12 @@ test('a process that freezes between its read and its write grants nothing', asy
   // It has read an empty document, and freezes.
   const late = scene.ask(frozen.backend)
   await scene.time.advance(10)
-  expect(await scene.join(scene.process(), scene.entry({ ttlMs: 60_000 }))).toMatchObject({ state: 'held' })
+  expect(await scene.join(scene.process(), scene.entry({ ttlMs: 60_000 }))).toMatchObject({
+    status: 'held',
+  })
   await scene.time.advance(30_000)
   expect(await frozen.arrive()).toBe(false)
-  expect(await scene.during(late)).toMatchObject({ state: 'refused', reason: 'held' })
+  expect(await scene.during(late)).toMatchObject({ status: 'rejected', reason: 'busy' })
 })
 
 test('a join that arrives after its caller has left does not block the name', async () => {
@@ -43,19 +48,23 @@ test('a join that arrives after its caller has left does not block the name', as
   const entry = scene.entry({ ttlMs: 60_000 })
   await expect(scene.join(backend, entry)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   // Another connection works. It finds nothing to remove, and refuses the join from now on.
-  const leave = { verb: 'leave', claim: entry, lingerMs: 0, forGood: true } as const
+  const leave = { op: 'release', ref: entry, retainMs: 0, tombstone: true } as const
   expect(await scene.during(scene.process().execute([leave])[0]!)).toBe(false)
   expect(await arrive()).toBe(false)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'held' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
 })
 
 test('whoever releases a lease that was taken away meanwhile is told so, though it remembers the document', async () => {
   const scene = new Scene()
   const [first, second] = [scene.process(), scene.process()]
   const entry = scene.entry({ ttlMs: 60_000 })
-  const { fence } = (await scene.join(first, entry)) as Held
-  expect(await scene.during(second.execute([{ verb: 'evict', name: 'a', fence } as const])[0]!)).toBe(true)
-  expect(await scene.join(second)).toMatchObject({ state: 'held' })
+  const { fencingToken } = (await scene.join(first, entry)) as HeldResult
+  expect(
+    await scene.during(
+      second.execute([{ op: 'forceRelease', name: 'a', fencingToken } as const])[0]!,
+    ),
+  ).toBe(true)
+  expect(await scene.join(second)).toMatchObject({ status: 'held' })
   expect(await scene.leave(first, entry)).toBe(false)
 })
 
@@ -63,8 +72,8 @@ test('a release that was written, but whose answer is lost, is a release', async
   const scene = new Scene()
   let isLost = false
   const backend = scene.process({}, (store) => ({
-    write: async (change) => {
-      const isWritten = await store.write(change)
+    compareAndSet: async (change) => {
+      const isWritten = await store.compareAndSet(change)
       if (isLost) throw new Error('no answer')
       return isWritten
     },
@@ -72,15 +81,19 @@ test('a release that was written, but whose answer is lost, is a release', async
   const entry = scene.entry()
   await scene.join(backend, entry)
   isLost = true
-  const leave = { verb: 'leave', claim: entry, lingerMs: 0 } as const
-  await expect(scene.during(backend.execute([leave])[0]!)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  const leave = { op: 'release', ref: entry, retainMs: 0 } as const
+  await expect(scene.during(backend.execute([leave])[0]!)).rejects.toMatchObject({
+    code: 'UNAVAILABLE',
+  })
   isLost = false
   expect(await scene.during(backend.execute([leave])[0]!)).toBe(true)
 })
 
 test('a silent store is an error after the time limit', async () => {
   const scene = new Scene()
-  const backend = scene.process({}, () => ({ read: () => new Promise(() => {}) }), { timeoutMs: 50 })
+  const backend = scene.process({}, () => ({ read: () => new Promise(() => {}) }), {
+    timeoutMs: 50,
+  })
   await expect(scene.join(backend)).rejects.toMatchObject({
     code: 'UNAVAILABLE',
     message: 'memory-store: no answer within 50 ms',
@@ -91,18 +104,18 @@ test('two do not hold at once, though the clock of one is ahead, and the store h
   const scene = new Scene()
   const [holder, other] = [0, 800].map((aheadMs) => {
     const runtime = scene.time.runtime()
-    runtime.jumpWall(aheadMs)
+    runtime.shiftWallClock(aheadMs)
     const change = (store: Store): Partial<Store> => ({
-      clocksDifferMs: 1000,
+      maxClockSkewMs: 1000,
       read: async (name) => ({ ...(await store.read(name)), nowMs: runtime.wallMs() }),
     })
     return scene.process({}, change, { runtime })
   }) as [Backend, Backend]
-  expect(await scene.join(holder)).toMatchObject({ state: 'held', ttlMs: 1000 })
+  expect(await scene.join(holder)).toMatchObject({ status: 'held', ttlMs: 1000 })
   await scene.time.advance(900)
-  expect(await scene.join(other)).toMatchObject({ state: 'refused' })
+  expect(await scene.join(other)).toMatchObject({ status: 'rejected' })
   await scene.time.advance(1200)
-  expect(await scene.join(other)).toMatchObject({ state: 'held' })
+  expect(await scene.join(other)).toMatchObject({ status: 'held' })
 })
 
 test.each([
@@ -112,13 +125,13 @@ test.each([
   const scene = new Scene()
   await scene.join(scene.process())
   await scene.time.advance(500)
-  scene.clock.jumpWall(jumpMs)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'refused' })
+  scene.clock.shiftWallClock(jumpMs)
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
   await scene.time.advance(300)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'refused' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
   // The time between the last write and a jump back is lost.
   await scene.time.advance(800)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'held' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
 })
 
 test('a clock of the store that jumps right after an outage does not free a lock', async () => {
@@ -130,22 +143,29 @@ test('a clock of the store that jumps right after an outage does not free a lock
   await expect(scene.join(back)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   await scene.time.advance(5000)
   isAway = false
-  expect(await scene.join(back)).toMatchObject({ state: 'held' })
-  scene.clock.jumpWall(3_600_000)
+  expect(await scene.join(back)).toMatchObject({ status: 'held' })
+  scene.clock.shiftWallClock(3_600_000)
   await scene.time.advance(100)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'refused' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
 })
 
 test('a clock of the store that jumps does not free a lock, though somebody with a late clock waits', async () => {
   const scene = new Scene()
   const late = scene.time.runtime()
-  late.jumpWall(-60_000)
-  expect(await scene.join(scene.process(), scene.entry({ ttlMs: 30_000 }))).toMatchObject({ state: 'held' })
-  expect(await scene.join(scene.process({}, undefined, { runtime: late }), scene.entry({ wait: true }))).toMatchObject({
-    state: 'waiting',
+  late.shiftWallClock(-60_000)
+  expect(await scene.join(scene.process(), scene.entry({ ttlMs: 30_000 }))).toMatchObject({
+    status: 'held',
   })
-  scene.clock.jumpWall(3_600_000)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'refused' })
+  expect(
+    await scene.join(
+      scene.process({}, undefined, { runtime: late }),
+      scene.entry({ blocking: true }),
+    ),
+  ).toMatchObject({
+    status: 'waiting',
+  })
+  scene.clock.shiftWallClock(3_600_000)
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
 })
 
 test.each(['answered', 'lost'])(
@@ -157,11 +177,12 @@ test.each(['answered', 'lost'])(
       read: (name) => (isAway ? Promise.reject(new Error('away')) : store.read(name)),
     }))
     await expect(scene.join(idle)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-    expect(await scene.join(scene.process())).toMatchObject({ state: 'held' })
+    expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
     await scene.time.advance(3_600_000)
-    if (next !== 'answered') await expect(scene.join(idle)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+    if (next !== 'answered')
+      await expect(scene.join(idle)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
     isAway = false
-    expect(await scene.join(idle)).toMatchObject({ state: 'held' })
+    expect(await scene.join(idle)).toMatchObject({ status: 'held' })
   },
 )
 
@@ -175,23 +196,23 @@ test('the hour for which a process stood still does not keep the lock of a dead 
   const frozen = scene.process({}, change, { runtime })
   await scene.join(scene.process(), scene.entry({ ttlMs: 60_000 }))
   const asked = scene.ask(frozen).catch((error: unknown) => error)
-  await scene.time.settle()
+  await scene.time.flush()
   runtime.pause()
   await scene.time.advance(3_600_000)
-  runtime.continue()
+  runtime.resume()
   await scene.time.advance(10_000)
   expect(await asked).toMatchObject({ code: 'UNAVAILABLE' })
   isSilent = false
-  expect(await scene.join(frozen)).toMatchObject({ state: 'held' })
+  expect(await scene.join(frozen)).toMatchObject({ status: 'held' })
 })
 
 test('the late clock of one who waits does not keep the lock of a dead holder', async () => {
   const scene = new Scene()
   const runtime = scene.time.runtime()
-  runtime.jumpWall(-5000)
+  runtime.shiftWallClock(-5000)
   const waiters = [scene.process(), scene.process({}, () => ({}), { runtime })].map((backend) => ({
     backend,
-    claim: scene.entry({ wait: true, waitTtlMs: 6000 }),
+    claim: scene.entry({ blocking: true, waiterTtlMs: 6000 }),
   }))
   await scene.join(scene.process(), scene.entry({ ttlMs: 12_000 }))
   for (const { backend, claim } of waiters) await scene.join(backend, claim)
@@ -200,7 +221,10 @@ test('the late clock of one who waits does not keep the lock of a dead holder', 
   for (let asked = 0; asked < 20; asked += 1) {
     await scene.time.advance(asked % 2 === 0 ? 200 : 1800)
     const { backend, claim } = waiters[asked % 2]!
-    heard.push((await scene.during(backend.execute([{ verb: 'renew', claim, ttlMs: 6000 } as const])[0]!)).state)
+    heard.push(
+      (await scene.during(backend.execute([{ op: 'renew', ref: claim, ttlMs: 6000 } as const])[0]!))
+        .status,
+    )
   }
   expect(heard).toContain('held')
 })
@@ -226,14 +250,14 @@ test('time does not run faster because a store reads its clock a little before t
       await scene.join(backend, entry)
       await scene.leave(backend, entry)
     }
-  const renewed = one.execute([{ verb: 'renew', claim: holder, ttlMs: 1000 } as const])[0]!
-  expect(await scene.during(renewed)).toMatchObject({ state: 'held' })
+  const renewed = one.execute([{ op: 'renew', ref: holder, ttlMs: 1000 } as const])[0]!
+  expect(await scene.during(renewed)).toMatchObject({ status: 'held' })
 })
 
 test('a clock reading that is older than the document does not shorten a lease', async () => {
   const scene = new Scene()
   /** Tries the lock with a clock reading from now, and with the document from after `meanwhile`. */
-  const trySlowly = async (meanwhile: () => Promise<unknown>): Promise<Standing> => {
+  const trySlowly = async (meanwhile: () => Promise<unknown>): Promise<AcquireResult> => {
     const nowMs = scene.clock.wallMs()
     let proceed = (): void => {}
     const delay = new Promise<void>((resolve) => (proceed = resolve))
@@ -247,80 +271,89 @@ test('a clock reading that is older than the document does not shorten a lease',
     return scene.during(result)
   }
   const holder = scene.entry({ ttlMs: 4000 })
-  expect(await trySlowly(() => scene.join(scene.process(), holder))).toMatchObject({ state: 'refused' })
+  expect(await trySlowly(() => scene.join(scene.process(), holder))).toMatchObject({
+    status: 'rejected',
+  })
   await scene.time.advance(2100)
-  expect(await trySlowly(() => scene.join(scene.process()))).toMatchObject({ state: 'refused' })
+  expect(await trySlowly(() => scene.join(scene.process()))).toMatchObject({ status: 'rejected' })
   await scene.time.advance(800)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'refused' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
 })
 
 test('a lock is not free too soon when the clock of the store is set back', async () => {
   const scene = new Scene()
   const entry = scene.entry()
   await scene.join(scene.process(), entry)
-  scene.clock.jumpWall(-3_600_000)
+  scene.clock.shiftWallClock(-3_600_000)
   const renewed = await scene.during(
-    scene.process().execute([{ verb: 'renew', claim: entry, ttlMs: 1000 } as const])[0]!,
+    scene.process().execute([{ op: 'renew', ref: entry, ttlMs: 1000 } as const])[0]!,
   )
-  expect(renewed).toMatchObject({ state: 'held' })
+  expect(renewed).toMatchObject({ status: 'held' })
   await scene.time.advance(900)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'refused' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
 })
 
 test('a process that has never seen the lock of a dead one takes it when its lease has ended', async () => {
   const scene = new Scene()
   await scene.join(scene.process())
   await scene.time.advance(900)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'refused' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'rejected' })
   await scene.time.advance(200)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'held' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
 })
 
 test('a fence is larger than the last one, though the document was deleted', async () => {
   const scene = new Scene()
   const backend = scene.process()
   const entry = scene.entry()
-  const first = (await scene.join(backend, entry)) as { fence: number }
+  const first = (await scene.join(backend, entry)) as { fencingToken: number }
   await scene.leave(backend, entry)
   scene.documents.all.clear()
   await scene.time.advance(5)
-  const second = (await scene.join(backend)) as { fence: number }
-  expect(second.fence).toBeGreaterThan(first.fence)
+  const second = (await scene.join(backend)) as { fencingToken: number }
+  expect(second.fencingToken).toBeGreaterThan(first.fencingToken)
 })
 
 test('a program refuses the document of a newer one, and changes nothing in it', async () => {
   const scene = new Scene()
-  const document = { version: 'v', text: '{"format":2,"table":{"queues":[{"order":[7,9]}]}}', holders: '' }
+  const document = {
+    version: 'v',
+    value: '{"format":2,"table":{"queues":[{"order":[7,9]}]}}',
+    holders: '',
+  }
   scene.documents.all.set('a', document)
   await expect(scene.join(scene.process())).rejects.toMatchObject({
-    code: 'STORE_VERSION',
+    code: 'INCOMPATIBLE_VERSION',
     message: expect.stringContaining("memory-store: the document of 'a' has format 2"),
   })
   expect(scene.documents.all.get('a')).toBe(document)
-  scene.documents.all.set('a', { version: 'v', text: 'hello', holders: '' })
-  await expect(scene.join(scene.process())).rejects.toMatchObject({ code: 'STORE_DAMAGED' })
+  scene.documents.all.set('a', { version: 'v', value: 'hello', holders: '' })
+  await expect(scene.join(scene.process())).rejects.toMatchObject({ code: 'STORE_CORRUPT' })
 })
 
 test('a document of another version is begun anew when all its entries have ended long ago', async () => {
   const scene = new Scene()
   const first = scene.entry()
   await scene.join(scene.process(), first)
-  const { text, ...rest } = scene.documents.all.get('a')!
-  scene.documents.all.set('a', { ...rest, text: JSON.stringify({ ...(JSON.parse(text) as object), format: 7 }) })
+  const { value, ...rest } = scene.documents.all.get('a')!
+  scene.documents.all.set('a', {
+    ...rest,
+    value: JSON.stringify({ ...(JSON.parse(value) as object), format: 7 }),
+  })
   await scene.time.advance(first.ttlMs + 1)
-  await expect(scene.join(scene.process())).rejects.toMatchObject({ code: 'STORE_VERSION' })
+  await expect(scene.join(scene.process())).rejects.toMatchObject({ code: 'INCOMPATIBLE_VERSION' })
   await scene.time.advance(3_600_000)
-  expect(await scene.join(scene.process())).toMatchObject({ state: 'held' })
+  expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
 })
 
 test('the fields of a newer program stay in a document', async () => {
   const scene = new Scene()
   await scene.join(scene.process())
   const document = scene.documents.all.get('a')!
-  const more = JSON.stringify({ ...(JSON.parse(document.text) as object), season: 'spring' })
-  scene.documents.all.set('a', { ...document, text: more })
-  await scene.join(scene.process(), scene.entry({ wait: true }))
-  expect(JSON.parse(scene.documents.all.get('a')!.text)).toMatchObject({ season: 'spring' })
+  const more = JSON.stringify({ ...(JSON.parse(document.value) as object), season: 'spring' })
+  scene.documents.all.set('a', { ...document, value: more })
+  await scene.join(scene.process(), scene.entry({ blocking: true }))
+  expect(JSON.parse(scene.documents.all.get('a')!.value)).toMatchObject({ season: 'spring' })
 })
 
 test('a process that is far away gets its turns, though another one writes without a break', async () => {
@@ -328,12 +361,12 @@ test('a process that is far away gets its turns, though another one writes witho
   const [near, far] = [scene.process({ latencyMs: 1 }), scene.process({ latencyMs: 10 })]
   let isOver = false
   const grants = { near: 0, far: 0 }
-  const work = async (backend: Backend, who: 'near' | 'far'): Promise<void> => {
+  const work = async (backend: Backend, owner: 'near' | 'far'): Promise<void> => {
     while (!isOver) {
       const entry = scene.entry()
-      const { state } = await scene.ask(backend, entry)
-      if (state === 'held') grants[who] += 1
-      await backend.execute([{ verb: 'leave', claim: entry, lingerMs: 0 } as const])[0]
+      const { status } = await scene.ask(backend, entry)
+      if (status === 'held') grants[owner] += 1
+      await backend.execute([{ op: 'release', ref: entry, retainMs: 0 } as const])[0]
     }
   }
   void work(near, 'near')
@@ -354,12 +387,12 @@ test.each([1, 2, 3, 4, 5])(
     const work = async (): Promise<void> => {
       for (let entry = scene.entry(); !isOver; entry = scene.entry()) {
         await scene.ask(near, entry)
-        await near.execute([{ verb: 'leave', claim: entry, lingerMs: 0 } as const])[0]
+        await near.execute([{ op: 'release', ref: entry, retainMs: 0 } as const])[0]
       }
     }
     void work()
     await scene.time.advance(300 * seed)
-    void scene.ask(far, scene.entry({ wait: true })).then(() => (isOver = true))
+    void scene.ask(far, scene.entry({ blocking: true })).then(() => (isOver = true))
     await scene.time.advance(5000)
     expect(isOver).toBe(true)
   },
@@ -371,7 +404,7 @@ test('a process that is alone never pauses, however long it writes without a bre
   let longestMs = 0
   for (const end = scene.clock.monotonicMs() + 10_000; scene.clock.monotonicMs() < end;) {
     const [entry, askedAt] = [scene.entry(), scene.clock.monotonicMs()]
-    expect(await scene.join(alone, entry)).toMatchObject({ state: 'held' })
+    expect(await scene.join(alone, entry)).toMatchObject({ status: 'held' })
     longestMs = Math.max(longestMs, scene.clock.monotonicMs() - askedAt)
     await scene.leave(alone, entry)
   }
@@ -388,11 +421,11 @@ test('a waiter reads 50 times a second at first, and twice a second while the sa
       return store.read(name)
     },
   }))
-  const long = { ttlMs: 3_600_000, waitTtlMs: 3_600_000, wait: true }
+  const long = { ttlMs: 3_600_000, waiterTtlMs: 3_600_000, blocking: true }
   const [holder, entry] = [scene.entry(long), scene.entry(long)]
   const process = scene.process()
   await scene.join(process, holder)
-  expect(await scene.join(waiter, entry)).toMatchObject({ state: 'waiting' })
+  expect(await scene.join(waiter, entry)).toMatchObject({ status: 'waiting' })
   const readsWithin = async (ms: number): Promise<number> => {
     const before = reads
     await scene.time.advance(ms)
@@ -402,7 +435,7 @@ test('a waiter reads 50 times a second at first, and twice a second while the sa
   await readsWithin(60_000)
   expect(await readsWithin(10_000)).toBeLessThan(25)
   let isTold = false
-  waiter.listen(() => (isTold = true))
+  waiter.subscribe(() => (isTold = true))
   await scene.leave(process, holder)
   await scene.time.advance(500)
   expect(isTold).toBe(true)
@@ -413,7 +446,7 @@ test('the first waiter behind a hundred holders listens to the store, and the on
   const listening: string[] = []
   const wait = async (name: string, capacity: number): Promise<void> => {
     const before = scene.process()
-    const permit = { name, capacity, weight: 1, wait: true }
+    const permit = { name, capacity, weight: 1, blocking: true }
     for (let count = 0; count < 100; count += 1) await scene.join(before, scene.entry(permit))
     const waiter = scene.process({}, () => ({
       watch: () => {
@@ -421,7 +454,7 @@ test('the first waiter behind a hundred holders listens to the store, and the on
         return () => {}
       },
     }))
-    expect(await scene.join(waiter, scene.entry(permit))).toMatchObject({ state: 'waiting' })
+    expect(await scene.join(waiter, scene.entry(permit))).toMatchObject({ status: 'waiting' })
   }
   await wait('holders', 100)
   await wait('waiters', 1)
@@ -436,29 +469,31 @@ test('a waiter hears of a release that comes while its process reads an older do
       return new Promise((resolve) => void scene.clock.after(10, () => resolve(found)))
     },
   }))
-  const long = { ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+  const long = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
   const [process, holder] = [scene.process(), scene.entry(long)]
   await scene.join(process, holder)
-  expect(await scene.join(waiter, scene.entry(long))).toMatchObject({ state: 'waiting' })
+  expect(await scene.join(waiter, scene.entry(long))).toMatchObject({ status: 'waiting' })
   await scene.time.advance(100)
   let isTold = false
-  waiter.listen(() => (isTold = true))
+  waiter.subscribe(() => (isTold = true))
   const other = scene.ask(waiter)
   await scene.time.advance(5)
   await scene.leave(process, holder)
   await scene.time.advance(100)
-  expect(await other).toMatchObject({ state: 'refused' })
+  expect(await other).toMatchObject({ status: 'rejected' })
   expect(isTold).toBe(true)
 })
 
 test('a waiter hears at once that somebody has deleted the document', async () => {
   const scene = new Scene()
-  const waiter = scene.process({}, () => ({ holders: async (name) => scene.documents.all.get(name)?.holders ?? '' }))
-  const long = { ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+  const waiter = scene.process({}, () => ({
+    readSummary: async (name) => scene.documents.all.get(name)?.holders ?? '',
+  }))
+  const long = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
   await scene.join(scene.process(), scene.entry(long))
   await scene.join(waiter, scene.entry(long))
   let isTold = false
-  waiter.listen(() => (isTold = true))
+  waiter.subscribe(() => (isTold = true))
   await scene.time.advance(1000)
   expect(isTold).toBe(false)
   scene.documents.all.clear()
@@ -474,12 +509,12 @@ test.each([
   let connections = 1
   const backend = scene.process({ latencyMs: 5 }, (store) => ({
     // Somebody else is faster each time.
-    write: answers ? () => store.read('a').then(() => false) : () => new Promise(() => {}),
+    compareAndSet: answers ? () => store.read('a').then(() => false) : () => new Promise(() => {}),
     reconnect: () => void (connections += 1),
   }))
   scene.ask(backend).catch(() => {})
   for (let passedMs = 0; passedMs < 1000; passedMs += 10) await scene.time.advance(10)
-  backend.reconnect!(1000)
+  backend.resetConnections!(1000)
   expect(connections).toBe(answers ? 1 : 2)
 })
 
@@ -497,16 +532,19 @@ test.each([
   }
   const backend = scene.process({ latencyMs: 5 }, (store) => ({
     read: (name) =>
-      answers === 'all but one' && name === 'dead' ? new Promise(() => {}) : inTurn(() => store.read(name)),
-    write: (change) => inTurn(() => store.write(change)),
+      answers === 'all but one' && name === 'dead'
+        ? new Promise(() => {})
+        : inTurn(() => store.read(name)),
+    compareAndSet: (change) => inTurn(() => store.compareAndSet(change)),
     reconnect: () => void (connections += 1),
   }))
   scene.ask(backend, scene.entry({ name: 'dead' })).catch(() => {})
   for (let count = 0; count < 1000; count += 1) {
-    if (answers === 'in turn' || count % 100 === 0) void scene.ask(backend, scene.entry({ name: `${count}` }))
+    if (answers === 'in turn' || count % 100 === 0)
+      void scene.ask(backend, scene.entry({ name: `${count}` }))
     if (count % 10 === 0) await scene.time.advance(10)
   }
-  backend.reconnect!(1000)
+  backend.resetConnections!(1000)
   expect(connections).toBe(renewed)
 })
 
@@ -521,16 +559,24 @@ test.each([
   scene.ask(backend).catch(() => {})
   await scene.time.advance(700)
   if (answersOthers) await scene.join(backend, scene.entry({ name: 'b' }))
-  expect(backend.reconnect!(1000)).toBe(answersOthers)
+  expect(backend.resetConnections!(1000)).toBe(answersOthers)
 })
 
 test('whoever only reads a long queue writes nothing', async () => {
   const scene = new Scene()
   const holder = scene.process()
-  const entries = ['x', undefined, 'y', 'y'].map((info) => scene.entry({ wait: true, ...(info && { info }) }))
+  const entries = ['x', undefined, 'y', 'y'].map((info) =>
+    scene.entry({ blocking: true, ...(info && { metadata: info }) }),
+  )
   for (const entry of entries) await scene.join(holder, entry)
   await scene.leave(holder, entries[0]!)
-  const reader = scene.process({}, () => ({ write: () => Promise.reject(new Error('a write')) }))
-  const view = await scene.during(reader.execute([{ verb: 'look', name: 'a' } as const])[0]!)
-  expect([...view!.holders, ...view!.waiters].map(({ info }) => info)).toEqual([undefined, 'y', 'y'])
+  const reader = scene.process({}, () => ({
+    compareAndSet: () => Promise.reject(new Error('a write')),
+  }))
+  const view = await scene.during(reader.execute([{ op: 'inspect', name: 'a' } as const])[0]!)
+  expect([...view!.holders, ...view!.waiters].map(({ metadata }) => metadata)).toEqual([
+    undefined,
+    'y',
+    'y',
+  ])
 })

@@ -2,7 +2,7 @@
 import { MongoClient } from 'mongodb'
 import { describe, expect, test, vi } from 'vitest'
 import { backendFor } from '../../../src/connect.ts'
-import type { Entry } from '../../../src/contract.ts'
+import type { LockRequest } from '../../../src/contract.ts'
 import type { Backend } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../helpers/database.ts'
@@ -19,13 +19,24 @@ const mongodb = DatabaseServer.missing(SINGLE_MONGODB)
   : forFile(
       await DatabaseServer.start({
         ...SINGLE_MONGODB,
-        args: (...place) => [...SINGLE_MONGODB.args(...place), '--setParameter=enableTestCommands=1'],
+        args: (...place) => [
+          ...SINGLE_MONGODB.args(...place),
+          '--setParameter=enableTestCommands=1',
+        ],
       }),
     )
 const mongodbUrl = mongodb && `mongodb://127.0.0.1:${mongodb.port}/shop`
 
-function createEntry(name: string, id: string): Entry {
-  return { name, id, weight: 1, capacity: 1, ttlMs: TTL_MS, waitTtlMs: TTL_MS, wait: false }
+function createEntry(name: string, id: string): LockRequest {
+  return {
+    name,
+    ownerToken: id,
+    weight: 1,
+    capacity: 1,
+    ttlMs: TTL_MS,
+    waiterTtlMs: TTL_MS,
+    blocking: false,
+  }
 }
 
 /** Runs `work` with both clocks of this process shifted. The server's clock stays correct. */
@@ -43,10 +54,10 @@ async function withClocksShifted<T>(ms: number, work: () => Promise<T>): Promise
 
 /** Uses a name until the backend writes it without reading it first. */
 async function warmUp(backend: Backend, name: string): Promise<void> {
-  const { join, leave } = verbsOf(backend)
+  const { acquire, release } = verbsOf(backend)
   for (const id of ['warm-1', 'warm-2']) {
-    await join(createEntry(name, id))
-    await leave(createEntry(name, id))
+    await acquire(createEntry(name, id))
+    await release(createEntry(name, id))
   }
 }
 
@@ -58,27 +69,41 @@ describe.for([
 
   test.skipIf(!url)('a client whose clocks ran ahead does not expire a live holder', async () => {
     const [holder, client] = [verbsOf(open()), verbsOf(open())]
-    await holder.join(createEntry('ahead', 'holder'))
-    for (const id of ['1', '2']) await client.join(createEntry('ahead', id))
-    const result = await withClocksShifted(2 * TTL_MS, () => client.join(createEntry('ahead', '3')))
-    expect(result).toMatchObject({ state: 'refused' })
+    await holder.acquire(createEntry('ahead', 'holder'))
+    for (const id of ['1', '2']) await client.acquire(createEntry('ahead', id))
+    const result = await withClocksShifted(2 * TTL_MS, () =>
+      client.acquire(createEntry('ahead', '3')),
+    )
+    expect(result).toMatchObject({ status: 'rejected' })
   })
 
-  test.skipIf(!url)('a lease that a client acquires after its clocks were paused lasts for its ttl', async () => {
-    const paused = open()
-    await warmUp(paused, 'behind')
-    const result = await withClocksShifted(-2 * TTL_MS, () => verbsOf(paused).join(createEntry('behind', 'holder')))
-    expect(result).toMatchObject({ state: 'held' })
-    expect(await verbsOf(open()).join(createEntry('behind', 'other'))).toMatchObject({ state: 'refused' })
-  })
+  test.skipIf(!url)(
+    'a lease that a client acquires after its clocks were paused lasts for its ttl',
+    async () => {
+      const paused = open()
+      await warmUp(paused, 'behind')
+      const result = await withClocksShifted(-2 * TTL_MS, () =>
+        verbsOf(paused).acquire(createEntry('behind', 'holder')),
+      )
+      expect(result).toMatchObject({ status: 'held' })
+      expect(await verbsOf(open()).acquire(createEntry('behind', 'other'))).toMatchObject({
+        status: 'rejected',
+      })
+    },
+  )
 })
 
-test.skipIf(!mongodbUrl)('mongodb: locks work on a server that cannot check a deadline', async () => {
-  const backend = forTest(backendFor(mongodbUrl))
-  const admin = forTest(new MongoClient(mongodbUrl!)).db('admin')
-  await warmUp(backend, 'unsupported')
-  const BAD_VALUE = 2
-  const data = { errorCode: BAD_VALUE, failCommands: ['update'] }
-  await admin.command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
-  expect(await verbsOf(backend).join(createEntry('unsupported', 'holder'))).toMatchObject({ state: 'held' })
-})
+test.skipIf(!mongodbUrl)(
+  'mongodb: locks work on a server that cannot check a deadline',
+  async () => {
+    const backend = forTest(backendFor(mongodbUrl))
+    const admin = forTest(new MongoClient(mongodbUrl!)).db('admin')
+    await warmUp(backend, 'unsupported')
+    const BAD_VALUE = 2
+    const data = { errorCode: BAD_VALUE, failCommands: ['update'] }
+    await admin.command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
+    expect(await verbsOf(backend).acquire(createEntry('unsupported', 'holder'))).toMatchObject({
+      status: 'held',
+    })
+  },
+)

@@ -1,9 +1,9 @@
 /** A store in this process, for tests. It can be slow, refuse writes, and lose answers. */
 import type { RegisterOptions } from '../../../src/backends/cas/backend.ts'
-import { RegisterBackend } from '../../../src/backends/cas/backend.ts'
+import { CasBackend } from '../../../src/backends/cas/backend.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
-import type { Backend, Entry, Standing } from '../../../src/contract.ts'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import type { Backend, LockRequest, AcquireResult } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
@@ -16,17 +16,22 @@ export interface Faults {
   readonly latencyMs?: number
   readonly watches?: boolean
   /** Each process reads another clock. They differ by so much at most. */
-  readonly clocksDifferMs?: number
+  readonly maxClockSkewMs?: number
 }
 
 /** The documents. Several processes may share them. */
 class Documents {
-  readonly all: Map<string, { version: string; text: string; holders: string }> = new Map()
+  readonly all: Map<string, { version: string; value: string; holders: string }> = new Map()
   readonly watchers: Set<(name: string, holders: string) => void> = new Set()
 }
 
-function memoryStore(documents: Documents, runtime: Runtime, clock: Runtime, faults: Faults = {}): Store {
-  const { refuses = 0, loses = 0, latencyMs = 0, watches = false, clocksDifferMs = 0 } = faults
+function memoryStore(
+  documents: Documents,
+  runtime: Runtime,
+  clock: Runtime,
+  faults: Faults = {},
+): Store {
+  const { refuses = 0, loses = 0, latencyMs = 0, watches = false, maxClockSkewMs = 0 } = faults
   const way = (): Promise<void> => {
     const ms = latencyMs * 2 * runtime.random()
     return ms === 0 ? Promise.resolve() : new Promise((resolve) => void runtime.after(ms, resolve))
@@ -38,19 +43,24 @@ function memoryStore(documents: Documents, runtime: Runtime, clock: Runtime, fau
     if (runtime.random() < lost) throw new Error('the answer was lost')
     return answer
   }
-  const aheadMs = clocksDifferMs * runtime.random()
+  const aheadMs = maxClockSkewMs * runtime.random()
   const store: Store = {
     kind: 'memory-store',
-    clocksDifferMs,
+    maxClockSkewMs,
     checksDeadline: true,
     read: (name) =>
-      sent(() => ({ version: '', text: '', ...documents.all.get(name), nowMs: clock.wallMs() + aheadMs })),
-    write: ({ name, replaces, version, text, holders, deadlineAt = Infinity }) =>
+      sent(() => ({
+        version: '',
+        value: '',
+        ...documents.all.get(name),
+        nowMs: clock.wallMs() + aheadMs,
+      })),
+    compareAndSet: ({ name, expectedVersion, version, value, holders, deadlineAt = Infinity }) =>
       sent(() => {
         const old = documents.all.get(name)
-        if (runtime.random() < refuses || (old?.version ?? '') !== replaces) return false
+        if (runtime.random() < refuses || (old?.version ?? '') !== expectedVersion) return false
         if (clock.wallMs() + aheadMs > deadlineAt) return false
-        documents.all.set(name, { version, text, holders })
+        documents.all.set(name, { version, value, holders })
         if (old?.holders !== holders) for (const tell of documents.watchers) tell(name, holders)
         return true
       }, loses),
@@ -65,7 +75,8 @@ function memoryStore(documents: Documents, runtime: Runtime, clock: Runtime, fau
   return {
     ...store,
     watch(name, changed) {
-      const tell = (of: string, holders: string): void => void way().then(() => of === name && changed(holders))
+      const tell = (of: string, holders: string): void =>
+        void way().then(() => of === name && changed(holders))
       documents.watchers.add(tell)
       void way().then(() => changed())
       return () => documents.watchers.delete(tell)
@@ -95,34 +106,34 @@ export class Scene {
   ): Backend {
     const runtime = this.time.runtime()
     const store = memoryStore(this.documents, runtime, this.clock, faults)
-    return new RegisterBackend({ ...store, ...change(store) }, { runtime, ...options })
+    return new CasBackend({ ...store, ...change(store) }, { runtime, ...options })
   }
 
-  entry(wanted: Partial<Entry> = {}): Entry {
+  entry(wanted: Partial<LockRequest> = {}): LockRequest {
     const id = `entry-${(this.#ids += 1)}`
     return {
       name: 'a',
-      id,
-      weight: FULL_CAPACITY,
-      capacity: FULL_CAPACITY,
+      ownerToken: id,
+      weight: MAX_CAPACITY,
+      capacity: MAX_CAPACITY,
       ttlMs: 1000,
-      waitTtlMs: 1000,
-      wait: false,
+      waiterTtlMs: 1000,
+      blocking: false,
       ...wanted,
     }
   }
 
-  ask(backend: Backend, entry: Entry = this.entry()): Promise<Standing> {
-    return backend.execute([{ verb: 'join', entry } as const])[0]!
+  ask(backend: Backend, entry: LockRequest = this.entry()): Promise<AcquireResult> {
+    return backend.execute([{ op: 'acquire', request: entry } as const])[0]!
   }
 
   /** The same, while time goes on. */
-  join(backend: Backend, entry?: Entry): Promise<Standing> {
+  join(backend: Backend, entry?: LockRequest): Promise<AcquireResult> {
     return this.during(this.ask(backend, entry))
   }
 
-  leave(backend: Backend, entry: Entry): Promise<boolean> {
-    return this.during(backend.execute([{ verb: 'leave', claim: entry, lingerMs: 0 } as const])[0]!)
+  leave(backend: Backend, entry: LockRequest): Promise<boolean> {
+    return this.during(backend.execute([{ op: 'release', ref: entry, retainMs: 0 } as const])[0]!)
   }
 
   /** Lets time pass until `work` settles. Only one caller moves the clock. Otherwise time would pass for one while another still computes. */
@@ -136,7 +147,7 @@ export class Scene {
 
   async #move(): Promise<void> {
     for (;;) {
-      await this.time.settle()
+      await this.time.flush()
       if (this.#works === 0) return void (this.#moving = undefined)
       if (!(await this.time.step())) throw new Error('it does not settle')
     }

@@ -20,13 +20,18 @@ test.each([
 })
 
 test('a certificate that is not there is an error at once', () => {
-  expect(() => parseMysqlUrl('mysql://app:secret@host/shop?ssl-ca=/nowhere.pem')).toThrow('/nowhere.pem')
+  expect(() => parseMysqlUrl('mysql://app:secret@host/shop?ssl-ca=/nowhere.pem')).toThrow(
+    '/nowhere.pem',
+  )
 })
 
 test('a MongoDB URL with a password that is not encoded is an error at once, which does not show a part of it', () => {
   for (const password of ['p@ss/word', '12?c', '100%'])
-    expect(() => mongoUrl(`mongodb://app:${password}@host/shop`)).toThrow(/^mongodb:\/\/…: .* write/)
-  const cosmos = 'mongodb://app:secret%3D%3D@app.mongo.cosmos.azure.com:10255/?ssl=true&appName=@app@'
+    expect(() => mongoUrl(`mongodb://app:${password}@host/shop`)).toThrow(
+      /^mongodb:\/\/…: .* write/,
+    )
+  const cosmos =
+    'mongodb://app:secret%3D%3D@app.mongo.cosmos.azure.com:10255/?ssl=true&appName=@app@'
   expect(mongoUrl(cosmos)).toBe(cosmos)
 })
 

@@ -1,35 +1,47 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { Entry, Waiting } from '../../../src/contract.ts'
-import { LATE_MS, FULL_CAPACITY } from '../../../src/contract.ts'
-import type { Moment, Place, TableState } from '../../../src/backends/engine/lock-table.ts'
-import { Table } from '../../../src/backends/engine/lock-table.ts'
+import type { LockRequest, WaitingResult } from '../../../src/contract.ts'
+import { TOMBSTONE_TTL_MS, MAX_CAPACITY } from '../../../src/contract.ts'
+import type {
+  ClockReading,
+  QueueEntry,
+  TableState,
+} from '../../../src/backends/engine/lock-table.ts'
+import { LockTable } from '../../../src/backends/engine/lock-table.ts'
 import { Model } from './model.ts'
 
-const at = (monotonicMs: number, wallMs = 1_000_000 + monotonicMs): Moment => ({ monotonicMs, wallMs })
+const at = (monotonicMs: number, wallMs = 1_000_000 + monotonicMs): ClockReading => ({
+  monotonicMs,
+  wallMs,
+})
 
-const entry = (id: string, more: Partial<Entry> = {}): Entry => ({
+const entry = (id: string, more: Partial<LockRequest> = {}): LockRequest => ({
   name: 'a',
-  id,
-  weight: FULL_CAPACITY,
-  capacity: FULL_CAPACITY,
+  ownerToken: id,
+  weight: MAX_CAPACITY,
+  capacity: MAX_CAPACITY,
   ttlMs: 100,
-  waitTtlMs: 50,
-  wait: true,
+  waiterTtlMs: 50,
+  blocking: true,
   ...more,
 })
 
 type Verb =
-  | { readonly verb: 'join'; readonly entry: Entry }
-  | { readonly verb: 'renew'; readonly name: string; readonly id: string; readonly ttlMs: number }
+  | { readonly op: 'acquire'; readonly request: LockRequest }
   | {
-      readonly verb: 'leave'
+      readonly op: 'renew'
       readonly name: string
-      readonly id: string
-      readonly lingerMs: number
-      readonly forGood: boolean
+      readonly ownerToken: string
+      readonly ttlMs: number
     }
-  | { readonly verb: 'evict'; readonly name: string; readonly place: number }
+  | {
+      readonly op: 'release'
+      readonly name: string
+      readonly ownerToken: string
+      readonly retainMs: number
+      readonly tombstone: boolean
+    }
+  | { readonly op: 'forceRelease'; readonly name: string; readonly place: number }
 
 type Step = Verb & { readonly passMs: number }
 
@@ -39,84 +51,133 @@ type Step = Verb & { readonly passMs: number }
  */
 const claim = fc
   .tuple(fc.constantFrom('a', 'b'), fc.integer({ min: 1, max: 4 }))
-  .map(([name, n]) => ({ name, id: `${name}${n}` }))
+  .map(([name, n]) => ({ name, ownerToken: `${name}${n}` }))
 const ms = fc.constantFrom(0, 10, 30, 50, 100, 300)
 
-const entries: fc.Arbitrary<Entry> = fc
+const entries: fc.Arbitrary<LockRequest> = fc
   .record({
     claim,
     weight: fc.integer({ min: 1, max: 4 }),
     capacity: fc.constantFrom(4, 4, 4, 5),
     ttlMs: fc.constantFrom(40, 100, 400, 1000),
-    waitTtlMs: fc.constantFrom(20, 60, 300, 1000),
-    turnMs: fc.constantFrom(10, 20, 40, 200),
-    wait: fc.constantFrom(true, true, true, false),
+    waiterTtlMs: fc.constantFrom(20, 60, 300, 1000),
+    claimTimeoutMs: fc.constantFrom(10, 20, 40, 200),
+    blocking: fc.constantFrom(true, true, true, false),
   })
   .map(({ claim, ...rest }) => ({ ...rest, ...claim }))
 
-const verb: fc.Arbitrary<Verb> = fc.oneof(
-  { weight: 4, arbitrary: entries.map((entry) => ({ verb: 'join' as const, entry })) },
-  { weight: 3, arbitrary: fc.tuple(claim, ms).map(([claim, ttlMs]) => ({ verb: 'renew' as const, ...claim, ttlMs })) },
+const op: fc.Arbitrary<Verb> = fc.oneof(
+  { weight: 4, arbitrary: entries.map((entry) => ({ op: 'acquire' as const, request: entry })) },
+  {
+    weight: 3,
+    arbitrary: fc
+      .tuple(claim, ms)
+      .map(([claim, ttlMs]) => ({ op: 'renew' as const, ...claim, ttlMs })),
+  },
   {
     weight: 2,
     arbitrary: fc
       .tuple(claim, ms, fc.constantFrom(false, false, false, false, true))
-      .map(([claim, lingerMs, forGood]) => ({ verb: 'leave' as const, ...claim, lingerMs, forGood })),
+      .map(([claim, retainMs, tombstone]) => ({
+        op: 'release' as const,
+        ...claim,
+        retainMs,
+        tombstone,
+      })),
   },
   {
     weight: 1,
-    arbitrary: fc.tuple(claim, fc.nat(3)).map(([{ name }, place]) => ({ verb: 'evict' as const, name, place })),
+    arbitrary: fc
+      .tuple(claim, fc.nat(3))
+      .map(([{ name }, place]) => ({ op: 'forceRelease' as const, name, place })),
   },
 )
 
 /** Mostly no time passes. Otherwise waiters would end before anything can happen to them. */
-const pass = fc.constantFrom(0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 10, 10, 30, 30, 50, 50, 100, 100, 300, LATE_MS)
+const pass = fc.constantFrom(
+  0,
+  0,
+  0,
+  0,
+  0,
+  0,
+  0,
+  0,
+  0,
+  0,
+  10,
+  10,
+  30,
+  30,
+  50,
+  50,
+  100,
+  100,
+  300,
+  TOMBSTONE_TTL_MS,
+)
 
-const step: fc.Arbitrary<Step> = fc.tuple(verb, pass).map(([each, passMs]) => ({ ...each, passMs }))
+const step: fc.Arbitrary<Step> = fc.tuple(op, pass).map(([each, passMs]) => ({ ...each, passMs }))
 
 /** Without these settings, hardly any list would be longer than ten. */
 const steps = fc.array(step, { minLength: 1, maxLength: 60, size: 'max' })
 
 /** Carry out one command. @param fence the one that an `evict` names */
-function apply(queue: Table | Model, each: Verb, now: Moment, fence: number): unknown {
-  switch (each.verb) {
-    case 'join':
-      return queue.join(each.entry, now)
+function apply(
+  queue: LockTable | Model,
+  each: Verb,
+  now: ClockReading,
+  fencingToken: number,
+): unknown {
+  switch (each.op) {
+    case 'acquire':
+      return queue.acquire(each.request, now)
     case 'renew':
       return queue.renew(each, each.ttlMs, now)
-    case 'leave':
-      return queue.leave(each, now, each.lingerMs, each.forGood)
-    case 'evict':
-      return queue.evict(each.name, fence, now)
+    case 'release':
+      return queue.release(each, now, each.retainMs, each.tombstone)
+    case 'forceRelease':
+      return queue.forceRelease(each.name, fencingToken, now)
   }
 }
 
 /** The fence of the entry at the place that an `evict` names, or 0. */
-function fenceFor(each: Verb, table: Table): number {
-  return (each.verb === 'evict' && table.queue(each.name)?.places[each.place]?.fence) || 0
+function fencingTokenFor(each: Verb, table: LockTable): number {
+  return (
+    (each.op === 'forceRelease' && table.queue(each.name)?.places[each.place]?.fencingToken) || 0
+  )
 }
 
-function fencesOf(places: readonly Place[]): number[] {
-  return places.map(({ fence }) => fence)
+function fencingTokensOf(places: readonly QueueEntry[]): number[] {
+  return places.map(({ fencingToken }) => fencingToken)
 }
 
 /** The fence of the entry right before this one, or 0. */
-function neighbourOf({ holders, waiters }: ReturnType<Model['standing']>, fence: number): number {
-  return [...holders, ...waiters].findLast((other) => other < fence) ?? 0
+function neighbourOf(
+  { holders, waiters }: ReturnType<Model['standing']>,
+  fencingToken: number,
+): number {
+  return [...holders, ...waiters].findLast((other) => other < fencingToken) ?? 0
 }
 
 /** Run steps on a table, and check it after each. */
 function run(
   all: readonly Step[],
-  look: (table: Table, now: Moment, answer: unknown, each: Step, fence: number) => void,
-): Table {
-  const table = new Table()
+  look: (
+    table: LockTable,
+    now: ClockReading,
+    answer: unknown,
+    each: Step,
+    fencingToken: number,
+  ) => void,
+): LockTable {
+  const table = new LockTable()
   let nowMs = 1000
   for (const each of all) {
     nowMs += each.passMs
     const now = at(nowMs)
-    const fence = fenceFor(each, table)
-    look(table, now, apply(table, each, now, fence), each, fence)
+    const fencingToken = fencingTokenFor(each, table)
+    look(table, now, apply(table, each, now, fencingToken), each, fencingToken)
   }
   return table
 }
@@ -125,8 +186,8 @@ test('the table answers and stands as the plain model does, whatever is asked in
   fc.assert(
     fc.property(steps, (all) => {
       const model = new Model()
-      run(all, (table, now, answer, each, fence) => {
-        expect(answer).toEqual(apply(model, each, now, fence))
+      run(all, (table, now, answer, each, fencingToken) => {
+        expect(answer).toEqual(apply(model, each, now, fencingToken))
         expect(table.view([''], now)).toEqual(model.view('', now))
       })
     }),
@@ -138,31 +199,41 @@ test('what is told is what has changed, as the plain model sees it', () => {
   fc.assert(
     fc.property(steps, (all) => {
       const model = new Model()
-      run(all, (table, now, _, each, fence) => {
+      run(all, (table, now, _, each, fencingToken) => {
         const before = ['a', 'b'].map((name) => model.standing(name))
-        const claimed = 'id' in each ? model.fenceOf(each) : undefined
-        const done = apply(model, each, now, fence) === true
+        const claimed = 'ownerToken' in each ? model.fencingTokenOf(each) : undefined
+        const done = apply(model, each, now, fencingToken) === true
         // A new name makes the table look at others. The model looks when somebody asks.
-        for (const name of ['a', 'b']) if (!table.queue(name)) model.renew({ name, id: 'nobody' }, 0, now)
+        for (const name of ['a', 'b'])
+          if (!table.queue(name)) model.renew({ name, ownerToken: 'nobody' }, 0, now)
         for (const [index, name] of ['a', 'b'].entries()) {
           const was = before[index]!
           const is = model.standing(name)
-          const told = (places: readonly Place[]): number[] => fencesOf(places.filter((place) => place.name === name))
-          const holds = done && is.holders.some((fence) => fence === claimed)
+          const told = (places: readonly QueueEntry[]): number[] =>
+            fencingTokensOf(places.filter((place) => place.name === name))
+          const holds = done && is.holders.some((fencingToken) => fencingToken === claimed)
           const nobodys = [...model.view(name, now)].flatMap(({ holders }) =>
-            holders.filter(({ lingering }) => lingering),
+            holders.filter(({ retained }) => retained),
           )
-          const left = new Set(nobodys.map(({ fence }) => fence))
-          const come = is.holders.filter((fence) => !was.holders.includes(fence) && !left.has(fence))
+          const left = new Set(nobodys.map(({ fencingToken }) => fencingToken))
+          const come = is.holders.filter(
+            (fencingToken) => !was.holders.includes(fencingToken) && !left.has(fencingToken),
+          )
           expect(told(table.granted)).toEqual(come)
-          const stood = is.waiters.filter((fence) => was.waiters.includes(fence))
-          const moved = stood.filter((fence) => neighbourOf(was, fence) !== neighbourOf(is, fence))
+          const stood = is.waiters.filter((fencingToken) => was.waiters.includes(fencingToken))
+          const moved = stood.filter(
+            (fencingToken) => neighbourOf(was, fencingToken) !== neighbourOf(is, fencingToken),
+          )
           expect(told(table.shifted)).toEqual(expect.arrayContaining(moved))
           const gone = [...was.holders, ...was.waiters].filter(
-            (fence) => ![...is.holders, ...is.waiters].includes(fence),
+            (fencingToken) => ![...is.holders, ...is.waiters].includes(fencingToken),
           )
-          if (each.verb === 'evict') expect(gone).toEqual(expect.arrayContaining(told(table.sooner)))
-          else expect(told(table.sooner)).toEqual(each.verb === 'leave' && holds ? is.waiters.slice(0, 1) : [])
+          if (each.op === 'forceRelease')
+            expect(gone).toEqual(expect.arrayContaining(told(table.sooner)))
+          else
+            expect(told(table.sooner)).toEqual(
+              each.op === 'release' && holds ? is.waiters.slice(0, 1) : [],
+            )
         }
         for (const list of [table.granted, table.shifted, table.sooner]) list.length = 0
       })
@@ -176,13 +247,13 @@ test('a table that was dumped and loaded goes on like the one it came from', () 
     fc.property(steps, steps, (before, after) => {
       let nowMs = 0
       const table = run(before, (_, { monotonicMs }) => (nowMs = monotonicMs))
-      const copy = Table.load(JSON.parse(JSON.stringify(table.dump())) as TableState)
+      const copy = LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState)
       expect(copy.dump()).toEqual(table.dump())
       expect(copy.placeCount).toBe(table.placeCount)
       for (const each of after) {
         nowMs += each.passMs
-        const fence = fenceFor(each, table)
-        const answers = [table, copy].map((one) => apply(one, each, at(nowMs), fence))
+        const fencingToken = fencingTokenFor(each, table)
+        const answers = [table, copy].map((one) => apply(one, each, at(nowMs), fencingToken))
         expect(answers[1]).toEqual(answers[0])
         expect(copy.view([''], at(nowMs))).toEqual(table.view([''], at(nowMs)))
       }
@@ -191,125 +262,149 @@ test('a table that was dumped and loaded goes on like the one it came from', () 
 })
 
 test('a fence is the wall clock in microseconds, or one more than the last where that has not moved on', () => {
-  const table = new Table()
-  expect(table.join(entry('1'), at(0, 5))).toMatchObject({ fence: 5000 })
-  expect(table.join(entry('2'), at(0, 5))).toMatchObject({ fence: 5001 })
-  expect(table.join(entry('3'), at(0, 1))).toMatchObject({ fence: 5002 })
-  expect(table.join(entry('4'), at(0, 6))).toMatchObject({ fence: 6000 })
+  const table = new LockTable()
+  expect(table.acquire(entry('1'), at(0, 5))).toMatchObject({ fencingToken: 5000 })
+  expect(table.acquire(entry('2'), at(0, 5))).toMatchObject({ fencingToken: 5001 })
+  expect(table.acquire(entry('3'), at(0, 1))).toMatchObject({ fencingToken: 5002 })
+  expect(table.acquire(entry('4'), at(0, 6))).toMatchObject({ fencingToken: 6000 })
 })
 
 test('an id that joins again while its old place lingers keeps the new one', () => {
-  const table = new Table()
-  table.join(entry('1'), at(0))
-  table.leave(entry('1'), at(0), 150)
-  const again = table.join(entry('1'), at(120))
-  expect(again).toMatchObject({ state: 'waiting', ahead: 1 })
-  expect(table.renew(entry('1'), 100, at(155))).toMatchObject({ state: 'held', fence: (again as Waiting).fence })
-  expect(table.leave(entry('1'), at(155))).toBe(true)
+  const table = new LockTable()
+  table.acquire(entry('1'), at(0))
+  table.release(entry('1'), at(0), 150)
+  const again = table.acquire(entry('1'), at(120))
+  expect(again).toMatchObject({ status: 'waiting', ahead: 1 })
+  expect(table.renew(entry('1'), 100, at(155))).toMatchObject({
+    status: 'held',
+    fencingToken: (again as WaitingResult).fencingToken,
+  })
+  expect(table.release(entry('1'), at(155))).toBe(true)
 })
 
 test('an old place that lingers is counted, also when its id had another one since', () => {
-  const table = new Table()
-  table.join(entry('x'), at(0))
-  table.leave({ name: 'a', id: 'x' }, at(0), 300)
-  table.join(entry('x'), at(0))
+  const table = new LockTable()
+  table.acquire(entry('x'), at(0))
+  table.release({ name: 'a', ownerToken: 'x' }, at(0), 300)
+  table.acquire(entry('x'), at(0))
   table.pruneAll(at(200))
   expect(table.placeCount).toBe(1)
-  expect(Table.load(JSON.parse(JSON.stringify(table.dump())) as TableState).placeCount).toBe(1)
+  expect(LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState).placeCount).toBe(1)
 })
 
 test('the dead are buried with all they had, but for what lingers', () => {
-  const table = new Table()
-  table.join(entry('1'), at(0), 'dead')
-  table.join(entry('2'), at(0), 'dead')
-  table.join(entry('3'), at(0), 'alive')
-  table.join(entry('4', { name: 'b' }), at(0), 'dead')
-  table.leave(entry('4', { name: 'b' }), at(0), 500)
-  table.bury('dead', at(10))
-  expect(table.queue('a')?.places.map(({ id }) => id)).toEqual(['3'])
+  const table = new LockTable()
+  table.acquire(entry('1'), at(0), 'dead')
+  table.acquire(entry('2'), at(0), 'dead')
+  table.acquire(entry('3'), at(0), 'alive')
+  table.acquire(entry('4', { name: 'b' }), at(0), 'dead')
+  table.release(entry('4', { name: 'b' }), at(0), 500)
+  table.removeOwner('dead', at(10))
+  expect(table.queue('a')?.places.map(({ ownerToken }) => ownerToken)).toEqual(['3'])
   expect(table.place('3')).toMatchObject({ heldAt: 10 })
-  expect(table.place('4')).toMatchObject({ lingering: true, until: 500 })
+  expect(table.place('4')).toMatchObject({ retained: true, until: 500 })
   table.pruneAll(at(500))
   expect(table.placeCount).toBe(0)
 })
 
-test('processes that the dead have started keep a lock for the rest of its lease, or for orphanMs if that is less', () => {
+test('processes that the dead have started keep a lock for the rest of its lease, or for orphanGraceMs if that is less', () => {
   for (const [more, isHeldUntil] of [
     [{}, 100],
-    [{ orphanMs: 30 }, 40],
-    [{ orphanMs: 100 }, 100],
+    [{ orphanGraceMs: 30 }, 40],
+    [{ orphanGraceMs: 100 }, 100],
   ] as const) {
-    const table = new Table()
-    table.join(entry('1', more), at(0), 'dead')
+    const table = new LockTable()
+    table.acquire(entry('1', more), at(0), 'dead')
     table.setHelpers('dead', true)
-    table.bury('dead', at(10))
-    expect(table.join(entry('2', { wait: false }), at(isHeldUntil - 1))).toMatchObject({ state: 'refused' })
-    expect(table.join(entry('2', { wait: false }), at(isHeldUntil))).toMatchObject({ state: 'held' })
+    table.removeOwner('dead', at(10))
+    expect(table.acquire(entry('2', { blocking: false }), at(isHeldUntil - 1))).toMatchObject({
+      status: 'rejected',
+    })
+    expect(table.acquire(entry('2', { blocking: false }), at(isHeldUntil))).toMatchObject({
+      status: 'held',
+    })
   }
 })
 
 test('a lingering place ends by the clock that is ahead: after a sleep of the machine by the date, after a wrong date by the other', () => {
   for (const over of [at(10, 1_000_300), at(300, 0)]) {
-    const table = new Table()
-    table.join(entry('1'), at(0))
-    table.join(entry('2', { waitTtlMs: 1000 }), at(0))
-    table.leave(entry('1'), at(0), 300)
-    expect(table.look('a', at(9, 1_000_299))?.holders).toMatchObject([{ lingering: true, ttlMs: 1 }])
-    expect(table.renew(entry('2'), 1000, at(9, 1_000_299))).toMatchObject({ state: 'waiting', retryAfterMs: 1 })
-    expect(Table.load(table.dump()).renew(entry('2'), 1000, over)).toMatchObject({ state: 'held' })
-    expect(table.look('a', over)?.holders).toMatchObject([{ lingering: false }])
-    expect(table.renew(entry('2'), 1000, over)).toMatchObject({ state: 'held' })
+    const table = new LockTable()
+    table.acquire(entry('1'), at(0))
+    table.acquire(entry('2', { waiterTtlMs: 1000 }), at(0))
+    table.release(entry('1'), at(0), 300)
+    expect(table.inspect('a', at(9, 1_000_299))?.holders).toMatchObject([
+      { retained: true, remainingMs: 1 },
+    ])
+    expect(table.renew(entry('2'), 1000, at(9, 1_000_299))).toMatchObject({
+      status: 'waiting',
+      retryAfterMs: 1,
+    })
+    expect(LockTable.load(table.dump()).renew(entry('2'), 1000, over)).toMatchObject({
+      status: 'held',
+    })
+    expect(table.inspect('a', over)?.holders).toMatchObject([{ retained: false }])
+    expect(table.renew(entry('2'), 1000, over)).toMatchObject({ status: 'held' })
   }
 })
 
 test('the date ends no lease, because two could hold then', () => {
-  const table = new Table()
-  table.join(entry('1'), at(0))
-  expect(table.join(entry('2', { wait: false }), at(99, 1e12))).toMatchObject({ state: 'refused' })
-  expect(table.join(entry('2', { wait: false }), at(100))).toMatchObject({ state: 'held' })
+  const table = new LockTable()
+  table.acquire(entry('1'), at(0))
+  expect(table.acquire(entry('2', { blocking: false }), at(99, 1e12))).toMatchObject({
+    status: 'rejected',
+  })
+  expect(table.acquire(entry('2', { blocking: false }), at(100))).toMatchObject({ status: 'held' })
 })
 
 test('the fields of a later version stay: those of an entry, and those of the state', () => {
-  const table = Table.load({ ...new Table().dump(), season: 'spring' } as TableState)
-  table.join({ ...entry('1'), colour: 'red' } as Entry, at(0))
+  const table = LockTable.load({ ...new LockTable().dump(), season: 'spring' } as TableState)
+  table.acquire({ ...entry('1'), colour: 'red' } as LockRequest, at(0))
   const places = [expect.objectContaining({ id: '1', colour: 'red' })]
-  expect(Table.load(table.dump()).dump()).toMatchObject({ season: 'spring', queues: [{ places }] })
+  expect(LockTable.load(table.dump()).dump()).toMatchObject({
+    season: 'spring',
+    queues: [{ places }],
+  })
 })
 
 test('names for which nobody asks again go as fast as new ones come', () => {
-  const table = new Table()
+  const table = new LockTable()
   for (let n = 0; n < 3000; n += 1) {
-    const [lingers, dies] = [entry(`${n}`, { name: `lingers ${n}` }), entry(`-${n}`, { name: `dies ${n}` })]
-    table.join(lingers, at(n))
-    table.leave(lingers, at(n), 50)
-    table.join(dies, at(n))
+    const [lingers, dies] = [
+      entry(`${n}`, { name: `lingers ${n}` }),
+      entry(`-${n}`, { name: `dies ${n}` }),
+    ]
+    table.acquire(lingers, at(n))
+    table.release(lingers, at(n), 50)
+    table.acquire(dies, at(n))
   }
   // Each name is needed for 100 ms at most.
   expect(table.placeCount).toBeLessThan(1000)
-  expect(table.renew(entry('-2999', { name: 'dies 2999' }), 100, at(3000))).toMatchObject({ state: 'held' })
+  expect(table.renew(entry('-2999', { name: 'dies 2999' }), 100, at(3000))).toMatchObject({
+    status: 'held',
+  })
 })
 
 test('replicas that look at other names agree, also when the date is set back', () => {
-  const table = new Table()
+  const table = new LockTable()
   for (const name of ['a', 'b', 'c']) {
-    table.join(entry(name, { name }), at(0))
-    table.leave(entry(name, { name }), at(0), 300)
+    table.acquire(entry(name, { name }), at(0))
+    table.release(entry(name, { name }), at(0), 300)
   }
   // The copy begins its round anew.
-  table.join(entry('d', { name: 'd' }), at(0))
-  const copy = Table.load(table.dump())
-  for (const replica of [table, copy]) replica.join(entry('e', { name: 'e' }), at(1, 2_000_000))
+  table.acquire(entry('d', { name: 'd' }), at(0))
+  const copy = LockTable.load(table.dump())
+  for (const replica of [table, copy]) replica.acquire(entry('e', { name: 'e' }), at(1, 2_000_000))
   for (const name of ['a', 'b', 'c'])
-    expect(table.join(entry('f', { name, wait: false }), at(2))).toEqual(
-      copy.join(entry('f', { name, wait: false }), at(2)),
+    expect(table.acquire(entry('f', { name, blocking: false }), at(2))).toEqual(
+      copy.acquire(entry('f', { name, blocking: false }), at(2)),
     )
 })
 
 test('whoever has left for good is forgotten when its join can arrive no more', () => {
-  const table = new Table()
-  table.leave(entry('1'), at(0), 0, true)
-  table.pruneAll(at(LATE_MS - 1))
+  const table = new LockTable()
+  table.release(entry('1'), at(0), 0, true)
+  table.pruneAll(at(TOMBSTONE_TTL_MS - 1))
   expect(table.dump().gone).toHaveLength(1)
-  table.pruneAll(at(LATE_MS))
+  table.pruneAll(at(TOMBSTONE_TTL_MS))
   expect(table.dump().gone).toEqual([])
 })

@@ -4,18 +4,26 @@
  * `src/backends/engine/lock-table.ts` must give the same replies. With a mistake switched on, the model is one of the wrong backends that the conformance
  * suite must recognize.
  */
-import type { Claim, Entry, EntryView, Lost, QueueView, Renewal, Standing } from '../../../src/contract.ts'
-import { LATE_MS } from '../../../src/contract.ts'
-import type { Moment } from '../../../src/backends/engine/lock-table.ts'
+import type {
+  RequestRef,
+  LockRequest,
+  RequestSnapshot,
+  NotFoundResult,
+  QueueSnapshot,
+  RenewResult,
+  AcquireResult,
+} from '../../../src/contract.ts'
+import { TOMBSTONE_TTL_MS } from '../../../src/contract.ts'
+import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
 
-export interface Row extends Entry {
-  readonly fence: number
+export interface Row extends LockRequest {
+  readonly fencingToken: number
   readonly joinedAt: number
   weight: number
-  info?: string
+  metadata?: string
   until: number
   heldAt: number | undefined
-  lingering: boolean
+  retained: boolean
   dead: boolean
 }
 
@@ -51,7 +59,7 @@ export type Mistake =
 export class Model {
   readonly #mistake: Mistake | undefined
   #rows: Row[] = []
-  #lastFence = 0
+  #lastFencingToken = 0
 
   /** The owner tokens of entries that have left for good, and until when their joins may still arrive. */
   readonly #gone = new Map<string, { readonly until: number; readonly isEvicted: boolean }>()
@@ -60,14 +68,16 @@ export class Model {
     this.#mistake = mistake
   }
 
-  join(entry: Entry, now: Moment): Standing {
+  acquire(entry: LockRequest, now: ClockReading): AcquireResult {
     this.#prune(entry.name, now)
     const known = this.#find(entry)
     if (known && !this.#errs('a repeated join adds an entry')) return this.#standing(known, now)
     const back = this.#errs('a repeated join brings back what lapsed') && this.#revive(entry, now)
     if (back) return this.#standing(back, now)
-    const gone = this.#gone.get(entry.id)
-    const mayJoin = this.#errs(gone?.isEvicted ? 'an evicted entry joins again' : 'a late join takes a place')
+    const gone = this.#gone.get(entry.ownerToken)
+    const mayJoin = this.#errs(
+      gone?.isEvicted ? 'an evicted entry joins again' : 'a late join takes a place',
+    )
     if (gone && gone.until > now.monotonicMs && !mayJoin) return this.#lost(entry, now)
     const rows = this.#queue(entry.name)
     const others = this.#errs('capacities are compared with the dead')
@@ -75,61 +85,70 @@ export class Model {
       : rows
     const capacity = others[0]?.capacity ?? entry.capacity
     if (capacity !== entry.capacity && !this.#errs('capacities are not compared'))
-      return { ...this.#refused(rows, now), reason: 'capacity', capacity }
+      return { ...this.#refused(rows, now), reason: 'capacity-mismatch', capacity }
     const row: Row = {
       ...entry,
-      fence: this.#draw(rows, now),
+      fencingToken: this.#draw(rows, now),
       joinedAt: now.monotonicMs,
       until: 0,
       heldAt: undefined,
-      lingering: false,
+      retained: false,
       dead: false,
     }
-    const place = this.#errs('last come, first served') ? rows.findIndex((each) => !this.#holds(each)) : -1
+    const place = this.#errs('last come, first served')
+      ? rows.findIndex((each) => !this.#holds(each))
+      : -1
     this.#rows.splice(place < 0 ? this.#rows.length : this.#rows.indexOf(rows[place]!), 0, row)
     const holds = this.#holds(row)
-    if (!holds && !entry.wait && !this.#errs('a refused try stays')) {
+    if (!holds && !entry.blocking && !this.#errs('a refused try stays')) {
       row.dead = true
-      this.#lastFence = Math.max(0, ...this.#rows.filter((each) => each !== row).map(({ fence }) => fence))
+      this.#lastFencingToken = Math.max(
+        0,
+        ...this.#rows.filter((each) => each !== row).map(({ fencingToken }) => fencingToken),
+      )
       this.#rows = this.#rows.filter((each) => each !== row)
-      return { ...this.#refused(rows, now), reason: 'held' }
+      return { ...this.#refused(rows, now), reason: 'busy' }
     }
-    this.#lastFence = Math.max(this.#lastFence, row.fence)
-    row.until = now.monotonicMs + (holds ? entry.ttlMs : entry.waitTtlMs)
+    this.#lastFencingToken = Math.max(this.#lastFencingToken, row.fencingToken)
+    row.until = now.monotonicMs + (holds ? entry.ttlMs : entry.waiterTtlMs)
     if (holds) row.heldAt = now.monotonicMs
     this.#grant(now)
-    if (!holds && !entry.wait) return { ...this.#refused(rows, now), reason: 'held' }
+    if (!holds && !entry.blocking) return { ...this.#refused(rows, now), reason: 'busy' }
     return this.#standing(row, now)
   }
 
-  renew(claim: Claim, ttlMs: number, now: Moment): Renewal {
+  renew(claim: RequestRef, ttlMs: number, now: ClockReading): RenewResult {
     this.#prune(claim.name, now)
-    if (this.#errs('a renewal brings back what lapsed') || this.#errs('a renewal brings back what left'))
+    if (
+      this.#errs('a renewal brings back what lapsed') ||
+      this.#errs('a renewal brings back what left')
+    )
       this.#revive(claim, now)
     const row = this.#find(claim)
     if (!row) return this.#lost(claim, now)
-    const most = this.#errs('a waiter is kept like a holder') ? ttlMs : row.waitTtlMs
+    const most = this.#errs('a waiter is kept like a holder') ? ttlMs : row.waiterTtlMs
     let granted = this.#holds(row) ? ttlMs : most
     if (this.#errs('a renewal cannot lengthen')) granted = Math.min(granted, row.ttlMs)
     const until = now.monotonicMs + granted
     // An ask changes nothing while three quarters of the time are left.
-    if (!this.#holds(row) && row.until >= now.monotonicMs + 0.75 * granted) return this.#standing(row, now)
+    if (!this.#holds(row) && row.until >= now.monotonicMs + 0.75 * granted)
+      return this.#standing(row, now)
     row.until = this.#errs('a renewal shortens') ? until : Math.max(row.until, until)
     if (this.#errs('renewals add up')) row.until += granted
     return this.#standing(row, now)
   }
 
-  leave(claim: Claim, now: Moment, lingerMs = 0, forGood = false): boolean {
+  release(claim: RequestRef, now: ClockReading, retainMs = 0, tombstone = false): boolean {
     this.#prune(claim.name, now)
-    if (forGood) this.#refuseFrom(claim.id, now, false)
+    if (tombstone) this.#refuseFrom(claim.ownerToken, now, false)
     const row = this.#errs('a leave needs no id') ? this.#queue(claim.name)[0] : this.#find(claim)
     if (!row) return false
     const stays = this.#holds(row) || this.#errs('a waiter lingers')
-    const ms = this.#errs('leaving does not linger') ? 0 : lingerMs
+    const ms = this.#errs('leaving does not linger') ? 0 : retainMs
     if (stays && ms > 0) {
       const until = now.monotonicMs + ms
       row.until = this.#errs('lingering ends with the ttl') ? Math.min(until, row.until) : until
-      row.lingering = true
+      row.retained = true
     } else {
       row.dead = true
     }
@@ -137,23 +156,27 @@ export class Model {
     return true
   }
 
-  evict(name: string, fence: number, now: Moment): boolean {
+  forceRelease(name: string, fencingToken: number, now: ClockReading): boolean {
     this.#prune(name, now)
     const any = this.#errs('whoever holds is evicted')
-    const row = this.#queue(name).find((each) => any || each.fence === fence)
+    const row = this.#queue(name).find((each) => any || each.fencingToken === fencingToken)
     if (row) row.dead = true
-    if (row && !row.lingering) this.#refuseFrom(row.id, now, true)
+    if (row && !row.retained) this.#refuseFrom(row.ownerToken, now, true)
     this.#grant(now)
     return row !== undefined
   }
 
   /** A view changes nothing, so it does not remove ended entries. */
-  view(prefix: string, { monotonicMs }: Moment): QueueView[] {
-    const alive = this.#rows.filter((row) => !row.dead && (row.until > monotonicMs || this.#errs('nothing lapses')))
+  view(prefix: string, { monotonicMs }: ClockReading): QueueSnapshot[] {
+    const alive = this.#rows.filter(
+      (row) => !row.dead && (row.until > monotonicMs || this.#errs('nothing lapses')),
+    )
     const names = new Set(alive.map(({ name }) => name).filter((name) => name.startsWith(prefix)))
     return [...names].sort().map((name) => {
       const rows = alive.filter((row) => row.name === name)
-      const weights = rows.map((_, place) => rows.slice(0, place + 1).reduce((sum, { weight }) => sum + weight, 0))
+      const weights = rows.map((_, place) =>
+        rows.slice(0, place + 1).reduce((sum, { weight }) => sum + weight, 0),
+      )
       const { capacity } = rows[0]!
       const views = rows.map((row, place) => view(row, monotonicMs, weights[place]! <= capacity))
       return {
@@ -166,20 +189,20 @@ export class Model {
   }
 
   ids(name: string): string[] {
-    return this.#queue(name).map(({ id }) => id)
+    return this.#queue(name).map(({ ownerToken }) => ownerToken)
   }
 
   /** The fences of the holders and the waiters of `name`, after the last command about it. */
   standing(name: string): { readonly holders: number[]; readonly waiters: number[] } {
     const rows = this.#queue(name)
     return {
-      holders: rows.filter((row) => this.#holds(row)).map(({ fence }) => fence),
-      waiters: rows.filter((row) => !this.#holds(row)).map(({ fence }) => fence),
+      holders: rows.filter((row) => this.#holds(row)).map(({ fencingToken }) => fencingToken),
+      waiters: rows.filter((row) => !this.#holds(row)).map(({ fencingToken }) => fencingToken),
     }
   }
 
-  fenceOf(claim: Claim): number | undefined {
-    return this.#find(claim)?.fence
+  fencingTokenOf(claim: RequestRef): number | undefined {
+    return this.#find(claim)?.fencingToken
   }
 
   /** The live entries of `name`, in order. */
@@ -191,12 +214,15 @@ export class Model {
   #holds(row: Row): boolean {
     if (this.#errs('whoever fits holds') && row.heldAt !== undefined) return true
     const rows = this.#queue(row.name)
-    const skips = this.#errs('whoever fits holds') || (this.#errs('a try overtakes waiters') && !row.wait)
-    const before = rows.slice(0, rows.indexOf(row)).filter((each) => !skips || each.heldAt !== undefined)
+    const skips =
+      this.#errs('whoever fits holds') || (this.#errs('a try overtakes waiters') && !row.blocking)
+    const before = rows
+      .slice(0, rows.indexOf(row))
+      .filter((each) => !skips || each.heldAt !== undefined)
     return before.reduce((sum, { weight }) => sum + weight, row.weight) <= row.capacity
   }
 
-  #grant(now: Moment): void {
+  #grant(now: ClockReading): void {
     for (const row of this.#rows) {
       if (row.dead || row.heldAt !== undefined || !this.#holds(row)) continue
       row.heldAt = now.monotonicMs
@@ -205,13 +231,15 @@ export class Model {
   }
 
   /** Every command removes the ended entries of its own queue, and of no other. */
-  #prune(name: string, now: Moment): void {
+  #prune(name: string, now: ClockReading): void {
     if (this.#errs('nothing lapses')) return
     let isSilent = false
     for (const row of this.#queue(name)) {
-      const until = this.#errs('everything lapses early') ? (row.until + row.joinedAt) / 2 : row.until
+      const until = this.#errs('everything lapses early')
+        ? (row.until + row.joinedAt) / 2
+        : row.until
       if (until <= now.monotonicMs) row.dead = true
-      isSilent ||= row.dead && row.heldAt !== undefined && !row.lingering
+      isSilent ||= row.dead && row.heldAt !== undefined && !row.retained
     }
     if (isSilent)
       for (const row of this.#queue(name))
@@ -219,18 +247,20 @@ export class Model {
     this.#grant(now)
   }
 
-  #find(claim: Claim): Row | undefined {
+  #find(claim: RequestRef): Row | undefined {
     return this.#rows.find(
       (row) =>
-        row.id === claim.id &&
+        row.ownerToken === claim.ownerToken &&
         (row.name === claim.name || this.#errs('an id counts for every name')) &&
         !row.dead &&
-        (!row.lingering || this.#errs('what lingers is renewed')),
+        (!row.retained || this.#errs('what lingers is renewed')),
     )
   }
 
-  #revive(claim: Claim, now: Moment): Row | undefined {
-    const row = this.#rows.findLast((each) => each.id === claim.id && each.name === claim.name && each.dead)
+  #revive(claim: RequestRef, now: ClockReading): Row | undefined {
+    const row = this.#rows.findLast(
+      (each) => each.ownerToken === claim.ownerToken && each.name === claim.name && each.dead,
+    )
     if (!row) return undefined
     const left = row.until > now.monotonicMs
     if (left !== this.#errs('a renewal brings back what left')) return undefined
@@ -239,48 +269,53 @@ export class Model {
     return row
   }
 
-  #draw(rows: readonly Row[], now: Moment): number {
-    if (this.#errs('fences begin anew in an empty queue')) return Math.max(0, ...rows.map(({ fence }) => fence)) + 1
-    this.#lastFence = Math.max(this.#lastFence + 1, Math.floor(now.wallMs * 1000))
-    return this.#lastFence
+  #draw(rows: readonly Row[], now: ClockReading): number {
+    if (this.#errs('fences begin anew in an empty queue'))
+      return Math.max(0, ...rows.map(({ fencingToken }) => fencingToken)) + 1
+    this.#lastFencingToken = Math.max(this.#lastFencingToken + 1, Math.floor(now.wallMs * 1000))
+    return this.#lastFencingToken
   }
 
-  #standing(row: Row, now: Moment): Exclude<Standing, { state: 'refused' }> {
-    const { fence } = row
+  #standing(row: Row, now: ClockReading): Exclude<AcquireResult, { status: 'rejected' }> {
+    const { fencingToken } = row
     const ttlMs = row.until - now.monotonicMs
-    if (this.#holds(row)) return { state: 'held', fence, ttlMs }
+    if (this.#holds(row)) return { status: 'held', fencingToken, ttlMs }
     const rows = this.#queue(row.name)
     const ahead = rows.indexOf(row)
     const first = !this.#holds(row) && (ahead === 0 || this.#holds(rows[ahead - 1]!))
     return {
-      state: 'waiting',
-      fence,
+      status: 'waiting',
+      fencingToken,
       ttlMs,
       ahead,
       retryAfterMs: first ? this.#firstEnd(rows) - now.monotonicMs : ttlMs,
     }
   }
 
-  #refused(rows: readonly Row[], now: Moment) {
-    const holder = rows[0]?.info
+  #refused(rows: readonly Row[], now: ClockReading) {
+    const holder = rows[0]?.metadata
     const retryAfterMs = this.#firstEnd(rows) - now.monotonicMs
-    return { state: 'refused' as const, retryAfterMs, ...(holder === undefined ? {} : { holder }) }
+    return {
+      status: 'rejected' as const,
+      retryAfterMs,
+      ...(holder === undefined ? {} : { holderMetadata: holder }),
+    }
   }
 
   #firstEnd(rows: readonly Row[]): number {
     return Math.min(...rows.filter((row) => this.#holds(row)).map(({ until }) => until))
   }
 
-  #lost({ id }: Claim, now: Moment): Lost {
-    const { until = 0, isEvicted = false } = this.#gone.get(id) ?? {}
+  #lost({ ownerToken }: RequestRef, now: ClockReading): NotFoundResult {
+    const { until = 0, isEvicted = false } = this.#gone.get(ownerToken) ?? {}
     const evicted = isEvicted && until > now.monotonicMs
     return evicted && !this.#errs('the owner of an evicted entry is not told')
-      ? { state: 'lost', evicted }
-      : { state: 'lost' }
+      ? { status: 'not-found', forceReleased: evicted }
+      : { status: 'not-found' }
   }
 
-  #refuseFrom(id: string, now: Moment, isEvicted: boolean): void {
-    this.#gone.set(id, { until: now.monotonicMs + LATE_MS, isEvicted })
+  #refuseFrom(id: string, now: ClockReading, isEvicted: boolean): void {
+    this.#gone.set(id, { until: now.monotonicMs + TOMBSTONE_TTL_MS, isEvicted })
   }
 
   #errs(mistake: Mistake): boolean {
@@ -289,18 +324,18 @@ export class Model {
 }
 
 /** How long it stays when its turn has come, until its owner asks. */
-function turnOf({ turnMs, waitTtlMs }: Entry): number {
-  return turnMs ?? waitTtlMs
+function turnOf({ claimTimeoutMs, waiterTtlMs }: LockRequest): number {
+  return claimTimeoutMs ?? waiterTtlMs
 }
 
-function view(row: Row, nowMs: number, holds: boolean): EntryView {
+function view(row: Row, nowMs: number, holds: boolean): RequestSnapshot {
   return {
-    fence: row.fence,
+    fencingToken: row.fencingToken,
     weight: row.weight,
     ageMs: nowMs - row.joinedAt,
-    ttlMs: row.until - nowMs,
-    lingering: row.lingering,
+    remainingMs: row.until - nowMs,
+    retained: row.retained,
     ...(holds ? { heldMs: nowMs - (row.heldAt ?? nowMs) } : {}),
-    ...(row.info === undefined ? {} : { info: row.info }),
+    ...(row.metadata === undefined ? {} : { metadata: row.metadata }),
   }
 }

@@ -13,7 +13,10 @@ const patient = (): Locks => forTest(patientLocks(cluster.endpoints[0]!.replace(
 const base64 = (text: string): string => Buffer.from(text).toString('base64')
 
 /** Writes the balance while this condition is true, through the JSON interface of etcd. */
-async function write(value: string, { key, createRevision }: ReturnType<typeof etcdCondition>): Promise<boolean> {
+async function write(
+  value: string,
+  { key, createRevision }: ReturnType<typeof etcdCondition>,
+): Promise<boolean> {
   const transaction = {
     compare: [{ target: 'CREATE', key: base64(key), createRevision: String(createRevision) }],
     success: [{ requestPut: { key: base64('balance'), value: base64(value) } }],
@@ -50,7 +53,7 @@ test('the condition counts for a lease that waited, and by its own name among ma
   const lease = await waiting
   expect(await write('1', etcdCondition(lease))).toBe(true)
   expect(await write('2', etcdCondition(first[4]!))).toBe(true)
-  await locks.evict('many:3', lease.fence)
+  await locks.forceRelease('many:3', lease.fencingToken)
   await expect.poll(() => lease.state).toBe('lost')
   await Promise.all(first.map((each) => each.release()))
 })
@@ -58,7 +61,7 @@ test('the condition counts for a lease that waited, and by its own name among ma
 test('the condition needs a lease on etcd', async () => {
   const elsewhere = connect('memory:')
   const lease = await elsewhere.acquire('account')
-  expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'BAD_ARGUMENT' }))
+  expect(() => etcdCondition(lease)).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
   await lease.release()
   await elsewhere.close()
 })

@@ -7,17 +7,36 @@ import { encode, keyOf, keysOf, placeOf } from '../../../src/backends/etcd/keys.
 import type { Message } from '../../../src/backends/etcd/rpc.ts'
 import { EVENT } from '../../../src/backends/etcd/rpc.ts'
 import type { WatcherEvents, Watches } from '../../../src/backends/etcd/watches.ts'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
 /** A key that was created at a revision. Its id is one letter. */
 function kv(id: string, createRevision: number, modRevision = createRevision) {
-  const value = encode({ id, weight: FULL_CAPACITY, capacity: FULL_CAPACITY, keptMs: 1000, joinedAt: 0 })
-  return { key: keyOf({ name: 'q', id }), createRevision, modRevision, version: 1, value, lease: 1n }
+  const value = encode({
+    ownerToken: id,
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    keptMs: 1000,
+    joinedAt: 0,
+  })
+  return {
+    key: keyOf({ name: 'q', ownerToken: id }),
+    createRevision,
+    modRevision,
+    version: 1,
+    value,
+    lease: 1n,
+  }
 }
 
-const put = (id: string, revision: number): Message<'Event'> => ({ type: EVENT.put, kv: kv(id, revision) })
-const gone = (id: string, revision: number): Message<'Event'> => ({ type: EVENT.delete, kv: kv(id, 0, revision) })
+const put = (id: string, revision: number): Message<'Event'> => ({
+  type: EVENT.put,
+  kv: kv(id, revision),
+})
+const gone = (id: string, revision: number): Message<'Event'> => ({
+  type: EVENT.delete,
+  kv: kv(id, 0, revision),
+})
 
 function made() {
   const time = simulatedTime()
@@ -37,7 +56,7 @@ function made() {
     watches,
     runtime: time.runtime(),
     read: () => new Promise((resolve) => reads.push(resolve)),
-    tell: (hint) => void (hint.about === 'entry' && told.push(hint.fence)),
+    tell: (hint) => void (hint.type === 'request-changed' && told.push(hint.fencingToken)),
     idle: () => (isIdle = true),
   })
   return {
@@ -46,10 +65,17 @@ function made() {
     told,
     isIdle: () => isIdle,
     watch: () => watched.at(-1)!,
-    member: (id: string, fence: number): Member => ({ name: 'q', key: keyOf({ name: 'q', id }), fence }),
+    member: (id: string, fencingToken: number): Member => ({
+      name: 'q',
+      key: keyOf({ name: 'q', ownerToken: id }),
+      fencingToken,
+    }),
     /** Answer the oldest read with the entries on the server at a revision. */
     answer: async (revision: number, places: Record<string, number>): Promise<void> => {
-      reads.shift()!({ revision, places: Object.entries(places).map(([id, at]) => placeOf(kv(id, at))) })
+      reads.shift()!({
+        revision,
+        places: Object.entries(places).map(([id, at]) => placeOf(kv(id, at))),
+      })
       await new Promise((resolve) => setImmediate(resolve))
     },
   }

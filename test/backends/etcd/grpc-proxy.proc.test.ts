@@ -7,7 +7,7 @@ import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { keyOf, keysFrom } from '../../../src/backends/etcd/keys.ts'
 import type { Message, Sent } from '../../../src/backends/etcd/rpc.ts'
 import { Watches } from '../../../src/backends/etcd/watches.ts'
-import type { Entry } from '../../../src/contract.ts'
+import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../helpers/connect.ts'
 import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../../helpers/etcd.ts'
@@ -33,14 +33,25 @@ function createClient() {
         }),
     }
   }
-  return { client: forTest(new EtcdClient({ endpoints: [`http://127.0.0.1:${proxy.port}`] }, { open })), responses }
+  return {
+    client: forTest(new EtcdClient({ endpoints: [`http://127.0.0.1:${proxy.port}`] }, { open })),
+    responses,
+  }
 }
 
-function createEntry(name: string): Entry {
-  return { name, id: realRuntime.token(), weight: 1, capacity: 1, ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+function createEntry(name: string): LockRequest {
+  return {
+    name,
+    ownerToken: realRuntime.token(),
+    weight: 1,
+    capacity: 1,
+    ttlMs: 60_000,
+    waiterTtlMs: 60_000,
+    blocking: true,
+  }
 }
 
-async function readLeaseId(entry: Entry): Promise<bigint> {
+async function readLeaseId(entry: LockRequest): Promise<bigint> {
   return (await admin.call('Range', { key: keyOf(entry) })).kvs[0]!.lease
 }
 
@@ -89,13 +100,13 @@ test('releasing an unrelated lock does not free a permit of a full semaphore', a
 })
 
 test('a join whose pooled lease was revoked takes a new one', async () => {
-  const { join, leave } = verbsOf(forTest(new EtcdBackend(createClient().client)))
+  const { acquire, release } = verbsOf(forTest(new EtcdBackend(createClient().client)))
   const first = createEntry('revoked')
-  await join(first)
+  await acquire(first)
   const id = await readLeaseId(first)
-  await leave(first)
+  await release(first)
   await admin.call('LeaseRevoke', { id })
-  expect(await join(createEntry('revoked'))).toMatchObject({ state: 'held' })
+  expect(await acquire(createEntry('revoked'))).toMatchObject({ status: 'held' })
 })
 
 test.each([
@@ -103,8 +114,8 @@ test.each([
   ['etcdserver: request timed out, possibly due to previous leader failure', 'UNAVAILABLE'],
   ['context canceled', 'UNAVAILABLE'],
   ['etcdserver: mvcc: database space exceeded', 'STORE_FULL'],
-  ['etcdserver: permission denied', 'DENIED'],
-  ['etcdserver: something new', 'UNEXPECTED'],
+  ['etcdserver: permission denied', 'PERMISSION_DENIED'],
+  ['etcdserver: something new', 'UNKNOWN'],
 ])('"%s" without its gRPC code is reported as %s', (message, code) => {
   expect(etcdError(parseStatus(GRPC.unknown, message))).toMatchObject({ code })
 })
@@ -119,25 +130,29 @@ test('a holder and a waiter outlive their first leases, and the waiter is served
   const first = await readKeys()
   for (const { lease: id } of first)
     await expect.poll(async () => (await admin.call('LeaseTimeToLive', { id })).ttl).toBe(-1)
-  expect(await readKeys()).toMatchObject(first.map(({ key, createRevision }) => ({ key, createRevision })))
+  expect(await readKeys()).toMatchObject(
+    first.map(({ key, createRevision }) => ({ key, createRevision })),
+  )
   expect(await lease.release()).toBe('released')
   expect(await (await waiter).release()).toBe('released')
 })
 
 test('a renewal with a shorter TTL does not shorten the lease', async () => {
-  const { join, renew } = verbsOf(forTest(new EtcdBackend(createClient().client)))
+  const { acquire, renew } = verbsOf(forTest(new EtcdBackend(createClient().client)))
   const entry = createEntry('longer')
-  await join(entry)
+  await acquire(entry)
   await renew(entry, 3_600_000)
-  expect(await renew(entry, 60_000)).toMatchObject({ state: 'held' })
-  expect((await admin.call('LeaseTimeToLive', { id: await readLeaseId(entry) })).ttl).toBeGreaterThan(3000)
+  expect(await renew(entry, 60_000)).toMatchObject({ status: 'held' })
+  expect(
+    (await admin.call('LeaseTimeToLive', { id: await readLeaseId(entry) })).ttl,
+  ).toBeGreaterThan(3000)
 })
 
 test('a renewal that arrives late cannot undo a later keep-alive at a member', async () => {
   const { client } = createClient()
-  const { join, renew } = verbsOf(forTest(new EtcdBackend(client)))
+  const { acquire, renew } = verbsOf(forTest(new EtcdBackend(client)))
   const entry = createEntry('late')
-  await join(entry)
+  await acquire(entry)
   const callProxy = client.callAll.bind(client)
   let late: Sent<'TxnRequest'> = {}
   const calls = vi.spyOn(client, 'callAll').mockImplementation(async (method, requests) => {
@@ -148,6 +163,6 @@ test('a renewal that arrives late cannot undo a later keep-alive at a member', a
   })
   await expect(renew(entry, 60_000)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   calls.mockImplementation((method, requests) => admin.callAll(method, requests))
-  expect(await renew(entry, 60_000)).toMatchObject({ state: 'held' })
+  expect(await renew(entry, 60_000)).toMatchObject({ status: 'held' })
   expect(await admin.call('Txn', late)).toMatchObject({ succeeded: false })
 })

@@ -22,8 +22,18 @@ const schema = new Codec({
     far: [1000, 'int'],
   },
 } as const)
-const EMPTY = { count: 0, id: 0n, yes: false, raw: Buffer.alloc(0), text: '', many: [], inners: [], far: 0 }
-const read = (name: 'Inner' | 'Outer' | 'Signed', hex: string): unknown => schema.decode(name, Buffer.from(hex, 'hex'))
+const EMPTY = {
+  count: 0,
+  id: 0n,
+  yes: false,
+  raw: Buffer.alloc(0),
+  text: '',
+  many: [],
+  inners: [],
+  far: 0,
+}
+const read = (name: 'Inner' | 'Outer' | 'Signed', hex: string): unknown =>
+  schema.decode(name, Buffer.from(hex, 'hex'))
 
 // https://protobuf.dev/programming-guides/encoding/
 describe('the examples of the format', () => {
@@ -51,7 +61,11 @@ test('a message in a message in a message, of any length, in front of others, be
   const lengths = [0, 1, 2, ...range(110, 135), ...range(16_360, 16_390), 100_000]
   for (const length of lengths) {
     const raw = Buffer.alloc(length, length % 251)
-    const message = { raw: Buffer.from('a'), inner: { raw, inner: { raw, last: 1 }, last: 300 }, last: 2 }
+    const message = {
+      raw: Buffer.from('a'),
+      inner: { raw, inner: { raw, last: 1 }, last: 300 },
+      last: 2,
+    }
     const bytes = schema.encode('Level', message, 5)
     expect(schema.decode('Level', bytes.subarray(5)), String(length)).toEqual(message)
   }
@@ -108,6 +122,8 @@ test('half a message is an error, and never a wrong message of its own making', 
     }),
   )
   expect(() => read('Inner', '0896')).toThrow('in the middle of a field')
-  expect(() => schema.decode('Whole', Buffer.from('2a05616263', 'hex'))).toThrow('in the middle of a field')
+  expect(() => schema.decode('Whole', Buffer.from('2a05616263', 'hex'))).toThrow(
+    'in the middle of a field',
+  )
   expect(() => read('Inner', '1b')).toThrow('no wire type')
 })

@@ -1,7 +1,7 @@
 /** Entries on a real server, when something unusual happens to their answers, their leases, or the client. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test, vi } from 'vitest'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
@@ -33,117 +33,151 @@ function locksAt(options = {}): Locks {
 }
 
 const entryOf = (name: string, info = '') => {
-  const times = { ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
-  return { name, id: realRuntime.token(), weight: FULL_CAPACITY, capacity: FULL_CAPACITY, info, ...times }
+  const times = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
+  return {
+    name,
+    ownerToken: realRuntime.token(),
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    metadata: info,
+    ...times,
+  }
 }
 const keys = async () =>
-  (await admin.call('Range', { key: Buffer.from('holdfast/lock/'), rangeEnd: Buffer.from('holdfast/lock0') })).kvs
+  (
+    await admin.call('Range', {
+      key: Buffer.from('holdfast/lock/'),
+      rangeEnd: Buffer.from('holdfast/lock0'),
+    })
+  ).kvs
 
 const ways: [string, (locks: Locks) => Promise<Pick<Lease, 'release'>>][] = [
   ['a writer', (locks) => locks.acquire('a')],
-  ['a reader', (locks) => locks.rw('a').read().acquire()],
+  ['a reader', (locks) => locks.readWriteLock('a').readLock().acquire()],
   ['the holder of a permit', (locks) => locks.semaphore('a', 3).acquire()],
 ]
-test.each(ways)('%s asks again when the answer to its join was lost, and leaves nothing behind', async (_, acquire) => {
-  const wire = await wired()
-  const locks = connect(opened(wire.port).backend, PATIENT)
-  // This gives the process a lease, so that the next request is the join.
-  await (await acquire(locks)).release()
-  const asked = acquire(locks)
-  wire.silence('down')
-  await expect.poll(keys).not.toEqual([])
-  wire.reset()
-  wire.heal()
-  await (await asked).release()
-  expect(await keys()).toEqual([])
-})
+test.each(ways)(
+  '%s asks again when the answer to its join was lost, and leaves nothing behind',
+  async (_, acquire) => {
+    const wire = await wired()
+    const locks = connect(opened(wire.port).backend, PATIENT)
+    // This gives the process a lease, so that the next request is the join.
+    await (await acquire(locks)).release()
+    const asked = acquire(locks)
+    wire.silence('down')
+    await expect.poll(keys).not.toEqual([])
+    wire.reset()
+    wire.heal()
+    await (await asked).release()
+    expect(await keys()).toEqual([])
+  },
+)
 
 test('a waiter far behind reads only the front of the queue, and still learns its place, its turn and its eviction', async () => {
-  const { join, renew, leave, evict } = opened()
+  const { acquire, renew, release, forceRelease } = opened()
   const entries = Array.from({ length: 30 }, () => entryOf('long'))
-  for (const entry of entries) await join(entry)
+  for (const entry of entries) await acquire(entry)
   const [last, evicted] = [entries.at(-1)!, entries.at(-2)!]
-  await expect.poll(() => renew(last, 60_000)).toMatchObject({ state: 'waiting', ahead: 29 })
-  const { fence } = (await renew(evicted, 60_000)) as { readonly fence: number }
-  await evict('long', fence)
-  expect(await renew(evicted, 60_000)).toEqual({ state: 'lost', evicted: true })
-  for (const entry of entries.slice(0, -2)) await leave(entry)
-  expect(await renew(last, 60_000)).toMatchObject({ state: 'held' })
-  await leave(last)
+  await expect.poll(() => renew(last, 60_000)).toMatchObject({ status: 'waiting', ahead: 29 })
+  const { fencingToken } = (await renew(evicted, 60_000)) as { readonly fencingToken: number }
+  await forceRelease('long', fencingToken)
+  expect(await renew(evicted, 60_000)).toEqual({ status: 'not-found', forceReleased: true })
+  for (const entry of entries.slice(0, -2)) await release(entry)
+  expect(await renew(last, 60_000)).toMatchObject({ status: 'held' })
+  await release(last)
 })
 
 test('many waiters are renewed with a few calls, and etcd saves none of them', async () => {
   // On the shared server, the leases of other tests end, and etcd saves that.
   const member = forTest(await Etcd.start()).members[0]!
-  const { backend, client, join, leave } = opened(member.port)
+  const { backend, client, acquire, release } = opened(member.port)
   const entries = Array.from({ length: 49 }, () => entryOf('crowd'))
-  for (const entry of entries) await join(entry)
+  for (const entry of entries) await acquire(entry)
   const saved = async (): Promise<string | undefined> => {
     const metrics = await (await fetch(`${member.endpoint}/metrics`)).text()
     return /^etcd_server_proposals_committed_total (\d+)$/m.exec(metrics)![1]
   }
   const before = await saved()
   const calls = vi.spyOn(client, 'callAll')
-  const renewals = entries.slice(1).map((claim) => ({ verb: 'renew', claim, ttlMs: 60_000 }) as const)
+  const renewals = entries
+    .slice(1)
+    .map((claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const)
   const answers = await Promise.all(backend.execute(renewals))
-  expect(answers).toMatchObject(renewals.map((_, index) => ({ state: 'waiting', ahead: index + 1 })))
+  expect(answers).toMatchObject(
+    renewals.map((_, index) => ({ status: 'waiting', ahead: index + 1 })),
+  )
   expect(calls.mock.calls.length).toBeLessThan(12)
   expect(await saved()).toBe(before)
-  for (const entry of entries) await leave(entry)
+  for (const entry of entries) await release(entry)
 })
 
 test('the keep-alive of a short lease waits behind one other at most', async () => {
-  const { backend, client, join, leave } = opened()
-  const entries = Array.from({ length: 8 }, (_, index) => ({ ...entryOf(`short ${index}`), ttlMs: 2000 }))
-  await Promise.all(entries.map((entry) => join(entry)))
+  const { backend, client, acquire, release } = opened()
+  const entries = Array.from({ length: 8 }, (_, index) => ({
+    ...entryOf(`short ${index}`),
+    ttlMs: 2000,
+  }))
+  await Promise.all(entries.map((entry) => acquire(entry)))
   const calls = vi.spyOn(client, 'callAll')
-  await Promise.all(backend.execute(entries.map((claim) => ({ verb: 'renew', claim, ttlMs: 2000 }) as const)))
+  await Promise.all(
+    backend.execute(entries.map((claim) => ({ op: 'renew', ref: claim, ttlMs: 2000 }) as const)),
+  )
   const beats = calls.mock.calls.filter(([method]) => method === 'LeaseKeepAlive')
   expect(Math.max(...beats.map(([, requests]) => requests.length))).toBe(2)
-  await Promise.all(entries.map((entry) => leave(entry)))
+  await Promise.all(entries.map((entry) => release(entry)))
 })
 
 test('a join needs no second try because the holder that it has seen is gone', async () => {
-  const [{ client, join, leave }, others] = [opened(), opened()]
+  const [{ client, acquire, release }, others] = [opened(), opened()]
   const [first, second, third] = [entryOf('moving'), entryOf('moving'), entryOf('moving')]
-  await others.join(first)
-  await others.join(second)
+  await others.acquire(first)
+  await others.acquire(second)
   const call = client.call.bind(client)
   let tries = 0
   vi.spyOn(client, 'call').mockImplementation(async (method, request) => {
     // The first try finds the name taken, and brings the queue.
-    if ('compare' in request && (tries += 1) === 2) await others.leave(first)
+    if ('compare' in request && (tries += 1) === 2) await others.release(first)
     return call(method, request)
   })
-  expect(await join(third)).toMatchObject({ state: 'waiting', ahead: 1 })
+  expect(await acquire(third)).toMatchObject({ status: 'waiting', ahead: 1 })
   expect(tries).toBe(2)
-  await Promise.all([others.leave(second), leave(third)])
+  await Promise.all([others.release(second), release(third)])
 })
 
 test('a waiter far behind keeps its place when the time of a lingering entry is over', async () => {
-  const { join, renew, leave } = opened()
+  const { acquire, renew, release } = opened()
   const entries = Array.from({ length: 30 }, () => entryOf('lingers'))
   const last = entries.at(-1)!
-  for (const entry of entries) await join(entry)
-  await leave(entries[0]!, 1)
+  for (const entry of entries) await acquire(entry)
+  await release(entries[0]!, 1)
   await sleep(10)
-  expect(await renew(last, 60_000)).toMatchObject({ state: 'waiting', ahead: 28 })
-  for (const entry of entries.slice(1)) await leave(entry)
+  expect(await renew(last, 60_000)).toMatchObject({ status: 'waiting', ahead: 28 })
+  for (const entry of entries.slice(1)) await release(entry)
 })
 
 test('with more holders than a waiter reads, it reads them all', async () => {
-  const { join, renew, leave } = opened()
-  const entries = Array.from({ length: 22 }, () => ({ ...entryOf('permits'), weight: 1, capacity: 20 }))
-  for (const entry of entries) await join(entry)
-  const states = async () => (await Promise.all(entries.map((entry) => renew(entry, 60_000)))).map(({ state }) => state)
-  expect(await states()).toEqual([...Array.from({ length: 20 }, () => 'held'), 'waiting', 'waiting'])
-  for (const entry of entries) await leave(entry)
+  const { acquire, renew, release } = opened()
+  const entries = Array.from({ length: 22 }, () => ({
+    ...entryOf('permits'),
+    weight: 1,
+    capacity: 20,
+  }))
+  for (const entry of entries) await acquire(entry)
+  const states = async () =>
+    (await Promise.all(entries.map((entry) => renew(entry, 60_000)))).map(({ status }) => status)
+  expect(await states()).toEqual([
+    ...Array.from({ length: 20 }, () => 'held'),
+    'waiting',
+    'waiting',
+  ])
+  for (const entry of entries) await release(entry)
 })
 
 test('tries that are refused together leave no leases behind', async () => {
   const [holder, locks] = [locksAt(), locksAt()]
   const held = await holder.acquire('tried')
-  const leases = async (): Promise<number> => (await cluster.etcdctl(['lease', 'list'])).split('\n').length
+  const leases = async (): Promise<number> =>
+    (await cluster.etcdctl(['lease', 'list'])).split('\n').length
   const before = await leases()
   await Promise.all(Array.from({ length: 100 }, () => locks.tryAcquire('tried')))
   expect((await leases()) - before).toBeLessThan(10)
@@ -171,12 +205,15 @@ test.each([
   ['for a message', 3_000_000],
 ])('an entry that is too large %s is refused alone, and its neighbours hold', async (_, length) => {
   const entries = [entryOf('small'), entryOf('large', 'x'.repeat(length)), entryOf('other')]
-  const { backend, leave } = opened()
-  const outcomes = backend.execute(entries.map((entry) => ({ verb: 'join', entry }) as const))
+  const { backend, release } = opened()
+  const outcomes = backend.execute(
+    entries.map((entry) => ({ op: 'acquire', request: entry }) as const),
+  )
   const [a, b, c] = await Promise.allSettled(outcomes)
-  expect(b).toMatchObject({ status: 'rejected', reason: { code: 'UNEXPECTED' } })
-  for (const each of [a, c]) expect(each).toMatchObject({ status: 'fulfilled', value: { state: 'held' } })
-  for (const entry of entries) await leave(entry)
+  expect(b).toMatchObject({ status: 'rejected', reason: { code: 'UNKNOWN' } })
+  for (const each of [a, c])
+    expect(each).toMatchObject({ status: 'fulfilled', value: { status: 'held' } })
+  for (const entry of entries) await release(entry)
 })
 
 test('values of any size and any bytes come back as they were', async () => {
@@ -190,16 +227,16 @@ test('values of any size and any bytes come back as they were', async () => {
 })
 
 test('an operator revokes leases: a join comes in on a new one, and a renewal finds nothing', async () => {
-  const { join, leave, renew } = opened()
+  const { acquire, release, renew } = opened()
   const [first, next] = [entryOf('gone'), entryOf('gone')]
-  await join(first)
+  await acquire(first)
   const [key] = await keys()
-  await leave(first)
+  await release(first)
   await admin.call('LeaseRevoke', { id: key!.lease })
-  expect(await join(next)).toMatchObject({ state: 'held' })
+  expect(await acquire(next)).toMatchObject({ status: 'held' })
   for (const { lease: id } of await keys()) await admin.call('LeaseRevoke', { id })
-  expect(await renew(next, 60_000)).toMatchObject({ state: 'lost' })
-  expect(await leave(next)).toBe(false)
+  expect(await renew(next, 60_000)).toMatchObject({ status: 'not-found' })
+  expect(await release(next)).toBe(false)
 })
 
 test('a holder whose lease is revoked is told long before it would renew it, and nothing stays behind', async () => {
@@ -207,7 +244,7 @@ test('a holder whose lease is revoked is told long before it would renew it, and
   const lease = await locks.acquire('revoked')
   for (const { lease: id } of await keys()) await admin.call('LeaseRevoke', { id })
   await expect.poll(() => lease.state).toBe('lost')
-  expect(lease.signal.reason).toMatchObject({ reason: 'gone' })
+  expect(lease.signal.reason).toMatchObject({ reason: 'not-found' })
   await locks.run('revoked', () => {})
   await locks.close()
   await expect.poll(keys).toEqual([])

@@ -9,8 +9,8 @@ import type { TestContext } from 'vitest'
 import { describe, expect, test, vi } from 'vitest'
 import { GRPC, etcdError, parseStatus } from '../../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
-import type { Backend, Entry } from '../../../src/contract.ts'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import type { Backend, LockRequest } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { backendFor } from '../../../src/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -25,7 +25,7 @@ const TOKEN_S = 2
 const SHORT_TOKENS = ['--auth-token-ttl', String(TOKEN_S)]
 const WAIT = { timeout: 30_000 }
 /** Longer than any test, so no lease ends because the machine is slow. */
-const LASTING = { ttl: '90s', waitTtlMs: 90_000 } as const
+const LASTING = { ttl: '90s', waiterTtlMs: 90_000 } as const
 
 /** `onTestFinished` of a test that runs beside others. Each test ends its own servers. */
 type Finished = TestContext['onTestFinished']
@@ -36,7 +36,10 @@ function locksAt(url: string, onTestFinished: Finished): Locks {
   return locks
 }
 
-async function startEtcd(onTestFinished: Finished, ...words: Parameters<typeof Etcd.start>): Promise<Etcd> {
+async function startEtcd(
+  onTestFinished: Finished,
+  ...words: Parameters<typeof Etcd.start>
+): Promise<Etcd> {
   const etcd = await Etcd.start(...words)
   onTestFinished(() => etcd.end())
   return etcd
@@ -71,15 +74,23 @@ async function endsAndGivesBack(url: string, onTestFinished: Finished): Promise<
 }
 
 /** Somebody joins the queue of a name, and keeps the place for longer than any test takes. */
-async function joined(backend: Backend, name: string): Promise<Entry> {
-  const whole = { weight: FULL_CAPACITY, capacity: FULL_CAPACITY, ttlMs: 90_000, waitTtlMs: 90_000, wait: true }
-  const entry = { name, id: realRuntime.token(), ...whole }
-  await verbsOf(backend).join(entry)
+async function joined(backend: Backend, name: string): Promise<LockRequest> {
+  const whole = {
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs: 90_000,
+    waiterTtlMs: 90_000,
+    blocking: true,
+  }
+  const entry = { name, ownerToken: realRuntime.token(), ...whole }
+  await verbsOf(backend).acquire(entry)
   return entry
 }
 
 function levels(findings: Awaited<ReturnType<Locks['diagnose']>>, level: string): string[] {
-  return findings.filter((each) => each.level === level).map(({ subject, text }) => `${subject}: ${text}`)
+  return findings
+    .filter((each) => each.severity === level)
+    .map(({ check, message }) => `${check}: ${message}`)
 }
 
 /** Adds the user, role and rights of docs/backends/etcd.md, and switches authentication on. @param certificates arguments of `etcdctl` */
@@ -91,7 +102,10 @@ async function addUsers(etcd: Etcd, certificates: readonly string[] = []): Promi
 }
 
 /** A cluster of one member with these users. */
-async function withUsers(onTestFinished: Finished, words = SHORT_TOKENS): Promise<{ etcd: Etcd; host: string }> {
+async function withUsers(
+  onTestFinished: Finished,
+  words = SHORT_TOKENS,
+): Promise<{ etcd: Etcd; host: string }> {
   const etcd = await startEtcd(onTestFinished, 1, { words })
   await addUsers(etcd)
   return { etcd, host: etcd.endpoints[0]!.replace('http://', '') }
@@ -115,25 +129,32 @@ function jwtTokens(onTestFinished: Finished): string[] {
 }
 
 describe.concurrent('users', () => {
-  test('the rights of the page are enough, and no others are needed', async ({ onTestFinished }) => {
+  test('the rights of the page are enough, and no others are needed', async ({
+    onTestFinished,
+  }) => {
     const { host } = await withUsers(onTestFinished)
     const locks = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
     await handOver(locks)
     await locks.run(['a', 'b'], async () => {})
     const findings = await locks.diagnose()
     expect(levels(findings, 'error')).toEqual([])
-    expect(findings.map(({ subject }) => subject)).toEqual(
+    expect(findings.map(({ check }) => check)).toEqual(
       expect.arrayContaining(['latency', 'version', 'leader', 'rights']),
     )
   })
 
-  test.for([false, true])('a program that ends gives its lock back, with a long token: %s', async (jwt, context) => {
-    const { onTestFinished } = context
-    const { host } = await withUsers(onTestFinished, jwt ? jwtTokens(onTestFinished) : [])
-    await endsAndGivesBack(`etcd://holdfast:secret@${host}`, onTestFinished)
-  })
+  test.for([false, true])(
+    'a program that ends gives its lock back, with a long token: %s',
+    async (jwt, context) => {
+      const { onTestFinished } = context
+      const { host } = await withUsers(onTestFinished, jwt ? jwtTokens(onTestFinished) : [])
+      await endsAndGivesBack(`etcd://holdfast:secret@${host}`, onTestFinished)
+    },
+  )
 
-  test('through grpc-proxy, a user renews, hands over, and releases at exit', async ({ onTestFinished }) => {
+  test('through grpc-proxy, a user renews, hands over, and releases at exit', async ({
+    onTestFinished,
+  }) => {
     const etcd = await startEtcd(onTestFinished)
     const proxy = await startGrpcProxy(etcd)
     onTestFinished(() => proxy.end())
@@ -149,21 +170,23 @@ describe.concurrent('users', () => {
     await endsAndGivesBack(url, onTestFinished)
     expect(levels(await locks.diagnose(), 'error')).toEqual([])
     const wrong = locksAt(url.replace('secret', 'mistyped'), onTestFinished)
-    await expect(wrong.acquire('x')).rejects.toMatchObject({ code: 'DENIED' })
+    await expect(wrong.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   })
 
   test('a wrong password, and a right that is missing, say so', async ({ onTestFinished }) => {
     const { etcd, host } = await withUsers(onTestFinished)
     const wrong = locksAt(`etcd://holdfast:mistyped@${host}`, onTestFinished)
-    await expect(wrong.acquire('x')).rejects.toMatchObject({ code: 'DENIED' })
+    await expect(wrong.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
     await expect(wrong.acquire('x')).rejects.not.toThrow(/mistyped/)
     await asRoot(etcd, 'user add other:secret')
     const other = locksAt(`etcd://other:secret@${host}`, onTestFinished)
-    await expect(other.acquire('x')).rejects.toMatchObject({ code: 'DENIED' })
+    await expect(other.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
     expect(levels(await other.diagnose(), 'error')).toEqual([expect.stringContaining('rights')])
   })
 
-  test('a token that ends meanwhile is renewed, and so is what holds and waits', async ({ onTestFinished }) => {
+  test('a token that ends meanwhile is renewed, and so is what holds and waits', async ({
+    onTestFinished,
+  }) => {
     const { host } = await withUsers(onTestFinished)
     const locks = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
     const other = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
@@ -180,9 +203,14 @@ describe.concurrent('users', () => {
     await handOver(locks)
   })
 
-  test('a watch that is asked for when the token has ended is there all the same', async ({ onTestFinished }) => {
+  test('a watch that is asked for when the token has ended is there all the same', async ({
+    onTestFinished,
+  }) => {
     const { host } = await withUsers(onTestFinished)
-    const [backend, other] = [0, 1].map(() => backendFor(`etcd://holdfast:secret@${host}`)) as [Backend, Backend]
+    const [backend, other] = [0, 1].map(() => backendFor(`etcd://holdfast:secret@${host}`)) as [
+      Backend,
+      Backend,
+    ]
     for (const each of [backend, other]) onTestFinished(() => each.close())
     // The watch of this waiter keeps the stream open. The stream goes on with the token that it began with.
     await joined(other, 'first')
@@ -191,14 +219,25 @@ describe.concurrent('users', () => {
     const hints = hintsOf(backend)
     const holder = await joined(other, 'second')
     await joined(backend, 'second')
-    await verbsOf(other).leave(holder)
-    await vi.waitUntil(() => hints.some((hint) => hint.about === 'entry' && hint.name === 'second'), WAIT)
+    await verbsOf(other).release(holder)
+    await vi.waitUntil(
+      () => hints.some((hint) => hint.type === 'request-changed' && hint.name === 'second'),
+      WAIT,
+    )
   })
 })
 
 /** Events that end the token of a connected client. */
-const ENDS: readonly (readonly [what: string, jwt: boolean, end: (etcd: Etcd) => Promise<unknown>])[] = [
-  ['somebody adds a role, which ends every JWT token', true, (etcd) => asRoot(etcd, 'role add any')],
+const ENDS: readonly (readonly [
+  what: string,
+  jwt: boolean,
+  end: (etcd: Etcd) => Promise<unknown>,
+])[] = [
+  [
+    'somebody adds a role, which ends every JWT token',
+    true,
+    (etcd) => asRoot(etcd, 'role add any'),
+  ],
   [
     'the member is restarted, and has forgotten the tokens',
     false,
@@ -219,21 +258,24 @@ const ENDS: readonly (readonly [what: string, jwt: boolean, end: (etcd: Etcd) =>
 ]
 
 describe.concurrent('the token of a connected client ends', () => {
-  test.for(ENDS)('%s: the holder and the waiter log in again', async ([, jwt, end], { onTestFinished }) => {
-    const { etcd, host } = await withUsers(onTestFinished, jwt ? jwtTokens(onTestFinished) : [])
-    const url = `etcd://holdfast:secret@${host}`
-    const [holder, waiter] = [locksAt(url, onTestFinished), locksAt(url, onTestFinished)]
-    const lease = await holder.acquire('x')
-    const waiting = waiter.acquire('x')
-    await vi.waitUntil(async () => (await holder.inspect('x'))?.waiters.length === 1, WAIT)
-    await end(etcd)
-    await renewed(lease)
-    expect(await lease.release()).toBe('released')
-    const next = await waiting
-    expect(next.fence).toBeGreaterThan(lease.fence)
-    expect(await next.release()).toBe('released')
-    await handOver(waiter)
-  })
+  test.for(ENDS)(
+    '%s: the holder and the waiter log in again',
+    async ([, jwt, end], { onTestFinished }) => {
+      const { etcd, host } = await withUsers(onTestFinished, jwt ? jwtTokens(onTestFinished) : [])
+      const url = `etcd://holdfast:secret@${host}`
+      const [holder, waiter] = [locksAt(url, onTestFinished), locksAt(url, onTestFinished)]
+      const lease = await holder.acquire('x')
+      const waiting = waiter.acquire('x')
+      await vi.waitUntil(async () => (await holder.inspect('x'))?.waiters.length === 1, WAIT)
+      await end(etcd)
+      await renewed(lease)
+      expect(await lease.release()).toBe('released')
+      const next = await waiting
+      expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
+      expect(await next.release()).toBe('released')
+      await handOver(waiter)
+    },
+  )
 
   test('clients that have a password already work before users are switched on, and afterwards', async ({
     onTestFinished,
@@ -284,10 +326,16 @@ describe.concurrent('certificates', () => {
     expect(released).toBe('released')
     await handOver(locks)
     const without = locksAt(`etcds://${host}?ca=${file('ca.crt')}`, onTestFinished)
-    const refusal = { code: 'MISCONFIGURED', message: expect.stringContaining('it may want a certificate') as string }
+    const refusal = {
+      code: 'INVALID_CONFIG',
+      message: expect.stringContaining('it may want a certificate') as string,
+    }
     await expect(without.acquire('x', { wait: 0 })).rejects.toMatchObject(refusal)
     const members = locksAt(`etcds://127.0.0.1:1,${host}`, onTestFinished)
-    const mayPass = { code: 'UNREACHABLE', message: expect.stringContaining('ECONNREFUSED') as string }
+    const mayPass = {
+      code: 'UNAVAILABLE',
+      message: expect.stringContaining('ECONNREFUSED') as string,
+    }
     await expect(members.acquire('x', { wait: 0 })).rejects.toMatchObject(mayPass)
     // From now on, the name in the certificate is the name of the user.
     const certificates = ['cacert=ca.crt', 'cert=client.crt', 'key=client.key'].map((word) => {
@@ -313,11 +361,13 @@ describe.concurrent('diagnose', () => {
   })
 
   test('one member, its version, and a store that is full', async ({ onTestFinished }) => {
-    const etcd = await startEtcd(onTestFinished, 1, { words: ['--quota-backend-bytes', String(64 * 1024)] })
+    const etcd = await startEtcd(onTestFinished, 1, {
+      words: ['--quota-backend-bytes', String(64 * 1024)],
+    })
     const host = etcd.endpoints[0]!.replace('http://', '')
     const locks = locksAt(`etcd://${host}`, onTestFinished)
-    const { text } = (await locks.diagnose()).find(({ subject }) => subject === 'version')!
-    expect(text).toContain(`version ${versionOf(ETCD)}`)
+    const { message } = (await locks.diagnose()).find(({ check }) => check === 'version')!
+    expect(message).toContain(`version ${versionOf(ETCD)}`)
     const held = await locks.acquire('held', { ttl: '8s' })
     await etcd.etcdctl(['put', 'filler', 'x'.repeat(100_000)]).catch(() => {})
     await expect(locks.acquire('new', { wait: '5s' })).rejects.toMatchObject({ code: 'STORE_FULL' })
@@ -349,13 +399,27 @@ test.for(['without', 'with'])(
     const clusters = [await startEtcd(onTestFinished), await startEtcd(onTestFinished)]
     if (authentication === 'with') await Promise.all(clusters.map((etcd) => addUsers(etcd)))
     // On a busy machine, one cluster could reply too late to be compared.
-    const runtime = { ...realRuntime, after: (ms: number, fire: () => void) => realRuntime.after(100 * ms, fire) }
-    const options = { endpoints: clusters.flatMap(({ endpoints }) => endpoints), user: 'holdfast', password: 'secret' }
+    const runtime = {
+      ...realRuntime,
+      after: (ms: number, fire: () => void) => realRuntime.after(100 * ms, fire),
+    }
+    const options = {
+      endpoints: clusters.flatMap(({ endpoints }) => endpoints),
+      user: 'holdfast',
+      password: 'secret',
+    }
     const locks = connect(new EtcdBackend(new EtcdClient(options, { runtime })), PATIENT)
     onTestFinished(() => locks.close())
     const text = expect.stringContaining('2 different clusters') as string
-    await expect(locks.acquire('x', { wait: '1m' })).rejects.toMatchObject({ code: 'MISCONFIGURED', message: text })
-    expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
+    await expect(locks.acquire('x', { wait: '1m' })).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: text,
+    })
+    expect(await locks.diagnose()).toContainEqual({
+      severity: 'error',
+      check: 'setup',
+      message: text,
+    })
   },
 )
 

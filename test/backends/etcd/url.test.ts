@@ -18,7 +18,9 @@ test('users and files', () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-url-'))
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
   for (const name of ['ca', 'cert', 'key']) writeFileSync(join(directory, name), name)
-  const files = ['ca', 'cert', 'key'].map((name) => `${name}=${encodeURIComponent(join(directory, name))}`).join('&')
+  const files = ['ca', 'cert', 'key']
+    .map((name) => `${name}=${encodeURIComponent(join(directory, name))}`)
+    .join('&')
   const client = parseEtcdUrl(`etcds://us%40er:p%3Ass@a?${files}`)
   expect(client).toMatchObject({ endpoints: ['https://a:2379'], user: 'us@er', password: 'p:ss' })
   const security = client.security as () => unknown
@@ -45,7 +47,10 @@ test.each([
   ['etcds://a?ca=/no/such/file', 'a certificate or its key cannot be read'],
 ])('%s is refused', (url, said) => {
   expect(() => connect(url)).toThrow(
-    expect.objectContaining({ code: 'MISCONFIGURED', message: expect.stringContaining(said) as string }),
+    expect.objectContaining({
+      code: 'INVALID_CONFIG',
+      message: expect.stringContaining(said) as string,
+    }),
   )
 })
 
@@ -60,8 +65,10 @@ test('certificates are read in connect, from the directory in which the program 
   writeFileSync('ca.crt', '')
   const locks = forTest(connect('etcds://127.0.0.1:1?ca=./ca.crt', { requestTimeoutMs: 1000 }))
   process.chdir(before)
-  // No server listens there. If the file were read now, the error would be MISCONFIGURED.
-  await expect(locks.tryAcquire('a')).rejects.toMatchObject({ code: expect.stringMatching(/^UN(REACH|AVAIL)ABLE$/) })
+  // No server listens there. If the file were read now, the error would be INVALID_CONFIG.
+  await expect(locks.tryAcquire('a')).rejects.toMatchObject({
+    code: expect.stringMatching(/^UN(REACH|AVAIL)ABLE$/),
+  })
 })
 
 test('no message shows a password', () => {

@@ -1,7 +1,7 @@
 /** Watches on a real server, when their connection ends at a bad moment. */
 import { expect, test } from 'vitest'
-import type { Waiting } from '../../../src/contract.ts'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import type { WaitingResult } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
@@ -31,15 +31,18 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
   const hints = hintsOf(waiter)
   const entry = {
     name: 'a',
-    weight: FULL_CAPACITY,
-    capacity: FULL_CAPACITY,
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
     ttlMs: 60_000,
-    waitTtlMs: 60_000,
-    wait: true,
+    waiterTtlMs: 60_000,
+    blocking: true,
   }
-  await verbsOf(holder).join({ ...entry, id: 'first' })
-  const { fence } = (await verbsOf(waiter).join({ ...entry, id: 'second' })) as Waiting
+  await verbsOf(holder).acquire({ ...entry, ownerToken: 'first' })
+  const { fencingToken } = (await verbsOf(waiter).acquire({
+    ...entry,
+    ownerToken: 'second',
+  })) as WaitingResult
   await expect.poll(() => watches).toBe(2)
-  await verbsOf(holder).leave({ ...entry, id: 'first' })
-  await expect.poll(() => hints).toEqual([{ about: 'entry', name: 'a', fence }])
+  await verbsOf(holder).release({ ...entry, ownerToken: 'first' })
+  await expect.poll(() => hints).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
 })

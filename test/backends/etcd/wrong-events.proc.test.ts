@@ -6,7 +6,7 @@ import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { keyOf } from '../../../src/backends/etcd/keys.ts'
 import type { Message } from '../../../src/backends/etcd/rpc.ts'
 import { EVENT } from '../../../src/backends/etcd/rpc.ts'
-import type { Entry } from '../../../src/contract.ts'
+import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { Etcd } from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
@@ -17,18 +17,26 @@ const { endpoints } = forFile(await Etcd.start())
 const admin = forFile(new EtcdClient({ endpoints }))
 const other = verbsOf(forFile(new EtcdBackend(new EtcdClient({ endpoints }))))
 
-function createEntry(name: string, capacity = 1, wait = true): Entry {
-  return { name, id: realRuntime.token(), weight: 1, capacity, ttlMs: TTL_MS, waitTtlMs: TTL_MS, wait }
+function createEntry(name: string, capacity = 1, wait = true): LockRequest {
+  return {
+    name,
+    ownerToken: realRuntime.token(),
+    weight: 1,
+    capacity,
+    ttlMs: TTL_MS,
+    waiterTtlMs: TTL_MS,
+    blocking: wait,
+  }
 }
 
 /** Builds an event about an existing key, at a revision that etcd has not reached. */
-async function forgeEvent(type: keyof typeof EVENT, entry: Entry): Promise<Message<'Event'>> {
+async function forgeEvent(type: keyof typeof EVENT, entry: LockRequest): Promise<Message<'Event'>> {
   const { kvs, header } = await admin.call('Range', { key: keyOf(entry) })
   return { type: EVENT[type], kv: { ...kvs[0]!, modRevision: header!.revision + 1000 } }
 }
 
 /** Joins with `entry` on a new backend, and waits until that backend has cached the queue. */
-async function joinAndWatch(entry: Entry) {
+async function joinAndWatch(entry: LockRequest) {
   let inject: (...events: Message<'Event'>[]) => void = () => {}
   let reads = 0
   const open: OpenConnection = async (...options) => {
@@ -49,62 +57,82 @@ async function joinAndWatch(entry: Entry) {
   const client = new EtcdClient({ endpoints }, { open })
   const backend = forTest(new EtcdBackend(client))
   const hints = hintsOf(backend)
-  await verbsOf(backend).join(entry)
+  await verbsOf(backend).acquire(entry)
   reads = 0
   await expect.poll(() => reads).toBe(1)
   await new Promise(setImmediate)
-  return { ...verbsOf(backend), client, hints, inject: (...events: Message<'Event'>[]) => inject(...events) }
+  return {
+    ...verbsOf(backend),
+    client,
+    hints,
+    inject: (...events: Message<'Event'>[]) => inject(...events),
+  }
 }
 
 test('a join is refused although the cached queue lacks a holder', async () => {
-  const holder = createEntry('join', 2)
-  await other.join(holder)
-  const { join, inject } = await joinAndWatch(createEntry('join', 2))
+  const holder = createEntry('acquire', 2)
+  await other.acquire(holder)
+  const { acquire, inject } = await joinAndWatch(createEntry('acquire', 2))
   inject(await forgeEvent('delete', holder))
-  expect(await join(createEntry('join', 2, false))).toMatchObject({ state: 'refused', reason: 'held' })
+  expect(await acquire(createEntry('acquire', 2, false))).toMatchObject({
+    status: 'rejected',
+    reason: 'busy',
+  })
 })
 
-test.each([1, 2])('a waiter keeps waiting although the cached queue lacks one of %i holders', async (capacity) => {
-  const name = `promotion ${capacity}`
-  const holders = Array.from({ length: capacity }, () => createEntry(name, capacity))
-  for (const holder of holders) await other.join(holder)
-  const waiter = createEntry(name, capacity)
-  const { renew, inject, hints } = await joinAndWatch(waiter)
-  inject(await forgeEvent('delete', holders[0]!))
-  expect(hints).toHaveLength(1)
-  expect(await renew(waiter, TTL_MS)).toMatchObject({ state: 'waiting', ahead: capacity })
-})
+test.each([1, 2])(
+  'a waiter keeps waiting although the cached queue lacks one of %i holders',
+  async (capacity) => {
+    const name = `promotion ${capacity}`
+    const holders = Array.from({ length: capacity }, () => createEntry(name, capacity))
+    for (const holder of holders) await other.acquire(holder)
+    const waiter = createEntry(name, capacity)
+    const { renew, inject, hints } = await joinAndWatch(waiter)
+    inject(await forgeEvent('delete', holders[0]!))
+    expect(hints).toHaveLength(1)
+    expect(await renew(waiter, TTL_MS)).toMatchObject({ status: 'waiting', ahead: capacity })
+  },
+)
 
 test.each([
   ['only', true],
   ['first', false],
-])('another capacity is refused although the %s cached request is from another lock', async (position, isOnly) => {
-  const [own, foreign] = [createEntry(`capacity ${position}`, 2), createEntry(`foreign ${position}`)]
-  await other.join(foreign)
-  const { join, inject } = await joinAndWatch(own)
-  const events = [await forgeEvent('delete', own), await forgeEvent('put', foreign)]
-  inject(...events, ...(isOnly ? [] : [await forgeEvent('put', own)]))
-  expect(await join(createEntry(own.name))).toMatchObject({ state: 'refused', reason: 'capacity' })
-})
+])(
+  'another capacity is refused although the %s cached request is from another lock',
+  async (position, isOnly) => {
+    const [own, foreign] = [
+      createEntry(`capacity ${position}`, 2),
+      createEntry(`foreign ${position}`),
+    ]
+    await other.acquire(foreign)
+    const { acquire, inject } = await joinAndWatch(own)
+    const events = [await forgeEvent('delete', own), await forgeEvent('put', foreign)]
+    inject(...events, ...(isOnly ? [] : [await forgeEvent('put', own)]))
+    expect(await acquire(createEntry(own.name))).toMatchObject({
+      status: 'rejected',
+      reason: 'capacity-mismatch',
+    })
+  },
+)
 
 test('a holder survives a false deletion event, and is still notified of a real one', async () => {
   const holder = createEntry('deleted')
   const { renew, inject, hints } = await joinAndWatch(holder)
   inject(await forgeEvent('delete', holder))
   expect(hints.splice(0)).toHaveLength(1)
-  expect(await renew(holder, TTL_MS)).toMatchObject({ state: 'held' })
+  expect(await renew(holder, TTL_MS)).toMatchObject({ status: 'held' })
   await admin.call('DeleteRange', { key: keyOf(holder) })
   await expect.poll(() => hints).toHaveLength(1)
-  expect(await renew(holder, TTL_MS)).toEqual({ state: 'lost' })
+  expect(await renew(holder, TTL_MS)).toEqual({ status: 'not-found' })
 })
 
 test('with a correct cache, a mutex is handed over in one transaction', async () => {
   const [holder, waiter] = [createEntry('fast path'), createEntry('fast path')]
-  await other.join(holder)
+  await other.acquire(holder)
   const { renew, client, hints } = await joinAndWatch(waiter)
-  await other.leave(holder)
+  await other.release(holder)
   await expect.poll(() => hints).toHaveLength(1)
   const calls = vi.spyOn(client, 'callAll')
-  expect(await renew(waiter, TTL_MS)).toMatchObject({ state: 'held' })
+  expect(await renew(waiter, TTL_MS)).toMatchObject({ status: 'held' })
   expect(calls.mock.calls.map(([method]) => method)).toEqual(['LeaseGrant', 'Txn'])
 })

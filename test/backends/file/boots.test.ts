@@ -20,15 +20,15 @@ describe('after a restart of the machine', () => {
     clock.reboot()
     const backend = open()
     const after = await held(backend)
-    expect(after.fence).toBeGreaterThan(before.fence)
-    expect((await verbsOf(backend).renew(before, TTL_MS)).state).toBe('lost')
+    expect(after.fencingToken).toBeGreaterThan(before.fencingToken)
+    expect((await verbsOf(backend).renew(before, TTL_MS)).status).toBe('not-found')
   })
 
   test('waiters of the old boot are gone, too', async () => {
     const { clock, open } = place()
     const old = open()
     await held(old)
-    expect((await verbsOf(old).join(entry({ wait: true }))).state).toBe('waiting')
+    expect((await verbsOf(old).acquire(entry({ blocking: true }))).status).toBe('waiting')
     clock.reboot()
     expect(await isFree(open())).toBe(true)
   })
@@ -37,22 +37,25 @@ describe('after a restart of the machine', () => {
     ['on time', 3000, 5000],
     ['with a wall clock that was set back', -3_600_000, 8000],
     ['with a wall clock that was set forward', 3_600_000, 0],
-  ])('a job that is done stays done for as long as the wall clock says: %s', async (_, offMs, leftMs) => {
-    const { clock, open } = place()
-    const old = open()
-    const holder = await held(old)
-    clock.advance(2000)
-    await verbsOf(old).leave(holder, 8000)
-    clock.reboot(offMs)
-    const backend = open()
-    if (leftMs > 0) {
-      expect(await isFree(backend)).toBe(false)
-      clock.advance(leftMs - 1)
-      expect(await isFree(backend)).toBe(false)
-      clock.advance(1)
-    }
-    expect(await isFree(backend)).toBe(true)
-  })
+  ])(
+    'a job that is done stays done for as long as the wall clock says: %s',
+    async (_, offMs, leftMs) => {
+      const { clock, open } = place()
+      const old = open()
+      const holder = await held(old)
+      clock.advance(2000)
+      await verbsOf(old).release(holder, 8000)
+      clock.reboot(offMs)
+      const backend = open()
+      if (leftMs > 0) {
+        expect(await isFree(backend)).toBe(false)
+        clock.advance(leftMs - 1)
+        expect(await isFree(backend)).toBe(false)
+        clock.advance(1)
+      }
+      expect(await isFree(backend)).toBe(true)
+    },
+  )
 
   const damages: [how: string, damage: (path: string) => void][] = [
     ['cut off', (path) => truncateSync(path, statSync(path).size - 50)],
@@ -61,29 +64,32 @@ describe('after a restart of the machine', () => {
     ['empty', (path) => truncateSync(path, 0)],
     ['gone', (path) => rmSync(path)],
   ]
-  test.each(damages)('fences grow though the wall clock was set back and the last segment is %s', async (_, damage) => {
-    const { clock, open, directory } = place()
-    const old = open()
-    let last = 0
-    for (let n = 0; n < 20; n += 1) {
-      const holder = await held(old)
-      last = holder.fence
-      await verbsOf(old).leave(holder)
-      clock.advance(60_000)
-    }
-    clock.reboot(-365 * 86_400_000)
-    damage(newestSegment(directory))
-    const next = await held(open())
-    expect(next.fence).toBeGreaterThan(last)
-  })
+  test.each(damages)(
+    'fences grow though the wall clock was set back and the last segment is %s',
+    async (_, damage) => {
+      const { clock, open, directory } = place()
+      const old = open()
+      let last = 0
+      for (let n = 0; n < 20; n += 1) {
+        const holder = await held(old)
+        last = holder.fencingToken
+        await verbsOf(old).release(holder)
+        clock.advance(60_000)
+      }
+      clock.reboot(-365 * 86_400_000)
+      damage(newestSegment(directory))
+      const next = await held(open())
+      expect(next.fencingToken).toBeGreaterThan(last)
+    },
+  )
 
   test('fences grow over many restarts at which the clock is set back each time', async () => {
     const { clock, open, directory } = place()
     let last = 0
     for (let boot = 0; boot < 5; boot += 1) {
-      const { fence } = await held(open())
-      expect(fence).toBeGreaterThan(last)
-      last = fence
+      const { fencingToken } = await held(open())
+      expect(fencingToken).toBeGreaterThan(last)
+      last = fencingToken
       clock.reboot(-86_400_000)
       truncateSync(newestSegment(directory), 0)
     }
@@ -115,9 +121,9 @@ describe.each(STRANGERS)('under %s, while the clock has not gone back', (_, mess
     const holder = await held(backend)
     const refused = { code: 'STORE_MISMATCH', message: expect.stringMatching(message) as string }
     const stranger = open({ clock: clockOf(clock) })
-    await expect(verbsOf(stranger).join(entry())).rejects.toMatchObject(refused)
-    expect((await verbsOf(backend).renew(holder, TTL_MS)).state).toBe('held')
-    await verbsOf(backend).leave(holder, 5000)
+    await expect(verbsOf(stranger).acquire(entry())).rejects.toMatchObject(refused)
+    expect((await verbsOf(backend).renew(holder, TTL_MS)).status).toBe('held')
+    await verbsOf(backend).release(holder, 5000)
     expect(await isFree(stranger).catch(() => false)).toBe(false)
   })
 
@@ -127,11 +133,13 @@ describe.each(STRANGERS)('under %s, while the clock has not gone back', (_, mess
     let last = 0
     for (const backend of [one, two, one, two]) {
       const holder = await held(backend)
-      expect(holder.fence).toBeGreaterThan(last)
-      last = holder.fence
+      expect(holder.fencingToken).toBeGreaterThan(last)
+      last = holder.fencingToken
       const other = backend === one ? two : one
-      await expect(verbsOf(other).join(entry())).rejects.toMatchObject({ code: 'STORE_MISMATCH' })
-      await verbsOf(backend).leave(holder)
+      await expect(verbsOf(other).acquire(entry())).rejects.toMatchObject({
+        code: 'STORE_MISMATCH',
+      })
+      await verbsOf(backend).release(holder)
     }
   })
 })
@@ -143,25 +151,27 @@ test.each([STRANGERS[0]!, STRANGERS[2]!])(
     const backend = open()
     const holder = await held(backend)
     const once = await held(backend, { name: 'b' })
-    await verbsOf(backend).leave(once, 2 * TTL_MS)
+    await verbsOf(backend).release(once, 2 * TTL_MS)
     clock.advance(TTL_MS)
     const stranger = open({ clock: clockOf(clock) })
-    expect((await held(stranger)).fence).toBeGreaterThan(holder.fence)
-    expect((await verbsOf(stranger).join(entry({ name: 'b' }))).state).toBe('refused')
+    expect((await held(stranger)).fencingToken).toBeGreaterThan(holder.fencingToken)
+    expect((await verbsOf(stranger).acquire(entry({ name: 'b' }))).status).toBe('rejected')
     clock.advance(TTL_MS)
-    expect((await verbsOf(stranger).join(entry({ name: 'b' }))).state).toBe('held')
+    expect((await verbsOf(stranger).acquire(entry({ name: 'b' }))).status).toBe('held')
   },
 )
 
 test('a process in a sandbox, which hides the boot id, shares the store with those outside', async () => {
   const { clock, open } = place()
-  const inSandbox = { clock: { now: () => clock.now(), identity: { ...clock.identity, boot: NO_BOOT_ID } } }
+  const inSandbox = {
+    clock: { now: () => clock.now(), identity: { ...clock.identity, boot: NO_BOOT_ID } },
+  }
   const [outside, inside] = [open(), open(inSandbox)]
   const first = await held(outside)
-  expect((await verbsOf(inside).join(entry())).state).toBe('refused')
-  await verbsOf(outside).leave(first)
+  expect((await verbsOf(inside).acquire(entry())).status).toBe('rejected')
+  await verbsOf(outside).release(first)
   await held(inside)
-  expect((await verbsOf(outside).join(entry())).state).toBe('refused')
+  expect((await verbsOf(outside).acquire(entry())).status).toBe('rejected')
 })
 
 test('where neither a socket nor a pipe can be made, the error says so', async () => {
@@ -170,8 +180,8 @@ test('where neither a socket nor a pipe can be made, the error says so', async (
   onTestFinished(() => listen.mockRestore())
   vi.stubEnv('PATH', '')
   onTestFinished(() => void vi.unstubAllEnvs())
-  await expect(verbsOf(open()).join(entry())).rejects.toMatchObject({
-    code: 'DENIED',
+  await expect(verbsOf(open()).acquire(entry())).rejects.toMatchObject({
+    code: 'PERMISSION_DENIED',
     message: expect.stringContaining('neither a Unix socket nor a named pipe') as string,
   })
 })
@@ -186,20 +196,22 @@ describe('on Windows, which has no boot id', () => {
     const backend = open(onWindows(clock))
     const holder = await held(backend)
     const once = await held(backend, { name: 'b' })
-    await verbsOf(backend).leave(once, 8000)
+    await verbsOf(backend).release(once, 8000)
     expect(await isFree(open(onWindows(clock)))).toBe(false)
     clock.reboot(3000)
     const after = open(onWindows(clock))
-    expect((await held(after)).fence).toBeGreaterThan(holder.fence)
-    expect((await verbsOf(after).join(entry({ name: 'b' }))).state).toBe('refused')
+    expect((await held(after)).fencingToken).toBeGreaterThan(holder.fencingToken)
+    expect((await verbsOf(after).acquire(entry({ name: 'b' }))).status).toBe('rejected')
     clock.advance(5000)
-    expect((await verbsOf(after).join(entry({ name: 'b' }))).state).toBe('held')
+    expect((await verbsOf(after).acquire(entry({ name: 'b' }))).status).toBe('held')
   })
 
   test('a store that its subsystem for Linux uses is refused', async () => {
     const { clock, open } = place()
     await held(open())
-    await expect(verbsOf(open(onWindows(clock))).join(entry())).rejects.toMatchObject({ code: 'STORE_MISMATCH' })
+    await expect(verbsOf(open(onWindows(clock))).acquire(entry())).rejects.toMatchObject({
+      code: 'STORE_MISMATCH',
+    })
   })
 })
 
@@ -207,32 +219,35 @@ test('fences grow though the wall clock is set back while the store is in use', 
   const { clock, open } = place()
   const backend = open()
   const first = await held(backend)
-  clock.jumpWall(-86_400_000)
-  await verbsOf(backend).leave(first)
+  clock.shiftWallClock(-86_400_000)
+  await verbsOf(backend).release(first)
   const second = await held(backend)
-  expect(second.fence).toBeGreaterThan(first.fence)
-  await verbsOf(backend).leave(second)
-  expect((await held(open())).fence).toBeGreaterThan(second.fence)
+  expect(second.fencingToken).toBeGreaterThan(first.fencingToken)
+  await verbsOf(backend).release(second)
+  expect((await held(open())).fencingToken).toBeGreaterThan(second.fencingToken)
 })
 
 test('a wall clock that jumps ends no lease', async () => {
   const { clock, open } = place()
   const backend = open()
   const holder = await held(backend)
-  clock.jumpWall(86_400_000)
+  clock.shiftWallClock(86_400_000)
   expect(await isFree(open())).toBe(false)
-  expect((await verbsOf(backend).renew(holder, TTL_MS)).state).toBe('held')
+  expect((await verbsOf(backend).renew(holder, TTL_MS)).status).toBe('held')
 })
 
 test('a daily job runs on each day, though the machine sleeps at night', async () => {
   const { clock, open } = place()
   for (let day = 1; day <= 4; day += 1) {
     const locks = connect(open())
-    expect(await locks.once('backup', { every: '24h' }, () => day)).toMatchObject({ ran: true, value: day })
+    expect(await locks.once('backup', { every: '24h' }, () => day)).toMatchObject({
+      ran: true,
+      value: day,
+    })
     expect((await locks.once('backup', { every: '24h' }, () => day)).ran).toBe(false)
     await locks.close()
     clock.advance(8 * HOUR_MS)
     // The machine sleeps: only the wall clock goes on.
-    clock.jumpWall(16 * HOUR_MS)
+    clock.shiftWallClock(16 * HOUR_MS)
   }
 })

@@ -1,8 +1,8 @@
 /** Processes of one machine that live and do not renew, with the defaults. Time is simulated. Files and sockets are real. */
 import { expect, test } from 'vitest'
-import type { Entry } from '../../../src/contract.ts'
+import type { LockRequest } from '../../../src/contract.ts'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
-import { memory } from '../../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { unrenewedMs } from '../../../src/core/owner-info.ts'
 import type { ConnectOptions, Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
@@ -31,14 +31,14 @@ function machine() {
     return { runtime, locks: connect(open({ clock }), { runtime, ...options }) }
   }
   const sleep = async (ms: number): Promise<void> => {
-    for (const each of runtimes) each.sleep(ms)
+    for (const each of runtimes) each.suspend(ms)
     await time.advance(ms)
   }
   return { time, start, sleep }
 }
 
 async function waiterOf(locks: Locks): Promise<number | undefined> {
-  return (await locks.inspect('job'))?.waiting
+  return (await locks.inspect('job'))?.waiterCount
 }
 
 test('a busy process keeps its lock, and one that waits keeps its place', async () => {
@@ -53,11 +53,11 @@ test('a busy process keeps its lock, and one that waits keeps its place', async 
   first.runtime.pause()
   await time.advance(8 * MINUTE_MS)
   expect([next.settled, last.settled, lease.state]).toEqual([false, false, 'held'])
-  holder.runtime.continue()
+  holder.runtime.resume()
   await lease.release()
   await time.advance(MINUTE_MS)
   expect(last.settled).toBe(false)
-  first.runtime.continue()
+  first.runtime.resume()
   await time.advance(5000)
   expect([next.value?.state, last.settled]).toEqual(['held', false])
 })
@@ -66,7 +66,8 @@ test('others see within seconds that a holder does not answer, and never while i
   const { time, start } = machine()
   const [holder, other] = [start(), start()]
   await holder.locks.acquire('job')
-  const silentMs = async (): Promise<number | undefined> => unrenewedMs((await other.locks.inspect('job'))!.holders[0]!)
+  const silentMs = async (): Promise<number | undefined> =>
+    unrenewedMs((await other.locks.inspect('job'))!.holders[0]!)
   for (let second = 0; second < 60; second += 1) {
     await time.advance(1000)
     expect(await silentMs()).toBeUndefined()
@@ -101,7 +102,7 @@ test('after close, a function that goes on keeps its name for seconds, and not f
   job.catch(() => {})
   await expect.poll(async () => (await other.locks.inspect('job'))?.holders.length).toBe(1)
   const next = outcomeOf(other.locks.acquire('job'))
-  await time.during(holder.locks.close())
+  await time.runUntilSettled(holder.locks.close())
   await time.advance(20_000)
   expect(next.settled).toBe(false)
   await time.advance(20_000)
@@ -109,15 +110,17 @@ test('after close, a function that goes on keeps its name for seconds, and not f
 })
 
 test.each([
-  ['by default', true, {}, { ttlMs: 600_000, waitTtlMs: 600_000, orphanMs: 30_000 }],
-  ['with a ttl', true, { ttl: '5m' }, { ttlMs: 300_000, waitTtlMs: 300_000 }],
-  ['on a server', false, {}, { ttlMs: 30_000, waitTtlMs: 120_000 }],
+  ['by default', true, {}, { ttlMs: 600_000, waiterTtlMs: 600_000, orphanGraceMs: 30_000 }],
+  ['with a ttl', true, { ttl: '5m' }, { ttlMs: 300_000, waiterTtlMs: 300_000 }],
+  ['on a server', false, {}, { ttlMs: 30_000, waiterTtlMs: 120_000 }],
 ] as const)('how long an entry lasts %s', async (_, isLocal, options, expected) => {
-  const joined: Entry[] = []
-  const backend = handling(memory(), { join: (command, next) => (joined.push(command.entry), next()) })
+  const joined: LockRequest[] = []
+  const backend = handling(memoryBackend(), {
+    acquire: (command, next) => (joined.push(command.request), next()),
+  })
   const locks = connect({ ...backend, isLocal }, options)
   await locks.run('job', () => {})
   await locks.close()
-  const { ttlMs, waitTtlMs, orphanMs } = joined[0]!
-  expect({ ttlMs, waitTtlMs, orphanMs }).toEqual(expected)
+  const { ttlMs, waiterTtlMs, orphanGraceMs } = joined[0]!
+  expect({ ttlMs, waiterTtlMs, orphanGraceMs }).toEqual(expected)
 })

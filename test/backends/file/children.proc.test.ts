@@ -6,7 +6,11 @@ import { resolve } from 'node:path'
 import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { haveChildrenExited, identifyProcess, identifySelf } from '../../../src/backends/file/processes.ts'
+import {
+  haveChildrenExited,
+  identifyProcess,
+  identifySelf,
+} from '../../../src/backends/file/processes.ts'
 import { until } from '../../../verify/torture/clock.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
@@ -30,7 +34,9 @@ function kill(pid: number): void {
 /** Kills a process that is not our child, and waits until it is gone or a zombie. */
 async function killAndWait(pid: number): Promise<void> {
   kill(pid)
-  await until(() => !/^\s*[^Z\s]/.test(spawnSync('ps', ['-o', 'stat=', '-p', String(pid)]).stdout.toString()))
+  await until(
+    () => !/^\s*[^Z\s]/.test(spawnSync('ps', ['-o', 'stat=', '-p', String(pid)]).stdout.toString()),
+  )
 }
 
 /** Runs a program that prints a pid and then dies. That pid is killed after the test. */
@@ -47,7 +53,9 @@ async function runHolder(program: string): Promise<number> {
 
 async function spawnSleeper(worker: Worker): Promise<number> {
   const pid = await worker.do(
-    () => process.getBuiltinModule('node:child_process').spawn('sleep', ['600'], { stdio: 'ignore' }).pid!,
+    () =>
+      process.getBuiltinModule('node:child_process').spawn('sleep', ['600'], { stdio: 'ignore' })
+        .pid!,
   )
   onTestFinished(() => kill(pid))
   // The pid is recorded at the end of the tick, which may be after the reply.
@@ -60,10 +68,12 @@ describe.runIf(LINUX).each([
   ['a simulated Mac', { node: ['--require', resolve('test/helpers/a-mac.cjs')] }],
 ])('on %s, a dead holder with two children', (_, conditions) => {
   async function start(): Promise<{ holder: Worker; other: Worker; first: number; last: number }> {
-    const [holder, other] = (await startWorkers(2, `file:${temporaryDirectory()}`, LONG, conditions)) as [
-      Worker,
-      Worker,
-    ]
+    const [holder, other] = (await startWorkers(
+      2,
+      `file:${temporaryDirectory()}`,
+      LONG,
+      conditions,
+    )) as [Worker, Worker]
     const first = await spawnSleeper(holder)
     await holder.do((stage) => stage.acquire('a'))
     return { holder, other, first, last: await spawnSleeper(holder) }
@@ -85,7 +95,9 @@ describe.runIf(LINUX).each([
   test('is succeeded by a queued waiter when the last child has exited', async () => {
     const { holder, other, first, last } = await start()
     const granted = other.do((stage) => stage.acquire('a', { wait: '30s' }))
-    await until(() => holder.do(async ({ locks }) => (await locks.inspect('a'))?.waiters.length === 1))
+    await until(() =>
+      holder.do(async ({ locks }) => (await locks.inspect('a'))?.waiters.length === 1),
+    )
     await holder.kill()
     await killAndWait(first)
     await expect(other.do((stage) => stage.acquire('a', { wait: '500ms' }))).rejects.toMatchObject({
@@ -167,7 +179,8 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
     onTestFinished(() => [script.pid!, ...pids].forEach(kill))
     const lines = createInterface(script.stdout)[Symbol.asyncIterator]()
     const readPids = async (): Promise<void> => {
-      for (let line = await lines.next(); line.value; line = await lines.next()) pids.push(Number(line.value))
+      for (let line = await lines.next(); line.value; line = await lines.next())
+        pids.push(Number(line.value))
     }
     await readPids()
     const runInScript = (line: string): Promise<void> => {
@@ -177,13 +190,20 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
     return { other: await startWorker(url, LONG, conditions), pids, runInScript }
   }
 
-  async function expectHeldUntilExit({ other, pids }: { other: Worker; pids: number[] }): Promise<void> {
+  async function expectHeldUntilExit({
+    other,
+    pids,
+  }: {
+    other: Worker
+    pids: number[]
+  }): Promise<void> {
     expect(await tryLock(other)).toBe(false)
     for (const pid of pids) await killAndWait(pid)
     await expect.poll(() => tryLock(other)).toBe(true)
   }
 
-  const killShell = (line: string): string => `(await startShell(${JSON.stringify(line)})).shell.kill('SIGKILL')`
+  const killShell = (line: string): string =>
+    `(await startShell(${JSON.stringify(line)})).shell.kill('SIGKILL')`
   const BACKGROUND_JOB = `await (await startShell('sleep 600 & echo $!')).exited`
   const MANY_CHILDREN = `for (let count = 0; count < 40; count += 1) await once(spawn('true'), 'exit')`
 
@@ -195,9 +215,12 @@ describe.runIf(LINUX)('in a session of its own, a dead holder', () => {
     await expectHeldUntilExit(await start(program))
   })
 
-  test.runIf(HAS_PYTHON)('keeps the lock for a descendant that a subreaper in its group has adopted', async () => {
-    await expectHeldUntilExit(await start(killShell('sleep 600 & echo $!; wait'), SUBREAPER))
-  })
+  test.runIf(HAS_PYTHON)(
+    'keeps the lock for a descendant that a subreaper in its group has adopted',
+    async () => {
+      await expectHeldUntilExit(await start(killShell('sleep 600 & echo $!; wait'), SUBREAPER))
+    },
+  )
 
   test('keeps the lock on a simulated Mac for a descendant that has outlived its shell', async () => {
     const mac = { node: ['--require', resolve('test/helpers/a-mac.cjs')] }
@@ -242,14 +265,20 @@ test('a child that is spawned after close() keeps a lock that was not released',
 test.runIf(HAS_PID_NAMESPACES).each([
   ['its own /proc', PID_NAMESPACE],
   ['the outer /proc', PID_NAMESPACE.slice(0, -1)],
-])('a waiter in another pid namespace with %s does not take a running child for dead', async (_, under) => {
-  const url = `file:${temporaryDirectory()}`
-  const [holder, other] = await Promise.all([startWorker(url, LONG), startWorker(url, LONG, { under })])
-  await holder.do((stage) => stage.acquire('a'))
-  await spawnSleeper(holder)
-  await holder.kill()
-  expect(await tryLock(other)).toBe(false)
-})
+])(
+  'a waiter in another pid namespace with %s does not take a running child for dead',
+  async (_, under) => {
+    const url = `file:${temporaryDirectory()}`
+    const [holder, other] = await Promise.all([
+      startWorker(url, LONG),
+      startWorker(url, LONG, { under }),
+    ])
+    await holder.do((stage) => stage.acquire('a'))
+    await spawnSleeper(holder)
+    await holder.kill()
+    expect(await tryLock(other)).toBe(false)
+  },
+)
 
 describe.runIf(LINUX)('haveChildrenExited', () => {
   test('is false for children that are not identified', () => {
@@ -288,6 +317,8 @@ test('child processes are observed only while a file: backend is open', () => {
       look()
     }
     console.log(seen.join())`
-  const output = execFileSync(process.execPath, ['--input-type=module', '-e', program], { encoding: 'utf8' })
+  const output = execFileSync(process.execPath, ['--input-type=module', '-e', program], {
+    encoding: 'utf8',
+  })
   expect(output).toBe('false,true,false\n')
 })

@@ -18,8 +18,12 @@ function readAll(wall: FineWall, fromMs: number, count: number, aheadMs: number)
 }
 
 test('what it begins with is kept as long as no reading says otherwise', () => {
-  expect(Math.abs(readAll(new FineWall(AHEAD_MS), 5000, 1, AHEAD_MS) - AHEAD_MS)).toBeLessThan(EXACT_MS)
-  expect(Math.abs(readAll(new FineWall(AHEAD_MS), 5000, 1000, AHEAD_MS) - AHEAD_MS)).toBeLessThan(EXACT_MS)
+  expect(Math.abs(readAll(new FineWall(AHEAD_MS), 5000, 1, AHEAD_MS) - AHEAD_MS)).toBeLessThan(
+    EXACT_MS,
+  )
+  expect(Math.abs(readAll(new FineWall(AHEAD_MS), 5000, 1000, AHEAD_MS) - AHEAD_MS)).toBeLessThan(
+    EXACT_MS,
+  )
 })
 
 test.each([

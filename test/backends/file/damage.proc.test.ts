@@ -60,8 +60,15 @@ const MODES: Record<string, Mode> = {
     isDrive: true,
     stateFile(directory) {
       // The SHA-256 of `a`.
-      const folder = join(directory, 'names', 'ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb')
-      return join(folder, String(Math.max(...readdirSync(folder).map(Number).filter(Number.isSafeInteger))))
+      const folder = join(
+        directory,
+        'names',
+        'ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb',
+      )
+      return join(
+        folder,
+        String(Math.max(...readdirSync(folder).map(Number).filter(Number.isSafeInteger))),
+      )
     },
     abandonTemporary(directory) {
       const path = join(dirname(this.stateFile(directory)), 'tmp.1.x')
@@ -72,7 +79,16 @@ const MODES: Record<string, Mode> = {
       const store = new Drive(directory, () => ({ directory: 0o700, file: 0o600 }))
       const { version: replaces } = await store.read('a')
       const text = JSON.stringify({ format: 99, endsAt: Date.now() - 2 * HOUR_MS })
-      expect(await store.write({ name: 'a', replaces, version: 'newer', text, holders: '', endsInMs: 0 })).toBe(true)
+      expect(
+        await store.compareAndSet({
+          name: 'a',
+          expectedVersion: replaces,
+          version: 'newer',
+          value: text,
+          holders: '',
+          ttlMs: 0,
+        }),
+      ).toBe(true)
     },
   },
 }
@@ -127,19 +143,22 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     ],
   ]
 
-  test.each(TAKE_AWAY)('whose directory is %s in use: the holder is told, and fences grow', async (_, take) => {
-    const { open, directory, clock } = setUp()
-    const [one, other] = [open(), open()]
-    expect(await isFree(other)).toBe(true)
-    const holder = await held(one)
-    take(directory)
-    clock.advance(1000)
-    expect(await listNames(other)).toEqual([])
-    expect((await held(other)).fence).toBeGreaterThan(holder.fence)
-    expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('lost')
-    expect(await isFree(one)).toBe(false)
-    expect(existsSync(join(directory, '.gitignore'))).toBe(true)
-  })
+  test.each(TAKE_AWAY)(
+    'whose directory is %s in use: the holder is told, and fences grow',
+    async (_, take) => {
+      const { open, directory, clock } = setUp()
+      const [one, other] = [open(), open()]
+      expect(await isFree(other)).toBe(true)
+      const holder = await held(one)
+      take(directory)
+      clock.advance(1000)
+      expect(await listNames(other)).toEqual([])
+      expect((await held(other)).fencingToken).toBeGreaterThan(holder.fencingToken)
+      expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('not-found')
+      expect(await isFree(one)).toBe(false)
+      expect(existsSync(join(directory, '.gitignore'))).toBe(true)
+    },
+  )
 
   test('whose directory is removed between uses is created again', async () => {
     const { open, directory, clock } = setUp()
@@ -160,7 +179,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     chmodSync(directory, 0o777)
     clock.advance(1000)
     for (let tries = 0; tries < 2; tries += 1)
-      await expect(isFree(backend)).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+      await expect(isFree(backend)).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
   })
 
   test.each<[string, (bytes: Buffer, old: Buffer) => Buffer | string]>([
@@ -176,7 +195,10 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     const old = readFileSync(mode.stateFile(directory))
     const holder = await held(one)
     damage((bytes) => change(bytes, old))
-    expect(await verbsOf(one).renew(holder, TTL_MS)).toMatchObject({ state: 'held', fence: holder.fence })
+    expect(await verbsOf(one).renew(holder, TTL_MS)).toMatchObject({
+      status: 'held',
+      fencingToken: holder.fencingToken,
+    })
     expect(await isFree(other)).toBe(false)
     expect(await isFree(open())).toBe(false)
   })
@@ -187,8 +209,8 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     const holder = await held(one)
     damage(() => '')
     const next = await held(open())
-    expect(next.fence).toBeGreaterThan(holder.fence)
-    expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('lost')
+    expect(next.fencingToken).toBeGreaterThan(holder.fencingToken)
+    expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('not-found')
   })
 
   test.each<[string, (path: string) => void]>([
@@ -199,13 +221,13 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
   ])('whose state is %s after a crash recovers, with larger fences', async (_, damage) => {
     const { open, directory, clock } = setUp()
     const before = open()
-    const holder = await held(before, { ttlMs: 100, waitTtlMs: 100 })
+    const holder = await held(before, { ttlMs: 100, waiterTtlMs: 100 })
     await before.close()
     damage(mode.stateFile(directory))
     clock.reboot()
     const after = open()
     await expect.poll(() => isFree(after)).toBe(true)
-    expect((await held(after)).fence).toBeGreaterThan(holder.fence)
+    expect((await held(after)).fencingToken).toBeGreaterThan(holder.fencingToken)
   })
 
   test.each([
@@ -219,7 +241,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     const path = mode.stateFile(directory)
     const bytes = readFileSync(path)
     await expect(isFree(open())).rejects.toMatchObject({
-      code: 'STORE_DAMAGED',
+      code: 'STORE_CORRUPT',
       message: expect.stringContaining(path),
     })
     expect(readFileSync(path)).toEqual(bytes)
@@ -232,12 +254,17 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     const { open, directory } = setUp()
     const one = open()
     const holder = await held(one)
-    const all = readdirSync(directory, { recursive: true }).map((name) => join(directory, String(name)))
-    const strays = [directory, ...all.filter((path) => statSync(path).isDirectory())].flatMap((folder) =>
-      ['.DS_Store', '1e99', '99999999999999999999', '7.bak', 'tmp.notes'].map((name) => join(folder, name)),
+    const all = readdirSync(directory, { recursive: true }).map((name) =>
+      join(directory, String(name)),
+    )
+    const strays = [directory, ...all.filter((path) => statSync(path).isDirectory())].flatMap(
+      (folder) =>
+        ['.DS_Store', '1e99', '99999999999999999999', '7.bak', 'tmp.notes'].map((name) =>
+          join(folder, name),
+        ),
     )
     for (const path of strays) writeFileSync(path, 'mine')
-    expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('held')
+    expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('held')
     expect(await isFree(open())).toBe(false)
     await held(open(), { name: 'b' })
     expect(await listNames(open())).toEqual(['a', 'b'])
@@ -260,7 +287,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     const backend = open()
     const holder = await held(backend)
     const path = mode.abandonTemporary(directory)
-    expect(await verbsOf(backend).leave(holder)).toBe(true)
+    expect(await verbsOf(backend).release(holder)).toBe(true)
     expect(existsSync(path)).toBe(false)
   })
 
@@ -274,7 +301,9 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     expect(await isFree(open())).toBe(false)
   })
 
-  test('on a full disk reports STORE_FULL, leaves no temporary file, and loses nothing', async ({ skip }) => {
+  test('on a full disk reports STORE_FULL, leaves no temporary file, and loses nothing', async ({
+    skip,
+  }) => {
     const disk = SmallDisk.mount('256k')
     if (!disk) return skip(NO_SMALL_DISK)
     const { open, directory } = setUp(forTest(disk).directory)
@@ -286,14 +315,23 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
       for (let round = 0; round < 1000; round += 1) await verbsOf(backend).renew(holder, HOUR_MS)
     }
     await expect(renewMany()).rejects.toMatchObject({ code: 'STORE_FULL' })
-    await expect(verbsOf(backend).join(entry({ name: 'b' }))).rejects.toMatchObject({ code: 'STORE_FULL' })
-    expect(readdirSync(directory, { recursive: true }).filter((name) => name.includes('tmp.'))).toEqual([])
+    await expect(verbsOf(backend).acquire(entry({ name: 'b' }))).rejects.toMatchObject({
+      code: 'STORE_FULL',
+    })
+    expect(
+      readdirSync(directory, { recursive: true }).filter((name) => name.includes('tmp.')),
+    ).toEqual([])
     disk.free()
-    expect(await verbsOf(backend).renew(holder, HOUR_MS)).toMatchObject({ state: 'held', fence: holder.fence })
+    expect(await verbsOf(backend).renew(holder, HOUR_MS)).toMatchObject({
+      status: 'held',
+      fencingToken: holder.fencingToken,
+    })
     expect(await isFree(open())).toBe(false)
   })
 
-  test('on a read-only file system reports DENIED, and works once it is writable', async ({ skip }) => {
+  test('on a read-only file system reports DENIED, and works once it is writable', async ({
+    skip,
+  }) => {
     const disk = SmallDisk.mount('256k')
     if (!disk) return skip(NO_SMALL_DISK)
     const { open } = setUp(forTest(disk).directory)
@@ -303,7 +341,9 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     disk.remount('ro')
     const backend = open()
     for (const name of ['a', 'b'])
-      await expect(verbsOf(backend).join(entry({ name }))).rejects.toMatchObject({ code: 'DENIED' })
+      await expect(verbsOf(backend).acquire(entry({ name }))).rejects.toMatchObject({
+        code: 'PERMISSION_DENIED',
+      })
     disk.remount('rw')
     await held(backend)
   })
@@ -316,7 +356,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     expect(await isFree(open())).toBe(true)
     process.seteuid!(65_534)
     try {
-      await expect(isFree(open())).rejects.toMatchObject({ code: 'DENIED' })
+      await expect(isFree(open())).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
     } finally {
       process.seteuid!(0)
     }
@@ -325,6 +365,6 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
   test('behind a file is refused', async () => {
     const { open, directory } = setUp()
     writeFileSync(directory, '')
-    await expect(connect(open()).acquire('a')).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+    await expect(connect(open()).acquire('a')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
   })
 })

@@ -22,7 +22,7 @@ async function waits(worker: Worker): Promise<void> {
   await until(() =>
     worker.do(async ({ locks }) => {
       const seen = await locks.inspect('a')
-      return seen?.waiters.some(({ who }) => who.pid === process.pid) ?? false
+      return seen?.waiters.some(({ owner }) => owner.pid === process.pid) ?? false
     }),
   )
 }
@@ -80,7 +80,10 @@ test('a waiter that dies after it was granted the lock, and before it knows, hol
 test('a dead reader among several lets the writer in when the others have released', async () => {
   const [dying, reader, writer] = await startWorkers(3, `file:${temporaryDirectory()}`, LONG)
   for (const each of [dying!, reader!])
-    await each.do(async ({ locks, leases }) => void leases.set('a', await locks.rw('a').read().acquire()))
+    await each.do(
+      async ({ locks, leases }) =>
+        void leases.set('a', await locks.readWriteLock('a').readLock().acquire()),
+    )
   await waits(writer!)
   await dying!.kill()
   expect(await holds(writer!)).toBe(false)
@@ -93,7 +96,9 @@ test('nobody who tries or looks is told that a dead process holds', async () => 
   await acquires(holder)
   expect(await tries(other)).toBe(false)
   await holder.kill()
-  expect(await other.do(({ locks }) => locks.inspect('a').then((seen) => seen === undefined))).toBe(true)
+  expect(await other.do(({ locks }) => locks.inspect('a').then((seen) => seen === undefined))).toBe(
+    true,
+  )
   expect(await tries(other)).toBe(true)
 })
 
@@ -110,7 +115,9 @@ test.each([
     console.log('held')
     await new Promise((resolve) => process.stdin.once('data', resolve))
     ${ending}`
-  const holder = spawn(process.execPath, ['--input-type=module', '-e', script], { stdio: ['pipe', 'pipe', 'inherit'] })
+  const holder = spawn(process.execPath, ['--input-type=module', '-e', script], {
+    stdio: ['pipe', 'pipe', 'inherit'],
+  })
   onTestFinished(() => void holder.kill('SIGKILL'))
   await new Promise((resolve) => void holder.stdout.once('data', resolve))
   await waits(waiter)
@@ -141,10 +148,14 @@ test('a stopped holder is not dead, and is succeeded when its ttl has passed, an
   const [holder, other] = await startWorkers(2, `file:${temporaryDirectory()}`, { ttl: '2s' })
   await acquires(holder!)
   // All processes of the machine read the same clock.
-  const endsAt = await holder!.do(({ leases }) => Number(process.hrtime.bigint()) / 1e6 + leases.get('a')!.remainingMs)
+  const endsAt = await holder!.do(
+    ({ leases }) => Number(process.hrtime.bigint()) / 1e6 + leases.get('a')!.remainingMs,
+  )
   await holder!.stop()
   expect(await tries(other!)).toBe(false)
-  const heldAt = await other!.do((stage) => stage.acquire('a').then(() => Number(process.hrtime.bigint()) / 1e6))
+  const heldAt = await other!.do((stage) =>
+    stage.acquire('a').then(() => Number(process.hrtime.bigint()) / 1e6),
+  )
   expect(heldAt).toBeGreaterThan(endsAt)
 })
 
@@ -157,7 +168,9 @@ test('a holder whose socket file was removed is not dead', async () => {
   expect(await tries(other)).toBe(true)
 })
 
-test('a holder that accepts no connection, and whose backlog is full, is not dead', async ({ skip }) => {
+test('a holder that accepts no connection, and whose backlog is full, is not dead', async ({
+  skip,
+}) => {
   const { store, holder, other } = await two()
   await acquires(holder)
   const [socket] = readdirSync(join(store, 's')) as [string]
@@ -190,7 +203,9 @@ test('a child that inherits the lifeline keeps the place of its dead parent unti
       const backend = file({ directory: directory! })
       kept.set('lease', await holdfast.connect(backend, { ttl: '10m' }).acquire('a'))
       const { spawn } = process.getBuiltinModule('node:child_process')
-      return spawn('sleep', ['600'], { stdio: ['ignore', 'ignore', 'ignore', Number(backend.lifeline())] }).pid!
+      return spawn('sleep', ['600'], {
+        stdio: ['ignore', 'ignore', 'ignore', Number(backend.lifeline())],
+      }).pid!
     },
     [store, FILE],
   )
@@ -216,18 +231,21 @@ const ENDS: Record<string, (worker: Worker) => unknown> = {
   'process.exit()': (worker) => worker.do(() => void setTimeout(() => process.exit())),
 }
 
-test.each(Object.entries(ENDS))('after %s, a process that goes on keeps the lock of its parent', async (_, end) => {
-  const { holder, other } = await two()
-  await acquires(holder)
-  const pid = await starts(holder)
-  onTestFinished(() => void process.kill(pid))
-  // It may work for a later lock as well, as in a pool.
-  await releases(holder)
-  await acquires(holder)
-  await end(holder)
-  await holder.exited
-  await isKeptOut(other)
-})
+test.each(Object.entries(ENDS))(
+  'after %s, a process that goes on keeps the lock of its parent',
+  async (_, end) => {
+    const { holder, other } = await two()
+    await acquires(holder)
+    const pid = await starts(holder)
+    onTestFinished(() => void process.kill(pid))
+    // It may work for a later lock as well, as in a pool.
+    await releases(holder)
+    await acquires(holder)
+    await end(holder)
+    await holder.exited
+    await isKeptOut(other)
+  },
+)
 
 test('after kill -9, a pool that was there before the lock keeps it', async () => {
   const { holder, other } = await two()

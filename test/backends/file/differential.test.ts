@@ -9,7 +9,7 @@ import { appendFileSync, existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { Hint } from '../../../src/contract.ts'
+import type { BackendEvent } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { News, Subject } from '../../helpers/differential.ts'
@@ -35,14 +35,15 @@ function open(): Subject {
     disturb(isWhole) {
       const segment = existsSync(directory) ? newestSegment(directory) : sealed
       if (segment === sealed) return false
-      const line = encodeLine({ instance: 'another', now: clock.now(), verbs: [{ verb: 'seal' }] })
+      const line = encodeLine({ instance: 'another', now: clock.now(), ops: [{ op: 'seal' }] })
       appendFileSync(segment, isWhole ? line : line.subarray(0, -4))
       if (isWhole) sealed = segment
       return isWhole
     },
     async end() {
       // Some runs send no command at all.
-      if (existsSync(directory)) segments = Math.max(segments, Number(/\d+$/.exec(newestSegment(directory))![0]))
+      if (existsSync(directory))
+        segments = Math.max(segments, Number(/\d+$/.exec(newestSegment(directory))![0]))
       rmSync(root, { recursive: true })
     },
   }
@@ -53,14 +54,15 @@ function reading(): Subject {
   const subject = open()
   const { backends } = subject
   const heard: string[] = []
-  const text = (process: string, hint: Hint): string => `${process}: ${JSON.stringify(hint)}`
+  const text = (process: string, hint: BackendEvent): string =>
+    `${process}: ${JSON.stringify(hint)}`
   for (const [process, backend] of backends.entries())
-    backend.listen((hint) => void heard.push(text(String(process), hint)))
+    backend.subscribe((hint) => void heard.push(text(String(process), hint)))
   const compareNews = async (news: readonly News[]): Promise<void> => {
     for (const backend of backends) await queuesOf(backend)
     // An entry that lingers has no owner.
-    const expected = news.flatMap(({ owner, name, fence }) =>
-      owner ? [text(owner, { about: 'entry', name, fence })] : [],
+    const expected = news.flatMap(({ owner, name, fencingToken }) =>
+      owner ? [text(owner, { type: 'request-changed', name, fencingToken })] : [],
     )
     assert.deepEqual(new Set(heard.splice(0)), new Set(expected))
   }

@@ -1,32 +1,46 @@
 /** The format of one line of the log. `rotation.test.ts` decodes lines of every kind, also torn ones. */
 import { expect, test } from 'vitest'
-import type { Entry } from '../../../src/contract.ts'
+import type { LockRequest } from '../../../src/contract.ts'
 import type { LogLine, LogVerb } from '../../../src/backends/file/log-line.ts'
-import { decodeLine, decodeText, eachLine, encodeLine, encodeText } from '../../../src/backends/file/log-line.ts'
+import {
+  decodeLine,
+  decodeText,
+  eachLine,
+  encodeLine,
+  encodeText,
+} from '../../../src/backends/file/log-line.ts'
 
 const now = { monotonicMs: 1.5, wallMs: 7 }
-const entry: Entry = { name: 'n', id: 'i', weight: 1, capacity: 2, ttlMs: 30, waitTtlMs: 20, wait: true }
-
-/** The line as in the file, without the line ends. */
-function written(...verbs: LogVerb[]): Buffer {
-  return encodeLine({ instance: 'x', now, verbs }).subarray(1, -1)
+const entry: LockRequest = {
+  name: 'n',
+  ownerToken: 'i',
+  weight: 1,
+  capacity: 2,
+  ttlMs: 30,
+  waiterTtlMs: 20,
+  blocking: true,
 }
 
-const verbs: readonly LogVerb[] = [
-  { verb: 'join', entry },
-  { verb: 'join', entry: { ...entry, info: 'me', wait: false } },
-  { verb: 'join', entry: { ...entry, info: '' } },
-  { verb: 'renew', claim: { name: 'n', id: 'i' }, ttlMs: 30 },
-  { verb: 'leave', claim: { name: 'n', id: 'i' }, lingerMs: 5 },
-  { verb: 'evict', name: 'n', fence: 7 },
-  { verb: 'bury', instance: 'other' },
-  { verb: 'reserve', fence: 9 },
-  { verb: 'seal' },
+/** The line as in the file, without the line ends. */
+function written(...ops: LogVerb[]): Buffer {
+  return encodeLine({ instance: 'x', now, ops }).subarray(1, -1)
+}
+
+const ops: readonly LogVerb[] = [
+  { op: 'acquire', request: entry },
+  { op: 'acquire', request: { ...entry, metadata: 'me', blocking: false } },
+  { op: 'acquire', request: { ...entry, metadata: '' } },
+  { op: 'renew', ref: { name: 'n', ownerToken: 'i' }, ttlMs: 30 },
+  { op: 'release', ref: { name: 'n', ownerToken: 'i' }, retainMs: 5 },
+  { op: 'forceRelease', name: 'n', fencingToken: 7 },
+  { op: 'bury', instance: 'other' },
+  { op: 'reserve', fencingToken: 9 },
+  { op: 'seal' },
 ]
 
 test('every verb is read as it was written, alone and among others', () => {
-  for (const each of [...verbs.map((verb) => [verb]), verbs]) {
-    const line: LogLine = { instance: 'x', now, verbs: each }
+  for (const each of [...ops.map((op) => [op]), ops]) {
+    const line: LogLine = { instance: 'x', now, ops: each }
     expect(decodeLine(written(...each))).toStrictEqual(line)
   }
 })
@@ -38,11 +52,12 @@ test('a line is closed on both sides, and its checksum is that of its text, eigh
   // Some of these checksums must begin with a zero.
   const texts = Array.from({ length: 64 }, (_, index) => encodeText(String(index)).toString())
   expect(texts.some((text) => /^\n\d+ 0/.test(text))).toBe(true)
-  for (const [index, text] of texts.entries()) expect(decodeText(Buffer.from(text.trim()))).toBe(String(index))
+  for (const [index, text] of texts.entries())
+    expect(decodeText(Buffer.from(text.trim()))).toBe(String(index))
 })
 
 test('what is torn or changed in any byte is no line', () => {
-  const whole = written(...verbs)
+  const whole = written(...ops)
   for (let end = 0; end < whole.length; end += 1) {
     expect(decodeLine(whole.subarray(0, end))).toBe(undefined)
     const changed = Buffer.from(whole)
@@ -50,7 +65,8 @@ test('what is torn or changed in any byte is no line', () => {
     // The character between the text and its checksum is not checked.
     if (end !== whole.length - 9) expect(decodeLine(changed), String(end)).toBe(undefined)
   }
-  for (const nothing of ['', 'x', ' 00000000', 'x00000000']) expect(decodeText(Buffer.from(nothing))).toBe(undefined)
+  for (const nothing of ['', 'x', ' 00000000', 'x00000000'])
+    expect(decodeText(Buffer.from(nothing))).toBe(undefined)
   expect(decodeText(encodeText('x').subarray(1, -1))).toBe('x')
 })
 
@@ -58,7 +74,10 @@ test('lines are visited until one says no; empty ones are skipped, and one witho
   const bytes = Buffer.from('\none\n\n\ntwo\nthree\nfo')
   const visit = (last?: string): [string[], number] => {
     const seen: string[] = []
-    const read = eachLine(bytes, (line) => seen.push(line.toString()) > 0 && line.toString() !== last)
+    const read = eachLine(
+      bytes,
+      (line) => seen.push(line.toString()) > 0 && line.toString() !== last,
+    )
     return [seen, read]
   }
   expect(visit()).toEqual([['one', 'two', 'three'], 17])

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { Drive } from '../../../src/backends/file/network-fs.ts'
 import type { Backend } from '../../../src/contract.ts'
-import { register } from '../../../src/backends/cas/index.ts'
+import { createBackend } from '../../../src/backends/cas/index.ts'
 import { connect } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
@@ -20,11 +20,17 @@ conforms('a drive', () => {
   mkdirSync(join(directory, 'names'))
   // Here, all processes read one clock.
   const open = (): Backend =>
-    register(Object.assign(new Drive(directory, () => ({ directory: 0o700, file: 0o600 })), { clocksDifferMs: 0 }))
+    createBackend(
+      Object.assign(new Drive(directory, () => ({ directory: 0o700, file: 0o600 })), {
+        maxClockSkewMs: 0,
+      }),
+    )
   return inRealTime(open, () => rmSync(directory, { recursive: true }))
 })
 
-test('behind FUSE, processes exclude each other, and whoever sees the disk below is refused', async ({ skip }) => {
+test('behind FUSE, processes exclude each other, and whoever sees the disk below is refused', async ({
+  skip,
+}) => {
   const [disk, drive] = [temporaryDirectory(), temporaryDirectory()]
   skip(spawnSync('bindfs', [disk, drive]).status !== 0, 'this needs bindfs, and the right to mount')
   onTestFinished(() => void spawnSync('umount', [drive]))
@@ -34,10 +40,14 @@ test('behind FUSE, processes exclude each other, and whoever sees the disk below
   const next = two!.do((stage) => stage.acquire('a'))
   await one!.do((stage) => stage.release('a'))
   await next
-  await expect(connect(`file:${disk}/locks`).acquire('a')).rejects.toMatchObject({ code: 'STORE_MISMATCH' })
+  await expect(connect(`file:${disk}/locks`).acquire('a')).rejects.toMatchObject({
+    code: 'STORE_MISMATCH',
+  })
   // The other way round.
   await connect(`file:${disk}/own`).acquire('a')
-  await expect(connect(`file:${drive}/own`).acquire('a')).rejects.toMatchObject({ code: 'STORE_MISMATCH' })
+  await expect(connect(`file:${drive}/own`).acquire('a')).rejects.toMatchObject({
+    code: 'STORE_MISMATCH',
+  })
 })
 
 /** A store on a disk, and a function that writes the next version of a name. */
@@ -46,7 +56,14 @@ function plainDrive() {
   mkdirSync(join(directory, 'names'))
   const store = new Drive(directory, () => ({ directory: 0o700, file: 0o600 }))
   const write = (name: string, replaces: string, version: string, endsInMs = 0): Promise<boolean> =>
-    store.write({ name, replaces, version, text: '', holders: '', endsInMs })
+    store.compareAndSet({
+      name,
+      expectedVersion: replaces,
+      version,
+      value: '',
+      holders: '',
+      ttlMs: endsInMs,
+    })
   return { store, write, directory }
 }
 
@@ -61,7 +78,8 @@ test('a process that was frozen before it writes does not count, though its numb
   promises.link = async (...paths) => {
     promises.link = link
     syncBuiltinESMExports()
-    for (const version of [2, 3, 4, 5]) expect(await write('a', String(version - 1), String(version))).toBe(true)
+    for (const version of [2, 3, 4, 5])
+      expect(await write('a', String(version - 1), String(version))).toBe(true)
     return link(...paths)
   }
   syncBuiltinESMExports()
@@ -95,24 +113,29 @@ function advanceDays(days: number): void {
   applySpies()
 }
 
-test.each([0, 40])('a new name reads no more after 200 names than after 10, %i days later', async (days) => {
-  async function countReads(count: number): Promise<number> {
-    const { write } = plainDrive()
-    for (let index = 0; index < count; index += 1) await write(`old:${index}`, '', '1')
-    advanceDays(days)
-    const [readFile, readdir] = [vi.spyOn(promises, 'readFile'), vi.spyOn(promises, 'readdir')]
-    applySpies()
-    await write('new', '', '1')
-    const entries = readdir.mock.settledResults.flatMap((each) => (each.type === 'fulfilled' ? each.value : []))
-    const reads = readFile.mock.calls.length + readdir.mock.calls.length + entries.length
-    vi.restoreAllMocks()
-    syncBuiltinESMExports()
-    return reads
-  }
-  const few = await countReads(10)
-  // Midnight may add one directory to the index.
-  expect(await countReads(200)).toBeLessThanOrEqual(few + 1)
-})
+test.each([0, 40])(
+  'a new name reads no more after 200 names than after 10, %i days later',
+  async (days) => {
+    async function countReads(count: number): Promise<number> {
+      const { write } = plainDrive()
+      for (let index = 0; index < count; index += 1) await write(`old:${index}`, '', '1')
+      advanceDays(days)
+      const [readFile, readdir] = [vi.spyOn(promises, 'readFile'), vi.spyOn(promises, 'readdir')]
+      applySpies()
+      await write('new', '', '1')
+      const entries = readdir.mock.settledResults.flatMap((each) =>
+        each.type === 'fulfilled' ? each.value : [],
+      )
+      const reads = readFile.mock.calls.length + readdir.mock.calls.length + entries.length
+      vi.restoreAllMocks()
+      syncBuiltinESMExports()
+      return reads
+    }
+    const few = await countReads(10)
+    // Midnight may add one directory to the index.
+    expect(await countReads(200)).toBeLessThanOrEqual(few + 1)
+  },
+)
 
 test('new names remove all unused folders and abandoned ones, and a used folder only later', async () => {
   const { store, write, directory } = plainDrive()
@@ -151,7 +174,7 @@ test('a name that is locked while its folder is being removed keeps its queue', 
 test.each([
   ['ENOSPC', 'STORE_FULL'],
   ['EIO', 'UNAVAILABLE'],
-  ['EPERM', 'MISCONFIGURED'],
+  ['EPERM', 'INVALID_CONFIG'],
 ])('a hard link that fails with %s is reported as %s', async (cause, code) => {
   const { write } = plainDrive()
   await write('a', '', '1')
@@ -162,9 +185,11 @@ test.each([
 
 test('a drive without hard links does not grant the first lock of a name', async () => {
   const { store, write } = plainDrive()
-  vi.spyOn(promises, 'link').mockRejectedValue(Object.assign(new Error('ENOSYS'), { code: 'ENOSYS' }))
+  vi.spyOn(promises, 'link').mockRejectedValue(
+    Object.assign(new Error('ENOSYS'), { code: 'ENOSYS' }),
+  )
   applySpies()
-  await expect(write('a', '', '1')).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+  await expect(write('a', '', '1')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
   expect(await store.read('a')).toMatchObject({ version: '' })
 })
 
@@ -177,7 +202,9 @@ test('a version is flushed before it gets its name, and the name before the writ
     if ((options as { flush?: boolean } | undefined)?.flush) steps.push('flush file')
   })
   vi.spyOn(promises, 'link').mockImplementation((...paths) => (steps.push('link'), link(...paths)))
-  vi.spyOn(promises, 'rename').mockImplementation((...paths) => (steps.push('rename'), rename(...paths)))
+  vi.spyOn(promises, 'rename').mockImplementation(
+    (...paths) => (steps.push('rename'), rename(...paths)),
+  )
   vi.spyOn(promises, 'open').mockImplementation(async (path, flags) => {
     const handle = await open(path, flags)
     const step = path === join(directory, 'names') ? 'sync names' : 'sync folder'

@@ -75,7 +75,7 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
       const job = await held(worker)
       await isFree(other)
       await rotate(rotationsBefore)
-      await verbsOf(worker).leave(job, DAY_MS)
+      await verbsOf(worker).release(job, DAY_MS)
       await rotate(rotationsAfter)
       disk.losePower(unsyncedNames)
       expect(await isFree(store.open())).toBe(false)
@@ -87,8 +87,10 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
       const worker = store.open()
       const job = await held(worker)
       disk.isFailing = true
-      await expect(verbsOf(worker).leave(job, DAY_MS)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-      await verbsOf(worker).leave(job, DAY_MS)
+      await expect(verbsOf(worker).release(job, DAY_MS)).rejects.toMatchObject({
+        code: 'UNAVAILABLE',
+      })
+      await verbsOf(worker).release(job, DAY_MS)
       disk.losePower(unsyncedNames)
       expect(await isFree(store.open())).toBe(false)
     })

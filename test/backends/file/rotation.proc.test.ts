@@ -43,7 +43,9 @@ test('segments that come and go under four processes, stopped at random, are one
   const store = temporaryDirectory()
   const collector = new Collector(store)
   const workers = await startWorkers(4, `file:${store}`, { ttl: '10m' })
-  await Promise.all(workers.map((worker) => worker.do(showSegments, { store, seen: collector.seen })))
+  await Promise.all(
+    workers.map((worker) => worker.do(showSegments, { store, seen: collector.seen })),
+  )
   const work = counting(workers, LABEL)
   // On any machine, this many segments mean that a worker was stopped while a segment ended.
   for (let round = 0; round < 150 * TIMES || collector.count <= 25; round += 1) {
@@ -83,8 +85,10 @@ test('on a drive, where each lock has a file, no addition is lost either', async
       async (stage, [directory, module]) => {
         const { Drive } = (await stage.load(module!)) as typeof drives
         const store = new Drive(directory!, () => ({ directory: 0o700, file: 0o600 }))
-        const { register } = (await stage.load(module!.replace('file/network-fs', 'cas/index'))) as typeof registers
-        Object.assign(stage, { locks: stage.holdfast.connect(register(store)) })
+        const { createBackend } = (await stage.load(
+          module!.replace('file/network-fs', 'cas/index'),
+        )) as typeof registers
+        Object.assign(stage, { locks: stage.holdfast.connect(createBackend(store)) })
       },
       [directory, pathToFileURL('src/backends/file/network-fs.ts').href],
     )

@@ -13,7 +13,7 @@ import { syncBuiltinESMExports } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { Entry, Held } from '../../../src/contract.ts'
+import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { LogVerb } from '../../../src/backends/file/log-line.ts'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
@@ -52,9 +52,18 @@ function place(): Place & Disposable {
   }
 }
 
-const join_ = (name: string, id: string, wanted: Partial<Entry> = {}): LogVerb => ({
-  verb: 'join',
-  entry: { name, id, weight: 1, capacity: 1, ttlMs: 10_000, waitTtlMs: 5000, wait: true, ...wanted },
+const join_ = (name: string, id: string, wanted: Partial<LockRequest> = {}): LogVerb => ({
+  op: 'acquire',
+  request: {
+    name,
+    ownerToken: id,
+    weight: 1,
+    capacity: 1,
+    ttlMs: 10_000,
+    waiterTtlMs: 5000,
+    blocking: true,
+    ...wanted,
+  },
 })
 const segments = (directory: string): number[] =>
   readdirSync(directory)
@@ -69,14 +78,17 @@ test('what stands behind a seal is void, and is said again in the next segment',
   const one = here.open('one')
   const two = here.open('two')
   one.exchange([join_('a', '1')])
-  two.exchange([{ verb: 'seal' }])
+  two.exchange([{ op: 'seal' }])
   // `one` has not read the seal yet, so its line comes after the seal.
   const [standing] = one.exchange([join_('a', '2')])
-  expect(standing).toMatchObject({ state: 'waiting', ahead: 1 })
+  expect(standing).toMatchObject({ status: 'waiting', ahead: 1 })
   expect(readFileSync(join(here.directory, 'log.1'), 'utf8')).toContain('"id":"2"')
   two.sync()
   expect(stateOf(two)).toEqual(stateOf(one))
-  expect(two.replica.table.queue('a')?.places.map(({ id }) => id)).toEqual(['1', '2'])
+  expect(two.replica.table.queue('a')?.places.map(({ ownerToken }) => ownerToken)).toEqual([
+    '1',
+    '2',
+  ])
   expect(segments(here.directory)).toEqual([1, 2])
 })
 
@@ -88,12 +100,12 @@ test('of two that make the same segment one does, and both go on in it', () => {
   two.sync()
   appendFileSync(
     join(here.directory, 'log.1'),
-    encodeLine({ instance: 'x', now: here.clock.now(), verbs: [{ verb: 'seal' }] }),
+    encodeLine({ instance: 'x', now: here.clock.now(), ops: [{ op: 'seal' }] }),
   )
   one.sync()
   two.sync()
   expect(segments(here.directory)).toEqual([1, 2])
-  expect(two.exchange([join_('a', '2')])).toMatchObject([{ state: 'waiting' }])
+  expect(two.exchange([join_('a', '2')])).toMatchObject([{ status: 'waiting' }])
   one.sync()
   expect(stateOf(one)).toEqual(stateOf(two))
 })
@@ -105,25 +117,25 @@ test('who was stopped between its look and its making of a segment does not fork
   const others = here.open('others')
   const path = (number: number): string => join(here.directory, `log.${number}`)
   others.exchange([join_('a', '1')])
-  others.exchange([{ verb: 'seal' }])
+  others.exchange([{ op: 'seal' }])
   // 1. `late` reads the seal of the first segment, looks, finds no second one, and is stopped. The test does this by hand:
   const second = readFileSync(path(2))
   // 2. Others create the next segments, and delete the second one.
   for (let n = 2; n < 5; n += 1) {
     others.exchange([join_('a', `${n}`)])
-    others.exchange([{ verb: 'seal' }])
+    others.exchange([{ op: 'seal' }])
   }
   expect(segments(here.directory)).toEqual([4, 5])
   // 3. `late` continues, and creates the second segment again.
   writeFileSync(join(here.directory, 'tmp.late.2'), second)
   linkSync(join(here.directory, 'tmp.late.2'), path(2))
   unlinkSync(join(here.directory, 'tmp.late.2'))
-  expect(late.exchange([join_('a', '9')])).toMatchObject([{ state: 'waiting', ahead: 4 }])
+  expect(late.exchange([join_('a', '9')])).toMatchObject([{ status: 'waiting', ahead: 4 }])
   others.sync()
   expect(stateOf(late)).toEqual(stateOf(others))
   expect(skipped).toEqual(['late'])
   // The next rotation deletes the file.
-  others.exchange([{ verb: 'seal' }])
+  others.exchange([{ op: 'seal' }])
   expect(segments(here.directory)).toEqual([5, 6])
 })
 
@@ -132,21 +144,21 @@ test('who was stopped between its look and its opening of a segment does not hol
   const others = here.open('others')
   const path = (number: number): string => join(here.directory, `log.${number}`)
   others.exchange([join_('a', '1')])
-  others.exchange([{ verb: 'leave', claim: { name: 'a', id: '1' }, lingerMs: 0 }])
-  others.exchange([{ verb: 'seal' }])
+  others.exchange([{ op: 'release', ref: { name: 'a', ownerToken: '1' }, retainMs: 0 }])
+  others.exchange([{ op: 'seal' }])
   const second = readFileSync(path(2))
   // 1. The newcomer lists the directory, finds that the second segment is the newest, and is stopped.
   afterNextListing(() => {
     // 2. Others hold, and go on until the second segment is deleted.
     others.exchange([join_('a', '2')])
-    for (let n = 2; n < 4; n += 1) others.exchange([{ verb: 'seal' }])
+    for (let n = 2; n < 4; n += 1) others.exchange([{ op: 'seal' }])
     expect(segments(here.directory)).toEqual([3, 4])
     // 3. A process that was stopped before it created the second segment continues, and creates it again.
     writeFileSync(path(2), second)
   })
   // 4. The newcomer continues, and opens it.
   const newcomer = here.open('newcomer')
-  expect(newcomer.exchange([join_('a', '3')])).toMatchObject([{ state: 'waiting', ahead: 1 }])
+  expect(newcomer.exchange([join_('a', '3')])).toMatchObject([{ status: 'waiting', ahead: 1 }])
   expect(stateOf(newcomer)).toEqual((others.sync(), stateOf(others)))
 })
 
@@ -156,16 +168,18 @@ test('who goes on from a store that was removed makes nothing in the fresh one',
   old.exchange([join_('a', 'old')])
   appendFileSync(
     join(here.directory, 'log.1'),
-    encodeLine({ instance: 'x', now: here.clock.now(), verbs: [{ verb: 'seal' }] }),
+    encodeLine({ instance: 'x', now: here.clock.now(), ops: [{ op: 'seal' }] }),
   )
   unlinkSync(join(here.directory, 'log.1'))
   const fresh = here.open('fresh')
-  expect(fresh.exchange([join_('a', 'fresh')])).toMatchObject([{ state: 'held' }])
-  expect(old.exchange([{ verb: 'renew', claim: { name: 'a', id: 'old' }, ttlMs: 10_000 }])).toEqual([{ state: 'lost' }])
+  expect(fresh.exchange([join_('a', 'fresh')])).toMatchObject([{ status: 'held' }])
+  expect(
+    old.exchange([{ op: 'renew', ref: { name: 'a', ownerToken: 'old' }, ttlMs: 10_000 }]),
+  ).toEqual([{ status: 'not-found' }])
   expect(segments(here.directory)).toEqual([1])
-  expect(fresh.exchange([{ verb: 'renew', claim: { name: 'a', id: 'fresh' }, ttlMs: 10_000 }])).toMatchObject([
-    { state: 'held' },
-  ])
+  expect(
+    fresh.exchange([{ op: 'renew', ref: { name: 'a', ownerToken: 'fresh' }, ttlMs: 10_000 }]),
+  ).toMatchObject([{ status: 'held' }])
 })
 
 test('who slept over many segments catches up, and knows that it has missed something', () => {
@@ -176,11 +190,11 @@ test('who slept over many segments catches up, and knows that it has missed some
   sleeper.exchange([join_('a', 'sleeper')])
   for (let n = 0; n < 50; n += 1) {
     other.exchange([join_('a', `${n}`), join_(`b${n}`, `b${n}`)])
-    other.exchange([{ verb: 'seal' }])
+    other.exchange([{ op: 'seal' }])
   }
-  expect(sleeper.exchange([{ verb: 'renew', claim: { name: 'a', id: 'sleeper' }, ttlMs: 10_000 }])).toMatchObject([
-    { state: 'held' },
-  ])
+  expect(
+    sleeper.exchange([{ op: 'renew', ref: { name: 'a', ownerToken: 'sleeper' }, ttlMs: 10_000 }]),
+  ).toMatchObject([{ status: 'held' }])
   expect(skips).toBe(1)
   other.sync()
   expect(stateOf(sleeper)).toEqual(stateOf(other))
@@ -196,7 +210,7 @@ test.each([
     using here = place()
     const local = here.open('local')
     local.exchange([join_('a', 'gone')])
-    local.exchange([{ verb: 'leave', claim: { name: 'a', id: 'gone' }, lingerMs: 0 }])
+    local.exchange([{ op: 'release', ref: { name: 'a', ownerToken: 'gone' }, retainMs: 0 }])
     let steps = 0
     let joined: unknown
     const now = () => {
@@ -206,11 +220,16 @@ test.each([
     }
     const stranger = attempt(() => {
       const log = here.open('stranger', {}, { now, identity: identityOf(here.clock) })
-      return log.exchange([join_('a', 'stranger', { wait: false })])[0]
+      return log.exchange([join_('a', 'stranger', { blocking: false })])[0]
     })
-    const outcomes = [joined, stranger].map((each) => (each as { state?: string; code?: string } | undefined) ?? {})
+    const outcomes = [joined, stranger].map(
+      (each) => (each as { state?: string; code?: string } | undefined) ?? {},
+    )
     const holders = outcomes.filter(({ state }) => state === 'held')
-    expect(holders.length, `step ${step}: ${JSON.stringify(outcomes.map(({ state, code }) => state ?? code))}`).toBe(1)
+    expect(
+      holders.length,
+      `step ${step}: ${JSON.stringify(outcomes.map(({ state, code }) => state ?? code))}`,
+    ).toBe(1)
     const others = outcomes.filter(({ state }) => state !== 'held' && state !== undefined)
     expect(others.length).toBe(0)
   }
@@ -219,10 +238,10 @@ test.each([
 test('a segment is sealed when it has grown long, and not before', () => {
   using here = place()
   const log = here.open('one')
-  const claim = { name: 'a', id: '1' }
+  const claim = { name: 'a', ownerToken: '1' }
   log.exchange([join_('a', '1')])
   for (let n = 0; n < 20_000 && segments(here.directory).at(-1) === 1; n += 1) {
-    log.exchange([{ verb: 'renew', claim, ttlMs: 10_000 }])
+    log.exchange([{ op: 'renew', ref: claim, ttlMs: 10_000 }])
     log.tidy()
   }
   expect(segments(here.directory)).toEqual([1, 2])
@@ -231,10 +250,10 @@ test('a segment is sealed when it has grown long, and not before', () => {
   // With a large state the next segments must be longer. Otherwise the log would consist mostly of states.
   const many: LogVerb[] = Array.from({ length: 3000 }, (_, n) => join_(`name ${n}`, `id ${n}`))
   log.exchange(many)
-  log.exchange([{ verb: 'seal' }])
+  log.exchange([{ op: 'seal' }])
   const size = readFileSync(join(here.directory, 'log.3')).length
   for (let n = 0; n < 3000; n += 1) {
-    log.exchange([{ verb: 'renew', claim, ttlMs: 10_000 }])
+    log.exchange([{ op: 'renew', ref: claim, ttlMs: 10_000 }])
     log.tidy()
   }
   expect(segments(here.directory)).toEqual([2, 3])
@@ -246,11 +265,11 @@ test('a line larger than any buffer is read whole', () => {
   const one = here.open('one')
   const two = here.open('two')
   const info = 'x'.repeat(300_000)
-  one.exchange([join_('a', '1', { info })])
+  one.exchange([join_('a', '1', { metadata: info })])
   two.exchange([join_('a', '2')])
   one.sync()
   expect(stateOf(one)).toEqual(stateOf(two))
-  expect(two.replica.table.place('1')?.info).toBe(info)
+  expect(two.replica.table.place('1')?.metadata).toBe(info)
 })
 
 test('fences are reserved on disk before one of them is used', () => {
@@ -258,11 +277,13 @@ test('fences are reserved on disk before one of them is used', () => {
   const log = here.open('one')
   for (let n = 0; n < 20; n += 1) {
     const [standing] = log.exchange([join_('a', `${n}`)])
-    const { fence } = standing as Held
-    log.reserve(fence)
-    const reserved = readdirSync(here.directory).flatMap((name) => /^fence\.(\d+)$/.exec(name)?.[1] ?? [])
+    const { fencingToken } = standing as HeldResult
+    log.reserve(fencingToken)
+    const reserved = readdirSync(here.directory).flatMap(
+      (name) => /^fence\.(\d+)$/.exec(name)?.[1] ?? [],
+    )
     expect(reserved).toHaveLength(1)
-    expect(Number(reserved[0])).toBeGreaterThanOrEqual(fence)
+    expect(Number(reserved[0])).toBeGreaterThanOrEqual(fencingToken)
     here.clock.advance(600_000)
   }
 })
@@ -270,12 +291,13 @@ test('fences are reserved on disk before one of them is used', () => {
 test('who seals a segment that another has just sealed leaves the next one alone', () => {
   using here = place()
   const [one, other] = [here.open('one'), here.open('other')]
-  while (statSync(join(here.directory, 'log.1')).size < 300_000) one.exchange([join_('a', 'x'.repeat(500))])
+  while (statSync(join(here.directory, 'log.1')).size < 300_000)
+    one.exchange([join_('a', 'x'.repeat(500))])
   other.sync()
   one.tidy()
   other.tidy()
   expect(segments(here.directory)).toEqual([1, 2])
-  one.exchange([{ verb: 'leave', claim: { name: 'a', id: 'nobody' }, lingerMs: 0 }])
+  one.exchange([{ op: 'release', ref: { name: 'a', ownerToken: 'nobody' }, retainMs: 0 }])
   other.sync()
   expect(segments(here.directory)).toEqual([1, 2])
   expect(stateOf(one)).toEqual(stateOf(other))

@@ -26,7 +26,8 @@ const PAIRS: [holder: Sandbox | 'outside', waiter: Sandbox | 'outside'][] = [
   ['outside', 'claude'],
 ]
 
-const under = (place: Sandbox | 'outside'): readonly string[] => (place === 'outside' ? [] : sandbox(place)!)
+const under = (place: Sandbox | 'outside'): readonly string[] =>
+  place === 'outside' ? [] : sandbox(place)!
 
 test.skipIf(!sandbox('codex') || !sandbox('claude')).each(PAIRS)(
   '%s holds, %s waits: a release, a freeze and a death are told apart',
@@ -78,7 +79,9 @@ describe.skipIf(!sandbox('codex') || !sandbox('claude')).each(['codex', 'claude'
   (place) => {
     const PID_NAMESPACE = ['unshare', '--pid', '--fork', '--kill-child', '--mount-proc']
 
-    async function start(more: readonly string[] = []): Promise<{ store: string; holder: Worker; inside: Worker }> {
+    async function start(
+      more: readonly string[] = [],
+    ): Promise<{ store: string; holder: Worker; inside: Worker }> {
       const store = temporaryDirectory()
       const [holder, inside] = await Promise.all([
         startWorker(`file:${store}`, LONG),
@@ -87,7 +90,9 @@ describe.skipIf(!sandbox('codex') || !sandbox('claude')).each(['codex', 'claude'
       return { store, holder, inside }
     }
     const hasPipe = (store: string, { pid }: Worker): boolean =>
-      readdirSync(join(store, 's')).some((name) => name.endsWith(`${String(pid).padStart(7, '0')}.pipe`))
+      readdirSync(join(store, 's')).some((name) =>
+        name.endsWith(`${String(pid).padStart(7, '0')}.pipe`),
+      )
 
     test('takes the lock of a holder that died without a pipe', async () => {
       const { store, holder, inside } = await start()
@@ -102,7 +107,9 @@ describe.skipIf(!sandbox('codex') || !sandbox('claude')).each(['codex', 'claude'
       await acquires(holder)
       await holder.stop()
       const granted = inside.do((stage) => stage.acquire('a', { wait: '30s' }))
-      await expect(inside.do((stage) => stage.acquire('a', { wait: '500ms' }))).rejects.toMatchObject({
+      await expect(
+        inside.do((stage) => stage.acquire('a', { wait: '500ms' })),
+      ).rejects.toMatchObject({
         code: 'WAIT_TIMEOUT',
       })
       expect(await holds(inside)).toBe(false)
@@ -124,27 +131,31 @@ describe.skipIf(!sandbox('codex') || !sandbox('claude')).each(['codex', 'claude'
     test.each([
       ['a pipe', true],
       ['a socket, because mkfifo is missing', false],
-    ])('waits for a command that has inherited the lifeline of a dead holder: %s', async (_, hasMkfifo) => {
-      const { store, holder, inside } = await start()
-      const child = await holder.do(
-        async ({ holdfast, kept, load }, { directory, module, hasMkfifo }) => {
-          const { file } = (await load(module)) as typeof fileBackend
-          const backend = file({ directory })
-          kept.set('lease', await holdfast.connect(backend, { ttl: '10m' }).acquire('a'))
-          if (!hasMkfifo) process.env['PATH'] = '/missing'
-          const { spawn } = process.getBuiltinModule('node:child_process')
-          return spawn('/bin/sleep', ['600'], { stdio: ['ignore', 'ignore', 'ignore', Number(backend.lifeline())] })
-            .pid!
-        },
-        { directory: store, module: pathToFileURL('src/backends/file/index.ts').href, hasMkfifo },
-      )
-      const kill = (): void => void spawnSync('kill', ['-9', String(child)])
-      onTestFinished(kill)
-      await holder.kill()
-      expect(await tries(inside)).toBe(false)
-      kill()
-      if (hasMkfifo) await expect.poll(() => tries(inside)).toBe(true)
-    })
+    ])(
+      'waits for a command that has inherited the lifeline of a dead holder: %s',
+      async (_, hasMkfifo) => {
+        const { store, holder, inside } = await start()
+        const child = await holder.do(
+          async ({ holdfast, kept, load }, { directory, module, hasMkfifo }) => {
+            const { file } = (await load(module)) as typeof fileBackend
+            const backend = file({ directory })
+            kept.set('lease', await holdfast.connect(backend, { ttl: '10m' }).acquire('a'))
+            if (!hasMkfifo) process.env['PATH'] = '/missing'
+            const { spawn } = process.getBuiltinModule('node:child_process')
+            return spawn('/bin/sleep', ['600'], {
+              stdio: ['ignore', 'ignore', 'ignore', Number(backend.lifeline())],
+            }).pid!
+          },
+          { directory: store, module: pathToFileURL('src/backends/file/index.ts').href, hasMkfifo },
+        )
+        const kill = (): void => void spawnSync('kill', ['-9', String(child)])
+        onTestFinished(kill)
+        await holder.kill()
+        expect(await tries(inside)).toBe(false)
+        kill()
+        if (hasMkfifo) await expect.poll(() => tries(inside)).toBe(true)
+      },
+    )
   },
 )
 
@@ -160,7 +171,9 @@ test.skipIf(!sandbox('codex')).each(['codex', 'claude'] as const)(
       `file:${temporaryDirectory()}`,
       'x',
     ]
-    const ran = spawnSync(file, [...words, '--', 'sh', '-c', 'sleep 2; echo done'], { encoding: 'utf8' })
+    const ran = spawnSync(file, [...words, '--', 'sh', '-c', 'sleep 2; echo done'], {
+      encoding: 'utf8',
+    })
     expect(ran).toMatchObject({ stdout: 'done\n', stderr: '' })
   },
 )

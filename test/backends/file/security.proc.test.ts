@@ -1,6 +1,14 @@
 import { execFileSync } from 'node:child_process'
 import type { Stats } from 'node:fs'
-import { chmodSync, chownSync, mkdirSync, readFileSync, readdirSync, statSync, symlinkSync } from 'node:fs'
+import {
+  chmodSync,
+  chownSync,
+  mkdirSync,
+  readFileSync,
+  readdirSync,
+  statSync,
+  symlinkSync,
+} from 'node:fs'
 import { userInfo } from 'node:os'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
@@ -19,9 +27,14 @@ test('the directory of a user comes from the account, whatever the environment s
     execFileSync(process.execPath, [...NODE, program], { env, encoding: 'utf8', cwd: '/' }).trim()
   const expected = join(userInfo().homedir, '.local/state/holdfast')
   expect(directoryIn({})).toBe(expected)
-  expect(directoryIn({ HOME: '/nowhere', XDG_STATE_HOME: '/else', XDG_RUNTIME_DIR: '/run/x', TMPDIR: '/t' })).toBe(
-    expected,
-  )
+  expect(
+    directoryIn({
+      HOME: '/nowhere',
+      XDG_STATE_HOME: '/else',
+      XDG_RUNTIME_DIR: '/run/x',
+      TMPDIR: '/t',
+    }),
+  ).toBe(expected)
   expect(directoryIn({ ...process.env, HOME: '' })).toBe(expected)
 })
 
@@ -55,7 +68,9 @@ test.each([
     for (const [path, stat] of all) {
       // The mode of a fence file matters little: only its name counts, and others delete it but never write to it. Nor do they write to `.gitignore`.
       if (query !== '' && /fence\.\d+$|\.gitignore$/.test(path)) continue
-      expect(`${path} ${(stat.mode & 0o7777).toString(8)}`).toBe(`${path} ${modes[stat.isDirectory() ? 0 : 1]}`)
+      expect(`${path} ${(stat.mode & 0o7777).toString(8)}`).toBe(
+        `${path} ${modes[stat.isDirectory() ? 0 : 1]}`,
+      )
     }
   },
 )
@@ -87,7 +102,9 @@ test('two users of one group exclude each other in a shared store, and a dead on
       },
       { uid, gid },
     )
-  await expect(stranger!.do((stage) => stage.tryAcquire('a'))).rejects.toMatchObject({ code: 'DENIED' })
+  await expect(stranger!.do((stage) => stage.tryAcquire('a'))).rejects.toMatchObject({
+    code: 'PERMISSION_DENIED',
+  })
   await one!.do((stage) => stage.acquire('a'))
   expect(await two!.do((stage) => stage.tryAcquire('a'))).toBe(false)
   const granted = two!.do((stage) => stage.acquire('a'))
@@ -96,7 +113,9 @@ test('two users of one group exclude each other in a shared store, and a dead on
   // Both users create segments.
   const three = await startWorker(...where)
   await two!.do((stage) => stage.release('a'))
-  await Promise.all([two!, three].map((worker) => worker.do((stage) => stage.sections({ name: 'b', count: 700 }))))
+  await Promise.all(
+    [two!, three].map((worker) => worker.do((stage) => stage.sections({ name: 'b', count: 700 }))),
+  )
 })
 
 test('a directory that others may write to is refused, and the error says what to do', async () => {
@@ -112,7 +131,7 @@ test('a directory that others may write to is refused, and the error says what t
     mkdirSync(directory)
     chmodSync(directory, mode)
     await expect(file({ directory, shared }).diagnose()).rejects.toMatchObject({
-      code: 'MISCONFIGURED',
+      code: 'INVALID_CONFIG',
       message: expect.stringMatching(advice),
     })
   }
@@ -122,10 +141,12 @@ test('a store with a room of sockets that others may write to is refused', async
   const directory = temporaryDirectory()
   mkdirSync(join(directory, 's'))
   chmodSync(join(directory, 's'), 0o777)
-  await expect(file({ directory }).diagnose()).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+  await expect(file({ directory }).diagnose()).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
 })
 
-test('a directory of another user is refused, and so is a link of another user', async ({ skip }) => {
+test('a directory of another user is refused, and so is a link of another user', async ({
+  skip,
+}) => {
   skip(!ROOT, 'only root can give a directory away')
   const root = temporaryDirectory()
   chmodSync(root, 0o755)
@@ -133,7 +154,7 @@ test('a directory of another user is refused, and so is a link of another user',
   mkdirSync(foreign, 0o700)
   chownSync(foreign, 50_001, 50_001)
   await expect(file({ directory: foreign }).diagnose()).rejects.toMatchObject({
-    code: 'DENIED',
+    code: 'PERMISSION_DENIED',
     message: expect.stringContaining('another user (uid 50001)'),
   })
   const link = join(root, 'link')
@@ -142,7 +163,9 @@ test('a directory of another user is refused, and so is a link of another user',
   symlinkSync(own, link)
   await file({ directory: link }).diagnose()
   execFileSync('chown', ['-h', '50001', link])
-  await expect(file({ directory: link }).diagnose()).rejects.toMatchObject({ code: 'DENIED' })
+  await expect(file({ directory: link }).diagnose()).rejects.toMatchObject({
+    code: 'PERMISSION_DENIED',
+  })
 })
 
 test('a hostile name is a name, and never a file', async () => {
@@ -170,12 +193,14 @@ test('a hostile name is a name, and never a file', async () => {
   for await (const { name } of other.list()) seen.push(name)
   expect(seen.sort()).toEqual([...names].sort())
   for (const name of ['a\0b', 'a\nb', 'x'.repeat(513)])
-    await expect(locks.acquire(name)).rejects.toMatchObject({ code: 'BAD_ARGUMENT' })
+    await expect(locks.acquire(name)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
   for (const lease of leases) expect(await lease.release()).toBe('released')
   await locks.close()
   await other.close()
   expect(readdirSync(root)).toEqual(['store'])
-  expect(readdirSync(store).filter((name) => !/^(\.gitignore|s|log\.\d+|fence\.\d+)$/.test(name))).toEqual([])
+  expect(
+    readdirSync(store).filter((name) => !/^(\.gitignore|s|log\.\d+|fence\.\d+)$/.test(name)),
+  ).toEqual([])
   expect(readdirSync(join(store, 's'))).toEqual([])
 })
 
@@ -194,6 +219,8 @@ test('a store holds no command line and no environment', async () => {
 })
 
 function everythingIn(directory: string): [path: string, stat: Stats][] {
-  const paths = readdirSync(directory, { recursive: true }).map((name) => join(directory, String(name)))
+  const paths = readdirSync(directory, { recursive: true }).map((name) =>
+    join(directory, String(name)),
+  )
   return [directory, ...paths].map((path) => [path, statSync(path)])
 }

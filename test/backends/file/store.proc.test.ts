@@ -11,8 +11,8 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Entry, Held } from '../../../src/contract.ts'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import type { LockRequest, HeldResult } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { Lease } from '../../../src/index.ts'
@@ -27,7 +27,10 @@ const ROOT = process.getuid?.() === 0
 const NOBODY = 65_534
 
 const lost = (lease: Lease): Promise<string> =>
-  new Promise((resolve) => void lease.on('lost', () => resolve((lease.signal.reason as { reason: string }).reason)))
+  new Promise(
+    (resolve) =>
+      void lease.on('lost', () => resolve((lease.signal.reason as { reason: string }).reason)),
+  )
 
 test('git leaves a store in a checkout alone, and so does everything that obeys .gitignore', async () => {
   const checkout = temporaryDirectory()
@@ -50,7 +53,8 @@ test('git leaves a store in a checkout alone, and so does everything that obeys 
 
 test('a store among the files of its user removes none of them, and hides none from git', async () => {
   const checkout = temporaryDirectory()
-  const git = (...words: string[]): string => execFileSync('git', words, { cwd: checkout, encoding: 'utf8' })
+  const git = (...words: string[]): string =>
+    execFileSync('git', words, { cwd: checkout, encoding: 'utf8' })
   git('init', '-q')
   writeFileSync(join(checkout, 'tmp.notes'), 'mine')
   utimesSync(join(checkout, 'tmp.notes'), 0, 0)
@@ -81,12 +85,15 @@ test('on a full disk leases end by their deadline, errors say so, and all is wel
     const other = await locks.acquire('b')
     await other.release()
   })
-  expect(error).toMatchObject({ code: 'STORE_FULL', message: expect.stringContaining('free some space') })
+  expect(error).toMatchObject({
+    code: 'STORE_FULL',
+    message: expect.stringContaining('free some space'),
+  })
   await expect(locks.tryAcquire('c')).rejects.toMatchObject({ code: 'STORE_FULL' })
   expect(await ended).toBe('expired')
   disk.free()
   const next = await locks.acquire('a')
-  expect(next.fence).toBeGreaterThan(lease.fence)
+  expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
   const others = forTest(connect(`file:${store}`))
   expect(await others.tryAcquire('a')).toBeUndefined()
   // The release of this lock may have found no room. Then its lease ends by its ttl.
@@ -114,7 +121,9 @@ test('a holder that dies while the disk is full makes room for the first waiter 
   expect((await next).waited).toBe(true)
 })
 
-test('close() does not wait for space on a full disk, also after a job of `once`', async ({ skip }) => {
+test('close() does not wait for space on a full disk, also after a job of `once`', async ({
+  skip,
+}) => {
   const small = smallDisk()
   if (!small) return skip(NO_SMALL_DISK)
   const locks = connect(`file:${small.store}`, { ttl: '10m' })
@@ -125,7 +134,9 @@ test('close() does not wait for space on a full disk, also after a job of `once`
   await locks.close()
 })
 
-test('a disk that is full just when a segment ends stops everybody, and loses nothing', async ({ skip }) => {
+test('a disk that is full just when a segment ends stops everybody, and loses nothing', async ({
+  skip,
+}) => {
   const small = smallDisk()
   if (!small) return skip(NO_SMALL_DISK)
   const { disk, store } = small
@@ -133,26 +144,36 @@ test('a disk that is full just when a segment ends stops everybody, and loses no
   onTestFinished(async () => void (await Promise.all(opened.map((each) => each.close()))))
   const [one, two, three] = opened
   const holder = entry('holder')
-  const { fence } = (await verbsOf(one!).join(holder)) as Held
-  expect((await verbsOf(two!).join(entry('waiter'))).state).toBe('waiting')
+  const { fencingToken } = (await verbsOf(one!).acquire(holder)) as HeldResult
+  expect((await verbsOf(two!).acquire(entry('waiter'))).status).toBe('waiting')
   const now = { monotonicMs: 0, wallMs: 0 }
-  appendFileSync(join(store, 'log.1'), encodeLine({ instance: 'x', now, verbs: [{ verb: 'seal' }] }))
+  appendFileSync(join(store, 'log.1'), encodeLine({ instance: 'x', now, ops: [{ op: 'seal' }] }))
   disk.fill()
   for (let round = 0; round < 20; round += 1) {
     await expect(verbsOf(one!).renew(holder, 60_000)).rejects.toMatchObject({ code: 'STORE_FULL' })
-    await expect(verbsOf(two!).join(entry('late'))).rejects.toMatchObject({ code: 'STORE_FULL' })
+    await expect(verbsOf(two!).acquire(entry('late'))).rejects.toMatchObject({ code: 'STORE_FULL' })
   }
-  await expect(verbsOf(three!).join(entry('newcomer'))).rejects.toMatchObject({ code: 'STORE_FULL' })
+  await expect(verbsOf(three!).acquire(entry('newcomer'))).rejects.toMatchObject({
+    code: 'STORE_FULL',
+  })
   disk.free()
-  expect(await verbsOf(one!).renew(holder, 60_000)).toMatchObject({ state: 'held', fence })
-  expect(await verbsOf(two!).renew(entry('waiter'), 60_000)).toMatchObject({ state: 'waiting', ahead: 1 })
-  expect(await verbsOf(three!).join(entry('newcomer'))).toMatchObject({ state: 'waiting', ahead: 2 })
-  expect(await verbsOf(one!).leave(holder)).toBe(true)
-  expect(await verbsOf(two!).renew(entry('waiter'), 60_000)).toMatchObject({ state: 'held' })
+  expect(await verbsOf(one!).renew(holder, 60_000)).toMatchObject({ status: 'held', fencingToken })
+  expect(await verbsOf(two!).renew(entry('waiter'), 60_000)).toMatchObject({
+    status: 'waiting',
+    ahead: 1,
+  })
+  expect(await verbsOf(three!).acquire(entry('newcomer'))).toMatchObject({
+    status: 'waiting',
+    ahead: 2,
+  })
+  expect(await verbsOf(one!).release(holder)).toBe(true)
+  expect(await verbsOf(two!).renew(entry('waiter'), 60_000)).toMatchObject({ status: 'held' })
   expect(readdirSync(store).filter((name) => name.startsWith('tmp.'))).toEqual([])
 })
 
-test('a death that could not be written down is still there for the next one to see', async ({ skip }) => {
+test('a death that could not be written down is still there for the next one to see', async ({
+  skip,
+}) => {
   skip(!can('prlimit', '--fsize=20000', 'true'), 'the size of files cannot be limited here')
   const store = temporaryDirectory()
   const where = [`file:${store}`, { ttl: '10m' }] as const
@@ -160,7 +181,9 @@ test('a death that could not be written down is still there for the next one to 
   const limited = await startWorker(...where, { under: ['prlimit', '--fsize=20000'] })
   await holder.do((stage) => stage.acquire('a'))
   const waiting = limited.do((stage) => stage.acquire('a', { wait: '5s' }))
-  await expect.poll(() => other.do(({ locks }) => locks.inspect('a').then((it) => it?.waiters.length))).toBe(1)
+  await expect
+    .poll(() => other.do(({ locks }) => locks.inspect('a').then((it) => it?.waiters.length)))
+    .toBe(1)
   await other.do((stage) => stage.sections({ name: 'b', count: 200 }))
   await holder.kill()
   await expect(waiting).rejects.toMatchObject({ code: 'STORE_FULL' })
@@ -197,10 +220,16 @@ test('a process without the right to the store hears that', async ({ skip }) => 
     process.setuid!(id)
   }, NOBODY)
   const triesAt = (path: string): Promise<string | undefined> =>
-    worker.do(async ({ holdfast }, url) => (await holdfast.connect(url).tryAcquire('a'))?.state, `file:${path}`)
+    worker.do(
+      async ({ holdfast }, url) => (await holdfast.connect(url).tryAcquire('a'))?.state,
+      `file:${path}`,
+    )
   for (const [path, text] of cases) {
     const tried = triesAt(path)
-    await expect(tried).rejects.toMatchObject({ code: 'DENIED', message: expect.stringMatching(text) })
+    await expect(tried).rejects.toMatchObject({
+      code: 'PERMISSION_DENIED',
+      message: expect.stringMatching(text),
+    })
     await expect(tried).rejects.toThrow(path)
   }
   // In a directory of its own, the user can use locks.
@@ -223,11 +252,22 @@ test('a holder loses its lease when its file system is unmounted, and a read-onl
   run('mount', '-t', 'tmpfs', '-o', 'ro', 'tmpfs', disk.directory)
   await expect
     .poll(() => other.tryAcquire('a').catch((error: unknown) => error))
-    .toMatchObject({ code: 'DENIED', message: expect.stringContaining('read-only') as string })
+    .toMatchObject({
+      code: 'PERMISSION_DENIED',
+      message: expect.stringContaining('read-only') as string,
+    })
 })
 
-function entry(id: string): Entry {
-  return { name: 'a', id, weight: FULL_CAPACITY, capacity: FULL_CAPACITY, ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+function entry(id: string): LockRequest {
+  return {
+    name: 'a',
+    ownerToken: id,
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs: 60_000,
+    waiterTtlMs: 60_000,
+    blocking: true,
+  }
 }
 
 async function failure(work: () => Promise<unknown>): Promise<unknown> {

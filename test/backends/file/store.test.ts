@@ -18,7 +18,7 @@ import { createServer } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { Backend, Held, Waiting } from '../../../src/contract.ts'
+import type { Backend, HeldResult, WaitingResult } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine, encodeText } from '../../../src/backends/file/log-line.ts'
 import { FORMAT } from '../../../src/backends/file/log.ts'
@@ -74,7 +74,8 @@ describe('what Jest does to a test', () => {
     let said = ''
     void locks.run('a', async () => (said = 'ran'))
     // The loop has a limit, because vitest needs these functions, too: an endless loop would stop the tests.
-    for (let turns = 0; said === '' && turns < 1000; turns += 1) await new Promise((resolve) => void turn(resolve))
+    for (let turns = 0; said === '' && turns < 1000; turns += 1)
+      await new Promise((resolve) => void turn(resolve))
     nextTick.mockRestore()
     vi.useRealTimers()
     expect(said).toBe('ran')
@@ -113,48 +114,60 @@ describe('a directory that is taken away', () => {
       clock.advance(1000)
       const newcomer = open()
       const next = await held(newcomer)
-      expect(next.fence).toBeGreaterThan(holder.fence)
-      expect((await verbsOf(backend).renew(holder, TTL_MS)).state).toBe('lost')
-      expect(hints).toContainEqual({ about: 'all' })
+      expect(next.fencingToken).toBeGreaterThan(holder.fencingToken)
+      expect((await verbsOf(backend).renew(holder, TTL_MS)).status).toBe('not-found')
+      expect(hints).toContainEqual({ type: 'resync' })
       expect(await isFree(backend)).toBe(false)
-      expect((await verbsOf(newcomer).renew(next, TTL_MS)).state).toBe('held')
+      expect((await verbsOf(newcomer).renew(next, TTL_MS)).status).toBe('held')
     },
   )
 
   test.each([
     ['removed', () => {}],
-    ['removed and made anew by others', (open: () => Backend) => verbsOf(open()).join(entry({ name: 'b' }))],
-  ])('%s while a seal was not read yet: it goes on in the fresh store, and is known there', async (_, others) => {
-    const { open, directory } = place()
-    const [one, other] = [open(), open()]
-    await verbsOf(one).join(entry())
-    seal(directory)
-    rmSync(directory, { recursive: true })
-    await others(open)
-    const holder = entry()
-    expect(await verbsOf(one).join(holder)).toMatchObject({ state: 'held' })
-    expect(await verbsOf(other).join(entry())).toMatchObject({ state: 'refused', reason: 'held' })
-    expect(readdirSync(join(directory, 's')).length).toBeGreaterThanOrEqual(2)
-  })
+    [
+      'removed and made anew by others',
+      (open: () => Backend) => verbsOf(open()).acquire(entry({ name: 'b' })),
+    ],
+  ])(
+    '%s while a seal was not read yet: it goes on in the fresh store, and is known there',
+    async (_, others) => {
+      const { open, directory } = place()
+      const [one, other] = [open(), open()]
+      await verbsOf(one).acquire(entry())
+      seal(directory)
+      rmSync(directory, { recursive: true })
+      await others(open)
+      const holder = entry()
+      expect(await verbsOf(one).acquire(holder)).toMatchObject({ status: 'held' })
+      expect(await verbsOf(other).acquire(entry())).toMatchObject({
+        status: 'rejected',
+        reason: 'busy',
+      })
+      expect(readdirSync(join(directory, 's')).length).toBeGreaterThanOrEqual(2)
+    },
+  )
 
-  test.skipIf(WINDOWS)('removed while a process opens its socket: it goes on in a fresh store', async () => {
-    const { open, directory } = place()
-    const fs = process.getBuiltinModule('node:fs')
-    const { chmodSync } = fs
-    const replaceBy = (fn: typeof chmodSync): void => {
-      fs.chmodSync = fn
-      syncBuiltinESMExports()
-    }
-    onTestFinished(() => replaceBy(chmodSync))
-    replaceBy((path, mode) => {
-      if (String(path).endsWith('~')) {
-        replaceBy(chmodSync)
-        rmSync(directory, { recursive: true })
+  test.skipIf(WINDOWS)(
+    'removed while a process opens its socket: it goes on in a fresh store',
+    async () => {
+      const { open, directory } = place()
+      const fs = process.getBuiltinModule('node:fs')
+      const { chmodSync } = fs
+      const replaceBy = (fn: typeof chmodSync): void => {
+        fs.chmodSync = fn
+        syncBuiltinESMExports()
       }
-      chmodSync(path, mode)
-    })
-    expect((await held(open())).fence).toBeGreaterThan(0)
-  })
+      onTestFinished(() => replaceBy(chmodSync))
+      replaceBy((path, mode) => {
+        if (String(path).endsWith('~')) {
+          replaceBy(chmodSync)
+          rmSync(directory, { recursive: true })
+        }
+        chmodSync(path, mode)
+      })
+      expect((await held(open())).fencingToken).toBeGreaterThan(0)
+    },
+  )
 
   test('removed while others wait: the holder loses its lease before a waiter is granted the lock', async () => {
     const { directory } = place()
@@ -167,7 +180,7 @@ describe('a directory that is taken away', () => {
     rmSync(directory, { recursive: true })
     const next = await waiting
     expect(lease.state).toBe('lost')
-    expect(next.fence).toBeGreaterThan(lease.fence)
+    expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
   })
 })
 
@@ -175,7 +188,10 @@ describe('what does not belong into a store', () => {
   /** Somebody has used the store whose version of holdfast is far from ours. */
   function otherFormat({ directory, clock }: Place, format: number): void {
     mkdirSync(join(directory, 's'), { recursive: true, mode: 0o700 })
-    writeFileSync(join(directory, 'log.1'), encodeText(JSON.stringify({ format, ...clock.identity, more: true })))
+    writeFileSync(
+      join(directory, 'log.1'),
+      encodeText(JSON.stringify({ format, ...clock.identity, more: true })),
+    )
     writeFileSync(join(directory, `fence.${2 ** 52}`), '')
   }
 
@@ -185,45 +201,61 @@ describe('what does not belong into a store', () => {
     onTestFinished(() => void socket.close())
   }
 
-  test.each([FORMAT + 1, FORMAT - 1])('a store of format %i that no process uses is begun anew', async (format) => {
-    const there = place()
-    otherFormat(there, format)
-    const [one, two] = [there.open(), there.open()]
-    expect(await connect(there.open()).inspect('a')).toBeUndefined()
-    const [first, second] = await Promise.all([one, two].map((each) => verbsOf(each).join(entry())))
-    expect([first!.state, second!.state].sort()).toEqual(['held', 'refused'])
-    expect(Math.max(...[first!, second!].map((each) => ('fence' in each ? each.fence : 0)))).toBeGreaterThan(2 ** 52)
-  })
+  test.each([FORMAT + 1, FORMAT - 1])(
+    'a store of format %i that no process uses is begun anew',
+    async (format) => {
+      const there = place()
+      otherFormat(there, format)
+      const [one, two] = [there.open(), there.open()]
+      expect(await connect(there.open()).inspect('a')).toBeUndefined()
+      const [first, second] = await Promise.all(
+        [one, two].map((each) => verbsOf(each).acquire(entry())),
+      )
+      expect([first!.status, second!.status].sort()).toEqual(['held', 'refused'])
+      expect(
+        Math.max(
+          ...[first!, second!].map((each) => ('fencingToken' in each ? each.fencingToken : 0)),
+        ),
+      ).toBeGreaterThan(2 ** 52)
+    },
+  )
 
   test('whoever has begun a store anew does not do so again with a later one that is in use', async () => {
     const there = place()
     otherFormat(there, FORMAT + 1)
     const backend = there.open()
-    await verbsOf(backend).join(entry())
+    await verbsOf(backend).acquire(entry())
     rmSync(there.directory, { recursive: true })
     otherFormat(there, FORMAT + 1)
     somebodyLivesAt(there.directory)
     there.clock.advance(1000)
-    await expect(verbsOf(backend).join(entry())).rejects.toMatchObject({ code: 'STORE_VERSION' })
+    await expect(verbsOf(backend).acquire(entry())).rejects.toMatchObject({
+      code: 'INCOMPATIBLE_VERSION',
+    })
   })
 
-  test.runIf(process.platform === 'linux')('one that a process uses is refused, with its pid', async () => {
-    const there = place()
-    otherFormat(there, FORMAT + 1)
-    somebodyLivesAt(there.directory)
-    const backend = there.open()
-    for (let round = 0; round < 5; round += 1)
-      await expect(verbsOf(backend).join(entry())).rejects.toMatchObject({
-        code: 'STORE_VERSION',
-        message: expect.stringMatching(
-          `format ${FORMAT + 1}, and this version of holdfast writes format ${FORMAT}\\. .*first install the last version that writes format ` +
-            `${FORMAT}, everywhere .*, or end what uses it now: pid ${process.pid}\\. If`,
-        ),
-      })
-    expect(readdirSync(there.directory).filter((name) => name.startsWith('log.'))).toEqual(['log.1'])
-    const descriptors = readdirSync('/proc/self/fd').map((fd) => linkOf(`/proc/self/fd/${fd}`))
-    expect(descriptors.filter((path) => path.startsWith(there.directory))).toEqual([])
-  })
+  test.runIf(process.platform === 'linux')(
+    'one that a process uses is refused, with its pid',
+    async () => {
+      const there = place()
+      otherFormat(there, FORMAT + 1)
+      somebodyLivesAt(there.directory)
+      const backend = there.open()
+      for (let round = 0; round < 5; round += 1)
+        await expect(verbsOf(backend).acquire(entry())).rejects.toMatchObject({
+          code: 'INCOMPATIBLE_VERSION',
+          message: expect.stringMatching(
+            `format ${FORMAT + 1}, and this version of holdfast writes format ${FORMAT}\\. .*first install the last version that writes format ` +
+              `${FORMAT}, everywhere .*, or end what uses it now: pid ${process.pid}\\. If`,
+          ),
+        })
+      expect(readdirSync(there.directory).filter((name) => name.startsWith('log.'))).toEqual([
+        'log.1',
+      ])
+      const descriptors = readdirSync('/proc/self/fd').map((fd) => linkOf(`/proc/self/fd/${fd}`))
+      expect(descriptors.filter((path) => path.startsWith(there.directory))).toEqual([])
+    },
+  )
 
   test.runIf(process.platform === 'linux')(
     'a segment of a newer format that comes while a lease is held tells nothing, so the deadline ends it',
@@ -232,27 +264,37 @@ describe('what does not belong into a store', () => {
       const backend = file({ directory })
       const locks = forTest(connect(backend, { ttl: '4s' }))
       const lease = await locks.acquire('a')
-      const doubtful = new Promise((resolve) => void lease.on('doubtful', () => resolve('doubtful')))
+      const suspended = new Promise(
+        (resolve) => void lease.on('suspended', () => resolve('suspended')),
+      )
       somebodyLivesAt(directory)
       seal(directory)
       writeFileSync(join(directory, 'log.2'), encodeText(JSON.stringify({ format: FORMAT + 1 })))
-      expect(await doubtful).toBe('doubtful')
+      expect(await suspended).toBe('suspended')
       await new Promise((resolve) => void lease.on('lost', () => resolve(undefined)))
-      expect(() => lease.assertHeld()).toThrow(expect.objectContaining({ code: 'LEASE_LOST', reason: 'expired' }))
-      await expect(locks.acquire('b')).rejects.toMatchObject({ code: 'STORE_VERSION' })
+      expect(() => lease.assertHeld()).toThrow(
+        expect.objectContaining({ code: 'LEASE_LOST', reason: 'expired' }),
+      )
+      await expect(locks.acquire('b')).rejects.toMatchObject({ code: 'INCOMPATIBLE_VERSION' })
     },
   )
 
   test.each([
     ['garbage', 'this is no log\n'],
-    ['a header with a broken checksum', encodeText(`{"format":${FORMAT}}`).toString().replace('format', 'formaT')],
-    ['a header without a state', encodeText(JSON.stringify({ format: FORMAT, ...fakeClock().identity })).toString()],
+    [
+      'a header with a broken checksum',
+      encodeText(`{"format":${FORMAT}}`).toString().replace('format', 'formaT'),
+    ],
+    [
+      'a header without a state',
+      encodeText(JSON.stringify({ format: FORMAT, ...fakeClock().identity })).toString(),
+    ],
   ])('a segment that begins with %s is damaged, and stays as it is', async (_, text) => {
     const { open, directory } = place()
     mkdirSync(join(directory, 's'), { recursive: true, mode: 0o700 })
     writeFileSync(join(directory, 'log.7'), text)
-    await expect(verbsOf(open()).join(entry())).rejects.toMatchObject({
-      code: 'STORE_DAMAGED',
+    await expect(verbsOf(open()).acquire(entry())).rejects.toMatchObject({
+      code: 'STORE_CORRUPT',
       message: expect.stringContaining('log.7'),
     })
     expect(readFileSync(join(directory, 'log.7'), 'utf8')).toBe(text)
@@ -265,9 +307,9 @@ describe('what does not belong into a store', () => {
     const path = newestSegment(directory)
     const [, header = ''] = readFileSync(path, 'utf8').split('\n')
     truncateSync(path, header.length + 40)
-    await expect(verbsOf(open()).join(entry())).rejects.toMatchObject({ code: 'STORE_DAMAGED' })
+    await expect(verbsOf(open()).acquire(entry())).rejects.toMatchObject({ code: 'STORE_CORRUPT' })
     clock.reboot(-1000)
-    expect((await held(open())).fence).toBeGreaterThan(before.fence)
+    expect((await held(open())).fencingToken).toBeGreaterThan(before.fencingToken)
   })
 
   test.each([
@@ -281,7 +323,7 @@ describe('what does not belong into a store', () => {
     const old = readFileSync(newestSegment(directory), 'utf8')
     const holder = await held(one)
     writeFileSync(newestSegment(directory), damage(old))
-    expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('held')
+    expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('held')
     expect(await isFree(other)).toBe(false)
     expect(await isFree(open())).toBe(false)
   })
@@ -305,26 +347,32 @@ describe('what does not belong into a store', () => {
     const one = open()
     const two = open()
     const holder = await held(one)
-    const { name, id } = holder
+    const { name, ownerToken } = holder
     const whole = encodeLine({
       instance: 'x',
       now: { monotonicMs: 1, wallMs: 1 },
-      verbs: [{ verb: 'leave', claim: { name, id }, lingerMs: 0 }],
+      ops: [{ op: 'release', ref: { name, ownerToken }, retainMs: 0 }],
     })
-    const waiter = entry({ wait: true })
+    const waiter = entry({ blocking: true })
     for (let length = 0; length < whole.length - 2; length += 1) {
       appendFileSync(newestSegment(directory), whole.subarray(0, length))
       const [backend, other] = length % 2 === 0 ? [one, two] : [two, one]
-      expect((await verbsOf(backend).renew(holder, TTL_MS)).state).toBe('held')
-      expect((await verbsOf(other).join(waiter)).state).toBe('waiting')
+      expect((await verbsOf(backend).renew(holder, TTL_MS)).status).toBe('held')
+      expect((await verbsOf(other).acquire(waiter)).status).toBe('waiting')
     }
-    for (const text of ['\0'.repeat(100), '\n\n\n', 'x'.repeat(200_000), '["x",1,1,[]] 00000000', '[1] 1']) {
+    for (const text of [
+      '\0'.repeat(100),
+      '\n\n\n',
+      'x'.repeat(200_000),
+      '["x",1,1,[]] 00000000',
+      '[1] 1',
+    ]) {
       appendFileSync(newestSegment(directory), text)
-      expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('held')
+      expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('held')
     }
-    expect(await verbsOf(two).leave(holder)).toBe(true)
-    expect((await verbsOf(one).renew(waiter, TTL_MS)).state).toBe('held')
-    expect((await verbsOf(open()).renew(waiter, TTL_MS)).state).toBe('held')
+    expect(await verbsOf(two).release(holder)).toBe(true)
+    expect((await verbsOf(one).renew(waiter, TTL_MS)).status).toBe('held')
+    expect((await verbsOf(open()).renew(waiter, TTL_MS)).status).toBe('held')
   })
 
   test('a line without its last byte counts as soon as others write', async () => {
@@ -334,17 +382,25 @@ describe('what does not belong into a store', () => {
     const whole = encodeLine({
       instance: 'x',
       now: clock.now(),
-      verbs: [{ verb: 'leave', claim: { name: 'a', id: holder.id }, lingerMs: 0 }],
+      ops: [{ op: 'release', ref: { name: 'a', ownerToken: holder.ownerToken }, retainMs: 0 }],
     })
     appendFileSync(newestSegment(directory), whole.subarray(0, -1))
-    expect((await verbsOf(one).renew(holder, TTL_MS)).state).toBe('lost')
+    expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('not-found')
     expect(await isFree(open())).toBe(true)
   })
 
   test('other files in the directory are left alone', async () => {
     const { open, directory } = place()
     mkdirSync(join(directory, 's'), { recursive: true, mode: 0o700 })
-    const others = ['log.x', 'log.', 'log.-1', 'log.99999999999999999', 'log.1.bak', 'fence.x', 'notes']
+    const others = [
+      'log.x',
+      'log.',
+      'log.-1',
+      'log.99999999999999999',
+      'log.1.bak',
+      'fence.x',
+      'notes',
+    ]
     for (const name of others) writeFileSync(join(directory, name), 'mine')
     expect(await isFree(open())).toBe(true)
     for (const name of others) expect(readFileSync(join(directory, name), 'utf8')).toBe('mine')
@@ -353,7 +409,9 @@ describe('what does not belong into a store', () => {
 
 describe('where a store cannot be', () => {
   test.runIf(existsSync('/proc/self/fd'))('in a file system without files of its own', async () => {
-    await expect(verbsOf(file({ directory: '/proc/holdfast' })).join(entry())).rejects.toMatchObject({
+    await expect(
+      verbsOf(file({ directory: '/proc/holdfast' })).acquire(entry()),
+    ).rejects.toMatchObject({
       code: expect.stringMatching(/UNAVAILABLE|DENIED/),
       message: expect.stringContaining('/proc/holdfast'),
     })
@@ -363,8 +421,8 @@ describe('where a store cannot be', () => {
     const { directory } = place()
     writeFileSync(directory, '')
     for (const each of [directory, join(directory, 'x')]) {
-      await expect(verbsOf(file({ directory: each })).join(entry())).rejects.toMatchObject({
-        code: 'MISCONFIGURED',
+      await expect(verbsOf(file({ directory: each })).acquire(entry())).rejects.toMatchObject({
+        code: 'INVALID_CONFIG',
         message: expect.stringContaining(each),
       })
     }
@@ -374,7 +432,9 @@ describe('where a store cannot be', () => {
     const { directory } = place()
     symlinkSync(directory, `${directory}.2`)
     symlinkSync(`${directory}.2`, directory)
-    await expect(verbsOf(file({ directory })).join(entry())).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+    await expect(verbsOf(file({ directory })).acquire(entry())).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+    })
   })
 })
 
@@ -385,12 +445,14 @@ describe('paths', () => {
     const [one, two] = [file({ directory: long, clock }), file({ directory: long, clock })]
     onTestFinished(async () => void (await Promise.all([one.close(), two.close()])))
     const holder = await held(one)
-    const waiter = entry({ wait: true })
+    const waiter = entry({ blocking: true })
     const hints = hintsOf(two)
-    const { state, fence } = (await verbsOf(two).join(waiter)) as Waiting
-    expect(state).toBe('waiting')
-    await verbsOf(one).leave(holder)
-    await expect.poll(() => hints, { timeout: 10_000 }).toEqual([{ about: 'entry', name: 'a', fence }])
+    const { status, fencingToken } = (await verbsOf(two).acquire(waiter)) as WaitingResult
+    expect(status).toBe('waiting')
+    await verbsOf(one).release(holder)
+    await expect
+      .poll(() => hints, { timeout: 10_000 })
+      .toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
   })
 
   test('a relative path starts at the directory in which connect was called, whatever the program changes to later', async () => {
@@ -411,8 +473,8 @@ describe('paths', () => {
     const holder = await held(open())
     symlinkSync(directory, `${directory}.link`)
     const other = forTest(file({ directory: `${directory}.link`, clock: fakeClock() }))
-    expect((await verbsOf(other).join(entry())).state).toBe('refused')
-    expect(holder.fence).toBeGreaterThan(0)
+    expect((await verbsOf(other).acquire(entry())).status).toBe('rejected')
+    expect(holder.fencingToken).toBeGreaterThan(0)
   })
 })
 
@@ -436,22 +498,22 @@ describe('clocks that somebody has changed', () => {
     onTestFinished(() => void (Date.now = now))
     Date.now = () => Date.UTC(2100, 0)
     const locks = forTest(connect(url))
-    const fence = await locks.run('a', (lease) => lease.fence)
+    const fencingToken = await locks.run('a', (lease) => lease.fencingToken)
     Date.now = now
-    expect(Number(fence)).toBeLessThan((now() + 60_000) * 1000)
+    expect(Number(fencingToken)).toBeLessThan((now() + 60_000) * 1000)
   })
 
   test('fences still grow if the date is in the year 9999', async () => {
     const { clock, open } = place()
     const backend = open()
-    clock.jumpWall(Date.UTC(9999, 0))
-    const fenceOf = async (): Promise<number> => {
+    clock.shiftWallClock(Date.UTC(9999, 0))
+    const fencingTokenOf = async (): Promise<number> => {
       const one = entry({ ttlMs: TTL_MS })
-      const standing = await verbsOf(backend).join(one)
-      await verbsOf(backend).leave(one)
-      return (standing as Held).fence
+      const standing = await verbsOf(backend).acquire(one)
+      await verbsOf(backend).release(one)
+      return (standing as HeldResult).fencingToken
     }
-    const first = await fenceOf()
-    expect(await fenceOf()).toBe(first + 1)
+    const first = await fencingTokenOf()
+    expect(await fencingTokenOf()).toBe(first + 1)
   })
 })

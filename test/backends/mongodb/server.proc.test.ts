@@ -11,7 +11,13 @@ import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { Proxy } from '../../../verify/torture/wire.ts'
 import { certify } from '../../helpers/certificates.ts'
-import { DatabaseServer, MONGODB, MONGODB_MEMBER, SINGLE_MONGODB, unite } from '../../helpers/database.ts'
+import {
+  DatabaseServer,
+  MONGODB,
+  MONGODB_MEMBER,
+  SINGLE_MONGODB,
+  unite,
+} from '../../helpers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { outlivesForgottenConnections } from '../../helpers/idle-connections.ts'
 import { sections } from '../../helpers/sections.ts'
@@ -57,11 +63,14 @@ class Listener {
   /** The server refuses the next streams. */
   async refuse(errorCode: number, times: number): Promise<void> {
     const data = { errorCode, failCommands: ['aggregate'] }
-    await this.#client.db('admin').command({ configureFailPoint: 'failCommand', mode: { times }, data })
+    await this.#client
+      .db('admin')
+      .command({ configureFailPoint: 'failCommand', mode: { times }, data })
   }
 
   async #metrics(): Promise<Metrics> {
-    return ((await this.#client.db('admin').command({ serverStatus: 1 })) as { metrics: Metrics }).metrics
+    return ((await this.#client.db('admin').command({ serverStatus: 1 })) as { metrics: Metrics })
+      .metrics
   }
 }
 
@@ -93,22 +102,27 @@ describe.skipIf(DatabaseServer.missing(SINGLE_MONGODB))('change streams', () => 
     await expect.poll(() => listener.open()).toBe(0)
   })
 
-  test.each(['readConcernLevel=local', 'readConcernLevel=snapshot', 'socketTimeoutMS=300', 'timeoutMS=300'])(
-    'the setting %s is for the data of the user, and the stream stays open',
-    async (setting) => {
-      const server = await start(MONGODB)
-      const held = await openAt(`mongodb://127.0.0.1:${server.port}/shop`).acquire('a')
-      const listener = new Listener(server, `?${setting}`)
-      const waiting = listener.locks.acquire('a')
-      await expect.poll(() => listener.asked(), { timeout: 20_000 }).toBeGreaterThan(2)
-      expect(await listener.streams()).toBe(1)
-      await held.release()
-      await waiting
-    },
-  )
+  test.each([
+    'readConcernLevel=local',
+    'readConcernLevel=snapshot',
+    'socketTimeoutMS=300',
+    'timeoutMS=300',
+  ])('the setting %s is for the data of the user, and the stream stays open', async (setting) => {
+    const server = await start(MONGODB)
+    const held = await openAt(`mongodb://127.0.0.1:${server.port}/shop`).acquire('a')
+    const listener = new Listener(server, `?${setting}`)
+    const waiting = listener.locks.acquire('a')
+    await expect.poll(() => listener.asked(), { timeout: 20_000 }).toBeGreaterThan(2)
+    expect(await listener.streams()).toBe(1)
+    await held.release()
+    await waiting
+  })
 
   test('an error that passes does not end the streams for good', async () => {
-    const args: typeof MONGODB.args = (...place) => [...MONGODB.args(...place), '--setParameter=enableTestCommands=1']
+    const args: typeof MONGODB.args = (...place) => [
+      ...MONGODB.args(...place),
+      '--setParameter=enableTestCommands=1',
+    ]
     const server = await start({ ...MONGODB, args })
     const held = await openAt(`mongodb://127.0.0.1:${server.port}/shop`).acquire('a')
     const listener = new Listener(server)
@@ -146,7 +160,11 @@ test.skipIf(DatabaseServer.missing(MONGODB))(
     await client.connect()
     await connect(client).run('a', () => console.log('ran'))
     await client.close()`
-    const { stdout } = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program])
+    const { stdout } = await promisify(execFile)(process.execPath, [
+      '--input-type=module',
+      '-e',
+      program,
+    ])
     expect(stdout).toBe('ran\n')
   },
 )
@@ -154,7 +172,11 @@ test.skipIf(DatabaseServer.missing(MONGODB))(
 test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
   'another member is elected again and again under load: no two hold, and no fence goes back',
   async () => {
-    const members = await Promise.all([start(MONGODB_MEMBER), start(MONGODB_MEMBER), start(MONGODB_MEMBER)])
+    const members = await Promise.all([
+      start(MONGODB_MEMBER),
+      start(MONGODB_MEMBER),
+      start(MONGODB_MEMBER),
+    ])
     const hosts = members.map(({ port }) => `127.0.0.1:${port}`)
     await unite(...members.map(({ port }) => port))
     const clients = hosts.map((host) => new MongoClient(`mongodb://${host}/?directConnection=true`))
@@ -187,24 +209,31 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
     ]
     const [one, other] = await Promise.all([0, 1].map(() => start({ ...MONGODB_MEMBER, args })))
     await unite(one!.port, other!.port)
-    const locks = openAt(`mongodb://127.0.0.1:${one!.port},127.0.0.1:${other!.port}/shop?replicaSet=rs0`)
+    const locks = openAt(
+      `mongodb://127.0.0.1:${one!.port},127.0.0.1:${other!.port}/shop?replicaSet=rs0`,
+    )
     await locks.run('a', { wait: '1m' }, () => {})
     const [lease, evicted] = [await locks.acquire('b'), await locks.acquire('c')]
     const clients = [one!, other!].map(({ port }) =>
       forTest(new MongoClient(`mongodb://127.0.0.1:${port}/?directConnection=true`)),
     )
     const setFault = async (mode: 'alwaysOn' | 'off'): Promise<void> => {
-      for (const client of clients) await client.db('admin').command({ configureFailPoint: 'stopReplProducer', mode })
+      for (const client of clients)
+        await client.db('admin').command({ configureFailPoint: 'stopReplProducer', mode })
     }
     await setFault('alwaysOn')
     const error = { code: 'NOT_REPLICATED' }
     const text = expect.stringContaining('a majority of the members') as string
     await Promise.all([
       expect(locks.tryAcquire('a')).rejects.toMatchObject(error),
-      expect(locks.diagnose()).resolves.toContainEqual({ level: 'error', subject: 'setup', text }),
+      expect(locks.diagnose()).resolves.toContainEqual({
+        severity: 'error',
+        check: 'setup',
+        message: text,
+      }),
       // The primary alone has removed it.
       expect(lease.release()).resolves.toBe('released'),
-      expect(locks.evict('c', evicted.fence)).rejects.toMatchObject(error),
+      expect(locks.forceRelease('c', evicted.fencingToken)).rejects.toMatchObject(error),
     ])
     expect(await evicted.release()).toBe('gone')
     await setFault('off')
@@ -215,14 +244,19 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
 test.skipIf(DatabaseServer.missing(MONGODB))(
   'a release that was written, but whose answer is an error, is a release',
   async () => {
-    const args: typeof MONGODB.args = (...place) => [...MONGODB.args(...place), '--setParameter=enableTestCommands=1']
+    const args: typeof MONGODB.args = (...place) => [
+      ...MONGODB.args(...place),
+      '--setParameter=enableTestCommands=1',
+    ]
     const { port } = await start({ ...MONGODB, args })
     const url = `mongodb://127.0.0.1:${port}/shop`
     const lease = await openAt(url).acquire('a')
     const client = forTest(new MongoClient(url))
     const writeConcernError = { code: 50, errmsg: 'operation exceeded time limit' }
     const data = { failCommands: ['update'], writeConcernError }
-    await client.db('admin').command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
+    await client
+      .db('admin')
+      .command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
     expect(await lease.release()).toBe('released')
   },
 )
@@ -242,7 +276,12 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
     const { port } = await start(MONGODB)
     const client = forTest(new MongoClient(`mongodb://127.0.0.1:${port}/shop`))
     // Mongoose 6 has no promise for a connection that `useDb` has made.
-    const connection = { name: 'orders', startSession() {}, getClient: () => client, asPromise() {} }
+    const connection = {
+      name: 'orders',
+      startSession() {},
+      getClient: () => client,
+      asPromise() {},
+    }
     const mongoose = { connection, startSession() {} }
     await forTest(connect(connection)).acquire('a')
     await forTest(connect(mongoose)).acquire('b')
@@ -257,8 +296,15 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
     certify(folder)
     chmodSync(folder, 0o755)
     const pem = join(folder, 'server.pem')
-    writeFileSync(pem, ['server.crt', 'server.key'].map((file) => readFileSync(join(folder, file), 'utf8')).join(''))
-    const tls = ['--tlsMode=requireTLS', `--tlsCertificateKeyFile=${pem}`, `--tlsCAFile=${folder}/ca.crt`]
+    writeFileSync(
+      pem,
+      ['server.crt', 'server.key'].map((file) => readFileSync(join(folder, file), 'utf8')).join(''),
+    )
+    const tls = [
+      '--tlsMode=requireTLS',
+      `--tlsCertificateKeyFile=${pem}`,
+      `--tlsCAFile=${folder}/ca.crt`,
+    ]
     const args: typeof SINGLE_MONGODB.args = (...place) => [
       ...SINGLE_MONGODB.args(...place),
       ...[...tls, '--tlsAllowConnectionsWithoutCertificates'],
@@ -266,7 +312,9 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
     const { port } = forTest(await DatabaseServer.start({ ...SINGLE_MONGODB, args }))
     const url = `mongodb://127.0.0.1:${port}/shop`
     await expect(openAt(url).tryAcquire('a')).rejects.toThrow('whether it needs TLS')
-    expect(await openAt(`${url}?tls=true&tlsCAFile=${folder}/ca.crt`).run('a', () => 'ran')).toBe('ran')
+    expect(await openAt(`${url}?tls=true&tlsCAFile=${folder}/ca.crt`).run('a', () => 'ran')).toBe(
+      'ran',
+    )
   })
 
   test('a limit for the age of reads does not concern locks, which read from the primary', async () => {
@@ -283,8 +331,11 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
       await client.close()
     }
     const { port } = forTest(await DatabaseServer.start({ ...MONGODB, begin }))
-    const lookup: LookupFunction = (host, _, answer) => answer(new Error(`getaddrinfo ENOTFOUND ${host}`), '')
-    const client = forTest(new MongoClient(`mongodb://127.0.0.1:${port}/shop?replicaSet=rs0`, { lookup }))
+    const lookup: LookupFunction = (host, _, answer) =>
+      answer(new Error(`getaddrinfo ENOTFOUND ${host}`), '')
+    const client = forTest(
+      new MongoClient(`mongodb://127.0.0.1:${port}/shop?replicaSet=rs0`, { lookup }),
+    )
     await expect(forTest(connect(client)).tryAcquire('a')).rejects.toThrow('directConnection=true')
   })
 })
@@ -292,7 +343,10 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
 test.skipIf(DatabaseServer.missing(SINGLE_MONGODB))(
   'a user who is not let in: the error says what to do, and does not repeat the queue',
   async () => {
-    const args: typeof SINGLE_MONGODB.args = (...place) => [...SINGLE_MONGODB.args(...place), '--auth']
+    const args: typeof SINGLE_MONGODB.args = (...place) => [
+      ...SINGLE_MONGODB.args(...place),
+      '--auth',
+    ]
     const { port } = forTest(await DatabaseServer.start({ ...SINGLE_MONGODB, args }))
     // The server lets anybody create the first user.
     const first = forTest(new MongoClient(`mongodb://127.0.0.1:${port}`))

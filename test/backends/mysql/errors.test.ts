@@ -17,7 +17,8 @@ async function refusing(code: number, message: string): Promise<string> {
       characterSet: 8,
       // Without TLS and compression.
       capabilityFlags: 0xff_f7df,
-      authCallback: (_: unknown, answer: (_: null, error: object) => void) => answer(null, { message, code }),
+      authCallback: (_: unknown, answer: (_: null, error: object) => void) =>
+        answer(null, { message, code }),
     })
   }) as unknown as { readonly _server: Server }
   onTestFinished(() => void server.close())
@@ -35,6 +36,11 @@ test.each([
   ['TiDB', 1105, 'Connections using insecure transport are prohibited.', '?ssl=true'],
   ['Azure', 9002, 'SSL connection is required. Please specify SSL options and retry.', '?ssl=true'],
   ['Debian, for root', 1698, "Access denied for user 'root'@'localhost'", 'another user'],
-])('%s refuses a login in its own words: the error says what to do', async (_, code, message, text) => {
-  await expect(forTest(connect(await refusing(code, message))).tryAcquire('a')).rejects.toThrow(text)
-})
+])(
+  '%s refuses a login in its own words: the error says what to do',
+  async (_, code, message, text) => {
+    await expect(forTest(connect(await refusing(code, message))).tryAcquire('a')).rejects.toThrow(
+      text,
+    )
+  },
+)

@@ -41,7 +41,8 @@ async function set(name: string): Promise<void> {
 
 /** Ends all connections of this user. */
 async function disconnect(user: string): Promise<void> {
-  const kills = "SELECT CONCAT('KILL ', id) AS text FROM information_schema.processlist WHERE user = ?"
+  const kills =
+    "SELECT CONCAT('KILL ', id) AS text FROM information_schema.processlist WHERE user = ?"
   // One that ends by itself meanwhile is an error.
   for (const { text } of (await admin.query<RowDataPacket[]>(kills, [user]))[0])
     await admin.query(String(text)).catch(() => {})
@@ -58,7 +59,9 @@ describe.skipIf(isMissing)('mysql', () => {
   test('in a database of their own, which the lines of the page create, locks work', async () => {
     const locks = `${url.slice(0, url.lastIndexOf('/'))}/locks`
     await expect(open(locks).tryAcquire('a')).rejects.toThrow('create the database')
-    const { code } = blocksOf('docs/backends/mysql.md').find(({ language }) => language === 'mysql')!
+    const { code } = blocksOf('docs/backends/mysql.md').find(
+      ({ language }) => language === 'mysql',
+    )!
     for (const line of code.split('\n')) await admin.query(line)
     expect(await open(locks).run('a', () => 'ran')).toBe('ran')
   })
@@ -72,7 +75,7 @@ describe.skipIf(isMissing)('mysql', () => {
       await open().acquire(name, { label: name })
       await admin.query("SET GLOBAL init_connect = ''")
       expect(await open().tryAcquire(name)).toBeUndefined()
-      expect((await open().inspect(name))?.holders).toMatchObject([{ who: { label: name } }])
+      expect((await open().inspect(name))?.holders).toMatchObject([{ owner: { label: name } }])
       await admin.query("SET GLOBAL init_connect = 'SET NAMES latin1'")
     }
   })
@@ -97,7 +100,7 @@ describe.skipIf(isMissing)('mysql', () => {
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
     // It has the address 127.0.0.1.
     const named = `${url.replace('127.0.0.1', 'localhost')}?ssl-ca=${join(dirname(String(row!['path'])), 'ca.crt')}`
-    await expect(open(named).tryAcquire('b')).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+    await expect(open(named).tryAcquire('b')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
     expect(await open(`${named}&ssl-mode=VERIFY_CA`).run('b', () => 'ran')).toBe('ran')
   })
 
@@ -107,7 +110,7 @@ describe.skipIf(isMissing)('mysql', () => {
     await admin.query("CREATE USER certified IDENTIFIED BY 'secret' REQUIRE X509")
     await admin.query('GRANT SELECT, INSERT, UPDATE, DELETE ON shop.* TO certified')
     const address = `${url.replace('app', 'certified')}?ssl-ca=${file('ca.crt')}`
-    await expect(open(address).tryAcquire('b')).rejects.toMatchObject({ code: 'DENIED' })
+    await expect(open(address).tryAcquire('b')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
     const complete = `${address}&ssl-cert=${file('client.crt')}&ssl-key=${file('client.key')}`
     expect(await open(complete).run('b', () => 'ran')).toBe('ran')
   })
@@ -119,7 +122,9 @@ describe.skipIf(isMissing)('mysql', () => {
     const locks = forTest(connect(pool))
     await locks.run('b', () => {})
     await admin.query("ALTER USER token IDENTIFIED BY 'new'")
-    const { config } = pool.pool as unknown as { readonly config: { readonly connectionConfig: PoolOptions } }
+    const { config } = pool.pool as unknown as {
+      readonly config: { readonly connectionConfig: PoolOptions }
+    }
     config.connectionConfig.password = 'new'
     await disconnect('token')
     expect(await locks.run('b', { wait: '30s' }, () => 'ran')).toBe('ran')
@@ -138,29 +143,45 @@ describe.skipIf(isMissing)('mysql', () => {
       await locks.run('b', () => {})
       await admin.query(`ALTER USER ${user} ${change}`)
       const message = expect.stringContaining('ALTER USER') as string
-      await expect(open(address).tryAcquire('b')).rejects.toMatchObject({ code: 'DENIED', message })
+      await expect(open(address).tryAcquire('b')).rejects.toMatchObject({
+        code: 'PERMISSION_DENIED',
+        message,
+      })
 
       await disconnect(user)
-      await expect(locks.tryAcquire('b')).rejects.toMatchObject({ code: 'UNREACHABLE', message })
+      await expect(locks.tryAcquire('b')).rejects.toMatchObject({ code: 'UNAVAILABLE', message })
       const waiting = locks.run('b', { wait: '30s' }, () => 'ran')
       await admin.query(`ALTER USER ${user} IDENTIFIED BY 'secret' ACCOUNT UNLOCK`)
       expect(await waiting).toBe('ran')
     },
   )
 
-  test.skipIf(process.env['MYSQLD'])('a host that the server does not let in: the error says so', async () => {
-    const args: typeof GUARDED_MARIADB.args = (...place) => [...GUARDED_MARIADB.args(...place), '--skip-name-resolve']
-    const { port } = forTest(await DatabaseServer.start({ ...GUARDED_MARIADB, args }))
-    const root = forTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
-    await root.query("DROP USER root@'127.0.0.1'")
-    const error = { code: 'DENIED', message: expect.stringContaining('let this host in') as string }
-    await expect(open(`mysql://root@127.0.0.1:${port}/shop`).tryAcquire('b')).rejects.toMatchObject(error)
-  })
+  test.skipIf(process.env['MYSQLD'])(
+    'a host that the server does not let in: the error says so',
+    async () => {
+      const args: typeof GUARDED_MARIADB.args = (...place) => [
+        ...GUARDED_MARIADB.args(...place),
+        '--skip-name-resolve',
+      ]
+      const { port } = forTest(await DatabaseServer.start({ ...GUARDED_MARIADB, args }))
+      const root = forTest(await createConnection(`mysql://root@127.0.0.1:${port}`))
+      await root.query("DROP USER root@'127.0.0.1'")
+      const error = {
+        code: 'PERMISSION_DENIED',
+        message: expect.stringContaining('let this host in') as string,
+      }
+      await expect(
+        open(`mysql://root@127.0.0.1:${port}/shop`).tryAcquire('b'),
+      ).rejects.toMatchObject(error)
+    },
+  )
 
   test.each(['socket', 'socketPath', 'unix_socket'])(
     'an address with %s leads to that socket, and not to the host',
     async (name) => {
-      const [[row]] = await admin.query<RowDataPacket[]>('SELECT CONCAT(@@datadir, @@socket) AS path')
+      const [[row]] = await admin.query<RowDataPacket[]>(
+        'SELECT CONCAT(@@datadir, @@socket) AS path',
+      )
       const address = `mysql://app:secret@localhost:1/shop?${name}=${String(row!['path'])}`
       expect(await open(address).run('b', () => 'ran')).toBe('ran')
     },

@@ -52,7 +52,8 @@ async function set(name: string, value: string): Promise<void> {
 /** New connections cannot write, until the end of the test or until the returned function is called. */
 async function readOnly(): Promise<() => Promise<void>> {
   await admin.query('SET GLOBAL TRANSACTION READ ONLY')
-  const end = async (): Promise<void> => void (await admin.query('SET GLOBAL TRANSACTION READ WRITE'))
+  const end = async (): Promise<void> =>
+    void (await admin.query('SET GLOBAL TRANSACTION READ WRITE'))
   onTestFinished(end)
   return end
 }
@@ -87,21 +88,26 @@ describe.skipIf(isMissing)('mysql', () => {
 
   test('whoever looks at a lock writes nothing, whatever letters its name has', async () => {
     await open().acquire('José')
-    const versions = async (): Promise<unknown> => (await admin.query('SELECT name, version FROM holdfast'))[0]
+    const versions = async (): Promise<unknown> =>
+      (await admin.query('SELECT name, version FROM holdfast'))[0]
     const before = await versions()
     expect(await open().inspect('José')).toMatchObject({ name: 'José' })
     expect(await versions()).toEqual(before)
   })
 
   test('thousands of readers hold one lock', async () => {
-    const lock = open().rw('read by all').read()
+    const lock = open().readWriteLock('read by all').readLock()
     const leases = await Promise.all(Array.from({ length: 3000 }, () => lock.acquire()))
     expect((await open().inspect('read by all'))?.holders).toHaveLength(leases.length)
     await Promise.all(leases.map((lease) => lease.release()))
   })
 
   test.each([
-    ['a database that is not there', async () => url.replace('shop', 'nowhere'), "Unknown database 'nowhere'"],
+    [
+      'a database that is not there',
+      async () => url.replace('shop', 'nowhere'),
+      "Unknown database 'nowhere'",
+    ],
     [
       'a server that is read-only',
       async () => {
@@ -178,9 +184,11 @@ describe.skipIf(isMissing)('mysql', () => {
     onTestFinished(() => void process.off('warning', hear))
     const subjects = async (database: string): Promise<string[]> => {
       await Promise.all(
-        Array.from({ length: 3 }, () => open(url.replace('shop', database)).run('a', { wait: '1m' }, () => {})),
+        Array.from({ length: 3 }, () =>
+          open(url.replace('shop', database)).run('a', { wait: '1m' }, () => {}),
+        ),
       )
-      return (await open(url.replace('shop', database)).diagnose()).map(({ subject }) => subject)
+      return (await open(url.replace('shop', database)).diagnose()).map(({ check }) => check)
     }
     await admin.query('CREATE DATABASE locks')
     expect(await subjects('locks')).not.toContain('table')
@@ -194,7 +202,9 @@ describe.skipIf(isMissing)('mysql', () => {
 
   test('a forgotten connection costs a try and a waiter some time, and not the lock', async () => {
     const wire = forTest(await Proxy.start(Number(new URL(url).port)))
-    const locks = forTest(connect(url.replace(/:\d+\//, `:${wire.port}/`), { requestTimeoutMs: 20_000 }))
+    const locks = forTest(
+      connect(url.replace(/:\d+\//, `:${wire.port}/`), { requestTimeoutMs: 20_000 }),
+    )
     await outlivesForgottenConnections(locks, wire, 'forgotten')
   })
 
@@ -231,14 +241,17 @@ describe.skipIf(isMissing)('mysql', () => {
     // This stands for the copy of the table on the replica. The rules are those in the documentation of ProxySQL.
     await admin.query('CREATE TABLE holdlate LIKE holdfast')
     // Before the text of a statement come five bytes.
-    const isRead = (packet: string): boolean => packet.startsWith('SELECT', 5) && !packet.endsWith('FOR UPDATE')
-    const address = await through((packet) => (isRead(packet) ? packet.replaceAll('holdfast', 'holdlate') : packet))
+    const isRead = (packet: string): boolean =>
+      packet.startsWith('SELECT', 5) && !packet.endsWith('FOR UPDATE')
+    const address = await through((packet) =>
+      isRead(packet) ? packet.replaceAll('holdfast', 'holdlate') : packet,
+    )
     const [one, other] = [open(address), open(address)]
     const lease = await one.acquire('split')
     expect(await other.tryAcquire('split')).toBeUndefined()
     const next = other.acquire('split')
     await lease.release()
-    expect((await next).fence).toBeGreaterThan(lease.fence)
+    expect((await next).fencingToken).toBeGreaterThan(lease.fencingToken)
   })
 
   test('a server that is read-only for a while is waited for', async () => {
@@ -258,71 +271,120 @@ describe.skipIf(isMissing)('mysql', () => {
     await set('read_only', 'ON')
     const readOnlyError = expect.stringContaining('read-only') as string
     await expect(open().tryAcquire('new')).rejects.toMatchObject({ message: readOnlyError })
-    await expect.poll(() => lease.renew().catch((error: unknown) => error)).toMatchObject({ code: 'UNREACHABLE' })
-    expect(await open().diagnose()).toContainEqual({ level: 'error', subject: 'replica', text: readOnlyError })
+    await expect
+      .poll(() => lease.renew().catch((error: unknown) => error))
+      .toMatchObject({ code: 'UNAVAILABLE' })
+    expect(await open().diagnose()).toContainEqual({
+      severity: 'error',
+      check: 'replica',
+      message: readOnlyError,
+    })
     await admin.query('SET GLOBAL read_only = OFF')
     await expect.poll(() => lease.renew().then(() => lease.state, String)).toBe('held')
   })
 
-  test.for(['MIXED', 'STATEMENT'])('with binlog_format = %s, no replica has to evaluate a deadline', async (format) => {
-    const settings = ['--server-id=1', '--log-bin=binlog', `--binlog-format=${format}`]
-    const logging = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
-    forTest(logging.server)
-    const locks = open(logging.url)
-    for (let round = 0; round < 10; round += 1) await locks.run('logged', () => {})
-    const [events] = await forTest(await createConnection(logging.url)).query<RowDataPacket[]>('SHOW BINLOG EVENTS')
-    const statements = events.filter((event) => event['Event_type'] === 'Query').map((event) => String(event['Info']))
-    expect(statements.filter((sql) => sql.includes('INSERT INTO holdfast'))).toHaveLength(1)
-    expect(statements.filter((sql) => sql.includes('UTC_TIMESTAMP(6)'))).toEqual([])
-  })
+  test.for(['MIXED', 'STATEMENT'])(
+    'with binlog_format = %s, no replica has to evaluate a deadline',
+    async (format) => {
+      const settings = ['--server-id=1', '--log-bin=binlog', `--binlog-format=${format}`]
+      const logging = await startMariadb({
+        ...MARIADB,
+        args: (...place) => [...MARIADB.args(...place), ...settings],
+      })
+      forTest(logging.server)
+      const locks = open(logging.url)
+      for (let round = 0; round < 10; round += 1) await locks.run('logged', () => {})
+      const [events] = await forTest(await createConnection(logging.url)).query<RowDataPacket[]>(
+        'SHOW BINLOG EVENTS',
+      )
+      const statements = events
+        .filter((event) => event['Event_type'] === 'Query')
+        .map((event) => String(event['Info']))
+      expect(statements.filter((sql) => sql.includes('INSERT INTO holdfast'))).toHaveLength(1)
+      expect(statements.filter((sql) => sql.includes('UTC_TIMESTAMP(6)'))).toEqual([])
+    },
+  )
 
   test('diagnose reports a binary log that excludes the locks', async () => {
     const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-do-db=other']
-    const filtered = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
+    const filtered = await startMariadb({
+      ...MARIADB,
+      args: (...place) => [...MARIADB.args(...place), ...settings],
+    })
     forTest(filtered.server)
     const text = expect.stringContaining('binlog_do_db') as string
-    expect(await open(filtered.url).diagnose()).toContainEqual({ level: 'error', subject: 'replication', text })
+    expect(await open(filtered.url).diagnose()).toContainEqual({
+      severity: 'error',
+      check: 'replication',
+      message: text,
+    })
     expect(await open(filtered.url).run('single server', () => 'ran')).toBe('ran')
   })
 
-  test.skipIf(process.env['MYSQLD'])('with semi-synchronous replication, such a filter is refused', async () => {
-    const settings = ['--server-id=1', '--log-bin=binlog', '--binlog-do-db=other', '--rpl-semi-sync-master-enabled']
-    const filtered = await startMariadb({ ...MARIADB, args: (...place) => [...MARIADB.args(...place), ...settings] })
-    forTest(filtered.server)
-    const refusal = { code: 'MISCONFIGURED', message: expect.stringContaining('binlog_do_db') as string }
-    await expect(open(filtered.url).acquire('x')).rejects.toMatchObject(refusal)
-    await expect(open(filtered.url).diagnose()).rejects.toMatchObject(refusal)
-  })
+  test.skipIf(process.env['MYSQLD'])(
+    'with semi-synchronous replication, such a filter is refused',
+    async () => {
+      const settings = [
+        '--server-id=1',
+        '--log-bin=binlog',
+        '--binlog-do-db=other',
+        '--rpl-semi-sync-master-enabled',
+      ]
+      const filtered = await startMariadb({
+        ...MARIADB,
+        args: (...place) => [...MARIADB.args(...place), ...settings],
+      })
+      forTest(filtered.server)
+      const refusal = {
+        code: 'INVALID_CONFIG',
+        message: expect.stringContaining('binlog_do_db') as string,
+      }
+      await expect(open(filtered.url).acquire('x')).rejects.toMatchObject(refusal)
+      await expect(open(filtered.url).diagnose()).rejects.toMatchObject(refusal)
+    },
+  )
 
   test('a write that the server undoes, because another one was faster, is tried again', async () => {
     if (!process.env['MYSQLD']) await set('innodb_snapshot_isolation', '1')
     await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL SERIALIZABLE')
-    onTestFinished(async () => void (await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL REPEATABLE READ')))
+    onTestFinished(
+      async () =>
+        void (await admin.query('SET GLOBAL TRANSACTION ISOLATION LEVEL REPEATABLE READ')),
+    )
     const locks = open()
     await locks.run('faster', () => {})
     await admin.query('BEGIN')
-    await admin.query("UPDATE holdfast SET ends_at = ends_at + INTERVAL 1 SECOND WHERE name = 'lock:faster'")
+    await admin.query(
+      "UPDATE holdfast SET ends_at = ends_at + INTERVAL 1 SECOND WHERE name = 'lock:faster'",
+    )
     const lease = locks.acquire('faster')
     const watcher = forTest(await createConnection(url))
     const waiting = "SELECT 1 FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'"
     // The server makes a new list only if nobody has read the old one for 100 ms.
-    const count = async (): Promise<number> => (await watcher.query<RowDataPacket[]>(waiting))[0].length
+    const count = async (): Promise<number> =>
+      (await watcher.query<RowDataPacket[]>(waiting))[0].length
     await expect.poll(count, { interval: 200 }).toBe(1)
     await admin.query('COMMIT')
-    expect((await lease).fence).toBeGreaterThan(0)
+    expect((await lease).fencingToken).toBeGreaterThan(0)
   })
 
   test('old rows are deleted, and a fence is larger than those before', async () => {
     const locks = open()
-    const first = await locks.run('old', ({ fence }) => fence)
+    const first = await locks.run('old', ({ fencingToken }) => fencingToken)
     await admin.query("UPDATE holdfast SET ends_at = '2020-01-01'")
     const isThere = async (): Promise<boolean> => {
-      const [rows] = await admin.query<RowDataPacket[]>("SELECT name FROM holdfast WHERE name = 'lock:old'")
+      const [rows] = await admin.query<RowDataPacket[]>(
+        "SELECT name FROM holdfast WHERE name = 'lock:old'",
+      )
       return rows.length > 0
     }
     while (await isThere())
-      await Promise.all(Array.from({ length: 50 }, (_, index) => locks.run(`new ${index}`, { wait: '1m' }, () => {})))
-    expect(await locks.run('old', ({ fence }) => fence)).toBeGreaterThan(first)
+      await Promise.all(
+        Array.from({ length: 50 }, (_, index) =>
+          locks.run(`new ${index}`, { wait: '1m' }, () => {}),
+        ),
+      )
+    expect(await locks.run('old', ({ fencingToken }) => fencingToken)).toBeGreaterThan(first)
   })
 })
 
@@ -367,8 +429,15 @@ describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the le
     const text = expect.stringContaining(setting) as string
     const locks = open(address)
     for (const name of ['first', 'second'])
-      await expect(locks.acquire(name)).rejects.toMatchObject({ code: 'MISCONFIGURED', message: text })
-    expect(await open(address).diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
+      await expect(locks.acquire(name)).rejects.toMatchObject({
+        code: 'INVALID_CONFIG',
+        message: text,
+      })
+    expect(await open(address).diagnose()).toContainEqual({
+      severity: 'error',
+      check: 'setup',
+      message: text,
+    })
   }
 
   test.each(['--binlog-do-db=other', '--binlog-ignore-db=locks --log-bin=binlog'])(
@@ -409,7 +478,9 @@ describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the le
     const proxy = createServer((client) => {
       const node = connectTo(port, '127.0.0.1')
       for (const socket of [client, node]) socket.on('error', () => {})
-      client.on('data', (bytes: Buffer) => node.write(rename(bytes))).on('close', () => node.destroy())
+      client
+        .on('data', (bytes: Buffer) => node.write(rename(bytes)))
+        .on('close', () => node.destroy())
       node.pipe(client)
     })
     onTestFinished(() => void proxy.close())

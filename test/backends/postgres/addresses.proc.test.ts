@@ -37,9 +37,13 @@ const ENCRYPTED: typeof POSTGRES = {
   ...POSTGRES,
   args: (directory, port) => {
     const { uid, gid } = statSync(directory)
-    for (const path of [sockets, certificates, join(certificates, 'server.key')]) chownSync(path, uid, gid)
+    for (const path of [sockets, certificates, join(certificates, 'server.key')])
+      chownSync(path, uid, gid)
     writeFileSync(join(directory, 'pg_hba.conf'), RULES)
-    const files = [`ssl_cert_file=${certificates}/server.crt`, `ssl_key_file=${certificates}/server.key`]
+    const files = [
+      `ssl_cert_file=${certificates}/server.crt`,
+      `ssl_key_file=${certificates}/server.key`,
+    ]
     const settings = ['ssl=on', ...files, `unix_socket_directories=${sockets}`]
     return [...POSTGRES.args(directory, port), ...settings.flatMap((setting) => ['-c', setting])]
   },
@@ -56,12 +60,16 @@ beforeAll(async () => {
   server = await DatabaseServer.start(ENCRYPTED)
   unencrypted = await DatabaseServer.start(POSTGRES)
   standby = await DatabaseServer.start(standbyOf(unencrypted.port))
-  const admin = new pg.Client({ connectionString: `postgres://test@127.0.0.1:${server.port}/postgres` })
+  const admin = new pg.Client({
+    connectionString: `postgres://test@127.0.0.1:${server.port}/postgres`,
+  })
   await admin.connect()
   // The default is md5 before PostgreSQL 14, and RULES demands SCRAM.
   await admin.query("SET password_encryption = 'scram-sha-256'")
   for (const role of ['app', 'secured', 'plain'])
-    await admin.query(`CREATE ROLE ${role} LOGIN PASSWORD 'a@b'; GRANT CREATE ON DATABASE postgres TO ${role}`)
+    await admin.query(
+      `CREATE ROLE ${role} LOGIN PASSWORD 'a@b'; GRANT CREATE ON DATABASE postgres TO ${role}`,
+    )
   await admin.end()
 })
 afterAll(async () => {
@@ -91,7 +99,8 @@ const at =
   async (events, closing) =>
     openAt(parsePostgresUrl(url), events, closing, 5000, load)
 /** For a project that has postgres.js, and no `pg`. */
-const throughPostgresJs = (url: string): OpenConnection => at(url, async () => ({ postgres: postgresJs }))
+const throughPostgresJs = (url: string): OpenConnection =>
+  at(url, async () => ({ postgres: postgresJs }))
 
 /** Asks the same through psql. */
 function theirs(url: string): Promise<string> {
@@ -99,13 +108,21 @@ function theirs(url: string): Promise<string> {
     // The reference is the default version's psql, even on an old server: psql 12 lacks
     // `channel_binding`, and ignores IP addresses in a certificate.
     const psql = join(dirname(findServer('POSTGRES', {}) ?? POSTGRES.program!), 'psql')
-    execFile(psql, ['-At', '-w', url, '-c', PROBE], (error, stdout) => done(error ? 'refused' : stdout.trim()))
+    execFile(psql, ['-At', '-w', url, '-c', PROBE], (error, stdout) =>
+      done(error ? 'refused' : stdout.trim()),
+    )
   })
 }
 
 /** TLS and PLAIN are ports of the two servers, STANDBY is that of a standby, and NOBODY is a port where no server listens. */
 function addressOf(text: string): string {
-  const places = { TLS: server.port, PLAIN: unencrypted.port, STANDBY: standby.port, NOBODY: 1, SOCKETS: sockets }
+  const places = {
+    TLS: server.port,
+    PLAIN: unencrypted.port,
+    STANDBY: standby.port,
+    NOBODY: 1,
+    SOCKETS: sockets,
+  }
   return text
     .replaceAll(/[A-Z]{3,}/g, (word) => String(places[word as keyof typeof places] ?? word))
     .replaceAll('ca.crt', `${certificates}/ca.crt`)
@@ -164,15 +181,30 @@ describe.skipIf(isMissing)('an address', () => {
         const connection = await openAt(place, events, new AbortController().signal, 5000, load)
         console.log(await connection.query('SELECT 1 AS one'))
         clearInterval(waiting)`
-      const words = ['--experimental-strip-types', '--no-warnings', '--input-type=module', '-e', program]
+      const words = [
+        '--experimental-strip-types',
+        '--no-warnings',
+        '--input-type=module',
+        '-e',
+        program,
+      ]
       const { stdout } = await promisify(execFile)(process.execPath, words, { timeout: 60_000 })
       expect(stdout).toContain('one: 1')
     }
   })
 
   test('takes the rest from the environment, as psql does', async () => {
-    const variables = { PGHOST: '127.0.0.1', PGPORT: `${server.port}`, PGUSER: 'app', PGPASSWORD: 'a@b' }
-    for (const [name, value] of Object.entries({ ...variables, PGDATABASE: 'template1', PGSSLMODE: 'disable' }))
+    const variables = {
+      PGHOST: '127.0.0.1',
+      PGPORT: `${server.port}`,
+      PGUSER: 'app',
+      PGPASSWORD: 'a@b',
+    }
+    for (const [name, value] of Object.entries({
+      ...variables,
+      PGDATABASE: 'template1',
+      PGSSLMODE: 'disable',
+    }))
       vi.stubEnv(name, value)
     onTestFinished(() => void vi.unstubAllEnvs())
     expect(await ours(at('postgres://'))).toBe('app template1 "$user", public plain')
@@ -181,7 +213,9 @@ describe.skipIf(isMissing)('an address', () => {
   })
 
   test('with several servers leads to the one that can write', async () => {
-    const locks = forTest(connect(addressOf('postgres://test@127.0.0.1:STANDBY,127.0.0.1:PLAIN/postgres')))
+    const locks = forTest(
+      connect(addressOf('postgres://test@127.0.0.1:STANDBY,127.0.0.1:PLAIN/postgres')),
+    )
     expect(await locks.run('a', () => 'ran')).toBe('ran')
   })
 
@@ -191,9 +225,14 @@ describe.skipIf(isMissing)('an address', () => {
   })
 
   test('that asks for encryption or a certificate which the server lacks is an error at once', async () => {
-    for (const [{ port }, mode] of [[unencrypted, 'require'] as const, [server, 'verify-full'] as const]) {
+    for (const [{ port }, mode] of [
+      [unencrypted, 'require'] as const,
+      [server, 'verify-full'] as const,
+    ]) {
       const locks = forTest(connect(`postgres://test@127.0.0.1:${port}/postgres?sslmode=${mode}`))
-      await expect(locks.acquire('x', { wait: '3s' })).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+      await expect(locks.acquire('x', { wait: '3s' })).rejects.toMatchObject({
+        code: 'INVALID_CONFIG',
+      })
     }
   })
 
@@ -203,7 +242,10 @@ describe.skipIf(isMissing)('an address', () => {
     writeFileSync(file, `${others}127.0.0.1:${server.port}:*:app:a\\@b\n`, { mode: 0o600 })
     const url = addressOf('postgres://app@127.0.0.1:TLS/postgres?sslmode=require')
     const env = { HOLDFAST_URL: url, PGPASSFILE: file }
-    expect(await new Command(['run', 'quiet', '--', 'true'], { env }).ended).toMatchObject({ code: 0, stderr: '' })
+    expect(await new Command(['run', 'quiet', '--', 'true'], { env }).ended).toMatchObject({
+      code: 0,
+      stderr: '',
+    })
     vi.stubEnv('PGPASSFILE', file)
     onTestFinished(() => void vi.unstubAllEnvs())
     expect(await ours(throughPostgresJs(url))).toMatch(/^app/)
@@ -211,13 +253,21 @@ describe.skipIf(isMissing)('an address', () => {
 })
 
 describe.skipIf(isMissing)('a client of', () => {
-  const settings = (): object => ({ host: '127.0.0.1', port: server.port, user: 'secured', database: 'postgres' })
+  const settings = (): object => ({
+    host: '127.0.0.1',
+    port: server.port,
+    user: 'secured',
+    database: 'postgres',
+  })
   const encrypted = 'secured postgres "$user", public encrypted'
   const ssl = { rejectUnauthorized: false }
 
-  test.each(['a@b', () => 'a@b', async () => 'a@b'])('pg: its password and TLS are used (%s)', async (password) => {
-    expect(await ours(opener(new pg.Pool({ ...settings(), password, ssl })))).toBe(encrypted)
-  })
+  test.each(['a@b', () => 'a@b', async () => 'a@b'])(
+    'pg: its password and TLS are used (%s)',
+    async (password) => {
+      expect(await ours(opener(new pg.Pool({ ...settings(), password, ssl })))).toBe(encrypted)
+    },
+  )
 
   test('pg: a password that the program replaces in its pool counts for the next connection', async () => {
     const pool = new pg.Pool({ ...settings(), password: 'old', ssl })
@@ -226,10 +276,15 @@ describe.skipIf(isMissing)('a client of', () => {
     expect(await ours(open)).toBe(encrypted)
   })
 
-  test.each(['a@b', () => 'a@b', async () => 'a@b'])('postgres.js: the same (%s)', async (password) => {
-    expect(await ours(opener(postgresJs({ ...settings(), password, ssl: 'require' })))).toBe(encrypted)
-    expect(await ours(opener(postgresJs({ ...settings(), password, ssl })))).toBe(encrypted)
-  })
+  test.each(['a@b', () => 'a@b', async () => 'a@b'])(
+    'postgres.js: the same (%s)',
+    async (password) => {
+      expect(await ours(opener(postgresJs({ ...settings(), password, ssl: 'require' })))).toBe(
+        encrypted,
+      )
+      expect(await ours(opener(postgresJs({ ...settings(), password, ssl })))).toBe(encrypted)
+    },
+  )
 
   test('a pool whose clients make their own sockets, as those of Neon do, gets none of ours', async () => {
     const streams: unknown[] = []
@@ -239,31 +294,51 @@ describe.skipIf(isMissing)('a client of', () => {
         streams.push(options.stream)
       }
     }
-    expect(await ours(opener(new pg.Pool({ ...settings(), password: 'a@b', ssl, Client } as object)))).toBe(encrypted)
+    expect(
+      await ours(opener(new pg.Pool({ ...settings(), password: 'a@b', ssl, Client } as object))),
+    ).toBe(encrypted)
     expect(streams).toEqual([undefined])
   })
 
   test('postgres.js: a tunnel of its own is refused, because its host and port may be those of another server', async () => {
-    const sql = postgresJs({ ...settings(), password: 'a@b', ssl, socket: () => connectTo(server.port) } as object)
+    const sql = postgresJs({
+      ...settings(),
+      password: 'a@b',
+      ssl,
+      socket: () => connectTo(server.port),
+    } as object)
     expect(await ours(opener(sql))).toBe('refused')
   })
 
   test('postgres.js: the role that it sets is ours, too', async () => {
     const connection = { role: 'app', options: '-c work_mem=8MB' }
     const open = opener(
-      postgresJs({ port: server.port, host: '127.0.0.1', user: 'test', database: 'postgres', connection }),
+      postgresJs({
+        port: server.port,
+        host: '127.0.0.1',
+        user: 'test',
+        database: 'postgres',
+        connection,
+      }),
     )
     const closing = new AbortController()
     onTestFinished(() => closing.abort())
     const own = await open({ notified() {}, lost() {} }, closing.signal)
-    expect(await own.query("SELECT current_user::text AS role, current_setting('work_mem') AS memory")).toEqual([
-      { role: 'app', memory: '8MB' },
-    ])
+    expect(
+      await own.query("SELECT current_user::text AS role, current_setting('work_mem') AS memory"),
+    ).toEqual([{ role: 'app', memory: '8MB' }])
   })
 
   test('postgres.js: its hosts and its socket are used', async () => {
-    const [host, path] = [`127.0.0.1:1,127.0.0.1:${server.port}`, `${sockets}/.s.PGSQL.${server.port}`]
-    expect(await ours(opener(postgresJs({ host, user: 'test', database: 'postgres' })))).toMatch(/^test/)
-    expect(await ours(opener(postgresJs({ path, user: 'app', database: 'postgres' })))).toMatch(/^app/)
+    const [host, path] = [
+      `127.0.0.1:1,127.0.0.1:${server.port}`,
+      `${sockets}/.s.PGSQL.${server.port}`,
+    ]
+    expect(await ours(opener(postgresJs({ host, user: 'test', database: 'postgres' })))).toMatch(
+      /^test/,
+    )
+    expect(await ours(opener(postgresJs({ path, user: 'app', database: 'postgres' })))).toMatch(
+      /^app/,
+    )
   })
 })

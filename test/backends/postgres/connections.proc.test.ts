@@ -54,30 +54,50 @@ describe.skipIf(isMissing)('postgres', () => {
     },
   )
 
-  test.skipIf(hasNoPooler)('a pooler has no free connection: the error says so, and a waiter gets one', async () => {
-    const busy = forTest(await DatabaseServer.start(pooler(server.port, 'pool_mode=session', 'default_pool_size=1')))
-    const [first, second] = [connect(address(busy.port)), connect(address(busy.port), { requestTimeoutMs: 2000 })]
-    onTestFinished(() => Promise.all([first.close(), second.close()]).then(() => {}))
-    await first.run('a', () => {})
-    const error = { code: 'UNREACHABLE', message: expect.stringContaining('pooler') as string }
-    await expect(second.tryAcquire('b')).rejects.toMatchObject(error)
-    const waiting = second.run('b', { wait: '1m' }, () => 'ran')
-    await first.close()
-    expect(await waiting).toBe('ran')
-  })
+  test.skipIf(hasNoPooler)(
+    'a pooler has no free connection: the error says so, and a waiter gets one',
+    async () => {
+      const busy = forTest(
+        await DatabaseServer.start(pooler(server.port, 'pool_mode=session', 'default_pool_size=1')),
+      )
+      const [first, second] = [
+        connect(address(busy.port)),
+        connect(address(busy.port), { requestTimeoutMs: 2000 }),
+      ]
+      onTestFinished(() => Promise.all([first.close(), second.close()]).then(() => {}))
+      await first.run('a', () => {})
+      const error = { code: 'UNAVAILABLE', message: expect.stringContaining('pooler') as string }
+      await expect(second.tryAcquire('b')).rejects.toMatchObject(error)
+      const waiting = second.run('b', { wait: '1m' }, () => 'ran')
+      await first.close()
+      expect(await waiting).toBe('ran')
+    },
+  )
 
-  test.skipIf(hasNoPooler)('a pooler refuses a parameter or a database: the longest wait ends at once', async () => {
-    const bouncer = forTest(await DatabaseServer.start(pooler(server.port)))
-    const url = address(bouncer.port)
-    for (const target of [`${url}?options=-c%20search_path%3Dshop`, url.replace(/postgres$/, 'nowhere')]) {
-      const locks = forTest(connect(target))
-      await expect(locks.acquire('a', { wait: '10m' })).rejects.toMatchObject({ code: 'MISCONFIGURED' })
-    }
-  })
+  test.skipIf(hasNoPooler)(
+    'a pooler refuses a parameter or a database: the longest wait ends at once',
+    async () => {
+      const bouncer = forTest(await DatabaseServer.start(pooler(server.port)))
+      const url = address(bouncer.port)
+      for (const target of [
+        `${url}?options=-c%20search_path%3Dshop`,
+        url.replace(/postgres$/, 'nowhere'),
+      ]) {
+        const locks = forTest(connect(target))
+        await expect(locks.acquire('a', { wait: '10m' })).rejects.toMatchObject({
+          code: 'INVALID_CONFIG',
+        })
+      }
+    },
+  )
 
   test('the limits that a pool has for queries do not hold for locks', async () => {
     const pool = forTest(
-      new pg.Pool({ connectionString: address(server.port), query_timeout: 1, statement_timeout: 1 }),
+      new pg.Pool({
+        connectionString: address(server.port),
+        query_timeout: 1,
+        statement_timeout: 1,
+      }),
     )
     const locks = forTest(connect(pool))
     expect(await locks.run('limits', () => 'ran')).toBe('ran')

@@ -7,14 +7,20 @@ import { Proxy } from '../../../verify/torture/wire.ts'
 import { openAt } from '../../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
-import { GUARDED_MS } from '../../../src/contract.ts'
+import { OPEN_TRANSACTION_RECHECK_MS } from '../../../src/contract.ts'
 import { postgresCondition } from '../../../src/fencing/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { Board } from '../../../src/ui/poller.ts'
 import { Command } from '../../cli/helpers/holdfast.ts'
-import { DatabaseServer, SYNCED_POSTGRES, pgpool, pooler, standbyOf } from '../../helpers/database.ts'
+import {
+  DatabaseServer,
+  SYNCED_POSTGRES,
+  pgpool,
+  pooler,
+  standbyOf,
+} from '../../helpers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 const isMissing = DatabaseServer.missing(SYNCED_POSTGRES)
@@ -34,7 +40,11 @@ const address = (port: number): string => `postgres://test@127.0.0.1:${port}/pos
 const url = (more = ''): string => `${address(server.port)}${more}`
 
 function poolOf(options: pg.PoolConfig = {}): pg.Pool {
-  const pool = new pg.Pool({ connectionString: url(), options: '-c default_transaction_read_only=off', ...options })
+  const pool = new pg.Pool({
+    connectionString: url(),
+    options: '-c default_transaction_read_only=off',
+    ...options,
+  })
   pool.on('error', () => {})
   return pool
 }
@@ -57,7 +67,9 @@ async function awaitStandby(): Promise<void> {
   // The server takes a moment to notice. Commits return until then.
   const isNoticed = async (): Promise<boolean> => {
     void admin.query("SELECT pg_logical_emit_message(true, '', '')")
-    const { rowCount } = await admin.query("SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+    const { rowCount } = await admin.query(
+      "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+    )
     return rowCount !== 0
   }
   await expect.poll(isNoticed).toBe(true)
@@ -72,8 +84,10 @@ describe.skipIf(isMissing)('postgres', () => {
   test('twenty processes use a new database at the same time', async () => {
     await admin.query('DROP SCHEMA IF EXISTS holdfast CASCADE')
     const all = Array.from({ length: 20 }, () => locksAt())
-    const fences = await Promise.all(all.map((locks) => locks.run('a', { wait: '1m' }, ({ fence }) => fence)))
-    expect(new Set(fences).size).toBe(20)
+    const fencingTokens = await Promise.all(
+      all.map((locks) => locks.run('a', { wait: '1m' }, ({ fencingToken }) => fencingToken)),
+    )
+    expect(new Set(fencingTokens).size).toBe(20)
   })
 
   test('functions that another version has not made are added, and nobody loses a lock', async () => {
@@ -90,13 +104,18 @@ describe.skipIf(isMissing)('postgres', () => {
     ['one table', ['TABLE holdfast.entries']],
     ['the table of all names', ['TABLE holdfast.names']],
     ['the schema', ['SCHEMA holdfast']],
-  ])('a migration tool drops %s: the next call makes it again, and a holder loses its lock', async (_, things) => {
-    const [locks, others] = [locksAt(), locksAt()]
-    const lease = await locks.acquire('dropped')
-    for (const thing of things) await admin.query(`DROP ${thing} CASCADE`)
-    await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
-    expect(await others.run('dropped', { wait: 0 }, ({ fence }) => fence)).toBeGreaterThan(lease.fence)
-  })
+  ])(
+    'a migration tool drops %s: the next call makes it again, and a holder loses its lock',
+    async (_, things) => {
+      const [locks, others] = [locksAt(), locksAt()]
+      const lease = await locks.acquire('dropped')
+      for (const thing of things) await admin.query(`DROP ${thing} CASCADE`)
+      await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
+      expect(
+        await others.run('dropped', { wait: 0 }, ({ fencingToken }) => fencingToken),
+      ).toBeGreaterThan(lease.fencingToken)
+    },
+  )
 
   test('a migration tool drops a function: the next call makes it again, and a holder keeps its lock', async () => {
     const [locks, others] = [locksAt(), locksAt()]
@@ -108,7 +127,9 @@ describe.skipIf(isMissing)('postgres', () => {
     expect(await others.run('dropped', () => 'ran')).toBe('ran')
   })
 
-  test('Pgpool does not send locks to a standby, not even the first ones of a database', async ({ skip }) => {
+  test('Pgpool does not send locks to a standby, not even the first ones of a database', async ({
+    skip,
+  }) => {
     const kinds = [standbyOf(server.port), pgpool(server.port, 0)]
     if (kinds.some((kind) => DatabaseServer.missing(kind))) return skip()
     const standby = forTest(await DatabaseServer.start(standbyOf(server.port)))
@@ -127,9 +148,9 @@ describe.skipIf(isMissing)('postgres', () => {
       openAt(location, { ...events, notified: () => {} }, closing),
     )
     expect(await forTest(connect(backend)).diagnose()).toContainEqual({
-      level: 'advice',
-      subject: 'messages',
-      text: expect.stringContaining('the address of the database itself') as string,
+      severity: 'warning',
+      check: 'messages',
+      message: expect.stringContaining('the address of the database itself') as string,
     })
   })
 
@@ -137,10 +158,18 @@ describe.skipIf(isMissing)('postgres', () => {
     const locks = locksAt()
     await locks.run('far', () => {})
     await admin.query("UPDATE holdfast.names SET format = 3 WHERE name = 'lock:far'")
-    onTestFinished(async () => void (await admin.query("DELETE FROM holdfast.names WHERE name = 'lock:far'")))
-    const [far, near] = await Promise.allSettled([locks.tryAcquire('far'), locks.tryAcquire('near')])
+    onTestFinished(
+      async () => void (await admin.query("DELETE FROM holdfast.names WHERE name = 'lock:far'")),
+    )
+    const [far, near] = await Promise.allSettled([
+      locks.tryAcquire('far'),
+      locks.tryAcquire('near'),
+    ])
     expect(far).toMatchObject({
-      reason: { code: 'STORE_VERSION', message: expect.stringMatching(/format 3, .* format 1\./) as string },
+      reason: {
+        code: 'INCOMPATIBLE_VERSION',
+        message: expect.stringMatching(/format 3, .* format 1\./) as string,
+      },
     })
     expect(near.status).toBe('fulfilled')
   })
@@ -168,7 +197,9 @@ describe.skipIf(isMissing)('postgres', () => {
       await next
       expect(states).toEqual(['committed', 'held'])
       await expect(late.query(condition)).rejects.toMatchObject({
-        code: expect.stringMatching(isolation === 'read committed' ? 'HF001' : 'HF001|40001') as string,
+        code: expect.stringMatching(
+          isolation === 'read committed' ? 'HF001' : 'HF001|40001',
+        ) as string,
       })
       await late.query('ROLLBACK')
       await (await next).release()
@@ -182,15 +213,17 @@ describe.skipIf(isMissing)('postgres', () => {
     await client.query('BEGIN')
     await client.query(postgresCondition(lease))
     const next = locksAt().acquire('frozen')
-    const words = ['release', 'frozen', '--url', url(), '--fence', `${lease.fence}`]
+    const words = ['release', 'frozen', '--url', url(), '--fence', `${lease.fencingToken}`]
     for (let time = 1; time <= 2; time += 1)
       expect(await new Command(words).ended).toMatchObject({
         code: 75,
         stdout: '',
-        stderr: expect.stringContaining('an open transaction of its holder keeps others out') as string,
+        stderr: expect.stringContaining(
+          'an open transaction of its holder keeps others out',
+        ) as string,
       })
     await client.query('COMMIT')
-    expect((await next).fence).toBeGreaterThan(lease.fence)
+    expect((await next).fencingToken).toBeGreaterThan(lease.fencingToken)
   })
 
   test('nobody has asked for a lock that was taken away from a frozen transaction: whoever looks still sees its holder', async () => {
@@ -200,9 +233,11 @@ describe.skipIf(isMissing)('postgres', () => {
     onTestFinished(() => client.release())
     await client.query('BEGIN')
     await client.query(postgresCondition(lease))
-    await locks.evict('quiet', lease.fence)
-    await sleep(4 * GUARDED_MS)
-    expect((await locks.inspect('quiet'))?.holders).toMatchObject([{ fence: lease.fence }])
+    await locks.forceRelease('quiet', lease.fencingToken)
+    await sleep(4 * OPEN_TRANSACTION_RECHECK_MS)
+    expect((await locks.inspect('quiet'))?.holders).toMatchObject([
+      { fencingToken: lease.fencingToken },
+    ])
     await client.query('COMMIT')
     expect(await locks.inspect('quiet')).toBeUndefined()
   })
@@ -216,7 +251,10 @@ describe.skipIf(isMissing)('postgres', () => {
     await lease.release()
     const next = locksAt().acquire('asleep')
     let laterMs = 0
-    const board = new Board(locksAt(), url(), { ...realRuntime, wallMs: () => Date.now() + laterMs })
+    const board = new Board(locksAt(), url(), {
+      ...realRuntime,
+      wallMs: () => Date.now() + laterMs,
+    })
     const stateOf = async (): Promise<unknown> => {
       const { rows, waiting } = await board.snapshot({ text: 'asleep' }, false)
       return [rows[0]?.state, waiting]
@@ -235,16 +273,16 @@ describe.skipIf(isMissing)('postgres', () => {
     const [first, second] = [locksAt(), locksAt()]
     const client = await admin.connect()
     onTestFinished(() => client.release())
-    const fence = await new Promise<bigint>((begun) => {
+    const fencingToken = await new Promise<bigint>((begun) => {
       const work = async (lease: Lease): Promise<void> => {
         await client.query('BEGIN')
         await client.query(postgresCondition(lease))
-        begun(lease.fence)
+        begun(lease.fencingToken)
         await new Promise(() => {})
       }
       void first.once('job', { every: '1h' }, work).catch(() => {})
     })
-    await first.evict('job', fence)
+    await first.forceRelease('job', fencingToken)
     const again = (): Promise<unknown> => second.once('job', { every: '1h' }, () => 'done')
     expect(await again()).toEqual({ ran: false })
     await client.query('ROLLBACK')
@@ -255,7 +293,9 @@ describe.skipIf(isMissing)('postgres', () => {
     await admin.query('CREATE TABLE IF NOT EXISTS plenty AS SELECT generate_series(1, 1000) AS id')
     const all = Array.from({ length: 20 }, () => locksAt())
     const turns = all.map((locks) =>
-      locks.run('migration', { wait: '5m' }, () => admin.query('CREATE INDEX CONCURRENTLY ON plenty (id)')),
+      locks.run('migration', { wait: '5m' }, () =>
+        admin.query('CREATE INDEX CONCURRENTLY ON plenty (id)'),
+      ),
     )
     await expect(Promise.all(turns)).resolves.toHaveLength(20)
   })
@@ -277,9 +317,13 @@ describe.skipIf(isMissing)('postgres', () => {
   test('leases are released while they are renewed', async () => {
     const locks = locksAt()
     for (let round = 0; round < 20; round += 1) {
-      const leases = await Promise.all(Array.from({ length: 12 }, (_, index) => locks.acquire(`many:${index}`)))
+      const leases = await Promise.all(
+        Array.from({ length: 12 }, (_, index) => locks.acquire(`many:${index}`)),
+      )
       const renewed = Promise.allSettled(leases.map((lease) => lease.renew()))
-      expect(new Set(await Promise.all(leases.map((lease) => lease.release())))).toEqual(new Set(['released']))
+      expect(new Set(await Promise.all(leases.map((lease) => lease.release())))).toEqual(
+        new Set(['released']),
+      )
       await renewed
     }
   })
@@ -287,7 +331,9 @@ describe.skipIf(isMissing)('postgres', () => {
   test('a synchronous standby that is missing grants nothing, and all goes on when it is not needed any more', async () => {
     await awaitStandby()
     const locks = forTest(connect(url(), { requestTimeoutMs: 1000 }))
-    await expect(locks.acquire('sync', { wait: '3s' })).rejects.toMatchObject({ code: 'UNREACHABLE' })
+    await expect(locks.acquire('sync', { wait: '3s' })).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+    })
     await awaitNoStandby()
     expect(await locksAt().run('sync', { wait: '1m' }, () => 'ran')).toBe('ran')
   })
@@ -305,15 +351,21 @@ describe.skipIf(isMissing)('postgres', () => {
     const backend = new PostgresBackend((...rest) =>
       openAt(location, ...rest, 5000, async () => ({ postgres: postgres3 })),
     )
-    expect(await forTest(connect(backend)).tryAcquire('rolled back')).toMatchObject({ state: 'held' })
+    expect(await forTest(connect(backend)).tryAcquire('rolled back')).toMatchObject({
+      state: 'held',
+    })
     expect(await locksAt().tryAcquire('rolled back')).toBeUndefined()
   })
 
   test('who waits for no standby by default waits for it before a grant', async () => {
     await locksAt().run('first', () => {})
     await awaitStandby()
-    const locks = forTest(connect(poolOf({ options: '-c synchronous_commit=local' }), { requestTimeoutMs: 1000 }))
-    await expect(locks.acquire('local', { wait: '3s' })).rejects.toMatchObject({ code: 'UNREACHABLE' })
+    const locks = forTest(
+      connect(poolOf({ options: '-c synchronous_commit=local' }), { requestTimeoutMs: 1000 }),
+    )
+    await expect(locks.acquire('local', { wait: '3s' })).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+    })
   })
 
   test('an operator cancels the wait for a synchronous standby: nobody holds before the standby knows', async () => {
@@ -334,7 +386,9 @@ describe.skipIf(isMissing)('postgres', () => {
     const [first] = await waiting()
     await admin.query('SELECT pg_cancel_backend($1)', [first])
     // The client repeats the request on another connection.
-    await expect.poll(async () => states.length > 0 || (await waiting()).some((pid) => pid !== first)).toBe(true)
+    await expect
+      .poll(async () => states.length > 0 || (await waiting()).some((pid) => pid !== first))
+      .toBe(true)
     states.push('confirmed')
     await awaitNoStandby()
     await (await lease).release()
@@ -344,7 +398,9 @@ describe.skipIf(isMissing)('postgres', () => {
   test('a database in another encoding than UTF8 is an error of diagnose', async () => {
     await admin.query("CREATE DATABASE old ENCODING 'SQL_ASCII' TEMPLATE template0")
     const findings = await locksAt(url().replace('/postgres', '/old')).diagnose()
-    expect(findings).toContainEqual(expect.objectContaining({ level: 'error', subject: 'encoding' }))
+    expect(findings).toContainEqual(
+      expect.objectContaining({ severity: 'error', check: 'encoding' }),
+    )
   })
 
   test('a pool that is busy for longer than a ttl costs no lease', async () => {
@@ -370,31 +426,38 @@ describe.skipIf(isMissing)('postgres', () => {
     const lease = await locks.acquire('cut')
     const next = others.acquire('cut')
     await expect.poll(async () => (await locks.inspect('cut'))?.waiters.length).toBe(1)
-    await admin.query("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'holdfast'")
+    await admin.query(
+      "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'holdfast'",
+    )
     await lease.renew()
     expect(await lease.release()).toBe('released')
-    expect((await next).fence).toBeGreaterThan(lease.fence)
+    expect((await next).fencingToken).toBeGreaterThan(lease.fencingToken)
   })
 
-  test.each(['repeatable read', 'serializable'])('%s by default only costs tries', async (isolation) => {
-    await set('default_transaction_isolation', isolation)
-    const all = Array.from({ length: 8 }, () => locksAt())
-    let [inside, most] = [0, 0]
-    const work = async (): Promise<void> => {
-      inside += 1
-      most = Math.max(most, inside)
-      await sleep(1)
-      inside -= 1
-    }
-    await Promise.all(all.flatMap((locks) => Array.from({ length: 10 }, () => locks.run('hot', work))))
-    expect(most).toBe(1)
-  })
+  test.each(['repeatable read', 'serializable'])(
+    '%s by default only costs tries',
+    async (isolation) => {
+      await set('default_transaction_isolation', isolation)
+      const all = Array.from({ length: 8 }, () => locksAt())
+      let [inside, most] = [0, 0]
+      const work = async (): Promise<void> => {
+        inside += 1
+        most = Math.max(most, inside)
+        await sleep(1)
+        inside -= 1
+      }
+      await Promise.all(
+        all.flatMap((locks) => Array.from({ length: 10 }, () => locks.run('hot', work))),
+      )
+      expect(most).toBe(1)
+    },
+  )
 
   test('a server that only reads for a while is waited for, and a short wait says why it ended', async () => {
     await locksAt().run('a', () => {})
     await set('default_transaction_read_only', 'on')
     await expect(locksAt().acquire('a', { wait: '2s' })).rejects.toMatchObject({
-      code: 'UNREACHABLE',
+      code: 'UNAVAILABLE',
       message: expect.stringContaining('give the address of the primary') as string,
     })
     const waiting = locksAt().run('a', { wait: '10m' }, () => 'ran')
@@ -425,25 +488,31 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('a user without rights is told so at once', async () => {
     await admin.query('CREATE ROLE stranger LOGIN')
-    await expect(locksAt(url().replace('test@', 'stranger@')).acquire('a', { wait: '1m' })).rejects.toMatchObject({
+    await expect(
+      locksAt(url().replace('test@', 'stranger@')).acquire('a', { wait: '1m' }),
+    ).rejects.toMatchObject({
       message: expect.stringContaining('permission denied') as string,
     })
   })
 
-  test('behind a pooler, waiters ask, and diagnose says what would be quicker', async ({ skip }) => {
+  test('behind a pooler, waiters ask, and diagnose says what would be quicker', async ({
+    skip,
+  }) => {
     if (DatabaseServer.missing(pooler(0))) return skip('pgbouncer is not installed')
     const bouncer = forTest(await DatabaseServer.start(pooler(server.port)))
     const address = url().replace(`:${server.port}`, `:${bouncer.port}`)
     // The leases last long, so that no renewal notifies a waiter.
-    const all = Array.from({ length: 5 }, () => connect(address, { ttl: '1h', waitTtlMs: 3_600_000 }))
+    const all = Array.from({ length: 5 }, () =>
+      connect(address, { ttl: '1h', waiterTtlMs: 3_600_000 }),
+    )
     onTestFinished(async () => void (await Promise.all(all.map((locks) => locks.close()))))
     const order: number[] = []
     await Promise.all(all.map((locks, index) => locks.run('pooled', () => order.push(index))))
     expect(order).toHaveLength(5)
     expect(await all[0]!.diagnose()).toContainEqual({
-      level: 'advice',
-      subject: 'messages',
-      text: expect.stringContaining('the address of the database itself') as string,
+      severity: 'warning',
+      check: 'messages',
+      message: expect.stringContaining('the address of the database itself') as string,
     })
   })
 

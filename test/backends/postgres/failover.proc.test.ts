@@ -64,8 +64,13 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
   test('the address leads to a standby for some seconds: who waits, and who wants to lead, gets through', async () => {
     const { standby, url, die } = await pair()
     const [holder, waiter, candidate] = [connect(url), connect(url), connect(url)]
-    onTestFinished(() => Promise.all([holder, waiter, candidate].map((each) => each.close())).then(() => {}))
-    const [lease, lead] = [await holder.acquire('import'), await holder.election('poller').acquire()]
+    onTestFinished(() =>
+      Promise.all([holder, waiter, candidate].map((each) => each.close())).then(() => {}),
+    )
+    const [lease, lead] = [
+      await holder.acquire('import'),
+      await holder.election('poller').acquire(),
+    ]
     const waits = waiter.acquire('import', { wait: '10m' })
     const leads = candidate.elect('poller').next()
     await expect.poll(async () => (await holder.inspect('import'))?.waiters.length).toBe(1)
@@ -89,7 +94,8 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
     onTestFinished(() => Promise.all([locks.close(), others.close()]).then(() => {}))
     // This first lock creates the schema, which the standby must know.
     await locks.run('first', () => {})
-    const known = (): Promise<unknown[]> => ask(standby.port, 'SELECT FROM holdfast.names').catch(() => [])
+    const known = (): Promise<unknown[]> =>
+      ask(standby.port, 'SELECT FROM holdfast.names').catch(() => [])
     await expect.poll(known).toHaveLength(1)
     between.silence()
     const lease = await locks.acquire('account', { ttl: '1h' })
@@ -98,7 +104,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('a failover of postgres', () =
     wire.silence()
     await failOver()
     const next = await others.acquire('account', { wait: '1m' })
-    expect(next.fence).toBeGreaterThan(lease.fence)
+    expect(next.fencingToken).toBeGreaterThan(lease.fencingToken)
     await expect(ask(front, condition)).rejects.toMatchObject({ code: 'HF001' })
     wire.heal()
     await expect(lease.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })

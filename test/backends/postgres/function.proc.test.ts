@@ -1,7 +1,7 @@
 /** Compares the functions in the database with the reference. */
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { openAt } from '../../../src/backends/postgres/connection.ts'
 import { create, schema } from '../../../src/backends/postgres/schema.ts'
@@ -21,7 +21,9 @@ beforeAll(async () => {
   server = await DatabaseServer.start(POSTGRES)
   admin = new pg.Client({ connectionString: url() })
   await admin.connect()
-  await admin.query('CREATE TABLE server_clock (us bigint NOT NULL); INSERT INTO server_clock VALUES (0)')
+  await admin.query(
+    'CREATE TABLE server_clock (us bigint NOT NULL); INSERT INTO server_clock VALUES (0)',
+  )
   await admin.query(create(schema('(SELECT us FROM public.server_clock)')))
 })
 afterAll(async () => {
@@ -43,12 +45,13 @@ async function setClock(serverMs: number, processMs: number = serverMs): Promise
 const open = (): Subject => ({
   backends: [backendAt()],
   setClock,
-  end: async () => void (await admin.query('TRUNCATE holdfast.names, holdfast.entries, holdfast.gone')),
+  end: async () =>
+    void (await admin.query('TRUNCATE holdfast.names, holdfast.entries, holdfast.gone')),
 })
 
-const terms = { weight: 1, capacity: 1, ttlMs: 1000, waitTtlMs: 1000, wait: true }
-const joins = [0, 1].map((n) => ({ verb: 'join', name: 0, n, terms }) as const)
-const renews = (n: number, ttlMs: number) => ({ verb: 'renew', name: 0, n, ttlMs }) as const
+const terms = { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true }
+const joins = [0, 1].map((n) => ({ op: 'acquire', name: 0, n, terms }) as const)
+const renews = (n: number, ttlMs: number) => ({ op: 'renew', name: 0, n, ttlMs }) as const
 
 /** Rare cases that random tests found. In each, the third renewal is like the first, but has another answer. */
 const examples: readonly Step[][] = [
@@ -71,10 +74,11 @@ describe.skipIf(isMissing)('postgres', () => {
   survivesWrongClocks(open)
 
   test('a command of a later version gets no answer, and the others in its list do', async () => {
-    const commands = [{ verb: 'guess' }, { verb: 'look' }]
-    const { rows } = await admin.query<{ answers: string }>('SELECT holdfast.act_1($1, true, 0) AS answers', [
-      JSON.stringify([{ name: 'a', commands }]),
-    ])
+    const commands = [{ op: 'guess' }, { op: 'inspect' }]
+    const { rows } = await admin.query<{ answers: string }>(
+      'SELECT holdfast.act_1($1, true, 0) AS answers',
+      [JSON.stringify([{ name: 'a', commands }])],
+    )
     expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0]]])
   })
 
@@ -85,7 +89,7 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('as many old names are forgotten as new ones come', async () => {
     const backend = forTest(backendAt())
-    const { join, leave } = verbsOf(backend)
+    const { acquire, release } = verbsOf(backend)
     const use = async (day: number): Promise<number> => {
       await setClock(START_MS + day * 86_400_000)
       for (let from = 0; from < 4000; from += 100) {
@@ -93,19 +97,23 @@ describe.skipIf(isMissing)('postgres', () => {
           const name = `${day}:${from + index}`
           return {
             name,
-            id: name,
-            weight: FULL_CAPACITY,
-            capacity: FULL_CAPACITY,
+            ownerToken: name,
+            weight: MAX_CAPACITY,
+            capacity: MAX_CAPACITY,
             ttlMs: 1000,
-            waitTtlMs: 1000,
-            wait: false,
+            waiterTtlMs: 1000,
+            blocking: false,
           }
         })
-        await Promise.all(entries.map((entry) => join(entry)))
+        await Promise.all(entries.map((entry) => acquire(entry)))
         // Some are released, some linger, as after `once`, and some die, with a waiter behind them.
-        const waiters = entries.slice(80).map((entry) => ({ ...entry, id: `${entry.id} waits`, wait: true }))
-        await Promise.all(waiters.map((entry) => join(entry)))
-        await Promise.all(entries.slice(0, 80).map((entry, index) => leave(entry, index < 40 ? 1000 : 0)))
+        const waiters = entries
+          .slice(80)
+          .map((entry) => ({ ...entry, ownerToken: `${entry.ownerToken} waits`, blocking: true }))
+        await Promise.all(waiters.map((entry) => acquire(entry)))
+        await Promise.all(
+          entries.slice(0, 80).map((entry, index) => release(entry, index < 40 ? 1000 : 0)),
+        )
       }
       return count('names')
     }
@@ -119,22 +127,33 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('the short path for a free lock keeps the rules: fences grow, leases end, and a late join is refused', async () => {
     const backend = forTest(backendAt())
-    const { join, leave } = verbsOf(backend)
-    const entryOf = (id: string) => ({ name: 'short', id, ...terms })
+    const { acquire, release } = verbsOf(backend)
+    const entryOf = (id: string) => ({ name: 'short', ownerToken: id, ...terms })
     await setClock(START_MS)
     for (const [index, id] of ['first', 'second', 'third'].entries()) {
-      expect(await join(entryOf(id))).toMatchObject({ state: 'held', fence: START_MS * 1000 + index })
-      expect(await leave(entryOf('stranger'), 0)).toBe(false)
+      expect(await acquire(entryOf(id))).toMatchObject({
+        status: 'held',
+        fencingToken: START_MS * 1000 + index,
+      })
+      expect(await release(entryOf('stranger'), 0)).toBe(false)
       if (id === 'third') await setClock(START_MS + terms.ttlMs)
-      expect(await leave(entryOf(id), 0)).toBe(id !== 'third')
+      expect(await release(entryOf(id), 0)).toBe(id !== 'third')
     }
-    await backend.execute([{ verb: 'leave', claim: entryOf('late'), lingerMs: 0, forGood: true }])[0]
-    expect(await join(entryOf('late'))).toMatchObject({ state: 'lost' })
+    await backend.execute([
+      { op: 'release', ref: entryOf('late'), retainMs: 0, tombstone: true },
+    ])[0]
+    expect(await acquire(entryOf('late'))).toMatchObject({ status: 'not-found' })
   })
 
   test('a try that is refused writes nothing, and neither does whoever waits and has asked before', async () => {
-    const { join, renew } = verbsOf(forTest(backendAt()))
-    const entry = { name: 'full', id: 'holds', ...terms, ttlMs: 30_000, waitTtlMs: 120_000 }
+    const { acquire, renew } = verbsOf(forTest(backendAt()))
+    const entry = {
+      name: 'full',
+      ownerToken: 'holds',
+      ...terms,
+      ttlMs: 30_000,
+      waiterTtlMs: 120_000,
+    }
     const waiter = { ...entry, id: 'waits' }
     const versions = async (): Promise<unknown> => {
       const both = 'SELECT ctid FROM holdfast.names UNION ALL SELECT ctid FROM holdfast.entries'
@@ -142,36 +161,38 @@ describe.skipIf(isMissing)('postgres', () => {
     }
     await admin.query('TRUNCATE holdfast.names, holdfast.entries')
     await setClock(START_MS)
-    await join(entry)
-    await join(waiter)
+    await acquire(entry)
+    await acquire(waiter)
     const before = await versions()
     await setClock(START_MS + 29_000)
-    expect(await join({ ...entry, id: 'tries', wait: false })).toMatchObject({ state: 'refused' })
-    expect(await renew(waiter, 120_000)).toMatchObject({ state: 'waiting' })
+    expect(await acquire({ ...entry, ownerToken: 'tries', blocking: false })).toMatchObject({
+      status: 'rejected',
+    })
+    expect(await renew(waiter, 120_000)).toMatchObject({ status: 'waiting' })
     expect(await versions()).toEqual(before)
   })
 
   test('whoever looks at a name that nobody uses leaves nothing in the database', async () => {
     await admin.query('TRUNCATE holdfast.names, holdfast.entries')
-    expect(await verbsOf(forTest(backendAt())).look('seen')).toBeNull()
+    expect(await verbsOf(forTest(backendAt())).inspect('seen')).toBeNull()
     expect(await count('names')).toBe(0)
   })
 
   test('whoever holds for days is not forgotten when the clock of the server jumps by days', async () => {
-    const { join, renew } = verbsOf(forTest(backendAt()))
+    const { acquire, renew } = verbsOf(forTest(backendAt()))
     const entry = {
       name: 'old',
-      id: 'old',
-      weight: FULL_CAPACITY,
-      capacity: FULL_CAPACITY,
+      ownerToken: 'old',
+      weight: MAX_CAPACITY,
+      capacity: MAX_CAPACITY,
       ttlMs: 1000,
-      waitTtlMs: 1000,
-      wait: false,
+      waiterTtlMs: 1000,
+      blocking: false,
     }
     const day = 86_400_000
     await admin.query('TRUNCATE holdfast.names, holdfast.entries')
     await setClock(START_MS)
-    await join(entry)
+    await acquire(entry)
     await setClock(START_MS + 500)
     await renew(entry, 3 * day)
     await setClock(START_MS + 2 * day)
@@ -179,7 +200,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await setClock(START_MS + 9 * day, START_MS + 2 * day)
     // The table has one page.
     await admin.query('SELECT holdfast.forget_1($1, 1)', [processNow * 1000])
-    expect(await renew(entry, 1000)).toMatchObject({ state: 'held' })
+    expect(await renew(entry, 1000)).toMatchObject({ status: 'held' })
     await setClock(START_MS + 99 * day)
     await admin.query('SELECT holdfast.forget_1($1, 1)', [processNow * 1000])
     expect(await count(`names WHERE name = 'old'`)).toBe(0)

@@ -74,9 +74,11 @@ describe.skipIf(isMissing)('postgres', () => {
     const { stdout } = await new Command(['schema', 'postgres']).ended
     await run(to, stdout)
     await arrives(2)
-    const [refresh] = /ALTER SUBSCRIPTION \S+ REFRESH PUBLICATION/.exec(sectionOf(PAGE, 'Rights and settings'))!
+    const [refresh] = /ALTER SUBSCRIPTION \S+ REFRESH PUBLICATION/.exec(
+      sectionOf(PAGE, 'Rights and settings'),
+    )!
     await run(to, refresh.replace('…', 'orders'))
-    await expect(lockAt(to)).rejects.toMatchObject({ code: 'MISCONFIGURED' })
+    await expect(lockAt(to)).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
     await lockAt(from)
     await arrives(3)
     await run(to, 'DROP SUBSCRIPTION orders')
@@ -102,8 +104,15 @@ describe.skipIf(isMissing)('postgres', () => {
 
     await subscribe('locks', 'holdfast.names, holdfast.entries, holdfast.gone')
     const text = expect.stringMatching(/logical replication.*subscription "locks"/) as string
-    await expect(locks.acquire('a')).rejects.toMatchObject({ code: 'MISCONFIGURED', message: text })
-    expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text })
+    await expect(locks.acquire('a')).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: text,
+    })
+    expect(await locks.diagnose()).toContainEqual({
+      severity: 'error',
+      check: 'setup',
+      message: text,
+    })
 
     await run(to, 'ALTER SUBSCRIPTION locks DISABLE')
     expect(await locks.run('a', () => 'ran')).toBe('ran')
@@ -113,24 +122,37 @@ describe.skipIf(isMissing)('postgres', () => {
     if (DatabaseServer.missing(pgpool(0, 0))) return skip()
     // A subscriber that has the schema but does not replicate it looks like any other database.
     const subscriber = forTest(await DatabaseServer.start(POSTGRES))
-    for (const port of [server.port, subscriber.port]) await run(address('postgres', 'test', port), schema())
+    for (const port of [server.port, subscriber.port])
+      await run(address('postgres', 'test', port), schema())
     const settings = {
       backend_clustering_mode: 'logical_replication',
       allow_sql_comments: 'on',
       write_function_list: 'nextval,setval',
     }
-    const proxy = forTest(await DatabaseServer.start(pgpool(server.port, subscriber.port, settings)))
+    const proxy = forTest(
+      await DatabaseServer.start(pgpool(server.port, subscriber.port, settings)),
+    )
     const pooled = forTest(connect(address('postgres', 'test', proxy.port)))
     await pooled.acquire('pgpool')
     expect(await forTest(connect(address('postgres'))).tryAcquire('pgpool')).toBeUndefined()
   })
 
   test('a database that the migration creates: the error and the page say where to lock', async () => {
-    await expect(lockAt(address('preview'))).rejects.toThrow('lock in another database, such as postgres')
+    await expect(lockAt(address('preview'))).rejects.toThrow(
+      'lock in another database, such as postgres',
+    )
     expect(textOf('docs/migrations.md')).toContain('/postgres')
-    const words = ['run', 'migrate', '--', join(dirname(POSTGRES.program!), 'createdb'), '--maintenance-db']
+    const words = [
+      'run',
+      'migrate',
+      '--',
+      join(dirname(POSTGRES.program!), 'createdb'),
+      '--maintenance-db',
+    ]
     const env = { HOLDFAST_URL: address('postgres') }
-    expect(await new Command([...words, address('postgres'), 'preview'], { env }).ended).toMatchObject({ code: 0 })
+    expect(
+      await new Command([...words, address('postgres'), 'preview'], { env }).ended,
+    ).toMatchObject({ code: 0 })
     expect(await lockAt(address('preview'))).toBe('ran')
   })
 
@@ -139,7 +161,14 @@ describe.skipIf(isMissing)('postgres', () => {
     await run(address('bare'), 'DROP EXTENSION plpgsql')
     const locks = forTest(connect(address('bare')))
     const reason = expect.stringContaining('holdfast needs PostgreSQL 12 or later') as string
-    await expect(locks.acquire('a', { wait: '1h' })).rejects.toMatchObject({ code: 'MISCONFIGURED', message: reason })
-    expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
+    await expect(locks.acquire('a', { wait: '1h' })).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: reason,
+    })
+    expect(await locks.diagnose()).toContainEqual({
+      severity: 'error',
+      check: 'setup',
+      message: reason,
+    })
   })
 })

@@ -7,7 +7,7 @@ import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { Naming } from '../../../src/backends/redis/keys.ts'
 import type { Sender } from '../../../src/backends/redis/batch.ts'
 import { Requests } from '../../../src/backends/redis/batch.ts'
-import type { Command, Entry } from '../../../src/contract.ts'
+import type { Command, LockRequest } from '../../../src/contract.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { RedisServer } from '../../helpers/redis.ts'
@@ -21,8 +21,16 @@ const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
 /** Keeps the periodic data-loss check, which sends calls of its own, out of the counts. */
 const withoutTimers: Runtime = { ...realRuntime, after: () => ({ cancel() {} }) }
 
-function entry(name: string, id: string): Entry {
-  return { name, id, weight: 1, capacity: 1, ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+function entry(name: string, id: string): LockRequest {
+  return {
+    name,
+    ownerToken: id,
+    weight: 1,
+    capacity: 1,
+    ttlMs: 60_000,
+    waiterTtlMs: 60_000,
+    blocking: true,
+  }
 }
 
 test('each name has its own call, and a burst is pipelined in parts of 32', async () => {
@@ -48,7 +56,8 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
   const locks = forTest(connect(new RedisBackend(client), { runtime: withoutTimers }))
   await locks.run('first', () => {})
   keyCounts.clear()
-  const acquire = (count: number) => Promise.all(Array.from({ length: count }, (_, n) => locks.acquire(`name-${n}`)))
+  const acquire = (count: number) =>
+    Promise.all(Array.from({ length: count }, (_, n) => locks.acquire(`name-${n}`)))
   for (const [count, expected] of [
     [20, [20]],
     [50, [32, 18]],
@@ -56,7 +65,9 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
     const leases = await acquire(count)
     expect(pipelines.splice(0)).toEqual(expected)
     expect(new Set(leases.map(({ name }) => name)).size).toBe(count)
-    expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(Array(count).fill('released'))
+    expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(
+      Array(count).fill('released'),
+    )
     expect(pipelines.splice(0)).toEqual(expected)
   }
   expect([...keyCounts]).toEqual([4])
@@ -65,19 +76,21 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
 test('a key with other text in it fails no other name of the same list', async () => {
   const backend = forTest(new RedisBackend(clientOf(admin)))
   await admin.set('holdfast:{text}', 'é')
-  const joins = ['one', 'text', 'two'].map((name) => ({ verb: 'join', entry: entry(name, name) }) as const)
+  const joins = ['one', 'text', 'two'].map(
+    (name) => ({ op: 'acquire', request: entry(name, name) }) as const,
+  )
   const outcomes = await Promise.allSettled(backend.execute<Command>(joins))
   expect(outcomes.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
   await admin.flushall()
 })
 
 test('if the server has evicted the head of a crowd, later ones hold and wait as usual', async () => {
-  const { join, renew } = verbsOf(forTest(new RedisBackend(clientOf(admin))))
-  for (const id of ['1', '2']) await join(entry('evicted', id))
+  const { acquire, renew } = verbsOf(forTest(new RedisBackend(clientOf(admin))))
+  for (const id of ['1', '2']) await acquire(entry('evicted', id))
   await admin.del('holdfast:{evicted}')
-  expect(await join(entry('evicted', '3'))).toMatchObject({ state: 'held' })
-  expect(await join(entry('evicted', '4'))).toMatchObject({ state: 'waiting', ahead: 1 })
-  expect(await renew(entry('evicted', '3'), 60_000)).toMatchObject({ state: 'held' })
+  expect(await acquire(entry('evicted', '3'))).toMatchObject({ status: 'held' })
+  expect(await acquire(entry('evicted', '4'))).toMatchObject({ status: 'waiting', ahead: 1 })
+  expect(await renew(entry('evicted', '3'), 60_000)).toMatchObject({ status: 'held' })
   await admin.flushall()
 })
 
@@ -85,14 +98,14 @@ test('a name that is something else on the server is an error of its own, and is
   const backend = forTest(new RedisBackend(clientOf(admin)))
   await admin.hset('holdfast:{other}', 'field', 'value')
   const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
-  await verbsOf(backend).join(mine)
+  await verbsOf(backend).acquire(mine)
   for (const list of [
-    [mine, other].map((claim) => ({ verb: 'renew', claim, ttlMs: 60_000 }) as const),
-    [mine, other].map((each) => ({ verb: 'join', entry: each }) as const),
+    [mine, other].map((claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const),
+    [mine, other].map((each) => ({ op: 'acquire', request: each }) as const),
   ]) {
     const [first, second] = await Promise.allSettled(backend.execute<Command>(list))
-    expect(first).toMatchObject({ status: 'fulfilled', value: { state: 'held' } })
-    expect(second).toMatchObject({ status: 'rejected', reason: { code: 'STORE_DAMAGED' } })
+    expect(first).toMatchObject({ status: 'fulfilled', value: { status: 'held' } })
+    expect(second).toMatchObject({ status: 'rejected', reason: { code: 'STORE_CORRUPT' } })
   }
   expect(await admin.hget('holdfast:{other}', 'field')).toBe('value')
   await admin.flushall()
@@ -103,11 +116,14 @@ test.each(['holdfast:{other}', 'holdfast:{other}:places'])(
   async (key) => {
     const backend = forTest(new RedisBackend(clientOf(admin)))
     const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
-    for (const each of [mine, other, { ...entry('other', 'second'), wait: true }]) await verbsOf(backend).join(each)
+    for (const each of [mine, other, { ...entry('other', 'second'), wait: true }])
+      await verbsOf(backend).acquire(each)
     await admin.set(key, '')
-    const renewals = [mine, other].map((claim) => ({ verb: 'renew', claim, ttlMs: 60_000 }) as const)
+    const renewals = [mine, other].map(
+      (claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const,
+    )
     const [first, second] = await Promise.allSettled(backend.execute<Command>(renewals))
-    expect(first).toMatchObject({ status: 'fulfilled', value: { state: 'held' } })
+    expect(first).toMatchObject({ status: 'fulfilled', value: { status: 'held' } })
     expect(second).toMatchObject({ status: 'rejected' })
     await admin.flushall()
   },
@@ -115,11 +131,11 @@ test.each(['holdfast:{other}', 'holdfast:{other}:places'])(
 
 test('when the memory of the server is full, a release beside a renewal is carried out once', async () => {
   const backend = forTest(new RedisBackend(clientOf(admin)))
-  const { join } = verbsOf(backend)
+  const { acquire } = verbsOf(backend)
   const [renewed, released] = [entry('renewed', 'holder'), entry('released', 'holder')]
   for (const each of [renewed, released]) {
-    await join(each)
-    await join({ ...each, id: 'waiter' })
+    await acquire(each)
+    await acquire({ ...each, ownerToken: 'waiter' })
   }
   await admin.config('SET', 'maxmemory', '1')
   onTestFinished(async () => {
@@ -127,10 +143,10 @@ test('when the memory of the server is full, a release beside a renewal is carri
     await admin.flushall()
   })
   const outcomes = backend.execute<Command>([
-    { verb: 'renew', claim: renewed, ttlMs: 120_000 },
-    { verb: 'leave', claim: released, lingerMs: 0 },
+    { op: 'renew', ref: renewed, ttlMs: 120_000 },
+    { op: 'release', ref: released, retainMs: 0 },
   ])
-  expect(await Promise.all(outcomes)).toMatchObject([{ state: 'held' }, true])
+  expect(await Promise.all(outcomes)).toMatchObject([{ status: 'held' }, true])
 })
 
 function latch(): { readonly opened: Promise<void>; readonly open: () => void } {
@@ -140,7 +156,10 @@ function latch(): { readonly opened: Promise<void>; readonly open: () => void } 
 }
 
 /** Requests to the server, and a record of the names in each call. */
-function observed(sender: Partial<Sender>, before: (names: readonly string[]) => Promise<void> = async () => {}) {
+function observed(
+  sender: Partial<Sender>,
+  before: (names: readonly string[]) => Promise<void> = async () => {},
+) {
   const run = runnerOf(admin)
   const naming = new Naming()
   const calls: string[][] = []
@@ -151,7 +170,7 @@ function observed(sender: Partial<Sender>, before: (names: readonly string[]) =>
       run: async (...[script, keys, args]: Parameters<RunScript>) => {
         const names = keys.flatMap((key) => naming.nameOf(key) ?? [])
         calls.push(names)
-        sizes.push(args.filter((word) => word === 'join').length)
+        sizes.push(args.filter((word) => word === 'acquire').length)
         await before(names)
         return run(script, keys, args)
       },
@@ -162,15 +181,22 @@ function observed(sender: Partial<Sender>, before: (names: readonly string[]) =>
     realRuntime,
   )
   const join = (...names: string[]): Promise<unknown>[] =>
-    requests.ask(names.map((name) => ({ verb: 'join', entry: entry(name, 'id') })))
+    requests.ask(names.map((name) => ({ op: 'acquire', request: entry(name, 'id') })))
   return { calls, sizes, join }
 }
 
 test('there is one call for each name, so a slow shard delays only its own names', async () => {
   await setClock(admin, START_MS)
   const slow = latch()
-  const { calls, join } = observed({}, async ([name]) => void (name === 'slow' && (await slow.opened)))
-  const [first, delayed, last] = join('a', 'slow', 'b', 'a') as [Promise<unknown>, Promise<unknown>, Promise<unknown>]
+  const { calls, join } = observed(
+    {},
+    async ([name]) => void (name === 'slow' && (await slow.opened)),
+  )
+  const [first, delayed, last] = join('a', 'slow', 'b', 'a') as [
+    Promise<unknown>,
+    Promise<unknown>,
+    Promise<unknown>,
+  ]
   expect(calls).toEqual([['a'], ['slow'], ['b']])
   await Promise.all([first, last])
   slow.open()

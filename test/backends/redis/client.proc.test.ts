@@ -11,8 +11,8 @@ import { RESP_TYPES, createClient, createClientPool, createCluster } from 'redis
 import { expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { redis } from '../../../src/backends/redis/index.ts'
-import type { Backend, Waiting } from '../../../src/contract.ts'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import type { Backend, WaitingResult } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
@@ -36,31 +36,35 @@ async function node(options: object = {}) {
   return client.connect()
 }
 
-async function subscribed<C extends { subscribe(channel: string, hear: () => void): unknown }>(client: C): Promise<C> {
+async function subscribed<C extends { subscribe(channel: string, hear: () => void): unknown }>(
+  client: C,
+): Promise<C> {
   await client.subscribe('news', () => {})
   return client
 }
 
 /** Somebody waits for a lock that is held. */
-async function waits(backend: Backend, name: string): Promise<Waiting> {
-  const times = { ttlMs: 60_000, waitTtlMs: 60_000, wait: true }
+async function waits(backend: Backend, name: string): Promise<WaitingResult> {
+  const times = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
   const entry = {
     name: `lock:${name}`,
-    id: realRuntime.token(),
-    weight: FULL_CAPACITY,
-    capacity: FULL_CAPACITY,
+    ownerToken: realRuntime.token(),
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
     ...times,
   }
-  return (await ask(backend, { verb: 'join', entry })) as Waiting
+  return (await ask(backend, { op: 'acquire', request: entry })) as WaitingResult
 }
 
 const buffers = { [RESP_TYPES.BLOB_STRING]: Buffer, [RESP_TYPES.SIMPLE_STRING]: Buffer }
 
 /** Clients with the settings of programs that use Redis for other things, too. */
 const CLIENTS: Readonly<Record<string, () => RedisLike | Promise<RedisLike>>> = {
-  'ioredis with a prefix, and numbers as text': () => io({ keyPrefix: 'app:', stringNumbers: true }),
+  'ioredis with a prefix, and numbers as text': () =>
+    io({ keyPrefix: 'app:', stringNumbers: true }),
   'ioredis that speaks RESP2': () => io({ protocol: 2 }),
-  'ioredis that connects late and never gives up': () => io({ lazyConnect: true, maxRetriesPerRequest: null }),
+  'ioredis that connects late and never gives up': () =>
+    io({ lazyConnect: true, maxRetriesPerRequest: null }),
   'ioredis without an offline queue': () => io({ enableOfflineQueue: false }),
   'ioredis that collects commands': () => io({ enableAutoPipelining: true }),
   'ioredis that connects again after each error, on a server without our script': async () => {
@@ -75,9 +79,14 @@ const CLIENTS: Readonly<Record<string, () => RedisLike | Promise<RedisLike>>> = 
     return client
   },
   'node-redis': () => node(),
-  'node-redis that answers with Buffers': () => node({ RESP: 2, commandOptions: { typeMapping: buffers } }),
+  'node-redis that answers with Buffers': () =>
+    node({ RESP: 2, commandOptions: { typeMapping: buffers } }),
   'node-redis that answers with Buffers, and with numbers as text': () => {
-    const typeMapping = { ...buffers, [RESP_TYPES.VERBATIM_STRING]: Buffer, [RESP_TYPES.NUMBER]: String }
+    const typeMapping = {
+      ...buffers,
+      [RESP_TYPES.VERBATIM_STRING]: Buffer,
+      [RESP_TYPES.NUMBER]: String,
+    }
     return node({ RESP: 3, commandOptions: { typeMapping } })
   },
   'node-redis that has subscribed': async () => subscribed(await node({ RESP: 2 })),
@@ -88,7 +97,8 @@ test.each(Object.keys(CLIENTS))(
   '%s: a waiter and a try get their answers, and the client stays as it was',
   async (name) => {
     const client = (await CLIENTS[name]!()) as RedisLike & EventEmitter
-    const listens = (): unknown[] => client.eventNames().map((name) => [name, client.listenerCount(name)])
+    const listens = (): unknown[] =>
+      client.eventNames().map((name) => [name, client.listenerCount(name)])
     const before = listens()
     const locks = connect(client)
     const first = await locks.acquire('x')
@@ -97,9 +107,9 @@ test.each(Object.keys(CLIENTS))(
     await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
     for await (const { name: listed } of locks.list()) expect(listed).toBe('x')
     expect(await first.release()).toBe('released')
-    expect((await second).fence).toBeGreaterThan(first.fence)
+    expect((await second).fencingToken).toBeGreaterThan(first.fencingToken)
     await (await second).release()
-    expect((await locks.diagnose()).find(({ subject }) => subject === 'version')).toBeDefined()
+    expect((await locks.diagnose()).find(({ check }) => check === 'version')).toBeDefined()
     await locks.close()
     expect(listens()).toEqual(before)
   },
@@ -120,24 +130,29 @@ const PREFIXED: Readonly<Record<string, () => Promise<readonly [RedisLike, url: 
     ),
 }
 
-async function inCluster(open: (nodes: [{ port: number }]) => RedisLike): Promise<readonly [RedisLike, url: string]> {
+async function inCluster(
+  open: (nodes: [{ port: number }]) => RedisLike,
+): Promise<readonly [RedisLike, url: string]> {
   const cluster = forTest(await clusterOfOne())
   return [open([{ port: cluster.server.port }]), cluster.url]
 }
 
-test.each(Object.keys(PREFIXED))('%s with a keyPrefix: the locks are those that everybody sees', async (name) => {
-  const [client, url] = await PREFIXED[name]!()
-  const [locks, others] = [forTest(connect(client)), forTest(connect(url))]
-  const first = await locks.acquire('x')
-  const second = others.acquire('x')
-  await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
-  const third = locks.acquire('x')
-  await expect.poll(async () => (await others.inspect('x'))?.waiters.length).toBe(2)
-  expect((await Array.fromAsync(locks.list())).map((each) => each.name)).toEqual(['x'])
-  await first.release()
-  await (await second).release()
-  await (await third).release()
-})
+test.each(Object.keys(PREFIXED))(
+  '%s with a keyPrefix: the locks are those that everybody sees',
+  async (name) => {
+    const [client, url] = await PREFIXED[name]!()
+    const [locks, others] = [forTest(connect(client)), forTest(connect(url))]
+    const first = await locks.acquire('x')
+    const second = others.acquire('x')
+    await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
+    const third = locks.acquire('x')
+    await expect.poll(async () => (await others.inspect('x'))?.waiters.length).toBe(2)
+    expect((await Array.fromAsync(locks.list())).map((each) => each.name)).toEqual(['x'])
+    await first.release()
+    await (await second).release()
+    await (await third).release()
+  },
+)
 
 test.each([
   ['ioredis 6', Cluster],
@@ -145,7 +160,9 @@ test.each([
 ])('%s, a cluster with a password: our own connection has it, too', async (_, Client) => {
   const { server } = forTest(await clusterOfOne())
   await ending(new Redis(server.port)).config('SET', 'requirepass', 'secret')
-  const client = ending(new Client([{ port: server.port }], { redisOptions: { password: 'secret' } }))
+  const client = ending(
+    new Client([{ port: server.port }], { redisOptions: { password: 'secret' } }),
+  )
   await forTest(connect(client)).run('x', async () => {})
 })
 
@@ -154,7 +171,8 @@ test('a text that somebody else publishes to a process does no harm', async () =
   const locks = connect(client)
   const first = await locks.acquire('noise')
   const second = locks.acquire('noise')
-  const inboxes = (): Promise<string[]> => client.pubsub('CHANNELS', 'holdfast:inbox:*') as Promise<string[]>
+  const inboxes = (): Promise<string[]> =>
+    client.pubsub('CHANNELS', 'holdfast:inbox:*') as Promise<string[]>
   await expect.poll(inboxes).not.toEqual([])
   for (const inbox of await inboxes()) await client.publish(inbox, '1 hello')
   await first.release()
@@ -182,18 +200,20 @@ test('a client that ends idle connections does not end ours', async () => {
   const hints = hintsOf(backend)
   const locks = connect(server.url)
   const lease = await locks.acquire('idle')
-  const { fence } = await waits(backend, 'idle')
+  const { fencingToken } = await waits(backend, 'idle')
   // By then our own connection has been idle for as long.
   await expect.poll(() => client.isOpen).toBe(false)
   await lease.release()
   // The first hint says that others will come from now on. A lost connection would cause one more.
-  await expect.poll(() => hints).toEqual([{ about: 'all' }, { about: 'entry', name: 'lock:idle', fence }])
+  await expect
+    .poll(() => hints)
+    .toEqual([{ type: 'resync' }, { type: 'request-changed', name: 'lock:idle', fencingToken }])
   for (const each of [locks, backend]) await each.close()
 })
 
 test('a pool, which cannot listen, and what is no client, are refused', () => {
   expect(() => redis(createClientPool({ url: server.url }) as never)).toThrow('createClient()')
-  expect(() => redis({} as never)).toThrow(expect.objectContaining({ code: 'MISCONFIGURED' }))
+  expect(() => redis({} as never)).toThrow(expect.objectContaining({ code: 'INVALID_CONFIG' }))
 })
 
 test('close() does not wait for a server that is away', async () => {
@@ -201,7 +221,7 @@ test('close() does not wait for a server that is away', async () => {
   const client = await node({ url: away.url })
   await away.kill()
   const backend = redis(client)
-  const outcome = ask(backend, { verb: 'look', name: 'x' }).catch((error: unknown) => error)
+  const outcome = ask(backend, { op: 'inspect', name: 'x' }).catch((error: unknown) => error)
   await backend.close()
   expect(await outcome).toMatchObject({ code: 'CLOSED' })
 })

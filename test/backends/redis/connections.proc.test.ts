@@ -42,10 +42,13 @@ test.each<[string, (port: number) => string | RedisLike]>([
   ['ioredis', io],
   ['node-redis', node(createClient)],
   ['node-redis 5', node(createClient5 as unknown as typeof createClient)],
-])('%s: a forgotten connection costs a try and a waiter some time, and not the lock', async (name, target) => {
-  const locks = forTest(connect(target(wire.port), { requestTimeoutMs: 20_000 }))
-  await outlivesForgottenConnections(locks, wire, name)
-})
+])(
+  '%s: a forgotten connection costs a try and a waiter some time, and not the lock',
+  async (name, target) => {
+    const locks = forTest(connect(target(wire.port), { requestTimeoutMs: 20_000 }))
+    await outlivesForgottenConnections(locks, wire, name)
+  },
+)
 
 test('a connection of node-redis 4, which is closed by another method, ends with the locks', async () => {
   const client = createClient5({ url: url(server.port) })
@@ -92,12 +95,20 @@ test('a password is being changed: a waiter asks for it again until it is right'
 })
 
 test.each([
-  ['redis+cluster://', (port: number) => url(port).replace('redis:', 'redis+cluster:'), 'write redis://'],
-  ['redis+sentinel://', (port: number) => `redis+sentinel://127.0.0.1:${port}/main`, 'write redis://'],
+  [
+    'redis+cluster://',
+    (port: number) => url(port).replace('redis:', 'redis+cluster:'),
+    'write redis://',
+  ],
+  [
+    'redis+sentinel://',
+    (port: number) => `redis+sentinel://127.0.0.1:${port}/main`,
+    'write redis://',
+  ],
   ['rediss://', (port: number) => url(port).replace('redis:', 'rediss:'), 'write redis://'],
 ])('%s to a single server ends the longest wait at once', async (_, target, advice) => {
   const locks = forTest(connect(target(server.port)))
-  const error = { code: 'MISCONFIGURED', message: expect.stringContaining(advice) as string }
+  const error = { code: 'INVALID_CONFIG', message: expect.stringContaining(advice) as string }
   await expect(locks.acquire('a', { wait: '10m' })).rejects.toMatchObject(error)
 })
 
@@ -110,7 +121,10 @@ test('a server that accepts no more clients, or none like us, is named as the re
   await once(deaf, 'listening')
   onTestFinished(() => void deaf.close())
   const { port } = deaf.address() as AddressInfo
-  const reasons = { [url(full.port)]: 'max number of clients', [url(port)]: 'check the port, whether it needs TLS' }
+  const reasons = {
+    [url(full.port)]: 'max number of clients',
+    [url(port)]: 'check the port, whether it needs TLS',
+  }
   for (const [target, reason] of Object.entries(reasons)) {
     const locks = forTest(connect(target))
     await expect(locks.acquire('a')).rejects.toThrow(reason)
@@ -126,17 +140,25 @@ test('a server in protected mode says so', async ({ skip }) => {
   if (localAddress === undefined) return skip('this machine has only loopback addresses')
   const shy = forTest(await RedisServer.start('--protected-mode', 'yes'))
   const relay = createServer((socket) => {
-    pipeline(socket, connectTo({ port: shy.port, host: '127.0.0.1', localAddress }), socket, () => {})
+    pipeline(
+      socket,
+      connectTo({ port: shy.port, host: '127.0.0.1', localAddress }),
+      socket,
+      () => {},
+    )
   })
   await once(relay.listen(0, '127.0.0.1'), 'listening')
   onTestFinished(() => void relay.close())
   const locks = forTest(connect(url((relay.address() as AddressInfo).port)))
-  const error = { code: 'DENIED', message: expect.stringContaining('protected mode') as string }
+  const error = {
+    code: 'PERMISSION_DENIED',
+    message: expect.stringContaining('protected mode') as string,
+  }
   await expect(locks.acquire('a')).rejects.toMatchObject(error)
 })
 
 test('a name with two addresses, at which nobody listens: the error has a reason', async () => {
   const locks = forTest(connect('redis://localhost:1'))
-  const error = { code: 'UNREACHABLE', message: expect.stringContaining('ECONNREFUSED') as string }
+  const error = { code: 'UNAVAILABLE', message: expect.stringContaining('ECONNREFUSED') as string }
   await expect(locks.tryAcquire('a')).rejects.toMatchObject(error)
 })

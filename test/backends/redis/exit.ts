@@ -6,7 +6,10 @@ import { connect } from '../../helpers/connect.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
 /** Acquires `names` for an hour in a process that has nothing else to do, and expects them to be free. */
-export async function expectReleasedBeforeExit(url: string, names: readonly string[]): Promise<void> {
+export async function expectReleasedBeforeExit(
+  url: string,
+  names: readonly string[],
+): Promise<void> {
   const program = `
     import { connect } from 'holdfast'
     const locks = connect(${JSON.stringify(url)}, { ttl: '1h' })

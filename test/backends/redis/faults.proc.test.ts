@@ -48,14 +48,14 @@ test('a queue of which a part is gone counts as gone', async () => {
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
   await admin.del('holdfast:{lock:x}:order')
   expect(await lossOf(lease)).toBe('gone')
-  expect((await waiter).fence).toBeGreaterThan(lease.fence)
+  expect((await waiter).fencingToken).toBeGreaterThan(lease.fencingToken)
 })
 
 test('a queue of another format is refused, and its neighbours are not', async () => {
   const locks = locksAt(server.port)
   await admin.set('holdfast:{lock:x}', Buffer.from([0x02, 0x01]))
   const [x, y] = await Promise.allSettled([locks.tryAcquire('x'), locks.tryAcquire('y')])
-  expect(x).toMatchObject({ status: 'rejected', reason: { code: 'STORE_VERSION' } })
+  expect(x).toMatchObject({ status: 'rejected', reason: { code: 'INCOMPATIBLE_VERSION' } })
   expect(y.status).toBe('fulfilled')
 })
 
@@ -78,11 +78,16 @@ test('a damaged key hides no other name from a list', async () => {
   const seen = []
   for await (const each of locks.list()) seen.push(each)
   expect(seen.sort((a, b) => (a.name < b.name ? -1 : 1))).toMatchObject([
-    { name: 'a', holders: [{ fence: lease.fence }] },
-    { name: 'b', holders: [], waiters: [], trouble: expect.stringContaining('overwritten') },
-    { name: 'c', holders: [], waiters: [], trouble: expect.stringContaining('has format 2') },
+    { name: 'a', holders: [{ fencingToken: lease.fencingToken }] },
+    { name: 'b', holders: [], waiters: [], error: expect.stringContaining('overwritten') },
+    { name: 'c', holders: [], waiters: [], error: expect.stringContaining('has format 2') },
   ])
-  const ls = await promisify(execFile)(process.execPath, ['bin/holdfast.cjs', 'ls', '--url', server.url])
+  const ls = await promisify(execFile)(process.execPath, [
+    'bin/holdfast.cjs',
+    'ls',
+    '--url',
+    server.url,
+  ])
   expect(ls.stdout).toMatch(/^b +cannot be read: redis: .*a key of a lock was overwritten/m)
   await expect(locks.inspect('b')).rejects.toThrow('overwritten')
 })
@@ -165,7 +170,8 @@ test('a connection for messages that has gone deaf is replaced, from the client 
   client.options.password = 'second'
   await client.call('CLIENT', 'KILL', 'TYPE', 'pubsub')
   await takeTurns()
-  const listeners = async (): Promise<string> => String(await client.call('CLIENT', 'LIST', 'TYPE', 'pubsub'))
+  const listeners = async (): Promise<string> =>
+    String(await client.call('CLIENT', 'LIST', 'TYPE', 'pubsub'))
   await expect.poll(listeners, { timeout: 30_000 }).toContain('sub=1')
 })
 
@@ -187,9 +193,9 @@ const RIGHTS = /^ACL SETUSER holdfast (.*)$/m
 test('a user who may not read the settings can lock, and diagnose says what it did not check', async () => {
   await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...rights([...RIGHTS, '-info']))
   const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
-  const levels = (await locks.diagnose()).map(({ level, subject }) => [level, subject])
+  const levels = (await locks.diagnose()).map(({ severity, check }) => [severity, check])
   expect(levels).toEqual([
-    ['advice', 'settings'],
+    ['warning', 'settings'],
     ['ok', 'rights'],
   ])
 })
@@ -197,15 +203,17 @@ test('a user who may not read the settings can lock, and diagnose says what it d
 test('behind a proxy that hangs up on INFO, as twemproxy does, diagnose says that locks work', async () => {
   const proxy = createServer((client) => {
     const upstream = connectTo(server.port, '127.0.0.1')
-    client.on('data', (bytes) => (/\r\nINFO\r\n$/i.test(String(bytes)) ? client.destroy() : upstream.write(bytes)))
+    client.on('data', (bytes) =>
+      /\r\nINFO\r\n$/i.test(String(bytes)) ? client.destroy() : upstream.write(bytes),
+    )
     client.on('error', () => {}).on('close', () => upstream.destroy())
     upstream.on('error', () => client.destroy()).pipe(client)
   })
   await once(proxy.listen(0, '127.0.0.1'), 'listening')
   onTestFinished(() => void proxy.close())
   const locks = forTest(connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`))
-  expect((await locks.diagnose()).map(({ level, subject }) => [level, subject])).toEqual([
-    ['advice', 'settings'],
+  expect((await locks.diagnose()).map(({ severity, check }) => [severity, check])).toEqual([
+    ['warning', 'settings'],
     ['ok', 'rights'],
   ])
 })
@@ -218,21 +226,29 @@ test.each([
 ])('a user who %s is told so by the first lock, and by diagnose', async (_, words) => {
   await admin.call('ACL', 'SETUSER', 'poor', 'on', '>secret', ...rights(words))
   const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
-  await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'DENIED' })
-  expect(await locks.diagnose()).toContainEqual(expect.objectContaining({ level: 'error', subject: 'rights' }))
+  await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
+  expect(await locks.diagnose()).toContainEqual(
+    expect.objectContaining({ severity: 'error', check: 'rights' }),
+  )
 })
 
 test('a user without rights for channels releases and waits: the waiter asks', async () => {
   await admin.call('ACL', 'SETUSER', 'mute', 'on', '>secret', 'resetchannels', '~*', '+@all')
   // Otherwise the waiter would ask again only after 20 minutes.
-  const locks = forTest(connect(`redis://mute:secret@127.0.0.1:${server.port}`, { ttl: '1h', waitTtlMs: 3_600_000 }))
+  const locks = forTest(
+    connect(`redis://mute:secret@127.0.0.1:${server.port}`, { ttl: '1h', waiterTtlMs: 3_600_000 }),
+  )
   const first = await locks.acquire('x')
   const waiting = [locks.acquire('x'), locks.acquire('x')]
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(2)
   expect(await first.release()).toBe('released')
   for (const each of waiting) expect(await (await each).release()).toBe('released')
   const text = expect.stringContaining('&holdfast:*') as string
-  expect(await locks.diagnose()).toContainEqual({ level: 'advice', subject: 'messages', text })
+  expect(await locks.diagnose()).toContainEqual({
+    severity: 'warning',
+    check: 'messages',
+    message: text,
+  })
 })
 
 test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
@@ -242,14 +258,16 @@ test.each([['EVALSHA'], ['TIME'], ['AUTH', 'HELLO']])(
     const bare = forTest(await RedisServer.start('--requirepass', 'sesame', ...renamed))
     // Valkey 9 hides a missing AUTH: before login, it answers unknown commands with NOAUTH.
     const login = await promisify(execFile)(REDIS_CLI, ['-p', `${bare.port}`, 'AUTH', 'sesame'])
-    const code = login.stdout.startsWith('NOAUTH') ? 'DENIED' : 'MISCONFIGURED'
+    const code = login.stdout.startsWith('NOAUTH') ? 'PERMISSION_DENIED' : 'INVALID_CONFIG'
     const url = `redis://:sesame@127.0.0.1:${bare.port}`
     const client = new Redis(url)
     client.on('error', () => {})
     onTestFinished(() => client.disconnect())
     for (const target of [url, client]) {
       const locks = forTest(connect(target))
-      const error: unknown = await locks.acquire('x', { wait: '2s' }).catch((reason: unknown) => reason)
+      const error: unknown = await locks
+        .acquire('x', { wait: '2s' })
+        .catch((reason: unknown) => reason)
       expect(error).toMatchObject({ code })
       expect(inspect(error, { depth: 9, showHidden: true })).not.toContain('sesame')
     }
@@ -263,7 +281,9 @@ test('a full memory: what is held is renewed and passed on, and nothing new is g
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
   await admin.config('SET', 'maxmemory', '1gb')
   await admin.config('SET', 'maxmemory-policy', 'allkeys-lru')
-  expect(await locks.diagnose()).toContainEqual(expect.objectContaining({ level: 'error', subject: 'eviction' }))
+  expect(await locks.diagnose()).toContainEqual(
+    expect.objectContaining({ severity: 'error', check: 'eviction' }),
+  )
   await admin.config('SET', 'maxmemory-policy', 'noeviction')
   await admin.config('SET', 'maxmemory', '1')
   await expect(others.tryAcquire('y')).rejects.toMatchObject({ code: 'STORE_FULL' })
@@ -292,7 +312,10 @@ test('a user who may not use the database of the address is told so, and holds i
   client.on('error', () => {})
   // The client was refused before the test could add a listener.
   await client.ping()
-  const refused = { DENIED: [`${url}/3`, client], MISCONFIGURED: [`redis://127.0.0.1:${server.port}/99`] }
+  const refused = {
+    DENIED: [`${url}/3`, client],
+    INVALID_CONFIG: [`redis://127.0.0.1:${server.port}/99`],
+  }
   for (const [code, targets] of Object.entries(refused))
     for (const target of targets) {
       const locks = forTest(connect(target))

@@ -40,7 +40,7 @@ test('whoever only looks at a cluster sees what is there', async () => {
   await locks.acquire('seen')
   expect((await looking.inspect('seen'))?.holders).toHaveLength(1)
   const diagnosed = forTest(connect(cluster.url))
-  expect((await diagnosed.diagnose()).filter(({ subject }) => subject === 'version')).toHaveLength(3)
+  expect((await diagnosed.diagnose()).filter(({ check }) => check === 'version')).toHaveLength(3)
   for await (const { name } of looking.list()) expect(name).toBe('seen')
   for (const { port } of cluster.servers) {
     const admin = forTest(new Redis(port))
@@ -59,7 +59,12 @@ test.each([
   [
     'a client of ioredis that listens to its sentinels',
     async () => {
-      const options = { sentinels: sentinels.addresses, name: 'main', failoverDetector: true, lazyConnect: true }
+      const options = {
+        sentinels: sentinels.addresses,
+        name: 'main',
+        failoverDetector: true,
+        lazyConnect: true,
+      }
       return [await sentinels.primary(), `new Redis(${JSON.stringify(options)})`] as const
     },
   ],
@@ -76,7 +81,9 @@ test.each([
     admin.disconnect()
     await first.release()
     await (await second).release()`
-  const child = spawn(process.execPath, ['--input-type=module', '-e', program], { stdio: 'inherit' })
+  const child = spawn(process.execPath, ['--input-type=module', '-e', program], {
+    stdio: 'inherit',
+  })
   onTestFinished(() => void child.kill('SIGKILL'))
   expect(await once(child, 'exit')).toEqual([0, null])
 })
@@ -84,8 +91,13 @@ test.each([
 test('redis:// to a cluster ends the longest wait at once, and names the right scheme', async () => {
   const locks = forTest(connect(`redis://127.0.0.1:${cluster.servers[0]!.port}`))
   const names = Array.from({ length: 10 }, (_, index) => `name-${index}`)
-  const error = { code: 'MISCONFIGURED', message: expect.stringContaining('write redis+cluster://') as string }
-  await expect(Promise.all(names.map((name) => locks.acquire(name, { wait: '10m' })))).rejects.toMatchObject(error)
+  const error = {
+    code: 'INVALID_CONFIG',
+    message: expect.stringContaining('write redis+cluster://') as string,
+  }
+  await expect(
+    Promise.all(names.map((name) => locks.acquire(name, { wait: '10m' }))),
+  ).rejects.toMatchObject(error)
 })
 
 test('a cluster announces an address that nobody reaches, as in Docker: the error names it', async () => {
@@ -100,33 +112,36 @@ test('a slot moves to another node while its name is in use: no section is lost'
     () => cluster.migrate('holdfast:{lock:counter}'),
   ))
 
-test.each(['ioredis', 'node-redis'])('while a slot is on its way, a free lock works, through %s', async (name) => {
-  const rootNodes = cluster.servers.map(({ url }) => ({ url }))
-  const client = createCluster5({ rootNodes })
-  if (name !== 'ioredis') {
-    await client.connect()
-    onTestFinished(() => client.destroy())
-  }
-  const locks = forTest(connect(name === 'ioredis' ? cluster.url : client))
-  await locks.run(`${name} before`, () => {})
-  await cluster.migrate(`holdfast:{lock:${name}}`, async () => {
-    const lease = await locks.acquire(name)
-    await lease.renew()
-    expect(await locks.tryAcquire(name)).toBeUndefined()
-    expect(await lease.release()).toBe('released')
-  })
-  await locks.run(name, () => {})
-})
+test.each(['ioredis', 'node-redis'])(
+  'while a slot is on its way, a free lock works, through %s',
+  async (name) => {
+    const rootNodes = cluster.servers.map(({ url }) => ({ url }))
+    const client = createCluster5({ rootNodes })
+    if (name !== 'ioredis') {
+      await client.connect()
+      onTestFinished(() => client.destroy())
+    }
+    const locks = forTest(connect(name === 'ioredis' ? cluster.url : client))
+    await locks.run(`${name} before`, () => {})
+    await cluster.migrate(`holdfast:{lock:${name}}`, async () => {
+      const lease = await locks.acquire(name)
+      await lease.renew()
+      expect(await locks.tryAcquire(name)).toBeUndefined()
+      expect(await lease.release()).toBe('released')
+    })
+    await locks.run(name, () => {})
+  },
+)
 
 test('a command that fails while a slot is migrating leaves the queue intact', async () => {
   const [locks, other] = [forTest(connect(cluster.url)), forTest(connect(cluster.url))]
   const lease = await locks.acquire('migrating')
   const waiting = locks.acquire('migrating').catch(() => undefined)
   await expect.poll(async () => (await locks.inspect('migrating'))?.waiters.length).toBe(1)
-  const { fence } = (await locks.inspect('migrating'))!.waiters[0]!
+  const { fencingToken } = (await locks.inspect('migrating'))!.waiters[0]!
   // The tombstone needs a key that neither node has.
   await cluster.migrate('holdfast:{lock:migrating}', () =>
-    expect(other.evict('migrating', fence)).rejects.toThrow('moving'),
+    expect(other.forceRelease('migrating', fencingToken)).rejects.toThrow('moving'),
   )
   expect(await other.tryAcquire('migrating')).toBeUndefined()
   expect(await lease.release()).toBe('released')
@@ -163,16 +178,22 @@ test('a primary of a cluster stands still: only the names that lie on it wait', 
   onTestFinished(() => locks.close().then(() => group.end()))
   const names = ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']
   const run = (): Promise<string>[] =>
-    names.map((name) => locks.run(name, async () => 'ran').catch((error: { code: string }) => error.code))
+    names.map((name) =>
+      locks.run(name, async () => 'ran').catch((error: { code: string }) => error.code),
+    )
   expect(await Promise.all(run())).toEqual(names.map(() => 'ran'))
   const keyOf = (name: string): string => `holdfast:{lock:${name}}`
   const elsewhere = await group.freeze(keyOf('a'), names.map(keyOf))
   expect(elsewhere.length).toBeGreaterThan(0)
   const ended: string[] = []
-  const asked = run().map((each, index) => each.then((said) => ended.push(`${keyOf(names[index]!)} ${said}`)))
+  const asked = run().map((each, index) =>
+    each.then((said) => ended.push(`${keyOf(names[index]!)} ${said}`)),
+  )
   await Promise.all(asked)
-  expect(ended.slice(0, elsewhere.length).toSorted()).toEqual(elsewhere.map((key) => `${key} ran`).toSorted())
-  expect(ended.slice(elsewhere.length).every((each) => each.endsWith(' UNREACHABLE'))).toBe(true)
+  expect(ended.slice(0, elsewhere.length).toSorted()).toEqual(
+    elsewhere.map((key) => `${key} ran`).toSorted(),
+  )
+  expect(ended.slice(elsewhere.length).every((each) => each.endsWith(' UNAVAILABLE'))).toBe(true)
 })
 
 test('the primary under sentinels dies: a replica goes on, with larger fences', () =>
@@ -194,7 +215,7 @@ async function replaced(): Promise<{ locks: Locks; replace: () => Promise<void>;
   const [old, next] = [await RedisServer.start(), await RedisServer.start()]
   const wire = await Proxy.start(old.port)
   // A waiter that misses its message would ask again only after 20 minutes.
-  const locks = connect(`redis://127.0.0.1:${wire.port}`, { ttl: '1h', waitTtlMs: 3_600_000 })
+  const locks = connect(`redis://127.0.0.1:${wire.port}`, { ttl: '1h', waiterTtlMs: 3_600_000 })
   const replace = async (): Promise<void> => {
     const admin = new Redis(old.port)
     await admin.replicaof('127.0.0.1', next.port)
@@ -210,7 +231,9 @@ async function replaced(): Promise<{ locks: Locks; replace: () => Promise<void>;
 
 /** Tries again after each error, as a program would. */
 async function worksAgain(locks: Locks): Promise<void> {
-  await expect.poll(() => locks.run('job', async () => 'ran').catch(String), { timeout: 60_000 }).toBe('ran')
+  await expect
+    .poll(() => locks.run('job', async () => 'ran').catch(String), { timeout: 60_000 })
+    .toBe('ran')
 }
 
 /** The release must reach the waiter as a message. */

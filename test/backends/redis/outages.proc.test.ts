@@ -31,7 +31,10 @@ function node(options: object = {}): RedisLike {
 }
 
 const CLIENTS: [string, (password?: string) => string | RedisLike][] = [
-  ['a URL', (password) => server.url.replace('//', password === undefined ? '//' : `//:${password}@`)],
+  [
+    'a URL',
+    (password) => server.url.replace('//', password === undefined ? '//' : `//:${password}@`),
+  ],
   ['ioredis', (password) => io({ password })],
   ['ioredis without an offline queue', (password) => io({ password, enableOfflineQueue: false })],
   ['ioredis that retries for ever', (password) => io({ password, maxRetriesPerRequest: null })],
@@ -42,34 +45,44 @@ function locksAt(target: string | RedisLike): Locks {
   return forTest(connect(target))
 }
 
-test.each(CLIENTS)('%s: a server that comes later, and one that is away for a while', async (_, target) => {
-  await server.kill()
-  const locks = locksAt(target())
-  const first = await acquireBefore(locks, 'a', () => server.start())
-  expect(await first.release()).toBe('released')
-  await server.kill()
-  const second = await acquireBefore(locks, 'a', () => server.start())
-  expect(await second.release()).toBe('released')
-})
+test.each(CLIENTS)(
+  '%s: a server that comes later, and one that is away for a while',
+  async (_, target) => {
+    await server.kill()
+    const locks = locksAt(target())
+    const first = await acquireBefore(locks, 'a', () => server.start())
+    expect(await first.release()).toBe('released')
+    await server.kill()
+    const second = await acquireBefore(locks, 'a', () => server.start())
+    expect(await second.release()).toBe('released')
+  },
+)
 
-test.each(CLIENTS)('%s: a wrong password is an error at once, however long the wait', async (_, target) => {
-  await server.kill()
-  await server.start('--requirepass', 'right')
-  await expect(locksAt(target('wrong')).acquire('a', { wait: '10m' })).rejects.toMatchObject({ code: 'DENIED' })
-})
+test.each(CLIENTS)(
+  '%s: a wrong password is an error at once, however long the wait',
+  async (_, target) => {
+    await server.kill()
+    await server.start('--requirepass', 'right')
+    await expect(locksAt(target('wrong')).acquire('a', { wait: '10m' })).rejects.toMatchObject({
+      code: 'PERMISSION_DENIED',
+    })
+  },
+)
 
 test('run rejects with LEASE_LOST when the server restarts from a snapshot that predates the grant', async () => {
   const [locks, others] = [locksAt(server.url), locksAt(server.url)]
   const admin = io() as Redis
   await locks.run('a', () => {})
   await admin.save()
-  let lostFence = 0n
+  let lostFencingToken = 0n
   const running = locks.run('a', { ttl: '10m' }, async (lease) => {
-    lostFence = lease.fence
+    lostFencingToken = lease.fencingToken
     await server.kill()
     await server.start()
     await expect.poll(() => lease.signal.aborted).toBe(true)
   })
-  await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'gone' })
-  expect(await others.run('a', { wait: 0 }, ({ fence }) => fence)).toBeGreaterThan(lostFence)
+  await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'not-found' })
+  expect(await others.run('a', { wait: 0 }, ({ fencingToken }) => fencingToken)).toBeGreaterThan(
+    lostFencingToken,
+  )
 })

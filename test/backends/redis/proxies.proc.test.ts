@@ -30,13 +30,19 @@ async function expectExclusiveBurst(locks: Locks, other: Locks, prefix: string):
   for (const name of names) stolen.push(await other.tryAcquire(name))
   expect(stolen.filter(Boolean)).toHaveLength(0)
   await Promise.all(leases.map((lease) => lease.renew()))
-  expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(names.map(() => 'released'))
+  expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(
+    names.map(() => 'released'),
+  )
   for (const name of names) expect(await other.tryAcquire(name)).toBeDefined()
 }
 
 test('a burst of names works on a one-node cluster that is addressed as redis://', async () => {
   const { url } = forTest(await clusterOfOne()).server
-  await expectExclusiveBurst(forTest(connect(url, PATIENT)), forTest(connect(url, PATIENT)), 'order')
+  await expectExclusiveBurst(
+    forTest(connect(url, PATIENT)),
+    forTest(connect(url, PATIENT)),
+    'order',
+  )
 })
 
 describe.skipIf(!twemproxy)('behind twemproxy', () => {
@@ -45,7 +51,8 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
 
   test('locks that are acquired in the same tick exclude another client', async () => {
     await expectExclusiveBurst(open(), open(), 'order')
-    for (const shard of shards) expect(await forTest(new Redis(shard.port)).dbsize()).toBeGreaterThan(0)
+    for (const shard of shards)
+      expect(await forTest(new Redis(shard.port)).dbsize()).toBeGreaterThan(0)
   })
 
   test('the same holds through node-redis', async () => {
@@ -57,7 +64,9 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
 
   test('a URL works through node-redis 5', async () => {
     const client = clientAt(parseRedisUrl(url), async () => ({ redis: nodeRedis5 as never }))
-    expect(await forTest(connect(new RedisBackend(client), PATIENT)).tryAcquire('version 5')).toBeDefined()
+    expect(
+      await forTest(connect(new RedisBackend(client), PATIENT)).tryAcquire('version 5'),
+    ).toBeDefined()
   })
 
   test('waiters poll, and are served in order', async () => {
@@ -67,7 +76,9 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     const waiters: Promise<unknown>[] = []
     for (const index of [1, 2, 3]) {
       // Without polling, a waiter with these options would renew only after 20 minutes.
-      const waiter = forTest(connect(url, { ...PATIENT, ttl: '1h', waitTtlMs: 3_600_000, turnMs: 3_600_000 }))
+      const waiter = forTest(
+        connect(url, { ...PATIENT, ttl: '1h', waiterTtlMs: 3_600_000, claimTimeoutMs: 3_600_000 }),
+      )
       waiters.push(waiter.run('queue', () => served.push(index)))
       await expect.poll(async () => (await holder.inspect('queue'))?.waiters.length).toBe(index)
     }
@@ -79,17 +90,21 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   test('replicas is refused at the first lock, and diagnose gives the same reason', async () => {
     const reason = expect.stringContaining('does not support WAIT') as string
     await expect(open('?replicas=1').acquire('replicated', { wait: '10m' })).rejects.toMatchObject({
-      code: 'MISCONFIGURED',
+      code: 'INVALID_CONFIG',
       message: reason,
     })
-    expect(await open('?replicas=1').diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
+    expect(await open('?replicas=1').diagnose()).toContainEqual({
+      severity: 'error',
+      check: 'setup',
+      message: reason,
+    })
   })
 
   test('list names the missing command, and held locks stay held', async () => {
     const locks = open()
     const lease = await locks.acquire('listed')
     await expect(Array.fromAsync(locks.list())).rejects.toMatchObject({
-      code: 'MISCONFIGURED',
+      code: 'INVALID_CONFIG',
       message: expect.stringContaining('does not support SCAN') as string,
     })
     await lease.renew()
@@ -100,9 +115,11 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     { driver: 'ioredis', load: async () => ({ ioredis: Redis }) },
     { driver: 'node-redis', load: async () => ({ redis: nodeRedis }) },
   ])('a database number is refused at the first lock, through $driver', async ({ load }) => {
-    const locks = forTest(connect(new RedisBackend(clientAt(parseRedisUrl(`${url}/9`), load)), PATIENT))
+    const locks = forTest(
+      connect(new RedisBackend(clientAt(parseRedisUrl(`${url}/9`), load)), PATIENT),
+    )
     await expect(locks.acquire('numbered', { wait: '10m' })).rejects.toMatchObject({
-      code: 'MISCONFIGURED',
+      code: 'INVALID_CONFIG',
       message: expect.stringContaining('does not support SELECT') as string,
     })
   })
@@ -124,17 +141,22 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   })
 
   test('a process that exits releases its locks on all shards', async () => {
-    await expectReleasedBeforeExit(url, [...createNames('exit'), ...Array.from({ length: 100 }, (_, n) => `more-${n}`)])
+    await expectReleasedBeforeExit(url, [
+      ...createNames('exit'),
+      ...Array.from({ length: 100 }, (_, n) => `more-${n}`),
+    ])
   })
 
   test('a guard writes to the shard of its data key', async () => {
-    const client = forTest(new Redis(port, { protocol: 2, enableReadyCheck: false, disableClientInfo: true }))
+    const client = forTest(
+      new Redis(port, { protocol: 2, enableReadyCheck: false, disableClientInfo: true }),
+    )
     const guard = redisGuard(client)
     const keys = createNames('balance')
-    for (const key of keys) await guard.set({ name: 'accounts', fence: 2n }, key, 'new')
+    for (const key of keys) await guard.set({ name: 'accounts', fencingToken: 2n }, key, 'new')
     for (const key of keys) {
-      const staleWrite = guard.set({ name: 'accounts', fence: 1n }, key, 'stale')
-      await expect(staleWrite).rejects.toMatchObject({ code: 'STALE_FENCE' })
+      const staleWrite = guard.set({ name: 'accounts', fencingToken: 1n }, key, 'stale')
+      await expect(staleWrite).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
       expect(await client.get(key)).toBe('new')
     }
   })

@@ -31,7 +31,9 @@ function backendAt(url: string, replicas: number, replicaTimeoutMs: number): Red
 
 function locksAt(url: string, options: TestOptions = {}): Locks {
   const { replicas = 0 } = parseRedisUrl(url)
-  return forTest(connect(backendAt(url, replicas, SLOW.replicaTimeoutMs), { ...PATIENT, ...options }))
+  return forTest(
+    connect(backendAt(url, replicas, SLOW.replicaTimeoutMs), { ...PATIENT, ...options }),
+  )
 }
 
 /** Locks through a client that stays open until the locks are closed. */
@@ -77,7 +79,10 @@ const unreplicated = { code: 'NOT_REPLICATED', message: expect.stringContaining(
 describe.each([
   ['at an address', async () => locksAt(`${group.primary.url}?replicas=1`)],
   ['through ioredis', async () => ioRedis()],
-  ['through ioredis, which would put commands together', async () => ioRedis({ enableAutoPipelining: true })],
+  [
+    'through ioredis, which would put commands together',
+    async () => ioRedis({ enableAutoPipelining: true }),
+  ],
   ['through node-redis', nodeRedis],
 ])('%s', (_, open) => {
   test('a replica stands still: nothing is granted, what was is given back; then it goes on, and so do all', async () => {
@@ -104,12 +109,12 @@ describe.each([
     const asked = locks.tryAcquire('x').catch((error: unknown) => error)
     await expect.poll(killBlocked).toBe(1)
     // The same join is sent once more, over a new connection. If there is time for that, it waits for the replica again.
-    expect(await asked).toMatchObject({ code: expect.stringMatching(/UNREACHABLE|NOT_REPLICATED/) })
+    expect(await asked).toMatchObject({ code: expect.stringMatching(/UNAVAILABLE|NOT_REPLICATED/) })
   })
 })
 
 test('whose turn it is while the replica is out of reach holds when the replica has it', async () => {
-  const locks = locksAt(`${group.primary.url}?replicas=1`, { waitTtlMs: 60_000 })
+  const locks = locksAt(`${group.primary.url}?replicas=1`, { waiterTtlMs: 60_000 })
   const first = await locks.acquire('x')
   const next = locks.acquire('x')
   const granted = settled(next)
@@ -137,11 +142,12 @@ test.each([1, 3])(
     const states = (): string[] => leases.map(({ state }) => state)
     for (const lease of leases) await lease.renew()
     const doubts: unknown[] = []
-    const note = (event: unknown): void => void doubts.push((event as { error: { code: string } }).error.code)
-    subscribe('holdfast:doubt', note)
-    onTestFinished(() => void unsubscribe('holdfast:doubt', note))
+    const note = (event: unknown): void =>
+      void doubts.push((event as { error: { code: string } }).error.code)
+    subscribe('holdfast:suspended', note)
+    onTestFinished(() => void unsubscribe('holdfast:suspended', note))
     group.wires[0]!.silence()
-    await expect.poll(states).toEqual(names.map(() => 'doubtful'))
+    await expect.poll(states).toEqual(names.map(() => 'suspended'))
     group.wires[0]!.heal()
     await expect.poll(states).toEqual(names.map(() => 'held'))
     expect(doubts).toContain('NOT_REPLICATED')
@@ -157,7 +163,7 @@ test('while a join waits for replicas, releases and renewals go on', async () =>
   const granted = settled(join)
   await expect.poll(async () => (await locks.inspect('x'))?.holders.length).toBe(1)
   expect(await kept.release()).toBe('released')
-  expect(await locks.evict('evicted', evicted.fence)).toBe(true)
+  expect(await locks.forceRelease('evicted', evicted.fencingToken)).toBe(true)
   await expect(evicted.renew()).rejects.toMatchObject({ code: 'LEASE_LOST' })
   expect(granted()).toBe(false)
   group.wires[0]!.heal()
@@ -179,17 +185,21 @@ test('the end of a job counts when the replica has it, and a warning says if it 
   group.wires[0]!.heal()
   await locks.close()
   await job('never')
-  await expect.poll(() => heard).toEqual([expect.stringMatching(/^the work under "never" is done.* 0 of 1 replicas/)])
+  await expect
+    .poll(() => heard)
+    .toEqual([expect.stringMatching(/^the work under "never" is done.* 0 of 1 replicas/)])
   const next = forTest(connect((await group.failOver()).url))
   expect(await next.once('late', { every: '1h' }, () => {})).toEqual({ ran: false })
 })
 
 test('a replica takes over that has not heard of renewals: their holder has lost before the next one holds', async () => {
   const group = forTest(await ReplicaGroup.start())
-  const locks = forTest(connect(backendAt(group.primary.url, 1, 700), { ttl: '12s', requestTimeoutMs: 2000 }))
+  const locks = forTest(
+    connect(backendAt(group.primary.url, 1, 700), { ttl: '12s', requestTimeoutMs: 2000 }),
+  )
   const lease = await locks.acquire('x')
   group.wires[0]!.silence()
-  await expect.poll(() => lease.state).toBe('doubtful')
+  await expect.poll(() => lease.state).toBe('suspended')
   const next = await group.failOver()
   await locksAt(next.url).acquire('x')
   expect(lease.signal.aborted).toBe(true)
@@ -197,11 +207,16 @@ test('a replica takes over that has not heard of renewals: their holder has lost
 
 test('all replicas, or some: what is asked for is what counts', async () => {
   const two = forTest(await ReplicaGroup.start(2))
-  const [one, both] = [locksAt(`${two.primary.url}?replicas=1`), locksAt(`${two.primary.url}?replicas=2`)]
+  const [one, both] = [
+    locksAt(`${two.primary.url}?replicas=1`),
+    locksAt(`${two.primary.url}?replicas=2`),
+  ]
   await (await both.acquire('x')).release()
   two.replicas[1]!.freeze()
   await (await one.acquire('x')).release()
-  await expect(both.tryAcquire('x')).rejects.toMatchObject({ message: expect.stringContaining('1 of 2 replicas') })
+  await expect(both.tryAcquire('x')).rejects.toMatchObject({
+    message: expect.stringContaining('1 of 2 replicas'),
+  })
   two.replicas[1]!.thaw()
 })
 
@@ -213,7 +228,9 @@ test('a caller follows a switchover that demotes the primary during WAIT', async
   const next = forTest(await ReplicaGroup.start()).primary
   const endpoint = forTest(await Proxy.start(own.primary.port))
   const old = forTest(new Redis(own.primary.port))
-  const locks = forTest(connect(backendAt(`redis://127.0.0.1:${endpoint.port}`, 1, 30_000), PATIENT))
+  const locks = forTest(
+    connect(backendAt(`redis://127.0.0.1:${endpoint.port}`, 1, 30_000), PATIENT),
+  )
   await locks.run('x', () => {})
   own.wires[0]!.silence()
   const acquiring = locks.acquire('x', { wait: '1m' })
@@ -230,31 +247,43 @@ test('a writable replica is refused at the first lock, and by diagnose', async (
   onTestFinished(async () => void (await replicaAdmin.config('SET', 'replica-read-only', 'yes')))
   const reason = expect.stringContaining('writable replica') as string
   const locks = locksAt(replica.url)
-  await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'MISCONFIGURED', message: reason })
-  expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
+  await expect(locks.acquire('x')).rejects.toMatchObject({
+    code: 'INVALID_CONFIG',
+    message: reason,
+  })
+  expect(await locks.diagnose()).toContainEqual({
+    severity: 'error',
+    check: 'setup',
+    message: reason,
+  })
 })
 
-test.for([0, 1])('a demoted primary that stays writable stops granting (replicas=%i)', async (replicas) => {
-  const own = forTest(await ReplicaGroup.start())
-  const next = forTest(await ReplicaGroup.start()).primary
-  const endpoint = forTest(await Proxy.start(own.primary.port))
-  const old = forTest(new Redis(own.primary.port))
-  await old.config('SET', 'replica-read-only', 'no')
-  let skippedMs = 0
-  const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
-  const client = clientAt(parseRedisUrl(`redis://127.0.0.1:${endpoint.port}`))
-  const locks = forTest(connect(new RedisBackend(client, { replicas }, { ...SLOW, runtime }), PATIENT))
-  await locks.run('x', () => {})
-  endpoint.leadNewTo(next.port)
-  await old.replicaof('127.0.0.1', next.port)
-  skippedMs = 1000
+test.for([0, 1])(
+  'a demoted primary that stays writable stops granting (replicas=%i)',
+  async (replicas) => {
+    const own = forTest(await ReplicaGroup.start())
+    const next = forTest(await ReplicaGroup.start()).primary
+    const endpoint = forTest(await Proxy.start(own.primary.port))
+    const old = forTest(new Redis(own.primary.port))
+    await old.config('SET', 'replica-read-only', 'no')
+    let skippedMs = 0
+    const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
+    const client = clientAt(parseRedisUrl(`redis://127.0.0.1:${endpoint.port}`))
+    const locks = forTest(
+      connect(new RedisBackend(client, { replicas }, { ...SLOW, runtime }), PATIENT),
+    )
+    await locks.run('x', () => {})
+    endpoint.leadNewTo(next.port)
+    await old.replicaof('127.0.0.1', next.port)
+    skippedMs = 1000
 
-  const names = ['a', 'b', 'c']
-  await Promise.all(names.map((name) => locks.acquire(name, { wait: '1m' })))
+    const names = ['a', 'b', 'c']
+    await Promise.all(names.map((name) => locks.acquire(name, { wait: '1m' })))
 
-  const keys = names.map((name) => `holdfast:{lock:${name}}`)
-  expect(await forTest(new Redis(next.port)).exists(keys)).toBe(names.length)
-})
+    const keys = names.map((name) => `holdfast:{lock:${name}}`)
+    expect(await forTest(new Redis(next.port)).exists(keys)).toBe(names.length)
+  },
+)
 
 test('a cluster is refused, and why', () => {
   const cluster = new Cluster([{ host: '127.0.0.1', port: 1 }], { lazyConnect: true })
@@ -269,9 +298,15 @@ test('diagnose() tells how many replicas there are, and how many count', async (
     const backend = backendAt(group.primary.url, replicas, 100)
     const findings = await backend.diagnose()
     await backend.close()
-    return findings.find(({ subject }) => subject === 'replication')
+    return findings.find(({ check }) => check === 'replication')
   }
-  expect(await finding(0)).toMatchObject({ level: 'advice', text: expect.stringContaining('set replicas to 1') })
+  expect(await finding(0)).toMatchObject({
+    severity: 'warning',
+    message: expect.stringContaining('set replicas to 1'),
+  })
   expect(await finding(1)).toMatchObject({ level: 'ok' })
-  expect(await finding(2)).toMatchObject({ level: 'error', text: expect.stringContaining('no lock can be granted') })
+  expect(await finding(2)).toMatchObject({
+    severity: 'error',
+    message: expect.stringContaining('no lock can be granted'),
+  })
 })

@@ -2,8 +2,8 @@
 import { Redis } from 'ioredis'
 import assert from 'node:assert/strict'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Entry, Held } from '../../../src/contract.ts'
-import { FULL_CAPACITY } from '../../../src/contract.ts'
+import type { LockRequest, HeldResult } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { clientOf } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import type { News, Step, Subject } from '../../helpers/differential.ts'
@@ -23,7 +23,8 @@ async function open(): Promise<Subject & { readonly backends: readonly [RedisBac
     setClock: (serverMs, processMs) => setClock(admin, serverMs, processMs),
     compareNews,
     async end() {
-      for (const key of await admin.keys('holdfast:*')) assert.ok((await admin.pttl(key)) > 0, `${key} expires`)
+      for (const key of await admin.keys('holdfast:*'))
+        assert.ok((await admin.pttl(key)) > 0, `${key} expires`)
       await admin.flushall()
     },
   }
@@ -33,13 +34,21 @@ async function compareNews(news: readonly News[]): Promise<void> {
   const hints = await admin.lrange('test:hints', 0, -1)
   await admin.del('test:hints')
   // A later command of the same list may end a place whose owner was told.
-  const missing = news.map(({ name, fence }) => `${fence} holdfast:{${name}}`).filter((each) => !hints.includes(each))
+  const missing = news
+    .map(({ name, fencingToken }) => `${fencingToken} holdfast:{${name}}`)
+    .filter((each) => !hints.includes(each))
   assert.deepEqual(missing, [])
 }
 
-const whole = { weight: FULL_CAPACITY, capacity: FULL_CAPACITY, ttlMs: 1000, waitTtlMs: 1000, wait: true }
-const joins = (name: number, n: number, terms: Omit<Entry, 'name' | 'id'>) =>
-  ({ verb: 'join', name, n, terms }) as const
+const whole = {
+  weight: MAX_CAPACITY,
+  capacity: MAX_CAPACITY,
+  ttlMs: 1000,
+  waiterTtlMs: 1000,
+  blocking: true,
+}
+const joins = (name: number, n: number, terms: Omit<LockRequest, 'name' | 'ownerToken'>) =>
+  ({ op: 'acquire', name, n, terms }) as const
 
 /** Rare cases that random tests found. */
 const examples: readonly Step[][] = [
@@ -49,19 +58,22 @@ const examples: readonly Step[][] = [
     {
       process: 0,
       request: [
-        { verb: 'evict', name: 0, n: 0 },
-        { verb: 'leave', name: 0, n: 1, lingerMs: 80 },
-        { verb: 'evict', name: 0, n: 1 },
+        { op: 'forceRelease', name: 0, n: 0 },
+        { op: 'release', name: 0, n: 1, retainMs: 80 },
+        { op: 'forceRelease', name: 0, n: 1 },
       ],
     },
-    'look',
+    'inspect',
   ],
   // The script is not asked about an entry that can never hold. So it does not yet see that the entry before it has ended.
   [
-    { process: 0, request: [0, 1].map((n) => joins(1, n, { ...whole, weight: 1, capacity: 1, ttlMs: 50 })) },
+    {
+      process: 0,
+      request: [0, 1].map((n) => joins(1, n, { ...whole, weight: 1, capacity: 1, ttlMs: 50 })),
+    },
     { passMs: 50 },
     { process: 0, request: [0, 1].map((name) => joins(name, 2, { ...whole, capacity: 1 })) },
-    'look',
+    'inspect',
   ],
 ]
 
@@ -76,16 +88,19 @@ test('when the clock is set back, a name is remembered until its last fence is p
     await backends[0].close()
     await end()
   })
-  const entry = { ...whole, name: 'back', id: 'first' }
-  const { join, leave, renew } = verbsOf(backends[0])
+  const entry = { ...whole, name: 'back', ownerToken: 'first' }
+  const { acquire, release, renew } = verbsOf(backends[0])
   await setClock(START_MS, START_MS)
-  await join(entry)
+  await acquire(entry)
   await setClock(START_MS - 600_000, START_MS)
   await renew(entry, 200_000)
   expect(await admin.pttl('holdfast:{back}')).toBeGreaterThan(600_000 + 200_000)
-  await leave(entry)
-  expect(await join({ ...entry, id: 'second' })).toMatchObject({ state: 'held', fence: START_MS * 1000 + 1 })
-  await leave({ ...entry, id: 'second' })
+  await release(entry)
+  expect(await acquire({ ...entry, ownerToken: 'second' })).toMatchObject({
+    status: 'held',
+    fencingToken: START_MS * 1000 + 1,
+  })
+  await release({ ...entry, ownerToken: 'second' })
   expect(await admin.pttl('holdfast:{back}')).toBeGreaterThan(600_000)
 })
 
@@ -97,19 +112,21 @@ test.each(['has expired', 'was evicted'])(
       await backends[0].close()
       await end()
     })
-    const paused = { ...whole, name: 'paused', id: 'first' }
+    const paused = { ...whole, name: 'paused', ownerToken: 'first' }
     const next = { ...paused, id: 'second' }
-    const { evict, join, leave } = verbsOf(backends[0])
+    const { forceRelease, acquire, release } = verbsOf(backends[0])
     await setClock(START_MS, START_MS)
-    const { fence } = (await join(paused)) as Held
-    if (how === 'was evicted') await evict('paused', fence)
+    const { fencingToken } = (await acquire(paused)) as HeldResult
+    if (how === 'was evicted') await forceRelease('paused', fencingToken)
     else await setClock(START_MS + 10_000, START_MS + 10_000)
-    expect(await join(next)).toMatchObject({ state: 'held' })
-    await leave(next)
+    expect(await acquire(next)).toMatchObject({ status: 'held' })
+    await release(next)
     // Redis counts the life of a key by its own clock.
     expect(await admin.pttl('holdfast:{paused}')).toBeGreaterThan(23 * 3_600_000)
     await setClock(START_MS - 3_600_000, START_MS)
-    expect(((await join({ ...paused, id: 'third' })) as Held).fence).toBeGreaterThan(fence)
+    expect(
+      ((await acquire({ ...paused, ownerToken: 'third' })) as HeldResult).fencingToken,
+    ).toBeGreaterThan(fencingToken)
   },
 )
 
@@ -119,11 +136,18 @@ test('the keys of a crowd live as long as its leases', async () => {
     await backends[0].close()
     await end()
   })
-  const { join, renew } = verbsOf(backends[0])
-  const permits = ['first', 'second'].map((id) => ({ ...whole, name: 'long', id, weight: 1, capacity: 2 }))
+  const { acquire, renew } = verbsOf(backends[0])
+  const permits = ['first', 'second'].map((id) => ({
+    ...whole,
+    name: 'long',
+    ownerToken: id,
+    weight: 1,
+    capacity: 2,
+  }))
   await setClock(START_MS, START_MS)
-  for (const each of permits) await join({ ...each, ttlMs: 10_000 })
+  for (const each of permits) await acquire({ ...each, ttlMs: 10_000 })
   const ttlMs = 100 * 3_600_000
   await renew(permits[0]!, ttlMs)
-  for (const key of await admin.keys('holdfast:*')) expect(await admin.pttl(key), key).toBeGreaterThan(ttlMs)
+  for (const key of await admin.keys('holdfast:*'))
+    expect(await admin.pttl(key), key).toBeGreaterThan(ttlMs)
 })

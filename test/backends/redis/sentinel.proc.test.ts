@@ -40,13 +40,19 @@ function urlOf(sentinels: readonly Listening[], username?: string): string {
 }
 
 function ioRedisOptions(sentinels: readonly Listening[], username?: string): object {
-  return { name: 'main', sentinels: sentinels.map(addressOf), lazyConnect: true, ...loginOf(username) }
+  return {
+    name: 'main',
+    sentinels: sentinels.map(addressOf),
+    lazyConnect: true,
+    ...loginOf(username),
+  }
 }
 
 /** Every way to reach a primary through sentinels. */
 const WAYS = Object.entries<(sentinels: readonly Listening[], username?: string) => Client>({
   'a URL through ioredis': (...args) => clientAt(parseRedisUrl(urlOf(...args))),
-  'a URL through node-redis': (...args) => clientAt(parseRedisUrl(urlOf(...args)), async () => ({ redis: nodeRedis })),
+  'a URL through node-redis': (...args) =>
+    clientAt(parseRedisUrl(urlOf(...args)), async () => ({ redis: nodeRedis })),
   'an ioredis 6 client': (...args) => clientFrom(new Redis(ioRedisOptions(...args))),
   'an ioredis 5 client': (...args) => clientFrom(new Redis5(ioRedisOptions(...args))),
   'a createSentinel client': (sentinels, username) =>
@@ -62,12 +68,23 @@ const WAYS = Object.entries<(sentinels: readonly Listening[], username?: string)
 
 /** The TTLs are so long that only a lost connection makes a holder or a waiter renew. */
 function locksOn(client: Client, replicas = 0): Locks {
-  return forTest(connect(new RedisBackend(client, { replicas }), { ttl: '1h', wait: '1h', waitTtlMs: 3_600_000 }))
+  return forTest(
+    connect(new RedisBackend(client, { replicas }), {
+      ttl: '1h',
+      wait: '1h',
+      waiterTtlMs: 3_600_000,
+    }),
+  )
 }
 
 function createClient(sentinels: readonly Listening[], runtime: Runtime): Client {
   const direct = ({ port }: Address): Client => clientAt(parseRedisUrl(`redis://127.0.0.1:${port}`))
-  const options = { name: 'main', sentinels: sentinels.map(addressOf), sentinelAt: direct, primaryAt: direct }
+  const options = {
+    name: 'main',
+    sentinels: sentinels.map(addressOf),
+    sentinelAt: direct,
+    primaryAt: direct,
+  }
   return new SentinelClient(options, runtime)
 }
 
@@ -87,7 +104,12 @@ async function startEmptySentinel(): Promise<RedisServer> {
 }
 
 /** Sends the hello message with which another sentinel announces the result of a failover. */
-async function announce(sentinel: Listening, primary: Listening, epoch: number, password = ''): Promise<void> {
+async function announce(
+  sentinel: Listening,
+  primary: Listening,
+  epoch: number,
+  password = '',
+): Promise<void> {
   const hello = ['127.0.0.1', 1, 'f'.repeat(40), epoch, 'main', '127.0.0.1', primary.port, epoch]
   const admin = new Redis(sentinel.port, { password })
   await admin.publish('__sentinel__:hello', hello.join(','))
@@ -125,7 +147,11 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
   const old = await group.primary()
   await refuseReconfiguration(old)
   const addUser = (name: string): Promise<unknown> =>
-    Promise.all(group.servers.map(({ port }) => ask(port, 'ACL', 'SETUSER', name, 'on', 'nopass', '~*', '&*', '+@all')))
+    Promise.all(
+      group.servers.map(({ port }) =>
+        ask(port, 'ACL', 'SETUSER', name, 'on', 'nopass', '~*', '&*', '+@all'),
+      ),
+    )
   const pairs = []
   for (const [index, [way, open]] of WAYS.entries()) {
     const [holder, waiter] = [`app-holder-${index}`, `app-waiter-${index}`]
@@ -135,7 +161,9 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
     await lease.renew()
     const waiting = locksOn(open(group.addresses, waiter)).acquire(way)
     waiting.catch(() => {})
-    await expect.poll(async () => String(await clientList(old, `user=${waiter}`)), { message: way }).toMatch(' sub=1')
+    await expect
+      .poll(async () => String(await clientList(old, `user=${waiter}`)), { message: way })
+      .toMatch(' sub=1')
     pairs.push({ way, holder, holding, lease, waiting })
   }
 
@@ -150,7 +178,7 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
       .toMatch('cmd=wait')
     expect(await isGrantedBy(next, holding), way).toBe(true)
     expect(await lease.release(), way).toBe('released')
-    expect((await waiting).fence, way).toBeGreaterThan(lease.fence)
+    expect((await waiting).fencingToken, way).toBeGreaterThan(lease.fencingToken)
   }
   expect(await ask(old.port, 'ROLE')).toContain('master')
 })
@@ -158,14 +186,22 @@ test('after SENTINEL FAILOVER, holders and waiters move to the new primary', asy
 test('without polling, the promotion alone moves a client, before +switch-master', async () => {
   const old = await startServer('--repl-diskless-sync-delay', '0')
   const next = await startServer('--replicaof', '127.0.0.1', String(old.port))
-  const stuck = await startServer('--replicaof', '127.0.0.1', String(old.port), '--replica-priority', '0')
+  const stuck = await startServer(
+    '--replicaof',
+    '127.0.0.1',
+    String(old.port),
+    '--replica-priority',
+    '0',
+  )
   await expect.poll(() => ask(old.port, 'INFO', 'replication')).toMatch(/(?:state=online.*){2}/s)
   // The failover cannot end while this replica follows the old primary.
   await refuseReconfiguration(stuck)
   await refuseReconfiguration(old)
   const sentinel = await startSentinel(old)
   await ask(sentinel.port, 'SENTINEL', 'SET', 'main', 'failover-timeout', String(DOWN_MS))
-  const locks = locksOn(createClient([sentinel], { ...realRuntime, after: () => ({ cancel() {} }) }))
+  const locks = locksOn(
+    createClient([sentinel], { ...realRuntime, after: () => ({ cancel() {} }) }),
+  )
   expect(await isGrantedBy(old, locks)).toBe(true)
   await expect.poll(() => clientList(sentinel, ' sub=2')).toHaveLength(1)
   await expect.poll(() => ask(sentinel.port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(2)
@@ -184,7 +220,9 @@ test('a client that receives no events follows a failover by polling', async () 
   await ask(sentinel.port, 'ACL', 'SETUSER', 'default', '-subscribe')
   const clients = WAYS.map(([, open]) => locksOn(open([sentinel])))
   for (const locks of clients) expect(await isGrantedBy(old, locks)).toBe(true)
-  await expect.poll(async () => String(await ask(sentinel.port, 'ACL', 'LOG'))).toMatch(/^count,10,/)
+  await expect
+    .poll(async () => String(await ask(sentinel.port, 'ACL', 'LOG')))
+    .toMatch(/^count,10,/)
 
   await announce(sentinel, next, 1)
 
@@ -193,18 +231,27 @@ test('a client that receives no events follows a failover by polling', async () 
 
 describe('the right primary is found although the first sentinel', () => {
   async function expectPrimary(primary: Listening, sentinels: readonly Listening[]): Promise<void> {
-    const results = WAYS.map(async ([way, open]) => [way, await isGrantedBy(primary, locksOn(open(sentinels)))])
+    const results = WAYS.map(async ([way, open]) => [
+      way,
+      await isGrantedBy(primary, locksOn(open(sentinels))),
+    ])
     expect(await Promise.all(results)).toEqual(WAYS.map(([way]) => [way, true]))
   }
 
   test('has lost its configuration', async () => {
     const primary = await startServer()
-    await expectPrimary(primary, [await startEmptySentinel(), await delayed(await startSentinel(primary))])
+    await expectPrimary(primary, [
+      await startEmptySentinel(),
+      await delayed(await startSentinel(primary)),
+    ])
   })
 
   test('names a dead address', async () => {
     const primary = await startServer()
-    const [wrong, right] = [await startSentinel({ port: await freePort() }), await startSentinel(primary)]
+    const [wrong, right] = [
+      await startSentinel({ port: await freePort() }),
+      await startSentinel(primary),
+    ]
     await expect
       .poll(async () => String(await ask(right.port, 'SENTINEL', 'MASTER', 'main')))
       .toMatch('flags,master,link')
@@ -215,17 +262,34 @@ describe('the right primary is found although the first sentinel', () => {
     const primary = await startServer()
     const leftover = await startSentinel({ port: await freePort() }, 3)
     await ask(leftover.port, 'SENTINEL', 'SET', 'main', 'down-after-milliseconds', '100')
-    await expect.poll(async () => String(await ask(leftover.port, 'SENTINEL', 'MASTER', 'main'))).toMatch('s_down')
-    await expectPrimary(primary, [leftover, await startSentinel(primary), await startSentinel(primary)])
+    await expect
+      .poll(async () => String(await ask(leftover.port, 'SENTINEL', 'MASTER', 'main')))
+      .toMatch('s_down')
+    await expectPrimary(primary, [
+      leftover,
+      await startSentinel(primary),
+      await startSentinel(primary),
+    ])
   })
 
   test('is stale, and the majority replies a second later', async () => {
     const [old, next] = [await startServer(), await startServer()]
-    const majority = [await delayed(await startSentinel(next, 1)), await delayed(await startSentinel(next, 1))]
+    const majority = [
+      await delayed(await startSentinel(next, 1)),
+      await delayed(await startSentinel(next, 1)),
+    ]
     for (const proxy of majority) proxy.slow(400, 'down')
     // Only the short timers run, so that a query timeout on a busy machine cannot change the outcome.
-    const runtime: Runtime = { ...realRuntime, after: (ms, fire) => realRuntime.after(ms < 1000 ? ms : DOWN_MS, fire) }
-    expect(await isGrantedBy(next, locksOn(createClient([await startSentinel(old), ...majority], runtime)))).toBe(true)
+    const runtime: Runtime = {
+      ...realRuntime,
+      after: (ms, fire) => realRuntime.after(ms < 1000 ? ms : DOWN_MS, fire),
+    }
+    expect(
+      await isGrantedBy(
+        next,
+        locksOn(createClient([await startSentinel(old), ...majority], runtime)),
+      ),
+    ).toBe(true)
   })
 
   test('is unresponsive', async () => {
@@ -236,7 +300,10 @@ describe('the right primary is found although the first sentinel', () => {
   })
 
   /** On a busy machine, the client may stop waiting for the right reply, and move on receiving it. */
-  async function expectEventualPrimary(primary: Listening, sentinels: readonly Listening[]): Promise<void> {
+  async function expectEventualPrimary(
+    primary: Listening,
+    sentinels: readonly Listening[],
+  ): Promise<void> {
     for (const [way, open] of WAYS) {
       const locks = locksOn(open(sentinels))
       await expect.poll(() => isGrantedBy(primary, locks), { message: way }).toBe(true)
@@ -250,7 +317,8 @@ describe('the right primary is found although the first sentinel', () => {
     // Sentinels learn of a failover through this server's hello channel.
     await ask(next.port, 'ACL', 'SETUSER', 'default', 'resetchannels', '&holdfast:*')
     const stale = [await startSentinel(old, 1), await startSentinel(old, 1)]
-    for (const { port } of stale) await expect.poll(() => ask(port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(1)
+    for (const { port } of stale)
+      await expect.poll(() => ask(port, 'SENTINEL', 'REPLICAS', 'main')).toHaveLength(1)
     await ask(next.port, 'REPLICAOF', 'NO', 'ONE')
     await refuseReconfiguration(next)
     await expectEventualPrimary(next, [...stale, await delayed(await startSentinel(next, 2))])
@@ -259,12 +327,19 @@ describe('the right primary is found although the first sentinel', () => {
   test('is a leftover with the highest epoch, whose retired primary is still up', async () => {
     const [retired, primary] = [await startServer(), await startServer()]
     const leftover = await startSentinel(retired, 3)
-    await expectEventualPrimary(primary, [leftover, await startSentinel(primary), await startSentinel(primary)])
+    await expectEventualPrimary(primary, [
+      leftover,
+      await startSentinel(primary),
+      await startSentinel(primary),
+    ])
   })
 
   test('names another live server with the same epoch, against the majority', async () => {
     const [other, primary] = [await startServer(), await startServer()]
-    const majority = [await delayed(await startSentinel(primary)), await delayed(await startSentinel(primary))]
+    const majority = [
+      await delayed(await startSentinel(primary)),
+      await delayed(await startSentinel(primary)),
+    ]
     await expectEventualPrimary(primary, [await startSentinel(other), ...majority])
   })
 })
@@ -273,7 +348,10 @@ test('a stale sentinel does not lead a client back when the current one goes dow
   const [old, next] = [await startServer(), await startServer()]
   const [stale, current] = [await startSentinel(old), await startSentinel(next, 1)]
   let skippedMs = 0
-  const runtime: Runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
+  const runtime: Runtime = {
+    ...realRuntime,
+    monotonicMs: () => realRuntime.monotonicMs() + skippedMs,
+  }
   const locks = locksOn(createClient([stale, current], runtime))
   await expect.poll(() => isGrantedBy(next, locks)).toBe(true)
   await current.kill()
@@ -286,15 +364,17 @@ describe.each(WAYS)('%s', (_, open) => {
   test('a name that no sentinel knows is a permanent error', async () => {
     const locks = locksOn(open([await startEmptySentinel(), await startEmptySentinel()]))
     await expect(locks.acquire('a')).rejects.toMatchObject({
-      code: 'MISCONFIGURED',
-      message: expect.stringMatching(/cannot find the primary main.*monitors no primary with this name/) as string,
+      code: 'INVALID_CONFIG',
+      message: expect.stringMatching(
+        /cannot find the primary main.*monitors no primary with this name/,
+      ) as string,
     })
   })
 
   test('the error is transient while another sentinel is down, and names that sentinel', async () => {
     const port = await freePort()
     const backend = forTest(new RedisBackend(open([await startEmptySentinel(), { port }])))
-    await expect(backend.execute([{ verb: 'look', name: 'a' }])[0]).rejects.toMatchObject({
+    await expect(backend.execute([{ op: 'inspect', name: 'a' }])[0]).rejects.toMatchObject({
       code: 'UNAVAILABLE',
       message: expect.stringContaining(`ECONNREFUSED 127.0.0.1:${port}`) as string,
     })
@@ -306,7 +386,10 @@ describe.each(WAYS)('%s', (_, open) => {
     const closing = new AbortController()
     onTestFinished(() => closing.abort())
     const lost = vi.fn<() => void>()
-    const connection = await open([await startSentinel(primary)]).open({ message() {}, lost }, closing.signal)
+    const connection = await open([await startSentinel(primary)]).open(
+      { message() {}, lost },
+      closing.signal,
+    )
     const ids = await Promise.all([1, 2, 3, 4].map(() => connection.everywhere('CLIENT', 'ID')))
     expect(new Set(ids.flat()).size).toBe(1)
     const inFlight = connection.everywhere('WAIT', '1', '0').catch(() => 'rejected')
@@ -323,7 +406,12 @@ describe.each(WAYS)('%s', (_, open) => {
     const primary = await startServer()
     const sentinel = await startSentinel(primary)
     // The permissions that the docs list, and CLIENT LIST for this test.
-    const queries = ['+ping', '+sentinel|master', '+sentinel|replicas', '+sentinel|get-master-addr-by-name']
+    const queries = [
+      '+ping',
+      '+sentinel|master',
+      '+sentinel|replicas',
+      '+sentinel|get-master-addr-by-name',
+    ]
     const events = ['+subscribe', '&+promoted-slave', '&+switch-master']
     await ask(
       sentinel.port,
@@ -351,7 +439,12 @@ test("the password, TLS options and address map of a user's client apply", async
   certify(directory)
   const tlsAt = (port: number): string[] => [
     ...['--tls-port', String(port), '--tls-auth-clients', 'no'],
-    ...['--tls-cert-file', join(directory, 'server.crt'), '--tls-key-file', join(directory, 'server.key')],
+    ...[
+      '--tls-cert-file',
+      join(directory, 'server.crt'),
+      '--tls-key-file',
+      join(directory, 'server.key'),
+    ],
   ]
   const [oldTls, nextTls, sentinelTls] = [await freePort(), await freePort(), await freePort()]
   const [old, next] = [await startServer(...tlsAt(oldTls)), await startServer(...tlsAt(nextTls))]

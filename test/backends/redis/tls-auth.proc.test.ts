@@ -47,8 +47,21 @@ async function startWithTls(...more: string[]): Promise<[server: RedisServer, tl
 
 /** @param folder has the certificates */
 function tlsAt(port: number, folder = '.'): string[] {
-  const tls = ['--tls-port', String(port), '--tls-auth-clients', 'no', '--tls-ca-cert-file', file(`${folder}/ca.crt`)]
-  return [...tls, '--tls-cert-file', file(`${folder}/server.crt`), '--tls-key-file', file(`${folder}/server.key`)]
+  const tls = [
+    '--tls-port',
+    String(port),
+    '--tls-auth-clients',
+    'no',
+    '--tls-ca-cert-file',
+    file(`${folder}/ca.crt`),
+  ]
+  return [
+    ...tls,
+    '--tls-cert-file',
+    file(`${folder}/server.crt`),
+    '--tls-key-file',
+    file(`${folder}/server.key`),
+  ]
 }
 
 /** One caller holds, and the next one is notified by a message. */
@@ -115,7 +128,9 @@ describe('TLS', () => {
     })
     await once(proxy.listen(0, '127.0.0.1'), 'listening')
     onTestFinished(() => void proxy.close())
-    await handOver(locksAt(`rediss://localhost:${(proxy.address() as AddressInfo).port}?sslmode=require`))
+    await handOver(
+      locksAt(`rediss://localhost:${(proxy.address() as AddressInfo).port}?sslmode=require`),
+    )
     expect([...names]).toEqual(['localhost'])
   })
 
@@ -125,7 +140,9 @@ describe('TLS', () => {
     const port = await freePort()
     forTest(await clusterOfOne({}, ...tlsAt(port, 'named'), '--tls-cluster', 'yes'))
     expect(await trusting(`rediss+cluster://localhost:${port}`, 'named')).toBe('done')
-    expect(await trusting(`rediss+cluster://127.0.0.1:${port}`, 'named')).toMatch(/^MISCONFIGURED .*certificate/)
+    expect(await trusting(`rediss+cluster://127.0.0.1:${port}`, 'named')).toMatch(
+      /^INVALID_CONFIG .*certificate/,
+    )
   })
 
   test.for([
@@ -143,14 +160,14 @@ describe('TLS', () => {
   test('an unknown authority is an error that says so', async () => {
     const refused = locksAt(`rediss://127.0.0.1:${tlsPort}`).acquire('x')
     await expect(refused).rejects.toMatchObject({
-      code: 'MISCONFIGURED',
+      code: 'INVALID_CONFIG',
       message: expect.stringContaining('NODE_EXTRA_CA_CERTS'),
     })
   })
 
   test('a certificate for another name is an error that says so', async () => {
     expect(await trusting(`rediss://localhost:${tlsPort}`)).toMatch(
-      /^MISCONFIGURED redis: the server's certificate is for another host; .*localhost/,
+      /^INVALID_CONFIG redis: the server's certificate is for another host; .*localhost/,
     )
   })
 
@@ -159,18 +176,18 @@ describe('TLS', () => {
     certify(file('old'), undefined, -1)
     const port = await freePort()
     forTest(await RedisServer.start(...tlsAt(port, 'old')))
-    const text = /^MISCONFIGURED redis: the server's certificate has expired/
+    const text = /^INVALID_CONFIG redis: the server's certificate has expired/
     expect(await trusting(`rediss://127.0.0.1:${port}`, 'old')).toMatch(text)
   })
 
   test('no TLS where there should be: the server ends the connection', async () => {
     const refused = locksAt(`redis://127.0.0.1:${tlsPort}`).acquire('x')
-    await expect(refused).rejects.toMatchObject({ code: 'UNREACHABLE' })
+    await expect(refused).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   })
 
   test('TLS where there is none: the server waits for more, and the request timeout ends that', async () => {
     const locks = forTest(connect(`rediss://127.0.0.1:${server.port}`, { requestTimeoutMs: 1000 }))
-    await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'UNREACHABLE' })
+    await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'UNAVAILABLE' })
   })
 
   test('through a client that knows the authority', async () => {
@@ -210,12 +227,15 @@ test('a unix socket, and a database of its own', async () => {
 
 test('a unix socket that is not there is an error that names it', async () => {
   const refused = locksAt(`redis+unix://${file('none.sock')}`).acquire('x')
-  await expect(refused).rejects.toMatchObject({ code: 'UNREACHABLE', message: expect.stringContaining('none.sock') })
+  await expect(refused).rejects.toMatchObject({
+    code: 'UNAVAILABLE',
+    message: expect.stringContaining('none.sock'),
+  })
 })
 
 test('sentinels, and servers that want a password', async () => {
   const group = forTest(await SentinelGroup.start({ password: 'p@ss' }))
-  await expect(locksAt(group.url).acquire('x')).rejects.toMatchObject({ code: 'DENIED' })
+  await expect(locksAt(group.url).acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   await handOver(locksAt(group.url.replace('://', '://:p%40ss@')))
   await handOver(locksAt(`${group.url.replace('://', '://:p%40ss@')}?replicas=2`))
   const { addresses, master } = parseRedisUrl(group.url)
@@ -229,11 +249,14 @@ test('sentinels, and servers that want a password', async () => {
   onTestFinished(() => client.destroy())
   const locks = locksAt(client)
   await handOver(locks)
-  expect((await locks.diagnose()).find(({ subject }) => subject === 'version')).toBeDefined()
+  expect((await locks.diagnose()).find(({ check }) => check === 'version')).toBeDefined()
 })
 
 test('node-redis, where the project has no ioredis: every kind of address', async () => {
-  const [group, cluster] = await Promise.all([SentinelGroup.start({ password: 'p@ss' }), clusterOfOne()])
+  const [group, cluster] = await Promise.all([
+    SentinelGroup.start({ password: 'p@ss' }),
+    clusterOfOne(),
+  ])
   const urls = [
     `redis://127.0.0.1:${server.port}/3`,
     `redis+unix://${file('redis.sock')}?db=3`,

@@ -51,7 +51,10 @@ test.each([
     },
   ],
   ['redis://h?family=0', { ...single, addresses: [{ host: 'h', port: 6379 }] }],
-  ['redis://h/1?replicas=2', { ...single, addresses: [{ host: 'h', port: 6379 }], database: 1, replicas: 2 }],
+  [
+    'redis://h/1?replicas=2',
+    { ...single, addresses: [{ host: 'h', port: 6379 }], database: 1, replicas: 2 },
+  ],
   [
     'redis+unix:///s?db=4&replicas=1',
     { kind: 'unix', tls: false, addresses: [], path: '/s', database: 4, replicas: 1 },
@@ -86,7 +89,9 @@ test.each([
 
 test('connect() says at once what is wrong with an address', () => {
   const message = expect.stringContaining('a database is a number')
-  expect(() => connect('redis://h/x')).toThrow(expect.objectContaining({ code: 'MISCONFIGURED', message }))
+  expect(() => connect('redis://h/x')).toThrow(
+    expect.objectContaining({ code: 'INVALID_CONFIG', message }),
+  )
 })
 
 test('no error shows a password', () => {

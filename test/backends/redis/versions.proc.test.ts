@@ -19,11 +19,19 @@ const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
 test('no script begins with flags: servers before Redis 7.0 would grant a lock, and then not renew or release it', async () => {
   const sources: string[] = []
   const backend = new RedisBackend(watched(clientOf(admin), ({ source }) => sources.push(source)))
-  const entry = { name: 'x', id: 'a', weight: 1, capacity: 1, ttlMs: 1000, waitTtlMs: 1000, wait: true }
-  const { join, renew, leave } = verbsOf(backend)
-  await join(entry)
+  const entry = {
+    name: 'x',
+    ownerToken: 'a',
+    weight: 1,
+    capacity: 1,
+    ttlMs: 1000,
+    waiterTtlMs: 1000,
+    blocking: true,
+  }
+  const { acquire, renew, release } = verbsOf(backend)
+  await acquire(entry)
   await renew(entry, 1000)
-  await leave(entry)
+  await release(entry)
   await backend.close()
   // The first script checks the server.
   expect(sources).toHaveLength(4)
@@ -31,7 +39,11 @@ test('no script begins with flags: servers before Redis 7.0 would grant a lock, 
 })
 
 /** The outcome of a try through a node-redis client, which reconnects without end. */
-async function tryThrough(client: ReturnType<typeof createClient>, name: string, replicas = 0): Promise<unknown> {
+async function tryThrough(
+  client: ReturnType<typeof createClient>,
+  name: string,
+  replicas = 0,
+): Promise<unknown> {
   client.on('error', () => {})
   const connected = client.connect().catch(() => {})
   const locks = connect(redis(client, { replicas }), { requestTimeoutMs: 30_000 })
@@ -46,14 +58,18 @@ async function tryThrough(client: ReturnType<typeof createClient>, name: string,
 test('a server without HELLO, as before Redis 6.0: a client of node-redis 6 is told what to do, and that helps', async () => {
   const old = forTest(await RedisServer.start('--rename-command', 'HELLO', ''))
   const { url } = old
-  const refused = { code: 'MISCONFIGURED', message: expect.stringContaining('set RESP: 2') }
+  const refused = { code: 'INVALID_CONFIG', message: expect.stringContaining('set RESP: 2') }
   expect(await tryThrough(createClient({ url }), 'a')).toMatchObject(refused)
   expect(await tryThrough(createClient({ url }), 'b', 1)).toMatchObject(refused)
   expect(await tryThrough(createClient({ url, RESP: 2 }), 'c')).toMatchObject({ state: 'held' })
 })
 
 /** Starts a relay to the real server that replaces one field of INFO, and returns its URL. */
-async function startRelay(field: string, replacement: string, port = admin.options.port!): Promise<string> {
+async function startRelay(
+  field: string,
+  replacement: string,
+  port = admin.options.port!,
+): Promise<string> {
   const relay = createServer((client) => {
     const upstream = connectTo(port, '127.0.0.1').setEncoding('latin1')
     upstream.on('data', (text: string) => client.write(text.replace(field, replacement), 'latin1'))
@@ -69,25 +85,40 @@ async function startRelay(field: string, replacement: string, port = admin.optio
 // Each replacement has the length of the text that it replaces, so that the reply stays well-formed.
 test.for([
   { setup: 'Garnet', field: 'redis_git_sha1:', replacement: 'garnet_version:' },
-  { setup: 'KeyDB active replica', field: 'role:master\r\nconnected', replacement: 'role:active-replica\r\nc' },
-])('a server that identifies as $setup is refused at the first lock, and by diagnose', async (server) => {
-  const url = await startRelay(server.field, server.replacement)
-  const reason = expect.stringContaining(server.setup) as string
-  const locks = forTest(connect(url, { requestTimeoutMs: 60_000 }))
-  await expect(locks.acquire('unsafe', { wait: '10m' })).rejects.toMatchObject({
-    code: 'MISCONFIGURED',
-    message: reason,
-  })
-  expect(await locks.diagnose()).toContainEqual({ level: 'error', subject: 'setup', text: reason })
-  expect(await admin.exists('holdfast:{lock:unsafe}')).toBe(0)
-})
+  {
+    setup: 'KeyDB active replica',
+    field: 'role:master\r\nconnected',
+    replacement: 'role:active-replica\r\nc',
+  },
+])(
+  'a server that identifies as $setup is refused at the first lock, and by diagnose',
+  async (server) => {
+    const url = await startRelay(server.field, server.replacement)
+    const reason = expect.stringContaining(server.setup) as string
+    const locks = forTest(connect(url, { requestTimeoutMs: 60_000 }))
+    await expect(locks.acquire('unsafe', { wait: '10m' })).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: reason,
+    })
+    expect(await locks.diagnose()).toContainEqual({
+      severity: 'error',
+      check: 'setup',
+      message: reason,
+    })
+    expect(await admin.exists('holdfast:{lock:unsafe}')).toBe(0)
+  },
+)
 
 test('a cluster that identifies as Garnet is refused at the first lock', async () => {
   const { port } = forTest(await clusterOfOne()).server
   const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', port))
   await ask(port, 'CONFIG', 'SET', 'cluster-announce-port', relay.port)
   const locks = forTest(connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }))
-  const results = await Promise.allSettled(['a', 'b'].map((name) => locks.acquire(name, { wait: '10m' })))
-  const refusal = { reason: { code: 'MISCONFIGURED', message: expect.stringContaining('Garnet') as string } }
+  const results = await Promise.allSettled(
+    ['a', 'b'].map((name) => locks.acquire(name, { wait: '10m' })),
+  )
+  const refusal = {
+    reason: { code: 'INVALID_CONFIG', message: expect.stringContaining('Garnet') as string },
+  }
   expect(results).toMatchObject([refusal, refusal])
 })

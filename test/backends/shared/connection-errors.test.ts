@@ -9,17 +9,20 @@ import { forTest } from '../../helpers/for-test.ts'
 /** "Internal error", which is what MongoDB Atlas sends to an IP address that it does not know. */
 const ALERT = Buffer.of(21, 3, 3, 0, 2, 2, 80)
 
-test.each(['mongodb://HOST/shop?tls=true', 'rediss://HOST', 'postgres://me@HOST/shop?sslmode=require'])(
-  '%s: the error does not blame the certificate of the server',
-  async (url) => {
-    const server = createServer((socket) => {
-      socket.on('error', () => {})
-      // PostgreSQL is first asked whether it can encrypt.
-      socket.on('data', ({ length }) => void (length === 8 ? socket.write('S') : socket.end(ALERT)))
-    })
-    onTestFinished(() => void server.close())
-    await once(server.listen(0, '127.0.0.1'), 'listening')
-    const address = url.replace('HOST', `127.0.0.1:${(server.address() as AddressInfo).port}`)
-    await expect(forTest(connect(address)).tryAcquire('a')).rejects.toThrow('the server refuses this client')
-  },
-)
+test.each([
+  'mongodb://HOST/shop?tls=true',
+  'rediss://HOST',
+  'postgres://me@HOST/shop?sslmode=require',
+])('%s: the error does not blame the certificate of the server', async (url) => {
+  const server = createServer((socket) => {
+    socket.on('error', () => {})
+    // PostgreSQL is first asked whether it can encrypt.
+    socket.on('data', ({ length }) => void (length === 8 ? socket.write('S') : socket.end(ALERT)))
+  })
+  onTestFinished(() => void server.close())
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const address = url.replace('HOST', `127.0.0.1:${(server.address() as AddressInfo).port}`)
+  await expect(forTest(connect(address)).tryAcquire('a')).rejects.toThrow(
+    'the server refuses this client',
+  )
+})

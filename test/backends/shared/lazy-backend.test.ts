@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest'
-import { memory } from '../../../src/backends/memory/index.ts'
+import { memoryBackend } from '../../../src/backends/memory/index.ts'
 import { connect } from '../../../src/index.ts'
 import { LazyBackend } from '../../../src/backends/shared/lazy.ts'
 
 test('a backend that could not be loaded is loaded at the next request', async () => {
   let tries = 0
-  const store = memory()
+  const store = memoryBackend()
   const later = new LazyBackend('memory', async () => {
     tries += 1
     // The core sends the first command twice.
@@ -14,7 +14,9 @@ test('a backend that could not be loaded is loaded at the next request', async (
   })
   const locks = connect(later)
   await expect(locks.run('a', { wait: 0 }, () => 'works')).rejects.toThrow('too many open files')
-  expect(await Promise.all([locks.run('a', () => 'works'), locks.run('b', () => 'works')])).toEqual(['works', 'works'])
+  expect(await Promise.all([locks.run('a', () => 'works'), locks.run('b', () => 'works')])).toEqual(
+    ['works', 'works'],
+  )
   expect(tries).toBe(3)
   await locks.close()
 })

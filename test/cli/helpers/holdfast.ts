@@ -50,7 +50,9 @@ export class Command {
     this.#child.stderr.setEncoding('utf8').on('data', (text: string) => (this.stderr += text))
     this.gone = new Promise((done) => this.#child.once('exit', () => done()))
     this.ended = new Promise((done) => {
-      this.#child.once('close', (code, signal) => done({ code, signal, stdout: this.stdout, stderr: this.stderr }))
+      this.#child.once('close', (code, signal) =>
+        done({ code, signal, stdout: this.stdout, stderr: this.stderr }),
+      )
     })
   }
 
@@ -59,13 +61,16 @@ export class Command {
   }
 
   async says(what: RegExp): Promise<void> {
-    await until(() => what.test(this.stderr), `${String(what)} on stderr, which has: ${this.stderr}`)
+    await until(
+      () => what.test(this.stderr),
+      `${String(what)} on stderr, which has: ${this.stderr}`,
+    )
   }
 }
 
 /** Holds the name until the file `go` is there. */
 const UNTIL_GO =
-  'echo $HOLDFAST_FENCE > $DIR/fence; echo $$ > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
+  'echo $HOLDFAST_FENCING_TOKEN > $DIR/fence; echo $$ > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
 
 /** A folder and the URL of a server. Default: a store in that folder. */
 export class Place {
@@ -145,7 +150,9 @@ export function runs(pid: number): boolean {
 
 /** The pid of the guardian of a wrapper. */
 export function guardianOf(wrapper: number): number | undefined {
-  const children = readFileSync(`/proc/${wrapper}/task/${wrapper}/children`, 'utf8').trim().split(' ')
+  const children = readFileSync(`/proc/${wrapper}/task/${wrapper}/children`, 'utf8')
+    .trim()
+    .split(' ')
   return children
     .map(Number)
     .find((pid) => readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith('holdfast-guardian\0'))

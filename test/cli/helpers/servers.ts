@@ -16,7 +16,10 @@ export interface Coordinator {
 
 function fileStore(): Promise<Coordinator> {
   const dir = mkdtempSync(join(tmpdir(), 'holdfast-look-'))
-  return Promise.resolve({ url: `file:${dir}`, end: () => rmSync(dir, { recursive: true, force: true }) })
+  return Promise.resolve({
+    url: `file:${dir}`,
+    end: () => rmSync(dir, { recursive: true, force: true }),
+  })
 }
 
 async function etcdServer(): Promise<Coordinator> {
@@ -26,7 +29,9 @@ async function etcdServer(): Promise<Coordinator> {
 
 async function postgresServer(): Promise<Coordinator> {
   const server = await DatabaseServer.start(SYNCED_POSTGRES)
-  const admin = new pg.Client({ connectionString: `postgres://test@127.0.0.1:${server.port}/postgres` })
+  const admin = new pg.Client({
+    connectionString: `postgres://test@127.0.0.1:${server.port}/postgres`,
+  })
   await admin.connect()
   // The address names no user, so PostgreSQL takes the user who runs the tests.
   await admin.query(`CREATE ROLE "${userInfo().username}" SUPERUSER LOGIN`)

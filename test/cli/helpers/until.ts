@@ -9,7 +9,9 @@ export async function until(
   const end = performance.now() + limitMs
   while (!(await condition())) {
     if (performance.now() > end)
-      throw new Error(`waited ${limitMs} ms in vain for ${typeof what === 'string' ? what : what()}`)
+      throw new Error(
+        `waited ${limitMs} ms in vain for ${typeof what === 'string' ? what : what()}`,
+      )
     await sleep(5)
   }
 }

@@ -11,7 +11,11 @@ const functions = (own: string, writes: number): string =>
 
 /** @param older the functions of earlier versions, newest first. This one calls them if its role may not add or call its own */
 const postgres = (own: string, older: readonly string[], writes: number): Patch[] => [
-  { file: 'backends/postgres/batch.ts', find: 'SELECT holdfast.act_1', replace: `SELECT holdfast.${own}` },
+  {
+    file: 'backends/postgres/batch.ts',
+    find: 'SELECT holdfast.act_1',
+    replace: `SELECT holdfast.${own}`,
+  },
   {
     file: 'backends/postgres/batch.ts',
     find: 'wait, inbox, info }',
@@ -62,7 +66,8 @@ const field: readonly Patch[] = [
 const command: Patch = {
   file: 'backends/file/index.ts',
   find: 'const verbs = batch.map(({ verb }) => verb)',
-  replace: 'const verbs = [...batch.map(({ verb }) => verb), { verb: "paint", colour: "red" } as never]',
+  replace:
+    'const verbs = [...batch.map(({ verb }) => verb), { verb: "paint", colour: "red" } as never]',
 }
 
 const reads: readonly Patch[] = [
@@ -71,9 +76,21 @@ const reads: readonly Patch[] = [
     find: 'if format ~= FORMAT',
     replace: 'if format > FORMAT + 1',
   },
-  { file: 'backends/cas/codec.ts', find: 'text.format === FORMAT', replace: 'text.format! <= FORMAT + 1' },
-  { file: 'backends/etcd/keys.ts', find: 'holdfast === VERSION', replace: 'holdfast <= VERSION + 1' },
-  { file: 'backends/file/log.ts', find: 'header.format !== FORMAT', replace: 'header.format > FORMAT + 1' },
+  {
+    file: 'backends/cas/codec.ts',
+    find: 'text.format === FORMAT',
+    replace: 'text.format! <= FORMAT + 1',
+  },
+  {
+    file: 'backends/etcd/keys.ts',
+    find: 'holdfast === VERSION',
+    replace: 'holdfast <= VERSION + 1',
+  },
+  {
+    file: 'backends/file/log.ts',
+    find: 'header.format !== FORMAT',
+    replace: 'header.format > FORMAT + 1',
+  },
 ]
 
 const writes: readonly Patch[] = [
@@ -83,7 +100,12 @@ const writes: readonly Patch[] = [
   { file: 'backends/file/log.ts', find: 'const FORMAT = ', replace: 'const FORMAT = 1 + ' },
 ]
 
-export const NEXT: readonly Patch[] = [...field, command, ...reads, ...postgres('act_2', ['act_1'], 1)]
+export const NEXT: readonly Patch[] = [
+  ...field,
+  command,
+  ...reads,
+  ...postgres('act_2', ['act_1'], 1),
+]
 export const AFTER_NEXT: readonly Patch[] = [
   ...field,
   command,

@@ -20,10 +20,16 @@ import { Replica } from '../../../src/backends/file/replica.ts'
 import type { Backend, Command } from '../../../src/contract.ts'
 import { wrongFormat } from '../../../src/backends/shared/errors.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
-import type { Coordinator } from '../../../src/testing/index.ts'
+import type { BackendFixture } from '../../../src/testing/index.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
 import type * as connecting from '../../../src/connect.ts'
-import { DatabaseServer, MARIADB, MONGODB, POSTGRES, SYNCED_POSTGRES } from '../../helpers/database.ts'
+import {
+  DatabaseServer,
+  MARIADB,
+  MONGODB,
+  POSTGRES,
+  SYNCED_POSTGRES,
+} from '../../helpers/database.ts'
 import { LONG, TIMES } from '../../helpers/effort.ts'
 import { Etcd } from '../../helpers/etcd.ts'
 import { startMariadb } from '../../helpers/mariadb.ts'
@@ -51,7 +57,8 @@ interface Server {
   readonly end: () => unknown
 }
 
-const postgresUrl = (port: number, user = 'test'): string => `postgres://${user}@127.0.0.1:${port}/postgres`
+const postgresUrl = (port: number, user = 'test'): string =>
+  `postgres://${user}@127.0.0.1:${port}/postgres`
 
 /** In full: replicas are replaced one by one, in each pair. */
 const FULL: Readonly<Record<string, () => Promise<Server>>> = {
@@ -66,7 +73,10 @@ const FULL: Readonly<Record<string, () => Promise<Server>>> = {
   file: async () => {
     const root = mkdtempSync(join(tmpdir(), 'holdfast-'))
     let count = 0
-    return { url: () => `file:${join(root, String((count += 1)))}`, end: () => rmSync(root, { recursive: true }) }
+    return {
+      url: () => `file:${join(root, String((count += 1)))}`,
+      end: () => rmSync(root, { recursive: true }),
+    }
   },
 }
 const SHORT: typeof FULL = {
@@ -94,12 +104,14 @@ const OPTIONS = { ttl: '30s', wait: '60s' } as const
 /** Waiters get the lock in the order in which they came. Each one gives it to a program of the other version. */
 async function takeTurns(workers: readonly Worker[]): Promise<void> {
   const [first, ...others] = workers as [Worker, ...Worker[]]
-  const fences = [await first.do((stage) => stage.acquire('turns'))]
+  const fencingTokens = [await first.do((stage) => stage.acquire('turns'))]
   const order: number[] = []
   const turns: Promise<unknown>[] = []
   for (const [index, worker] of others.entries()) {
     const turn = worker.do((stage) => stage.acquire('turns'))
-    turns.push(turn.then((fence) => void (order.push(index), fences.push(fence))))
+    turns.push(
+      turn.then((fencingToken) => void (order.push(index), fencingTokens.push(fencingToken))),
+    )
     const waiting = (): Promise<number | undefined> =>
       first.do(async ({ locks }) => (await locks.inspect('turns'))?.waiters.length)
     await expect.poll(waiting).toBe(index + 1)
@@ -109,23 +121,25 @@ async function takeTurns(workers: readonly Worker[]): Promise<void> {
     await turns[index]
   }
   expect(order).toEqual([...others.keys()])
-  expect(fences).toEqual([...new Set(fences)].toSorted((one, other) => one - other))
+  expect(fencingTokens).toEqual([...new Set(fencingTokens)].toSorted((one, other) => one - other))
 }
 
 /** One program evicts the holder, which is told so. Another holder is killed, and its lock is free when its lease has ended. */
 async function lose(holder: Worker, other: Worker): Promise<void> {
   await holder.do((stage) => stage.acquire('evicted'))
-  await other.do(async ({ locks }) => locks.evict('evicted', (await locks.inspect('evicted'))!.holders[0]!.fence))
+  await other.do(async ({ locks }) =>
+    locks.forceRelease('evicted', (await locks.inspect('evicted'))!.holders[0]!.fencingToken),
+  )
   const reason = holder.do(async ({ leases }) => {
     const { signal } = leases.get('evicted')!
     if (!signal.aborted) await new Promise((resolve) => signal.addEventListener('abort', resolve))
     return (signal.reason as { reason: string }).reason
   })
   expect(await reason).toBe('evicted')
-  const fence = await holder.do((stage) => stage.acquire('killed', { ttl: '3s' }))
+  const fencingToken = await holder.do((stage) => stage.acquire('killed', { ttl: '3s' }))
   const later = other.do((stage) => stage.acquire('killed'))
   await holder.kill()
-  expect(await later).toBeGreaterThan(fence)
+  expect(await later).toBeGreaterThan(fencingToken)
   await other.do((stage) => stage.release('killed'))
 }
 
@@ -136,7 +150,10 @@ async function deploy(url: string, [older, newer]: Pair, count: number): Promise
   let sum = 0
   const start = async (root: string): Promise<() => Promise<void>> => {
     const worker = await startWorker(url, OPTIONS, { root })
-    const work = worker.do((stage, file) => stage.sections({ name: 'counter', counter: file }), counter)
+    const work = worker.do(
+      (stage, file) => stage.sections({ name: 'counter', counter: file }),
+      counter,
+    )
     return async () => {
       await worker.do((stage) => void (stage.enough = true))
       const done = await work
@@ -165,13 +182,13 @@ function inTurn(versions: readonly Backend[]): Backend {
     kind: 'two versions',
     execute(commands) {
       const [first] = commands as readonly Command[]
-      const id = first?.verb === 'join' ? first.entry.id : ''
+      const id = first?.op === 'acquire' ? first.request.ownerToken : ''
       const version = joins.get(id) ?? next()
       if (id !== '') joins.set(id, version)
       return version.execute(commands)
     },
-    listen(hear) {
-      const ends = versions.map((each) => each.listen(hear))
+    subscribe(hear) {
+      const ends = versions.map((each) => each.subscribe(hear))
       return () => ends.forEach((end) => end())
     },
     list: (...words) => next().list(...words),
@@ -180,7 +197,9 @@ function inTurn(versions: readonly Backend[]): Backend {
   }
 }
 
-const servers = Object.entries(LONG ? { ...FULL, ...SHORT } : FULL).filter(([name]) => !missing.has(name))
+const servers = Object.entries(LONG ? { ...FULL, ...SHORT } : FULL).filter(
+  ([name]) => !missing.has(name),
+)
 
 describe.each(servers)('%s', (name, start) => {
   let server: Server
@@ -198,21 +217,30 @@ describe.each(servers)('%s', (name, start) => {
   })
 
   describe.each(LONG ? PAIRS : PAIRS.slice(0, 1))('%s keep each promise', (_, ...roots) => {
-    const open = async (): Promise<Coordinator> => {
-      const versions = (await Promise.all(roots.map((root) => load(root, 'connect.ts')))) as (typeof connecting)[]
+    const open = async (): Promise<BackendFixture> => {
+      const versions = (await Promise.all(
+        roots.map((root) => load(root, 'connect.ts')),
+      )) as (typeof connecting)[]
       const url = server.url()
       return inRealTime(() => inTurn(versions.map(({ backendFor }) => backendFor(url))))
     }
     // etcd counts leases in seconds, and ends them late.
-    conforms('when each request goes to the other one', open, name === 'etcd' ? { ttlMs: 4000 } : {})
+    conforms(
+      'when each request goes to the other one',
+      open,
+      name === 'etcd' ? { ttlMs: 4000 } : {},
+    )
   })
 
   test('a version that is two steps away is refused, and told which one to install first', async () => {
     const url = server.url()
-    const [far, here] = [await startWorker(url, OPTIONS, { root: afterNext }), await startWorker(url, OPTIONS)]
+    const [far, here] = [
+      await startWorker(url, OPTIONS, { root: afterNext }),
+      await startWorker(url, OPTIONS),
+    ]
     await far.do((stage) => stage.acquire('far'))
     await expect(here.do((stage) => stage.tryAcquire('far'))).rejects.toMatchObject({
-      code: 'STORE_VERSION',
+      code: 'INCOMPATIBLE_VERSION',
       message: expect.stringMatching(
         /format (\d+), .* format (\d+)\. .* first install the last version that writes format \2/,
       ) as string,
@@ -222,7 +250,7 @@ describe.each(servers)('%s', (name, start) => {
     await here.do((stage) => stage.acquire('near'))
     const list = here.do(async ({ locks }) => {
       const seen: [string, boolean][] = []
-      for await (const each of locks.list()) seen.push([each.name, each.trouble === undefined])
+      for await (const each of locks.list()) seen.push([each.name, each.error === undefined])
       return seen
     })
     expect(Object.fromEntries(await list)).toMatchObject({ near: true, far: false })
@@ -239,11 +267,12 @@ test('file: two versions that are far apart begin a new log at the same moment, 
       const locks = holdfast.connect(url)
       kept.set('locks', locks)
       const lease = await locks.tryAcquire('a').catch((error: { code: string }) => {
-        if (error.code !== 'STORE_VERSION') throw error
+        if (error.code !== 'INCOMPATIBLE_VERSION') throw error
       })
       return lease !== undefined
     }, url)
-  const close = (worker: Worker): Promise<void> => worker.do(({ kept }) => (kept.get('locks') as Locks).close())
+  const close = (worker: Worker): Promise<void> =>
+    worker.do(({ kept }) => (kept.get('locks') as Locks).close())
   const winners = new Set<number>()
   for (let round = 0; round < 100 * TIMES; round += 1) {
     const url = `file:${join(root, String(round))}`
@@ -260,7 +289,9 @@ test('file: two versions that are far apart begin a new log at the same moment, 
 })
 
 test('if the format has changed twice, the version to install first is one that reads the newest', () => {
-  expect(wrongFormat('it', 7, 5).message).toContain('install the last version that writes format 6,')
+  expect(wrongFormat('it', 7, 5).message).toContain(
+    'install the last version that writes format 6,',
+  )
 })
 
 test('redis: the fields of the next version stay when this version lets its entry hold', async () => {
@@ -270,7 +301,10 @@ test('redis: the fields of the next version stay when this version lets its entr
     await admin.quit()
     await server.end()
   })
-  const [here, there] = [await startWorker(server.url, OPTIONS), await startWorker(server.url, OPTIONS, { root: next })]
+  const [here, there] = [
+    await startWorker(server.url, OPTIONS),
+    await startWorker(server.url, OPTIONS, { root: next }),
+  ]
   await takeOver(here, there)
   const [place] = await admin.hvalsBuffer('holdfast:{lock:a}:places')
   expect(place!.toString('latin1')).toMatch(/colour":"red/)
@@ -279,10 +313,23 @@ test('redis: the fields of the next version stay when this version lets its entr
 test('if a version that is two steps away asks for the lock of a command, that one ends in time, and says why', async () => {
   const server = await RedisServer.start()
   onTestFinished(() => server.end())
-  const words = ['bin/holdfast.cjs', 'run', 'a', '--url', server.url, '--ttl', '6s', '--', 'sleep', '60']
+  const words = [
+    'bin/holdfast.cjs',
+    'run',
+    'a',
+    '--url',
+    server.url,
+    '--ttl',
+    '6s',
+    '--',
+    'sleep',
+    '60',
+  ]
   const command = promisify(execFile)(process.execPath, words)
   const here = await startWorker(server.url, OPTIONS)
-  await expect.poll(() => here.do(async ({ locks }) => (await locks.inspect('a'))?.holders.length)).toBe(1)
+  await expect
+    .poll(() => here.do(async ({ locks }) => (await locks.inspect('a'))?.holders.length))
+    .toBe(1)
   const far = await startWorker(server.url, OPTIONS, { root: afterNext })
   const turn = far.do((stage) => stage.acquire('a'))
   await expect(command).rejects.toMatchObject({
@@ -296,7 +343,9 @@ test('if a version that is two steps away asks for the lock of a command, that o
 async function takeOver(first: Worker, next: Worker): Promise<void> {
   await first.do((stage) => stage.acquire('a'))
   const turn = next.do((stage) => stage.acquire('a'))
-  await expect.poll(() => first.do(async ({ locks }) => (await locks.inspect('a'))?.waiters.length)).toBe(1)
+  await expect
+    .poll(() => first.do(async ({ locks }) => (await locks.inspect('a'))?.waiters.length))
+    .toBe(1)
   await first.do((stage) => stage.release('a'))
   await turn
 }
@@ -331,46 +380,69 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     const owner = await startWorker(postgresUrl(server.port), OPTIONS, { root: next })
     // This adds the new functions.
     await owner.do(({ locks }) => locks.inspect('a'))
-    await takeOver(here, await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: next }))
+    await takeOver(
+      here,
+      await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: next }),
+    )
   })
 
-  test.each(PAIRS)('%s: the newer one keeps the functions of the older one as they are', async (_, older, newer) => {
-    const [old, now] = await Promise.all([older, newer].map(functionsOf))
-    for (const [name, text] of old!) expect(now!.get(name)).toBe(text)
-  })
+  test.each(PAIRS)(
+    '%s: the newer one keeps the functions of the older one as they are',
+    async (_, older, newer) => {
+      const [old, now] = await Promise.all([older, newer].map(functionsOf))
+      for (const [name, text] of old!) expect(now!.get(name)).toBe(text)
+    },
+  )
 })
 
 const name = fc.constantFrom('a', 'b')
-const claim = fc.record({ name, id: fc.constantFrom('1', '2', '3', '4') })
+const claim = fc.record({ name, ownerToken: fc.constantFrom('1', '2', '3', '4') })
 const ms = fc.constantFrom(0, 10, 30, 100, 300)
 const instance = fc.constantFrom('x', 'y')
 /** The wall clock when the log begins. */
 const BEGAN_AT = 1e12
-type Written<V extends LogVerb['verb']> = fc.Arbitrary<Extract<LogVerb, { readonly verb: V }>>
+type Written<V extends LogVerb['op']> = fc.Arbitrary<Extract<LogVerb, { readonly op: V }>>
 /** A new command belongs here as well: older versions skip it, and must still agree on all other answers. */
-const VERBS: { readonly [V in Exclude<LogVerb['verb'], 'seal'>]: Written<V> } = {
-  join: fc
-    .record({ weight: fc.constantFrom(1, 2), ttlMs: ms, waitTtlMs: ms, wait: fc.boolean() })
-    .chain((terms) => claim.map((each) => ({ verb: 'join', entry: { ...each, capacity: 2, ...terms } }) as const)),
-  renew: fc.record({ verb: fc.constant('renew'), claim, ttlMs: ms }),
-  leave: fc.record({ verb: fc.constant('leave'), claim, lingerMs: ms, forGood: fc.boolean() }),
+const VERBS: { readonly [V in Exclude<LogVerb['op'], 'seal'>]: Written<V> } = {
+  acquire: fc
+    .record({ weight: fc.constantFrom(1, 2), ttlMs: ms, waiterTtlMs: ms, blocking: fc.boolean() })
+    .chain((terms) =>
+      claim.map(
+        (each) => ({ op: 'acquire', request: { ...each, capacity: 2, ...terms } }) as const,
+      ),
+    ),
+  renew: fc.record({ op: fc.constant('renew'), ref: claim, ttlMs: ms }),
+  release: fc.record({
+    op: fc.constant('release'),
+    ref: claim,
+    retainMs: ms,
+    tombstone: fc.boolean(),
+  }),
   // Often the fence of the first entry.
-  evict: ms.chain((passMs) =>
-    fc.record({ verb: fc.constant('evict'), name, fence: fc.constant((BEGAN_AT + passMs) * 1000) }),
+  forceRelease: ms.chain((passMs) =>
+    fc.record({
+      op: fc.constant('forceRelease'),
+      name,
+      fencingToken: fc.constant((BEGAN_AT + passMs) * 1000),
+    }),
   ),
-  bury: fc.record({ verb: fc.constant('bury'), instance }),
-  helpers: fc.record({ verb: fc.constant('helpers'), areThere: fc.boolean() }),
-  processes: fc.record({ verb: fc.constant('processes') }),
-  reap: fc.record({ verb: fc.constant('reap'), instance }),
-  pipes: fc.record({ verb: fc.constant('pipes') }),
-  reserve: fc.record({ verb: fc.constant('reserve'), fence: fc.constant(1) }),
+  bury: fc.record({ op: fc.constant('bury'), instance }),
+  helpers: fc.record({ op: fc.constant('helpers'), areThere: fc.boolean() }),
+  processes: fc.record({ op: fc.constant('processes') }),
+  reap: fc.record({ op: fc.constant('reap'), instance }),
+  pipes: fc.record({ op: fc.constant('pipes') }),
+  reserve: fc.record({ op: fc.constant('reserve'), fencingToken: fc.constant(1) }),
 }
-const verb = fc.oneof(...Object.values<fc.Arbitrary<LogVerb>>(VERBS))
-const lines = fc.array(fc.record({ instance, passMs: ms, verbs: fc.array(verb, { minLength: 1, maxLength: 3 }) }))
+const op = fc.oneof(...Object.values<fc.Arbitrary<LogVerb>>(VERBS))
+const lines = fc.array(
+  fc.record({ instance, passMs: ms, ops: fc.array(op, { minLength: 1, maxLength: 3 }) }),
+)
 
 test('file: the last release and this version read the same answers in a log, because each goes by its own rules', async () => {
   const replicas = await Promise.all(
-    [last, present].map(async (root) => (await load(root, 'backends/file/replica.ts')) as { Replica: typeof Replica }),
+    [last, present].map(
+      async (root) => (await load(root, 'backends/file/replica.ts')) as { Replica: typeof Replica },
+    ),
   )
   fc.assert(
     fc.property(lines, (log) => {
@@ -379,7 +451,10 @@ test('file: the last release and this version read the same answers in a log, be
         let passedMs = 0
         return log.flatMap(({ passMs, ...line }) => {
           passedMs += passMs
-          return replica.apply({ ...line, now: { monotonicMs: 1000 + passedMs, wallMs: BEGAN_AT + passedMs } })
+          return replica.apply({
+            ...line,
+            now: { monotonicMs: 1000 + passedMs, wallMs: BEGAN_AT + passedMs },
+          })
         })
       })
       const known = now!.map((answer, index) => (old![index] === undefined ? undefined : answer))
@@ -391,16 +466,26 @@ test('file: the last release and this version read the same answers in a log, be
 
 test('file, mysql, mongodb: this version keeps the fields that a later one has added, wherever they are', () => {
   const replica = new Replica()
-  const entry = { name: 'a', id: '1', weight: 1, capacity: 1, ttlMs: 1000, waitTtlMs: 1000, wait: true }
+  const entry = {
+    name: 'a',
+    ownerToken: '1',
+    weight: 1,
+    capacity: 1,
+    ttlMs: 1000,
+    waiterTtlMs: 1000,
+    blocking: true,
+  }
   const now = { monotonicMs: 1, wallMs: 1 }
-  replica.apply({ instance: 'x', now, verbs: [{ verb: 'join', entry }] })
+  replica.apply({ instance: 'x', now, ops: [{ op: 'acquire', request: entry }] })
   replica.apply({
     instance: 'x',
     now,
-    verbs: [{ verb: 'leave', claim: { name: 'b', id: '2' }, lingerMs: 0, forGood: true }],
+    ops: [{ op: 'release', ref: { name: 'b', ownerToken: '2' }, retainMs: 0, tombstone: true }],
   })
   const painted = (_: string, value: unknown): unknown =>
-    typeof value === 'object' && value !== null && !Array.isArray(value) ? { ...value, colour: 'red' } : value
+    typeof value === 'object' && value !== null && !Array.isArray(value)
+      ? { ...value, colour: 'red' }
+      : value
   const state = JSON.parse(JSON.stringify(replica.dump()), painted) as ReplicaState
   expect(new Replica(state).dump()).toEqual(state)
 })
@@ -408,19 +493,22 @@ test('file, mysql, mongodb: this version keeps the fields that a later one has a
 test.each([
   ['the last release', last],
   ['the next version', next],
-])('one process has this version and %s, and each knows under which of its locks a function runs', async (_, root) => {
-  const [here, there] = await Promise.all([present, root].map(open))
-  for (const [outer, inner] of [
-    [here!, there!],
-    [there!, here!],
-  ] as const) {
-    const names = outer.run('outer', () =>
-      inner.run('inner', () => [outer, inner].map((locks) => (locks.current() as Lease).name)),
-    )
-    expect(await names).toEqual(['outer', 'inner'])
-  }
-  await Promise.all([here!.close(), there!.close()])
-})
+])(
+  'one process has this version and %s, and each knows under which of its locks a function runs',
+  async (_, root) => {
+    const [here, there] = await Promise.all([present, root].map(open))
+    for (const [outer, inner] of [
+      [here!, there!],
+      [there!, here!],
+    ] as const) {
+      const names = outer.run('outer', () =>
+        inner.run('inner', () => [outer, inner].map((locks) => (locks.current() as Lease).name)),
+      )
+      expect(await names).toEqual(['outer', 'inner'])
+    }
+    await Promise.all([here!.close(), there!.close()])
+  },
+)
 
 async function open(root: string): Promise<Locks> {
   const { connect } = (await load(root, 'index.ts')) as { connect: (backend: unknown) => Locks }
@@ -431,7 +519,9 @@ async function open(root: string): Promise<Locks> {
 async function functionsOf(root: string): Promise<ReadonlyMap<string, string>> {
   const { schema } = (await load(root, 'backends/postgres/schema.ts')) as { schema: () => string }
   const parts = schema().split('CREATE OR REPLACE FUNCTION ').slice(1)
-  return new Map(parts.map((part) => [/^[^(]+/.exec(part)![0], part.slice(0, part.lastIndexOf('$$'))]))
+  return new Map(
+    parts.map((part) => [/^[^(]+/.exec(part)![0], part.slice(0, part.lastIndexOf('$$'))]),
+  )
 }
 
 function load(root: string, file: string): Promise<object> {

@@ -24,7 +24,9 @@ function git(...words: string[]): Buffer {
 export function before(): string {
   const chosen = process.env['HOLDFAST_BEFORE']
   try {
-    const [release] = git('tag', '--merged', 'HEAD', '--list', 'v*', '--sort=-v:refname').toString().split('\n')
+    const [release] = git('tag', '--merged', 'HEAD', '--list', 'v*', '--sort=-v:refname')
+      .toString()
+      .split('\n')
     const source = git('archive', chosen || release || FIRST, 'src')
     const folder = newFolder()
     execFileSync('tar', ['-x', '-C', folder], { input: source })
@@ -41,7 +43,8 @@ export function planted(name: string, patches: readonly Patch[]): string {
   const folder = newFolder()
   const source = join(folder, 'src')
   cpSync(join(root, 'src'), source, { recursive: true })
-  for (const [file, text] of patched({ name, patches }, source)) writeFileSync(join(source, file), text)
+  for (const [file, text] of patched({ name, patches }, source))
+    writeFileSync(join(source, file), text)
   return folder
 }
 

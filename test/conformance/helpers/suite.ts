@@ -2,12 +2,12 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, test } from 'vitest'
 import type { Backend } from '../../../src/contract.ts'
-import type { Coordinator } from '../../../src/testing/index.ts'
+import type { BackendFixture } from '../../../src/testing/index.ts'
 import { conformance } from '../../../src/testing/index.ts'
 
 /** A server in real time. @param open makes a backend, as each process has one @param end ends what they share */
-export function inRealTime(open: () => Backend, end: () => unknown = () => {}): Coordinator {
-  return { open, advance: sleep, end: async () => void (await end()) }
+export function inRealTime(open: () => Backend, end: () => unknown = () => {}): BackendFixture {
+  return { createBackend: open, advance: sleep, teardown: async () => void (await end()) }
 }
 
 interface Options {
@@ -20,13 +20,16 @@ interface Options {
 
 export function conforms(
   name: string,
-  make: () => Promise<Coordinator> | Coordinator,
+  make: () => Promise<BackendFixture> | BackendFixture,
   { concurrent = true, skip = [], ...options }: Options = {},
 ): void {
   const tests = conformance(async () => make(), options)
   const unknown = skip.filter((skipped) => !tests.some((each) => each.name === skipped))
-  if (unknown.length > 0) throw new Error(`the conformance suite has no such cases: ${unknown.join('; ')}`)
+  if (unknown.length > 0)
+    throw new Error(`the conformance suite has no such cases: ${unknown.join('; ')}`)
   describe.each([name])('%s', { concurrent }, () => {
-    test.for(tests)('$name', (each, context) => (skip.includes(each.name) ? context.skip() : each.run()))
+    test.for(tests)('$name', (each, context) =>
+      skip.includes(each.name) ? context.skip() : each.run(),
+    )
   })
 }

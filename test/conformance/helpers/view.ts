@@ -1,4 +1,4 @@
-import type { Backend, Command, Hint, Outcome } from '../../../src/contract.ts'
+import type { Backend, Command, BackendEvent, CommandResult } from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
 
 /** A backend of its own over a shared one. Closing it ends its own listeners, and the shared backend stays open. */
@@ -12,10 +12,10 @@ export function viewOf(shared: Backend): Backend {
   }
   return {
     kind,
-    execute: <C extends Command>(commands: readonly C[]): readonly Promise<Outcome<C>>[] =>
+    execute: <C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] =>
       closed ? commands.map(async () => open() as never) : open().execute(commands),
-    listen(hear: (hint: Hint) => void) {
-      const end = shared.listen(hear)
+    subscribe(hear: (hint: BackendEvent) => void) {
+      const end = shared.subscribe(hear)
       endings.add(end)
       return end
     },

@@ -1,7 +1,13 @@
 /** Backends with one mistake each. The conformance suite must find every mistake. */
-import type { Backend, Claim, Command, Hint, QueueView } from '../../../src/contract.ts'
+import type {
+  Backend,
+  RequestRef,
+  Command,
+  BackendEvent,
+  QueueSnapshot,
+} from '../../../src/contract.ts'
 import { BackendError } from '../../../src/errors.ts'
-import type { Moment } from '../../../src/backends/engine/lock-table.ts'
+import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
 import type { Clocks } from '../../../src/runtime/runtime.ts'
 import type { Mistake } from '../../backends/engine/model.ts'
 import { Model } from '../../backends/engine/model.ts'
@@ -27,8 +33,8 @@ export type Blunder =
 /** What all backends of one coordinator share. */
 const sharedBy = (mistake?: Mistake | Blunder) => ({
   model: new Model(mistake as Mistake),
-  listeners: new Set<(hint: Hint) => void>(),
-  waiting: new Map<string, Claim & { readonly fence: number }>(),
+  listeners: new Set<(hint: BackendEvent) => void>(),
+  waiting: new Map<string, RequestRef & { readonly fencingToken: number }>(),
 })
 
 /** @returns makes a backend, as each process has one */
@@ -45,7 +51,7 @@ function backendWith(
   const errs = (blunder: Blunder): boolean => mistake === blunder
   let closed = false
 
-  const nowOf = (): Moment => {
+  const nowOf = (): ClockReading => {
     if (closed) throw new BackendError('CLOSED', 'closed')
     return { monotonicMs: clocks.monotonicMs(), wallMs: clocks.wallMs() }
   }
@@ -55,50 +61,55 @@ function backendWith(
     const outcome = carryOut(command, now)
     announce(now)
     if (
-      command.verb === 'join' &&
+      command.op === 'acquire' &&
       typeof outcome === 'object' &&
       outcome &&
-      'state' in outcome &&
-      outcome.state === 'waiting'
+      'status' in outcome &&
+      outcome.status === 'waiting'
     )
-      waiting.set(command.entry.id, { ...command.entry, fence: outcome.fence })
+      waiting.set(command.request.ownerToken, {
+        ...command.request,
+        fencingToken: outcome.fencingToken,
+      })
     return outcome
   }
 
-  const carryOut = (command: Command, now: Moment) => {
-    switch (command.verb) {
-      case 'join': {
-        const standing = model.join(command.entry, now)
-        if (errs('outcomes are no plain data')) return { ...standing, fence: new Date(1) as never }
-        if (standing.state !== 'refused' || !errs('the holder of a refusal is hidden')) return standing
-        const { holder: _, ...rest } = standing
+  const carryOut = (command: Command, now: ClockReading) => {
+    switch (command.op) {
+      case 'acquire': {
+        const standing = model.acquire(command.request, now)
+        if (errs('outcomes are no plain data'))
+          return { ...standing, fencingToken: new Date(1) as never }
+        if (standing.status !== 'rejected' || !errs('the holder of a refusal is hidden'))
+          return standing
+        const { holderMetadata: _, ...rest } = standing
         return rest
       }
       case 'renew':
-        return model.renew(command.claim, command.ttlMs, now)
-      case 'leave':
-        waiting.delete(command.claim.id)
-        return model.leave(command.claim, now, command.lingerMs, command.forGood)
-      case 'look': {
+        return model.renew(command.ref, command.ttlMs, now)
+      case 'release':
+        waiting.delete(command.ref.ownerToken)
+        return model.release(command.ref, now, command.retainMs, command.tombstone)
+      case 'inspect': {
         const view = model.view(command.name, now).find(({ name }) => name === command.name)
-        return view ? cut(view, command.waiters) : null
+        return view ? cut(view, command.maxWaiters) : null
       }
-      case 'evict':
-        return model.evict(command.name, command.fence, now)
+      case 'forceRelease':
+        return model.forceRelease(command.name, command.fencingToken, now)
     }
   }
 
-  const tell = (hint: Hint): void => listeners.forEach((hear) => hear(hint))
+  const tell = (hint: BackendEvent): void => listeners.forEach((hear) => hear(hint))
 
-  const announce = (now: Moment): void => {
+  const announce = (now: ClockReading): void => {
     if (errs('nobody hears that it holds')) return
     for (const claim of waiting.values()) {
-      if (model.renew(claim, 0, now).state !== 'held') continue
-      waiting.delete(claim.id)
+      if (model.renew(claim, 0, now).status !== 'held') continue
+      waiting.delete(claim.ownerToken)
       tell({
-        about: 'entry',
+        type: 'request-changed',
         name: claim.name,
-        fence: claim.fence + (errs('hints name the ticket of another') ? 1 : 0),
+        fencingToken: claim.fencingToken + (errs('hints name the ticket of another') ? 1 : 0),
       })
     }
   }
@@ -109,9 +120,11 @@ function backendWith(
       const outcomes = errs('commands are carried out from the end')
         ? commands.toReversed().map(settle).toReversed()
         : commands.map(settle)
-      return (errs('outcomes are out of order') ? outcomes.toReversed() : outcomes) as Promise<never>[]
+      return (
+        errs('outcomes are out of order') ? outcomes.toReversed() : outcomes
+      ) as Promise<never>[]
     },
-    listen: (hear) => {
+    subscribe: (hear) => {
       listeners.add(hear)
       return () => void (errs('a listener never ends') || listeners.delete(hear))
     },
@@ -121,12 +134,20 @@ function backendWith(
           ? new RegExp(`^${prefix.replaceAll(/[*%]/g, '.*').replaceAll('?', '.')}`)
           : undefined
         const views = model.view(pattern || errs('list shows every name') ? '' : prefix, nowOf())
-        const page = views.filter(({ name }) => pattern?.test(name) ?? true).map((view) => cut(view, waiters))
-        yield errs('list shows ids') ? page.map((view) => withIds(view, model.ids(view.name))) : page
+        const page = views
+          .filter(({ name }) => pattern?.test(name) ?? true)
+          .map((view) => cut(view, waiters))
+        yield errs('list shows ids')
+          ? page.map((view) => withIds(view, model.ids(view.name)))
+          : page
       }
     },
     diagnose: async () => [
-      { level: errs('something is wrong with it') ? 'error' : 'ok', subject: 'scope', text: 'wrong on purpose' },
+      {
+        severity: errs('something is wrong with it') ? 'error' : 'ok',
+        check: 'scope',
+        message: 'wrong on purpose',
+      },
     ],
     close: async () => {
       if (closed && errs('closing twice fails')) throw new Error('already closed')
@@ -134,13 +155,13 @@ function backendWith(
     },
   }
 
-  function cut(view: QueueView, most = Infinity): QueueView {
+  function cut(view: QueueSnapshot, most = Infinity): QueueSnapshot {
     const more = view.waiters.length - most
-    const rest = more > 0 && !errs('a view hides how many wait') ? { more } : {}
+    const rest = more > 0 && !errs('a view hides how many wait') ? { omittedWaiters: more } : {}
     return { ...view, waiters: view.waiters.slice(0, most), ...rest }
   }
 }
 
-function withIds(view: QueueView, ids: readonly string[]): QueueView {
+function withIds(view: QueueSnapshot, ids: readonly string[]): QueueSnapshot {
   return { ...view, holders: view.holders.map((each, place) => ({ ...each, id: ids[place] })) }
 }

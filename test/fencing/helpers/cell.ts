@@ -37,19 +37,22 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
 
   test('lets in whom the rule lets in, and nobody else', async () => {
     // Fences of one digit and of two, because a guard that compares text would order them wrongly.
-    const visits = fc.array(fc.record({ fence: fc.integer({ min: 7, max: 12 }), shared: fc.boolean() }), {
-      minLength: 1,
-      maxLength: 12,
-    })
+    const visits = fc.array(
+      fc.record({ fencingToken: fc.integer({ min: 7, max: 12 }), shared: fc.boolean() }),
+      {
+        minLength: 1,
+        maxLength: 12,
+      },
+    )
     await fc.assert(
       fc.asyncProperty(visits, async (list) => {
         const story = await fresh()
-        const accepted: { fence: number; mode: Kind }[] = []
-        for (const { fence, shared } of list) {
+        const accepted: { fencingToken: number; mode: Kind }[] = []
+        for (const { fencingToken, shared } of list) {
           const mode = shared ? 'shared' : 'exclusive'
-          const may = bySentence(accepted, fence, mode)
-          expect(await story.read(story.holder(fence, mode)), JSON.stringify(list)).toBe(may)
-          if (may) accepted.push({ fence, mode })
+          const may = bySentence(accepted, fencingToken, mode)
+          expect(await story.read(story.holder(fencingToken, mode)), JSON.stringify(list)).toBe(may)
+          if (may) accepted.push({ fencingToken, mode })
         }
       }),
       { numRuns: runs },
@@ -58,11 +61,14 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
 
   test('fences of today are told apart to the last digit', async () => {
     const story = await fresh()
-    const fence = 2 ** 53 - 2
-    expect(await story.write(story.holder(fence))).toBe(true)
-    expect(await story.read(story.holder(fence + 1))).toBe(true)
-    expect(await story.write(story.holder(fence))).toBe(false)
-    expect(story.refusals.at(-1)).toMatchObject({ fence: BigInt(fence), newest: BigInt(fence + 1) })
+    const fencingToken = 2 ** 53 - 2
+    expect(await story.write(story.holder(fencingToken))).toBe(true)
+    expect(await story.read(story.holder(fencingToken + 1))).toBe(true)
+    expect(await story.write(story.holder(fencingToken))).toBe(false)
+    expect(story.refusals.at(-1)).toMatchObject({
+      fencingToken: BigInt(fencingToken),
+      newest: BigInt(fencingToken + 1),
+    })
   })
 
   test('a holder that wakes up late can neither read nor write', async () => {
@@ -76,10 +82,10 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
     expect(story.refusals).toHaveLength(2)
     for (const error of story.refusals) {
       expect(error).toMatchObject({
-        name: 'StaleFenceError',
-        code: 'STALE_FENCE',
-        lock: story.name,
-        fence: 1n,
+        name: 'StaleFencingTokenError',
+        code: 'STALE_FENCING_TOKEN',
+        lockName: story.name,
+        fencingToken: 1n,
         newest: 2n,
       })
     }
@@ -105,17 +111,20 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
 
   test('of many that all believe to hold, no update is lost', async () => {
     const story = await fresh()
-    let fences = 0
+    let fencingTokens = 0
     const believer = async (): Promise<void> => {
       for (let turn = 0; turn < 12; turn += 1) {
-        const holder = story.holder((fences += 1), fences % 5 === 0 ? 'shared' : 'exclusive')
+        const holder = story.holder(
+          (fencingTokens += 1),
+          fencingTokens % 5 === 0 ? 'shared' : 'exclusive',
+        )
         if (!(await story.read(holder))) continue
-        await sleep(fences % 3)
+        await sleep(fencingTokens % 3)
         if (holder.mode === 'exclusive') await story.write(holder)
       }
     }
     await Promise.all(Array.from({ length: 8 }, believer))
-    const last = story.holder(fences + 1)
+    const last = story.holder(fencingTokens + 1)
     expect(await story.read(last)).toBe(true)
     expect(await story.write(last)).toBe(true)
     expect(story.refusals.length).toBeGreaterThan(0)
@@ -125,11 +134,16 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
 }
 
 /** The rule of the design, computed from all accepted accesses, without any stored state. */
-function bySentence(accepted: readonly { fence: number; mode: Kind }[], fence: number, mode: Kind): boolean {
-  const largest = (list: readonly { fence: number }[]): number => Math.max(0, ...list.map((each) => each.fence))
+function bySentence(
+  accepted: readonly { fencingToken: number; mode: Kind }[],
+  fencingToken: number,
+  mode: Kind,
+): boolean {
+  const largest = (list: readonly { fencingToken: number }[]): number =>
+    Math.max(0, ...list.map((each) => each.fencingToken))
   const x = largest(accepted.filter((each) => each.mode === 'exclusive'))
   const s = largest(accepted)
-  return mode === 'exclusive' ? fence >= s : fence >= x
+  return mode === 'exclusive' ? fencingToken >= s : fencingToken >= x
 }
 
 /** All accesses to one cell, and their outcomes. */
@@ -148,8 +162,8 @@ class Story {
     this.cell = cell
   }
 
-  holder(fence: number, mode: Kind = 'exclusive'): Holder {
-    return { name: this.name, fence: BigInt(fence), mode }
+  holder(fencingToken: number, mode: Kind = 'exclusive'): Holder {
+    return { name: this.name, fencingToken: BigInt(fencingToken), mode }
   }
 
   read(holder: Holder): Promise<boolean> {
@@ -169,12 +183,22 @@ class Story {
   }
 
   /** Only accepted accesses have a place in the order of the store. `everyGuard` checks refusals one by one. */
-  async #try(holder: Holder, does: Access['does'], go: () => Promise<Found>, puts?: number): Promise<boolean> {
-    const hold = `${holder.fence} ${holder.mode}`
+  async #try(
+    holder: Holder,
+    does: Access['does'],
+    go: () => Promise<Found>,
+    puts?: number,
+  ): Promise<boolean> {
+    const hold = `${holder.fencingToken} ${holder.mode}`
     try {
       const { version, order } = await go()
       const base = puts === undefined ? undefined : (this.#bases.get(hold) ?? 0)
-      const about = { register: this.name, hold, fence: Number(holder.fence), mode: holder.mode as Kind }
+      const about = {
+        register: this.name,
+        hold,
+        fencingToken: Number(holder.fencingToken),
+        mode: holder.mode as Kind,
+      }
       const access: Access = {
         kind: 'access',
         at: order,
@@ -190,7 +214,7 @@ class Story {
       this.#bases.set(hold, puts ?? version)
       return true
     } catch (error) {
-      if ((error as { code?: string }).code !== 'STALE_FENCE') throw error
+      if ((error as { code?: string }).code !== 'STALE_FENCING_TOKEN') throw error
       this.refusals.push(error as Error)
       return false
     }

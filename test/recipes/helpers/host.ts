@@ -67,7 +67,10 @@ export class Program {
   }
 
   says(what: string): Promise<void> {
-    return until(() => this.stdout.includes(what), `"${what}"; it says: ${this.stdout}${this.stderr}`)
+    return until(
+      () => this.stdout.includes(what),
+      `"${what}"; it says: ${this.stdout}${this.stderr}`,
+    )
   }
 }
 
@@ -82,7 +85,8 @@ export class Host {
     mkdirSync(join(this.home, 'tmp'))
     mkdirSync(join(this.home, 'node_modules/.bin'), { recursive: true })
     symlinkSync(resolve('.'), join(this.home, 'node_modules/holdfast'))
-    for (const each of PACKAGES) symlinkSync(resolve('node_modules', each), join(this.home, 'node_modules', each))
+    for (const each of PACKAGES)
+      symlinkSync(resolve('node_modules', each), join(this.home, 'node_modules', each))
     if (hasBullmq) symlinkSync(BULLMQ, join(this.home, 'node_modules/bullmq'))
     symlinkSync(resolve('bin/holdfast.cjs'), join(this.home, 'node_modules/.bin/holdfast'))
     // As `npm init` writes it.
@@ -129,7 +133,11 @@ export class Host {
       cwd: this.home,
       // The program gets none of our own variables. With HOLDFAST_URL, a recipe that forgets its server would still work.
       env: {
-        PATH: [join(this.home, 'node_modules/.bin'), dirname(process.execPath), process.env['PATH']].join(delimiter),
+        PATH: [
+          join(this.home, 'node_modules/.bin'),
+          dirname(process.execPath),
+          process.env['PATH'],
+        ].join(delimiter),
         HOME: this.home,
         TMPDIR: join(this.home, 'tmp'),
         HOSTNAME: this.name,

@@ -15,12 +15,21 @@ function withLine(name: string, imported: string, line: string): string {
 
 export const NIGHTLY: Readonly<Record<string, string>> = {
   croner,
-  cron: withLine('cron', "import { CronJob } from 'cron'", "new CronJob('*/10 3-5 * * *', report, null, true)"),
+  cron: withLine(
+    'cron',
+    "import { CronJob } from 'cron'",
+    "new CronJob('*/10 3-5 * * *', report, null, true)",
+  ),
   'node-schedule': withLine(
     'node-schedule',
     "import schedule from 'node-schedule'",
     "schedule.scheduleJob('*/10 3-5 * * *', report).on('error', console.error)",
   ),
-  'node-cron': withLine('node-cron', "import cron from 'node-cron'", "cron.schedule('*/10 3-5 * * *', report)"),
-  NestJS: blocksOf('docs/frameworks.md').find(({ code }) => code.includes('@nestjs/schedule'))!.code,
+  'node-cron': withLine(
+    'node-cron',
+    "import cron from 'node-cron'",
+    "cron.schedule('*/10 3-5 * * *', report)",
+  ),
+  NestJS: blocksOf('docs/frameworks.md').find(({ code }) => code.includes('@nestjs/schedule'))!
+    .code,
 }

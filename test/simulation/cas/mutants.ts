@@ -7,7 +7,8 @@ const table = 'backends/engine/lock-table.ts'
 export const registerMutants: readonly Mutant[] = [
   {
     name: 'lost-race-is-won',
-    mistake: 'a command counts as carried out, although somebody else has written the document meanwhile',
+    mistake:
+      'a command counts as carried out, although somebody else has written the document meanwhile',
     patches: [
       {
         file,
@@ -24,27 +25,37 @@ export const registerMutants: readonly Mutant[] = [
       {
         file,
         find: 'next.queue === copy.queue &&',
-        replace: "batch.every(({ command }) => command.verb === 'renew') || next.queue === copy.queue &&",
+        replace:
+          "batch.every(({ command }) => command.verb === 'renew') || next.queue === copy.queue &&",
       },
     ],
     seedsMax: 400,
   },
   {
     name: 'clocks-are-one',
-    mistake: 'processes read different clocks of the store, and their leases are no longer for that',
-    patches: [{ file, find: 'this.#options.store.clocksDifferMs ?? 0', replace: '0' }],
+    mistake:
+      'processes read different clocks of the store, and their leases are no longer for that',
+    patches: [{ file, find: 'this.#options.store.maxClockSkewMs ?? 0', replace: '0' }],
     seedsMax: 5000,
   },
   {
     name: 'one-clock-decides',
     mistake: 'a lease ends when the clock of the store says so',
-    patches: [{ file: table, find: 'return Math.max(leftMs, ', replace: 'return Math.min(leftMs, ' }],
+    patches: [
+      { file: table, find: 'return Math.max(leftMs, ', replace: 'return Math.min(leftMs, ' },
+    ],
     seedsMax: 100,
   },
   {
     name: 'time-goes-back',
     mistake: 'when the clock of the store is set back, leases last longer',
-    patches: [{ file: table, find: 'Math.min(untilEnd(place, now), keptMs)', replace: 'untilEnd(place, now)' }],
+    patches: [
+      {
+        file: table,
+        find: 'Math.min(untilEnd(place, now), keptMs)',
+        replace: 'untilEnd(place, now)',
+      },
+    ],
     seedsMax: 1000,
   },
 ]

@@ -3,7 +3,7 @@ import { singlePlanOf, withJumps } from '../memory/plan.ts'
 import type { FaultPlan, Plan } from '../plan.ts'
 
 const TIMEOUT_MS = 60
-const CLOCKS_DIFFER_MS = 100
+const MAX_CLOCK_SKEW_MS = 100
 /** A read is a `join` to the wire, and a write is a `renew`. */
 const VERBS = { leave: 'renew' } as const
 
@@ -14,9 +14,9 @@ export function registerPlanOf(seed: number): Plan {
   const faults = plan.faults.flatMap((fault): FaultPlan[] => {
     if (fault.kind !== 'message') return [fault]
     if (fault.does === 'evict-again') return []
-    return [{ ...fault, verb: VERBS[fault.verb as keyof typeof VERBS] ?? fault.verb }]
+    return [{ ...fault, op: VERBS[fault.op as keyof typeof VERBS] ?? fault.op }]
   })
-  const clocksDifferMs = seed % 4 > 1 ? CLOCKS_DIFFER_MS : 0
+  const maxClockSkewMs = seed % 4 > 1 ? MAX_CLOCK_SKEW_MS : 0
   return {
     ...plan,
     site: {
@@ -24,20 +24,23 @@ export function registerPlanOf(seed: number): Plan {
       isDocumentStore: true,
       databaseTimeoutMs: TIMEOUT_MS,
       databaseWatches: seed % 2 === 0,
-      clocksDifferMs,
+      maxClockSkewMs,
     },
     // Under contention a command may take several round trips.
-    processes: plan.processes.map((each) => ({ ...each, requestTimeoutMs: 20 * each.requestTimeoutMs })),
+    processes: plan.processes.map((each) => ({
+      ...each,
+      requestTimeoutMs: 20 * each.requestTimeoutMs,
+    })),
     // Only one clock may be wrong at a time.
-    faults: clocksDifferMs > 0 ? faults : withJumps({ ...plan, faults }),
+    faults: maxClockSkewMs > 0 ? faults : withJumps({ ...plan, faults }),
     allowance: {
       ...allowance,
       healMs: 4 * TIMEOUT_MS,
-      turnMs: 4 * TIMEOUT_MS,
+      claimTimeoutMs: 4 * TIMEOUT_MS,
       noticeMs: 2 * TIMEOUT_MS,
       requestWays: 40,
       leaveWays: 80,
-      leaveMs: 4 * TIMEOUT_MS + clocksDifferMs,
+      leaveMs: 4 * TIMEOUT_MS + maxClockSkewMs,
     },
   }
 }

@@ -3,9 +3,9 @@
  * document that is written.
  */
 import type { Backend } from '../../../src/contract.ts'
-import type { Found, Store } from '../../../src/backends/cas/store.ts'
+import type { ReadResult, Store } from '../../../src/backends/cas/store.ts'
 import { decodeText } from '../../../src/backends/cas/codec.ts'
-import type { Table } from '../../../src/backends/engine/lock-table.ts'
+import type { LockTable } from '../../../src/backends/engine/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import type { Recorder, Violation } from '../../../verify/history.ts'
@@ -26,7 +26,7 @@ export class DocumentSite implements Site, Far {
   readonly subscriptions: Subscriptions = new Subscriptions()
   readonly violations: Violation[] = []
   readonly excuses: [] = []
-  readonly fencesUntil: number = Infinity
+  readonly fencingTokensUntil: number = Infinity
   readonly #documents = new Map<string, { readonly version: string; readonly text: string }>()
   readonly #watchers = new Set<Subscriber>()
   /** The owner tokens of entries whose `leave` was answered. */
@@ -41,7 +41,13 @@ export class DocumentSite implements Site, Far {
   #jumpedMs = 0
   #setBackMs = 0
 
-  constructor(plan: MemoryPlan, library: Library, clocks: SimulatedRuntime, world: World, recorder: Recorder) {
+  constructor(
+    plan: MemoryPlan,
+    library: Library,
+    clocks: SimulatedRuntime,
+    world: World,
+    recorder: Recorder,
+  ) {
     this.#plan = plan
     this.#library = library
     this.#clocks = clocks
@@ -58,17 +64,18 @@ export class DocumentSite implements Site, Far {
       random: () => clocks.random(),
       identity: clocks.identity,
     }
-    this.#operator = new library.RegisterBackend(this.#near(0), { runtime })
+    this.#operator = new library.CasBackend(this.#near(0), { runtime })
   }
 
   connect({ inbox, runtime, random, faults }: Caller): Ways {
     const timeoutMs = this.#plan.databaseTimeoutMs!
     const wire = new Wire(inbox, this.#world, random(3), faults)
-    const near = this.#near(random(6).between(0, this.#plan.clocksDifferMs!))
+    const near = this.#near(random(6).between(0, this.#plan.maxClockSkewMs!))
     const store: Store = {
       ...near,
-      read: (name) => wire.send('join', this, name, () => near.read(name)),
-      write: (change) => wire.send('renew', this, change.name, () => near.write(change)),
+      read: (name) => wire.send('acquire', this, name, () => near.read(name)),
+      compareAndSet: (change) =>
+        wire.send('renew', this, change.name, () => near.compareAndSet(change)),
     }
     const watch: NonNullable<Store['watch']> = (name, changed) => {
       const watcher: Subscriber = { name, wire, hear: (holders) => changed(holders as string) }
@@ -87,14 +94,14 @@ export class DocumentSite implements Site, Far {
     }
     const options = { runtime, timeoutMs }
     const whole = this.#plan.databaseWatches === true ? { ...store, watch } : store
-    const backend = new this.#library.RegisterBackend(whole, options)
+    const backend = new this.#library.CasBackend(whole, options)
     const execute = backend.execute.bind(backend)
     backend.execute = (commands) => {
       const outcomes = execute(commands)
       for (const [index, command] of commands.entries())
-        if (command.verb === 'leave')
+        if (command.op === 'release')
           outcomes[index]!.then(
-            () => this.#left.add(command.claim.id),
+            () => this.#left.add(command.ref.ownerToken),
             // The core hears of this error, and asks again.
             () => {},
           )
@@ -108,19 +115,19 @@ export class DocumentSite implements Site, Far {
       this.#recorder.note('store', { kind: 'fault', what: `clock jumps by ${fault.byMs}` })
       this.#jumpedMs += fault.byMs
       this.#setBackMs += Math.max(0, -fault.byMs)
-      return this.#clocks.jumpWall(fault.byMs)
+      return this.#clocks.shiftWallClock(fault.byMs)
     }
     if (fault.kind !== 'evict') return
     this.#recorder.note('operator', { kind: 'fault', what: `evict from ${fault.name}` })
     const seen = this.#observer.entries(`lock:${fault.name}`)[fault.atMs % 2 < 1 ? 0 : 1]
-    if (seen) void this.evict(`lock:${fault.name}`, seen.fence)
+    if (seen) void this.evict(`lock:${fault.name}`, seen.fencingToken)
   }
 
-  async evict(name: string, fence: number): Promise<void> {
-    const seen = this.#observer.entries(name).find((each) => each.fence === fence)
+  async evict(name: string, fencingToken: number): Promise<void> {
+    const seen = this.#observer.entries(name).find((each) => each.fencingToken === fencingToken)
     if (!seen) return
     this.#observer.evicted(name, seen)
-    await this.#operator.execute([{ verb: 'evict', name, fence }])[0]
+    await this.#operator.execute([{ op: 'forceRelease', name, fencingToken }])[0]
   }
 
   async forget(): Promise<void> {}
@@ -130,7 +137,7 @@ export class DocumentSite implements Site, Far {
     for (const [name, { text }] of this.#documents) {
       // After a clock was set back, a lease begins again when somebody asks. Here, nobody asks any more.
       const nowMs = this.#clocks.wallMs() + this.#setBackMs
-      const view = this.#parse(text).look(name, { monotonicMs: nowMs, wallMs: nowMs })
+      const view = this.#parse(text).inspect(name, { monotonicMs: nowMs, wallMs: nowMs })
       count += (view?.holders.length ?? 0) + (view?.waiters.length ?? 0)
       this.#observer.look(name, view ? this.#lookOf(name, text) : undefined)
     }
@@ -139,25 +146,38 @@ export class DocumentSite implements Site, Far {
 
   /** @param aheadMs by how much the clock of a router is ahead */
   #near(aheadMs: number): Store {
-    const { clocksDifferMs = 0 } = this.#plan
-    const find = (name: string): Found => {
-      return { version: '', text: '', ...this.#documents.get(name), nowMs: this.#clocks.wallMs() + aheadMs }
+    const { maxClockSkewMs = 0 } = this.#plan
+    const find = (name: string): ReadResult => {
+      return {
+        version: '',
+        value: '',
+        ...this.#documents.get(name),
+        nowMs: this.#clocks.wallMs() + aheadMs,
+      }
     }
     return {
       kind: 'simulated-store',
-      clocksDifferMs,
+      maxClockSkewMs,
       checksDeadline: true,
       read: async (name) => find(name),
-      write: async ({ name, replaces, version, text, holders, deadlineAt = Infinity }) => {
+      compareAndSet: async ({
+        name,
+        expectedVersion,
+        version,
+        value,
+        holders,
+        deadlineAt = Infinity,
+      }) => {
         const before = find(name)
-        if (before.version !== replaces || before.nowMs > deadlineAt) return false
-        this.#checkNew(name, before.text, text)
+        if (before.version !== expectedVersion || before.nowMs > deadlineAt) return false
+        this.#checkNew(name, before.value, value)
         // While the clocks disagree, a queue loses some time.
         if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
-        this.#documents.set(name, { version, text })
-        this.#observer.look(name, this.#lookOf(name, text))
-        if (clocksDifferMs > 0) this.#observer.mayLinger(name, clocksDifferMs)
-        for (const each of this.#watchers) if (each.name === name) each.wire.tell(each, holders, name)
+        this.#documents.set(name, { version, text: value })
+        this.#observer.look(name, this.#lookOf(name, value))
+        if (maxClockSkewMs > 0) this.#observer.mayLinger(name, maxClockSkewMs)
+        for (const each of this.#watchers)
+          if (each.name === name) each.wire.tell(each, holders, name)
         return true
       },
       list: async () => [],
@@ -168,17 +188,17 @@ export class DocumentSite implements Site, Far {
   /** An entry that has left must not come back, because nobody would renew or release it. */
   #checkNew(name: string, before: string, text: string): void {
     const places = this.#parse(text).queue(name)?.places ?? []
-    for (const { id, fence } of places) {
-      if (!this.#left.has(id) || before.includes(id)) continue
+    for (const { ownerToken, fencingToken } of places) {
+      if (!this.#left.has(ownerToken) || before.includes(ownerToken)) continue
       this.violations.push({
         checker: 'residue',
-        text: `entry ${fence} on "${name}" came back after its release`,
+        text: `entry ${fencingToken} on "${name}" came back after its release`,
         events: [],
       })
     }
   }
 
-  #parse(text: string): Table {
+  #parse(text: string): LockTable {
     return this.#library.Table.load(decodeText(text, 0, 'the document')!.table)
   }
 

@@ -63,7 +63,7 @@ export class Cluster implements Site {
   readonly subscriptions: Subscriptions = new Subscriptions()
   readonly violations: [] = []
   readonly excuses: Excuse[] = []
-  readonly fencesUntil: number = Infinity
+  readonly fencingTokensUntil: number = Infinity
 
   readonly #plan: EtcdPlan
   readonly #library: Library
@@ -108,7 +108,9 @@ export class Cluster implements Site {
     this.#random = random
     this.#observer = new Observer('cluster', recorder)
     const behind = (): void => void world.wires.after(0, () => this.#strikeNext())
-    this.#members = plan.members.map(({ drift }, index) => new Member(index + 1, drift, clocks[index]!, behind))
+    this.#members = plan.members.map(
+      ({ drift }, index) => new Member(index + 1, drift, clocks[index]!, behind),
+    )
     this.#leases = new Leases(plan.electionMs)
     this.#keys = new Keys(
       (id) => this.#leases.has(id),
@@ -127,7 +129,15 @@ export class Cluster implements Site {
     const open: OpenConnection = (endpoint, _, lost, closing) => {
       const index = this.#members.findIndex((member) => member.endpoint === endpoint)
       const [member, { EtcdError }] = [this.#members[index]!, this.#library]
-      return SimulatedConnection.open(this, member, EtcdError, wires[index]!, runtime, lost, closing)
+      return SimulatedConnection.open(
+        this,
+        member,
+        EtcdError,
+        wires[index]!,
+        runtime,
+        lost,
+        closing,
+      )
     }
     const endpoints = this.#members.map(({ endpoint }) => endpoint)
     const client = new this.#library.EtcdClient({ endpoints }, { runtime, open })
@@ -142,8 +152,16 @@ export class Cluster implements Site {
         const member = this.#members[fault.node % this.#members.length]!
         if (member.away || member.frozen) return
         if (member === this.#leader && !fault.silent)
-          return this.#elect({ kind: 'election', atMs: fault.atMs, gapMs: this.#plan.electionMs, downMs: fault.forMs })
-        this.#note(member.label, `away, ${fault.silent ? 'in silence' : 'with an error'}, for ${fault.forMs}`)
+          return this.#elect({
+            kind: 'election',
+            atMs: fault.atMs,
+            gapMs: this.#plan.electionMs,
+            downMs: fault.forMs,
+          })
+        this.#note(
+          member.label,
+          `away, ${fault.silent ? 'in silence' : 'with an error'}, for ${fault.forMs}`,
+        )
         if (fault.silent) member.away = 'in silence'
         else member.die()
         return this.#later(fault.forMs, () => (member.away = undefined))
@@ -162,7 +180,8 @@ export class Cluster implements Site {
         return this.#restart(fault)
       case 'reset':
         this.#note('network', 'resets all connections')
-        for (const member of this.#members) for (const connection of member.connections) connection.reset()
+        for (const member of this.#members)
+          for (const connection of member.connections) connection.reset()
         return
       default:
         return
@@ -194,7 +213,8 @@ export class Cluster implements Site {
   watch(side: MemberSide, member: Member, { create, cancel }: Sent<'WatchRequest'>): void {
     member.run(() => {
       if (cancel) {
-        for (const each of this.#watchers) if (each.side === side && each.id === cancel.watchId) this.#unwatch(each)
+        for (const each of this.#watchers)
+          if (each.side === side && each.id === cancel.watchId) this.#unwatch(each)
       } else if (create && this.#streams.has(side)) {
         const { key = NO_BYTES, rangeEnd = NO_BYTES, watchId = 0 } = create
         const range = { key, rangeEnd }
@@ -265,13 +285,15 @@ export class Cluster implements Site {
       if (watcher.side.dead) this.#unwatch(watcher)
       else this.#tellOf(watcher, { revision, events })
     }
-    if (!this.#forgets) for (const name of this.#namesOf(events.map(({ kv }) => kv!))) this.#look(name)
+    if (!this.#forgets)
+      for (const name of this.#namesOf(events.map(({ kv }) => kv!))) this.#look(name)
   }
 
   /** Sends the events in the range of the watch, in one message. */
   #tellOf(watcher: Watcher, { revision, events }: Change): void {
     const own = events.filter(({ kv }) => watcher.isIn(kv!.key.toString('latin1')))
-    if (own.length > 0) this.#tell(watcher, { events: [...own, ...this.#forgeDeletes(watcher, revision)] })
+    if (own.length > 0)
+      this.#tell(watcher, { events: [...own, ...this.#forgeDeletes(watcher, revision)] })
   }
 
   /** Sometimes returns a deletion event for a key that still exists, to corrupt a client's cache. */
@@ -279,7 +301,9 @@ export class Cluster implements Site {
     const { falseDeleteRate } = this.#plan
     if (!falseDeleteRate || !this.#random.chance(falseDeleteRate)) return []
     const kvs = this.#keys.in(range)
-    return kvs.length === 0 ? [] : [{ type: EVENT.delete, kv: { ...this.#random.pick(kvs), modRevision } }]
+    return kvs.length === 0
+      ? []
+      : [{ type: EVENT.delete, kv: { ...this.#random.pick(kvs), modRevision } }]
   }
 
   /** A member tells a watch what it has applied, in order. */
@@ -296,11 +320,11 @@ export class Cluster implements Site {
     }
     const now = this.#world.now()
     member.appliedAt = Math.max(member.appliedAt, now + this.#random.between(0, APPLIED_MS))
-    const verb = response.events.length > 0 ? 'wake' : 'watch'
+    const op = response.events.length > 0 ? 'wake' : 'watch'
     this.#world.trace?.(
       `${side.process}: ${member.label} has news for watch ${id}: ${response.created ? 'it stands' : response.canceled ? 'it is over' : `revision ${response.events.at(-1)?.kv?.modRevision}`}`,
     )
-    this.#wait(member.appliedAt - now, () => member.run(() => side.tell(response, verb)))
+    this.#wait(member.appliedAt - now, () => member.run(() => side.tell(response, op)))
   }
 
   #unwatch(watcher: Watcher): void {
@@ -325,7 +349,8 @@ export class Cluster implements Site {
     this.#forgets = false
     if (names.length > 0) this.excuses.push({ at: now, until: now })
     for (const name of names)
-      for (const seen of this.#observer.forgot(name, now, this.#lookOf(name))) this.#observer.left(name, seen)
+      for (const seen of this.#observer.forgot(name, now, this.#lookOf(name)))
+        this.#observer.left(name, seen)
   }
 
   /** The leader checks at regular times whether a lease has ended. */
@@ -449,7 +474,9 @@ export class Cluster implements Site {
   #evict(name: string, nth: number): void {
     this.#note('operator', `evict from ${name}`)
     const seen = this.#observer.entries(name)[nth]
-    const kv = seen && this.#keys.in(keysOf(name)).find(({ createRevision }) => createRevision === seen.fence)
+    const kv =
+      seen &&
+      this.#keys.in(keysOf(name)).find(({ createRevision }) => createRevision === seen.fencingToken)
     if (!kv || !this.#leader) return
     this.#observer.evicted(name, seen)
     this.#keys.delete(kv)
@@ -463,25 +490,29 @@ export class Cluster implements Site {
 
   #lookOf(name: string): Look | undefined {
     const entries = this.#keys.in(keysOf(name)).map((kv) => this.#entryOf(kv))
-    entries.sort((a, b) => a.place.fence - b.place.fence)
+    entries.sort((a, b) => a.place.fencingToken - b.place.fencingToken)
     const places = entries.map(({ place }) => place)
     const [first] = places
     if (!first) return undefined
     const count = holdersOf(places).length
     const seen = entries.map((entry) => entry.seen)
-    return { capacity: first.record.capacity, holders: seen.slice(0, count), waiters: seen.slice(count) }
+    return {
+      capacity: first.record.capacity,
+      holders: seen.slice(0, count),
+      waiters: seen.slice(count),
+    }
   }
 
   #entryOf(kv: Message<'KeyValue'>): KnownEntry {
     let entry = this.#entries.get(kv)
     if (!entry) {
       const place = placeOf(kv)
-      const { weight, lingersUntil: until, keptMs, info } = place.record
+      const { weight, retainedUntil: until, keptMs, metadata } = place.record
       const lingersUntil = until === undefined ? undefined : this.#world.now() + keptMs
       entry = {
         place,
         madeAt: this.#world.now(),
-        seen: { fence: place.fence, weight, hold: labelOf(info), lingersUntil },
+        seen: { fencingToken: place.fencingToken, weight, hold: labelOf(metadata), lingersUntil },
       }
       this.#entries.set(kv, entry)
     }

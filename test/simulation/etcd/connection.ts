@@ -20,7 +20,7 @@ export interface MemberSide {
   readonly process: string
   readonly dead: boolean
   /** Sends a response. */
-  tell(response: unknown, verb: MessageKind): void
+  tell(response: unknown, op: MessageKind): void
   /** Ends the stream. */
   end(): void
 }
@@ -65,9 +65,13 @@ export class SimulatedConnection implements Connection {
     const connection = new SimulatedConnection(cluster, member, error, wire)
     member.connections.add(connection)
     closing.addEventListener('abort', () => connection.#end(new Error('the connection was ended')))
-    const late = runtime.after(CONNECT_MS, () => connection.#end(new Error(`no connection within ${CONNECT_MS} ms`)))
+    const late = runtime.after(CONNECT_MS, () =>
+      connection.#end(new Error(`no connection within ${CONNECT_MS} ms`)),
+    )
     const ended = new Promise<never>((_, reject) => connection.#open.add(reject))
-    await Promise.race([wire.send('connect', member, '', async () => {}), ended]).finally(() => late.cancel())
+    await Promise.race([wire.send('connect', member, '', async () => {}), ended]).finally(() =>
+      late.cancel(),
+    )
     connection.#open.add(lost)
     return connection
   }
@@ -122,7 +126,7 @@ export class SimulatedConnection implements Connection {
       get dead() {
         return wire.inbox.dead
       },
-      tell: (response, verb) => say(this.#wire.fate(verb), () => hear(response as ResponseOf<'Watch'>)),
+      tell: (response, op) => say(this.#wire.fate(op), () => hear(response as ResponseOf<'Watch'>)),
       end: () => say(this.#wire.fate('watch'), failed),
     }
     this.#cluster.opened(side, this.#member)
@@ -181,7 +185,10 @@ class Lane {
   carry(ms: number, what: () => void): void {
     const { world, cutUntil, inbox } = this.#wire
     this.#lastAt = Math.max(this.#lastAt, world.now() + ms, cutUntil[this.#way])
-    this.#wire.later(this.#lastAt - world.now(), this.#way === 'requests' ? what : () => inbox.deliver(what))
+    this.#wire.later(
+      this.#lastAt - world.now(),
+      this.#way === 'requests' ? what : () => inbox.deliver(what),
+    )
   }
 }
 
@@ -189,7 +196,7 @@ class Lane {
 function verbOf(method: Method, message: object): MessageKind {
   if (method === 'LeaseKeepAlive') return 'renew'
   if (method !== 'Txn') return 'read'
-  return has('put', message) ? 'join' : has('delete', message) ? 'leave' : 'read'
+  return has('put', message) ? 'acquire' : has('delete', message) ? 'release' : 'read'
 }
 
 function has(step: 'put' | 'delete', { success = [], failure = [] }: Sent<'TxnRequest'>): boolean {

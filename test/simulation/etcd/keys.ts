@@ -93,9 +93,17 @@ export class Keys {
   }
 
   range(request: Sent<'RangeRequest'>): Sent<'RangeResponse'> {
-    const { key = NOTHING, rangeEnd, limit = 0, order = ORDER.none, by = BY.key, countOnly } = request
+    const {
+      key = NOTHING,
+      rangeEnd,
+      limit = 0,
+      order = ORDER.none,
+      by = BY.key,
+      countOnly,
+    } = request
     const found = this.in({ key, ...(rangeEnd ? { rangeEnd } : {}) })
-    if (order === ORDER.ascending && by === BY.create) found.sort((a, b) => a.createRevision - b.createRevision)
+    if (order === ORDER.ascending && by === BY.create)
+      found.sort((a, b) => a.createRevision - b.createRevision)
     const kvs = countOnly ? [] : limit > 0 ? found.slice(0, limit) : found
     return { kvs, count: found.length, more: kvs.length < found.length }
   }
@@ -106,7 +114,9 @@ export class Keys {
       return kv ? [kv] : []
     }
     const isIn = within(range)
-    return [...this.#keys].flatMap(([text, kv]) => (isIn(text) ? [kv] : [])).sort((a, b) => a.key.compare(b.key))
+    return [...this.#keys]
+      .flatMap(([text, kv]) => (isIn(text) ? [kv] : []))
+      .sort((a, b) => a.key.compare(b.key))
   }
 
   #write<T>(work: (events: Message<'Event'>[]) => T): T {
@@ -140,7 +150,8 @@ export class Keys {
     const written = new Set<string>()
     for (const put of putsOf(path)) {
       const text = textOf(put.key!)
-      if (written.has(text)) throw new Refusal(GRPC.invalidArgument, 'etcdserver: duplicate key given in txn request')
+      if (written.has(text))
+        throw new Refusal(GRPC.invalidArgument, 'etcdserver: duplicate key given in txn request')
       written.add(text)
       if (put.lease !== undefined && put.lease !== 0n && !this.#hasLease(put.lease))
         throw new Refusal(GRPC.notFound, 'etcdserver: requested lease not found')
@@ -183,7 +194,10 @@ export class Keys {
     const gone = this.in({ key, ...(rangeEnd ? { rangeEnd } : {}) })
     for (const kv of gone) {
       this.#keys.delete(textOf(kv.key))
-      events.push({ type: EVENT.delete, kv: { ...NO_KEY, key: kv.key, modRevision: this.revision + 1 } })
+      events.push({
+        type: EVENT.delete,
+        kv: { ...NO_KEY, key: kv.key, modRevision: this.revision + 1 },
+      })
     }
     return gone.length
   }
@@ -217,7 +231,13 @@ function meets(condition: Sent<'Compare'>, kv: Message<'KeyValue'>): boolean {
 
 /** Below 0: the key has less than the condition says. */
 function orderOf(condition: Sent<'Compare'>, kv: Message<'KeyValue'>): number {
-  const { version = 0, createRevision = 0, modRevision = 0, value = NOTHING, lease = 0n } = condition
+  const {
+    version = 0,
+    createRevision = 0,
+    modRevision = 0,
+    value = NOTHING,
+    lease = 0n,
+  } = condition
   switch (condition.of ?? OF.version) {
     case OF.version:
       return kv.version - version

@@ -76,6 +76,7 @@ export class Leases {
 
   /** Hands the leases to a new leader. */
   promote(leader: Member): void {
-    for (const lease of this.#leases.values()) lease.endsAt = leader.now() + this.#electionMs + lease.ms
+    for (const lease of this.#leases.values())
+      lease.endsAt = leader.now() + this.#electionMs + lease.ms
   }
 }

@@ -11,7 +11,11 @@ export const etcdMutants: readonly Mutant[] = [
     name: 'kept-from-the-answer',
     mistake: 'a keep-alive counts from its answer',
     patches: [
-      { file: leases, find: 'Math.max(lease.until, sentAt + ', replace: 'Math.max(lease.until, this.#clock.now() + ' },
+      {
+        file: leases,
+        find: 'Math.max(lease.until, sentAt + ',
+        replace: 'Math.max(lease.until, this.#clock.now() + ',
+      },
     ],
     seedsMax: 5000,
   },

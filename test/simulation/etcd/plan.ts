@@ -9,7 +9,15 @@
  * - A watch is lost when it has something to tell.
  */
 import { faultOf, networkOf } from '../memory/plan.ts'
-import type { EtcdFault, FaultPlan, MessageFault, Network, Plan, ProcessPlan, TaskPlan } from '../plan.ts'
+import type {
+  EtcdFault,
+  FaultPlan,
+  MessageFault,
+  Network,
+  Plan,
+  ProcessPlan,
+  TaskPlan,
+} from '../plan.ts'
 import { DRIFT, longer, processOf, sleeps } from '../plan.ts'
 import { Random } from '../random.ts'
 
@@ -50,7 +58,15 @@ const WEATHER = {
 type Weather = keyof typeof WEATHER
 
 /** How often each fault is drawn that does not concern members. */
-const OTHERS = { message: 14, pause: 3, sleep: 1, jump: 1, crash: 2, partition: 3, evict: 1 } as const
+const OTHERS = {
+  message: 14,
+  pause: 3,
+  sleep: 1,
+  jump: 1,
+  crash: 2,
+  partition: 3,
+  evict: 1,
+} as const
 
 /** The backend takes this time before it checks whether a watch has told everything, and before it opens a lost watch again. */
 const VERIFIES_MS = 1500
@@ -68,23 +84,35 @@ export function etcdPlanOf(seed: number): Plan {
   const isQuiet = weather === 'frozen' && random.chance(0.6)
   const network = isQuiet ? quiet(random) : { ...networkOf(random, ttlMs), doubleRate: 0 }
   const names = long && random.chance(0.5) ? ['a', 'b'] : ['a']
-  const leaning = random.weighted({ mutex: 5, rw: 4, permits: 2 })
-  const processes = Array.from({ length: long ? random.whole(2, 5) : random.whole(2, 3) }, (_, index) => {
-    const own = new Random(seed, FAMILY, 1, index)
-    const plan = processOf(own, index + 1, { long, ttlMs, names, leaning, faultsUntilMs })
-    const turnMs = ttlMs * own.pick([0.2, 0.5, 1, 2])
-    const fit = (task: TaskPlan): TaskPlan => {
-      const varied = longer(own, resting(own, task))
-      // A waiter may come to hold for as long as its place was kept. Some of that time must be left beside its margin.
-      const marginMs = Math.min(task.marginMs, turnMs / 3)
-      return { ...(weather === 'cut' ? hasty(own, varied) : varied), marginMs }
-    }
-    const lanes = plan.lanes.map((lane) => lane.map(fit))
-    return { ...plan, lanes, waitTtlMs: turnMs, turnMs, requestTimeoutMs: own.pick([3000, 5000]) }
-  })
+  const leaning = random.weighted({ mutex: 5, rw: 4, semaphore: 2 })
+  const processes = Array.from(
+    { length: long ? random.whole(2, 5) : random.whole(2, 3) },
+    (_, index) => {
+      const own = new Random(seed, FAMILY, 1, index)
+      const plan = processOf(own, index + 1, { long, ttlMs, names, leaning, faultsUntilMs })
+      const claimTimeoutMs = ttlMs * own.pick([0.2, 0.5, 1, 2])
+      const fit = (task: TaskPlan): TaskPlan => {
+        const varied = longer(own, resting(own, task))
+        // A waiter may come to hold for as long as its place was kept. Some of that time must be left beside its margin.
+        const marginMs = Math.min(task.marginMs, claimTimeoutMs / 3)
+        return { ...(weather === 'cut' ? hasty(own, varied) : varied), marginMs }
+      }
+      const lanes = plan.lanes.map((lane) => lane.map(fit))
+      return {
+        ...plan,
+        lanes,
+        waiterTtlMs: claimTimeoutMs,
+        claimTimeoutMs,
+        requestTimeoutMs: own.pick([3000, 5000]),
+      }
+    },
+  )
   const wide = new Random(seed, FAMILY, 2)
-  const members = Array.from({ length: weather === 'alone' ? 1 : 3 }, () => ({ drift: wide.pick([-DRIFT, DRIFT]) }))
-  const member = (): EtcdFault => memberFaultOf(wide, weather, members.length, ttlMs, electionMs, faultsUntilMs)
+  const members = Array.from({ length: weather === 'alone' ? 1 : 3 }, () => ({
+    drift: wide.pick([-DRIFT, DRIFT]),
+  }))
+  const member = (): EtcdFault =>
+    memberFaultOf(wide, weather, members.length, ttlMs, electionMs, faultsUntilMs)
   const faults = isQuiet
     ? [member()]
     : [
@@ -93,7 +121,9 @@ export function etcdPlanOf(seed: number): Plan {
         ),
         ...(weather === 'cut' ? processes.flatMap((each) => lateAndCut(wide, each, ttlMs)) : []),
         ...Array.from({ length: long ? wide.whole(1, 4) : wide.whole(0, 2) }, member),
-        ...Array.from({ length: long ? wide.whole(1, 4) : wide.whole(0, 2) }, () => behindOf(wide, processes)),
+        ...Array.from({ length: long ? wide.whole(1, 4) : wide.whole(0, 2) }, () =>
+          behindOf(wide, processes),
+        ),
       ]
   const behind = Array.from({ length: 4 }, member)
   const checkEveryMs = wide.pick([1, 50, 500])
@@ -115,7 +145,7 @@ export function etcdPlanOf(seed: number): Plan {
     allowance: {
       // After a change of leaders, all leases begin anew.
       healMs: 3 * electionMs + OPENS_MS + VERIFIES_MS + 1000,
-      turnMs: 1000 + checkEveryMs + electionMs + ttlMs,
+      claimTimeoutMs: 1000 + checkEveryMs + electionMs + ttlMs,
       noticeMs: VERIFIES_MS + OPENS_MS,
       leaveWays: 6,
       leaveMs: 100,
@@ -168,15 +198,20 @@ function hasty(random: Random, task: TaskPlan): TaskPlan {
  * leave may overtake its own join. The client may then send the join again, two messages later.
  */
 function lateAndCut(random: Random, { name: process }: ProcessPlan, ttlMs: number): FaultPlan[] {
-  const late = (verb: 'renew' | 'join', n: number, does: MessageFault['does'], ms: number): FaultPlan => {
-    return { kind: 'message', process, verb, n, does, ms }
+  const late = (
+    op: 'renew' | 'acquire',
+    n: number,
+    does: MessageFault['does'],
+    ms: number,
+  ): FaultPlan => {
+    return { kind: 'message', process, op, n, does, ms }
   }
   const n = random.whole(1, 8)
   return [
     late('renew', random.whole(1, 6), 'late-and-cut', ttlMs * random.between(0.2, 0.8)),
-    late('join', random.whole(1, 6), 'late-and-cut', ttlMs * random.between(0.2, 0.8)),
-    late('join', n, 'late-request', random.between(5, 30)),
-    late('join', n + 2, 'late-request', ttlMs * random.between(0.5, 1.5)),
+    late('acquire', random.whole(1, 6), 'late-and-cut', ttlMs * random.between(0.2, 0.8)),
+    late('acquire', n, 'late-request', random.between(5, 30)),
+    late('acquire', n + 2, 'late-request', ttlMs * random.between(0.5, 1.5)),
   ]
 }
 
@@ -199,7 +234,11 @@ function memberFaultOf(
     case 'freeze': {
       // By then, most leases have ended on the clock of the leader that stands still.
       const leaseMs = Math.ceil(ttlMs / 1000) * 1000
-      return { kind: 'freeze', atMs: atMs / 3, forMs: leaseMs * random.between(0.9, 1.4) + electionMs }
+      return {
+        kind: 'freeze',
+        atMs: atMs / 3,
+        forMs: leaseMs * random.between(0.9, 1.4) + electionMs,
+      }
     }
     case 'restart':
       return { kind: 'restart', atMs, downMs: forMs }
@@ -214,6 +253,13 @@ function memberFaultOf(
 
 /** A message that is carried out and answered. Right after that, the next fault of `behind` happens. */
 function behindOf(random: Random, processes: readonly ProcessPlan[]): FaultPlan & MessageFault {
-  const verb = random.weighted({ renew: 6, join: 3, leave: 3 } as const)
-  return { kind: 'message', process: random.pick(processes).name, verb, n: random.whole(1, 4), does: 'forget', ms: 0 }
+  const op = random.weighted({ renew: 6, acquire: 3, release: 3 } as const)
+  return {
+    kind: 'message',
+    process: random.pick(processes).name,
+    op,
+    n: random.whole(1, 4),
+    does: 'forget',
+    ms: 0,
+  }
 }

@@ -2,9 +2,9 @@
  * The single coordinator of a schedule, and the observer that records it. It is a memory backend on a clock of its own, which may jump, as that
  * of a server may.
  */
-import type { Backend, Command, Hint } from '../../../src/contract.ts'
+import type { Backend, Command, BackendEvent } from '../../../src/contract.ts'
 import { nameOf } from '../../../src/util/command.ts'
-import type { Moment } from '../../../src/backends/engine/lock-table.ts'
+import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder } from '../../../verify/history.ts'
 import { ask, queuesOf } from '../../helpers/commands.ts'
@@ -27,7 +27,7 @@ export class Coordinator implements Site, FarNode {
   readonly subscriptions: Subscriptions = new Subscriptions()
   readonly violations: [] = []
   readonly excuses: Excuse[] = []
-  readonly fencesUntil: number = Infinity
+  readonly fencingTokensUntil: number = Infinity
 
   readonly #start: () => Backend
   readonly #world: World
@@ -35,28 +35,34 @@ export class Coordinator implements Site, FarNode {
   readonly #observer: Observer
   readonly #rate: number
   readonly #names = new Set<string>()
-  readonly #listeners = new Set<(hint: Hint) => void>()
+  readonly #listeners = new Set<(hint: BackendEvent) => void>()
   readonly #clocks: SimulatedRuntime
   #jumpedMs = 0
   #setBackMs = 0
   /** What the clock of the asking process showed; `undefined`: that of an operator, which is right. */
   #askerMs: number | undefined
   /** The hints that the current command causes. */
-  readonly #hints: Hint[] = []
+  readonly #hints: BackendEvent[] = []
   /** The last step of recording. The next one waits for it. */
   #lastWrite: Promise<void> = Promise.resolve()
 
-  constructor(plan: MemoryPlan, library: Library, clocks: SimulatedRuntime, world: World, recorder: Recorder) {
+  constructor(
+    plan: MemoryPlan,
+    library: Library,
+    clocks: SimulatedRuntime,
+    world: World,
+    recorder: Recorder,
+  ) {
     this.#clocks = clocks
     const askerMs = (): number => this.#askerMs ?? clocks.wallMs() - this.#jumpedMs
     class Server extends library.MemoryBackend {
-      protected override now(): Moment {
+      protected override now(): ClockReading {
         return { monotonicMs: clocks.wallMs(), wallMs: clocks.wallMs(), askerMs: askerMs() }
       }
     }
     this.#start = () => {
       const backend = new Server()
-      backend.listen((hint) => void this.#hints.push(hint))
+      backend.subscribe((hint) => void this.#hints.push(hint))
       return backend
     }
     this.backend = this.#start()
@@ -78,13 +84,13 @@ export class Coordinator implements Site, FarNode {
       this.#recorder.note('coordinator', { kind: 'fault', what: `clock jumps by ${fault.byMs}` })
       this.#jumpedMs += fault.byMs
       this.#setBackMs += Math.max(0, -fault.byMs)
-      return this.#clocks.jumpWall(fault.byMs)
+      return this.#clocks.shiftWallClock(fault.byMs)
     }
     if (fault.kind !== 'evict') return
     this.#recorder.note('operator', { kind: 'fault', what: `evict from ${fault.name}` })
     const name = `lock:${fault.name}`
     const seen = this.#observer.entries(name)[fault.atMs % 2 < 1 ? 0 : 1]
-    if (seen) void this.evict(name, seen.fence)
+    if (seen) void this.evict(name, seen.fencingToken)
   }
 
   /** Starts again without its data. All connections end, and everybody notices that. */
@@ -98,16 +104,21 @@ export class Coordinator implements Site, FarNode {
     this.excuses.push({ at: now, until: now, since: now - 2 * (delayMs + jitterMs) })
     for (const name of this.#names)
       this.#write(async () => {
-        for (const seen of this.#observer.forgot(name, now, undefined)) this.#observer.left(name, seen)
+        for (const seen of this.#observer.forgot(name, now, undefined))
+          this.#observer.left(name, seen)
       })
-    this.#tell({ about: 'all' })
+    this.#tell({ type: 'resync' })
   }
 
-  execute(_process: string, commands: readonly Command[], sentMs: number): readonly Promise<unknown>[] {
+  execute(
+    _process: string,
+    commands: readonly Command[],
+    sentMs: number,
+  ): readonly Promise<unknown>[] {
     return commands.map((command) => this.#carryOut(command, sentMs))
   }
 
-  listen(process: string, hear: (hint: Hint) => void): () => void {
+  listen(process: string, hear: (hint: BackendEvent) => void): () => void {
     this.#listeners.add(hear)
     return this.subscriptions.counted(process, () => this.#listeners.delete(hear))
   }
@@ -118,36 +129,40 @@ export class Coordinator implements Site, FarNode {
     this.#askerMs = sentMs
     const outcome = ask(this.backend, command)
     // Whoever looks changes nothing, and the next one may have another clock.
-    if (command.verb !== 'look') this.#look(name)
+    if (command.op !== 'inspect') this.#look(name)
     this.#askerMs = undefined
     const hints = this.#hints.splice(0)
     this.#write(async () => {
       for (const hint of hints) this.#tell(hint)
-      const said = (await outcome) as { readonly state?: string; readonly fence?: number } | null
-      if (said?.fence === undefined) return
-      this.#observer.told(name, said.fence, said.state === 'waiting')
+      const said = (await outcome) as {
+        readonly state?: string
+        readonly fencingToken?: number
+      } | null
+      if (said?.fencingToken === undefined) return
+      this.#observer.told(name, said.fencingToken, said.state === 'waiting')
     })
     return outcome
   }
 
   /** Everybody hears everything. A hint may also come from a stranger's coordinator, which draws the same fences. */
-  #tell(hint: Hint): void {
+  #tell(hint: BackendEvent): void {
     for (const hear of this.#listeners) hear(hint)
   }
 
-  async evict(name: string, fence: number): Promise<void> {
-    const seen = this.#observer.entries(name).find((each) => each.fence === fence)
+  async evict(name: string, fencingToken: number): Promise<void> {
+    const seen = this.#observer.entries(name).find((each) => each.fencingToken === fencingToken)
     if (!seen) return
     this.#observer.evicted(name, seen)
-    await this.#carryOut({ verb: 'evict', name, fence })
+    await this.#carryOut({ op: 'forceRelease', name, fencingToken })
   }
 
   /** The number of entries now. */
   async entries(): Promise<number> {
     let count = 0
     // After a clock was set back, a lease begins again when somebody asks. Here, nobody asks any more.
-    this.#clocks.jumpWall(this.#setBackMs)
-    for (const { holders, waiters } of await queuesOf(this.backend)) count += holders.length + waiters.length
+    this.#clocks.shiftWallClock(this.#setBackMs)
+    for (const { holders, waiters } of await queuesOf(this.backend))
+      count += holders.length + waiters.length
     for (const name of this.#names) this.#look(name)
     await this.#lastWrite
     return count
@@ -156,7 +171,7 @@ export class Coordinator implements Site, FarNode {
   /** Looks at one queue. A command changes only the queue of its own name. */
   #look(name: string): void {
     this.#names.add(name)
-    const view = ask(this.backend, { verb: 'look', name })
+    const view = ask(this.backend, { op: 'inspect', name })
     this.#write(async () => {
       if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
       this.#observer.look(name, lookAt(await view, this.#world.now(), this.#rate))

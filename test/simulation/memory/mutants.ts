@@ -51,7 +51,11 @@ export const memoryMutants: readonly Mutant[] = [
     name: 'short-after-waiting',
     mistake: 'after a wait, the function begins with the lease of a waiter',
     patches: [
-      { file: attempt, find: 'this.ttlMs = ttlMs', replace: 'this.ttlMs = Math.min(session.options.turnMs, ttlMs)' },
+      {
+        file: attempt,
+        find: 'this.ttlMs = ttlMs',
+        replace: 'this.ttlMs = Math.min(session.options.claimTimeoutMs, ttlMs)',
+      },
     ],
     seedsMax: 400,
   },
@@ -70,7 +74,13 @@ export const memoryMutants: readonly Mutant[] = [
   {
     name: 'gives-up-and-stays',
     mistake: 'a waiter that gives up does not leave the queue',
-    patches: [{ file: attempt, find: 'this.#leave()\n    this.#reject(error)', replace: 'this.#reject(error)' }],
+    patches: [
+      {
+        file: attempt,
+        find: 'this.#leave()\n    this.#reject(error)',
+        replace: 'this.#reject(error)',
+      },
+    ],
     seedsMax: 400,
   },
   {
@@ -113,7 +123,11 @@ export const memoryMutants: readonly Mutant[] = [
     name: 'last-in-first-out',
     mistake: 'the newest waiter is served first',
     patches: [
-      { file: table, find: 'queue.places.push(place)', replace: 'queue.places.splice(queue.holders, 0, place)' },
+      {
+        file: table,
+        find: 'queue.places.push(place)',
+        replace: 'queue.places.splice(queue.holders, 0, place)',
+      },
       {
         file: table,
         find: 'function indexOf(queue: Queue, fence: number): number {\n',
@@ -173,14 +187,23 @@ export const memoryMutants: readonly Mutant[] = [
   },
   {
     name: 'late-join-takes-a-place',
-    mistake: 'a join whose connection has ended arrives after the release, and holds the lock without an owner',
-    patches: [{ file: table, find: 'if (forGood) this.#refuseFrom(claim.id, now, false)', replace: '' }],
+    mistake:
+      'a join whose connection has ended arrives after the release, and holds the lock without an owner',
+    patches: [
+      { file: table, find: 'if (tombstone) this.#refuseFrom(claim.id, now, false)', replace: '' },
+    ],
     seedsMax: 400,
   },
   {
     name: 'no-grace-period',
     mistake: 'after data loss, a waiter is granted the lock before the previous holder has noticed',
-    patches: [{ file: 'core/acquire-retry.ts', find: 'DATA_LOSS_GRACE_MS = 2000', replace: 'DATA_LOSS_GRACE_MS = 0' }],
+    patches: [
+      {
+        file: 'core/acquire-retry.ts',
+        find: 'DATA_LOSS_GRACE_MS = 2000',
+        replace: 'DATA_LOSS_GRACE_MS = 0',
+      },
+    ],
     seedsMax: 600,
   },
   {

@@ -3,7 +3,9 @@ import type { FaultPlan, Network, Plan, ProcessPlan } from '../plan.ts'
 import { DRIFT, processOf, sleeps } from '../plan.ts'
 import { Random } from '../random.ts'
 
-type Weather = Readonly<Record<'message' | 'pause' | 'sleep' | 'jump' | 'crash' | 'partition' | 'evict', number>>
+type Weather = Readonly<
+  Record<'message' | 'pause' | 'sleep' | 'jump' | 'crash' | 'partition' | 'evict', number>
+>
 
 /**
  * How often each fault is drawn. There is a bit of everything, or much of one kind. So mistakes that take two faults of a kind show, too.
@@ -15,7 +17,7 @@ const WEATHER = {
   operators: { message: 6, pause: 5, sleep: 1, jump: 0, crash: 4, partition: 2, evict: 12 },
 } as const
 
-/** Far longer than a lease. After a few of them, the coordinator still knows who has left for good (`LATE_MS`). */
+/** Far longer than a lease. After a few of them, the coordinator still knows who has left for good (`TOMBSTONE_TTL_MS`). */
 const LONG_MS = 90_000
 
 /** In one of so many schedules, the coordinator loses its data. */
@@ -35,11 +37,15 @@ export function memoryPlanOf(seed: number): Plan {
  * schedule, clocks that run at different rates differ by more than the margin of a lease.
  */
 export function withJumps({ seed, faults, faultsUntilMs, processes }: Plan): readonly FaultPlan[] {
-  if (faultsUntilMs > 2000 || faults.some(({ kind }) => kind === 'jump' || kind === 'sleep')) return faults
+  if (faultsUntilMs > 2000 || faults.some(({ kind }) => kind === 'jump' || kind === 'sleep'))
+    return faults
   const random = new Random(seed, 7)
-  const ttlMs = processes[0]!.turnMs
+  const ttlMs = processes[0]!.claimTimeoutMs
   // If it jumps ahead twice within a lease, two may hold.
-  const jumps = [random.pick([LONG_MS, ttlMs / 30, ttlMs / 2, ttlMs, 2 * ttlMs]), random.pick([-LONG_MS, -ttlMs])]
+  const jumps = [
+    random.pick([LONG_MS, ttlMs / 30, ttlMs / 2, ttlMs, 2 * ttlMs]),
+    random.pick([-LONG_MS, -ttlMs]),
+  ]
     .slice(...random.pick([[0], [1], [0, 1]]))
     .map((byMs) => ({ kind: 'clock', atMs: random.between(0, faultsUntilMs), byMs }) as const)
   return [...faults, ...jumps]
@@ -53,9 +59,17 @@ export function singlePlanOf(seed: number): Plan {
   const ttlMs = random.pick(long ? [300, 500, 1000, 2000, 3000] : [220, 300, 450, 700, 1200])
   const network = networkOf(random, ttlMs)
   const names = long && random.chance(0.5) ? ['a', 'b'] : ['a']
-  const leaning = random.weighted({ mutex: 5, rw: 3, permits: 2 })
-  const processes = Array.from({ length: long ? random.whole(2, 5) : random.whole(2, 3) }, (_, index) =>
-    processOf(new Random(seed, 1, index), index + 1, { long, ttlMs, names, leaning, faultsUntilMs }),
+  const leaning = random.weighted({ mutex: 5, rw: 3, semaphore: 2 })
+  const processes = Array.from(
+    { length: long ? random.whole(2, 5) : random.whole(2, 3) },
+    (_, index) =>
+      processOf(new Random(seed, 1, index), index + 1, {
+        long,
+        ttlMs,
+        names,
+        leaning,
+        faultsUntilMs,
+      }),
   )
   const wide = new Random(seed, 2)
   const weather = WEATHER[wide.weighted({ mixed: 5, network: 2, clocks: 1, operators: 1 })]
@@ -66,7 +80,7 @@ export function singlePlanOf(seed: number): Plan {
     seed,
     faultsUntilMs,
     site: { kind: 'memory', drift: random.pick([-DRIFT, DRIFT]) },
-    allowance: { healMs: 0, turnMs: 0, noticeMs: 0, leaveWays: 2, leaveMs: 0 },
+    allowance: { healMs: 0, claimTimeoutMs: 0, noticeMs: 0, leaveWays: 2, leaveMs: 0 },
     network,
     processes,
     faults: faults.filter((fault) => fault.kind !== 'jump' || !sleeps(faults, fault.process)),
@@ -120,12 +134,28 @@ export function faultOf(
       return { kind: 'evict', name: random.pick(names), atMs }
     case 'message': {
       // Where operators evict, older joins arrive late, or once more.
-      const verb = random.weighted({ join: weather.evict > 5 ? 15 : 3, renew: 5, leave: 3, wake: 3 })
+      const op = random.weighted({
+        acquire: weather.evict > 5 ? 15 : 3,
+        renew: 5,
+        release: 3,
+        wake: 3,
+      })
       const does = random.pick(
-        verb === 'wake' ? WAKE_FAULTS : weather.evict > 5 && verb === 'join' ? JOIN_FAULTS : CALL_FAULTS,
+        op === 'wake'
+          ? WAKE_FAULTS
+          : weather.evict > 5 && op === 'acquire'
+            ? JOIN_FAULTS
+            : CALL_FAULTS,
       )
       // The message is late by about a lease. So it arrives before the lease ends, right after that, or when the next one holds.
-      return { kind: 'message', process, verb, n: random.whole(1, 6), does, ms: ttlMs * random.between(0.3, 1.4) }
+      return {
+        kind: 'message',
+        process,
+        op,
+        n: random.whole(1, 6),
+        does,
+        ms: ttlMs * random.between(0.3, 1.4),
+      }
     }
   }
 }

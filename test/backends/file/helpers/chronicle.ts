@@ -22,7 +22,8 @@ export function showSegments(stage: Stage, { store, seen }: { store: string; see
   const newest = (): number =>
     Math.max(...readdirSync(store).map((name) => Number(/^log\.(\d+)$/.exec(name)?.[1] ?? 0)))
   stage.inside = async () => {
-    while (newest() > Number(readFileSync(seen, 'utf8'))) await new Promise((resolve) => void setTimeout(resolve, 1))
+    while (newest() > Number(readFileSync(seen, 'utf8')))
+      await new Promise((resolve) => void setTimeout(resolve, 1))
   }
 }
 

@@ -4,7 +4,7 @@ import type { ClockIdentity, FileClock } from '../../../../src/backends/file/clo
 export interface FakeClock extends FileClock {
   advance(ms: number): void
   /** Set the wall clock: forward, or back if negative. */
-  jumpWall(ms: number): void
+  shiftWallClock(ms: number): void
   /** Restart the machine, which was off for `offMs`. */
   reboot(offMs?: number): void
   /** The same machine, seen from another time namespace. */
@@ -29,7 +29,7 @@ export function fakeClock(): FakeClock {
       monotonicMs += ms
       wallMs += ms
     },
-    jumpWall(ms) {
+    shiftWallClock(ms) {
       wallMs += ms
     },
     reboot(offMs = 0) {

@@ -1,10 +1,17 @@
 /** A store of its own for each test, with a clock that the test controls, and functions to use and damage the store. */
-import { appendFileSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import {
+  appendFileSync,
+  mkdtempSync,
+  readFileSync,
+  readdirSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished } from 'vitest'
-import type { Backend, Entry, Held } from '../../../../src/contract.ts'
-import { FULL_CAPACITY } from '../../../../src/contract.ts'
+import type { Backend, LockRequest, HeldResult } from '../../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import type { FileOptions } from '../../../../src/backends/file/index.ts'
 import { file } from '../../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../../src/backends/file/log-line.ts'
@@ -16,10 +23,16 @@ export const TTL_MS = 10_000
 
 let tokens = 0
 
-export function entry(wanted: Partial<Entry> = {}): Entry {
+export function entry(wanted: Partial<LockRequest> = {}): LockRequest {
   tokens += 1
-  const whole = { weight: FULL_CAPACITY, capacity: FULL_CAPACITY, ttlMs: TTL_MS, waitTtlMs: TTL_MS, wait: false }
-  return { name: 'a', id: `token-${tokens}`, ...whole, ...wanted }
+  const whole = {
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs: TTL_MS,
+    waiterTtlMs: TTL_MS,
+    blocking: false,
+  }
+  return { name: 'a', ownerToken: `token-${tokens}`, ...whole, ...wanted }
 }
 
 export interface Place {
@@ -50,20 +63,23 @@ export function place(): Place {
 }
 
 /** Join, and expect to hold. */
-export async function held(backend: Backend, wanted: Partial<Entry> = {}): Promise<Entry & { readonly fence: number }> {
+export async function held(
+  backend: Backend,
+  wanted: Partial<LockRequest> = {},
+): Promise<LockRequest & { readonly fencingToken: number }> {
   const asked = entry(wanted)
-  const standing = await verbsOf(backend).join(asked)
-  expect(standing.state).toBe('held')
-  return { ...asked, fence: (standing as Held).fence }
+  const standing = await verbsOf(backend).acquire(asked)
+  expect(standing.status).toBe('held')
+  return { ...asked, fencingToken: (standing as HeldResult).fencingToken }
 }
 
 /** Whether a new entry would hold. It leaves again. */
 export async function isFree(backend: Backend): Promise<boolean> {
   const asked = entry()
-  const { join, leave } = verbsOf(backend)
-  const { state } = await join(asked)
-  if (state === 'held') await leave(asked)
-  return state === 'held'
+  const { acquire, release } = verbsOf(backend)
+  const { status } = await acquire(asked)
+  if (status === 'held') await release(asked)
+  return status === 'held'
 }
 
 export function newestSegment(directory: string): string {
@@ -73,7 +89,10 @@ export function newestSegment(directory: string): string {
 
 /** Seal the newest segment. */
 export function seal(directory: string, now = { monotonicMs: 0, wallMs: 0 }): void {
-  appendFileSync(newestSegment(directory), encodeLine({ instance: 'newer', now, verbs: [{ verb: 'seal' }] }))
+  appendFileSync(
+    newestSegment(directory),
+    encodeLine({ instance: 'newer', now, ops: [{ op: 'seal' }] }),
+  )
 }
 
 /** After a crash of the machine, the end of a file may be zeros. */
@@ -81,6 +100,9 @@ export function nul(path: string, from: number): void {
   const bytes = readFileSync(path)
   writeFileSync(
     path,
-    Buffer.concat([bytes.subarray(0, Math.max(0, from)), Buffer.alloc(bytes.length - Math.max(0, from))]),
+    Buffer.concat([
+      bytes.subarray(0, Math.max(0, from)),
+      Buffer.alloc(bytes.length - Math.max(0, from)),
+    ]),
   )
 }
