@@ -210,7 +210,7 @@ export class Document {
         readonly status?: string
         readonly fencingToken?: number
       }
-      if (state === 'waiting') this.#waiting.add(fencingToken!)
+      if (status === 'waiting') this.#waiting.add(fencingToken!)
       else if (fencingToken !== undefined) this.#waiting.delete(fencingToken)
       resolve(outcomes[index])
     }
