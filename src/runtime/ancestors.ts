@@ -1,7 +1,7 @@
-/** Finds the processes that have started this one, directly or through a shell. */
+/** Finds the ancestors of this process. */
 import { readFileSync } from 'node:fs'
 
-/** Returns their pids, the parent first. Without `/proc`, only the parent is known. */
+/** Returns the PIDs of all ancestors, parent first. Without `/proc`, only the parent is known. */
 export function readAncestorPids(): number[] {
   const pids: number[] = []
   for (let pid = process.ppid; pid > 0 && !pids.includes(pid); pid = readParentPid(pid))

@@ -18,18 +18,19 @@ export function onBeforeExit(listener: () => void): () => void {
   }
 }
 
-/** The application's own listeners may start work that relies on a lock. That work goes first. */
+/** Defers to the application's own `beforeExit` listeners, whose work may still need a lock. */
 function handleBeforeExit(): void {
   const resourceCount = process.getActiveResourcesInfo().length
   afterPendingPromises(() => {
     const hasNewWork = process.getActiveResourcesInfo().length > resourceCount
-    // The new resource may be an idle stream, such as stdout. One more tick repeats the event anyway.
+    // The new resource may be an idle stream, such as stdout, which would not trigger another
+    // `beforeExit`. One more event loop iteration does.
     if (hasNewWork) nextTurn(() => {})
     else for (const listener of listeners) listener()
   })
 }
 
-/** A tick that a promise callback schedules runs after all other promise callbacks. */
+/** Calls `fn` after the microtask queue has drained, by scheduling a tick from a microtask. */
 function afterPendingPromises(fn: () => void): void {
   void Promise.resolve().then(() => nextTick(fn))
 }

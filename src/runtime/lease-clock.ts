@@ -1,52 +1,58 @@
 /**
- * Measures how much time has passed. When in doubt, it shows too much.
+ * The clock for lease expiry. It may overestimate elapsed time, but never underestimates it.
  *
- * The monotonic clock stops while the machine sleeps, and the wall clock may be set. So neither clock alone can say how old a lease is.
- * Elapsed time is that of the monotonic clock, plus each jump of the wall clock ahead of it. After the machine has slept, this is right.
- * After somebody has set the wall clock forward, leases are lost too early, which is safe. If somebody sets it back, nothing is taken away,
- * and a later sleep still counts.
+ * The monotonic clock stops during system suspend and the wall clock can be set, so neither alone
+ * gives the age of a lease. This clock is the monotonic clock plus every forward jump of the wall
+ * clock relative to it:
+ *
+ * - After a suspend, the result is accurate.
+ * - If the wall clock is set forward, leases expire early, which is safe.
+ * - If it is set back, nothing is subtracted, and a later suspend is still counted.
  */
 import type { Clocks } from './runtime.ts'
 
 /**
- * A smaller difference is not a jump: the wall clock counts in whole milliseconds, and is slewed by up to a few parts in ten thousand. If
- * it was a jump after all, that does no harm, because the smallest margin of a lease is much longer.
+ * Smaller differences between the two clocks are not jumps: the wall clock has millisecond
+ * resolution, and NTP slews it by up to a few hundred ppm. Missing a jump this small is harmless,
+ * because the minimum lease margin is much larger.
  */
-const TOLERANCE_MS = 10
+const JUMP_TOLERANCE_MS = 10
 
 export class ElapsedClock {
   readonly #clocks: Clocks
-  #lead: number
-  #added = 0
-  #leapt = (): void => {}
+  /** The wall clock minus the monotonic clock, as of the last jump. */
+  #wallOffsetMs: number
+  /** The sum of all forward jumps. */
+  #totalJumpMs = 0
+  #jumpListener = (): void => {}
 
   constructor(clocks: Clocks) {
     this.#clocks = clocks
-    this.#lead = clocks.wallMs() - clocks.monotonicMs()
+    this.#wallOffsetMs = clocks.wallMs() - clocks.monotonicMs()
   }
 
-  /** Call `leapt` when a reading shows that the wall clock has jumped ahead. Timers that were set before are late then. */
-  onLeap(leapt: () => void): void {
-    this.#leapt = leapt
+  /** Sets the listener for forward jumps of the wall clock, which make pending timers late. */
+  onJump(listener: () => void): void {
+    this.#jumpListener = listener
   }
 
-  /** This clock's reading when the monotonic clock shows `monotonicMs`, unless the wall clock jumps ahead until then. */
+  /** Converts a monotonic time to this clock's scale, assuming no further wall clock jumps. */
   at(monotonicMs: number): number {
     this.now()
-    return monotonicMs + this.#added
+    return monotonicMs + this.#totalJumpMs
   }
 
-  /** Milliseconds on its own scale that never goes back. Compare only with other readings of the same clock. */
+  /** Returns non-decreasing milliseconds, comparable only with other readings of this clock. */
   now(): number {
     const monotonicMs = this.#clocks.monotonicMs()
-    const jump = this.#clocks.wallMs() - monotonicMs - this.#lead
-    if (Math.abs(jump) > TOLERANCE_MS) {
-      this.#lead += jump
-      if (jump > 0) {
-        this.#added += jump
-        this.#leapt()
+    const jumpMs = this.#clocks.wallMs() - monotonicMs - this.#wallOffsetMs
+    if (Math.abs(jumpMs) > JUMP_TOLERANCE_MS) {
+      this.#wallOffsetMs += jumpMs
+      if (jumpMs > 0) {
+        this.#totalJumpMs += jumpMs
+        this.#jumpListener()
       }
     }
-    return monotonicMs + this.#added
+    return monotonicMs + this.#totalJumpMs
   }
 }

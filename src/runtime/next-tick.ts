@@ -1,11 +1,11 @@
 /**
- * Puts work off until later, without a timer. These are the real functions: the fake timers of a test replace them, and hold back what they
- * are given, so no request would ever be sent.
+ * Defers work without a timer. The real functions are captured at load time, because fake timers in
+ * a user's tests would hold the callbacks back, and no command would ever be sent.
  */
 import { setImmediate } from 'node:timers'
 
-/** Call `fn` when the current task and all promises are done. */
+/** The real `process.nextTick`: calls `fn` after the current task, before any timers or I/O. */
 export const nextTick: (fn: () => void) => void = process.nextTick.bind(process)
 
-/** Call `fn` after the timers and sockets of this turn of the event loop have been served. */
+/** The real `setImmediate`: calls `fn` after this event loop iteration's timers and I/O. */
 export const nextTurn: (fn: () => void) => void = setImmediate

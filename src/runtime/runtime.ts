@@ -1,114 +1,175 @@
 /**
- * The only file that reads a clock, sets a timer or draws a random number for the core and the backends. A simulation replaces the
- * runtime by its own, so that the same code runs in virtual time.
+ * The only source of clocks, timers and randomness for the core and the backends. A simulation
+ * substitutes its own runtime, to run the same code in virtual time.
  */
 import { AsyncResource } from 'node:async_hooks'
 import { hostname, userInfo } from 'node:os'
 import { setInterval } from 'node:timers'
 import { onBeforeExit } from './before-exit.ts'
 
+/**
+ * The two clocks that holdfast reads. Lease expiry uses both, because the monotonic clock may stop
+ * during system suspend and the wall clock can be set.
+ */
 export interface Clocks {
-  /** Milliseconds that never go back, with a fraction. Stops while the machine sleeps. */
+  /**
+   * Reads a clock that never goes backwards. It may stop during system suspend.
+   *
+   * @returns Fractional milliseconds since an arbitrary origin.
+   */
   monotonicMs(): number
-  /** Milliseconds since 1970. May jump. */
+  /**
+   * Reads the wall clock, which may jump in either direction.
+   *
+   * @returns Milliseconds since the Unix epoch.
+   */
   wallMs(): number
 }
 
+/** A pending callback, as returned by {@link Runtime.after}. */
 export interface Timer {
+  /** Cancels the callback. Has no effect if it has already run or been cancelled. */
   cancel(): void
 }
 
+/**
+ * The clocks, timers, randomness and process identity that holdfast uses.
+ *
+ * By default, these are the real ones. In tests, pass a simulated runtime as the `runtime` option
+ * of `connect` to run leases and timeouts in virtual time.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ * import { memoryBackend, simulatedTime } from 'holdfast/testing'
+ *
+ * const time = simulatedTime()
+ * const locks = connect(memoryBackend({ clocks: time.runtime() }), { runtime: time.runtime() })
+ * ```
+ */
 export interface Runtime extends Clocks {
-  /** Call `fire` once, not before `ms` milliseconds from now. @param keepsAlive the process does not end before that. Default false */
-  after(ms: number, fire: () => void, keepsAlive?: boolean): Timer
-  /** Keep the process alive until the returned function is called, because somebody awaits an answer or a deadline. */
+  /**
+   * Schedules a callback, like `setTimeout`.
+   *
+   * @param ms - The minimum delay in milliseconds.
+   * @param callback - Called once, unless the timer is cancelled.
+   * @param keepsAlive - Whether the pending timer keeps the process alive. Defaults to `false`.
+   * @returns A handle that cancels the timer.
+   */
+  after(ms: number, callback: () => void, keepsAlive?: boolean): Timer
+  /**
+   * Keeps the process alive, for example while a caller awaits a reply or a deadline.
+   *
+   * @returns A function that lets the process exit again. Calling it twice has no effect.
+   */
   stayAlive(): () => void
-  /** 128 random bits as text. */
+  /**
+   * Generates an unguessable token, such as the owner token of a lock request.
+   *
+   * @returns 128 random bits, encoded as a string.
+   */
   token(): string
-  /** A number from 0 to below 1, for jitter. */
+  /**
+   * Generates a random number for jitter, like `Math.random`.
+   *
+   * @returns A number from 0 (inclusive) to 1 (exclusive).
+   */
   random(): number
-  /** Describes this process to people who look at a queue. */
+  /** Identifies this process to operators who inspect a lock. */
   readonly identity: Identity
-  /** Calls `listener` when the event loop has run empty, until the returned function is called. */
+  /**
+   * Registers a listener for when the event loop is empty and the process is about to exit.
+   *
+   * @param listener - Called each time that the event loop becomes empty.
+   * @returns A function that removes the listener.
+   */
   onBeforeExit?(listener: () => void): () => void
 }
 
+/** Identifies a process. It is stored with each lock request, and shown as the lock's owner. */
 export interface Identity {
+  /** The host name of the machine or container. */
   readonly host: string
+  /** The operating system's process ID. */
   readonly pid: number
+  /** The operating system's user name, or the numeric user ID if it has no name. */
   readonly user: string
 }
 
-/** Resolves after `ms`. The caller awaits this, so the process stays alive until then. */
+/** Resolves after `ms` milliseconds, and keeps the process alive until then. */
 export function pause(runtime: Runtime, ms: number): Promise<void> {
   return new Promise((resolve) => runtime.after(ms, resolve, true))
 }
 
-/** setTimeout counts in an int32 and fires at once beyond it. */
-const LONGEST_TIMER_MS: number = 2 ** 31 - 1
+/** The maximum delay of `setTimeout`. A larger one overflows an int32 and fires immediately. */
+const MAX_TIMER_MS: number = 2 ** 31 - 1
 
 const TOKEN_BYTES = 16
 
-/** The real function. Fake timers of a test would neither keep the process alive, nor let it end. */
-const real = { setInterval }
-/** How many keep this process alive, and the timer that does it. It is made only once, because that takes long. */
-let awaited = 0
-let anchor: NodeJS.Timeout | undefined
+/**
+ * Captured at load time, because a fake timer can neither keep the process alive nor let it exit.
+ */
+const realTimers = { setInterval }
+/** The number of active `stayAlive` calls. They share one timer, because creating one is slow. */
+let stayAliveCount = 0
+let stayAliveTimer: NodeJS.Timeout | undefined
 
 /**
- * Otherwise, a lease would be renewed in the context of the request that took it. Then a tracing library adds each renewal to the trace of that
- * request, for as long as the lease is held.
+ * The async context in which timers run. Without it, renewals would inherit the context of the
+ * caller that acquired the lock, and tracing libraries would add every renewal to that trace.
  */
-const outside = new AsyncResource('holdfast')
-// It still works after this, and Jest no longer reports it as an open handle.
-outside.emitDestroy()
+const timerContext = new AsyncResource('holdfast')
+// The resource remains usable after this, and Jest no longer reports it as an open handle.
+timerContext.emitDestroy()
 
+/** The default runtime, backed by the operating system's clocks and Node's timers. */
 export const realRuntime: Runtime = {
-  // Not performance.now(): it loads ten modules. That would delay each command that is started under a lock by a millisecond.
+  // `performance.now()` would load ten modules, adding 1 ms to the startup of `holdfast run`.
   monotonicMs() {
     const [seconds, nanoseconds] = process.hrtime()
     return seconds * 1e3 + nanoseconds / 1e6
   },
   wallMs: () => Date.now(),
-  after(ms, fire, keepsAlive = false) {
+  after(ms, callback, keepsAlive = false) {
     // In a test environment such as jsdom, a timer is a number.
-    const timer: Partial<NodeJS.Timeout> = outside.runInAsyncScope(() =>
-      setTimeout(fire, Math.min(Math.max(ms, 0), LONGEST_TIMER_MS)),
+    const timer: Partial<NodeJS.Timeout> = timerContext.runInAsyncScope(() =>
+      setTimeout(callback, Math.min(Math.max(ms, 0), MAX_TIMER_MS)),
     )
     if (!keepsAlive) timer.unref?.()
     return { cancel: () => clearTimeout(timer as NodeJS.Timeout) }
   },
   stayAlive() {
-    awaited += 1
-    if (awaited === 1) (anchor ??= real.setInterval(() => {}, LONGEST_TIMER_MS)).ref()
-    let done = false
+    stayAliveCount += 1
+    if (stayAliveCount === 1)
+      (stayAliveTimer ??= realTimers.setInterval(() => {}, MAX_TIMER_MS)).ref()
+    let isReleased = false
     return () => {
-      if (done) return
-      done = true
-      awaited -= 1
-      if (awaited === 0) anchor!.unref()
+      if (isReleased) return
+      isReleased = true
+      stayAliveCount -= 1
+      if (stayAliveCount === 0) stayAliveTimer!.unref()
     }
   },
-  // Loaded at the first use, because the CLI's help and its guardian need no token.
+  // Loaded lazily, because the CLI's help and its watchdog process need no token.
   token: () =>
     process.getBuiltinModule('node:crypto').randomBytes(TOKEN_BYTES).toString('base64url'),
   random: () => Math.random(),
   onBeforeExit,
   get identity() {
-    identity ??= { host: hostname(), pid: process.pid, user: userName() }
+    identity ??= { host: hostname(), pid: process.pid, user: readUserName() }
     return identity
   },
 }
 
-/** The real function, as it is when this module is loaded. The fake timers of a test replace it by one that starts at 0. */
+/** Captured at load time, because fake timers replace it with a function that starts at 0. */
 const { hrtime } = process
-/** No system starts its first process sooner after the boot than this. */
-const BOOT_MS = 10
+/** A lower bound for the time between boot and the start of any process. */
+const MIN_BOOT_MS = 10
 /**
- * The clock that Node reads, for `clock_gettime`: the C library, and the number of the clock. On a Mac that is CLOCK_MONOTONIC_RAW, which goes on while
- * the machine sleeps. Its CLOCK_MONOTONIC is another one.
+ * The C library and `clock_gettime` clock ID of the clock behind Node's `process.hrtime`. On macOS,
+ * that is `CLOCK_MONOTONIC_RAW`, which keeps running during suspend, and not `CLOCK_MONOTONIC`.
  */
-const CLOCKS: Partial<Record<NodeJS.Platform, readonly [library: string, clock: number]>> = {
+const LIBC_CLOCKS: Partial<Record<NodeJS.Platform, readonly [library: string, clock: number]>> = {
   linux: ['libc.so.6', 1],
   darwin: ['/usr/lib/libSystem.B.dylib', 4],
 }
@@ -116,35 +177,38 @@ const CLOCKS: Partial<Record<NodeJS.Platform, readonly [library: string, clock: 
 let readMachineMs: (() => number) | undefined
 
 /**
- * The monotonic clock of the machine, in milliseconds since its start. Every process reads the same number, whatever runtime it
- * runs on.
+ * Reads the system-wide monotonic clock, in milliseconds since boot. All processes on the machine
+ * see the same value, whether they run on Node.js, Bun or Deno.
  *
- * `/proc/uptime` is no substitute for it. It counts in steps of 10 ms (`os.uptime()` of Bun and Deno: of a second), and it goes
- * on while the machine sleeps, as the clock of Node does not: after the first sleep two processes would disagree for good.
+ * `/proc/uptime` is no substitute. Its resolution is 10 ms (1 s for `os.uptime()` on Bun and Deno),
+ * and unlike Node's clock it keeps running during suspend, so processes would disagree permanently
+ * after the first suspend.
  *
- * @throws Error where the runtime has no such clock
+ * @throws Error if the JavaScript runtime cannot read this clock.
  */
 export function machineMs(): number {
-  readMachineMs ??= machineReader()
+  readMachineMs ??= createMachineClockReader()
   return readMachineMs()
 }
 
-function machineReader(): () => number {
-  const processMs = (): number => {
+function createMachineClockReader(): () => number {
+  const readHrtimeMs = (): number => {
     const [seconds, nanoseconds] = hrtime()
     return seconds * 1e3 + nanoseconds / 1e6
   }
-  // In Bun and Deno, `process.hrtime` starts at 0 with the process. Read it before `process.uptime`, so that a pause between the two calls
-  // does not hide that.
-  const readMs = processMs()
-  const beganWithUs = readMs - process.uptime() * 1e3 <= BOOT_MS
-  // The fake timers of Jest, Vitest and Sinon leave their clock on the function. If they were moved on by a day before this module was
-  // loaded, every lease of other processes would look ended.
+  // In Bun and Deno, `process.hrtime` starts at 0 with the process. Read it before
+  // `process.uptime`, so that a pause between the two calls cannot hide this.
+  const hrtimeMs = readHrtimeMs()
+  const startsWithProcess = hrtimeMs - process.uptime() * 1e3 <= MIN_BOOT_MS
+  // Jest, Vitest and Sinon attach a `clock` property to the functions they fake. A fake clock that
+  // was advanced before this module loaded would make the leases of other processes look expired.
   const isFake = 'clock' in hrtime
-  return beganWithUs || isFake ? clockOfLibc() : processMs
+  return startsWithProcess || isFake ? createLibcClockReader() : readHrtimeMs
 }
 
-/** How Bun and Deno call the C library. Each describes a function by its own keys, and ignores those of the other. */
+/**
+ * The FFI of Bun and Deno. Each reads its own keys of a function signature, and ignores the rest.
+ */
 interface ForeignFunctions {
   dlopen(
     library: string,
@@ -152,38 +216,38 @@ interface ForeignFunctions {
   ): { readonly symbols: { clock_gettime(clock: number, time: object): number } }
 }
 
-function clockOfLibc(): () => number {
+function createLibcClockReader(): () => number {
   const { Deno: deno } = globalThis as { readonly Deno?: ForeignFunctions }
-  const foreign = deno ?? (process.getBuiltinModule('bun:ffi') as ForeignFunctions | undefined)
-  const words = {
+  const ffi = deno ?? (process.getBuiltinModule('bun:ffi') as ForeignFunctions | undefined)
+  const signature = {
     args: ['i32', 'ptr'],
     returns: 'i32',
     parameters: ['i32', 'buffer'],
     result: 'i32',
   }
   try {
-    const [library, clock] = CLOCKS[process.platform]!
-    const { symbols } = foreign!.dlopen(library, { clock_gettime: words })
+    const [library, clock] = LIBC_CLOCKS[process.platform]!
+    const { symbols } = ffi!.dlopen(library, { clock_gettime: signature })
     const time = new BigInt64Array(2)
     return () => {
       symbols.clock_gettime(clock, time)
       return Number(time[0]) * 1e3 + Number(time[1]) / 1e6
     }
   } catch (cause) {
-    const text =
+    const message =
       'this process cannot read the clock that all processes on the machine share. ' +
-      'Outside Node.js, that needs Linux or a Mac, and --allow-ffi on Deno; in a test, load holdfast before you fake the timers'
-    throw new Error(text, { cause })
+      'Bun and Deno need Linux or macOS, and Deno needs --allow-ffi. In tests, load holdfast before installing fake timers'
+    throw new Error(message, { cause })
   }
 }
 
 let identity: Identity | undefined
 
-function userName(): string {
+function readUserName(): string {
   try {
     return userInfo().username
   } catch {
-    // A container may run under a user id that has no account. Then the id is all there is to show.
+    // A container may run with a user ID that has no account name.
     return String(process.getuid?.() ?? 'unknown')
   }
 }

@@ -1,28 +1,31 @@
 /**
- * Runs the time limits of callers: how long they wait for a lock, and for an answer.
+ * Runs the timeouts of callers: how long they wait for a lock or for a reply.
  *
- * Only the time during which this process is running counts. Otherwise: 1. a request is on its way;  2. the program computes for six seconds;  3. the
- * answer is there, but nobody has read it;  4. the timer fires first, and the caller is told that the server does not answer. Changing the date does
- * not count, either. Leases need another clock, because they end while their process stands still.
+ * Only time during which the process is running counts. Otherwise, after a long event loop stall, a
+ * timeout would fire before a reply that has already arrived is read, and the server would be
+ * blamed. Wall clock changes do not count either. Leases use `LeaseClock` instead, because they
+ * also expire while the process is paused.
  */
 import { Agenda } from './timer-queue.ts'
 import type { Runtime } from './runtime.ts'
 
 /**
- * Shorter pauses count. Every timer is a little late, and a program has thousands: if that did not count, a wait of 3 s could take 12 s.
+ * Only stalls longer than this are excluded from timeouts. Excluding ordinary timer lag as well
+ * would add up, stretching a 3 s timeout to as much as 12 s.
  */
-const STANDS_STILL_MS = 1000
+const STALL_THRESHOLD_MS = 1000
 
+/** A timer queue whose deadlines exclude the time during which the process was stalled. */
 export class Patience extends Agenda {
   constructor(runtime: Runtime) {
-    super(runtime, new RunningClock(runtime))
+    super(runtime, new TimeoutClock(runtime))
   }
 }
 
-/** Stands still while a timer is long overdue. So the time during which the process was frozen does not count. */
-class RunningClock {
+/** A clock that stops while its timer is long overdue, which excludes stalls and process pauses. */
+class TimeoutClock {
   readonly #runtime: Runtime
-  #stoodMs = 0
+  #stalledMs = 0
   #timerAt = Infinity
 
   constructor(runtime: Runtime) {
@@ -30,18 +33,18 @@ class RunningClock {
   }
 
   now(): number {
-    const now = this.#runtime.monotonicMs() - this.#stoodMs
-    return now - this.#timerAt > STANDS_STILL_MS ? this.#timerAt : now
+    const now = this.#runtime.monotonicMs() - this.#stalledMs
+    return now - this.#timerAt > STALL_THRESHOLD_MS ? this.#timerAt : now
   }
 
-  sleepsUntil(at: number): void {
+  onTimerSet(at: number): void {
     this.#timerAt = at
   }
 
-  /** @returns how much too late the timer has fired */
-  wakes(): number {
-    const lateMs = this.#runtime.monotonicMs() - this.#stoodMs - this.#timerAt
-    if (lateMs > STANDS_STILL_MS) this.#stoodMs += lateMs
+  /** Records that the timer has fired, and returns how late it was, in milliseconds. */
+  onTimerFired(): number {
+    const lateMs = this.#runtime.monotonicMs() - this.#stalledMs - this.#timerAt
+    if (lateMs > STALL_THRESHOLD_MS) this.#stalledMs += lateMs
     this.#timerAt = Infinity
     return lateMs
   }

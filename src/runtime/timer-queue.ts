@@ -1,74 +1,81 @@
 /**
- * Runs many deadlines on one timer.
+ * Multiplexes many deadlines onto one timer.
  *
- * Times are readings of the clock that it is given. While there is a deadline, the timer wakes at least once a second: after a machine has
- * slept, its timers are late by as long as it slept, and the end of a lease must not be.
+ * Deadlines are readings of the given clock. While any is pending, the timer fires at least once
+ * per second, because a system suspend delays timers by its duration and lease expiry must not be
+ * delayed.
  */
 import type { Runtime, Timer } from './runtime.ts'
 
-const LONGEST_SLEEP_MS = 1000
+const MAX_SLEEP_MS = 1000
 
-/** If a process was frozen for longer than the first value, it gets the second one to read its answers before any time limit ends. */
-const STOOD_STILL_MS = 50
-const READ_MS = 50
+/** A timer that is later than this indicates an event loop stall or a paused process. */
+const STALL_THRESHOLD_MS = 50
+/** After a stall, deadlines are deferred by this long, so that pending replies are read first. */
+const STALL_GRACE_MS = 50
 
-/** The clock of an agenda. */
-interface AgendaClock {
+/** The clock against which a timer queue measures its deadlines. */
+interface TimerQueueClock {
   now(): number
-  /** Only a clock that can jump ahead has this. */
-  onLeap?(leapt: () => void): void
-  /** Only a clock that stands still together with the process has these two. The second one returns how late the timer is. */
-  sleepsUntil?(at: number): void
-  wakes?(): number
+  /** Registers a listener for forward jumps. Only for clocks that can jump. */
+  onJump?(listener: () => void): void
+  /** Reports when the timer is due. Only for clocks that exclude stalls. */
+  onTimerSet?(at: number): void
+  /** Reports that the timer has fired, and returns how late it was. Paired with `onTimerSet`. */
+  onTimerFired?(): number
 }
 
+/** A pending deadline in a timer queue. */
 export interface Appointment {
   cancel(): void
 }
 
-interface Item {
+interface ScheduledCallback {
   readonly at: number
-  readonly fire: () => void
-  /** Its index in the list. */
-  place: number
+  readonly callback: () => void
+  /** The index in `#items`, for removal in constant time. */
+  index: number
 }
 
 export class Agenda {
   readonly #runtime: Runtime
-  readonly #clock: AgendaClock
-  readonly #items: Item[] = []
+  readonly #clock: TimerQueueClock
+  readonly #items: ScheduledCallback[] = []
   #timer: Timer | undefined
   #timerAt = Infinity
-  #isReading = false
+  #isInStallGrace = false
 
-  constructor(runtime: Runtime, clock: AgendaClock) {
+  constructor(runtime: Runtime, clock: TimerQueueClock) {
     this.#runtime = runtime
     this.#clock = clock
-    clock.onLeap?.(() => this.#rearm())
+    clock.onJump?.(() => this.#rearm())
   }
 
   now(): number {
     return this.#clock.now()
   }
 
-  after(ms: number, fire: () => void): Appointment {
-    return this.at(this.now() + ms, fire)
+  after(ms: number, callback: () => void): Appointment {
+    return this.at(this.now() + ms, callback)
   }
 
-  /** Call `fire` once, when the clock shows `at` or soon after. */
-  at(at: number, fire: () => void): Appointment {
-    const item = { at, fire, place: this.#items.length }
+  /** Calls `callback` once, as soon as the clock has reached `at`. */
+  at(at: number, callback: () => void): Appointment {
+    const item = { at, callback, index: this.#items.length }
     this.#items.push(item)
     this.#arm(at)
     return { cancel: () => void this.#remove(item) }
   }
 
-  /** @returns whether it was still there */
-  #remove(item: Item): boolean {
-    if (this.#items[item.place] !== item) return false
-    // The last one takes its place.
+  /** Removes an item, and returns whether it was still pending. */
+  #remove(item: ScheduledCallback): boolean {
+    if (this.#items[item.index] !== item) return false
+    // Fill the gap with the last item.
     const last = this.#items.pop()!
-    if (last !== item) this.#items[(last.place = item.place)] = last
+    if (last !== item) {
+      last.index = item.index
+      this.#items[item.index] = last
+    }
     return true
   }
 
@@ -76,13 +83,13 @@ export class Agenda {
     if (at >= this.#timerAt) return
     const now = this.#clock.now()
     this.#timer?.cancel()
-    // Not in the past, because the clock of `timeout-clock.ts` would go back to that time.
-    this.#timerAt = Math.min(Math.max(at, now), now + LONGEST_SLEEP_MS)
-    this.#clock.sleepsUntil?.(this.#timerAt)
-    this.#timer = this.#runtime.after(this.#timerAt - now, () => this.#ring())
+    // Never in the past, because `TimeoutClock` would go back to that time.
+    this.#timerAt = Math.min(Math.max(at, now), now + MAX_SLEEP_MS)
+    this.#clock.onTimerSet?.(this.#timerAt)
+    this.#timer = this.#runtime.after(this.#timerAt - now, () => this.#onTimer())
   }
 
-  /** Set the timer again. If the wall clock has jumped forward, or the machine has slept, the old timer is late by that much. */
+  /** Restarts the timer, which a wall clock jump or a system suspend has made late. */
   #rearm(): void {
     const at = this.#timerAt
     if (!this.#timer) return
@@ -90,19 +97,20 @@ export class Agenda {
     this.#arm(at)
   }
 
-  #ring(): void {
+  #onTimer(): void {
     this.#timer = undefined
     this.#timerAt = Infinity
-    const stoodStill = (this.#clock.wakes?.() ?? 0) > STOOD_STILL_MS && !this.#isReading
-    this.#isReading = stoodStill
+    const hasStalled =
+      (this.#clock.onTimerFired?.() ?? 0) > STALL_THRESHOLD_MS && !this.#isInStallGrace
+    this.#isInStallGrace = hasStalled
     const now = this.#clock.now()
-    if (stoodStill) return this.#arm(now + READ_MS)
+    if (hasStalled) return this.#arm(now + STALL_GRACE_MS)
     const due = this.#items.filter(({ at }) => at <= now).sort((one, other) => one.at - other.at)
-    // An appointment that `fire` makes for this same instant waits for the next timer. Otherwise code that makes one after the other would
-    // block the event loop.
-    for (const item of due) if (this.#remove(item)) item.fire()
-    let next = Infinity
-    for (const { at } of this.#items) next = Math.min(next, at)
-    this.#arm(next)
+    // A deadline that a callback adds for the current instant waits for the next timer. Otherwise,
+    // a chain of such callbacks would block the event loop.
+    for (const item of due) if (this.#remove(item)) item.callback()
+    let nextAt = Infinity
+    for (const { at } of this.#items) nextAt = Math.min(nextAt, at)
+    this.#arm(nextAt)
   }
 }

@@ -169,7 +169,9 @@ test.each(CLIENTS)('%s: a client that does not load is not called missing', (sch
   for (const file of ['index.js', 'promise.js'])
     writeFileSync(join(place, file), `require('its-own-part')`)
   const { status, stderr } = look(scheme)
-  expect(stderr).toContain(`the package ${client} does not load: Cannot find module 'its-own-part'`)
+  expect(stderr).toContain(
+    `the package ${client} failed to load: Cannot find module 'its-own-part'`,
+  )
   expect(status).toBe(78)
 })
 

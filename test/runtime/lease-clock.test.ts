@@ -45,7 +45,7 @@ test('the wall clock counts when it jumps ahead by more than it is ever slewed, 
   time.block(5000)
   const clock = new ElapsedClock(runtime)
   let leaps = 0
-  clock.onLeap(() => (leaps += 1))
+  clock.onJump(() => (leaps += 1))
   const from = runtime.monotonicMs()
   const added = (jumpMs: number): number => {
     runtime.shiftWallClock(jumpMs)

@@ -1,7 +1,9 @@
 /**
- * A client of an etcd cluster. It has one connection to one member at a time, and goes to another member when that one is silent or gone.
+ * A client of an etcd cluster. It is connected to one member at a time, and fails over to another
+ * when that member is unresponsive or down.
  *
- * The client never repeats a call whose answer did not come: the member may have carried it out, so the caller decides.
+ * The client never retries a call that got no reply. The member may have applied it, so the caller
+ * decides.
  */
 import { BackendError } from '../../errors.ts'
 import { closed } from '../shared/errors.ts'
@@ -11,115 +13,130 @@ import { messageOf } from '../../util/error-info.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { assertOneCluster } from './cluster-id.ts'
-import type { Connection, HearWatch, OpenConnection, Security, WatchStream } from './connection.ts'
+import type {
+  Connection,
+  WatchListener,
+  OpenConnection,
+  TlsOptions,
+  WatchStream,
+} from './connection.ts'
 import { openConnection } from './connection.ts'
-import { EtcdError, GRPC, isTokenRefused } from './errors.ts'
-import type { Method, RequestOf, ResponseOf } from './rpc.ts'
+import { EtcdError, GRPC, isAuthTokenRejected } from './errors.ts'
+import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
 
 export interface ClientOptions {
-  /** `http://host:port` or `https://host:port`, one or more of the members. */
+  /** The URLs of one or more members: `http://host:port` or `https://host:port`. */
   readonly endpoints: readonly string[]
-  /** A function is asked for each connection, because a certificate is replaced before it expires. */
-  readonly security?: () => Security
+  /** Called for each new connection, so that rotated certificates are picked up. */
+  readonly readTlsOptions?: () => TlsOptions
   readonly user?: string | undefined
   readonly password?: string | undefined
 }
 
-/** The parts that only a simulation replaces: time, chance and the network. */
-export interface ClientParts {
+/** Dependencies that a simulation replaces: time, randomness and the network. */
+export interface ClientDependencies {
   readonly runtime?: Runtime
   readonly open?: OpenConnection
 }
 
 export interface MemberStream extends WatchStream {
-  /** End the stream, because the server refuses its token. The client logs in again for the next stream. */
-  refresh(): void
+  /** Ends a stream whose auth token was rejected. The client logs in again for the next stream. */
+  endAndReauthenticate(): void
 }
 
 type PendingToken = Promise<string | undefined>
 
 export class EtcdClient {
-  /** The clock, timers and random numbers, also for the code that uses this client. */
+  /** Clocks, timers and randomness, shared with the code that uses this client. */
   readonly runtime: Runtime
-  readonly #open: OpenConnection
+  readonly #openConnection: OpenConnection
   readonly #options: ClientOptions
-  readonly #server: Reconnecting<Connection>
-  /** The member that is asked next. */
-  #place: number
-  /** Resolves with the token; with `undefined` while the cluster has no users. */
+  readonly #connections: Reconnecting<Connection>
+  /** The index of the endpoint that the next connection attempt uses. */
+  #nextEndpointIndex: number
+  /** Resolves with the auth token, or with `undefined` while authentication is disabled. */
   #login: PendingToken | undefined
-  /** Compared once: a reconnect usually means that a member is unresponsive, and would wait for it. */
+  /**
+   * Cluster IDs are compared only once. A reconnect usually means that a member is unresponsive,
+   * and another comparison would wait for that member.
+   */
   #hasComparedClusters = false
 
-  constructor(options: ClientOptions, parts: ClientParts = {}) {
+  constructor(options: ClientOptions, dependencies: ClientDependencies = {}) {
     this.#options = options
-    this.#open = parts.open ?? openConnection
-    this.runtime = parts.runtime ?? realRuntime
-    // Clients that start together should not all ask the first member.
-    this.#place = Math.floor(this.runtime.random() * options.endpoints.length)
+    this.#openConnection = dependencies.open ?? openConnection
+    this.runtime = dependencies.runtime ?? realRuntime
+    // Start at a random endpoint, to spread clients across the members.
+    this.#nextEndpointIndex = Math.floor(this.runtime.random() * options.endpoints.length)
     const isUnavailable = (error: unknown): boolean =>
       error instanceof EtcdError && error.grpc === GRPC.unavailable
-    this.#server = new Reconnecting(
+    this.#connections = new Reconnecting(
       this.runtime,
-      (lost, closing) => this.#connect(lost, closing),
+      (onLost, closing) => this.#connect(onLost, closing),
       isUnavailable,
     )
   }
 
   /**
-   * @throws EtcdError or BackendError `UNAVAILABLE`: nobody knows whether the call was carried out; with other codes, it was not
+   * Makes a unary gRPC call.
+   *
+   * @throws EtcdError or BackendError. If the code is "unavailable", the call may or may not have
+   *   been applied. With any other code, it was not applied.
    */
-  async call<M extends Method>(method: M, request: RequestOf<M>): Promise<ResponseOf<M>> {
+  async call<M extends Method>(method: M, request: RpcRequest<M>): Promise<RpcResponse<M>> {
     return (await this.callAll(method, [request]))[0]!
   }
 
-  /** The same for a method that takes a stream of requests. */
+  /** Makes a streaming gRPC call, and returns one response per request. Throws like `call`. */
   async callAll<M extends Method>(
     method: M,
-    requests: readonly RequestOf<M>[],
-  ): Promise<ResponseOf<M>[]> {
-    const ask = (): Promise<ResponseOf<M>[]> =>
-      this.#use((connection, token) => connection.call(method, requests, token))
-    return ask().catch((error: unknown) => {
-      if (isTokenRefused(error)) return ask()
+    requests: readonly RpcRequest<M>[],
+  ): Promise<RpcResponse<M>[]> {
+    const send = (): Promise<RpcResponse<M>[]> =>
+      this.#withConnection((connection, token) => connection.call(method, requests, token))
+    return send().catch((error: unknown) => {
+      if (isAuthTokenRejected(error)) return send()
       throw error
     })
   }
 
-  /** Open a stream of watches at the current member. It ends with that connection, and the caller then opens another one. */
-  watch(hear: HearWatch): Promise<MemberStream> {
-    return this.#use(async (connection, token, login) => {
-      const stream = connection.watch(hear, token)
-      const refresh = (): void => {
+  /**
+   * Opens a watch stream to the current member. The stream ends with the connection, and the caller
+   * must then open a new one.
+   */
+  watch(listener: WatchListener): Promise<MemberStream> {
+    return this.#withConnection(async (connection, token, login) => {
+      const stream = connection.watch(listener, token)
+      const endAndReauthenticate = (): void => {
         stream.end()
-        this.#forget(login)
+        this.#invalidateLogin(login)
       }
-      return { ...stream, refresh }
+      return { ...stream, endAndReauthenticate }
     })
   }
 
-  /** Ask another member from now on, unless this one has answered something within `silentMs`. */
-  reconnect(silentMs: number): boolean {
-    return this.#server.renew(
-      new BackendError('UNAVAILABLE', 'etcd: there was no answer'),
-      silentMs,
+  /** Fails over to the next member, unless the current one has replied within `idleMs`. */
+  resetConnection(idleMs: number): boolean {
+    return this.#connections.renew(
+      new BackendError('UNAVAILABLE', 'etcd: no reply from the server'),
+      idleMs,
     )
   }
 
   close(): void {
-    this.#server.close(closed('etcd'))
+    this.#connections.close(closed('etcd'))
   }
 
-  #security(): Security {
-    return this.#options.security?.() ?? {}
+  #readTlsOptions(): TlsOptions {
+    return this.#options.readTlsOptions?.() ?? {}
   }
 
-  async #connect(lost: (error: BackendError) => void, closing: AbortSignal): Promise<Connection> {
+  async #connect(onLost: (error: BackendError) => void, closing: AbortSignal): Promise<Connection> {
     const { endpoints } = this.#options
-    const opening = this.#connectToAnyMember(lost, closing)
+    const opening = this.#connectToAnyMember(onLost, closing)
     if (this.#hasComparedClusters || endpoints.length === 1) return opening
     const open = (endpoint: string, signal: AbortSignal): Promise<Connection> =>
-      this.#open(endpoint, this.#security(), () => {}, signal)
+      this.#openConnection(endpoint, this.#readTlsOptions(), () => {}, signal)
     const [connection] = await Promise.all([
       opening,
       assertOneCluster(endpoints, open, this.runtime, closing),
@@ -130,41 +147,41 @@ export class EtcdClient {
 
   /** Connects to the first member that accepts a connection. */
   async #connectToAnyMember(
-    lost: (error: BackendError) => void,
+    onLost: (error: BackendError) => void,
     closing: AbortSignal,
   ): Promise<Connection> {
-    const troubles: string[] = []
-    const ended = (error: Error): void =>
-      lost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
+    const failures: string[] = []
+    const handleClose = (error: Error): void =>
+      onLost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
     const { endpoints } = this.#options
     for (const _ of endpoints) {
-      const endpoint = endpoints[this.#place]!
-      this.#place = (this.#place + 1) % endpoints.length
+      const endpoint = endpoints[this.#nextEndpointIndex]!
+      this.#nextEndpointIndex = (this.#nextEndpointIndex + 1) % endpoints.length
       try {
-        return await this.#open(endpoint, this.#security(), ended, closing)
+        return await this.#openConnection(endpoint, this.#readTlsOptions(), handleClose, closing)
       } catch (error) {
         closing.throwIfAborted()
-        troubles.push(`${endpoint}: ${messageOf(error)}`)
+        failures.push(`${endpoint}: ${messageOf(error)}`)
       }
     }
-    const text = `no member can be reached: ${troubles.join('; ')}`
-    // One that is down may come back, whatever is wrong with the others.
-    throw troubles.every(isForGood)
-      ? new EtcdError(GRPC.unavailable, text)
-      : new BackendError('UNAVAILABLE', `etcd: ${text}`)
+    const message = `cannot connect to any member: ${failures.join('; ')}`
+    // A member that is down may recover, so the error is permanent only if it is for all members.
+    throw failures.every(isForGood)
+      ? new EtcdError(GRPC.unavailable, message)
+      : new BackendError('UNAVAILABLE', `etcd: ${message}`)
   }
 
-  /** Ask something on the current connection, as the user. */
-  #use<T>(
-    ask: (connection: Connection, token: string | undefined, login: PendingToken) => Promise<T>,
+  /** Runs `send` with the current connection and auth token, and logs in first if necessary. */
+  #withConnection<T>(
+    send: (connection: Connection, token: string | undefined, login: PendingToken) => Promise<T>,
   ): Promise<T> {
-    return this.#server.use(async (connection) => {
+    return this.#connections.use(async (connection) => {
       const login = (this.#login ??= this.#logIn(connection))
       const token = await login
       try {
-        return await ask(connection, token, login)
+        return await send(connection, token, login)
       } catch (error) {
-        if (isTokenRefused(error)) this.#forget(login)
+        if (isAuthTokenRejected(error)) this.#invalidateLogin(login)
         throw error
       }
     })
@@ -176,22 +193,23 @@ export class EtcdClient {
     try {
       return (await connection.call('Authenticate', [{ name, password }]))[0]!.token
     } catch (error) {
-      // An operator first gives the clients their passwords, and switches users on afterwards.
+      // Operators typically deploy the credentials first, and enable authentication afterwards.
       if (error instanceof EtcdError && /authentication is not enabled/.test(error.message))
         return undefined
       this.#login = undefined
-      // Perhaps the password is being changed.
-      if (error instanceof EtcdError && this.#server.hasWorked)
+      // The credentials have worked before, so assume a password rotation and treat it as
+      // transient.
+      if (error instanceof EtcdError && this.#connections.hasWorked)
         throw new EtcdError(GRPC.unavailable, error.message)
       throw error
     }
   }
 
   /**
-   * Log in again for the next request, unless another request has done so already. The server refuses many requests at once, and spends a
-   * tenth of a second on each password.
+   * Discards a rejected auth token, unless another request has already replaced it. The server
+   * rejects many requests at once, and each login costs it about 100 ms.
    */
-  #forget(login: PendingToken): void {
+  #invalidateLogin(login: PendingToken): void {
     if (this.#login === login) this.#login = undefined
   }
 }

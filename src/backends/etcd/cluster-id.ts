@@ -3,13 +3,13 @@ import { BackendError } from '../../errors.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
 
-/** After the first reply, how long the other members may take. A slower one is not compared. */
-const GRACE_MS = 500
+/** How long to wait for other members after the first reply. Slower members are not compared. */
+const SLOW_MEMBER_GRACE_MS = 500
 
 /** The endpoints of one URL have reported different cluster IDs. */
 export class MixedClustersError extends BackendError {
   constructor(count: number) {
-    const problem = `the URL names members of ${count} different clusters, and each can grant the same lock`
+    const problem = `the URL lists members of ${count} different clusters, and each can grant the same lock`
     super('INVALID_CONFIG', `etcd: ${problem}; list the members of one cluster`)
   }
 }
@@ -18,9 +18,10 @@ export class MixedClustersError extends BackendError {
 type Connect = (endpoint: string, closing: AbortSignal) => Promise<Connection>
 
 /**
- * Each process picks an endpoint at random, so endpoints of different clusters grant a lock twice.
+ * Checks that all endpoints belong to one cluster. Each process picks an endpoint at random, so
+ * endpoints of different clusters could grant the same lock twice.
  *
- * @throws MixedClustersError if two endpoints report different cluster IDs
+ * @throws MixedClustersError if two endpoints report different cluster IDs.
  */
 export async function assertOneCluster(
   endpoints: readonly string[],
@@ -35,10 +36,10 @@ export async function assertOneCluster(
     const queries = endpoints.map(async (endpoint) => {
       const id = await readClusterId(await connect(endpoint, signal))
       if (!id) return
-      if (ids.size === 0) runtime.after(GRACE_MS, resolve)
+      if (ids.size === 0) runtime.after(SLOW_MEMBER_GRACE_MS, resolve)
       ids.add(id)
     })
-    // The connection for commands reports members that are unavailable.
+    // Errors are ignored here: the main connection reports unavailable members.
     void Promise.allSettled(queries).then(() => resolve())
   })
   done.abort()
@@ -46,13 +47,13 @@ export async function assertOneCluster(
 }
 
 /**
- * Reads the header of a watch response. Unlike `Status`, that needs no login, which costs a member
- * about 100 ms of CPU time: a watch that is denied has a header too.
+ * Reads the cluster ID from the header of a watch response. Unlike `Status`, this needs no login
+ * (about 100 ms of server CPU time), because even a denied watch returns a header.
  */
 function readClusterId(connection: Connection): Promise<bigint | undefined> {
   return new Promise((resolve) => {
     const stream = connection.watch(({ header }) => resolve(header?.clusterId))
-    stream.send({ create: { key: Buffer.from('holdfast/') } })
+    stream.send({ createRequest: { key: Buffer.from('holdfast/') } })
     void stream.ended.then(() => resolve(undefined))
   })
 }

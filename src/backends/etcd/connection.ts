@@ -1,7 +1,8 @@
 /**
- * One connection to one member of etcd. It carries gRPC calls and streams over `node:http2`; `docs/decisions.md` compares this with other ways.
+ * A gRPC connection to one etcd member, built on `node:http2`. See `docs/decisions.md` for the
+ * alternatives.
  *
- * It sends no pings: etcd takes more than a few for an attack and closes the connection.
+ * It sends no HTTP/2 pings, because etcd closes connections that ping too often.
  */
 import type {
   ClientHttp2Session,
@@ -13,75 +14,84 @@ import { connect, constants } from 'node:http2'
 import { SOCKET } from '../shared/connection-manager.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { EtcdError, GRPC, parseStatus } from './errors.ts'
-import type { Method, RequestOf, ResponseOf } from './rpc.ts'
-import { CODEC, PREFIX_BYTES, bodyOf, headersOf } from './rpc.ts'
+import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
+import { CODEC, FRAME_HEADER_BYTES, encodeFrame, createHeaders } from './rpc.ts'
 
 /** The TLS options of a connection, as in `node:tls`. */
-export type Security = Pick<
+export type TlsOptions = Pick<
   SecureClientSessionOptions,
   'ca' | 'cert' | 'key' | 'rejectUnauthorized' | 'servername'
 >
 
-/** A member that accepts no connection within this time counts as down. */
-const CONNECT_MS = 1000
+/** A member that does not accept a connection within this time is considered down. */
+const CONNECT_TIMEOUT_MS = 1000
 
-/** A stream of watches. */
+/** A bidirectional gRPC stream that multiplexes watches. */
 export interface WatchStream {
-  /** Resolves when the stream has ended, for whatever reason. That may be before anybody has the stream. */
+  /** Resolves when the stream ends for any reason, possibly before the caller has received it. */
   readonly ended: Promise<void>
-  send(request: RequestOf<'Watch'>): void
-  /** End the stream. Nobody hears its messages any more. */
+  send(request: RpcRequest<'Watch'>): void
+  /** Cancels the stream. The listener receives no further responses. */
   end(): void
 }
 
-export type HearWatch = (response: ResponseOf<'Watch'>) => void
+export type WatchListener = (response: RpcResponse<'Watch'>) => void
 
-/** The token is the one that the server gave to a user at login. */
+/** A connection to one member. `token` is the auth token that `Authenticate` returned. */
 export interface Connection {
   readonly endpoint: string
   /**
-   * Only `LeaseKeepAlive` takes more than one request. Each has its response, in the same order.
+   * Makes a gRPC call, and returns one response per request, in order. Only `LeaseKeepAlive`
+   * accepts more than one request.
    *
-   * @throws EtcdError with the answer of the server, or `unavailable`: nobody knows whether the call was carried out
+   * @throws EtcdError with the server's status, or with `unavailable` if the outcome is unknown.
    */
   call<M extends Method>(
     method: M,
-    requests: readonly RequestOf<M>[],
+    requests: readonly RpcRequest<M>[],
     token?: string,
-  ): Promise<ResponseOf<M>[]>
-  /** @throws EtcdError `unavailable` */
-  watch(hear: HearWatch, token?: string): WatchStream
+  ): Promise<RpcResponse<M>[]>
+  /**
+   * Opens a watch stream.
+   *
+   * @throws EtcdError `unavailable` if the connection is closed.
+   */
+  watch(listener: WatchListener, token?: string): WatchStream
 }
 
 /**
- * Connect to a member. The connection does not keep the process alive, because a caller who waits does.
+ * Connects to a member. The connection does not keep the process alive; waiting callers do.
  *
- * @param endpoint `http://host:port` or `https://host:port`
- * @param lost is called when an open connection has ended
- * @param closing ends the connection, even before it is open. Calls that are on their way fail
+ * @param endpoint - `http://host:port` or `https://host:port`.
+ * @param onLost - Called when an established connection closes.
+ * @param closing - Closes the connection, even while it is being opened. In-flight calls fail.
  */
 export type OpenConnection = (
   endpoint: string,
-  security: Security,
-  lost: (error: Error) => void,
+  tlsOptions: TlsOptions,
+  onLost: (error: Error) => void,
   closing: AbortSignal,
 ) => Promise<Connection>
 
-export const openConnection: OpenConnection = async (endpoint, security, lost, closing) => {
-  const options = { ...SOCKET, autoSelectFamilyAttemptTimeout: CONNECT_MS / 2, ...security }
+export const openConnection: OpenConnection = async (endpoint, tlsOptions, onLost, closing) => {
+  const options = {
+    ...SOCKET,
+    autoSelectFamilyAttemptTimeout: CONNECT_TIMEOUT_MS / 2,
+    ...tlsOptions,
+  }
   const session = connect(endpoint, options)
   session.unref()
-  let why = new Error('the connection was closed')
-  session.on('error', (error) => (why = error))
+  let closeReason = new Error('the connection was closed')
+  session.on('error', (error) => (closeReason = error))
   closing.addEventListener('abort', () => session.destroy())
-  const late = realRuntime.after(CONNECT_MS, () =>
-    session.destroy(new Error(`no connection within ${CONNECT_MS} ms`)),
+  const connectTimer = realRuntime.after(CONNECT_TIMEOUT_MS, () =>
+    session.destroy(new Error(`no connection within ${CONNECT_TIMEOUT_MS} ms`)),
   )
   await new Promise<void>((resolve, reject) => {
     session.once('connect', () => resolve())
-    session.once('close', () => reject(why))
-  }).finally(() => late.cancel())
-  session.once('close', () => lost(why))
+    session.once('close', () => reject(closeReason))
+  }).finally(() => connectTimer.cancel())
+  session.once('close', () => onLost(closeReason))
   return new Http2Connection(endpoint, session)
 }
 
@@ -96,110 +106,113 @@ class Http2Connection implements Connection {
 
   call<M extends Method>(
     method: M,
-    requests: readonly RequestOf<M>[],
+    requests: readonly RpcRequest<M>[],
     token?: string,
-  ): Promise<ResponseOf<M>[]> {
+  ): Promise<RpcResponse<M>[]> {
     return new Promise((resolve, reject) => {
-      const answers: ResponseOf<M>[] = []
-      const stream = this.#open(method, token, {
-        message: (bytes) => answers.push(CODEC.decode(`${method}Response`, bytes)),
+      const responses: RpcResponse<M>[] = []
+      const stream = this.#openStream(method, token, {
+        message: (bytes) => responses.push(CODEC.decode(`${method}Response`, bytes)),
         ended: (error) => {
           if (error) reject(error)
-          else if (answers.length < requests.length)
-            reject(new EtcdError(GRPC.internal, `${method}: no answer in an answer`))
-          else resolve(answers)
+          else if (responses.length < requests.length)
+            reject(new EtcdError(GRPC.internal, `${method}: the response is missing a message`))
+          else resolve(responses)
         },
       })
-      stream.end(Buffer.concat(requests.map((request) => bodyOf(method, request))))
+      stream.end(Buffer.concat(requests.map((request) => encodeFrame(method, request))))
     })
   }
 
-  watch(hear: HearWatch, token?: string): WatchStream {
-    let over = false
-    let tell!: () => void
-    const ended = new Promise<void>((resolve) => (tell = resolve))
-    const stream = this.#open('Watch', token, {
+  watch(listener: WatchListener, token?: string): WatchStream {
+    let isEnded = false
+    let resolveEnded!: () => void
+    const ended = new Promise<void>((resolve) => (resolveEnded = resolve))
+    const stream = this.#openStream('Watch', token, {
       message: (bytes) => {
-        if (!over) hear(CODEC.decode('WatchResponse', bytes))
+        if (!isEnded) listener(CODEC.decode('WatchResponse', bytes))
       },
       ended: () => {
-        over = true
-        tell()
+        isEnded = true
+        resolveEnded()
       },
     })
     return {
       ended,
       send: (request) => {
-        if (!over) stream.write(bodyOf('Watch', request))
+        if (!isEnded) stream.write(encodeFrame('Watch', request))
       },
       end: () => {
-        over = true
+        isEnded = true
         stream.close(constants.NGHTTP2_CANCEL)
       },
     }
   }
 
-  #open(
+  #openStream(
     method: Method,
     token: string | undefined,
-    events: { message: (bytes: Buffer) => void; ended: (error: EtcdError | undefined) => void },
+    handlers: { message: (bytes: Buffer) => void; ended: (error: EtcdError | undefined) => void },
   ): ClientHttp2Stream {
     if (this.#session.closed || this.#session.destroyed)
       throw new EtcdError(
         GRPC.unavailable,
         `${method}: ${this.endpoint}: the connection was closed`,
       )
-    const stream = this.#session.request(headersOf(method, token))
+    const stream = this.#session.request(createHeaders(method, token))
     let status: IncomingHttpHeaders = {}
-    let failure: Error | undefined
-    const frames = new Frames(events.message)
+    let streamError: Error | undefined
+    const decoder = new FrameDecoder(handlers.message)
     // The gRPC status comes in the headers if there is no body, and otherwise in the trailers.
     stream.on('response', (headers) => (status = headers))
     stream.on('trailers', (trailers) => (status = trailers))
     stream.on('data', (bytes: Buffer) => {
       try {
-        frames.take(bytes)
+        decoder.push(bytes)
       } catch (error) {
         stream.destroy(error as Error)
       }
     })
-    stream.on('error', (error: Error) => (failure = error))
-    stream.on('close', () => events.ended(this.#errorOf(method, status, failure)))
+    stream.on('error', (error: Error) => (streamError = error))
+    stream.on('close', () => handlers.ended(this.#toError(method, status, streamError)))
     return stream
   }
 
-  #errorOf(
+  #toError(
     method: Method,
     status: IncomingHttpHeaders,
-    failure: Error | undefined,
+    streamError: Error | undefined,
   ): EtcdError | undefined {
-    const { 'grpc-status': code, 'grpc-message': text, ':status': http } = status
+    const { 'grpc-status': code, 'grpc-message': grpcMessage, ':status': httpStatus } = status
     if (code === '0') return undefined
-    if (code !== undefined) return parseStatus(Number(code), decodeURIComponent(String(text ?? '')))
-    const why =
-      failure?.message ?? (http === undefined ? 'no answer' : `HTTP status ${String(http)}`)
-    return new EtcdError(GRPC.unavailable, `${method}: ${this.endpoint}: ${why}`)
+    if (code !== undefined)
+      return parseStatus(Number(code), decodeURIComponent(String(grpcMessage ?? '')))
+    const reason =
+      streamError?.message ??
+      (httpStatus === undefined ? 'no reply' : `HTTP status ${String(httpStatus)}`)
+    return new EtcdError(GRPC.unavailable, `${method}: ${this.endpoint}: ${reason}`)
   }
 }
 
-/** Puts messages together from the pieces in which they arrive. */
-class Frames {
-  readonly #message: (bytes: Buffer) => void
-  #rest: Buffer = Buffer.alloc(0)
+/** Reassembles length-prefixed gRPC messages from HTTP/2 data chunks. */
+class FrameDecoder {
+  readonly #onMessage: (bytes: Buffer) => void
+  #buffered: Buffer = Buffer.alloc(0)
 
-  constructor(message: (bytes: Buffer) => void) {
-    this.#message = message
+  constructor(onMessage: (bytes: Buffer) => void) {
+    this.#onMessage = onMessage
   }
 
-  take(bytes: Buffer): void {
-    let rest = this.#rest.length === 0 ? bytes : Buffer.concat([this.#rest, bytes])
-    while (rest.length >= PREFIX_BYTES) {
-      if (rest[0] !== 0) throw new Error('gRPC: a compressed message, which nobody asked for')
-      const end = PREFIX_BYTES + rest.readUInt32BE(1)
-      if (rest.length < end) break
-      this.#message(rest.subarray(PREFIX_BYTES, end))
-      rest = rest.subarray(end)
+  push(bytes: Buffer): void {
+    let buffered = this.#buffered.length === 0 ? bytes : Buffer.concat([this.#buffered, bytes])
+    while (buffered.length >= FRAME_HEADER_BYTES) {
+      if (buffered[0] !== 0)
+        throw new Error('gRPC: received a compressed message, but compression is disabled')
+      const end = FRAME_HEADER_BYTES + buffered.readUInt32BE(1)
+      if (buffered.length < end) break
+      this.#onMessage(buffered.subarray(FRAME_HEADER_BYTES, end))
+      buffered = buffered.subarray(end)
     }
-    this.#rest = rest
+    this.#buffered = buffered
   }
 }

@@ -1,4 +1,4 @@
-/** Examines the member that answers, and says what its state means for the guarantees. */
+/** Checks the connected etcd member for conditions that weaken the locking guarantees. */
 import type { Backend, Diagnostic } from '../../contract.ts'
 import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -6,17 +6,18 @@ import type { EtcdClient } from './client.ts'
 import { MixedClustersError } from './cluster-id.ts'
 
 /**
- * The first patch without known defects that concern locks, by minor version of etcd 3. Older ones can give out smaller fences after a crash
- * (etcd-io/etcd#17864), and answer or tell a watch too late that a lock was lost (#15247, #18089, #20418, #20813).
+ * The first patch release without known lock-related bugs, by minor version of etcd 3. Older
+ * releases can issue smaller fencing tokens after a crash (etcd-io/etcd#17864), and can report a
+ * lost lock too late, in a reply or a watch event (#15247, #18089, #20418, #20813).
  */
-const MENDED: Readonly<Record<number, number>> = { 4: 42, 5: 28, 6: 9 }
+const FIRST_SAFE_PATCH: Readonly<Record<number, number>> = { 4: 42, 5: 28, 6: 9 }
 
 export async function diagnose(
   client: EtcdClient,
   backend: Backend,
 ): Promise<readonly Diagnostic[]> {
   try {
-    // The first call also connects, which is no part of the latency.
+    // Warm up, so that the latency measurement excludes connection setup.
     await client.call('Status', {})
   } catch (cause) {
     if (cause instanceof MixedClustersError) return [error('setup', cause.message)]
@@ -26,35 +27,35 @@ export async function diagnose(
   const { version, leader, errors } = await client.call('Status', {})
   return [
     latency(realRuntime.monotonicMs() - sentAt),
-    versionOf(version),
+    checkVersion(version),
     leader === 0n
       ? error(
           'leader',
-          'this member knows no leader, so no lock can be granted or renewed through it',
+          'this member has no leader, so no lock can be granted or renewed through it',
         )
-      : ok('leader', 'this member knows the leader'),
-    ...errors.map((text) => error('alarm', `${text}${advised(text)}`)),
+      : ok('leader', 'this member has a leader'),
+    ...errors.map((alarm) => error('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
     await rights(backend),
   ]
 }
 
-export function versionOf(version: string): Diagnostic {
+export function checkVersion(version: string): Diagnostic {
   const [major = 0, minor = 0, patch = 0] = version.split(/[.-]/).map(Number)
   if (major < 3 || (major === 3 && minor < 4))
     return error('version', `version ${version} is too old; upgrade to 3.4 or later`)
-  const mended = MENDED[minor]
-  return major > 3 || mended === undefined || patch >= mended
+  const safePatch = FIRST_SAFE_PATCH[minor]
+  return major > 3 || safePatch === undefined || patch >= safePatch
     ? ok('version', `version ${version}`)
     : advice(
         'version',
-        `version ${version} has defects that concern locks; upgrade to 3.${minor}.${mended} or later`,
+        `version ${version} has known bugs that affect locks; upgrade to 3.${minor}.${safePatch} or later`,
       )
 }
 
-function advised(alarm: string): string {
+function formatAlarmAdvice(alarm: string): string {
   if (alarm.includes('NOSPACE'))
     return ': the store is full, so no new lock is granted; compact and defragment it'
   return alarm.includes('CORRUPT')
-    ? ': the members disagree about the data; do not use this cluster before it is repaired'
+    ? ': the members have inconsistent data; do not use this cluster until it is repaired'
     : ''
 }

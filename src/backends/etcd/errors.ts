@@ -1,4 +1,4 @@
-/** The errors of etcd, with their gRPC codes, and how they become errors of the contract. */
+/** etcd's gRPC errors, and their mapping to `BackendError`. */
 import { BackendError } from '../../errors.ts'
 import type { Sign } from '../shared/error-mapping.ts'
 import { failure } from '../shared/error-mapping.ts'
@@ -17,7 +17,7 @@ export const GRPC = {
   unauthenticated: 16,
 } as const
 
-/** A call to etcd failed. The code `unavailable` can also mean that nobody knows whether the call was carried out. */
+/** A failed etcd call. With the code `unavailable`, the call may still have been applied. */
 export class EtcdError extends Error {
   override readonly name = 'EtcdError'
   readonly grpc: number
@@ -46,8 +46,8 @@ const CODES_BY_MESSAGE: readonly (readonly [RegExp, number])[] = [
 
 /** Creates the error for a gRPC status, and restores its code if a proxy has dropped it. */
 export function parseStatus(code: number, message: string): EtcdError {
-  // A learner, and a leader that is handing over, reject requests that another member can serve.
-  // `unavailable` makes the client try one.
+  // A learner, or a leader during a leadership transfer, rejects requests that another member can
+  // serve. `unavailable` makes the client fail over.
   if (/rpc not supported for learner|raft proposal dropped/.test(message))
     return new EtcdError(GRPC.unavailable, message)
   const known =
@@ -55,44 +55,51 @@ export function parseStatus(code: number, message: string): EtcdError {
   return new EtcdError(known?.[1] ?? code, message)
 }
 
-const OUTCOME_UNKNOWN: readonly number[] = [GRPC.canceled, GRPC.deadlineExceeded, GRPC.unavailable]
+const OUTCOME_UNKNOWN_CODES: readonly number[] = [
+  GRPC.canceled,
+  GRPC.deadlineExceeded,
+  GRPC.unavailable,
+]
 
-/** Nobody knows whether the call was carried out. */
-function isUnknown(error: unknown): boolean {
+/** Whether the failed call may have been applied. */
+function isOutcomeUnknown(error: unknown): boolean {
   if (error instanceof BackendError) return error.code === 'UNAVAILABLE'
-  return error instanceof EtcdError && OUTCOME_UNKNOWN.includes(error.grpc)
+  return error instanceof EtcdError && OUTCOME_UNKNOWN_CODES.includes(error.grpc)
 }
 
-/** The store is full, and accepts nothing new. */
-export function isFull(error: unknown): boolean {
+/** Whether etcd has exceeded its space quota and rejects new data. */
+export function isStoreFull(error: unknown): boolean {
   return (
     error instanceof EtcdError &&
     error.grpc === GRPC.resourceExhausted &&
-    !mayPass(error) &&
+    !isTransient(error) &&
     !isTooLarge(error)
   )
 }
 
-/** A message that is too long has the same gRPC code as a full store. */
+/** Detects an oversized message, which has the same gRPC code as an exceeded space quota. */
 function isTooLarge({ message }: EtcdError): boolean {
   return message.includes('message larger than max')
 }
 
-/** The same request may succeed if it is sent again. */
-export function mayPass(error: unknown): boolean {
+/** Whether the same request may succeed on a retry. */
+export function isTransient(error: unknown): boolean {
   return (
-    isUnknown(error) ||
+    isOutcomeUnknown(error) ||
     (error instanceof EtcdError &&
       /too many requests|auth store is old|revision in header is old/.test(error.message))
   )
 }
 
 /**
- * The server refuses the token, not the user, and has done nothing. The client has to log in again. There are several reasons: the token
- * has expired, or its member was restarted; users were switched on after the client had connected; or somebody changed a role, which ends
- * every JWT token.
+ * Whether the server rejected the auth token rather than the user. The call was not applied, and
+ * the client must log in again. Possible causes:
+ *
+ * - The token expired, or the member that issued it was restarted.
+ * - Authentication was enabled after the client connected.
+ * - A role was changed, which invalidates every JWT.
  */
-export function isTokenRefused(error: unknown): boolean {
+export function isAuthTokenRejected(error: unknown): boolean {
   if (!(error instanceof EtcdError)) return false
   return (
     error.grpc === GRPC.unauthenticated ||
@@ -100,23 +107,27 @@ export function isTokenRefused(error: unknown): boolean {
   )
 }
 
-/** The text of an answer begins with its gRPC code. */
-const SIGNS: readonly Sign[] = [
+/** Each pattern is matched against the gRPC code, a space, and the server's message. */
+const ERROR_RULES: readonly Sign[] = [
   [
     /user name is empty/,
     'PERMISSION_DENIED',
-    'it needs a user; write etcd://user:password@host:2379',
+    'authentication is required; use etcd://user:password@host:2379',
   ],
   [/too many requests|auth store is old|revision in header is old/, 'UNAVAILABLE'],
   [
     /^(?:7|16) |^3 .*authentication failed/,
     'PERMISSION_DENIED',
-    'check the password and the rights',
+    'check the password and the permissions',
   ],
   [/^8 (?!.*message larger than max)/, 'STORE_FULL', 'compact and defragment it'],
 ]
 
-export function etcdError(cause: unknown): BackendError {
-  const isAnswer = cause instanceof EtcdError && !isUnknown(cause)
-  return failure('etcd', cause, { signs: SIGNS, code: isAnswer ? cause.grpc : undefined, isAnswer })
+export function toEtcdBackendError(cause: unknown): BackendError {
+  const isGrpcStatus = cause instanceof EtcdError && !isOutcomeUnknown(cause)
+  return failure('etcd', cause, {
+    signs: ERROR_RULES,
+    code: isGrpcStatus ? cause.grpc : undefined,
+    isAnswer: isGrpcStatus,
+  })
 }

@@ -1,6 +1,9 @@
 /**
- * The backend for etcd, with one member or a cluster. Each entry is a key with a lease of its own (`requests.ts`), and the queue of a name is the
- * order in which its keys were created (`queues.ts`). Every answer comes from etcd. A watch only says who should ask (`notifications.ts`).
+ * The etcd backend, for a single member or a cluster.
+ *
+ * Each request is a key with its own etcd lease (`requests.ts`), and a lock's queue is its keys in
+ * order of creation (`queues.ts`). Every result comes from etcd; watches only tell the client when
+ * to poll (`notifications.ts`).
  */
 import type {
   Backend,
@@ -18,35 +21,35 @@ import { looks } from '../shared/inspect-many.ts'
 import type { ClientOptions } from './client.ts'
 import { EtcdClient } from './client.ts'
 import { diagnose } from './diagnose.ts'
-import { Entries } from './requests.ts'
-import { etcdError } from './errors.ts'
-import { keysFrom, nameOf } from './keys.ts'
+import { LocalRequests } from './requests.ts'
+import { toEtcdBackendError } from './errors.ts'
+import { getPrefixRange, parseLockName } from './keys.ts'
 import { EtcdLeases } from './leases.ts'
 import { Notifications } from './notifications.ts'
 import { Queues } from './queues.ts'
-import type { Sent } from './rpc.ts'
+import type { MessageInit } from './rpc.ts'
 
 export type { ClientOptions } from './client.ts'
 export { EtcdClient } from './client.ts'
 
-/** A backend for a parsed address. */
+/** Creates a backend from a parsed `etcd:` URL. */
 export function etcdAt(options: ClientOptions): EtcdBackend {
   return new EtcdBackend(new EtcdClient(options))
 }
 
-/** How many keys one request of a list reads. Then each of their names is looked at. */
-const PAGE = 100
+/** The number of keys that `list` scans per range request, before it inspects their queues. */
+const LIST_PAGE_SIZE = 100
 
 export class EtcdBackend implements Backend {
   readonly kind = 'etcd'
 
   readonly #client: EtcdClient
   readonly #queues: Queues
-  readonly #entries: Entries
+  readonly #requests: LocalRequests
   readonly #notifications: Notifications
-  #closed = false
+  #isClosed = false
 
-  /** @param client `close()` closes it, too */
+  /** @param client - Owned by the backend: `close()` closes it. */
   constructor(client: EtcdClient) {
     const { runtime } = client
     const clock = new ElapsedClock(runtime)
@@ -56,78 +59,85 @@ export class EtcdBackend implements Backend {
     this.#client = client
     this.#queues = queues
     this.#notifications = notifications
-    this.#entries = new Entries({ queues, leases, notifications, clock, runtime })
+    this.#requests = new LocalRequests({ queues, leases, notifications, clock, runtime })
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
-    // One request to etcd can overtake the one before it.
-    return inOrder(commands, (command) => this.#carryOut(command)) as Promise<CommandResult<C>>[]
+    // Concurrent etcd calls can be reordered, so the contract's ordering is enforced here.
+    return inOrder(commands, (command) => this.#executeCommand(command)) as Promise<
+      CommandResult<C>
+    >[]
   }
 
-  subscribe(hear: (hint: BackendEvent) => void): () => void {
-    return this.#notifications.listen(hear)
+  subscribe(listener: (event: BackendEvent) => void): () => void {
+    return this.#notifications.subscribe(listener)
   }
 
-  async *list(prefixes: readonly string[], waiters?: number): AsyncGenerator<QueueSnapshot[]> {
-    const known = new Set<string>()
+  async *list(prefixes: readonly string[], maxWaiters?: number): AsyncGenerator<QueueSnapshot[]> {
+    const listedNames = new Set<string>()
     for (const prefix of prefixes) {
-      const { key, rangeEnd } = keysFrom(prefix)
-      for (let from: Buffer | undefined = key; from;) {
-        const request: Sent<'RangeRequest'> = { key: from, rangeEnd, limit: PAGE, keysOnly: true }
+      const { key, rangeEnd } = getPrefixRange(prefix)
+      for (let startKey: Buffer | undefined = key; startKey;) {
+        const request: MessageInit<'RangeRequest'> = {
+          key: startKey,
+          rangeEnd,
+          limit: LIST_PAGE_SIZE,
+          keysOnly: true,
+        }
         const { kvs, more } = await this.#client.call('Range', request)
-        const names = new Set(kvs.flatMap((kv) => nameOf(kv.key) ?? []))
-        const fresh = [...names].filter((name) => !known.has(name))
-        for (const name of fresh) known.add(name)
-        yield looks(this, fresh, waiters)
-        from = more ? Buffer.concat([kvs.at(-1)!.key, Buffer.of(0)]) : undefined
+        const names = new Set(kvs.flatMap((kv) => parseLockName(kv.key) ?? []))
+        const newNames = [...names].filter((name) => !listedNames.has(name))
+        for (const name of newNames) listedNames.add(name)
+        yield looks(this, newNames, maxWaiters)
+        startKey = more ? Buffer.concat([kvs.at(-1)!.key, Buffer.of(0)]) : undefined
       }
     }
   }
 
-  resetConnections(silentMs: number): boolean {
-    return this.#client.reconnect(silentMs)
+  resetConnections(idleMs: number): boolean {
+    return this.#client.resetConnection(idleMs)
   }
 
   async diagnose(): Promise<readonly Diagnostic[]> {
-    this.#checkOpen()
+    this.#assertOpen()
     try {
       return await diagnose(this.#client, this)
     } catch (error) {
-      throw etcdError(error)
+      throw toEtcdBackendError(error)
     }
   }
 
   async close(): Promise<void> {
-    if (this.#closed) return
-    this.#closed = true
+    if (this.#isClosed) return
+    this.#isClosed = true
     this.#notifications.close()
     this.#client.close()
   }
 
-  async #carryOut(command: Command): Promise<unknown> {
-    this.#checkOpen()
+  async #executeCommand(command: Command): Promise<unknown> {
+    this.#assertOpen()
     try {
       switch (command.op) {
         case 'acquire':
-          return await this.#entries.join(command.request)
+          return await this.#requests.acquire(command.request)
         case 'renew':
-          return await this.#entries.renew(command.ref, command.ttlMs)
+          return await this.#requests.renew(command.ref, command.ttlMs)
         case 'release':
-          if (command.tombstone) await this.#queues.refuse(command.ref.ownerToken)
-          return await this.#entries.leave(command.ref, command.retainMs)
+          if (command.tombstone) await this.#queues.writeTombstone(command.ref.ownerToken)
+          return await this.#requests.release(command.ref, command.retainMs)
         case 'inspect':
-          return await this.#queues.look(command.name, command.maxWaiters)
+          return await this.#queues.inspect(command.name, command.maxWaiters)
         case 'forceRelease':
-          return await this.#queues.evict(command.name, command.fencingToken)
+          return await this.#queues.forceRelease(command.name, command.fencingToken)
         default:
           return unknownCommand(command)
       }
     } catch (error) {
-      throw etcdError(error)
+      throw toEtcdBackendError(error)
     }
   }
 
-  #checkOpen(): void {
-    if (this.#closed) throw closed('etcd')
+  #assertOpen(): void {
+    if (this.#isClosed) throw closed('etcd')
   }
 }

@@ -1,13 +1,14 @@
 /**
- * The keys in etcd. Each entry is a key with a lease, and the queue of a name is the order of the create revisions, as in etcd's own recipe.
+ * The key layout in etcd. As in etcd's own lock recipe, each request is a key with a lease, and a
+ * lock's queue is ordered by create revision.
  *
- * `holdfast/lock/NAME/HEX` is an entry. The last part comes from its owner token, so a key is never used twice, and whoever has the token
- * finds the key. The value is JSON, which people can read with `etcdctl`.
+ * A request is stored at `holdfast/lock/NAME/HEX`. `HEX` is derived from the owner token, so keys
+ * are never reused and the owner can compute its key. Values are JSON, readable with `etcdctl`.
  */
 import type { RequestRef } from '../../contract.ts'
 import { wrongFormat } from '../shared/errors.ts'
-import type { Message, Sent } from './rpc.ts'
-import { IS, OF } from './rpc.ts'
+import type { Message, MessageInit } from './rpc.ts'
+import { COMPARE_RESULT, COMPARE_TARGET } from './rpc.ts'
 
 export interface KeyRange {
   readonly key: Buffer
@@ -15,116 +16,132 @@ export interface KeyRange {
   readonly rangeEnd: Buffer
 }
 
-/** The character after `/`. The range of a folder's keys ends with it. */
-const BEHIND_SLASH = '0'
+/** The character after `/` in ASCII: the exclusive end of the key range under a directory. */
+const CHAR_AFTER_SLASH = '0'
 
-/** The key of an entry. */
-export function keyOf({ name, ownerToken }: RequestRef): Buffer {
-  return Buffer.from(`${folder(name)}/${shortened(ownerToken)}`)
+/** Returns the key at which a request is stored. */
+export function getRequestKey({ name, ownerToken }: RequestRef): Buffer {
+  return Buffer.from(`${getLockPrefix(name)}/${toKeySuffix(ownerToken)}`)
 }
 
-/** This key exists if the entry with this owner token has left for good. Its value is `evicted` if an operator has removed it. */
-export function goneKeyOf(id: string): Buffer {
-  return Buffer.from(`holdfast/gone/${shortened(id)}`)
+/**
+ * Returns the key that marks an owner token as cancelled. Its value is `force-released` if an
+ * operator removed the request.
+ */
+export function getTombstoneKey(ownerToken: string): Buffer {
+  return Buffer.from(`holdfast/tombstone/${toKeySuffix(ownerToken)}`)
 }
 
-/** All keys of a name. */
-export function keysOf(name: string): KeyRange {
-  const start = folder(name)
-  return { key: Buffer.from(`${start}/`), rangeEnd: Buffer.from(start + BEHIND_SLASH) }
+/** Returns the range that contains all requests for one lock. */
+export function getQueueRange(name: string): KeyRange {
+  const start = getLockPrefix(name)
+  return { key: Buffer.from(`${start}/`), rangeEnd: Buffer.from(start + CHAR_AFTER_SLASH) }
 }
 
-/** All keys of the names that start with `prefix`. */
-export function keysFrom(prefix: string): KeyRange {
-  const key = Buffer.from(folder(prefix))
+/** Returns the range that contains the requests of all locks whose name starts with `prefix`. */
+export function getPrefixRange(prefix: string): KeyRange {
+  const key = Buffer.from(getLockPrefix(prefix))
   const rangeEnd = Buffer.from(key)
   rangeEnd[rangeEnd.length - 1]! += 1
   return { key, rangeEnd }
 }
 
-/** The name to which a key belongs; `undefined`: it is not the key of an entry. */
-export function nameOf(key: Buffer): string | undefined {
-  const [, name] = /^(.*)\/[\da-f]+$/s.exec(key.toString().slice(folder('').length)) ?? []
+/** Extracts the lock name from a request key. Returns `undefined` for any other key. */
+export function parseLockName(key: Buffer): string | undefined {
+  const [, name] = /^(.*)\/[\da-f]+$/s.exec(key.toString().slice(getLockPrefix('').length)) ?? []
   return name?.replaceAll('%2F', '/').replaceAll('%25', '%')
 }
 
-/** Slashes are escaped, because a folder ends at the first one. */
-function folder(name: string): string {
+/** Returns a lock's key prefix. Slashes are escaped, so that no lock's range contains another's. */
+function getLockPrefix(name: string): string {
   return `holdfast/lock/${name.replaceAll('%', '%25').replaceAll('/', '%2F')}`
 }
 
-/** Half of an owner token. It is hexadecimal, as the last part of a key in etcd's own recipe. */
-function shortened(id: string): string {
-  return Buffer.from(id).toString('hex', 0, 11)
+/**
+ * Encodes the first half of an owner token as hexadecimal, like the key suffix in etcd's recipe.
+ */
+function toKeySuffix(ownerToken: string): string {
+  return Buffer.from(ownerToken).toString('hex', 0, 11)
 }
 
 const VERSION = 1
 
-/** The value of a key. Points in time are milliseconds since 1970, by the clock of the process that wrote them. */
-export interface EntryRecord {
-  /** The owner token. */
+/** The JSON value of a request key. Timestamps are Unix milliseconds on the writer's clock. */
+export interface RequestRecord {
   readonly ownerToken: string
   readonly weight: number
   readonly capacity: number
-  /** How long the entry is kept without renewal, in milliseconds. */
-  readonly keptMs: number
-  readonly joinedAt: number
-  /** When its owner was told that it holds. */
+  /** How long the request lives without a renewal. */
+  readonly leaseTtlMs: number
+  readonly enqueuedAt: number
+  /** When the lock was granted to the owner. Absent for waiters. */
   readonly heldAt?: number | undefined
-  /** The entry no longer has an owner, and ends at this time. */
+  /** Set if the request was released with `retainMs`: it has no owner, and expires at this time. */
   readonly retainedUntil?: number | undefined
   readonly metadata?: string | undefined
 }
 
-/** An entry as it is in etcd. */
-export interface EtcdPlace extends Pick<Message<'KeyValue'>, 'key' | 'modRevision' | 'lease'> {
+/** A request as read from etcd. Its fencing token is the key's create revision. */
+export interface StoredRequest extends Pick<Message<'KeyValue'>, 'key' | 'modRevision' | 'lease'> {
   readonly fencingToken: number
-  readonly record: EntryRecord
+  readonly record: RequestRecord
 }
 
-export function encode(record: EntryRecord): Buffer {
+export function encodeRecord(record: RequestRecord): Buffer {
   return Buffer.from(JSON.stringify({ holdfast: VERSION, ...record }))
 }
 
-/** @throws BackendError `INCOMPATIBLE_VERSION` if it comes from a version of holdfast that we do not understand */
-export function placeOf({
+/**
+ * Decodes a request from its key-value pair.
+ *
+ * @throws BackendError `INCOMPATIBLE_VERSION` if the value has an unsupported format version.
+ */
+export function parseStoredRequest({
   key,
   modRevision,
   lease,
   createRevision: fencingToken,
   value,
-}: Message<'KeyValue'>): EtcdPlace {
-  return { key, modRevision, lease, fencingToken, record: decode(value.toString()) }
+}: Message<'KeyValue'>): StoredRequest {
+  return { key, modRevision, lease, fencingToken, record: decodeRecord(value.toString()) }
 }
 
-function decode(text: string): EntryRecord {
-  const { holdfast, ...record } = JSON.parse(text) as EntryRecord & { readonly holdfast: number }
+function decodeRecord(json: string): RequestRecord {
+  const { holdfast, ...record } = JSON.parse(json) as RequestRecord & { readonly holdfast: number }
   if (holdfast === VERSION) return record
-  throw wrongFormat('etcd: an entry of this lock', holdfast, VERSION)
+  throw wrongFormat('etcd: a request for this lock', holdfast, VERSION)
 }
 
-/** The places that hold: as many from the front as fit into the capacity of the first one. */
-export function holdersOf(places: readonly EtcdPlace[]): readonly EtcdPlace[] {
-  let left = places[0]?.record.capacity ?? 0
-  const first = places.findIndex(({ record }) => (left -= record.weight) < 0)
-  return first === -1 ? places : places.slice(0, first)
+/** Returns the holders: the longest prefix of the queue that fits the first request's capacity. */
+export function selectHolders(requests: readonly StoredRequest[]): readonly StoredRequest[] {
+  let freeCapacity = requests[0]?.record.capacity ?? 0
+  for (const [index, { record }] of requests.entries()) {
+    freeCapacity -= record.weight
+    if (freeCapacity < 0) return requests.slice(0, index)
+  }
+  return requests
 }
 
 /** Condition: no key in the queue of `name` is older than the request with this fencing token. */
-export function firstInQueue({
+export function compareFirstInQueue({
   name,
   fencingToken,
 }: {
   readonly name: string
   readonly fencingToken: number
-}): Sent<'Compare'> {
-  return { ...keysOf(name), of: OF.create, is: IS.greater, createRevision: fencingToken - 1 }
+}): MessageInit<'Compare'> {
+  return {
+    ...getQueueRange(name),
+    target: COMPARE_TARGET.create,
+    result: COMPARE_RESULT.greater,
+    createRevision: fencingToken - 1,
+  }
 }
 
 /** Condition: the key has not changed since it was read. */
-export function unchanged({
+export function compareUnchanged({
   key,
   modRevision,
-}: Pick<EtcdPlace, 'key' | 'modRevision'>): Sent<'Compare'> {
-  return { key, of: OF.modified, is: IS.equal, modRevision }
+}: Pick<StoredRequest, 'key' | 'modRevision'>): MessageInit<'Compare'> {
+  return { key, target: COMPARE_TARGET.mod, result: COMPARE_RESULT.equal, modRevision }
 }

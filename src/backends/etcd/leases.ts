@@ -1,35 +1,38 @@
 /**
- * The leases of this process. Each entry has a lease of its own, so it ends exactly when etcd ends that lease.
+ * A pool of etcd leases. Each request has its own lease, so it expires exactly when the lease does.
  *
- * When an entry has left, and every request about it was answered, the next entry gets its lease. Otherwise the lease is revoked, so that
- * etcd refuses what still arrives.
+ * After a release, the lease is reused if no call that refers to it is in flight. Otherwise it is
+ * revoked, so that etcd rejects any delayed write.
  */
 import type { ElapsedClock } from '../../runtime/lease-clock.ts'
 import type { EtcdClient } from './client.ts'
 import { EtcdError, GRPC } from './errors.ts'
-import type { EtcdPlace } from './keys.ts'
+import type { StoredRequest } from './keys.ts'
 
-/** A lease that has less than this share of its time is kept alive before it is used again. */
-const FRESH = 0.9
+/** A pooled lease with less than this fraction of its TTL left is kept alive before reuse. */
+const MIN_REUSE_TTL_FRACTION = 0.9
 /**
- * How many keep-alives share one call: one for each second of their leases, but no more than this. Etcd carries them out one after the other, and
- * each may have to go to a leader that is far away.
+ * The maximum number of keep-alives in one call. A batch also holds at most one per second of lease
+ * TTL, because etcd processes them serially and may forward each to a distant leader.
  */
-const BEATS_MAX = 6
+const MAX_KEEP_ALIVE_BATCH_SIZE = 6
 
-interface Beats {
+interface KeepAliveBatch {
   readonly requests: { readonly id: bigint }[]
-  readonly answers: Promise<readonly { readonly ttl: number }[]>
+  readonly responses: Promise<readonly { readonly ttl: number }[]>
 }
 
 export interface EtcdLease {
   readonly id: bigint
-  /** The time that was asked for, in seconds. 0: another process has the lease. */
-  readonly seconds: number
-  /** How long it lasts without a keep-alive. Etcd may give more than was asked for. */
-  readonly ms: number
-  /** Etcd keeps the lease at least until then, by the elapsed clock. This counts from when the last answered request was sent. */
-  until: number
+  /** The requested TTL in seconds, or 0 for an adopted lease, which must not be pooled. */
+  readonly requestedSeconds: number
+  /** The TTL that etcd granted, which may be longer than requested. */
+  readonly ttlMs: number
+  /**
+   * A lower bound for the lease's expiry, on the lease clock. Measured from when the last
+   * acknowledged grant or keep-alive was sent.
+   */
+  validUntil: number
 }
 
 /**
@@ -46,72 +49,81 @@ export type KeepAliveResult = 'renewed' | 'expired' | 'unsupported'
 export class EtcdLeases {
   readonly #client: EtcdClient
   readonly #clock: ElapsedClock
-  /** Leases without a key, by the time that was asked for. */
-  readonly #idle = new Map<number, EtcdLease[]>()
-  /** The keep-alives that are about to be sent, by the length of their leases. */
-  readonly #beats = new Map<number, Beats>()
+  /** Leases with no key attached, by requested TTL in seconds. */
+  readonly #pool = new Map<number, EtcdLease[]>()
+  /** The keep-alive batches that have not been sent yet, by granted TTL. */
+  readonly #keepAliveBatches = new Map<number, KeepAliveBatch>()
 
   constructor(client: EtcdClient, clock: ElapsedClock) {
     this.#client = client
     this.#clock = clock
   }
 
-  /** A lease for a new key. @throws EtcdError */
-  async take(ms: number): Promise<EtcdLease> {
-    const idle = this.#idle.get(toSeconds(ms))
-    for (let lease = idle?.pop(); lease; lease = idle?.pop()) {
-      const leftMs = lease.until - this.#clock.now()
-      if (leftMs >= FRESH * lease.ms) return lease
-      const result = leftMs > 0 ? await this.beat(lease) : 'expired'
+  /**
+   * Returns a lease for a new key, from the pool if possible.
+   *
+   * @throws EtcdError
+   */
+  async take(ttlMs: number): Promise<EtcdLease> {
+    const pooled = this.#pool.get(toSeconds(ttlMs))
+    for (let lease = pooled?.pop(); lease; lease = pooled?.pop()) {
+      const remainingMs = lease.validUntil - this.#clock.now()
+      if (remainingMs >= MIN_REUSE_TTL_FRACTION * lease.ttlMs) return lease
+      const result = remainingMs > 0 ? await this.keepAlive(lease) : 'expired'
       if (result === 'renewed') return lease
       if (result === 'unsupported') break
     }
-    return this.grant(ms)
+    return this.grant(ttlMs)
   }
 
   /** Creates a lease. Unlike one from `take`, it has its full TTL left. */
-  async grant(ms: number): Promise<EtcdLease> {
-    const seconds = toSeconds(ms)
+  async grant(ttlMs: number): Promise<EtcdLease> {
+    const seconds = toSeconds(ttlMs)
     const sentAt = this.#clock.now()
     const { id, ttl } = await this.#client.call('LeaseGrant', { ttl: seconds })
-    return { id, seconds, ms: ttl * 1000, until: sentAt + ttl * 1000 }
+    return { id, requestedSeconds: seconds, ttlMs: ttl * 1000, validUntil: sentAt + ttl * 1000 }
   }
 
-  /** Soon, somebody will `take` a lease of this length. */
-  prepare(ms: number): void {
-    this.take(ms).then(
-      (lease) => this.giveBack(lease),
+  /** Puts a lease into the pool ahead of a `take`. Errors are ignored, because `take` retries. */
+  prefetch(ttlMs: number): void {
+    this.take(ttlMs).then(
+      (lease) => this.returnToPool(lease),
       () => {},
     )
   }
 
-  /** The lease of an entry that another backend has put in, or whose join had no answer. */
-  async of(place: EtcdPlace): Promise<EtcdLease> {
+  /** Adopts a lease that another backend attached to a request, or whose write got no reply. */
+  async adopt(stored: StoredRequest): Promise<EtcdLease> {
     const now = this.#clock.now()
     return {
-      id: place.lease,
-      seconds: 0,
-      ms: place.record.keptMs,
-      until: now + (await this.leftMs(place)),
+      id: stored.lease,
+      requestedSeconds: 0,
+      ttlMs: stored.record.leaseTtlMs,
+      validUntil: now + (await this.readRemainingMs(stored)),
     }
   }
 
-  /** How long an entry is kept without renewal. Etcd tells this in whole seconds. */
-  async leftMs({ lease, record }: EtcdPlace): Promise<number> {
-    if (lease === 0n) return record.keptMs
+  /** Reads the remaining TTL of a request's lease. etcd reports it in whole seconds. */
+  async readRemainingMs({ lease, record }: StoredRequest): Promise<number> {
+    if (lease === 0n) return record.leaseTtlMs
     return Math.max(0, 1000 * (await this.#client.call('LeaseTimeToLive', { id: lease })).ttl)
   }
 
-  /** No key has this lease, and no request on its way will give it to one. */
-  giveBack(lease: EtcdLease): void {
-    if (lease.seconds === 0) return
-    const idle = this.#idle.get(lease.seconds) ?? []
-    this.#idle.set(lease.seconds, idle)
-    while (idle[0] && idle[0].until <= this.#clock.now()) idle.shift()
-    idle.push(lease)
+  /** Pools a lease for reuse. It must have no key, and no in-flight write may attach one. */
+  returnToPool(lease: EtcdLease): void {
+    if (lease.requestedSeconds === 0) return
+    const pooled = this.#pool.get(lease.requestedSeconds) ?? []
+    this.#pool.set(lease.requestedSeconds, pooled)
+    while (pooled[0] && pooled[0].validUntil <= this.#clock.now()) pooled.shift()
+    pooled.push(lease)
   }
 
-  /** Delete the key of a lease, and refuse a key that arrives later. @returns whether the lease was there @throws EtcdError */
+  /**
+   * Revokes a lease, which deletes its key and makes etcd reject a delayed write that uses it.
+   *
+   * @returns Whether the lease existed.
+   * @throws EtcdError
+   */
   async revoke({ id }: EtcdLease): Promise<boolean> {
     try {
       await this.#client.call('LeaseRevoke', { id })
@@ -122,23 +134,31 @@ export class EtcdLeases {
     }
   }
 
-  /** Keep a lease alive. @throws EtcdError `unavailable`: nobody knows whether it was kept alive */
-  async beat(lease: EtcdLease): Promise<KeepAliveResult> {
+  /**
+   * Refreshes a lease's TTL. Concurrent keep-alives are batched.
+   *
+   * @throws EtcdError `unavailable` if the outcome is unknown.
+   */
+  async keepAlive(lease: EtcdLease): Promise<KeepAliveResult> {
     const sentAt = this.#clock.now()
-    let beats = this.#beats.get(lease.ms)
-    if (!beats || beats.requests.length >= Math.min(lease.ms / 1000, BEATS_MAX)) {
-      const requests: Beats['requests'] = []
-      const answers = Promise.resolve().then(() => {
-        this.#beats.clear()
+    let batch = this.#keepAliveBatches.get(lease.ttlMs)
+    if (
+      !batch ||
+      batch.requests.length >= Math.min(lease.ttlMs / 1000, MAX_KEEP_ALIVE_BATCH_SIZE)
+    ) {
+      const requests: KeepAliveBatch['requests'] = []
+      const responses = Promise.resolve().then(() => {
+        this.#keepAliveBatches.clear()
         return this.#client.callAll('LeaseKeepAlive', requests)
       })
-      this.#beats.set(lease.ms, (beats = { requests, answers }))
+      batch = { requests, responses }
+      this.#keepAliveBatches.set(lease.ttlMs, batch)
     }
-    const index = beats.requests.push({ id: lease.id }) - 1
+    const index = batch.requests.push({ id: lease.id }) - 1
     try {
-      const { ttl } = (await beats.answers)[index]!
+      const { ttl } = (await batch.responses)[index]!
       if (ttl <= 0) return 'expired'
-      lease.until = Math.max(lease.until, sentAt + ttl * 1000)
+      lease.validUntil = Math.max(lease.validUntil, sentAt + ttl * 1000)
       return 'renewed'
     } catch (error) {
       if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'unsupported'
@@ -147,6 +167,6 @@ export class EtcdLeases {
   }
 }
 
-function toSeconds(ms: number): number {
-  return Math.max(1, Math.ceil(ms / 1000))
+function toSeconds(ttlMs: number): number {
+  return Math.max(1, Math.ceil(ttlMs / 1000))
 }

@@ -1,256 +1,259 @@
 /**
- * Tells the owners of entries that their turn has come, or that their entry is gone. Each name with a waiter has a copy of its queue here, kept
- * up to date by a watch. The copy says who should ask.
+ * Emits `request-changed` when a local request is granted or deleted. Each watched lock has a
+ * cached queue, which an etcd watch keeps up to date.
  *
- * The copy is a cache, and may be wrong. A grant or a loss must rest on a linearizable read, or on
- * a comparison that etcd evaluates in a transaction.
+ * The cache may be wrong, so it only decides which request polls. A grant or a loss must rest on a
+ * linearizable read, or on a comparison that etcd evaluates in a transaction.
  */
 import type { BackendEvent } from '../../contract.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { Listeners } from '../shared/listeners.ts'
 import type { EtcdClient } from './client.ts'
-import type { KeyRange, EtcdPlace } from './keys.ts'
-import { holdersOf, keysOf, placeOf } from './keys.ts'
+import type { KeyRange, StoredRequest } from './keys.ts'
+import { selectHolders, getQueueRange, parseStoredRequest } from './keys.ts'
 import type { Message } from './rpc.ts'
-import { EVENT } from './rpc.ts'
+import { EVENT_TYPE } from './rpc.ts'
 import { Watches } from './watches.ts'
 
-/** After an error, the watch starts again after this time. */
-const AGAIN_MS = 500
-/** How long an unused copy is kept, because its name is likely to be used again. */
-const IDLE_MS = 1000
-/** A holder for longer than this watches its key, so that it hears at once if etcd ends its lease too early. */
-const MOMENT_MS = 25
+/** The delay before a failed watch is restarted. */
+const WATCH_RETRY_MS = 500
+/** How long an unused cache is kept, because its lock is likely to be used again. */
+const CACHE_IDLE_MS = 1000
+/** A holder starts to watch its key after this time, to detect an early lease revocation. */
+const HOLDER_WATCH_DELAY_MS = 25
 
-/** All entries of a name, in the order of their creation, as they were at this revision. */
+/** A request's state in the cached queue. The number is the retained holder's mod revision. */
+type WatchedState = 'waiting' | 'held' | 'deleted' | `behind-retained ${number}`
+
+/** The requests for one lock, in order of creation, as of `revision`. */
 export interface EtcdQueue {
   readonly revision: number
-  readonly places: readonly EtcdPlace[]
+  readonly requests: readonly StoredRequest[]
 }
 
-/** An entry whose owner wants to know when it is its turn, and when it ends. */
-export interface Member {
+/** A local request whose grant and deletion are reported as events. */
+export interface WatchedRequest {
   readonly name: string
   readonly key: Buffer
   readonly fencingToken: number
-  /** The last news that its owner was told. */
-  news?: string
+  /** The state that was last derived from the cache. An event is emitted only when it changes. */
+  lastState?: WatchedState
   /** The cached request, as it was when it reached the front of the cached queue. */
-  turn?: EtcdPlace | undefined
-  /** Fires when the entry has been held for a moment. */
-  moment?: Timer
+  cachedAtFront?: StoredRequest | undefined
+  /** Starts the watch once the lock has been held for `HOLDER_WATCH_DELAY_MS`. */
+  watchTimer?: Timer
 }
 
 export class Notifications {
   readonly #runtime: Runtime
-  readonly #read: (name: string) => Promise<EtcdQueue>
+  readonly #readQueue: (name: string) => Promise<EtcdQueue>
   readonly #watches: Watches
   readonly #listeners = new Listeners()
-  readonly #copies = new Map<string, QueueCopy>()
-  #closed = false
+  readonly #caches = new Map<string, QueueCache>()
+  #isClosed = false
 
-  /** @param read asks etcd for a queue */
-  constructor(client: EtcdClient, read: (name: string) => Promise<EtcdQueue>) {
+  /** @param readQueue - Reads a lock's queue from etcd. */
+  constructor(client: EtcdClient, readQueue: (name: string) => Promise<EtcdQueue>) {
     this.#runtime = client.runtime
-    this.#read = read
+    this.#readQueue = readQueue
     this.#watches = new Watches(client)
   }
 
-  listen(hear: (hint: BackendEvent) => void): () => void {
-    return this.#listeners.add(hear)
+  subscribe(listener: (event: BackendEvent) => void): () => void {
+    return this.#listeners.add(listener)
   }
 
-  /** The cached queue of a watched name. It has no revision, because it proves nothing. */
-  queueOf(name: string): readonly EtcdPlace[] | undefined {
-    return this.#copies.get(name)?.queue
+  /** Returns the cached queue of a watched lock, without a revision, because it may be wrong. */
+  getCachedQueue(name: string): readonly StoredRequest[] | undefined {
+    return this.#caches.get(name)?.queue
   }
 
-  /** How many are ahead of a waiter. -1: it is not known. */
-  aheadOf({ name, fencingToken }: Member): number {
-    return this.queueOf(name)?.findIndex((place) => place.fencingToken === fencingToken) ?? -1
+  /** Returns the number of requests ahead of a waiter in the cached queue, or -1 if unknown. */
+  countAhead({ name, fencingToken }: WatchedRequest): number {
+    return (
+      this.getCachedQueue(name)?.findIndex((stored) => stored.fencingToken === fencingToken) ?? -1
+    )
   }
 
-  /** From now on, its owner is told when it is its turn, and when it ends. */
-  waits(member: Member): void {
-    if (!this.#closed) this.#copyOf(member.name).add(member)
+  /** Starts to emit events when the request is granted or deleted. */
+  watch(request: WatchedRequest): void {
+    if (!this.#isClosed) this.#getOrCreateCache(request.name).add(request)
   }
 
-  /** Its owner knows that it holds. Most entries are released before anybody has to watch them. */
-  holds(member: Member): void {
-    member.news = 'holds'
-    member.moment = this.#runtime.after(MOMENT_MS, () => this.waits(member))
+  /** Watches a new holder after a delay. Most locks are released sooner, and never need a watch. */
+  watchHolder(request: WatchedRequest): void {
+    request.lastState = 'held'
+    request.watchTimer = this.#runtime.after(HOLDER_WATCH_DELAY_MS, () => this.watch(request))
   }
 
-  /** Rebuilds a cached queue that wrongly reported the member as deleted, and watches it again. */
-  resync(member: Member): void {
-    if (this.#closed) return
-    this.#copies.get(member.name)?.reset()
-    this.waits(member)
+  /** Rebuilds a cached queue that wrongly reported the request as deleted, and watches it again. */
+  resync(request: WatchedRequest): void {
+    if (this.#isClosed) return
+    this.#caches.get(request.name)?.reset()
+    this.watch(request)
   }
 
-  isOver(member: Member): void {
-    member.moment?.cancel()
-    this.#copies.get(member.name)?.remove(member)
+  unwatch(request: WatchedRequest): void {
+    request.watchTimer?.cancel()
+    this.#caches.get(request.name)?.remove(request)
   }
 
   close(): void {
-    this.#closed = true
-    for (const copy of this.#copies.values()) copy.close()
+    this.#isClosed = true
+    for (const cache of this.#caches.values()) cache.close()
     this.#listeners.clear()
     this.#watches.close()
   }
 
-  #copyOf(name: string): QueueCopy {
-    const known = this.#copies.get(name)
-    if (known) return known
-    const copy = new QueueCopy({
+  #getOrCreateCache(name: string): QueueCache {
+    const existing = this.#caches.get(name)
+    if (existing) return existing
+    const cache = new QueueCache({
       name,
-      range: keysOf(name),
+      range: getQueueRange(name),
       watches: this.#watches,
       runtime: this.#runtime,
-      read: () => this.#read(name),
-      tell: (hint) => this.#listeners.tell(hint),
-      idle: () => {
-        copy.close()
-        this.#copies.delete(name)
+      readQueue: () => this.#readQueue(name),
+      emit: (event) => this.#listeners.tell(event),
+      onIdle: () => {
+        cache.close()
+        this.#caches.delete(name)
       },
     })
-    this.#copies.set(name, copy)
-    return copy
+    this.#caches.set(name, cache)
+    return cache
   }
 }
 
-export interface QueueCopyParts {
+export interface QueueCacheOptions {
   readonly name: string
   readonly range: KeyRange
   readonly watches: Pick<Watches, 'watch'>
   readonly runtime: Runtime
-  readonly read: () => Promise<EtcdQueue>
-  readonly tell: (hint: BackendEvent) => void
-  /** The copy is no longer used. */
-  readonly idle: () => void
+  readonly readQueue: () => Promise<EtcdQueue>
+  readonly emit: (event: BackendEvent) => void
+  /** Called when the cache has no watched requests left, and can be closed. */
+  readonly onIdle: () => void
 }
 
-/** A copy of the queue of one name. */
-export class QueueCopy {
-  readonly #parts: QueueCopyParts
-  readonly #members = new Set<Member>()
-  /** In the order of their creation. */
-  #places = new Map<string, EtcdPlace>()
-  /** The copy has all changes up to this revision. */
+/** The cached queue of one lock. */
+export class QueueCache {
+  readonly #options: QueueCacheOptions
+  readonly #watchedRequests = new Set<WatchedRequest>()
+  /** The requests by key, in order of creation. */
+  #requests = new Map<string, StoredRequest>()
+  /** The cache reflects all changes up to this revision. */
   #revision = 0
-  /** Events that came while the queue was read. */
-  #early: Message<'Event'>[] | undefined
+  /** Buffers watch events while a read of the queue is in flight. */
+  #bufferedEvents: Message<'Event'>[] | undefined
   #isClosed = false
-  #stop = (): void => {}
-  #again: Timer | undefined
-  #retiring: Timer | undefined
+  #stopWatch = (): void => {}
+  #retryTimer: Timer | undefined
+  #idleTimer: Timer | undefined
 
-  constructor(parts: QueueCopyParts) {
-    this.#parts = parts
+  constructor(options: QueueCacheOptions) {
+    this.#options = options
     this.#start()
   }
 
-  /** The queue, if the copy is complete. It may be a moment old. */
-  get queue(): readonly EtcdPlace[] | undefined {
-    return this.#early || this.#revision === 0 ? undefined : [...this.#places.values()]
+  /** The cached requests, or `undefined` while they are being loaded. May be slightly stale. */
+  get queue(): readonly StoredRequest[] | undefined {
+    return this.#bufferedEvents || this.#revision === 0 ? undefined : [...this.#requests.values()]
   }
 
   /** Discards the cached queue, and starts over with a new watch. */
   reset(): void {
-    this.#stop()
-    this.#again?.cancel()
-    this.#places.clear()
+    this.#stopWatch()
+    this.#retryTimer?.cancel()
+    this.#requests.clear()
     this.#revision = 0
     this.#start()
   }
 
-  add(member: Member): void {
-    this.#members.add(member)
-    this.#tell([member])
+  add(request: WatchedRequest): void {
+    this.#watchedRequests.add(request)
+    this.#notify([request])
   }
 
-  remove(member: Member): void {
-    if (!this.#members.delete(member) || this.#isClosed) return
-    this.#retiring ??= this.#parts.runtime.after(IDLE_MS, () => {
-      this.#retiring = undefined
-      if (this.#members.size === 0) this.#parts.idle()
+  remove(request: WatchedRequest): void {
+    if (!this.#watchedRequests.delete(request) || this.#isClosed) return
+    this.#idleTimer ??= this.#options.runtime.after(CACHE_IDLE_MS, () => {
+      this.#idleTimer = undefined
+      if (this.#watchedRequests.size === 0) this.#options.onIdle()
     })
   }
 
   close(): void {
     this.#isClosed = true
-    this.#stop()
-    this.#again?.cancel()
-    this.#retiring?.cancel()
+    this.#stopWatch()
+    this.#retryTimer?.cancel()
+    this.#idleTimer?.cancel()
   }
 
   #start(): void {
-    // Nobody is told of the error, because the owners of entries ask from time to time.
-    const failed = (): void => {
+    // The error is safe to ignore: without events, the client still polls.
+    const scheduleRetry = (): void => {
       if (this.#isClosed) return
-      this.#stop()
-      this.#again = this.#parts.runtime.after(AGAIN_MS, () => this.#start())
+      this.#stopWatch()
+      this.#retryTimer = this.#options.runtime.after(WATCH_RETRY_MS, () => this.#start())
     }
-    this.#stop = this.#parts.watches.watch(this.#parts.range, {
-      stands: () => void this.#read().catch(failed),
-      heard: (events) => {
-        if (this.#early) this.#early.push(...events)
-        else this.#take(events)
+    this.#stopWatch = this.#options.watches.watch(this.#options.range, {
+      onCreated: () => void this.#reload().catch(scheduleRetry),
+      onEvents: (events) => {
+        if (this.#bufferedEvents) this.#bufferedEvents.push(...events)
+        else this.#applyEvents(events)
       },
-      ended: failed,
+      onRejected: scheduleRetry,
     })
   }
 
-  async #read(): Promise<void> {
-    const early: Message<'Event'>[] = (this.#early = [])
-    const { places, revision } = await this.#parts.read()
-    // The watch was opened again meanwhile, and the queue is being read once more.
-    if (this.#early !== early) return
-    this.#early = undefined
-    this.#places = new Map(places.map((place) => [place.key.toString(), place]))
+  async #reload(): Promise<void> {
+    const buffered: Message<'Event'>[] = (this.#bufferedEvents = [])
+    const { requests, revision } = await this.#options.readQueue()
+    // The watch was recreated in the meantime, and a newer read is in flight.
+    if (this.#bufferedEvents !== buffered) return
+    this.#bufferedEvents = undefined
+    this.#requests = new Map(requests.map((stored) => [stored.key.toString(), stored]))
     this.#revision = revision
-    this.#take(early)
+    this.#applyEvents(buffered)
   }
 
-  #take(events: readonly Message<'Event'>[]): void {
+  #applyEvents(events: readonly Message<'Event'>[]): void {
     for (const { type, kv } of events) {
       const { key, modRevision } = kv!
-      // The queue was read later than this.
+      // The read already reflects this event.
       if (modRevision <= this.#revision) continue
-      if (type === EVENT.delete) this.#places.delete(key.toString())
-      else this.#places.set(key.toString(), placeOf(kv!))
+      if (type === EVENT_TYPE.delete) this.#requests.delete(key.toString())
+      else this.#requests.set(key.toString(), parseStoredRequest(kv!))
     }
     this.#revision = Math.max(this.#revision, events.at(-1)?.kv!.modRevision ?? 0)
-    this.#tell(this.#members)
+    this.#notify(this.#watchedRequests)
   }
 
-  /** Tell these members their news. */
-  #tell(members: Iterable<Member>): void {
-    const { name, tell } = this.#parts
-    const places = [...this.#places.values()]
-    const holding = holdersOf(places)
-    const lastFencingToken = holding.at(-1)?.fencingToken ?? 0
-    const retained = holding.find(({ record }) => record.retainedUntil !== undefined)
-    for (const member of members) {
-      const { fencingToken } = member
-      const place = this.#places.get(member.key.toString())
-      const isGone = !place
-      // The copy may not have heard of the member yet.
-      if (isGone && this.#revision < fencingToken) continue
-      // The first waiter has to know when a lingering entry ends.
-      const isNext = retained && places[holding.length]?.fencingToken === fencingToken
-      const news = isGone
-        ? 'gone'
-        : fencingToken <= lastFencingToken
-          ? 'holds'
-          : isNext
-            ? `next ${retained.modRevision}`
-            : ''
-      if (news === 'holds' && news !== member.news && place === places[0]) member.turn = place
-      if (news !== '' && news !== member.news) tell({ type: 'request-changed', name, fencingToken })
-      member.news = news
-      if (isGone) this.remove(member)
+  /** Emits an event for each of the given requests whose state in the cache has changed. */
+  #notify(watchedRequests: Iterable<WatchedRequest>): void {
+    const { name, emit } = this.#options
+    const requests = [...this.#requests.values()]
+    const holders = selectHolders(requests)
+    const lastHolderToken = holders.at(-1)?.fencingToken ?? 0
+    const retained = holders.find(({ record }) => record.retainedUntil !== undefined)
+    for (const request of watchedRequests) {
+      const { fencingToken } = request
+      const stored = this.#requests.get(request.key.toString())
+      const isDeleted = !stored
+      // The cache may not have caught up with the request's creation yet.
+      if (isDeleted && this.#revision < fencingToken) continue
+      // The first waiter must poll to learn when a retained holder expires.
+      const isBehindRetained = retained && requests[holders.length]?.fencingToken === fencingToken
+      let state: WatchedState = 'waiting'
+      if (isDeleted) state = 'deleted'
+      else if (fencingToken <= lastHolderToken) state = 'held'
+      else if (isBehindRetained) state = `behind-retained ${retained.modRevision}`
+      const hasChanged = state !== request.lastState
+      if (hasChanged && state === 'held' && stored === requests[0]) request.cachedAtFront = stored
+      if (hasChanged && state !== 'waiting') emit({ type: 'request-changed', name, fencingToken })
+      request.lastState = state
+      if (isDeleted) this.remove(request)
     }
   }
 }

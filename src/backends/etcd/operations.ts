@@ -1,85 +1,95 @@
 /**
- * Sends transactions to etcd. Those that are asked for at the same time travel together, because each request waits for the disks of the
- * cluster.
+ * Batches concurrent transactions into one etcd call, because each call waits for a disk sync on
+ * the cluster.
  *
- * Etcd checks the conditions of all of them before it writes anything. So two joins of one name must never be in one request.
- * Otherwise: 1. both find nobody there;  2. both hold.
+ * etcd evaluates the comparisons of all nested transactions before it applies any write. Two
+ * acquires for the same lock must therefore never share a batch: both would see an empty queue, and
+ * both would be granted.
  */
 import { nextTick } from '../../runtime/next-tick.ts'
 import type { EtcdClient } from './client.ts'
-import { EtcdError, GRPC, mayPass } from './errors.ts'
-import type { Message, Sent } from './rpc.ts'
+import { EtcdError, GRPC, isTransient } from './errors.ts'
+import type { Message, MessageInit } from './rpc.ts'
 
-/** Half of the steps that etcd allows by default, because each transaction has steps of its own. */
-const TOGETHER_MAX = 64
-/** The largest number of requests on their way. Transactions that are asked for meanwhile go together with the next one. */
-const FLYING_MAX = 4
+/** Half of etcd's default `--max-txn-ops`, leaving room for each transaction's own operations. */
+const MAX_BATCH_SIZE = 64
+/** The maximum number of calls in flight. Further transactions wait for the next batch. */
+const MAX_IN_FLIGHT = 4
 
 interface PendingTransaction {
-  readonly transaction: Sent<'TxnRequest'>
-  readonly resolve: (answer: Message<'TxnResponse'> | undefined) => void
+  readonly transaction: MessageInit<'TxnRequest'>
+  readonly resolve: (response: Message<'TxnResponse'> | undefined) => void
   readonly reject: (error: unknown) => void
 }
 
-export class Requests {
+export class TransactionBatcher {
   readonly #client: EtcdClient
   #pending: PendingTransaction[] = []
-  #flying = 0
-  readonly #sendLater = (): void => this.#sendAll()
+  #inFlightCount = 0
+  readonly #flushCallback = (): void => this.#flush()
 
   constructor(client: EtcdClient) {
     this.#client = client
   }
 
   /**
-   * @returns `undefined`: nothing was done, because a lease has ended
-   * @throws EtcdError `unavailable`: nobody knows what was done; with other codes, nothing was
+   * Queues a transaction for the next batch.
+   *
+   * @returns The response, or `undefined` if nothing was applied because a lease has expired.
+   * @throws EtcdError. With `unavailable`, the transaction may have been applied; otherwise it was
+   *   not.
    */
-  ask(transaction: Sent<'TxnRequest'>): Promise<Message<'TxnResponse'> | undefined> {
+  send(transaction: MessageInit<'TxnRequest'>): Promise<Message<'TxnResponse'> | undefined> {
     return new Promise((resolve, reject) => {
-      if (this.#pending.length === 0) nextTick(this.#sendLater)
+      if (this.#pending.length === 0) nextTick(this.#flushCallback)
       this.#pending.push({ transaction, resolve, reject })
     })
   }
 
-  #sendAll(): void {
-    while (this.#pending.length > 0 && this.#flying < FLYING_MAX) {
-      this.#flying += 1
-      void this.#send(this.#pending.splice(0, TOGETHER_MAX)).finally(() => {
-        this.#flying -= 1
-        this.#sendAll()
+  #flush(): void {
+    while (this.#pending.length > 0 && this.#inFlightCount < MAX_IN_FLIGHT) {
+      this.#inFlightCount += 1
+      void this.#sendBatch(this.#pending.splice(0, MAX_BATCH_SIZE)).finally(() => {
+        this.#inFlightCount -= 1
+        this.#flush()
       })
     }
   }
 
-  async #send(batch: readonly PendingTransaction[]): Promise<void> {
+  async #sendBatch(batch: readonly PendingTransaction[]): Promise<void> {
     const [first, ...others] = batch as readonly [PendingTransaction, ...PendingTransaction[]]
     try {
       if (others.length === 0)
         return first.resolve(await this.#client.call('Txn', first.transaction))
-      const success = batch.map(({ transaction }) => readOf(transaction) ?? { transaction })
-      const { outcomes, header } = await this.#client.call('Txn', { success })
-      for (const [index, outcome] of outcomes.entries())
+      const success = batch.map(
+        ({ transaction }) => unwrapRead(transaction) ?? { requestTxn: transaction },
+      )
+      const { responses, header } = await this.#client.call('Txn', { success })
+      for (const [index, response] of responses.entries())
         batch[index]!.resolve({
           succeeded: true,
-          outcomes: [outcome],
-          ...outcome.transaction,
+          responses: [response],
+          ...response.responseTxn,
           header,
         })
     } catch (error) {
-      // One of them may be the reason: it is too large, or its lease is gone. So each one is sent by itself.
-      if (others.length > 0 && !mayPass(error))
-        await Promise.all(batch.map((each) => this.#send([each])))
+      // One transaction may have failed the batch (too large, or its lease expired), so retry each
+      // one separately.
+      if (others.length > 0 && !isTransient(error))
+        await Promise.all(batch.map((pending) => this.#sendBatch([pending])))
       else if (error instanceof EtcdError && error.grpc === GRPC.notFound) first.resolve(undefined)
       else for (const { reject } of batch) reject(error)
     }
   }
 }
 
-/** The step of a transaction that is only a read. Etcd takes each nested transaction for a write: all members save it, and carry it out. */
-function readOf({
+/**
+ * Returns the range operation of a transaction that is a single unconditional read. etcd treats
+ * every nested transaction as a write, which all members must persist and apply.
+ */
+function unwrapRead({
   compare,
   success = [],
-}: Sent<'TxnRequest'>): (typeof success)[number] | undefined {
-  return !compare && success.length === 1 && success[0]!.range ? success[0] : undefined
+}: MessageInit<'TxnRequest'>): (typeof success)[number] | undefined {
+  return !compare && success.length === 1 && success[0]!.requestRange ? success[0] : undefined
 }

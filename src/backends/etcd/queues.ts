@@ -1,6 +1,7 @@
 /**
- * The queues, as they stand in the keys of etcd. The queue of a name is the order in which its keys were created, and the first ones hold. Each
- * change is a transaction, which does nothing if somebody else was faster.
+ * Reads and writes the lock queues in etcd. A queue is a lock's keys in order of creation, with the
+ * holders at the front. Updates are conditional transactions, which have no effect after a write
+ * conflict.
  */
 import type {
   RequestSnapshot,
@@ -11,226 +12,282 @@ import type {
 import { TOMBSTONE_TTL_MS } from '../../contract.ts'
 import { nextTick } from '../../runtime/next-tick.ts'
 import type { EtcdClient } from './client.ts'
-import type { EntryRecord, KeyRange, EtcdPlace } from './keys.ts'
-import { encode, goneKeyOf, holdersOf, keyOf, keysOf, placeOf, unchanged } from './keys.ts'
+import type { RequestRecord, KeyRange, StoredRequest } from './keys.ts'
+import {
+  encodeRecord,
+  getTombstoneKey,
+  selectHolders,
+  getRequestKey,
+  getQueueRange,
+  parseStoredRequest,
+  compareUnchanged,
+} from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
 import type { EtcdQueue } from './notifications.ts'
-import { Requests } from './operations.ts'
-import type { Message, Sent } from './rpc.ts'
-import { BY, IS, OF, ORDER } from './rpc.ts'
+import { TransactionBatcher } from './operations.ts'
+import type { Message, MessageInit } from './rpc.ts'
+import { SORT_TARGET, COMPARE_RESULT, COMPARE_TARGET, SORT_ORDER } from './rpc.ts'
 
-const FORCE_RELEASED = 'evicted'
-/** How many places from the front a waiter reads. If it read all of them, the work of a crowd would grow with the square of its size. */
-export const FRONT = 16
+const FORCE_RELEASED = 'force-released'
+/**
+ * The number of requests at the front of the queue that a waiter reads. Reading the whole queue
+ * would make the total work quadratic in the number of waiters.
+ */
+export const FRONT_READ_LIMIT = 16
 
 export class Queues {
   readonly #client: EtcdClient
-  readonly #requests: Requests
-  /** Reads travel by themselves. Together with a write, they would hold up all other writes of the cluster. */
-  readonly #ranges: Requests
+  readonly #writeBatcher: TransactionBatcher
+  /**
+   * Reads are batched separately. Inside a write transaction, they would delay all other writes in
+   * the cluster.
+   */
+  readonly #readBatcher: TransactionBatcher
   readonly #leases: EtcdLeases
-  /** The reads of this turn of the event loop. */
-  readonly #reads = new Map<string, Promise<EtcdQueue>>()
+  /** The queue reads started in the current tick, for deduplication. */
+  readonly #pendingReads = new Map<string, Promise<EtcdQueue>>()
 
   constructor(client: EtcdClient, leases: EtcdLeases) {
     this.#client = client
-    this.#requests = new Requests(client)
-    this.#ranges = new Requests(client)
+    this.#writeBatcher = new TransactionBatcher(client)
+    this.#readBatcher = new TransactionBatcher(client)
     this.#leases = leases
   }
 
   /**
-   * The queue of a name. Those who ask in the same turn of the event loop share one request, because etcd sorts the whole queue for each.
+   * Reads a lock's queue. Callers in the same tick share one read, because etcd sorts the whole
+   * queue for each.
    *
-   * @param limit how many places from the front; 0: all
+   * @param limit - The maximum number of requests to read from the front, or 0 for all.
    */
   read(name: string, limit = 0): Promise<EtcdQueue> {
-    const what = `${limit} ${name}`
-    const known = this.#reads.get(what)
-    if (known) return known
-    if (this.#reads.size === 0) nextTick(() => this.#reads.clear())
-    const reading = this.#range({ ...byCreation(keysOf(name)), limit })
-    this.#reads.set(what, reading)
+    const readId = `${limit} ${name}`
+    const pendingRead = this.#pendingReads.get(readId)
+    if (pendingRead) return pendingRead
+    if (this.#pendingReads.size === 0) nextTick(() => this.#pendingReads.clear())
+    const reading = this.#readRange({ ...sortByCreation(getQueueRange(name)), limit })
+    this.#pendingReads.set(readId, reading)
     return reading
   }
 
-  /** The same with one entry alone. */
-  readEntry(key: Buffer): Promise<EtcdQueue> {
-    return this.#range({ key })
-  }
-
-  /** What a waiter needs to know: who holds, and whether its own entry is there. That one is number `FRONT` if it is further behind. */
-  async readFront(name: string, key: Buffer): Promise<EtcdQueue> {
-    const [front, own] = await Promise.all([this.read(name, FRONT), this.readEntry(key)])
-    if (front.places.some((place) => place.key.equals(key))) return front
-    // Others may hold as well, further behind. And if the time of a lingering entry is over, the front is shorter, even of a long queue.
-    if (front.places.length < FRONT || holdersOf(front.places).length === FRONT)
-      return this.read(name)
-    return { ...front, places: [...front.places, ...own.places] }
+  /** Reads a single request, as a queue of at most one element. */
+  readRequest(key: Buffer): Promise<EtcdQueue> {
+    return this.#readRange({ key })
   }
 
   /**
-   * Put a new entry behind those that were seen.
+   * Reads the holders and the waiter's own request. If the waiter is behind the first
+   * `FRONT_READ_LIMIT` requests, it is appended directly after them.
+   */
+  async readFront(name: string, key: Buffer): Promise<EtcdQueue> {
+    const [front, ownRequest] = await Promise.all([
+      this.read(name, FRONT_READ_LIMIT),
+      this.readRequest(key),
+    ])
+    if (front.requests.some((stored) => stored.key.equals(key))) return front
+    // Read everything if more holders may follow, or if the front is short. Dropping an expired
+    // retained request can shorten the front even of a long queue.
+    if (
+      front.requests.length < FRONT_READ_LIMIT ||
+      selectHolders(front.requests).length === FRONT_READ_LIMIT
+    )
+      return this.read(name)
+    return { ...front, requests: [...front.requests, ...ownRequest.requests] }
+  }
+
+  /**
+   * Appends a request to the queue, provided that `expected` is still accurate enough.
    *
-   * An entry that would hold must have seen everybody who is there. A waiter only needs somebody to stand behind, because all entries of a
-   * name have the same capacity. It picks the last one, because in a crowd the first one is usually gone when the request arrives.
+   * A request that would hold the lock requires that no key was written since `expected` was read.
+   * A waiter only requires one known predecessor, because all requests for a lock have the same
+   * capacity. It checks the last one, since under contention the first is usually gone by then.
    *
-   * @returns its fence, and how many are ahead. Or the queue as it is, if it is not as it was seen. `undefined`: the lease has ended
+   * @returns The fencing token and position on success; the current queue on a conflict;
+   *   `not-found` if the owner token has a tombstone; `undefined` if the lease has expired.
    */
   async add(
     name: string,
-    record: EntryRecord,
-    seen: EtcdQueue,
+    record: RequestRecord,
+    expected: EtcdQueue,
     lease: EtcdLease,
   ): Promise<
     Pick<WaitingResult, 'fencingToken' | 'ahead'> | EtcdQueue | NotFoundResult | undefined
   > {
     const { ownerToken, heldAt } = record
-    const key = keyOf({ name, ownerToken })
-    const gone = goneKeyOf(ownerToken)
-    const all = keysOf(name)
-    const range = byCreation(all)
-    const nobodyNew = { ...all, of: OF.modified, is: IS.less, modRevision: seen.revision + 1 }
-    const last = seen.places.at(-1)!
+    const key = getRequestKey({ name, ownerToken })
+    const tombstoneKey = getTombstoneKey(ownerToken)
+    const queueRange = getQueueRange(name)
+    const range = sortByCreation(queueRange)
+    const noNewWrites = {
+      ...queueRange,
+      target: COMPARE_TARGET.mod,
+      result: COMPARE_RESULT.less,
+      modRevision: expected.revision + 1,
+    }
+    const last = expected.requests.at(-1)!
     // The key is derived from `name`, so a cached request of another lock fails the comparison.
-    const behind =
+    const conditions =
       heldAt === undefined
         ? [
-            created(key, 0),
-            created(keyOf({ name, ownerToken: last.record.ownerToken }), last.fencingToken),
+            compareCreateRevision(key, 0),
+            compareCreateRevision(
+              getRequestKey({ name, ownerToken: last.record.ownerToken }),
+              last.fencingToken,
+            ),
           ]
-        : [nobodyNew]
-    const answer = await this.#requests.ask({
-      compare: [...behind, created(gone, 0)],
+        : [noNewWrites]
+    const response = await this.#writeBatcher.send({
+      compare: [...conditions, compareCreateRevision(tombstoneKey, 0)],
       success: [
-        { put: { key, value: encode(record), lease: lease.id } },
-        { range: { ...range, countOnly: true } },
+        { requestPut: { key, value: encodeRecord(record), lease: lease.id } },
+        { requestRange: { ...range, countOnly: true } },
       ],
-      failure: [{ range }, { range: { key: gone } }],
+      failure: [{ requestRange: range }, { requestRange: { key: tombstoneKey } }],
     })
-    if (!answer) return undefined
-    const [first, second] = answer.outcomes
-    if (answer.succeeded)
-      return { fencingToken: answer.header!.revision, ahead: second!.range!.count - 1 }
-    const [sign] = second!.range!.kvs
-    return sign ? lostBy(sign) : this.#alive(first!.range!, answer.header!)
+    if (!response) return undefined
+    const [first, second] = response.responses
+    if (response.succeeded)
+      return { fencingToken: response.header!.revision, ahead: second!.responseRange!.count - 1 }
+    const [tombstone] = second!.responseRange!.kvs
+    return tombstone
+      ? toNotFoundResult(tombstone)
+      : this.#decodeQueue(first!.responseRange!, response.header!)
   }
 
-  /** Change an entry, if it is as it was read. @param lease if it gets another one @returns `false`: read it again */
-  async change(
-    place: EtcdPlace,
-    change: Partial<EntryRecord>,
+  /**
+   * Updates a request and attaches it to `lease`, unless it has changed since it was read.
+   *
+   * @returns `false` if nothing was written, and the caller must read the request again.
+   */
+  async update(
+    stored: StoredRequest,
+    changes: Partial<RequestRecord>,
     lease: EtcdLease,
-    conditions: readonly Sent<'Compare'>[] = [],
+    conditions: readonly MessageInit<'Compare'>[] = [],
   ): Promise<boolean> {
-    const put = { key: place.key, value: encode({ ...place.record, ...change }), lease: lease.id }
-    const answer = await this.#requests.ask({
-      compare: [unchanged(place), ...conditions],
-      success: [{ put }],
+    const put = {
+      key: stored.key,
+      value: encodeRecord({ ...stored.record, ...changes }),
+      lease: lease.id,
+    }
+    const response = await this.#writeBatcher.send({
+      compare: [compareUnchanged(stored), ...conditions],
+      success: [{ requestPut: put }],
     })
-    if (answer && !answer.succeeded) this.#leases.giveBack(lease)
-    return answer?.succeeded ?? false
+    if (response && !response.succeeded) this.#leases.returnToPool(lease)
+    return response?.succeeded ?? false
   }
 
-  /** @returns whether it was there */
+  /** Deletes a key, and returns whether it existed. */
   async remove(key: Buffer): Promise<boolean> {
-    return (
-      (await this.#requests.ask({ success: [{ delete: { key } }] }))!.outcomes[0]!.delete!.deleted >
-      0
-    )
+    const response = await this.#writeBatcher.send({ success: [{ requestDeleteRange: { key } }] })
+    return response!.responses[0]!.responseDeleteRange!.deleted > 0
   }
 
-  /** From now on, no join with this owner token takes a place. */
-  async refuse(id: string): Promise<void> {
-    await this.#requests.ask({ success: [await this.#sign(id, '')] })
+  /** Writes a tombstone, so that a delayed acquire with this owner token is rejected. */
+  async writeTombstone(ownerToken: string): Promise<void> {
+    await this.#writeBatcher.send({ success: [await this.#createTombstoneOp(ownerToken, '')] })
   }
 
-  /** What the owner of a lost entry is told. */
-  async lost(id: string): Promise<NotFoundResult> {
-    const { kvs } = await this.#client.call('Range', { key: goneKeyOf(id) })
-    return lostBy(kvs[0])
+  /** Builds the result for a missing request. Its tombstone shows whether it was force-released. */
+  async readNotFoundResult(ownerToken: string): Promise<NotFoundResult> {
+    const { kvs } = await this.#client.call('Range', { key: getTombstoneKey(ownerToken) })
+    return toNotFoundResult(kvs[0])
   }
 
-  async evict(name: string, fencingToken: number): Promise<boolean> {
-    const { places } = await this.read(name)
-    const place = places.find((each) => each.fencingToken === fencingToken)
-    if (!place) return false
-    const { key, record } = place
-    // The owner finds the sign when it asks.
-    const sign =
+  async forceRelease(name: string, fencingToken: number): Promise<boolean> {
+    const { requests } = await this.read(name)
+    const stored = requests.find((candidate) => candidate.fencingToken === fencingToken)
+    if (!stored) return false
+    const { key, record } = stored
+    // The owner reads the tombstone at its next renewal. A retained request has no owner.
+    const tombstoneOps =
       record.retainedUntil === undefined
-        ? [await this.#sign(record.ownerToken, FORCE_RELEASED)]
+        ? [await this.#createTombstoneOp(record.ownerToken, FORCE_RELEASED)]
         : []
-    const success = [{ delete: { key } }, ...sign]
-    const answer = await this.#requests.ask({ compare: [unchanged(place)], success })
-    return answer?.succeeded || this.evict(name, fencingToken)
+    const success = [{ requestDeleteRange: { key } }, ...tombstoneOps]
+    const response = await this.#writeBatcher.send({ compare: [compareUnchanged(stored)], success })
+    return response?.succeeded || this.forceRelease(name, fencingToken)
   }
 
-  async look(name: string, waiters: number = Infinity): Promise<QueueSnapshot | null> {
-    const { places } = await this.read(name)
-    if (places.length === 0) return null
-    const holders = holdersOf(places).length
-    const shown = places.slice(0, holders + waiters)
-    const views = await Promise.all(shown.map((place, index) => this.#view(place, index < holders)))
-    const more = places.length - shown.length
+  async inspect(name: string, maxWaiters: number = Infinity): Promise<QueueSnapshot | null> {
+    const { requests } = await this.read(name)
+    if (requests.length === 0) return null
+    const holderCount = selectHolders(requests).length
+    const shown = requests.slice(0, holderCount + maxWaiters)
+    const snapshots = await Promise.all(
+      shown.map((stored, index) => this.#toSnapshot(stored, index < holderCount)),
+    )
+    const omittedCount = requests.length - shown.length
     return {
-      ...{ name, capacity: places[0]!.record.capacity },
-      ...{ holders: views.slice(0, holders), waiters: views.slice(holders) },
-      ...(more > 0 ? { omittedWaiters: more } : {}),
+      name,
+      capacity: requests[0]!.record.capacity,
+      holders: snapshots.slice(0, holderCount),
+      waiters: snapshots.slice(holderCount),
+      ...(omittedCount > 0 ? { omittedWaiters: omittedCount } : {}),
     }
   }
 
-  async #view(place: EtcdPlace, holds: boolean): Promise<RequestSnapshot> {
-    const { weight, joinedAt, heldAt, retainedUntil, metadata } = place.record
+  async #toSnapshot(stored: StoredRequest, isHolder: boolean): Promise<RequestSnapshot> {
+    const { weight, enqueuedAt, heldAt, retainedUntil, metadata } = stored.record
     const now = this.#client.runtime.wallMs()
     return {
-      fencingToken: place.fencingToken,
+      fencingToken: stored.fencingToken,
       weight,
-      ageMs: Math.max(0, now - joinedAt),
+      ageMs: Math.max(0, now - enqueuedAt),
       remainingMs:
-        retainedUntil === undefined ? await this.#leases.leftMs(place) : retainedUntil - now,
+        retainedUntil === undefined
+          ? await this.#leases.readRemainingMs(stored)
+          : retainedUntil - now,
       retained: retainedUntil !== undefined,
-      // A waiter that becomes a holder writes `heldAt` with its next renewal, a moment later.
-      ...(holds ? { heldMs: Math.max(0, now - (heldAt ?? now)) } : {}),
+      // A promoted waiter only writes `heldAt` at its next renewal, so it may still be unset.
+      ...(isHolder ? { heldMs: Math.max(0, now - (heldAt ?? now)) } : {}),
       ...(metadata === undefined ? {} : { metadata }),
     }
   }
 
-  async #range(range: Sent<'RangeRequest'>): Promise<EtcdQueue> {
-    const { outcomes, header } = (await this.#ranges.ask({ success: [{ range }] }))!
-    return this.#alive(outcomes[0]!.range!, header!)
+  async #readRange(range: MessageInit<'RangeRequest'>): Promise<EtcdQueue> {
+    const { responses, header } = (await this.#readBatcher.send({
+      success: [{ requestRange: range }],
+    }))!
+    return this.#decodeQueue(responses[0]!.responseRange!, header!)
   }
 
-  /** The entries that were read, without lingering ones whose time is over. These are deleted first. */
-  async #alive(
+  /** Decodes a range response. Expired retained requests are deleted from etcd and left out. */
+  async #decodeQueue(
     { kvs }: Message<'RangeResponse'>,
     { revision }: Message<'ResponseHeader'>,
   ): Promise<EtcdQueue> {
-    const all = kvs.map(placeOf)
+    const decoded = kvs.map(parseStoredRequest)
     const now = this.#client.runtime.wallMs()
-    const over = all.filter(({ record }) => (record.retainedUntil ?? Infinity) <= now)
-    await Promise.all(over.map(({ key }) => this.remove(key)))
-    return { places: all.filter((place) => !over.includes(place)), revision }
+    const expired = decoded.filter(({ record }) => (record.retainedUntil ?? Infinity) <= now)
+    await Promise.all(expired.map(({ key }) => this.remove(key)))
+    return { requests: decoded.filter((stored) => !expired.includes(stored)), revision }
   }
 
-  /** The key that says that the entry with this owner token has left for good. */
-  async #sign(id: string, why: string): Promise<{ readonly put: Sent<'PutRequest'> }> {
+  /** Creates the put operation for an owner token's tombstone. */
+  async #createTombstoneOp(
+    ownerToken: string,
+    reason: string,
+  ): Promise<{ readonly requestPut: MessageInit<'PutRequest'> }> {
     const lease = await this.#leases.take(TOMBSTONE_TTL_MS)
-    return { put: { key: goneKeyOf(id), value: Buffer.from(why), lease: lease.id } }
+    return {
+      requestPut: { key: getTombstoneKey(ownerToken), value: Buffer.from(reason), lease: lease.id },
+    }
   }
 }
 
-function lostBy(sign: Message<'KeyValue'> | undefined): NotFoundResult {
-  return sign?.value.toString() === FORCE_RELEASED
+function toNotFoundResult(tombstone: Message<'KeyValue'> | undefined): NotFoundResult {
+  return tombstone?.value.toString() === FORCE_RELEASED
     ? { status: 'not-found', forceReleased: true }
     : { status: 'not-found' }
 }
 
-function byCreation(range: KeyRange): Sent<'RangeRequest'> {
-  return { ...range, order: ORDER.ascending, by: BY.create }
+function sortByCreation(range: KeyRange): MessageInit<'RangeRequest'> {
+  return { ...range, sortOrder: SORT_ORDER.ascend, sortTarget: SORT_TARGET.create }
 }
 
-/** Condition: the key was created at this revision; 0: it is not there. */
-function created(key: Buffer, createRevision: number): Sent<'Compare'> {
-  return { key, of: OF.create, is: IS.equal, createRevision }
+/** Condition: the key was created at this revision. Revision 0 means that it does not exist. */
+function compareCreateRevision(key: Buffer, createRevision: number): MessageInit<'Compare'> {
+  return { key, target: COMPARE_TARGET.create, result: COMPARE_RESULT.equal, createRevision }
 }

@@ -1,12 +1,14 @@
 /**
- * The entries of this process, after etcd's own recipe for locks. Each entry is a key with a lease of its own.
+ * The lifecycle of this backend's lock requests, modelled on etcd's own lock recipe. Each request
+ * is a key with its own lease.
  *
- * 1. A join puts the key. If it would hold, it gets a lease for the ttl, and otherwise a shorter one, for a waiter.
- * 2. Each renewal keeps the lease alive and reads the key. A waiter that holds now first gets a lease for its ttl.
- *    Behind `etcd grpc-proxy`, a renewal moves the key to a new lease (see `KeepAliveResult`).
- * 3. A leave deletes the key. If the join had no answer, it revokes the lease, and etcd refuses the join if it still arrives. Whoever has left
- *    for good has a key that says so.
- * 4. If the process dies, etcd ends the lease, and deletes the key with it.
+ * 1. `acquire` puts the key. A holder gets a lease with the full TTL, a waiter a shorter one.
+ * 2. `renew` keeps the lease alive and reads the key. A promoted waiter first moves to a lease with
+ *    the full TTL. Behind `etcd grpc-proxy`, every renewal moves the key to a new lease (see
+ *    `KeepAliveResult`).
+ * 3. `release` deletes the key. If the acquire got no reply, it revokes the lease instead, so that
+ *    etcd rejects the delayed write. A tombstone key marks a cancelled owner token.
+ * 4. If the process crashes, the lease expires and etcd deletes the key.
  */
 import type {
   RequestRef,
@@ -21,29 +23,33 @@ import type {
 import type { ElapsedClock } from '../../runtime/lease-clock.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { pause } from '../../runtime/runtime.ts'
-import { isFull } from './errors.ts'
-import type { EntryRecord, EtcdPlace } from './keys.ts'
-import { firstInQueue, holdersOf, keyOf } from './keys.ts'
+import { isStoreFull } from './errors.ts'
+import type { RequestRecord, StoredRequest } from './keys.ts'
+import { compareFirstInQueue, selectHolders, getRequestKey } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
-import type { Member, Notifications, EtcdQueue } from './notifications.ts'
+import type { WatchedRequest, Notifications, EtcdQueue } from './notifications.ts'
 import type { Queues } from './queues.ts'
-import { FRONT } from './queues.ts'
-import type { Sent } from './rpc.ts'
+import { FRONT_READ_LIMIT } from './queues.ts'
+import type { MessageInit } from './rpc.ts'
 
-/** etcd ends a lease up to half a second late. This is the pause before the first waiter looks again. */
-const OVERDUE_MS = 100
+/**
+ * How long the first waiter sleeps before it rechecks a holder whose lease is overdue. etcd expires
+ * leases up to 500 ms late.
+ */
+const OVERDUE_RECHECK_MS = 100
 
-const LOST = { status: 'not-found' } as const
-const GIVEN_UP = { status: 'rejected', reason: 'busy', retryAfterMs: 0 } as const
-const EMPTY: EtcdQueue = { places: [], revision: 0 }
+const NOT_FOUND = { status: 'not-found' } as const
+const CANCELLED = { status: 'rejected', reason: 'busy', retryAfterMs: 0 } as const
+const EMPTY_QUEUE: EtcdQueue = { requests: [], revision: 0 }
 
-interface Own extends Member {
-  /** Set when its join is sent. */
+/** The in-memory state of a request that this backend owns. */
+interface LocalRequest extends WatchedRequest {
+  /** Set when the acquire transaction is sent. */
   lease?: EtcdLease | undefined
-  /** 0 until the join was answered. */
+  /** 0 until the acquire transaction has been acknowledged. */
   fencingToken: number
-  holds: boolean
-  hasLeft: boolean
+  isHolder: boolean
+  isEnded: boolean
   /**
    * The key's mod revision when it was last sent to another lease. While the key has this revision,
    * that transaction may still be in flight, and would undo a keep-alive of the current lease.
@@ -51,14 +57,13 @@ interface Own extends Member {
   movedFromRevision?: number
 }
 
-/** The joins of one name. Each waits for the one before it, and begins with the queue that it has seen. */
-interface Joins {
+/** Serializes the acquires for one lock. Each starts from the queue that its predecessor read. */
+interface AcquireChain {
   last: Promise<unknown> | undefined
-  seen: EtcdQueue
+  expected: EtcdQueue
 }
 
-/** What the entries need from the backend. */
-interface EntriesParts {
+interface Dependencies {
   readonly queues: Queues
   readonly leases: EtcdLeases
   readonly notifications: Notifications
@@ -66,232 +71,259 @@ interface EntriesParts {
   readonly runtime: Runtime
 }
 
-export class Entries {
-  readonly #parts: EntriesParts
-  /** By key. */
-  readonly #own = new Map<string, Own>()
-  /** The joins that are on their way, by name. */
-  readonly #joins = new Map<string, Joins>()
+export class LocalRequests {
+  readonly #dependencies: Dependencies
+  /** The requests that this backend owns, by etcd key. */
+  readonly #requestsByKey = new Map<string, LocalRequest>()
+  /** The acquires in flight, by lock name. */
+  readonly #acquireChains = new Map<string, AcquireChain>()
 
-  constructor(parts: EntriesParts) {
-    this.#parts = parts
+  constructor(dependencies: Dependencies) {
+    this.#dependencies = dependencies
   }
 
-  join(entry: LockRequest): Promise<AcquireResult> {
-    const { name } = entry
-    const key = keyOf(entry)
-    const own = this.#own.get(key.toString()) ?? {
+  acquire(request: LockRequest): Promise<AcquireResult> {
+    const { name } = request
+    const key = getRequestKey(request)
+    const local = this.#requestsByKey.get(key.toString()) ?? {
       name,
       key,
       fencingToken: 0,
-      holds: false,
-      hasLeft: false,
+      isHolder: false,
+      isEnded: false,
     }
-    this.#own.set(key.toString(), own)
-    // The next join of this name waits for the end of this one, whatever its outcome is. Etcd grants it a lease meanwhile, if it may have to wait.
-    if (entry.blocking && this.#joins.has(name))
-      this.#parts.leases.prepare(entry.claimTimeoutMs ?? entry.waiterTtlMs)
-    const joins = this.#joins.get(name) ?? { last: undefined, seen: EMPTY }
-    this.#joins.set(name, joins)
-    const standing = Promise.allSettled([joins.last]).then(() => this.#join(own, entry, joins))
-    joins.last = standing
-    const over = (): void => void (joins.last === standing && this.#joins.delete(name))
-    standing.then(over, over)
-    return standing
+    this.#requestsByKey.set(key.toString(), local)
+    // Each acquire waits until the previous one for this lock has settled. If it may have to queue,
+    // prefetch its lease in the meantime.
+    if (request.blocking && this.#acquireChains.has(name))
+      this.#dependencies.leases.prefetch(request.claimTimeoutMs ?? request.waiterTtlMs)
+    const chain = this.#acquireChains.get(name) ?? { last: undefined, expected: EMPTY_QUEUE }
+    this.#acquireChains.set(name, chain)
+    const result = Promise.allSettled([chain.last]).then(() => this.#acquire(local, request, chain))
+    chain.last = result
+    const removeIfLast = (): void => {
+      if (chain.last === result) this.#acquireChains.delete(name)
+    }
+    result.then(removeIfLast, removeIfLast)
+    return result
   }
 
-  async renew(claim: RequestRef, ttlMs: number): Promise<RenewResult> {
-    const { clock, leases, notifications, queues, runtime } = this.#parts
+  async renew(ref: RequestRef, ttlMs: number): Promise<RenewResult> {
+    const { clock, leases, notifications, queues, runtime } = this.#dependencies
     const startedAt = clock.now()
-    const own = await this.#find(claim)
-    if (!own?.lease) return this.#lost(claim, own)
-    if (own.news === 'gone') {
-      const lost = await this.#confirmLoss(claim, own)
-      if (lost) return lost
+    const local = await this.#findOrAdopt(ref)
+    if (!local?.lease) return this.#reportNotFound(ref, local)
+    if (local.lastState === 'deleted') {
+      const notFound = await this.#confirmLoss(ref, local)
+      if (notFound) return notFound
     }
-    const turn = own.turn && !own.holds ? ownedBy(claim, [own.turn]) : undefined
-    own.turn = undefined
-    if (turn?.lease === own.lease.id && (await this.#promoteIfFirst(own, turn, ttlMs)))
-      return own.hasLeft
-        ? LOST
-        : held(own, own.fencingToken, Math.min(ttlMs, own.lease.until - startedAt))
-    // A holder only reads its own entry, because it goes on holding as long as that is there.
+    const cached =
+      local.cachedAtFront && !local.isHolder
+        ? findOwnedRequest(ref, [local.cachedAtFront])
+        : undefined
+    local.cachedAtFront = undefined
+    if (cached?.lease === local.lease.id && (await this.#promoteIfFirst(local, cached, ttlMs)))
+      return local.isEnded
+        ? NOT_FOUND
+        : toHeldResult(
+            local,
+            local.fencingToken,
+            Math.min(ttlMs, local.lease.validUntil - startedAt),
+          )
+    // A holder only reads its own key, because it holds the lock for as long as that key exists.
     const read = (): Promise<EtcdQueue> =>
-      own.holds ? queues.readEntry(own.key) : queues.readFront(claim.name, own.key)
-    const [keepAlive, { places }] = await Promise.all([leases.beat(own.lease), read()])
-    const place = ownedBy(claim, places)
-    if (place && place.lease !== own.lease.id) {
-      own.lease = await leases.of(place)
-      return this.renew(claim, ttlMs)
+      local.isHolder ? queues.readRequest(local.key) : queues.readFront(ref.name, local.key)
+    const [keepAlive, { requests }] = await Promise.all([leases.keepAlive(local.lease), read()])
+    const stored = findOwnedRequest(ref, requests)
+    if (stored && stored.lease !== local.lease.id) {
+      local.lease = await leases.adopt(stored)
+      return this.renew(ref, ttlMs)
     }
-    if (!place || keepAlive === 'expired') return this.#lost(claim, own)
-    const ahead = places.indexOf(place)
-    const holders = holdersOf(places)
+    if (!stored || keepAlive === 'expired') return this.#reportNotFound(ref, local)
+    const ahead = requests.indexOf(stored)
+    const holders = selectHolders(requests)
     if (keepAlive === 'unsupported' && ahead >= holders.length) {
-      const lease = await leases.grant(place.record.keptMs)
-      if (!(await this.#moveKey(own, place, lease))) return this.renew(claim, ttlMs)
+      const lease = await leases.grant(stored.record.leaseTtlMs)
+      if (!(await this.#moveKey(local, stored, lease))) return this.renew(ref, ttlMs)
     }
-    const keptMs = Math.min(place.record.keptMs, own.lease.until - startedAt)
-    const waiting = this.#waiting(place.fencingToken, ahead, places, keptMs)
+    const remainingMs = Math.min(stored.record.leaseTtlMs, local.lease.validUntil - startedAt)
+    const waiting = this.#toWaitingResult(stored.fencingToken, ahead, requests, remainingMs)
     if (ahead > holders.length)
-      return ahead === FRONT
-        ? { ...waiting, ahead: Math.max(ahead, notifications.aheadOf(own)) }
+      return ahead === FRONT_READ_LIMIT
+        ? { ...waiting, ahead: Math.max(ahead, notifications.countAhead(local)) }
         : waiting
     if (ahead === holders.length) {
-      if ((await leases.leftMs(holders[0]!)) > 0) return waiting
-      // The lease of the last holder should have ended, and etcd is late.
-      await pause(runtime, OVERDUE_MS)
-      return this.renew(claim, ttlMs)
+      if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
+      // The holder's lease has run out, but etcd has not deleted its key yet.
+      await pause(runtime, OVERDUE_RECHECK_MS)
+      return this.renew(ref, ttlMs)
     }
-    const isNew = place.record.heldAt === undefined
-    const needsNewLease = keepAlive === 'unsupported' || own.movedFromRevision === place.modRevision
-    if (isNew || needsNewLease || own.lease.ms < ttlMs) {
-      // A waiter that holds now is about to begin its work. It needs its whole time for that.
+    const isPromotion = stored.record.heldAt === undefined
+    const needsNewLease =
+      keepAlive === 'unsupported' || local.movedFromRevision === stored.modRevision
+    if (isPromotion || needsNewLease || local.lease.ttlMs < ttlMs) {
+      // A promoted waiter is about to start its work, and needs a lease with the full TTL.
       try {
-        if (!(await this.#extend(own, place, ttlMs))) return await this.renew(claim, ttlMs)
+        if (!(await this.#extendLease(local, stored, ttlMs))) return await this.renew(ref, ttlMs)
       } catch (error) {
-        // The first waiter keeps its place until there is space again.
-        if (isFull(error) && isNew) return waiting
+        // The waiter keeps its position until the store has space again.
+        if (isStoreFull(error) && isPromotion) return waiting
         throw error
       }
-      if (own.hasLeft) return LOST
+      if (local.isEnded) return NOT_FOUND
     }
-    own.holds = true
-    return held(own, place.fencingToken, Math.min(ttlMs, own.lease.until - startedAt))
+    local.isHolder = true
+    return toHeldResult(
+      local,
+      stored.fencingToken,
+      Math.min(ttlMs, local.lease.validUntil - startedAt),
+    )
   }
 
-  async leave(claim: RequestRef, retainMs: number): Promise<boolean> {
-    const { leases, queues, runtime } = this.#parts
-    const own = await this.#find(claim)
-    if (!own) return false
-    if (own.fencingToken === 0) return this.#giveUp(own)
+  async release(ref: RequestRef, retainMs: number): Promise<boolean> {
+    const { leases, queues, runtime } = this.#dependencies
+    const local = await this.#findOrAdopt(ref)
+    if (!local) return false
+    if (local.fencingToken === 0) return this.#cancel(local)
     if (retainMs > 0) {
-      const { places } = await queues.read(claim.name)
-      const place = places.find(({ key }) => key.equals(own.key))
-      // The answer to the first request was lost.
-      if (place?.record.retainedUntil !== undefined) {
-        this.#forget(own)
+      const { requests } = await queues.read(ref.name)
+      const stored = requests.find(({ key }) => key.equals(local.key))
+      // This is a retry: an earlier release was applied, but its reply was lost.
+      if (stored?.record.retainedUntil !== undefined) {
+        this.#forget(local)
         return true
       }
-      if (place && holdersOf(places).includes(place)) {
-        // The date ends a lingering entry. The lease only cleans up, so it may last longer.
+      if (stored && selectHolders(requests).includes(stored)) {
+        // `retainedUntil` ends the retention. The lease only cleans up, so it may last longer.
         const lease = await leases.take(2 * retainMs)
-        const lingersUntil = runtime.wallMs() + retainMs
-        if (!(await queues.change(place, { retainedUntil: lingersUntil, keptMs: retainMs }, lease)))
-          return this.leave(claim, retainMs)
-        this.#forget(own, own.lease)
+        const retainedUntil = runtime.wallMs() + retainMs
+        if (!(await queues.update(stored, { retainedUntil, leaseTtlMs: retainMs }, lease)))
+          return this.release(ref, retainMs)
+        this.#forget(local, local.lease)
         return true
       }
     }
-    const isThere = await queues.remove(own.key)
-    this.#forget(own, isThere ? own.lease : undefined)
-    return isThere
+    const existed = await queues.remove(local.key)
+    this.#forget(local, existed ? local.lease : undefined)
+    return existed
   }
 
-  async #join(own: Own, entry: LockRequest, joins: Joins): Promise<AcquireResult> {
-    const { clock, leases, notifications, queues, runtime } = this.#parts
+  async #acquire(
+    local: LocalRequest,
+    request: LockRequest,
+    chain: AcquireChain,
+  ): Promise<AcquireResult> {
+    const { clock, leases, notifications, queues, runtime } = this.#dependencies
     const startedAt = clock.now()
-    // The join was repeated, and finds its entry.
-    if (own.fencingToken !== 0) return this.renew(entry, entry.ttlMs)
-    // An earlier join had no answer, and must not come in after this one. If it had a place, nobody was told of it, so it may lose it.
-    if (own.lease) await leases.revoke(own.lease)
-    // A free name is taken without looking at it first. A name that is watched is hardly ever free.
-    const cached = notifications.queueOf(entry.name)
+    // Idempotent retry: the request is already queued.
+    if (local.fencingToken !== 0) return this.renew(request, request.ttlMs)
+    // An earlier attempt got no reply, and must not be applied after this one. If it was queued,
+    // its position was never reported, so dropping it is safe.
+    if (local.lease) await leases.revoke(local.lease)
+    // Assume an empty queue without reading it, unless the lock is watched and has a cached queue.
+    const cached = notifications.getCachedQueue(request.name)
     // The cache may be wrong. With revision 0, etcd grants the lock only if the queue is empty.
-    let seen = cached ? { places: cached, revision: 0 } : joins.seen
-    for (let isNew = false; !own.hasLeft; isNew = true) {
-      const refusal = refusalOf(entry, seen.places, runtime.wallMs())
-      if (refusal && isNew) {
-        this.#forget(own)
-        return refusal
+    let expected = cached ? { requests: cached, revision: 0 } : chain.expected
+    for (let isFreshRead = false; !local.isEnded; isFreshRead = true) {
+      const rejection = getRejection(request, expected.requests, runtime.wallMs())
+      if (rejection && isFreshRead) {
+        this.#forget(local)
+        return rejection
       }
-      const answer = refusal
-        ? await queues.read(entry.name)
-        : await this.#add(own, entry, seen, startedAt)
-      if ('status' in answer) return answer
-      seen = joins.seen = answer
+      const outcome = rejection
+        ? await queues.read(request.name)
+        : await this.#tryEnqueue(local, request, expected, startedAt)
+      if ('status' in outcome) return outcome
+      expected = chain.expected = outcome
     }
-    return GIVEN_UP
+    return CANCELLED
   }
 
-  /** @param seen the queue, as far as it is known @returns the queue as it is, if it is not as it was seen */
-  async #add(
-    own: Own,
-    entry: LockRequest,
-    seen: EtcdQueue,
+  /**
+   * Tries once to append a request to its queue.
+   *
+   * @param expected - The last known state of the queue.
+   * @returns The result, or the queue with which to try again.
+   */
+  async #tryEnqueue(
+    local: LocalRequest,
+    request: LockRequest,
+    expected: EtcdQueue,
     startedAt: number,
   ): Promise<HeldResult | WaitingResult | NotFoundResult | EtcdQueue> {
-    const { leases, notifications, queues, runtime } = this.#parts
-    const { name, ownerToken, weight, capacity, metadata } = entry
-    const holds = fits(entry, seen.places)
-    // A place is a lease of etcd, and lasts as long when its turn has come.
-    const keptMs = holds ? entry.ttlMs : (entry.claimTimeoutMs ?? entry.waiterTtlMs)
-    const lease = await leases.take(keptMs)
-    if (own.hasLeft) {
-      leases.giveBack(lease)
-      return seen
+    const { leases, notifications, queues, runtime } = this.#dependencies
+    const { name, ownerToken, weight, capacity, metadata } = request
+    const isHolder = wouldHold(request, expected.requests)
+    // A waiter's lease also limits how long it blocks the queue after its promotion.
+    const leaseTtlMs = isHolder ? request.ttlMs : (request.claimTimeoutMs ?? request.waiterTtlMs)
+    const lease = await leases.take(leaseTtlMs)
+    if (local.isEnded) {
+      leases.returnToPool(lease)
+      return expected
     }
-    // From now on, a caller that gives up revokes this lease.
-    own.lease = lease
-    const joinedAt = runtime.wallMs()
-    const heldAt = holds ? joinedAt : undefined
-    const answer = await queues.add(
+    // From here on, cancelling the request revokes this lease.
+    local.lease = lease
+    const enqueuedAt = runtime.wallMs()
+    const heldAt = isHolder ? enqueuedAt : undefined
+    const outcome = await queues.add(
       name,
-      { ownerToken, weight, capacity, heldAt, keptMs, joinedAt, metadata },
-      seen,
+      { ownerToken, weight, capacity, heldAt, leaseTtlMs, enqueuedAt, metadata },
+      expected,
       lease,
     )
-    if (own.hasLeft) return seen
-    if (answer && 'fencingToken' in answer) {
-      const { fencingToken, ahead } = answer
-      Object.assign(own, { fencingToken, holds })
-      const ttlMs = Math.min(keptMs, lease.until - startedAt)
-      if (holds) notifications.holds(own)
-      else notifications.waits(own)
-      return holds
-        ? held(own, fencingToken, ttlMs)
-        : this.#waiting(fencingToken, ahead, seen.places, ttlMs)
+    if (local.isEnded) return expected
+    if (outcome && 'fencingToken' in outcome) {
+      const { fencingToken, ahead } = outcome
+      Object.assign(local, { fencingToken, isHolder })
+      const ttlMs = Math.min(leaseTtlMs, lease.validUntil - startedAt)
+      if (isHolder) notifications.watchHolder(local)
+      else notifications.watch(local)
+      return isHolder
+        ? toHeldResult(local, fencingToken, ttlMs)
+        : this.#toWaitingResult(fencingToken, ahead, expected.requests, ttlMs)
     }
-    own.lease = undefined
-    // The lease has ended.
-    if (!answer) return seen
-    leases.giveBack(lease)
-    if ('status' in answer) this.#forget(own)
-    return answer
+    local.lease = undefined
+    // The lease has expired. The caller retries with a new one.
+    if (!outcome) return expected
+    leases.returnToPool(lease)
+    if ('status' in outcome) this.#forget(local)
+    return outcome
   }
 
-  /** How long a waiter is kept, and when it should ask again. Only the first one has to know when the holders end. */
-  #waiting(
+  /** Builds a `waiting` result. Only the first waiter needs to poll when the holders expire. */
+  #toWaitingResult(
     fencingToken: number,
     ahead: number,
-    places: readonly EtcdPlace[],
+    requests: readonly StoredRequest[],
     ttlMs: number,
   ): WaitingResult {
-    const holders = holdersOf(places)
+    const holders = selectHolders(requests)
     const retryAfterMs =
-      ahead === holders.length ? freeAfter(holders, this.#parts.runtime.wallMs()) : ttlMs
+      ahead === holders.length
+        ? getEarliestExpiryMs(holders, this.#dependencies.runtime.wallMs())
+        : ttlMs
     return { status: 'waiting', fencingToken, ahead, ttlMs, retryAfterMs }
   }
 
-  /** The entry of a claim. If another backend has made it, this one takes over what etcd knows. */
-  async #find(claim: RequestRef): Promise<Own | undefined> {
-    const { leases, queues } = this.#parts
-    const key = keyOf(claim)
-    const known = this.#own.get(key.toString())
-    const place = known ? undefined : ownedBy(claim, (await queues.read(claim.name)).places)
-    if (!place) return known
-    const { fencingToken, record } = place
-    const lease = await leases.of(place)
-    const own = {
-      name: claim.name,
+  /** Finds the local state of a request, or rebuilds it from etcd if another backend queued it. */
+  async #findOrAdopt(ref: RequestRef): Promise<LocalRequest | undefined> {
+    const { leases, queues } = this.#dependencies
+    const key = getRequestKey(ref)
+    const known = this.#requestsByKey.get(key.toString())
+    const stored = known ? undefined : findOwnedRequest(ref, (await queues.read(ref.name)).requests)
+    if (!stored) return known
+    const { fencingToken, record } = stored
+    const lease = await leases.adopt(stored)
+    const local = {
+      name: ref.name,
       key,
       fencingToken,
       lease,
-      holds: record.heldAt !== undefined,
-      hasLeft: false,
+      isHolder: record.heldAt !== undefined,
+      isEnded: false,
     }
-    this.#own.set(key.toString(), own)
-    return own
+    this.#requestsByKey.set(key.toString(), local)
+    return local
   }
 
   /**
@@ -299,54 +331,63 @@ export class Entries {
    *
    * @returns `undefined` if the key still exists
    */
-  async #confirmLoss(claim: RequestRef, own: Own): Promise<NotFoundResult | undefined> {
-    const { notifications, queues } = this.#parts
+  async #confirmLoss(ref: RequestRef, local: LocalRequest): Promise<NotFoundResult | undefined> {
+    const { notifications, queues } = this.#dependencies
     // In parallel, so that a holder learns of a real loss after one round trip.
-    const [{ places }, lost] = await Promise.all([
-      queues.readEntry(own.key),
-      queues.lost(claim.ownerToken),
+    const [{ requests }, notFound] = await Promise.all([
+      queues.readRequest(local.key),
+      queues.readNotFoundResult(ref.ownerToken),
     ])
-    if (!ownedBy(claim, places)) {
-      this.#forget(own)
-      return lost
+    if (!findOwnedRequest(ref, requests)) {
+      this.#forget(local)
+      return notFound
     }
-    own.news = own.holds ? 'holds' : ''
-    if (!own.hasLeft) notifications.resync(own)
+    local.lastState = local.isHolder ? 'held' : 'waiting'
+    if (!local.isEnded) notifications.resync(local)
     return undefined
   }
 
   /**
-   * Fast path of a hand-over: promotes a waiter without reading the queue. `cached` may be wrong,
-   * so etcd checks in the same transaction that the key is unchanged and first in its queue.
+   * Fast path of a handoff: promotes a waiter without reading the queue. `cached` may be wrong, so
+   * etcd checks in the same transaction that the key is unchanged and first in its queue.
    *
    * @returns `false` if the caller has to read the queue
    */
-  async #promoteIfFirst(own: Own, cached: EtcdPlace, ttlMs: number): Promise<boolean> {
+  async #promoteIfFirst(
+    local: LocalRequest,
+    cached: StoredRequest,
+    ttlMs: number,
+  ): Promise<boolean> {
     try {
-      if (!(await this.#extend(own, cached, ttlMs, [firstInQueue(own)]))) return false
+      if (!(await this.#extendLease(local, cached, ttlMs, [compareFirstInQueue(local)])))
+        return false
     } catch (error) {
       // The slow path handles a full store, and keeps the waiter's lease alive.
-      if (isFull(error)) return false
+      if (isStoreFull(error)) return false
       throw error
     }
-    own.holds = true
+    local.isHolder = true
     return true
   }
 
-  /** Put a holder on a lease that lasts longer. @returns `false`: the entry has changed meanwhile */
-  async #extend(
-    own: Own,
-    place: EtcdPlace,
+  /**
+   * Moves a holder to a new lease with a TTL of at least `ttlMs`.
+   *
+   * @returns `false` if the key has changed since it was read, or a condition is false
+   */
+  async #extendLease(
+    local: LocalRequest,
+    stored: StoredRequest,
     ttlMs: number,
-    conditions?: readonly Sent<'Compare'>[],
+    conditions?: readonly MessageInit<'Compare'>[],
   ): Promise<boolean> {
-    const { leases, runtime } = this.#parts
-    const isPromotion = place.record.heldAt === undefined
+    const { leases, runtime } = this.#dependencies
+    const isPromotion = stored.record.heldAt === undefined
     // A renewal must never shorten a holder's lease, so it cannot use a pooled or a shorter one.
-    const keptMs = isPromotion ? ttlMs : Math.max(ttlMs, place.record.keptMs)
-    const lease = await (isPromotion ? leases.take(keptMs) : leases.grant(keptMs))
-    const heldAt = place.record.heldAt ?? runtime.wallMs()
-    return this.#moveKey(own, place, lease, { heldAt, keptMs }, conditions)
+    const leaseTtlMs = isPromotion ? ttlMs : Math.max(ttlMs, stored.record.leaseTtlMs)
+    const lease = await (isPromotion ? leases.take(leaseTtlMs) : leases.grant(leaseTtlMs))
+    const heldAt = stored.record.heldAt ?? runtime.wallMs()
+    return this.#moveKey(local, stored, lease, { heldAt, leaseTtlMs }, conditions)
   }
 
   /**
@@ -355,87 +396,106 @@ export class Entries {
    * @returns `false` if the key has changed since it was read, or a condition is false
    */
   async #moveKey(
-    own: Own,
-    place: EtcdPlace,
+    local: LocalRequest,
+    stored: StoredRequest,
     lease: EtcdLease,
-    change: Partial<EntryRecord> = {},
-    conditions?: readonly Sent<'Compare'>[],
+    changes: Partial<RequestRecord> = {},
+    conditions?: readonly MessageInit<'Compare'>[],
   ): Promise<boolean> {
-    const { leases, queues } = this.#parts
-    own.movedFromRevision = place.modRevision
-    if (!(await queues.change(place, change, lease, conditions))) return false
-    // If its owner has left meanwhile, the next entry may have the old lease.
-    if (own.hasLeft) return true
+    const { leases, queues } = this.#dependencies
+    local.movedFromRevision = stored.modRevision
+    if (!(await queues.update(stored, changes, lease, conditions))) return false
+    // The request was released in the meantime, so its old lease may already have been reused.
+    if (local.isEnded) return true
     // A concurrent renewal may have moved the key again, and that lease is still in use.
-    if (own.lease?.id === place.lease) leases.giveBack(own.lease)
-    own.lease = lease
+    if (local.lease?.id === stored.lease) leases.returnToPool(local.lease)
+    local.lease = lease
     return true
   }
 
-  /** The owner does not know whether it joined. Without its lease, the entry is gone, and a join that arrives later is refused. */
-  async #giveUp(own: Own): Promise<boolean> {
-    own.hasLeft = true
-    const isThere = own.lease !== undefined && (await this.#parts.leases.revoke(own.lease))
-    this.#forget(own)
-    return isThere
+  /**
+   * Cancels a request whose acquire got no reply. Revoking the lease deletes the key if it exists,
+   * and makes etcd reject the write if it is still in flight.
+   */
+  async #cancel(local: LocalRequest): Promise<boolean> {
+    local.isEnded = true
+    const existed =
+      local.lease !== undefined && (await this.#dependencies.leases.revoke(local.lease))
+    this.#forget(local)
+    return existed
   }
 
-  #lost({ ownerToken }: RequestRef, own: Own | undefined): Promise<NotFoundResult> {
-    if (own) this.#forget(own)
-    return this.#parts.queues.lost(ownerToken)
+  #reportNotFound(
+    { ownerToken }: RequestRef,
+    local: LocalRequest | undefined,
+  ): Promise<NotFoundResult> {
+    if (local) this.#forget(local)
+    return this.#dependencies.queues.readNotFoundResult(ownerToken)
   }
 
-  /** Forget an entry that is gone. @param lease it no longer has a key, and no request is on its way that would give it one */
-  #forget(own: Own, lease?: EtcdLease): void {
-    own.hasLeft = true
-    this.#own.delete(own.key.toString())
-    this.#parts.notifications.isOver(own)
-    if (lease) this.#parts.leases.giveBack(lease)
+  /**
+   * Drops the local state of a request that no longer exists.
+   *
+   * @param lease - A lease to return to the pool. It must have no key, and no in-flight write may
+   *   attach one.
+   */
+  #forget(local: LocalRequest, lease?: EtcdLease): void {
+    local.isEnded = true
+    this.#requestsByKey.delete(local.key.toString())
+    this.#dependencies.notifications.unwatch(local)
+    if (lease) this.#dependencies.leases.returnToPool(lease)
   }
 }
 
-function held({ key }: Own, fencingToken: number, ttlMs: number): HeldResult {
+function toHeldResult({ key }: LocalRequest, fencingToken: number, ttlMs: number): HeldResult {
   return { status: 'held', fencingToken, ttlMs, key: key.toString() }
 }
 
-/** Whether the entry would hold behind these. */
-function fits(entry: LockRequest, places: readonly EtcdPlace[]): boolean {
-  return places.reduce((sum, { record }) => sum + record.weight, entry.weight) <= entry.capacity
+/** Whether the request would hold the lock if it were appended to this queue. */
+function wouldHold(request: LockRequest, requests: readonly StoredRequest[]): boolean {
+  return (
+    requests.reduce((sum, { record }) => sum + record.weight, request.weight) <= request.capacity
+  )
 }
 
-function refusalOf(
-  entry: LockRequest,
-  places: readonly EtcdPlace[],
+/** Returns the rejection that a request gets from this queue, or `undefined` if it is accepted. */
+function getRejection(
+  request: LockRequest,
+  requests: readonly StoredRequest[],
   wallMs: number,
 ): RejectedResult | undefined {
-  const [first, last] = [places[0], places.at(-1)]
+  const first = requests[0]
+  const last = requests.at(-1)
   if (!first || !last) return undefined
-  const holder = first.record.metadata
-  // The last request is the one whose existence etcd verifies when a waiter joins.
+  const holderMetadata = first.record.metadata
+  // The last request is the one whose existence etcd verifies when a waiter is appended.
   const { capacity } = last.record
-  const isSame = capacity === entry.capacity
-  if (isSame && (entry.blocking || fits(entry, places))) return undefined
-  const retryAfterMs = freeAfter(holdersOf(places), wallMs)
-  const refused = {
+  const isSameCapacity = capacity === request.capacity
+  if (isSameCapacity && (request.blocking || wouldHold(request, requests))) return undefined
+  const retryAfterMs = getEarliestExpiryMs(selectHolders(requests), wallMs)
+  const rejection = {
     status: 'rejected',
-    reason: isSame ? 'busy' : 'capacity-mismatch',
+    reason: isSameCapacity ? 'busy' : 'capacity-mismatch',
     retryAfterMs,
     capacity,
   } as const
-  return holder === undefined ? refused : { ...refused, holderMetadata: holder }
+  return holderMetadata === undefined ? rejection : { ...rejection, holderMetadata }
 }
 
-/** The place of a claim. A lingering entry has no owner. */
-function ownedBy({ ownerToken }: RequestRef, places: readonly EtcdPlace[]): EtcdPlace | undefined {
-  return places.find(
+/** Finds the request with this owner token. Retained requests have no owner, and never match. */
+function findOwnedRequest(
+  { ownerToken }: RequestRef,
+  requests: readonly StoredRequest[],
+): StoredRequest | undefined {
+  return requests.find(
     ({ record }) => record.ownerToken === ownerToken && record.retainedUntil === undefined,
   )
 }
 
-/** How long the first of these holders is kept without renewal, at most. */
-function freeAfter(holders: readonly EtcdPlace[], wallMs: number): number {
-  const left = holders.map(({ record: { keptMs, retainedUntil } }) =>
-    retainedUntil === undefined ? keptMs : retainedUntil - wallMs,
+/** Returns an upper bound for the time until the earliest holder expires, unless it renews. */
+function getEarliestExpiryMs(holders: readonly StoredRequest[], wallMs: number): number {
+  const remainingMs = holders.map(({ record: { leaseTtlMs, retainedUntil } }) =>
+    retainedUntil === undefined ? leaseTtlMs : retainedUntil - wallMs,
   )
-  return Math.min(...left)
+  return Math.min(...remainingMs)
 }

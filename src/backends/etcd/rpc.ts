@@ -1,12 +1,13 @@
 /**
- * The methods and messages of etcd's API, with only the fields that are used here.
+ * The methods and messages of etcd's gRPC API, limited to the fields that holdfast uses.
  *
- * Names and numbers come from `api/etcdserverpb/rpc.proto`, `api/mvccpb/kv.proto` and `api/authpb/auth.proto` of etcd 3.4, 3.5 and 3.6.
+ * Field names (in camelCase) and numbers are those of `api/etcdserverpb/rpc.proto`,
+ * `api/mvccpb/kv.proto` and `api/authpb/auth.proto` in etcd 3.4, 3.5 and 3.6.
  */
-import type { Draft, MessageOf } from './protobuf.ts'
+import type { DeepPartial, DecodedMessage } from './protobuf.ts'
 import { Codec } from './protobuf.ts'
 
-/** The service of each method. A method `Range` takes a `RangeRequest` and returns a `RangeResponse`. */
+/** The gRPC service of each method. Method `X` takes an `XRequest` and returns an `XResponse`. */
 export const SERVICES = {
   Range: 'KV',
   Put: 'KV',
@@ -35,17 +36,17 @@ const MESSAGES = {
 
   RangeRequest: {
     key: [1, 'bytes'],
-    /** The first key after the range. Without it, the range is the one key. */
+    /** The exclusive end of the range. If omitted, only `key` is read. */
     rangeEnd: [2, 'bytes'],
     limit: [3, 'int'],
-    order: [5, 'int'],
-    by: [6, 'int'],
+    sortOrder: [5, 'int'],
+    sortTarget: [6, 'int'],
     keysOnly: [8, 'bool'],
     countOnly: [9, 'bool'],
   },
   RangeResponse: {
     header: [1, 'ResponseHeader'],
-    kvs: [2, 'KeyValue', 'many'],
+    kvs: [2, 'KeyValue', 'repeated'],
     more: [3, 'bool'],
     count: [4, 'int'],
   },
@@ -56,21 +57,21 @@ const MESSAGES = {
   CompactRequest: { revision: [1, 'int'], physical: [2, 'bool'] },
   CompactResponse: { header: [1, 'ResponseHeader'] },
 
-  /** If all conditions are true, etcd carries out `success`, and otherwise `failure`. */
+  /** etcd applies `success` if all comparisons are true, and `failure` otherwise. */
   TxnRequest: {
-    compare: [1, 'Compare', 'many'],
-    success: [2, 'RequestOp', 'many'],
-    failure: [3, 'RequestOp', 'many'],
+    compare: [1, 'Compare', 'repeated'],
+    success: [2, 'RequestOp', 'repeated'],
+    failure: [3, 'RequestOp', 'repeated'],
   },
   TxnResponse: {
     header: [1, 'ResponseHeader'],
     succeeded: [2, 'bool'],
-    outcomes: [3, 'ResponseOp', 'many'],
+    responses: [3, 'ResponseOp', 'repeated'],
   },
   /** A condition on a key, or on all keys of a range. */
   Compare: {
-    is: [1, 'int'],
-    of: [2, 'int'],
+    result: [1, 'int'],
+    target: [2, 'int'],
     key: [3, 'bytes'],
     version: [4, 'int'],
     createRevision: [5, 'int'],
@@ -81,31 +82,34 @@ const MESSAGES = {
   },
   /** Exactly one of these fields is set. */
   RequestOp: {
-    range: [1, 'RangeRequest'],
-    put: [2, 'PutRequest'],
-    delete: [3, 'DeleteRangeRequest'],
-    transaction: [4, 'TxnRequest'],
+    requestRange: [1, 'RangeRequest'],
+    requestPut: [2, 'PutRequest'],
+    requestDeleteRange: [3, 'DeleteRangeRequest'],
+    requestTxn: [4, 'TxnRequest'],
   },
   ResponseOp: {
-    range: [1, 'RangeResponse'],
-    put: [2, 'PutResponse'],
-    delete: [3, 'DeleteRangeResponse'],
-    transaction: [4, 'TxnResponse'],
+    responseRange: [1, 'RangeResponse'],
+    responsePut: [2, 'PutResponse'],
+    responseDeleteRange: [3, 'DeleteRangeResponse'],
+    responseTxn: [4, 'TxnResponse'],
   },
 
-  /** Times to live are in seconds. The server may give more than was asked for. */
+  /** TTLs are in seconds. The server may grant a longer TTL than requested. */
   LeaseGrantRequest: { ttl: [1, 'int'], id: [2, 'id'] },
   LeaseGrantResponse: { header: [1, 'ResponseHeader'], id: [2, 'id'], ttl: [3, 'int'] },
   LeaseRevokeRequest: { id: [1, 'id'] },
   LeaseRevokeResponse: { header: [1, 'ResponseHeader'] },
   LeaseKeepAliveRequest: { id: [1, 'id'] },
-  /** The ttl is 0 or less if the lease is gone. */
+  /** `ttl` is 0 or negative if the lease has expired or was revoked. */
   LeaseKeepAliveResponse: { header: [1, 'ResponseHeader'], id: [2, 'id'], ttl: [3, 'int'] },
   LeaseTimeToLiveRequest: { id: [1, 'id'] },
   LeaseTimeToLiveResponse: { header: [1, 'ResponseHeader'], ttl: [3, 'int'] },
 
   /** Exactly one of these fields is set. */
-  WatchRequest: { create: [1, 'WatchCreateRequest'], cancel: [2, 'WatchCancelRequest'] },
+  WatchRequest: {
+    createRequest: [1, 'WatchCreateRequest'],
+    cancelRequest: [2, 'WatchCancelRequest'],
+  },
   WatchCreateRequest: {
     key: [1, 'bytes'],
     rangeEnd: [2, 'bytes'],
@@ -119,56 +123,56 @@ const MESSAGES = {
     created: [3, 'bool'],
     canceled: [4, 'bool'],
     compactRevision: [5, 'int'],
-    cancelReason: [6, 'text'],
-    events: [11, 'Event', 'many'],
+    cancelReason: [6, 'string'],
+    events: [11, 'Event', 'repeated'],
   },
   Event: { type: [1, 'int'], kv: [2, 'KeyValue'] },
 
   StatusRequest: {},
   StatusResponse: {
     header: [1, 'ResponseHeader'],
-    version: [2, 'text'],
+    version: [2, 'string'],
     leader: [4, 'id'],
-    errors: [8, 'text', 'many'],
+    errors: [8, 'string', 'repeated'],
   },
-  AuthenticateRequest: { name: [1, 'text'], password: [2, 'text'] },
-  AuthenticateResponse: { header: [1, 'ResponseHeader'], token: [2, 'text'] },
+  AuthenticateRequest: { name: [1, 'string'], password: [2, 'string'] },
+  AuthenticateResponse: { header: [1, 'ResponseHeader'], token: [2, 'string'] },
 } as const
 
-export const ORDER = { none: 0, ascending: 1, descending: 2 } as const
-export const BY = { key: 0, version: 1, create: 2, modified: 3, value: 4 } as const
-export const IS = { equal: 0, greater: 1, less: 2, notEqual: 3 } as const
-export const OF = { version: 0, create: 1, modified: 2, value: 3, lease: 4 } as const
-export const EVENT = { put: 0, delete: 1 } as const
+export const SORT_ORDER = { none: 0, ascend: 1, descend: 2 } as const
+export const SORT_TARGET = { key: 0, version: 1, create: 2, mod: 3, value: 4 } as const
+export const COMPARE_RESULT = { equal: 0, greater: 1, less: 2, notEqual: 3 } as const
+export const COMPARE_TARGET = { version: 0, create: 1, mod: 2, value: 3, lease: 4 } as const
+export const EVENT_TYPE = { put: 0, delete: 1 } as const
 
 export const CODEC: Codec<typeof MESSAGES> = new Codec(MESSAGES)
 
-/** A message as it is received. */
-export type Message<N extends keyof typeof MESSAGES> = MessageOf<typeof MESSAGES, N>
-/** A message as it is sent. Each field can be left out. */
-export type Sent<N extends keyof typeof MESSAGES> = Draft<Message<N>>
+/** A decoded etcd message. */
+export type Message<N extends keyof typeof MESSAGES> = DecodedMessage<typeof MESSAGES, N>
+/** An etcd message to send, in which every field is optional. */
+export type MessageInit<N extends keyof typeof MESSAGES> = DeepPartial<Message<N>>
 
 export type Method = keyof typeof SERVICES
-export type RequestOf<M extends Method> = Sent<`${M}Request`>
-export type ResponseOf<M extends Method> = Message<`${M}Response`>
+export type RpcRequest<M extends Method> = MessageInit<`${M}Request`>
+export type RpcResponse<M extends Method> = Message<`${M}Response`>
 
-export function headersOf(method: Method, token: string | undefined): Record<string, string> {
+export function createHeaders(method: Method, token: string | undefined): Record<string, string> {
   return {
     ':method': 'POST',
     ':path': `/etcdserverpb.${SERVICES[method]}/${method}`,
     te: 'trailers',
     'content-type': 'application/grpc',
     ...(token === undefined ? {} : { token }),
-    // A member that loses its leader says so, instead of going silent.
+    // Makes a member without a leader fail the stream, instead of leaving it unresponsive.
     ...(method === 'Watch' || method === 'LeaseKeepAlive' ? { hasleader: 'true' } : {}),
   }
 }
 
-/** Each message follows a byte that says whether it is compressed, and its length. */
-export const PREFIX_BYTES = 5
+/** The size of a gRPC frame header: a one-byte compression flag and a four-byte length. */
+export const FRAME_HEADER_BYTES = 5
 
-export function bodyOf<M extends Method>(method: M, request: RequestOf<M>): Buffer {
-  const body = CODEC.encode(`${method}Request`, request, PREFIX_BYTES)
-  body.writeUInt32BE(body.length - PREFIX_BYTES, 1)
+export function encodeFrame<M extends Method>(method: M, request: RpcRequest<M>): Buffer {
+  const body = CODEC.encode(`${method}Request`, request, FRAME_HEADER_BYTES)
+  body.writeUInt32BE(body.length - FRAME_HEADER_BYTES, 1)
   return body
 }

@@ -1,52 +1,63 @@
 /**
- * Parses the addresses of etcd: `etcd://user:password@a:2379,b:2379,c:2379`, and the same with `etcds:` for TLS.
+ * Parses etcd URLs: `etcd://user:password@a:2379,b:2379,c:2379`, or `etcds://…` for TLS.
  *
- * The query parameters `ca`, `cert` and `key` name files: the certificate of the authority, the certificate of the client, and its key.
+ * The query parameters `ca`, `cert` and `key` are the paths of the CA certificate, the client
+ * certificate and the client's private key.
  */
 import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import type { Wrong } from '../shared/parse-url.ts'
 import { addressesOf, parametersOf, partsOf, wrongUrl } from '../shared/parse-url.ts'
-import type { Security } from './connection.ts'
+import type { TlsOptions } from './connection.ts'
 import type { ClientOptions } from './client.ts'
 
-const PORT = 2379
-const KNOWN = { ca: 'ca.crt', cert: 'me.crt', key: 'me.key' }
-const FILES: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
+const DEFAULT_PORT = 2379
+const PARAMETER_EXAMPLES = { ca: 'ca.crt', cert: 'me.crt', key: 'me.key' }
+const FILE_PARAMETERS: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
 
-/** @throws BackendError `INVALID_CONFIG`; the message never shows a password */
+/** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
 export function parseEtcdUrl(url: string): ClientOptions {
-  const wrong = wrongUrl(url)
-  const parts = partsOf(url, wrong)
+  const createUrlError = wrongUrl(url)
+  const parts = partsOf(url, createUrlError)
   if (!parts || !/^etcds?$/.test(parts.scheme) || parts.path.length > 1)
-    throw wrong('this is not an etcd URL; write etcd://host:2379')
+    throw createUrlError('this is not an etcd URL; use etcd://host:2379')
   const { scheme, credentials, user, password, hosts, query } = parts
-  const tls = scheme === 'etcds'
-  const endpoints = addressesOf(hosts, PORT, wrong).map(({ host, port }) => {
-    return `${tls ? 'https' : 'http'}://${host.includes(':') ? `[${host}]` : host}:${port}`
+  const isTls = scheme === 'etcds'
+  const endpoints = addressesOf(hosts, DEFAULT_PORT, createUrlError).map(({ host, port }) => {
+    return `${isTls ? 'https' : 'http'}://${host.includes(':') ? `[${host}]` : host}:${port}`
   })
-  const parameters = parametersOf(query, KNOWN, wrong)
-  if (!tls && [...FILES].some((file) => parameters.has(file)))
-    throw wrong('certificates need TLS; write etcds://')
+  const parameters = parametersOf(query, PARAMETER_EXAMPLES, createUrlError)
+  if (!isTls && [...FILE_PARAMETERS].some((file) => parameters.has(file)))
+    throw createUrlError('certificates require TLS; use etcds://')
   if (parameters.has('cert') !== parameters.has('key'))
-    throw wrong('give a certificate together with its key: ?cert=…&key=…')
+    throw createUrlError('cert and key must be set together: ?cert=…&key=…')
   if (credentials !== undefined && !/^[^:]+:/.test(credentials))
-    throw wrong('a user needs a password; write user:password@')
+    throw createUrlError('the credentials need a user and a password; use user:password@')
   const login = credentials === undefined ? {} : { user, password }
-  return { endpoints, ...login, ...(tls ? { security: securityOf(parameters, wrong) } : {}) }
+  return {
+    endpoints,
+    ...login,
+    ...(isTls ? { readTlsOptions: createTlsOptionsReader(parameters, createUrlError) } : {}),
+  }
 }
 
-/** The files are read for each connection, because a certificate is replaced before it expires. */
-function securityOf(parameters: ReadonlyMap<string, string>, wrong: Wrong): () => Security {
-  const files = [...FILES].flatMap((name) =>
+/**
+ * Returns a function that reads the certificate files, so that each new connection picks up rotated
+ * certificates. Reads them once immediately, to fail early.
+ */
+function createTlsOptionsReader(
+  parameters: ReadonlyMap<string, string>,
+  createUrlError: Wrong,
+): () => TlsOptions {
+  const files = [...FILE_PARAMETERS].flatMap((name) =>
     parameters.has(name) ? [[name, resolve(parameters.get(name)!)] as const] : [],
   )
-  const read = (): Security =>
+  const read = (): TlsOptions =>
     Object.fromEntries(files.map(([name, path]) => [name, readFileSync(path)]))
   try {
     read()
   } catch (cause) {
-    throw wrong(`a certificate or its key cannot be read: ${(cause as Error).message}`)
+    throw createUrlError(`a certificate or its key cannot be read: ${(cause as Error).message}`)
   }
   return read
 }

@@ -1,6 +1,7 @@
 /**
- * All watches of a process, on one stream. When the stream is lost, another one is opened, and each watch begins again. Nobody hears what
- * happened meanwhile, so its caller reads the keys again.
+ * Multiplexes all watches of a backend on one gRPC stream. If the stream fails, it is reopened and
+ * every watch is recreated. Events from the gap are not replayed, so callers must read their keys
+ * again.
  *
  * Events are routed by the ID in the server's create reply. A member uses the ID that the client
  * requests, and replies in order. `etcd grpc-proxy` assigns its own IDs and replies in any order,
@@ -8,27 +9,31 @@
  */
 import type { Timer } from '../../runtime/runtime.ts'
 import type { EtcdClient, MemberStream } from './client.ts'
-import { EtcdError, GRPC, mayPass } from './errors.ts'
+import { EtcdError, GRPC, isTransient } from './errors.ts'
 import type { KeyRange } from './keys.ts'
 import type { Message } from './rpc.ts'
 
-/** The pause before a lost stream is opened again grows from the first to the second. */
-const [AGAIN_FIRST_MS, AGAIN_LONGEST_MS] = [20, 1000]
+/** The bounds of the exponential backoff before a failed stream is reopened. */
+const MIN_BACKOFF_MS = 20
+const MAX_BACKOFF_MS = 1000
 
-export interface WatcherEvents {
-  /** From now on, the watch reports everything that happens. Called again each time that the stream was opened again. */
-  stands(): void
-  /** These events happened, in this order. */
-  heard(events: readonly Message<'Event'>[]): void
-  /** The server refuses the watch. */
-  ended(error: EtcdError): void
+export interface WatchHandlers {
+  /** Called when the watch becomes active, and again whenever the stream has been reopened. */
+  onCreated(): void
+  /** Receives key changes, in revision order. */
+  onEvents(events: readonly Message<'Event'>[]): void
+  /** Called if the server rejects the watch permanently. */
+  onRejected(error: EtcdError): void
 }
 
 interface Watcher {
   readonly range: KeyRange
-  readonly events: WatcherEvents
-  /** The stream on which the server refused the watch. The token of that stream may have expired. */
-  refusedOn?: MemberStream
+  readonly handlers: WatchHandlers
+  /**
+   * The stream on which the watch was rejected. Its auth token may have expired, so the watch is
+   * retried once on a new stream.
+   */
+  rejectedOn?: MemberStream
 }
 
 /** The watches of one stream. Local IDs start at 1 and increase; those of a proxy start at 0. */
@@ -60,58 +65,62 @@ export class Watches {
   #lastId = 0
   #routes = createRoutes()
   #stream: MemberStream | undefined
-  #opening = false
-  #pauseMs = AGAIN_FIRST_MS
-  #again: Timer | undefined
-  #closed = false
+  #isOpening = false
+  #backoffMs = MIN_BACKOFF_MS
+  #reopenTimer: Timer | undefined
+  #isClosed = false
 
   constructor(client: EtcdClient) {
     this.#client = client
   }
 
-  /** Report what happens in a range. @returns a function that stops the watch */
-  watch(range: KeyRange, events: WatcherEvents): () => void {
+  /**
+   * Watches a key range.
+   *
+   * @returns A function that cancels the watch.
+   */
+  watch(range: KeyRange, handlers: WatchHandlers): () => void {
     const id = (this.#lastId += 1)
-    this.#watchers.set(id, { range, events })
+    this.#watchers.set(id, { range, handlers })
     this.#routes.unsent.add(id)
     if (this.#stream) this.#sendCreates()
-    else void this.#open()
+    else void this.#openStream()
     return () => {
       if (!this.#watchers.delete(id)) return
       this.#routes.unsent.delete(id)
-      if (this.#watchers.size === 0) this.#end()
+      if (this.#watchers.size === 0) this.#closeStream()
       else this.#cancel(id)
     }
   }
 
   close(): void {
-    this.#closed = true
+    this.#isClosed = true
     this.#watchers.clear()
-    this.#end()
+    this.#closeStream()
   }
 
-  /** End the stream, because nobody watches. */
-  #end(): void {
-    this.#again?.cancel()
+  /** Closes the stream when no watches are left. */
+  #closeStream(): void {
+    this.#reopenTimer?.cancel()
     this.#stream?.end()
     this.#stream = undefined
   }
 
-  async #open(): Promise<void> {
-    if (this.#opening) return
-    this.#opening = true
+  async #openStream(): Promise<void> {
+    if (this.#isOpening) return
+    this.#isOpening = true
     try {
-      const stream = await this.#client.watch((response) => this.#hear(response))
-      if (this.#closed || this.#watchers.size === 0) return stream.end()
+      const stream = await this.#client.watch((response) => this.#handleResponse(response))
+      if (this.#isClosed || this.#watchers.size === 0) return stream.end()
       this.#stream = stream
       this.#routes = createRoutes(this.#watchers.keys())
       this.#sendCreates()
-      void stream.ended.then(() => this.#lost(stream))
+      void stream.ended.then(() => this.#handleStreamEnd(stream))
     } catch (error) {
-      if (!(error instanceof EtcdError) || mayPass(error)) this.#openLater()
-      else for (const id of [...this.#watchers.keys()]) this.#finish(id, error)
+      if (!(error instanceof EtcdError) || isTransient(error)) this.#scheduleReopen()
+      else for (const id of [...this.#watchers.keys()]) this.#failWatch(id, error)
     } finally {
-      this.#opening = false
+      this.#isOpening = false
     }
   }
 
@@ -121,7 +130,7 @@ export class Watches {
       if (inFlight.length > 0 && !canPipeline) return
       unsent.delete(id)
       inFlight.push(id)
-      this.#stream?.send({ create: { ...this.#watchers.get(id)?.range, watchId: id } })
+      this.#stream?.send({ createRequest: { ...this.#watchers.get(id)?.range, watchId: id } })
     }
   }
 
@@ -132,7 +141,7 @@ export class Watches {
     if (watchId === undefined) return
     serverIds.delete(id)
     localIds.delete(watchId)
-    this.#stream?.send({ cancel: { watchId } })
+    this.#stream?.send({ cancelRequest: { watchId } })
   }
 
   /** Matches a create reply with the oldest request in flight, and returns its local ID. */
@@ -150,22 +159,22 @@ export class Watches {
     return id
   }
 
-  #lost(stream: MemberStream): void {
+  #handleStreamEnd(stream: MemberStream): void {
     if (this.#stream !== stream) return
     this.#stream = undefined
-    this.#openLater()
+    this.#scheduleReopen()
   }
 
-  #openLater(): void {
-    if (this.#closed || this.#watchers.size === 0) return
+  #scheduleReopen(): void {
+    if (this.#isClosed || this.#watchers.size === 0) return
     const { runtime } = this.#client
-    const pauseMs = this.#pauseMs * (0.5 + runtime.random() / 2)
-    this.#pauseMs = Math.min(2 * this.#pauseMs, AGAIN_LONGEST_MS)
-    this.#again?.cancel()
-    this.#again = runtime.after(pauseMs, () => void this.#open())
+    const delayMs = this.#backoffMs * (0.5 + runtime.random() / 2)
+    this.#backoffMs = Math.min(2 * this.#backoffMs, MAX_BACKOFF_MS)
+    this.#reopenTimer?.cancel()
+    this.#reopenTimer = runtime.after(delayMs, () => void this.#openStream())
   }
 
-  #hear(response: Message<'WatchResponse'>): void {
+  #handleResponse(response: Message<'WatchResponse'>): void {
     const { created, canceled, cancelReason, events } = response
     const id = created ? this.#handleCreated(response) : this.#routes.localIds.get(response.watchId)
     if (id === undefined) return
@@ -173,28 +182,28 @@ export class Watches {
     if (!watcher) return
     if (canceled) {
       const stream = this.#stream!
-      if (watcher.refusedOn && watcher.refusedOn !== stream)
-        return this.#finish(
+      if (watcher.rejectedOn && watcher.rejectedOn !== stream)
+        return this.#failWatch(
           id,
-          new EtcdError(GRPC.permissionDenied, cancelReason || 'the watch was refused'),
+          new EtcdError(GRPC.permissionDenied, cancelReason || 'the server rejected the watch'),
         )
-      watcher.refusedOn = stream
-      stream.refresh()
-      return this.#lost(stream)
+      watcher.rejectedOn = stream
+      stream.endAndReauthenticate()
+      return this.#handleStreamEnd(stream)
     }
-    delete watcher.refusedOn
+    delete watcher.rejectedOn
     if (created) {
-      this.#pauseMs = AGAIN_FIRST_MS
-      watcher.events.stands()
+      this.#backoffMs = MIN_BACKOFF_MS
+      watcher.handlers.onCreated()
     }
-    if (events.length > 0) watcher.events.heard(events)
+    if (events.length > 0) watcher.handlers.onEvents(events)
   }
 
-  #finish(id: number, error: EtcdError): void {
+  #failWatch(id: number, error: EtcdError): void {
     const watcher = this.#watchers.get(id)
     this.#watchers.delete(id)
     this.#routes.unsent.delete(id)
-    if (this.#watchers.size === 0) this.#end()
-    watcher?.events.ended(error)
+    if (this.#watchers.size === 0) this.#closeStream()
+    watcher?.handlers.onRejected(error)
   }
 }

@@ -1,107 +1,134 @@
 /**
- * The current connection of a backend. The first request opens it. When it is lost, or closed because it is suspect, the next request opens
- * a new one. No connection comes back by itself: the core decides when to ask again.
+ * Manages a backend's connection. It is opened by the first request, and reopened by the next
+ * request after it was lost or reset. There is no background reconnect: the client decides when to
+ * retry.
  */
 import { BackendError } from '../../errors.ts'
 import { messageOf } from '../../util/error-info.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 
-/** How long to wait after a failure before the next connection, so that a thousand waiters do not each try to reach a server that is down. */
-const PAUSE_MS = 50
+/**
+ * The backoff after a failed connection attempt, so that waiters do not flood a server that is
+ * down.
+ */
+const RECONNECT_BACKOFF_MS = 50
 
-/** A dead peer is noticed ten seconds after this time. And no firewall drops the connection as idle: the shortest limit is four minutes. */
+/**
+ * The idle time before TCP keep-alive probes start. A dead peer is detected ten seconds later. The
+ * probes also stop firewalls from dropping idle connections, which takes at least four minutes.
+ */
 export const KEEP_ALIVE_MS: number = 10_000
-/** Options of every socket to a server. Node gives each address of a name 250 ms, which is too short for a server that is far away. */
+/**
+ * Options for every socket to a server. Node's default of 250 ms per resolved address is too short
+ * for a distant server.
+ */
 export const SOCKET: object = {
   keepAlive: true,
   keepAliveInitialDelay: KEEP_ALIVE_MS,
   autoSelectFamilyAttemptTimeout: 1000,
 }
 
-/** Something accepts connections there, but does not understand us. */
-const STRANGE =
-  /ECONNRESET|EPIPE|no answer|is closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
+/** Errors that suggest a protocol mismatch: the port accepts connections, but then drops them. */
+const PROTOCOL_MISMATCH =
+  /ECONNRESET|EPIPE|no (?:answer|reply|response)|is closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
 
 /**
  * Opens a connection.
  *
- * @param lost to be called when the connection is lost
- * @param closing aborts when the connection is no longer needed, even before it is open. Its requests must then reject
+ * @param onLost - Must be called when the connection is lost.
+ * @param closing - Aborts when the connection is no longer needed, possibly before it is open.
+ *   In-flight requests must then reject.
  */
-export type Open<Connection> = (
-  lost: (error: BackendError) => void,
+export type ConnectionFactory<Connection> = (
+  onLost: (error: BackendError) => void,
   closing: AbortSignal,
 ) => Promise<Connection>
 
 export class Reconnecting<Connection> {
-  readonly #open: Open<Connection>
+  readonly #connect: ConnectionFactory<Connection>
   readonly #clocks: Clocks
-  readonly #endsConnection: (error: unknown) => boolean
-  #current: Promise<Connection> | undefined
-  #opened: Connection | undefined
+  readonly #isConnectionFatal: (error: unknown) => boolean
+  #connectionPromise: Promise<Connection> | undefined
+  #openConnection: Connection | undefined
   #hasWorked = false
-  #answeredAt = -Infinity
-  /** Until then, requests get the error with which the last connection ended. */
-  #pausesUntil = -Infinity
-  #error: unknown
-  #end: (error: unknown) => void = () => {}
-  /** Each ends a request that is on its way. Never empty, because V8 makes a new table each time that a set is emptied. */
-  readonly #cuts = new Set([() => {}])
+  #lastReplyAt = -Infinity
+  /** Until this time, requests fail immediately with the last connection error. */
+  #backoffUntil = -Infinity
+  #lastError: unknown
+  #disconnect: (error: unknown) => void = () => {}
+  /**
+   * A function that rejects each in-flight request. The no-op keeps the set from becoming empty,
+   * which would make V8 reallocate its hash table.
+   */
+  readonly #inFlight = new Set([() => {}])
 
-  /** @param endsConnection whether a connection is useless after this error: it is broken, or by now it leads to the wrong server */
+  /**
+   * @param isConnectionFatal - Whether an error makes the connection unusable, because it is broken
+   *   or now leads to the wrong server.
+   */
   constructor(
     clocks: Clocks,
-    open: Open<Connection>,
-    endsConnection: (error: unknown) => boolean = () => false,
+    connect: ConnectionFactory<Connection>,
+    isConnectionFatal: (error: unknown) => boolean = () => false,
   ) {
     this.#clocks = clocks
-    this.#open = open
-    this.#endsConnection = endsConnection
+    this.#connect = connect
+    this.#isConnectionFatal = isConnectionFatal
   }
 
-  /** If the address has worked before, the error will pass. For example, its password or its certificate is being replaced. */
+  /**
+   * Whether any request has succeeded. If so, the URL is valid, and later connection errors count
+   * as transient: the password or the certificate may be in rotation.
+   */
   get hasWorked(): boolean {
     return this.#hasWorked
   }
 
   /** The connection, if it is open. */
   get opened(): Connection | undefined {
-    return this.#opened
+    return this.#openConnection
   }
 
-  /** @throws BackendError */
+  /**
+   * Returns the connection, and opens it if necessary.
+   *
+   * @throws BackendError
+   */
   get(): Promise<Connection> {
-    if (this.#current) return this.#current
-    if (this.#clocks.monotonicMs() < this.#pausesUntil) return Promise.reject(this.#error)
-    return (this.#current = new Promise((resolve, reject) => {
+    if (this.#connectionPromise) return this.#connectionPromise
+    if (this.#clocks.monotonicMs() < this.#backoffUntil) return Promise.reject(this.#lastError)
+    return (this.#connectionPromise = new Promise((resolve, reject) => {
       const closing = new AbortController()
-      const end = (this.#end = (error) => {
+      const disconnect = (this.#disconnect = (error) => {
         if (closing.signal.aborted) return
-        this.#current = undefined
-        this.#opened = undefined
-        this.#error = error
-        if (!this.#hasWorked && STRANGE.test(messageOf(error))) {
-          const text = `${messageOf(error)}; check the port, whether it needs TLS, and whether the server has too many connections`
-          this.#error = new BackendError('UNAVAILABLE', text, { cause: error })
+        this.#connectionPromise = undefined
+        this.#openConnection = undefined
+        this.#lastError = error
+        if (!this.#hasWorked && PROTOCOL_MISMATCH.test(messageOf(error))) {
+          const message = `${messageOf(error)}; check the port, whether it needs TLS, and whether the server has too many connections`
+          this.#lastError = new BackendError('UNAVAILABLE', message, { cause: error })
         }
         closing.abort()
-        reject(this.#error)
-        for (const cut of this.#cuts) cut()
+        reject(this.#lastError)
+        for (const abortRequest of this.#inFlight) abortRequest()
       })
-      const lost = (error: BackendError): void => {
-        // A connection that was open is replaced at once.
-        if (!this.#opened && !closing.signal.aborted)
-          this.#pausesUntil = Math.max(this.#pausesUntil, this.#clocks.monotonicMs() + PAUSE_MS)
-        end(
+      const onLost = (error: BackendError): void => {
+        // Back off only after a failed attempt. An established connection is replaced immediately.
+        if (!this.#openConnection && !closing.signal.aborted)
+          this.#backoffUntil = Math.max(
+            this.#backoffUntil,
+            this.#clocks.monotonicMs() + RECONNECT_BACKOFF_MS,
+          )
+        disconnect(
           this.#hasWorked
             ? new BackendError('UNAVAILABLE', messageOf(error), { cause: error })
             : error,
         )
       }
-      this.#open(lost, closing.signal).then((connection) => {
-        if (!closing.signal.aborted) this.#opened = connection
+      this.#connect(onLost, closing.signal).then((connection) => {
+        if (!closing.signal.aborted) this.#openConnection = connection
         resolve(connection)
-      }, lost)
+      }, onLost)
     }))
   }
 
@@ -109,38 +136,45 @@ export class Reconnecting<Connection> {
    * Sends a request on the connection, synchronously if it is open, so that a caller can pipeline
    * requests. If the connection ends before the reply, this rejects with the reason.
    */
-  async use<T>(ask: (connection: Connection) => Promise<T>): Promise<T> {
-    const connection = this.#opened ?? (await this.get())
-    let cut = (): void => {}
+  async use<T>(send: (connection: Connection) => Promise<T>): Promise<T> {
+    const connection = this.#openConnection ?? (await this.get())
+    let abortRequest = (): void => {}
     try {
-      const answer = await new Promise<T>((resolve, reject) => {
-        // Some clients keep waiting after their connection has ended, and so does the user's own client, which stays open.
-        this.#cuts.add((cut = () => reject(this.#error)))
-        ask(connection).then(resolve, reject)
+      const reply = await new Promise<T>((resolve, reject) => {
+        // Some drivers never settle a request after a disconnect. Nor does a user-supplied client,
+        // which holdfast does not close.
+        abortRequest = () => reject(this.#lastError)
+        this.#inFlight.add(abortRequest)
+        send(connection).then(resolve, reject)
       })
       this.#hasWorked = true
-      this.#answeredAt = this.#clocks.monotonicMs()
-      return answer
+      this.#lastReplyAt = this.#clocks.monotonicMs()
+      return reply
     } catch (error) {
-      if (connection !== this.#opened) throw this.#error
-      if (this.#endsConnection(error)) this.#end(error)
+      if (connection !== this.#openConnection) throw this.#lastError
+      if (this.#isConnectionFatal(error)) this.#disconnect(error)
       throw error
     } finally {
-      this.#cuts.delete(cut)
+      this.#inFlight.delete(abortRequest)
     }
   }
 
-  /** Close the connection, unless something was answered on it within `silentMs`. The next request opens a new one. @returns whether it did */
-  renew(error: BackendError, silentMs = 0): boolean {
-    const isSilent = this.#clocks.monotonicMs() - this.#answeredAt >= silentMs
-    if (isSilent) this.#end(error)
-    return isSilent
+  /**
+   * Closes the connection, unless it received a reply within `idleMs`. In-flight requests reject
+   * with `error`, and the next request reconnects.
+   *
+   * @returns Whether the connection was closed.
+   */
+  renew(error: BackendError, idleMs = 0): boolean {
+    const isIdle = this.#clocks.monotonicMs() - this.#lastReplyAt >= idleMs
+    if (isIdle) this.#disconnect(error)
+    return isIdle
   }
 
-  /** Close the connection for good. */
+  /** Closes the connection permanently. In-flight and future requests reject with `error`. */
   close(error: BackendError): void {
-    this.#error = error
-    this.#pausesUntil = Infinity
-    this.#end(error)
+    this.#lastError = error
+    this.#backoffUntil = Infinity
+    this.#disconnect(error)
   }
 }

@@ -5,75 +5,89 @@ import { codeOf } from '../../util/error-info.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { pause, realRuntime } from '../../runtime/runtime.ts'
 
-/** If a round trip takes longer than this, short leases are risky. */
-const SLOW_MS = 50
+/** Above this round-trip time, short TTLs are at risk of expiring between renewals. */
+const SLOW_ROUND_TRIP_MS = 50
 
-/** The subject of a failed trial lock, by error code. `doctor` derives its exit code from it. */
-const FAILED_CHECKS: Readonly<Record<string, string>> = {
+/**
+ * The check to which a failed trial lock is attributed, by error code. `doctor` derives its exit
+ * code from the check's name.
+ */
+const CHECK_BY_ERROR_CODE: Readonly<Record<string, string>> = {
   DENIED: 'rights',
   UNAVAILABLE: 'reachability',
 }
 
-export function ok(subject: string, text: string): Diagnostic {
-  return { severity: 'ok', check: subject, message: text }
+/** Creates the diagnostic for a check that passed. */
+export function ok(check: string, message: string): Diagnostic {
+  return { severity: 'ok', check, message }
 }
 
-export function advice(subject: string, text: string): Diagnostic {
-  return { severity: 'warning', check: subject, message: text }
+/** Creates the diagnostic for a setting that works, but weakens a guarantee or performance. */
+export function advice(check: string, message: string): Diagnostic {
+  return { severity: 'warning', check, message }
 }
 
-export function error(subject: string, text: string): Diagnostic {
-  return { severity: 'error', check: subject, message: text }
+/** Creates the diagnostic for a problem that makes locking fail or unsafe. */
+export function error(check: string, message: string): Diagnostic {
+  return { severity: 'error', check, message }
 }
 
-export function latency(tookMs: number): Diagnostic {
-  return tookMs > SLOW_MS
+/** Rates a measured round-trip time. */
+export function latency(roundTripMs: number): Diagnostic {
+  return roundTripMs > SLOW_ROUND_TRIP_MS
     ? advice(
         'latency',
-        `an answer took ${tookMs.toFixed(0)} ms; use a ttl of at least a hundred times that`,
+        `a round trip took ${roundTripMs.toFixed(0)} ms; use a ttl of at least a hundred times that`,
       )
-    : ok('latency', `an answer took ${tookMs.toFixed(1)} ms`)
+    : ok('latency', `a round trip took ${roundTripMs.toFixed(1)} ms`)
 }
 
-/** Check the rights of the server's user: take and release a lock on a name that nobody uses. */
+/**
+ * Checks the user's permissions and event delivery, by handing over a lock with a random name from
+ * a holder to a waiter.
+ */
 export async function rights(
   backend: Backend,
   runtime: Runtime = realRuntime,
 ): Promise<Diagnostic> {
   const name = `diagnose:${runtime.token()}`
-  const whole = {
+  const exclusiveOptions = {
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
     ttlMs: 1000,
     waiterTtlMs: 1000,
     blocking: true,
   }
-  const entry = (): LockRequest => ({ name, ownerToken: runtime.token(), ...whole })
-  const [holder, waiter] = [entry(), entry()]
-  const ask = <C extends Command>(command: C): Promise<CommandResult<C>> =>
+  const createRequest = (): LockRequest => ({
+    name,
+    ownerToken: runtime.token(),
+    ...exclusiveOptions,
+  })
+  const [holder, waiter] = [createRequest(), createRequest()]
+  const send = <C extends Command>(command: C): Promise<CommandResult<C>> =>
     backend.execute([command])[0]!
-  let told = false
-  const unlisten = backend.subscribe(
-    (hint) => (told ||= hint.type === 'request-changed' && hint.name === name),
+  let wasNotified = false
+  const unsubscribe = backend.subscribe(
+    (event) => (wasNotified ||= event.type === 'request-changed' && event.name === name),
   )
   try {
-    await ask({ op: 'acquire', request: holder })
-    await ask({ op: 'acquire', request: waiter })
-    await ask({ op: 'renew', ref: holder, ttlMs: 1000 })
+    await send({ op: 'acquire', request: holder })
+    await send({ op: 'acquire', request: waiter })
+    await send({ op: 'renew', ref: holder, ttlMs: 1000 })
     await pause(runtime, 10)
-    await ask({ op: 'release', ref: holder, retainMs: 0 })
-    for (let tries = 0; tries < 20 && !told; tries += 1) await pause(runtime, 10)
-    await ask({ op: 'release', ref: waiter, retainMs: 0 })
-    return told
+    await send({ op: 'release', ref: holder, retainMs: 0 })
+    for (let attempt = 0; attempt < 20 && !wasNotified; attempt += 1) await pause(runtime, 10)
+    await send({ op: 'release', ref: waiter, retainMs: 0 })
+    return wasNotified
       ? ok('rights', 'this user has all rights that locks need')
       : advice(
           'messages',
-          'no message arrived, so each waiter polls up to 20 times a second. A proxy may not forward messages',
+          'no notification arrived, so each waiter polls up to 20 times a second; check whether a proxy drops notifications',
         )
   } catch (cause) {
-    const subject = FAILED_CHECKS[codeOf(cause) ?? ''] ?? 'setup'
-    return error(subject, `a lock could not be acquired and released: ${(cause as Error).message}`)
+    const check = CHECK_BY_ERROR_CODE[codeOf(cause) ?? ''] ?? 'setup'
+    return error(check, `a lock could not be acquired and released: ${(cause as Error).message}`)
   } finally {
-    unlisten()
+    unsubscribe()
   }
 }

@@ -1,34 +1,38 @@
 /**
- * What an error of a server means. Each backend has a table of signs. One rule decides about all other errors:
+ * Maps driver and server errors to `BackendError`. Each backend supplies a table of rules. For
+ * errors that match no rule:
  *
- * A server that answers with an error will answer the next try in the same way. So the error ends a new request, unless it is known to pass.
- * If there was no answer, the next try may get one.
+ * - An error reply from the server is permanent, unless its message is known to be transient.
+ * - A missing reply is transient.
  */
 import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
-import { otherFormat } from './errors.ts'
+import { parseVersionError } from './errors.ts'
 import { messageOf } from '../../util/error-info.ts'
 
-/** The first sign that is found in the code and the message of an error, with a space between them, says what it means. */
-export type Sign = readonly [sign: RegExp, code: BackendErrorCode, advice?: string]
+/**
+ * Maps errors to a code, with optional advice for the user. The pattern is matched against the
+ * error's code, a space, and its message. The first matching rule wins.
+ */
+export type Sign = readonly [pattern: RegExp, code: BackendErrorCode, advice?: string]
 
-/** Errors of sockets and files that never pass by themselves. Few people understand what OpenSSL says, so its text comes last. */
-const FOR_GOOD: readonly Sign[] = [
+/** Permanent TLS and file errors. OpenSSL's messages are cryptic, so the advice is shown first. */
+const PERMANENT_RULES: readonly Sign[] = [
   [
     /wrong version number|packet length too long|does not support SSL/,
     'INVALID_CONFIG',
-    'this server does not speak TLS on this port; check the port, or connect without TLS if the network is safe',
+    'this server does not support TLS on this port; check the port, or connect without TLS if the network is safe',
   ],
-  // An alert comes from the server.
+  // A TLS alert is sent by the server, so the server's certificate is not the problem.
   [
     /SSL alert number/,
     'INVALID_CONFIG',
-    'the server refuses this client; it may want a certificate, or allow only some IP addresses, as MongoDB Atlas does',
+    'the server rejected the TLS handshake; it may require a client certificate, or allow only some IP addresses, as MongoDB Atlas does',
   ],
   [
     /altnames/,
     'INVALID_CONFIG',
-    "the server's certificate is for another host; use a host name from the certificate in the address",
+    "the server's certificate is for another host; use a host name from the certificate in the URL",
   ],
   [
     /certificate (?:has expired|is not yet valid)/,
@@ -43,49 +47,51 @@ const FOR_GOOD: readonly Sign[] = [
   [/, open '/, 'INVALID_CONFIG', 'a file cannot be read'],
 ]
 
-/** What servers and the proxies before them say when they cannot answer now. */
-const PASSES =
+/** Messages with which servers and proxies report a transient failure. */
+const TRANSIENT_MESSAGE =
   /too many (?:connections|clients|requests|sessions)|max(?:imum)? (?:number|clients)|time(?:d )?out|try again|retry|temporar|unavailable|shut(?:ting )?down|start(?:ing )?up|in progress|interrupted|busy|overload|not (?:yet )?(?:ready|available|serving|prepared)|connection (?:was )?(?:refused|reset|lost|closed)/i
 
-/** The program is wrong, or got an object that only looks like a client. */
-const BUG = /^(?:Type|Range|Reference)Error$/
+/** Names of errors that indicate a bug, or an object that is not a real driver client. */
+const PROGRAMMING_ERROR_NAME = /^(?:Type|Range|Reference)Error$/
 
-interface Reading {
+interface ErrorDetails {
   readonly signs: readonly Sign[]
-  /** How the server or the client names the error. It is not shown. */
+  /**
+   * The server's or driver's error code. Used for matching, and shown only if there is no message.
+   */
   readonly code?: string | number | undefined
-  /** Default: the message of the error. */
+  /** @defaultValue the error's own message */
   readonly message?: string
-  /** The server has sent this error. */
+  /** Whether the error is a reply from the server, rather than a network or driver failure. */
   readonly isAnswer: boolean
 }
 
-/** Whether another try will get the same error, by its message. */
-export function isForGood(said: string): boolean {
-  return FOR_GOOD.some(([sign]) => sign.test(said))
+/** Whether a connection error message indicates a failure that a retry cannot fix. */
+export function isForGood(message: string): boolean {
+  return PERMANENT_RULES.some(([pattern]) => pattern.test(message))
 }
 
-/** Turns an error of a client into an error of the contract. A `BackendError` stays as it is. */
+/** Converts a driver error to a `BackendError`. A `BackendError` is returned unchanged. */
 export function failure(
   kind: string,
   cause: unknown,
-  { signs, code = '', message = messageOf(cause), isAnswer }: Reading,
+  { signs, code = '', message = messageOf(cause), isAnswer }: ErrorDetails,
 ): BackendError {
   if (cause instanceof BackendError) return cause
-  const said = message.replace(/\.$/, '') || String(code)
-  const other = otherFormat(kind, said)
-  if (other) return other
-  const isFinal =
-    (isAnswer && !PASSES.test(said)) || BUG.test((cause as Error | undefined)?.name ?? '')
-  const rest: Sign = [/^/, isFinal ? 'UNKNOWN' : 'UNAVAILABLE']
-  const text = `${code} ${said}`.trim()
-  const found = [...signs, ...FOR_GOOD, rest].find(([sign]) => sign.test(text))!
-  const [, known, advice] = found
-  const whole =
-    advice === undefined
-      ? said
-      : FOR_GOOD.includes(found)
-        ? `${advice} (${said})`
-        : `${said}; ${advice}`
-  return new BackendError(known, `${kind}: ${whole}`, { cause })
+  const detail = message.replace(/\.$/, '') || String(code)
+  const formatMismatch = parseVersionError(kind, detail)
+  if (formatMismatch) return formatMismatch
+  const isPermanent =
+    (isAnswer && !TRANSIENT_MESSAGE.test(detail)) ||
+    PROGRAMMING_ERROR_NAME.test((cause as Error | undefined)?.name ?? '')
+  const fallbackRule: Sign = [/^/, isPermanent ? 'UNKNOWN' : 'UNAVAILABLE']
+  const codeAndMessage = `${code} ${detail}`.trim()
+  const rule = [...signs, ...PERMANENT_RULES, fallbackRule].find(([pattern]) =>
+    pattern.test(codeAndMessage),
+  )!
+  const [, errorCode, advice] = rule
+  let fullMessage = detail
+  if (advice !== undefined)
+    fullMessage = PERMANENT_RULES.includes(rule) ? `${advice} (${detail})` : `${detail}; ${advice}`
+  return new BackendError(errorCode, `${kind}: ${fullMessage}`, { cause })
 }

@@ -1,29 +1,33 @@
-/** Errors that every backend reports in the same words. */
+/** Errors that all backends report with the same message. */
 import { BackendError } from '../../errors.ts'
 
-/** The error of a backend that was closed. */
+/** Creates the error for a command that is sent after `close()`. */
 export function closed(kind: string): BackendError {
   return new BackendError('CLOSED', `${kind}: this backend was closed; create a new one`)
 }
 
 /**
- * The error for data written by a version of holdfast that is too old or too new for this one.
+ * Creates the error for data in a storage format that is too old or too new for this version.
  *
- * @param what it is, and where
- * @param known the format that this version writes
+ * @param subject - Describes the data and its location.
+ * @param foundFormat - The format of the data.
+ * @param ownFormat - The format that this version writes.
  */
-export function wrongFormat(what: string, found: number, known: number): BackendError {
-  // It also reads the format after that.
-  const first = `first install the last version that writes format ${Math.max(found, known) - 1}, everywhere`
-  const formats = `${what} has format ${found}, and this version of holdfast writes format ${known}`
-  const text = `${formats}. The two versions are more than one step apart: ${first} (docs/upgrading.md)`
-  return new BackendError('INCOMPATIBLE_VERSION', text)
+export function wrongFormat(subject: string, foundFormat: number, ownFormat: number): BackendError {
+  // Each version also reads the next format, so the intermediate version understands both.
+  const advice = `first install the last version that writes format ${Math.max(foundFormat, ownFormat) - 1}, everywhere`
+  const problem = `${subject} has format ${foundFormat}, and this version of holdfast writes format ${ownFormat}`
+  const message = `${problem}. The two versions are more than one step apart: ${advice} (docs/upgrading.md)`
+  return new BackendError('INCOMPATIBLE_VERSION', message)
 }
 
-/** The same, if one of our own scripts or functions on a server threw the error. */
-export function otherFormat(kind: string, said: string): BackendError | undefined {
-  const [, found, known] = /HOLDFASTVERSION (\d+) (\d+)/.exec(said) ?? []
-  return found === undefined
+/**
+ * Returns an `INCOMPATIBLE_VERSION` error if `message` is a format mismatch raised by holdfast's
+ * server-side scripts or functions.
+ */
+export function parseVersionError(kind: string, message: string): BackendError | undefined {
+  const [, foundFormat, ownFormat] = /HOLDFASTVERSION (\d+) (\d+)/.exec(message) ?? []
+  return foundFormat === undefined
     ? undefined
-    : wrongFormat(`${kind}: the queue of this lock`, Number(found), Number(known))
+    : wrongFormat(`${kind}: the queue of this lock`, Number(foundFormat), Number(ownFormat))
 }

@@ -1,27 +1,29 @@
-/** Looks at many queues. */
 import type { Backend, QueueSnapshot } from '../../contract.ts'
 import type { BackendError } from '../../errors.ts'
 import { MAX_CAPACITY } from '../../contract.ts'
 
-/** The queues of these names. One that is damaged, or that a much newer version has written, must not hide the others. */
+/**
+ * Inspects several locks in one batch, and omits empty queues. A corrupt or incompatible queue is
+ * returned with its `error` set, so that it does not hide the others.
+ */
 export async function looks(
   backend: Backend,
   names: readonly string[],
-  waiters?: number,
+  maxWaiters?: number,
 ): Promise<QueueSnapshot[]> {
-  const answers = backend.execute(
-    names.map((name) => ({ op: 'inspect', name, maxWaiters: waiters }) as const),
+  const results = backend.execute(
+    names.map((name) => ({ op: 'inspect', name, maxWaiters }) as const),
   )
-  const views = await Promise.all(
-    answers.map((answer, index) =>
-      answer.catch((error: unknown) => unreadable(names[index]!, error)),
+  const snapshots = await Promise.all(
+    results.map((result, index) =>
+      result.catch((error: unknown) => toErrorSnapshot(names[index]!, error)),
     ),
   )
-  return views.filter((view) => view !== null)
+  return snapshots.filter((snapshot) => snapshot !== null)
 }
 
-/** @throws the error, if it is not about this queue alone */
-function unreadable(name: string, error: unknown): QueueSnapshot {
+/** Converts an error that concerns a single queue to a snapshot. Rethrows any other error. */
+function toErrorSnapshot(name: string, error: unknown): QueueSnapshot {
   const { code, message } = error as BackendError
   if (code !== 'STORE_CORRUPT' && code !== 'INCOMPATIBLE_VERSION') throw error
   return { name, capacity: MAX_CAPACITY, holders: [], waiters: [], error: message }

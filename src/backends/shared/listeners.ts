@@ -1,20 +1,20 @@
 import type { BackendEvent } from '../../contract.ts'
 
-/** The functions that a backend tells its hints. */
+/** The subscribers to a backend's events. */
 export class Listeners {
-  readonly #all = new Set<(hint: BackendEvent) => void>()
+  readonly #listeners = new Set<(event: BackendEvent) => void>()
 
-  /** @returns a function that removes `hear` */
-  add(hear: (hint: BackendEvent) => void): () => void {
-    this.#all.add(hear)
-    return () => void this.#all.delete(hear)
+  /** Registers a listener, and returns a function that removes it. */
+  add(listener: (event: BackendEvent) => void): () => void {
+    this.#listeners.add(listener)
+    return () => void this.#listeners.delete(listener)
   }
 
-  tell(hint: BackendEvent): void {
-    for (const hear of this.#all) hear(hint)
+  tell(event: BackendEvent): void {
+    for (const listener of this.#listeners) listener(event)
   }
 
   clear(): void {
-    this.#all.clear()
+    this.#listeners.clear()
   }
 }

@@ -1,8 +1,10 @@
 /**
- * Loads the client of a server, which is a package of the user's project: holdfast brings none, and loads only the one that it needs.
+ * Loads database drivers. They are optional peer dependencies, so holdfast imports only the one
+ * that a URL needs.
  *
- * Each import is directly inside a `try`. That tells webpack, Turbopack, Rspack and esbuild that the package may be missing. They would
- * refuse the same import in front of a `.catch()`, and a program with Redis could not be built without the client of MongoDB.
+ * Each `import()` must be directly inside a `try` block, which tells webpack, Turbopack, Rspack and
+ * esbuild that the package is optional. With `.catch()` instead, bundling a program that uses Redis
+ * would fail unless the MongoDB driver was installed too.
  */
 import type { Redis } from 'ioredis'
 import type * as mongodb from 'mongodb'
@@ -28,7 +30,7 @@ export type PostgresClient = OneOf<
 export async function redisClient(): Promise<RedisClient> {
   const errors: unknown[] = []
   try {
-    return { ioredis: defaultOf<unknown>(await import('ioredis')) as typeof Redis }
+    return { ioredis: getDefaultExport<unknown>(await import('ioredis')) as typeof Redis }
   } catch (error) {
     errors.push(error)
   }
@@ -37,37 +39,37 @@ export async function redisClient(): Promise<RedisClient> {
   } catch (error) {
     errors.push(error)
   }
-  throw notLoaded('redis', ['ioredis', 'redis'], errors)
+  throw createLoadError('redis', ['ioredis', 'redis'], errors)
 }
 
 export async function nodeRedisClient(): Promise<typeof redis> {
   try {
     return await import('redis')
   } catch (error) {
-    throw notLoaded('redis', ['redis'], [error])
+    throw createLoadError('redis', ['redis'], [error])
   }
 }
 
 export async function postgresClient(): Promise<PostgresClient> {
   const errors: unknown[] = []
   try {
-    return { pg: defaultOf(await import('pg')) }
+    return { pg: getDefaultExport(await import('pg')) }
   } catch (error) {
     errors.push(error)
   }
   try {
-    return { postgres: defaultOf(await import('postgres')) }
+    return { postgres: getDefaultExport(await import('postgres')) }
   } catch (error) {
     errors.push(error)
   }
-  throw notLoaded('postgres', ['pg', 'postgres'], errors)
+  throw createLoadError('postgres', ['pg', 'postgres'], errors)
 }
 
 export async function mysqlClient(): Promise<typeof mysql2> {
   try {
     return await import('mysql2/promise')
   } catch (error) {
-    throw notLoaded('mysql', ['mysql2'], [error])
+    throw createLoadError('mysql', ['mysql2'], [error])
   }
 }
 
@@ -75,38 +77,44 @@ export async function mongoClient(): Promise<typeof mongodb> {
   try {
     return await import('mongodb')
   } catch (error) {
-    throw notLoaded('mongodb', ['mongodb'], [error])
+    throw createLoadError('mongodb', ['mongodb'], [error])
   }
 }
 
-/** `require` returns the package itself if it is not an ES module. */
-function defaultOf<T>(loaded: { readonly default: T }): T {
+/** Returns a module's default export, or the module itself if `require` loaded it as CommonJS. */
+function getDefaultExport<T>(loaded: { readonly default: T }): T {
   return loaded.default ?? (loaded as T)
 }
 
-/** @param errors one for each package */
-function notLoaded(
+/**
+ * Creates the error for a driver that is missing or failed to load.
+ *
+ * @param errors - The import error of each package, in the same order.
+ */
+function createLoadError(
   kind: string,
   packages: readonly string[],
   errors: readonly unknown[],
 ): BackendError {
-  const broken = packages.findIndex((name, index) => !isMissing(name, errors[index]))
-  if (broken !== -1) {
-    const text = `${kind}: the package ${packages[broken]} does not load: ${messageOf(errors[broken])}`
-    return new BackendError('INVALID_CONFIG', text, { cause: errors[broken] })
+  const brokenIndex = packages.findIndex((name, index) => !isMissing(name, errors[index]))
+  if (brokenIndex !== -1) {
+    const message = `${kind}: the package ${packages[brokenIndex]} failed to load: ${messageOf(errors[brokenIndex])}`
+    return new BackendError('INVALID_CONFIG', message, { cause: errors[brokenIndex] })
   }
-  const [first] = packages
-  // With Plug'n'Play, Yarn does not look at what npm has installed.
+  const [preferredPackage] = packages
+  // Yarn's Plug'n'Play mode ignores packages that npm has installed.
   const command = process.versions['pnp']
-    ? `yarn add ${first}`
-    : `npm install ${first}, or npm install -g ${first} if holdfast was installed with -g`
-  const text =
+    ? `yarn add ${preferredPackage}`
+    : `npm install ${preferredPackage}, or npm install -g ${preferredPackage} if holdfast was installed with -g`
+  const message =
     `${kind}: the package ${packages.join(' or ')} is missing. Install it beside holdfast: ${command}. ` +
     `Or pass your client itself: connect(client). Then build again, if you use a bundler`
-  return new BackendError('INVALID_CONFIG', text, { cause: errors[0] })
+  return new BackendError('INVALID_CONFIG', message, { cause: errors[0] })
 }
 
-/** Whether the package itself was not found, and not one that it needs. Yarn has its own text. */
+/**
+ * Whether the package itself is missing, and not one of its dependencies. Yarn's message differs.
+ */
 function isMissing(name: string, error: unknown): boolean {
   const isNotFound = /^(?:ERR_)?MODULE_NOT_FOUND$/.test(codeOf(error) ?? '')
   return (

@@ -1,4 +1,4 @@
-/** Parses the URLs of servers, by hand because `URL` accepts only one host. */
+/** Parses server URLs. The standard `URL` class is not used, because it accepts only one host. */
 import { BackendError } from '../../errors.ts'
 
 export interface Address {
@@ -6,8 +6,8 @@ export interface Address {
   readonly port: number
 }
 
-/** Makes the error for a malformed URL. */
-export type Wrong = (text: string) => Error
+/** Creates the error for a malformed URL from a description of the problem. */
+export type Wrong = (problem: string) => Error
 
 /** The parts of a URL. Only the user and the password are decoded. */
 export interface UrlParts {
@@ -24,75 +24,80 @@ export interface UrlParts {
 }
 
 /**
- * Makes the errors about a URL. They name its scheme and quote no other part of it.
+ * Returns a factory for errors about `url`. The errors show only its scheme.
  *
- * 1. The password is `p@ss/word`, and the URL is `redis://:p@ss/word@host`.  2. The part before the first @ is taken for the
- * credentials, so `ss` is the host, and `word@host` is the database.  3. "A database is a number, not 'word@host'" is written
- * into a log. In a malformed URL nobody knows where the password ends.
+ * In a malformed URL, any part may belong to the password. For example, in
+ * `redis://:p@ss/word@host`, `ss` would be parsed as the host and `word@host` as the database, so
+ * quoting either would leak the password into logs.
  */
 export function wrongUrl(url: string): Wrong {
   const scheme = /^[a-z][a-z0-9+.-]*:(?:\/\/)?/.exec(url)?.[0] ?? ''
   return (text) => new BackendError('INVALID_CONFIG', `${scheme}…: ${text}`)
 }
 
-/** Remove the passwords from a valid URL, so that it can be shown: the one before the host, and those after the question mark. */
+/** Redacts the passwords in a valid URL, both in the credentials and in query parameters. */
 export function withoutPassword(url: string): string {
   return url.replace(/\/\/[^@]*:.*@/s, '//…@').replaceAll(/([?&][^=&]*pass[^=&]*=)[^&]*/gi, '$1…')
 }
 
-/** Take `scheme://credentials@hosts/path?query` apart. Returns `undefined` if the URL has another form. */
-export function partsOf(url: string, wrong: Wrong): UrlParts | undefined {
+/** Splits `scheme://credentials@hosts/path?query`. Returns `undefined` for any other form. */
+export function partsOf(url: string, createUrlError: Wrong): UrlParts | undefined {
   if (url.split('@').length > 2)
-    throw wrong('there is more than one @ in it; write an @ in a password as %40')
+    throw createUrlError('the URL contains more than one @; write an @ in a password as %40')
   const match = /^([a-z+]+):\/\/(?:([^@?]*)@)?([^/?]*)(\/[^?]*)?(?:\?(.*))?$/s.exec(url)
   if (!match) return undefined
   const [, scheme = '', credentials, hosts = '', path = '', query] = match
   const [user, password] = /^([^:]*):?(.*)$/s
     .exec(credentials ?? '')!
     .slice(1)
-    .map((text) => decoded(text, wrong))
+    .map((text) => decoded(text, createUrlError))
   return { scheme, credentials, user: user!, password: password!, hosts, path, query }
 }
 
-export function decoded(text: string, wrong: Wrong): string {
+/** Percent-decodes one part of a URL. */
+export function decoded(text: string, createUrlError: Wrong): string {
   try {
     return decodeURIComponent(text)
   } catch {
-    throw wrong('a % in it is not percent-encoded; write %25 for a percent sign')
+    throw createUrlError('a % in the URL is not percent-encoded; write %25 for a percent sign')
   }
 }
 
-/** Parse `host`, `host:port` and `[::1]:port`, separated by commas. @param port the default port */
-export function addressesOf(hosts: string, usualPort: number, wrong: Wrong): Address[] {
+/** Parses a comma-separated list of `host`, `host:port` and `[::1]:port`. */
+export function addressesOf(hosts: string, defaultPort: number, createUrlError: Wrong): Address[] {
   // A secret that was read from a file often ends with a newline.
-  if (/\s/.test(hosts)) throw wrong('there is a space or a newline in it; remove it')
+  if (/\s/.test(hosts)) throw createUrlError('the URL contains a space or a newline; remove it')
   return hosts.split(',').map((text) => {
     const match = /^(\[[\da-f:.]+\]|[^:[\]]+)(?::(\d{1,5}))?$/i.exec(text)
-    if (!match) throw wrong('it has no list of hosts; write host:port,host:port')
-    const port = match[2] === undefined ? usualPort : Number(match[2])
+    if (!match) throw createUrlError('the URL has no list of hosts; use host:port,host:port')
+    const port = match[2] === undefined ? defaultPort : Number(match[2])
     if (match[2] !== undefined && (port < 1 || port > 65_535))
-      throw wrong('a port is a number from 1 to 65535')
+      throw createUrlError('a port is a number from 1 to 65535')
     return { host: match[1]!.replaceAll(/[[\]]/g, ''), port }
   })
 }
 
-/** The query parameters, decoded. @param known the parameters that exist, each with an example value for the error message */
+/**
+ * Parses and decodes a query string. Rejects unknown and duplicate parameters.
+ *
+ * @param examples - The supported parameters, each with an example value for the error message.
+ */
 export function parametersOf(
   query: string | undefined,
-  known: Readonly<Record<string, string>>,
-  wrong: Wrong,
+  examples: Readonly<Record<string, string>>,
+  createUrlError: Wrong,
 ): ReadonlyMap<string, string> {
   const parameters = new Map<string, string>()
   for (const pair of query?.split('&') ?? []) {
     const [key = '', value = ''] = pair.split('=', 2)
-    if (!Object.hasOwn(known, key)) {
-      const pairs = Object.entries(known).map((each) => each.join('='))
-      throw wrong(
+    if (!Object.hasOwn(examples, key)) {
+      const pairs = Object.entries(examples).map((example) => example.join('='))
+      throw createUrlError(
         `unknown parameter; it takes only ?${pairs.join('&')}. In a password, write ? as %3F`,
       )
     }
-    if (parameters.has(key)) throw wrong(`${key} is given twice; give it once`)
-    parameters.set(key, decoded(value, wrong))
+    if (parameters.has(key)) throw createUrlError(`${key} is given twice; remove one`)
+    parameters.set(key, decoded(value, createUrlError))
   }
   return parameters
 }

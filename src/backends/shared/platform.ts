@@ -1,11 +1,10 @@
 /**
- * Differences between operating systems. The special cases of the file store and of `holdfast run` have their reasons here.
+ * Operating system differences that affect the file backend and `holdfast run`.
  *
- * Linux has files that show when a process was started, its environment, its descriptors and its namespaces. A Mac has none of that. There, `ps`
- * lists the processes, and a process is known by its pid alone.
- *
- * Windows has pipes instead of sockets, and no signals. Its pipes are not files: a pipe exists only while a process listens on it. Access
- * to a file depends on a list of users there, and its mode says nothing about that.
+ * - Linux exposes a process's start time, environment, file descriptors and namespaces in `/proc`.
+ * - macOS has no `/proc`. Processes are listed with `ps`, and identified by their PID alone.
+ * - Windows has named pipes instead of Unix sockets, and no signals. A pipe exists only while a
+ *   process listens on it. File access is controlled by ACLs, which the file mode does not reflect.
  */
 import { closeSync, fsyncSync, openSync, readFileSync, readlinkSync } from 'node:fs'
 import { hostname } from 'node:os'
@@ -14,36 +13,45 @@ import { join } from 'node:path'
 export const LINUX: boolean = process.platform === 'linux'
 export const WINDOWS: boolean = process.platform === 'win32'
 
-/** The error of a connection to a process that has ended. A socket of a dead process is still there, and a pipe is not. */
+/**
+ * The error code for connecting to a process that has exited. Its Unix socket file remains, whereas
+ * its Windows pipe disappears.
+ */
 export const NOBODY_LISTENS: string = WINDOWS ? 'ENOENT' : 'ECONNREFUSED'
 
 /**
- * Whether a live process refuses connections, too, when it is busy and many connections wait to be accepted: 128 on a Mac. Linux gives another
- * error then.
+ * Whether a live process also refuses connections when its listen backlog is full (128 on macOS).
+ * Linux reports a different error in that case.
  */
 export const REFUSES_WHEN_BUSY: boolean = !LINUX && !WINDOWS
 
-/** Stands for a boot id that a process cannot know. Then, only a clock that has gone back shows that the machine was restarted. */
+/**
+ * Placeholder for an unavailable boot ID. A reboot can then only be detected by the monotonic clock
+ * going backwards.
+ */
 export const NO_BOOT_ID = ''
 
-/** The address of a socket has room for 108 bytes on Linux and for 104 elsewhere. The last byte only marks the end. */
-const SOCKET_PATH_BYTES_MAX = 103
+/** `sun_path` holds 108 bytes on Linux and 104 elsewhere, including the terminating NUL. */
+const MAX_SOCKET_PATH_BYTES = 103
 
-/** Changes with every boot. */
+/** Returns an ID that changes with every boot, or `NO_BOOT_ID` if it is unavailable. */
 export function bootId(): string {
   if (WINDOWS) return NO_BOOT_ID
   if (LINUX) return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
   const { spawnSync } = process.getBuiltinModule('node:child_process')
-  // The sandbox of a coding agent does not allow this.
+  // This can fail in a sandbox, such as that of a coding agent.
   const { status, stdout } = spawnSync('/usr/sbin/sysctl', ['-n', 'kern.bootsessionuuid'], {
     encoding: 'utf8',
   })
   return status === 0 ? stdout.trim() : NO_BOOT_ID
 }
 
-/** Processes with the same text read the same monotonic clock, and can connect to each other. */
+/**
+ * Identifies this process's time namespace. Processes with the same value share a monotonic clock,
+ * and can connect to each other.
+ */
 export function timeNamespace(): string {
-  // A container has its own pipes, and its own name.
+  // A Windows container has its own pipe namespace, and its own host name.
   if (WINDOWS) return hostname()
   try {
     return readlinkSync('/proc/self/ns/time')
@@ -54,21 +62,21 @@ export function timeNamespace(): string {
 }
 
 /**
- * The path of a socket, in the form that its address needs. On Linux, a path that is too long goes through the descriptor of its directory.
- * On Windows, pipes have a namespace of their own.
+ * Returns the address of a Unix socket, or of a named pipe on Windows. On Linux, a path that is too
+ * long for `sun_path` is shortened by going through the directory's file descriptor.
  *
- * @returns a path on which nobody can listen if the system has no way to reach it
+ * @returns A path on which `listen` fails, if the path is too long and cannot be shortened.
  */
-export function socketPath(directory: string, descriptor: number, name: string): string {
+export function socketPath(directory: string, directoryFd: number, name: string): string {
   if (WINDOWS) return `\\\\.\\pipe\\holdfast-${name}`
   const path = join(directory, name)
-  if (Buffer.byteLength(path) <= SOCKET_PATH_BYTES_MAX) return path
-  return LINUX ? `/proc/self/fd/${descriptor}/${name}` : `/dev/null/${name}`
+  if (Buffer.byteLength(path) <= MAX_SOCKET_PATH_BYTES) return path
+  return LINUX ? `/proc/self/fd/${directoryFd}/${name}` : `/dev/null/${name}`
 }
 
-/** Makes sure that a new file is still there after a crash of the machine. */
+/** Makes the creation of a file durable, so that it survives a machine crash. */
 export function syncNewFile(directory: string, file: number): void {
-  // Windows cannot sync a directory. But NTFS records that a file was created before it writes the contents.
+  // Windows cannot fsync a directory, but NTFS journals a file's creation before its contents.
   if (WINDOWS) return fsyncSync(file)
   const fd = openSync(directory, 'r')
   try {

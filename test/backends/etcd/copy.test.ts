@@ -1,26 +1,31 @@
 /** The copy of a queue, with events in every order in which a server may send them. It says who should ask. */
 import { expect, test } from 'vitest'
-import type { Member, EtcdQueue } from '../../../src/backends/etcd/notifications.ts'
-import { QueueCopy } from '../../../src/backends/etcd/notifications.ts'
+import type { WatchedRequest, EtcdQueue } from '../../../src/backends/etcd/notifications.ts'
+import { QueueCache } from '../../../src/backends/etcd/notifications.ts'
 import { EtcdError, GRPC } from '../../../src/backends/etcd/errors.ts'
-import { encode, keyOf, keysOf, placeOf } from '../../../src/backends/etcd/keys.ts'
+import {
+  encodeRecord,
+  getRequestKey,
+  getQueueRange,
+  parseStoredRequest,
+} from '../../../src/backends/etcd/keys.ts'
 import type { Message } from '../../../src/backends/etcd/rpc.ts'
-import { EVENT } from '../../../src/backends/etcd/rpc.ts'
-import type { WatcherEvents, Watches } from '../../../src/backends/etcd/watches.ts'
+import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
+import type { WatchHandlers, Watches } from '../../../src/backends/etcd/watches.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
 /** A key that was created at a revision. Its id is one letter. */
 function kv(id: string, createRevision: number, modRevision = createRevision) {
-  const value = encode({
+  const value = encodeRecord({
     ownerToken: id,
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
-    keptMs: 1000,
-    joinedAt: 0,
+    leaseTtlMs: 1000,
+    enqueuedAt: 0,
   })
   return {
-    key: keyOf({ name: 'q', ownerToken: id }),
+    key: getRequestKey({ name: 'q', ownerToken: id }),
     createRevision,
     modRevision,
     version: 1,
@@ -30,11 +35,11 @@ function kv(id: string, createRevision: number, modRevision = createRevision) {
 }
 
 const put = (id: string, revision: number): Message<'Event'> => ({
-  type: EVENT.put,
+  type: EVENT_TYPE.put,
   kv: kv(id, revision),
 })
 const gone = (id: string, revision: number): Message<'Event'> => ({
-  type: EVENT.delete,
+  type: EVENT_TYPE.delete,
   kv: kv(id, 0, revision),
 })
 
@@ -42,7 +47,7 @@ function made() {
   const time = simulatedTime()
   const told: number[] = []
   const reads: ((queue: EtcdQueue) => void)[] = []
-  const watched: WatcherEvents[] = []
+  const watched: WatchHandlers[] = []
   let isIdle = false
   const watches: Pick<Watches, 'watch'> = {
     watch(_range, events) {
@@ -50,14 +55,14 @@ function made() {
       return () => {}
     },
   }
-  const copy = new QueueCopy({
+  const copy = new QueueCache({
     name: 'q',
-    range: keysOf('q'),
+    range: getQueueRange('q'),
     watches,
     runtime: time.runtime(),
-    read: () => new Promise((resolve) => reads.push(resolve)),
-    tell: (hint) => void (hint.type === 'request-changed' && told.push(hint.fencingToken)),
-    idle: () => (isIdle = true),
+    readQueue: () => new Promise((resolve) => reads.push(resolve)),
+    emit: (hint) => void (hint.type === 'request-changed' && told.push(hint.fencingToken)),
+    onIdle: () => (isIdle = true),
   })
   return {
     copy,
@@ -65,16 +70,16 @@ function made() {
     told,
     isIdle: () => isIdle,
     watch: () => watched.at(-1)!,
-    member: (id: string, fencingToken: number): Member => ({
+    member: (id: string, fencingToken: number): WatchedRequest => ({
       name: 'q',
-      key: keyOf({ name: 'q', ownerToken: id }),
+      key: getRequestKey({ name: 'q', ownerToken: id }),
       fencingToken,
     }),
     /** Answer the oldest read with the entries on the server at a revision. */
-    answer: async (revision: number, places: Record<string, number>): Promise<void> => {
+    answer: async (revision: number, requests: Record<string, number>): Promise<void> => {
       reads.shift()!({
         revision,
-        places: Object.entries(places).map(([id, at]) => placeOf(kv(id, at))),
+        requests: Object.entries(requests).map(([id, at]) => parseStoredRequest(kv(id, at))),
       })
       await new Promise((resolve) => setImmediate(resolve))
     },
@@ -84,9 +89,9 @@ function made() {
 test('who comes or leaves while the queue is read is missed by neither', async () => {
   const { copy, told, watch, answer, member } = made()
   copy.add(member('b', 12))
-  watch().stands()
-  watch().heard([put('b', 12)])
-  watch().heard([gone('a', 13)])
+  watch().onCreated()
+  watch().onEvents([put('b', 12)])
+  watch().onEvents([gone('a', 13)])
   await answer(12, { a: 9, b: 12 })
   expect(told).toEqual([12])
 })
@@ -94,33 +99,33 @@ test('who comes or leaves while the queue is read is missed by neither', async (
 test('an event that is older than the read changes nothing', async () => {
   const { copy, told, watch, answer, member } = made()
   copy.add(member('b', 12))
-  watch().stands()
+  watch().onCreated()
   await answer(14, { c: 11, b: 12 })
-  watch().heard([put('a', 9), gone('a', 13)])
+  watch().onEvents([put('a', 9), gone('a', 13)])
   expect(told).toEqual([])
-  watch().heard([gone('c', 15)])
+  watch().onEvents([gone('c', 15)])
   expect(told).toEqual([12])
 })
 
 test('an entry that the copy has not heard of yet is not taken for gone', async () => {
   const { copy, told, watch, answer, member } = made()
-  watch().stands()
+  watch().onCreated()
   await answer(10, { a: 9 })
   copy.add(member('b', 12))
-  watch().heard([put('x', 11)])
+  watch().onEvents([put('x', 11)])
   expect(told).toEqual([])
-  watch().heard([put('b', 12)])
-  watch().heard([gone('b', 13)])
+  watch().onEvents([put('b', 12)])
+  watch().onEvents([gone('b', 13)])
   expect(told).toEqual([12])
 })
 
 test('when the stream was opened again the queue is read again, because nobody told what happened meanwhile', async () => {
   const { copy, told, watch, answer, member } = made()
   copy.add(member('b', 12))
-  watch().stands()
+  watch().onCreated()
   await answer(12, { a: 9, b: 12 })
   expect(told).toEqual([])
-  watch().stands()
+  watch().onCreated()
   await answer(13, { b: 12 })
   expect(told).toEqual([12])
 })
@@ -128,12 +133,12 @@ test('when the stream was opened again the queue is read again, because nobody t
 test('after a refused watch the queue is read anew, and who is gone hears of it', async () => {
   const { copy, told, watch, answer, member, time } = made()
   copy.add(member('a', 9))
-  watch().stands()
+  watch().onCreated()
   await answer(10, { a: 9 })
   expect(told.splice(0)).toEqual([9])
-  watch().ended(new EtcdError(GRPC.permissionDenied, 'refused'))
+  watch().onRejected(new EtcdError(GRPC.permissionDenied, 'refused'))
   await time.advance(1000)
-  watch().stands()
+  watch().onCreated()
   await answer(20, { b: 12 })
   expect(told).toEqual([9])
 })

@@ -1,6 +1,6 @@
 /** The findings of `diagnose` for each version of etcd. */
 import { expect, test } from 'vitest'
-import { versionOf } from '../../../src/backends/etcd/diagnose.ts'
+import { checkVersion } from '../../../src/backends/etcd/diagnose.ts'
 
 test.each([
   ['3.3.27', 'error', 'upgrade to 3.4'],
@@ -12,7 +12,7 @@ test.each([
   ['3.7.0-rc.0', 'ok', ''],
   ['4.4.0', 'ok', ''],
 ] as const)('%s: %s', (version, level, next) => {
-  const finding = versionOf(version)
+  const finding = checkVersion(version)
   expect(finding.severity).toBe(level)
   expect(finding.message).toContain(`version ${version}`)
   expect(finding.message).toContain(next)

@@ -2,10 +2,15 @@
 import { expect, test, vi } from 'vitest'
 import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
-import { EtcdError, GRPC, etcdError, parseStatus } from '../../../src/backends/etcd/errors.ts'
+import {
+  EtcdError,
+  GRPC,
+  toEtcdBackendError,
+  parseStatus,
+} from '../../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
-import { keyOf, keysFrom } from '../../../src/backends/etcd/keys.ts'
-import type { Message, Sent } from '../../../src/backends/etcd/rpc.ts'
+import { getRequestKey, getPrefixRange } from '../../../src/backends/etcd/keys.ts'
+import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
 import { Watches } from '../../../src/backends/etcd/watches.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -52,7 +57,7 @@ function createEntry(name: string): LockRequest {
 }
 
 async function readLeaseId(entry: LockRequest): Promise<bigint> {
-  return (await admin.call('Range', { key: keyOf(entry) })).kvs[0]!.lease
+  return (await admin.call('Range', { key: getRequestKey(entry) })).kvs[0]!.lease
 }
 
 /** Watches one key, and records the keys of the events that arrive. */
@@ -61,9 +66,9 @@ function watchKey(watches: Watches, key: string) {
   const stop = watches.watch(
     { key: Buffer.from(key), rangeEnd: Buffer.from(`${key}\0`) },
     {
-      stands: () => void (state.isCreated = true),
-      heard: (events) => void state.received.push(...events.map(({ kv }) => String(kv?.key))),
-      ended: () => {},
+      onCreated: () => void (state.isCreated = true),
+      onEvents: (events) => void state.received.push(...events.map(({ kv }) => String(kv?.key))),
+      onRejected: () => {},
     },
   )
   return Object.assign(state, { stop })
@@ -117,7 +122,7 @@ test.each([
   ['etcdserver: permission denied', 'PERMISSION_DENIED'],
   ['etcdserver: something new', 'UNKNOWN'],
 ])('"%s" without its gRPC code is reported as %s', (message, code) => {
-  expect(etcdError(parseStatus(GRPC.unknown, message))).toMatchObject({ code })
+  expect(toEtcdBackendError(parseStatus(GRPC.unknown, message))).toMatchObject({ code })
 })
 
 test('a holder and a waiter outlive their first leases, and the waiter is served', async () => {
@@ -125,7 +130,7 @@ test('a holder and a waiter outlive their first leases, and the waiter is served
   const lease = await locks.acquire('report', { ttl: '4s' })
   const waiter = other.acquire('report', { ttl: '4s' })
   const readKeys = async () =>
-    (await admin.call('Range', keysFrom(''))).kvs.filter(({ key }) => key.includes('report/'))
+    (await admin.call('Range', getPrefixRange(''))).kvs.filter(({ key }) => key.includes('report/'))
   await expect.poll(readKeys).toHaveLength(2)
   const first = await readKeys()
   for (const { lease: id } of first)
@@ -154,9 +159,9 @@ test('a renewal that arrives late cannot undo a later keep-alive at a member', a
   const entry = createEntry('late')
   await acquire(entry)
   const callProxy = client.callAll.bind(client)
-  let late: Sent<'TxnRequest'> = {}
+  let late: MessageInit<'TxnRequest'> = {}
   const calls = vi.spyOn(client, 'callAll').mockImplementation(async (method, requests) => {
-    const request = requests[0] as Sent<'TxnRequest'>
+    const request = requests[0] as MessageInit<'TxnRequest'>
     if (!request.compare) return callProxy(method, requests)
     late = request
     throw new EtcdError(GRPC.unavailable, 'the connection was closed')

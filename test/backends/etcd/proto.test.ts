@@ -5,7 +5,7 @@ import { Codec } from '../../../src/backends/etcd/protobuf.ts'
 
 const schema = new Codec({
   Inner: { a: [1, 'int'] },
-  Text: { b: [2, 'text'] },
+  Text: { b: [2, 'string'] },
   Outer: { c: [3, 'Inner'] },
   Signed: { a: [1, 'id'] },
   Some: { count: [1, 'int'] },
@@ -15,10 +15,10 @@ const schema = new Codec({
     id: [2, 'id'],
     yes: [3, 'bool'],
     raw: [4, 'bytes'],
-    text: [5, 'text'],
+    text: [5, 'string'],
     inner: [6, 'Inner'],
-    many: [7, 'int', 'many'],
-    inners: [8, 'Inner', 'many'],
+    many: [7, 'int', 'repeated'],
+    inners: [8, 'Inner', 'repeated'],
     far: [1000, 'int'],
   },
 } as const)
@@ -125,5 +125,5 @@ test('half a message is an error, and never a wrong message of its own making', 
   expect(() => schema.decode('Whole', Buffer.from('2a05616263', 'hex'))).toThrow(
     'in the middle of a field',
   )
-  expect(() => read('Inner', '1b')).toThrow('no wire type')
+  expect(() => read('Inner', '1b')).toThrow('unknown wire type')
 })

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import type { TestContext } from 'vitest'
 import { describe, expect, test, vi } from 'vitest'
-import { GRPC, etcdError, parseStatus } from '../../../src/backends/etcd/errors.ts'
+import { GRPC, toEtcdBackendError, parseStatus } from '../../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import type { Backend, LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
@@ -328,7 +328,7 @@ describe.concurrent('certificates', () => {
     const without = locksAt(`etcds://${host}?ca=${file('ca.crt')}`, onTestFinished)
     const refusal = {
       code: 'INVALID_CONFIG',
-      message: expect.stringContaining('it may want a certificate') as string,
+      message: expect.stringContaining('it may require a client certificate') as string,
     }
     await expect(without.acquire('x', { wait: 0 })).rejects.toMatchObject(refusal)
     const members = locksAt(`etcds://127.0.0.1:1,${host}`, onTestFinished)
@@ -354,7 +354,7 @@ describe.concurrent('diagnose', () => {
     const etcd = await startEtcd(onTestFinished, 3)
     const hosts = etcd.endpoints.map((endpoint) => endpoint.replace('http://', ''))
     const locks = locksAt(`etcd://${hosts.join(',')}`, onTestFinished)
-    expect(levels(await locks.diagnose(), 'ok')).toContain('leader: this member knows the leader')
+    expect(levels(await locks.diagnose(), 'ok')).toContain('leader: this member has a leader')
     await etcd.members[1]!.kill()
     // If that member was the leader, the others elect a new one soon.
     await vi.waitFor(async () => expect(levels(await locks.diagnose(), 'error')).toEqual([]), WAIT)
@@ -424,5 +424,7 @@ test.for(['without', 'with'])(
 )
 
 test('a write that is dropped during a leader transfer is retried', () => {
-  expect(etcdError(parseStatus(GRPC.unknown, 'raft proposal dropped')).code).toBe('UNAVAILABLE')
+  expect(toEtcdBackendError(parseStatus(GRPC.unknown, 'raft proposal dropped')).code).toBe(
+    'UNAVAILABLE',
+  )
 })

@@ -23,7 +23,7 @@ test('users and files', () => {
     .join('&')
   const client = parseEtcdUrl(`etcds://us%40er:p%3Ass@a?${files}`)
   expect(client).toMatchObject({ endpoints: ['https://a:2379'], user: 'us@er', password: 'p:ss' })
-  const security = client.security as () => unknown
+  const security = client.readTlsOptions as () => unknown
   const read = { ca: Buffer.from('ca'), cert: Buffer.from('cert'), key: Buffer.from('key') }
   expect(security()).toEqual(read)
   // A certificate is replaced before it expires.
@@ -37,12 +37,12 @@ test.each([
   ['etcd://a,,b', 'no list of hosts'],
   ['etcd://a:port', 'no list of hosts'],
   ['etcd://a/b', 'not an etcd URL'],
-  ['etcd://user@a', 'write user:password@'],
-  ['etcd://:secret@a', 'write user:password@'],
+  ['etcd://user@a', 'use user:password@'],
+  ['etcd://:secret@a', 'use user:password@'],
   ['etcd://u:p%zz@a', 'not percent-encoded'],
   ['etcd://a?replicas=1', 'it takes only ?ca=ca.crt&cert=me.crt'],
   ['etcds://a?ca=a&ca=b', 'ca is given twice'],
-  ['etcd://a?ca=ca.crt', 'write etcds://'],
+  ['etcd://a?ca=ca.crt', 'use etcds://'],
   ['etcds://a?cert=me.crt', 'together'],
   ['etcds://a?ca=/no/such/file', 'a certificate or its key cannot be read'],
 ])('%s is refused', (url, said) => {

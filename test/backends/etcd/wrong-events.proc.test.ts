@@ -3,9 +3,9 @@ import { expect, test, vi } from 'vitest'
 import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
-import { keyOf } from '../../../src/backends/etcd/keys.ts'
+import { getRequestKey } from '../../../src/backends/etcd/keys.ts'
 import type { Message } from '../../../src/backends/etcd/rpc.ts'
-import { EVENT } from '../../../src/backends/etcd/rpc.ts'
+import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { Etcd } from '../../helpers/etcd.ts'
@@ -30,9 +30,12 @@ function createEntry(name: string, capacity = 1, wait = true): LockRequest {
 }
 
 /** Builds an event about an existing key, at a revision that etcd has not reached. */
-async function forgeEvent(type: keyof typeof EVENT, entry: LockRequest): Promise<Message<'Event'>> {
-  const { kvs, header } = await admin.call('Range', { key: keyOf(entry) })
-  return { type: EVENT[type], kv: { ...kvs[0]!, modRevision: header!.revision + 1000 } }
+async function forgeEvent(
+  type: keyof typeof EVENT_TYPE,
+  entry: LockRequest,
+): Promise<Message<'Event'>> {
+  const { kvs, header } = await admin.call('Range', { key: getRequestKey(entry) })
+  return { type: EVENT_TYPE[type], kv: { ...kvs[0]!, modRevision: header!.revision + 1000 } }
 }
 
 /** Joins with `entry` on a new backend, and waits until that backend has cached the queue. */
@@ -121,7 +124,7 @@ test('a holder survives a false deletion event, and is still notified of a real 
   inject(await forgeEvent('delete', holder))
   expect(hints.splice(0)).toHaveLength(1)
   expect(await renew(holder, TTL_MS)).toMatchObject({ status: 'held' })
-  await admin.call('DeleteRange', { key: keyOf(holder) })
+  await admin.call('DeleteRange', { key: getRequestKey(holder) })
   await expect.poll(() => hints).toHaveLength(1)
   expect(await renew(holder, TTL_MS)).toEqual({ status: 'not-found' })
 })

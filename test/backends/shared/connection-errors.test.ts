@@ -23,6 +23,6 @@ test.each([
   await once(server.listen(0, '127.0.0.1'), 'listening')
   const address = url.replace('HOST', `127.0.0.1:${(server.address() as AddressInfo).port}`)
   await expect(forTest(connect(address)).tryAcquire('a')).rejects.toThrow(
-    'the server refuses this client',
+    'the server rejected the TLS handshake',
   )
 })

@@ -57,8 +57,8 @@ const field: readonly Patch[] = [
   },
   {
     file: 'backends/etcd/queues.ts',
-    find: 'encode(record)',
-    replace: 'encode({ ...record, colour: "red" })',
+    find: 'encodeRecord(record)',
+    replace: 'encodeRecord({ ...record, colour: "red" })',
   },
 ]
 

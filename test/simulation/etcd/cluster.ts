@@ -7,10 +7,15 @@
  */
 import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
 import { GRPC } from '../../../src/backends/etcd/errors.ts'
-import type { EtcdPlace } from '../../../src/backends/etcd/keys.ts'
-import { holdersOf, keysOf, nameOf, placeOf } from '../../../src/backends/etcd/keys.ts'
-import type { Message, Sent } from '../../../src/backends/etcd/rpc.ts'
-import { EVENT } from '../../../src/backends/etcd/rpc.ts'
+import type { StoredRequest } from '../../../src/backends/etcd/keys.ts'
+import {
+  selectHolders,
+  getQueueRange,
+  parseLockName,
+  parseStoredRequest,
+} from '../../../src/backends/etcd/keys.ts'
+import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
+import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { Timer } from '../../../src/runtime/runtime.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder } from '../../../verify/history.ts'
@@ -52,7 +57,7 @@ interface Watcher {
 }
 
 interface KnownEntry {
-  readonly place: EtcdPlace
+  readonly place: StoredRequest
   readonly seen: Seen
   readonly madeAt: number
 }
@@ -210,7 +215,11 @@ export class Cluster implements Site {
     for (const watcher of this.#watchers) if (watcher.side === side) this.#unwatch(watcher)
   }
 
-  watch(side: MemberSide, member: Member, { create, cancel }: Sent<'WatchRequest'>): void {
+  watch(
+    side: MemberSide,
+    member: Member,
+    { createRequest: create, cancelRequest: cancel }: MessageInit<'WatchRequest'>,
+  ): void {
     member.run(() => {
       if (cancel) {
         for (const each of this.#watchers)
@@ -251,24 +260,27 @@ export class Cluster implements Site {
       case 'Range':
         return { ...this.#keys.range(message), header: this.#header() }
       case 'LeaseGrant': {
-        const granted = this.#leases.grant((message as Sent<'LeaseGrantRequest'>).ttl ?? 0, leader)
+        const granted = this.#leases.grant(
+          (message as MessageInit<'LeaseGrantRequest'>).ttl ?? 0,
+          leader,
+        )
         this.#watchExpiry()
         return { ...granted, error: '', header: this.#header() }
       }
       case 'LeaseKeepAlive': {
         if (this.#plan.isProxied) throw new Refusal(GRPC.canceled, 'context canceled')
-        const { id = 0n } = message as Sent<'LeaseKeepAliveRequest'>
+        const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
         const ttl = this.#leases.renew(id, leader)
         // The lease has ended, though it is not removed yet.
         if (ttl === 0) this.#revoke(id)
         return { id, ttl, header: this.#header() }
       }
       case 'LeaseRevoke':
-        if (!this.#revoke((message as Sent<'LeaseKeepAliveRequest'>).id ?? 0n))
+        if (!this.#revoke((message as MessageInit<'LeaseKeepAliveRequest'>).id ?? 0n))
           throw new Refusal(GRPC.notFound, 'etcdserver: requested lease not found')
         return { header: this.#header() }
       case 'LeaseTimeToLive': {
-        const { id = 0n } = message as Sent<'LeaseKeepAliveRequest'>
+        const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
         return { id, ttl: this.#leases.secondsLeft(id, leader), header: this.#header() }
       }
       default:
@@ -303,7 +315,7 @@ export class Cluster implements Site {
     const kvs = this.#keys.in(range)
     return kvs.length === 0
       ? []
-      : [{ type: EVENT.delete, kv: { ...this.#random.pick(kvs), modRevision } }]
+      : [{ type: EVENT_TYPE.delete, kv: { ...this.#random.pick(kvs), modRevision } }]
   }
 
   /** A member tells a watch what it has applied, in order. */
@@ -476,7 +488,9 @@ export class Cluster implements Site {
     const seen = this.#observer.entries(name)[nth]
     const kv =
       seen &&
-      this.#keys.in(keysOf(name)).find(({ createRevision }) => createRevision === seen.fencingToken)
+      this.#keys
+        .in(getQueueRange(name))
+        .find(({ createRevision }) => createRevision === seen.fencingToken)
     if (!kv || !this.#leader) return
     this.#observer.evicted(name, seen)
     this.#keys.delete(kv)
@@ -489,12 +503,12 @@ export class Cluster implements Site {
   }
 
   #lookOf(name: string): Look | undefined {
-    const entries = this.#keys.in(keysOf(name)).map((kv) => this.#entryOf(kv))
+    const entries = this.#keys.in(getQueueRange(name)).map((kv) => this.#entryOf(kv))
     entries.sort((a, b) => a.place.fencingToken - b.place.fencingToken)
-    const places = entries.map(({ place }) => place)
-    const [first] = places
+    const requests = entries.map(({ place }) => place)
+    const [first] = requests
     if (!first) return undefined
-    const count = holdersOf(places).length
+    const count = selectHolders(requests).length
     const seen = entries.map((entry) => entry.seen)
     return {
       capacity: first.record.capacity,
@@ -506,9 +520,9 @@ export class Cluster implements Site {
   #entryOf(kv: Message<'KeyValue'>): KnownEntry {
     let entry = this.#entries.get(kv)
     if (!entry) {
-      const place = placeOf(kv)
-      const { weight, retainedUntil: until, keptMs, metadata } = place.record
-      const lingersUntil = until === undefined ? undefined : this.#world.now() + keptMs
+      const place = parseStoredRequest(kv)
+      const { weight, retainedUntil: until, leaseTtlMs, metadata } = place.record
+      const lingersUntil = until === undefined ? undefined : this.#world.now() + leaseTtlMs
       entry = {
         place,
         madeAt: this.#world.now(),
@@ -520,7 +534,7 @@ export class Cluster implements Site {
   }
 
   #namesOf(kvs: readonly Message<'KeyValue'>[]): string[] {
-    return [...new Set(kvs.flatMap(({ key }) => nameOf(key) ?? []))]
+    return [...new Set(kvs.flatMap(({ key }) => parseLockName(key) ?? []))]
   }
 
   /** Calls `what` after so long, or when all faults are over. */

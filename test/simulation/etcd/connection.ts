@@ -6,8 +6,17 @@
  */
 import type { EtcdError } from '../../../src/backends/etcd/errors.ts'
 import { GRPC } from '../../../src/backends/etcd/errors.ts'
-import type { Connection, HearWatch, WatchStream } from '../../../src/backends/etcd/connection.ts'
-import type { Method, RequestOf, ResponseOf, Sent } from '../../../src/backends/etcd/rpc.ts'
+import type {
+  Connection,
+  WatchListener,
+  WatchStream,
+} from '../../../src/backends/etcd/connection.ts'
+import type {
+  Method,
+  RpcRequest,
+  RpcResponse,
+  MessageInit,
+} from '../../../src/backends/etcd/rpc.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { MessageKind } from '../plan.ts'
 import type { Fate, Wire } from '../wire.ts'
@@ -76,12 +85,12 @@ export class SimulatedConnection implements Connection {
     return connection
   }
 
-  call<M extends Method>(method: M, requests: readonly RequestOf<M>[]): Promise<ResponseOf<M>[]> {
+  call<M extends Method>(method: M, requests: readonly RpcRequest<M>[]): Promise<RpcResponse<M>[]> {
     return Promise.all(requests.map((request) => this.#call(method, request)))
   }
 
-  async #call<M extends Method>(method: M, request: RequestOf<M>): Promise<ResponseOf<M>> {
-    return new Promise<ResponseOf<M>>((resolve, reject) => {
+  async #call<M extends Method>(method: M, request: RpcRequest<M>): Promise<RpcResponse<M>> {
+    return new Promise<RpcResponse<M>>((resolve, reject) => {
       if (this.#ended) return reject(this.#said(this.#ended))
       const failed = (error: Error): void => {
         this.#open.delete(failed)
@@ -95,14 +104,14 @@ export class SimulatedConnection implements Connection {
           if (this.#ended || this.#silent) return
           this.#open.delete(failed)
           if (error) reject(this.#said(error))
-          else resolve(answer as ResponseOf<M>)
+          else resolve(answer as RpcResponse<M>)
         },
         (error: Error) => this.#end(error),
       )
     })
   }
 
-  watch(hear: HearWatch): WatchStream {
+  watch(hear: WatchListener): WatchStream {
     if (this.#ended) throw this.#said(this.#ended)
     let over = false
     let tell!: () => void
@@ -126,7 +135,8 @@ export class SimulatedConnection implements Connection {
       get dead() {
         return wire.inbox.dead
       },
-      tell: (response, op) => say(this.#wire.fate(op), () => hear(response as ResponseOf<'Watch'>)),
+      tell: (response, op) =>
+        say(this.#wire.fate(op), () => hear(response as RpcResponse<'Watch'>)),
       end: () => say(this.#wire.fate('watch'), failed),
     }
     this.#cluster.opened(side, this.#member)
@@ -196,11 +206,18 @@ class Lane {
 function verbOf(method: Method, message: object): MessageKind {
   if (method === 'LeaseKeepAlive') return 'renew'
   if (method !== 'Txn') return 'read'
-  return has('put', message) ? 'acquire' : has('delete', message) ? 'release' : 'read'
+  return has('requestPut', message)
+    ? 'acquire'
+    : has('requestDeleteRange', message)
+      ? 'release'
+      : 'read'
 }
 
-function has(step: 'put' | 'delete', { success = [], failure = [] }: Sent<'TxnRequest'>): boolean {
+function has(
+  step: 'requestPut' | 'requestDeleteRange',
+  { success = [], failure = [] }: MessageInit<'TxnRequest'>,
+): boolean {
   return [...success, ...failure].some(
-    (each) => each[step] !== undefined || (each.transaction && has(step, each.transaction)),
+    (each) => each[step] !== undefined || (each.requestTxn && has(step, each.requestTxn)),
   )
 }

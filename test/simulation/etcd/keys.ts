@@ -3,8 +3,14 @@
  * tells what has happened since a revision. A field that the backend leaves out of a request has its default.
  */
 import { GRPC } from '../../../src/backends/etcd/errors.ts'
-import type { Message, Sent } from '../../../src/backends/etcd/rpc.ts'
-import { BY, EVENT, IS, OF, ORDER } from '../../../src/backends/etcd/rpc.ts'
+import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
+import {
+  SORT_TARGET,
+  EVENT_TYPE,
+  COMPARE_RESULT,
+  COMPARE_TARGET,
+  SORT_ORDER,
+} from '../../../src/backends/etcd/rpc.ts'
 
 const NOTHING = Buffer.alloc(0)
 const NO_KEY: Message<'KeyValue'> = {
@@ -22,7 +28,7 @@ const NO_KEY: Message<'KeyValue'> = {
  */
 interface Path {
   readonly succeeded: boolean
-  readonly steps: readonly (Sent<'RequestOp'> | Path)[]
+  readonly steps: readonly (MessageInit<'RequestOp'> | Path)[]
 }
 
 /** All changes at one revision. */
@@ -70,13 +76,13 @@ export class Keys {
   }
 
   /** @throws Refusal, and then nothing was changed */
-  transact(transaction: Sent<'TxnRequest'>): Sent<'TxnResponse'> {
+  transact(transaction: MessageInit<'TxnRequest'>): MessageInit<'TxnResponse'> {
     const path = this.#pathOf(transaction)
     this.#check(path)
     return { ...this.#write((events) => this.#carryOut(path, events)), header: this.header() }
   }
 
-  delete(request: Sent<'DeleteRangeRequest'>): number {
+  delete(request: MessageInit<'DeleteRangeRequest'>): number {
     return this.#write((events) => this.#delete(request, events))
   }
 
@@ -92,17 +98,17 @@ export class Keys {
     return [...this.#keys.values()].filter((kv) => kv.lease === lease)
   }
 
-  range(request: Sent<'RangeRequest'>): Sent<'RangeResponse'> {
+  range(request: MessageInit<'RangeRequest'>): MessageInit<'RangeResponse'> {
     const {
       key = NOTHING,
       rangeEnd,
       limit = 0,
-      order = ORDER.none,
-      by = BY.key,
+      sortOrder = SORT_ORDER.none,
+      sortTarget = SORT_TARGET.key,
       countOnly,
     } = request
     const found = this.in({ key, ...(rangeEnd ? { rangeEnd } : {}) })
-    if (order === ORDER.ascending && by === BY.create)
+    if (sortOrder === SORT_ORDER.ascend && sortTarget === SORT_TARGET.create)
       found.sort((a, b) => a.createRevision - b.createRevision)
     const kvs = countOnly ? [] : limit > 0 ? found.slice(0, limit) : found
     return { kvs, count: found.length, more: kvs.length < found.length }
@@ -129,19 +135,20 @@ export class Keys {
     return outcome
   }
 
-  #pathOf({ compare = [], success = [], failure = [] }: Sent<'TxnRequest'>): Path {
+  #pathOf({ compare = [], success = [], failure = [] }: MessageInit<'TxnRequest'>): Path {
     const succeeded = compare.every((each) => this.#isTrue(each))
     const steps = (succeeded ? success : failure).map((step) =>
-      step.transaction ? this.#pathOf(step.transaction) : step,
+      step.requestTxn ? this.#pathOf(step.requestTxn) : step,
     )
     return { succeeded, steps }
   }
 
-  #isTrue(condition: Sent<'Compare'>): boolean {
+  #isTrue(condition: MessageInit<'Compare'>): boolean {
     const { key = NOTHING, rangeEnd } = condition
     const kvs = this.in({ key, ...(rangeEnd ? { rangeEnd } : {}) })
     // A key that does not exist has no value to compare.
-    if (kvs.length === 0) return condition.of !== OF.value && meets(condition, NO_KEY)
+    if (kvs.length === 0)
+      return condition.target !== COMPARE_TARGET.value && meets(condition, NO_KEY)
     return kvs.every((kv) => meets(condition, kv))
   }
 
@@ -158,20 +165,21 @@ export class Keys {
     }
   }
 
-  #carryOut({ succeeded, steps }: Path, events: Message<'Event'>[]): Sent<'TxnResponse'> {
-    const outcomes = steps.map((step): Sent<'ResponseOp'> => {
-      if ('steps' in step) return { transaction: this.#carryOut(step, events) }
-      if (step.put) return this.#put(step.put, events)
-      if (step.delete) return { delete: { deleted: this.#delete(step.delete, events) } }
-      return { range: this.range(step.range!) }
+  #carryOut({ succeeded, steps }: Path, events: Message<'Event'>[]): MessageInit<'TxnResponse'> {
+    const responses = steps.map((step): MessageInit<'ResponseOp'> => {
+      if ('steps' in step) return { responseTxn: this.#carryOut(step, events) }
+      if (step.requestPut) return this.#put(step.requestPut, events)
+      if (step.requestDeleteRange)
+        return { responseDeleteRange: { deleted: this.#delete(step.requestDeleteRange, events) } }
+      return { responseRange: this.range(step.requestRange!) }
     })
-    return { succeeded, outcomes }
+    return { succeeded, responses }
   }
 
   #put(
-    { key = NOTHING, value = NOTHING, lease = 0n }: Sent<'PutRequest'>,
+    { key = NOTHING, value = NOTHING, lease = 0n }: MessageInit<'PutRequest'>,
     events: Message<'Event'>[],
-  ): Sent<'ResponseOp'> {
+  ): MessageInit<'ResponseOp'> {
     const before = this.#keys.get(textOf(key))
     const modRevision = this.revision + 1
     const kv: Message<'KeyValue'> = {
@@ -183,8 +191,8 @@ export class Keys {
       lease,
     }
     this.#keys.set(textOf(key), kv)
-    events.push({ type: EVENT.put, kv })
-    return { put: {} }
+    events.push({ type: EVENT_TYPE.put, kv })
+    return { responsePut: {} }
   }
 
   #delete(
@@ -195,7 +203,7 @@ export class Keys {
     for (const kv of gone) {
       this.#keys.delete(textOf(kv.key))
       events.push({
-        type: EVENT.delete,
+        type: EVENT_TYPE.delete,
         kv: { ...NO_KEY, key: kv.key, modRevision: this.revision + 1 },
       })
     }
@@ -215,14 +223,14 @@ export function within({ key, rangeEnd = NOTHING }: KeyRange): (text: string) =>
   return end === '\0' ? (text) => text >= first : (text) => text >= first && text < end
 }
 
-function meets(condition: Sent<'Compare'>, kv: Message<'KeyValue'>): boolean {
+function meets(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): boolean {
   const order = orderOf(condition, kv)
-  switch (condition.is ?? IS.equal) {
-    case IS.equal:
+  switch (condition.result ?? COMPARE_RESULT.equal) {
+    case COMPARE_RESULT.equal:
       return order === 0
-    case IS.greater:
+    case COMPARE_RESULT.greater:
       return order > 0
-    case IS.less:
+    case COMPARE_RESULT.less:
       return order < 0
     default:
       return order !== 0
@@ -230,7 +238,7 @@ function meets(condition: Sent<'Compare'>, kv: Message<'KeyValue'>): boolean {
 }
 
 /** Below 0: the key has less than the condition says. */
-function orderOf(condition: Sent<'Compare'>, kv: Message<'KeyValue'>): number {
+function orderOf(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): number {
   const {
     version = 0,
     createRevision = 0,
@@ -238,23 +246,23 @@ function orderOf(condition: Sent<'Compare'>, kv: Message<'KeyValue'>): number {
     value = NOTHING,
     lease = 0n,
   } = condition
-  switch (condition.of ?? OF.version) {
-    case OF.version:
+  switch (condition.target ?? COMPARE_TARGET.version) {
+    case COMPARE_TARGET.version:
       return kv.version - version
-    case OF.create:
+    case COMPARE_TARGET.create:
       return kv.createRevision - createRevision
-    case OF.modified:
+    case COMPARE_TARGET.mod:
       return kv.modRevision - modRevision
-    case OF.value:
+    case COMPARE_TARGET.value:
       return kv.value.compare(value)
     default:
       return Number(kv.lease - lease)
   }
 }
 
-function* putsOf({ steps }: Path): Generator<Sent<'PutRequest'>> {
+function* putsOf({ steps }: Path): Generator<MessageInit<'PutRequest'>> {
   for (const step of steps) {
     if ('steps' in step) yield* putsOf(step)
-    else if (step.put) yield step.put
+    else if (step.requestPut) yield step.requestPut
   }
 }

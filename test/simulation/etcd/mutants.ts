@@ -13,8 +13,8 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: leases,
-        find: 'Math.max(lease.until, sentAt + ',
-        replace: 'Math.max(lease.until, this.#clock.now() + ',
+        find: 'Math.max(lease.validUntil, sentAt + ',
+        replace: 'Math.max(lease.validUntil, this.#clock.now() + ',
       },
     ],
     seedsMax: 5000,
@@ -25,8 +25,8 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: entries,
-        find: 'await this.#parts.leases.revoke(own.lease))\n    this.#forget(own)',
-        replace: 'false)\n    this.#forget(own)',
+        find: 'await this.#dependencies.leases.revoke(local.lease))\n    this.#forget(local)',
+        replace: 'false)\n    this.#forget(local)',
       },
     ],
     seedsMax: 600,
@@ -37,7 +37,7 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: queues,
-        find: ': [nobodyNew]',
+        find: ': [noNewWrites]',
         replace: ': []',
       },
     ],
@@ -49,8 +49,9 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: entries,
-        find: 'await (isPromotion ? leases.take(keptMs) : leases.grant(keptMs))',
-        replace: 'await leases.take(1)\n    lease.until = this.#parts.clock.now() + keptMs',
+        find: 'await (isPromotion ? leases.take(leaseTtlMs) : leases.grant(leaseTtlMs))',
+        replace:
+          'await leases.take(1)\n    lease.validUntil = this.#dependencies.clock.now() + leaseTtlMs',
       },
     ],
     seedsMax: 600,
@@ -61,8 +62,8 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: copy,
-        find: "if (news !== '' && news !== member.news)",
-        replace: "if (news !== '' && news !== 'gone' && news !== member.news)",
+        find: "if (hasChanged && state !== 'waiting')",
+        replace: "if (hasChanged && state !== 'waiting' && state !== 'deleted')",
       },
     ],
     seedsMax: 600,
@@ -70,13 +71,15 @@ export const etcdMutants: readonly Mutant[] = [
   {
     name: 'late-write',
     mistake: 'a change of an entry that arrives late undoes a newer one',
-    patches: [{ file: queues, find: '[unchanged(place), ...conditions]', replace: 'conditions' }],
+    patches: [
+      { file: queues, find: '[compareUnchanged(stored), ...conditions]', replace: 'conditions' },
+    ],
     seedsMax: 600,
   },
   {
     name: 'promotion-trusts-cache',
     mistake: 'a waiter is promoted because it is first in the cached queue',
-    patches: [{ file: entries, find: '[firstInQueue(own)]', replace: '[]' }],
+    patches: [{ file: entries, find: '[compareFirstInQueue(local)]', replace: '[]' }],
     seedsMax: 600,
   },
   {
@@ -87,7 +90,7 @@ export const etcdMutants: readonly Mutant[] = [
         file: leases,
         find: "if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'unsupported'",
         replace:
-          "lease.until = sentAt + lease.ms\n      if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'renewed'",
+          "lease.validUntil = sentAt + lease.ttlMs\n      if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'renewed'",
       },
     ],
     seedsMax: 600,

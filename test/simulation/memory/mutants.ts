@@ -157,7 +157,7 @@ export const memoryMutants: readonly Mutant[] = [
   {
     name: 'sleep-is-ignored',
     mistake: 'the time when the machine slept does not count',
-    patches: [{ file: 'runtime/lease-clock.ts', find: 'this.#added += jump', replace: '' }],
+    patches: [{ file: 'runtime/lease-clock.ts', find: 'this.#totalJumpMs += jumpMs', replace: '' }],
     seedsMax: 400,
   },
   {
