@@ -13,7 +13,7 @@ const SLOW_ROUND_TRIP_MS = 50
  * code from the check's name.
  */
 const CHECK_BY_ERROR_CODE: Readonly<Record<string, string>> = {
-  DENIED: 'rights',
+  PERMISSION_DENIED: 'rights',
   UNAVAILABLE: 'reachability',
 }
 
