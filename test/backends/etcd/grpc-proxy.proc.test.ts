@@ -104,7 +104,7 @@ test('releasing an unrelated lock does not free a permit of a full semaphore', a
   expect(await locks.semaphore('gpu', 2).tryAcquire()).toBeUndefined()
 })
 
-test('a join whose pooled lease was revoked takes a new one', async () => {
+test('an acquire whose pooled lease was revoked takes a new one', async () => {
   const { acquire, release } = verbsOf(forTest(new EtcdBackend(createClient().client)))
   const first = createEntry('revoked')
   await acquire(first)

@@ -57,7 +57,7 @@ const ways: [string, (locks: Locks) => Promise<Pick<Lease, 'release'>>][] = [
   ['the holder of a permit', (locks) => locks.semaphore('a', 3).acquire()],
 ]
 test.each(ways)(
-  '%s asks again when the answer to its join was lost, and leaves nothing behind',
+  '%s asks again when the answer to its acquire was lost, and leaves nothing behind',
   async (_, acquire) => {
     const wire = await wired()
     const locks = connect(opened(wire.port).backend, PATIENT)
@@ -73,7 +73,7 @@ test.each(ways)(
   },
 )
 
-test('a waiter far behind reads only the front of the queue, and still learns its place, its turn and its eviction', async () => {
+test('a waiter far behind reads only the front of the queue, and still learns its place, its turn and its force release', async () => {
   const { acquire, renew, release, forceRelease } = opened()
   const entries = Array.from({ length: 30 }, () => entryOf('long'))
   for (const entry of entries) await acquire(entry)
@@ -127,7 +127,7 @@ test('the keep-alive of a short lease waits behind one other at most', async () 
   await Promise.all(entries.map((entry) => release(entry)))
 })
 
-test('a join needs no second try because the holder that it has seen is gone', async () => {
+test('an acquire needs no second try because the holder that it has seen is gone', async () => {
   const [{ client, acquire, release }, others] = [opened(), opened()]
   const [first, second, third] = [entryOf('moving'), entryOf('moving'), entryOf('moving')]
   await others.acquire(first)
@@ -144,7 +144,7 @@ test('a join needs no second try because the holder that it has seen is gone', a
   await Promise.all([others.release(second), release(third)])
 })
 
-test('a waiter far behind keeps its place when the time of a lingering entry is over', async () => {
+test('a waiter far behind keeps its place when the time of a retained request is over', async () => {
   const { acquire, renew, release } = opened()
   const entries = Array.from({ length: 30 }, () => entryOf('lingers'))
   const last = entries.at(-1)!
@@ -226,7 +226,7 @@ test('values of any size and any bytes come back as they were', async () => {
   }
 })
 
-test('an operator revokes leases: a join comes in on a new one, and a renewal finds nothing', async () => {
+test('an operator revokes leases: an acquire comes in on a new one, and a renewal finds nothing', async () => {
   const { acquire, release, renew } = opened()
   const [first, next] = [entryOf('gone'), entryOf('gone')]
   await acquire(first)

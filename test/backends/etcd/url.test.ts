@@ -67,7 +67,7 @@ test('certificates are read in connect, from the directory in which the program 
   process.chdir(before)
   // No server listens there. If the file were read now, the error would be INVALID_CONFIG.
   await expect(locks.tryAcquire('a')).rejects.toMatchObject({
-    code: expect.stringMatching(/^UN(REACH|AVAIL)ABLE$/),
+    code: expect.stringMatching(/^UNAVAILABLE$/),
   })
 })
 

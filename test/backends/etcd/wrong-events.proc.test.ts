@@ -72,7 +72,7 @@ async function joinAndWatch(entry: LockRequest) {
   }
 }
 
-test('a join is refused although the cached queue lacks a holder', async () => {
+test('an acquire is refused although the cached queue lacks a holder', async () => {
   const holder = createEntry('acquire', 2)
   await other.acquire(holder)
   const { acquire, inject } = await joinAndWatch(createEntry('acquire', 2))
