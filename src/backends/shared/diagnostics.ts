@@ -13,7 +13,7 @@ const SLOW_ROUND_TRIP_MS = 50
  * code from the check's name.
  */
 const CHECK_BY_ERROR_CODE: Readonly<Record<string, string>> = {
-  PERMISSION_DENIED: 'rights',
+  PERMISSION_DENIED: 'permissions',
   UNAVAILABLE: 'reachability',
 }
 
@@ -79,7 +79,7 @@ export async function rights(
     for (let attempt = 0; attempt < 20 && !wasNotified; attempt += 1) await pause(runtime, 10)
     await send({ op: 'release', ref: waiter, retainMs: 0 })
     return wasNotified
-      ? ok('rights', 'this user has all rights that locks need')
+      ? ok('permissions', 'this user has all permissions that locks need')
       : advice(
           'messages',
           'no notification arrived, so each waiter polls up to 20 times a second; check whether a proxy drops notifications',

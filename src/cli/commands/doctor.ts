@@ -57,5 +57,5 @@ function isAway({ check }: Diagnostic): boolean {
 
 function exitCodeFor(error: Diagnostic): number {
   if (isAway(error)) return EXIT.unavailable
-  return error.check.endsWith('rights') ? EXIT.denied : EXIT.config
+  return error.check.endsWith('permissions') ? EXIT.denied : EXIT.config
 }

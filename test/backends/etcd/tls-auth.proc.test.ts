@@ -139,7 +139,7 @@ describe.concurrent('users', () => {
     const findings = await locks.diagnose()
     expect(levels(findings, 'error')).toEqual([])
     expect(findings.map(({ check }) => check)).toEqual(
-      expect.arrayContaining(['latency', 'version', 'leader', 'rights']),
+      expect.arrayContaining(['latency', 'version', 'leader', 'permissions']),
     )
   })
 
@@ -181,7 +181,9 @@ describe.concurrent('users', () => {
     await asRoot(etcd, 'user add other:secret')
     const other = locksAt(`etcd://other:secret@${host}`, onTestFinished)
     await expect(other.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
-    expect(levels(await other.diagnose(), 'error')).toEqual([expect.stringContaining('rights')])
+    expect(levels(await other.diagnose(), 'error')).toEqual([
+      expect.stringContaining('permissions'),
+    ])
   })
 
   test('a token that ends meanwhile is renewed, and so is what holds and waits', async ({

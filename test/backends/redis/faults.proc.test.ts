@@ -196,7 +196,7 @@ test('a user who may not read the settings can lock, and diagnose says what it d
   const levels = (await locks.diagnose()).map(({ severity, check }) => [severity, check])
   expect(levels).toEqual([
     ['warning', 'settings'],
-    ['ok', 'rights'],
+    ['ok', 'permissions'],
   ])
 })
 
@@ -214,7 +214,7 @@ test('behind a proxy that hangs up on INFO, as twemproxy does, diagnose says tha
   const locks = forTest(connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`))
   expect((await locks.diagnose()).map(({ severity, check }) => [severity, check])).toEqual([
     ['warning', 'settings'],
-    ['ok', 'rights'],
+    ['ok', 'permissions'],
   ])
 })
 
@@ -228,7 +228,7 @@ test.each([
   const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
   await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   expect(await locks.diagnose()).toContainEqual(
-    expect.objectContaining({ severity: 'error', check: 'rights' }),
+    expect.objectContaining({ severity: 'error', check: 'permissions' }),
   )
 })
 
