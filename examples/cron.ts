@@ -9,7 +9,7 @@ import { connect } from 'holdfast'
 const locks = connect('redis://my-redis', { handleSignals: true })
 
 const result = await locks.once('hourly-report', { every: '1h' }, async (lease) => {
-  console.log(`this replica runs it, under fence ${lease.fencingToken}`)
+  console.log(`this replica runs it, with fencing token ${lease.fencingToken}`)
   await makeReport(lease.signal)
 })
 if (!result.ran) console.log('another replica is running it, or it is done')

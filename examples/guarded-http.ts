@@ -1,5 +1,5 @@
 /**
- * Runs on one machine, in one process: a web server refuses a late holder's reads and writes. The client sends the fence of its lease in a header,
+ * Runs on one machine, in one process: a web server refuses a late holder's reads and writes. The client sends the fencing token of its lease in a header,
  * and the handler checks it in the transaction that reads or writes the data. So you can run as many of these servers as you like.
  */
 import { createServer } from 'node:http'
@@ -17,9 +17,9 @@ database.exec(
 )
 
 const server = createServer((request, response) => {
-  const fencingToken = request.headers['lock-fence']
+  const fencingToken = request.headers['fencing-token']
   if (typeof fencingToken !== 'string' || !/^\d+$/.test(fencingToken)) {
-    response.writeHead(428).end('Send the fence of your lease.')
+    response.writeHead(428).end('Send the fencing token of your lease.')
     return
   }
   let body = ''
@@ -48,35 +48,35 @@ await new Promise<void>((done) => server.listen(0, '127.0.0.1', done))
 const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`
 
 // Its clients.
-async function ask(lease: Lease, init: RequestInit = {}): Promise<number> {
+async function send(lease: Lease, init: RequestInit = {}): Promise<number> {
   const response = await fetch(url, {
     ...init,
-    headers: { 'lock-fence': String(lease.fencingToken) },
+    headers: { 'fencing-token': String(lease.fencingToken) },
   })
   if (response.status === 412) throw new Error('refused')
   return Number(await response.text())
 }
 const write = (lease: Lease, value: number): Promise<number> =>
-  ask(lease, { method: 'PUT', body: String(value) })
+  send(lease, { method: 'PUT', body: String(value) })
 
 const locks = connect()
 const first = await locks.acquire('account:7')
-const stale = await ask(first)
+const stale = await send(first)
 console.log(`the first holder reads ${stale}`)
 
 // The first holder is frozen for longer than its ttl, or cut off from the server. Its lease expires, and somebody else gets the lock.
 await locks.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
-  await write(lease, (await ask(lease)) - 30)
-  console.log(`the second holder leaves ${await ask(lease)}`)
+  await write(lease, (await send(lease)) - 30)
+  console.log(`the second holder leaves ${await send(lease)}`)
 })
 
 // The first holder carries on where it stopped.
 await write(first, stale - 50).catch(() => console.log('the late write is refused'))
-await ask(first).catch(() => console.log('the late read is refused'))
+await send(first).catch(() => console.log('the late read is refused'))
 
-// A request without a fence is refused, too.
-console.log(`without a fence: ${(await fetch(url)).status}`)
+// A request without a fencing token is refused, too.
+console.log(`without a fencing token: ${(await fetch(url)).status}`)
 
 await locks.close()
 server.close()

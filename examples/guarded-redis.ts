@@ -1,6 +1,6 @@
 /**
  * Runs on one machine, with a local Redis server and `npm install ioredis`: a late holder's reads and writes are refused, because the server checks
- * the fence and runs the command in one step.
+ * the fencing token and runs the command in one step.
  */
 import { connect } from 'holdfast'
 import { redisGuard } from 'holdfast/fencing'

@@ -1,8 +1,8 @@
 /**
- * Runs on one machine, in one process: a database compares fences, and refuses a holder that comes too late. A lock alone cannot do that.
+ * Runs on one machine, in one process: a database compares fencing tokens, and refuses a holder that comes too late. A lock alone cannot do that.
  *
- * Reads are checked, too. Otherwise an update could be lost:
- * 1. the new holder reads;  2. the old one writes;  3. the new one writes a value based on what it read before.
+ * Reads are checked, too. Otherwise a stale write between the new holder's read and its write
+ * would be a lost update.
  */
 import { DatabaseSync } from 'node:sqlite'
 import { connect } from 'holdfast'
@@ -37,17 +37,17 @@ await locks.close()
 
 function read(fencingToken: bigint): number {
   const row = database
-    .prepare('UPDATE account SET fence = :fence WHERE id = 7 AND fence <= :fence RETURNING balance')
+    .prepare('UPDATE account SET fence = :fencingToken WHERE id = 7 AND fence <= :fencingToken RETURNING balance')
     .get({ fencingToken })
-  if (!row) throw new Error(`refused: fence ${fencingToken} is older than the last one`)
+  if (!row) throw new Error(`refused: fencing token ${fencingToken} is older than the last one`)
   return Number(row['balance'])
 }
 
 function write(balance: number, fencingToken: bigint): void {
   const { changes } = database
     .prepare(
-      'UPDATE account SET balance = :balance, fence = :fence WHERE id = 7 AND fence <= :fence',
+      'UPDATE account SET balance = :balance, fence = :fencingToken WHERE id = 7 AND fence <= :fencingToken',
     )
     .run({ balance, fencingToken })
-  if (changes === 0) throw new Error(`refused: fence ${fencingToken} is older than the last one`)
+  if (changes === 0) throw new Error(`refused: fencing token ${fencingToken} is older than the last one`)
 }

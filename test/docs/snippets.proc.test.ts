@@ -19,20 +19,20 @@ import { RedisServer } from '../helpers/redis.ts'
 import type { Block } from './pages.ts'
 import { RECIPES, RECIPE_SERVER, blocksOf, pages, textOf } from './pages.ts'
 
-/** A backend that somebody has written, and the time of its coordinator. On one line, as all that is hidden. */
+/** A custom backend and its server's clock. On one line, like every hidden declaration. */
 const MY_BACKEND = `
   import type { Backend } from 'holdfast'
-  ; import { memory, simulatedTime } from 'holdfast/testing'
+  ; import { memoryBackend, simulatedTime } from 'holdfast/testing'
   ; const time = simulatedTime()
   ; const advance = (ms: number): Promise<void> => time.advance(ms)
-  ; const shared = memory({ clocks: time.runtime() })
+  ; const shared = memoryBackend({ clocks: time.runtime() })
   ; const refuse = async (): Promise<never> => { throw Object.assign(new Error('closed'), { code: 'CLOSED' }) }
   ; const myBackend = (): Backend => {
     let isClosed = false
     ; return {
       kind: 'mine',
       execute: (commands) => (isClosed ? commands.map(refuse) : shared.execute(commands)),
-      listen: (hear) => shared.listen(hear),
+      subscribe: (listener) => shared.subscribe(listener),
       async *list(prefixes, waiters) { if (isClosed) await refuse(); yield* shared.list(prefixes, waiters) },
       diagnose: () => shared.diagnose(),
       close: async () => { isClosed = true },
@@ -47,7 +47,7 @@ const hidden: Record<string, string> = {
   signal: `const stop = new AbortController(); setTimeout(() => stop.abort(), 300); const { signal } = stop`,
   count: `const count = (options: { signal: AbortSignal }): Promise<number> => new Promise((done) => setTimeout(done, 10, Number(options.signal.aborted)))`,
   download: `const download = async (): Promise<string> => 'the prices'`,
-  save: `const save = async (_what: unknown, _how?: { fence?: bigint; fences?: bigint[]; signal?: AbortSignal }): Promise<void> => new Promise((done) => setTimeout(done, 1))`,
+  save: `const save = async (_what: unknown, _how?: { fencingToken?: bigint; fencingTokens?: bigint[]; signal?: AbortSignal }): Promise<void> => new Promise((done) => setTimeout(done, 1))`,
   lead: `const lead = async (term: { signal: AbortSignal }): Promise<void> => { if (!term.signal.aborted) await new Promise((done) => setTimeout(done, 200)) }`,
   myBackend: MY_BACKEND,
 }
@@ -238,13 +238,13 @@ test('the two terminals of the first steps: the second says who holds, and goes 
 test('guarded-write: the late holder is refused', async () => {
   const output = await example('guarded-write', fresh())
   expect(output).toMatch(
-    /^the first holder reads 100\nrefused: fence \d+ is older than the last one\nthe balance is 70\n$/,
+    /^the first holder reads 100\nrefused: fencing token \d+ is older than the last one\nthe balance is 70\n$/,
   )
 })
 
 test.each([
   ['guarded-redis', 'the third holder has saved 20\n'],
-  ['guarded-http', 'without a fence: 428\n'],
+  ['guarded-http', 'without a fencing token: 428\n'],
 ])('%s: who wakes up late can neither write nor read', async (name, end) => {
   expect(await example(name, fresh())).toBe(
     'the first holder reads 100\nthe second holder leaves 70\nthe late write is refused\nthe late read is refused\n' +
