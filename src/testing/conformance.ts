@@ -1,69 +1,101 @@
 /**
- * The tests that every backend must pass. They check the promises of the contract, sentence by sentence.
+ * The conformance suite: one test for each guarantee of the backend contract.
  *
- * The tests are plain functions that reject when a promise is broken, so they work with any test runner. Each test uses its own names, so the
- * server may be shared.
+ * Tests are plain async functions, so they work with any test runner. Each uses unique lock names,
+ * so tests can share a server.
  */
 import { checkFunction, checkObject } from '../util/validate.ts'
-import { looking } from './conformance/inspect.ts'
-import { joining } from './conformance/acquire.ts'
-import { lists } from './conformance/batches.ts'
-import { leaving } from './conformance/release.ts'
-import { renewing } from './conformance/renew.ts'
-import type { BackendFixture, Sentences } from './conformance/harness.ts'
-import { Trial } from './conformance/harness.ts'
-import { hinting } from './conformance/events.ts'
+import { inspectTests } from './conformance/inspect.ts'
+import { acquireTests } from './conformance/acquire.ts'
+import { batchTests } from './conformance/batches.ts'
+import { releaseTests } from './conformance/release.ts'
+import { renewTests } from './conformance/renew.ts'
+import type { BackendFixture, TestCases } from './conformance/harness.ts'
+import { Harness } from './conformance/harness.ts'
+import { eventTests } from './conformance/events.ts'
+
+/** Options for {@link conformance}. */
+export interface ConformanceOptions {
+  /**
+   * The TTL of most requests, in milliseconds. On a real clock, some tests wait for a few TTLs.
+   * A test that fails while the machine is overloaded is retried with twice the TTL.
+   *
+   * @defaultValue `1000`
+   */
+  readonly ttlMs?: number | undefined
+}
+
+/** One test of the conformance suite. */
+export interface ConformanceTest {
+  /** The required behaviour, as a sentence. */
+  readonly name: string
+  /** Runs the test on a new fixture. Rejects if the backend does not behave as required. */
+  readonly run: () => Promise<void>
+}
 
 /**
- * The suite for one kind of backend.
+ * Returns the tests that every backend must pass. They work with any test runner.
  *
- * @param make gives a coordinator for one test; called once for each
- * @param options `ttlMs` is the ttl of most entries, 1000 by default. On a real clock some tests wait for one or two of these. A test that
- *   fails on a machine that was too busy for it runs again with a longer one
- * @returns tests. The `name` of each is a sentence about what a backend does, and `run` rejects if it is not true
+ * @param createFixture - Sets up the backend under test. Called for each run of a test.
+ * @param options - See {@link ConformanceOptions}.
+ * @returns The tests. Nothing runs until you call their `run`.
+ * @throws `TypeError` if an argument is invalid.
+ *
  * @example
  * ```ts
+ * import { test } from 'node:test'
  * import { setTimeout } from 'node:timers/promises'
+ * import type { Backend } from 'holdfast'
  * import { conformance } from 'holdfast/testing'
- * import { test } from 'vitest'
  *
- * test.for(conformance(async () => ({ open: () => new MyBackend(url), advance: setTimeout })))('$name', ({ run }) => run())
+ * export function testBackend(createBackend: () => Backend): void {
+ *   const tests = conformance(async () => ({ createBackend, advance: (ms) => setTimeout(ms) }))
+ *   for (const { name, run } of tests) test(name, run)
+ * }
  * ```
  */
 export function conformance(
-  make: () => Promise<BackendFixture>,
-  options: { readonly ttlMs?: number } = {},
-): { readonly name: string; readonly run: () => Promise<void> }[] {
-  checkFunction(make, 'conformance')
+  createFixture: () => Promise<BackendFixture>,
+  options: ConformanceOptions = {},
+): ConformanceTest[] {
+  checkFunction(createFixture, 'conformance')
   checkObject(options)
   const { ttlMs = 1000 } = options
-  const sentences = { ...joining, ...renewing, ...leaving, ...hinting, ...lists, ...looking }
-  return Object.entries(sentences).map(([name, test]) => ({
+  const testCases = {
+    ...acquireTests,
+    ...renewTests,
+    ...releaseTests,
+    ...eventTests,
+    ...batchTests,
+    ...inspectTests,
+  }
+  return Object.entries(testCases).map(([name, test]) => ({
     name,
-    run: () => run(test, make, ttlMs),
+    run: () => run(test, createFixture, ttlMs),
   }))
 }
 
-/** How often a test runs at most. If it fails on a busy machine, it runs again with twice the ttl. */
-const TRIES = 4
+/** The maximum number of runs of a test that keeps failing on an overloaded machine. */
+const MAX_ATTEMPTS = 4
 
 async function run(
-  test: Sentences[string],
-  make: () => Promise<BackendFixture>,
+  test: TestCases[string],
+  createFixture: () => Promise<BackendFixture>,
   ttlMs: number,
-  tries = TRIES,
+  attemptsLeft = MAX_ATTEMPTS,
 ): Promise<void> {
-  const coordinator = await make()
-  const trial = new Trial(coordinator, await coordinator.createBackend(), ttlMs)
+  const fixture = await createFixture()
+  const harness = new Harness(fixture, await fixture.createBackend(), ttlMs)
   try {
-    await test(trial)
+    await test(harness)
   } catch (error) {
-    const disturbed = trial.lateMs > ttlMs / 5
-    // An error of the cleanup would hide the failure.
-    await trial.end().catch(() => {})
-    // A busy machine stops a test for so long that the leases which it counts on end. This says nothing about the backend.
-    if (disturbed && tries > 1) return run(test, make, 2 * ttlMs, tries - 1)
+    const wasOverloaded = harness.lagMs > ttlMs / 5
+    // A teardown error would mask the test's failure.
+    await harness.end().catch(() => {})
+    // On an overloaded machine, leases can expire mid-test through no fault of the backend.
+    if (wasOverloaded && attemptsLeft > 1)
+      return run(test, createFixture, 2 * ttlMs, attemptsLeft - 1)
     throw error
   }
-  await trial.end()
+  await harness.end()
 }

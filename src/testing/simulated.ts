@@ -1,85 +1,124 @@
 /**
- * Simulated time and random numbers for tests. A world has a clock that moves only when the test moves it, and processes.
+ * Deterministic simulation of time and randomness. The simulation's clock advances only when the
+ * test advances it.
  *
- * Each process has a `Runtime` of its own, which follows the clock of the world. Its clocks may run fast or slow, its wall clock may be
- * set, and its machine may sleep. The process may be stopped and continued, or die. Random numbers come from a seed, so a run can be
- * repeated.
+ * Each simulated process has its own `Runtime`, which can model clock drift, wall-clock jumps,
+ * system suspend, pauses and crashes. Random numbers are seeded, so runs are reproducible.
  */
 import { AsyncResource } from 'node:async_hooks'
 import type { Identity, Runtime, Timer } from '../runtime/runtime.ts'
 
-/** One simulated process. Durations are in the world's milliseconds, unless they go through the `Runtime`. */
+/**
+ * The clocks and timers of one simulated process, with methods that inject faults. Pass it to
+ * `connect()` as `runtime`.
+ */
 export interface SimulatedRuntime extends Runtime {
-  /** Set the wall clock: forward, or back if negative. */
+  /** Moves the wall clock forward by `ms` milliseconds, or back if `ms` is negative. */
   shiftWallClock(ms: number): void
-  /** The machine sleeps: its monotonic clock stands still and its timers with it; its wall clock goes on. */
+  /**
+   * Suspends the machine for `ms` milliseconds of simulation time. Its monotonic clock and its
+   * timers stop, while its wall clock keeps running.
+   */
   suspend(ms: number): void
-  /** Stop the process, as SIGSTOP does: the clocks go on, the timers are held. */
+  /** Pauses the process, like SIGSTOP: its clocks keep running, but its timers do not fire. */
   pause(): void
-  /** Continue the process. Timers that were due meanwhile fire late, at the next `advance`. */
+  /** Resumes a paused process. Overdue timers fire at the next {@link SimulatedTime.advance}. */
   resume(): void
-  /** End the process: none of its timers fires from now on. Promises that wait for no timer still go on. */
+  /**
+   * Simulates a crash: no timer of the process fires again. Promises that do not depend on a timer
+   * still settle.
+   */
   kill(): void
 }
 
+/** Options for {@link SimulatedTime.runtime}. */
+export interface SimulatedRuntimeOptions {
+  /**
+   * The host name that `inspect()` reports for the process.
+   *
+   * @defaultValue `'host-1'`, `'host-2'` and so on, in order of creation
+   */
+  readonly host?: string | undefined
+  /**
+   * Clock drift relative to simulation time: `0.01` gains 10 ms per second, `-0.01` loses 10 ms.
+   *
+   * @defaultValue `0`
+   */
+  readonly drift?: number | undefined
+}
 /**
- * A world with its own clock. It works for code that uses only promises and the timers of its runtime.
+ * Creates a simulated clock, so that tests of renewal, expiry and pauses run instantly and
+ * deterministically. Works for code that uses only promises and its runtime's timers, not real I/O.
+ *
+ * @returns A simulation at time 0, with no processes.
  *
  * @example
  * ```ts
  * import { connect } from 'holdfast'
- * import { memory, simulatedTime } from 'holdfast/testing'
+ * import { memoryBackend, simulatedTime } from 'holdfast/testing'
  *
  * const time = simulatedTime()
- * const locks = connect(memory({ clocks: time.runtime() }), { runtime: time.runtime() })
+ * const locks = connect(memoryBackend({ clocks: time.runtime() }), { runtime: time.runtime() })
  * const lease = await locks.acquire('demo', { ttl: '30s' })
  * await time.advance(60_000)
- * lease.assertHeld() // renewed six times meanwhile, in no time at all
+ * lease.assertHeld() // Still held: the lease was renewed in simulated time.
  * ```
  */
 export function simulatedTime(): SimulatedTime {
   return new SimulatedTime()
 }
 
-/** The world counts in steps of this many milliseconds: a binary fraction, so that sums of them are exact. */
+/** The resolution of simulation time. A power of two, so that floating-point sums are exact. */
 const STEP_MS = 2 ** -10
 /** 1 January 2026. */
 const START_WALL_MS = 1_767_225_600_000
 const HOUR_MS = 3_600_000
 
-/** @see simulatedTime */
+/** A simulated clock and the processes that run on it. Create one with {@link simulatedTime}. */
 export class SimulatedTime {
-  /** Run everything that can run at this instant. */
+  /** Runs all pending promise callbacks without advancing time. */
   readonly flush: () => Promise<void>
-  /** Milliseconds of the world since the start. */
+  /** Simulation time: milliseconds since the simulation started. */
   now = 0
   readonly #seed: number
   readonly #processes: SimulatedProcess[] = []
 
   /**
-   * @param seed the same one gives the same tokens and random numbers
-   * @param settle for code that does real I/O: resolves when nothing is left to run at this instant
+   * @param seed - Determines all owner tokens and random numbers.
+   * @param flush - Resolves when no work is pending. Override it for code that does real I/O.
    */
-  constructor(seed = 1, settle: () => Promise<void> = drained) {
+  constructor(seed = 1, flush: () => Promise<void> = drainMicrotasks) {
     this.#seed = seed
-    this.flush = settle
+    this.flush = flush
   }
 
   /**
-   * A new process.
+   * Creates a simulated process.
    *
-   * @param options `host` is the name that an inspection shows, `'host-1'`, `'host-2'`, … by default. `drift` is how much faster than the
-   *   world its clocks run: `0.01` gains 10 ms a second, `-0.01` loses them
+   * @param options - Its host name and clock drift. See {@link SimulatedRuntimeOptions}.
+   * @returns Its runtime, for the `runtime` option of `connect()` or the `clocks` option of
+   *   `memoryBackend()`.
    */
-  runtime(options: { readonly host?: string; readonly drift?: number } = {}): SimulatedRuntime {
+  runtime(options: SimulatedRuntimeOptions = {}): SimulatedRuntime {
     const number = this.#processes.length + 1
     const { host = `host-${number}`, drift = 0 } = options
-    const process = new SimulatedProcess(this, number, generator(this.#seed, number), host, drift)
+    const process = new SimulatedProcess(
+      this,
+      number,
+      createRandom(this.#seed, number),
+      host,
+      drift,
+    )
     this.#processes.push(process)
     return process
   }
 
-  /** Let `ms` pass. Timers fire in their order. Everything that a timer sets off runs before the next one. */
+  /**
+   * Advances time, firing due timers in order. The promise callbacks that one timer triggers run
+   * before the next timer fires.
+   *
+   * @param ms - Milliseconds of simulation time.
+   */
   async advance(ms: number): Promise<void> {
     const until = this.now + ms
     await this.flush()
@@ -87,7 +126,11 @@ export class SimulatedTime {
     this.now = Math.max(this.now, until)
   }
 
-  /** Go to the next timer and fire it. `false`: there is none. */
+  /**
+   * Advances to the next timer and fires it.
+   *
+   * @returns `false` if no timer was pending.
+   */
   async step(): Promise<boolean> {
     await this.flush()
     const fired = this.#fireNext(Infinity)
@@ -95,7 +138,14 @@ export class SimulatedTime {
     return fired
   }
 
-  /** Let time pass until `work` settles, and settle like it. Rejects after `withinMs`, or when no timer is left. */
+  /**
+   * Advances time until `work` settles.
+   *
+   * @param work - A promise that depends on simulated timers.
+   * @param withinMs - The limit in milliseconds of simulation time. Defaults to one hour.
+   * @returns The value of `work`.
+   * @throws The rejection of `work`, or an `Error` if the limit is reached or no timer is pending.
+   */
   async runUntilSettled<T>(work: Promise<T>, withinMs: number = HOUR_MS): Promise<T> {
     const until = this.now + withinMs
     let settled = false
@@ -109,7 +159,12 @@ export class SimulatedTime {
     return work
   }
 
-  /** Let `ms` pass while nothing runs, as in a blocked event loop. Timers that were due fire late, at the next `advance`. */
+  /**
+   * Advances time without running anything, like a stalled event loop. Overdue timers fire at the
+   * next {@link SimulatedTime.advance}.
+   *
+   * @param ms - Milliseconds of simulation time.
+   */
   block(ms: number): void {
     this.now += ms
   }
@@ -128,8 +183,8 @@ export class SimulatedTime {
   }
 }
 
-interface Alarm {
-  /** A reading of the process's monotonic clock. */
+interface PendingTimer {
+  /** When the timer is due, on the process's monotonic clock. */
   readonly at: number
   readonly fire: () => void
 }
@@ -138,53 +193,54 @@ class SimulatedProcess implements SimulatedRuntime {
   readonly identity: Identity
   readonly random: () => number
 
-  readonly #world: SimulatedTime
+  readonly #simulation: SimulatedTime
   readonly #rate: number
-  readonly #alarms = new Set<Alarm>()
-  #tokensDrawn = 0
-  #paused = false
-  #dead = false
-  /** The monotonic clock showed `#monotonicMs` when the world's showed `#at`; it has run at its rate from then on. */
-  #at: number
+  readonly #timers = new Set<PendingTimer>()
+  #tokenCount = 0
+  #isPaused = false
+  #isDead = false
+  /** The simulation time at which the monotonic clock read `#monotonicMs`. */
+  #anchorAt: number
   #monotonicMs: number
-  /** How far the wall clock is ahead of the monotonic one. */
-  #wallLeadMs: number
+  /** The wall clock minus the monotonic clock. */
+  #wallOffsetMs: number
 
   constructor(
-    world: SimulatedTime,
+    simulation: SimulatedTime,
     number: number,
     random: () => number,
     host: string,
     drift: number,
   ) {
-    this.#world = world
+    this.#simulation = simulation
     this.#rate = 1 + drift
-    this.#at = world.now
-    // The monotonic clock of each process starts at another number. So a test notices if one process uses a time of another.
+    this.#anchorAt = simulation.now
+    // Each monotonic clock has a different origin, which exposes code that compares readings from
+    // different processes.
     this.#monotonicMs = 10_000 * number
-    this.#wallLeadMs = START_WALL_MS + world.now - this.#monotonicMs
+    this.#wallOffsetMs = START_WALL_MS + simulation.now - this.#monotonicMs
     this.random = random
     this.identity = { host, pid: 1000 + number, user: 'simulated' }
   }
 
   monotonicMs(): number {
-    return this.#monotonicAt(this.#world.now)
+    return this.#monotonicAt(this.#simulation.now)
   }
 
   wallMs(): number {
-    // `#at` lies in the future while the machine sleeps.
-    const asleepMs = Math.max(0, this.#sleepLeftMs())
-    return Math.floor(this.monotonicMs() + this.#wallLeadMs - asleepMs * this.#rate)
+    // While the machine is suspended, `#anchorAt` is in the future.
+    const suspendedMs = Math.max(0, this.#remainingSuspendMs())
+    return Math.floor(this.monotonicMs() + this.#wallOffsetMs - suspendedMs * this.#rate)
   }
 
   after(ms: number, fire: () => void): Timer {
-    // Like a real timer it fires in the context in which it was set, and never at once: time goes on, if only a little.
+    // Like a real timer, this fires in the async context that set it, and after a nonzero delay.
     const at = this.monotonicMs() + Math.max(ms, STEP_MS * this.#rate)
-    // Not `AsyncLocalStorage.bind`: it takes 9 µs, a hundred times as long, and there are many timers.
+    // `AsyncLocalStorage.bind` would take 9 µs per timer, a hundred times as long.
     const context = new AsyncResource('holdfast.timer')
-    const alarm = { at, fire: () => context.runInAsyncScope(fire) }
-    if (!this.#dead) this.#alarms.add(alarm)
-    return { cancel: () => void this.#alarms.delete(alarm) }
+    const timer = { at, fire: () => context.runInAsyncScope(fire) }
+    if (!this.#isDead) this.#timers.add(timer)
+    return { cancel: () => void this.#timers.delete(timer) }
   }
 
   stayAlive(): () => void {
@@ -192,80 +248,83 @@ class SimulatedProcess implements SimulatedRuntime {
   }
 
   token(): string {
-    this.#tokensDrawn += 1
+    this.#tokenCount += 1
     const bytes = Buffer.alloc(16)
     for (let index = 0; index < 12; index += 4)
       bytes.writeUInt32LE(Math.floor(this.random() * 2 ** 32), index)
     // The counter makes each token of a process unique.
-    bytes.writeUInt32LE(this.#tokensDrawn, 12)
+    bytes.writeUInt32LE(this.#tokenCount, 12)
     return bytes.toString('base64url')
   }
 
   shiftWallClock(ms: number): void {
-    this.#wallLeadMs += ms
+    this.#wallOffsetMs += ms
   }
 
   suspend(ms: number): void {
-    const from = Math.max(this.#at, this.#world.now)
+    const from = Math.max(this.#anchorAt, this.#simulation.now)
     this.#monotonicMs = this.#monotonicAt(from)
-    this.#at = from + ms
-    this.#wallLeadMs += ms * this.#rate
+    this.#anchorAt = from + ms
+    this.#wallOffsetMs += ms * this.#rate
   }
 
   pause(): void {
-    this.#paused = true
+    this.#isPaused = true
   }
 
   resume(): void {
-    this.#paused = false
+    this.#isPaused = false
   }
 
   kill(): void {
-    this.#dead = true
-    this.#alarms.clear()
+    this.#isDead = true
+    this.#timers.clear()
   }
 
-  /** When, by the world's clock, the next timer fires. */
+  /** The simulation time at which the next timer is due, or `Infinity` if none can fire. */
   nextAt(): number {
-    if (this.#paused) return Infinity
-    const next = this.#next()
+    if (this.#isPaused) return Infinity
+    const next = this.#earliestTimer()
     if (!next) return Infinity
-    const due = this.#at + (next.at - this.#monotonicMs) / this.#rate
-    // Rounded up, and once more if that was not enough: a timer never fires before its time.
-    const at = Math.max(this.#at, Math.ceil(due / STEP_MS) * STEP_MS)
+    const due = this.#anchorAt + (next.at - this.#monotonicMs) / this.#rate
+    // Round up, with an extra step for floating-point error, so that a timer never fires early.
+    const at = Math.max(this.#anchorAt, Math.ceil(due / STEP_MS) * STEP_MS)
     return this.#monotonicAt(at) < next.at ? at + STEP_MS : at
   }
 
   fireNext(): void {
-    const next = this.#next()!
-    this.#alarms.delete(next)
+    const next = this.#earliestTimer()!
+    this.#timers.delete(next)
     next.fire()
   }
 
-  /** Alarms of one instant fire in the order in which they were set. */
-  #next(): Alarm | undefined {
-    let next: Alarm | undefined
-    for (const alarm of this.#alarms) if (!next || alarm.at < next.at) next = alarm
+  /** Returns the earliest timer. Ties are broken in creation order. */
+  #earliestTimer(): PendingTimer | undefined {
+    let next: PendingTimer | undefined
+    for (const timer of this.#timers) if (!next || timer.at < next.at) next = timer
     return next
   }
 
-  #monotonicAt(worldMs: number): number {
-    return this.#monotonicMs + Math.max(0, worldMs - this.#at) * this.#rate
+  #monotonicAt(simulationMs: number): number {
+    return this.#monotonicMs + Math.max(0, simulationMs - this.#anchorAt) * this.#rate
   }
 
-  #sleepLeftMs(): number {
-    return this.#at - this.#world.now
+  #remainingSuspendMs(): number {
+    return this.#anchorAt - this.#simulation.now
   }
 }
 
-/** When a microtask calls `nextTick`, all microtasks have run before the callback does. */
-async function drained(): Promise<void> {
+/** Drains the microtask queue: a `nextTick` scheduled from a microtask runs after all of them. */
+async function drainMicrotasks(): Promise<void> {
   await Promise.resolve()
   await new Promise<void>((resolve) => process.nextTick(resolve))
 }
 
-/** sfc32 by Chris Doty-Humphrey: small, fast, and good enough for tests. With another `stream`, the same seed gives other numbers. */
-function generator(seed: number, stream: number): () => number {
+/**
+ * Creates a seeded PRNG (sfc32, by Chris Doty-Humphrey). Each `stream` yields a different sequence
+ * for the same seed.
+ */
+function createRandom(seed: number, stream: number): () => number {
   let a = seed | 0
   let b = Math.floor(seed / 2 ** 32) | 0
   let c = stream | 0

@@ -37,15 +37,15 @@ test('requests and replies take their time', async () => {
 })
 
 test('a lost request is not carried out, a lost reply is', async () => {
-  for (const [lose, state] of [
-    ['request', 'lost'],
+  for (const [lose, status] of [
+    ['request', 'not-found'],
     ['reply', 'held'],
   ] as const) {
     const { time, inner, acquire } = withFault('acquire', { lose, replyMs: 10 })
     await expect(time.runUntilSettled(acquire(entry('one')))).rejects.toMatchObject({
       code: 'UNAVAILABLE',
     })
-    expect((await inner.renew(entry('one'), 1)).status).toBe(state)
+    expect((await inner.renew(entry('one'), 1)).status).toBe(status)
   }
 })
 

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe } from 'vitest'
 import { openAt } from '../../src/backends/postgres/connection.ts'
 import { PostgresBackend, postgres, postgresAt } from '../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
-import { hinting } from '../../src/testing/conformance/events.ts'
+import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { DatabaseServer, SYNCED_POSTGRES, pooler } from '../helpers/database.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
@@ -64,7 +64,7 @@ describe.skipIf(hasNoPooler)('postgres', () => {
     'through PgBouncer',
     () => inRealTime(() => postgresAt(parsePostgresUrl(url(bouncer)))),
     {
-      skip: Object.keys(hinting),
+      skip: Object.keys(eventTests),
     },
   )
 })

@@ -1,7 +1,7 @@
 /** Redis servers that are sharded behind a single `redis://` endpoint. */
 import { describe } from 'vitest'
 import { backendFor } from '../../src/connect.ts'
-import { hinting } from '../../src/testing/conformance/events.ts'
+import { eventTests } from '../../src/testing/conformance/events.ts'
 import { forFile } from '../helpers/for-test.ts'
 import { clusterOfOne } from '../helpers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../helpers/twemproxy.ts'
@@ -9,12 +9,12 @@ import { conforms, inRealTime } from './helpers/suite.ts'
 
 /** The cases that call `list`, which needs `SCAN`. */
 const LISTING = [
-  'list never shows the id of an entry',
-  'list shows a lease near its end, whenever it began',
-  'list shows the names that begin with its prefix, and no others',
-  'list takes several prefixes at once',
-  'a long queue shows its first waiters, and how many more there are',
-  'a name may have any character except control characters, and 512 bytes',
+  'list never exposes owner tokens',
+  'list includes a lease that is close to expiry, whenever it started',
+  'list returns only the names that start with the literal prefix',
+  'list accepts several prefixes',
+  'a truncated snapshot has the first waiters and the number of omitted ones',
+  'a name may have 512 bytes and any character except control characters',
 ]
 
 const cluster = forFile(await clusterOfOne())
@@ -27,6 +27,6 @@ conforms('a one-node Redis Cluster addressed as redis://', () =>
 describe.skipIf(!twemproxy)('redis', () => {
   // twemproxy supports neither pub/sub nor SCAN.
   conforms('through twemproxy', () => inRealTime(() => backendFor(twemproxy!.url)), {
-    skip: [...Object.keys(hinting), ...LISTING],
+    skip: [...Object.keys(eventTests), ...LISTING],
   })
 })

@@ -1,206 +1,217 @@
-/** Tests of who holds, who waits, and who is refused. */
+/** Conformance tests for `acquire`: which requests are granted, queued or rejected. */
 import assert from 'node:assert/strict'
-import type { Sentences } from './harness.ts'
-import { isHeld, isWaiting, READER, within } from './harness.ts'
+import type { TestCases } from './harness.ts'
+import { assertHeld, assertWaiting, READER, assertWithin } from './harness.ts'
 
 const PERMITS = { capacity: 4 } as const
 
-export const joining: Sentences = {
-  'an entry that meets nobody holds at once': async (trial) => {
-    const { standing } = await trial.ask()
-    const { fencingToken, ttlMs } = isHeld(standing)
-    assert.ok(fencingToken > 0, 'a fence is above 0')
-    within(ttlMs, 0, trial.ttlMs, 'the time it is kept')
+export const acquireTests: TestCases = {
+  'acquire grants a free lock immediately': async (harness) => {
+    const { result } = await harness.acquire()
+    const { fencingToken, ttlMs } = assertHeld(result)
+    assert.ok(fencingToken > 0, 'the fencing token must be positive')
+    assertWithin(ttlMs, 0, harness.ttlMs, 'the remaining TTL')
   },
-  'a try is refused while somebody holds, and hears who that is': async (trial) => {
-    await trial.held({ metadata: '{"host":"first"}' })
-    const { reason, holderMetadata, retryAfterMs } = await trial.refused()
+  'a non-blocking acquire of a held lock is rejected with the metadata of the holder': async (
+    harness,
+  ) => {
+    await harness.expectHeld({ metadata: '{"host":"first"}' })
+    const { reason, holderMetadata, retryAfterMs } = await harness.expectRejected()
     assert.deepEqual(
-      { reason, holder: holderMetadata },
-      { reason: 'busy', holder: '{"host":"first"}' },
+      { reason, holderMetadata },
+      { reason: 'busy', holderMetadata: '{"host":"first"}' },
     )
-    within(retryAfterMs, 0, trial.ttlMs, 'the time after which to ask again')
+    assertWithin(retryAfterMs, 0, harness.ttlMs, 'retryAfterMs')
   },
-  'a try that is refused leaves nothing behind': async (trial) => {
-    const holder = await trial.held()
-    await trial.refused()
-    await trial.refused()
-    assert.deepEqual((await trial.view())?.waiters, [])
-    await trial.leave(holder)
-    assert.equal(await trial.view(), null)
-    await trial.held()
+  'a rejected acquire leaves no request in the queue': async (harness) => {
+    const holder = await harness.expectHeld()
+    await harness.expectRejected()
+    await harness.expectRejected()
+    assert.deepEqual((await harness.inspect())?.waiters, [])
+    await harness.release(holder)
+    assert.equal(await harness.inspect(), null)
+    await harness.expectHeld()
   },
-  'a repeated join finds its entry': async (trial) => {
-    const { entry, standing } = await trial.ask()
-    const again = await trial.carryOut({ op: 'acquire', request: entry })
-    assert.equal(isHeld(again).fencingToken, isHeld(standing).fencingToken)
-    assert.equal(await trial.leave(entry), true)
-    // One leave is enough for both.
-    await trial.held()
+  'acquire is idempotent for a holder': async (harness) => {
+    const { request, result } = await harness.acquire()
+    const again = await harness.execute({ op: 'acquire', request })
+    assert.equal(assertHeld(again).fencingToken, assertHeld(result).fencingToken)
+    assert.equal(await harness.release(request), true)
+    // A single release undoes both acquires.
+    await harness.expectHeld()
   },
-  'a repeated join of a waiter finds its place': async (trial) => {
-    const holder = await trial.held()
-    const first = await trial.waiting()
-    const second = await trial.waiting()
-    const again = isWaiting(await trial.carryOut({ op: 'acquire', request: first }))
+  'acquire is idempotent for a waiter, which keeps its position': async (harness) => {
+    const holder = await harness.expectHeld()
+    const first = await harness.expectWaiting()
+    const second = await harness.expectWaiting()
+    const again = assertWaiting(await harness.execute({ op: 'acquire', request: first }))
     assert.deepEqual([again.fencingToken, again.ahead], [first.fencingToken, 1])
-    assert.equal((await trial.view())?.waiters.length, 2)
-    await trial.leave(holder)
-    await trial.stands(first, 'held')
-    await trial.stands(second, 'waiting')
+    assert.equal((await harness.inspect())?.waiters.length, 2)
+    await harness.release(holder)
+    await harness.expectStatus(first, 'held')
+    await harness.expectStatus(second, 'waiting')
   },
-  'a repeated join does not bring a lapsed entry back with its old ticket': async (trial) => {
-    const lapsed = await trial.held({ ttlMs: trial.ttlMs / 2 })
-    await trial.advance(0.75)
-    const holder = await trial.held()
-    const again = await trial.carryOut({ op: 'acquire', request: lapsed })
-    assert.notEqual(again.status, 'held', 'somebody else holds by now')
+  'a repeated acquire does not restore an expired request with its old fencing token': async (
+    harness,
+  ) => {
+    const expired = await harness.expectHeld({ ttlMs: harness.ttlMs / 2 })
+    await harness.advance(0.75)
+    const holder = await harness.expectHeld()
+    const again = await harness.execute({ op: 'acquire', request: expired })
+    assert.notEqual(again.status, 'held', 'the expired request must not displace the new holder')
     if (again.status === 'waiting')
       assert.ok(
         again.fencingToken > holder.fencingToken,
-        'it stands behind the holder, with a new ticket',
+        'the request must be queued behind the holder, with a new fencing token',
       )
-    await trial.stands(holder, 'held')
+    await harness.expectStatus(holder, 'held')
   },
-  'a try does not overtake those who wait': async (trial) => {
-    await trial.held({ ...PERMITS, weight: 3 })
-    await trial.waiting({ ...PERMITS, weight: 2 })
-    await trial.refused({ ...PERMITS, weight: 1 })
+  'a non-blocking acquire does not overtake waiters': async (harness) => {
+    await harness.expectHeld({ ...PERMITS, weight: 3 })
+    await harness.expectWaiting({ ...PERMITS, weight: 2 })
+    await harness.expectRejected({ ...PERMITS, weight: 1 })
   },
-  'when several entries join at the same time, one holds, and each has its own fence': async (
-    trial,
-  ) => {
-    const joins = await Promise.all(Array.from({ length: 10 }, () => trial.ask()))
+  'concurrent acquires yield one holder and distinct fencing tokens': async (harness) => {
+    const acquisitions = await Promise.all(Array.from({ length: 10 }, () => harness.acquire()))
     const fencingTokens = new Set(
-      joins.map(({ standing }) => ('fencingToken' in standing ? standing.fencingToken : 0)),
+      acquisitions.map(({ result }) => ('fencingToken' in result ? result.fencingToken : 0)),
     )
     assert.equal(fencingTokens.size, 10)
-    assert.equal(joins.filter(({ standing }) => standing.status === 'held').length, 1)
+    assert.equal(acquisitions.filter(({ result }) => result.status === 'held').length, 1)
   },
-  'of several tries at the same time, at most one holds': async (trial) => {
-    const joins = await Promise.all(
-      Array.from({ length: 10 }, () => trial.ask({ blocking: false })),
+  'concurrent non-blocking acquires yield at most one holder': async (harness) => {
+    const acquisitions = await Promise.all(
+      Array.from({ length: 10 }, () => harness.acquire({ blocking: false })),
     )
-    assert.ok(joins.filter(({ standing }) => standing.status === 'held').length <= 1)
+    assert.ok(acquisitions.filter(({ result }) => result.status === 'held').length <= 1)
   },
-  'a place in the queue tells how many stand before it, and never gets worse': async (trial) => {
-    const holder = await trial.held({ capacity: 2, weight: 2 })
-    const first = await trial.waiting({ capacity: 2, weight: 1 })
-    const second = await trial.waiting({ capacity: 2, weight: 2 })
-    const third = await trial.waiting({ capacity: 2, weight: 1 })
-    const ahead = async (): Promise<number> => isWaiting(await trial.renew(third)).ahead
+  'a waiter reports the number of requests ahead of it, which never increases': async (harness) => {
+    const holder = await harness.expectHeld({ capacity: 2, weight: 2 })
+    const first = await harness.expectWaiting({ capacity: 2, weight: 1 })
+    const second = await harness.expectWaiting({ capacity: 2, weight: 2 })
+    const third = await harness.expectWaiting({ capacity: 2, weight: 1 })
+    const ahead = async (): Promise<number> => assertWaiting(await harness.renew(third)).ahead
     const seen = [await ahead()]
-    await trial.waiting({ capacity: 2, weight: 1 })
+    await harness.expectWaiting({ capacity: 2, weight: 1 })
     seen.push(await ahead())
-    await trial.leave(holder)
+    await harness.release(holder)
     seen.push(await ahead())
-    await trial.held({ name: `${trial.name}:other` })
-    await trial.leave(second)
-    await trial.stands(third, 'held')
+    await harness.expectHeld({ name: `${harness.name}:other` })
+    await harness.release(second)
+    await harness.expectStatus(third, 'held')
     assert.deepEqual(seen, [3, 3, 2])
-    await trial.stands(first, 'held')
+    await harness.expectStatus(first, 'held')
   },
-  'an entry holds when the weights up to and including its own fit, and not by itself': async (
-    trial,
+  'a request is granted only when its weight and all weights ahead of it fit the capacity': async (
+    harness,
   ) => {
-    const two = await trial.held({ ...PERMITS, weight: 2 })
-    const one = await trial.held({ ...PERMITS, weight: 1 })
-    const heavy = await trial.waiting({ ...PERMITS, weight: 2 })
-    const light = await trial.waiting({ ...PERMITS, weight: 1 })
-    await trial.leave(one)
-    await trial.stands(heavy, 'held')
-    await trial.stands(light, 'waiting')
-    await trial.leave(two)
-    await trial.stands(light, 'held')
-    await trial.stands(heavy, 'held')
+    const two = await harness.expectHeld({ ...PERMITS, weight: 2 })
+    const one = await harness.expectHeld({ ...PERMITS, weight: 1 })
+    const heavy = await harness.expectWaiting({ ...PERMITS, weight: 2 })
+    const light = await harness.expectWaiting({ ...PERMITS, weight: 1 })
+    await harness.release(one)
+    await harness.expectStatus(heavy, 'held')
+    await harness.expectStatus(light, 'waiting')
+    await harness.release(two)
+    await harness.expectStatus(light, 'held')
+    await harness.expectStatus(heavy, 'held')
   },
-  'readers hold together, and a try to write is refused': async (trial) => {
-    const first = await trial.held(READER)
-    const second = await trial.held(READER)
-    await trial.refused()
-    await trial.leave(first)
-    await trial.refused()
-    await trial.leave(second)
-    await trial.held()
-    await trial.refused(READER)
+  'readers share the lock, and a non-blocking writer is rejected': async (harness) => {
+    const first = await harness.expectHeld(READER)
+    const second = await harness.expectHeld(READER)
+    await harness.expectRejected()
+    await harness.release(first)
+    await harness.expectRejected()
+    await harness.release(second)
+    await harness.expectHeld()
+    await harness.expectRejected(READER)
   },
-  'a waiting writer stops later readers, and is served after the last earlier one': async (
-    trial,
+  'a waiting writer blocks later readers, and is granted after the earlier ones release': async (
+    harness,
   ) => {
-    const readers = [await trial.held(READER), await trial.held(READER)] as const
-    const writer = await trial.waiting()
-    const late = [await trial.waiting(READER), await trial.waiting(READER)] as const
-    await trial.leave(readers[0])
-    await trial.stands(writer, 'waiting')
-    await trial.leave(readers[1])
-    await trial.stands(writer, 'held')
-    await trial.stands(late[0], 'waiting')
-    await trial.leave(writer)
-    for (const each of late) await trial.stands(each, 'held')
+    const readers = [await harness.expectHeld(READER), await harness.expectHeld(READER)] as const
+    const writer = await harness.expectWaiting()
+    const late = [await harness.expectWaiting(READER), await harness.expectWaiting(READER)] as const
+    await harness.release(readers[0])
+    await harness.expectStatus(writer, 'waiting')
+    await harness.release(readers[1])
+    await harness.expectStatus(writer, 'held')
+    await harness.expectStatus(late[0], 'waiting')
+    await harness.release(writer)
+    for (const each of late) await harness.expectStatus(each, 'held')
   },
-  'an entry with another capacity than the queue is refused, and told which one the queue has':
-    async (trial) => {
-      await trial.held({ capacity: 3, weight: 1 })
-      const { reason, capacity } = await trial.refused({ capacity: 5, weight: 1, blocking: true })
-      assert.deepEqual({ reason, capacity }, { reason: 'capacity-mismatch', capacity: 3 })
-    },
-  'capacities are compared among entries that are alive': async (trial) => {
-    const first = await trial.held({ capacity: 3, weight: 1 })
-    await trial.leave(first)
-    await trial.held({ capacity: 5, weight: 1, ttlMs: trial.ttlMs / 2 })
-    await trial.advance(0.75)
-    await trial.held({ capacity: 2, weight: 1 })
+  'a request with a different capacity is rejected with the capacity of the queue': async (
+    harness,
+  ) => {
+    await harness.expectHeld({ capacity: 3, weight: 1 })
+    const { reason, capacity } = await harness.expectRejected({
+      capacity: 5,
+      weight: 1,
+      blocking: true,
+    })
+    assert.deepEqual({ reason, capacity }, { reason: 'capacity-mismatch', capacity: 3 })
   },
-  'a fence is larger than that of every earlier holder, and below 2^53': async (trial) => {
+  'released and expired requests do not cause a capacity mismatch': async (harness) => {
+    const first = await harness.expectHeld({ capacity: 3, weight: 1 })
+    await harness.release(first)
+    await harness.expectHeld({ capacity: 5, weight: 1, ttlMs: harness.ttlMs / 2 })
+    await harness.advance(0.75)
+    await harness.expectHeld({ capacity: 2, weight: 1 })
+  },
+  'fencing tokens increase with every holder, and stay below 2^53': async (harness) => {
     let last = 0
     for (let n = 0; n < 5; n += 1) {
-      const holder = await trial.held({ ttlMs: n === 3 ? trial.ttlMs / 4 : trial.ttlMs })
+      const holder = await harness.expectHeld({
+        ttlMs: n === 3 ? harness.ttlMs / 4 : harness.ttlMs,
+      })
       assert.ok(holder.fencingToken > last, `${holder.fencingToken} must be larger than ${last}`)
       assert.ok(holder.fencingToken < 2 ** 53, `${holder.fencingToken} must be below 2^53`)
       last = holder.fencingToken
-      if (n === 3) await trial.advance(0.5)
-      else await trial.leave(holder)
+      if (n === 3) await harness.advance(0.5)
+      else await harness.release(holder)
     }
   },
-  'fences keep growing after everybody has closed': async (trial) => {
-    const before = await trial.held()
-    await trial.leave(before)
-    await trial.answer(trial.backend.close())
-    const after = await trial.held({ on: await trial.another() })
+  'fencing tokens keep increasing after all backends have closed': async (harness) => {
+    const before = await harness.expectHeld()
+    await harness.release(before)
+    await harness.settle(harness.backend.close())
+    const after = await harness.expectHeld({ on: await harness.createBackend() })
     assert.ok(after.fencingToken > before.fencingToken)
   },
-  'an id counts for the name that it joined, and for no other': async (trial) => {
-    // One name begins with the other.
-    const other = await trial.held({ name: `${trial.name}:2` })
-    const one = await trial.held()
+  'an owner token is valid only for the name that it acquired': async (harness) => {
+    // One name is a prefix of the other.
+    const other = await harness.expectHeld({ name: `${harness.name}:2` })
+    const one = await harness.expectHeld()
     const mixed = { ...one, name: other.name }
-    await trial.stands(mixed, 'not-found')
-    assert.equal(await trial.leave(mixed), false)
-    await trial.stands(one, 'held')
-    await trial.leave(one)
-    await trial.stands(other, 'held')
+    await harness.expectStatus(mixed, 'not-found')
+    assert.equal(await harness.release(mixed), false)
+    await harness.expectStatus(one, 'held')
+    await harness.release(one)
+    await harness.expectStatus(other, 'held')
   },
-  'waiters hold in the order in which they joined': async (trial) => {
-    const patient = { ttlMs: 60 * trial.ttlMs, waiterTtlMs: 60 * trial.ttlMs }
-    const line = [await trial.held(patient)]
-    for (let n = 0; n < 5; n += 1) line.push(await trial.waiting(patient))
-    const joins = await Promise.all(Array.from({ length: 100 }, () => trial.ask(patient)))
-    const together = joins.map(({ entry, standing }) => ({
-      ...entry,
-      fencingToken: isWaiting(standing).fencingToken,
+  'waiters are granted in FIFO order': async (harness) => {
+    const longTtls = { ttlMs: 60 * harness.ttlMs, waiterTtlMs: 60 * harness.ttlMs }
+    const queue = [await harness.expectHeld(longTtls)]
+    for (let n = 0; n < 5; n += 1) queue.push(await harness.expectWaiting(longTtls))
+    const acquisitions = await Promise.all(
+      Array.from({ length: 100 }, () => harness.acquire(longTtls)),
+    )
+    const together = acquisitions.map(({ request, result }) => ({
+      ...request,
+      fencingToken: assertWaiting(result).fencingToken,
     }))
-    line.push(...together.sort((a, b) => a.fencingToken - b.fencingToken))
-    for (const [place, entry] of line.entries()) {
-      await trial.stands(entry, 'held')
-      const next = line[place + 1]
+    queue.push(...together.sort((a, b) => a.fencingToken - b.fencingToken))
+    for (const [position, request] of queue.entries()) {
+      await harness.expectStatus(request, 'held')
+      const next = queue[position + 1]
       if (next) {
         assert.ok(
-          next.fencingToken > entry.fencingToken,
-          'tickets are drawn in the order of the queue',
+          next.fencingToken > request.fencingToken,
+          'fencing tokens must increase in queue order',
         )
-        await trial.stands(next, 'waiting')
+        await harness.expectStatus(next, 'waiting')
       }
-      assert.equal(await trial.leave(entry), true)
+      assert.equal(await harness.release(request), true)
     }
   },
 }

@@ -1,28 +1,28 @@
-/** Tests of commands in one list. Each has its own outcome. */
+/** Conformance tests for batches: several commands in one `execute` call. */
 import assert from 'node:assert/strict'
 import type { Command } from '../../contract.ts'
-import type { Sentences } from './harness.ts'
-import { claimOf } from './harness.ts'
+import type { TestCases } from './harness.ts'
+import { toRef } from './harness.ts'
 
-export const lists: Sentences = {
-  'commands in one list have the outcomes that each would have, in their order': async (trial) => {
-    const holder = await trial.held()
-    const waiter = await trial.waiting()
-    const other = await trial.held({ name: `${trial.name}:other` })
-    const gone = await trial.held({ name: `${trial.name}:gone` })
-    await trial.leave(gone)
-    await trial.advance(0.7)
-    const claims = [
+export const batchTests: TestCases = {
+  'each command of a batch has its own result, in the order of the batch': async (harness) => {
+    const holder = await harness.expectHeld()
+    const waiter = await harness.expectWaiting()
+    const other = await harness.expectHeld({ name: `${harness.name}:other` })
+    const released = await harness.expectHeld({ name: `${harness.name}:gone` })
+    await harness.release(released)
+    await harness.advance(0.7)
+    const refs = [
       waiter,
-      gone,
+      released,
       other,
-      trial.entry(),
+      harness.createRequest(),
       holder,
       { ...holder, name: other.name },
-    ].map(claimOf)
-    const { ttlMs } = trial
-    const renewals = await trial.carryOutAll(
-      claims.map((claim) => ({ op: 'renew', ref: claim, ttlMs }) as const),
+    ].map(toRef)
+    const { ttlMs } = harness
+    const renewals = await harness.executeBatch(
+      refs.map((ref) => ({ op: 'renew', ref, ttlMs }) as const),
     )
     assert.deepEqual(
       renewals.map((each) => [each.status, 'fencingToken' in each ? each.fencingToken : undefined]),
@@ -35,44 +35,44 @@ export const lists: Sentences = {
         ['not-found', undefined],
       ],
     )
-    assert.deepEqual(await trial.carryOutAll([]), [])
-    await trial.advance(0.7)
-    await trial.stands(holder, 'held')
-    await trial.stands(waiter, 'waiting')
-    await trial.stands(other, 'held')
+    assert.deepEqual(await harness.executeBatch([]), [])
+    await harness.advance(0.7)
+    await harness.expectStatus(holder, 'held')
+    await harness.expectStatus(waiter, 'waiting')
+    await harness.expectStatus(other, 'held')
   },
-  'commands for one name take effect in the order of the list': async (trial) => {
-    const holder = await trial.held()
-    const [next, last] = [trial.entry({ blocking: false }), trial.entry()]
-    const outcomes = await trial.carryOutAll<Command>([
-      { op: 'release', ref: claimOf(holder), retainMs: 0 },
+  'commands for one name are applied in the order of the batch': async (harness) => {
+    const holder = await harness.expectHeld()
+    const [next, last] = [harness.createRequest({ blocking: false }), harness.createRequest()]
+    const results = await harness.executeBatch<Command>([
+      { op: 'release', ref: toRef(holder), retainMs: 0 },
       { op: 'acquire', request: next },
       { op: 'acquire', request: last },
-      { op: 'inspect', name: trial.name },
+      { op: 'inspect', name: harness.name },
     ])
-    const states = outcomes.map((each) =>
+    const statuses = results.map((each) =>
       typeof each === 'object' && each && 'status' in each ? each.status : each,
     )
-    assert.deepEqual(states.slice(0, 3), [true, 'held', 'waiting'])
-    await trial.stands(
-      { ...next, fencingToken: (outcomes[1] as { fencingToken: number }).fencingToken },
+    assert.deepEqual(statuses.slice(0, 3), [true, 'held', 'waiting'])
+    await harness.expectStatus(
+      { ...next, fencingToken: (results[1] as { fencingToken: number }).fencingToken },
       'held',
     )
   },
-  'commands and outcomes are plain data, which survives JSON': async (trial) => {
-    const entry = trial.entry({ metadata: '{"host":"first"}' })
+  'commands and results survive a JSON round trip': async (harness) => {
+    const request = harness.createRequest({ metadata: '{"host":"first"}' })
     const commands: Command[] = [
-      { op: 'acquire', request: entry },
-      { op: 'acquire', request: trial.entry({ blocking: false }) },
-      { op: 'renew', ref: claimOf(entry), ttlMs: trial.ttlMs },
-      { op: 'renew', ref: claimOf(trial.entry()), ttlMs: trial.ttlMs },
-      { op: 'inspect', name: trial.name },
-      { op: 'inspect', name: `${trial.name}:nobody` },
-      { op: 'release', ref: claimOf(entry), retainMs: 0 },
+      { op: 'acquire', request },
+      { op: 'acquire', request: harness.createRequest({ blocking: false }) },
+      { op: 'renew', ref: toRef(request), ttlMs: harness.ttlMs },
+      { op: 'renew', ref: toRef(harness.createRequest()), ttlMs: harness.ttlMs },
+      { op: 'inspect', name: harness.name },
+      { op: 'inspect', name: `${harness.name}:unused` },
+      { op: 'release', ref: toRef(request), retainMs: 0 },
     ]
     for (const command of commands) {
-      const outcome = await trial.carryOut(JSON.parse(JSON.stringify(command)) as Command)
-      assert.deepEqual(JSON.parse(JSON.stringify(outcome)), outcome)
+      const result = await harness.execute(JSON.parse(JSON.stringify(command)) as Command)
+      assert.deepEqual(JSON.parse(JSON.stringify(result)), result)
     }
   },
 }

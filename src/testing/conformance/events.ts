@@ -1,33 +1,42 @@
-/** Tests of who gets which hint. Hints may be lost, so a test only waits for those that must come when nothing goes wrong. */
+/**
+ * Conformance tests for backend events. Delivery is best effort, so these tests expect only the
+ * events that a healthy server must deliver.
+ */
 import assert from 'node:assert/strict'
-import type { Sentences } from './harness.ts'
+import type { TestCases } from './harness.ts'
 
-export const hinting: Sentences = {
-  'a waiter hears that it holds when the holder leaves': async (trial) => {
-    const holder = await trial.held()
-    await trial.wakes([await trial.waiting()], () => trial.leave(holder))
+export const eventTests: TestCases = {
+  'a waiter is notified of its grant when the holder releases': async (harness) => {
+    const holder = await harness.expectHeld()
+    await harness.expectWakeup([await harness.expectWaiting()], () => harness.release(holder))
   },
-  'a waiter hears it through another backend on the same coordinator': async (trial) => {
-    const holder = await trial.held()
-    const on = await trial.another()
-    await trial.wakes([await trial.waiting({ on })], () => trial.leave(holder), on)
+  'a waiter is notified of a release by another backend on the same server': async (harness) => {
+    const holder = await harness.expectHeld()
+    const on = await harness.createBackend()
+    await harness.expectWakeup(
+      [await harness.expectWaiting({ on })],
+      () => harness.release(holder),
+      on,
+    )
   },
-  'a waiter behind a heavy one hears it when that one gives up': async (trial) => {
-    await trial.held({ capacity: 3, weight: 2 })
-    const heavy = await trial.waiting({ capacity: 3, weight: 2 })
-    await trial.wakes([await trial.waiting({ capacity: 3, weight: 1 })], () => trial.leave(heavy))
+  'a waiter is notified when a heavier waiter ahead of it cancels': async (harness) => {
+    await harness.expectHeld({ capacity: 3, weight: 2 })
+    const heavy = await harness.expectWaiting({ capacity: 3, weight: 2 })
+    await harness.expectWakeup([await harness.expectWaiting({ capacity: 3, weight: 1 })], () =>
+      harness.release(heavy),
+    )
   },
-  'a waiter hears it when the holder is evicted': async (trial) => {
-    const holder = await trial.held()
-    await trial.wakes([await trial.waiting()], () => trial.evict(holder))
+  'a waiter is notified when the holder is force-released': async (harness) => {
+    const holder = await harness.expectHeld()
+    await harness.expectWakeup([await harness.expectWaiting()], () => harness.forceRelease(holder))
   },
-  'a listener that has stopped hears nothing': async (trial) => {
-    const holder = await trial.held()
-    const waiter = await trial.waiting()
-    const ended = trial.hints()
+  'an unsubscribed listener receives no events': async (harness) => {
+    const holder = await harness.expectHeld()
+    const waiter = await harness.expectWaiting()
+    const ended = harness.recordEvents()
     ended.stop()
     ended.stop()
-    await trial.wakes([waiter], () => trial.leave(holder))
-    assert.deepEqual(ended.hints, [])
+    await harness.expectWakeup([waiter], () => harness.release(holder))
+    assert.deepEqual(ended.events, [])
   },
 }

@@ -1,4 +1,4 @@
-/** The tests of the suite are written with a `Trial`: it has one coordinator, one name, and short methods for the verbs. */
+/** The harness of the conformance tests: a fixture, a unique lock name and command helpers. */
 import assert from 'node:assert/strict'
 import type {
   Backend,
@@ -17,230 +17,245 @@ import type {
 import { MAX_CAPACITY } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 
-/** A coordinator under test, and functions to control it. */
+/** Connects the conformance suite to the backend under test and to its server's clock. */
 export interface BackendFixture {
-  /** Makes a backend, as each process has one. All of them have this coordinator. */
+  /** Creates a backend, as a separate process would. All backends must share one server. */
   readonly createBackend: () => Backend | Promise<Backend>
-  /** Let that much of the coordinator's time pass: sleep, or move a simulated clock. */
+  /** Lets `ms` milliseconds pass on the server, by sleeping or by advancing a simulated clock. */
   readonly advance: (ms: number) => Promise<void>
-  /** Await an answer that comes only while a simulated clock is moved. Default: just await it. */
-  readonly runUntilSettled?: <T>(work: Promise<T>) => Promise<T>
-  /** Called after the test, when its backends are closed. */
-  readonly teardown?: () => Promise<void>
+  /**
+   * Awaits a reply that arrives only while a simulated clock advances.
+   *
+   * @defaultValue Awaits `work` directly.
+   */
+  readonly runUntilSettled?: (<T>(work: Promise<T>) => Promise<T>) | undefined
+  /**
+   * Called after each test, once its backends are closed.
+   *
+   * @defaultValue Does nothing.
+   */
+  readonly teardown?: (() => Promise<void>) | undefined
 }
 
-/** Sentences of the contract, and the test of each. */
-export type Sentences = Readonly<Record<string, (trial: Trial) => Promise<void>>>
+/** Conformance tests, keyed by title. */
+export type TestCases = Readonly<Record<string, (harness: Harness) => Promise<void>>>
 
-/** An entry that was put in, with the ticket it drew. */
-export interface Ticket extends LockRequest {
+/** A request that the server accepted, with its fencing token. */
+export interface AcceptedRequest extends LockRequest {
   readonly fencingToken: number
 }
 
-export type Wanted = Partial<LockRequest> & { readonly on?: Backend }
+/** Overrides for a request. `on` selects the backend that sends it. */
+export type RequestOverrides = Partial<LockRequest> & { readonly on?: Backend }
 
 export const READER: Pick<LockRequest, 'weight' | 'capacity'> = {
   weight: 1,
   capacity: MAX_CAPACITY,
 }
 
-export class Trial {
+export class Harness {
   readonly backend: Backend
   readonly ttlMs: number
-  /** The name that the test is about. All names of a test begin with it, and no other test's names do. */
+  /** The test's unique lock name, and the prefix of any other name that the test uses. */
   readonly name: string = `suite:${realRuntime.token()}`
 
-  readonly #coordinator: BackendFixture
-  readonly #opened: Backend[] = []
+  readonly #fixture: BackendFixture
+  readonly #backends: Backend[] = []
   readonly #startedAt = realRuntime.monotonicMs()
   #plannedMs = 0
 
-  constructor(coordinator: BackendFixture, backend: Backend, ttlMs: number) {
-    this.#coordinator = coordinator
+  constructor(fixture: BackendFixture, backend: Backend, ttlMs: number) {
+    this.#fixture = fixture
     this.backend = backend
     this.ttlMs = ttlMs
-    this.#opened.push(this.backend)
+    this.#backends.push(this.backend)
   }
 
-  async another(): Promise<Backend> {
-    const backend = await this.#coordinator.createBackend()
-    this.#opened.push(backend)
+  async createBackend(): Promise<Backend> {
+    const backend = await this.#fixture.createBackend()
+    this.#backends.push(backend)
     return backend
   }
 
-  /** An entry that nobody has seen: exclusive and willing to wait, unless the test says something else. */
-  entry(wanted: Partial<LockRequest> = {}): LockRequest {
-    // A waiter is kept no longer than a holder would be.
-    const ttlMs = Math.max(this.ttlMs, wanted.waiterTtlMs ?? 0)
-    const whole = {
+  /** Creates a request with a new owner token. It is exclusive and blocking by default. */
+  createRequest(overrides: Partial<LockRequest> = {}): LockRequest {
+    // The contract requires `waiterTtlMs <= ttlMs`.
+    const ttlMs = Math.max(this.ttlMs, overrides.waiterTtlMs ?? 0)
+    const defaults = {
       weight: MAX_CAPACITY,
       capacity: MAX_CAPACITY,
       ttlMs,
       waiterTtlMs: this.ttlMs,
       blocking: true,
     }
-    return { name: this.name, ownerToken: realRuntime.token(), ...whole, ...wanted }
+    return { name: this.name, ownerToken: realRuntime.token(), ...defaults, ...overrides }
   }
 
-  /** Carry out one command. */
-  carryOut<C extends Command>(command: C, on: Backend = this.backend): Promise<CommandResult<C>> {
-    return this.answer(on.execute([command])[0]!)
+  execute<C extends Command>(command: C, on: Backend = this.backend): Promise<CommandResult<C>> {
+    return this.settle(on.execute([command])[0]!)
   }
 
-  /** Carry out several commands in one list. */
-  carryOutAll<C extends Command>(commands: readonly C[]): Promise<readonly CommandResult<C>[]> {
-    return this.answer(Promise.all(this.backend.execute(commands)))
+  /** Executes `commands` as one batch. */
+  executeBatch<C extends Command>(commands: readonly C[]): Promise<readonly CommandResult<C>[]> {
+    return this.settle(Promise.all(this.backend.execute(commands)))
   }
 
-  async ask({ on, ...wanted }: Wanted = {}): Promise<{
-    entry: LockRequest
-    standing: AcquireResult
+  async acquire({ on, ...overrides }: RequestOverrides = {}): Promise<{
+    request: LockRequest
+    result: AcquireResult
   }> {
-    const entry = this.entry(wanted)
-    return { entry, standing: await this.carryOut({ op: 'acquire', request: entry }, on) }
+    const request = this.createRequest(overrides)
+    return { request, result: await this.execute({ op: 'acquire', request }, on) }
   }
 
-  /** Join. The entry must hold at once. */
-  async held(wanted: Wanted = {}): Promise<Ticket> {
-    const { entry, standing } = await this.ask(wanted)
-    return { ...entry, fencingToken: isHeld(standing).fencingToken }
+  /** Acquires, and asserts that the request is granted immediately. */
+  async expectHeld(overrides: RequestOverrides = {}): Promise<AcceptedRequest> {
+    const { request, result } = await this.acquire(overrides)
+    return { ...request, fencingToken: assertHeld(result).fencingToken }
   }
 
-  /** Join. The entry must have to wait. */
-  async waiting(wanted: Wanted = {}): Promise<Ticket> {
-    const { entry, standing } = await this.ask(wanted)
-    return { ...entry, fencingToken: isWaiting(standing).fencingToken }
+  /** Acquires, and asserts that the request is queued. */
+  async expectWaiting(overrides: RequestOverrides = {}): Promise<AcceptedRequest> {
+    const { request, result } = await this.acquire(overrides)
+    return { ...request, fencingToken: assertWaiting(result).fencingToken }
   }
 
-  /** Join without waiting. The entry must be refused. */
-  async refused(wanted: Wanted = {}): Promise<RejectedResult> {
-    const { standing } = await this.ask({ blocking: false, ...wanted })
-    assert.equal(standing.status, 'rejected', 'a try that must be refused')
-    return standing
+  /** Acquires without blocking, and asserts that the request is rejected. */
+  async expectRejected(overrides: RequestOverrides = {}): Promise<RejectedResult> {
+    const { result } = await this.acquire({ blocking: false, ...overrides })
+    assert.equal(result.status, 'rejected', 'the request must be rejected')
+    return result
   }
 
-  renew(entry: LockRequest, ttlMs: number = entry.ttlMs): Promise<RenewResult> {
-    return this.carryOut({ op: 'renew', ref: claimOf(entry), ttlMs })
+  renew(request: LockRequest, ttlMs: number = request.ttlMs): Promise<RenewResult> {
+    return this.execute({ op: 'renew', ref: toRef(request), ttlMs })
   }
 
-  leave(entry: LockRequest, retainMs = 0, tombstone = false): Promise<boolean> {
-    return this.carryOut({ op: 'release', ref: claimOf(entry), retainMs, tombstone })
+  release(request: LockRequest, retainMs = 0, tombstone = false): Promise<boolean> {
+    return this.execute({ op: 'release', ref: toRef(request), retainMs, tombstone })
   }
 
-  evict(
-    { name, fencingToken }: Pick<Ticket, 'name' | 'fencingToken'>,
+  forceRelease(
+    { name, fencingToken }: Pick<AcceptedRequest, 'name' | 'fencingToken'>,
     on?: Backend,
   ): Promise<boolean> {
-    return this.carryOut({ op: 'forceRelease', name, fencingToken }, on)
+    return this.execute({ op: 'forceRelease', name, fencingToken }, on)
   }
 
-  /** Renew the entry. The answer must have this state, and the ticket that the entry drew. */
-  async stands(entry: Ticket, state: RenewResult['status']): Promise<void> {
-    const renewal = await this.renew(entry)
-    assert.equal(renewal.status, state, `an entry that must be ${state}`)
+  /** Renews the request, and asserts its status and that its fencing token is unchanged. */
+  async expectStatus(request: AcceptedRequest, status: RenewResult['status']): Promise<void> {
+    const renewal = await this.renew(request)
+    assert.equal(renewal.status, status, `the request must be ${status}`)
     if (renewal.status !== 'not-found')
-      assert.equal(renewal.fencingToken, entry.fencingToken, 'an entry keeps its ticket')
+      assert.equal(
+        renewal.fencingToken,
+        request.fencingToken,
+        'the fencing token of a request must not change',
+      )
   }
 
-  /** The queue as people see it. */
-  view(name: string = this.name): Promise<QueueSnapshot | null> {
-    return this.carryOut({ op: 'inspect', name })
+  inspect(name: string = this.name): Promise<QueueSnapshot | null> {
+    return this.execute({ op: 'inspect', name })
   }
 
-  views(...prefixes: readonly string[]): Promise<QueueSnapshot[]> {
-    return this.answer(
+  list(...prefixes: readonly string[]): Promise<QueueSnapshot[]> {
+    return this.settle(
       (async () => {
-        const views: QueueSnapshot[] = []
-        for await (const page of this.backend.list(prefixes, 1)) views.push(...page)
-        return views
+        const snapshots: QueueSnapshot[] = []
+        for await (const page of this.backend.list(prefixes, 1)) snapshots.push(...page)
+        return snapshots
       })(),
     )
   }
 
-  /** Let that many ttls pass. */
+  /** Advances the server's time by a multiple of `ttlMs`. */
   advance(ttls: number): Promise<void> {
     this.#plannedMs += ttls * this.ttlMs
-    return this.#coordinator.advance(ttls * this.ttlMs)
+    return this.#fixture.advance(ttls * this.ttlMs)
   }
 
-  /** How much longer the test has taken than it meant to wait, in milliseconds. On simulated time this is below 0. */
-  get lateMs(): number {
+  /** Real elapsed time minus intended waiting time. Negative under simulated time. */
+  get lagMs(): number {
     return realRuntime.monotonicMs() - this.#startedAt - this.#plannedMs
   }
 
-  answer<T>(work: Promise<T>): Promise<T> {
-    return this.#coordinator.runUntilSettled?.(work) ?? work
+  /** Awaits `work`, advancing simulated time if the fixture requires it. */
+  settle<T>(work: Promise<T>): Promise<T> {
+    return this.#fixture.runUntilSettled?.(work) ?? work
   }
 
-  /** Note the hints that come from now on. */
-  hints(backend: Backend = this.backend): Noted {
-    const noted: Noted = { hints: [], stop: () => {} }
-    noted.stop = backend.subscribe((hint) => void noted.hints.push(hint))
-    return noted
+  /** Records the backend's events from now on. */
+  recordEvents(backend: Backend = this.backend): EventRecorder {
+    const recorder: EventRecorder = { events: [], stop: () => {} }
+    recorder.stop = backend.subscribe((event) => void recorder.events.push(event))
+    return recorder
   }
 
-  /** Carry out `act`. Then these waiters must hear that they hold. */
-  async wakes(
-    waiters: readonly Ticket[],
+  /** Runs `act`, and asserts that each of `waiters` is then notified and granted. */
+  async expectWakeup(
+    waiters: readonly AcceptedRequest[],
     act: () => Promise<unknown>,
     on?: Backend,
   ): Promise<void> {
-    const { hints } = this.hints(on)
-    // When somebody has to wait, the backend may begin to send hints, and first it tells everybody to ask.
+    const { events } = this.recordEvents(on)
+    // A backend may subscribe lazily for its first waiter, and then emits `resync`. Discard it.
     await this.advance(0.2)
-    hints.length = 0
+    events.length = 0
     await act()
-    const hears = (waiter: Ticket): boolean => hints.some((hint) => isAbout(waiter, hint))
-    await this.eventually('the waiters must hear it', () => waiters.every(hears))
-    for (const each of waiters) await this.stands(each, 'held')
+    const isNotified = (waiter: AcceptedRequest): boolean =>
+      events.some((event) => concernsRequest(waiter, event))
+    await this.eventually('each waiter must be notified of its grant', () =>
+      waiters.every(isNotified),
+    )
+    for (const each of waiters) await this.expectStatus(each, 'held')
   }
 
-  /** Wait for a hint; it must come within a ttl. */
-  async eventually(what: string, check: () => boolean): Promise<void> {
+  /** Polls `check`, and fails with `message` if it is still false after one TTL. */
+  async eventually(message: string, check: () => boolean): Promise<void> {
     for (let step = 0; step < 100; step += 1) {
       if (check()) return
       await this.advance(0.01)
     }
-    assert.ok(check(), what)
+    assert.ok(check(), message)
   }
 
   async end(): Promise<void> {
-    for (const each of this.#opened.toReversed()) await this.answer(each.close())
-    await this.#coordinator.teardown?.()
+    for (const each of this.#backends.toReversed()) await this.settle(each.close())
+    await this.#fixture.teardown?.()
   }
 }
 
-export interface Noted {
-  readonly hints: BackendEvent[]
+export interface EventRecorder {
+  readonly events: BackendEvent[]
   stop: () => void
 }
 
-/** A hint that concerns the owner of this entry. */
-function isAbout({ name, fencingToken }: Ticket, hint: BackendEvent): boolean {
+/** Whether `event` would make the request's owner check its status. */
+function concernsRequest({ name, fencingToken }: AcceptedRequest, event: BackendEvent): boolean {
   return (
-    hint.type === 'resync' ||
-    (hint.type === 'request-changed' && hint.name === name && hint.fencingToken === fencingToken)
+    event.type === 'resync' ||
+    (event.type === 'request-changed' && event.name === name && event.fencingToken === fencingToken)
   )
 }
 
-export function claimOf({ name, ownerToken }: LockRequest): RequestRef {
+export function toRef({ name, ownerToken }: LockRequest): RequestRef {
   return { name, ownerToken }
 }
 
-export function isHeld(standing: AcquireResult): HeldResult {
-  assert.equal(standing.status, 'held', 'an entry that must hold')
-  return standing
+export function assertHeld(result: AcquireResult): HeldResult {
+  assert.equal(result.status, 'held', 'the request must be granted')
+  return result
 }
 
-export function isWaiting(standing: AcquireResult): WaitingResult {
-  assert.equal(standing.status, 'waiting', 'an entry that must wait')
-  return standing
+export function assertWaiting(result: AcquireResult): WaitingResult {
+  assert.equal(result.status, 'waiting', 'the request must be queued')
+  return result
 }
 
-/** Check that a duration is between two others. */
-export function within(ms: number, above: number, most: number, what: string): void {
+/** Asserts that `aboveMs < ms <= maxMs`. */
+export function assertWithin(ms: number, aboveMs: number, maxMs: number, message: string): void {
   assert.ok(
-    ms > above && ms <= most,
-    `${what} is ${ms} ms; it must be above ${above} and at most ${most}`,
+    ms > aboveMs && ms <= maxMs,
+    `${message} is ${ms} ms; it must be above ${aboveMs} and at most ${maxMs}`,
   )
 }

@@ -1,11 +1,11 @@
-/** Tests of what people see and do: look, list, evict, diagnose, close. */
+/** Conformance tests for `inspect`, `list`, `forceRelease`, `diagnose` and `close`. */
 import assert from 'node:assert/strict'
 import type { QueueSnapshot } from '../../contract.ts'
-import type { Sentences } from './harness.ts'
-import { READER, within } from './harness.ts'
+import type { TestCases } from './harness.ts'
+import { READER, assertWithin } from './harness.ts'
 
-/** Names with characters that mean something to file systems, patterns, queries and scripts. */
-const HOSTILE = [
+/** Names with characters that are special in paths, glob patterns, SQL and shell scripts. */
+const SPECIAL_NAMES = [
   '../../etc/passwd',
   '/',
   '.',
@@ -17,193 +17,203 @@ const HOSTILE = [
   '"$(x)`',
 ]
 
-export const looking: Sentences = {
-  'look shows holders and waiters in their order, with what they say of themselves': async (
-    trial,
-  ) => {
-    const first = await trial.held({ ...READER, metadata: '{"host":"a \\"b\\" ü"}' })
-    const second = await trial.held(READER)
-    const writer = await trial.waiting({ metadata: 'plain text' })
-    const last = await trial.waiting(READER)
-    const view = await trial.view()
-    assert.ok(view)
-    assert.equal(view.capacity, writer.capacity)
-    const shown = (entries: typeof view.holders): unknown =>
+export const inspectTests: TestCases = {
+  'inspect returns holders and waiters in queue order, with their metadata': async (harness) => {
+    const first = await harness.expectHeld({ ...READER, metadata: '{"host":"a \\"b\\" ü"}' })
+    const second = await harness.expectHeld(READER)
+    const writer = await harness.expectWaiting({ metadata: 'plain text' })
+    const last = await harness.expectWaiting(READER)
+    const snapshot = await harness.inspect()
+    assert.ok(snapshot)
+    assert.equal(snapshot.capacity, writer.capacity)
+    const shown = (entries: typeof snapshot.holders): unknown =>
       entries.map(({ fencingToken, weight, metadata }) => [fencingToken, weight, metadata])
-    assert.deepEqual(shown(view.holders), [
+    assert.deepEqual(shown(snapshot.holders), [
       [first.fencingToken, 1, first.metadata],
       [second.fencingToken, 1, undefined],
     ])
-    assert.deepEqual(shown(view.waiters), [
+    assert.deepEqual(shown(snapshot.waiters), [
       [writer.fencingToken, writer.weight, 'plain text'],
       [last.fencingToken, 1, undefined],
     ])
-    assert.ok(view.waiters.every(({ heldMs }) => heldMs === undefined))
+    assert.ok(snapshot.waiters.every(({ heldMs }) => heldMs === undefined))
   },
-  'look shows how old an entry is and how long it is kept': async (trial) => {
-    await trial.held({ ttlMs: 2 * trial.ttlMs })
-    await trial.advance(0.5)
-    const [holder] = (await trial.view())?.holders ?? []
+  'inspect returns the age and the remaining TTL of a request': async (harness) => {
+    await harness.expectHeld({ ttlMs: 2 * harness.ttlMs })
+    await harness.advance(0.5)
+    const [holder] = (await harness.inspect())?.holders ?? []
     assert.ok(holder)
-    within(holder.ageMs, 0.4 * trial.ttlMs, trial.ttlMs, 'its age')
-    within(holder.heldMs ?? 0, 0.4 * trial.ttlMs, trial.ttlMs, 'the time it has held')
-    within(holder.remainingMs, trial.ttlMs, 1.6 * trial.ttlMs, 'the time it is kept')
+    assertWithin(holder.ageMs, 0.4 * harness.ttlMs, harness.ttlMs, 'ageMs')
+    assertWithin(holder.heldMs ?? 0, 0.4 * harness.ttlMs, harness.ttlMs, 'heldMs')
+    assertWithin(holder.remainingMs, harness.ttlMs, 1.6 * harness.ttlMs, 'the remaining TTL')
     assert.equal(holder.retained, false)
   },
-  'list never shows the id of an entry': async (trial) => {
-    const holder = await trial.held({ metadata: 'holder' })
-    const { entry } = await trial.ask({ metadata: 'other' })
-    const text = JSON.stringify(await trial.views(trial.name))
+  'list never exposes owner tokens': async (harness) => {
+    const holder = await harness.expectHeld({ metadata: 'holder' })
+    const { request } = await harness.acquire({ metadata: 'other' })
+    const text = JSON.stringify(await harness.list(harness.name))
     assert.ok(text.includes('holder'))
-    assert.ok(!text.includes(holder.ownerToken) && !text.includes(entry.ownerToken))
+    assert.ok(!text.includes(holder.ownerToken) && !text.includes(request.ownerToken))
   },
-  'list shows a lease near its end, whenever it began': async (trial) => {
-    // The first turns let the backend learn that nobody else wants the name. During one of the others, a new second begins.
+  'list includes a lease that is close to expiry, whenever it started': async (harness) => {
+    // The first two rounds let the backend switch to its uncontended fast path. One of the later
+    // rounds crosses a second boundary.
     for (const ttls of [0, 0, 0.6, 0.6, 0.6, 0.6]) {
-      const holder = await trial.held()
-      await trial.advance(ttls)
-      if (ttls > 0) assert.equal((await trial.views(trial.name)).length, 1)
-      await trial.leave(holder)
-      await trial.advance(ttls)
+      const holder = await harness.expectHeld()
+      await harness.advance(ttls)
+      if (ttls > 0) assert.equal((await harness.list(harness.name)).length, 1)
+      await harness.release(holder)
+      await harness.advance(ttls)
     }
   },
-  'list shows the names that begin with its prefix, and no others': async (trial) => {
-    const names = ['%', '*', 'a', 'ab'].map((end) => `${trial.name}:${end}`)
-    for (const name of names) await trial.held({ name, ttlMs: 10 * trial.ttlMs })
+  'list returns only the names that start with the literal prefix': async (harness) => {
+    const names = ['%', '*', 'a', 'ab'].map((end) => `${harness.name}:${end}`)
+    for (const name of names) await harness.expectHeld({ name, ttlMs: 10 * harness.ttlMs })
     const shown = async (prefix: string): Promise<string[]> =>
-      (await trial.views(trial.name + prefix)).map(({ name }) => name).sort()
+      (await harness.list(harness.name + prefix)).map(({ name }) => name).sort()
     assert.deepEqual(await shown(':'), names)
     assert.deepEqual(await shown(':a'), names.slice(2))
-    assert.deepEqual(await shown(':%'), names.slice(0, 1), 'a percent sign is a percent sign')
-    assert.deepEqual(await shown(':*'), names.slice(1, 2), 'an asterisk is an asterisk')
+    assert.deepEqual(await shown(':%'), names.slice(0, 1), '% must not be a wildcard')
+    assert.deepEqual(await shown(':*'), names.slice(1, 2), '* must not be a wildcard')
     assert.deepEqual(await shown(':_'), [])
   },
-  'list takes several prefixes at once': async (trial) => {
+  'list accepts several prefixes': async (harness) => {
     const names = ['lock:shop:a', 'semaphore:shop:a', 'semaphore:shop:b', 'semaphore:bank:a'].map(
-      (end) => `${trial.name}:${end}`,
+      (end) => `${harness.name}:${end}`,
     )
-    for (const name of names) await trial.held({ name, ttlMs: 10 * trial.ttlMs })
-    const views = await trial.views(
-      ...['lock', 'semaphore', 'election'].map((kind) => `${trial.name}:${kind}:shop:`),
+    for (const name of names) await harness.expectHeld({ name, ttlMs: 10 * harness.ttlMs })
+    const snapshots = await harness.list(
+      ...['lock', 'semaphore', 'election'].map((kind) => `${harness.name}:${kind}:shop:`),
     )
-    assert.deepEqual(views.map(({ name }) => name).sort(), names.slice(0, 3))
+    assert.deepEqual(snapshots.map(({ name }) => name).sort(), names.slice(0, 3))
   },
-  'a long queue shows its first waiters, and how many more there are': async (trial) => {
-    const { fencingToken } = await trial.held()
-    const { fencingToken: next } = await trial.waiting()
-    for (let more = 0; more < 2; more += 1) await trial.waiting()
-    const shown = (view: QueueSnapshot | null | undefined): unknown =>
-      view && [
-        view.holders.map((each) => each.fencingToken),
-        view.waiters.map((each) => each.fencingToken),
-        view.omittedWaiters,
+  'a truncated snapshot has the first waiters and the number of omitted ones': async (harness) => {
+    const { fencingToken } = await harness.expectHeld()
+    const { fencingToken: next } = await harness.expectWaiting()
+    for (let more = 0; more < 2; more += 1) await harness.expectWaiting()
+    const shown = (snapshot: QueueSnapshot | null | undefined): unknown =>
+      snapshot && [
+        snapshot.holders.map((each) => each.fencingToken),
+        snapshot.waiters.map((each) => each.fencingToken),
+        snapshot.omittedWaiters,
       ]
-    const look = (waiters: number): Promise<QueueSnapshot | null> =>
-      trial.carryOut({ op: 'inspect', name: trial.name, maxWaiters: waiters })
-    assert.deepEqual(shown(await look(0)), [[fencingToken], [], 3])
-    assert.deepEqual(shown(await look(1)), [[fencingToken], [next], 2])
-    assert.deepEqual(shown((await trial.views(trial.name))[0]), [[fencingToken], [next], 2])
-    assert.equal((await look(3))?.omittedWaiters, undefined)
+    const inspect = (waiters: number): Promise<QueueSnapshot | null> =>
+      harness.execute({ op: 'inspect', name: harness.name, maxWaiters: waiters })
+    assert.deepEqual(shown(await inspect(0)), [[fencingToken], [], 3])
+    assert.deepEqual(shown(await inspect(1)), [[fencingToken], [next], 2])
+    assert.deepEqual(shown((await harness.list(harness.name))[0]), [[fencingToken], [next], 2])
+    assert.equal((await inspect(3))?.omittedWaiters, undefined)
   },
-  "look does not show what has lapsed, and shows what lingers as nobody's": async (trial) => {
-    await trial.held({ ttlMs: trial.ttlMs / 2 })
-    await trial.advance(0.75)
-    assert.equal(await trial.view(), null)
-    const holder = await trial.held()
-    await trial.leave(holder, trial.ttlMs)
-    const view = await trial.view()
+  'inspect omits expired requests and marks retained ones': async (harness) => {
+    await harness.expectHeld({ ttlMs: harness.ttlMs / 2 })
+    await harness.advance(0.75)
+    assert.equal(await harness.inspect(), null)
+    const holder = await harness.expectHeld()
+    await harness.release(holder, harness.ttlMs)
+    const snapshot = await harness.inspect()
     assert.deepEqual(
-      view?.holders.map(({ fencingToken, retained }) => [fencingToken, retained]),
+      snapshot?.holders.map(({ fencingToken, retained }) => [fencingToken, retained]),
       [[holder.fencingToken, true]],
     )
   },
-  'a name may have any character except control characters, and 512 bytes': async (trial) => {
-    const names = [...HOSTILE, 'é'.repeat(200)].map((end) => `${trial.name}:${end}`)
-    names.push(trial.name.padEnd(512, 'x'))
+  'a name may have 512 bytes and any character except control characters': async (harness) => {
+    const names = [...SPECIAL_NAMES, 'é'.repeat(200)].map((end) => `${harness.name}:${end}`)
+    names.push(harness.name.padEnd(512, 'x'))
     const holders = []
-    for (const name of names) holders.push(await trial.held({ name, ttlMs: 10 * trial.ttlMs }))
+    for (const name of names)
+      holders.push(await harness.expectHeld({ name, ttlMs: 10 * harness.ttlMs }))
     for (const holder of holders) {
-      await trial.stands(holder, 'held')
-      await trial.refused({ name: holder.name })
-      assert.equal((await trial.view(holder.name))?.holders.length, 1)
+      await harness.expectStatus(holder, 'held')
+      await harness.expectRejected({ name: holder.name })
+      assert.equal((await harness.inspect(holder.name))?.holders.length, 1)
     }
-    for (const holder of holders) assert.equal(await trial.leave(holder), true)
-    assert.deepEqual(await trial.views(trial.name), [])
+    for (const holder of holders) assert.equal(await harness.release(holder), true)
+    assert.deepEqual(await harness.list(harness.name), [])
   },
-  'whoever holds, waits or lingers can be evicted, and is told so': async (trial) => {
-    const holder = await trial.held()
-    const [first, second] = [await trial.waiting(), await trial.waiting()]
+  'forceRelease removes a holder, a waiter or a retained request, and renew reports it': async (
+    harness,
+  ) => {
+    const holder = await harness.expectHeld()
+    const [first, second] = [await harness.expectWaiting(), await harness.expectWaiting()]
     for (const each of [first, holder]) {
-      assert.equal(await trial.evict(each), true)
-      assert.deepEqual(await trial.renew(each), { status: 'not-found', forceReleased: true })
-      assert.equal(await trial.evict(each), false, 'it is not there any more')
+      assert.equal(await harness.forceRelease(each), true)
+      assert.deepEqual(await harness.renew(each), { status: 'not-found', forceReleased: true })
+      assert.equal(
+        await harness.forceRelease(each),
+        false,
+        'a second forceRelease must find nothing',
+      )
     }
-    await trial.stands(second, 'held')
-    await trial.leave(second, 10 * trial.ttlMs)
-    assert.equal(await trial.evict(second), true)
-    await trial.held()
-    assert.deepEqual(await trial.renew(trial.entry()), { status: 'not-found' })
+    await harness.expectStatus(second, 'held')
+    await harness.release(second, 10 * harness.ttlMs)
+    assert.equal(await harness.forceRelease(second), true)
+    await harness.expectHeld()
+    assert.deepEqual(await harness.renew(harness.createRequest()), { status: 'not-found' })
   },
-  'whoever was evicted does not join again, and is told why': async (trial) => {
-    const holder = await trial.held()
-    const waiter = await trial.waiting()
+  'a force-released request cannot be acquired again, and acquire reports why': async (harness) => {
+    const holder = await harness.expectHeld()
+    const waiter = await harness.expectWaiting()
     for (const each of [waiter, holder]) {
-      await trial.evict(each)
-      assert.deepEqual(await trial.carryOut({ op: 'acquire', request: each }), {
+      await harness.forceRelease(each)
+      assert.deepEqual(await harness.execute({ op: 'acquire', request: each }), {
         status: 'not-found',
         forceReleased: true,
       })
     }
-    await trial.leave(await trial.held())
+    await harness.release(await harness.expectHeld())
     for (const each of [waiter, holder])
-      assert.deepEqual(await trial.carryOut({ op: 'acquire', request: each }), {
+      assert.deepEqual(await harness.execute({ op: 'acquire', request: each }), {
         status: 'not-found',
         forceReleased: true,
       })
   },
-  'nobody is evicted by another fence, or under another name': async (trial) => {
-    const holder = await trial.held()
-    const other = await trial.held({ name: `${trial.name}:2` })
+  'forceRelease with a different fencing token or name removes nothing': async (harness) => {
+    const holder = await harness.expectHeld()
+    const other = await harness.expectHeld({ name: `${harness.name}:2` })
     for (const [name, fencingToken] of [
-      [trial.name, holder.fencingToken + 1],
-      [trial.name, holder.fencingToken - 1],
-      [`${trial.name}:3`, holder.fencingToken],
+      [harness.name, holder.fencingToken + 1],
+      [harness.name, holder.fencingToken - 1],
+      [`${harness.name}:3`, holder.fencingToken],
     ] as const)
-      assert.equal(await trial.evict({ name, fencingToken }), false)
-    await trial.stands(holder, 'held')
-    await trial.stands(other, 'held')
+      assert.equal(await harness.forceRelease({ name, fencingToken }), false)
+    await harness.expectStatus(holder, 'held')
+    await harness.expectStatus(other, 'held')
   },
-  'a coordinator that is well has nothing wrong with it': async (trial) => {
-    const findings = await trial.answer(trial.backend.diagnose())
-    assert.ok(findings.length > 0)
-    for (const { severity, check, message } of findings)
+  'diagnose reports no error for a healthy server': async (harness) => {
+    const diagnostics = await harness.settle(harness.backend.diagnose())
+    assert.ok(diagnostics.length > 0)
+    for (const { severity, check, message } of diagnostics)
       assert.ok(severity !== 'error' && check && message, message)
   },
-  'a backend that is closed fails with a code, and can be closed again': async (trial) => {
-    const holder = await trial.held()
-    await trial.answer(trial.backend.close())
-    await assert.doesNotReject(trial.answer(trial.backend.close()))
-    await assert.rejects(trial.ask(), { code: 'CLOSED' })
-    await assert.rejects(trial.renew(holder), { code: 'CLOSED' })
-    await assert.rejects(trial.leave(holder), { code: 'CLOSED' })
-    await assert.rejects(trial.views(''), { code: 'CLOSED' })
-    trial.backend.subscribe(() => {})()
+  'a closed backend rejects with CLOSED, and close is idempotent': async (harness) => {
+    const holder = await harness.expectHeld()
+    await harness.settle(harness.backend.close())
+    await assert.doesNotReject(harness.settle(harness.backend.close()))
+    await assert.rejects(harness.acquire(), { code: 'CLOSED' })
+    await assert.rejects(harness.renew(holder), { code: 'CLOSED' })
+    await assert.rejects(harness.release(holder), { code: 'CLOSED' })
+    await assert.rejects(harness.list(''), { code: 'CLOSED' })
+    harness.backend.subscribe(() => {})()
   },
-  'backends on one coordinator share its queues': async (trial) => {
-    const on = await trial.another()
-    const holder = await trial.held({ on })
-    await trial.refused()
-    await trial.leave(holder)
-    const evicted = await trial.held()
-    assert.equal(await trial.evict(evicted, on), true)
-    await trial.held({ on })
-    assert.equal(await trial.leave(evicted), false, 'it was not there any more')
+  'backends on the same server share its queues': async (harness) => {
+    const on = await harness.createBackend()
+    const holder = await harness.expectHeld({ on })
+    await harness.expectRejected()
+    await harness.release(holder)
+    const forceReleased = await harness.expectHeld()
+    assert.equal(await harness.forceRelease(forceReleased, on), true)
+    await harness.expectHeld({ on })
+    assert.equal(
+      await harness.release(forceReleased),
+      false,
+      'release must not find a force-released request',
+    )
   },
-  'entries stay when their backend is closed': async (trial) => {
-    const on = await trial.another()
-    const holder = await trial.held({ on })
-    await trial.answer(on.close())
-    await trial.refused()
-    await trial.stands(holder, 'held')
+  'closing a backend does not release its requests': async (harness) => {
+    const on = await harness.createBackend()
+    const holder = await harness.expectHeld({ on })
+    await harness.settle(on.close())
+    await harness.expectRejected()
+    await harness.expectStatus(holder, 'held')
   },
 }

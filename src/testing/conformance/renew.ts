@@ -1,113 +1,122 @@
-/** Tests of how long an entry is kept. */
+/** Conformance tests for `renew` and for expiry. */
 import assert from 'node:assert/strict'
-import type { Sentences } from './harness.ts'
-import { isHeld, isWaiting, within } from './harness.ts'
+import type { TestCases } from './harness.ts'
+import { assertHeld, assertWaiting, assertWithin } from './harness.ts'
 
-export const renewing: Sentences = {
-  'a holder that is not renewed ends with its ttl, and not before': async (trial) => {
-    const holder = await trial.held()
-    await trial.advance(0.7)
-    await trial.refused()
-    await trial.advance(0.6)
-    await trial.held()
-    await trial.stands(holder, 'not-found')
+export const renewTests: TestCases = {
+  'a holder that is not renewed expires after its TTL, and not before': async (harness) => {
+    const holder = await harness.expectHeld()
+    await harness.advance(0.7)
+    await harness.expectRejected()
+    await harness.advance(0.6)
+    await harness.expectHeld()
+    await harness.expectStatus(holder, 'not-found')
   },
-  'a holder that is renewed keeps holding': async (trial) => {
-    const holder = await trial.held()
+  'a renewed holder keeps the lock': async (harness) => {
+    const holder = await harness.expectHeld()
     for (let n = 0; n < 3; n += 1) {
-      await trial.advance(0.6)
-      await trial.stands(holder, 'held')
+      await harness.advance(0.6)
+      await harness.expectStatus(holder, 'held')
     }
-    await trial.refused()
+    await harness.expectRejected()
   },
-  'an entry is kept as long as the answer says': async (trial) => {
-    const { standing } = await trial.ask({ ttlMs: 2 * trial.ttlMs })
-    await trial.advance((0.8 * isHeld(standing).ttlMs) / trial.ttlMs)
-    await trial.refused()
+  'a request lives for the TTL that its result reports': async (harness) => {
+    const { result } = await harness.acquire({ ttlMs: 2 * harness.ttlMs })
+    await harness.advance((0.8 * assertHeld(result).ttlMs) / harness.ttlMs)
+    await harness.expectRejected()
   },
-  'a renewal never shortens a lease': async (trial) => {
-    const holder = await trial.held({ ttlMs: 2 * trial.ttlMs })
-    await trial.renew(holder, trial.ttlMs / 4)
-    await trial.advance(1)
-    await trial.refused()
-    await trial.stands(holder, 'held')
+  'a renewal never shortens a lease': async (harness) => {
+    const holder = await harness.expectHeld({ ttlMs: 2 * harness.ttlMs })
+    await harness.renew(holder, harness.ttlMs / 4)
+    await harness.advance(1)
+    await harness.expectRejected()
+    await harness.expectStatus(holder, 'held')
   },
-  'a renewal can make a lease last longer than its ttl': async (trial) => {
-    const holder = await trial.held({ ttlMs: trial.ttlMs / 2 })
-    assert.equal((await trial.renew(holder, 2 * trial.ttlMs)).status, 'held')
-    await trial.advance(1.2)
-    await trial.refused()
+  'a renewal can extend a lease beyond its original TTL': async (harness) => {
+    const holder = await harness.expectHeld({ ttlMs: harness.ttlMs / 2 })
+    assert.equal((await harness.renew(holder, 2 * harness.ttlMs)).status, 'held')
+    await harness.advance(1.2)
+    await harness.expectRejected()
   },
-  'renewals do not add up': async (trial) => {
-    const holder = await trial.held()
+  'renewals are not cumulative': async (harness) => {
+    const holder = await harness.expectHeld()
     for (let n = 0; n < 3; n += 1)
-      within(isHeld(await trial.renew(holder)).ttlMs, 0, trial.ttlMs, 'the time it is kept')
-    await trial.advance(1.3)
-    await trial.held()
+      assertWithin(
+        assertHeld(await harness.renew(holder)).ttlMs,
+        0,
+        harness.ttlMs,
+        'the remaining TTL',
+      )
+    await harness.advance(1.3)
+    await harness.expectHeld()
   },
-  'a waiter that is renewed keeps its place, its waiterTtlMs at a time': async (trial) => {
-    await trial.held({ ttlMs: 10 * trial.ttlMs })
-    const waiter = await trial.waiting()
-    await trial.waiting({ waiterTtlMs: 10 * trial.ttlMs })
+  'each renewal keeps the position of a waiter for another waiterTtlMs': async (harness) => {
+    await harness.expectHeld({ ttlMs: 10 * harness.ttlMs })
+    const waiter = await harness.expectWaiting()
+    await harness.expectWaiting({ waiterTtlMs: 10 * harness.ttlMs })
     for (let n = 0; n < 3; n += 1) {
-      await trial.advance(0.6)
-      assert.equal(isWaiting(await trial.renew(waiter)).ahead, 1)
+      await harness.advance(0.6)
+      assert.equal(assertWaiting(await harness.renew(waiter)).ahead, 1)
     }
   },
-  'a waiter is kept for its waiterTtlMs at most, whatever it asks for': async (trial) => {
-    await trial.held({ ttlMs: 10 * trial.ttlMs })
-    const waiter = await trial.waiting({ ttlMs: 10 * trial.ttlMs, waiterTtlMs: trial.ttlMs / 2 })
-    const { ttlMs } = isWaiting(await trial.renew(waiter, 20 * trial.ttlMs))
-    within(ttlMs, 0, trial.ttlMs / 2, 'the time a waiter is kept')
-    await trial.advance(0.75)
-    await trial.stands(waiter, 'not-found')
+  'a waiter expires after waiterTtlMs, even if it requests a longer TTL': async (harness) => {
+    await harness.expectHeld({ ttlMs: 10 * harness.ttlMs })
+    const waiter = await harness.expectWaiting({
+      ttlMs: 10 * harness.ttlMs,
+      waiterTtlMs: harness.ttlMs / 2,
+    })
+    const { ttlMs } = assertWaiting(await harness.renew(waiter, 20 * harness.ttlMs))
+    assertWithin(ttlMs, 0, harness.ttlMs / 2, 'the TTL of a waiter')
+    await harness.advance(0.75)
+    await harness.expectStatus(waiter, 'not-found')
   },
-  'a waiter is kept for its waiterTtlMs, even if it asks for less': async (trial) => {
-    await trial.held({ ttlMs: 10 * trial.ttlMs })
-    const waiter = await trial.waiting({ ttlMs: trial.ttlMs / 4, waiterTtlMs: 1.5 * trial.ttlMs })
-    await trial.advance(1)
-    await trial.stands(waiter, 'waiting')
-    await trial.advance(1)
-    await trial.stands(waiter, 'waiting')
+  'a waiter lives for waiterTtlMs, even if it requests a shorter TTL': async (harness) => {
+    await harness.expectHeld({ ttlMs: 10 * harness.ttlMs })
+    const waiter = await harness.expectWaiting({
+      ttlMs: harness.ttlMs / 4,
+      waiterTtlMs: 1.5 * harness.ttlMs,
+    })
+    await harness.advance(1)
+    await harness.expectStatus(waiter, 'waiting')
+    await harness.advance(1)
+    await harness.expectStatus(waiter, 'waiting')
   },
-  'a waiter that is not renewed loses its place, and those behind it move up': async (trial) => {
-    const holder = await trial.held({ ttlMs: 10 * trial.ttlMs })
-    const dead = await trial.waiting({ waiterTtlMs: trial.ttlMs / 2 })
-    const behind = await trial.waiting({ waiterTtlMs: 10 * trial.ttlMs })
-    await trial.advance(0.75)
-    assert.equal(isWaiting(await trial.renew(behind)).ahead, 1)
-    await trial.leave(holder)
-    await trial.stands(behind, 'held')
-    await trial.stands(dead, 'not-found')
+  'a waiter that is not renewed expires, and those behind it advance': async (harness) => {
+    const holder = await harness.expectHeld({ ttlMs: 10 * harness.ttlMs })
+    const dead = await harness.expectWaiting({ waiterTtlMs: harness.ttlMs / 2 })
+    const behind = await harness.expectWaiting({ waiterTtlMs: 10 * harness.ttlMs })
+    await harness.advance(0.75)
+    assert.equal(assertWaiting(await harness.renew(behind)).ahead, 1)
+    await harness.release(holder)
+    await harness.expectStatus(behind, 'held')
+    await harness.expectStatus(dead, 'not-found')
   },
-  'the first waiter hears when the lease before it would end, and holds then': async (trial) => {
-    await trial.held()
-    const { entry, standing } = await trial.ask({ waiterTtlMs: 10 * trial.ttlMs })
-    const { retryAfterMs } = isWaiting(standing)
-    within(retryAfterMs, 0, trial.ttlMs, 'the time after which to ask again')
-    await trial.advance(retryAfterMs / trial.ttlMs + 0.05)
-    isHeld(await trial.renew(entry))
+  'the first waiter is granted after retryAfterMs if the holder expires': async (harness) => {
+    await harness.expectHeld()
+    const { request, result } = await harness.acquire({ waiterTtlMs: 10 * harness.ttlMs })
+    const { retryAfterMs } = assertWaiting(result)
+    assertWithin(retryAfterMs, 0, harness.ttlMs, 'retryAfterMs')
+    await harness.advance(retryAfterMs / harness.ttlMs + 0.05)
+    assertHeld(await harness.renew(request))
   },
-  'an entry that has waited for its turn can be renewed for its whole ttl': async (trial) => {
-    const holder = await trial.held()
-    const waiter = await trial.waiting({ ttlMs: 3 * trial.ttlMs })
-    await trial.leave(holder)
-    within(
-      isHeld(await trial.renew(waiter)).ttlMs,
-      trial.ttlMs,
-      3 * trial.ttlMs,
-      'the time it is kept',
+  'a promoted waiter can be renewed for its full TTL': async (harness) => {
+    const holder = await harness.expectHeld()
+    const waiter = await harness.expectWaiting({ ttlMs: 3 * harness.ttlMs })
+    await harness.release(holder)
+    assertWithin(
+      assertHeld(await harness.renew(waiter)).ttlMs,
+      harness.ttlMs,
+      3 * harness.ttlMs,
+      'the remaining TTL',
     )
-    await trial.advance(2)
-    await trial.refused()
+    await harness.advance(2)
+    await harness.expectRejected()
   },
-  'an entry whose turn has come but that is never renewed ends as a waiter would': async (
-    trial,
-  ) => {
-    const holder = await trial.held()
-    await trial.waiting({ ttlMs: 10 * trial.ttlMs })
-    await trial.leave(holder)
-    await trial.advance(1.3)
-    await trial.held()
+  'a promoted waiter that is never renewed expires like a waiter': async (harness) => {
+    const holder = await harness.expectHeld()
+    await harness.expectWaiting({ ttlMs: 10 * harness.ttlMs })
+    await harness.release(holder)
+    await harness.advance(1.3)
+    await harness.expectHeld()
   },
 }

@@ -5,14 +5,22 @@ import type { Backend } from '../../../src/contract.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { conformance } from '../../../src/testing/index.ts'
 
-/** A server in real time. @param open makes a backend, as each process has one @param end ends what they share */
-export function inRealTime(open: () => Backend, end: () => unknown = () => {}): BackendFixture {
-  return { createBackend: open, advance: sleep, teardown: async () => void (await end()) }
+/**
+ * Creates a fixture for a server that runs on the real clock.
+ *
+ * @param createBackend - Creates a backend, as a separate process would.
+ * @param teardown - Frees the resources that the backends share.
+ */
+export function inRealTime(
+  createBackend: () => Backend,
+  teardown: () => unknown = () => {},
+): BackendFixture {
+  return { createBackend, advance: sleep, teardown: async () => void (await teardown()) }
 }
 
 interface Options {
   readonly ttlMs?: number
-  /** Tests that wait for leases in real time run beside each other. */
+  /** Runs the tests concurrently, which saves time when they wait for real leases. */
   readonly concurrent?: boolean
   /** The names of the cases that are reported as skipped. */
   readonly skip?: readonly string[]

@@ -1,4 +1,4 @@
-/** Backends with one mistake each. The conformance suite must find every mistake. */
+/** Backends with one deliberate bug each. The conformance suite must detect every bug. */
 import type {
   Backend,
   RequestRef,
@@ -12,7 +12,7 @@ import type { Clocks } from '../../../src/runtime/runtime.ts'
 import type { Mistake } from '../../backends/engine/model.ts'
 import { Model } from '../../backends/engine/model.ts'
 
-/** Mistakes around the queue. Mistakes of the queue itself are in test/backends/engine/model.ts. */
+/** Bugs outside the queue logic. Bugs in the queue logic are in test/backends/engine/model.ts. */
 export type Blunder =
   | 'nobody hears that it holds'
   | 'hints name the ticket of another'
@@ -30,35 +30,35 @@ export type Blunder =
   | 'closing changes nothing'
   | 'closing twice fails'
 
-/** What all backends of one coordinator share. */
-const sharedBy = (mistake?: Mistake | Blunder) => ({
+/** Creates the simulated server state that all backends of one fixture share. */
+const createServerState = (mistake?: Mistake | Blunder) => ({
   model: new Model(mistake as Mistake),
-  listeners: new Set<(hint: BackendEvent) => void>(),
+  listeners: new Set<(event: BackendEvent) => void>(),
   waiting: new Map<string, RequestRef & { readonly fencingToken: number }>(),
 })
 
-/** @returns makes a backend, as each process has one */
+/** Returns a factory of backends that share one simulated server and have the given bug. */
 export function wrong(clocks: Clocks, mistake?: Mistake | Blunder): () => Backend {
-  const shared = sharedBy(mistake)
+  const shared = createServerState(mistake)
   return () => backendWith(shared, clocks, mistake)
 }
 
 function backendWith(
-  { model, listeners, waiting }: ReturnType<typeof sharedBy>,
+  { model, listeners, waiting }: ReturnType<typeof createServerState>,
   clocks: Clocks,
   mistake?: Mistake | Blunder,
 ): Backend {
-  const errs = (blunder: Blunder): boolean => mistake === blunder
+  const hasBug = (blunder: Blunder): boolean => mistake === blunder
   let closed = false
 
-  const nowOf = (): ClockReading => {
+  const readClocks = (): ClockReading => {
     if (closed) throw new BackendError('CLOSED', 'closed')
     return { monotonicMs: clocks.monotonicMs(), wallMs: clocks.wallMs() }
   }
 
   const settle = async (command: Command): Promise<unknown> => {
-    const now = nowOf()
-    const outcome = carryOut(command, now)
+    const now = readClocks()
+    const outcome = apply(command, now)
     announce(now)
     if (
       command.op === 'acquire' &&
@@ -74,15 +74,15 @@ function backendWith(
     return outcome
   }
 
-  const carryOut = (command: Command, now: ClockReading) => {
+  const apply = (command: Command, now: ClockReading) => {
     switch (command.op) {
       case 'acquire': {
-        const standing = model.acquire(command.request, now)
-        if (errs('outcomes are no plain data'))
-          return { ...standing, fencingToken: new Date(1) as never }
-        if (standing.status !== 'rejected' || !errs('the holder of a refusal is hidden'))
-          return standing
-        const { holderMetadata: _, ...rest } = standing
+        const result = model.acquire(command.request, now)
+        if (hasBug('outcomes are no plain data'))
+          return { ...result, fencingToken: new Date(1) as never }
+        if (result.status !== 'rejected' || !hasBug('the holder of a refusal is hidden'))
+          return result
+        const { holderMetadata: _, ...rest } = result
         return rest
       }
       case 'renew':
@@ -99,17 +99,17 @@ function backendWith(
     }
   }
 
-  const tell = (hint: BackendEvent): void => listeners.forEach((hear) => hear(hint))
+  const emit = (event: BackendEvent): void => listeners.forEach((listener) => listener(event))
 
   const announce = (now: ClockReading): void => {
-    if (errs('nobody hears that it holds')) return
-    for (const claim of waiting.values()) {
-      if (model.renew(claim, 0, now).status !== 'held') continue
-      waiting.delete(claim.ownerToken)
-      tell({
+    if (hasBug('nobody hears that it holds')) return
+    for (const ref of waiting.values()) {
+      if (model.renew(ref, 0, now).status !== 'held') continue
+      waiting.delete(ref.ownerToken)
+      emit({
         type: 'request-changed',
-        name: claim.name,
-        fencingToken: claim.fencingToken + (errs('hints name the ticket of another') ? 1 : 0),
+        name: ref.name,
+        fencingToken: ref.fencingToken + (hasBug('hints name the ticket of another') ? 1 : 0),
       })
     }
   }
@@ -117,47 +117,50 @@ function backendWith(
   return {
     kind: 'wrong',
     execute: (commands) => {
-      const outcomes = errs('commands are carried out from the end')
+      const outcomes = hasBug('commands are carried out from the end')
         ? commands.toReversed().map(settle).toReversed()
         : commands.map(settle)
       return (
-        errs('outcomes are out of order') ? outcomes.toReversed() : outcomes
+        hasBug('outcomes are out of order') ? outcomes.toReversed() : outcomes
       ) as Promise<never>[]
     },
-    subscribe: (hear) => {
-      listeners.add(hear)
-      return () => void (errs('a listener never ends') || listeners.delete(hear))
+    subscribe: (listener) => {
+      listeners.add(listener)
+      return () => void (hasBug('a listener never ends') || listeners.delete(listener))
     },
     async *list(prefixes, waiters) {
-      for (const prefix of errs('list knows one prefix') ? prefixes.slice(0, 1) : prefixes) {
-        const pattern = errs('list reads patterns')
+      for (const prefix of hasBug('list knows one prefix') ? prefixes.slice(0, 1) : prefixes) {
+        const pattern = hasBug('list reads patterns')
           ? new RegExp(`^${prefix.replaceAll(/[*%]/g, '.*').replaceAll('?', '.')}`)
           : undefined
-        const views = model.view(pattern || errs('list shows every name') ? '' : prefix, nowOf())
+        const views = model.view(
+          pattern || hasBug('list shows every name') ? '' : prefix,
+          readClocks(),
+        )
         const page = views
           .filter(({ name }) => pattern?.test(name) ?? true)
           .map((view) => cut(view, waiters))
-        yield errs('list shows ids')
+        yield hasBug('list shows ids')
           ? page.map((view) => withIds(view, model.ids(view.name)))
           : page
       }
     },
     diagnose: async () => [
       {
-        severity: errs('something is wrong with it') ? 'error' : 'ok',
+        severity: hasBug('something is wrong with it') ? 'error' : 'ok',
         check: 'scope',
         message: 'wrong on purpose',
       },
     ],
     close: async () => {
-      if (closed && errs('closing twice fails')) throw new Error('already closed')
-      closed = !errs('closing changes nothing')
+      if (closed && hasBug('closing twice fails')) throw new Error('already closed')
+      closed = !hasBug('closing changes nothing')
     },
   }
 
   function cut(view: QueueSnapshot, most = Infinity): QueueSnapshot {
     const more = view.waiters.length - most
-    const rest = more > 0 && !errs('a view hides how many wait') ? { omittedWaiters: more } : {}
+    const rest = more > 0 && !hasBug('a view hides how many wait') ? { omittedWaiters: more } : {}
     return { ...view, waiters: view.waiters.slice(0, most), ...rest }
   }
 }
