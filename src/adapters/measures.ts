@@ -1,13 +1,16 @@
-/** Turns the events of this process into measurements. `otel.ts` and `prometheus.ts` pass them on to their libraries. */
+/**
+ * Converts this process's lock events into metrics, which `otel.ts` and `prometheus.ts` export
+ * through their libraries.
+ */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkKnown } from '../util/validate.ts'
 import type { About, HoldfastEvents } from '../core/events.ts'
 import { acquisitions } from '../core/events.ts'
 
-/** `group` and `kind` are on every measurement. The others add detail to some of them. */
+/** Metric labels. Every metric has `group` and `kind`; the others apply only to some metrics. */
 export interface Labels {
   readonly group: string
-  /** The kind of queue: `lock`, `permits` or `election`. */
+  /** The kind of queue: `lock`, `semaphore` or `election`. */
   readonly kind: string
   readonly outcome?: 'acquired' | 'busy' | 'timeout' | 'aborted' | 'error'
   readonly error?: string
@@ -15,24 +18,24 @@ export interface Labels {
 }
 
 interface Metric {
-  /** As OpenTelemetry writes it. */
+  /** The metric's name in OpenTelemetry's dotted notation. */
   readonly name: string
-  /** `times` are in seconds, and have a distribution. A `level` goes up and down. */
-  readonly shape: 'times' | 'level' | 'count'
+  /** The instrument type. Histograms are in seconds. */
+  readonly type: 'histogram' | 'gauge' | 'counter'
   readonly unit: string
   readonly description: string
 }
 
 const METRICS = {
-  waitTime: ['lock.wait_time', 'times', 's', 'How long callers waited for a lock'],
-  useTime: ['lock.use_time', 'times', 's', 'How long locks were held'],
-  held: ['lock.held.count', 'level', '{lock}', 'Locks that this process holds'],
-  waiting: ['lock.pending_requests', 'level', '{request}', 'Callers that are waiting for a lock'],
-  renewals: ['lock.renewals', 'count', '{renewal}', 'Renewals that were answered'],
-  losses: ['lock.losses', 'count', '{loss}', 'Leases that were lost'],
+  waitTime: ['lock.wait_time', 'histogram', 's', 'How long callers waited for a lock'],
+  useTime: ['lock.use_time', 'histogram', 's', 'How long locks were held'],
+  held: ['lock.held.count', 'gauge', '{lock}', 'Locks that this process holds'],
+  waiting: ['lock.pending_requests', 'gauge', '{request}', 'Callers that are waiting for a lock'],
+  renewals: ['lock.renewals', 'counter', '{renewal}', 'Renewals that the server confirmed'],
+  losses: ['lock.losses', 'counter', '{loss}', 'Leases that were lost'],
   leaders: [
     'leader.transitions',
-    'count',
+    'counter',
     '{transition}',
     'How often this process became the leader',
   ],
@@ -41,88 +44,103 @@ const METRICS = {
 type Meter = (value: number, labels: Labels) => void
 type Meters = Readonly<Record<keyof typeof METRICS, Meter>>
 
-export function metersOf(meterOf: (metric: Metric) => Meter): Meters {
-  const meters = Object.entries(METRICS).map(([key, [name, shape, unit, description]]) => {
-    return [key, meterOf({ name: `holdfast.${name}`, shape, unit, description })]
+export function createMeters(createMeter: (metric: Metric) => Meter): Meters {
+  const meters = Object.entries(METRICS).map(([key, [name, type, unit, description]]) => {
+    return [key, createMeter({ name: `holdfast.${name}`, type, unit, description })]
   })
   return Object.fromEntries(meters) as Meters
 }
 
+/** Options for `instrument()` in `holdfast/otel` and `holdfast/prometheus`. */
 export interface MeasureOptions {
   /**
-   * The group of a lock, which becomes a label. Names would make too many labels. Default: the text before the first `:` or `/`, and
-   * `'other'` after a hundred groups. It is also `'other'` if this function throws.
+   * Maps a lock name to the `group` label. Lock names are not used as labels, because their
+   * cardinality is unbounded. If the function throws, the group is `'other'`.
+   *
+   * @defaultValue The part of the name before the first `:` or `/`. After 100 distinct groups, new
+   *   ones are reported as `'other'`.
    */
-  readonly group?: (name: string) => string
+  readonly group?: ((name: string) => string) | undefined
 }
 
-/** Monitoring systems keep a time series for each group. */
-const GROUPS_MAX = 100
+/** Bounds label cardinality: monitoring systems keep one time series per group. */
+const MAX_GROUPS = 100
 
-/** @param code that of the error. For a call that was aborted, it is the code or the name of the reason */
-function outcomeOf(code: string): NonNullable<Labels['outcome']> {
+/**
+ * Maps a failed acquisition to the `outcome` label.
+ *
+ * @param code - The error's code or, if the call was aborted, the code or name of the abort reason.
+ */
+function classifyFailure(code: string): NonNullable<Labels['outcome']> {
   if (code === 'LOCK_HELD') return 'busy'
   if (code === 'WAIT_TIMEOUT') return 'timeout'
   return /^(?:abort|timeout|closed)/i.test(code) ? 'aborted' : 'error'
 }
 
-/** Measure everything in this process from now on. @returns a function that stops this */
-export function measure(meters: Meters, options: MeasureOptions = {}): () => void {
+/**
+ * Records every lock event of this process in `meters`.
+ *
+ * @returns A function that stops recording.
+ */
+export function recordMetrics(meters: Meters, options: MeasureOptions = {}): () => void {
   checkKnown(options, new Set(['group']))
-  const { group = byPrefix() } = options
+  const { group = createPrefixGrouper() } = options
   checkFunction(group, 'group')
-  const labelsOf = ({ name, kind }: About): Labels => ({ group: groupOf(group, name), kind })
+  const getLabels = ({ name, kind }: About): Labels => ({ group: resolveGroup(group, name), kind })
 
-  /** The leases that are held, by their number. A lost lease is released as well, and must not count twice. */
+  /** The IDs of held leases. A lost lease also emits `release`, and must not be counted twice. */
   const held = new Set<number>()
-  const ends = (event: HoldfastEvents['holdfast:release' | 'holdfast:lost']): void => {
+  const handleLeaseEnd = (event: HoldfastEvents['holdfast:release' | 'holdfast:lost']): void => {
     if (!held.delete(event.leaseId)) return
-    meters.held(-1, labelsOf(event))
-    meters.useTime(event.heldMs / 1000, labelsOf(event))
+    meters.held(-1, getLabels(event))
+    meters.useTime(event.heldMs / 1000, getLabels(event))
   }
 
   const listeners: { [E in keyof HoldfastEvents]?: (event: HoldfastEvents[E]) => void } = {
     'holdfast:acquire': (event) => {
-      const labels = labelsOf(event)
+      const labels = getLabels(event)
       held.add(event.leaseId)
       meters.held(1, labels)
       meters.waitTime(event.waitedMs / 1000, { ...labels, outcome: 'acquired' })
       if (event.kind === 'election') meters.leaders(1, labels)
     },
     'holdfast:acquire-failed': (event) => {
-      const outcome = outcomeOf(event.code)
+      const outcome = classifyFailure(event.code)
       const error = outcome === 'error' ? { error: event.code } : {}
-      meters.waitTime(event.waitedMs / 1000, { ...labelsOf(event), outcome, ...error })
+      meters.waitTime(event.waitedMs / 1000, { ...getLabels(event), outcome, ...error })
     },
-    'holdfast:renew': (event) => meters.renewals(1, labelsOf(event)),
+    'holdfast:renew': (event) => meters.renewals(1, getLabels(event)),
     'holdfast:lost': (event) => {
-      meters.losses(1, { ...labelsOf(event), reason: event.reason })
-      ends(event)
+      meters.losses(1, { ...getLabels(event), reason: event.reason })
+      handleLeaseEnd(event)
     },
-    'holdfast:release': ends,
+    'holdfast:release': handleLeaseEnd,
   }
-  /** The calls that wait, since this was called. */
+  /** Pending acquisitions. Those that began before recording started must not be subtracted. */
   const waiting = new Set<About>()
-  const waits = {
+  const acquisitionTracer = {
     start(call: About) {
       waiting.add(call)
-      meters.waiting(1, labelsOf(call))
+      meters.waiting(1, getLabels(call))
     },
     asyncEnd(call: About) {
-      if (waiting.delete(call)) meters.waiting(-1, labelsOf(call))
+      if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
     },
   }
   const all = Object.entries(listeners) as [string, (event: unknown) => void][]
   for (const [channel, listener] of all) subscribe(channel, listener)
-  acquisitions.subscribe(waits as never)
+  acquisitions.subscribe(acquisitionTracer as never)
   return () => {
     for (const [channel, listener] of all) unsubscribe(channel, listener)
-    acquisitions.unsubscribe(waits as never)
+    acquisitions.unsubscribe(acquisitionTracer as never)
   }
 }
 
-/** An error here would end the process, because nobody could catch it. */
-function groupOf(group: (name: string) => string, name: string): string {
+/**
+ * Calls the user's `group` function. A throw in a channel subscriber would be an uncaught
+ * exception.
+ */
+function resolveGroup(group: (name: string) => string, name: string): string {
   try {
     return group(name)
   } catch {
@@ -130,11 +148,11 @@ function groupOf(group: (name: string) => string, name: string): string {
   }
 }
 
-function byPrefix(): (name: string) => string {
+function createPrefixGrouper(): (name: string) => string {
   const known = new Set<string>()
   return (name) => {
     const [group = ''] = name.split(/[:/]/, 1)
-    if (!known.has(group) && known.size >= GROUPS_MAX) return 'other'
+    if (!known.has(group) && known.size >= MAX_GROUPS) return 'other'
     known.add(group)
     return group
   }

@@ -1,39 +1,53 @@
-/** Metrics for OpenTelemetry. The names and units follow its rules, and the shape is that of `db.client.connection.*`. */
+/**
+ * OpenTelemetry metrics. Names and units follow its semantic conventions, modelled on
+ * `db.client.connection.*`.
+ */
 import type { Attributes } from '@opentelemetry/api'
 import { metrics } from '@opentelemetry/api'
 import type { Labels, MeasureOptions } from './measures.ts'
-import { measure, metersOf } from './measures.ts'
+import { recordMetrics, createMeters } from './measures.ts'
 
+export type { MeasureOptions } from './measures.ts'
 /**
- * Measure all locks of this process, with the provider that is set when this is called. A second call replaces the first one.
+ * Records OpenTelemetry metrics for every lock in this process: wait time, hold time, held locks,
+ * waiters, renewals, losses and leader transitions.
  *
- * @returns a function that stops this
+ * Uses the global meter provider at the time of the call, so register the provider first. A second
+ * call replaces the first.
+ *
+ * @param options - How to group lock names. See {@link MeasureOptions}.
+ * @returns A function that stops recording.
+ * @throws `TypeError` if an option is unknown or invalid.
+ *
  * @example
  * ```ts
  * import { instrument } from 'holdfast/otel'
  *
- * instrument()
+ * const stop = instrument({ group: (name) => (name.startsWith('order:') ? 'order' : 'other') })
+ * stop()
  * ```
  */
 export function instrument(options: MeasureOptions = {}): () => void {
   stop()
   const meter = metrics.getMeter('holdfast')
-  const meters = metersOf(({ name, shape, ...about }) => {
-    if (shape === 'times') {
-      const histogram = meter.createHistogram(name, about)
-      return (value, labels) => histogram.record(value, attributesOf(labels))
+  const meters = createMeters(({ name, type, ...instrumentOptions }) => {
+    if (type === 'histogram') {
+      const histogram = meter.createHistogram(name, instrumentOptions)
+      return (value, labels) => histogram.record(value, toAttributes(labels))
     }
     const sum =
-      shape === 'level' ? meter.createUpDownCounter(name, about) : meter.createCounter(name, about)
-    return (value, labels) => sum.add(value, attributesOf(labels))
+      type === 'gauge'
+        ? meter.createUpDownCounter(name, instrumentOptions)
+        : meter.createCounter(name, instrumentOptions)
+    return (value, labels) => sum.add(value, toAttributes(labels))
   })
-  return (stop = measure(meters, options))
+  return (stop = recordMetrics(meters, options))
 }
 
-/** Ends the last `instrument`. Two at once would count everything twice. */
+/** Stops the previous `instrument()` call, which would otherwise count every event twice. */
 let stop = (): void => {}
 
-function attributesOf({ group, kind, outcome, error, reason }: Labels): Attributes {
+function toAttributes({ group, kind, outcome, error, reason }: Labels): Attributes {
   return {
     'holdfast.lock.group': group,
     'holdfast.lock.kind': kind,

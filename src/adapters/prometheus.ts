@@ -1,58 +1,73 @@
-/** Metrics for Prometheus, through `prom-client`. */
+/** Prometheus metrics, through `prom-client`. */
 import type { Registry } from 'prom-client'
-import { Counter, Gauge, Histogram, register as usual } from 'prom-client'
+import { Counter, Gauge, Histogram, register as globalRegistry } from 'prom-client'
 import { checkObject } from '../util/validate.ts'
 import type { MeasureOptions } from './measures.ts'
-import { measure, metersOf } from './measures.ts'
+import { recordMetrics, createMeters } from './measures.ts'
 
-interface PrometheusOptions extends MeasureOptions {
-  /** Default: the registry of `prom-client`. */
-  readonly register?: Registry
+export type { MeasureOptions } from './measures.ts'
+
+/** Options for {@link instrument}. */
+export interface PrometheusOptions extends MeasureOptions {
+  /**
+   * The registry to which the metrics are added.
+   *
+   * @defaultValue The global registry of `prom-client`.
+   */
+  readonly register?: Registry | undefined
 }
 
-/** From an uncontended lock to a long wait. */
+/** Histogram buckets in seconds, from an uncontended lock to a long wait. */
 const BUCKETS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 5, 15, 60, 300, 1800]
-/** A metric shows only those that it has. */
+/** Every metric declares all labels; `prom-client` omits those that a sample does not set. */
 const LABELS = ['group', 'kind', 'outcome', 'error', 'reason'] as const
-const SUFFIXES = { times: '_seconds', level: '', count: '_total' } as const
+const SUFFIXES = { histogram: '_seconds', gauge: '', counter: '_total' } as const
 
 /**
- * Measure all locks of this process. A second call replaces the first one.
+ * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
+ * waiters, renewals, losses and leader transitions.
  *
- * @returns a function that stops this
+ * A second call with the same registry replaces the first.
+ *
+ * @param options - The registry, and how to group lock names. See {@link PrometheusOptions}.
+ * @returns A function that stops recording and removes the metrics from the registry.
+ * @throws `TypeError` if an option is unknown or invalid.
+ *
  * @example
  * ```ts
  * import { instrument } from 'holdfast/prometheus'
+ * import { register } from 'prom-client'
  *
- * instrument()
+ * instrument({ register })
+ * console.log(await register.metrics())
  * ```
  */
 export function instrument(options: PrometheusOptions = {}): () => void {
   checkObject(options)
-  const { register = usual, ...others } = options
-  stops.get(register)?.()
+  const { register = globalRegistry, ...others } = options
+  stopByRegistry.get(register)?.()
   const names: string[] = []
-  const meters = metersOf(({ name: dotted, shape, description: help }) => {
-    const name = dotted.replaceAll('.', '_') + SUFFIXES[shape]
+  const meters = createMeters(({ name: dotted, type, description: help }) => {
+    const name = dotted.replaceAll('.', '_') + SUFFIXES[type]
     const common = { name, help, labelNames: LABELS, registers: [register] }
     names.push(name)
-    // A development server may have loaded this module again.
+    // After a hot reload of this module, the metric is already registered.
     register.removeSingleMetric(name)
-    if (shape === 'times') {
+    if (type === 'histogram') {
       const histogram = new Histogram({ ...common, buckets: BUCKETS })
       return (value, labels) => histogram.observe({ ...labels }, value)
     }
-    const sum = shape === 'level' ? new Gauge(common) : new Counter(common)
+    const sum = type === 'gauge' ? new Gauge(common) : new Counter(common)
     return (value, labels) => sum.inc({ ...labels }, value)
   })
-  const end = measure(meters, others)
+  const end = recordMetrics(meters, others)
   const stop = (): void => {
     end()
     for (const name of names) register.removeSingleMetric(name)
   }
-  stops.set(register, stop)
+  stopByRegistry.set(register, stop)
   return stop
 }
 
-/** Ends the last `instrument` for a registry. Two at once would count everything twice. */
-const stops = new WeakMap<Registry, () => void>()
+/** Stops the previous `instrument()` call per registry, which would count every event twice. */
+const stopByRegistry = new WeakMap<Registry, () => void>()

@@ -60,7 +60,7 @@ test('the numbers of a known run are exact in Prometheus, and a loss is counted 
     ) as string,
     'lock_wait_time_seconds_count{group="job",kind="lock",outcome="busy"}': '1',
     'lock_wait_time_seconds_count{group="job",kind="lock",outcome="timeout"}': '1',
-    'lock_losses_total{group="job",kind="lock",reason="evicted"}': '1',
+    'lock_losses_total{group="job",kind="lock",reason="force-released"}': '1',
     'lock_use_time_seconds_count{group="job",kind="lock"}': '1',
     'lock_held_count{group="order",kind="lock"}': '0',
     'lock_held_count{group="job",kind="lock"}': '0',
