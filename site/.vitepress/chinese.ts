@@ -1,4 +1,7 @@
-/** The menu and the words of the site in Chinese. Only the pages in docs/zh/ are translated; the menu leads to the English ones as well. */
+/**
+ * The site's Chinese menu and labels. Only docs/zh/ is translated, so the menu also links to
+ * English pages.
+ */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { DefaultTheme, LocaleConfig } from 'vitepress'

@@ -10,7 +10,7 @@ import { chinese } from './chinese.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const repository = process.env['GITHUB_REPOSITORY']
-/** Shown where somebody shares a link. Its address must be complete, so only the site on GitHub Pages has it. */
+/** The link preview image. It needs an absolute URL, so only the GitHub Pages build has it. */
 const PICTURE = 'frozen.png'
 
 /** Where the site shows a file of the repository: `docs/api.md` is `api.md`. */
@@ -90,7 +90,7 @@ export default defineConfig({
         if (tokens[index + 1]!.content === '') tokens[index]!.tag = tokens[index + 2]!.tag = 'td'
         return self.renderToken(tokens, index, options)
       }
-      // On a phone, each row of a wide table stands alone, and its cells say what they are.
+      // On narrow screens, table rows are stacked, so each cell needs its column's label.
       md.core.ruler.push('labels', ({ tokens }) => {
         let heads: string[] = []
         let column = 0
@@ -102,12 +102,13 @@ export default defineConfig({
             token.attrSet('data-head', heads[column++]!)
         }
       })
-      // An indented block is like any other block of code. Without a language, it would make the page as wide as its longest line.
+      // Render indented blocks as code blocks with a language. Otherwise their longest line widens
+      // the page.
       md.renderer.rules.code_block = (tokens, index, ...rest) => {
         tokens[index]!.info = 'text'
         return md.renderer.rules.fencingToken!(tokens, index, ...rest)
       }
-      // Vue would look for a value of its own in `{{id}}`.
+      // Stop Vue from interpolating `{{id}}` in inline code.
       md.renderer.rules.code_inline = (tokens, index, ...rest) => {
         tokens[index]!.attrSet('v-pre', '')
         return code!(tokens, index, ...rest)
@@ -133,7 +134,7 @@ export default defineConfig({
       {
         name: 'browser',
         enforce: 'pre',
-        // The playground runs the core of holdfast, which needs a few things of Node.js.
+        // The playground runs holdfast's core, which needs shims for some Node.js modules.
         resolveId: (id, _from, { ssr }) =>
           id.startsWith('node:') && !ssr ? join(ROOT, 'site/playground/node.ts') : null,
       },
@@ -155,7 +156,8 @@ export default defineConfig({
     sidebar: menu(),
     search: {
       provider: 'local',
-      // The measurements at the end of one page would hide all answers to "frozen".
+      // Exclude the measurements at the end of one page, which would dominate a search for
+      // "frozen".
       options: {
         _render: (text, env, md) => md.render(text, env).split('<h2 id="what-happened"')[0]!,
       },

@@ -1,8 +1,8 @@
-/** The playground of the home page: three workers, two locks, and buttons for everything that can go wrong. */
+/** The home page's playground: three workers, two locks, and buttons that inject faults. */
 import type { JSX } from 'preact'
 import { render } from 'preact'
 import dashboard from '../../src/ui/page/style.css?inline'
-import { Track, marksOf } from '../../src/ui/page/track.tsx'
+import { Track, createMarks } from '../../src/ui/page/track.tsx'
 import own from './style.css?inline'
 import type { Lane, Worker } from './world.ts'
 import { World } from './world.ts'
@@ -23,12 +23,12 @@ interface LaneProps {
 
 function LaneView({ lane, title, code, now, words }: LaneProps): JSX.Element {
   const window = { from: now - SHOWN_MS, to: now }
-  // The next good write comes soon, and must not hide what went wrong.
+  // Keep showing a failed write, even though a successful one soon follows.
   const last =
     lane.writes.findLast(({ at, outcome }) => outcome !== 'done' && at > window.from) ??
     lane.writes.at(-1)
   const marks = [
-    ...marksOf(lane.bars, now),
+    ...createMarks(lane.bars, now),
     ...lane.frozen.map((each) => ({ class: 'late-bar', ...each })),
     ...lane.writes.map(({ at, owner, outcome }) => {
       return { class: `write ${outcome}`, from: at, title: `${owner}: ${outcome}` }
@@ -75,12 +75,13 @@ function WorkerView({ worker, words }: { worker: Worker; words: Words }): JSX.El
   )
 }
 
-/** Shows the playground in `host`, in a shadow tree, so that neither the site nor the playground changes the style of the other. */
+/** Mounts the playground in a shadow tree of `host`, which isolates its styles from the site's. */
 export function mount(host: HTMLElement, language: keyof typeof WORDS): () => void {
   const words = WORDS[language]
   const root = host.attachShadow({ mode: 'open' })
   const world = new World()
-  // People who prefer less motion move the time by themselves. For them, it runs only while a story is told that they asked for.
+  // With reduced motion, time advances only manually, or during a scenario that the visitor
+  // started.
   const isCalm = matchMedia('(prefers-reduced-motion: reduce)').matches
   let isRunning = !isCalm
 
@@ -151,13 +152,13 @@ export function mount(host: HTMLElement, language: keyof typeof WORDS): () => vo
     const { story } = world
     await world.advance(ms)
     if (story && !world.story) {
-      // The late writes are on their way. Then there is time to look at them.
+      // Let the in-flight stale writes complete, so that the visitor can see them.
       await world.advance(1000)
       isRunning = false
     }
     draw()
   }
-  // Nobody should need a click to see what this is about.
+  // Start the scenario automatically when the playground scrolls into view.
   const seen = new IntersectionObserver(
     ([entry]) => {
       if (!entry!.isIntersecting) return
@@ -169,7 +170,7 @@ export function mount(host: HTMLElement, language: keyof typeof WORDS): () => vo
   let timer: ReturnType<typeof setInterval> | undefined
   let isOver = false
   const begin = async (): Promise<void> => {
-    // The visitor comes in the middle of a normal day.
+    // Pre-fill the timeline with normal operation.
     for (let at = 0; at < SHOWN_MS; at += TICK_MS) await world.advance(TICK_MS)
     if (isOver) return
     draw()

@@ -1,8 +1,9 @@
 /**
- * The few things of Node.js that the core needs, for a browser. The build puts this file in place of the modules of Node, so it runs
- * before every file that imports one of them.
+ * Browser shims for the Node.js modules that the core imports. The build substitutes this file for
+ * those modules, so it runs before any of their importers.
  *
- * A browser cannot follow a context across `await`. So code here is never known to run under a lock, and only a warning depends on that.
+ * Browsers cannot propagate context across `await`, so the enclosing lock is never known. Only a
+ * warning depends on it.
  */
 export class AsyncLocalStorage<T> {
   #store: T | undefined

@@ -1,6 +1,7 @@
 /**
- * Three workers add orders to one row of a database, in simulated time. Each of them works under two locks: that of holdfast, with the code that
- * users install, and `SET key NX PX`, as many people write it. An accident of a worker happens under both.
+ * Three workers add orders to one database row, in simulated time. Each worker runs under two locks
+ * for comparison: the real holdfast client, and a plain `SET key NX PX`. Injected faults affect
+ * both.
  */
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { Session } from '../../src/core/client-context.ts'
@@ -11,7 +12,7 @@ import { SimulatedTime } from '../../src/testing/simulated.ts'
 import type { Bar } from '../../src/ui/api-types.ts'
 import { faulty } from '../../test/helpers/faults.ts'
 
-/** A lease lasts six seconds without a renewal. The real default is 30 seconds, and no visitor waits for that. */
+/** Shorter than the default of 30 s, so that visitors see a lease expire. */
 const TTL_MS = 6000
 const NAMES = ['Ada', 'Ben', 'Cleo']
 /** A lane remembers 40 bars and 40 writes. */
@@ -20,21 +21,24 @@ const REMEMBERED = 40
 export interface Write {
   readonly at: number
   readonly owner: string
-  /** `late`: it came from a worker that does not hold any more, and the row took it. `told`: the worker knew, and wrote nothing. */
+  /**
+   * `late`: the row accepted a stale holder's write. `told`: the worker detected the loss and did
+   * not write.
+   */
   readonly outcome: 'done' | 'refused' | 'late' | 'told'
 }
 
-/** A lock and its row: who held, and who wrote. */
+/** The history of one lock and its row: holds and writes. */
 export class Lane {
   bars: Bar[] = []
   writes: Write[] = []
-  /** The holder was frozen in these times. */
+  /** The periods during which the holder was paused. */
   frozen: { readonly from: number; to: number }[] = []
   /** How many orders the row has, and how many came in. */
   value = 0
   orders = 0
 
-  /** @param who holds now; `undefined`: nobody */
+  /** Records the current holder, or `undefined` if the lock is free. */
   holds(owner: string | undefined, at: number, isLost = false): void {
     const last = this.bars.at(-1)
     if (last && last.to === undefined) {
@@ -51,7 +55,7 @@ export class Lane {
     else this.frozen = [...this.frozen.slice(-REMEMBERED), { from, to }]
   }
 
-  /** @param read what the row had when the worker began */
+  /** @param read - The row's value when the worker read it. */
   wrote(write: Write, read: number): void {
     this.writes = [...this.writes.slice(-REMEMBERED), write]
     if (write.outcome !== 'done' && write.outcome !== 'late') return
@@ -72,10 +76,13 @@ export class World {
   readonly guarded: Lane = new Lane()
   readonly plain: Lane = new Lane()
   readonly key: Key = new Key()
-  /** The newest fence that the row has seen. */
+  /** The largest fencing token that the row has seen. */
   newest = 0n
   readonly workers: readonly Worker[] = NAMES.map((name) => new Worker(this, name))
-  /** `asked`: wait until both locks are held. `frozen`: wait until somebody else has worked under both. */
+  /**
+   * The scenario's phase. `asked`: waiting until both locks are held. `frozen`: waiting until
+   * another worker has written under both.
+   */
   story: 'asked' | 'frozen' | undefined
   #frozenAt = 0
   #isMoving = false
@@ -85,7 +92,7 @@ export class World {
   }
 
   async advance(ms: number): Promise<void> {
-    // The last step may still be on its way in a slow browser.
+    // In a slow browser, the previous step may still be running.
     if (this.#isMoving) return
     this.#isMoving = true
     const { now: from } = this
@@ -107,7 +114,10 @@ export class World {
     this.#isMoving = false
   }
 
-  /** The worst day: the holders freeze, somebody else gets the locks, and then the first ones wake up and write. */
+  /**
+   * Advances the scenario: the holders pause, other workers acquire the locks, and the old holders
+   * resume and write.
+   */
   #tell(): void {
     const lanes = [this.guarded, this.plain]
     if (
@@ -139,7 +149,7 @@ export class Worker {
   isCut = false
   /** A function runs under the lock of holdfast. */
   isWorking = false
-  /** Begins the writes for which this worker computes now. */
+  /** Callbacks that start the writes that this worker is preparing. */
   readonly #writes = new Set<() => void>()
 
   constructor(world: World, name: string) {
@@ -196,7 +206,7 @@ export class Worker {
   freeze(): void {
     this.isFrozen = !this.isFrozen
     if (this.isFrozen) return this.#runtime.pause()
-    // It was frozen just before its write. So that is the first thing that it does, and no timer runs before.
+    // Simulate a pause just before the write: on resume, the write runs before any timer.
     for (const write of this.#writes) write()
     this.#runtime.resume()
   }
@@ -208,7 +218,7 @@ export class Worker {
     this.isWorking = false
   }
 
-  /** Somebody sets the clock of this machine forward. */
+  /** Moves this machine's wall clock forward by an hour. */
   setClock(): void {
     this.#runtime.shiftWallClock(3_600_000)
   }
@@ -216,7 +226,7 @@ export class Worker {
   async #repeat(runtime: SimulatedRuntime, work: () => Promise<void>): Promise<void> {
     while (runtime === this.#runtime) {
       await this.#pause(300 + 900 * runtime.random())
-      // The lease was lost, or the server does not answer. The next try follows.
+      // Retry after a lost lease or an unavailable server.
       await work().catch(() => {})
     }
   }
@@ -232,7 +242,7 @@ export class Worker {
       const read = lane.value
       await Promise.race([this.#compute(), told])
       this.isWorking = false
-      // The database compares the fencing tokens, with a guard of holdfast: docs/guards.md.
+      // Simulates the fencing token check of docs/guards.md.
       const outcome = isTold ? 'told' : fencingToken < this.#world.newest ? 'refused' : 'done'
       lane.wrote({ at: this.#world.now, owner: this.name, outcome }, read)
       if (outcome === 'done') this.#world.newest = fencingToken
@@ -268,7 +278,7 @@ export class Worker {
   }
 }
 
-/** Resolves when all promises that can go on have gone on. */
+/** Resolves after the microtask queue has drained. */
 function nextTask(): Promise<void> {
   return new Promise((resolve) => {
     const { port1, port2 } = new MessageChannel()

@@ -1,193 +1,213 @@
-/** Finds out what is wrong with the locks, and says it in sentences, the worst first. */
+/** Detects problems with locks and describes them as alerts, most severe first. */
 import { count, seconds, stopwatch } from '../util/format.ts'
-import type { PageFinding, WatchedLock, Past, Person } from './api-types.ts'
+import type { Alert, WatchedLock, PastHold, PageParticipant } from './api-types.ts'
 import { isStuck } from './api-types.ts'
 
-/** A longer wait is a finding, unless it is usual for the name. */
+/** A longer wait raises an alert, unless such waits are typical for the lock. */
 const LONG_WAIT_MS = 60_000
-/** "Usual" is the median of the last holds: of at least 3, and at most 20. */
-const [USUAL_MIN, USUAL_OF] = [3, 20]
+/** Typical durations are the median of a lock's most recent 3 to 20 holds. */
+const MIN_SAMPLES = 3
+const MAX_SAMPLES = 20
 
-/** The finding about each lock that has a problem, by its key. Locks with the same problem share one. */
-export type Findings = ReadonlyMap<string, PageFinding>
+/** Alerts by lock key. Locks with a common cause share one alert. */
+export type Alerts = ReadonlyMap<string, Alert>
 
-type Ended = ReadonlyMap<string, readonly Past[]>
+type PastHoldsByLock = ReadonlyMap<string, readonly PastHold[]>
 
-/** @param ended the holds of the last day, by the key of their lock. They are only read if somebody has waited for a long time */
-export function judge(locks: readonly WatchedLock[], now: number, ended: () => Ended): Findings {
-  const found = new Map<string, PageFinding>()
-  /** The first finding about a lock is the worst one. */
-  const find = (all: readonly WatchedLock[], about: Omit<PageFinding, 'key'>): void => {
-    const finding = { key: all[0]!.key, ...about }
-    for (const { key } of all) if (!found.has(key)) found.set(key, finding)
+/**
+ * Returns the most severe alert for each lock that has a problem.
+ *
+ * @param getPastHolds - Returns the last day's holds by lock key. Called only if a wait is long.
+ */
+export function detectAlerts(
+  locks: readonly WatchedLock[],
+  now: number,
+  getPastHolds: () => PastHoldsByLock,
+): Alerts {
+  const alerts = new Map<string, Alert>()
+  /** Keeps only the first alert for each lock, so checks must run in order of severity. */
+  const raise = (all: readonly WatchedLock[], description: Omit<Alert, 'key'>): void => {
+    const alert = { key: all[0]!.key, ...description }
+    for (const { key } of all) if (!alerts.has(key)) alerts.set(key, alert)
   }
-  const timeOf = ({ since }: Person): string => stopwatch(now - since)
+  const formatAge = ({ since }: PageParticipant): string => stopwatch(now - since)
 
-  for (const late of silentIn(locks)) {
-    const { holder, lock } = late[0]!
+  for (const affected of findMissedRenewals(locks)) {
+    const { holder, lock } = affected[0]!
     const [next] = lock.waiters
     const then = next ? `${next.text} gets ${lock.name}` : `${lock.name} is free`
-    const more =
-      `The last renewal was ${stopwatch(holder.unrenewedMs!)} ago: ${holder.silence}. ` +
+    const details =
+      `The last renewal was ${stopwatch(holder.unrenewedMs!)} ago: ${holder.missedRenewalCause}. ` +
       `Unless that changes, ${then} in ${stopwatch(holder.until - now)}.` +
-      (late.length > 1 ? ` ${count(late.length)} locks are affected.` : '')
+      (affected.length > 1 ? ` ${count(affected.length)} locks are affected.` : '')
     const [processes, labels] = [
-      new Set(late.map((each) => each.holder.process)).size,
-      new Set(late.map((each) => each.holder.text)).size,
+      new Set(affected.map((each) => each.holder.process)).size,
+      new Set(affected.map((each) => each.holder.text)).size,
     ]
-    const host = hostOf(holder)
-    const about =
+    const host = getHost(holder)
+    const description =
       processes === 1
         ? {
             name: labels === 1 ? holder.text : holder.process,
-            what: 'has stopped renewing.',
+            summary: 'has stopped renewing.',
             process: holder.process,
           }
         : {
             name: `${processes} processes of ${host}`,
-            what: 'have stopped renewing.',
+            summary: 'have stopped renewing.',
             process: host,
           }
-    find(
-      late.map((each) => each.lock),
-      { state: 'stuck', ...about, more },
+    raise(
+      affected.map((each) => each.lock),
+      { state: 'stuck', ...description, details },
     )
   }
-  const chains = chainsIn(locks)
+  const chains = findWaitChains(locks)
   for (const chain of chains) {
     const [{ name }, next] = chain
     if (chain.at(-1) !== chain[0]) continue
-    find(chain, {
+    raise(chain, {
       state: 'deadlock',
       name,
-      what: `and ${next.name} wait for each other.`,
-      more: '',
+      summary: `and ${next.name} wait for each other.`,
+      details: '',
     })
   }
-  for (const late of keptWaiting(locks, now, ended)) {
-    const [{ lock, first, since, usualMs }] = late as [Late]
+  for (const affected of findLongWaits(locks, now, getPastHolds)) {
+    const [{ lock, first, since, medianHoldMs }] = affected as [LongWait]
     const [holder] = lock.holders
-    const callers = late.reduce((sum, each) => sum + each.lock.waiting, 0)
-    const whom = callers === 1 ? first.text : count(callers, 'caller')
-    const more = [
+    const callers = affected.reduce((sum, each) => sum + each.lock.waiting, 0)
+    const waitersText = callers === 1 ? first.text : count(callers, 'caller')
+    const details = [
       since < first.since
         ? `Callers have been waiting for ${stopwatch(now - since)}, and some have given up.`
-        : `${callers > 1 ? 'The first' : 'It'} has waited for ${timeOf(first)}.`,
+        : `${callers > 1 ? 'The first' : 'It'} has waited for ${formatAge(first)}.`,
       holder
-        ? `${holder.text} has held ${late.length > 1 ? lock.name : 'it'} for ${timeOf(holder)}.`
+        ? `${holder.text} has held ${affected.length > 1 ? lock.name : 'it'} for ${formatAge(holder)}.`
         : 'Nobody holds it.',
-      usualMs !== undefined &&
-        `A hold usually takes ${usualMs < 60_000 ? seconds(usualMs) : stopwatch(usualMs)}.`,
+      medianHoldMs !== undefined &&
+        `A hold usually takes ${medianHoldMs < 60_000 ? seconds(medianHoldMs) : stopwatch(medianHoldMs)}.`,
     ]
-    const about =
-      late.length > 1
-        ? { name: holder!.text, what: `keeps ${whom} of ${count(late.length)} locks waiting.` }
-        : { name: lock.name, what: `keeps ${whom} waiting.` }
-    find(
-      late.map((each) => each.lock),
+    const description =
+      affected.length > 1
+        ? {
+            name: holder!.text,
+            summary: `keeps ${waitersText} of ${count(affected.length)} locks waiting.`,
+          }
+        : { name: lock.name, summary: `keeps ${waitersText} waiting.` }
+    raise(
+      affected.map((each) => each.lock),
       {
         state: 'slow',
-        ...about,
-        more: more.filter(Boolean).join(' '),
+        ...description,
+        details: details.filter(Boolean).join(' '),
         ...(holder && { process: holder.process }),
       },
     )
   }
   for (const [lock, next] of chains) {
     const [holder] = next.holders
-    const more = holder ? `${holder.text} has held that for ${timeOf(holder)}.` : ''
-    find([lock], { state: 'blocked', name: lock.name, what: `waits for ${next.name}.`, more })
+    const details = holder ? `${holder.text} has held that for ${formatAge(holder)}.` : ''
+    raise([lock], {
+      state: 'blocked',
+      name: lock.name,
+      summary: `waits for ${next.name}.`,
+      details,
+    })
   }
   for (const lock of locks)
-    if (lock.trouble !== undefined)
-      find([lock], {
+    if (lock.error !== undefined)
+      raise([lock], {
         state: 'unreadable',
         name: lock.name,
-        what: 'cannot be read.',
-        more: lock.trouble,
+        summary: 'cannot be read.',
+        details: lock.error,
       })
-  return found
+  return alerts
 }
 
-/** The holders that have missed a renewal, by their machine. The lock with the most waiters comes first. */
-function silentIn(
+/** Groups the holders that missed a renewal by host, most contended lock first. */
+function findMissedRenewals(
   locks: readonly WatchedLock[],
-): Iterable<readonly { readonly lock: WatchedLock; readonly holder: Person }[]> {
-  const late = locks.flatMap((lock) => {
+): Iterable<readonly { readonly lock: WatchedLock; readonly holder: PageParticipant }[]> {
+  const affected = locks.flatMap((lock) => {
     return lock.holders
       .filter(({ unrenewedMs }) => unrenewedMs !== undefined)
       .map((holder) => ({ lock, holder }))
   })
-  const byWaiting = late.sort((a, b) => b.lock.waiting - a.lock.waiting)
-  return Map.groupBy(byWaiting, ({ holder }) => hostOf(holder)).values()
+  const byWaiting = affected.sort((a, b) => b.lock.waiting - a.lock.waiting)
+  return Map.groupBy(byWaiting, ({ holder }) => getHost(holder)).values()
 }
 
-function hostOf({ process }: Person): string {
+function getHost({ process }: PageParticipant): string {
   return process.replace(/ pid \d+$/, '')
 }
 
-interface Late {
+interface LongWait {
   readonly lock: WatchedLock
-  /** The first of those who wait. */
-  readonly first: Person
-  /** Since when somebody has waited. The first callers may have given up. */
+  /** The waiter at the head of the queue. */
+  readonly first: PageParticipant
+  /** When the contention began. Earlier waiters may have timed out since. */
   readonly since: number
-  /** How long the lock is usually held. */
-  readonly usualMs: number | undefined
+  /** The lock's median hold time. */
+  readonly medianHoldMs: number | undefined
 }
 
-/** The locks for which somebody has waited for too long, by the process that holds them. The longest wait comes first. */
-function keptWaiting(
+/** Groups locks with unusually long waits by the holding process, longest wait first. */
+function findLongWaits(
   locks: readonly WatchedLock[],
   now: number,
-  ended: () => Ended,
-): Iterable<readonly Late[]> {
+  getPastHolds: () => PastHoldsByLock,
+): Iterable<readonly LongWait[]> {
   const long = locks.flatMap((lock) => {
-    const first = lock.waiters.find(({ standsBy }) => !standsBy)
-    const { keptSince: since = now } = lock
-    // A job that is done keeps others out by design.
+    const first = lock.waiters.find(({ isCandidate }) => !isCandidate)
+    const { contendedSince: since = now } = lock
+    // A completed job retains its lock by design.
     return first && now - since >= LONG_WAIT_MS && lock.state !== 'over'
       ? [{ lock, first, since }]
       : []
   })
   if (long.length === 0) return []
-  const all = ended()
-  const late = long.flatMap(({ lock, first, since }) => {
-    const past = (all.get(lock.key) ?? []).slice(-USUAL_OF)
-    const [waitMs = 0, usualMs] = [
-      middleOf(past.map((each) => each.waitedMs)),
-      middleOf(past.map(({ from, to }) => to - from)),
+  const all = getPastHolds()
+  const affected = long.flatMap(({ lock, first, since }) => {
+    const past = (all.get(lock.key) ?? []).slice(-MAX_SAMPLES)
+    const [waitMs = 0, medianHoldMs] = [
+      median(past.map((each) => each.waitedMs)),
+      median(past.map(({ from, to }) => to - from)),
     ]
-    return now - since > 2 * waitMs ? [{ lock, first, since, usualMs }] : []
+    return now - since > 2 * waitMs ? [{ lock, first, since, medianHoldMs }] : []
   })
-  const byWait = late.sort((a, b) => a.since - b.since)
+  const byWait = affected.sort((a, b) => a.since - b.since)
   return Map.groupBy(byWait, ({ lock }) => lock.holders[0]?.process ?? lock.key).values()
 }
 
-function middleOf(numbers: readonly number[]): number | undefined {
-  if (numbers.length < USUAL_MIN) return undefined
+function median(numbers: readonly number[]): number | undefined {
+  if (numbers.length < MIN_SAMPLES) return undefined
   return numbers.toSorted((a, b) => a - b)[Math.floor(numbers.length / 2)]
 }
 
-/** A lock, the one for which its holder waits, and so on. If they wait in a circle, the last one is the first one. */
-type Chain = readonly [WatchedLock, WatchedLock, ...WatchedLock[]]
+/**
+ * A path in the wait-for graph: each lock's holder waits for the next lock. In a deadlock, the last
+ * element equals the first.
+ */
+type WaitChain = readonly [WatchedLock, WatchedLock, ...WatchedLock[]]
 
-function chainsIn(locks: readonly WatchedLock[]): Chain[] {
-  /** The holders that are themselves waiting, by fence: the queue that each one is in, and the name that it holds. */
+function findWaitChains(locks: readonly WatchedLock[]): WaitChain[] {
+  /** Waiters that hold another lock, by the fencing token of that parent lock. */
   const waits = Map.groupBy(
     locks.flatMap((queue) =>
-      queue.waiters.flatMap(({ under }) => (under ? { ...under, queue } : [])),
+      queue.waiters.flatMap(({ parentLock }) => (parentLock ? { ...parentLock, queue } : [])),
     ),
     ({ fencingToken }) => fencingToken,
   )
-  // Programs use the name without its prefix.
-  const nextOf = ({ key, holders }: WatchedLock): WatchedLock | undefined =>
+  // `parentLock.name` lacks the client's prefix, so match on the suffix.
+  const findAwaitedLock = ({ key, holders }: WatchedLock): WatchedLock | undefined =>
     holders
       .flatMap(({ fencingToken }) => waits.get(fencingToken) ?? [])
       .find(({ name }) => key.endsWith(name))?.queue
   return locks.flatMap((first) => {
     const chain = [first]
-    for (let next = nextOf(first); next; next = nextOf(next)) {
+    for (let next = findAwaitedLock(first); next; next = findAwaitedLock(next)) {
       const isKnown = chain.includes(next)
       if (!isKnown || next === first) chain.push(next)
       if (isKnown) break
@@ -197,29 +217,32 @@ function chainsIn(locks: readonly WatchedLock[]): Chain[] {
 }
 
 /**
- * `worker-7 pid 41 (month end) has stopped renewing, and ledger:close keeps 3 callers waiting`
+ * Formats the page's headline, for example `worker-7 pid 41 has stopped renewing, and ledger:close
+ * keeps 3 callers waiting`.
  *
- * @param recently what was wrong a moment ago, if anything was
- * @param isPartial the server has more names, and one of them may have a problem
+ * @param recently - A summary of recently resolved problems, or `''`.
+ * @param isPartial - Whether the server has more locks than were read, which may hide a problem.
  */
-export function titleOf(
-  findings: readonly PageFinding[],
+export function formatHeadline(
+  alerts: readonly Alert[],
   locks: readonly WatchedLock[],
   recently: string,
   isPartial: boolean,
 ): string {
-  // It is normal for a holder to wait for another lock.
-  const wrong = findings.filter(({ state }) => state !== 'blocked')
-  const [first, second, ...others] = wrong.map(({ name, what }) => `${name} ${what.slice(0, -1)}`)
+  // A holder that waits for another lock is normal, and does not belong in the headline.
+  const problems = alerts.filter(({ state }) => state !== 'blocked')
+  const [first, second, ...others] = problems.map(
+    ({ name, summary }) => `${name} ${summary.slice(0, -1)}`,
+  )
   const before = recently && `Recently, ${recently}. Now `
   if (first !== undefined) {
     const now = [first, others.length > 0 ? `${others.length + 1} more problems` : second]
       .filter(Boolean)
       .join(', and ')
-    return isStuck(wrong[0]!.state) ? now : before + now
+    return isStuck(problems[0]!.state) ? now : before + now
   }
   const held = locks.filter(({ holders }) => holders.some(({ retained }) => !retained)).length
-  const waiting = waitingIn(locks)
+  const waiting = countWaiters(locks)
   const isFree = held === 0 && waiting === 0
   const waits =
     waiting === 0
@@ -236,6 +259,6 @@ export function titleOf(
   return isFree ? 'Nothing is locked' : `All is well: ${state}`
 }
 
-export function waitingIn(locks: readonly WatchedLock[]): number {
+export function countWaiters(locks: readonly WatchedLock[]): number {
   return locks.reduce((sum, { waiting }) => sum + waiting, 0)
 }

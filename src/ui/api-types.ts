@@ -1,10 +1,17 @@
-/** The JSON that the page gets from its server. Points in time are Unix time in milliseconds, by the clock of that server. */
+/**
+ * The JSON types of the dashboard's HTTP API. Timestamps are Unix time in milliseconds, on the
+ * clock of the dashboard's server.
+ */
 import { visible } from '../util/format.ts'
 
 /**
- * The state of a lock, the worst first. `stuck`: a holder has missed a renewal. `deadlock`: holders wait for each other. `slow`: somebody
- * has waited for a long time. `blocked`: the holder is itself waiting for another lock. `over`: a job is done, and not
- * due yet.
+ * The states of a lock, most severe first.
+ *
+ * - `stuck`: a holder has missed a renewal.
+ * - `deadlock`: holders wait for each other.
+ * - `slow`: a caller has waited unusually long.
+ * - `blocked`: the holder is waiting for another lock.
+ * - `over`: a job has completed and is not due again yet.
  */
 export const STATES = [
   'stuck',
@@ -18,42 +25,41 @@ export const STATES = [
 ] as const
 export type State = (typeof STATES)[number]
 
-/** Nobody gets it, unless something happens. */
+/** Whether waiters make no progress in this state until a lease expires or an operator acts. */
 export function isStuck(state: State): boolean {
   return STATES.indexOf(state) < STATES.indexOf('slow')
 }
 
 /** A holder or a waiter. */
-export interface Person {
-  /** Its only name: `web-2 pid 4121 (nightly report)` */
+export interface PageParticipant {
+  /** The display name, such as `web-2 pid 4121 (nightly report)`. */
   readonly text: string
-  /** The same without its label. One process may use several. */
+  /** The display name without the label. One process may use several labels. */
   readonly process: string
-  /** Empty if it is not known. */
+  /** The operating system user, or `''` if unknown. */
   readonly user: string
   readonly fencingToken: string
-  readonly askedAt: number
+  readonly requestedAt: number
   /** The start of the hold, or of the wait. */
   readonly since: number
-  /** Nobody else can hold the lock meanwhile. */
   readonly isExclusive: boolean
-  /** It is meant to wait while others work: a candidate in an election. */
-  readonly standsBy: boolean
-  /** How long it has waited, or had waited for the grant. */
+  /** True for an election candidate, whose waiting is expected and raises no alert. */
+  readonly isCandidate: boolean
+  /** The time spent waiting: so far for a waiter, or until the grant for a holder. */
   readonly waitedMs: number
-  /** When the lease ends without a renewal. */
+  /** When the lease expires unless it is renewed. */
   readonly until: number
   readonly leaseMs: number
-  /** Set if the holder has missed a renewal: how long ago the last one was. */
+  /** The time since the last renewal. Set only if the holder has missed one. */
   readonly unrenewedMs?: number
-  /** What that can mean: `dead, frozen or cut off`. */
-  readonly silence?: string
+  /** The possible causes of the missed renewal, as display text. */
+  readonly missedRenewalCause?: string
   readonly retained: boolean
-  /** The lock under which it waits. */
-  readonly under?: { readonly name: string; readonly fencingToken: string }
-  /** The shell command that asks this holder to release or, if it does not renew, takes the lock away. */
+  /** The lock that this participant holds while it waits. */
+  readonly parentLock?: { readonly name: string; readonly fencingToken: string }
+  /** The shell command that requests a release, or forces it if the holder is not renewing. */
   readonly release?: string
-  /** The shell command that shows whether its process still runs. */
+  /** The shell command that checks whether the participant's process is still running. */
   readonly check?: string
 }
 
@@ -63,96 +69,102 @@ export interface WatchedLock {
   readonly name: string
   readonly kind: string
   readonly state: State
-  readonly holders: readonly Person[]
-  /** The first of those who wait or stand by. */
-  readonly waiters: readonly Person[]
-  /** How many wait, and how many stand by. */
+  readonly holders: readonly PageParticipant[]
+  /** The first waiters or election candidates. The list may be truncated. */
+  readonly waiters: readonly PageParticipant[]
+  /** The number of waiters, excluding election candidates. */
   readonly waiting: number
+  /** The number of election candidates. */
   readonly standby: number
-  /** When the server said this. */
+  /** When this state was read from the backend. */
   readonly seenAt: number
-  /** Since when these holders have kept somebody waiting: one caller, or several that gave up one after the other. */
-  readonly keptSince?: number
-  /** Why it cannot be read. */
-  readonly trouble?: string
+  /** Since when the current holders have continuously had waiters, including any that timed out. */
+  readonly contendedSince?: number
+  /** Why the lock's stored state is unreadable. */
+  readonly error?: string
 }
 
 /**
- * How a hold ended, as far as the board has seen it. `released`: its holder renewed, and the lock was free before the lease ended. `lost`: its
- * holder had missed a renewal, and the lease ended. `taken away`: by an operator. `not seen`: anything may have happened.
+ * How a hold ended, as inferred by polling.
+ *
+ * - `released`: the holder was renewing, and the lock was free before the lease expired.
+ * - `lost`: the holder missed a renewal, and the lease expired.
+ * - `taken away`: an operator force-released it.
+ * - `not seen`: unknown.
  */
-export type End = 'released' | 'lost' | 'taken away' | 'not seen'
+export type HoldOutcome = 'released' | 'lost' | 'taken away' | 'not seen'
 
-/** A hold that is over. */
-export interface Past {
+/** A hold that has ended. */
+export interface PastHold {
   readonly key: string
   readonly owner: string
   readonly fencingToken: string
   readonly from: number
-  /** If the end was not seen: when the holder was last seen. */
+  /** When the hold ended or, if that is unknown, when the holder was last seen. */
   readonly to: number
   readonly waitedMs: number
-  readonly end: End
-  /** The last renewal, if the lock was lost. */
+  readonly end: HoldOutcome
+  /** The time of the last renewal. Set only if the lock was lost. */
   readonly renewedAt?: number
 }
 
-/** A hold in the timeline. `to` is missing while it lasts. */
+/** A hold in the timeline. `to` is absent while the lock is still held. */
 export interface Bar {
   readonly owner: string
   readonly from: number
   readonly to?: number
-  /** Holds that overlap stand below each other. */
+  /** The vertical position. Overlapping holds are drawn in separate lanes. */
   readonly lane: number
-  /** Somebody waited meanwhile. */
+  /** Whether the lock had waiters during this hold. */
   readonly isBusy: boolean
-  readonly end?: End
-  /** The holder has not renewed since then. */
+  readonly end?: HoldOutcome
+  /** The time of the last renewal. Set only if the holder stopped renewing. */
   readonly renewedAt?: number
 }
 
-/** One name, or several that look alike: `order:*`. */
+/** A timeline row: one lock, or a group of similar locks such as `order:*`. */
 export interface LockRow {
   readonly key: string
   readonly name: string
   readonly kind: string
   readonly state: State
-  /** How many names are in this row, if it is more than one. */
+  /** The number of locks in the row. Set only for a group. */
   readonly names?: number
-  /** How many of them are held. */
+  /** The number of locks in the row that are held. */
   readonly held: number
-  /** The first holder, or the one that has missed a renewal. */
-  readonly holder?: Person
+  /** A holder that has missed a renewal, or else the oldest holder. */
+  readonly holder?: PageParticipant
   readonly waiting: number
   readonly standby: number
-  /** The first of them. */
-  readonly next?: Person
-  /** The last hold in the window that is over, and when one was lost. */
-  readonly last?: Past
+  /** The waiter that has waited longest. */
+  readonly next?: PageParticipant
+  /** The most recent completed hold in the time window. */
+  readonly last?: PastHold
+  /** When a lease was last lost in the time window. */
   readonly lostAt?: number
   readonly bars: readonly Bar[]
-  /** If there are too many holds for bars: how many there were in each part of the window. */
+  /** Holds per time bucket. Replaces `bars` if there are too many to draw. */
   readonly density?: readonly number[]
-  /** How many waited in each part of the window; left out if nobody did. */
+  /** Waiters per time bucket. Absent if there were none. */
   readonly queue?: readonly number[]
 }
 
-/** A sentence about something that is wrong: `name what`, and `more` behind it. */
-export interface PageFinding {
+/** A current problem, displayed as the sentence `name summary`, followed by `details`. */
+export interface Alert {
   readonly state: State
-  /** The lock that it is about. */
+  /** The key of the affected lock. */
   readonly key: string
   readonly name: string
-  readonly what: string
-  readonly more: string
-  /** It is over, but the page still shows it for a moment. */
+  readonly summary: string
+  readonly details: string
+  /** True if the problem is resolved, and the page keeps it visible briefly. */
   readonly isOver?: boolean
-  /** The process that is the cause. Then several locks share one finding. */
+  /** The process that causes the problem. All locks that it affects share this alert. */
   readonly process?: string
 }
 
-/** Something that a person should know in the morning. */
-export interface Unusual {
+/** An entry of the dashboard's event log, such as a lost lease or an outage. */
+export interface Incident {
   readonly at: number
   readonly tag:
     | 'lost'
@@ -163,63 +175,67 @@ export interface Unusual {
     | 'new leader'
     | 'no answer'
     | 'not watched'
-  /** The lock that it is about, if it is about one. */
+  /** The key of the affected lock, or `''` if the incident is not about one lock. */
   readonly key: string
   readonly text: string
-  /** Whose fault it is. Then several locks share one event. */
+  /** The process that caused the incident. All locks that it affects share this entry. */
   readonly process?: string
-  /** When that process first asked for a lock again. */
-  readonly backAt?: number
-  /** How often it happened to this lock, and how many other locks it happened to. `last`: when it happened last. */
+  /** When that process next requested a lock, which shows that it is alive. */
+  readonly recoveredAt?: number
+  /** How often the incident occurred on this lock. */
   readonly times?: number
+  /** How often the incident occurred on other locks. */
   readonly others?: number
+  /** When the incident last occurred. */
   readonly last?: number
 }
 
-/** Everything about one lock. */
+/** The contents of the detail panel for one lock. */
 export interface Detail extends WatchedLock {
-  readonly finding?: PageFinding
-  /** Other locks of the same process. */
-  readonly also: readonly Pick<WatchedLock, 'key' | 'name' | 'state'>[]
-  /** The last ones come first. */
-  readonly earlier: readonly Past[]
+  readonly alert?: Alert
+  /** Other locks held by the same process. */
+  readonly otherLocks: readonly Pick<WatchedLock, 'key' | 'name' | 'state'>[]
+  /** Previous holds, most recent first. */
+  readonly pastHolds: readonly PastHold[]
 }
 
 export interface Snapshot {
   readonly at: number
-  /** The address of the server, or its kind. */
+  /** The lock server's URL, or the backend kind if the URL is unknown. */
   readonly server: string
-  /** Set while the server of the locks does not answer: since when, and why. */
-  readonly away?: { readonly since: number; readonly text: string }
-  /** Why the history cannot be written to its file. */
-  readonly unwritten?: string
+  /** Set while the lock server is unavailable: the start of the outage, and the error message. */
+  readonly outage?: { readonly since: number; readonly text: string }
+  /** Why the history file cannot be written. */
+  readonly historyError?: string
   readonly title: string
-  readonly findings: readonly PageFinding[]
-  /** The first rows that match. */
+  readonly alerts: readonly Alert[]
+  /** The rows that match the query, truncated. `matching` is their total number. */
   readonly rows: readonly LockRow[]
   readonly matching: number
-  /** The server has more names than are read. */
+  /** Whether the server has more locks than the dashboard reads. */
   readonly isPartial: boolean
+  /** The number of locks that have holders or waiters now. */
   readonly names: number
-  /** The same, with those that were held in the window. */
+  /** `names`, plus the locks that were held earlier in the time window. */
   readonly all: number
   readonly waiting: number
-  /** How many are stuck, and how many were lost in the last 24 hours. */
+  /** The number of locks that are stuck now. */
   readonly stuck: number
+  /** The number of leases lost in the last 24 hours. */
   readonly lost: number
-  /** The window of the timeline. */
+  /** The start of the timeline's window, which ends at `to`. */
   readonly from: number
   readonly to: number
-  /** Nothing is known about the time before. */
+  /** When the recorded history begins. */
   readonly watchedSince: number
-  /** The last 24 hours in equal parts: how many waited at most. */
-  readonly night: { readonly from: number; readonly waiting: readonly number[] }
-  readonly events: readonly Unusual[]
+  /** The peak number of waiters per time bucket over the last 24 hours. */
+  readonly overview: { readonly from: number; readonly waiting: readonly number[] }
+  readonly events: readonly Incident[]
   readonly detail?: Detail
   readonly allowsRelease: boolean
 }
 
-/** The name of a lock for people, from its key. */
-export function nameIn(key: string): string {
+/** Returns the printable lock name from a lock key. */
+export function parseLockName(key: string): string {
   return visible(key.slice(key.indexOf(' ') + 1))
 }

@@ -1,4 +1,7 @@
-/** The files of the page, by name. The build makes `app.js` of the folder `page`, and puts both texts here: rolldown.config.ts. */
+/**
+ * The page's static files, by name. The build bundles `page/` into `app.js` and inlines both files
+ * here; see rolldown.config.ts.
+ */
 import { readFileSync } from 'node:fs'
 
 export const ASSETS: ReadonlyMap<string, readonly [type: string, read: () => string]> = new Map([

@@ -1,8 +1,8 @@
 /**
- * Remembers 24 hours: who held what, what was unusual, and how many waited. When there is too much, the oldest holds go first, and losses
- * stay.
+ * Keeps 24 hours of holds, incidents and waiter counts. At the size limits, the oldest holds are
+ * dropped first and lease losses last.
  *
- * A file can keep it, with one line of JSON for each thing. Before it grows too large, the last half of it is rewritten.
+ * The history can be persisted as JSON Lines. At its size limit, the file is compacted to half.
  */
 import {
   appendFileSync,
@@ -14,135 +14,139 @@ import {
 } from 'node:fs'
 import { ArgumentTypeError } from '../errors.ts'
 import { messageOf } from '../util/error-info.ts'
-import type { Past, Unusual } from './api-types.ts'
+import type { PastHold, Incident } from './api-types.ts'
 
 export const DAY_MS = 86_400_000
 export const MINUTE_MS = 60_000
-const HOLDS_MAX = 50_000
-const EVENTS_MAX = 300
-/** If something happens again within this time, it is the same event. */
-const AGAIN_MS = 600_000
-/** The help of `holdfast ui` promises this size. */
-const BYTES_MAX = 20_000_000
-/** The first line of the file. */
-const MARK = '{"holdfast":"the last 24 hours of holdfast ui","format":1}\n'
+const MAX_HOLDS = 50_000
+const MAX_INCIDENTS = 300
+/** An incident that recurs within this interval is merged into the earlier entry. */
+const MERGE_WINDOW_MS = 600_000
+/** The maximum size of the history file, as documented in `holdfast ui --help`. */
+const MAX_FILE_BYTES = 20_000_000
+/** The header line that identifies a history file. */
+const FILE_HEADER = '{"holdfast":"the last 24 hours of holdfast ui","format":1}\n'
 
-/** `back`: a process that had lost locks asks for one again. */
-type Line =
-  | { hold: Past }
-  | { event: Unusual }
+/** One line of the history file. `back` records that a process requested a lock after a loss. */
+type HistoryRecord =
+  | { hold: PastHold }
+  | { event: Incident }
   | { back: string; at: number }
   | { minute: number; waiting: number }
 
 export class History {
-  #holds: Past[] = []
-  #events: Unusual[] = []
-  /** For each minute since 1970 in which the locks were read, how many callers waited at most. */
-  readonly #minutes = new Map<number, number>()
+  #holds: PastHold[] = []
+  #events: Incident[] = []
+  /** The peak number of waiters for each polled minute, keyed by minutes since the Unix epoch. */
+  readonly #peakWaitersByMinute = new Map<number, number>()
   readonly #file: string | undefined
-  #lines: string[] = []
-  /** The size of the file. If it has a different one, it is rewritten. */
-  #size = -1
-  /** Why the file cannot be written. */
-  trouble: string | undefined
+  #pendingLines: string[] = []
+  /** The expected file size in bytes. Any other size triggers a full rewrite. */
+  #expectedBytes = -1
+  /** Why the last write to the file failed, if it did. */
+  writeError: string | undefined
 
-  /** @throws ArgumentTypeError if `file` cannot be written, or is not ours */
+  /** @throws `ArgumentTypeError` if `file` is not writable or is not a history file. */
   constructor(now: number, file?: string) {
     this.#file = file
     if (file === undefined) return
-    for (const line of linesOf(file)) {
+    for (const line of readHistoryFile(file)) {
       try {
-        this.#keep(JSON.parse(line) as Line)
+        this.#apply(JSON.parse(line) as HistoryRecord)
       } catch {
-        // The last line is cut if the process was killed while it wrote.
+        // The last line is truncated if the process was killed during a write.
       }
     }
-    this.#forget(now)
+    this.#prune(now)
   }
 
-  /** The first and the last minute in which the locks were read. */
+  /** The first and the last minute in which the locks were polled. */
   get watched(): { readonly since: number; readonly until: number } | undefined {
-    const minutes = [...this.#minutes.keys()]
+    const minutes = [...this.#peakWaitersByMinute.keys()]
     return minutes.length > 0
       ? { since: Math.min(...minutes) * MINUTE_MS, until: Math.max(...minutes) * MINUTE_MS }
       : undefined
   }
 
-  get events(): readonly Unusual[] {
+  get events(): readonly Incident[] {
     return this.#events
   }
 
-  /** The holds of a period by their lock, in the order in which they ended. */
-  between(from: number, to: number): ReadonlyMap<string, readonly Past[]> {
+  /** Returns the holds that overlap a period, by lock key, in the order in which they ended. */
+  between(from: number, to: number): ReadonlyMap<string, readonly PastHold[]> {
     return Map.groupBy(
       this.#holds.filter((each) => each.to >= from && each.from <= to),
       ({ key }) => key,
     )
   }
 
-  /** The last holds of one lock, the last one first. */
-  of(key: string): readonly Past[] {
+  /** Returns the holds of one lock, most recent first. */
+  of(key: string): readonly PastHold[] {
     return this.#holds.filter((each) => each.key === key).toReversed()
   }
 
-  /** How many waited at most in each of `parts` equal parts of a period. */
-  waiting(from: number, to: number, parts: number): readonly number[] {
-    const most = Array.from({ length: parts }, () => 0)
-    for (const [minute, waiting] of this.#minutes) {
-      const part = Math.floor(((minute * MINUTE_MS - from) / (to - from)) * parts)
-      if (part >= 0 && part < parts) most[part] = Math.max(most[part]!, waiting)
+  /** Divides a period into equal buckets, and returns the peak number of waiters in each. */
+  waiting(from: number, to: number, bucketCount: number): readonly number[] {
+    const peaks = Array.from({ length: bucketCount }, () => 0)
+    for (const [minute, waiting] of this.#peakWaitersByMinute) {
+      const bucket = Math.floor(((minute * MINUTE_MS - from) / (to - from)) * bucketCount)
+      if (bucket >= 0 && bucket < bucketCount) peaks[bucket] = Math.max(peaks[bucket]!, waiting)
     }
-    return most
+    return peaks
   }
 
-  add(line: Line): void {
-    this.#keep(line)
-    if (this.#file !== undefined) this.#lines.push(`${JSON.stringify(line)}\n`)
+  add(line: HistoryRecord): void {
+    this.#apply(line)
+    if (this.#file !== undefined) this.#pendingLines.push(`${JSON.stringify(line)}\n`)
   }
 
-  /** The locks were read, and this many callers are waiting. Writes what was added. */
+  /** Records a poll and its number of waiters, then flushes pending lines to the file. */
   read(now: number, waiting: number): void {
     const minute = Math.floor(now / MINUTE_MS)
-    const before = this.#minutes.get(minute)
-    if (before === undefined) this.#forget(now)
+    const before = this.#peakWaitersByMinute.get(minute)
+    if (before === undefined) this.#prune(now)
     if (before === undefined || waiting > before) this.add({ minute, waiting })
-    if (this.#file === undefined || this.#lines.length === 0) return
-    const text = this.#lines.join('')
-    this.#lines = []
+    if (this.#file === undefined || this.#pendingLines.length === 0) return
+    const text = this.#pendingLines.join('')
+    this.#pendingLines = []
     try {
       this.#write(this.#file, text)
-      this.trouble = undefined
+      this.writeError = undefined
     } catch (error) {
-      // The disk may be full. The page says so, and carries on with what is in memory. Later, the whole file is rewritten.
-      this.#size = -1
-      this.trouble = messageOf(error)
+      // The disk may be full. The page shows the error and continues from memory; the next flush
+      // rewrites the whole file.
+      this.#expectedBytes = -1
+      this.writeError = messageOf(error)
     }
   }
 
-  #keep(line: Line): void {
+  #apply(line: HistoryRecord): void {
     if ('hold' in line) {
       this.#holds.push(line.hold)
-      if (this.#holds.length > HOLDS_MAX) this.#holds.splice(0, HOLDS_MAX / 10)
+      if (this.#holds.length > MAX_HOLDS) this.#holds.splice(0, MAX_HOLDS / 10)
     } else if ('event' in line) {
-      this.#happened(line.event)
+      this.#addIncident(line.event)
     } else if ('back' in line) {
-      const { back, at: backAt } = line
+      const { back, at: recoveredAt } = line
       this.#events = this.#events.map((each) =>
-        each.process === back ? { backAt, ...each } : each,
+        each.process === back ? { recoveredAt, ...each } : each,
       )
     } else {
-      this.#minutes.set(line.minute, line.waiting)
+      this.#peakWaitersByMinute.set(line.minute, line.waiting)
     }
   }
 
-  /** A process that loses a thousand locks is one event, and so is a leader that changes every second. */
-  #happened(event: Unusual): void {
+  /**
+   * Adds an incident, merging repeats: a process that loses a thousand locks is one entry, and so
+   * is a flapping leader.
+   */
+  #addIncident(event: Incident): void {
     const { at, tag, key, process, last = at, times = 1, others = 0 } = event
     const index = this.#events.findLastIndex((each) => {
-      // Two processes that lose one lock are two events.
+      // Losses of one lock by different processes are separate incidents.
       const isSame =
         (tag !== 'lost' && each.key === key) || (process !== undefined && each.process === process)
-      return each.tag === tag && isSame && at - (each.last ?? each.at) < AGAIN_MS
+      return each.tag === tag && isSame && at - (each.last ?? each.at) < MERGE_WINDOW_MS
     })
     const before = this.#events[index]
     if (before) {
@@ -150,7 +154,7 @@ export class History {
       this.#events[index] = {
         ...event,
         key: before.key,
-        // The label in it may be that of one lock.
+        // Keep the message consistent with `key`: it may contain a label specific to that lock.
         text: isOther ? before.text : event.text,
         at: before.at,
         last,
@@ -160,79 +164,82 @@ export class History {
       return
     }
     this.#events.push(event)
-    if (this.#events.length <= EVENTS_MAX) return
+    if (this.#events.length <= MAX_INCIDENTS) return
     const other = this.#events.findIndex(({ tag }) => tag !== 'lost')
-    const [gone] = this.#events.splice(Math.max(other, 0), 1)
-    // It is gone from the list, but still counts.
+    const [dropped] = this.#events.splice(Math.max(other, 0), 1)
+    // A loss was dropped from the list. Add it to the oldest entry to preserve the total.
     if (other === -1)
       this.#events[0] = {
         ...this.#events[0]!,
-        others: (this.#events[0]!.others ?? 0) + countOf([gone!]),
+        others: (this.#events[0]!.others ?? 0) + countOccurrences([dropped!]),
       }
   }
 
-  #forget(now: number): void {
+  #prune(now: number): void {
     const oldest = now - DAY_MS
     this.#holds = this.#holds.filter(({ to }) => to >= oldest)
     this.#events = this.#events.filter(({ at, last = at }) => last >= oldest)
-    for (const minute of this.#minutes.keys())
-      if (minute * MINUTE_MS < oldest) this.#minutes.delete(minute)
+    for (const minute of this.#peakWaitersByMinute.keys())
+      if (minute * MINUTE_MS < oldest) this.#peakWaitersByMinute.delete(minute)
   }
 
   #write(file: string, added: string): void {
     const { size } = statSync(file, { throwIfNoEntry: false }) ?? { size: 0 }
     const bytes = size + Buffer.byteLength(added)
-    if (size === this.#size && bytes <= BYTES_MAX) {
+    if (size === this.#expectedBytes && bytes <= MAX_FILE_BYTES) {
       appendFileSync(file, added)
-      this.#size = bytes
+      this.#expectedBytes = bytes
       return
     }
-    // After a log rotation, this may be somebody else's file.
-    if (size > 0) linesOf(file)
-    const text = this.#lastHalf()
-    // Overwritten in place, the file is never empty, and fits even on a full disk.
+    // Log rotation may have replaced the file. This throws unless it is still a history file.
+    if (size > 0) readHistoryFile(file)
+    const text = this.#serializeCompacted()
+    // Overwrite in place, so that the file is never empty and a full disk needs no extra space.
     writeFileSync(file, text, { flag: size > 0 ? 'r+' : 'w', mode: 0o600 })
-    this.#size = Buffer.byteLength(text)
-    truncateSync(file, this.#size)
+    this.#expectedBytes = Buffer.byteLength(text)
+    truncateSync(file, this.#expectedBytes)
   }
 
-  /** What the file keeps when it is rewritten. */
-  #lastHalf(): string {
-    const others: Line[] = [
+  /** Serializes all incidents and waiter counts, and the newest holds up to half the size limit. */
+  #serializeCompacted(): string {
+    const others: HistoryRecord[] = [
       ...this.#events.map((event) => ({ event })),
-      ...[...this.#minutes].map(([minute, waiting]) => ({ minute, waiting })),
+      ...[...this.#peakWaitersByMinute].map(([minute, waiting]) => ({ minute, waiting })),
     ]
-    const lines = [MARK, ...others.map((line) => `${JSON.stringify(line)}\n`)]
+    const lines = [FILE_HEADER, ...others.map((line) => `${JSON.stringify(line)}\n`)]
     let bytes = Buffer.byteLength(lines.join(''))
     const holds: string[] = []
     for (const hold of this.#holds.toReversed()) {
       const line = `${JSON.stringify({ hold })}\n`
       bytes += Buffer.byteLength(line)
-      if (bytes > BYTES_MAX / 2) break
+      if (bytes > MAX_FILE_BYTES / 2) break
       holds.push(line)
     }
     return [...lines, ...holds.toReversed()].join('')
   }
 }
 
-/** How often something happened. One event may stand for many times. */
-export function countOf(events: readonly Unusual[]): number {
+/** Counts occurrences, including those that were merged into one entry. */
+export function countOccurrences(events: readonly Incident[]): number {
   return events.reduce((sum, { times = 1, others = 0 }) => sum + times + others, 0)
 }
 
-/** Reads a file that begins with our mark, or makes a new one. Any other file belongs to somebody else, and is not touched. */
-function linesOf(file: string): string[] {
-  let text = MARK
+/**
+ * Reads a history file, creating it if necessary. Refuses any other file, so that it is never
+ * overwritten.
+ */
+function readHistoryFile(file: string): string[] {
+  let text = FILE_HEADER
   try {
-    // If the file cannot be written, this fails now, and not in the middle of the night.
-    if (!existsSync(file)) writeFileSync(file, MARK, { flag: 'wx', mode: 0o600 })
+    // Test writability now, so that a bad path fails at startup.
+    if (!existsSync(file)) writeFileSync(file, FILE_HEADER, { flag: 'wx', mode: 0o600 })
     else text = readFileSync(file, 'utf8')
     appendFileSync(file, '')
   } catch (cause) {
-    throw new ArgumentTypeError(`record: the file cannot be written: ${messageOf(cause)}`)
+    throw new ArgumentTypeError(`history: the file cannot be written: ${messageOf(cause)}`)
   }
-  if (text.startsWith(MARK)) return text.slice(MARK.length).split('\n')
+  if (text.startsWith(FILE_HEADER)) return text.slice(FILE_HEADER.length).split('\n')
   throw new ArgumentTypeError(
-    `record: ${file} has something else in it, or is empty; use the name of a new file`,
+    `history: ${file} is not a holdfast history file; use the name of a new file`,
   )
 }

@@ -1,4 +1,4 @@
-/** The dashboard as a request handler for your own web server. `holdfast ui` uses it, too. */
+/** The dashboard as a request handler for any web server. `holdfast ui` also uses it. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Http2ServerRequest, Http2ServerResponse } from 'node:http2'
 import { withoutPassword } from '../backends/shared/parse-url.ts'
@@ -11,30 +11,55 @@ import { ASSETS } from './assets.ts'
 import { Board } from './poller.ts'
 import { ICON } from './icon.ts'
 
-interface UiOptions {
-  /** Whether people may ask a holder to release, and take a lock away. Default false. */
-  readonly allowRelease?: boolean
-  /** The URL of the server. The page shows it in its title and in commands, without the password. Default: none, and no commands. */
-  readonly url?: string
+/** Options for {@link ui}. */
+export interface UiOptions {
   /**
-   * Watch the locks all the time, so that the page can show the last 24 hours. With the name of a file, it remembers them across restarts. Each
-   * program needs its own file. Default: watch only while a page is open.
+   * Lets visitors request or force the release of a lock.
+   *
+   * @defaultValue `false`
    */
-  readonly history?: boolean | string
+  readonly allowRelease?: boolean | undefined
+  /**
+   * The lock server's URL. The page shows it, without the password, in its header and in suggested
+   * CLI commands.
+   *
+   * @defaultValue None: the page suggests no `holdfast` commands.
+   */
+  readonly url?: string | undefined
+  /**
+   * `true` polls the locks continuously, so that the page can show the last 24 hours. A file path
+   * also persists that history across restarts. Each process needs its own file.
+   *
+   * @defaultValue `false`: the locks are polled only while a page is open.
+   */
+  readonly history?: boolean | string | undefined
 }
 
-/** Handles a `Request`, or a request of `node:http` or `node:http2`, and so of Express and similar frameworks. */
+/** The request handler returned by {@link ui}. Accepts Node.js and Fetch API requests. */
 export interface Dashboard {
+  /**
+   * Handles a `node:http` or `node:http2` request, as passed by Express and similar frameworks.
+   *
+   * @param request - The incoming request.
+   * @param response - The response to write to. An internal error is sent as status 500.
+   * @returns A promise that resolves when the response has been ended.
+   */
   (
     request: IncomingMessage | Http2ServerRequest,
     response: ServerResponse | Http2ServerResponse,
   ): Promise<void>
-  // Next.js checks the last signature.
+  // Must remain the last overload, which is the one that Next.js type-checks.
+  /**
+   * Handles a Fetch API request, as passed by Hono, Next.js, SvelteKit and similar frameworks.
+   *
+   * @param request - The incoming request.
+   * @returns The response to send.
+   */
   (request: Request): Promise<Response>
 }
 
-/** @param base the path from the page to its files */
-const page = (base: string): string => `<!doctype html>
+/** @param base - The URL of the static files, relative to the page. */
+const renderPage = (base: string): string => `<!doctype html>
 <html lang="en">
 <head>
 <meta charset="utf-8">
@@ -55,15 +80,23 @@ const HEADERS = {
 }
 
 /**
- * Make a request handler that serves the dashboard. Mount it at any path, with all paths below it, behind your own authentication.
+ * Creates a request handler that serves the dashboard. Mount it at any path, including all paths
+ * below it. The handler does no authentication, so put it behind your own.
+ *
+ * @param locks - The client whose locks are shown.
+ * @param options - Release permission and history. See {@link UiOptions}.
+ * @returns A handler for Node.js and Fetch API requests.
+ * @throws `TypeError` if an argument is invalid, or if the history file is not writable or has
+ *   other content.
  *
  * @example
  * ```ts
+ * import { createServer } from 'node:http'
+ * import { connect } from 'holdfast'
  * import { ui } from 'holdfast/ui'
  *
- * const dashboard = ui(locks)
- * app.all('/admin/locks/*', (c) => dashboard(c.req.raw)) // Hono
- * app.use('/admin/locks', dashboard) // Express
+ * const dashboard = ui(connect('redis://localhost'), { history: true })
+ * createServer((request, response) => void dashboard(request, response)).listen(3000, '127.0.0.1')
  * ```
  */
 export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
@@ -72,7 +105,7 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
     throw new ArgumentTypeError('ui needs the locks: ui(connect(url))')
   const { allowRelease = false, url, history } = options
   checkText(url, 'url')
-  const board = new Board(
+  const poller = new Board(
     locks,
     url === undefined ? undefined : withoutPassword(url),
     undefined,
@@ -83,27 +116,25 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
     const { pathname, searchParams } = new URL(request.url)
     const file = pathname.slice(pathname.lastIndexOf('/') + 1)
     if (file === 'release')
-      return allowRelease ? release(board, request) : answer(403, 'This dashboard is read-only.')
+      return allowRelease ? release(poller, request) : respond(403, 'This dashboard is read-only.')
     if (request.method !== 'GET' && request.method !== 'HEAD')
-      return answer(405, 'Only GET is allowed.')
+      return respond(405, 'Only GET is allowed.')
     const [type, read] = ASSETS.get(file) ?? []
-    if (read) return answer(200, read(), type)
+    if (read) return respond(200, read(), type)
     if (file === 'data')
-      return json(await board.snapshot(Object.fromEntries(searchParams), allowRelease))
-    // The links in the page are relative, so it works under any path, with or without a slash at the end.
-    return answer(200, page(file === '' ? '' : `./${file}/`), 'text/html')
+      return respondJson(await poller.snapshot(Object.fromEntries(searchParams), allowRelease))
+    // The page uses relative links, so it works at any path, with or without a trailing slash.
+    return respond(200, renderPage(file === '' ? '' : `./${file}/`), 'text/html')
   }
   const serve = async (
-    request: Request | Incoming,
+    request: Request | NodeRequest,
     response: ServerResponse,
   ): Promise<Response | void> => {
-    // A second argument proves nothing: Next.js gives one with a `Request`.
+    // The argument count cannot select the overload: Next.js passes a context with its `Request`.
     if (typeof request.headers.get === 'function') return handle(request as Request)
     try {
-      const answered = await handle(requestOf(request as Incoming))
-      response
-        .writeHead(answered.status, Object.fromEntries(answered.headers))
-        .end(await answered.text())
+      const result = await handle(toFetchRequest(request as NodeRequest))
+      response.writeHead(result.status, Object.fromEntries(result.headers)).end(await result.text())
     } catch (error) {
       response.writeHead(500).end(messageOf(error))
     }
@@ -111,11 +142,16 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
   return serve as Dashboard
 }
 
-/** Express cuts the path at which a handler is mounted from `url`. */
-type Incoming = IncomingMessage & { readonly originalUrl?: string }
+/** Express strips the mount path from `url`, and keeps the full path in `originalUrl`. */
+type NodeRequest = IncomingMessage & { readonly originalUrl?: string }
 
-function requestOf({ method = 'GET', headers, url = '/', originalUrl = url }: Incoming): Request {
-  // HTTP/2 has the host in `:authority`, and others that are not headers of a `Request`.
+function toFetchRequest({
+  method = 'GET',
+  headers,
+  url = '/',
+  originalUrl = url,
+}: NodeRequest): Request {
+  // HTTP/2 sends the host as `:authority`. A `Request` does not accept such pseudo-headers.
   const { ':authority': host, ...all } = headers
   const sent = Object.entries({ host, ...all }).filter(
     ([name, value]) => value !== undefined && !name.startsWith(':'),
@@ -126,43 +162,45 @@ function requestOf({ method = 'GET', headers, url = '/', originalUrl = url }: In
   })
 }
 
-function answer(status: number, text: string, type = 'text/plain'): Response {
+function respond(status: number, text: string, type = 'text/plain'): Response {
   return new Response(text, {
     status,
     headers: { ...HEADERS, 'content-type': `${type}; charset=utf-8` },
   })
 }
 
-function json(value: unknown): Response {
-  return answer(200, JSON.stringify(value), 'application/json')
+function respondJson(value: unknown): Response {
+  return respond(200, JSON.stringify(value), 'application/json')
 }
 
 /**
- * A browser only sends this header to another origin if that origin allows it, and this one does not. So another website cannot release a lock.
- * The request has no body, because many servers have read that before they call a handler.
+ * Handles `POST release`. The required `x-holdfast` header prevents CSRF: a cross-origin request
+ * with it needs a CORS preflight, which this handler never approves.
+ *
+ * Parameters are in the query string, because many frameworks consume the body first.
  */
-async function release(board: Board, { method, headers, url }: Request): Promise<Response> {
+async function release(poller: Board, { method, headers, url }: Request): Promise<Response> {
   const { host: ownHost, searchParams } = new URL(url)
   const origin = headers.get('origin')
   const host = headers.get('host') ?? ownHost
-  // Behind a proxy, the host may be that of the upstream. So the browser's own word counts first.
+  // Prefer `Sec-Fetch-Site`: behind a proxy, `Host` may name the upstream server.
   const site = headers.get('sec-fetch-site')
-  const isOwn = site
+  const isSameOrigin = site
     ? site === 'same-origin'
     : !origin || (URL.canParse(origin) && new URL(origin).host === host)
-  if (method !== 'POST' || !isOwn || !headers.has('x-holdfast'))
-    return answer(403, 'Only the dashboard itself can release a lock.')
+  if (method !== 'POST' || !isSameOrigin || !headers.has('x-holdfast'))
+    return respond(403, 'Only the dashboard itself can release a lock.')
   try {
-    const { name, kind, fencingToken, ask } = Object.fromEntries(searchParams)
-    return json({
-      released: await board.release(
+    const { name, kind, fencingToken, request } = Object.fromEntries(searchParams)
+    return respondJson({
+      released: await poller.release(
         name!,
         BigInt(fencingToken!),
         kind as QueueKind,
-        ask === 'true',
+        request === 'true',
       ),
     })
   } catch (error) {
-    return answer(400, messageOf(error))
+    return respond(400, messageOf(error))
   }
 }

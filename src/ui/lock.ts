@@ -1,4 +1,4 @@
-/** Describes a lock, its holders and its waiters for the page. */
+/** Converts a lock's status into the form that the page displays. */
 import type { Participant } from '../admin/inspect.ts'
 import { visible } from '../util/format.ts'
 import {
@@ -10,41 +10,44 @@ import {
   whoText,
 } from '../core/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
-import type { WatchedLock, Person, State } from './api-types.ts'
+import type { WatchedLock, PageParticipant, State } from './api-types.ts'
 
 /**
- * After a longer gap, nobody knows how a hold ended, or whether somebody waited all the time. With very many names, that is how rarely the board
- * lists them.
+ * The longest interval between polls that still counts as continuous observation. After a longer
+ * gap, it is unknown how a hold ended or whether contention lasted. Listing very many locks can
+ * take this long.
  */
-export const GAP_MS = 30_000
+export const MAX_GAP_MS = 30_000
 
-export interface Surroundings {
+export interface PollContext {
   /** When the lock was read. */
   readonly at: number
-  /** The command line does not know the prefix, so commands need the full name. */
+  /** The client's name prefix. The CLI does not know it, so commands use the full name. */
   readonly prefix: string
-  /** Without it, the page shows no commands: they would ask another server. */
+  /** The server's URL. Without it no commands are shown, as they might target another server. */
   readonly url: string | undefined
 }
 
 /**
- * @param before the same lock a moment ago. Start times are taken from it. Otherwise, they would jump with the speed of each answer, and
- *   whenever the server stands still
+ * Converts a `LockStatus` for display.
+ *
+ * @param before - The same lock at the previous poll. Its start times are reused, because
+ *   recomputed ones would jitter with reply latency and server pauses.
  */
-export function watchedLockOf(
-  view: LockStatus,
-  around: Surroundings,
+export function toWatchedLock(
+  status: LockStatus,
+  context: PollContext,
   before?: WatchedLock,
 ): WatchedLock {
-  const { name, kind, error } = view
-  const { at } = around
-  const holders = view.holders.map((each) => personOf(view, each, around, before))
-  const waiters = view.waiters.map((each) => personOf(view, each, around, before))
-  const standby = kind === 'election' ? view.waiterCount : 0
+  const { name, kind, error } = status
+  const { at } = context
+  const holders = status.holders.map((each) => toPageParticipant(status, each, context, before))
+  const waiters = status.waiters.map((each) => toPageParticipant(status, each, context, before))
+  const standby = kind === 'election' ? status.waiterCount : 0
   const [first] = standby > 0 ? [] : waiters
   const isSameHold =
     before !== undefined &&
-    at - before.seenAt < GAP_MS &&
+    at - before.seenAt < MAX_GAP_MS &&
     holders.every(({ fencingToken }) =>
       before.holders.some((each) => each.fencingToken === fencingToken),
     )
@@ -52,58 +55,60 @@ export function watchedLockOf(
     key: `${kind} ${name}`,
     name: visible(name),
     kind,
-    state: stateOf(view),
+    state: getState(status),
     holders,
     waiters,
-    waiting: view.waiterCount - standby,
+    waiting: status.waiterCount - standby,
     standby,
     seenAt: at,
     ...(first && {
-      keptSince: Math.min(first.since, (isSameHold && before.keptSince) || Infinity),
+      contendedSince: Math.min(first.since, (isSameHold && before.contendedSince) || Infinity),
     }),
-    ...(error !== undefined && { trouble: error }),
+    ...(error !== undefined && { error }),
   }
 }
 
-function stateOf({ holders, error }: LockStatus): State {
+function getState({ holders, error }: LockStatus): State {
   if (error !== undefined) return 'unreadable'
   if (holders.length === 0) return 'free'
   return holders.every(isDone) ? 'over' : 'held'
 }
 
-function personOf(
+function toPageParticipant(
   { name, kind }: LockStatus,
-  entry: Participant,
-  around: Surroundings,
+  participant: Participant,
+  context: PollContext,
   before?: WatchedLock,
-): Person {
-  const { at, prefix, url } = around
-  const { fencingToken, heldMs, ageMs, remainingMs, retained, exclusive, owner } = entry
-  const text = whoText(owner) ?? 'somebody'
+): PageParticipant {
+  const { at, prefix, url } = context
+  const { fencingToken, heldMs, ageMs, remainingMs, retained, exclusive, owner } = participant
+  const text = whoText(owner) ?? 'an unknown client'
   const process = whoText({ ...owner, label: '', user: '' }) ?? text
-  const isSame = (each: Person): boolean => each.fencingToken === String(fencingToken)
+  const isSame = (each: PageParticipant): boolean => each.fencingToken === String(fencingToken)
   const [held, waited] = [before?.holders.find(isSame), before?.waiters.find(isSame)]
-  const askedAt = (held ?? waited)?.askedAt ?? at - ageMs
-  const since = heldMs === undefined ? askedAt : (held?.since ?? at - heldMs)
-  const lateMs = unrenewedMs(entry)
-  const isCommand = heldMs !== undefined && url !== undefined
-  const release = isCommand ? releaseCommand({ name: prefix + name, kind }, entry, url) : undefined
+  const requestedAt = (held ?? waited)?.requestedAt ?? at - ageMs
+  const since = heldMs === undefined ? requestedAt : (held?.since ?? at - heldMs)
+  const lateMs = unrenewedMs(participant)
+  const showsCommand = heldMs !== undefined && url !== undefined
+  const release = showsCommand
+    ? releaseCommand({ name: prefix + name, kind }, participant, url)
+    : undefined
   return {
     text,
     process,
     user: plain(owner.user),
     fencingToken: String(fencingToken),
-    askedAt,
+    requestedAt,
     since,
     isExclusive: exclusive,
-    standsBy: kind === 'election',
-    waitedMs: (heldMs === undefined ? at : since) - askedAt,
+    isCandidate: kind === 'election',
+    waitedMs: (heldMs === undefined ? at : since) - requestedAt,
     until: at + remainingMs,
-    // Other programs do not store how long their leases last.
+    // Clients other than holdfast do not store their TTL.
     leaseMs: Number(owner.ttlMs) || remainingMs,
-    ...(lateMs !== undefined && { unrenewedMs: lateMs, silence: silenceOf(owner) }),
+    ...(lateMs !== undefined && { unrenewedMs: lateMs, missedRenewalCause: silenceOf(owner) }),
     retained,
-    ...(owner.parentLock && { under: owner.parentLock }),
+    ...(owner.parentLock && { parentLock: owner.parentLock }),
     ...(release && { release }),
     ...(/^\w[\w.-]* pid \d+$/.test(process) && {
       check: `ssh ${process.replace(' pid ', ' ps -fp ')}`,

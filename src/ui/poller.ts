@@ -1,9 +1,9 @@
 /**
- * Reads the locks once for all open pages together, and remembers what happened.
+ * Polls the locks on behalf of all open pages, and records their history.
  *
- * The locks on an open page are read once a second. The list of all locks is read less often if it is long: the board then pauses for
- * twenty times as long as reading the list took, but for five seconds at most. While no page is open, nothing is read, unless `record` is
- * set.
+ * Visible locks are polled once a second. The full list is polled less often if it is slow to read:
+ * the delay is 20 times the read time, up to 5 s. With no page open, nothing is polled unless
+ * `history` is set.
  */
 import type { QueueKind } from '../core/options.ts'
 import { count, seconds, stopwatch } from '../util/format.ts'
@@ -14,62 +14,70 @@ import type { Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import type {
   Detail,
-  End,
-  Past,
-  Person,
+  HoldOutcome,
+  PastHold,
+  PageParticipant,
   Snapshot,
   State,
-  Unusual,
+  Incident,
   WatchedLock,
 } from './api-types.ts'
-import { isStuck, nameIn } from './api-types.ts'
-import type { Findings } from './alerts.ts'
-import { judge, titleOf, waitingIn } from './alerts.ts'
-import { DAY_MS, History, MINUTE_MS, countOf } from './history.ts'
-import { GAP_MS, watchedLockOf } from './lock.ts'
-import { WINDOW_MS, rowsOf, windowFor } from './rows.ts'
+import { isStuck, parseLockName } from './api-types.ts'
+import type { Alerts } from './alerts.ts'
+import { detectAlerts, formatHeadline, countWaiters } from './alerts.ts'
+import { DAY_MS, History, MINUTE_MS, countOccurrences } from './history.ts'
+import { MAX_GAP_MS, toWatchedLock } from './lock.ts'
+import { MAX_WINDOW_MS, buildRows, chooseWindowMs } from './rows.ts'
 
-/** The board reads no more names than this, so the search only finds these. */
-const NAMES_MAX = 10_000
-const EVERY_MS = 1000
-/** An answer may take this long. Then the lease in it ends that much earlier than it seems to. */
-const ANSWER_MS = 1000
-/** The largest age of a reply. */
-const FRESH_MS = 900
-const PATIENCE_MS = 300
-const REST = 20
-/** A dead holder can be seen for half of its lease, which is 15 s by default. A longer pause could miss it, and the page would say "not seen". */
-const REST_MAX_MS = 5000
-const ROWS_MAX = 60
-const WAITERS_MAX = 20
-const EARLIER_MAX = 12
-const FINDINGS_MAX = 12
-const NIGHT_PARTS = 144
-/** How long the title still mentions trouble after it is over. */
+/** The maximum number of locks that are read, and therefore searchable. */
+const MAX_LOCKS = 10_000
+const POLL_INTERVAL_MS = 1000
+/** The allowance for reply latency, by which a lease may expire earlier than it appears to. */
+const REPLY_LATENCY_MS = 1000
+/** The maximum age of cached state before a page request triggers a poll. */
+const MAX_CACHE_AGE_MS = 900
+/** How long a page request waits for a poll before it is served from the cache. */
+const POLL_WAIT_MS = 300
+/** The delay between full listings, as a multiple of the time that a listing takes. */
+const LIST_DELAY_FACTOR = 20
+/**
+ * The maximum delay between full listings. A crashed holder is detectable for half its TTL, 15 s by
+ * default; a longer delay could miss it and report "not seen".
+ */
+const MAX_LIST_DELAY_MS = 5000
+const MAX_ROWS = 60
+const MAX_WAITERS = 20
+const MAX_PAST_HOLDS = 12
+const MAX_ALERTS = 12
+const OVERVIEW_BUCKETS = 144
+/** How long the headline mentions a problem after it is resolved. */
 const RECENT_MS = 600_000
-/** The findings that also go into the list of what happened. A frozen holder gets there when it loses the lock. */
-const EVENTS: { readonly [S in State]?: Unusual['tag'] } = {
+/**
+ * The alerts that are also logged as incidents. A stuck holder is logged once it loses the lock.
+ */
+const INCIDENT_TAGS: { readonly [S in State]?: Incident['tag'] } = {
   slow: 'long wait',
   deadlock: 'deadlock',
 }
-/** Within this time after an outage, every holder has said whether it still holds. */
-const BACK_MS = 5000
+/** The time after an outage within which every holder has renewed or dropped its lease. */
+const RECOVERY_MS = 5000
 
-/** The question in the address of the page. */
-export interface Question {
+/** The query parameters of the page's URL. */
+export interface PageQuery {
   /** Search for this text in names, kinds, holders and waiters. */
   readonly text?: string
-  /** `waiting`: locks for which somebody waits. `stuck`: those that nobody gets. */
+  /** A filter: `waiting` for locks that have waiters, `stuck` for those that make no progress. */
   readonly only?: string
   /** The key of the lock to show in detail. */
   readonly open?: string
-  /** The window of the timeline: its end as a number, by default now, and its length. */
+  /** The end of the timeline's window, as Unix time in milliseconds. Defaults to now. */
   readonly to?: string
+  /** The length of the timeline's window. */
   readonly minutes?: string
 }
 
-/** The answers of the server about some locks, by key. `undefined`: no longer held or waited for. */
-type Answers = ReadonlyMap<string, LockStatus | undefined>
+/** Polled statuses by lock key. `undefined` means that the lock has no holders or waiters. */
+type Statuses = ReadonlyMap<string, LockStatus | undefined>
 
 export class Board {
   readonly #locks: Locks
@@ -77,95 +85,108 @@ export class Board {
   readonly #url: string | undefined
   readonly #history: History
   #known: ReadonlyMap<string, WatchedLock> = new Map()
-  #findings: Findings = new Map()
-  /** The locks on open pages, and when they were last asked for. */
-  readonly #shown = new Map<string, number>()
-  #listAt = 0
-  #listTook = 0
-  #looked = -Infinity
+  #alerts: Alerts = new Map()
+  /** The keys of the locks on open pages, with the time at which a page last requested each. */
+  readonly #visibleKeys = new Map<string, number>()
+  #nextListAt = 0
+  #lastListMs = 0
+  #polledAt = -Infinity
   /** When the server last replied. */
-  #answered: number
+  #repliedAt: number
   readonly #startedAt: number
-  /** The server has answered each time since then. */
-  #soundSince = 0
-  #looking: Promise<void> | undefined
-  #away: { since: number; text: string } | undefined
+  /** When the last outage ended. */
+  #availableSince = 0
+  #inFlightPoll: Promise<void> | undefined
+  #outage: { since: number; text: string } | undefined
 
-  /** @param record read all the time, and not only while a page is open. A text is the file that keeps the history @throws ArgumentTypeError if it cannot be written */
+  /**
+   * @param history - Whether to poll continuously, even with no page open. A string is the path of
+   *   the history file.
+   * @throws `ArgumentTypeError` if the history file is not writable.
+   */
   constructor(
     locks: Locks,
     url: string | undefined,
     runtime: Runtime = realRuntime,
-    record: boolean | string = false,
+    history: boolean | string = false,
   ) {
     this.#locks = locks
     this.#url = url
     this.#runtime = runtime
     this.#startedAt = runtime.wallMs()
-    this.#history = new History(this.#startedAt, typeof record === 'string' ? record : undefined)
-    this.#answered = this.#history.watched?.until ?? -Infinity
-    if (record !== false) this.#keepReading()
+    this.#history = new History(this.#startedAt, typeof history === 'string' ? history : undefined)
+    this.#repliedAt = this.#history.watched?.until ?? -Infinity
+    if (history !== false) this.#pollContinuously()
   }
 
-  async snapshot(question: Question, allowsRelease: boolean): Promise<Snapshot> {
-    const { text = '', open = '' } = question
-    if (open !== '') this.#shown.set(open, this.#runtime.monotonicMs())
-    if (this.#runtime.monotonicMs() - this.#looked > FRESH_MS) {
-      // Pages do not wait for a long list. They get the last known state.
-      await Promise.race([this.#look(), ...(this.#looked > -Infinity ? [this.#pause()] : [])])
+  async snapshot(query: PageQuery, allowsRelease: boolean): Promise<Snapshot> {
+    const { text = '', open = '' } = query
+    if (open !== '') this.#visibleKeys.set(open, this.#runtime.monotonicMs())
+    if (this.#runtime.monotonicMs() - this.#polledAt > MAX_CACHE_AGE_MS) {
+      // Serve cached state if the poll is slow, unless this is the first poll.
+      await Promise.race([
+        this.#poll(),
+        ...(this.#polledAt > -Infinity ? [this.#pollWaitTimeout()] : []),
+      ])
     }
     const at = this.#runtime.wallMs()
-    // Nobody knows what happened since then.
-    const latest = this.#away?.since ?? at
-    const to = Math.min(Math.max(Number(question.to) || latest, 0), latest)
-    const recent = this.#history.between(to - WINDOW_MS, to)
-    const usual = to < latest ? WINDOW_MS : windowFor([...this.#known.values()], recent, latest)
+    // The timeline stops at the start of an outage, because nothing later is known.
+    const latest = this.#outage?.since ?? at
+    const to = Math.min(Math.max(Number(query.to) || latest, 0), latest)
+    const recent = this.#history.between(to - MAX_WINDOW_MS, to)
+    const defaultWindowMs =
+      to < latest ? MAX_WINDOW_MS : chooseWindowMs([...this.#known.values()], recent, latest)
     const from =
-      to - Math.min(Math.max(Number(question.minutes) * MINUTE_MS || usual, 1000), DAY_MS)
+      to - Math.min(Math.max(Number(query.minutes) * MINUTE_MS || defaultWindowMs, 1000), DAY_MS)
     const past = this.#history.between(from, to)
     // This includes locks that are no longer held.
-    const all = [...new Set([...this.#known.keys(), ...past.keys()])].map((key) => this.#lock(key))
+    const all = [...new Set([...this.#known.keys(), ...past.keys()])].map((key) =>
+      this.#getLock(key),
+    )
     const locks =
       to === latest
         ? all
         : all
             .map((lock) => before(lock, to))
             .filter(({ key, state }) => state === 'held' || past.has(key))
-    const rows = rowsOf(
-      locks.filter((lock) => matches(lock, past.get(lock.key) ?? [], question)),
+    const rows = buildRows(
+      locks.filter((lock) => matches(lock, past.get(lock.key) ?? [], query)),
       past,
-      { from, to, now: at, search: text, findings: this.#findings },
+      { from, to, now: at, search: text, alerts: this.#alerts },
     )
-    const shown = rows.slice(0, ROWS_MAX)
+    const shown = rows.slice(0, MAX_ROWS)
     for (const { key } of shown)
-      if (this.#known.has(key)) this.#shown.set(key, this.#runtime.monotonicMs())
-    const detail = this.#detail(open)
+      if (this.#known.has(key)) this.#visibleKeys.set(key, this.#runtime.monotonicMs())
+    const detail = this.#getDetail(open)
     const known = [...this.#known.values()]
-    const isPartial = known.length >= NAMES_MAX
-    const findings = [...new Set(this.#findings.values())]
-    const { trouble, events } = this.#history
+    const isPartial = known.length >= MAX_LOCKS
+    const alerts = [...new Set(this.#alerts.values())]
+    const { writeError, events } = this.#history
     return {
       at,
       server: this.#url ?? this.#locks.backendKind,
-      ...(this.#away && { away: this.#away }),
-      ...(trouble !== undefined && { unwritten: trouble }),
-      title: this.#away
+      ...(this.#outage && { outage: this.#outage }),
+      ...(writeError !== undefined && { historyError: writeError }),
+      title: this.#outage
         ? 'The server does not answer'
-        : titleOf(findings, known, this.#recently(at), isPartial),
-      // Advice from old findings would mislead.
-      findings: this.#away ? [] : findings.slice(0, FINDINGS_MAX),
+        : formatHeadline(alerts, known, this.#summarizeRecent(at), isPartial),
+      // Alerts from before an outage may be stale and misleading.
+      alerts: this.#outage ? [] : alerts.slice(0, MAX_ALERTS),
       rows: shown,
       matching: rows.length,
       isPartial,
       names: known.length,
       all: all.length,
-      waiting: waitingIn(known),
-      stuck: [...this.#findings.values()].filter(({ state }) => isStuck(state)).length,
-      lost: countOf(events.filter(({ tag }) => tag === 'lost')),
+      waiting: countWaiters(known),
+      stuck: [...this.#alerts.values()].filter(({ state }) => isStuck(state)).length,
+      lost: countOccurrences(events.filter(({ tag }) => tag === 'lost')),
       from,
       to,
       watchedSince: Math.max(this.#history.watched?.since ?? this.#startedAt, at - DAY_MS),
-      night: { from: at - DAY_MS, waiting: this.#history.waiting(at - DAY_MS, at, NIGHT_PARTS) },
+      overview: {
+        from: at - DAY_MS,
+        waiting: this.#history.waiting(at - DAY_MS, at, OVERVIEW_BUCKETS),
+      },
       events: events
         .filter((each) => hasText([each.key, each.text], text))
         .sort((a, b) => (b.last ?? b.at) - (a.last ?? a.at)),
@@ -174,8 +195,11 @@ export class Board {
     }
   }
 
-  /** What was wrong a moment ago. Otherwise, the title would be "All is well" when people come to see why they were called. */
-  #recently(now: number): string {
+  /**
+   * Summarizes recent losses and outages, so that an operator who was just paged does not see only
+   * "All is well".
+   */
+  #summarizeRecent(now: number): string {
     const events = this.#history.events.filter(({ at, last = at }) => now - last < RECENT_MS)
     const losses = events.filter(({ tag }) => tag === 'lost')
     const lost =
@@ -186,158 +210,199 @@ export class Board {
     return [server, locks].filter(Boolean).join(', and ')
   }
 
-  #pause(): Promise<void> {
-    return new Promise((resolve) => void this.#runtime.after(PATIENCE_MS, resolve))
+  #pollWaitTimeout(): Promise<void> {
+    return new Promise((resolve) => void this.#runtime.after(POLL_WAIT_MS, resolve))
   }
 
-  #keepReading(): void {
-    void this.#look().then((isOver) => {
-      if (!isOver) this.#runtime.after(EVERY_MS, () => this.#keepReading())
+  #pollContinuously(): void {
+    void this.#poll().then((isClosed) => {
+      if (!isClosed) this.#runtime.after(POLL_INTERVAL_MS, () => this.#pollContinuously())
     })
   }
 
-  /** Read the locks, unless that is being done already. @returns whether the locks were closed */
-  #look(): Promise<boolean> {
-    let isOver = false
-    this.#looking ??= this.#read()
+  /**
+   * Polls the locks, or shares the poll that is already in flight.
+   *
+   * @returns Whether the client has been closed.
+   */
+  #poll(): Promise<boolean> {
+    let isClosed = false
+    this.#inFlightPoll ??= this.#read()
       .catch((error: unknown) => {
-        isOver = codeOf(error) === 'CLOSED'
-        // The page keeps the last known state, and says how old it is.
-        const since = Number.isFinite(this.#answered) ? this.#answered : this.#runtime.wallMs()
-        this.#away = { since: this.#away?.since ?? since, text: messageOf(error) }
+        isClosed = codeOf(error) === 'CLOSED'
+        // The page keeps the last known state, and shows its age.
+        const since = Number.isFinite(this.#repliedAt) ? this.#repliedAt : this.#runtime.wallMs()
+        this.#outage = { since: this.#outage?.since ?? since, text: messageOf(error) }
       })
       .finally(() => {
-        this.#looked = this.#runtime.monotonicMs()
-        this.#looking = undefined
+        this.#polledAt = this.#runtime.monotonicMs()
+        this.#inFlightPoll = undefined
       })
-    return this.#looking.then(() => isOver)
+    return this.#inFlightPoll.then(() => isClosed)
   }
 
   async #read(): Promise<void> {
     const since = this.#runtime.monotonicMs()
-    const isWhole = since >= this.#listAt
-    const answers = isWhole ? await this.#list() : await this.#visible()
-    const took = this.#runtime.monotonicMs() - since
-    if (isWhole) {
-      // The shorter of the last two counts: the first one also had to connect, and one slow moment should not hide new locks for seconds.
-      this.#listAt = since + took + Math.min(REST * Math.min(took, this.#listTook), REST_MAX_MS)
-      this.#listTook = took
+    const isFullList = since >= this.#nextListAt
+    const statuses = isFullList ? await this.#list() : await this.#inspectVisible()
+    const elapsedMs = this.#runtime.monotonicMs() - since
+    if (isFullList) {
+      // Use the faster of the last two listings. The first includes connecting, and one slow
+      // listing should not hide new locks for seconds.
+      this.#nextListAt =
+        since +
+        elapsedMs +
+        Math.min(LIST_DELAY_FACTOR * Math.min(elapsedMs, this.#lastListMs), MAX_LIST_DELAY_MS)
+      this.#lastListMs = elapsedMs
     }
-    // Read after the holders, so it says why one of them is gone.
-    this.#learn(answers, isWhole, await this.#locks.recentForceReleases())
+    // Read force releases after the holders, so that they explain any holder that has vanished.
+    this.#applyPoll(statuses, isFullList, await this.#locks.recentForceReleases())
   }
 
-  async #list(): Promise<Answers> {
-    const views = new Map<string, LockStatus>()
-    for await (const view of this.#locks.list()) {
-      if (views.size === NAMES_MAX) break
-      views.set(`${view.kind} ${view.name}`, view)
+  async #list(): Promise<Statuses> {
+    const statuses = new Map<string, LockStatus>()
+    for await (const status of this.#locks.list()) {
+      if (statuses.size === MAX_LOCKS) break
+      statuses.set(`${status.kind} ${status.name}`, status)
     }
-    return views
+    return statuses
   }
 
-  /** The locks that a page shows, and those that have a problem. */
-  async #visible(): Promise<Answers> {
-    const oldest = this.#runtime.monotonicMs() - 5 * FRESH_MS
-    for (const [key, askedAt] of this.#shown) if (askedAt < oldest) this.#shown.delete(key)
-    const keys = new Set([...this.#shown.keys(), ...[...this.#findings.keys()].slice(0, ROWS_MAX)])
+  /** Inspects the locks that are on an open page or have an alert. */
+  async #inspectVisible(): Promise<Statuses> {
+    const oldest = this.#runtime.monotonicMs() - 5 * MAX_CACHE_AGE_MS
+    for (const [key, requestedAt] of this.#visibleKeys)
+      if (requestedAt < oldest) this.#visibleKeys.delete(key)
+    const keys = new Set([
+      ...this.#visibleKeys.keys(),
+      ...[...this.#alerts.keys()].slice(0, MAX_ROWS),
+    ])
     const locks = [...keys].flatMap((key) => this.#known.get(key) ?? [])
-    const answers = locks.map(async ({ key, kind }) => {
-      const view = await this.#locks.inspect(key.slice(kind.length + 1), {
+    const statuses = locks.map(async ({ key, kind }) => {
+      const status = await this.#locks.inspect(key.slice(kind.length + 1), {
         kind: kind as QueueKind,
       })
-      return [key, view] as const
+      return [key, status] as const
     })
-    return new Map(await Promise.all(answers))
+    return new Map(await Promise.all(statuses))
   }
 
-  /** @param isWhole `answers` has all locks; otherwise the others are unchanged */
-  #learn(answers: Answers, isWhole: boolean, evictions: readonly ForceRelease[]): void {
+  /**
+   * Updates the known locks, the alerts and the history from a poll.
+   *
+   * @param isFullList - Whether `statuses` covers all locks. If not, the others are left unchanged.
+   */
+  #applyPoll(
+    statuses: Statuses,
+    isFullList: boolean,
+    forceReleases: readonly ForceRelease[],
+  ): void {
     const at = this.#runtime.wallMs()
-    this.#tellOfGap(at)
-    const around = { at, prefix: this.#locks.prefix, url: this.#url }
+    this.#recordGap(at)
+    const context = { at, prefix: this.#locks.prefix, url: this.#url }
     const before = this.#known
-    const known = new Map(isWhole ? [] : before)
-    for (const [key, view] of answers) {
-      if (view) known.set(key, watchedLockOf(view, around, before.get(key)))
+    const known = new Map(isFullList ? [] : before)
+    for (const [key, status] of statuses) {
+      if (status) known.set(key, toWatchedLock(status, context, before.get(key)))
       else known.delete(key)
     }
-    for (const key of new Set([...(isWhole ? before.keys() : []), ...answers.keys()])) {
+    for (const key of new Set([...(isFullList ? before.keys() : []), ...statuses.keys()])) {
       const [was, is] = [before.get(key), known.get(key)]
-      const [held, holds] = [holdersOf(was), holdersOf(is)]
-      // In the first look, and in the first one after a gap, every holder would seem new.
-      if (at - this.#answered < GAP_MS && key.startsWith('election '))
+      const [held, holds] = [getActiveHolders(was), getActiveHolders(is)]
+      // Skip the first poll, and the first after a gap, where every leader would appear new.
+      if (at - this.#repliedAt < MAX_GAP_MS && key.startsWith('election '))
         for (const { text } of without(holds, held))
-          this.#tell('new leader', key, `${text} leads.`, at)
+          this.#recordIncident('new leader', key, `${text} leads.`, at)
       for (const each of without(held, holds)) {
-        const taken = evictions.find(
+        const forced = forceReleases.find(
           ({ kind, name, fencingToken }) =>
             String(fencingToken) === each.fencingToken && `${kind} ${name}` === key,
         )
-        this.#ended(was!, each, holds, at, taken)
+        this.#recordHoldEnd(was!, each, holds, at, forced)
       }
     }
-    this.#answered = at
+    this.#repliedAt = at
     this.#known = known
     const locks = [...known.values()]
-    const findings = judge(locks, at, () => this.#history.between(0, at))
-    for (const [key, { state, what, process }] of findings) {
-      const tag = EVENTS[state]
-      if (!tag || this.#findings.get(key)?.state === state) continue
-      const told = this.#history.events.findLast((each) => each.tag === tag && each.key === key)
-      // After an outage, it may be the same wait.
-      const isNew = (told?.last ?? told?.at ?? 0) < (known.get(key)!.waiters[0]?.askedAt ?? at)
-      if (isNew) this.#tell(tag, key, what.replace('keeps', 'kept'), at, process)
+    const alerts = detectAlerts(locks, at, () => this.#history.between(0, at))
+    for (const [key, { state, summary, process }] of alerts) {
+      const tag = INCIDENT_TAGS[state]
+      if (!tag || this.#alerts.get(key)?.state === state) continue
+      const logged = this.#history.events.findLast((each) => each.tag === tag && each.key === key)
+      // An outage clears alerts, so do not log the same wait again afterwards.
+      const isNew =
+        (logged?.last ?? logged?.at ?? 0) < (known.get(key)!.waiters[0]?.requestedAt ?? at)
+      if (isNew) this.#recordIncident(tag, key, summary.replace('keeps', 'kept'), at, process)
     }
-    this.#findings = findings
-    this.#seeWhoIsBack(locks)
-    this.#history.read(at, waitingIn(locks))
+    this.#alerts = alerts
+    this.#recordRecoveries(locks)
+    this.#history.read(at, countWaiters(locks))
   }
 
-  /** A process that asks for a lock after it has lost others was frozen or cut off, and is not dead. */
-  #seeWhoIsBack(locks: readonly WatchedLock[]): void {
-    const gone = new Map<string | undefined, number>()
-    for (const { tag, process, backAt, at, last = at } of this.#history.events)
-      if (tag === 'lost' && backAt === undefined) gone.set(process, last)
-    if (gone.size === 0) return
-    for (const { process, askedAt } of locks.flatMap(({ holders, waiters }) => [
+  /**
+   * Records processes that requested a lock after a loss: they were paused or partitioned, not
+   * dead.
+   */
+  #recordRecoveries(locks: readonly WatchedLock[]): void {
+    const lostAtByProcess = new Map<string | undefined, number>()
+    for (const { tag, process, recoveredAt, at, last = at } of this.#history.events)
+      if (tag === 'lost' && recoveredAt === undefined) lostAtByProcess.set(process, last)
+    if (lostAtByProcess.size === 0) return
+    for (const { process, requestedAt } of locks.flatMap(({ holders, waiters }) => [
       ...holders,
       ...waiters,
     ])) {
-      if (askedAt <= (gone.get(process) ?? Infinity)) continue
-      gone.delete(process)
-      this.#history.add({ back: process, at: askedAt })
+      if (requestedAt <= (lostAtByProcess.get(process) ?? Infinity)) continue
+      lostAtByProcess.delete(process)
+      this.#history.add({ back: process, at: requestedAt })
     }
   }
 
-  #tell(tag: Unusual['tag'], key: string, text: string, at: number, process?: string): void {
+  #recordIncident(
+    tag: Incident['tag'],
+    key: string,
+    text: string,
+    at: number,
+    process?: string,
+  ): void {
     this.#history.add({ event: { at, tag, key, text, ...(process !== undefined && { process }) } })
   }
 
-  #tellOfGap(at: number): void {
-    if (this.#away) {
-      const { since, text } = this.#away
-      const isLong = [...this.#known.values()].flatMap(holdersOf).some(({ until }) => until < at)
-      const more = isLong ? ' A holder that could not reach it either has lost its lock.' : ''
-      this.#tell('no answer', '', `For ${stopwatch(at - since)}: ${text}.${more}`, since)
-      this.#away = undefined
-      this.#soundSince = at
-    } else if (at - this.#answered > 2 * MINUTE_MS && this.#answered > -Infinity)
-      this.#tell(
+  #recordGap(at: number): void {
+    if (this.#outage) {
+      const { since, text } = this.#outage
+      const isLong = [...this.#known.values()]
+        .flatMap(getActiveHolders)
+        .some(({ until }) => until < at)
+      const details = isLong ? ' A holder that could not reach it either has lost its lock.' : ''
+      this.#recordIncident(
+        'no answer',
+        '',
+        `For ${stopwatch(at - since)}: ${text}.${details}`,
+        since,
+      )
+      this.#outage = undefined
+      this.#availableSince = at
+    } else if (at - this.#repliedAt > 2 * MINUTE_MS && this.#repliedAt > -Infinity)
+      this.#recordIncident(
         'not watched',
         '',
-        `For ${stopwatch(at - this.#answered)}, this page did not look.`,
-        this.#answered,
+        `For ${stopwatch(at - this.#repliedAt)}, this page did not look.`,
+        this.#repliedAt,
       )
   }
 
-  /** @param holds who holds the lock now */
-  #ended(
+  /**
+   * Records the end of a hold, and an incident if it was lost or force-released.
+   *
+   * @param holds - The lock's current holders.
+   */
+  #recordHoldEnd(
     { key, seenAt }: WatchedLock,
-    holder: Person,
-    holds: readonly Person[],
+    holder: PageParticipant,
+    holds: readonly PageParticipant[],
     at: number,
-    taken?: ForceRelease,
+    forced?: ForceRelease,
   ): void {
     const {
       text: owner,
@@ -347,89 +412,91 @@ export class Board {
       leaseMs,
       until,
       isExclusive,
-      silence,
+      missedRenewalCause,
     } = holder
-    // Candidates in an election stand by. That is not waiting.
-    const waitedMs = holder.standsBy ? 0 : holder.waitedMs
-    // After an outage, holders give up what they have lost meanwhile.
-    const isSeen = seenAt >= this.#soundSince + BACK_MS && at - seenAt < GAP_MS
-    const end = taken ? 'taken away' : isSeen ? endOf(holder, at) : 'not seen'
+    // An election candidate's time on standby does not count as waiting.
+    const waitedMs = holder.isCandidate ? 0 : holder.waitedMs
+    // Just after an outage, a holder that drops a lost lease looks like a normal release.
+    const isSeen = seenAt >= this.#availableSince + RECOVERY_MS && at - seenAt < MAX_GAP_MS
+    const end = forced ? 'taken away' : isSeen ? inferOutcome(holder, at) : 'not seen'
     const seenTo = { released: at, 'taken away': at, lost: until, 'not seen': seenAt }[end]
-    // An end is seen up to a second late, and an exclusive lock has only one holder at a time.
+    // Polling sees the end up to a second late. Clamp it so that exclusive holds never overlap.
     const next = holds.filter((each) => isExclusive || each.isExclusive).map(({ since }) => since)
     const to = Math.max(from, Math.min(seenTo, ...next))
     const isLost = end === 'lost'
     const renewed = isLost && { renewedAt: Math.max(from, until - leaseMs) }
     this.#history.add({ hold: { key, owner, fencingToken, from, to, waitedMs, end, ...renewed } })
     if (isLost)
-      this.#tell(
+      this.#recordIncident(
         'lost',
         key,
-        `${owner} did not renew for ${seconds(leaseMs)}: ${silence}.`,
+        `${owner} did not renew for ${seconds(leaseMs)}: ${missedRenewalCause}.`,
         to,
         process,
       )
-    if (taken) this.#tell('taken away', key, `${whoText(taken.owner)} took it from ${owner}.`, to)
+    if (forced)
+      this.#recordIncident('taken away', key, `${whoText(forced.owner)} took it from ${owner}.`, to)
   }
 
-  /** Somebody takes a lock away on this page, or asks its holder to release it. */
+  /** Requests or forces a release on behalf of an operator who uses the page. */
   async release(
     name: string,
     fencingToken: bigint,
     kind: QueueKind,
-    isAsked: boolean,
+    isRequest: boolean,
   ): Promise<boolean> {
-    if (!isAsked) return this.#locks.forceRelease(name, fencingToken, { kind })
+    if (!isRequest) return this.#locks.forceRelease(name, fencingToken, { kind })
     const key = `${kind} ${name}`
     const holder = this.#known
       .get(key)
       ?.holders.find((each) => each.fencingToken === String(fencingToken))
-    const whom = holder?.text ?? `fence ${fencingToken}`
-    this.#tell(
+    const holderText = holder?.text ?? `the holder of fencing token ${fencingToken}`
+    this.#recordIncident(
       'asked',
       key,
-      `Somebody asked ${whom} on this page to release it.`,
+      `An operator asked ${holderText} on this page to release it.`,
       this.#runtime.wallMs(),
     )
     return this.#locks.requestRelease(name, { kind, fencingToken, wait: '10s' })
   }
 
-  #lock(key: string): WatchedLock {
+  #getLock(key: string): WatchedLock {
     const kind = key.slice(0, key.indexOf(' '))
-    const nobody = { holders: [], waiters: [], waiting: 0, standby: 0, seenAt: this.#answered }
-    const free: WatchedLock = { key, name: nameIn(key), kind, state: 'free', ...nobody }
+    const empty = { holders: [], waiters: [], waiting: 0, standby: 0, seenAt: this.#repliedAt }
+    const free: WatchedLock = { key, name: parseLockName(key), kind, state: 'free', ...empty }
     const lock = this.#known.get(key) ?? free
-    return { ...lock, state: this.#findings.get(key)?.state ?? lock.state }
+    return { ...lock, state: this.#alerts.get(key)?.state ?? lock.state }
   }
 
-  #detail(key: string): Detail | undefined {
+  #getDetail(key: string): Detail | undefined {
     const past = this.#history.of(key)
     if (!this.#known.has(key) && past.length === 0) return undefined
-    const lock = this.#lock(key)
-    const finding = this.#findings.get(key)
+    const lock = this.#getLock(key)
+    const alert = this.#alerts.get(key)
     const process = lock.holders[0]?.process
     return {
       ...lock,
-      waiters: lock.waiters.slice(0, WAITERS_MAX),
-      ...(finding && { finding }),
-      also: [...this.#known.values()]
+      waiters: lock.waiters.slice(0, MAX_WAITERS),
+      ...(alert && { alert }),
+      otherLocks: [...this.#known.values()]
         .filter(
           (other) => other.key !== key && other.holders.some((each) => each.process === process),
         )
-        .map(({ key, name }) => ({ key, name, state: this.#lock(key).state })),
-      earlier: past.slice(0, EARLIER_MAX),
+        .map(({ key, name }) => ({ key, name, state: this.#getLock(key).state })),
+      pastHolds: past.slice(0, MAX_PAST_HOLDS),
     }
   }
 }
 
-/** The end of a hold that was seen a moment ago. */
-function endOf({ unrenewedMs, until }: Person, at: number): End {
+/** Infers how a hold ended from its state at the previous poll. */
+function inferOutcome({ unrenewedMs, until }: PageParticipant, at: number): HoldOutcome {
   if (unrenewedMs === undefined) return at < until ? 'released' : 'not seen'
-  // If it ended before its lease did, its holder came back, or somebody took the lock away on the command line.
-  return at > until - ANSWER_MS ? 'lost' : 'not seen'
+  // If the hold ended before its lease expired, the holder either recovered or was force-released
+  // from the CLI.
+  return at > until - REPLY_LATENCY_MS ? 'lost' : 'not seen'
 }
 
-/** What is known of a lock at a time in the past, apart from the holds that are over. */
+/** Reconstructs a lock's state at a past time from its current holders. Ended holds are omitted. */
 function before(lock: WatchedLock, at: number): WatchedLock {
   const holders = lock.holders.filter(({ since }) => since < at)
   return {
@@ -442,12 +509,15 @@ function before(lock: WatchedLock, at: number): WatchedLock {
   }
 }
 
-/** A job that is done has no holder. */
-function holdersOf(lock: WatchedLock | undefined): readonly Person[] {
+/** Returns the holders, excluding the retained requests of completed jobs. */
+function getActiveHolders(lock: WatchedLock | undefined): readonly PageParticipant[] {
   return lock?.holders.filter(({ retained }) => !retained) ?? []
 }
 
-function without(these: readonly Person[], others: readonly Person[]): readonly Person[] {
+function without(
+  these: readonly PageParticipant[],
+  others: readonly PageParticipant[],
+): readonly PageParticipant[] {
   return these.filter(
     ({ fencingToken }) => !others.some((other) => other.fencingToken === fencingToken),
   )
@@ -455,15 +525,15 @@ function without(these: readonly Person[], others: readonly Person[]): readonly 
 
 function matches(
   lock: WatchedLock,
-  past: readonly Past[],
-  { only = '', text = '' }: Question,
+  past: readonly PastHold[],
+  { only = '', text = '' }: PageQuery,
 ): boolean {
   const { name, kind, state, holders, waiters, waiting } = lock
   if ((only === 'waiting' && waiting === 0) || (only === 'stuck' && !isStuck(state))) return false
-  const people = [...holders, ...waiters].flatMap((each) => [each.text, each.user])
-  return hasText([name, kind, ...people, ...past.map(({ owner }) => owner)], text)
+  const participants = [...holders, ...waiters].flatMap((each) => [each.text, each.user])
+  return hasText([name, kind, ...participants, ...past.map(({ owner }) => owner)], text)
 }
 
-function hasText(texts: readonly string[], wanted: string): boolean {
-  return texts.some((text) => text.toLowerCase().includes(wanted.toLowerCase()))
+function hasText(texts: readonly string[], search: string): boolean {
+  return texts.some((text) => text.toLowerCase().includes(search.toLowerCase()))
 }

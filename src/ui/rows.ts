@@ -1,99 +1,116 @@
-/** Makes the rows of the timeline from the locks and their past. */
-import type { Bar, WatchedLock, Past, Person, LockRow } from './api-types.ts'
-import { STATES, nameIn } from './api-types.ts'
-import type { Findings } from './alerts.ts'
+/** Builds the timeline's rows from the current locks and their history. */
+import type { Bar, WatchedLock, PastHold, PageParticipant, LockRow } from './api-types.ts'
+import { STATES, parseLockName } from './api-types.ts'
+import type { Alerts } from './alerts.ts'
 
-/** From this many on, names that begin the same way share a row, and so do problems with the same process. */
-const FOLD_FROM = 5
-/** With more holds in the window, the row shows how many there were at each time. */
-const BARS_MAX = 120
-const LANES_MAX = 3
-const PARTS = 120
-/** The end of a permit is seen up to a second late, so the next one may seem to begin before it. */
-const APART_MS = 1500
+/** The minimum number of locks with a common prefix or cause that are folded into one row. */
+const MIN_GROUP_SIZE = 5
+/** A row with more holds in the window shows a density chart instead of bars. */
+const MAX_BARS = 120
+const MAX_LANES = 3
+const BUCKET_COUNT = 120
+/**
+ * The overlap tolerated within one lane. Polling sees the release of a permit up to a second late,
+ * so the next hold may appear to start before it.
+ */
+const LANE_OVERLAP_MS = 1500
 
-export interface View {
+export interface TimelineView {
   readonly from: number
   readonly to: number
   readonly now: number
-  /** If somebody searches for `order:`, these names have their own rows. */
+  /** The search string. A group whose prefix equals it is expanded into individual rows. */
   readonly search: string
-  readonly findings: Findings
+  readonly alerts: Alerts
 }
 
-/** @param past the holds in the window that are over, by the key of their lock @returns the worst come first */
-export function rowsOf(
+/**
+ * Builds the rows, most severe first.
+ *
+ * @param past - The ended holds in the window, by lock key.
+ */
+export function buildRows(
   locks: readonly WatchedLock[],
-  past: ReadonlyMap<string, readonly Past[]>,
-  view: View,
+  past: ReadonlyMap<string, readonly PastHold[]>,
+  view: TimelineView,
 ): LockRow[] {
   const groups = Map.groupBy(locks, (lock) => {
-    const common = commonOf(lock, past.get(lock.key)?.at(-1), view.findings)
-    return common === undefined || common === view.search ? lock.key : `${lock.kind}* ${common}`
+    const groupKey = getGroupKey(lock, past.get(lock.key)?.at(-1), view.alerts)
+    return groupKey === undefined || groupKey === view.search
+      ? lock.key
+      : `${lock.kind}* ${groupKey}`
   })
   const rows = [...groups].flatMap(([key, group]) => {
-    if (group.length < FOLD_FROM) return group.map((lock) => rowOf([lock], past, view))
-    const common = nameIn(key)
-    const name = group[0]!.name.startsWith(common) ? `${common}*` : common
-    return { ...rowOf(group, past, view), key, name, names: group.length }
+    if (group.length < MIN_GROUP_SIZE) return group.map((lock) => buildRow([lock], past, view))
+    const groupKey = parseLockName(key)
+    const name = group[0]!.name.startsWith(groupKey) ? `${groupKey}*` : groupKey
+    return { ...buildRow(group, past, view), key, name, names: group.length }
   })
   const heldSince = ({ holder }: LockRow): number => holder?.since ?? Infinity
-  // A lock that was lost in the window comes before those that are only held.
-  const placeOf = (row: LockRow): number =>
-    row.lostAt === undefined ? rankOf(row) : Math.min(rankOf(row), STATES.indexOf('held') - 0.5)
+  // A lock that was lost in the window sorts before healthy held locks.
+  const getSortRank = (row: LockRow): number =>
+    row.lostAt === undefined
+      ? getStateRank(row)
+      : Math.min(getStateRank(row), STATES.indexOf('held') - 0.5)
   return rows.sort(
     (a, b) =>
-      placeOf(a) - placeOf(b) ||
+      getSortRank(a) - getSortRank(b) ||
       b.waiting - a.waiting ||
       heldSince(a) - heldSince(b) ||
       (a.name < b.name ? -1 : 1),
   )
 }
 
-/** What a lock has in common with others: the process that is or was the cause of its problem, or the beginning of its name. */
-function commonOf(
+/**
+ * Returns the value by which a lock is grouped: the process that causes or caused its problem, or
+ * else its name's prefix.
+ */
+function getGroupKey(
   lock: WatchedLock,
-  last: Past | undefined,
-  findings: Findings,
+  last: PastHold | undefined,
+  alerts: Alerts,
 ): string | undefined {
-  if (STATES.indexOf(lock.state) < STATES.indexOf('held')) return findings.get(lock.key)?.process
+  if (STATES.indexOf(lock.state) < STATES.indexOf('held')) return alerts.get(lock.key)?.process
   if (lock.state === 'free' && last?.end === 'lost') return last.owner
   return /^.+[:/]|^\D+(?=\d+$)/.exec(lock.name)?.[0]
 }
 
-/** The usual window of the timeline. */
-export const WINDOW_MS = 900_000
-const SHORTEST_MS = 20_000
+/** The maximum length of the automatically chosen time window. */
+export const MAX_WINDOW_MS = 900_000
+const MIN_WINDOW_MS = 20_000
 
-/** A window that shows all holds and waits, and grows in steps. So even in the first minutes, they fill most of it. */
-export function windowFor(
+/**
+ * Chooses a window length that fits all holds and waits. It grows in steps, so that a short history
+ * still fills the timeline.
+ */
+export function chooseWindowMs(
   locks: readonly WatchedLock[],
-  past: ReadonlyMap<string, readonly Past[]>,
+  past: ReadonlyMap<string, readonly PastHold[]>,
   now: number,
 ): number {
   const starts = [
     ...locks.flatMap(({ holders, waiters }) =>
-      [...holders, ...waiters].map(({ askedAt }) => askedAt),
+      [...holders, ...waiters].map(({ requestedAt }) => requestedAt),
     ),
     ...[...past.values()].flat().map(({ from }) => from),
   ]
   const first = starts.reduce((earliest, each) => Math.min(earliest, each), now)
-  let windowMs = SHORTEST_MS
+  let windowMs = MIN_WINDOW_MS
   while (windowMs < (now - first) * 1.05) windowMs *= 1.2
-  return Math.min(windowMs, WINDOW_MS)
+  return Math.min(windowMs, MAX_WINDOW_MS)
 }
 
-/** A lock for which somebody waits comes before others in the same state. */
-function rankOf({ state, waiting }: Pick<WatchedLock, 'state' | 'waiting'>): number {
+/** Returns a sort rank: by severity, and within one state, locks with waiters first. */
+function getStateRank({ state, waiting }: Pick<WatchedLock, 'state' | 'waiting'>): number {
   return STATES.indexOf(state) + (waiting > 0 ? 0 : 0.5)
 }
 
 type Period = readonly [from: number, to: number]
 
-function rowOf(
+function buildRow(
   group: readonly WatchedLock[],
-  ended: ReadonlyMap<string, readonly Past[]>,
-  { from, to, now }: View,
+  ended: ReadonlyMap<string, readonly PastHold[]>,
+  { from, to, now }: TimelineView,
 ): LockRow {
   const [{ key, name, kind }] = group as [WatchedLock]
   const past = group.flatMap((lock) => ended.get(lock.key) ?? [])
@@ -101,7 +118,7 @@ function rowOf(
   const waiters = group.flatMap((lock) => lock.waiters)
   const waits = [
     ...past.map((each): Period => [each.from - each.waitedMs, each.from]),
-    ...holders.filter(isCaller).map((each): Period => [each.askedAt, each.since]),
+    ...holders.filter(isCaller).map((each): Period => [each.requestedAt, each.since]),
     ...waiters.filter(isCaller).map((each): Period => [each.since, now]),
   ].filter(([since, until]) => until - since > 1000 && until > from && since < to)
   const holds: Omit<Bar, 'lane' | 'isBusy'>[] = [
@@ -120,10 +137,10 @@ function rowOf(
       }
     }),
   ]
-  const isDense = group.length > 1 || holds.length > BARS_MAX
-  const holder = holders.find(({ unrenewedMs }) => unrenewedMs !== undefined) ?? oldest(holders)
-  const next = oldest(waiters)
-  const last = past.reduce<Past | undefined>(
+  const isDense = group.length > 1 || holds.length > MAX_BARS
+  const holder = holders.find(({ unrenewedMs }) => unrenewedMs !== undefined) ?? findOldest(holders)
+  const next = findOldest(waiters)
+  const last = past.reduce<PastHold | undefined>(
     (one, other) => (one && one.to > other.to ? one : other),
     undefined,
   )
@@ -140,43 +157,43 @@ function rowOf(
     ...(next && { next }),
     ...(last && { last }),
     ...(lost && { lostAt: lost.to }),
-    bars: isDense ? [] : barsOf(holds, waits, now),
+    bars: isDense ? [] : buildBars(holds, waits, now),
     ...(isDense && {
-      density: countIn(
+      density: countPerBucket(
         holds.map((each): Period => [each.from, each.to ?? now]),
         from,
         to,
       ),
     }),
-    ...(waits.length > 0 && { queue: countIn(waits, from, to) }),
+    ...(waits.length > 0 && { queue: countPerBucket(waits, from, to) }),
   }
 }
 
-/** Whoever stands by is not kept waiting. */
-function isCaller({ standsBy }: Person): boolean {
-  return !standsBy
+/** Excludes election candidates, whose standby does not count as waiting. */
+function isCaller({ isCandidate }: PageParticipant): boolean {
+  return !isCandidate
 }
 
-function oldest(people: readonly Person[]): Person | undefined {
-  return people.reduce<Person | undefined>(
+function findOldest(participants: readonly PageParticipant[]): PageParticipant | undefined {
+  return participants.reduce<PageParticipant | undefined>(
     (first, each) => (first && first.since <= each.since ? first : each),
     undefined,
   )
 }
 
-function barsOf(
+function buildBars(
   holds: readonly Omit<Bar, 'lane' | 'isBusy'>[],
   waits: readonly Period[],
   now: number,
 ): Bar[] {
-  /** When each lane is free. */
+  /** The time at which each lane becomes free. */
   const lanes: number[] = []
   return holds
     .toSorted((a, b) => a.from - b.from)
     .map((hold) => {
       const until = hold.to ?? now
-      const free = lanes.findIndex((end) => end <= hold.from + APART_MS)
-      const lane = Math.min(free === -1 ? lanes.length : free, LANES_MAX - 1)
+      const free = lanes.findIndex((end) => end <= hold.from + LANE_OVERLAP_MS)
+      const lane = Math.min(free === -1 ? lanes.length : free, MAX_LANES - 1)
       lanes[lane] = until
       return {
         ...hold,
@@ -186,16 +203,16 @@ function barsOf(
     })
 }
 
-/** How many of the periods there are in each part of the window. */
-function countIn(periods: readonly Period[], from: number, to: number): number[] {
-  const partOf = (at: number): number =>
-    Math.min(PARTS - 1, Math.max(0, Math.floor(((at - from) / (to - from)) * PARTS)))
-  const changes = Array.from({ length: PARTS + 1 }, () => 0)
+/** Counts the periods that overlap each time bucket of the window. */
+function countPerBucket(periods: readonly Period[], from: number, to: number): number[] {
+  const toBucket = (at: number): number =>
+    Math.min(BUCKET_COUNT - 1, Math.max(0, Math.floor(((at - from) / (to - from)) * BUCKET_COUNT)))
+  const changes = Array.from({ length: BUCKET_COUNT + 1 }, () => 0)
   for (const [since, until] of periods) {
     if (until < from || since > to) continue
-    changes[partOf(since)]! += 1
-    changes[partOf(until) + 1]! -= 1
+    changes[toBucket(since)]! += 1
+    changes[toBucket(until) + 1]! -= 1
   }
   let sum = 0
-  return changes.slice(0, PARTS).map((change) => (sum += change))
+  return changes.slice(0, BUCKET_COUNT).map((change) => (sum += change))
 }

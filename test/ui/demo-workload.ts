@@ -1,11 +1,14 @@
-/** A busy evening: programs on many machines take turns, wait, lead, and one of them dies. It goes on until this process ends. */
+/**
+ * A demo workload: simulated hosts contend for locks and elect leaders, and one of them crashes.
+ * Runs until this process exits.
+ */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Duration, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { DAY_MS, History, MINUTE_MS } from '../../src/ui/history.ts'
 
-/** A process on another machine, as far as anybody can see. */
+/** A client that appears to run on another host. */
 class Program {
   readonly locks: Locks
   #isDead = false
@@ -17,7 +20,7 @@ class Program {
     this.locks = connect(url, { runtime, ...(label === undefined ? {} : { label }) })
   }
 
-  /** It renews no lease any more. */
+  /** Simulates a crash by stopping all renewals. */
   die(): void {
     this.#isDead = true
   }
@@ -26,7 +29,7 @@ class Program {
 export class Evening {
   readonly #url: string
   readonly #programs: Program[] = []
-  /** A lease that nobody has any more would cause a warning. */
+  /** Keeps leases reachable, because a garbage-collected lease causes a warning. */
   readonly #leases: unknown[] = []
 
   constructor(url: string) {
@@ -39,7 +42,7 @@ export class Evening {
     return program
   }
 
-  /** Everything begins, in the course of a minute and a half. The last one to hold `billing/month-end` dies. */
+  /** Starts the workload over 90 s. The last holder of `billing/month-end` crashes. */
   async begin(): Promise<void> {
     const hold = async ({ locks }: Program, name: string, ttl?: Duration): Promise<void> => {
       this.#leases.push(await locks.acquire(name, { wait: '10m', ...(ttl && { ttl }) }))
@@ -116,7 +119,10 @@ export class Evening {
   }
 }
 
-/** Writes what `holdfast ui --record` would have seen in the 24 hours before: a quiet day, a backup at midnight, and a loss. */
+/**
+ * Writes a history file for the previous 24 hours: a quiet day, a backup at midnight, and one lost
+ * lease.
+ */
 export function dayBefore(file: string, now = Date.now()): void {
   const history = new History(now - DAY_MS, file)
   const [lost, process] = [now - 5 * 60 * MINUTE_MS, 'worker-2 pid 880 (import)']

@@ -87,7 +87,11 @@ test.each<[string, typeof overHttp1, (dashboard: Dashboard) => Server | Promise<
   const lease = await locks.acquire('a b')
   lease.on('release-requested', () => void lease.release())
   const release = (fencingToken: bigint, isAsked: boolean): Promise<Answer> =>
-    ask(server, 'POST', `${PATH}/release?name=a+b&kind=lock&fence=${fencingToken}&ask=${isAsked}`)
+    ask(
+      server,
+      'POST',
+      `${PATH}/release?name=a+b&kind=lock&fencingToken=${fencingToken}&request=${isAsked}`,
+    )
   expect(await release(lease.fencingToken, true)).toEqual({
     status: 200,
     text: '{"released":true}',

@@ -8,7 +8,7 @@ import { BackendError } from '../../src/errors.ts'
 import type { Backend } from '../../src/index.ts'
 import { connect } from '../helpers/connect.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
-import type { Question } from '../../src/ui/poller.ts'
+import type { PageQuery } from '../../src/ui/poller.ts'
 import { Board } from '../../src/ui/poller.ts'
 import type { Bar, LockRow, Snapshot } from '../../src/ui/api-types.ts'
 import { History } from '../../src/ui/history.ts'
@@ -74,17 +74,17 @@ function scene(listMs = 0) {
       for (const hear of hears) hear({ type: 'resync' })
     },
     /** Somebody watches for `ms`. @returns what the page says then */
-    watch: async (seconds: number, question: Question = {}): Promise<Snapshot> => {
+    watch: async (seconds: number, query: PageQuery = {}): Promise<Snapshot> => {
       for (let second = 1; second < seconds; second += 1) {
-        await time.runUntilSettled(board.snapshot(question, false))
+        await time.runUntilSettled(board.snapshot(query, false))
         await time.advance(1000)
       }
-      return time.runUntilSettled(board.snapshot(question, false))
+      return time.runUntilSettled(board.snapshot(query, false))
     },
   }
 }
 
-const endsIn = ({ detail }: Snapshot): readonly string[] => detail!.earlier.map(({ end }) => end)
+const endsIn = ({ detail }: Snapshot): readonly string[] => detail!.pastHolds.map(({ end }) => end)
 const tagsIn = ({ events }: Snapshot): readonly string[] => events.map(({ tag }) => tag)
 
 test('ten open pages cost what one does, and a long list is asked for seldom', async () => {
@@ -139,8 +139,8 @@ test('it says who holds, who waits, and what was before', async () => {
       },
     ],
     waiting: 1,
-    also: [{ name: 'deploy:b' }],
-    earlier: [],
+    otherLocks: [{ name: 'deploy:b' }],
+    pastHolds: [],
   })
   await two.release()
   await time.advance(1000)
@@ -151,7 +151,7 @@ test('it says who holds, who waits, and what was before', async () => {
   expect(later.rows).toMatchObject([
     { name: 'deploy:b', holder: { text: eight }, bars: [{}, { owner: eight }] },
   ])
-  expect(later.detail?.earlier).toMatchObject([{ key: 'lock deploy:b', end: 'released' }])
+  expect(later.detail?.pastHolds).toMatchObject([{ key: 'lock deploy:b', end: 'released' }])
 })
 
 test('names that look alike share a row, unless one of them has a problem or is searched for', async () => {
@@ -186,9 +186,9 @@ test('invisible letters of a name are shown in sentences, too', async () => {
   await others.acquire(name)
   void others.acquire(name)
   await time.advance(61_000)
-  const { title, findings, rows } = await time.runUntilSettled(board.snapshot({}, false))
+  const { title, alerts, rows } = await time.runUntilSettled(board.snapshot({}, false))
   expect(title).toMatch(/^pay⟨202e⟩roll keeps .* waiting$/)
-  for (const each of [findings[0], rows[0]])
+  for (const each of [alerts[0], rows[0]])
     expect(each).toMatchObject({ key: `lock ${name}`, name: 'pay⟨202e⟩roll' })
 })
 
@@ -203,8 +203,8 @@ test('it says who waits for whom, if a holder waits itself', async () => {
   nested('a', 'b')
   await time.advance(1000)
   const sentences = async (): Promise<readonly string[]> =>
-    (await time.runUntilSettled(board.snapshot({}, false))).findings.map(
-      ({ name, what }) => `${name} ${what}`,
+    (await time.runUntilSettled(board.snapshot({}, false))).alerts.map(
+      ({ name, summary }) => `${name} ${summary}`,
     )
   expect(await sentences()).toEqual(['a waits for b.', 'b waits for c.'])
   // Two holders, each of which waits for the lock of the other.
@@ -232,8 +232,8 @@ test('it says who waits for whom, if the program has a prefix and the page has n
   void shop.run('outer', () => shop.run('inner', () => never))
   await time.advance(1000)
   const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime())
-  const { findings } = await time.runUntilSettled(own.snapshot({}, false))
-  expect(findings).toMatchObject([{ name: 'shop:outer', what: 'waits for shop:inner.' }])
+  const { alerts } = await time.runUntilSettled(own.snapshot({}, false))
+  expect(alerts).toMatchObject([{ name: 'shop:outer', summary: 'waits for shop:inner.' }])
 })
 
 test('it names the frozen holder among thousands of healthy ones, and remembers the loss', async () => {
@@ -255,11 +255,11 @@ test('it names the frozen holder among thousands of healthy ones, and remembers 
   await look()
   dying.kill()
   await time.advance(16_000)
-  const { title, stuck, findings } = await look()
+  const { title, stuck, alerts } = await look()
   expect(title).toMatch(/^host-\d+ pid \d+ \(month end\) has stopped renewing$/)
   expect(stuck).toBe(1)
-  expect(findings).toMatchObject([
-    { key: 'lock ledger', more: expect.stringContaining('gets ledger in') as string },
+  expect(alerts).toMatchObject([
+    { key: 'lock ledger', details: expect.stringContaining('gets ledger in') as string },
   ])
   for (let second = 0; second < 20; second += 1) {
     await time.advance(1000)
@@ -310,7 +310,7 @@ test('with a file, it reads without a page, and knows the night after a restart'
       bars: [{ owner: 'host-1 pid 1001 (report)', end: 'released' }],
     },
   ])
-  expect(detail?.earlier).toHaveLength(1)
+  expect(detail?.pastHolds).toHaveLength(1)
 })
 
 test('a night with a million holds stays within its bounds, and each loss is there in the morning', () => {
@@ -361,7 +361,7 @@ test('a file that holdfast ui did not write stays as it is, and so do those besi
     '',
   ]) {
     writeFileSync(file, text)
-    expect(() => new History(0, file)).toThrow('something else')
+    expect(() => new History(0, file)).toThrow('is not a holdfast history file')
     expect(readFileSync(file, 'utf8')).toBe(text)
   }
   rmSync(file)
@@ -390,7 +390,7 @@ test('a record that was rotated or removed goes on, and one that belongs to some
   }
   writeFileSync(file, 'somebody else')
   history.read(180_000, 0)
-  expect(history.trouble).toContain('something else')
+  expect(history.writeError).toContain('is not a holdfast history file')
   expect(readFileSync(file, 'utf8')).toBe('somebody else')
 })
 
@@ -432,7 +432,7 @@ test('many are one: a thousand locks of a dead process, and a leader that change
   await watch(3)
   dying.kill()
   const dead = await watch(20)
-  expect(dead.findings).toHaveLength(1)
+  expect(dead.alerts).toHaveLength(1)
   expect(dead.stuck).toBe(1000)
   expect(dead.rows).toMatchObject([{ names: 1000, state: 'stuck' }])
   // A click on the row searches for the process, and shows its locks.
@@ -492,9 +492,9 @@ test('each end of a hold has the word for what was seen', async () => {
   const after = await watch(40, JOB)
   expect(endsIn(after)).toEqual(['lost', 'released'])
   expect(tagsIn(after)).toEqual(['lost'])
-  expect(lost.fencingToken).toBe(BigInt(after.detail!.earlier[0]!.fencingToken))
+  expect(lost.fencingToken).toBe(BigInt(after.detail!.pastHolds[0]!.fencingToken))
   // An exclusive lock has one holder at a time.
-  expect(after.detail!.earlier[0]!.to).toBeLessThanOrEqual(after.detail!.holders[0]!.since)
+  expect(after.detail!.pastHolds[0]!.to).toBeLessThanOrEqual(after.detail!.holders[0]!.since)
 
   expect(
     await time.runUntilSettled(operator.locks.forceRelease('job', (await next).fencingToken)),
@@ -509,7 +509,7 @@ test('each end of a hold has the word for what was seen', async () => {
   await watch(3, JOB)
   unseen.kill()
   store.isAway = true
-  expect(await watch(40, JOB)).toMatchObject({ title: 'The server does not answer', findings: [] })
+  expect(await watch(40, JOB)).toMatchObject({ title: 'The server does not answer', alerts: [] })
   store.isAway = false
   const back = await watch(3, JOB)
   expect(endsIn(back)).toEqual(['not seen', 'taken away', 'lost', 'released'])
@@ -540,16 +540,20 @@ test('a frozen process and a dead one both lose their lock, and only one of them
   frozen.pause()
   await time.advance(40_000)
   frozen.resume()
-  const backAt = (): unknown =>
-    new History(0, file).events.map(({ tag, key, backAt }) => [tag, key, backAt !== undefined])
+  const recoveredAt = (): unknown =>
+    new History(0, file).events.map(({ tag, key, recoveredAt }) => [
+      tag,
+      key,
+      recoveredAt !== undefined,
+    ])
   await time.advance(2000)
-  expect(backAt()).toEqual([
+  expect(recoveredAt()).toEqual([
     ['lost', 'lock import', false],
     ['lost', 'lock payout', false],
   ])
   await shop.acquire('payout')
   await time.advance(2000)
-  expect(backAt()).toEqual([
+  expect(recoveredAt()).toEqual([
     ['lost', 'lock import', false],
     ['lost', 'lock payout', true],
   ])
@@ -651,10 +655,10 @@ test('one caller that waits for over a minute is a finding, unless that is usual
   void standby.locks.election('leader').acquire()
   const stop = new AbortController()
   void caller.locks.acquire('job', { signal: stop.signal }).catch(() => {})
-  expect(await watch(50)).toMatchObject({ findings: [], waiting: 1 })
+  expect(await watch(50)).toMatchObject({ alerts: [], waiting: 1 })
   const late = await watch(20)
   expect(late.title).toMatch(/^job keeps .* waiting$/)
-  expect(late.findings).toHaveLength(1)
+  expect(late.alerts).toHaveLength(1)
   // It gives up. That is in the list in the morning.
   stop.abort()
   expect(tagsIn(await watch(3))).toEqual(['long wait'])
@@ -691,10 +695,10 @@ test('callers that give up and ask again are kept waiting, too', async () => {
     while (isOpen) await caller.locks.acquire('page', { wait: '10s' }).catch(() => {})
   }
   void ask()
-  expect(await watch(50)).toMatchObject({ findings: [], waiting: 1 })
-  const { title, findings } = await watch(20)
+  expect(await watch(50)).toMatchObject({ alerts: [], waiting: 1 })
+  const { title, alerts } = await watch(20)
   expect(title).toMatch(/^page keeps .* waiting$/)
-  expect(findings[0]!.more).toMatch(
+  expect(alerts[0]!.details).toMatch(
     /^Callers have been waiting for 1:\d\d, and some have given up\. /,
   )
   isOpen = false
@@ -765,8 +769,8 @@ test('the handler works below any path', async () => {
 test('the timeline is as short as what there is to show, and a chosen one has its usual length', async () => {
   const { time, board, others } = scene()
   await others.acquire('a')
-  const shown = async (question = {}): Promise<number> => {
-    const { from, to } = await time.runUntilSettled(board.snapshot(question, false))
+  const shown = async (query = {}): Promise<number> => {
+    const { from, to } = await time.runUntilSettled(board.snapshot(query, false))
     return Math.round((to - from) / 1000)
   }
   const lengths = [await shown()]

@@ -1,4 +1,7 @@
-/** Creates the pictures of the dashboard in docs/images, light and dark, and that of the site: `npm run screens`. Needs Chromium, and two minutes. */
+/**
+ * `npm run screens`: creates the light and dark dashboard screenshots in docs/images, and the
+ * site's preview image. Needs Chromium, and takes two minutes.
+ */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -15,7 +18,7 @@ const file = join(folder, 'day')
 dayBefore(file)
 const ui = spawn(
   process.execPath,
-  ['bin/holdfast.cjs', 'ui', '--url', server.url, '--record', file],
+  ['bin/holdfast.cjs', 'ui', '--url', server.url, '--history-file', file],
   {
     stdio: ['ignore', 'pipe', 'inherit'],
   },
@@ -40,7 +43,7 @@ for (const colorScheme of ['dark', 'light'] as const) {
     clip: { x: 0, y: 0, width: 1200, height },
   })
 }
-// People see this one where somebody shares a link to the site.
+// The site's link preview image.
 await page.setViewportSize({ width: 800, height: 420 })
 await page.goto(String(pathToFileURL('docs/images/frozen.svg')))
 await page.screenshot({ path: 'docs/images/frozen.png' })

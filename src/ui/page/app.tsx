@@ -1,44 +1,47 @@
-/** The dashboard in the browser. It asks for data once a second. In between it counts ages and leases itself. */
+/**
+ * The dashboard's browser application. Fetches a snapshot once a second, and extrapolates ages and
+ * lease times locally.
+ */
 import type { ComponentChildren, JSX } from 'preact'
 import { render } from 'preact'
 import { count, quoted } from '../../util/format.ts'
-import type { Snapshot, Unusual } from '../api-types.ts'
-import { nameIn } from '../api-types.ts'
+import type { Snapshot, Incident } from '../api-types.ts'
+import { parseLockName } from '../api-types.ts'
 import { Detail } from './detail.tsx'
 import {
   Icon,
   Link,
   Name,
-  address,
-  choose,
-  chosen,
-  clock,
+  getQuery,
+  setParams,
+  getParam,
+  formatTime,
   close,
   now,
   page,
   showUntil,
 } from './state.tsx'
-import { steady } from './steady.ts'
-import { Night, Timeline } from './timeline.tsx'
+import { stabilizeLayout } from './steady.ts'
+import { Overview, Timeline } from './timeline.tsx'
 
 const root = document.getElementById('app')!
 const LOGO = document.querySelector<HTMLLinkElement>('link[rel=icon]')!.href
-const EVERY_MS = 1000
+const POLL_INTERVAL_MS = 1000
 /**
- * How often a hidden page asks. Its title can still be seen, and after half a minute without a question, the server would call the end of a
- * hold "not seen".
+ * The polling interval of a hidden tab. Its title is still visible, and after 30 s without a poll
+ * the server would report the end of a hold as "not seen".
  */
-const HIDDEN_EVERY_MS = 20_000
-/** The page counts as old if no reply came for this long. */
-const SILENT_MS = 4000
-/** How many events the page shows before it is asked for more. */
+const HIDDEN_POLL_INTERVAL_MS = 20_000
+/** The page is marked as stale after this long without a reply. */
+const STALE_AFTER_MS = 4000
+/** The number of incidents shown before the list is expanded. */
 const EVENTS_SHOWN = 8
 const DAY_MS = 86_400_000
-/** The values of `only` and `minutes` in the address. */
+/** The values of the `only` and `minutes` query parameters, with their labels. */
 const FILTERS = { '': 'All', waiting: 'Waiting', stuck: 'Stuck' }
 const SPANS = { '60': '1 h', '360': '6 h', '1440': '24 h' }
 
-/** The meaning of each sign in the timeline. */
+/** The timeline's legend, by CSS class. */
 const LEGEND = {
   bar: 'held, others waiting',
   'bar calm': 'held',
@@ -47,42 +50,42 @@ const LEGEND = {
   cross: 'lost, or taken away',
 }
 
-/** The reason why the dashboard itself refuses to answer. */
-let refusal = ''
+/** The last HTTP error from the dashboard's server, or `''`. */
+let httpError = ''
 let snapshot: Snapshot | undefined
 
-async function ask(): Promise<void> {
-  const asked = address().toString()
+async function fetchSnapshot(): Promise<void> {
+  const sentQuery = getQuery().toString()
   try {
-    const response = await fetch(page.beside(`data?${asked}`))
-    refusal = response.ok ? '' : `${response.status} ${await response.text()}`
-    const answer = response.ok ? ((await response.json()) as Snapshot) : undefined
-    // Somebody has clicked meanwhile, and the next answer is on its way.
-    if (asked !== address().toString()) return
-    if (answer) {
-      snapshot = steady(answer)
-      page.answeredAt = Date.now()
-      page.aheadMs = answer.at - page.answeredAt
+    const response = await fetch(page.resolveUrl(`data?${sentQuery}`))
+    httpError = response.ok ? '' : `${response.status} ${await response.text()}`
+    const reply = response.ok ? ((await response.json()) as Snapshot) : undefined
+    // The query changed while this request was in flight, and a newer request has been sent.
+    if (sentQuery !== getQuery().toString()) return
+    if (reply) {
+      snapshot = stabilizeLayout(reply)
+      page.repliedAt = Date.now()
+      page.clockOffsetMs = reply.at - page.repliedAt
     }
   } catch {
-    // If this lasts for some seconds, the page says so.
+    // The page shows a banner if requests keep failing for several seconds.
   }
   draw()
 }
 
-const isSilent = (): boolean => Date.now() - page.answeredAt > SILENT_MS
+const isDisconnected = (): boolean => Date.now() - page.repliedAt > STALE_AFTER_MS
 
-function Status({ away, unwritten }: Snapshot): JSX.Element {
-  const old = (since: number, why: string): string =>
-    `No news since ${clock(since)}: ${why}. What you see may be out of date.`
-  const trouble = isSilent()
-    ? old(page.answeredAt + page.aheadMs, refusal || 'the dashboard does not answer')
-    : away
-      ? old(away.since, away.text)
-      : unwritten && `The history cannot be written to its file: ${unwritten}`
+function Status({ outage, historyError }: Snapshot): JSX.Element {
+  const formatStale = (since: number, reason: string): string =>
+    `No news since ${formatTime(since)}: ${reason}. What you see may be out of date.`
+  const banner = isDisconnected()
+    ? formatStale(page.repliedAt + page.clockOffsetMs, httpError || 'the dashboard does not answer')
+    : outage
+      ? formatStale(outage.since, outage.text)
+      : historyError && `The history cannot be written to its file: ${historyError}`
   return (
-    <p role="status" class={trouble ? 'banner' : ''}>
-      {trouble}
+    <p role="status" class={banner ? 'banner' : ''}>
+      {banner}
     </p>
   )
 }
@@ -92,11 +95,11 @@ interface ChipProps {
   readonly children: ComponentChildren
 }
 
-/** A choice of the address. It is pressed if the address has these values. */
+/** A button that sets query parameters. It appears pressed while the URL has those values. */
 function Chip({ values, children }: ChipProps): JSX.Element {
-  const isOn = Object.entries(values).every(([name, value]) => chosen(name) === value)
+  const isOn = Object.entries(values).every(([name, value]) => getParam(name) === value)
   return (
-    <button type="button" class="chip" aria-pressed={isOn} onClick={() => choose(values)}>
+    <button type="button" class="chip" aria-pressed={isOn} onClick={() => setParams(values)}>
       {children}
     </button>
   )
@@ -123,20 +126,20 @@ function Filters({ all, waiting, stuck }: Snapshot): JSX.Element {
   )
 }
 
-function Findings({ findings, title }: Snapshot): JSX.Element {
+function Alerts({ alerts, title }: Snapshot): JSX.Element {
   return (
-    <ul class="findings">
-      {findings.map(({ state, key, name, what, more, isOver }) => (
+    <ul class="alerts">
+      {alerts.map(({ state, key, name, summary, details, isOver }) => (
         <li key={`${state} ${key}`} class={isOver ? 'quiet' : ''}>
           <Link open={key} class={state}>
             <Icon state={isOver ? 'over' : state} />
             <span>
-              {title.split('. Now ').at(-1) !== `${name} ${what.slice(0, -1)}` && (
+              {title.split('. Now ').at(-1) !== `${name} ${summary.slice(0, -1)}` && (
                 <>
-                  <Name text={name} /> <b>{what}</b>{' '}
+                  <Name text={name} /> <b>{summary}</b>{' '}
                 </>
               )}
-              {more}
+              {details}
             </span>
           </Link>
         </li>
@@ -145,61 +148,62 @@ function Findings({ findings, title }: Snapshot): JSX.Element {
   )
 }
 
-function Event({ event }: { readonly event: Unusual }): JSX.Element {
-  const { at, tag, key, text, process, backAt, times = 1, others = 0, last = at } = event
-  const later = backAt === undefined ? 'Not seen since.' : `Back at ${clock(backAt)}.`
+function IncidentItem({ event }: { readonly event: Incident }): JSX.Element {
+  const { at, tag, key, text, process, recoveredAt, times = 1, others = 0, last = at } = event
+  const later =
+    recoveredAt === undefined ? 'Not seen since.' : `Back at ${formatTime(recoveredAt)}.`
   return (
     <li>
-      <time>{clock(last)}</time>
-      <b class={BAD.includes(tag) ? 'bad' : tag === 'long wait' ? 'late' : ''}>{tag}</b>
+      <time>{formatTime(last)}</time>
+      <b class={SEVERE_TAGS.includes(tag) ? 'bad' : tag === 'long wait' ? 'late' : ''}>{tag}</b>
       <span>
         {key !== '' && (
           <Link open={key}>
-            <Name text={nameIn(key)} />
+            <Name text={parseLockName(key)} />
           </Link>
         )}
         {others > 0 && ` and ${count(others)} more`}
       </span>
       <p>
         {text} {tag === 'lost' && process !== undefined && later}{' '}
-        {times > 1 && `This happened ${count(times)} times since ${clock(at)}.`}
+        {times > 1 && `This happened ${count(times)} times since ${formatTime(at)}.`}
       </p>
     </li>
   )
 }
 
-const BAD: readonly Unusual['tag'][] = ['lost', 'no answer', 'deadlock']
-/** These may be harmless, so the page shows all others first. */
-const MILD: readonly Unusual['tag'][] = ['new leader', 'long wait', 'not watched']
+const SEVERE_TAGS: readonly Incident['tag'][] = ['lost', 'no answer', 'deadlock']
+/** Incidents that may be harmless. They are the first to be collapsed. */
+const MINOR_TAGS: readonly Incident['tag'][] = ['new leader', 'long wait', 'not watched']
 
-function Events({ events: all, findings, watchedSince, at, from, to }: Snapshot): JSX.Element {
-  const isNow = chosen('to') === ''
+function Events({ events: all, alerts, watchedSince, at, from, to }: Snapshot): JSX.Element {
+  const isNow = getParam('to') === ''
   const events = isNow ? all : all.filter((each) => each.at <= to && (each.last ?? each.at) >= from)
   const byWeight = events.toSorted(
-    (a, b) => Number(MILD.includes(a.tag)) - Number(MILD.includes(b.tag)),
+    (a, b) => Number(MINOR_TAGS.includes(a.tag)) - Number(MINOR_TAGS.includes(b.tag)),
   )
   const shown = new Set(byWeight.slice(0, EVENTS_SHOWN))
   const [first, rest] = [
     events.filter((each) => shown.has(each)),
     events.filter((each) => !shown.has(each)),
   ]
-  const keyOf = (each: Unusual): string => `${each.at} ${each.tag} ${each.key}`
+  const getKey = (each: Incident): string => `${each.at} ${each.tag} ${each.key}`
   return (
     <section class="log">
       <h2>
         What happened{' '}
         <small>
           {at - watchedSince < DAY_MS - 120_000
-            ? `Watching since ${clock(watchedSince).slice(0, 5)}. What happened before is not known.`
+            ? `Watching since ${formatTime(watchedSince).slice(0, 5)}. What happened before is not known.`
             : isNow && 'in the last 24 hours'}
         </small>
       </h2>
       {events.length === 0 && (
-        <p>{isNow && findings.length > 0 ? 'Nothing else' : 'Nothing unusual'}.</p>
+        <p>{isNow && alerts.length > 0 ? 'Nothing else' : 'Nothing unusual'}.</p>
       )}
       <ol>
         {first.map((each) => (
-          <Event key={keyOf(each)} event={each} />
+          <IncidentItem key={getKey(each)} event={each} />
         ))}
       </ol>
       {rest.length > 0 && (
@@ -207,7 +211,7 @@ function Events({ events: all, findings, watchedSince, at, from, to }: Snapshot)
           <summary>{count(rest.length)} more, less important or older</summary>
           <ol>
             {rest.map((each) => (
-              <Event key={keyOf(each)} event={each} />
+              <IncidentItem key={getKey(each)} event={each} />
             ))}
           </ol>
         </details>
@@ -217,16 +221,16 @@ function Events({ events: all, findings, watchedSince, at, from, to }: Snapshot)
 }
 
 function App(): JSX.Element {
-  if (!snapshot) return <p role="status">{refusal || 'Asking the server…'}</p>
-  const { server, matching, rows, isPartial, all, stuck, away } = snapshot
-  // It closes at once, even if the answer takes a while.
-  const detail = snapshot.detail?.key === chosen('open') ? snapshot.detail : undefined
-  const latest = clock(page.answeredAt + page.aheadMs)
-  const news = isSilent() ? `No news since ${latest}` : snapshot.title
-  // One time for the whole page. Its tab still has the news.
-  const isNow = chosen('to') === ''
-  const title = isNow ? news : `From ${clock(snapshot.from)} to ${clock(snapshot.to)}`
-  document.title = `${stuck > 0 ? `(${stuck}) ` : ''}${news} · ${server}`
+  if (!snapshot) return <p role="status">{httpError || 'Asking the server…'}</p>
+  const { server, matching, rows, isPartial, all, stuck, outage } = snapshot
+  // Close the panel immediately, without waiting for the next snapshot.
+  const detail = snapshot.detail?.key === getParam('open') ? snapshot.detail : undefined
+  const latest = formatTime(page.repliedAt + page.clockOffsetMs)
+  const headline = isDisconnected() ? `No news since ${latest}` : snapshot.title
+  // When a past window is selected, the headline names it. The tab's title stays current.
+  const isNow = getParam('to') === ''
+  const title = isNow ? headline : `From ${formatTime(snapshot.from)} to ${formatTime(snapshot.to)}`
+  document.title = `${stuck > 0 ? `(${stuck}) ` : ''}${headline} · ${server}`
   return (
     <div class={detail ? 'with-detail' : ''}>
       <header>
@@ -237,17 +241,17 @@ function App(): JSX.Element {
           type="search"
           aria-label="Find a lock, a host or a user"
           placeholder="Find a lock, a host or a user  /"
-          value={chosen('text')}
-          onInput={(event) => choose({ text: event.currentTarget.value })}
+          value={getParam('text')}
+          onInput={(event) => setParams({ text: event.currentTarget.value })}
         />
       </header>
       <main>
         <h1>{title}</h1>
         <Status {...snapshot} />
-        {isNow && <Findings {...snapshot} />}
+        {isNow && <Alerts {...snapshot} />}
         <div class="past">
           <Events {...snapshot} />
-          <Night {...snapshot} />
+          <Overview {...snapshot} />
         </div>
         {all === 0 && isNow ? (
           <p class="empty">
@@ -285,7 +289,7 @@ function App(): JSX.Element {
           key={detail.key}
           lock={detail}
           allowsRelease={snapshot.allowsRelease}
-          isOld={Boolean(away) || isSilent()}
+          isStale={Boolean(outage) || isDisconnected()}
         />
       )}
     </div>
@@ -298,30 +302,33 @@ function draw(): void {
   const details = (): Element | null => root.querySelector('aside')
   const [before, wasOpen] = [row(), details()]
   page.stoppedAt =
-    snapshot?.away?.since ?? (isSilent() ? page.answeredAt + page.aheadMs : undefined)
+    snapshot?.outage?.since ?? (isDisconnected() ? page.repliedAt + page.clockOffsetMs : undefined)
   render(<App />, root)
-  // The page has made room for the details. The row that was clicked stays under the pointer.
+  // Opening the detail panel reflows the page. Scroll to keep the clicked row under the pointer.
   if (before !== undefined && !wasOpen && details()) scrollBy(0, (row() ?? before) - before)
 }
 
-/** Moves to another row of the timeline. */
+/** Moves the focus by the given number of timeline rows. */
 function move(by: number): void {
   const rows = [...root.querySelectorAll<HTMLElement>('.row')]
   const at = rows.indexOf(document.activeElement as HTMLElement)
   rows[Math.min(Math.max(at + by, 0), rows.length - 1)]?.focus()
 }
 
-/** Moves the window of the timeline by half of its length. A second keypress may come before the answer to the first one. */
+/**
+ * Pans the timeline by half a window. Starts from the URL, because the snapshot for the previous
+ * keypress may still be in flight.
+ */
 function shift(by: number): void {
   const { from, to } = snapshot!
-  showUntil((Number(chosen('to')) || now()) + (by * (to - from)) / 2)
+  showUntil((Number(getParam('to')) || now()) + (by * (to - from)) / 2)
 }
 
 const KEYS: Readonly<Record<string, () => void>> = {
   '/': () => root.querySelector('input')?.focus(),
   j: () => move(1),
   k: () => move(-1),
-  w: () => choose({ only: chosen('only') === 'waiting' ? '' : 'waiting' }),
+  w: () => setParams({ only: getParam('only') === 'waiting' ? '' : 'waiting' }),
   ArrowLeft: () => shift(-1),
   ArrowRight: () => shift(1),
   Escape: close,
@@ -336,16 +343,16 @@ document.addEventListener('keydown', (event) => {
   event.preventDefault()
   act()
 })
-page.changed = (isQuestion) => {
+page.changed = (shouldRefetch) => {
   draw()
-  if (isQuestion) void ask()
+  if (shouldRefetch) void fetchSnapshot()
 }
 window.addEventListener('popstate', () => page.changed(true))
 setInterval(() => {
-  if (document.hidden && Date.now() - page.answeredAt < HIDDEN_EVERY_MS) return
+  if (document.hidden && Date.now() - page.repliedAt < HIDDEN_POLL_INTERVAL_MS) return
   if (!document.hidden) draw()
-  void ask()
-}, EVERY_MS)
-document.addEventListener('visibilitychange', () => void ask())
+  void fetchSnapshot()
+}, POLL_INTERVAL_MS)
+document.addEventListener('visibilitychange', () => void fetchSnapshot())
 draw()
-void ask()
+void fetchSnapshot()

@@ -1,9 +1,19 @@
-/** Everything about one lock: what to do, who holds it, who is waiting, and who held it before. */
+/** The detail panel of one lock: advice, holders, waiters and previous holders. */
 import type { JSX } from 'preact'
 import { count, stopwatch } from '../../util/format.ts'
-import type { Detail as Lock, Person, State } from '../api-types.ts'
-import { Icon, Link, Name, clock, close, now, page, saidTo, say } from './state.tsx'
-import { Who } from './track.tsx'
+import type { Detail as Lock, PageParticipant, State } from '../api-types.ts'
+import {
+  Icon,
+  Link,
+  Name,
+  formatTime,
+  close,
+  now,
+  page,
+  getFeedback,
+  showFeedback,
+} from './state.tsx'
+import { ProcessName } from './track.tsx'
 
 /** Advice for each state. */
 const ADVICE: Readonly<Record<State, string>> = {
@@ -17,76 +27,83 @@ const ADVICE: Readonly<Record<State, string>> = {
   free: 'Nobody holds it.',
 }
 
-const ASK = 'Ask it to release. It may finish its work first:'
-const END = 'Let others run it again now:'
-const TAKE = 'Take the lock away. If the process still runs, it may write until its next renewal:'
+const REQUEST_RELEASE_HELP = 'Ask it to release. It may finish its work first:'
+const RERUN_JOB_HELP = 'Let others run it again now:'
+const FORCE_RELEASE_HELP =
+  'Take the lock away. If the process still runs, it may write until its next renewal:'
 
 async function release(
   { key, name, kind }: Lock,
-  { text, fencingToken }: Person,
-  isAsked: boolean,
+  { text, fencingToken }: PageParticipant,
+  isRequest: boolean,
 ): Promise<void> {
   const at = now()
-  say(fencingToken, () =>
-    isAsked
+  showFeedback(fencingToken, () =>
+    isRequest
       ? `Asked ${stopwatch(now() - at)} ago. It may finish its work first.`
       : `Taking ${name} from ${text}…`,
   )
-  const which = new URLSearchParams({
+  const params = new URLSearchParams({
     name: key.slice(kind.length + 1),
     kind,
     fencingToken,
-    ask: String(isAsked),
+    request: String(isRequest),
   })
   try {
-    const response = await fetch(page.beside(`release?${which}`), {
+    const response = await fetch(page.resolveUrl(`release?${params}`), {
       method: 'POST',
       headers: { 'x-holdfast': 'page' },
     })
-    const why = response.ok
-      ? `its holder ${isAsked ? 'did not answer within 10 s' : 'no longer had it'}`
+    const reason = response.ok
+      ? `its holder ${isRequest ? 'did not answer within 10 s' : 'no longer had it'}`
       : await response.text()
     const isReleased = response.ok && ((await response.json()) as { released: boolean }).released
-    say(
+    showFeedback(
       fencingToken,
-      isReleased ? `${text} no longer has ${name}.` : `${name} was not released: ${why}.`,
+      isReleased ? `${text} no longer has ${name}.` : `${name} was not released: ${reason}.`,
     )
   } catch {
-    say(fencingToken, `Nobody knows whether ${name} is released: the dashboard does not answer.`)
+    showFeedback(
+      fencingToken,
+      `${name} may or may not have been released: the dashboard does not answer.`,
+    )
   }
   page.changed(true)
 }
 
-/** The answer to a click. A screen reader says it. */
-function Answer({ to }: { readonly to: string }): JSX.Element {
+/** The result of a button's action, in a live region for screen readers. */
+function Feedback({ to }: { readonly to: string }): JSX.Element {
   return (
     <p class="answer" role="status">
-      {saidTo(to)}
+      {getFeedback(to)}
     </p>
   )
 }
 
 interface CommandProps {
-  readonly does: string
+  readonly description: string
   readonly text: string | undefined
   readonly to: string
 }
 
-function Command({ does, text, to }: CommandProps): JSX.Element | null {
+function Command({ description, text, to }: CommandProps): JSX.Element | null {
   if (text === undefined) return null
   const copy = async ({ currentTarget }: Event): Promise<void> => {
     getSelection()?.selectAllChildren((currentTarget as HTMLElement).previousElementSibling!)
     try {
       await navigator.clipboard.writeText(text)
-      say(to, 'Copied.')
+      showFeedback(to, 'Copied.')
     } catch {
-      // A browser allows this only on its own machine, and over HTTPS.
-      say(to, 'The browser does not allow copying. The command is selected, so press Ctrl+C.')
+      // Browsers allow clipboard access only on localhost or over HTTPS.
+      showFeedback(
+        to,
+        'The browser does not allow copying. The command is selected, so press Ctrl+C.',
+      )
     }
   }
   return (
     <>
-      <p class="does">{does}</p>
+      <p class="does">{description}</p>
       <p class="command">
         <code>
           {text.split(' ').map((word, index) => (
@@ -111,11 +128,11 @@ function Meter({ share }: { readonly share: number }): JSX.Element {
 
 interface HolderProps {
   readonly lock: Lock
-  readonly person: Person
+  readonly participant: PageParticipant
   readonly allowsRelease: boolean
 }
 
-function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
+function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element {
   const {
     text,
     user,
@@ -127,16 +144,16 @@ function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
     unrenewedMs,
     check,
     retained,
-  } = person
+  } = participant
   const id = `take-${fencingToken}`
-  const leftMs = until - now()
-  // It would not hear a request to release.
-  const isSilent = unrenewedMs !== undefined
+  const remainingMs = until - now()
+  // A holder that is not renewing would not receive a release request.
+  const hasMissedRenewal = unrenewedMs !== undefined
   const facts = {
     Process: text,
     ...(user && { User: user }),
-    Since: `${clock(since)}${waitedMs > 1000 ? `, after waiting ${stopwatch(waitedMs)}` : ''}`,
-    FencingToken: fencingToken,
+    Since: `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${stopwatch(waitedMs)}` : ''}`,
+    'Fencing token': fencingToken,
   }
   return (
     <section>
@@ -146,9 +163,9 @@ function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
           {retained ? 'begun' : 'for'} {stopwatch(now() - since)} {retained && 'ago'}
         </small>
       </h3>
-      <div class={isSilent ? 'lease late' : 'lease'}>
-        <Meter share={leftMs / leaseMs} />
-        {leftMs > 0 ? `${stopwatch(leftMs)} left` : 'ended'}
+      <div class={hasMissedRenewal ? 'lease late' : 'lease'}>
+        <Meter share={remainingMs / leaseMs} />
+        {remainingMs > 0 ? `${stopwatch(remainingMs)} left` : 'ended'}
       </div>
       <dl>
         {Object.entries(facts).map(([name, fact]) => (
@@ -160,11 +177,13 @@ function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
           </div>
         ))}
       </dl>
-      {isSilent && <Command does="See whether it still runs:" text={check} to={fencingToken} />}
+      {hasMissedRenewal && (
+        <Command description="See whether it still runs:" text={check} to={fencingToken} />
+      )}
       {allowsRelease ? (
         <p class="acts">
-          {!isSilent && !retained && (
-            <button type="button" onClick={() => void release(lock, person, true)}>
+          {!hasMissedRenewal && !retained && (
+            <button type="button" onClick={() => void release(lock, participant, true)}>
               Ask to release
             </button>
           )}
@@ -178,21 +197,23 @@ function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
         </p>
       ) : (
         <Command
-          does={retained ? END : isSilent ? TAKE : ASK}
-          text={person.release}
+          description={
+            retained ? RERUN_JOB_HELP : hasMissedRenewal ? FORCE_RELEASE_HELP : REQUEST_RELEASE_HELP
+          }
+          text={participant.release}
           to={fencingToken}
         />
       )}
-      <Answer to={fencingToken} />
+      <Feedback to={fencingToken} />
       <dialog id={id} aria-labelledby={`${id}-title`}>
         <h2 id={`${id}-title`}>Take {lock.name} away?</h2>
         <p>
           {text} holds it. If that process still runs, it may go on writing until its next renewal.
-          Only a resource that checks fence {fencingToken} refuses those writes.
+          Only a resource that checks fencing token {fencingToken} refuses those writes.
         </p>
         <form method="dialog" class="acts">
           <button type="submit">Keep it</button>
-          <button type="submit" class="bad" onClick={() => void release(lock, person, false)}>
+          <button type="submit" class="bad" onClick={() => void release(lock, participant, false)}>
             Take it away
           </button>
         </form>
@@ -201,16 +222,16 @@ function Holder({ lock, person, allowsRelease }: HolderProps): JSX.Element {
   )
 }
 
-interface DetailProps extends Omit<HolderProps, 'person'> {
-  /** There is no news, so there is no advice. */
-  readonly isOld: boolean
+interface DetailProps extends Omit<HolderProps, 'participant'> {
+  /** Whether the data is stale, in which case no advice is shown. */
+  readonly isStale: boolean
 }
 
-/** For the keyboard, the details are the next step after their row. */
+/** Focuses the panel when it opens, so that keyboard navigation continues there. */
 const focus = (details: HTMLElement | null): void => details?.focus({ preventScroll: true })
 
-export function Detail({ lock, allowsRelease, isOld }: DetailProps): JSX.Element {
-  const { name, state, finding, holders, waiters, waiting, standby, also, earlier } = lock
+export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Element {
+  const { name, state, alert, holders, waiters, waiting, standby, otherLocks, pastHolds } = lock
   const more = waiting + standby - waiters.length
   const longest = Math.max(1, ...waiters.map(({ since }) => now() - since))
   return (
@@ -223,30 +244,30 @@ export function Detail({ lock, allowsRelease, isOld }: DetailProps): JSX.Element
           Close
         </button>
       </div>
-      {!isOld && (
+      {!isStale && (
         <p class={`say ${state}`}>
-          {finding && <b>{`${finding.name} ${finding.what} `}</b>}
-          {finding?.more} {ADVICE[state]}
+          {alert && <b>{`${alert.name} ${alert.summary} `}</b>}
+          {alert?.details} {ADVICE[state]}
         </p>
       )}
-      {holders.every(({ fencingToken }) => fencingToken !== page.said.to) && (
-        <Answer to={page.said.to} />
+      {holders.every(({ fencingToken }) => fencingToken !== page.feedback.to) && (
+        <Feedback to={page.feedback.to} />
       )}
-      {holders.map((person) => (
+      {holders.map((participant) => (
         <Holder
-          key={person.fencingToken}
+          key={participant.fencingToken}
           lock={lock}
-          person={person}
+          participant={participant}
           allowsRelease={allowsRelease}
         />
       ))}
-      {also.length > 0 && (
+      {otherLocks.length > 0 && (
         <section>
           <h3>
-            Also held by this process <small>{also.length} more</small>
+            Also held by this process <small>{otherLocks.length} more</small>
           </h3>
           <ul>
-            {also.slice(0, 10).map((each) => (
+            {otherLocks.slice(0, 10).map((each) => (
               <li key={each.key}>
                 <Icon state={each.state} />{' '}
                 <Link open={each.key}>
@@ -265,7 +286,7 @@ export function Detail({ lock, allowsRelease, isOld }: DetailProps): JSX.Element
           <ol class="meters">
             {waiters.map(({ fencingToken, text, since }) => (
               <li key={fencingToken}>
-                <Who text={text} />
+                <ProcessName text={text} />
                 <Meter share={(now() - since) / longest} />
                 {stopwatch(now() - since)}
               </li>
@@ -274,7 +295,7 @@ export function Detail({ lock, allowsRelease, isOld }: DetailProps): JSX.Element
           {more > 0 && <p>and {count(more)} more</p>}
         </section>
       )}
-      {earlier.length > 0 && (
+      {pastHolds.length > 0 && (
         <section>
           <h3>Earlier holders</h3>
           <table>
@@ -288,9 +309,9 @@ export function Detail({ lock, allowsRelease, isOld }: DetailProps): JSX.Element
               </tr>
             </thead>
             <tbody>
-              {earlier.map(({ from, to, owner, waitedMs, end }) => (
+              {pastHolds.map(({ from, to, owner, waitedMs, end }) => (
                 <tr key={`${from} ${owner}`}>
-                  <td>{clock(from)}</td>
+                  <td>{formatTime(from)}</td>
                   <td>
                     <bdi>{owner}</bdi>
                   </td>

@@ -1,99 +1,111 @@
-/** What all parts of the page share: the question in its address, the clock, and small components. */
+/** State and helpers shared by the whole page: the URL's query, the clock and small components. */
 import type { JSX } from 'preact'
 import type { State } from '../api-types.ts'
-import { nameIn } from '../api-types.ts'
+import { parseLockName } from '../api-types.ts'
 
 const script = (document.currentScript as HTMLScriptElement).src
 
 export const page = {
-  /** The difference between the server's clock and this one. */
-  aheadMs: 0,
-  answeredAt: Date.now(),
-  /** When the news stopped. Nobody knows how long anything has lasted since then. */
+  /** The server's clock minus the browser's clock. */
+  clockOffsetMs: 0,
+  repliedAt: Date.now(),
+  /** When updates stopped. Displayed durations freeze at this time, as nothing later is known. */
   stoppedAt: undefined as number | undefined,
-  /** The answer to the last click on a button, and the button that it is for. It may have a running clock in it. */
-  said: { to: '', text: (): string => '' },
-  /** Draws the page. @param isQuestion something else is asked for */
-  changed: (_isQuestion: boolean): void => {},
-  /** The other files and the data are in the folder of this script. An address with a password in it would be refused by `fetch`. */
-  beside: (file: string): string => {
+  /**
+   * The result message of the last action, and the fencing token of the holder that it belongs to.
+   * `text` is a function because it may contain a running timer.
+   */
+  feedback: { to: '', text: (): string => '' },
+  /** Re-renders the page, and fetches a new snapshot if `shouldRefetch` is set. */
+  changed: (_shouldRefetch: boolean): void => {},
+  /** Resolves a URL relative to this script. Strips credentials, which `fetch` would reject. */
+  resolveUrl: (file: string): string => {
     const url = new URL(file, script)
     url.username = url.password = ''
     return url.href
   },
 }
 
-/** The time by the clock of the server. */
-export const now = (): number => page.stoppedAt ?? Date.now() + page.aheadMs
+/** Returns the current time on the server's clock. */
+export const now = (): number => page.stoppedAt ?? Date.now() + page.clockOffsetMs
 
-/** The search, the window and the open lock are in the address, so people can share it, and the back button works. */
-export const address = (): URLSearchParams => new URLSearchParams(location.search)
-export const chosen = (name: string): string => address().get(name) ?? ''
+/**
+ * The search, the time window and the open lock are kept in the URL, so that links can be shared
+ * and the back button works.
+ */
+export const getQuery = (): URLSearchParams => new URLSearchParams(location.search)
+export const getParam = (name: string): string => getQuery().get(name) ?? ''
 
-function addressWith(changes: Readonly<Record<string, string>>): string {
-  const words = address()
+function buildQueryString(changes: Readonly<Record<string, string>>): string {
+  const params = getQuery()
   for (const [name, value] of Object.entries(changes)) {
-    if (value === '') words.delete(name)
-    else words.set(name, value)
+    if (value === '') params.delete(name)
+    else params.set(name, value)
   }
-  return `?${words.toString()}`
+  return `?${params.toString()}`
 }
 
-export function choose(changes: Readonly<Record<string, string>>): void {
+export function setParams(changes: Readonly<Record<string, string>>): void {
   if ('open' in changes) {
-    history.pushState(null, '', addressWith(changes))
-    // It was about the lock that was open.
-    page.said = { to: '', text: () => '' }
-  } else history.replaceState(null, '', addressWith(changes))
+    history.pushState(null, '', buildQueryString(changes))
+    // The feedback belonged to the previously open lock.
+    page.feedback = { to: '', text: () => '' }
+  } else history.replaceState(null, '', buildQueryString(changes))
   page.changed(true)
 }
 
-/** Moves the window of the timeline. @param end if this is now or later, the window follows the clock */
+/**
+ * Moves the timeline's window to end at `end`. If that is not in the past, it follows the clock.
+ */
 export function showUntil(end: number): void {
-  choose({ to: end >= now() ? '' : String(Math.round(end)) })
+  setParams({ to: end >= now() ? '' : String(Math.round(end)) })
 }
 
-/** @param to the button that was clicked: its answer appears beside it */
-export function say(to: string, text: string | (() => string)): void {
-  page.said = { to, text: typeof text === 'string' ? () => text : text }
+/** Shows the result of an action next to the holder whose fencing token is `to`. */
+export function showFeedback(to: string, text: string | (() => string)): void {
+  page.feedback = { to, text: typeof text === 'string' ? () => text : text }
   page.changed(false)
 }
 
-export const saidTo = (to: string): string => (page.said.to === to ? page.said.text() : '')
+export const getFeedback = (to: string): string =>
+  page.feedback.to === to ? page.feedback.text() : ''
 
-/** Closes the details, and goes back to the row that was clicked. */
+/** Closes the detail panel, and returns the focus to its row. */
 export function close(): void {
   const row = document.querySelector<HTMLElement>('.row[aria-current]')
-  choose({ open: '' })
+  setParams({ open: '' })
   row?.focus()
 }
 
-/** @param at by the clock of the server */
-export const clock = (at: number): string => new Date(at - page.aheadMs).toTimeString().slice(0, 8)
+/** Formats a server timestamp as `HH:MM:SS` on the browser's clock. */
+export const formatTime = (at: number): string =>
+  new Date(at - page.clockOffsetMs).toTimeString().slice(0, 8)
 
 interface LinkProps extends JSX.HTMLAttributes<HTMLAnchorElement> {
   readonly open: string
 }
 
-/** A link to one lock, or to the names that a row stands for. */
+/** A link that opens a lock's detail panel, or expands a group row. */
 export function Link({ open, ...rest }: LinkProps): JSX.Element {
-  // `lock* order:` is the key of all locks whose names begin with `order:`. A lock can have the name `order:*`.
+  // A group's key is `lock* order:`, not `lock order:*`, because `order:*` is a valid lock name.
   const isFold = /^\w+\* /.test(open)
-  const changes = isFold ? { text: nameIn(open) } : { open: chosen('open') === open ? '' : open }
+  const changes = isFold
+    ? { text: parseLockName(open) }
+    : { open: getParam('open') === open ? '' : open }
   return (
     <a
       {...rest}
-      href={addressWith(changes)}
+      href={buildQueryString(changes)}
       onClick={(event) => {
         if (event.ctrlKey || event.metaKey || event.shiftKey) return
         event.preventDefault()
-        choose(changes)
+        setParams(changes)
       }}
     />
   )
 }
 
-/** A name, with its first part in a quieter colour. */
+/** A lock name with its prefix dimmed. */
 export function Name({ text }: { readonly text: string }): JSX.Element {
   const [first = ''] = /^.+[:/](?=.)/.exec(text) ?? []
   return (
@@ -104,7 +116,7 @@ export function Name({ text }: { readonly text: string }): JSX.Element {
   )
 }
 
-/** The outline of each state: a triangle for trouble, an hourglass, a ring and a dot. */
+/** SVG paths for the states: a triangle for problems, an hourglass, a ring and a dot. */
 const [TRIANGLE, DOT] = ['M6 .9 11.6 11H.4Z', 'M6 2a4 4 0 1 0 0 8 4 4 0 0 0 0-8Z']
 const RING = 'M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1Zm0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6Z'
 const SHAPES: Readonly<Partial<Record<State, string>>> = {

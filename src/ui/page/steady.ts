@@ -1,59 +1,72 @@
-/** Nothing moves while somebody aims at it: 1. they see a lock, and move the pointer to it;  2. a finding appears above;  3. they hit another lock. */
-import type { PageFinding, Snapshot } from '../api-types.ts'
+/**
+ * Prevents layout shift under the pointer. Otherwise an alert that appears just before a click
+ * would make the operator open the wrong lock.
+ */
+import type { Alert, Snapshot } from '../api-types.ts'
 import { isStuck } from '../api-types.ts'
 
-/** A pointer that rests for longer aims at nothing. */
-const AIM_MS = 30_000
-/** A finding stays this long after it is over, so that people can read and click one that comes and goes. */
-const STAY_MS = 30_000
+/** The layout is unfrozen after the pointer has been idle for this long. */
+const POINTER_IDLE_MS = 30_000
+/** How long a resolved alert stays visible, so that a flapping one can be read and clicked. */
+const RESOLVED_VISIBLE_MS = 30_000
 
 let movedAt = -Infinity
 document.addEventListener('pointermove', () => (movedAt = Date.now()))
 
-/** The last answer before somebody aimed. */
-let calm: Snapshot | undefined
-const seen = new Map<string, { readonly finding: PageFinding; readonly at: number }>()
+/** The last snapshot from before the layout was frozen. */
+let frozen: Snapshot | undefined
+const seen = new Map<string, { readonly alert: Alert; readonly at: number }>()
 
-/** A finding about a process stays the same if other locks, or other processes of its machine, join it. */
-const keyOf = ({ state, key, process = key }: PageFinding): string =>
+/**
+ * Identifies an alert by its host, so that it stays the same as more locks or processes of that
+ * host are affected.
+ */
+const getKey = ({ state, key, process = key }: Alert): string =>
   `${state} ${process.replace(/ pid \d+$/, '')}`
 
-/** The lists of `fresh`, but nothing comes or goes above the rows while somebody aims, and the rows keep their order. The title changes at once. */
-export function steady(fresh: Snapshot): Snapshot {
+/**
+ * Returns `fresh`, but keeps the row order and the lists above the rows fixed while the pointer is
+ * over the rows or alerts. The headline always updates.
+ */
+export function stabilizeLayout(fresh: Snapshot): Snapshot {
   const now = Date.now()
-  const findings = withOld(fresh, now)
-  const isAiming =
-    now - movedAt < AIM_MS && document.querySelector('.rows:hover, .findings:hover') !== null
-  if (!isAiming || !calm) return (calm = { ...fresh, findings })
-  const placeOf = new Map(calm.rows.map(({ key }, place) => [key, place]))
+  const alerts = addResolvedAlerts(fresh, now)
+  const isHovering =
+    now - movedAt < POINTER_IDLE_MS && document.querySelector('.rows:hover, .alerts:hover') !== null
+  if (!isHovering || !frozen) return (frozen = { ...fresh, alerts })
+  const positionByKey = new Map(frozen.rows.map(({ key }, position) => [key, position]))
   return {
     ...fresh,
-    findings: calm.findings.map(
-      (each) => findings.find((other) => keyOf(other) === keyOf(each)) ?? each,
+    alerts: frozen.alerts.map(
+      (each) => alerts.find((other) => getKey(other) === getKey(each)) ?? each,
     ),
-    events: calm.events,
+    events: frozen.events,
     rows: fresh.rows.toSorted(
-      (a, b) => (placeOf.get(a.key) ?? placeOf.size) - (placeOf.get(b.key) ?? placeOf.size),
+      (a, b) =>
+        (positionByKey.get(a.key) ?? positionByKey.size) -
+        (positionByKey.get(b.key) ?? positionByKey.size),
     ),
   }
 }
 
-function withOld({ findings, rows, away }: Snapshot, now: number): readonly PageFinding[] {
-  // Without news, nobody knows what is over.
-  if (away) seen.clear()
-  for (const finding of findings) seen.set(keyOf(finding), { finding, at: now })
-  for (const [key, { at }] of seen) if (now - at > STAY_MS) seen.delete(key)
-  // A lock with a worse problem still has the other one, too.
-  const worse = new Set(
-    [...findings, ...rows.filter(({ state }) => isStuck(state))].map(({ key }) => key),
+function addResolvedAlerts({ alerts, rows, outage }: Snapshot, now: number): readonly Alert[] {
+  // During an outage, it is unknown which alerts are resolved.
+  if (outage) seen.clear()
+  for (const alert of alerts) seen.set(getKey(alert), { alert, at: now })
+  for (const [key, { at }] of seen) if (now - at > RESOLVED_VISIBLE_MS) seen.delete(key)
+  // An alert that was superseded by a more severe one is not resolved.
+  const superseded = new Set(
+    [...alerts, ...rows.filter(({ state }) => isStuck(state))].map(({ key }) => key),
   )
-  const old = [...seen.values()].filter(({ at, finding }) => at < now && !worse.has(finding.key))
+  const resolved = [...seen.values()].filter(
+    ({ at, alert }) => at < now && !superseded.has(alert.key),
+  )
   return [
-    ...findings,
-    ...old.map(({ finding }): PageFinding => ({
-      ...finding,
+    ...alerts,
+    ...resolved.map(({ alert }): Alert => ({
+      ...alert,
       isOver: true,
-      more: finding.state === 'stuck' ? 'Then it renewed, or lost the lock.' : 'That is over.',
+      details: alert.state === 'stuck' ? 'Then it renewed, or lost the lock.' : 'That is over.',
     })),
   ]
 }

@@ -1,32 +1,43 @@
-/** The timeline: one row for each name, with a bar for each hold, and the queue below. Above it, the last 24 hours in one strip. */
+/**
+ * The timeline, with one row per lock that shows its holds and its queue length, and the 24-hour
+ * overview above it.
+ */
 import type { JSX } from 'preact'
 import { count, stopwatch } from '../../util/format.ts'
 import type { LockRow, Snapshot } from '../api-types.ts'
-import { Icon, Link, Name, chosen, clock, now, page, showUntil } from './state.tsx'
+import { Icon, Link, Name, getParam, formatTime, now, page, showUntil } from './state.tsx'
 import type { Window } from './track.tsx'
-import { Area, Ticks, Track, Who, marksOf, percent } from './track.tsx'
+import { Area, Ticks, Track, ProcessName, createMarks, percent } from './track.tsx'
 
-const hour = (at: number): string => clock(at).slice(0, 5)
+const formatHourMinute = (at: number): string => formatTime(at).slice(0, 5)
 
 const HOUR_MS = 3_600_000
-/** The steps of a clock, in minutes. */
-const STEPS = [1 / 12, 1 / 6, 1 / 4, 1 / 2, 1, 2, 5, 10, 15, 30, 60, 120, 240]
-const TICKS_MAX = 8
+/** The possible intervals between axis ticks, in minutes. */
+const TICK_MINUTES = [1 / 12, 1 / 6, 1 / 4, 1 / 2, 1, 2, 5, 10, 15, 30, 60, 120, 240]
+const MAX_TICKS = 8
 
-/** Round times, in the time zone of the browser. */
-function Clock({ from, to }: Window): JSX.Element {
-  const step = STEPS.map((minutes) => minutes * 60_000).find(
-    (each) => (to - from) / each <= TICKS_MAX,
+/** The time axis, with ticks at round times in the browser's time zone. */
+function TimeAxis({ from, to }: Window): JSX.Element {
+  const step = TICK_MINUTES.map((minutes) => minutes * 60_000).find(
+    (each) => (to - from) / each <= MAX_TICKS,
   )!
-  const zone = new Date(to).getTimezoneOffset() * 60_000 + page.aheadMs
-  // On a phone, a time at the left edge would be cut in half.
+  const zone = new Date(to).getTimezoneOffset() * 60_000 + page.clockOffsetMs
+  // Skip ticks near the left edge, whose labels would be clipped on narrow screens.
   const first = Math.ceil((from + (to - from) / 20 - zone) / step) * step + zone
-  return <Ticks from={from} to={to} step={step} first={first} text={step < 60_000 ? clock : hour} />
+  return (
+    <Ticks
+      from={from}
+      to={to}
+      step={step}
+      first={first}
+      text={step < 60_000 ? formatTime : formatHourMinute}
+    />
+  )
 }
 
-/** A click moves the window of the timeline. */
-export function Night({
-  night,
+/** The 24-hour overview. Clicking it moves the timeline's window. */
+export function Overview({
+  overview,
   from,
   to,
   at,
@@ -35,8 +46,8 @@ export function Night({
   lost,
   watchedSince,
 }: Snapshot): JSX.Element | null {
-  const day = { from: night.from, to: at }
-  // The first hour would be a thin line at the right edge. The list above says since when there is something to see.
+  const day = { from: overview.from, to: at }
+  // Less than an hour of history would be a sliver. The event log already shows when it begins.
   if (at - watchedSince < HOUR_MS) return null
   return (
     <section class="night">
@@ -52,10 +63,10 @@ export function Night({
         onClick={({ currentTarget, clientX }) => {
           const box = currentTarget.getBoundingClientRect()
           const middle = day.from + ((clientX - box.left) / box.width) * (day.to - day.from)
-          showUntil(middle + ((Number(chosen('minutes')) || 15) * 60_000) / 2)
+          showUntil(middle + ((Number(getParam('minutes')) || 15) * 60_000) / 2)
         }}
       >
-        <Area class="waits" counts={night.waiting} />
+        <Area class="waits" counts={overview.waiting} />
         <i class="unseen" style={{ width: `${percent(watchedSince, day)}%` }} />
         {events
           .filter(({ tag }) => tag === 'lost')
@@ -70,29 +81,29 @@ export function Night({
           }}
         />
       </div>
-      <Clock {...day} />
+      <TimeAxis {...day} />
     </section>
   )
 }
 
-/** How the last hold of a free lock ended. */
-const LAST = {
+/** The label of a free lock, by how its last hold ended. */
+const OUTCOME_LABELS = {
   released: 'released by',
   lost: 'lost by',
   'taken away': 'taken away from',
   'not seen': 'last seen with',
 }
 
-/** Whether the window ends now. Otherwise, the present state of a lock says nothing about it. */
-const isNow = (): boolean => chosen('to') === ''
+/** Whether the window ends at the present. If not, a lock's current state does not apply to it. */
+const isNow = (): boolean => getParam('to') === ''
 
-/** The holder, in a few words. */
+/** A one-line summary of a row's holder. */
 function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
   if (!holder)
     return (
       <small>
-        {[isNow() && 'free', last && LAST[last.end]].filter(Boolean).join(', ')}{' '}
-        {last && <Who text={last.owner} />}
+        {[isNow() && 'free', last && OUTCOME_LABELS[last.end]].filter(Boolean).join(', ')}{' '}
+        {last && <ProcessName text={last.owner} />}
       </small>
     )
   const time = stopwatch(now() - holder.since)
@@ -110,7 +121,7 @@ function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
   }[state as string]
   return (
     <small>
-      <b>{time}</b> {word && <em>{word}</em>} <Who text={holder.text} />
+      <b>{time}</b> {word && <em>{word}</em>} <ProcessName text={holder.text} />
     </small>
   )
 }
@@ -127,9 +138,9 @@ function Line({ row, window }: { readonly row: LockRow; readonly window: Window 
     holder?.unrenewedMs === undefined
       ? stopwatch(next ? now() - next.since : 0)
       : `in ${stopwatch(holder.until - now())}`
-  const marks = marksOf(row.bars, window.to, ({ owner, from, to, end }) => {
+  const marks = createMarks(row.bars, window.to, ({ owner, from, to, end }) => {
     const held = stopwatch((to ?? window.to) - from)
-    return `${owner}: ${clock(from)} to ${to === undefined ? 'now' : clock(to)}, held ${held}${end ? `, ${end}` : ''}`
+    return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end}` : ''}`
   })
   if (row.density && holder?.unrenewedMs !== undefined && isNow())
     marks.push({ class: 'late-bar', from: now() - holder.unrenewedMs, to: window.to })
@@ -140,7 +151,7 @@ function Line({ row, window }: { readonly row: LockRow; readonly window: Window 
         open={key}
         title={name}
         class={`row ${state}`}
-        aria-current={chosen('open') === key ? 'true' : undefined}
+        aria-current={getParam('open') === key ? 'true' : undefined}
       >
         <span class="who">
           <span>
@@ -158,7 +169,7 @@ function Line({ row, window }: { readonly row: LockRow; readonly window: Window 
               <b class={waiting === 0 ? 'quiet' : ''}>{waits}</b>
               {next && (
                 <small>
-                  {inTime} <Who text={next.text} />
+                  {inTime} <ProcessName text={next.text} />
                 </small>
               )}
             </>
@@ -174,7 +185,7 @@ export function Timeline({ rows, from, to }: Snapshot): JSX.Element {
   if (rows.length === 0) return <p class="empty">No lock matches.</p>
   return (
     <div class="timeline">
-      <Clock {...window} />
+      <TimeAxis {...window} />
       <ul class="rows">
         {rows.map((row) => (
           <Line key={row.key} row={row} window={window} />

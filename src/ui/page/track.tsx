@@ -1,4 +1,4 @@
-/** The bars of one lock over time. The dashboard and the playground share them. */
+/** Draws one lock's holds over time. Shared by the dashboard and the playground. */
 import type { JSX } from 'preact'
 import type { Bar } from '../api-types.ts'
 
@@ -9,15 +9,15 @@ export interface Window {
   readonly to: number
 }
 
-/** A bar, or a sign at one moment. */
+/** A bar, or a point marker if `to` is absent. */
 export interface Mark {
   readonly class: string
   readonly from: number
   readonly to?: number
   readonly title?: string
-  /** Bars that overlap stand below each other. */
+  /** The vertical position. Overlapping bars are drawn in separate lanes. */
   readonly lane?: number
-  /** A long bar shows it. */
+  /** The label, shown only if the bar is wide enough. */
   readonly text?: string
 }
 
@@ -25,7 +25,7 @@ export const percent = (at: number, { from, to }: Window): number =>
   Math.min(100, Math.max(0, ((at - from) / (to - from)) * 100))
 
 interface TicksProps extends Window {
-  /** How the axis writes a time. */
+  /** Formats a tick's label. */
   readonly text: (at: number) => string
   readonly step?: number
   readonly first?: number
@@ -53,7 +53,7 @@ export function Ticks({
   )
 }
 
-/** The outline of a row of numbers. */
+/** A step area chart of `counts`. */
 export function Area({
   counts,
   most = Math.max(...counts, 1),
@@ -78,15 +78,18 @@ export function Area({
   )
 }
 
-/** A bar for each hold, with stripes since its last renewal if it missed one, and a cross where it was lost. */
-export function marksOf(
+/**
+ * Creates a bar for each hold, stripes since the last renewal if one was missed, and a cross where
+ * the lease was lost.
+ */
+export function createMarks(
   bars: readonly Bar[],
   now: number,
-  titleOf = ({ owner }: Bar): string => owner,
+  formatTitle = ({ owner }: Bar): string => owner,
 ): Mark[] {
   return bars.flatMap((bar) => {
     const { owner, from, to = now, lane, isBusy, end, renewedAt } = bar
-    const title = titleOf(bar)
+    const title = formatTitle(bar)
     const isLost = end === 'lost' || end === 'taken away'
     const lost = isLost ? ' lost' : ''
     return [
@@ -100,10 +103,10 @@ export function marksOf(
 }
 
 /**
- * A process where there is little room. Names of pods differ at their end, `checkout-7f9c4d8b5-x2x4k`, so the beginning gets shorter. In a
- * container, each program has the pid 1.
+ * A compact process name. Truncates the start, because pod names such as `checkout-7f9c4d8b5-x2x4k`
+ * differ at the end. Omits `pid 1`, which every container has.
  */
-export function Who({ text }: { readonly text: string }): JSX.Element {
+export function ProcessName({ text }: { readonly text: string }): JSX.Element {
   const [, first, last] = /^(\S*?)([^-\s]*(?:\s[^]*)?)$/.exec(text.replace(/ pid 1(?!\d)/, ''))!
   return (
     <bdi class="short" title={text}>
@@ -132,7 +135,7 @@ export function Track({ marks, density, queue, window }: TrackProps): JSX.Elemen
           const style = `left:${left}%;${width > 0 ? `width:${width}%;` : ''}${lane > 0 ? `top:${lane * 6}px` : ''}`
           return (
             <i key={index} {...rest} style={style}>
-              {width > 5 && text !== undefined && <Who text={text} />}
+              {width > 5 && text !== undefined && <ProcessName text={text} />}
             </i>
           )
         })}

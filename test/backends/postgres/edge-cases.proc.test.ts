@@ -262,9 +262,9 @@ describe.skipIf(isMissing)('postgres', () => {
     await expect.poll(stateOf, { timeout: 30_000 }).toEqual(['held', 1])
     laterMs = 70_000
     await expect.poll(stateOf, { timeout: 30_000 }).toEqual(['slow', 1])
-    const { title, findings } = await board.snapshot({}, false)
+    const { title, alerts } = await board.snapshot({}, false)
     expect(title).toMatch(/^asleep keeps .* waiting$/)
-    expect(findings[0]!.more).toContain('(sleeper) has held it for')
+    expect(alerts[0]!.details).toContain('(sleeper) has held it for')
     await client.query('COMMIT')
     await next
   })
