@@ -1,7 +1,9 @@
 /**
- * A small coding agent. Its users start many copies, in many checkouts, and all copies share one login and one settings file.
+ * A small coding agent. Its users start many copies, in many checkouts, and all copies share one
+ * login and one settings file.
  *
- * `node coding-agent.ts http://localhost:3000 5` takes five turns with the provider at this address.
+ * `node coding-agent.ts http://localhost:3000 5` takes five turns with the provider at this
+ * address.
  */
 import { readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { homedir } from 'node:os'
@@ -29,7 +31,10 @@ function save(name: string, value: unknown): void {
   renameSync(pathOf(`${name}.new`), pathOf(name))
 }
 
-/** The provider has refused `old`. It accepts each refresh token once, so one process uses it, and the others read what it got. */
+/**
+ * The provider has refused `old`. It accepts each refresh token once, so one process uses it, and
+ * the others read what it got.
+ */
 function renewLogin(old: Login): Promise<Login> {
   return locks.run('login', async (lease) => {
     const current = load('login.json') as Login

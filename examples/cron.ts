@@ -1,6 +1,7 @@
 /**
- * For several machines that share the Redis server `redis://my-redis`. A scheduler starts the same job on each of them, every ten minutes, and it is
- * done once an hour. Only success counts: if a run fails, the next one tries again.
+ * For several machines that share the Redis server `redis://my-redis`. A scheduler starts the same
+ * job on each of them, every ten minutes, and it is done once an hour. Only success counts: if a
+ * run fails, the next one tries again.
  *
  * Put in the URL of your own server, and start this from the crontab of each machine.
  */

@@ -1,6 +1,7 @@
 /**
- * Runs on one machine, in one process: a web server refuses a late holder's reads and writes. The client sends the fencing token of its lease in a header,
- * and the handler checks it in the transaction that reads or writes the data. So you can run as many of these servers as you like.
+ * Runs on one machine, in one process: a web server refuses a late holder's reads and writes. The
+ * client sends the fencing token of its lease in a header, and the handler checks it in the
+ * transaction that reads or writes the data. So you can run as many of these servers as you like.
  */
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -64,7 +65,8 @@ const first = await locks.acquire('account:7')
 const stale = await send(first)
 console.log(`the first holder reads ${stale}`)
 
-// The first holder is frozen for longer than its ttl, or cut off from the server. Its lease expires, and somebody else gets the lock.
+// The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
+// client gets the lock.
 await locks.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
   await write(lease, (await send(lease)) - 30)

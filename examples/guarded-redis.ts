@@ -1,6 +1,7 @@
 /**
- * Runs on one machine, with a local Redis server and `npm install ioredis`: a late holder's reads and writes are refused, because the server checks
- * the fencing token and runs the command in one step.
+ * Runs on one machine, with a local Redis server and `npm install ioredis`: a late holder's reads
+ * and writes are refused, because the server checks the fencing token and runs the command in one
+ * step.
  */
 import { connect } from 'holdfast'
 import { redisGuard } from 'holdfast/fencing'
@@ -14,7 +15,8 @@ const first = await locks.acquire('account:7')
 await guard.set(first, 'account:7', 100)
 console.log(`the first holder reads ${await guard.get(first, 'account:7')}`)
 
-// The first holder is frozen for longer than its ttl, or cut off from the server. Its lease expires, and somebody else gets the lock.
+// The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
+// client gets the lock.
 await locks.forceRelease('account:7', first.fencingToken)
 await locks.run('account:7', async (lease) => {
   console.log(
@@ -26,7 +28,8 @@ await locks.run('account:7', async (lease) => {
 await attempt('write', guard.set(first, 'account:7', 100 - 50))
 await attempt('read', guard.get(first, 'account:7'))
 
-// A script runs several commands, or uses several keys, in one step after the check. Keys with {account:7} are in the same slot of a cluster.
+// A script runs several commands, or uses several keys, in one step after the check. Keys with
+// {account:7} are in the same slot of a cluster.
 const move = guard.script<number>(`
   redis.call('DECRBY', KEYS[1], ARGV[1])
   return redis.call('INCRBY', KEYS[2], ARGV[1])`)

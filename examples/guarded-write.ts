@@ -1,5 +1,6 @@
 /**
- * Runs on one machine, in one process: a database compares fencing tokens, and refuses a holder that comes too late. A lock alone cannot do that.
+ * Runs on one machine, in one process: a database compares fencing tokens, and refuses a holder
+ * that comes too late. A lock alone cannot do that.
  *
  * Reads are checked, too. Otherwise a stale write between the new holder's read and its write
  * would be a lost update.
@@ -17,7 +18,8 @@ const locks = connect()
 const late = await locks.acquire('account:7')
 console.log(`the first holder reads ${read(late.fencingToken)}`)
 
-// The first holder is frozen for longer than its ttl, or cut off from the server. Its lease expires, and somebody else gets the lock.
+// The first holder is paused or partitioned for longer than its TTL. Its lease expires, and another
+// client gets the lock.
 await locks.forceRelease('account:7', late.fencingToken)
 
 await locks.run('account:7', async (lease) => {
@@ -37,7 +39,9 @@ await locks.close()
 
 function read(fencingToken: bigint): number {
   const row = database
-    .prepare('UPDATE account SET fence = :fencingToken WHERE id = 7 AND fence <= :fencingToken RETURNING balance')
+    .prepare(
+      'UPDATE account SET fence = :fencingToken WHERE id = 7 AND fence <= :fencingToken RETURNING balance',
+    )
     .get({ fencingToken })
   if (!row) throw new Error(`refused: fencing token ${fencingToken} is older than the last one`)
   return Number(row['balance'])
@@ -49,5 +53,6 @@ function write(balance: number, fencingToken: bigint): void {
       'UPDATE account SET balance = :balance, fence = :fencingToken WHERE id = 7 AND fence <= :fencingToken',
     )
     .run({ balance, fencingToken })
-  if (changes === 0) throw new Error(`refused: fencing token ${fencingToken} is older than the last one`)
+  if (changes === 0)
+    throw new Error(`refused: fencing token ${fencingToken} is older than the last one`)
 }

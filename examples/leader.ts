@@ -1,8 +1,9 @@
 /**
- * For several machines or pods that share the Redis server `redis://my-redis`. One of them leads, and does the work of a poller or a scheduler.
+ * For several machines or pods that share the Redis server `redis://my-redis`. One of them leads,
+ * and does the work of a poller or a scheduler.
  *
- * Put in the URL of your own server, start this twice, and stop the first one. On Ctrl-C or SIGTERM the leader resigns, and the next candidate
- * leads at once.
+ * Put in the URL of your own server, start this twice, and stop the first one. On Ctrl-C or SIGTERM
+ * the leader resigns, and the next candidate leads at once.
  */
 import { setTimeout as pause } from 'node:timers/promises'
 import { connect } from 'holdfast'

@@ -1,8 +1,9 @@
 /**
- * For several machines that share the Redis server `redis://my-redis`: a migration on deploy. Every replica runs this. One migrates, and the others
- * wait until the schema is ready.
+ * For several machines that share the Redis server `redis://my-redis`: a migration on deploy. Every
+ * replica runs this. One migrates, and the others wait until the schema is ready.
  *
- * A replica checks the schema again once it has the lock, because another one may have migrated while it was waiting.
+ * A replica checks the schema again once it has the lock, because another one may have migrated
+ * while it was waiting.
  */
 import { connect } from 'holdfast'
 import { Redis } from 'ioredis'

@@ -1,6 +1,6 @@
 /**
- * Makes `llms.txt`: what a coding agent needs to use holdfast, in at most 8 kB. The package has it, because it has no documents. The site has it with a
- * list of all pages.
+ * Generates `llms.txt`: usage documentation for coding agents, at most 8 kB. It ships in the
+ * package, which has no other docs. The site's version also lists all pages.
  */
 import { sectionOf, textOf } from './pages.ts'
 

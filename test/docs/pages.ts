@@ -7,7 +7,7 @@ export interface Block {
   /** The line number of its first line of code. */
   readonly line: number
   readonly language: string
-  /** A recipe for several machines, which needs a server. It has "hosts" behind the language. test/recipes runs it. */
+  /** Whether the block is tagged `hosts`: a multi-machine recipe that test/recipes runs. */
   readonly hosts: boolean
   readonly code: string
 }
@@ -21,8 +21,8 @@ export const documents: readonly string[] = globSync(
 ).map((path) => path.replaceAll('\\', '/'))
 
 /**
- * The pages for users and for authors of backends. Tests run their snippets. Other pages report measurements and how to repeat them, which
- * takes minutes.
+ * The pages whose snippets are run by tests. The others report measurements, which take minutes to
+ * repeat.
  */
 export const pages: readonly string[] = [
   'README.md',
@@ -33,7 +33,7 @@ export const pages: readonly string[] = [
 /** The pages whose programs in JavaScript run in test/recipes. */
 export const RECIPES: readonly string[] = ['docs/recipes.md', 'docs/in-your-tool.md']
 
-/** The pages in Chinese. They have the snippets of the English pages, so tests need not run them again. */
+/** The Chinese pages. Their snippets equal the English ones, so they are not run again. */
 export const chinesePages: readonly string[] = documents.filter((path) =>
   path.startsWith('docs/zh/'),
 )

@@ -1,4 +1,4 @@
-/** Lists every name that users can import, with its type, and the options of all calls, from the declarations that the build has made. */
+/** Lists every public export with its type, and every options type, from the built declarations. */
 import { globSync, readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 
@@ -35,7 +35,7 @@ function exportsOf(file: string): Map<string, string> {
       ) ?? [...others.keys()].map((each) => [each])
     for (const [own = '', shown = own] of chosen) {
       const declaration = others.get(own) ?? `${own}\n`
-      // Nobody can call the constructor of a class if only its type is exported.
+      // A class that is exported only as a type has no public constructor.
       found.set(
         shown,
         isType ? declaration.replace(/^ +constructor\([^]*?\);\n/m, '') : declaration,
@@ -45,7 +45,7 @@ function exportsOf(file: string): Map<string, string> {
   return found
 }
 
-/** Adds the options of calls, even if nobody can import their type. */
+/** Adds the options types of calls, even if they are not exported. */
 function withOptions(
   names: Map<string, string>,
   all: ReadonlyMap<string, string>,

@@ -1,12 +1,16 @@
 /**
- * `node test/docs/release.ts`: packs the package as npm will show it, with the address of the repository, and with links that work outside of
- * it. The workflow `release` runs this. It changes files, and GitHub throws its clone away afterwards.
+ * `node test/docs/release.ts`: packs the package for npm, with the repository's URL and absolute
+ * links. It modifies files, so only the `release` workflow runs it, on a disposable clone.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { pack } from '../helpers/package.ts'
 import { textOf } from './pages.ts'
 
-/** The README with links to the files of a release. @param name the repository, as GitHub writes it: `owner/holdfast` */
+/**
+ * Returns the README with links to the files of a release.
+ *
+ * @param name - The GitHub repository, such as `owner/holdfast`.
+ */
 export function readmeFor(name: string, tag: string): string {
   const pages = `https://github.com/${name}/blob/${tag}/`
   const images = `https://raw.githubusercontent.com/${name}/${tag}/`
