@@ -255,7 +255,7 @@ test.each([
   [['file://host/dir'], 'file: takes no host'],
   [['file:/dir?mode=1'], 'takes only ?shared'],
   [['file:///%zz'], 'write %25 for a percent sign'],
-  [['file:$HOME/locks'], 'no shell has replaced the variable'],
+  [['file:$HOME/locks'], 'contains an unexpanded variable'],
   [['memory:', { tll: '5s' }], "unknown option 'tll'; did you mean ttl?"],
   [['memory:', null], 'options are null'],
   [['memory:', { prefix: 'a\n' }], 'prefix has a control character in it'],
@@ -335,7 +335,7 @@ test('a folder that begins with ~ is in $HOME, where the files of a tool are, al
   ])
   expect(file({ directory: 'a~/b' }).directory).toBe(join(process.cwd(), 'a~/b'))
   vi.stubEnv('HOME', '')
-  expect(() => file({ directory: '~/locks' })).toThrow('use a full path')
+  expect(() => file({ directory: '~/locks' })).toThrow('use an absolute path')
 })
 
 test.each(['it is 100% #1?', '%41', 'a b?shared'])(

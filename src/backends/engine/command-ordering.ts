@@ -1,33 +1,39 @@
-/** The order of commands whose requests could overtake each other on their way to a server. */
+/** Orders the commands of a batch for backends whose requests can overtake each other in flight. */
 import type { Command, Op } from '../../contract.ts'
 import { nameOf } from '../../util/command.ts'
 
-/** Commands about one name that follow each other and have the same verb. */
-interface Run {
+/** Consecutive commands with the same lock name and the same `op`. */
+interface CommandGroup {
   readonly op: Op
-  readonly outcomes: Promise<unknown>[]
-  /** Settles when the run before this one has its outcomes. */
-  readonly before: Promise<unknown> | undefined
+  readonly results: Promise<unknown>[]
+  /** Resolves when all commands of the previous group for this lock have settled. */
+  readonly previousSettled: Promise<unknown> | undefined
 }
 
 /**
- * Commands about one name take effect in the order of their list, so each waits for those before it. Neighbours with the same verb don't
- * have to wait for each other.
+ * Executes a batch so that commands for the same lock take effect in order: each waits until the
+ * earlier ones have settled. Consecutive commands with the same `op` run concurrently.
  */
 export function inOrder(
   commands: readonly Command[],
-  carryOut: (command: Command) => Promise<unknown>,
+  execute: (command: Command) => Promise<unknown>,
 ): Promise<unknown>[] {
-  const runs = new Map<string, Run>()
+  const groupsByName = new Map<string, CommandGroup>()
   return commands.map((command) => {
     const name = nameOf(command)
-    let run = runs.get(name)
-    if (run?.op !== command.op) {
-      run = { op: command.op, outcomes: [], before: run && Promise.allSettled(run.outcomes) }
-      runs.set(name, run)
+    let group = groupsByName.get(name)
+    if (group?.op !== command.op) {
+      group = {
+        op: command.op,
+        results: [],
+        previousSettled: group && Promise.allSettled(group.results),
+      }
+      groupsByName.set(name, group)
     }
-    const outcome = run.before ? run.before.then(() => carryOut(command)) : carryOut(command)
-    run.outcomes.push(outcome)
-    return outcome
+    const result = group.previousSettled
+      ? group.previousSettled.then(() => execute(command))
+      : execute(command)
+    group.results.push(result)
+    return result
   })
 }

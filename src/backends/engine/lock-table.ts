@@ -1,18 +1,22 @@
 /**
- * The queues of all names, as a pure state machine: a command and a time go in, an answer comes out.
+ * The queues of all locks, as a deterministic state machine: it takes a command and a clock
+ * reading, and returns a result. It reads no clock and uses no randomness.
  *
- * This is the reference for every backend. `memory:` runs it in the process, `file:` replays it from a log, and the scripts of the servers
- * are tested against it. It reads no clock and draws no random number.
+ * This is the reference implementation for every backend. `memory:` runs it in process, `file:`
+ * replays it from a log, and the server-side scripts are tested against it.
  *
- * All verbs rely on this:
- * - The places of a queue stand in ticket order. The holders are the longest prefix whose weights fit into the capacity. New places join at
- *   the end, so a position never gets worse.
- * - Every verb that changes a queue prunes first, and `look` skips what has ended. So an answer is never about a place whose time is over.
- * - `heldAt` says since when a place holds.
+ * Invariants:
+ * - A queue is FIFO, and therefore sorted by fencing token. The holders are the longest prefix
+ *   whose total weight fits the capacity. New requests are appended, so a position can only
+ *   improve.
+ * - Every mutating command first prunes expired entries, and `inspect` skips them, so no result
+ *   describes an expired entry.
+ * - `heldAt` is set if and only if the entry is a holder.
  *
- * **Time.** Each place has a time of its own, and no request about one place makes another one older. A server's clock may jump, and so
- * may that of a process. So a lease ends only when both have seen it pass: the coordinator's clock, and that of whoever asks. Otherwise,
- * when the clock of a server jumps ahead by an hour: 1. A holds.  2. The clock jumps.  3. B holds as well. `leftOf` has this rule.
+ * Expiry: each entry has its own lease, and a command for one entry never ages another. Server and
+ * client clocks can both jump, so a lease expires only when it has elapsed on both the server's
+ * clock and the clock of the client that sent the current command. Otherwise a forward jump of the
+ * server's clock would grant a held lock to a second client. See `getRemainingMs`.
  */
 import type {
   RequestRef,
@@ -32,7 +36,7 @@ import type {
 import { TOMBSTONE_TTL_MS } from '../../contract.ts'
 import { unknownCommand } from '../../util/command.ts'
 
-/** A place in a queue. `until`, `joinedAt` and `heldAt` are points on the coordinator's clock. */
+/** A queued request, either a holder or a waiter. Times are on the server's clock unless noted. */
 export interface QueueEntry {
   readonly name: string
   readonly ownerToken: string
@@ -42,45 +46,57 @@ export interface QueueEntry {
   readonly claimTimeoutMs?: number
   readonly orphanGraceMs?: number
   readonly metadata: string | undefined
-  /** The place ends when this owner dies. A lingering place has no owner. */
+  /** The `file:` instance whose death removes this entry. Unset for a retained entry. */
   owner: string | undefined
-  /** Processes that the owner has started may still work under this place. So it outlives its owner, by `orphanGraceMs` at most. */
-  hasHelpers?: boolean
-  /** The owner has died, and the place is kept only because of {@link hasHelpers}. */
+  /**
+   * Whether child processes of the owner may still be working under this lock. If so, the entry
+   * outlives its owner by at most `orphanGraceMs`.
+   */
+  hasChildren?: boolean
+  /** The owner has died, and the entry is kept only because of {@link hasChildren}. */
   isOrphaned?: boolean
+  /** When the lease expires. */
   until: number
-  /** How long its last lease was, and what the clock of the asking process showed when that began. */
+  /** The duration of the current lease. */
   keptMs: number
-  askedAt?: number | undefined
-  /** A lingering place also ends when the wall clock shows this. */
+  /** When the current lease started, on the client's clock. */
+  clientLeaseStartAt?: number | undefined
+  /** The wall-clock time at which a retained entry expires at the latest. */
   wallUntil?: number
-  readonly joinedAt: number
+  readonly enqueuedAt: number
   heldAt: number | undefined
   retained: boolean
 }
 
+/** The FIFO queue of one lock. */
 export interface Queue {
   readonly name: string
   readonly capacity: number
   readonly places: QueueEntry[]
-  /** How many places at the front hold, and what they weigh together. */
+  /** The number of holders, which are the entries at the front of the queue. */
   holders: number
+  /** The total weight of the holders. */
   heldWeight: number
-  /** No place ends before this. So most verbs need not look for places that have ended. 0: the wall clock may end one at any time. */
-  earliestEnd: number
-  /** When the last command came. If that is later than now, the coordinator's clock was set back. */
-  seenAt: number
-  /** The fields of a later version. */
-  readonly more: object
+  /**
+   * A lower bound on the expiry of all entries, which lets most commands skip pruning. 0 forces a
+   * scan, for example because a retained entry can expire by the wall clock at any time.
+   */
+  earliestExpiryAt: number
+  /** The time of the last command. If it is in the future, the server's clock was set back. */
+  lastCommandAt: number
+  /** Fields written by a later version of holdfast, preserved unchanged. */
+  readonly unknownFields: object
 }
 
 /**
- * The coordinator's time at which a verb takes effect: `monotonicMs` for expiry, and the wall clock for fences. On one machine, the first one
- * never jumps. A server has only a clock that may jump, so there `askerMs` is what the clock of the asking process shows.
+ * The server time at which a command takes effect: `monotonicMs` for expiry, `wallMs` for fencing
+ * tokens. With a local backend, `monotonicMs` never jumps. A remote server only has a clock that
+ * can jump, so the reading then includes the client's clock as well.
  */
 export interface ClockReading {
   readonly monotonicMs: number
   readonly wallMs: number
+  /** The wall clock of the client that sent the command. */
   readonly askerMs?: number
   /**
    * How much older this reading may be than the queue, if the two were not read atomically. A lease
@@ -90,76 +106,88 @@ export interface ClockReading {
 }
 
 /**
- * The year 2200. A wall clock beyond it counts as this: fences are microseconds, and numbers above 2^53 (the year 2255) no
- * longer grow by 1. Otherwise: 1. a test sets the date to 9999 while it locks;  2. all later holders get one and the same fence.
+ * The upper limit for the wall clock when it is used for fencing tokens. Tokens are microseconds,
+ * and numbers above 2^53 (the year 2255) can no longer be incremented. Without the limit, one
+ * acquisition under a fake date such as 9999 would give all later holders the same token.
  */
 const LATEST_WALL_MS = Date.UTC(2200, 0)
 
-/** Whoever waits asks every few seconds. Its place is leased anew when this part of the lease is over, so most asks change nothing. */
-const WAITED_PART = 1 / 4
+/**
+ * A waiter's lease is extended only after this fraction of it has elapsed. Waiters poll every few
+ * seconds, so most polls leave the state unchanged.
+ */
+const WAITER_RENEWAL_FRACTION = 1 / 4
 
-/** The commands that change a table. */
+/** The commands that mutate a lock table. */
 export type QueueCommand = Command<Exclude<Op, 'inspect'>>
 
-/** An entry that has left for good. Until then, its join may still arrive. */
+/** Marks a cancelled or force-released request, so that a delayed `acquire` cannot requeue it. */
 interface Tombstone {
   readonly ownerToken: string
   readonly until: number
-  readonly isEvicted: boolean
+  readonly isForceReleased: boolean
 }
 
 /**
- * Everything a table knows, in a form that survives JSON. Later versions may add fields anywhere in it. A table keeps them.
+ * The complete state of a lock table, as JSON-serializable data. Later versions may add fields at
+ * any level, and the table preserves them.
  *
- * In a log, two versions build the same state from the same lines. So if a rule of this file changes, the log needs a new format.
+ * Different versions must derive the same state from the same `file:` log, so changing a rule in
+ * this file requires a new log format.
  */
 export interface TableState {
   readonly lastFencingToken: number
-  readonly queues: readonly {
-    readonly name: string
-    readonly capacity: number
-    readonly places: readonly QueueEntry[]
-  }[]
+  readonly queues: readonly QueueState[]
   readonly gone: readonly Tombstone[]
 }
 
-const LOST = { status: 'not-found' } as const
+/** The stored form of one queue. */
+interface QueueState {
+  readonly name: string
+  readonly capacity: number
+  readonly places: readonly QueueEntry[]
+}
+
+const NOT_FOUND = { status: 'not-found' } as const
 const FORCE_RELEASED = { status: 'not-found', forceReleased: true } as const
 
 export class LockTable {
-  /**
-   * The changes since the caller last emptied these lists.
-   *
-   * - `granted`: places that began to hold.
-   * - `shifted`: waiting places that have another place before them now.
-   * - `sooner`: evicted places, and first waiters whose turn may come sooner than they were told.
-   */
+  /** Entries that were granted the lock. The caller drains this list. */
   readonly granted: QueueEntry[] = []
+  /** Waiters whose predecessor in the queue has changed. The caller drains this list. */
   readonly shifted: QueueEntry[] = []
+  /**
+   * Entries whose owners should poll now: force-released entries, and first waiters that may be
+   * granted the lock before their `retryAfterMs`. The caller drains this list.
+   */
   readonly sooner: QueueEntry[] = []
 
-  /** Whether the position or the owner of a place may have changed since the caller last set this to false. */
-  moved = true
+  /** Whether an entry's position or owner may have changed. The caller resets this flag. */
+  hasChanged = true
 
   #lastFencingToken = 0
   readonly #queues = new Map<string, Queue>()
-  readonly #places = new Map<string, QueueEntry>()
-  /** Goes through all queues, again and again. */
-  #round = this.#queues.values()
-  #gone: readonly Tombstone[] = []
-  /** The fields of a later version. */
-  #more: object = {}
+  readonly #entriesByOwnerToken = new Map<string, QueueEntry>()
+  /** A round-robin cursor over all queues, for `#sweep`. */
+  #sweepCursor = this.#queues.values()
+  #tombstones: readonly Tombstone[] = []
+  /** Fields written by a later version of holdfast, preserved unchanged. */
+  #unknownFields: object = {}
 
   get lastFencingToken(): number {
     return this.#lastFencingToken
   }
 
-  /** Lingering places count, too. Two places may have the same id. */
-  get placeCount(): number {
-    return [...this.#queues.values()].reduce((sum, { places }) => sum + places.length, 0)
+  /** The number of entries, including retained ones. Two entries may share an owner token. */
+  get entryCount(): number {
+    return [...this.#queues.values()].reduce((sum, queue) => sum + queue.places.length, 0)
   }
 
-  /** Carry out a command that is about the entries of a queue. @param owner whose entries they are */
+  /**
+   * Applies a mutating command and returns its result.
+   *
+   * @param owner - The `file:` instance that sent the command.
+   */
   apply(command: QueueCommand, now: ClockReading, owner?: string): CommandResult<QueueCommand> {
     switch (command.op) {
       case 'acquire':
@@ -175,150 +203,167 @@ export class LockTable {
     }
   }
 
-  acquire(entry: LockRequest, now: ClockReading, owner?: string): AcquireResult {
-    const queue = this.#pruned(entry.name, now)
-    const known = this.#placeOf(entry)
-    if (known && queue) return standing(queue, known, now)
-    if (this.#goneOf(entry, now)) return this.#lost(entry, now)
-    if (queue && queue.capacity !== entry.capacity) return refused('capacity-mismatch', queue, now)
-    if (queue && !entry.blocking && !hasRoom(queue, entry.weight))
-      return refused('busy', queue, now)
-    if (!queue) this.#tidy(now)
-    const joined = queue ?? this.#open(entry.name, entry.capacity)
-    joined.seenAt = now.monotonicMs
-    const place = this.#sit(joined, entry, now, owner)
-    return standing(joined, place, now)
+  acquire(request: LockRequest, now: ClockReading, owner?: string): AcquireResult {
+    const queue = this.#getPrunedQueue(request.name, now)
+    const existing = this.#findEntry(request)
+    if (existing && queue) return createStatusResult(queue, existing, now)
+    if (this.#findTombstone(request, now)) return this.#createNotFoundResult(request, now)
+    if (queue && queue.capacity !== request.capacity)
+      return createRejectedResult('capacity-mismatch', queue, now)
+    if (queue && !request.blocking && !hasRoom(queue, request.weight))
+      return createRejectedResult('busy', queue, now)
+    if (!queue) this.#sweep(now)
+    const target = queue ?? this.#createQueue(request.name, request.capacity)
+    target.lastCommandAt = now.monotonicMs
+    const entry = this.#enqueue(target, request, now, owner)
+    return createStatusResult(target, entry, now)
   }
 
-  renew(claim: RequestRef, ttlMs: number, now: ClockReading): RenewResult {
-    const queue = this.#pruned(claim.name, now)
-    const place = this.#placeOf(claim)
-    if (!queue || !place) return this.#lost(claim, now)
-    prolong(place, ttlMs, now)
-    return standing(queue, place, now)
+  renew(ref: RequestRef, ttlMs: number, now: ClockReading): RenewResult {
+    const queue = this.#getPrunedQueue(ref.name, now)
+    const entry = this.#findEntry(ref)
+    if (!queue || !entry) return this.#createNotFoundResult(ref, now)
+    extendLease(entry, ttlMs, now)
+    return createStatusResult(queue, entry, now)
   }
 
-  release(claim: RequestRef, now: ClockReading, retainMs = 0, tombstone = false): boolean {
-    if (tombstone) this.#refuseFrom(claim.ownerToken, now, false)
-    const queue = this.#pruned(claim.name, now)
-    const place = this.#placeOf(claim)
-    if (!queue || !place) return false
-    if (retainMs > 0 && place.heldAt !== undefined) {
-      place.retained = true
-      place.owner = undefined
-      lease(place, retainMs, now)
-      place.wallUntil = now.wallMs + retainMs
-      this.#tellNobody(place)
-      this.moved = true
-      queue.earliestEnd = 0
-      // The first waiter sleeps until the time that it was told, but its turn may come sooner now.
+  release(ref: RequestRef, now: ClockReading, retainMs = 0, tombstone = false): boolean {
+    if (tombstone) this.#addTombstone(ref.ownerToken, now, false)
+    const queue = this.#getPrunedQueue(ref.name, now)
+    const entry = this.#findEntry(ref)
+    if (!queue || !entry) return false
+    if (retainMs > 0 && entry.heldAt !== undefined) {
+      entry.retained = true
+      entry.owner = undefined
+      startLease(entry, retainMs, now)
+      entry.wallUntil = now.wallMs + retainMs
+      this.#cancelGrantEvent(entry)
+      this.hasChanged = true
+      queue.earliestExpiryAt = 0
+      // The retention may end before the first waiter's next scheduled poll, so wake that waiter.
       const first = queue.places[queue.holders]
       if (first) this.sooner.push(first)
     } else {
-      this.#remove(queue, place, now)
+      this.#remove(queue, entry, now)
     }
     return true
   }
 
   forceRelease(name: string, fencingToken: number, now: ClockReading): boolean {
-    const queue = this.#pruned(name, now)
-    const place = queue?.places.find((each) => each.fencingToken === fencingToken)
-    if (!queue || !place) return false
-    if (!place.retained) {
-      this.#refuseFrom(place.ownerToken, now, true)
-      this.sooner.push(place)
+    const queue = this.#getPrunedQueue(name, now)
+    const entry = queue?.places.find((each) => each.fencingToken === fencingToken)
+    if (!queue || !entry) return false
+    if (!entry.retained) {
+      this.#addTombstone(entry.ownerToken, now, true)
+      this.sooner.push(entry)
     }
-    this.#remove(queue, place, now)
+    this.#remove(queue, entry, now)
     return true
   }
 
-  /** Whether processes that `owner` has started may work under the places that it holds now. */
-  setHelpers(owner: string, areThere: boolean): void {
-    for (const place of this.#places.values())
-      if (place.owner === owner) place.hasHelpers = areThere && place.heldAt !== undefined
+  /** Records whether child processes of `owner` may be working under the locks it now holds. */
+  setHasChildren(owner: string, hasChildren: boolean): void {
+    for (const entry of this.#entriesByOwnerToken.values())
+      if (entry.owner === owner) entry.hasChildren = hasChildren && entry.heldAt !== undefined
   }
 
-  /** `owner` has died. Its places end now, except for those under which somebody may still work. Lingering places stay. */
+  /**
+   * Expires the entries of a dead owner. Locks under which its child processes may still be working
+   * get the orphan grace period. Retained entries are unaffected.
+   */
   removeOwner(owner: string, now: ClockReading): void {
-    for (const place of this.#places.values()) {
-      if (place.owner !== owner) continue
-      const { hasHelpers = false, orphanGraceMs = Infinity } = place
-      place.until = Math.min(place.until, now.monotonicMs + (hasHelpers ? orphanGraceMs : 0))
-      place.isOrphaned = true
-      this.moved = true
+    for (const entry of this.#entriesByOwnerToken.values()) {
+      if (entry.owner !== owner) continue
+      const { hasChildren = false, orphanGraceMs = Infinity } = entry
+      entry.until = Math.min(entry.until, now.monotonicMs + (hasChildren ? orphanGraceMs : 0))
+      entry.isOrphaned = true
+      this.hasChanged = true
     }
     for (const queue of this.#queues.values()) {
-      queue.earliestEnd = now.monotonicMs
+      queue.earliestExpiryAt = now.monotonicMs
       this.#prune(queue, now)
     }
   }
 
-  /** Remove everything whose time has ended, in all queues. */
+  /** Removes all expired entries and tombstones. */
   pruneAll(now: ClockReading): void {
     for (const queue of this.#queues.values()) this.#prune(queue, now)
-    this.#gone = this.#gone.filter(({ until }) => until > now.monotonicMs)
+    this.#tombstones = this.#tombstones.filter((tombstone) => tombstone.until > now.monotonicMs)
   }
 
   queue(name: string): Readonly<Queue> | undefined {
     return this.#queues.get(name)
   }
 
-  place(id: string): Readonly<QueueEntry> | undefined {
-    return this.#places.get(id)
+  getEntry(ownerToken: string): Readonly<QueueEntry> | undefined {
+    return this.#entriesByOwnerToken.get(ownerToken)
   }
 
-  /** The queues as people see them. This changes nothing, because only its log may change a replica. */
-  view(prefixes: readonly string[], now: ClockReading, waiters?: number): QueueSnapshot[] {
+  /**
+   * Returns snapshots of the queues whose names start with one of the prefixes. Read-only, because
+   * a replica may only be changed through its log.
+   */
+  view(prefixes: readonly string[], now: ClockReading, maxWaiters?: number): QueueSnapshot[] {
     const names = prefixes.flatMap((prefix) =>
       [...this.#queues.keys()].filter((each) => each.startsWith(prefix)).sort(),
     )
-    return names.flatMap((name) => this.inspect(name, now, waiters) ?? [])
+    return names.flatMap((name) => this.inspect(name, now, maxWaiters) ?? [])
   }
 
-  /** The same for one queue. `null`: nobody is in it. */
-  inspect(name: string, now: ClockReading, waiters: number = Infinity): QueueSnapshot | null {
-    const { capacity = 0, places = [] } = this.#queues.get(name) ?? {}
-    const alive = places.filter((place) => leftOf(place, now) > 0)
-    if (alive.length === 0) return null
+  /** Returns a snapshot of one queue, or `null` if it has no live entries. Read-only. */
+  inspect(name: string, now: ClockReading, maxWaiters: number = Infinity): QueueSnapshot | null {
+    const queue = this.#queues.get(name)
+    if (!queue) return null
+    const { capacity } = queue
+    const live = queue.places.filter((entry) => getRemainingMs(entry, now) > 0)
+    if (live.length === 0) return null
     let weight = 0
-    const holders = alive.filter((place) => (weight += place.weight) <= capacity).length
-    const entries = alive
-      .slice(0, holders + waiters)
-      .map((place, index) => view(place, now, index < holders))
-    const more = alive.length - entries.length
+    const holderCount = live.filter((entry) => (weight += entry.weight) <= capacity).length
+    const snapshots = live
+      .slice(0, holderCount + maxWaiters)
+      .map((entry, index) => createSnapshot(entry, now, index < holderCount))
+    const omittedWaiters = live.length - snapshots.length
     return {
-      ...{ name, capacity, holders: entries.slice(0, holders), waiters: entries.slice(holders) },
-      ...(more > 0 ? { omittedWaiters: more } : {}),
+      name,
+      capacity,
+      holders: snapshots.slice(0, holderCount),
+      waiters: snapshots.slice(holderCount),
+      ...(omittedWaiters > 0 ? { omittedWaiters } : {}),
     }
   }
 
   dump(): TableState {
-    const queues = [...this.#queues.values()].map(({ more, name, capacity, places }) => ({
-      ...more,
-      name,
-      capacity,
-      places,
+    const queues = [...this.#queues.values()].map((queue): QueueState => ({
+      ...queue.unknownFields,
+      name: queue.name,
+      capacity: queue.capacity,
+      places: queue.places,
     }))
-    return { ...this.#more, lastFencingToken: this.#lastFencingToken, queues, gone: this.#gone }
+    return {
+      ...this.#unknownFields,
+      lastFencingToken: this.#lastFencingToken,
+      queues,
+      gone: this.#tombstones,
+    }
   }
 
-  static load({ lastFencingToken, queues, gone, ...more }: TableState): LockTable {
+  static load({ lastFencingToken, queues, gone, ...unknownFields }: TableState): LockTable {
     const table = new LockTable()
     table.#lastFencingToken = lastFencingToken
-    table.#gone = gone
-    table.#more = more
-    for (const { name, capacity, places, ...more } of queues) {
-      const queue = table.#open(name, capacity, more)
-      queue.earliestEnd = 0
-      for (const place of places) {
+    table.#tombstones = gone
+    table.#unknownFields = unknownFields
+    for (const { name, capacity, places, ...unknownFields } of queues) {
+      const queue = table.#createQueue(name, capacity, unknownFields)
+      queue.earliestExpiryAt = 0
+      for (const entry of places) {
         const copy = {
-          ...place,
-          metadata: place.metadata,
-          owner: place.owner,
-          heldAt: place.heldAt,
+          ...entry,
+          metadata: entry.metadata,
+          owner: entry.owner,
+          heldAt: entry.heldAt,
         }
         queue.places.push(copy)
-        table.#places.set(copy.ownerToken, copy)
+        table.#entriesByOwnerToken.set(copy.ownerToken, copy)
         if (copy.heldAt === undefined) continue
         queue.holders += 1
         queue.heldWeight += copy.weight
@@ -327,84 +372,100 @@ export class LockTable {
     return table
   }
 
-  #open(name: string, capacity: number, more: object = {}): Queue {
-    const counts = { holders: 0, heldWeight: 0, earliestEnd: Infinity, seenAt: -Infinity }
-    const queue: Queue = { name, capacity, places: [], ...counts, more }
+  #createQueue(name: string, capacity: number, unknownFields: object = {}): Queue {
+    const queue: Queue = {
+      name,
+      capacity,
+      places: [],
+      holders: 0,
+      heldWeight: 0,
+      earliestExpiryAt: Infinity,
+      lastCommandAt: -Infinity,
+      unknownFields,
+    }
     this.#queues.set(name, queue)
     return queue
   }
 
-  #sit(queue: Queue, entry: LockRequest, now: ClockReading, owner: string | undefined): QueueEntry {
-    const { ttlMs, capacity, blocking, ...lasting } = entry
-    const fencingToken = Math.max(
-      this.#lastFencingToken + 1,
-      Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000),
-    )
+  #enqueue(
+    queue: Queue,
+    request: LockRequest,
+    now: ClockReading,
+    owner: string | undefined,
+  ): QueueEntry {
+    const { ttlMs, capacity, blocking, ...storedFields } = request
+    const wallMicros = Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000)
+    const fencingToken = Math.max(this.#lastFencingToken + 1, wallMicros)
     this.#lastFencingToken = fencingToken
-    const place: QueueEntry = {
+    const entry: QueueEntry = {
       metadata: undefined,
-      ...lasting,
+      ...storedFields,
       fencingToken,
       owner,
       until: 0,
       keptMs: 0,
-      joinedAt: now.monotonicMs,
+      enqueuedAt: now.monotonicMs,
       heldAt: undefined,
       retained: false,
     }
-    lease(place, entry.waiterTtlMs, now)
-    queue.places.push(place)
-    this.#places.set(place.ownerToken, place)
-    this.moved = true
+    startLease(entry, request.waiterTtlMs, now)
+    queue.places.push(entry)
+    this.#entriesByOwnerToken.set(entry.ownerToken, entry)
+    this.hasChanged = true
     this.#grant(queue, now)
-    if (place.heldAt !== undefined) lease(place, ttlMs, now)
-    queue.earliestEnd = Math.min(queue.earliestEnd, place.until)
-    return place
+    if (entry.heldAt !== undefined) startLease(entry, ttlMs, now)
+    queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, entry.until)
+    return entry
   }
 
-  /** Let the next places hold, as long as they fit. Their owners have one turn to ask, and get their own ttl then. */
+  /**
+   * Promotes waiters in FIFO order while they fit the capacity. A promoted entry gets the claim
+   * timeout as its lease, and its full TTL with the next renewal.
+   */
   #grant(queue: Queue, now: ClockReading): void {
     for (;;) {
       const next = queue.places[queue.holders]
       if (!next || queue.heldWeight + next.weight > queue.capacity) return
       next.heldAt = now.monotonicMs
-      lease(next, turnOf(next), now)
-      queue.earliestEnd = Math.min(queue.earliestEnd, next.until)
-      this.moved = true
+      startLease(next, getClaimTimeoutMs(next), now)
+      queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, next.until)
+      this.hasChanged = true
       queue.holders += 1
       queue.heldWeight += next.weight
       this.granted.push(next)
     }
   }
 
-  #remove(queue: Queue, place: QueueEntry, now: ClockReading): void {
-    this.#forget(queue, place)
+  #remove(queue: Queue, entry: QueueEntry, now: ClockReading): void {
+    this.#detach(queue, entry)
     this.#grant(queue, now)
     if (queue.places.length === 0) this.#queues.delete(queue.name)
   }
 
-  #forget(queue: Queue, place: QueueEntry): void {
-    const index = indexOf(queue, place.fencingToken)
+  #detach(queue: Queue, entry: QueueEntry): void {
+    const index = findPosition(queue, entry.fencingToken)
     queue.places.splice(index, 1)
-    this.moved = true
-    // A join that arrived twice may have given the id a new place while this one lingered. The new place stays known.
-    if (this.#places.get(place.ownerToken) === place) this.#places.delete(place.ownerToken)
+    this.hasChanged = true
+    // A duplicate `acquire` may have created a second entry with this owner token while this one
+    // was retained. Keep the second entry indexed.
+    if (this.#entriesByOwnerToken.get(entry.ownerToken) === entry)
+      this.#entriesByOwnerToken.delete(entry.ownerToken)
     const next = queue.places[index]
     if (next && next.heldAt === undefined) this.shifted.push(next)
-    if (place.heldAt === undefined) return
-    // An eviction prunes first. That may just have let the evicted place hold.
-    this.#tellNobody(place)
+    if (entry.heldAt === undefined) return
+    // A force release prunes first, which may have just promoted the entry that is being removed.
+    this.#cancelGrantEvent(entry)
     queue.holders -= 1
-    queue.heldWeight -= place.weight
+    queue.heldWeight -= entry.weight
   }
 
-  /** The place began to hold, but its owner must no longer be told. */
-  #tellNobody(place: QueueEntry): void {
-    const granted = this.granted.lastIndexOf(place)
+  /** Withdraws the pending grant notification of an entry that has since been released. */
+  #cancelGrantEvent(entry: QueueEntry): void {
+    const granted = this.granted.lastIndexOf(entry)
     if (granted !== -1) this.granted.splice(granted, 1)
   }
 
-  #pruned(name: string, now: ClockReading): Queue | undefined {
+  #getPrunedQueue(name: string, now: ClockReading): Queue | undefined {
     const queue = this.#queues.get(name)
     if (!queue) return undefined
     this.#prune(queue, now)
@@ -412,100 +473,114 @@ export class LockTable {
   }
 
   /**
-   * End the places whose time is over, and let the next ones hold.
+   * Removes expired entries and promotes waiters.
    *
-   * If a holder has not given its place back, the waiters may be dead as well, as when a machine fails. So each has one turn to ask. Otherwise,
-   * each of them would get the lock in turn.
+   * If a holder expired without releasing, the waiters may have crashed with it, as in a host
+   * failure. Their leases are therefore all cut to the claim timeout at once. Otherwise each dead
+   * waiter would be promoted, and block the queue, one after another.
    */
   #prune(queue: Queue, now: ClockReading): void {
-    const wasSetBack = now.monotonicMs < queue.seenAt
-    queue.seenAt = now.monotonicMs
-    if (now.monotonicMs < queue.earliestEnd && !wasSetBack) return
-    const ended = queue.places.filter((each) => leftOf(each, now) <= 0)
-    for (const place of ended) this.#forget(queue, place)
+    const wasSetBack = now.monotonicMs < queue.lastCommandAt
+    queue.lastCommandAt = now.monotonicMs
+    if (now.monotonicMs < queue.earliestExpiryAt && !wasSetBack) return
+    const expired = queue.places.filter((each) => getRemainingMs(each, now) <= 0)
+    for (const entry of expired) this.#detach(queue, entry)
     const { lagMs = 0 } = now
-    const isSilent = ended.some(({ heldAt, retained }) => heldAt !== undefined && !retained)
-    for (const place of queue.places) {
-      const leftMs = leftOf(place, now)
-      const claimTimeoutMs = isSilent && place.heldAt === undefined ? turnOf(place) : Infinity
-      const byClockMs = untilEnd(place, now)
-      if (leftMs > claimTimeoutMs || leftMs > byClockMs)
-        lease(place, Math.min(leftMs, claimTimeoutMs), now)
-      else if (byClockMs > leftMs + lagMs) {
-        // The clock was set back. The lease restarts at the latest time that it can be now.
-        lease(place, leftMs, now)
-        place.until += lagMs
+    const hasHolderExpired = expired.some(
+      ({ heldAt, retained }) => heldAt !== undefined && !retained,
+    )
+    for (const entry of queue.places) {
+      const remainingMs = getRemainingMs(entry, now)
+      const claimTimeoutMs =
+        hasHolderExpired && entry.heldAt === undefined ? getClaimTimeoutMs(entry) : Infinity
+      const serverRemainingMs = getServerRemainingMs(entry, now)
+      if (remainingMs > claimTimeoutMs || remainingMs > serverRemainingMs)
+        startLease(entry, Math.min(remainingMs, claimTimeoutMs), now)
+      else if (serverRemainingMs > remainingMs + lagMs) {
+        // The clock was set back. Restart the lease at the latest possible current time.
+        startLease(entry, remainingMs, now)
+        entry.until += lagMs
       }
-      // The clock of a process keeps a place only once. One that stands still would keep a dead holder for ever.
-      if (byClockMs <= 0) place.askedAt = 0
+      // A client's clock can postpone an expiry only once. Otherwise a stopped client clock would
+      // keep a dead holder forever.
+      if (serverRemainingMs <= 0) entry.clientLeaseStartAt = 0
     }
     this.#grant(queue, now)
-    queue.earliestEnd = queue.places.reduce(
-      (earliest, { until, wallUntil }) => Math.min(earliest, wallUntil === undefined ? until : 0),
+    queue.earliestExpiryAt = queue.places.reduce(
+      (earliest, entry) => Math.min(earliest, entry.wallUntil === undefined ? entry.until : 0),
       Infinity,
     )
     if (queue.places.length === 0) this.#queues.delete(queue.name)
   }
 
   /**
-   * Forget names that are no longer used. For each new name, this checks two others, so names go as fast as they come.
+   * Garbage-collects abandoned queues. Checks two queues for each new one, so that collection keeps
+   * up with creation.
    *
-   * Two replicas may be at different points of their rounds. So this removes only queues in which everything has ended by the monotonic
-   * clock: no later command can tell whether they are still there.
+   * The cursors of two replicas may differ, so this only removes queues whose entries have all
+   * expired by the monotonic clock. No later command can observe whether those still exist.
    */
-  #tidy(now: ClockReading): void {
-    for (let looks = 0; looks < 2 && this.#queues.size > 0; looks += 1) {
-      const { value: queue } = this.#round.next()
-      if (!queue) this.#round = this.#queues.values()
-      else if (queue.places.every(({ until }) => until <= now.monotonicMs)) this.#prune(queue, now)
+  #sweep(now: ClockReading): void {
+    for (let checked = 0; checked < 2 && this.#queues.size > 0; checked += 1) {
+      const { value: queue } = this.#sweepCursor.next()
+      if (!queue) this.#sweepCursor = this.#queues.values()
+      else if (queue.places.every((entry) => entry.until <= now.monotonicMs))
+        this.#prune(queue, now)
     }
   }
 
-  /** The answer for an entry that is not there. */
-  #lost(claim: RequestRef, now: ClockReading): NotFoundResult {
-    return this.#goneOf(claim, now)?.isEvicted ? FORCE_RELEASED : LOST
+  #createNotFoundResult(ref: RequestRef, now: ClockReading): NotFoundResult {
+    return this.#findTombstone(ref, now)?.isForceReleased ? FORCE_RELEASED : NOT_FOUND
   }
 
-  #goneOf({ ownerToken }: RequestRef, now: ClockReading): Tombstone | undefined {
-    return this.#gone.find((each) => each.ownerToken === ownerToken && each.until > now.monotonicMs)
-  }
-
-  #refuseFrom(id: string, now: ClockReading, isEvicted: boolean): void {
-    const others = this.#gone.filter(
-      (each) => each.ownerToken !== id && each.until > now.monotonicMs,
+  #findTombstone({ ownerToken }: RequestRef, now: ClockReading): Tombstone | undefined {
+    return this.#tombstones.find(
+      (each) => each.ownerToken === ownerToken && each.until > now.monotonicMs,
     )
-    this.#gone = [
+  }
+
+  #addTombstone(ownerToken: string, now: ClockReading, isForceReleased: boolean): void {
+    const others = this.#tombstones.filter(
+      (each) => each.ownerToken !== ownerToken && each.until > now.monotonicMs,
+    )
+    this.#tombstones = [
       ...others,
-      { ownerToken: id, until: now.monotonicMs + TOMBSTONE_TTL_MS, isEvicted },
+      { ownerToken, until: now.monotonicMs + TOMBSTONE_TTL_MS, isForceReleased },
     ]
   }
 
-  /** The place of a claim. A lingering place has no owner, so no claim finds it. */
-  #placeOf(claim: RequestRef): QueueEntry | undefined {
-    const place = this.#places.get(claim.ownerToken)
-    return place && place.name === claim.name && !place.retained ? place : undefined
+  /** Finds the entry of a request. Ignores retained entries, which no longer have an owner. */
+  #findEntry(ref: RequestRef): QueueEntry | undefined {
+    const entry = this.#entriesByOwnerToken.get(ref.ownerToken)
+    return entry && entry.name === ref.name && !entry.retained ? entry : undefined
   }
 }
 
-/** A lease of this length begins now. A request that was sent earlier may arrive later, and its clock does not count. */
-function lease(place: QueueEntry, ms: number, now: ClockReading): void {
-  place.until = now.monotonicMs + ms
-  place.keptMs = ms
-  if (now.askerMs !== undefined) place.askedAt = Math.max(now.askerMs, place.askedAt ?? 0)
+/**
+ * Starts a lease of `durationMs`. Commands can arrive out of order, so the recorded client time
+ * never moves backwards.
+ */
+function startLease(entry: QueueEntry, durationMs: number, now: ClockReading): void {
+  entry.until = now.monotonicMs + durationMs
+  entry.keptMs = durationMs
+  if (now.askerMs !== undefined)
+    entry.clientLeaseStartAt = Math.max(now.askerMs, entry.clientLeaseStartAt ?? 0)
 }
 
-/** How long it keeps its place when its turn has come, until its owner asks. */
-function turnOf({ claimTimeoutMs, waiterTtlMs }: QueueEntry): number {
+/** Returns the TTL between the promotion of a waiter and its first renewal as a holder. */
+function getClaimTimeoutMs({ claimTimeoutMs, waiterTtlMs }: QueueEntry): number {
   return claimTimeoutMs ?? waiterTtlMs
 }
 
-function prolong(place: QueueEntry, ttlMs: number, now: ClockReading): void {
-  const leftMs = leftOf(place, now)
-  if (place.heldAt === undefined) {
-    if (leftMs < place.waiterTtlMs * (1 - WAITED_PART)) lease(place, place.waiterTtlMs, now)
+function extendLease(entry: QueueEntry, ttlMs: number, now: ClockReading): void {
+  const remainingMs = getRemainingMs(entry, now)
+  if (entry.heldAt === undefined) {
+    if (remainingMs < entry.waiterTtlMs * (1 - WAITER_RENEWAL_FRACTION))
+      startLease(entry, entry.waiterTtlMs, now)
   } else {
-    // A request that was sent earlier can land later, so a lease is never made shorter. But its holder counts from now.
-    lease(place, Math.max(leftMs, ttlMs), now)
+    // Renewals can arrive out of order, so never shorten a lease. Restart it in any case, because
+    // the holder measures its validity from this renewal.
+    startLease(entry, Math.max(remainingMs, ttlMs), now)
   }
 }
 
@@ -513,60 +588,68 @@ function hasRoom(queue: Queue, weight: number): boolean {
   return queue.holders === queue.places.length && queue.heldWeight + weight <= queue.capacity
 }
 
-function standing(queue: Queue, place: QueueEntry, now: ClockReading): HeldResult | WaitingResult {
-  const { fencingToken } = place
-  const ttlMs = leftOf(place, now)
-  if (place.heldAt !== undefined) return { status: 'held', fencingToken, ttlMs }
-  const ahead = indexOf(queue, fencingToken)
-  // Only the first waiter is told when the first holder may end. Otherwise all waiters would ask at once at that time.
-  const retryAfterMs = ahead === queue.holders ? firstLeft(queue, now) : ttlMs
+function createStatusResult(
+  queue: Queue,
+  entry: QueueEntry,
+  now: ClockReading,
+): HeldResult | WaitingResult {
+  const { fencingToken } = entry
+  const ttlMs = getRemainingMs(entry, now)
+  if (entry.heldAt !== undefined) return { status: 'held', fencingToken, ttlMs }
+  const ahead = findPosition(queue, fencingToken)
+  // Only the first waiter polls when the earliest holder expires, which avoids a thundering herd.
+  const retryAfterMs = ahead === queue.holders ? getMinHolderRemainingMs(queue, now) : ttlMs
   return { status: 'waiting', fencingToken, ttlMs, ahead, retryAfterMs }
 }
 
-function refused(
+function createRejectedResult(
   reason: RejectedResult['reason'],
   queue: Queue,
   now: ClockReading,
 ): RejectedResult {
-  const holder = queue.places[0]!.metadata
+  const holderMetadata = queue.places[0]!.metadata
   return {
     status: 'rejected',
     reason,
-    retryAfterMs: firstLeft(queue, now),
-    ...(holder === undefined ? {} : { holderMetadata: holder }),
+    retryAfterMs: getMinHolderRemainingMs(queue, now),
+    ...(holderMetadata === undefined ? {} : { holderMetadata }),
     ...(reason === 'capacity-mismatch' ? { capacity: queue.capacity } : {}),
   }
 }
 
-/** The time until the first of the holders ends if it does not renew. */
-function firstLeft(queue: Queue, now: ClockReading): number {
+/** Returns the time until the earliest holder expires, unless it renews. */
+function getMinHolderRemainingMs(queue: Queue, now: ClockReading): number {
   let first = Infinity
   for (let index = 0; index < queue.holders; index += 1)
-    first = Math.min(first, leftOf(queue.places[index]!, now))
+    first = Math.min(first, getRemainingMs(queue.places[index]!, now))
   return first
 }
 
-/** The time until a place ends if it is not renewed. */
-function leftOf(place: QueueEntry, now: ClockReading): number {
-  const { keptMs, askedAt, retained } = place
-  // If more is left than the lease is long, the coordinator's clock was set back. The lease begins again.
-  const leftMs = Math.min(untilEnd(place, now), keptMs)
-  // Nobody works under a lingering place, so there, the coordinator alone decides.
-  if (leftMs > 0 || retained || askedAt === undefined || now.askerMs === undefined) return leftMs
-  // Whoever asks may have seen less time pass. Then the coordinator's clock has jumped ahead.
-  return Math.max(leftMs, Math.min(keptMs - (now.askerMs - askedAt), keptMs))
+/** Returns the time until an entry expires, unless it is renewed. */
+function getRemainingMs(entry: QueueEntry, now: ClockReading): number {
+  const { clientLeaseStartAt, retained } = entry
+  // If more time remains than the lease's duration, the server's clock was set back, and the lease
+  // restarts.
+  const remainingMs = Math.min(getServerRemainingMs(entry, now), entry.keptMs)
+  // No work runs under a retained entry, so the server's clock alone decides when it expires.
+  if (remainingMs > 0 || retained || clientLeaseStartAt === undefined || now.askerMs === undefined)
+    return remainingMs
+  // If less time has passed on the client's clock, the server's clock has jumped forward.
+  const clientElapsedMs = Math.max(0, now.askerMs - clientLeaseStartAt)
+  return Math.max(remainingMs, entry.keptMs - clientElapsedMs)
 }
 
 /**
- * The same by the coordinator's clocks. A lingering place ends by the one that is ahead, because the monotonic clock stands still while a machine
- * sleeps, and a laptop would skip a daily job.
+ * Returns the time until an entry expires by the server's clocks alone. A retained entry expires by
+ * whichever clock is ahead: the monotonic clock stops during system suspend, which would make a
+ * laptop skip a daily job.
  */
-function untilEnd({ until, wallUntil = Infinity }: QueueEntry, now: ClockReading): number {
-  return Math.min(until - now.monotonicMs, wallUntil - now.wallMs)
+function getServerRemainingMs(entry: QueueEntry, now: ClockReading): number {
+  return Math.min(entry.until - now.monotonicMs, (entry.wallUntil ?? Infinity) - now.wallMs)
 }
 
-/** The index of the place with this fence, if it is there. Places stand in the order of their fences. */
-function indexOf(queue: Queue, fencingToken: number): number {
+/** Finds the index of a queued entry by binary search. Queues are sorted by fencing token. */
+function findPosition(queue: Queue, fencingToken: number): number {
   let low = 0
   let high = queue.places.length - 1
   while (low < high) {
@@ -577,15 +660,15 @@ function indexOf(queue: Queue, fencingToken: number): number {
   return low
 }
 
-function view(place: QueueEntry, now: ClockReading, holds: boolean): RequestSnapshot {
+function createSnapshot(entry: QueueEntry, now: ClockReading, isHolder: boolean): RequestSnapshot {
   const nowMs = now.monotonicMs
   return {
-    fencingToken: place.fencingToken,
-    weight: place.weight,
-    ageMs: Math.max(0, nowMs - place.joinedAt),
-    remainingMs: leftOf(place, now),
-    retained: place.retained,
-    ...(holds ? { heldMs: Math.max(0, nowMs - (place.heldAt ?? nowMs)) } : {}),
-    ...(place.metadata === undefined ? {} : { metadata: place.metadata }),
+    fencingToken: entry.fencingToken,
+    weight: entry.weight,
+    ageMs: Math.max(0, nowMs - entry.enqueuedAt),
+    remainingMs: getRemainingMs(entry, now),
+    retained: entry.retained,
+    ...(isHolder ? { heldMs: Math.max(0, nowMs - (entry.heldAt ?? nowMs)) } : {}),
+    ...(entry.metadata === undefined ? {} : { metadata: entry.metadata }),
   }
 }

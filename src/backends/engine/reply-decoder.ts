@@ -1,12 +1,15 @@
-/** Translates between the contract and a queue that runs on a server, in a script or a function. Times are microseconds. */
+/**
+ * Decodes the replies of a server-side queue implementation (a Redis script or a SQL function) into
+ * command results. Durations in replies are microseconds.
+ */
 import type { Command, QueueSnapshot, AcquireResult } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { unknownCommand } from '../../util/command.ts'
 
-/** Some clients are set to return numbers as text. */
+/** A number in a reply. Some drivers are configured to return numbers as strings. */
 export type Numeric = number | string
 
-type ScriptAnswer =
+type StatusReply =
   | readonly ['held', fencingToken: Numeric, ttl: Numeric]
   | readonly ['waiting', fencingToken: Numeric, ttl: Numeric, ahead: Numeric, retryAfter: Numeric]
   | readonly [
@@ -14,126 +17,129 @@ type ScriptAnswer =
       reason: 'busy' | 'capacity-mismatch',
       retryAfter: Numeric,
       capacity: Numeric,
-      holder: string,
+      holderMetadata: string,
     ]
-  | readonly ['not-found', evicted: Numeric]
+  | readonly ['not-found', forceReleased: Numeric]
 
-/** The outcome of a command, from the answer of the server. */
-export function outcomeOf(command: Command, said: unknown): unknown {
+/** Decodes the server's reply to a command into the command's result. */
+export function outcomeOf(command: Command, rawReply: unknown): unknown {
   switch (command.op) {
     case 'acquire':
-      return standingOf(said)
     case 'renew':
-      return standingOf(said)
+      return decodeStatus(rawReply)
     case 'inspect':
-      return viewOf(command.name, said as Looked)
+      return decodeSnapshot(command.name, rawReply as InspectReply)
     case 'release':
     case 'forceRelease':
-      return yes(said)
+      return decodeBoolean(rawReply)
     default:
       return unknownCommand(command)
   }
 }
 
-function standingOf(said: unknown): AcquireResult {
-  const answer = said as ScriptAnswer
-  switch (answer[0]) {
+function decodeStatus(rawReply: unknown): AcquireResult {
+  const reply = rawReply as StatusReply
+  switch (reply[0]) {
     case 'held':
-      return { status: 'held', fencingToken: Number(answer[1]), ttlMs: millis(answer[2]) }
+      return { status: 'held', fencingToken: Number(reply[1]), ttlMs: toMillis(reply[2]) }
     case 'waiting': {
-      const [, fencingToken, ttl, ahead, retryAfter] = answer
+      const [, fencingToken, ttl, ahead, retryAfter] = reply
       return {
         status: 'waiting',
         fencingToken: Number(fencingToken),
-        ttlMs: millis(ttl),
+        ttlMs: toMillis(ttl),
         ahead: Number(ahead),
-        retryAfterMs: millis(retryAfter),
+        retryAfterMs: toMillis(retryAfter),
       }
     }
     case 'rejected': {
-      const [, reason, retryAfter, capacity, holder] = answer
+      const [, reason, retryAfter, capacity, holderMetadata] = reply
       return {
         status: 'rejected',
         reason,
-        retryAfterMs: millis(retryAfter),
-        ...(holder === '' ? {} : { holderMetadata: holder }),
+        retryAfterMs: toMillis(retryAfter),
+        ...(holderMetadata === '' ? {} : { holderMetadata }),
         ...(reason === 'capacity-mismatch' ? { capacity: Number(capacity) } : {}),
       }
     }
     case 'not-found':
-      return yes(answer[1]) ? { status: 'not-found', forceReleased: true } : { status: 'not-found' }
+      return decodeBoolean(reply[1])
+        ? { status: 'not-found', forceReleased: true }
+        : { status: 'not-found' }
     default:
-      throw unknownAnswer(answer)
+      throw createUnknownReplyError(reply)
   }
 }
 
-/** Without hints, a waiter asks again after this time, multiplied by the number of entries ahead of it. */
-const ASK_AGAIN_MS = 50
+/** The polling interval of a waiter that receives no events, per request ahead of it. */
+const POLL_INTERVAL_MS = 50
 
-/** The same answer for a process that no hint reaches. */
-export function withoutHints<S extends AcquireResult>(answer: S): S {
-  if (answer.status !== 'waiting') return answer
-  return { ...answer, retryAfterMs: Math.min(answer.retryAfterMs, ASK_AGAIN_MS * answer.ahead) }
+/** Shortens a waiter's `retryAfterMs` for a client that receives no events and has to poll. */
+export function withoutHints<S extends AcquireResult>(result: S): S {
+  if (result.status !== 'waiting') return result
+  return { ...result, retryAfterMs: Math.min(result.retryAfterMs, POLL_INTERVAL_MS * result.ahead) }
 }
 
-type Looked = readonly [
+type InspectReply = readonly [
   capacity: Numeric,
   holders: Numeric,
-  entries: readonly LookedEntry[],
-  /** How many entries there are, if these may not be all. */
+  entries: readonly InspectReplyEntry[],
+  /** The total number of entries in the queue, if `entries` may be truncated. */
   count?: Numeric,
 ]
-type LookedEntry = readonly [
+type InspectReplyEntry = readonly [
   fencingToken: Numeric,
   weight: Numeric,
   age: Numeric,
   held: Numeric,
   ttl: Numeric,
   retained: Numeric,
-  info: string,
+  metadata: string,
 ]
 
-function viewOf(
+function decodeSnapshot(
   name: string,
-  [capacity, holders, entries, count = 0]: Looked,
+  [capacity, holders, entries, count = 0]: InspectReply,
 ): QueueSnapshot | null {
   if (entries.length === 0) return null
-  const places = entries.map(([fencingToken, weight, age, held, ttl, retained, info]) => ({
+  const snapshots = entries.map(([fencingToken, weight, age, held, ttl, retained, metadata]) => ({
     fencingToken: Number(fencingToken),
     weight: Number(weight),
-    ageMs: millis(age),
-    remainingMs: millis(ttl),
-    retained: yes(retained),
-    ...(Number(held) < 0 ? {} : { heldMs: millis(held) }),
-    ...(info === '' ? {} : { metadata: info }),
+    ageMs: toMillis(age),
+    remainingMs: toMillis(ttl),
+    retained: decodeBoolean(retained),
+    ...(Number(held) < 0 ? {} : { heldMs: toMillis(held) }),
+    ...(metadata === '' ? {} : { metadata }),
   }))
   return {
     name,
     capacity: Number(capacity),
-    holders: places.slice(0, Number(holders)),
-    waiters: places.slice(Number(holders)),
-    ...(Number(count) > places.length ? { omittedWaiters: Number(count) - places.length } : {}),
+    holders: snapshots.slice(0, Number(holders)),
+    waiters: snapshots.slice(Number(holders)),
+    ...(Number(count) > snapshots.length
+      ? { omittedWaiters: Number(count) - snapshots.length }
+      : {}),
   }
 }
 
-function millis(micros: Numeric): number {
-  return Number(micros) / 1000
+function toMillis(microseconds: Numeric): number {
+  return Number(microseconds) / 1000
 }
 
-/** Rounds up, so that no lease is shorter than was asked for. */
+/** Converts milliseconds to microseconds. Rounds up, so that no lease is shorter than requested. */
 export function micros(ms: number): number {
   return Math.ceil(ms * 1000)
 }
 
-/** Decodes the answer of a verb that says whether it found the entry. */
-function yes(answer: unknown): boolean {
-  if (typeof answer === 'object') throw unknownAnswer(answer)
-  return Number(answer) === 1
+/** Decodes a 0 or 1 flag, such as whether `release` found the request. */
+function decodeBoolean(reply: unknown): boolean {
+  if (typeof reply === 'object') throw createUnknownReplyError(reply)
+  return Number(reply) === 1
 }
 
-function unknownAnswer(answer: unknown): BackendError {
+function createUnknownReplyError(reply: unknown): BackendError {
   return new BackendError(
     'INVALID_CONFIG',
-    `the server gave an answer that holdfast does not know: ${JSON.stringify(answer).slice(0, 80)}`,
+    `unrecognized reply from the server: ${JSON.stringify(reply).slice(0, 80)}; check that the URL points to a supported server`,
   )
 }

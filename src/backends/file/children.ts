@@ -66,8 +66,8 @@ function stopTracking(): void {
 }
 
 /**
- * Finds the children that were spawned before the subscription, except those that are `unref()`ed.
- * The public API reports only that they exist, so the deprecated one (DEP0161) is called if they do.
+ * Finds the children that were spawned before the subscription, except `unref()`ed ones. The public
+ * API reports only whether any exist, so the deprecated one (DEP0161) is called if so.
  */
 function findEarlierChildren(): ChildProcess[] {
   if (!process.getActiveResourcesInfo?.().includes('ProcessWrap')) return []
@@ -102,7 +102,7 @@ function track(child: ChildProcess): void {
 function handleExit(this: ChildProcess): void {
   const id = children.get(this)
   children.delete(this)
-  // Where pids prove nothing, a remembered child could never be forgotten.
+  // On systems where pids cannot prove an exit, a remembered child could never be forgotten.
   if (id && identifySelf()) {
     exited = [...exited, id]
     if (exited.length % PRUNE_BATCH === 0) return prune()

@@ -1,8 +1,8 @@
 /**
- * The clock that all processes of a machine share, and the identity that tells one such clock from another.
+ * The clock that all processes on a host share.
  *
- * CLOCK_MONOTONIC shows the same number in every process. It starts again with each boot, and a Linux time namespace shifts it. So a store
- * remembers which clock its times came from.
+ * CLOCK_MONOTONIC has the same value in every process, but it restarts at each boot, and a Linux
+ * time namespace offsets it. A store therefore records which clock its timestamps came from.
  */
 import { BackendError } from '../../errors.ts'
 import { bootId, timeNamespace } from '../shared/platform.ts'
@@ -13,7 +13,7 @@ import { machineMs } from '../../runtime/runtime.ts'
 export interface ClockIdentity {
   /** Changes with every boot. */
   readonly boot: string
-  /** The time namespace. The text has no meaning and is only compared. */
+  /** An opaque identifier of the Linux time namespace. */
   readonly namespace: string
 }
 
@@ -22,19 +22,23 @@ export interface FileClock {
   readonly identity: ClockIdentity
 }
 
-/** Taken when this module is loaded. Other processes use the store as well, and must not see the fake date of a test. */
+/**
+ * Captured at load time, so that a test's fake date is not written to a store shared with others.
+ */
 const { now: readWallMs } = Date
 
-export function machineClock(): FileClock {
+export function createMachineClock(): FileClock {
   let identity: ClockIdentity | undefined
-  let wall: FineWall | undefined
+  let wallClock: PreciseWallClock | undefined
   return {
     now() {
-      wall ??= new FineWall(performance.timeOrigin + performance.now() - firstReading())
-      // Don't use performance.now() and an offset. A process that is stopped while it reads the two would be behind all others for good,
-      // and its entries would end earlier than it thinks.
+      wallClock ??= new PreciseWallClock(
+        performance.timeOrigin + performance.now() - readInitialMonotonicMs(),
+      )
+      // Do not use performance.now() plus an offset. A process that was paused while measuring the
+      // offset would lag permanently, and its leases would expire earlier than it expects.
       const monotonicMs = machineMs()
-      return { monotonicMs, wallMs: wall.at(monotonicMs, readWallMs()) }
+      return { monotonicMs, wallMs: wallClock.refine(monotonicMs, readWallMs()) }
     },
     get identity() {
       identity ??= { boot: bootId(), namespace: timeNamespace() }
@@ -43,8 +47,13 @@ export function machineClock(): FileClock {
   }
 }
 
-/** @throws BackendError where processes could not compare their times, and two would hold at once */
-function firstReading(): number {
+/**
+ * Reads the host's monotonic clock for the first time.
+ *
+ * @throws `INVALID_CONFIG` if the reading is not comparable between processes, which would break
+ *   mutual exclusion.
+ */
+function readInitialMonotonicMs(): number {
   try {
     return machineMs()
   } catch (cause) {
@@ -53,24 +62,25 @@ function firstReading(): number {
 }
 
 /**
- * The wall clock to a microsecond, on a machine that reports whole milliseconds. It is the monotonic clock plus an offset. The offset
- * changes only when somebody sets the wall clock, and each reading says within which millisecond it lies.
+ * A wall clock with microsecond resolution, derived from one that reports whole milliseconds. It is
+ * the monotonic clock plus an offset. The offset changes only when the wall clock is set, and each
+ * reading bounds it to within a millisecond.
  *
- * Fences come from this clock. Otherwise: 1. A store is removed while somebody draws from it, and another one is made.  2. Both grant
- * within one millisecond, with the same fence, and no resource can tell the two holders apart.
+ * Fencing tokens come from this clock. With millisecond resolution, a store that was just removed
+ * and its replacement could issue the same token to two holders.
  */
-export class FineWall {
-  #aheadMs: number
+export class PreciseWallClock {
+  #offsetMs: number
 
-  /** @param aheadMs roughly how far the wall clock is ahead of the monotonic clock */
-  constructor(aheadMs: number) {
-    this.#aheadMs = aheadMs
+  /** @param offsetMs - An estimate of the wall clock minus the monotonic clock. */
+  constructor(offsetMs: number) {
+    this.#offsetMs = offsetMs
   }
 
-  /** The two clocks must be read one right after the other. */
-  at(monotonicMs: number, wallMs: number): number {
-    const fineMs = Math.min(Math.max(monotonicMs + this.#aheadMs, wallMs), wallMs + 0.999)
-    this.#aheadMs = fineMs - monotonicMs
-    return Math.floor(fineMs * 1000) / 1000
+  /** Returns the precise wall time. The two arguments must be read in immediate succession. */
+  refine(monotonicMs: number, wallMs: number): number {
+    const preciseMs = Math.min(Math.max(monotonicMs + this.#offsetMs, wallMs), wallMs + 0.999)
+    this.#offsetMs = preciseMs - monotonicMs
+    return Math.floor(preciseMs * 1000) / 1000
   }
 }

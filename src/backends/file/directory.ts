@@ -1,9 +1,9 @@
 /**
- * Finds the directory of the store, and checks that it is safe to use.
+ * Locates the store's directory and checks that it is safe to use.
  *
- * By default each user has one directory. It is found from the account and never from the environment, because a cron job and a shell of
- * the same user must exclude each other. If it cannot be used, the result is an error and never another directory: two places are no lock
- * at all.
+ * The default directory is derived from the user account, never from environment variables, so that
+ * a cron job and a shell of the same user exclude each other. There is no fallback if it is
+ * unusable, because processes in different directories would not exclude each other.
  */
 import {
   chmodSync,
@@ -19,162 +19,187 @@ import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
 import { BackendError } from '../../errors.ts'
 import { LINUX, WINDOWS } from '../shared/platform.ts'
-import { fileError } from './errors.ts'
+import { toFileError } from './errors.ts'
 
-/** File modes for a store of one user, or of a group. */
-export interface Modes {
+/** The permission bits for a store's directories and files. */
+export interface FileModes {
   readonly directory: number
   readonly file: number
 }
 
-const OWN: Modes = { directory: 0o700, file: 0o600 }
-const SHARED: Modes = { directory: 0o2770, file: 0o660 }
+const PRIVATE_MODES: FileModes = { directory: 0o700, file: 0o600 }
+const SHARED_MODES: FileModes = { directory: 0o2770, file: 0o660 }
 
-/** The types of file systems that other machines, or other kernels, may see: NFS, SMB, 9p, FUSE, AFS, Ceph, OCFS2, GFS2, Lustre and GPFS. */
-const DRIVES = new Set([
+/**
+ * The `statfs` types of file systems that other hosts or kernels may share: NFS, SMB, 9p, FUSE,
+ * AFS, Ceph, OCFS2, GFS2, Lustre and GPFS.
+ */
+const NETWORK_FS_TYPES = new Set([
   ...[0x6969, 0x517b, 0xfe534d42, 0xff534d42, 0x01021997, 0x65735546, 0x5346414f, 0x00c36400],
   ...[0x7461636f, 0x01161970, 0x0bd00bd0, 0x47504653],
 ])
 
 /**
- * A shell replaces `~` and `$HOME`, but a crontab, systemd and an env file do not. Otherwise: 1. HOLDFAST_URL is `file:~/locks`.  2. Two programs
- * start in two folders.  3. Each has a store in a folder that is called `~`, and both hold.
+ * Makes a store path absolute. Expands a leading `~` and rejects an unexpanded variable.
+ *
+ * Unlike a shell, crontabs, systemd units and env files do not expand `~` or `$HOME`. Taken
+ * literally, `file:~/locks` would give each working directory its own store.
  */
-export function absolutePath(path: string): string {
+export function resolveStorePath(path: string): string {
   if (/^\$\{?\w/.test(path))
     throw new BackendError(
       'INVALID_CONFIG',
-      `file: no shell has replaced the variable in '${path}'; write out the whole path`,
+      `file: the path '${path}' contains an unexpanded variable; use the full path`,
     )
-  return resolve(path.replace(/^~(?=[/\\]|$)/, () => checkedHome(homedir)))
+  return resolve(path.replace(/^~(?=[/\\]|$)/, () => requireHomeDirectory(homedir)))
 }
 
-/** The default store of this user: `~/.local/state/holdfast`, and on Windows `AppData\Local\holdfast`. */
-export function defaultDirectory(): string {
-  const home = checkedHome(() => userInfo().homedir)
+/**
+ * Returns the user's default store: `~/.local/state/holdfast`, or `AppData\Local\holdfast` on
+ * Windows.
+ */
+export function getDefaultDirectory(): string {
+  const home = requireHomeDirectory(() => userInfo().homedir)
   return WINDOWS
     ? join(home, 'AppData', 'Local', 'holdfast')
     : join(home, '.local', 'state', 'holdfast')
 }
 
 /**
- * `~` is `$HOME`, as in a shell, because that is where the files are that a tool protects. The default store is in the home of the account: a cron
- * job and a shell share it.
+ * Returns the home directory from `lookUp`, or throws if there is none.
+ *
+ * Callers use different sources. `~` means `$HOME`, as in a shell, because the protected files are
+ * there. The default store uses the account's home, which cron jobs and shells agree on.
  */
-function checkedHome(find: () => string): string {
+function requireHomeDirectory(lookUp: () => string): string {
   try {
-    const home = find()
+    const home = lookUp()
     if (isAbsolute(home)) return home
   } catch {
-    // This user id has no account, as in some containers. The error below says what to do.
+    // The uid has no account, as in some containers. The error below reports that.
   }
   throw new BackendError(
     'INVALID_CONFIG',
-    'this user has no home directory to keep locks in; use a full path: file:/var/lib/app/locks',
+    'cannot locate the lock store because this user has no home directory; use an absolute path: file:/var/lib/app/locks',
   )
 }
 
 /**
- * Git leaves ignored files alone. Otherwise: 1. A works in a checkout, with its locks in `.locks`.  2. B runs `git stash -u` or `git clean -fd`.
- * 3. The store is gone, and B holds, too.
+ * The store's `.gitignore`. Without it, `git stash -u` or `git clean -fd` would delete a store
+ * inside a checkout, and a second process could acquire a held lock.
  *
- * Only our own files are listed, because the user may have others there.
+ * It lists only holdfast's files, because the directory may contain the user's files too.
  */
-const IGNORED = `# Locks are in use here. Without this file, git would take them away.
+const GITIGNORE = `# A holdfast lock store. This file keeps git clean and git stash from removing active locks.
 /.gitignore
 /s/
 /names/
 /log.[0-9]*
-/fence.[0-9]*
+/fencing-token.[0-9]*
 /tmp.*.[0-9]*
 `
 
 /**
- * Makes the directory if it is missing, and refuses one that cannot hold a lock.
+ * Creates the store's directory if it is missing, and checks that it is safe to use.
  *
- * @param directory an absolute path
- * @param part what is in it: `s`, the sockets of one machine, or `names`, the queues on a drive. There cannot be both
+ * @param directory - An absolute path.
+ * @param subdirectory - `s` for the sockets of a local store, or `names` for the queues of a store
+ *   on a network file system. A store cannot have both.
  */
-export function prepareDirectory(directory: string, shared: boolean, part: 's' | 'names'): Modes {
-  const modes = shared ? SHARED : OWN
+export function prepareDirectory(
+  directory: string,
+  isShared: boolean,
+  subdirectory: 's' | 'names',
+): FileModes {
+  const modes = isShared ? SHARED_MODES : PRIVATE_MODES
   try {
-    make(directory, modes, shared)
-    refuseOther(directory, part)
-    make(join(directory, part), modes, shared)
-    // Somebody may have made the other one in between.
-    refuseOther(directory, part)
-    const ignore = join(directory, '.gitignore')
-    if (!existsSync(ignore)) writeFileSync(ignore, IGNORED, { mode: modes.file })
+    ensureDirectory(directory, modes, isShared)
+    assertSameStoreKind(directory, subdirectory)
+    ensureDirectory(join(directory, subdirectory), modes, isShared)
+    // Another process may have created the other subdirectory concurrently.
+    assertSameStoreKind(directory, subdirectory)
+    const gitignorePath = join(directory, '.gitignore')
+    if (!existsSync(gitignorePath)) writeFileSync(gitignorePath, GITIGNORE, { mode: modes.file })
   } catch (error) {
-    throw fileError(directory, error)
+    throw toFileError(directory, error)
   }
   if (!WINDOWS) {
-    checkOwner(directory, shared)
-    checkOwner(join(directory, part), shared)
+    assertSafePermissions(directory, isShared)
+    assertSafePermissions(join(directory, subdirectory), isShared)
   }
   return modes
 }
 
-/** For example, a machine may see its own disk, and a container on it a drive. */
-function refuseOther(directory: string, part: 's' | 'names'): void {
+/**
+ * Throws if the directory is used both as a local store and as a network store. For example, a
+ * host's local disk can appear as a network file system inside a container.
+ */
+function assertSameStoreKind(directory: string, subdirectory: 's' | 'names'): void {
   if (
-    isDrive(directory) === (part === 'names') &&
-    !existsSync(join(directory, part === 's' ? 'names' : 's'))
+    isNetworkFs(directory) === (subdirectory === 'names') &&
+    !existsSync(join(directory, subdirectory === 's' ? 'names' : 's'))
   )
     return
   throw new BackendError(
     'STORE_MISMATCH',
-    `the lock store ${directory} is on a network drive for some programs, and on a local disk for others; give each kind a directory of its own`,
+    `the lock store ${directory} is on a network file system for some processes and on a local disk for others; use a separate directory for each group`,
   )
 }
 
-/** Whether other machines, or other kernels, may see this directory, or the place where it will be. */
-export function isDrive(directory: string): boolean {
-  if (!existsSync(directory) && dirname(directory) !== directory) return isDrive(dirname(directory))
-  // On Windows, the real path of a network drive begins with its server. The numbers of the types are those of Linux.
+/**
+ * Whether other hosts or kernels may share a directory. For a missing directory, checks its nearest
+ * existing ancestor.
+ */
+export function isNetworkFs(directory: string): boolean {
+  if (!existsSync(directory) && dirname(directory) !== directory)
+    return isNetworkFs(dirname(directory))
+  // On Windows, a network drive resolves to a UNC path. The type numbers are specific to Linux.
   return WINDOWS
     ? realpathSync.native(directory).startsWith('\\\\')
-    : LINUX && DRIVES.has(statfsSync(directory).type)
+    : LINUX && NETWORK_FS_TYPES.has(statfsSync(directory).type)
 }
 
-/** Doesn't use the `recursive` option of mkdir, which loops forever where nothing can be made, as in /proc. */
-function make(directory: string, modes: Modes, shared: boolean): void {
+/**
+ * Creates a directory and its ancestors. Avoids mkdir's `recursive` option, which loops forever
+ * where directories cannot be created, as in `/proc`.
+ */
+function ensureDirectory(directory: string, modes: FileModes, isShared: boolean): void {
   if (isDirectory(directory)) return
-  if (dirname(directory) !== directory) make(dirname(directory), modes, shared)
+  if (dirname(directory) !== directory) ensureDirectory(dirname(directory), modes, isShared)
   try {
     mkdirSync(directory, modes.directory)
   } catch (error) {
-    // Another process may have been faster.
+    // Another process may have created it concurrently.
     if (isDirectory(directory)) return
     throw error
   }
-  // The umask restricts the mode that mkdir sets, but a group that shares a store must be able to write to it.
-  if (shared) chmodSync(directory, modes.directory)
+  // The umask restricts the mode passed to mkdir, but a group sharing the store needs write access.
+  if (isShared) chmodSync(directory, modes.directory)
 }
 
 function isDirectory(path: string): boolean {
   return statSync(path, { throwIfNoEntry: false })?.isDirectory() ?? false
 }
 
-function checkOwner(directory: string, shared: boolean): void {
+function assertSafePermissions(directory: string, isShared: boolean): void {
   const stat = statSync(directory)
   const uid = process.getuid?.()
-  const others = shared ? 0o002 : 0o022
-  if ((stat.mode & others) !== 0) {
-    const whom = shared ? 'everybody' : 'other users'
-    const fix = shared ? 'chmod o-w' : 'chmod go-w, or add ?shared to share it with a group'
+  const forbiddenBits = isShared ? 0o002 : 0o022
+  if ((stat.mode & forbiddenBits) !== 0) {
+    const writers = isShared ? 'all users' : 'other users'
+    const advice = isShared ? 'chmod o-w' : 'chmod go-w, or add ?shared to share it with a group'
     throw new BackendError(
       'INVALID_CONFIG',
-      `${whom} can write to the lock store ${directory}, and so forge locks; ${fix}`,
+      `${writers} can write to the lock store ${directory} and could forge locks; run ${advice}`,
     )
   }
-  if (shared && (stat.mode & 0o020) === 0) {
+  if (isShared && (stat.mode & 0o020) === 0) {
     throw new BackendError(
       'INVALID_CONFIG',
-      `the lock store ${directory} is private to its owner, so it cannot be shared; use a new directory, or leave out ?shared`,
+      `the lock store ${directory} is private to its owner, so it cannot be shared; use a new directory, or remove ?shared from the URL`,
     )
   }
-  if (uid !== undefined && stat.uid !== uid && !shared) {
+  if (uid !== undefined && stat.uid !== uid && !isShared) {
     throw new BackendError(
       'PERMISSION_DENIED',
       `the lock store ${directory} belongs to another user (uid ${stat.uid}); run this as that user, or use a directory of your own: file:/some/dir`,
@@ -182,13 +207,13 @@ function checkOwner(directory: string, shared: boolean): void {
   }
   if (
     !lstatSync(directory).isDirectory() &&
-    !shared &&
+    !isShared &&
     uid !== undefined &&
     lstatSync(directory).uid !== uid
   ) {
     throw new BackendError(
       'PERMISSION_DENIED',
-      `the lock store ${directory} is a link that belongs to another user`,
+      `the lock store ${directory} is a symbolic link that belongs to another user; use a directory of your own: file:/some/dir`,
     )
   }
 }

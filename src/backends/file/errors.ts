@@ -1,10 +1,10 @@
-/** Translates errors of the file system into errors of the contract. */
+/** Maps file system errors to backend errors. */
 import type { BackendError } from '../../errors.ts'
 import type { Sign } from '../shared/error-mapping.ts'
 import { failure } from '../shared/error-mapping.ts'
 import { codeOf } from '../../util/error-info.ts'
 
-const SIGNS: readonly Sign[] = [
+const ERROR_RULES: readonly Sign[] = [
   [
     /^ENOSPC/,
     'STORE_FULL',
@@ -26,26 +26,27 @@ const SIGNS: readonly Sign[] = [
   [
     /^(?:EEXIST|ENOTDIR)/,
     'INVALID_CONFIG',
-    'a part of its path is not a directory; use another one',
+    'a component of the path is not a directory; use another path',
   ],
   [/^ENAMETOOLONG/, 'INVALID_CONFIG', 'use a shorter path'],
-  [/^ELOOP/, 'INVALID_CONFIG', 'the links in its path form a loop; use another one'],
+  [/^ELOOP/, 'INVALID_CONFIG', 'the path contains a symbolic link loop; use another directory'],
   [/^ENOENT.*boot_id/, 'INVALID_CONFIG', 'mount /proc in this sandbox'],
-  // rclone reports a missing feature as an I/O error, which cannot be told from a transient one.
+  // rclone reports missing hard links as EIO, which is indistinguishable from a transient error.
   [
     /^EIO.*, link '/,
     'UNAVAILABLE',
-    'if this persists, the drive has no hard links; use another directory',
+    'if this persists, the file system does not support hard links; use another directory',
   ],
-  // Too many open files, too little memory, a directory that somebody replaces, and a network drive that is away.
+  // Transient: too many open files, low memory, a directory being replaced, or an unavailable
+  // network file system.
   [/^(?:EMFILE|ENFILE|ENOMEM|EAGAIN|EBUSY|EINTR|ENOENT|EIO|ESTALE|ETIMEDOUT)/, 'UNAVAILABLE'],
 ]
 
-/** Turns an error of the file system into a `BackendError`. A `BackendError` is returned as it is. */
-export function fileError(directory: string, cause: unknown): BackendError {
+/** Converts a file system error to a `BackendError`. Returns a `BackendError` unchanged. */
+export function toFileError(directory: string, cause: unknown): BackendError {
   const code = codeOf(cause)
   return failure(`the lock store ${directory}`, cause, {
-    signs: SIGNS,
+    signs: ERROR_RULES,
     code,
     isAnswer: code !== undefined,
   })

@@ -1,24 +1,26 @@
 /**
- * The log: a store that no process can block.
+ * The lock-free, append-only log behind the `file:` backend.
  *
- * All processes append to one file, and read what all have appended. From that, each one builds the same replica of the queues. A verb
- * takes effect at its place in the file. Its outcome is known once everything up to that place has been read. Nobody locks the file, so a
- * process that is stopped or killed at any instruction stops nobody else.
+ * All processes append to one file and replay it, so each builds the same replica of the queues. An
+ * operation takes effect at its position in the file, and its result is known once the file has
+ * been replayed up to there. The file is never locked, so a process that is paused or killed at any
+ * instruction cannot block the others.
  *
- * A `seal` ends a file that has grown long. Lines after a seal are void, and their writers repeat them in the next segment. Any process can
- * make that segment from the state at the seal. It writes a temporary file and links it into place, so that the segment is there as a whole
- * or not at all.
+ * A `seal` operation ends a segment that has grown too long. Lines after the seal are ignored, and
+ * their writers repeat them in the next segment. Any process can create that segment from the state
+ * at the seal. It writes a temporary file and hard-links it into place, which is atomic.
  *
- * Segment numbers only grow. The lowest segment is removed first, and only when the one after the next is there. So the highest segment is
- * always the current one. A process that finds its own segment removed has been left behind.
+ * Segment numbers only increase. Segments are removed lowest first, and only when two newer ones
+ * exist, so the highest segment is always the current one. A process whose segment has been removed
+ * has fallen behind.
  *
- * Only lingering entries, such as completed jobs, outlive a reboot. So the log is synced to disk
- * only after a `leave` that lingers, and when a new segment inherits such an entry.
+ * Only retained entries, such as completed jobs, survive a reboot. The log is therefore synced to
+ * disk only after a `release` with `retainMs`, and when a new segment inherits such an entry.
  *
- *   log.N        segment N: a header, the state it starts from, then lines
- *   fence.F      fences up to F may have been handed out; synced to disk before one of them is
- *   s/INSTANCE   the socket of a process
- *   tmp.*        a segment that is being made
+ *   log.N             segment N: a header, the initial state, then log lines
+ *   fencing-token.N   tokens up to N are reserved; synced to disk before any of them is issued
+ *   s/INSTANCE        the socket of a backend instance
+ *   tmp.*             a segment that is being created
  */
 import {
   closeSync,
@@ -42,28 +44,42 @@ import type { ClockReading } from '../engine/lock-table.ts'
 import { NO_BOOT_ID, syncNewFile } from '../shared/platform.ts'
 import { codeOf } from '../../util/error-info.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
-import type { Modes } from './directory.ts'
+import type { FileModes } from './directory.ts'
 import type { LogLine, LogVerb } from './log-line.ts'
-import { decodeLine, decodeText, eachLine, encodeLine, encodeText } from './log-line.ts'
-import type { ReplicaState, VerbAnswer } from './replica.ts'
+import {
+  decodeLine,
+  decodeChecksummed,
+  forEachLine,
+  encodeLine,
+  encodeChecksummed,
+} from './log-line.ts'
+import type { ReplicaState, OpResult } from './replica.ts'
 import { Replica } from './replica.ts'
 
-/** The format of the lines and of the state. It also changes with the rules of the queue, because each process replays the log by its own. */
+/**
+ * The version of the line and state format. It must also change when the rules of the lock table
+ * change, because each process replays the log with its own rules.
+ */
 export const FORMAT = 1
-/** A segment is sealed when it has grown by this much, or by four times its first state if that is more. So opening a store stays quick. */
+/**
+ * A segment is sealed once it has grown by this much, or by four times the size of its initial
+ * state if that is more. This bounds the time needed to open a store.
+ */
 const SEGMENT_BYTES = 256 * 1024
-/** Fences are reserved on disk this far ahead, in microseconds of the wall clock. That makes one sync an hour. */
-const RESERVE_AHEAD = 3600e6
-/** How often to check whether the path still leads to the file that we have open. */
-const PATH_CHECK_MS = 10
-/** Long enough for the checksum of a line, and its end. */
+/** How far ahead fencing tokens are reserved, in wall-clock microseconds: one disk sync an hour. */
+const RESERVE_AHEAD_MICROS = 3600e6
+/** The name of a reservation file is this prefix and the highest reserved fencing token. */
+const RESERVATION_PREFIX = 'fencing-token.'
+/** How often to check that the segment's path still refers to the open file. */
+const PATH_CHECK_INTERVAL_MS = 10
+/** The length of a line's checksum and final newline. */
 const TAIL_BYTES = 9
-/** Making a segment takes milliseconds. If a temporary file is older than this, its maker has died. */
-const LITTER_AGE_MS = 600_000
-/** If there is another segment in each of this many tries, something else is wrong. */
-const TRIES_MAX = 1000
+/** Creating a segment takes milliseconds, so an older temporary file was left by a dead process. */
+const STALE_TEMP_FILE_AGE_MS = 600_000
+/** The retry limit for races with segment rotation. Reaching it indicates a different fault. */
+const MAX_ATTEMPTS = 1000
 
-interface Header extends ClockIdentity {
+interface SegmentHeader extends ClockIdentity {
   readonly format: number
 }
 
@@ -72,115 +88,127 @@ interface Segment {
   readonly fd: number
   readonly path: string
   readonly inode: number
-  /** The length of the header and the state. */
+  /** The length of the header and the initial state. */
   headBytes: number
   /** How far the file has been read and applied. */
   offset: number
-  /** The bytes right before that. */
+  /** The last bytes before `offset`, used to detect that the file was truncated or overwritten. */
   readonly tail: Buffer
 }
 
-/** A line of this process, and its bytes without line ends. */
-interface Written {
+/** A line that this process has appended, and its encoding without newlines. */
+interface WrittenLine {
   readonly line: LogLine
   readonly bytes: Buffer
 }
 
 export interface LogEvents {
-  /** A line was applied. `mine` means that this process has just written it. */
-  applied(mine: boolean): void
-  /** Segments were skipped. The state after them is known, but not what happened in them. */
-  skipped(): void
+  /** Called after each line is applied. `isOwnLine` is true if this log has just written it. */
+  onLineApplied(isOwnLine: boolean): void
+  /** Called when segments were skipped: the resulting state is known, but their events are not. */
+  onSegmentsSkipped(): void
 }
 
 export class Log {
   readonly #directory: string
-  readonly #modes: Modes
+  readonly #modes: FileModes
   readonly #instance: string
   readonly #clock: FileClock
   readonly #events: LogEvents
-  readonly #unused: number | undefined
+  readonly #abandonedSegment: number | undefined
   #buffer: Buffer = Buffer.allocUnsafe(64 * 1024)
   #segment: Segment
   #replica: Replica = new Replica()
-  readonly #inode: number | undefined
+  readonly #directoryInode: number | undefined
   #pathCheckedAt = 0
 
-  /** @param unused the number of a sealed segment that no process uses. If it has another format, a new log begins after it */
+  /**
+   * @param abandonedSegment - The number of a sealed segment that no process uses. If its format is
+   *   incompatible, a new log starts after it.
+   */
   constructor(
     directory: string,
-    modes: Modes,
+    modes: FileModes,
     instance: string,
     clock: FileClock,
     events: LogEvents,
-    unused?: number,
+    abandonedSegment?: number,
   ) {
     this.#directory = directory
     this.#modes = modes
     this.#instance = instance
     this.#clock = clock
     this.#events = events
-    this.#unused = unused
-    this.#inode = inodeOf(directory)
-    this.#segment = this.#open()
+    this.#abandonedSegment = abandonedSegment
+    this.#directoryInode = getInode(directory)
+    this.#segment = this.#openCurrentSegment()
   }
 
   get replica(): Replica {
     return this.#replica
   }
 
-  /** Writes `verbs` as one line, so that all take effect at the same place, and returns the outcome of each. */
-  exchange(ops: readonly LogVerb[]): VerbAnswer[] {
-    for (let tries = 0; tries < TRIES_MAX; tries += 1) {
-      const before = this.#segment
+  /** Appends `ops` as one line, so that they take effect atomically, and returns their results. */
+  commit(ops: readonly LogVerb[]): OpResult[] {
+    for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
+      const previousSegment = this.#segment
       const written = this.#append(ops)
       if (!written) continue
-      const answers = this.#read(written)
-      if (answers) {
+      const results = this.#replay(written)
+      if (results) {
         this.#assertLinked()
-        if (ops.some(isLingeringLeave)) this.#syncToDisk()
-        return answers
+        if (ops.some(isRetainingRelease)) this.#syncToDisk()
+        return results
       }
-      // A line after a seal is void, and is written again. Without a seal, the line may count, and writing it again would carry it out
-      // twice.
-      if (this.#segment === before)
+      // A line after a seal is ignored, so it is safe to repeat. Without a seal, the line may still
+      // take effect, and repeating it would apply it twice.
+      if (this.#segment === previousSegment)
         throw new BackendError(
           'UNAVAILABLE',
-          `the lock store ${this.#directory}: a line that was written is missing`,
+          `the lock store ${this.#directory}: a line that was just appended is missing from the log; check whether another program modifies the directory`,
         )
     }
     throw new BackendError(
       'UNAVAILABLE',
-      `the lock store ${this.#directory}: no line could be appended in ${TRIES_MAX} tries`,
+      `the lock store ${this.#directory}: appending to the log failed ${MAX_ATTEMPTS} times; check the disk, and whether another program modifies the directory`,
     )
   }
 
-  /** Reads what others have written. */
-  sync(): void {
-    this.#read()
+  /** Applies the lines that other processes have appended. */
+  catchUp(): void {
+    this.#replay()
     this.#assertLinked()
   }
 
-  /** Makes sure that `fence`, which was just drawn, will never be drawn again, not even after a crash of the machine. */
-  reserve(fencingToken: number): void {
-    if (fencingToken <= this.#replica.reserved) return
-    const upTo = fencingToken + RESERVE_AHEAD
-    const fd = openSync(join(this.#directory, `fence.${upTo}`), 'a', this.#modes.file)
+  /** Ensures that a newly assigned fencing token is never reissued, even after a system crash. */
+  reserveTokens(fencingToken: number): void {
+    if (fencingToken <= this.#replica.reservedToken) return
+    const upTo = fencingToken + RESERVE_AHEAD_MICROS
+    const fd = openSync(
+      join(this.#directory, `${RESERVATION_PREFIX}${upTo}`),
+      'a',
+      this.#modes.file,
+    )
     try {
       syncNewFile(this.#directory, fd)
     } finally {
       closeSync(fd)
     }
-    for (const lower of numbersIn(this.#directory, 'fence.').filter((each) => each < upTo))
-      remove(join(this.#directory, `fence.${lower}`))
-    this.exchange([{ op: 'reserve', fencingToken: upTo }])
+    for (const lower of listFileNumbers(this.#directory, RESERVATION_PREFIX).filter(
+      (each) => each < upTo,
+    ))
+      tryUnlink(join(this.#directory, `${RESERVATION_PREFIX}${lower}`))
+    this.commit([{ op: 'reserveTokens', fencingToken: upTo }])
   }
 
-  /** Ends a segment that has grown long. One try is enough: if our seal lands after that of another process, the segment has ended anyway. */
-  tidy(): void {
+  /**
+   * Seals the segment if it has grown too long. One attempt is enough: if another process seals it
+   * first, the segment has ended anyway.
+   */
+  rotateIfNeeded(): void {
     const { offset, headBytes } = this.#segment
     if (offset > headBytes + Math.max(SEGMENT_BYTES, 4 * headBytes))
-      this.#read(this.#append([{ op: 'seal' }]))
+      this.#replay(this.#append([{ op: 'seal' }]))
   }
 
   close(): void {
@@ -197,108 +225,117 @@ export class Log {
     syncNewFile(this.#directory, this.#segment.fd)
   }
 
-  /** Writes a line. `undefined` means that it is torn before the end of its checksum, and counts for nobody. */
-  #append(ops: readonly LogVerb[]): Written | undefined {
+  /**
+   * Appends a line. Returns `undefined` if a short write tore it, so that all readers ignore it.
+   */
+  #append(ops: readonly LogVerb[]): WrittenLine | undefined {
     const line: LogLine = { instance: this.#instance, now: this.#clock.now(), ops }
     const bytes = encodeLine(line)
     const written = writeSync(this.#segment.fd, bytes)
-    // A line that lacks only its line end still counts, as soon as somebody writes the next one.
+    // A line that lacks only its final newline becomes valid as soon as the next line is appended.
     if (written === bytes.length - 1) writeSync(this.#segment.fd, '\n')
     return written >= bytes.length - 1 ? { line, bytes: bytes.subarray(1, -1) } : undefined
   }
 
-  /** Applies all new lines. Returns the answers to `own`, unless a seal came before it. */
-  #read(own?: Written): VerbAnswer[] | undefined {
-    let answers: VerbAnswer[] | undefined
+  /** Applies all new lines. Returns the results of `ownLine`, unless a seal preceded it. */
+  #replay(ownLine?: WrittenLine): OpResult[] | undefined {
+    let results: OpResult[] | undefined
     for (;;) {
-      // The segment was sealed before this call, so the last attempt to go on has failed, on a full disk for example.
-      if (this.#replica.sealed) {
-        this.#advance()
-        if (own) return undefined
+      // Already sealed: the last attempt to advance failed, for example because the disk was full.
+      if (this.#replica.isSealed) {
+        this.#advanceSegment()
+        if (ownLine) return undefined
       }
       const segment = this.#segment
       const { fd, offset, tail } = segment
       const length = readSync(fd, this.#buffer, 0, this.#buffer.length, offset - TAIL_BYTES)
-      // The line that we read last is no longer there. Somebody has emptied all logs, perhaps because the disk is full, or has put an old copy
-      // back. So end this segment, and go on with what we know, unless somebody else was faster.
+      // The last line read has disappeared: the file was truncated, perhaps to free disk space, or
+      // restored from an old copy. Seal it and continue from the in-memory state, unless another
+      // process has already created the next segment.
       if (length < TAIL_BYTES || tail.compare(this.#buffer, 0, TAIL_BYTES) !== 0) {
         this.#append([{ op: 'seal' }])
-        this.#advance()
-        if (own) return undefined
+        this.#advanceSegment()
+        if (ownLine) return undefined
         continue
       }
-      const used = eachLine(this.#buffer.subarray(TAIL_BYTES, length), (bytes) => {
-        const mine = own !== undefined && answers === undefined && bytes.equals(own.bytes)
-        const line = mine ? own.line : decodeLine(bytes)
-        // A line without a valid checksum is torn, because its writer was killed. It counts for nobody.
+      const consumedBytes = forEachLine(this.#buffer.subarray(TAIL_BYTES, length), (bytes) => {
+        const isOwnLine =
+          ownLine !== undefined && results === undefined && bytes.equals(ownLine.bytes)
+        const line = isOwnLine ? ownLine.line : decodeLine(bytes)
+        // An invalid checksum means a torn line from a killed writer. All readers ignore it.
         if (!line) return true
-        const given = this.#replica.apply(line)
-        if (mine) answers = given
-        this.#events.applied(mine)
-        return !this.#replica.sealed
+        const lineResults = this.#replica.apply(line)
+        if (isOwnLine) results = lineResults
+        this.#events.onLineApplied(isOwnLine)
+        return !this.#replica.isSealed
       })
-      segment.offset += used
-      this.#buffer.copy(tail, 0, used, used + TAIL_BYTES)
-      if (this.#replica.sealed) {
-        this.#advance()
-        // Without an answer, our own line comes after the seal and is void.
-        if (own) return answers
+      segment.offset += consumedBytes
+      this.#buffer.copy(tail, 0, consumedBytes, consumedBytes + TAIL_BYTES)
+      if (this.#replica.isSealed) {
+        this.#advanceSegment()
+        // If there are no results, `ownLine` follows the seal and has no effect.
+        if (ownLine) return results
       } else if (length < this.#buffer.length) {
-        return answers
-      } else if (used === 0) {
+        return results
+      } else if (consumedBytes === 0) {
         this.#buffer = Buffer.allocUnsafe(2 * this.#buffer.length)
       }
     }
   }
 
   /**
-   * Goes on to the segment after a seal, and makes it if nobody has. This may come too late: 1. We look, and there is none.  2. We are
-   * stopped, while others make it, seal it, make the next ones and remove it.  3. We make it again, and would be alone in it. So a process
-   * that has made a segment goes on in the highest one, whichever that is.
+   * Moves on from a sealed segment, and creates the next one if it does not exist.
+   *
+   * A process that is paused after the existence check may recreate a segment that others have
+   * since created, sealed and removed, and would be its only user. It therefore always continues in
+   * the highest segment, not necessarily the one it created.
    */
-  #advance(): void {
+  #advanceSegment(): void {
     const { number, fd } = this.#segment
-    // Another directory has another log, and our socket is not in it.
-    if (inodeOf(this.#directory) !== this.#inode) throw this.#gone()
-    if (fstatSync(fd).nlink > 0 && this.#highest() === number)
-      this.#make(number + 1, this.#replica.dump())
-    this.#segment = this.#open()
+    // The directory was replaced. The new one has a different log and lacks this instance's socket.
+    if (getInode(this.#directory) !== this.#directoryInode) throw this.#createRemovedError()
+    if (fstatSync(fd).nlink > 0 && this.#findHighestSegment() === number)
+      this.#createSegment(number + 1, this.#replica.dump())
+    this.#segment = this.#openCurrentSegment()
     closeSync(fd)
-    if (this.#segment.number !== number + 1) this.#events.skipped()
+    if (this.#segment.number !== number + 1) this.#events.onSegmentsSkipped()
   }
 
   /**
-   * Opens the highest segment, and checks that it is still the highest. A late process may have made the opened one again: 1. We look, and
-   * are stopped.  2. Others go on, and remove the segment that we saw.  3. A process that was stopped before it made that segment makes it
-   * now.  4. We open it, and would be alone in it. A segment that is still the highest was never removed.
+   * Opens the highest segment, and then checks that it is still the highest, which proves that it
+   * was never removed. Without the check, this process could end up alone in a stale segment:
+   * 1. It lists the segments and is paused.
+   * 2. Other processes rotate the log and remove the segment that it saw.
+   * 3. Another paused process resumes and recreates that segment.
+   * 4. This process opens the recreated file.
    */
-  #open(): Segment {
-    for (let tries = 0; tries < TRIES_MAX; tries += 1) {
-      const number = this.#highest()
+  #openCurrentSegment(): Segment {
+    for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
+      const number = this.#findHighestSegment()
       if (number === 0) {
-        this.#make(1, this.#beginning())
+        this.#createSegment(1, this.#createInitialState())
         continue
       }
       const segment = this.#openSegment(number)
-      // Another process has moved on between the look and the opening.
+      // Another process removed the segment after it was listed.
       if (!segment) continue
-      if (this.#highest() !== number) {
+      if (this.#findHighestSegment() !== number) {
         closeSync(segment.fd)
         continue
       }
-      const state = this.#head(segment)
+      const state = this.#readInitialState(segment)
       if (!state) continue
       this.#replica = new Replica(state)
       return segment
     }
     throw new BackendError(
       'UNAVAILABLE',
-      `the lock store ${this.#directory}: no segment could be opened in ${TRIES_MAX} tries`,
+      `the lock store ${this.#directory}: opening the log failed ${MAX_ATTEMPTS} times; check whether another program modifies the directory`,
     )
   }
 
   #openSegment(number: number): Segment | undefined {
-    const path = this.#path(number)
+    const path = this.#getSegmentPath(number)
     try {
       const fd = openSync(path, constants.O_RDWR | constants.O_APPEND)
       return {
@@ -316,222 +353,250 @@ export class Log {
     }
   }
 
-  /** Returns the state that a segment starts from, or `undefined` if the segment had to be replaced. */
-  #head(segment: Segment): ReplicaState | undefined {
-    const bytes = readFrom(segment.fd)
+  /** Returns a segment's initial state, or `undefined` if the segment had to be replaced. */
+  #readInitialState(segment: Segment): ReplicaState | undefined {
+    const bytes = readWholeFile(segment.fd)
     const lines: Buffer[] = []
-    segment.headBytes = eachLine(bytes, (line) => lines.push(line) < 2)
+    segment.headBytes = forEachLine(bytes, (line) => lines.push(line) < 2)
     segment.offset = segment.headBytes
     bytes.copy(segment.tail, 0, Math.max(0, segment.headBytes - TAIL_BYTES))
-    const header = parse(lines[0]) as Header | undefined
-    const state = parse(lines[1]) as ReplicaState | undefined
+    const header = parseJsonLine(lines[0]) as SegmentHeader | undefined
+    const state = parseJsonLine(lines[1]) as ReplicaState | undefined
     const { boot, namespace } = this.#clock.identity
     if (header && header.format !== FORMAT) {
       closeSync(segment.fd)
-      if (segment.number !== this.#unused)
+      if (segment.number !== this.#abandonedSegment)
         throw wrongFormat(`the lock store ${this.#directory}`, header.format, FORMAT)
-      this.#make(segment.number + 1, this.#beginning())
+      this.#createSegment(segment.number + 1, this.#createInitialState())
       return undefined
     }
     if (!header || !state) {
-      // After a crash of the machine, the last segment may be empty or incomplete. We don't guess at any other damage.
-      const crashed = header ? header.boot !== boot : bytes.every((byte) => byte === 0)
-      if (!crashed) {
-        throw this.#unfit(
+      // A system crash can leave the last segment empty or incomplete. Other damage is not
+      // repaired.
+      const isCrashDamage = header ? header.boot !== boot : bytes.every((byte) => byte === 0)
+      if (!isCrashDamage) {
+        throw this.#closeWithError(
           segment,
           'STORE_CORRUPT',
-          `has a damaged ${segment.path}; once no process is using the store, remove its directory`,
+          `has a corrupt log file ${segment.path}; stop all processes that use the store, then remove its directory`,
         )
       }
-      this.#succeed(segment, this.#clock.now(), () => this.#beginning())
+      this.#replaceSegment(segment, this.#clock.now(), () => this.#createInitialState())
       return undefined
     }
-    const isUnknown = header.boot === NO_BOOT_ID || boot === NO_BOOT_ID
-    const isOurBoot = isUnknown ? !this.#hasGoneBack(segment, state) : header.boot === boot
+    const isBootUnknown = header.boot === NO_BOOT_ID || boot === NO_BOOT_ID
+    const isOurBoot = isBootUnknown ? !this.#hasClockGoneBack(segment, state) : header.boot === boot
     if (header.namespace === namespace && isOurBoot) return state
-    const then = this.#assertIdle(segment, header, state)
-    this.#succeed(segment, then, () => {
-      // Check again after the seal. Otherwise: 1. Nobody holds.  2. Somebody of the other clock joins.  3. We go on without it.
+    const lastTime = this.#assertIdle(segment, header, state)
+    this.#replaceSegment(segment, lastTime, () => {
+      // Check again after sealing. Otherwise a lock that a process with the other clock acquired
+      // between the first check and the seal would be dropped.
       this.#assertIdle(segment, header, state)
-      return this.#readToEnd(segment, state).afterBoot(this.#clock.now(), this.#reservedOnDisk())
+      return this.#readToEnd(segment, state).rebaseAfterBoot(
+        this.#clock.now(),
+        this.#readReservedToken(),
+      )
     })
     return undefined
   }
 
-  /** This segment was made under another clock. Throws if a process that uses it may still live. Returns the segment's last time. */
-  #assertIdle(segment: Segment, header: Header, state: ReplicaState): ClockReading {
+  /**
+   * Checks that a segment written under a different clock is no longer in use.
+   *
+   * @returns The time of the segment's last line.
+   * @throws `STORE_MISMATCH` if a process that uses the segment may still be alive.
+   */
+  #assertIdle(segment: Segment, header: SegmentHeader, state: ReplicaState): ClockReading {
     const { boot, namespace } = this.#clock.identity
     const last = this.#readToEnd(segment, state)
     const now = this.#clock.now()
     const isOurNamespace = header.namespace === namespace
-    // Only a clock that has gone back proves another boot. A container may hide the machine's boot id behind one of its own.
+    // Only a monotonic clock that has gone backwards proves a reboot. A different boot ID does not,
+    // because a container may have its own.
     if (isOurNamespace && now.monotonicMs < last.now.monotonicMs) return last.now
-    // Windows and its subsystem for Linux may see the same directory, and cannot connect to each other either.
+    // Windows and WSL can share a directory, and cannot connect to each other's sockets either.
     if (header.boot === boot || header.boot === NO_BOOT_ID || boot === NO_BOOT_ID) {
-      if (last.table.placeCount === 0) return last.now
-      throw this.#unfit(
+      if (last.table.entryCount === 0) return last.now
+      throw this.#closeWithError(
         segment,
         'STORE_MISMATCH',
-        'is in use under another clock (that of a container with its own time namespace, or of another system); give each its own directory',
+        'is in use by processes with a different clock (a container with its own time namespace, or another operating system); use a separate directory for each',
       )
     }
-    // The holders may still be alive, and only time ends their leases. If their monotonic clock is not ours, the wall clock says how much
-    // has passed.
-    const passedMs = Math.max(0, now.wallMs - last.now.wallMs)
-    const theirs = { monotonicMs: last.now.monotonicMs + passedMs, wallMs: now.wallMs }
-    if (!last.inUse(isOurNamespace ? now : theirs)) return last.now
-    throw this.#unfit(
+    // The holders may still be alive, so their leases can only end by expiry. If their monotonic
+    // clock differs from this one, estimate the elapsed time from the wall clock.
+    const elapsedMs = Math.max(0, now.wallMs - last.now.wallMs)
+    const estimatedNow = { monotonicMs: last.now.monotonicMs + elapsedMs, wallMs: now.wallMs }
+    if (!last.isInUse(isOurNamespace ? now : estimatedNow)) return last.now
+    throw this.#closeWithError(
       segment,
       'STORE_MISMATCH',
-      'is in use under another boot id (that of a container which has its own); give each its own directory',
+      'is in use by processes with a different boot id, probably in a container; use a separate directory for each',
     )
   }
 
-  /** Whether our clock shows less than the last time in the segment. It is read after the segment, to which others may still write. */
-  #hasGoneBack(segment: Segment, state: ReplicaState): boolean {
+  /**
+   * Whether the monotonic clock is behind the segment's last timestamp. The clock is read after the
+   * segment, because other processes may still be appending.
+   */
+  #hasClockGoneBack(segment: Segment, state: ReplicaState): boolean {
     const last = this.#readToEnd(segment, state)
     return last.now.monotonicMs > this.#clock.now().monotonicMs
   }
 
-  /** Reads a segment to its end, without changing it. */
+  /** Replays a whole segment into a new replica, without modifying the file. */
   #readToEnd(segment: Segment, state: ReplicaState): Replica {
     const replica = new Replica(state)
-    eachLine(readFrom(segment.fd).subarray(segment.headBytes), (bytes) => {
+    forEachLine(readWholeFile(segment.fd).subarray(segment.headBytes), (bytes) => {
       const line = decodeLine(bytes)
       if (line) replica.apply(line)
-      return !replica.sealed
+      return !replica.isSealed
     })
     return replica
   }
 
   /**
-   * Puts a new segment after one that cannot go on. The seal carries the old segment's own time, so that this time does not leap at the
-   * end.
+   * Seals an unusable segment and creates its successor.
+   *
+   * @param now - The seal's timestamp. It must be on the old segment's clock, so that the segment's
+   *   time does not jump at the end.
    */
-  #succeed(segment: Segment, now: ClockReading, begin: () => ReplicaState): void {
-    // A process that still appends to the segment, against all we know, must find out that it has ended.
+  #replaceSegment(segment: Segment, now: ClockReading, createState: () => ReplicaState): void {
+    // If a process is unexpectedly still appending, the seal shows it that the segment has ended.
     const seal = encodeLine({ instance: this.#instance, now, ops: [{ op: 'seal' }] })
     if (writeSync(segment.fd, seal) < seal.length) {
-      throw this.#unfit(segment, 'STORE_FULL', 'has no room for one more line; free some space')
+      throw this.#closeWithError(
+        segment,
+        'STORE_FULL',
+        'cannot be written because the disk is full; free some space',
+      )
     }
-    const state = begin()
+    const state = createState()
     closeSync(segment.fd)
-    this.#make(segment.number + 1, state)
+    this.#createSegment(segment.number + 1, state)
   }
 
-  #beginning(): ReplicaState {
-    return new Replica().afterBoot(this.#clock.now(), this.#reservedOnDisk())
+  #createInitialState(): ReplicaState {
+    return new Replica().rebaseAfterBoot(this.#clock.now(), this.#readReservedToken())
   }
 
-  /** Makes a segment unless it exists, and removes the files that are no longer needed. */
-  #make(number: number, state: ReplicaState): void {
+  /** Creates a segment unless it exists, and removes obsolete files. */
+  #createSegment(number: number, state: ReplicaState): void {
     const temporary = join(this.#directory, `tmp.${this.#instance}.${number}`)
-    const header: Header = { format: FORMAT, ...this.#clock.identity }
-    const mustBeDurable = hasLingeringEntries(state)
-    const fd = this.#create(temporary)
+    const header: SegmentHeader = { format: FORMAT, ...this.#clock.identity }
+    const mustBeDurable = hasRetainedEntries(state)
+    const fd = this.#createFile(temporary)
     try {
-      for (const part of [header, state]) writeAll(fd, encodeText(JSON.stringify(part)))
-      // If the name reached the disk first, a crash would leave an empty segment as the current one.
+      for (const part of [header, state]) writeAll(fd, encodeChecksummed(JSON.stringify(part)))
+      // If the name reached the disk first, a crash could leave an empty current segment.
       if (mustBeDurable) fdatasyncSync(fd)
       this.#link(temporary, number)
       // The name must be on disk before older segments are removed.
       if (mustBeDurable) syncNewFile(this.#directory, fd)
     } finally {
       closeSync(fd)
-      remove(temporary)
+      tryUnlink(temporary)
     }
-    // The segment before the highest stays. As long as it is there, the one after it is there, too.
-    const numbers = numbersIn(this.#directory, 'log.').sort((a, b) => a - b)
-    for (const lower of numbers.slice(0, -2)) remove(this.#path(lower))
-    this.#sweep()
+    // Keep the second-highest segment. As long as a segment exists, so does its successor.
+    const numbers = listFileNumbers(this.#directory, 'log.').sort((a, b) => a - b)
+    for (const lower of numbers.slice(0, -2)) tryUnlink(this.#getSegmentPath(lower))
+    this.#removeStaleTempFiles()
   }
 
   /** Publishes a temporary file as a segment, unless another process has created that segment. */
   #link(temporary: string, number: number): void {
     try {
-      linkSync(temporary, this.#path(number))
+      linkSync(temporary, this.#getSegmentPath(number))
     } catch (error) {
-      // A process that wins the race sweeps next. If its clock is ahead, it removes our file as stale.
-      const isSwept = codeOf(error) === 'ENOENT' && this.#highest() >= number
+      // The winner of the race removes stale temporary files next. If its clock is ahead, that
+      // includes this one.
+      const isSwept = codeOf(error) === 'ENOENT' && this.#findHighestSegment() >= number
       if (codeOf(error) !== 'EEXIST' && !isSwept) throw error
     }
   }
 
-  /** Removes segments that were never finished, because their makers have died. */
-  #sweep(): void {
+  /** Removes the unfinished segments of processes that died while creating them. */
+  #removeStaleTempFiles(): void {
     for (const name of readdirSync(this.#directory).filter((each) =>
       /^tmp\.[\w-]{22}\.\d+$/.test(each),
     )) {
       const path = join(this.#directory, name)
-      const madeAt = statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? Infinity
-      if (this.#clock.now().wallMs - madeAt > LITTER_AGE_MS) remove(path)
+      const modifiedAt = statSync(path, { throwIfNoEntry: false })?.mtimeMs ?? Infinity
+      if (this.#clock.now().wallMs - modifiedAt > STALE_TEMP_FILE_AGE_MS) tryUnlink(path)
     }
   }
 
-  #create(path: string): number {
-    remove(path)
+  #createFile(path: string): number {
+    tryUnlink(path)
     const fd = openSync(
       path,
       constants.O_RDWR | constants.O_CREAT | constants.O_EXCL,
       this.#modes.file,
     )
-    // The umask restricts the mode that open sets, but a group that shares a store must be able to write to it.
+    // The umask restricts the mode passed to open, but a group sharing the store needs write
+    // access.
     fchmodSync(fd, this.#modes.file)
     return fd
   }
 
-  #highest(): number {
-    return Math.max(0, ...numbersIn(this.#directory, 'log.'))
+  #findHighestSegment(): number {
+    return Math.max(0, ...listFileNumbers(this.#directory, 'log.'))
   }
 
-  #reservedOnDisk(): number {
-    return Math.max(0, ...numbersIn(this.#directory, 'fence.'))
+  #readReservedToken(): number {
+    return Math.max(0, ...listFileNumbers(this.#directory, RESERVATION_PREFIX))
   }
 
-  #path(number: number): string {
+  #getSegmentPath(number: number): string {
     return join(this.#directory, `log.${number}`)
   }
 
   /**
-   * A store whose directory was removed or moved away excludes nobody, because new processes make another one. This check costs as much as
-   * a line, so it is skipped if the last one was a moment ago. A process that is granted something in between loses it at its next request.
+   * Throws `STORE_NOT_FOUND` if the store was removed or moved. Such a store no longer provides
+   * mutual exclusion, because new processes create another one.
+   *
+   * The check costs as much as appending a line, so it is rate-limited. A lock that is granted
+   * between two checks is lost at its holder's next command.
    */
   #assertLinked(): void {
     const { path, inode } = this.#segment
     const { monotonicMs } = this.#clock.now()
-    if (monotonicMs - this.#pathCheckedAt < PATH_CHECK_MS) return
+    if (monotonicMs - this.#pathCheckedAt < PATH_CHECK_INTERVAL_MS) return
     this.#pathCheckedAt = monotonicMs
-    // A segment that others have just replaced is gone as well, but it has a seal.
-    if (inodeOf(path) !== inode && !this.#sealedMeanwhile()) throw this.#gone()
+    // Rotation also removes segments, but those contain a seal.
+    if (getInode(path) !== inode && !this.#followRotation()) throw this.#createRemovedError()
   }
 
-  #sealedMeanwhile(): boolean {
-    const before = this.#segment
-    this.#read()
-    return this.#segment !== before
+  /** Applies new lines, and returns whether they led to another segment. */
+  #followRotation(): boolean {
+    const previousSegment = this.#segment
+    this.#replay()
+    return this.#segment !== previousSegment
   }
 
-  #gone(): BackendError {
-    const text = `the lock store ${this.#directory} was removed or moved while it was in use; find out by whom`
-    return new BackendError('STORE_NOT_FOUND', text)
+  #createRemovedError(): BackendError {
+    const message = `the lock store ${this.#directory} was removed or moved while in use; check for cleanup jobs that delete it`
+    return new BackendError('STORE_NOT_FOUND', message)
   }
 
-  #unfit(segment: Segment, code: BackendErrorCode, text: string): BackendError {
+  /** Closes an unusable segment, and returns the error to throw. */
+  #closeWithError(segment: Segment, code: BackendErrorCode, message: string): BackendError {
     closeSync(segment.fd)
-    return new BackendError(code, `the lock store ${this.#directory} ${text}`)
+    return new BackendError(code, `the lock store ${this.#directory} ${message}`)
   }
 }
 
 /**
- * Seals the newest segment, whatever its format is. Each version understands a seal, and the format in a header.
+ * Seals the newest segment, whatever its format. All versions understand seals and the format
+ * number in the header.
  *
- * @returns its number
+ * @returns The segment's number.
  */
-export function sealNewest(directory: string, instance: string, wallMs: number): number {
-  const number = Math.max(0, ...numbersIn(directory, 'log.'))
+export function sealNewestSegment(directory: string, instance: string, wallMs: number): number {
+  const number = Math.max(0, ...listFileNumbers(directory, 'log.'))
   const fd = openSync(join(directory, `log.${number}`), constants.O_WRONLY | constants.O_APPEND)
   try {
-    // Its monotonic clock may not be ours.
+    // Use time 0, because the segment may have been written under a different monotonic clock.
     writeAll(fd, encodeLine({ instance, now: { monotonicMs: 0, wallMs }, ops: [{ op: 'seal' }] }))
   } finally {
     closeSync(fd)
@@ -539,31 +604,31 @@ export function sealNewest(directory: string, instance: string, wallMs: number):
   return number
 }
 
-function isLingeringLeave(op: LogVerb): boolean {
+function isRetainingRelease(op: LogVerb): boolean {
   return op.op === 'release' && op.retainMs > 0
 }
 
-function hasLingeringEntries({ table }: ReplicaState): boolean {
+function hasRetainedEntries({ table }: ReplicaState): boolean {
   return table.queues.some(({ places }) => places.some(({ retained }) => retained))
 }
 
-function numbersIn(directory: string, prefix: string): number[] {
+function listFileNumbers(directory: string, prefix: string): number[] {
   return readdirSync(directory)
     .filter((name) => name.startsWith(prefix) && /^\d{1,16}$/.test(name.slice(prefix.length)))
     .map((name) => Number(name.slice(prefix.length)))
 }
 
-function inodeOf(path: string): number | undefined {
+function getInode(path: string): number | undefined {
   return statSync(path, { throwIfNoEntry: false })?.ino
 }
 
-function parse(line: Buffer | undefined): unknown {
-  const json = line && decodeText(line)
+function parseJsonLine(line: Buffer | undefined): unknown {
+  const json = line && decodeChecksummed(line)
   return json === undefined ? undefined : JSON.parse(json)
 }
 
-/** Reads the whole file, and does not use the descriptor's own position. */
-function readFrom(fd: number): Buffer {
+/** Reads a whole file, independently of the descriptor's position. */
+function readWholeFile(fd: number): Buffer {
   let bytes = Buffer.alloc(fstatSync(fd).size)
   for (;;) {
     const length = readSync(fd, bytes, 0, bytes.length, 0)
@@ -577,11 +642,14 @@ function writeAll(fd: number, bytes: Buffer): void {
   for (let written = 0; written < bytes.length;) written += writeSync(fd, bytes, written)
 }
 
-/** If this fails, for example because a virus scanner of Windows reads the file, the process that makes the next segment tries again. */
-function remove(path: string): void {
+/**
+ * Removes a file if possible. This can fail, for example while a Windows virus scanner has the file
+ * open. The process that creates the next segment then tries again.
+ */
+function tryUnlink(path: string): void {
   try {
     unlinkSync(path)
   } catch {
-    // Nobody reads a file that was left over.
+    // A leftover file is harmless, because it is never read.
   }
 }

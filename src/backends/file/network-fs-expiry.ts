@@ -1,5 +1,6 @@
 /**
- * An index of the folders on a drive by expiry date, so that cleanup never lists all names.
+ * An index of the lock folders on a network file system by expiry date, so that cleanup never has
+ * to list all locks.
  *
  *   names/expiry/DAY/HASH    the folder HASH may be unused after this day (days since 1970)
  *   names/expiry/DAY/tmp.*   a folder that is being created, or whose creator has died
@@ -10,7 +11,7 @@ import { chmod, mkdir, opendir, readdir, rm, rmdir, writeFile } from 'node:fs/pr
 import { join } from 'node:path'
 import { codeOf } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import type { Modes } from './directory.ts'
+import type { FileModes } from './directory.ts'
 
 const DAY_MS = 86_400_000
 /** How long a folder is kept after its last entry has expired. */
@@ -20,16 +21,16 @@ const SWEEP_BATCH = 3
 
 export class ExpiryIndex {
   readonly #directory: string
-  readonly #modes: Modes
+  readonly #modes: FileModes
 
-  constructor(namesDirectory: string, modes: Modes) {
+  constructor(namesDirectory: string, modes: FileModes) {
     this.#directory = join(namesDirectory, 'expiry')
     this.#modes = modes
   }
 
-  /** Schedules a check of a folder. Returns the directory of that day. */
-  async add(hash: string, endsAt: number): Promise<string> {
-    const bucket = join(this.#directory, String(Math.floor(endsAt / DAY_MS)))
+  /** Schedules an expiry check for a lock's folder. Returns the index directory for that day. */
+  async add(hash: string, expiresAt: number): Promise<string> {
+    const bucket = join(this.#directory, String(Math.floor(expiresAt / DAY_MS)))
     for (const path of [this.#directory, bucket]) await this.#ensureDirectory(path)
     await writeFile(join(bucket, hash), '', { mode: this.#modes.file, flag: 'wx' }).catch(
       ignoreExisting,
@@ -65,7 +66,7 @@ export class ExpiryIndex {
   }
 }
 
-/** Whether this is the name of a lock's folder. */
+/** Whether a file name is the hash of a lock name, and so names a lock's folder. */
 export function isHash(name: string): boolean {
   return /^[\da-f]{64}$/.test(name)
 }

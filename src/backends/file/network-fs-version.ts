@@ -1,51 +1,59 @@
 /**
- * One version of a lock's queue on a drive: a header line and a body line, each with a checksum.
- * The header alone says when the queue expires, so a file that is cut off can be replaced safely.
+ * The file format of one version of a lock's queue on a network file system: a header line and a
+ * body line, each with a checksum. The header alone says when the queue expires, so a truncated
+ * file can be replaced safely.
  */
-import { decodeText, eachLine, encodeText } from './log-line.ts'
+import { decodeChecksummed, forEachLine, encodeChecksummed } from './log-line.ts'
 
 export interface Version {
   readonly name: string
   /** All entries have expired by this time, unless a later version exists. */
-  readonly endsAt: number
-  /** `''`: there is no queue. */
+  readonly expiresAt: number
+  /** The compare-and-swap version. Empty if the queue does not exist. */
   readonly version: string
-  readonly text: string
+  readonly value: string
 }
 
 export type VersionFile = { readonly number: number } & (
   | ({ readonly state: 'intact' } & Version)
   /** Only the header is intact. */
-  | ({ readonly state: 'truncated' } & Pick<Version, 'name' | 'endsAt'>)
+  | ({ readonly state: 'truncated' } & Pick<Version, 'name' | 'expiresAt'>)
   /** Empty or zeroed, as after a crash, or overwritten with another version. */
   | { readonly state: 'erased' }
   | { readonly state: 'garbage' }
 )
 
-export function encodeVersion(number: number, { name, endsAt, version, text }: Version): Buffer {
+export function encodeVersion(
+  number: number,
+  { name, expiresAt, version, value }: Version,
+): Buffer {
   const lines = [
-    { number, name, endsAt },
-    { version, text },
+    { number, name, expiresAt },
+    { version, value },
   ]
-  return Buffer.concat(lines.map((line) => encodeText(JSON.stringify(line))))
+  return Buffer.concat(lines.map((line) => encodeChecksummed(JSON.stringify(line))))
 }
 
-/** @param number the name of the file */
+/**
+ * Decodes a version file, or classifies its damage.
+ *
+ * @param number - The version number in the file's name.
+ */
 export function decodeVersion(number: number, bytes: Buffer): VersionFile {
   const lines: (string | undefined)[] = []
-  eachLine(bytes, (line) => lines.push(decodeText(line)) < 2)
+  forEachLine(bytes, (line) => lines.push(decodeChecksummed(line)) < 2)
   const [headerJson, bodyJson] = lines
   if (headerJson === undefined)
     return { number, state: bytes.every((byte) => byte === 0) ? 'erased' : 'garbage' }
   const header = JSON.parse(headerJson) as { readonly number: number } & Pick<
     Version,
-    'name' | 'endsAt'
+    'name' | 'expiresAt'
   >
   if (header.number !== number) return { number, state: 'erased' }
   if (bodyJson === undefined) return { ...header, state: 'truncated' }
   return {
     ...header,
-    ...(JSON.parse(bodyJson) as Pick<Version, 'version' | 'text'>),
+    ...(JSON.parse(bodyJson) as Pick<Version, 'version' | 'value'>),
     state: 'intact',
   }
 }

@@ -1,12 +1,13 @@
 /**
- * Locks in a directory that other machines may see, such as a home directory on a network drive.
+ * A compare-and-swap store for a directory that other hosts may share, such as an NFS home.
  *
- * Nobody there can append to a log in one piece, or ask the kernel who is alive. But a hard link makes a name only if there is none yet, for
- * all machines. So each lock has its queue in a document, as in a database (`../register/`), and only the ttl says that a holder has died.
+ * Network file systems offer neither atomic appends nor detection of process death. Creating a hard
+ * link, however, is atomic across hosts and fails if the name exists. Each lock's queue is
+ * therefore a versioned document (`../cas/`), and a dead holder is detected only by its TTL.
  *
- *   names/HASH/N              version N of the queue of one name. The highest one counts
- *   names/HASH/tmp.TIME.*     a version that is being written
- *   names/expiry/             when to check which folder for removal (`network-fs-expiry.ts`)
+ *   names/HASH/N            version N of one lock's queue; the highest version is current
+ *   names/HASH/tmp.TIME.*   a version that is being written
+ *   names/expiry/           the index for removing unused folders (`network-fs-expiry.ts`)
  */
 import { createHash } from 'node:crypto'
 import {
@@ -33,12 +34,12 @@ import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { ok } from '../shared/diagnostics.ts'
 import { WINDOWS } from '../shared/platform.ts'
-import type { Modes } from './directory.ts'
+import type { FileModes } from './directory.ts'
 import { prepareDirectory } from './directory.ts'
 import { ExpiryIndex, RETENTION_MS, isHash } from './network-fs-expiry.ts'
 import type { Version, VersionFile } from './network-fs-version.ts'
 import { decodeVersion, encodeVersion } from './network-fs-version.ts'
-import { fileError } from './errors.ts'
+import { toFileError } from './errors.ts'
 
 /**
  * How long a holder gets to restore an erased version. A client reads ten of its queues a second,
@@ -46,12 +47,12 @@ import { fileError } from './errors.ts'
  */
 const RESTORE_GRACE_MS = 2000
 /** A temporary file that is older than this belongs to a writer that has died. */
-const TEMPORARY_AGE_MS = 600_000
-/** How many names this process can restore from memory. */
-const REMEMBERED_MAX = 1000
-const READ_TRIES_MAX = 100
-/** How file systems without hard links refuse one. Windows reports EISDIR. */
-const NO_HARD_LINKS = new Set([
+const STALE_TEMP_FILE_AGE_MS = 600_000
+/** The number of locks whose last version is cached, so that it can be restored if damaged. */
+const MAX_CACHED_VERSIONS = 1000
+const MAX_READ_ATTEMPTS = 100
+/** The error codes of `link` on file systems without hard links. Windows reports EISDIR. */
+const NO_HARD_LINK_CODES = new Set([
   'EPERM',
   'ENOTSUP',
   'EOPNOTSUPP',
@@ -61,49 +62,65 @@ const NO_HARD_LINKS = new Set([
   'EXDEV',
   'EMLINK',
 ])
-/** How Windows and some file systems refuse to sync a directory. They have no other barrier. */
-const NO_DIRECTORY_SYNC = new Set(['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EINVAL', 'EISDIR'])
+/**
+ * The error codes of systems that cannot sync a directory, such as Windows. They offer no other
+ * durability barrier.
+ */
+const NO_DIRECTORY_SYNC_CODES = new Set([
+  'EPERM',
+  'ENOTSUP',
+  'EOPNOTSUPP',
+  'ENOSYS',
+  'EINVAL',
+  'EISDIR',
+])
 
-/** @throws BackendError if nobody may lock there */
-export function drive(directory: string, shared: boolean): Backend {
-  return new CasBackend(new Drive(directory, () => prepareDirectory(directory, shared, 'names')))
+/**
+ * Creates a backend for a directory on a network file system.
+ *
+ * @throws `BackendError` if the directory is unusable or unsafe.
+ */
+export function createNetworkFsBackend(directory: string, isShared: boolean): Backend {
+  return new CasBackend(
+    new NetworkFsStore(directory, () => prepareDirectory(directory, isShared, 'names')),
+  )
 }
 
-export class Drive implements Store {
+export class NetworkFsStore implements Store {
   readonly kind = 'file'
   readonly maxClockSkewMs: number = MAX_CLOCK_SKEW_MS
   readonly checksDeadline = true
   readonly #directory: string
-  readonly #names: string
-  readonly #prepare: () => Modes
-  readonly #modes: Modes
+  readonly #namesDirectory: string
+  readonly #prepare: () => FileModes
+  readonly #modes: FileModes
   readonly #expiry: ExpiryIndex
   /** The last intact version of each recently used name, least recently used first. */
-  readonly #remembered = new Map<string, Version & { readonly number: number }>()
+  readonly #cache = new Map<string, Version & { readonly number: number }>()
   #isPrepared = true
 
-  /** @param prepare creates and checks the directory. Called again if the directory disappears */
-  constructor(directory: string, prepare: () => Modes) {
+  /** @param prepare - Creates and checks the directory. Called again if it disappears. */
+  constructor(directory: string, prepare: () => FileModes) {
     this.#directory = directory
-    this.#names = join(directory, 'names')
+    this.#namesDirectory = join(directory, 'names')
     this.#prepare = prepare
     this.#modes = prepare()
-    this.#expiry = new ExpiryIndex(this.#names, this.#modes)
+    this.#expiry = new ExpiryIndex(this.#namesDirectory, this.#modes)
   }
 
   read(name: string): Promise<ReadResult> {
-    return this.#guarded(async () => {
-      let newest = await readNewest(this.#folder(name))
+    return this.#withErrorMapping(async () => {
+      let newest = await readNewest(this.#getFolder(name))
       if (newest && newest.state !== 'intact') {
         await this.#repair(name, newest)
-        newest = await readNewest(this.#folder(name))
+        newest = await readNewest(this.#getFolder(name))
         if (newest && newest.state !== 'intact')
-          throw new Error(`the queue of '${name}' was damaged again`)
+          throw new Error(`the queue of '${name}' was corrupted again right after its repair`)
       }
-      if (newest) this.#remember(newest.number, newest)
+      if (newest) this.#cacheVersion(newest.number, newest)
       return {
         version: newest?.version ?? '',
-        value: newest?.text ?? '',
+        value: newest?.value ?? '',
         nowMs: realRuntime.wallMs(),
       }
     })
@@ -117,25 +134,27 @@ export class Drive implements Store {
     ttlMs,
     deadlineAt = Infinity,
   }: WriteRequest): Promise<boolean> {
-    return this.#guarded(async () => {
-      const last = await readNewest(this.#folder(name))
+    return this.#withErrorMapping(async () => {
+      const last = await readNewest(this.#getFolder(name))
       // The caller reads again, which repairs the damage or reports it.
       if (last && last.state !== 'intact') return false
       const now = realRuntime.wallMs()
       if ((last?.version ?? '') !== expectedVersion || now > deadlineAt) return false
-      const next = { name, version, text: value, endsAt: now + ttlMs }
-      // Later numbers are larger, also if the folder was removed in between.
+      const next = { name, version, value, expiresAt: now + ttlMs }
+      // Start from the wall clock, so that numbers keep increasing if the folder is recreated.
       const number = last ? last.number + 1 : Math.floor(now)
       const isWritten = await (last ? this.#append(number, next) : this.#createFolder(number, next))
-      if (isWritten) this.#remember(number, next)
+      if (isWritten) this.#cacheVersion(number, next)
       return isWritten
     })
   }
 
   list(prefix: string, after: string): Promise<readonly string[]> {
-    return this.#guarded(async () => {
-      const hashes = (await listDirectory(this.#names)).filter(isHash)
-      const all = await Promise.all(hashes.map((hash) => readNewest(join(this.#names, hash))))
+    return this.#withErrorMapping(async () => {
+      const hashes = (await listDirectory(this.#namesDirectory)).filter(isHash)
+      const all = await Promise.all(
+        hashes.map((hash) => readNewest(join(this.#namesDirectory, hash))),
+      )
       const names = all.flatMap((each) =>
         each?.state === 'intact' || each?.state === 'truncated' ? each.name : [],
       )
@@ -151,69 +170,73 @@ export class Drive implements Store {
     return [
       ok(
         'scope',
-        'all machines that see this directory take part, if their clocks agree to a second',
+        'locks apply to all hosts that share this directory, if their clock skew is at most 1 s',
       ),
     ]
   }
 
   async close(): Promise<void> {}
 
-  /** Writes the successor of a version. Returns `false` if another process was faster. */
+  /** Writes the next version of a queue. Returns `false` on a write conflict. */
   async #append(number: number, next: Version): Promise<boolean> {
-    const folder = this.#folder(next.name)
+    const folder = this.#getFolder(next.name)
     if (!(await this.#link(folder, number, next))) return false
     const entries = await listDirectory(folder)
-    const numbers = versionNumbers(entries)
-    // 1. We read number 7, and are frozen.  2. Others write 8, 9 and 10, and remove 8.  3. We write 8 once more, and it counts for nobody. Or
-    // it did count, and others were quick.
+    const numbers = parseVersionNumbers(entries)
+    // If a higher version exists, the outcome is unknown. Either this write succeeded and was
+    // quickly superseded, or this process was paused and recreated a version that others had
+    // already written and removed, which has no effect.
     if (Math.max(...numbers) !== number)
-      throw new Error('somebody else has written at the same time')
-    // The last one stays for those who are about to read it.
+      throw new Error(
+        'another client wrote at the same time, so the outcome of the write is unknown',
+      )
+    // Keep the previous version for readers that have already listed it.
     const obsolete = [
       ...numbers.filter((each) => each < number - 1).map(String),
       ...entries.filter(isAbandoned),
     ]
-    await Promise.all(obsolete.map((each) => remove(join(folder, each))))
+    await Promise.all(obsolete.map((each) => tryUnlink(join(folder, each))))
     return true
   }
 
-  /** Creates the folder of a name with its first version. Returns `false` if the folder is in use. */
+  /** Creates a lock's folder with its first version. Returns `false` if the folder is in use. */
   async #createFolder(number: number, first: Version): Promise<boolean> {
-    const folder = this.#folder(first.name)
+    const folder = this.#getFolder(first.name)
     await this.#expiry
-      .sweep((hash) => removeIfUnused(join(this.#names, hash)))
+      .sweep((hash) => removeIfUnused(join(this.#namesDirectory, hash)))
       .catch(() => {
         // Cleanup is best effort: the index may be missing, or another process may be sweeping it.
       })
     const bucket = await this.#scheduleExpiry(first)
-    const temporary = join(bucket, temporaryName())
+    const temporary = join(bucket, createTemporaryName())
     try {
       await mkdir(temporary)
       await chmod(temporary, this.#modes.directory)
-      // Linked like any later version, so that a drive without hard links grants nothing.
+      // Link it like any later version, so that a file system without hard links never grants a
+      // lock.
       await this.#link(temporary, number, first)
       await rename(temporary, folder)
     } catch (error) {
       await rm(temporary, { recursive: true, force: true })
       if (error instanceof BackendError) throw error
-      if (versionNumbers(await listDirectory(folder)).length > 0) return false
+      if (parseVersionNumbers(await listDirectory(folder)).length > 0) return false
       // Windows never renames onto a directory, and has no distinct error for that.
-      const isInTheWay =
+      const isTargetOccupied =
         isNotEmpty(error) || (WINDOWS && (await stat(folder).catch(() => {})) !== undefined)
-      if (!isInTheWay) throw error
+      if (!isTargetOccupied) throw error
       // Stray files in a folder whose versions were deleted would block the rename for ever.
       await removeFolder(folder, [])
       return false
     }
-    await syncDirectory(this.#names)
+    await syncDirectory(this.#namesDirectory)
     return true
   }
 
   /** Adds a name to the expiry index, and recreates the store if its directory was removed. */
-  async #scheduleExpiry({ name, endsAt }: Version): Promise<string> {
+  async #scheduleExpiry({ name, expiresAt }: Version): Promise<string> {
     if (this.#isPrepared) {
       try {
-        return await this.#expiry.add(hashOf(name), endsAt)
+        return await this.#expiry.add(hashName(name), expiresAt)
       } catch (error) {
         if (!isMissing(error)) throw error
         this.#isPrepared = false
@@ -221,7 +244,7 @@ export class Drive implements Store {
     }
     this.#prepare()
     this.#isPrepared = true
-    return this.#expiry.add(hashOf(name), endsAt)
+    return this.#expiry.add(hashName(name), expiresAt)
   }
 
   /**
@@ -230,15 +253,15 @@ export class Drive implements Store {
    * @throws BackendError `STORE_CORRUPT` if the version may describe a lease that is still running
    */
   async #repair(name: string, damaged: VersionFile): Promise<void> {
-    const folder = this.#folder(name)
+    const folder = this.#getFolder(name)
     const { number } = damaged
-    const remembered = this.#remembered.get(name)
-    const empty = { name, version: '', text: '', endsAt: realRuntime.wallMs() }
-    if (remembered?.number === number) {
-      await this.#append(number + 1, remembered)
+    const cached = this.#cache.get(name)
+    const empty = { name, version: '', value: '', expiresAt: realRuntime.wallMs() }
+    if (cached?.number === number) {
+      await this.#append(number + 1, cached)
     } else if (
       damaged.state === 'truncated' &&
-      damaged.endsAt + this.maxClockSkewMs < empty.endsAt
+      damaged.expiresAt + this.maxClockSkewMs < empty.expiresAt
     ) {
       await this.#append(number + 1, empty)
     } else if (damaged.state === 'erased') {
@@ -250,17 +273,16 @@ export class Drive implements Store {
     } else {
       throw new BackendError(
         'STORE_CORRUPT',
-        `the lock store ${this.#directory} has a damaged ${join(folder, String(number))}; once no process holds '${name}', remove ${folder}`,
+        `the lock store ${this.#directory} has a corrupt file ${join(folder, String(number))}; once no process holds '${name}', remove ${folder}`,
       )
     }
   }
 
-  #remember(number: number, version: Version): void {
-    this.#remembered.delete(version.name)
-    this.#remembered.set(version.name, { ...version, number })
-    const [oldest] = this.#remembered.keys()
-    if (oldest !== undefined && this.#remembered.size > REMEMBERED_MAX)
-      this.#remembered.delete(oldest)
+  #cacheVersion(number: number, version: Version): void {
+    this.#cache.delete(version.name)
+    this.#cache.set(version.name, { ...version, number })
+    const [oldest] = this.#cache.keys()
+    if (oldest !== undefined && this.#cache.size > MAX_CACHED_VERSIONS) this.#cache.delete(oldest)
   }
 
   async #writeFile(path: string, bytes: Buffer): Promise<void> {
@@ -268,17 +290,18 @@ export class Drive implements Store {
     await chmod(path, this.#modes.file)
   }
 
-  /** @returns whether the file was made. If there is one with this number, it stays */
+  /** Publishes a version through a hard link. Returns `false` if that version already exists. */
   async #link(folder: string, number: number, version: Version): Promise<boolean> {
-    const temporary = join(folder, temporaryName())
+    const temporary = join(folder, createTemporaryName())
     try {
       await this.#writeFile(temporary, encodeVersion(number, version))
       await link(temporary, join(folder, String(number))).catch(async (cause: unknown) => {
-        // The answer of a file server may be lost. Then the second try finds the name taken, by us.
+        // If the file server's reply was lost, the retransmitted call fails although the link
+        // exists.
         if ((await stat(temporary)).nlink === 2) return
-        if (!NO_HARD_LINKS.has(codeOf(cause) ?? '')) throw cause
-        const text = `the lock store ${this.#directory} is on a drive without hard links; use a directory elsewhere: file:/some/dir`
-        throw new BackendError('INVALID_CONFIG', text, { cause })
+        if (!NO_HARD_LINK_CODES.has(codeOf(cause) ?? '')) throw cause
+        const message = `the lock store ${this.#directory} is on a file system without hard links; use another directory: file:/some/dir`
+        throw new BackendError('INVALID_CONFIG', message, { cause })
       })
       await syncDirectory(folder)
       return true
@@ -286,19 +309,19 @@ export class Drive implements Store {
       if (codeOf(error) === 'EEXIST') return false
       throw error
     } finally {
-      await remove(temporary)
+      await tryUnlink(temporary)
     }
   }
 
-  #folder(name: string): string {
-    return join(this.#names, hashOf(name))
+  #getFolder(name: string): string {
+    return join(this.#namesDirectory, hashName(name))
   }
 
-  async #guarded<T>(work: () => Promise<T>): Promise<T> {
+  async #withErrorMapping<T>(work: () => Promise<T>): Promise<T> {
     try {
       return await work()
     } catch (error) {
-      throw fileError(this.#directory, error)
+      throw toFileError(this.#directory, error)
     }
   }
 }
@@ -308,13 +331,13 @@ async function removeIfUnused(folder: string): Promise<boolean> {
   const newest = await readNewest(folder)
   if (newest?.state === 'garbage') return false
   if (newest) {
-    const endsAt =
+    const expiresAt =
       newest.state === 'erased'
         ? (await stat(join(folder, String(newest.number)))).mtimeMs
-        : newest.endsAt
-    if (endsAt + RETENTION_MS > realRuntime.wallMs()) return false
+        : newest.expiresAt
+    if (expiresAt + RETENTION_MS > realRuntime.wallMs()) return false
   }
-  const expired = versionNumbers(await listDirectory(folder)).filter(
+  const expired = parseVersionNumbers(await listDirectory(folder)).filter(
     (each) => each <= (newest?.number ?? -1),
   )
   return removeFolder(folder, expired)
@@ -341,16 +364,18 @@ async function removeFolder(folder: string, numbers: readonly number[]): Promise
   }
 }
 
-/** Reads the version that counts. */
+/** Reads the current version of a queue, which is the one with the highest number. */
 async function readNewest(folder: string): Promise<VersionFile | undefined> {
-  for (let tries = 0; tries < READ_TRIES_MAX; tries += 1) {
-    const numbers = versionNumbers(await listDirectory(folder))
+  for (let attempt = 0; attempt < MAX_READ_ATTEMPTS; attempt += 1) {
+    const numbers = parseVersionNumbers(await listDirectory(folder))
     if (numbers.length === 0) return undefined
     // The file is gone if other processes have written twice since the listing.
     const newest = await readVersion(folder, Math.max(...numbers))
     if (newest) return newest
   }
-  throw new Error(`the newest file in ${folder} disappeared in each of ${READ_TRIES_MAX} tries`)
+  throw new Error(
+    `the newest file in ${folder} disappeared in each of ${MAX_READ_ATTEMPTS} attempts`,
+  )
 }
 
 async function readVersion(folder: string, number: number): Promise<VersionFile | undefined> {
@@ -372,11 +397,11 @@ async function syncDirectory(directory: string): Promise<void> {
       await handle.close()
     }
   } catch (error) {
-    if (!NO_DIRECTORY_SYNC.has(codeOf(error) ?? '')) throw error
+    if (!NO_DIRECTORY_SYNC_CODES.has(codeOf(error) ?? '')) throw error
   }
 }
 
-/** A missing directory is empty. */
+/** Lists a directory. A missing directory is treated as empty. */
 async function listDirectory(directory: string): Promise<string[]> {
   try {
     return await readdir(directory)
@@ -395,7 +420,7 @@ function isNotEmpty(error: unknown): boolean {
   return codeOf(error) === 'ENOTEMPTY' || codeOf(error) === 'EEXIST'
 }
 
-function hashOf(name: string): string {
+function hashName(name: string): string {
   return createHash('sha256').update(name).digest('hex')
 }
 
@@ -403,21 +428,23 @@ function isVersionName(name: string): boolean {
   return /^[1-9]\d{0,14}$/.test(name)
 }
 
-function versionNumbers(names: readonly string[]): number[] {
+function parseVersionNumbers(names: readonly string[]): number[] {
   return names.filter(isVersionName).map(Number)
 }
 
-function temporaryName(): string {
+function createTemporaryName(): string {
   return `tmp.${Math.floor(realRuntime.wallMs())}.${realRuntime.token()}`
 }
 
 function isAbandoned(name: string): boolean {
   const createdAt = /^tmp\.(\d+)\./.exec(name)?.[1]
-  return createdAt !== undefined && realRuntime.wallMs() - Number(createdAt) > TEMPORARY_AGE_MS
+  return (
+    createdAt !== undefined && realRuntime.wallMs() - Number(createdAt) > STALE_TEMP_FILE_AGE_MS
+  )
 }
 
-async function remove(path: string): Promise<void> {
+async function tryUnlink(path: string): Promise<void> {
   await unlink(path).catch(() => {
-    // The next writer removes it.
+    // The next writer removes the leftover file.
   })
 }

@@ -1,16 +1,19 @@
 /**
- * The other processes at the same store. This file wakes them, and notices at once when one has ended.
+ * Wakeups and failure detection between the processes that share a store.
  *
- * Each process listens on a socket in the store, named after its random instance id. A waiter keeps a connection to the process ahead of
- * it, and says who it is. A poke is one byte, in either direction. It only means "read the log", where the news is.
+ * Each backend instance listens on a socket in the store, named after its random ID. A waiter keeps
+ * a connection to the instance ahead of it, and sends its own ID first. A wakeup is a single byte
+ * in either direction, and only means "read the log".
  *
- * Only the kernel can tell that a process is dead. It refuses a connection when no process still has the socket open. The end of a
- * connection is only a reason to ask. A missing socket file, a full backlog, or a connection that nobody accepts proves nothing, and then
- * the ttl decides. Other containers can reach a socket with a path as well, and a child process may inherit its descriptor. So the socket,
- * and all that depends on it, lives as long as any process has it open.
+ * Only the kernel can prove a death: it refuses connections once no process has the socket open. A
+ * closed connection is merely a reason to probe. A missing socket file, a full backlog or an
+ * unaccepted connection proves nothing, and the TTL then applies. A socket with a path is reachable
+ * from other containers, and a child process can inherit its descriptor, so an instance counts as
+ * alive while any process has its socket open.
  *
- * A process that may not use sockets has a pipe instead (`pipe.ts`), and looks at the log and at the pipes of others several times a second.
- * If another process has died before it opened a pipe, its pid is the only evidence (`processes.ts`).
+ * A process that is not allowed to use sockets opens a named pipe instead (`pipe.ts`), and polls
+ * the log and its peers' pipes several times a second. If a peer died before opening a pipe, its
+ * pid is the only evidence (`processes.ts`).
  */
 import {
   chmodSync,
@@ -34,65 +37,64 @@ import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { isPipeOpen, openPipe } from './pipe.ts'
 
-/** If the store has more sockets than this, a process that opens it removes those of dead processes. */
-const LITTER_MAX = 16
-const LITTER_AGE_MS = 60_000
-const TOUCH_AGAIN_MS = 3_600_000
-/** When a connection ends without a refusal, ask again after this time. Each time that it happens again, wait for twice as long. */
-const ASK_AGAIN_FIRST_MS = 2
-const ASK_AGAIN_LONGEST_MS = 200
-/** The end of the name of a pipe. */
-const PIPE = '.pipe'
-/** The bytes that arrive have no meaning, so all are read into the same small buffer. */
+/** If a store has more sockets than this, a process that opens it removes those of dead peers. */
+const CLEANUP_THRESHOLD = 16
+const CLEANUP_MIN_AGE_MS = 60_000
+const TOUCH_INTERVAL_MS = 3_600_000
+/** The bounds of the exponential backoff for reconnecting to a peer that is not proven dead. */
+const MIN_BACKOFF_MS = 2
+const MAX_BACKOFF_MS = 200
+const PIPE_SUFFIX = '.pipe'
+/** The content of wakeups is irrelevant, so all sockets read into the same small buffer. */
 const INPUT_BUFFER = Buffer.alloc(64)
 
-/** As many as the longest pid of any system has. */
+/** The number of digits in the longest pid on any supported system. */
 const PID_DIGITS = 7
 
-/** The name of a new instance: random, with the pid at its end. All have the same length. */
-export function newInstance(): string {
+/** Creates a fixed-length ID for a backend instance: random characters followed by the pid. */
+export function createInstanceId(): string {
   return realRuntime.token().slice(PID_DIGITS) + String(process.pid).padStart(PID_DIGITS, '0')
 }
 
-export interface ProcessEvents {
-  /** Another process says that there is something to read. */
-  poked(): void
-  /** No process still has the socket of this instance open. */
-  died(instance: string): void
-  /** Whether the process of this instance has exited. Asked if neither socket nor pipe can tell. */
+export interface PeerEvents {
+  /** Called when a peer signals that the log has new lines. */
+  onWakeup(): void
+  /** Called when an instance is proven dead: no process has its socket open. */
+  onDeath(instance: string): void
+  /** Checks by pid whether an instance has exited. Used if its socket and pipe are inconclusive. */
   hasExited(instance: string): boolean
 }
 
 type Liveness = 'alive' | 'dead' | 'unknown'
 
-interface OtherProcess {
+interface Peer {
   socket: Socket | undefined
-  /** Whether this process has an entry ahead of ours, so that its end matters. */
-  watched: boolean
-  askAgainMs: number
-  retry: Timer | undefined
+  /** Whether the peer has an entry ahead of a local waiter, so that its death must be detected. */
+  isWatched: boolean
+  backoffMs: number
+  reconnectTimer: Timer | undefined
 }
 
-export class OtherProcesses {
+export class Peers {
   readonly #instance: string
   readonly #directory: string
   readonly #directoryFd: number
   readonly #mode: number
-  readonly #events: ProcessEvents
-  readonly #others = new Map<string, OtherProcess>()
+  readonly #events: PeerEvents
+  readonly #peers = new Map<string, Peer>()
   readonly #incoming = new Set<Socket>()
-  /** The connections that have sent their instance id. */
-  readonly #known = new Map<string, Socket>()
+  /** The incoming connections that have sent their instance ID. */
+  readonly #incomingByInstance = new Map<string, Socket>()
   #server: Server | undefined
   #lacksSocket = false
-  /** The descriptor. `-1`: there will be none. */
-  #pipe: number | undefined
+  /** The pipe's descriptor. `undefined` if not opened yet, `-1` if this instance will have none. */
+  #pipeFd: number | undefined
   #hasLifeline = false
   #touchedAt = 0
-  #watching = false
-  #closed = false
+  #isWatching = false
+  #isClosed = false
 
-  constructor(storeDirectory: string, instance: string, mode: number, events: ProcessEvents) {
+  constructor(storeDirectory: string, instance: string, mode: number, events: PeerEvents) {
     this.#instance = instance
     this.#directory = join(storeDirectory, 's')
     this.#directoryFd = openSync(this.#directory, constants.O_RDONLY)
@@ -101,14 +103,15 @@ export class OtherProcesses {
   }
 
   /**
-   * Makes this process reachable, and shows that it lives. Call it before the first entry joins, and again before each line.
+   * Opens the socket or pipe that makes this instance reachable and proves that it is alive. Call
+   * this before the first `acquire`, and again before each log line.
    *
-   * @param needsPipes whether some process at this store cannot use sockets, and so cannot ask ours
+   * @param needsPipes - Whether any user of the store is unable to probe sockets.
    */
   listen(needsPipes: boolean): void {
     if (this.#server || this.#lacksSocket) this.#touch()
     else this.#openSocket()
-    if ((needsPipes || this.#lacksSocket) && this.#pipe === undefined) this.#openPipe()
+    if ((needsPipes || this.#lacksSocket) && this.#pipeFd === undefined) this.#openPipe()
   }
 
   /** Whether this process cannot use sockets: a sandbox forbids them, or the path is too long. */
@@ -117,29 +120,32 @@ export class OtherProcesses {
   }
 
   #openSocket(): void {
-    this.#clearLitter()
+    this.#cleanUpDeadPeers()
     const server = createServer((socket) => this.#accept(socket))
-    // Don't end the process if the socket is lost later. Without pokes, timers ask.
+    // A later socket error must not crash the process. Without wakeups, waiters still poll.
     server.on('error', () => {})
-    // Exclusive: in a cluster, the primary process would listen in our place, and outlive us.
+    // Without `exclusive`, a cluster's primary process would own the socket and outlive this
+    // worker.
     if (WINDOWS) {
-      const forAll = this.#mode !== 0o600
+      const isShared = this.#mode !== 0o600
       server.listen({
-        path: this.#path(this.#instance),
+        path: this.#getSocketPath(this.#instance),
         exclusive: true,
-        readableAll: forAll,
-        writableAll: forAll,
+        readableAll: isShared,
+        writableAll: isShared,
       })
     } else {
-      // The socket is bound under another name and then renamed. Otherwise: 1. Until it listens, a socket refuses connections as the dead
-      // do.  2. Node removes the name that it has bound when a thread is terminated or a program ends, and a missing file proves no death.
-      const path = this.#path(`${this.#instance}~`)
+      // Bind under a temporary name and then rename, for two reasons:
+      // - Until it listens, a socket refuses connections, which peers would take as proof of death.
+      // - Node unlinks the bound name when a thread or program ends, and a missing file cannot
+      //   prove a death.
+      const path = this.#getSocketPath(`${this.#instance}~`)
       try {
         server.listen({ path, backlog: 4096, exclusive: true })
-        // A sandbox may allow a socket, and then not let it listen. It would refuse connections as the dead do.
+        // A sandbox may allow bind but deny listen. Peers would then consider this instance dead.
         if (!server.listening) throw new Error('not allowed to listen')
         chmodSync(path, this.#mode)
-        renameSync(path, this.#path(this.#instance))
+        renameSync(path, this.#getSocketPath(this.#instance))
       } catch (error) {
         // An open socket would keep this process alive forever.
         server.close()
@@ -155,123 +161,134 @@ export class OtherProcesses {
   }
 
   #openPipe(): void {
-    // A child process has inherited our socket, and would not have the pipe. Without one, only the ttl shows to some that we have ended.
-    this.#pipe = this.#hasLifeline
+    // A child that has already inherited the socket would not have the pipe, so do not open one.
+    // Peers that cannot use sockets then rely on the TTL.
+    this.#pipeFd = this.#hasLifeline
       ? -1
-      : (openPipe(this.#pipePath(this.#instance), this.#mode) ?? -1)
-    if (this.#pipe >= 0 || !this.#lacksSocket) return
-    this.#pipe = undefined
+      : (openPipe(this.#getPipePath(this.#instance), this.#mode) ?? -1)
+    if (this.#pipeFd >= 0 || !this.#lacksSocket) return
+    this.#pipeFd = undefined
     throw new BackendError(
       'PERMISSION_DENIED',
-      `the lock store ${dirname(this.#directory)}: neither a Unix socket nor a named pipe can be made there; ` +
+      `the lock store ${dirname(this.#directory)}: neither a Unix socket nor a named pipe can be created there; ` +
         'use a directory on another file system: file:/some/dir',
     )
   }
 
   /**
-   * Returns what makes this instance look alive to others after this process has ended. It is the descriptor of the socket or of the pipe, which
-   * a child process inherits. Windows cannot pass on a pipe. There it is the name of a second pipe, on which another process can listen.
+   * Returns a handle that keeps this instance alive after this process exits: the descriptor of the
+   * socket or pipe, for a child process to inherit. Windows cannot pass on a pipe, so there it is
+   * the name of a second pipe on which another process can listen.
    */
   lifeline(): number | string {
-    // A pid says nothing about the heirs of a descriptor, so a sandboxed waiter needs the pipe.
+    // A pid does not reveal which processes inherited a descriptor, so sandboxed waiters need a
+    // pipe.
     this.listen(!WINDOWS)
     this.#hasLifeline = true
-    if (WINDOWS) return this.#path(standIn(this.#instance))
-    if (this.#pipe !== undefined && this.#pipe >= 0) return this.#pipe
+    if (WINDOWS) return this.#getSocketPath(getLifelineName(this.#instance))
+    if (this.#pipeFd !== undefined && this.#pipeFd >= 0) return this.#pipeFd
     const { _handle: handle } = this.#server as Server & {
       readonly _handle?: { readonly fd: number }
     }
     return handle?.fd ?? -1
   }
 
-  poke(instance: string): void {
-    if (this.#closed || instance === this.#instance) return
-    const socket = this.#known.get(instance) ?? this.#connected(instance).socket
-    // If an earlier byte is still unsent, the other process reads the log after it arrives. One byte is enough.
+  wake(instance: string): void {
+    if (this.#isClosed || instance === this.#instance) return
+    const socket = this.#incomingByInstance.get(instance) ?? this.#ensureConnected(instance).socket
+    // Coalesce wakeups: if a byte is still unsent, the peer will read the log when it arrives.
     if (socket?.writableLength === 0) socket.write('.')
   }
 
-  /** Whether we watch for the end of any process. */
-  get watching(): boolean {
-    return this.#watching
+  /** Whether any peer is being watched. */
+  get isWatching(): boolean {
+    return this.#isWatching
   }
 
-  /** From now on, watch for the end of exactly these processes. */
+  /** Replaces the set of peers whose death must be detected. */
   watch(instances: ReadonlySet<string>): void {
-    this.#watching = instances.size > 0
-    for (const [instance, other] of this.#others) {
-      other.watched = instances.has(instance)
-      if (!other.watched && this.#others.size > 2 * instances.size + LITTER_MAX)
-        this.#drop(instance, other)
+    this.#isWatching = instances.size > 0
+    for (const [instance, peer] of this.#peers) {
+      peer.isWatched = instances.has(instance)
+      if (!peer.isWatched && this.#peers.size > 2 * instances.size + CLEANUP_THRESHOLD)
+        this.#disconnect(instance, peer)
     }
     for (const instance of instances)
-      if (instance !== this.#instance) this.#connected(instance).watched = true
+      if (instance !== this.#instance) this.#ensureConnected(instance).isWatched = true
   }
 
-  /** Asks the kernel whether any process has the socket of this instance open. */
-  async ask(instance: string): Promise<Liveness> {
+  /** Checks whether any process has the instance's socket open, by connecting to it. */
+  async probe(instance: string): Promise<Liveness> {
     if (instance === this.#instance) return 'alive'
-    const answer = await this.#askAt(instance)
-    return WINDOWS && answer === 'dead' ? this.#askAt(instance, standIn(instance)) : answer
+    const liveness = await this.#probeSocket(instance)
+    return WINDOWS && liveness === 'dead'
+      ? this.#probeSocket(instance, getLifelineName(instance))
+      : liveness
   }
 
-  /** @param name of the socket */
-  #askAt(instance: string, name: string = instance): Promise<Liveness> {
+  /** @param name - The socket's name, if it is not the instance ID. */
+  #probeSocket(instance: string, name: string = instance): Promise<Liveness> {
     return new Promise((resolve) => {
-      const socket = connect(this.#path(name))
+      const socket = connect(this.#getSocketPath(name))
       socket.once('connect', () => {
         socket.destroy()
         resolve('alive')
       })
-      socket.once('error', (error) => resolve(this.#judge(error, instance)))
+      socket.once('error', (error) => resolve(this.#classifyConnectError(error, instance)))
     })
   }
 
-  /** The pids of all processes that use the store, or may do so. On Windows, also those at other stores. */
-  async pids(): Promise<readonly number[]> {
-    const [place, start] = WINDOWS
-      ? [dirname(this.#path('')), basename(this.#path(''))]
+  /**
+   * Lists the pids that may be using the store. On Windows, this includes users of other stores.
+   */
+  async listPids(): Promise<readonly number[]> {
+    const [directory, prefix] = WINDOWS
+      ? [dirname(this.#getSocketPath('')), basename(this.#getSocketPath(''))]
       : [this.#directory, '']
-    const names = readdirSync(place).filter((name) => name.startsWith(start))
-    const instances = names.map((name) => instanceIn(name.slice(start.length)))
-    const answers = await Promise.all(instances.map((instance) => this.ask(instance)))
-    return [...new Set(instances.filter((_, index) => answers[index] !== 'dead').map(pidOf))]
+    const names = readdirSync(directory).filter((name) => name.startsWith(prefix))
+    const instances = names.map((name) => parseInstanceId(name.slice(prefix.length)))
+    const livenesses = await Promise.all(instances.map((instance) => this.probe(instance)))
+    return [...new Set(instances.filter((_, index) => livenesses[index] !== 'dead').map(parsePid))]
   }
 
-  /** The instance is dead for good, so its socket file can be removed. */
-  bury(instance: string): void {
-    const other = this.#others.get(instance)
-    if (other) this.#drop(instance, other)
+  /**
+   * Disconnects from an instance whose death has been recorded, and removes its socket and pipe.
+   */
+  removeDead(instance: string): void {
+    const peer = this.#peers.get(instance)
+    if (peer) this.#disconnect(instance, peer)
     this.#removeFiles(instance)
   }
 
   close(): void {
-    if (this.#closed) return
-    this.#closed = true
-    for (const [instance, other] of this.#others) this.#drop(instance, other)
+    if (this.#isClosed) return
+    this.#isClosed = true
+    for (const [instance, peer] of this.#peers) this.#disconnect(instance, peer)
     for (const socket of this.#incoming) socket.destroy()
-    // Remove the file first: a socket that is there but refuses would say that we died. Lingering entries are no longer ours, and stay.
+    // Remove the files first: a socket file that refuses connections would signal a crash. Retained
+    // entries have no owner and are unaffected.
     this.#removeFiles(this.#instance)
     this.#server?.close()
-    if (this.#pipe !== undefined && this.#pipe >= 0) closeSync(this.#pipe)
+    if (this.#pipeFd !== undefined && this.#pipeFd >= 0) closeSync(this.#pipeFd)
     closeSync(this.#directoryFd)
   }
 
   /**
-   * Touches the socket file. Otherwise: 1. A process holds for weeks, and the store is below /tmp.  2. A cleaner, such as systemd-tmpfiles,
-   * removes what nobody has touched for ten days. It spares live sockets, but knows them by the name that they were bound to, and ours was
-   * renamed.  3. The process dies, and without its socket nobody can find out before the ttl is over.
+   * Refreshes the timestamps of the socket and pipe, so that cleaners of `/tmp` keep them while a
+   * lock is held for weeks. systemd-tmpfiles removes files after ten days. It spares live sockets,
+   * but only by their bound name, and this one was renamed. Without the file, a crash would not be
+   * detected until the TTL expires.
    */
   #touch(): void {
     const now = realRuntime.monotonicMs()
-    if (now - this.#touchedAt < TOUCH_AGAIN_MS) return
+    if (now - this.#touchedAt < TOUCH_INTERVAL_MS) return
     this.#touchedAt = now
     const seconds = realRuntime.wallMs() / 1000
-    for (const path of [this.#path(this.#instance), this.#pipePath(this.#instance)]) {
+    for (const path of [this.#getSocketPath(this.#instance), this.#getPipePath(this.#instance)]) {
       try {
         utimesSync(path, seconds, seconds)
       } catch {
-        // There is none, or somebody has removed it. Then only the ttl shows that we have ended.
+        // The file was never created or has been removed. Peers then fall back to the TTL.
       }
     }
   }
@@ -283,106 +300,115 @@ export class OtherProcesses {
     socket.on('data', (bytes) => {
       if (instance === undefined) {
         instance = bytes.toString('latin1', 0, this.#instance.length)
-        this.#known.set(instance, socket)
+        this.#incomingByInstance.set(instance, socket)
       }
-      this.#events.poked()
+      this.#events.onWakeup()
     })
     socket.on('error', () => {})
     socket.on('close', () => {
       this.#incoming.delete(socket)
-      if (instance !== undefined && this.#known.get(instance) === socket)
-        this.#known.delete(instance)
+      if (instance !== undefined && this.#incomingByInstance.get(instance) === socket)
+        this.#incomingByInstance.delete(instance)
     })
   }
 
-  #connected(instance: string): OtherProcess {
-    let other = this.#others.get(instance)
-    if (!other) {
-      other = {
+  #ensureConnected(instance: string): Peer {
+    let peer = this.#peers.get(instance)
+    if (!peer) {
+      peer = {
         socket: undefined,
-        watched: false,
-        askAgainMs: ASK_AGAIN_FIRST_MS,
-        retry: undefined,
+        isWatched: false,
+        backoffMs: MIN_BACKOFF_MS,
+        reconnectTimer: undefined,
       }
-      this.#others.set(instance, other)
+      this.#peers.set(instance, peer)
     }
-    if (!other.socket && !other.retry) this.#connect(instance, other)
-    return other
+    if (!peer.socket && !peer.reconnectTimer) this.#connect(instance, peer)
+    return peer
   }
 
-  /** @param name of the socket */
-  #connect(instance: string, other: OtherProcess, name: string = instance): void {
-    const heard = { buffer: INPUT_BUFFER, callback: () => (this.#events.poked(), true) }
-    const socket = connect({ path: this.#path(name), onread: heard })
-    let refused = false
+  /** @param name - The socket's name, if it is not the instance ID. */
+  #connect(instance: string, peer: Peer, name: string = instance): void {
+    const onread = { buffer: INPUT_BUFFER, callback: () => (this.#events.onWakeup(), true) }
+    const socket = connect({ path: this.#getSocketPath(name), onread })
+    let isDead = false
     let connectedAt: number | undefined
-    other.socket = socket
+    peer.socket = socket
     socket.unref()
     socket.once('connect', () => (connectedAt = realRuntime.monotonicMs()))
     socket.write(this.#instance)
-    socket.on('error', (error) => (refused ||= this.#judge(error, instance) === 'dead'))
+    socket.on(
+      'error',
+      (error) => (isDead ||= this.#classifyConnectError(error, instance) === 'dead'),
+    )
     socket.on('close', () => {
-      if (other.socket !== socket) return
-      other.socket = undefined
-      if (refused && WINDOWS && name === instance) this.#connect(instance, other, standIn(instance))
-      else if (refused) {
-        this.#others.delete(instance)
-        this.#events.died(instance)
-      } else if (other.watched) {
-        // The process may have left the queue and ended before it could send its poke.
-        this.#events.poked()
-        const stood =
-          connectedAt !== undefined &&
-          realRuntime.monotonicMs() - connectedAt > ASK_AGAIN_LONGEST_MS
-        this.#askAgain(instance, other, stood)
+      if (peer.socket !== socket) return
+      peer.socket = undefined
+      if (isDead && WINDOWS && name === instance)
+        this.#connect(instance, peer, getLifelineName(instance))
+      else if (isDead) {
+        this.#peers.delete(instance)
+        this.#events.onDeath(instance)
+      } else if (peer.isWatched) {
+        // The peer may have released its lock and exited before it could send a wakeup.
+        this.#events.onWakeup()
+        const wasStable =
+          connectedAt !== undefined && realRuntime.monotonicMs() - connectedAt > MAX_BACKOFF_MS
+        this.#scheduleReconnect(instance, peer, wasStable)
       } else {
-        this.#others.delete(instance)
+        this.#peers.delete(instance)
       }
     })
   }
 
-  /** The connection has ended without a refusal. Ask again, and do so at once if it had lasted for some time. */
-  #askAgain(instance: string, other: OtherProcess, stood: boolean): void {
-    other.askAgainMs = stood
-      ? ASK_AGAIN_FIRST_MS
-      : Math.min(2 * other.askAgainMs, ASK_AGAIN_LONGEST_MS)
-    other.retry = realRuntime.after(stood ? 0 : other.askAgainMs, () => {
-      other.retry = undefined
-      if (other.watched) this.#connect(instance, other)
-      else this.#others.delete(instance)
+  /**
+   * Reconnects to a peer that is not proven dead: at once if the connection was stable, otherwise
+   * with exponential backoff.
+   */
+  #scheduleReconnect(instance: string, peer: Peer, wasStable: boolean): void {
+    peer.backoffMs = wasStable ? MIN_BACKOFF_MS : Math.min(2 * peer.backoffMs, MAX_BACKOFF_MS)
+    peer.reconnectTimer = realRuntime.after(wasStable ? 0 : peer.backoffMs, () => {
+      peer.reconnectTimer = undefined
+      if (peer.isWatched) this.#connect(instance, peer)
+      else this.#peers.delete(instance)
     })
   }
 
-  #drop(instance: string, other: OtherProcess): void {
-    this.#others.delete(instance)
-    other.retry?.cancel()
-    const { socket } = other
-    other.socket = undefined
+  #disconnect(instance: string, peer: Peer): void {
+    this.#peers.delete(instance)
+    peer.reconnectTimer?.cancel()
+    const { socket } = peer
+    peer.socket = undefined
     // Written bytes may not have been sent yet. `end` sends them first.
     socket?.end()
     socket?.unref()
   }
 
-  #clearLitter(): void {
+  #cleanUpDeadPeers(): void {
     const names = readdirSync(this.#directory)
-    if (names.length <= LITTER_MAX) return
+    if (names.length <= CLEANUP_THRESHOLD) return
     for (const name of names) {
-      // A socket that was just bound does not listen yet, and would refuse connections as the dead do.
-      const madeAt =
+      // Skip new sockets: one that is bound but not yet listening would look dead.
+      const modifiedAt =
         statSync(join(this.#directory, name), { throwIfNoEntry: false })?.mtimeMs ?? Infinity
-      if (realRuntime.wallMs() - madeAt < LITTER_AGE_MS) continue
-      const instance = instanceIn(name)
-      void this.ask(instance).then((answer) => {
-        if (answer === 'dead' && !this.#closed) this.#events.died(instance)
+      if (realRuntime.wallMs() - modifiedAt < CLEANUP_MIN_AGE_MS) continue
+      const instance = parseInstanceId(name)
+      void this.probe(instance).then((liveness) => {
+        if (liveness === 'dead' && !this.#isClosed) this.#events.onDeath(instance)
       })
     }
   }
 
-  /** What a connection that has failed says about the process. Where we may not connect, its pipe says more. */
-  #judge(error: Error, instance: string): Liveness {
-    const isOpen = WINDOWS ? undefined : isPipeOpen(this.#pipePath(instance))
+  /**
+   * Infers a peer's liveness from a failed connection. The peer's pipe takes precedence, because a
+   * sandbox may have denied the connection.
+   */
+  #classifyConnectError(error: Error, instance: string): Liveness {
+    const isOpen = WINDOWS ? undefined : isPipeOpen(this.#getPipePath(instance))
     if (isOpen === true) return 'alive'
-    return isOpen === false || provesDeath(error, instance) || this.#hasExitedOpen(instance)
+    return isOpen === false ||
+      provesDeath(error, instance) ||
+      this.#hasExitedWithoutClosing(instance)
       ? 'dead'
       : 'unknown'
   }
@@ -392,48 +418,50 @@ export class OtherProcesses {
    * file and stops tracking children, so the record of a closed instance may lack a running child.
    * The file is checked last, because the process may close and exit between the two checks.
    */
-  #hasExitedOpen(instance: string): boolean {
+  #hasExitedWithoutClosing(instance: string): boolean {
     return this.#events.hasExited(instance) && existsSync(join(this.#directory, instance))
   }
 
-  #path(instance: string): string {
+  #getSocketPath(instance: string): string {
     return socketPath(this.#directory, this.#directoryFd, instance)
   }
 
-  #pipePath(instance: string): string {
-    return join(this.#directory, instance + PIPE)
+  #getPipePath(instance: string): string {
+    return join(this.#directory, instance + PIPE_SUFFIX)
   }
 
   #removeFiles(instance: string): void {
-    for (const name of [instance, instance + PIPE]) removeFile(join(this.#directory, name))
+    for (const name of [instance, instance + PIPE_SUFFIX]) removeFile(join(this.#directory, name))
   }
 }
 
-/** @param name of a socket or a pipe */
-function instanceIn(name: string): string {
-  return name.endsWith(PIPE) ? name.slice(0, -PIPE.length) : name
+/** Returns the instance ID in the file name of a socket or pipe. */
+function parseInstanceId(name: string): string {
+  return name.endsWith(PIPE_SUFFIX) ? name.slice(0, -PIPE_SUFFIX.length) : name
 }
 
-function pidOf(instance: string): number {
+function parsePid(instance: string): number {
   return Number(instance.slice(-PID_DIGITS))
 }
 
-/** On Windows, a process that ends the commands of this instance listens under this name. */
-function standIn(instance: string): string {
+/** Returns the pipe name on which the watchdog of an instance's commands listens on Windows. */
+function getLifelineName(instance: string): string {
   return `${instance}~`
 }
 
 /**
- * Whether the socket of this instance is closed everywhere. On a Mac, the process must be gone as well. Otherwise:
- * 1. a compiler holds, and computes for minutes;  2. others try again and again, until 128 connections wait there;  3. the next one is refused, and
- * takes the lock.
+ * Whether a connection error proves that no process has the instance's socket open.
+ *
+ * macOS also refuses connections when the backlog of 128 is full, as happens when a CPU-bound
+ * holder is probed repeatedly. There the process must be gone too, or a live holder would lose its
+ * lock.
  */
 function provesDeath(error: Error, instance: string): boolean {
-  return codeOf(error) === NOBODY_LISTENS && !(REFUSES_WHEN_BUSY && isRunning(pidOf(instance)))
+  return codeOf(error) === NOBODY_LISTENS && !(REFUSES_WHEN_BUSY && isRunning(parsePid(instance)))
 }
 
 function isRunning(pid: number): boolean {
-  // If one of our own threads refuses, it has ended. And a stranger's file has no pid in its name.
+  // A refusal from a thread of this process means that it has ended. Foreign files contain no pid.
   if (pid === process.pid || !Number.isInteger(pid)) return false
   try {
     return process.kill(pid, 0)

@@ -55,7 +55,7 @@ type Identity = Omit<ProcessRecord, 'children'>
 /** `null`: not read yet. */
 let cachedSelf: Identity | undefined | null = null
 
-/** Identifies this process. Returns `undefined` where pids prove nothing. */
+/** Identifies this process. Returns `undefined` on systems where pids cannot prove an exit. */
 export function identifySelf(): Identity | undefined {
   if (cachedSelf !== null) return cachedSelf
   const namespace = readPidNamespace()

@@ -249,7 +249,7 @@ test('a table that was dumped and loaded goes on like the one it came from', () 
       const table = run(before, (_, { monotonicMs }) => (nowMs = monotonicMs))
       const copy = LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState)
       expect(copy.dump()).toEqual(table.dump())
-      expect(copy.placeCount).toBe(table.placeCount)
+      expect(copy.entryCount).toBe(table.entryCount)
       for (const each of after) {
         nowMs += each.passMs
         const fencingToken = fencingTokenFor(each, table)
@@ -269,7 +269,7 @@ test('a fence is the wall clock in microseconds, or one more than the last where
   expect(table.acquire(entry('4'), at(0, 6))).toMatchObject({ fencingToken: 6000 })
 })
 
-test('an id that joins again while its old place lingers keeps the new one', () => {
+test('an owner token that is queued again while its old entry is retained keeps the new entry', () => {
   const table = new LockTable()
   table.acquire(entry('1'), at(0))
   table.release(entry('1'), at(0), 150)
@@ -282,17 +282,17 @@ test('an id that joins again while its old place lingers keeps the new one', () 
   expect(table.release(entry('1'), at(155))).toBe(true)
 })
 
-test('an old place that lingers is counted, also when its id had another one since', () => {
+test('a retained entry is counted, even if its owner token has had another entry since', () => {
   const table = new LockTable()
   table.acquire(entry('x'), at(0))
   table.release({ name: 'a', ownerToken: 'x' }, at(0), 300)
   table.acquire(entry('x'), at(0))
   table.pruneAll(at(200))
-  expect(table.placeCount).toBe(1)
-  expect(LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState).placeCount).toBe(1)
+  expect(table.entryCount).toBe(1)
+  expect(LockTable.load(JSON.parse(JSON.stringify(table.dump())) as TableState).entryCount).toBe(1)
 })
 
-test('the dead are buried with all they had, but for what lingers', () => {
+test('removeOwner removes all entries of the owner except retained ones', () => {
   const table = new LockTable()
   table.acquire(entry('1'), at(0), 'dead')
   table.acquire(entry('2'), at(0), 'dead')
@@ -301,10 +301,11 @@ test('the dead are buried with all they had, but for what lingers', () => {
   table.release(entry('4', { name: 'b' }), at(0), 500)
   table.removeOwner('dead', at(10))
   expect(table.queue('a')?.places.map(({ ownerToken }) => ownerToken)).toEqual(['3'])
-  expect(table.place('3')).toMatchObject({ heldAt: 10 })
-  expect(table.place('4')).toMatchObject({ retained: true, until: 500 })
+  expect(table.getEntry('3')).toMatchObject({ heldAt: 10 })
+  expect(table.getEntry('4')?.retained).toBe(true)
+  expect(table.getEntry('4')?.until).toBe(500)
   table.pruneAll(at(500))
-  expect(table.placeCount).toBe(0)
+  expect(table.entryCount).toBe(0)
 })
 
 test('processes that the dead have started keep a lock for the rest of its lease, or for orphanGraceMs if that is less', () => {
@@ -315,7 +316,7 @@ test('processes that the dead have started keep a lock for the rest of its lease
   ] as const) {
     const table = new LockTable()
     table.acquire(entry('1', more), at(0), 'dead')
-    table.setHelpers('dead', true)
+    table.setHasChildren('dead', true)
     table.removeOwner('dead', at(10))
     expect(table.acquire(entry('2', { blocking: false }), at(isHeldUntil - 1))).toMatchObject({
       status: 'rejected',
@@ -326,7 +327,7 @@ test('processes that the dead have started keep a lock for the rest of its lease
   }
 })
 
-test('a lingering place ends by the clock that is ahead: after a sleep of the machine by the date, after a wrong date by the other', () => {
+test('a retained entry ends by the clock that is ahead: after a sleep of the machine by the date, after a wrong date by the other', () => {
   for (const over of [at(10, 1_000_300), at(300, 0)]) {
     const table = new LockTable()
     table.acquire(entry('1'), at(0))
@@ -359,7 +360,7 @@ test('the date ends no lease, because two could hold then', () => {
 test('the fields of a later version stay: those of an entry, and those of the state', () => {
   const table = LockTable.load({ ...new LockTable().dump(), season: 'spring' } as TableState)
   table.acquire({ ...entry('1'), colour: 'red' } as LockRequest, at(0))
-  const places = [expect.objectContaining({ id: '1', colour: 'red' })]
+  const places = [expect.objectContaining({ ownerToken: '1', colour: 'red' })]
   expect(LockTable.load(table.dump()).dump()).toMatchObject({
     season: 'spring',
     queues: [{ places }],
@@ -378,7 +379,7 @@ test('names for which nobody asks again go as fast as new ones come', () => {
     table.acquire(dies, at(n))
   }
   // Each name is needed for 100 ms at most.
-  expect(table.placeCount).toBeLessThan(1000)
+  expect(table.entryCount).toBeLessThan(1000)
   expect(table.renew(entry('-2999', { name: 'dies 2999' }), 100, at(3000))).toMatchObject({
     status: 'held',
   })
@@ -400,7 +401,7 @@ test('replicas that look at other names agree, also when the date is set back', 
     )
 })
 
-test('whoever has left for good is forgotten when its join can arrive no more', () => {
+test('a tombstone is removed once its acquire can no longer arrive', () => {
   const table = new LockTable()
   table.release(entry('1'), at(0), 0, true)
   table.pruneAll(at(TOMBSTONE_TTL_MS - 1))

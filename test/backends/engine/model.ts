@@ -1,8 +1,8 @@
 /**
- * The slowest and simplest implementation of the queues: one list, which is searched for every reply.
+ * A naive model of the lock table: a single list that is scanned for every command.
  *
- * `src/backends/engine/lock-table.ts` must give the same replies. With a mistake switched on, the model is one of the wrong backends that the conformance
- * suite must recognize.
+ * `src/backends/engine/lock-table.ts` must return the same results. With a mistake enabled, the
+ * model is one of the faulty backends that the conformance suite must detect.
  */
 import type {
   RequestRef,
@@ -18,7 +18,7 @@ import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
 
 export interface Row extends LockRequest {
   readonly fencingToken: number
-  readonly joinedAt: number
+  readonly enqueuedAt: number
   weight: number
   metadata?: string
   until: number
@@ -61,93 +61,102 @@ export class Model {
   #rows: Row[] = []
   #lastFencingToken = 0
 
-  /** The owner tokens of entries that have left for good, and until when their joins may still arrive. */
-  readonly #gone = new Map<string, { readonly until: number; readonly isEvicted: boolean }>()
+  /** The tombstones of cancelled and force-released requests, by owner token. */
+  readonly #tombstones = new Map<
+    string,
+    { readonly until: number; readonly isForceReleased: boolean }
+  >()
 
   constructor(mistake?: Mistake) {
     this.#mistake = mistake
   }
 
-  acquire(entry: LockRequest, now: ClockReading): AcquireResult {
-    this.#prune(entry.name, now)
-    const known = this.#find(entry)
-    if (known && !this.#errs('a repeated join adds an entry')) return this.#standing(known, now)
-    const back = this.#errs('a repeated join brings back what lapsed') && this.#revive(entry, now)
-    if (back) return this.#standing(back, now)
-    const gone = this.#gone.get(entry.ownerToken)
-    const mayJoin = this.#errs(
-      gone?.isEvicted ? 'an evicted entry joins again' : 'a late join takes a place',
+  acquire(request: LockRequest, now: ClockReading): AcquireResult {
+    this.#prune(request.name, now)
+    const known = this.#find(request)
+    if (known && !this.#hasMistake('a repeated join adds an entry'))
+      return this.#createStatusResult(known, now)
+    const back =
+      this.#hasMistake('a repeated join brings back what lapsed') && this.#revive(request, now)
+    if (back) return this.#createStatusResult(back, now)
+    const tombstone = this.#tombstones.get(request.ownerToken)
+    const ignoresTombstone = this.#hasMistake(
+      tombstone?.isForceReleased ? 'an evicted entry joins again' : 'a late join takes a place',
     )
-    if (gone && gone.until > now.monotonicMs && !mayJoin) return this.#lost(entry, now)
-    const rows = this.#queue(entry.name)
-    const others = this.#errs('capacities are compared with the dead')
-      ? this.#rows.filter(({ name }) => name === entry.name)
+    if (tombstone && tombstone.until > now.monotonicMs && !ignoresTombstone)
+      return this.#createNotFoundResult(request, now)
+    const rows = this.#queue(request.name)
+    const others = this.#hasMistake('capacities are compared with the dead')
+      ? this.#rows.filter(({ name }) => name === request.name)
       : rows
-    const capacity = others[0]?.capacity ?? entry.capacity
-    if (capacity !== entry.capacity && !this.#errs('capacities are not compared'))
-      return { ...this.#refused(rows, now), reason: 'capacity-mismatch', capacity }
+    const capacity = others[0]?.capacity ?? request.capacity
+    if (capacity !== request.capacity && !this.#hasMistake('capacities are not compared'))
+      return { ...this.#createRejectedResult(rows, now), reason: 'capacity-mismatch', capacity }
     const row: Row = {
-      ...entry,
-      fencingToken: this.#draw(rows, now),
-      joinedAt: now.monotonicMs,
+      ...request,
+      fencingToken: this.#nextFencingToken(rows, now),
+      enqueuedAt: now.monotonicMs,
       until: 0,
       heldAt: undefined,
       retained: false,
       dead: false,
     }
-    const place = this.#errs('last come, first served')
+    const index = this.#hasMistake('last come, first served')
       ? rows.findIndex((each) => !this.#holds(each))
       : -1
-    this.#rows.splice(place < 0 ? this.#rows.length : this.#rows.indexOf(rows[place]!), 0, row)
+    this.#rows.splice(index < 0 ? this.#rows.length : this.#rows.indexOf(rows[index]!), 0, row)
     const holds = this.#holds(row)
-    if (!holds && !entry.blocking && !this.#errs('a refused try stays')) {
+    if (!holds && !request.blocking && !this.#hasMistake('a refused try stays')) {
       row.dead = true
       this.#lastFencingToken = Math.max(
         0,
         ...this.#rows.filter((each) => each !== row).map(({ fencingToken }) => fencingToken),
       )
       this.#rows = this.#rows.filter((each) => each !== row)
-      return { ...this.#refused(rows, now), reason: 'busy' }
+      return { ...this.#createRejectedResult(rows, now), reason: 'busy' }
     }
     this.#lastFencingToken = Math.max(this.#lastFencingToken, row.fencingToken)
-    row.until = now.monotonicMs + (holds ? entry.ttlMs : entry.waiterTtlMs)
+    row.until = now.monotonicMs + (holds ? request.ttlMs : request.waiterTtlMs)
     if (holds) row.heldAt = now.monotonicMs
     this.#grant(now)
-    if (!holds && !entry.blocking) return { ...this.#refused(rows, now), reason: 'busy' }
-    return this.#standing(row, now)
+    if (!holds && !request.blocking)
+      return { ...this.#createRejectedResult(rows, now), reason: 'busy' }
+    return this.#createStatusResult(row, now)
   }
 
-  renew(claim: RequestRef, ttlMs: number, now: ClockReading): RenewResult {
-    this.#prune(claim.name, now)
+  renew(ref: RequestRef, ttlMs: number, now: ClockReading): RenewResult {
+    this.#prune(ref.name, now)
     if (
-      this.#errs('a renewal brings back what lapsed') ||
-      this.#errs('a renewal brings back what left')
+      this.#hasMistake('a renewal brings back what lapsed') ||
+      this.#hasMistake('a renewal brings back what left')
     )
-      this.#revive(claim, now)
-    const row = this.#find(claim)
-    if (!row) return this.#lost(claim, now)
-    const most = this.#errs('a waiter is kept like a holder') ? ttlMs : row.waiterTtlMs
+      this.#revive(ref, now)
+    const row = this.#find(ref)
+    if (!row) return this.#createNotFoundResult(ref, now)
+    const most = this.#hasMistake('a waiter is kept like a holder') ? ttlMs : row.waiterTtlMs
     let granted = this.#holds(row) ? ttlMs : most
-    if (this.#errs('a renewal cannot lengthen')) granted = Math.min(granted, row.ttlMs)
+    if (this.#hasMistake('a renewal cannot lengthen')) granted = Math.min(granted, row.ttlMs)
     const until = now.monotonicMs + granted
-    // An ask changes nothing while three quarters of the time are left.
+    // A waiter's renewal has no effect while at least three quarters of its lease remain.
     if (!this.#holds(row) && row.until >= now.monotonicMs + 0.75 * granted)
-      return this.#standing(row, now)
-    row.until = this.#errs('a renewal shortens') ? until : Math.max(row.until, until)
-    if (this.#errs('renewals add up')) row.until += granted
-    return this.#standing(row, now)
+      return this.#createStatusResult(row, now)
+    row.until = this.#hasMistake('a renewal shortens') ? until : Math.max(row.until, until)
+    if (this.#hasMistake('renewals add up')) row.until += granted
+    return this.#createStatusResult(row, now)
   }
 
-  release(claim: RequestRef, now: ClockReading, retainMs = 0, tombstone = false): boolean {
-    this.#prune(claim.name, now)
-    if (tombstone) this.#refuseFrom(claim.ownerToken, now, false)
-    const row = this.#errs('a leave needs no id') ? this.#queue(claim.name)[0] : this.#find(claim)
+  release(ref: RequestRef, now: ClockReading, retainMs = 0, tombstone = false): boolean {
+    this.#prune(ref.name, now)
+    if (tombstone) this.#addTombstone(ref.ownerToken, now, false)
+    const row = this.#hasMistake('a leave needs no id') ? this.#queue(ref.name)[0] : this.#find(ref)
     if (!row) return false
-    const stays = this.#holds(row) || this.#errs('a waiter lingers')
-    const ms = this.#errs('leaving does not linger') ? 0 : retainMs
+    const stays = this.#holds(row) || this.#hasMistake('a waiter lingers')
+    const ms = this.#hasMistake('leaving does not linger') ? 0 : retainMs
     if (stays && ms > 0) {
       const until = now.monotonicMs + ms
-      row.until = this.#errs('lingering ends with the ttl') ? Math.min(until, row.until) : until
+      row.until = this.#hasMistake('lingering ends with the ttl')
+        ? Math.min(until, row.until)
+        : until
       row.retained = true
     } else {
       row.dead = true
@@ -158,32 +167,32 @@ export class Model {
 
   forceRelease(name: string, fencingToken: number, now: ClockReading): boolean {
     this.#prune(name, now)
-    const any = this.#errs('whoever holds is evicted')
+    const any = this.#hasMistake('whoever holds is evicted')
     const row = this.#queue(name).find((each) => any || each.fencingToken === fencingToken)
     if (row) row.dead = true
-    if (row && !row.retained) this.#refuseFrom(row.ownerToken, now, true)
+    if (row && !row.retained) this.#addTombstone(row.ownerToken, now, true)
     this.#grant(now)
     return row !== undefined
   }
 
-  /** A view changes nothing, so it does not remove ended entries. */
+  /** Returns snapshots of the queues. Read-only, so expired entries are skipped but not removed. */
   view(prefix: string, { monotonicMs }: ClockReading): QueueSnapshot[] {
     const alive = this.#rows.filter(
-      (row) => !row.dead && (row.until > monotonicMs || this.#errs('nothing lapses')),
+      (row) => !row.dead && (row.until > monotonicMs || this.#hasMistake('nothing lapses')),
     )
     const names = new Set(alive.map(({ name }) => name).filter((name) => name.startsWith(prefix)))
     return [...names].sort().map((name) => {
       const rows = alive.filter((row) => row.name === name)
-      const weights = rows.map((_, place) =>
-        rows.slice(0, place + 1).reduce((sum, { weight }) => sum + weight, 0),
+      const weights = rows.map((_, index) =>
+        rows.slice(0, index + 1).reduce((sum, { weight }) => sum + weight, 0),
       )
       const { capacity } = rows[0]!
-      const views = rows.map((row, place) => view(row, monotonicMs, weights[place]! <= capacity))
+      const views = rows.map((row, index) => view(row, monotonicMs, weights[index]! <= capacity))
       return {
         name,
         capacity,
-        holders: views.filter((_, place) => weights[place]! <= capacity),
-        waiters: views.filter((_, place) => weights[place]! > capacity),
+        holders: views.filter((_, index) => weights[index]! <= capacity),
+        waiters: views.filter((_, index) => weights[index]! > capacity),
       }
     })
   }
@@ -192,7 +201,7 @@ export class Model {
     return this.#queue(name).map(({ ownerToken }) => ownerToken)
   }
 
-  /** The fences of the holders and the waiters of `name`, after the last command about it. */
+  /** Returns the fencing tokens of a lock's holders and waiters, as of its last command. */
   standing(name: string): { readonly holders: number[]; readonly waiters: number[] } {
     const rows = this.#queue(name)
     return {
@@ -201,8 +210,8 @@ export class Model {
     }
   }
 
-  fencingTokenOf(claim: RequestRef): number | undefined {
-    return this.#find(claim)?.fencingToken
+  fencingTokenOf(ref: RequestRef): number | undefined {
+    return this.#find(ref)?.fencingToken
   }
 
   /** The live entries of `name`, in order. */
@@ -212,10 +221,11 @@ export class Model {
 
   /** A row holds if the weights of all rows up to it fit into the capacity. */
   #holds(row: Row): boolean {
-    if (this.#errs('whoever fits holds') && row.heldAt !== undefined) return true
+    if (this.#hasMistake('whoever fits holds') && row.heldAt !== undefined) return true
     const rows = this.#queue(row.name)
     const skips =
-      this.#errs('whoever fits holds') || (this.#errs('a try overtakes waiters') && !row.blocking)
+      this.#hasMistake('whoever fits holds') ||
+      (this.#hasMistake('a try overtakes waiters') && !row.blocking)
     const before = rows
       .slice(0, rows.indexOf(row))
       .filter((each) => !skips || each.heldAt !== undefined)
@@ -226,57 +236,58 @@ export class Model {
     for (const row of this.#rows) {
       if (row.dead || row.heldAt !== undefined || !this.#holds(row)) continue
       row.heldAt = now.monotonicMs
-      row.until = now.monotonicMs + turnOf(row)
+      row.until = now.monotonicMs + getClaimTimeoutMs(row)
     }
   }
 
-  /** Every command removes the ended entries of its own queue, and of no other. */
+  /** Removes the expired entries of one queue. A command never prunes other queues. */
   #prune(name: string, now: ClockReading): void {
-    if (this.#errs('nothing lapses')) return
-    let isSilent = false
+    if (this.#hasMistake('nothing lapses')) return
+    let hasHolderExpired = false
     for (const row of this.#queue(name)) {
-      const until = this.#errs('everything lapses early')
-        ? (row.until + row.joinedAt) / 2
+      const until = this.#hasMistake('everything lapses early')
+        ? (row.until + row.enqueuedAt) / 2
         : row.until
       if (until <= now.monotonicMs) row.dead = true
-      isSilent ||= row.dead && row.heldAt !== undefined && !row.retained
+      hasHolderExpired ||= row.dead && row.heldAt !== undefined && !row.retained
     }
-    if (isSilent)
+    if (hasHolderExpired)
       for (const row of this.#queue(name))
-        if (row.heldAt === undefined) row.until = Math.min(row.until, now.monotonicMs + turnOf(row))
+        if (row.heldAt === undefined)
+          row.until = Math.min(row.until, now.monotonicMs + getClaimTimeoutMs(row))
     this.#grant(now)
   }
 
-  #find(claim: RequestRef): Row | undefined {
+  #find(ref: RequestRef): Row | undefined {
     return this.#rows.find(
       (row) =>
-        row.ownerToken === claim.ownerToken &&
-        (row.name === claim.name || this.#errs('an id counts for every name')) &&
+        row.ownerToken === ref.ownerToken &&
+        (row.name === ref.name || this.#hasMistake('an id counts for every name')) &&
         !row.dead &&
-        (!row.retained || this.#errs('what lingers is renewed')),
+        (!row.retained || this.#hasMistake('what lingers is renewed')),
     )
   }
 
-  #revive(claim: RequestRef, now: ClockReading): Row | undefined {
+  #revive(ref: RequestRef, now: ClockReading): Row | undefined {
     const row = this.#rows.findLast(
-      (each) => each.ownerToken === claim.ownerToken && each.name === claim.name && each.dead,
+      (each) => each.ownerToken === ref.ownerToken && each.name === ref.name && each.dead,
     )
     if (!row) return undefined
     const left = row.until > now.monotonicMs
-    if (left !== this.#errs('a renewal brings back what left')) return undefined
+    if (left !== this.#hasMistake('a renewal brings back what left')) return undefined
     row.dead = false
     row.until = now.monotonicMs + row.ttlMs
     return row
   }
 
-  #draw(rows: readonly Row[], now: ClockReading): number {
-    if (this.#errs('fences begin anew in an empty queue'))
+  #nextFencingToken(rows: readonly Row[], now: ClockReading): number {
+    if (this.#hasMistake('fences begin anew in an empty queue'))
       return Math.max(0, ...rows.map(({ fencingToken }) => fencingToken)) + 1
     this.#lastFencingToken = Math.max(this.#lastFencingToken + 1, Math.floor(now.wallMs * 1000))
     return this.#lastFencingToken
   }
 
-  #standing(row: Row, now: ClockReading): Exclude<AcquireResult, { status: 'rejected' }> {
+  #createStatusResult(row: Row, now: ClockReading): Exclude<AcquireResult, { status: 'rejected' }> {
     const { fencingToken } = row
     const ttlMs = row.until - now.monotonicMs
     if (this.#holds(row)) return { status: 'held', fencingToken, ttlMs }
@@ -292,7 +303,7 @@ export class Model {
     }
   }
 
-  #refused(rows: readonly Row[], now: ClockReading) {
+  #createRejectedResult(rows: readonly Row[], now: ClockReading) {
     const holder = rows[0]?.metadata
     const retryAfterMs = this.#firstEnd(rows) - now.monotonicMs
     return {
@@ -306,25 +317,25 @@ export class Model {
     return Math.min(...rows.filter((row) => this.#holds(row)).map(({ until }) => until))
   }
 
-  #lost({ ownerToken }: RequestRef, now: ClockReading): NotFoundResult {
-    const { until = 0, isEvicted = false } = this.#gone.get(ownerToken) ?? {}
-    const evicted = isEvicted && until > now.monotonicMs
-    return evicted && !this.#errs('the owner of an evicted entry is not told')
-      ? { status: 'not-found', forceReleased: evicted }
+  #createNotFoundResult({ ownerToken }: RequestRef, now: ClockReading): NotFoundResult {
+    const { until = 0, isForceReleased = false } = this.#tombstones.get(ownerToken) ?? {}
+    const forceReleased = isForceReleased && until > now.monotonicMs
+    return forceReleased && !this.#hasMistake('the owner of an evicted entry is not told')
+      ? { status: 'not-found', forceReleased: forceReleased }
       : { status: 'not-found' }
   }
 
-  #refuseFrom(id: string, now: ClockReading, isEvicted: boolean): void {
-    this.#gone.set(id, { until: now.monotonicMs + TOMBSTONE_TTL_MS, isEvicted })
+  #addTombstone(id: string, now: ClockReading, isForceReleased: boolean): void {
+    this.#tombstones.set(id, { until: now.monotonicMs + TOMBSTONE_TTL_MS, isForceReleased })
   }
 
-  #errs(mistake: Mistake): boolean {
+  #hasMistake(mistake: Mistake): boolean {
     return this.#mistake === mistake
   }
 }
 
-/** How long it stays when its turn has come, until its owner asks. */
-function turnOf({ claimTimeoutMs, waiterTtlMs }: LockRequest): number {
+/** Returns the TTL between the promotion of a waiter and its first renewal as a holder. */
+function getClaimTimeoutMs({ claimTimeoutMs, waiterTtlMs }: LockRequest): number {
   return claimTimeoutMs ?? waiterTtlMs
 }
 
@@ -332,7 +343,7 @@ function view(row: Row, nowMs: number, holds: boolean): RequestSnapshot {
   return {
     fencingToken: row.fencingToken,
     weight: row.weight,
-    ageMs: nowMs - row.joinedAt,
+    ageMs: nowMs - row.enqueuedAt,
     remainingMs: row.until - nowMs,
     retained: row.retained,
     ...(holds ? { heldMs: nowMs - (row.heldAt ?? nowMs) } : {}),

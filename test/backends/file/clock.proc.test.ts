@@ -6,8 +6,8 @@ const types = process.features.typescript ? [] : ['--experimental-strip-types']
 
 test('the wall clocks of two processes of a machine differ by less than a millisecond', () => {
   const program = `
-    import { machineClock } from ${JSON.stringify(resolve('src/backends/file/clock.ts'))}
-    const clock = machineClock()
+    import { createMachineClock } from ${JSON.stringify(resolve('src/backends/file/clock.ts'))}
+    const clock = createMachineClock()
     const leads = []
     const until = clock.now().monotonicMs + 100
     for (let at = 0; at < until;) {

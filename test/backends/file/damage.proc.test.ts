@@ -14,9 +14,9 @@ import fs, {
 import { syncBuiltinESMExports } from 'node:module'
 import { dirname, join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { Drive } from '../../../src/backends/file/network-fs.ts'
+import { NetworkFsStore } from '../../../src/backends/file/network-fs.ts'
 import { inFiles } from '../../../src/backends/file/index.ts'
-import { encodeText } from '../../../src/backends/file/log-line.ts'
+import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { FORMAT } from '../../../src/backends/file/log.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { connect } from '../../../src/index.ts'
@@ -53,7 +53,10 @@ const MODES: Record<string, Mode> = {
       return path
     },
     async writeNewerFormat(directory) {
-      writeFileSync(join(directory, 'log.9'), encodeText(JSON.stringify({ format: FORMAT + 2 })))
+      writeFileSync(
+        join(directory, 'log.9'),
+        encodeChecksummed(JSON.stringify({ format: FORMAT + 2 })),
+      )
     },
   },
   'a store on a drive': {
@@ -76,7 +79,7 @@ const MODES: Record<string, Mode> = {
       return path
     },
     async writeNewerFormat(directory) {
-      const store = new Drive(directory, () => ({ directory: 0o700, file: 0o600 }))
+      const store = new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 }))
       const { version: replaces } = await store.read('a')
       const text = JSON.stringify({ format: 99, endsAt: Date.now() - 2 * HOUR_MS })
       expect(
@@ -133,11 +136,11 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
 
   const TAKE_AWAY: [how: string, take: (directory: string) => void][] = [
     ['removed', (directory) => rmSync(directory, { recursive: true })],
-    ['moved away', (directory) => renameSync(directory, `${directory}.moved`)],
+    ['moved away', (directory) => renameSync(directory, `${directory}.hasChanged`)],
     [
       'replaced by an empty one',
       (directory) => {
-        renameSync(directory, `${directory}.moved`)
+        renameSync(directory, `${directory}.hasChanged`)
         mkdirSync(directory, { mode: 0o700 })
       },
     ],

@@ -282,7 +282,7 @@ test('a thread that is terminated frees its leases, and its process lives on', a
     const locks = connect(${JSON.stringify(`file:${store}`)}, { ttl: '10m' })
     const lease = await locks.acquire('a')
     parentPort.on('message', () => {})
-    parentPort.postMessage(Number(lease.fence))`
+    parentPort.postMessage(Number(lease.fencingToken))`
   const thread = new Thread(new URL(`data:text/javascript,${encodeURIComponent(script)}`))
   onTestFinished(() => void thread.terminate())
   await new Promise((resolve, reject) => thread.once('message', resolve).once('error', reject))

@@ -4,10 +4,10 @@ import type { LockRequest } from '../../../src/contract.ts'
 import type { LogLine, LogVerb } from '../../../src/backends/file/log-line.ts'
 import {
   decodeLine,
-  decodeText,
-  eachLine,
+  decodeChecksummed,
+  forEachLine,
   encodeLine,
-  encodeText,
+  encodeChecksummed,
 } from '../../../src/backends/file/log-line.ts'
 
 const now = { monotonicMs: 1.5, wallMs: 7 }
@@ -33,12 +33,12 @@ const ops: readonly LogVerb[] = [
   { op: 'renew', ref: { name: 'n', ownerToken: 'i' }, ttlMs: 30 },
   { op: 'release', ref: { name: 'n', ownerToken: 'i' }, retainMs: 5 },
   { op: 'forceRelease', name: 'n', fencingToken: 7 },
-  { op: 'bury', instance: 'other' },
-  { op: 'reserve', fencingToken: 9 },
+  { op: 'removeOwner', instance: 'other' },
+  { op: 'reserveTokens', fencingToken: 9 },
   { op: 'seal' },
 ]
 
-test('every verb is read as it was written, alone and among others', () => {
+test('every operation is read as it was written, alone and among others', () => {
   for (const each of [...ops.map((op) => [op]), ops]) {
     const line: LogLine = { instance: 'x', now, ops: each }
     expect(decodeLine(written(...each))).toStrictEqual(line)
@@ -46,14 +46,16 @@ test('every verb is read as it was written, alone and among others', () => {
 })
 
 test('a line is closed on both sides, and its checksum is that of its text, eight digits wide', () => {
-  const bytes = encodeText('[159]')
+  const bytes = encodeChecksummed('[159]')
   expect(bytes.toString()).toMatch(/^\n\[159\] [0-9a-f]{8}\n$/)
-  expect(decodeText(bytes.subarray(1, -1))).toBe('[159]')
+  expect(decodeChecksummed(bytes.subarray(1, -1))).toBe('[159]')
   // Some of these checksums must begin with a zero.
-  const texts = Array.from({ length: 64 }, (_, index) => encodeText(String(index)).toString())
+  const texts = Array.from({ length: 64 }, (_, index) =>
+    encodeChecksummed(String(index)).toString(),
+  )
   expect(texts.some((text) => /^\n\d+ 0/.test(text))).toBe(true)
   for (const [index, text] of texts.entries())
-    expect(decodeText(Buffer.from(text.trim()))).toBe(String(index))
+    expect(decodeChecksummed(Buffer.from(text.trim()))).toBe(String(index))
 })
 
 test('what is torn or changed in any byte is no line', () => {
@@ -66,15 +68,15 @@ test('what is torn or changed in any byte is no line', () => {
     if (end !== whole.length - 9) expect(decodeLine(changed), String(end)).toBe(undefined)
   }
   for (const nothing of ['', 'x', ' 00000000', 'x00000000'])
-    expect(decodeText(Buffer.from(nothing))).toBe(undefined)
-  expect(decodeText(encodeText('x').subarray(1, -1))).toBe('x')
+    expect(decodeChecksummed(Buffer.from(nothing))).toBe(undefined)
+  expect(decodeChecksummed(encodeChecksummed('x').subarray(1, -1))).toBe('x')
 })
 
 test('lines are visited until one says no; empty ones are skipped, and one without its end is not read', () => {
   const bytes = Buffer.from('\none\n\n\ntwo\nthree\nfo')
   const visit = (last?: string): [string[], number] => {
     const seen: string[] = []
-    const read = eachLine(
+    const read = forEachLine(
       bytes,
       (line) => seen.push(line.toString()) > 0 && line.toString() !== last,
     )
@@ -82,5 +84,5 @@ test('lines are visited until one says no; empty ones are skipped, and one witho
   }
   expect(visit()).toEqual([['one', 'two', 'three'], 17])
   expect(visit('two')).toEqual([['one', 'two'], 11])
-  expect(eachLine(Buffer.from('fo'), () => true)).toBe(0)
+  expect(forEachLine(Buffer.from('fo'), () => true)).toBe(0)
 })

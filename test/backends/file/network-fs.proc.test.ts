@@ -5,7 +5,7 @@ import { syncBuiltinESMExports } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { Drive } from '../../../src/backends/file/network-fs.ts'
+import { NetworkFsStore } from '../../../src/backends/file/network-fs.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { createBackend } from '../../../src/backends/cas/index.ts'
 import { connect } from '../../../src/index.ts'
@@ -21,7 +21,7 @@ conforms('a drive', () => {
   // Here, all processes read one clock.
   const open = (): Backend =>
     createBackend(
-      Object.assign(new Drive(directory, () => ({ directory: 0o700, file: 0o600 })), {
+      Object.assign(new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 })), {
         maxClockSkewMs: 0,
       }),
     )
@@ -54,7 +54,7 @@ test('behind FUSE, processes exclude each other, and whoever sees the disk below
 function plainDrive() {
   const directory = temporaryDirectory()
   mkdirSync(join(directory, 'names'))
-  const store = new Drive(directory, () => ({ directory: 0o700, file: 0o600 }))
+  const store = new NetworkFsStore(directory, () => ({ directory: 0o700, file: 0o600 }))
   const write = (name: string, replaces: string, version: string, endsInMs = 0): Promise<boolean> =>
     store.compareAndSet({
       name,

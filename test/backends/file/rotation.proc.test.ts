@@ -83,8 +83,8 @@ test('on a drive, where each lock has a file, no addition is lost either', async
   for (const worker of workers)
     await worker.do(
       async (stage, [directory, module]) => {
-        const { Drive } = (await stage.load(module!)) as typeof drives
-        const store = new Drive(directory!, () => ({ directory: 0o700, file: 0o600 }))
+        const { NetworkFsStore } = (await stage.load(module!)) as typeof drives
+        const store = new NetworkFsStore(directory!, () => ({ directory: 0o700, file: 0o600 }))
         const { createBackend } = (await stage.load(
           module!.replace('file/network-fs', 'cas/index'),
         )) as typeof registers

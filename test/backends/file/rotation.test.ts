@@ -24,7 +24,7 @@ import { prepareDirectory } from '../../../src/backends/file/directory.ts'
 import type { FakeClock } from './helpers/fake-clock.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
 
-const QUIET: LogEvents = { applied: () => {}, skipped: () => {} }
+const QUIET: LogEvents = { onLineApplied: () => {}, onSegmentsSkipped: () => {} }
 
 interface Place {
   readonly directory: string
@@ -77,13 +77,13 @@ test('what stands behind a seal is void, and is said again in the next segment',
   using here = place()
   const one = here.open('one')
   const two = here.open('two')
-  one.exchange([join_('a', '1')])
-  two.exchange([{ op: 'seal' }])
+  one.commit([join_('a', '1')])
+  two.commit([{ op: 'seal' }])
   // `one` has not read the seal yet, so its line comes after the seal.
-  const [standing] = one.exchange([join_('a', '2')])
+  const [standing] = one.commit([join_('a', '2')])
   expect(standing).toMatchObject({ status: 'waiting', ahead: 1 })
-  expect(readFileSync(join(here.directory, 'log.1'), 'utf8')).toContain('"id":"2"')
-  two.sync()
+  expect(readFileSync(join(here.directory, 'log.1'), 'utf8')).toContain('"ownerToken":"2"')
+  two.catchUp()
   expect(stateOf(two)).toEqual(stateOf(one))
   expect(two.replica.table.queue('a')?.places.map(({ ownerToken }) => ownerToken)).toEqual([
     '1',
@@ -96,46 +96,46 @@ test('of two that make the same segment one does, and both go on in it', () => {
   using here = place()
   const one = here.open('one')
   const two = here.open('two')
-  one.exchange([join_('a', '1')])
-  two.sync()
+  one.commit([join_('a', '1')])
+  two.catchUp()
   appendFileSync(
     join(here.directory, 'log.1'),
     encodeLine({ instance: 'x', now: here.clock.now(), ops: [{ op: 'seal' }] }),
   )
-  one.sync()
-  two.sync()
+  one.catchUp()
+  two.catchUp()
   expect(segments(here.directory)).toEqual([1, 2])
-  expect(two.exchange([join_('a', '2')])).toMatchObject([{ status: 'waiting' }])
-  one.sync()
+  expect(two.commit([join_('a', '2')])).toMatchObject([{ status: 'waiting' }])
+  one.catchUp()
   expect(stateOf(one)).toEqual(stateOf(two))
 })
 
 test('who was stopped between its look and its making of a segment does not fork the store', () => {
   using here = place()
   const skipped: string[] = []
-  const late = here.open('late', { skipped: () => skipped.push('late') })
+  const late = here.open('late', { onSegmentsSkipped: () => skipped.push('late') })
   const others = here.open('others')
   const path = (number: number): string => join(here.directory, `log.${number}`)
-  others.exchange([join_('a', '1')])
-  others.exchange([{ op: 'seal' }])
+  others.commit([join_('a', '1')])
+  others.commit([{ op: 'seal' }])
   // 1. `late` reads the seal of the first segment, looks, finds no second one, and is stopped. The test does this by hand:
   const second = readFileSync(path(2))
   // 2. Others create the next segments, and delete the second one.
   for (let n = 2; n < 5; n += 1) {
-    others.exchange([join_('a', `${n}`)])
-    others.exchange([{ op: 'seal' }])
+    others.commit([join_('a', `${n}`)])
+    others.commit([{ op: 'seal' }])
   }
   expect(segments(here.directory)).toEqual([4, 5])
   // 3. `late` continues, and creates the second segment again.
   writeFileSync(join(here.directory, 'tmp.late.2'), second)
   linkSync(join(here.directory, 'tmp.late.2'), path(2))
   unlinkSync(join(here.directory, 'tmp.late.2'))
-  expect(late.exchange([join_('a', '9')])).toMatchObject([{ status: 'waiting', ahead: 4 }])
-  others.sync()
+  expect(late.commit([join_('a', '9')])).toMatchObject([{ status: 'waiting', ahead: 4 }])
+  others.catchUp()
   expect(stateOf(late)).toEqual(stateOf(others))
   expect(skipped).toEqual(['late'])
   // The next rotation deletes the file.
-  others.exchange([{ op: 'seal' }])
+  others.commit([{ op: 'seal' }])
   expect(segments(here.directory)).toEqual([5, 6])
 })
 
@@ -143,62 +143,62 @@ test('who was stopped between its look and its opening of a segment does not hol
   using here = place()
   const others = here.open('others')
   const path = (number: number): string => join(here.directory, `log.${number}`)
-  others.exchange([join_('a', '1')])
-  others.exchange([{ op: 'release', ref: { name: 'a', ownerToken: '1' }, retainMs: 0 }])
-  others.exchange([{ op: 'seal' }])
+  others.commit([join_('a', '1')])
+  others.commit([{ op: 'release', ref: { name: 'a', ownerToken: '1' }, retainMs: 0 }])
+  others.commit([{ op: 'seal' }])
   const second = readFileSync(path(2))
   // 1. The newcomer lists the directory, finds that the second segment is the newest, and is stopped.
   afterNextListing(() => {
     // 2. Others hold, and go on until the second segment is deleted.
-    others.exchange([join_('a', '2')])
-    for (let n = 2; n < 4; n += 1) others.exchange([{ op: 'seal' }])
+    others.commit([join_('a', '2')])
+    for (let n = 2; n < 4; n += 1) others.commit([{ op: 'seal' }])
     expect(segments(here.directory)).toEqual([3, 4])
     // 3. A process that was stopped before it created the second segment continues, and creates it again.
     writeFileSync(path(2), second)
   })
   // 4. The newcomer continues, and opens it.
   const newcomer = here.open('newcomer')
-  expect(newcomer.exchange([join_('a', '3')])).toMatchObject([{ status: 'waiting', ahead: 1 }])
-  expect(stateOf(newcomer)).toEqual((others.sync(), stateOf(others)))
+  expect(newcomer.commit([join_('a', '3')])).toMatchObject([{ status: 'waiting', ahead: 1 }])
+  expect(stateOf(newcomer)).toEqual((others.catchUp(), stateOf(others)))
 })
 
 test('who goes on from a store that was removed makes nothing in the fresh one', () => {
   using here = place()
   const old = here.open('old')
-  old.exchange([join_('a', 'old')])
+  old.commit([join_('a', 'old')])
   appendFileSync(
     join(here.directory, 'log.1'),
     encodeLine({ instance: 'x', now: here.clock.now(), ops: [{ op: 'seal' }] }),
   )
   unlinkSync(join(here.directory, 'log.1'))
   const fresh = here.open('fresh')
-  expect(fresh.exchange([join_('a', 'fresh')])).toMatchObject([{ status: 'held' }])
+  expect(fresh.commit([join_('a', 'fresh')])).toMatchObject([{ status: 'held' }])
   expect(
-    old.exchange([{ op: 'renew', ref: { name: 'a', ownerToken: 'old' }, ttlMs: 10_000 }]),
+    old.commit([{ op: 'renew', ref: { name: 'a', ownerToken: 'old' }, ttlMs: 10_000 }]),
   ).toEqual([{ status: 'not-found' }])
   expect(segments(here.directory)).toEqual([1])
   expect(
-    fresh.exchange([{ op: 'renew', ref: { name: 'a', ownerToken: 'fresh' }, ttlMs: 10_000 }]),
+    fresh.commit([{ op: 'renew', ref: { name: 'a', ownerToken: 'fresh' }, ttlMs: 10_000 }]),
   ).toMatchObject([{ status: 'held' }])
 })
 
 test('who slept over many segments catches up, and knows that it has missed something', () => {
   using here = place()
   let skips = 0
-  const sleeper = here.open('sleeper', { skipped: () => (skips += 1) })
+  const sleeper = here.open('sleeper', { onSegmentsSkipped: () => (skips += 1) })
   const other = here.open('other')
-  sleeper.exchange([join_('a', 'sleeper')])
+  sleeper.commit([join_('a', 'sleeper')])
   for (let n = 0; n < 50; n += 1) {
-    other.exchange([join_('a', `${n}`), join_(`b${n}`, `b${n}`)])
-    other.exchange([{ op: 'seal' }])
+    other.commit([join_('a', `${n}`), join_(`b${n}`, `b${n}`)])
+    other.commit([{ op: 'seal' }])
   }
   expect(
-    sleeper.exchange([{ op: 'renew', ref: { name: 'a', ownerToken: 'sleeper' }, ttlMs: 10_000 }]),
+    sleeper.commit([{ op: 'renew', ref: { name: 'a', ownerToken: 'sleeper' }, ttlMs: 10_000 }]),
   ).toMatchObject([{ status: 'held' }])
   expect(skips).toBe(1)
-  other.sync()
+  other.catchUp()
   expect(stateOf(sleeper)).toEqual(stateOf(other))
-  expect(sleeper.replica.table.placeCount).toBe(101)
+  expect(sleeper.replica.table.entryCount).toBe(101)
 })
 
 test.each([
@@ -209,28 +209,28 @@ test.each([
   for (let step = 1; step <= 6; step += 1) {
     using here = place()
     const local = here.open('local')
-    local.exchange([join_('a', 'gone')])
-    local.exchange([{ op: 'release', ref: { name: 'a', ownerToken: 'gone' }, retainMs: 0 }])
+    local.commit([join_('a', 'gone')])
+    local.commit([{ op: 'release', ref: { name: 'a', ownerToken: 'gone' }, retainMs: 0 }])
     let steps = 0
     let joined: unknown
     const now = () => {
       steps += 1
-      if (steps === step) joined = attempt(() => local.exchange([join_('a', 'local')])[0])
+      if (steps === step) joined = attempt(() => local.commit([join_('a', 'local')])[0])
       return here.clock.now()
     }
     const stranger = attempt(() => {
       const log = here.open('stranger', {}, { now, identity: identityOf(here.clock) })
-      return log.exchange([join_('a', 'stranger', { blocking: false })])[0]
+      return log.commit([join_('a', 'stranger', { blocking: false })])[0]
     })
     const outcomes = [joined, stranger].map(
-      (each) => (each as { state?: string; code?: string } | undefined) ?? {},
+      (each) => (each as { status?: string; code?: string } | undefined) ?? {},
     )
-    const holders = outcomes.filter(({ state }) => state === 'held')
+    const holders = outcomes.filter(({ status }) => status === 'held')
     expect(
       holders.length,
-      `step ${step}: ${JSON.stringify(outcomes.map(({ state, code }) => state ?? code))}`,
+      `step ${step}: ${JSON.stringify(outcomes.map(({ status, code }) => status ?? code))}`,
     ).toBe(1)
-    const others = outcomes.filter(({ state }) => state !== 'held' && state !== undefined)
+    const others = outcomes.filter(({ status }) => status !== 'held' && status !== undefined)
     expect(others.length).toBe(0)
   }
 })
@@ -239,22 +239,22 @@ test('a segment is sealed when it has grown long, and not before', () => {
   using here = place()
   const log = here.open('one')
   const claim = { name: 'a', ownerToken: '1' }
-  log.exchange([join_('a', '1')])
+  log.commit([join_('a', '1')])
   for (let n = 0; n < 20_000 && segments(here.directory).at(-1) === 1; n += 1) {
-    log.exchange([{ op: 'renew', ref: claim, ttlMs: 10_000 }])
-    log.tidy()
+    log.commit([{ op: 'renew', ref: claim, ttlMs: 10_000 }])
+    log.rotateIfNeeded()
   }
   expect(segments(here.directory)).toEqual([1, 2])
   expect(readFileSync(join(here.directory, 'log.1')).length).toBeGreaterThan(256 * 1024)
   expect(readFileSync(join(here.directory, 'log.1')).length).toBeLessThan(300 * 1024)
   // With a large state the next segments must be longer. Otherwise the log would consist mostly of states.
   const many: LogVerb[] = Array.from({ length: 3000 }, (_, n) => join_(`name ${n}`, `id ${n}`))
-  log.exchange(many)
-  log.exchange([{ op: 'seal' }])
+  log.commit(many)
+  log.commit([{ op: 'seal' }])
   const size = readFileSync(join(here.directory, 'log.3')).length
   for (let n = 0; n < 3000; n += 1) {
-    log.exchange([{ op: 'renew', ref: claim, ttlMs: 10_000 }])
-    log.tidy()
+    log.commit([{ op: 'renew', ref: claim, ttlMs: 10_000 }])
+    log.rotateIfNeeded()
   }
   expect(segments(here.directory)).toEqual([2, 3])
   expect(size).toBeGreaterThan(256 * 1024)
@@ -265,22 +265,22 @@ test('a line larger than any buffer is read whole', () => {
   const one = here.open('one')
   const two = here.open('two')
   const info = 'x'.repeat(300_000)
-  one.exchange([join_('a', '1', { metadata: info })])
-  two.exchange([join_('a', '2')])
-  one.sync()
+  one.commit([join_('a', '1', { metadata: info })])
+  two.commit([join_('a', '2')])
+  one.catchUp()
   expect(stateOf(one)).toEqual(stateOf(two))
-  expect(two.replica.table.place('1')?.metadata).toBe(info)
+  expect(two.replica.table.getEntry('1')?.metadata).toBe(info)
 })
 
 test('fences are reserved on disk before one of them is used', () => {
   using here = place()
   const log = here.open('one')
   for (let n = 0; n < 20; n += 1) {
-    const [standing] = log.exchange([join_('a', `${n}`)])
+    const [standing] = log.commit([join_('a', `${n}`)])
     const { fencingToken } = standing as HeldResult
-    log.reserve(fencingToken)
+    log.reserveTokens(fencingToken)
     const reserved = readdirSync(here.directory).flatMap(
-      (name) => /^fence\.(\d+)$/.exec(name)?.[1] ?? [],
+      (name) => /^fencing-token\.(\d+)$/.exec(name)?.[1] ?? [],
     )
     expect(reserved).toHaveLength(1)
     expect(Number(reserved[0])).toBeGreaterThanOrEqual(fencingToken)
@@ -292,13 +292,13 @@ test('who seals a segment that another has just sealed leaves the next one alone
   using here = place()
   const [one, other] = [here.open('one'), here.open('other')]
   while (statSync(join(here.directory, 'log.1')).size < 300_000)
-    one.exchange([join_('a', 'x'.repeat(500))])
-  other.sync()
-  one.tidy()
-  other.tidy()
+    one.commit([join_('a', 'x'.repeat(500))])
+  other.catchUp()
+  one.rotateIfNeeded()
+  other.rotateIfNeeded()
   expect(segments(here.directory)).toEqual([1, 2])
-  one.exchange([{ op: 'release', ref: { name: 'a', ownerToken: 'nobody' }, retainMs: 0 }])
-  other.sync()
+  one.commit([{ op: 'release', ref: { name: 'a', ownerToken: 'nobody' }, retainMs: 0 }])
+  other.catchUp()
   expect(segments(here.directory)).toEqual([1, 2])
   expect(stateOf(one)).toEqual(stateOf(other))
 })

@@ -47,7 +47,7 @@ test('a user without an account, as in some containers, gives a directory', ({ s
     return execFileSync(process.execPath, [...NODE, program], { encoding: 'utf8' }).trim()
   }
   expect(directoryOf(`{ directory: '/var/lib/app/locks' }`)).toBe('/var/lib/app/locks')
-  expect(directoryOf('')).toContain('use a full path: file:/var/lib/app/locks')
+  expect(directoryOf('')).toContain('use an absolute path: file:/var/lib/app/locks')
 })
 
 test.each([
@@ -67,7 +67,7 @@ test.each([
     expect(all.length).toBeGreaterThanOrEqual(5)
     for (const [path, stat] of all) {
       // The mode of a fence file matters little: only its name counts, and others delete it but never write to it. Nor do they write to `.gitignore`.
-      if (query !== '' && /fence\.\d+$|\.gitignore$/.test(path)) continue
+      if (query !== '' && /fencing-token\.\d+$|\.gitignore$/.test(path)) continue
       expect(`${path} ${(stat.mode & 0o7777).toString(8)}`).toBe(
         `${path} ${modes[stat.isDirectory() ? 0 : 1]}`,
       )
@@ -123,7 +123,7 @@ test('a directory that others may write to is refused, and the error says what t
   for (const [mode, shared, advice] of [
     [0o770, false, /other users.*chmod go-w.*\?shared/],
     [0o702, false, /other users/],
-    [0o777, true, /everybody.*chmod o-w/],
+    [0o777, true, /all users.*chmod o-w/],
     [0o755, true, /private to its owner.*new directory/],
     [0o1777, false, /other users/],
   ] as const) {
@@ -184,7 +184,7 @@ test('a hostile name is a name, and never a file', async () => {
     'a\\b',
     '__proto__',
     'ü'.repeat(256),
-    '"},{"verb":"seal"}]',
+    '"},{"op":"seal"}]',
   ]
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
   const other = connect(`file:${store}`)
@@ -199,7 +199,9 @@ test('a hostile name is a name, and never a file', async () => {
   await other.close()
   expect(readdirSync(root)).toEqual(['store'])
   expect(
-    readdirSync(store).filter((name) => !/^(\.gitignore|s|log\.\d+|fence\.\d+)$/.test(name)),
+    readdirSync(store).filter(
+      (name) => !/^(\.gitignore|s|log\.\d+|fencing-token\.\d+)$/.test(name),
+    ),
   ).toEqual([])
   expect(readdirSync(join(store, 's'))).toEqual([])
 })

@@ -20,9 +20,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { Backend, HeldResult, WaitingResult } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
-import { encodeLine, encodeText } from '../../../src/backends/file/log-line.ts'
+import { encodeLine, encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { FORMAT } from '../../../src/backends/file/log.ts'
-import { newInstance } from '../../../src/backends/file/peers.ts'
+import { createInstanceId } from '../../../src/backends/file/peers.ts'
 import { connect } from '../../../src/index.ts'
 import { WINDOWS } from '../../../src/backends/shared/platform.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -85,11 +85,11 @@ describe('what Jest does to a test', () => {
 describe('a directory that is taken away', () => {
   const ways: [how: string, take: (directory: string) => void][] = [
     ['removed', (directory) => rmSync(directory, { recursive: true })],
-    ['moved away', (directory) => renameSync(directory, `${directory}.moved`)],
+    ['moved away', (directory) => renameSync(directory, `${directory}.hasChanged`)],
     [
       'moved away and replaced',
       (directory) => {
-        renameSync(directory, `${directory}.moved`)
+        renameSync(directory, `${directory}.hasChanged`)
         mkdirSync(directory, { mode: 0o700 })
       },
     ],
@@ -190,14 +190,14 @@ describe('what does not belong into a store', () => {
     mkdirSync(join(directory, 's'), { recursive: true, mode: 0o700 })
     writeFileSync(
       join(directory, 'log.1'),
-      encodeText(JSON.stringify({ format, ...clock.identity, more: true })),
+      encodeChecksummed(JSON.stringify({ format, ...clock.identity, more: true })),
     )
-    writeFileSync(join(directory, `fence.${2 ** 52}`), '')
+    writeFileSync(join(directory, `fencing-token.${2 ** 52}`), '')
   }
 
   /** Another process uses the store. */
   function somebodyLivesAt(directory: string): void {
-    const socket = createServer().listen(join(directory, 's', newInstance()))
+    const socket = createServer().listen(join(directory, 's', createInstanceId()))
     onTestFinished(() => void socket.close())
   }
 
@@ -211,7 +211,7 @@ describe('what does not belong into a store', () => {
       const [first, second] = await Promise.all(
         [one, two].map((each) => verbsOf(each).acquire(entry())),
       )
-      expect([first!.status, second!.status].sort()).toEqual(['held', 'refused'])
+      expect([first!.status, second!.status].sort()).toEqual(['held', 'rejected'])
       expect(
         Math.max(
           ...[first!, second!].map((each) => ('fencingToken' in each ? each.fencingToken : 0)),
@@ -246,7 +246,7 @@ describe('what does not belong into a store', () => {
           code: 'INCOMPATIBLE_VERSION',
           message: expect.stringMatching(
             `format ${FORMAT + 1}, and this version of holdfast writes format ${FORMAT}\\. .*first install the last version that writes format ` +
-              `${FORMAT}, everywhere .*, or end what uses it now: pid ${process.pid}\\. If`,
+              `${FORMAT}, everywhere .*, or stop the processes that use it: pid ${process.pid}\\. If`,
           ),
         })
       expect(readdirSync(there.directory).filter((name) => name.startsWith('log.'))).toEqual([
@@ -269,7 +269,10 @@ describe('what does not belong into a store', () => {
       )
       somebodyLivesAt(directory)
       seal(directory)
-      writeFileSync(join(directory, 'log.2'), encodeText(JSON.stringify({ format: FORMAT + 1 })))
+      writeFileSync(
+        join(directory, 'log.2'),
+        encodeChecksummed(JSON.stringify({ format: FORMAT + 1 })),
+      )
       expect(await suspended).toBe('suspended')
       await new Promise((resolve) => void lease.on('lost', () => resolve(undefined)))
       expect(() => lease.assertHeld()).toThrow(
@@ -283,11 +286,11 @@ describe('what does not belong into a store', () => {
     ['garbage', 'this is no log\n'],
     [
       'a header with a broken checksum',
-      encodeText(`{"format":${FORMAT}}`).toString().replace('format', 'formaT'),
+      encodeChecksummed(`{"format":${FORMAT}}`).toString().replace('format', 'formaT'),
     ],
     [
       'a header without a state',
-      encodeText(JSON.stringify({ format: FORMAT, ...fakeClock().identity })).toString(),
+      encodeChecksummed(JSON.stringify({ format: FORMAT, ...fakeClock().identity })).toString(),
     ],
   ])('a segment that begins with %s is damaged, and stays as it is', async (_, text) => {
     const { open, directory } = place()
@@ -398,7 +401,7 @@ describe('what does not belong into a store', () => {
       'log.-1',
       'log.99999999999999999',
       'log.1.bak',
-      'fence.x',
+      'fencing-token.x',
       'notes',
     ]
     for (const name of others) writeFileSync(join(directory, name), 'mine')
@@ -412,7 +415,7 @@ describe('where a store cannot be', () => {
     await expect(
       verbsOf(file({ directory: '/proc/holdfast' })).acquire(entry()),
     ).rejects.toMatchObject({
-      code: expect.stringMatching(/UNAVAILABLE|DENIED/),
+      code: expect.stringMatching(/UNAVAILABLE|PERMISSION_DENIED/),
       message: expect.stringContaining('/proc/holdfast'),
     })
   })

@@ -65,9 +65,8 @@ const field: readonly Patch[] = [
 /** A new command that does not change who holds. Only `file:` shows the commands of one version to the other. */
 const command: Patch = {
   file: 'backends/file/index.ts',
-  find: 'const verbs = batch.map(({ verb }) => verb)',
-  replace:
-    'const verbs = [...batch.map(({ verb }) => verb), { verb: "paint", colour: "red" } as never]',
+  find: 'const ops = batch.map(({ op }) => op)',
+  replace: 'const ops = [...batch.map(({ op }) => op), { op: "paint", colour: "red" } as never]',
 }
 
 const reads: readonly Patch[] = [

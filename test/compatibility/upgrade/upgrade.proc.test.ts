@@ -426,12 +426,12 @@ const VERBS: { readonly [V in Exclude<LogVerb['op'], 'seal'>]: Written<V> } = {
       fencingToken: fc.constant((BEGAN_AT + passMs) * 1000),
     }),
   ),
-  bury: fc.record({ op: fc.constant('bury'), instance }),
-  helpers: fc.record({ op: fc.constant('helpers'), areThere: fc.boolean() }),
-  processes: fc.record({ op: fc.constant('processes') }),
-  reap: fc.record({ op: fc.constant('reap'), instance }),
-  pipes: fc.record({ op: fc.constant('pipes') }),
-  reserve: fc.record({ op: fc.constant('reserve'), fencingToken: fc.constant(1) }),
+  removeOwner: fc.record({ op: fc.constant('removeOwner'), instance }),
+  setHasChildren: fc.record({ op: fc.constant('setHasChildren'), hasChildren: fc.boolean() }),
+  setProcessRecord: fc.record({ op: fc.constant('setProcessRecord') }),
+  removeOrphans: fc.record({ op: fc.constant('removeOrphans'), instance }),
+  requirePipes: fc.record({ op: fc.constant('requirePipes') }),
+  reserveTokens: fc.record({ op: fc.constant('reserveTokens'), fencingToken: fc.constant(1) }),
 }
 const op = fc.oneof(...Object.values<fc.Arbitrary<LogVerb>>(VERBS))
 const lines = fc.array(

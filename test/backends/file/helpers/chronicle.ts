@@ -1,16 +1,20 @@
 /**
- * Reads the whole log of a `file:` store.
+ * Reads the complete log of a `file:` store, including segments that rotation has deleted.
  *
- * The store deletes old segments. So the test opens each segment as soon as it exists, and reads all of them at the end. A holder waits
- * until the test has opened the newest segment, so none is missed. A copy would lack lines that are appended later. A hard link would
- * change the link count, which the store itself checks.
+ * The test opens each segment as soon as it exists, and reads all of them at the end. Holders wait
+ * until the newest segment is open, so none is missed. Copying would miss lines appended later, and
+ * a hard link would change the link count, which the backend checks.
  */
 import { closeSync, fstatSync, openSync, readdirSync, readSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isDeepStrictEqual } from 'node:util'
 import { onTestFinished } from 'vitest'
-import { decodeLine, decodeText, eachLine } from '../../../../src/backends/file/log-line.ts'
+import {
+  decodeLine,
+  decodeChecksummed,
+  forEachLine,
+} from '../../../../src/backends/file/log-line.ts'
 import type { ReplicaState } from '../../../../src/backends/file/replica.ts'
 import { Replica } from '../../../../src/backends/file/replica.ts'
 import type { Stage } from '../../../helpers/worker.ts'
@@ -57,7 +61,7 @@ export class Collector {
    * @throws if a segment is missing, has no seal, or does not continue the one before it
    */
   read(): number {
-    this.#look()
+    this.#openNewSegments()
     let replica: Replica | undefined
     let torn = 0
     for (let number = 1; number <= this.count; number += 1) {
@@ -66,28 +70,28 @@ export class Collector {
       const bytes = Buffer.alloc(fstatSync(fd).size)
       readSync(fd, bytes, 0, bytes.length, 0)
       const head: Buffer[] = []
-      const start = eachLine(bytes, (line) => head.push(line) < 2)
-      const now = new Replica(JSON.parse(decodeText(head[1]!)!) as ReplicaState)
+      const start = forEachLine(bytes, (line) => head.push(line) < 2)
+      const now = new Replica(JSON.parse(decodeChecksummed(head[1]!)!) as ReplicaState)
       // The process that created a segment must have read the segment before it in the same way.
       if (replica && !isDeepStrictEqual(replica.dump(), now.dump()))
         throw new Error(`log.${number} does not start from where log.${number - 1} ended`)
-      eachLine(bytes.subarray(start), (text) => {
+      forEachLine(bytes.subarray(start), (text) => {
         const line = decodeLine(text)
         if (line) now.apply(line)
         else torn += 1
-        return !now.sealed
+        return !now.isSealed
       })
-      if (!now.sealed && number < this.count) throw new Error(`log.${number} has no seal`)
+      if (!now.isSealed && number < this.count) throw new Error(`log.${number} has no seal`)
       replica = now
     }
     return torn
   }
 
   async #collect(): Promise<void> {
-    for (; !this.#done; await sleep(1)) this.#look()
+    for (; !this.#done; await sleep(1)) this.#openNewSegments()
   }
 
-  #look(): void {
+  #openNewSegments(): void {
     for (const name of readdirSync(this.store).filter((each) => each.startsWith('log.'))) {
       const number = Number(name.slice('log.'.length))
       if (this.#segments.has(number)) continue

@@ -1,13 +1,13 @@
 import type { ClockIdentity, FileClock } from '../../../../src/backends/file/clock.ts'
 
-/** The clock of a machine, controlled by a test. All backends with the same clock are on the same machine. */
+/** A host clock that a test controls. Backends that share it behave as if on the same host. */
 export interface FakeClock extends FileClock {
   advance(ms: number): void
-  /** Set the wall clock: forward, or back if negative. */
+  /** Moves the wall clock forward, or backward if `ms` is negative. */
   shiftWallClock(ms: number): void
-  /** Restart the machine, which was off for `offMs`. */
+  /** Simulates a reboot after `offMs` of downtime. */
   reboot(offMs?: number): void
-  /** The same machine, seen from another time namespace. */
+  /** Returns this host's clock as seen from another time namespace. */
   elsewhere(namespace: string): FileClock
 }
 

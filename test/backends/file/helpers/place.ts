@@ -1,4 +1,4 @@
-/** A store of its own for each test, with a clock that the test controls, and functions to use and damage the store. */
+/** A per-test `file:` store with a fake clock, and helpers that use or corrupt it. */
 import {
   appendFileSync,
   mkdtempSync,
@@ -23,16 +23,16 @@ export const TTL_MS = 10_000
 
 let tokens = 0
 
-export function entry(wanted: Partial<LockRequest> = {}): LockRequest {
+export function entry(overrides: Partial<LockRequest> = {}): LockRequest {
   tokens += 1
-  const whole = {
+  const defaults = {
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
     ttlMs: TTL_MS,
     waiterTtlMs: TTL_MS,
     blocking: false,
   }
-  return { name: 'a', ownerToken: `token-${tokens}`, ...whole, ...wanted }
+  return { name: 'a', ownerToken: `token-${tokens}`, ...defaults, ...overrides }
 }
 
 export interface Place {
@@ -62,23 +62,23 @@ export function place(): Place {
   }
 }
 
-/** Join, and expect to hold. */
+/** Acquires a lock and asserts that it is granted. */
 export async function held(
   backend: Backend,
-  wanted: Partial<LockRequest> = {},
+  overrides: Partial<LockRequest> = {},
 ): Promise<LockRequest & { readonly fencingToken: number }> {
-  const asked = entry(wanted)
-  const standing = await verbsOf(backend).acquire(asked)
-  expect(standing.status).toBe('held')
-  return { ...asked, fencingToken: (standing as HeldResult).fencingToken }
+  const request = entry(overrides)
+  const result = await verbsOf(backend).acquire(request)
+  expect(result.status).toBe('held')
+  return { ...request, fencingToken: (result as HeldResult).fencingToken }
 }
 
-/** Whether a new entry would hold. It leaves again. */
+/** Checks whether the lock is free, by acquiring and releasing it. */
 export async function isFree(backend: Backend): Promise<boolean> {
-  const asked = entry()
+  const request = entry()
   const { acquire, release } = verbsOf(backend)
-  const { status } = await acquire(asked)
-  if (status === 'held') await release(asked)
+  const { status } = await acquire(request)
+  if (status === 'held') await release(request)
   return status === 'held'
 }
 
@@ -87,7 +87,7 @@ export function newestSegment(directory: string): string {
   return join(directory, `log.${Math.max(...numbers.map(Number))}`)
 }
 
-/** Seal the newest segment. */
+/** Seals the newest segment, as another process would. */
 export function seal(directory: string, now = { monotonicMs: 0, wallMs: 0 }): void {
   appendFileSync(
     newestSegment(directory),
@@ -95,7 +95,7 @@ export function seal(directory: string, now = { monotonicMs: 0, wallMs: 0 }): vo
   )
 }
 
-/** After a crash of the machine, the end of a file may be zeros. */
+/** Zeroes a file from an offset onwards, as a system crash can. */
 export function nul(path: string, from: number): void {
   const bytes = readFileSync(path)
   writeFileSync(
