@@ -53,8 +53,8 @@ describe.concurrent('at the embedded store', () => {
     [
       'a fence that is a plain counter, and begins anew when a queue has been empty',
       'src/backends/engine/lock-table.ts',
-      '= Math.max(this.#lastFence + 1, Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000))',
-      '= (queue.places.at(-1)?.fence ?? 0) + 1',
+      '= Math.max(this.#lastFencingToken + 1, wallMicros)',
+      '= (queue.entries.at(-1)?.fencingToken ?? 0) + 1',
       'fence-order',
     ],
     [

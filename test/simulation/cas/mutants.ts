@@ -42,7 +42,11 @@ export const registerMutants: readonly Mutant[] = [
     name: 'one-clock-decides',
     mistake: 'a lease ends when the clock of the store says so',
     patches: [
-      { file: table, find: 'return Math.max(leftMs, ', replace: 'return Math.min(leftMs, ' },
+      {
+        file: table,
+        find: 'return Math.max(remainingMs, ',
+        replace: 'return Math.min(remainingMs, ',
+      },
     ],
     seedsMax: 100,
   },
@@ -52,8 +56,8 @@ export const registerMutants: readonly Mutant[] = [
     patches: [
       {
         file: table,
-        find: 'Math.min(untilEnd(place, now), keptMs)',
-        replace: 'untilEnd(place, now)',
+        find: 'Math.min(getServerRemainingMs(entry, now), ',
+        replace: 'Math.min(getServerRemainingMs(entry, now), Infinity + ',
       },
     ],
     seedsMax: 1000,

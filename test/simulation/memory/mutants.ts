@@ -89,8 +89,8 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: table,
-        find: '= Math.max(this.#lastFence + 1, Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000))',
-        replace: '= (queue.places.at(-1)?.fence ?? 0) + 1',
+        find: '= Math.max(this.#lastFencingToken + 1, wallMicros)',
+        replace: '= (queue.entries.at(-1)?.fencingToken ?? 0) + 1',
       },
     ],
     seedsMax: 400,
@@ -125,14 +125,14 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: table,
-        find: 'queue.places.push(place)',
-        replace: 'queue.places.splice(queue.holders, 0, place)',
+        find: '.push(entry)\n    this.#entriesByOwnerToken',
+        replace: '.splice(queue.holderCount, 0, entry)\n    this.#entriesByOwnerToken',
       },
       {
         file: table,
-        find: 'function indexOf(queue: Queue, fence: number): number {\n',
+        find: 'function findPosition(queue: Queue, fencingToken: number): number {\n',
         replace:
-          'function indexOf(queue: Queue, fence: number): number {\n  if (fence) return queue.places.findIndex((each) => each.fence === fence)\n',
+          'function findPosition(queue: Queue, fencingToken: number): number {\n  if (fencingToken) return queue.entries.findIndex((each) => each.fencingToken === fencingToken)\n',
       },
     ],
     seedsMax: 400,
@@ -190,7 +190,11 @@ export const memoryMutants: readonly Mutant[] = [
     mistake:
       'a join whose connection has ended arrives after the release, and holds the lock without an owner',
     patches: [
-      { file: table, find: 'if (tombstone) this.#refuseFrom(claim.id, now, false)', replace: '' },
+      {
+        file: table,
+        find: 'if (tombstone) this.#addTombstone(ref.ownerToken, now, false)',
+        replace: '',
+      },
     ],
     seedsMax: 400,
   },
