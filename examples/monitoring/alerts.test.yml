@@ -36,7 +36,7 @@ tests:
           - exp_labels: { severity: warning, group: job }
             exp_annotations:
               summary: 'Callers are waiting for job, and nobody has got it for ten minutes'
-              description: 'holdfast ls shows who holds it, and holdfast release NAME asks the holder to release it.'
+              description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
   - name: callers give up after ten seconds, one after the other, and often nobody waits when Prometheus looks
     interval: 1m
     input_series:
@@ -51,4 +51,4 @@ tests:
           - exp_labels: { severity: warning, group: page }
             exp_annotations:
               summary: 'Callers are waiting for page, and nobody has got it for ten minutes'
-              description: 'holdfast ls shows who holds it, and holdfast release NAME asks the holder to release it.'
+              description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'

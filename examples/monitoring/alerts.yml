@@ -17,4 +17,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: 'Callers are waiting for {{ $labels.group }}, and nobody has got it for ten minutes'
-          description: 'holdfast ls shows who holds it, and holdfast release NAME asks the holder to release it.'
+          description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'

@@ -33,7 +33,7 @@ export interface Permits {
 /** The types of values, by their word in the help. All others are text. */
 interface Read {
   /** Milliseconds. */
-  readonly TIME: number
+  readonly DURATION: number
   readonly N: number
   readonly SIG: NodeJS.Signals
   readonly 'K/N': Permits
@@ -77,7 +77,7 @@ export function define<const O extends Options>(command: CliCommand<O>): CliComm
 }
 
 export const SECONDS =
-  'TIME is a number of seconds, or a number with a unit: 250ms, 30s, 5m, 1h, 1d.'
+  'DURATION is a number of seconds, or a number with a unit: 250ms, 30s, 5m, 1h, 1d.'
 
 /** The options that all commands have. */
 export const COMMON = {
@@ -140,7 +140,7 @@ export function parse<O extends Options>(
 
 const READERS: { readonly [K in keyof Read]: (text: string, flag: string) => Read[K] } = {
   // A bare number is seconds, as for flock, timeout and sleep.
-  TIME: (text, flag) =>
+  DURATION: (text, flag) =>
     /^\d*\.?\d+$/.test(text) ? Number(text) * 1000 : parseDuration(typed(text), flag),
   N(text, flag) {
     if (!/^\d{1,16}(\.\d{1,9})?$/.test(text))

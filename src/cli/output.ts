@@ -36,7 +36,8 @@ export function typedUrl(): string | undefined {
 /** Prints a message. With --quiet, only errors are printed. */
 export function say(text: string, event: Event = { type: 'note' }): void {
   settle()
-  if (manner.json) print(2, `${JSON.stringify({ ...event, text, at: new Date().toISOString() })}\n`)
+  if (manner.json)
+    print(2, `${JSON.stringify({ ...event, message: text, at: new Date().toISOString() })}\n`)
   // `process.stderr` would make the command's stderr non-blocking, so we write to descriptor 2.
   else if (!manner.quiet || event.type === 'error') print(2, `holdfast: ${text}\n`)
 }

@@ -164,7 +164,8 @@ export function releaseCommand(
   const isAlive = !holder.retained && unrenewedMs(holder) === undefined
   // A lock, permits and an election may have the same name. The lock is asked first.
   const which = kind === 'lock' ? '' : ` --kind ${kind}`
-  const whom = isAlive && !isAsked ? which : ` --fence ${holder.fencingToken}`
+  const whom =
+    isAlive && !isAsked ? ` --request${which}` : ` --force --fencing-token ${holder.fencingToken}`
   const options = `${whom}${url === undefined ? '' : ` --url ${quoted(url)}`}`
   // A name that looks like an option comes last, behind `--`.
   return name.startsWith('-')

@@ -25,7 +25,7 @@ test.each([
   ['run x -wait 5 -- true', '-wait needs another dash: --wait'],
   ['run x --tll 5 -- true', "Unknown option '--tll'; did you mean --ttl?"],
   ['run x --wait soon -- true', "--wait is 'soon'; a duration is a number with a unit"],
-  ['run x -n -w 5 -- true', '-n does not wait'],
+  ['run x -n -w 5 -- true', '--nonblock does not wait'],
   ['run x --every 1d -w 5 -- true', '--every does not wait'],
   ['run x -s -p 1/2 -- true', 'two kinds of locks'],
   ['run x -s --every 1d -- true', '--shared and --every are two kinds of locks'],
@@ -34,8 +34,13 @@ test.each([
   ['run x -E 256 -- true', 'from 0 to 255'],
   ['run x --signal NONE -- true', 'use a signal that ends a command'],
   ['run redis://:secret@host', 'holdfast run redis://… -- command'],
-  ['ls a b', "leave out 'b', because holdfast ls takes only [START]"],
-  ['release a --fence x', "--fence is 'x'; use a number"],
+  ['ls a b', "leave out 'b', because holdfast ls takes only [PREFIX]"],
+  ['release a --force --fencing-token x', "--fencing-token is 'x'; use a number"],
+  ['release a', 'use either --request or --force --fencing-token N'],
+  ['release a --request --force --fencing-token 1', 'use either --request or --force'],
+  ['release a --force', '--force requires --fencing-token N'],
+  ['release a --fencing-token 1', '--fencing-token requires --force'],
+  ['release a --request --fencing-token 1', '--fencing-token requires --force'],
   ['ui --host ', '--host is empty; is its variable set?'],
   ['run x --label= -- true', '--label is empty'],
   ['doctor a', "leave out 'a', because holdfast doctor takes no argument"],
@@ -93,7 +98,7 @@ test('ls: a row for each holder, and a line for one that does not answer, with t
       'deploy/api  db                                         3:07           0:24',
       'deploy/api  web-2 pid 4121 ([2Jnightly), 2 of 9        3:07  3        0:24',
       '            web-2 pid 4121 ([2Jnightly), 1 of 9, done  3:07           0:24',
-      'db has not renewed for 0:36: dead, frozen or cut off. To take the lock away: holdfast release deploy/api --fence 1',
+      'db has not renewed for 0:36: dead, frozen or cut off. To take the lock away: holdfast release deploy/api --force --fencing-token 1',
       '',
     ].join('\n'),
   )
@@ -111,7 +116,7 @@ test('show: the last success of a job, and when it may run again', () => {
     `  done by   web-2 pid 4121 ([2Jnightly)
   begun     TIME (3h 0m ago), fence 7
   next run  in 9h 0m at the earliest
-  release   holdfast release report --fence 7
+  release   holdfast release report --force --fencing-token 7
 `,
   )
   // On PostgreSQL, a program froze in a transaction that began with `postgresCondition`.
@@ -130,18 +135,18 @@ test('show: a holder that renews is asked, and the lock is taken from one that d
   since    TIME (3:07), fence 1, lease 0:24
   1st      web-2 pid 4121 ([2Jnightly) for 3:20, fence 2
   queue    2 more waiting
-  release  holdfast release 'it'\\''s' --url 'redis://…@my-redis/0'
+  release  holdfast release 'it'\\''s' --request --url 'redis://…@my-redis/0'
 `,
   )
   speak({})
   const late = entry(1n, { owner: { ttlMs: 60_000 } })
   expect(report(view({ holders: [late] }))).toMatch(
-    / +release +holdfast release deploy\/api --fence 1\n/,
+    / +release +holdfast release deploy\/api --force --fencing-token 1\n/,
   )
   // Where a lease lasts long because the end of a process is noticed at once.
   const busy = entry(1n, { remainingMs: 470_000, owner: { ttlMs: 600_000, paceMs: 30_000 } })
   expect(report(view({ holders: [busy] }))).toMatch(
-    /^ +has not renewed for 2:10: busy or stopped$[^]+ release deploy\/api --fence 1$/m,
+    /^ +has not renewed for 2:10: busy or stopped$[^]+ release deploy\/api --force --fencing-token 1$/m,
   )
 })
 

@@ -49,7 +49,7 @@ test('an option before the command: 64, and where to write it', async () => {
 test('a directory that does not exist is named, and a look does not create it', async () => {
   const place = new Place()
   const typo = place.path('typo')
-  for (const words of [['ls'], ['show', 'x'], ['release', 'x']])
+  for (const words of [['ls'], ['show', 'x'], ['release', 'x', '--request']])
     expect(await place.start([...words, '--url', `file:${typo}`]).ended).toMatchObject({
       code: 0,
       stderr: `holdfast: ${typo} does not exist; the first lock creates it\n`,
@@ -66,7 +66,7 @@ test('the command that show prints asks the holder, whatever kind of lock it is'
     stdout: 'some is released\n',
   })
   expect(await holder.ended).toMatchObject({ signal: 'SIGTERM' })
-  expect(await say(place, 'release', 'some')).toMatchObject({
+  expect(await say(place, 'release', 'some', '--request')).toMatchObject({
     code: 0,
     stdout: expect.stringMatching(/is free, so nobody was asked/) as string,
   })
@@ -96,7 +96,7 @@ test('a command that was printed for a mail or a log names the server', async ()
   await place.holds('mailed')
   const { stdout } = await place.start(['show', 'mailed'], { env: { HOLDFAST_URL: place.url } })
     .ended
-  expect(stdout).toContain(`release  holdfast release mailed --url ${place.url}\n`)
+  expect(stdout).toContain(`release  holdfast release mailed --request --url ${place.url}\n`)
 })
 
 test('what a server says cannot control the terminal', async () => {
@@ -111,7 +111,7 @@ test('what a server says cannot control the terminal', async () => {
   for (const words of [
     ['ls'],
     ['show', 'x'],
-    ['release', 'x'],
+    ['release', 'x', '--request'],
     ['run', 'x', '-n', '--', 'true'],
     ['doctor'],
   ]) {
@@ -131,7 +131,7 @@ test('a job that was asked, and has finished its work, is done, and release says
     '10m',
   )
   await place.has('up')
-  const { code, stdout, stderr } = await say(place, 'release', 'x')
+  const { code, stdout, stderr } = await say(place, 'release', 'x', '--request')
   expect([code, stdout, (await holder.ended).code]).toEqual([75, '', 0])
   expect(stderr).toContain('"x": its job is done, and not due yet; now:\n  done by   ')
   const line = /^ +release +holdfast (.+)$/m.exec(stderr)![1]!
@@ -144,19 +144,21 @@ test('a holder that does not heed it keeps the lock, until it is taken away by i
   // SIGCONT does not end the command.
   const holder = await place.holds('kept', '--signal', 'CONT', '--ttl', '10')
   const fencingToken = place.read('fence').trim()
-  const asked = await say(place, 'release', 'kept', '--wait', '1')
+  const asked = await say(place, 'release', 'kept', '--request', '--wait', '1')
   expect(asked).toMatchObject({ code: 75, stdout: '' })
   expect(asked.stderr).toContain('"kept": was not released within 1.0 s; now:\n')
   expect(asked.stderr).toContain(
-    `  release  holdfast release kept --fence ${fencingToken} --url ${place.url}\n`,
+    `  release  holdfast release kept --force --fencing-token ${fencingToken} --url ${place.url}\n`,
   )
-  const wrong = await say(place, 'release', 'kept', '--fence', '1')
+  const wrong = await say(place, 'release', 'kept', '--force', '--fencing-token', '1')
   expect(wrong).toMatchObject({
     code: 75,
     stderr: expect.stringMatching(/nobody has fence 1, and nothing has changed/) as string,
   })
   expect(runs(holder.pid)).toBe(true)
-  expect(await say(place, 'release', 'kept', '--fence', fencingToken)).toMatchObject({
+  expect(
+    await say(place, 'release', 'kept', '--force', '--fencing-token', fencingToken),
+  ).toMatchObject({
     code: 0,
     stderr: '',
   })
@@ -186,5 +188,5 @@ test('doctor: 0 if the locks are safe, 69 where nobody is, 78 for a setting that
   admin.disconnect()
   const bad = await place.start(['doctor', '--json', '--url', server.url]).ended
   expect(bad.code).toBe(78)
-  expect(JSON.parse(bad.stdout)).toMatchObject({ kind: 'redis', well: false })
+  expect(JSON.parse(bad.stdout)).toMatchObject({ backendKind: 'redis', ok: false })
 })

@@ -29,7 +29,7 @@ describe('exit codes', () => {
     expect(stderr).toMatch(
       new RegExp(
         `holdfast: "x" is held; gave up after 500 ms\n  held by  \\S+ pid ${holder.pid} \\(nightly\\)\n  since    .*\n` +
-          `  release  holdfast release x --url ${place.url}\n$`,
+          `  release  holdfast release x --request --url ${place.url}\n$`,
       ),
     )
     const busy = (...options: string[]) => place.run('x', '-n', ...options, '--', 'true').ended
@@ -130,9 +130,9 @@ describe('exit codes', () => {
     expect(events.at(-1)).toMatchObject({
       type: 'error',
       code: 79,
-      text: expect.stringContaining('by an operator'),
+      message: expect.stringContaining('by an operator'),
     })
-    const release = `${process.execPath} ${BIN} release x --url ${place.url} --fence $HOLDFAST_FENCING_TOKEN`
+    const release = `${process.execPath} ${BIN} release x --url ${place.url} --force --fencing-token $HOLDFAST_FENCING_TOKEN`
     expect(await place.sh('x', release, '--ttl', '10m').ended).toMatchObject({
       code: 79,
       stderr: expect.stringContaining('"x" was lost before the command ended') as string,
@@ -285,7 +285,11 @@ describe('what the command leaves running', () => {
 
   test.each([
     ['a daemon', [], byNode('detached: true')],
-    ['anything, with --until-exit,', ['--until-exit'], 'sh $DIR/job > /dev/null 2>&1 &'],
+    [
+      'anything, with --no-wait-children,',
+      ['--no-wait-children'],
+      'sh $DIR/job > /dev/null 2>&1 &',
+    ],
   ])('%s does not keep the lock, and is left alone', async (_, options, start) => {
     const place = withJob()
     expect(await place.sh('x', start, ...options).ended).toMatchObject({ code: 0, stderr: '' })

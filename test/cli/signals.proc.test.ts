@@ -131,7 +131,7 @@ test('when the command has ended, a signal ends us though the server does not an
   const command = place.sh(
     'x',
     'sleep 30 > /dev/null 2>&1 & echo $! > $DIR/pid; exit 7',
-    '--until-exit',
+    '--no-wait-children',
   )
   await leaving
   // Long enough for the timer of the deadline, which must not treat the released lease as lost.

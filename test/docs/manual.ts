@@ -95,7 +95,7 @@ function cell(text: string): string {
 function marked(text: string): string {
   return text
     .replaceAll(/(?<![\w`])(--?[a-zA-Z][\w-]*(?: 0\b)?)/g, '`$1`')
-    .replaceAll(/\b(HOLDFAST_[A-Z_]+|NAME|START|TIME|holdfast (?:run|show|lead)\b)/g, '`$1`')
+    .replaceAll(/\b(HOLDFAST_[A-Z_]+|NAME|PREFIX|DURATION|holdfast (?:run|show|lead)\b)/g, '`$1`')
     .replaceAll('*', String.raw`\*`)
 }
 

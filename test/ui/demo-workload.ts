@@ -116,7 +116,7 @@ export class Evening {
   }
 }
 
-/** Writes what `holdfast ui --record` would have seen in the 24 hours before: a quiet day, a backup at midnight, and a loss. */
+/** Writes what `holdfast ui --history-file` would have seen in the 24 hours before: a quiet day, a backup at midnight, and a loss. */
 export function dayBefore(file: string, now = Date.now()): void {
   const history = new History(now - DAY_MS, file)
   const [lost, process] = [now - 5 * 60 * MINUTE_MS, 'worker-2 pid 880 (import)']

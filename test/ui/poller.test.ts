@@ -135,7 +135,7 @@ test('it says who holds, who waits, and what was before', async () => {
         fencingToken: String(one.fencingToken),
         text: expect.stringContaining('(seven)') as string,
         retained: false,
-        release: "holdfast release deploy:a --url 'redis://a b'",
+        release: "holdfast release deploy:a --request --url 'redis://a b'",
       },
     ],
     waiting: 1,
@@ -723,7 +723,7 @@ test('the commands to copy name the whole lock', async () => {
   )
   expect(detail).toMatchObject({
     name: 'order:45',
-    holders: [{ release: 'holdfast release shop:order:45 --url redis://host' }],
+    holders: [{ release: 'holdfast release shop:order:45 --request --url redis://host' }],
   })
   // Without an address, the command would ask another server, and say that the lock is free.
   const unnamed = await new Board(locks, undefined).snapshot({ open: 'lock order:45' }, false)

@@ -15,7 +15,7 @@ const file = join(folder, 'day')
 dayBefore(file)
 const ui = spawn(
   process.execPath,
-  ['bin/holdfast.cjs', 'ui', '--url', server.url, '--record', file],
+  ['bin/holdfast.cjs', 'ui', '--url', server.url, '--history-file', file],
   {
     stdio: ['ignore', 'pipe', 'inherit'],
   },

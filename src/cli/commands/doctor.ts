@@ -40,7 +40,11 @@ export const doctor: CliCommand = define({
       ? 'safe, apart from the advice above'
       : 'safe'
     const verdict = error ? styleText('red', isAway(error) ? 'not reachable' : 'not safe') : safe
-    answer(`${table}\n${kind}: ${verdict}\n`, { kind, well: !error, findings })
+    answer(`${table}\n${kind}: ${verdict}\n`, {
+      backendKind: kind,
+      ok: !error,
+      diagnostics: findings,
+    })
     return { code: error ? exitCodeFor(error) : 0 }
   },
 })

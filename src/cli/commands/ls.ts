@@ -1,4 +1,4 @@
-/** `holdfast ls [START]`: prints a table of the names that are held or waited for. */
+/** `holdfast ls [PREFIX]`: prints a table of the names that are held or waited for. */
 import { styleText } from 'node:util'
 import { clean, stopwatch } from '../../util/format.ts'
 import type { Participant } from '../../admin/inspect.ts'
@@ -12,10 +12,10 @@ import { columns, print } from '../terminal.ts'
 import { answer } from '../output.ts'
 
 export const ls: CliCommand = define({
-  takes: '[START]',
+  takes: '[PREFIX]',
   summary: 'list the locks that are held',
   about: [
-    'List who holds each lock, for how long, and how many are waiting. With START, list only names that begin with it.',
+    'List who holds each lock, for how long, and how many are waiting. With PREFIX, list only names that begin with it.',
   ],
   options: { quiet: { short: 'q', help: 'print only the names, one per line' }, ...COMMON },
   examples: [

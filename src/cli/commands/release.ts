@@ -4,7 +4,7 @@ import { clean, seconds } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON, define } from '../args.ts'
 import { adviseServer, queuesOf, withLocks } from '../open-client.ts'
-import { EXIT, ExitError } from '../exit.ts'
+import { EXIT, ExitError, usageError } from '../exit.ts'
 import { processName, report } from '../format-lock.ts'
 import { answer, say } from '../output.ts'
 
@@ -15,30 +15,37 @@ export const release: CliCommand = define({
   takes: 'NAME',
   summary: 'get a lock back from its holder',
   about: [
-    'Ask the holder to release NAME, and wait until it does. A command under holdfast run gets its --signal, and may finish its work. A program is told if it listens: lease.on("release-requested", …).',
-    'With --fence, take NAME away from the holder or waiter with that fence, which holdfast show prints. The holder may keep working until its next renewal. So only do this if it is dead, or if a database checks its fence.',
+    'With --request, ask the holder to release NAME, and wait until it does. A command under holdfast run gets its --signal, and may finish its work. A program is told if it listens: lease.on("release-requested", …).',
+    'With --force, take NAME away from the holder or waiter with that fence, which holdfast show prints. The holder may keep working until its next renewal. So only do this if it is dead, or if a database checks its fence.',
   ],
   options: {
-    fencingToken: {
-      value: 'N',
-      help: 'take the lock away from the one with this fence, without asking',
-    },
+    request: { help: 'request a release from the holder, and wait for it' },
+    force: { help: 'remove a holder or waiter without its consent' },
+    'fencing-token': { value: 'N', help: 'the holder or waiter that --force removes' },
     kind: {
       value: 'KIND',
-      help: 'lock, permits or election; default: the first of them that somebody holds',
+      help: 'lock, semaphore or election; default: the first of them that somebody holds',
     },
     wait: {
       short: 'w',
-      value: 'TIME',
+      value: 'DURATION',
       help: 'how long to wait for a holder that was asked; default: 30s',
     },
     ...COMMON,
   },
   examples: [
-    { text: 'the holder is working', line: 'holdfast release deploy/api --wait 1m' },
-    { text: 'the holder is dead', line: 'holdfast release deploy/api --fence 4711' },
+    { text: 'the holder is working', line: 'holdfast release deploy/api --request --wait 1m' },
+    {
+      text: 'the holder is dead',
+      line: 'holdfast release deploy/api --force --fencing-token 4711',
+    },
   ],
-  async start({ values: { url, fencingToken, kind: only, wait = ASK_MS }, word: name }) {
+  async start({ values, word: name }) {
+    const { url, request, force, 'fencing-token': fencingToken, kind: only, wait = ASK_MS } = values
+    if (fencingToken !== undefined && !force) throw usageError('--fencing-token requires --force')
+    if (request === force) throw usageError('use either --request or --force --fencing-token N')
+    if (force && fencingToken === undefined)
+      throw usageError('--force requires --fencing-token N; holdfast show NAME prints the token')
     const kinds = only ? [only] : QUEUE_KINDS
     return withLocks(url, async (locks) => {
       const before = await queuesOf(locks, name, kinds)

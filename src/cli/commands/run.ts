@@ -19,17 +19,17 @@ export const run: CliCommand = define({
   about: [
     'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, only your own commands on this machine wait for each other.',
     'If the lock is lost, holdfast ends the command and all that it started before anybody else gets the lock: it sends --signal, and kills the rest a quarter of --ttl later, by default after 7.5 s.',
-    'With --every, the command is a job. After it has exited with 0, nobody runs it again for nine tenths of TIME, counted from its start. A run that failed or was cut off does not count, so call it often. If the job is running or done, holdfast exits with 0 at once.',
+    'With --every, the command is a job. After it has exited with 0, nobody runs it again for nine tenths of DURATION, counted from its start. A run that failed or was cut off does not count, so call it often. If the job is running or done, holdfast exits with 0 at once.',
     ENVIRONMENT,
     SECONDS,
   ],
   options: {
     wait: {
       short: 'w',
-      value: 'TIME',
+      value: 'DURATION',
       help: 'how long to wait for the lock; default: forever, or 5s if the server cannot be reached',
     },
-    n: { help: 'do not wait; the same as --wait 0' },
+    nonblock: { short: 'n', help: 'do not wait; the same as --wait 0' },
     'conflict-exit-code': {
       short: 'E',
       value: 'N',
@@ -38,7 +38,7 @@ export const run: CliCommand = define({
     shared: { short: 's', help: 'share the lock with other --shared holders' },
     permits: { short: 'p', value: 'K/N', help: 'take K of the N permits of this name' },
     every: {
-      value: 'TIME',
+      value: 'DURATION',
       help: 'the command is a job that has to succeed once in this time, such as 1d',
     },
     ...HOLD,
@@ -66,7 +66,11 @@ export const run: CliCommand = define({
   async start(given) {
     const { url, shared, permits, every } = given.values
     const { 'conflict-exit-code': busyCode = every === undefined ? EXIT.held : 0 } = given.values
-    const atOnce = given.values.n ? '-n' : every === undefined ? undefined : '--every'
+    const atOnce = given.values.nonblock
+      ? '--nonblock'
+      : every === undefined
+        ? undefined
+        : '--every'
     const wait = atOnce ? 0 : given.values.wait
     if (atOnce && given.values.wait !== undefined)
       throw usageError(`${atOnce} does not wait, but --wait does; leave one out`)

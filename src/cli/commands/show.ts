@@ -18,7 +18,7 @@ export const show: CliCommand = define({
     const views = await withLocks(url, (locks) => queuesOf(locks, name))
     if (views.length === 0) adviseServer(url)
     const texts = views.map((view) => {
-      return `${clean(name)}: ${view.kind === 'semaphore' ? `permits, ${view.capacity} in all` : view.kind}\n${report(view)}`
+      return `${clean(name)}: ${view.kind === 'semaphore' ? `semaphore, ${view.capacity} permits` : view.kind}\n${report(view)}`
     })
     answer(texts.join('\n') || `${clean(name)} is free\n`, views)
     return { code: 0 }

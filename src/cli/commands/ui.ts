@@ -27,7 +27,7 @@ export const ui: CliCommand = define({
     port: { short: 'p', value: 'N', help: 'the port to listen on; default: a free one' },
     host: { value: 'ADDRESS', help: 'the address to listen on; default: 127.0.0.1' },
     'allow-release': { help: 'let the page ask holders to release, and take locks away' },
-    record: {
+    'history-file': {
       value: 'FILE',
       help: 'remember the last 24 hours in this file of at most 20 MB, also after a restart',
     },
@@ -40,7 +40,7 @@ export const ui: CliCommand = define({
       host = '127.0.0.1',
       port = 0,
       'allow-release': allowRelease,
-      record = true,
+      'history-file': history = true,
     } = values
     adviseServer(url)
     // No other command needs these.
@@ -55,7 +55,7 @@ export const ui: CliCommand = define({
       // People copy commands from the page into other terminals, where HOLDFAST_URL has another value, or none.
       const handle = dashboard(locks, {
         allowRelease,
-        history: record,
+        history,
         url: url ?? process.env['HOLDFAST_URL'] ?? 'file:',
       })
       const server = createServer((incoming, outgoing) => {

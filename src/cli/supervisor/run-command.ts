@@ -150,7 +150,7 @@ async function hold(task: Task, lease: LeaseHandle, guard: Guard): Promise<Endin
       countdown.run()
     }),
     lease.on('release-requested', (by = 'somebody') =>
-      ask(`${by} asks for "${clean(name)}"`, { type: 'lock.asked', by }),
+      ask(`${by} asks for "${clean(name)}"`, { type: 'lock.release_requested', by }),
     ),
   ]
 
@@ -206,7 +206,7 @@ async function outlived({ tree }: Child, name: string): Promise<void> {
     const what = `${clean(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
     say(
       `the command has ended, but left ${what} running. "${clean(name)}" is held until that ends, too. ` +
-        'Ctrl-C ends it; --until-exit does not wait for it',
+        'Ctrl-C ends it; --no-wait-children does not wait for it',
     )
   }, LEFT_SILENT_MS)
   await tree.outlived()

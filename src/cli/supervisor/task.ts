@@ -12,11 +12,11 @@ const TTL_MS = 30_000
 
 export const HOLD = {
   ttl: {
-    value: 'TIME',
+    value: 'DURATION',
     help: 'how long the lease lasts without renewal; default: 30s, or 10m on one machine',
   },
   signal: { value: 'SIG', help: 'the signal that asks the command to end; default: TERM' },
-  'until-exit': {
+  'no-wait-children': {
     short: 'o',
     help: 'release the lock when the command ends, even if it left processes running',
   },
@@ -60,7 +60,7 @@ export async function taskOf(
     ttlMs: ttl ?? TTL_MS,
     signal,
     // On Windows it is expensive to find the processes that a command left running.
-    untilExit: values['until-exit'] || WINDOWS,
+    untilExit: values['no-wait-children'] || WINDOWS,
     descriptors: givenDescriptors(),
     quiet,
     signals: new Signals(),

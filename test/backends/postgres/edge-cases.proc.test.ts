@@ -213,7 +213,15 @@ describe.skipIf(isMissing)('postgres', () => {
     await client.query('BEGIN')
     await client.query(postgresCondition(lease))
     const next = locksAt().acquire('frozen')
-    const words = ['release', 'frozen', '--url', url(), '--fence', `${lease.fencingToken}`]
+    const words = [
+      'release',
+      'frozen',
+      '--url',
+      url(),
+      '--force',
+      '--fencing-token',
+      `${lease.fencingToken}`,
+    ]
     for (let time = 1; time <= 2; time += 1)
       expect(await new Command(words).ended).toMatchObject({
         code: 75,
