@@ -1,7 +1,7 @@
 #!/usr/bin/env node
 'use strict'
 
-// Any Node on PATH may read this file, however old. So it uses only words that every Node understands.
+// Use only ES5 syntax here, so that even a very old Node can print the version error.
 var version = process.versions.node.split('.')
 var major = Number(version[0])
 var minor = Number(version[1])

@@ -1,6 +1,6 @@
 'use strict'
 
-// A file of its own, because an old Node cannot read a word like `const`.
+// Separate from holdfast.cjs, because an old Node cannot parse modern syntax such as `const`.
 const { existsSync } = require('node:fs')
 const { enableCompileCache } = require('node:module')
 const { userInfo } = require('node:os')
@@ -8,9 +8,9 @@ const { join } = require('node:path')
 
 const main = join(__dirname, '../dist/bin/main.js')
 if (existsSync(main)) {
-  // Node's default folder is that for temporary files, where any user could have put code for us to run. So the cache is in the home
-  // directory.
-  const home = homeOf()
+  // Keep the compile cache in the home directory. Node defaults to the temporary directory, where
+  // another user could plant code for this process to run.
+  const home = getHomeDirectory()
   if (home) enableCompileCache?.(join(home, '.cache', 'holdfast'))
   require(main)
 } else {
@@ -18,12 +18,12 @@ if (existsSync(main)) {
   process.exitCode = 70
 }
 
-/** The home directory of the account, not of the environment: the user's store is found in the same way. */
-function homeOf() {
+/** Returns the account's home directory, ignoring $HOME, as the default file store does. */
+function getHomeDirectory() {
   try {
     return userInfo().homedir
   } catch {
-    // Some containers have no account for this user id. Then the code is compiled each time.
+    // Some containers have no account for the user id. The CLI then runs without a cache.
     return undefined
   }
 }

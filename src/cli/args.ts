@@ -1,38 +1,41 @@
-/** The type of a command, and the parser of its options. `--help`, docs/cli.md and the man page come from the same description. */
+/**
+ * Declares CLI commands and parses their options. `--help`, docs/cli.md and the man page are all
+ * generated from these declarations.
+ */
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
 import { parseDuration } from '../util/duration.ts'
 import type { QueueKind } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
 import { didYouMean } from '../util/format.ts'
-import type { Ending } from './exit.ts'
+import type { ExitStatus } from './exit.ts'
 import { usageError } from './exit.ts'
-import { typed } from './terminal.ts'
+import { redactSecrets } from './terminal.ts'
 
-/** A switch, or an option with a value. */
+/** A boolean flag, or an option that takes a value. */
 export interface Option {
   readonly short?: string
-  /** The word for the value in the help. It also says how the value is read: see `Read`. */
+  /** The value's placeholder in the help text. It also selects the parser: see `ValueTypes`. */
   readonly value?: string
   readonly help: string
 }
 
 export type Options = Readonly<Record<string, Option>>
 
-/** An option as it is typed: `--wait`, or `-n` if it has no long name. */
+/** Formats an option's name as it appears on the command line, for example `--wait`. */
 export function flagOf(name: string): string {
-  return name.length === 1 ? `-${name}` : `--${name}`
+  return `--${name}`
 }
 
-/** `1/4`: take one of four permits. */
+/** The value of `--permits`: `1/4` acquires one permit of a semaphore that has four. */
 export interface Permits {
-  readonly take: number
-  readonly of: number
+  readonly count: number
+  readonly capacity: number
 }
 
-/** The types of values, by their word in the help. All others are text. */
-interface Read {
-  /** Milliseconds. */
+/** The parsed type for each placeholder. Values with any other placeholder remain strings. */
+interface ValueTypes {
+  /** In milliseconds. */
   readonly DURATION: number
   readonly N: number
   readonly SIG: NodeJS.Signals
@@ -40,130 +43,137 @@ interface Read {
   readonly KIND: QueueKind
 }
 
-/** A switch is true or false. An option that was left out is undefined. */
-type Values<O extends Options> = {
+/** Parsed options by name. An omitted flag is `false`, and an omitted value is `undefined`. */
+type OptionValues<O extends Options> = {
   readonly [K in keyof O]: O[K] extends { readonly value: infer V }
-    ? (V extends keyof Read ? Read[V] : string) | undefined
+    ? (V extends keyof ValueTypes ? ValueTypes[V] : string) | undefined
     : boolean
 }
 
-/** The parsed arguments of a command. */
-export interface Given<O extends Options> {
-  readonly values: Values<O>
-  /** The argument; `''`: there is none. */
-  readonly word: string
-  /** The words after `--`, for a command that runs another one. */
+/** The parsed arguments of a CLI command. */
+export interface ParsedArgs<O extends Options> {
+  readonly values: OptionValues<O>
+  /** The positional argument, or `''` if there is none. */
+  readonly positional: string
+  /** The child command and its arguments, which follow `--`. */
   readonly command: readonly string[]
 }
 
 export interface CliCommand<O extends Options = Options> {
-  /** The only argument, such as NAME, or [START] if it may be left out. Default: the command takes none. */
-  readonly takes?: string
-  /** One line. */
+  /** The placeholder of the only positional argument: `NAME`, or `[PREFIX]` if it is optional. */
+  readonly positional?: string
+  /** One line for the list of commands. */
   readonly summary: string
-  /** Paragraphs. */
+  /** The paragraphs of the help text. `-h` prints only the first. */
   readonly about: readonly string[]
   readonly options: O
-  /** The user types another command after `--`, and this command runs it. */
-  readonly runs?: boolean
+  /** Whether the arguments after `--` are a child command to run. */
+  readonly hasChildCommand?: boolean
   readonly examples: readonly { readonly text: string; readonly line: string }[]
-  /** @throws ExitError and the errors of the library */
-  start(given: Given<O>): Promise<Ending>
+  /** @throws ExitError, or any error of the library. */
+  execute(args: ParsedArgs<O>): Promise<ExitStatus>
 }
 
-/** Makes a command whose `start` knows the types of its options. */
-export function define<const O extends Options>(command: CliCommand<O>): CliCommand {
+/** Declares a CLI command, and infers the option types that its `execute` receives. */
+export function defineCommand<const O extends Options>(command: CliCommand<O>): CliCommand {
   return command
 }
 
-export const SECONDS =
+export const DURATION_HELP =
   'DURATION is a number of seconds, or a number with a unit: 250ms, 30s, 5m, 1h, 1d.'
 
-/** The options that all commands have. */
-export const COMMON = {
+/** The options of every command that connects to a backend. */
+export const COMMON_OPTIONS = {
   url: {
     value: 'URL',
-    help: 'the server, such as redis://host; default: HOLDFAST_URL, or else only this machine',
+    help: 'backend URL, such as redis://host; default: HOLDFAST_URL, or else the local file store',
   },
   json: { help: 'print JSON instead of text' },
   help: { short: 'h', help: 'print this help' },
 } as const
 
-/** @throws ExitError 64 */
-export function parse<O extends Options>(
+/**
+ * Splits arguments into typed option values and positional arguments.
+ *
+ * @throws ExitError with code 64 if an option is unknown or has an invalid value.
+ */
+export function parseOptions<O extends Options>(
   options: O,
   args: readonly string[],
-): { readonly values: Values<O>; readonly words: readonly string[] } {
-  const all = Object.entries(options)
-  const short = args.find((text) => all.some(([name]) => name.length > 1 && text === `-${name}`))
-  if (short !== undefined) throw usageError(`${short} needs another dash: -${short}`)
-  const types = all.map(([name, option]) => {
-    return [
-      name,
-      { ...option, type: option.value === undefined ? ('boolean' as const) : ('string' as const) },
-    ] as const
+): { readonly values: OptionValues<O>; readonly positionals: readonly string[] } {
+  const names = Object.keys(options)
+  const singleDashed = args.find((arg) => names.some((name) => arg === `-${name}`))
+  if (singleDashed !== undefined)
+    throw usageError(`${singleDashed} needs another dash: -${singleDashed}`)
+  const configs = Object.entries(options).map(([name, option]) => {
+    const type = option.value === undefined ? ('boolean' as const) : ('string' as const)
+    return [name, { ...option, type }] as const
   })
   try {
-    const given = parseArgs({
+    const { values: rawValues, positionals } = parseArgs({
       args: [...args],
-      options: Object.fromEntries(types),
+      options: Object.fromEntries(configs),
       allowPositionals: true,
     })
-    const values = all.map(([name, { value }]) => {
-      const text = given.values[name]
-      if (value === undefined) return [name, text === true]
-      // A script writes `--host "$HOST"`, and HOST is not set. That must not mean the default, or something wider.
-      if (text === '')
-        throw usageError(
-          `${flagOf(name)} is empty; is its variable set? To get the default, leave it out`,
-        )
-      const read = Object.hasOwn(READERS, value) ? READERS[value as keyof Read] : undefined
-      return [name, read && typeof text === 'string' ? read(text, `--${name}`) : text]
-    })
-    return { values: Object.fromEntries(values) as Values<O>, words: given.positionals }
+    const values = configs.map(([name, option]) => [
+      name,
+      parseValue(name, option, rawValues[name]),
+    ])
+    return { values: Object.fromEntries(values) as OptionValues<O>, positionals }
   } catch (error) {
-    if (
-      !(
-        error instanceof Error &&
-        'code' in error &&
-        String(error.code).startsWith('ERR_PARSE_ARGS')
-      )
-    )
-      throw error
-    // Node's first sentence says what is wrong. The next ones suggest `--`, which means something else here.
-    const text = typed(error.message.split(/\.(?:\s|$)/, 1).join())
-    const unknown = /^Unknown option '(--[^'=]+)/.exec(text)?.[1] ?? ''
-    const known = all.map(([name]) => flagOf(name))
-    throw usageError(`${text}${didYouMean(unknown, known)}`)
+    if (!isParseArgsError(error)) throw error
+    // Keep only Node's first sentence. The rest suggests `--`, which has another meaning here.
+    const message = redactSecrets(error.message.split(/\.(?:\s|$)/, 1).join())
+    const unknownFlag = /^Unknown option '(--[^'=]+)/.exec(message)?.[1] ?? ''
+    throw usageError(`${message}${didYouMean(unknownFlag, names.map(flagOf))}`)
   }
 }
 
-const READERS: { readonly [K in keyof Read]: (text: string, flag: string) => Read[K] } = {
-  // A bare number is seconds, as for flock, timeout and sleep.
-  DURATION: (text, flag) =>
-    /^\d*\.?\d+$/.test(text) ? Number(text) * 1000 : parseDuration(typed(text), flag),
-  N(text, flag) {
-    if (!/^\d{1,16}(\.\d{1,9})?$/.test(text))
-      throw usageError(`${flag} is '${typed(text)}'; use a number`)
-    return Number(text)
+function isParseArgsError(error: unknown): error is Error {
+  return (
+    error instanceof Error && 'code' in error && String(error.code).startsWith('ERR_PARSE_ARGS')
+  )
+}
+
+function parseValue(name: string, { value: placeholder }: Option, rawValue: unknown): unknown {
+  if (placeholder === undefined) return rawValue === true
+  const flag = flagOf(name)
+  // `--host "$HOST"` with an unset variable must not select the default, or every interface.
+  if (rawValue === '')
+    throw usageError(`${flag} is empty; is its variable set? Omit the option to use the default`)
+  if (typeof rawValue !== 'string' || !Object.hasOwn(PARSERS, placeholder)) return rawValue
+  return PARSERS[placeholder as keyof ValueTypes](rawValue, flag)
+}
+
+function invalidValueError(flag: string, value: string, expected: string): Error {
+  return usageError(`${flag} is '${redactSecrets(value)}'; use ${expected}`)
+}
+
+const PARSERS: {
+  readonly [K in keyof ValueTypes]: (value: string, flag: string) => ValueTypes[K]
+} = {
+  // A number without a unit means seconds, as in flock(1), timeout(1) and sleep(1).
+  DURATION: (value, flag) =>
+    /^\d*\.?\d+$/.test(value) ? Number(value) * 1000 : parseDuration(redactSecrets(value), flag),
+  N(value, flag) {
+    if (!/^\d{1,16}(\.\d{1,9})?$/.test(value)) throw invalidValueError(flag, value, 'a number')
+    return Number(value)
   },
-  SIG(text, flag) {
-    const name = `SIG${text.toUpperCase().replace(/^SIG/, '')}`
+  SIG(value, flag) {
+    const name = `SIG${value.toUpperCase().replace(/^SIG/, '')}`
     if (!(name in constants.signals) || name === 'SIGSTOP')
-      throw usageError(
-        `${flag} is '${typed(text)}'; use a signal that ends a command, such as TERM, INT or HUP`,
-      )
+      throw invalidValueError(flag, value, 'a termination signal, such as TERM, INT or HUP')
     return name as NodeJS.Signals
   },
-  'K/N'(text, flag) {
-    const [, take, of] = (/^(\d{1,9})\/(\d{1,9})$/.exec(text) ?? []).map(Number)
-    if (!take || !of || take > of)
-      throw usageError(`${flag} is '${typed(text)}'; use two numbers: 1/4 for one permit of four`)
-    return { take, of }
+  'K/N'(value, flag) {
+    const [, count, capacity] = (/^(\d{1,9})\/(\d{1,9})$/.exec(value) ?? []).map(Number)
+    if (!count || !capacity || count > capacity)
+      throw invalidValueError(flag, value, 'two numbers: 1/4 for one permit of four')
+    return { count, capacity }
   },
-  KIND(text, flag) {
-    const kind = QUEUE_KINDS.find((each) => each === text)
-    if (!kind) throw usageError(`${flag} is '${typed(text)}'; use one of ${QUEUE_KINDS.join(', ')}`)
+  KIND(value, flag) {
+    const kind = QUEUE_KINDS.find((each) => each === value)
+    if (!kind) throw invalidValueError(flag, value, `one of ${QUEUE_KINDS.join(', ')}`)
     return kind
   },
 }

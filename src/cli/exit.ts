@@ -1,54 +1,57 @@
-/** Exit codes, and how the program ends: with a code or by a signal. */
+/** Exit codes, and process termination with a code or by a signal. */
 import { constants } from 'node:os'
 import { codeOf } from '../util/error-info.ts'
 
-export const EXIT = {
+/** 64 to 78 follow sysexits(3). 126 and 127 follow the shell. */
+export const EXIT_CODE = {
   usage: 64,
   unavailable: 69,
-  ourBug: 70,
-  held: 75,
-  denied: 77,
-  config: 78,
-  lost: 79,
+  internalError: 70,
+  lockHeld: 75,
+  permissionDenied: 77,
+  invalidConfig: 78,
+  leaseLost: 79,
   notExecutable: 126,
   notFound: 127,
 } as const
 
-/** All exit codes, as --help prints them, and the errors of the library that lead to them. */
-export const EXITS: readonly (readonly [code: string | number, when: string, errors?: string])[] = [
-  ['0', 'success. run and lead end as their command did, even by the same signal'],
-  [EXIT.usage, 'wrong arguments', 'INVALID_ARGUMENT CAPACITY_MISMATCH'],
+type ExitCodeRow = readonly [code: string | number, meaning: string, errorCodes?: string]
+
+/** Every exit code, with its help text and the library error codes that map to it. */
+export const EXITS: readonly ExitCodeRow[] = [
+  ['0', 'success; run and lead propagate the exit code or signal of the command'],
+  [EXIT_CODE.usage, 'invalid arguments', 'INVALID_ARGUMENT CAPACITY_MISMATCH'],
   [
-    EXIT.unavailable,
-    'the server cannot be reached or used',
+    EXIT_CODE.unavailable,
+    'the backend is unavailable or unusable',
     'UNAVAILABLE NOT_REPLICATED STORE_NOT_FOUND STORE_FULL STORE_CORRUPT UNKNOWN',
   ],
-  [EXIT.ourBug, 'a bug in holdfast'],
+  [EXIT_CODE.internalError, 'internal error (a bug in holdfast)'],
   [
-    EXIT.held,
-    'somebody else has the lock; holdfast run -E changes this code',
+    EXIT_CODE.lockHeld,
+    'the lock is held by another process; holdfast run -E changes this code',
     'LOCK_HELD WAIT_TIMEOUT FORCE_RELEASED',
   ],
-  [EXIT.denied, 'the server refused access', 'PERMISSION_DENIED'],
+  [EXIT_CODE.permissionDenied, 'authentication or authorization failed', 'PERMISSION_DENIED'],
   [
-    EXIT.config,
-    'a wrong URL, a setting that endangers the locks, or a Node.js that is too old',
+    EXIT_CODE.invalidConfig,
+    'invalid URL, unsafe server setting, or unsupported Node.js version',
     'INVALID_CONFIG INCOMPATIBLE_VERSION STORE_MISMATCH',
   ],
   [
-    EXIT.lost,
-    'the lock was lost while the command ran, whatever the command exited with',
+    EXIT_CODE.leaseLost,
+    'the lease was lost while the command ran, regardless of its exit code',
     'LEASE_LOST',
   ],
-  [EXIT.notExecutable, 'the command cannot be executed'],
-  [EXIT.notFound, 'the command was not found'],
-  ['130, 143', 'INT or TERM ended holdfast'],
+  [EXIT_CODE.notExecutable, 'the command cannot be executed'],
+  [EXIT_CODE.notFound, 'the command was not found'],
+  ['130, 143', 'holdfast was terminated by INT or TERM'],
 ]
 
-/** A process ends with a code or by a signal. */
-export type Ending = { readonly code: number } | { readonly signal: NodeJS.Signals }
+/** How a process ended: with an exit code, or by a signal. */
+export type ExitStatus = { readonly code: number } | { readonly signal: NodeJS.Signals }
 
-/** Ends the program with a line for people and a code for scripts. An empty message is not printed. */
+/** Makes the CLI print a message, unless it is empty, and exit with the given code. */
 export class ExitError extends Error {
   readonly exitCode: number
 
@@ -59,31 +62,32 @@ export class ExitError extends Error {
 }
 
 export function usageError(message: string): ExitError {
-  return new ExitError(EXIT.usage, message)
+  return new ExitError(EXIT_CODE.usage, message)
 }
 
-/** The exit code for an error. An unknown error gets 70: a bug in holdfast. */
-export function exitCodeOf(error: unknown): number {
+/** Maps an error to an exit code. An unrecognized error counts as an internal error (70). */
+export function getExitCode(error: unknown): number {
   if (error instanceof ExitError) return error.exitCode
-  const [code] =
-    EXITS.find(([, , errors]) => errors?.split(' ').includes(codeOf(error) ?? '-')) ?? []
-  return Number(code ?? EXIT.ourBug)
+  const libraryCode = codeOf(error) ?? '-'
+  const row = EXITS.find(([, , errorCodes]) => errorCodes?.split(' ').includes(libraryCode))
+  return Number(row?.[0] ?? EXIT_CODE.internalError)
 }
 
 /**
- * A shell stops its script only if we die by the signal itself, and only then does systemd call it a normal end. For other signals, the
- * exit code says enough, and our core file does not overwrite that of the command.
+ * Signals that the CLI re-raises on itself. A shell aborts its script, and systemd records a clean
+ * stop, only if the process dies by the signal. Other signals become exit code 128 + n, so that a
+ * core dump of the CLI does not overwrite that of the command.
  */
-const PASSED_ON: readonly NodeJS.Signals[] = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGPIPE']
+const RERAISED_SIGNALS: readonly NodeJS.Signals[] = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGPIPE']
 
-/** Ends this process as the command ended, so that our parent process sees the same. */
-export async function end(ending: Ending): Promise<never> {
-  if ('code' in ending) process.exit(ending.code)
-  const { signal } = ending
-  if (PASSED_ON.includes(signal)) {
+/** Terminates this process so that its parent observes the given exit code or signal. */
+export async function exitWith(status: ExitStatus): Promise<never> {
+  if ('code' in status) process.exit(status.code)
+  const { signal } = status
+  if (RERAISED_SIGNALS.includes(signal)) {
     process.removeAllListeners(signal)
     process.kill(process.pid, signal)
-    // We get here if the signal does nothing. The kernel protects the first process of a container from it.
+    // PID 1 of a container survives the signal, and falls back to an exit code.
     await new Promise((resolve) => setTimeout(resolve, 200))
   }
   process.exit(128 + constants.signals[signal])

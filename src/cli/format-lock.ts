@@ -1,85 +1,95 @@
-/** Formats holders and waiters for people, and suggests commands that release them. */
+/** Formats holders and waiters for operators, with suggested `holdfast release` commands. */
 import { isatty } from 'node:tty'
 import { withoutPassword } from '../backends/shared/parse-url.ts'
 import type { Participant } from '../admin/inspect.ts'
 import { ordinal, stopwatch } from '../util/format.ts'
 import { isDone, releaseCommand, troubleOf, whoText } from '../core/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
-import { columns } from './terminal.ts'
-import { typedUrl } from './output.ts'
+import { formatColumns } from './terminal.ts'
+import { getUrlOption } from './output.ts'
 
-export function processName({ owner }: Participant): string {
-  return whoText(owner) ?? 'somebody'
+/** Formats the host, pid and label of a holder or waiter. */
+export function formatProcessName({ owner }: Participant): string {
+  return whoText(owner) ?? 'an unknown process'
 }
 
-interface Named {
+interface LockIdentity {
   readonly name: string
   readonly kind: string
 }
 
-/** The command that frees a lock, for the server that the user has typed. */
-function commandFor(lock: Named, holder: Participant, isAsked = false): string | undefined {
-  // On a terminal, HOLDFAST_URL is still set for the next command. A mail or a log is read elsewhere.
-  const url = typedUrl() ?? (isatty(2) ? undefined : process.env['HOLDFAST_URL'])
-  return releaseCommand(lock, holder, url === undefined ? undefined : withoutPassword(url), isAsked)
+/** Builds the `holdfast release` command for a holder, targeting the backend that is in use. */
+function suggestRelease(
+  lock: LockIdentity,
+  holder: Participant,
+  isAlreadyRequested = false,
+): string | undefined {
+  // In a terminal the next command inherits HOLDFAST_URL. The reader of a mail or log does not.
+  const url = getUrlOption() ?? (isatty(2) ? undefined : process.env['HOLDFAST_URL'])
+  const safeUrl = url === undefined ? undefined : withoutPassword(url)
+  return releaseCommand(lock, holder, safeUrl, isAlreadyRequested)
 }
 
-/** For each holder that does not renew: what may be wrong, and the command that takes the lock away from it. */
-export function silencesIn(view: LockStatus): string[] {
-  return view.holders.flatMap((holder) => {
-    const silence = troubleOf(holder)
-    const [command] = commandsIn({ ...view, holders: [holder] })
-    return silence === undefined
-      ? []
-      : [`${processName(holder)} ${silence}`, ...(command ? [command] : [])].join('. ')
+/** Returns a line for each holder that stopped renewing: likely causes and a force-release hint. */
+export function describeUnresponsiveHolders(lock: LockStatus): string[] {
+  return lock.holders.flatMap((holder) => {
+    const problem = troubleOf(holder)
+    if (problem === undefined) return []
+    const hints = formatForceReleaseHints({ ...lock, holders: [holder] })
+    return [`${formatProcessName(holder)} ${problem}`, ...hints].join('. ')
   })
 }
 
-/** The commands that take a lock away from the holders that do not renew. */
-export function commandsIn(lock: Named & { readonly holders: readonly Participant[] }): string[] {
-  const commands = lock.holders.flatMap((each) => (troubleOf(each) && commandFor(lock, each)) ?? [])
-  return commands.map((command) => `To take the lock away: ${command}`)
+/** Suggests a force-release command for each holder that stopped renewing. */
+export function formatForceReleaseHints(
+  lock: LockIdentity & { readonly holders: readonly Participant[] },
+): string[] {
+  return lock.holders
+    .flatMap((holder) => (troubleOf(holder) && suggestRelease(lock, holder)) ?? [])
+    .map((command) => `To force-release the lock: ${command}`)
 }
 
 /**
- * Lists the holders and the waiters of a lock, and the command that frees it.
+ * Formats a lock's holders and waiters, and the commands that release it.
  *
- * @param isAsked the holders were asked to release, and did not
+ * @param isAlreadyRequested - Whether the holders ignored a release request. If so, the suggested
+ *   commands use `--force`.
  */
-export function report(view: LockStatus, isAsked = false): string {
-  const { holders, waiters, waiterCount } = view
-  const more = waiterCount - waiters.length
-  const commands = new Set(holders.map((holder) => commandFor(view, holder, isAsked) ?? ''))
+export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false): string {
+  const { holders, waiters, waiterCount } = lock
+  const omittedWaiters = waiterCount - waiters.length
+  const omittedSummary = `${omittedWaiters}${waiters.length > 0 ? ' more' : ''} waiting`
+  const commands = new Set(
+    holders.map((holder) => suggestRelease(lock, holder, isAlreadyRequested) ?? ''),
+  )
   const rows = [
-    ...holders.flatMap((holder) => [
-      [
-        isDone(holder) ? 'done by' : holder.exclusive ? 'held by' : 'shared by',
-        processName(holder),
-      ],
-      [isDone(holder) ? 'begun' : 'since', sinceText(holder)],
-      ['next run', isDone(holder) ? `in ${stopwatch(holder.remainingMs)} at the earliest` : ''],
-      [
-        '',
-        holder.retained && !isDone(holder)
-          ? 'its open transaction keeps others out'
-          : (troubleOf(holder) ?? ''),
-      ],
+    ...holders.flatMap(createHolderRows),
+    ...waiters.map((waiter, index) => [
+      ordinal(index + 1),
+      `${formatProcessName(waiter)} for ${stopwatch(waiter.ageMs)}, fencing token ${waiter.fencingToken}`,
     ]),
-    ...waiters.map((waiter, at) => [
-      ordinal(at + 1),
-      `${processName(waiter)} for ${stopwatch(waiter.ageMs)}, fence ${waiter.fencingToken}`,
-    ]),
-    ...(more > 0 ? [['queue', `${more}${waiters.length > 0 ? ' more' : ''} waiting`]] : []),
-    ...[...commands].map((line) => ['release', line]),
+    ['queue', omittedWaiters > 0 ? omittedSummary : ''],
+    ...[...commands].map((command) => ['release', command]),
   ]
-  return columns(rows.filter(([, text]) => text !== ''))
+  return formatColumns(rows.filter(([, value]) => value !== ''))
 }
 
-/** `18:31:02 (3:37 ago), fence 4711`, and for a holder `18:31:02 (3:37), fence 4711, lease 0:24` */
-function sinceText(holder: Participant): string {
-  const { heldMs, ageMs, fencingToken } = holder
-  const ms = heldMs ?? ageMs
-  const since = new Date(Date.now() - ms).toTimeString().slice(0, 8)
-  if (isDone(holder)) return `${since} (${stopwatch(ms)} ago), fence ${fencingToken}`
-  return `${since} (${stopwatch(ms)}), fence ${fencingToken}, lease ${stopwatch(holder.remainingMs)}`
+function createHolderRows(holder: Participant): string[][] {
+  const elapsedMs = holder.heldMs ?? holder.ageMs
+  const startTime = new Date(Date.now() - elapsedMs).toTimeString().slice(0, 8)
+  const elapsed = stopwatch(elapsedMs)
+  const remaining = stopwatch(holder.remainingMs)
+  const token = `fencing token ${holder.fencingToken}`
+  if (isDone(holder))
+    return [
+      ['done by', formatProcessName(holder)],
+      ['started', `${startTime} (${elapsed} ago), ${token}`],
+      ['next run', `in ${remaining} at the earliest`],
+      ['', troubleOf(holder) ?? ''],
+    ]
+  return [
+    [holder.exclusive ? 'held by' : 'shared by', formatProcessName(holder)],
+    ['since', `${startTime} (${elapsed}), ${token}, lease ${remaining}`],
+    ['', holder.retained ? 'its open transaction blocks other clients' : (troubleOf(holder) ?? '')],
+  ]
 }

@@ -1,56 +1,67 @@
-/** Formats the text of --help. */
+/** Formats the output of `--help` and `-h`. */
 import type { CliCommand, Options } from './args.ts'
 import { flagOf } from './args.ts'
 import { EXITS } from './exit.ts'
-import { columns, wrapped } from './terminal.ts'
+import { formatColumns, wrapText } from './terminal.ts'
 
-/** The width of the help, in columns. */
-const WIDTH = 79
-/** `-h` shows the options that people need most. */
-const FIRST = 6
+const HELP_COLUMNS = 79
+/** `-h` lists only this many options, so commands declare the most important ones first. */
+const SHORT_HELP_OPTION_COUNT = 6
 
-/** The arguments of a command: `NAME [options] -- command [argument...]`. */
-export function usageOf({ takes, runs }: CliCommand, options = '[options]'): string {
-  return [takes, options, runs && '-- command [argument...]'].filter(Boolean).join(' ')
+/** Formats a command's synopsis, such as `NAME [options] -- command [argument...]`. */
+export function usageOf(command: CliCommand, options = '[options]'): string {
+  const childCommand = command.hasChildCommand && '-- command [argument...]'
+  return [command.positional, options, childCommand].filter(Boolean).join(' ')
 }
 
-/** @param options the options of `holdfast` without a command */
-export function programHelp(
+/** Formats `holdfast --help`: the list of commands, and the top-level options. */
+export function formatProgramHelp(
   commands: Readonly<Record<string, CliCommand>>,
   options: Options,
 ): string {
-  const lines = Object.entries(commands).map(([name, command]) => {
+  const rows = Object.entries(commands).map(([name, command]) => {
     return [`holdfast ${name} ${usageOf(command, '')}`, command.summary]
   })
-  return `usage:\n${columns(lines)}\n${optionLines(options)}\nFor more, type holdfast COMMAND --help.\n`
+  const footer = 'Run holdfast COMMAND --help for details.\n'
+  return [`usage:\n${formatColumns(rows)}`, formatOptions(options), footer].join('\n')
 }
 
-/** @param name as it is typed: `holdfast run` @param isWhole the whole help, and not only what fits on a terminal */
-export function commandHelp(name: string, command: CliCommand, isWhole: boolean): string {
-  const { about, options, examples } = command
-  const paragraphs = (isWhole ? about : about.slice(0, 1)).map(
-    (text) => `${wrapped(text, WIDTH).join('\n')}\n`,
+/**
+ * Formats the help of one command.
+ *
+ * @param name - The full command name, such as `holdfast run`.
+ * @param isFull - True for `--help`. False for `-h`, which fits on one screen.
+ */
+export function formatCommandHelp(name: string, command: CliCommand, isFull: boolean): string {
+  const paragraphs = (isFull ? command.about : command.about.slice(0, 1)).map(
+    (paragraph) => `${wrapText(paragraph, HELP_COLUMNS).join('\n')}\n`,
   )
-  const first = Object.fromEntries(Object.entries(options).slice(0, FIRST))
-  const end = isWhole
-    ? [
-        optionLines(options),
-        `examples:\n${examples.map(({ text, line }) => `  # ${text}\n  ${line}\n`).join('')}`,
-        `exit codes of all commands:\n${columns(
-          EXITS.map(([code, when]) => [String(code), when]),
-          '  ',
-          WIDTH,
-        )}`,
-      ]
-    : [optionLines(first), `example:\n  ${examples[0]!.line}\n`, `For more, type ${name} --help.\n`]
-  return [`usage: ${name} ${usageOf(command)}\n`, ...paragraphs, ...end].join('\n')
+  const sections = isFull ? formatFullSections(command) : formatShortSections(name, command)
+  return [`usage: ${name} ${usageOf(command)}\n`, ...paragraphs, ...sections].join('\n')
 }
 
-/** One row of help for each option. The long names are aligned, even those without a short name. */
-function optionLines(options: Options): string {
+function formatFullSections({ options, examples }: CliCommand): string[] {
+  const exitCodeRows = EXITS.map(([code, meaning]) => [String(code), meaning])
+  return [
+    formatOptions(options),
+    `examples:\n${examples.map(({ text, line }) => `  # ${text}\n  ${line}\n`).join('')}`,
+    `exit codes of all commands:\n${formatColumns(exitCodeRows, '  ', HELP_COLUMNS)}`,
+  ]
+}
+
+function formatShortSections(name: string, { options, examples }: CliCommand): string[] {
+  return [
+    formatOptions(Object.fromEntries(Object.entries(options).slice(0, SHORT_HELP_OPTION_COUNT))),
+    `example:\n  ${examples[0]!.line}\n`,
+    `Run ${name} --help for details.\n`,
+  ]
+}
+
+/** Formats one row per option. Long names line up whether or not there is a short name. */
+function formatOptions(options: Options): string {
   const rows = Object.entries(options).map(([name, { short, value, help }]) => {
-    const start = short ? `-${short}, ` : name.length === 1 ? '' : '    '
-    return [`${start}${flagOf(name)}${value ? ` ${value}` : ''}`, help]
+    const shortFlag = short ? `-${short}, ` : '    '
+    return [`${shortFlag}${flagOf(name)}${value ? ` ${value}` : ''}`, help]
   })
-  return columns(rows, '  ', WIDTH)
+  return formatColumns(rows, '  ', HELP_COLUMNS)
 }

@@ -1,4 +1,4 @@
-/** Connects a command to its server, and finds the queues of a name. */
+/** Opens and closes the lock client of a CLI command. */
 import { isatty } from 'node:tty'
 import type { FileBackend } from '../backends/file/index.ts'
 import type { Backend } from '../contract.ts'
@@ -7,84 +7,98 @@ import type { QueueKind } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
 import { clean } from '../util/format.ts'
 import type { LockStatus, Locks } from '../locks.ts'
-import { EXIT, ExitError } from './exit.ts'
-import type { Signals } from './supervisor/signals.ts'
-import { isWatched, say } from './output.ts'
+import { EXIT_CODE, ExitError } from './exit.ts'
+import type { SignalHandler } from './supervisor/signals.ts'
+import { isInteractive, logInfo } from './output.ts'
 
-/** Most waits end by then, and nothing is printed. */
-const TELL_AFTER_MS = 400
+/** The delay before the first "waiting for" message. Most acquisitions finish sooner. */
+const PROGRESS_DELAY_MS = 400
+/** How often the "waiting for" line is refreshed in a terminal. */
+const PROGRESS_INTERVAL_MS = 1000
 
-export interface OpenLocks {
+export interface CliClient {
   readonly backend: Backend
   readonly locks: Locks
 }
 
-const NO_MEMORY =
-  'memory: is for the code of one process, and no other command sees its locks. For this machine, leave out --url and HOLDFAST_URL; ' +
-  'for several machines, name a server, such as redis://host'
+const MEMORY_BACKEND_MESSAGE =
+  'memory: locks are not visible to other processes. For locks on this machine, omit --url and ' +
+  'HOLDFAST_URL; for several machines, use a server URL such as redis://host'
 
-/** @param url the typed `--url`; default: HOLDFAST_URL, or the store of this machine @throws BackendError `INVALID_CONFIG` */
-export async function open(
+/**
+ * Creates the lock client.
+ *
+ * @param url - The value of `--url`. Defaults to HOLDFAST_URL, and then to the local file store.
+ * @throws BackendError `INVALID_CONFIG` if the URL is invalid.
+ */
+export async function openClient(
   url: string | undefined,
   options: ConnectOptions = {},
-): Promise<OpenLocks> {
-  // `--help` starts quickly without it.
+): Promise<CliClient> {
+  // Loaded lazily, so that `--help` starts quickly.
   const { backendFor, connectWithin } = await import('../connect.ts')
   const backend = backendFor(url)
-  if (backend.kind === 'memory') throw new ExitError(EXIT.config, NO_MEMORY)
-  // Whoever watches a terminal sees how long it takes.
-  const limits = { tellAfterMs: TELL_AFTER_MS, ...(isWatched() && { tellEveryMs: 1000 }) }
-  return { backend, locks: connectWithin(limits, backend, options) }
+  if (backend.kind === 'memory')
+    throw new ExitError(EXIT_CODE.invalidConfig, MEMORY_BACKEND_MESSAGE)
+  const locks = connectWithin(
+    isInteractive()
+      ? { tellAfterMs: PROGRESS_DELAY_MS, tellEveryMs: PROGRESS_INTERVAL_MS }
+      : { tellAfterMs: PROGRESS_DELAY_MS },
+    backend,
+    options,
+  )
+  return { backend, locks }
 }
 
-/** Connects, calls `work`, and closes the connection. */
+/** Opens a client, calls `callback` with it, and closes it. */
 export async function withLocks<T>(
   url: string | undefined,
-  work: (locks: Locks) => Promise<T>,
+  callback: (locks: Locks) => Promise<T>,
 ): Promise<T> {
-  const { backend, locks } = await open(url)
-  // Only `file:` has this.
-  const { missing } = backend as Partial<FileBackend>
-  if (missing !== undefined && !isUnnamed(url))
-    say(`${clean(missing)} does not exist; the first lock creates it`)
+  const { backend, locks } = await openClient(url)
+  // Only the `file:` backend reports a missing directory.
+  const missingPath = (backend as Partial<FileBackend>).missing
+  if (missingPath !== undefined && !isDefaultBackend(url))
+    logInfo(`${clean(missingPath)} does not exist; the first lock creates it`)
   try {
-    return await work(locks)
+    return await callback(locks)
   } finally {
     await locks.close()
   }
 }
 
-/** Closes the connection at the end of the program. A signal ends the wait for that. */
-export async function leave(locks: Locks, signals: Signals): Promise<void> {
-  await signals.unlessHurried(locks.close())
-  // The event loop sends our last messages to the waiters in its next turn. Without these turns we would exit before that.
-  for (let turn = 0; turn < 2; turn += 1) await new Promise(setImmediate)
+/** Closes the client before the process exits. A termination signal cuts the wait short. */
+export async function closeClient(locks: Locks, signals: SignalHandler): Promise<void> {
+  await signals.awaitCleanup(locks.close())
+  // The last notifications to waiters are sent in the next event loop tick. Let them flush.
+  for (let tick = 0; tick < 2; tick += 1) await new Promise(setImmediate)
 }
 
-/** Advice for users who have several machines and named no server. */
-export const ONLY_HERE =
-  'only this machine takes part; for several machines, name a server: --url redis://host, or HOLDFAST_URL'
+export const LOCAL_BACKEND_WARNING =
+  'locks are local to this machine; to coordinate several machines, set --url redis://host or HOLDFAST_URL'
 
-/** Whether neither `--url` nor `HOLDFAST_URL` was given. Then the store of this machine is used. */
-export function isUnnamed(url: string | undefined): boolean {
+/** Whether the local file store is in use because neither `--url` nor HOLDFAST_URL is set. */
+export function isDefaultBackend(url: string | undefined): boolean {
   return url === undefined && process.env['HOLDFAST_URL'] === undefined
 }
 
 /**
- * Commands call this if their user may expect several machines to take part. A user who types `--url file:` means one machine.
+ * Warns that locks are local to this machine if no URL is configured. An explicit `--url file:`
+ * suppresses the warning.
  *
- * @param always a service says it in its log. Other commands say it on a terminal only, because cron would send it by mail after each run
+ * @param isService - Warn even without a terminal. Other commands do not, because cron would mail
+ *   the warning after every run.
  */
-export function adviseServer(url: string | undefined, always = false): void {
-  if (isUnnamed(url) && (always || isatty(2))) say(ONLY_HERE)
+export function warnIfDefaultBackend(url: string | undefined, isService = false): void {
+  if (isDefaultBackend(url) && (isService || isatty(2))) logInfo(LOCAL_BACKEND_WARNING)
 }
 
-/** The queues of a name that have a holder or a waiter: a lock, permits, and an election may have the same name. */
-export async function queuesOf(
+/** Returns the non-empty queues of a name. A lock, a semaphore and an election can share a name. */
+export async function inspectQueues(
   locks: Locks,
   name: string,
   kinds: readonly QueueKind[] = QUEUE_KINDS,
 ): Promise<LockStatus[]> {
-  const views = await Promise.all(kinds.map((kind) => locks.inspect(name, { kind })))
-  return views.filter((view) => view !== undefined)
+  const queues = await Promise.all(kinds.map((kind) => locks.inspect(name, { kind })))
+  return queues.filter((queue) => queue !== undefined)
 }

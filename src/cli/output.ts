@@ -1,68 +1,66 @@
-/** Prints messages on stderr and answers on stdout: text for people or, with --json, objects for programs. */
+/** Writes log messages to stderr and results to stdout, as text or, with `--json`, as JSON. */
 import { isatty } from 'node:tty'
 import { print } from './terminal.ts'
 
-/** More fields of a message, for programs. docs/cli.md lists the types and their fields. */
-export interface Event {
+/** The structured fields of a log message in `--json` mode. docs/cli.md lists the types. */
+export interface CliEvent {
   readonly type: string
   readonly [field: string]: unknown
 }
 
-/** The typed options that change how messages look, and which commands they suggest. */
-interface Manner {
+/** The command-line options that affect the output. `url` appears in suggested commands. */
+interface OutputOptions {
   readonly json?: unknown
   readonly verbose?: unknown
   readonly quiet?: unknown
   readonly url?: unknown
 }
 
-let manner: Manner = {}
+let options: OutputOptions = {}
+/** Whether the cursor is still on a progress line that has no trailing newline. */
+let hasProgressLine = false
 
-/** Whether messages are for somebody who looks at a terminal. */
-export function isWatched(): boolean {
-  return isatty(2) && !manner.json
+/** Whether log messages go to a terminal as text. */
+export function isInteractive(): boolean {
+  return isatty(2) && !options.json
 }
 
-/** Sets how messages are printed from now on. */
-export function speak(how: Manner): void {
-  manner = how
+export function configureOutput(newOptions: OutputOptions): void {
+  options = newOptions
 }
 
-/** The `--url` that was typed. */
-export function typedUrl(): string | undefined {
-  return manner.url as string | undefined
+/** Returns the value of `--url`, if it was passed. */
+export function getUrlOption(): string | undefined {
+  return options.url as string | undefined
 }
 
-/** Prints a message. With --quiet, only errors are printed. */
-export function say(text: string, event: Event = { type: 'note' }): void {
-  settle()
-  if (manner.json)
-    print(2, `${JSON.stringify({ ...event, message: text, at: new Date().toISOString() })}\n`)
-  // `process.stderr` would make the command's stderr non-blocking, so we write to descriptor 2.
-  else if (!manner.quiet || event.type === 'error') print(2, `holdfast: ${text}\n`)
+/** Logs a message to stderr. `--quiet` suppresses all text messages except errors. */
+export function logInfo(message: string, event: CliEvent = { type: 'note' }): void {
+  endProgressLine()
+  // Write to descriptor 2 directly: `process.stderr` would make the child's stderr non-blocking.
+  if (options.json)
+    print(2, `${JSON.stringify({ ...event, message, at: new Date().toISOString() })}\n`)
+  else if (!options.quiet || event.type === 'error') print(2, `holdfast: ${message}\n`)
 }
 
-/** Whether the last line on the terminal is one that `redraw` will replace. */
-let isOpen = false
-
-/** Replaces the message that this function showed last. The terminal cuts it off at its edge. */
-export function redraw(text: string): void {
-  if (!manner.quiet) print(2, `\r\u001B[K\u001B[?7lholdfast: ${text}\u001B[?7h`)
-  isOpen = !manner.quiet
+/** Logs a message only with `--verbose` or `--json`. */
+export function logDebug(message: string, event?: CliEvent): void {
+  if (options.json || options.verbose) logInfo(message, event)
 }
 
-/** The message stays as it is. */
-export function settle(): void {
-  if (isOpen) print(2, '\n')
-  isOpen = false
+/** Overwrites the terminal's progress line. A long message is truncated instead of wrapped. */
+export function updateProgressLine(message: string): void {
+  if (!options.quiet) print(2, `\r\u001B[K\u001B[?7lholdfast: ${message}\u001B[?7h`)
+  hasProgressLine = !options.quiet
 }
 
-/** Prints a message that only people with --verbose and programs want. */
-export function mention(text: string, event?: Event): void {
-  if (manner.json || manner.verbose) say(text, event)
+/** Terminates the progress line with a newline, so that it stays on the screen. */
+export function endProgressLine(): void {
+  if (hasProgressLine) print(2, '\n')
+  hasProgressLine = false
 }
 
-/** Prints the answer of a command: text or, with --json, `value`. */
-export function answer(text: string, value: unknown): void {
-  print(1, manner.json ? `${JSON.stringify(value, undefined, 2)}\n` : text)
+/** Prints a command's result to stdout: `text` by default, or `value` with `--json`. */
+export function printResult(text: string, value: unknown): void {
+  print(1, options.json ? `${JSON.stringify(value, undefined, 2)}\n` : text)
 }

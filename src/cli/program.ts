@@ -1,87 +1,94 @@
-/** Starts a command and ends the process. An error becomes a line for people and an exit code for scripts. */
+/** Runs a CLI command, and turns its result or error into a message and an exit status. */
 import { clean } from '../util/format.ts'
 import { messageOf } from '../util/error-info.ts'
 import type { CliCommand } from './args.ts'
-import { parse } from './args.ts'
-import type { Ending } from './exit.ts'
-import { EXIT, ExitError, end, exitCodeOf, usageError } from './exit.ts'
-import { commandHelp, usageOf } from './help.ts'
-import { print, typed } from './terminal.ts'
-import { say, speak } from './output.ts'
+import { parseOptions } from './args.ts'
+import type { ExitStatus } from './exit.ts'
+import { EXIT_CODE, ExitError, exitWith, getExitCode, usageError } from './exit.ts'
+import { formatCommandHelp, usageOf } from './help.ts'
+import { print, redactSecrets } from './terminal.ts'
+import { configureOutput, logInfo } from './output.ts'
 
-/** Carries out the arguments of this process, then ends it. */
+/** Calls `main` with the process's arguments, and exits with the status that it returns. */
 export async function runProgram(
-  carryOut: (args: readonly string[]) => Promise<Ending>,
+  main: (args: readonly string[]) => Promise<ExitStatus>,
 ): Promise<void> {
-  // We do not tell the guardian that we end. So it ends the command, too.
-  process.on('uncaughtException', (error) => process.exit(tell(error)))
-  // Node would print a warning with a call stack, which leads into holdfast and not to the mistake.
-  process.removeAllListeners('warning').on('warning', ({ message }) => say(clean(message)))
+  // Exiting without notifying the watchdog makes the watchdog kill the child command.
+  process.on('uncaughtException', (error) => process.exit(reportError(error)))
+  // Node's default handler prints a stack trace into holdfast, which does not help a CLI user.
+  process.removeAllListeners('warning').on('warning', ({ message }) => logInfo(clean(message)))
   try {
-    await end(await carryOut(process.argv.slice(2)))
+    await exitWith(await main(process.argv.slice(2)))
   } catch (error) {
-    await end({ code: tell(error) })
+    await exitWith({ code: reportError(error) })
   }
 }
 
-/** @param name as it is typed: `holdfast run` @param args the words after it */
+/**
+ * Parses a command's arguments, and executes it or prints its help.
+ *
+ * @param name - The full command name, such as `holdfast run`.
+ * @param args - The arguments after the command name.
+ */
 export async function runCommand(
   name: string,
   command: CliCommand,
   args: readonly string[],
-): Promise<Ending> {
-  const end = command.runs ? args.indexOf('--') : -1
-  const own = end < 0 ? args : args.slice(0, end)
-  // A program that reads JSON gets JSON for a mistake in the options, too.
-  speak({ json: own.includes('--json') })
-  const { values, words } = parse(command.options, own)
+): Promise<ExitStatus> {
+  const separatorIndex = command.hasChildCommand ? args.indexOf('--') : -1
+  const cliArgs = separatorIndex < 0 ? args : args.slice(0, separatorIndex)
+  // Apply `--json` before parsing, so that usage errors are reported as JSON too.
+  configureOutput({ json: cliArgs.includes('--json') })
+  const { values, positionals } = parseOptions(command.options, cliArgs)
   if (values['help']) {
-    print(1, commandHelp(name, command, own.includes('--help')))
+    print(1, formatCommandHelp(name, command, cliArgs.includes('--help')))
     return { code: 0 }
   }
-  speak(values)
-  const given = end < 0 ? [] : args.slice(end + 1)
-  checkWords(name, command, words, given)
-  return command.start({ values, word: words[0] ?? '', command: given })
+  configureOutput(values)
+  const childCommand = separatorIndex < 0 ? [] : args.slice(separatorIndex + 1)
+  validatePositionals(name, command, positionals, childCommand)
+  return command.execute({ values, positional: positionals[0] ?? '', command: childCommand })
 }
 
-/** @throws ExitError 64 */
-function checkWords(
+/** @throws ExitError with code 64 if an argument is missing or unexpected. */
+function validatePositionals(
   name: string,
   command: CliCommand,
-  [word, ...more]: readonly string[],
-  given: readonly string[],
+  [first, ...rest]: readonly string[],
+  childCommand: readonly string[],
 ): void {
-  const { takes, runs } = command
-  const rest = typed(more.join(' '))
-  if (word === undefined && takes && !takes.startsWith('['))
-    throw usageError(`${takes} is missing; write ${name} ${usageOf(command, '')}`)
-  if (word !== undefined && !takes)
-    throw usageError(`leave out '${typed(word)}', because ${name} takes no argument`)
-  if (runs && given.length === 0)
+  const { positional: placeholder, hasChildCommand } = command
+  const extraArgs = redactSecrets(rest.join(' '))
+  if (first === undefined && placeholder && !placeholder.startsWith('['))
+    throw usageError(`${placeholder} is missing; write ${name} ${usageOf(command, '')}`)
+  if (first !== undefined && !placeholder)
+    throw usageError(`unexpected argument '${redactSecrets(first)}'; ${name} takes no argument`)
+  if (hasChildCommand && childCommand.length === 0)
     throw usageError(
-      rest === ''
-        ? `the command is missing; write ${name} ${typed(word!)} -- command`
-        : `write -- before the command: -- ${rest}`,
+      extraArgs === ''
+        ? `the command is missing; write ${name} ${redactSecrets(first!)} -- command`
+        : `write -- before the command: -- ${extraArgs}`,
     )
-  if (given[0] === '') throw usageError('the command after -- is empty; is its variable set?')
-  if (rest !== '')
+  if (childCommand[0] === '')
+    throw usageError('the command after -- is empty; is its variable set?')
+  if (extraArgs !== '')
     throw usageError(
-      `leave out '${rest}', because ${name} takes only ${takes}. A time is one word, such as 5m`,
+      `unexpected argument '${extraArgs}'; ${name} takes only ${placeholder}. Write a duration without spaces, such as 5m`,
     )
 }
 
-/** Prints an error. @returns the exit code */
-function tell(error: unknown): number {
-  const code = exitCodeOf(error)
-  const text = errorText(error, code)
-  if (text !== '') say(text, { type: 'error', code })
+/** Logs an error, and returns the exit code for it. */
+function reportError(error: unknown): number {
+  const code = getExitCode(error)
+  const message = formatFatalError(error, code)
+  if (message !== '') logInfo(message, { type: 'error', code })
   return code
 }
 
-function errorText(error: unknown, code: number): string {
+function formatFatalError(error: unknown, code: number): string {
   if (error instanceof ExitError) return error.message
-  // The words may be those of a server, and could control the terminal.
-  if (code !== EXIT.ourBug) return clean(messageOf(error))
-  return `this is a bug in holdfast: ${error instanceof Error ? (error.stack ?? error.message) : String(error)}`
+  // The message may quote a server reply, which could contain terminal escape sequences.
+  if (code !== EXIT_CODE.internalError) return clean(messageOf(error))
+  const details = error instanceof Error ? (error.stack ?? error.message) : String(error)
+  return `this is a bug in holdfast: ${details}`
 }

@@ -1,69 +1,79 @@
-/** Text for people at a terminal: how to print it, and how wide it is. */
+/** Terminal text: synchronous output, redaction, display width and column layout. */
 import { writeSync } from 'node:fs'
 import { clean } from '../util/format.ts'
 
 /**
- * Typed words, safe to print in an error. Errors end up in logs, and a user who forgets `--url` types `holdfast redis://:secret@host`. So
- * everything that could be a password is removed.
+ * Removes control characters and anything that could be a password from user input, so that an
+ * error can quote it. Errors end up in logs, and a user who forgets `--url` types
+ * `holdfast redis://:secret@host`.
  */
-export function typed(text: string): string {
-  return clean(text.replace(/:\/\/.*/s, '://…').replace(/:.*@/s, ':…@'))
+export function redactSecrets(input: string): string {
+  return clean(input.replace(/:\/\/.*/s, '://…').replace(/:.*@/s, ':…@'))
 }
 
-/** Prints a text. A reader that is gone or too slow causes no error. */
-export function print(file: 1 | 2, text: string): void {
-  for (let left = Buffer.from(text), tries = 0; left.length > 0 && tries < 1000;) {
+/** How many times `print` sleeps for 1 ms on a full pipe before it drops the remaining output. */
+const MAX_WRITE_RETRIES = 1000
+
+/** Writes to stdout or stderr synchronously. Does not throw if the reader is gone or too slow. */
+export function print(fd: 1 | 2, text: string): void {
+  let unwritten = Buffer.from(text)
+  let retries = 0
+  while (unwritten.length > 0 && retries < MAX_WRITE_RETRIES) {
     try {
-      left = left.subarray(writeSync(file, left))
+      unwritten = unwritten.subarray(writeSync(fd, unwritten))
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code !== 'EAGAIN') return
-      tries += 1
+      retries += 1
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1)
     }
   }
 }
 
-const WIDE =
+const DOUBLE_WIDTH_CHARS =
   /[\u1100-\u115F\u2E80-\uA4CF\uAC00-\uD7A3\uF900-\uFAFF\uFE30-\uFE6F\uFF00-\uFF60\uFFE0-\uFFE6\u{20000}-\u{3FFFD}]|\p{Emoji_Presentation}/gu
 
-/** The columns that a text takes on a terminal, roughly. Combining marks take none. East Asian characters and emoji take two. */
-export function width(text: string): number {
-  return text.replaceAll(WIDE, '--').replaceAll(/\p{Mn}|\p{Me}/gu, '').length
+/**
+ * Estimates how many terminal columns a string occupies. Combining marks take none; East Asian
+ * characters and emoji take two.
+ */
+export function getDisplayWidth(text: string): number {
+  return text.replaceAll(DOUBLE_WIDTH_CHARS, '--').replaceAll(/\p{Mn}|\p{Me}/gu, '').length
 }
 
 /**
- * Prints rows as aligned columns.
+ * Formats rows as aligned columns.
  *
- * @param limit the width of the whole; a longer text in the last column is wrapped
+ * @param maxWidth - The line width at which the last column wraps.
  */
-export function columns(
+export function formatColumns(
   rows: readonly (readonly string[])[],
   indent: string = '  ',
-  limit: number = Infinity,
+  maxWidth: number = Infinity,
 ): string {
   const widths: number[] = []
   for (const row of rows)
-    for (const [at, cell] of row.slice(0, -1).entries())
-      widths[at] = Math.max(widths[at] ?? 0, width(cell))
+    for (const [column, cell] of row.slice(0, -1).entries())
+      widths[column] = Math.max(widths[column] ?? 0, getDisplayWidth(cell))
   const lines = rows.flatMap((row) => {
-    const cells = row
+    const paddedCells = row
       .slice(0, -1)
-      .map((cell, at) => cell + ' '.repeat(widths[at]! - width(cell) + 2))
-    const start = indent + cells.join('')
-    const rest = ' '.repeat(width(start))
-    return wrapped(row.at(-1)!, limit - rest.length).map(
-      (line, at) => (at === 0 ? start : rest) + line,
+      .map((cell, column) => cell + ' '.repeat(widths[column]! - getDisplayWidth(cell) + 2))
+    const firstPrefix = indent + paddedCells.join('')
+    const hangingIndent = ' '.repeat(getDisplayWidth(firstPrefix))
+    return wrapText(row.at(-1)!, maxWidth - hangingIndent.length).map(
+      (line, index) => (index === 0 ? firstPrefix : hangingIndent) + line,
     )
   })
   return lines.map((line) => `${line.trimEnd()}\n`).join('')
 }
 
-/** Wraps a text at this many columns. */
-export function wrapped(text: string, limit: number): string[] {
+/** Breaks text at spaces into lines of at most `maxWidth` columns. */
+export function wrapText(text: string, maxWidth: number): string[] {
   const lines: string[] = []
   for (const word of text.split(' ')) {
-    const longer = `${lines.at(-1)} ${word}`
-    if (lines.length > 0 && width(longer) <= limit) lines[lines.length - 1] = longer
+    const extendedLine = `${lines.at(-1)} ${word}`
+    if (lines.length > 0 && getDisplayWidth(extendedLine) <= maxWidth)
+      lines[lines.length - 1] = extendedLine
     else lines.push(word)
   }
   return lines

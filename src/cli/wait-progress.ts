@@ -1,34 +1,36 @@
-/** Tells people why they wait. The library says that in an event, and this file adds the commands that help. */
+/** Prints `holdfast:slow-acquire` events, with force-release hints for unresponsive holders. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../core/events.ts'
-import { commandsIn } from './format-lock.ts'
-import { isWatched, redraw, say, settle } from './output.ts'
+import { formatForceReleaseHints } from './format-lock.ts'
+import { endProgressLine, isInteractive, logInfo, updateProgressLine } from './output.ts'
 
-/** A line is printed if the place, the holders or the advice have changed. Without a terminal, also at least this often. */
-const TELL_MS = 60_000
+/** Without a terminal, the progress message is repeated this often even if nothing has changed. */
+const REPEAT_INTERVAL_MS = 60_000
 
-/** @returns call this when the wait has ended */
-export function tellOfWait(): () => void {
-  let told = ''
-  const hear = (message: unknown): void => {
-    const event = message as HoldfastEvents['holdfast:slow-acquire']
-    const { position, holders, waitedMs, message: text } = event
-    const [line = '', ...advice] = [...text.split('\n'), ...commandsIn(event)]
-    const minute = isWatched() ? '' : Math.floor(waitedMs / TELL_MS)
-    const now = [
-      minute,
-      position,
-      advice.length,
-      ...holders.map(({ fencingToken }) => fencingToken),
-    ].join()
-    const news = isWatched() ? advice : [[line, ...advice].join('\n')]
-    if (now !== told) for (const each of news) say(each, { type: 'lock.waiting', ...event })
-    told = now
-    if (isWatched()) redraw(line)
+/**
+ * Starts reporting the progress of a slow acquisition. A message is logged whenever the queue
+ * position, the holders or the hints change.
+ *
+ * @returns A function that stops reporting.
+ */
+export function reportWaitProgress(): () => void {
+  let lastFingerprint = ''
+  const handleSlowAcquire = (payload: unknown): void => {
+    const event = payload as HoldfastEvents['holdfast:slow-acquire']
+    const { position, holders, waitedMs, message } = event
+    const [statusLine = '', ...hints] = [...message.split('\n'), ...formatForceReleaseHints(event)]
+    const intervalIndex = isInteractive() ? '' : Math.floor(waitedMs / REPEAT_INTERVAL_MS)
+    const holderTokens = holders.map(({ fencingToken }) => fencingToken)
+    const fingerprint = [intervalIndex, position, hints.length, ...holderTokens].join()
+    const messages = isInteractive() ? hints : [[statusLine, ...hints].join('\n')]
+    if (fingerprint !== lastFingerprint)
+      for (const each of messages) logInfo(each, { type: 'lock.waiting', ...event })
+    lastFingerprint = fingerprint
+    if (isInteractive()) updateProgressLine(statusLine)
   }
-  subscribe('holdfast:slow-acquire', hear)
+  subscribe('holdfast:slow-acquire', handleSlowAcquire)
   return () => {
-    unsubscribe('holdfast:slow-acquire', hear)
-    settle()
+    unsubscribe('holdfast:slow-acquire', handleSlowAcquire)
+    endProgressLine()
   }
 }

@@ -89,7 +89,7 @@ export const realRuntime: Runtime = {
       if (awaited === 0) anchor!.unref()
     }
   },
-  // Loaded at the first use, because the CLI's help and its guardian need no token.
+  // Loaded at the first use, because the CLI's help and its watchdog need no token.
   token: () =>
     process.getBuiltinModule('node:crypto').randomBytes(TOKEN_BYTES).toString('base64url'),
   random: () => Math.random(),

@@ -3,7 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { cpSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { describe, expect, test } from 'vitest'
-import { BIN, Place, guardianOf, runs } from './helpers/holdfast.ts'
+import { BIN, Place, findWatchdog, runs } from './helpers/holdfast.ts'
 
 const HOLDFAST = `'${process.execPath}' '${BIN}' run x --`
 
@@ -46,7 +46,7 @@ describe.runIf(process.platform === 'linux')('a command has, as with flock,', ()
   })
 })
 
-test('the guardian needs no file: a deploy may replace the package while the command runs', async () => {
+test('the watchdog needs no file: a deploy may replace the package while the command runs', async () => {
   const place = new Place()
   for (const name of ['bin', 'dist', 'package.json'])
     cpSync(name, place.path(`app/${name}`), { recursive: true })
@@ -56,9 +56,9 @@ test('the guardian needs no file: a deploy may replace the package while the com
   const holder = place.start(words, { bin: place.path('app/bin/holdfast.cjs') })
   await place.has('up')
   rmSync(place.path('app'), { recursive: true })
-  process.kill(guardianOf(holder.pid)!, 'SIGKILL')
-  await holder.says(/another takes its place/)
-  // By the time that this one waits, the new guardian has heard of the command.
+  process.kill(findWatchdog(holder.pid)!, 'SIGKILL')
+  await holder.says(/restarting it/)
+  // By the time that this one waits, the new watchdog has heard of the command.
   const next = place.run('x', '--', 'true')
   await next.says(/1st of 1/)
   holder.kill('SIGKILL')

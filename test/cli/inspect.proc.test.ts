@@ -23,7 +23,7 @@ test('ls and show say who holds and who waits, also as JSON', async () => {
   expect(stdout).toMatch(new RegExp(`\nlist/a +\\S+ pid ${holder.pid} .* 1 +\\d:\\d\\d\n$`))
   expect(await say(place, 'ls', '-q')).toMatchObject({ stdout: 'list/a\n' })
   expect(await say(place, 'ls', 'other')).toMatchObject({
-    stdout: 'no lock whose name begins with "other" is held\n',
+    stdout: 'no lock with the prefix "other" is held\n',
     code: 0,
   })
   const views = [
@@ -68,7 +68,7 @@ test('the command that show prints asks the holder, whatever kind of lock it is'
   expect(await holder.ended).toMatchObject({ signal: 'SIGTERM' })
   expect(await say(place, 'release', 'some', '--request')).toMatchObject({
     code: 0,
-    stdout: expect.stringMatching(/is free, so nobody was asked/) as string,
+    stdout: expect.stringMatching(/is free; no request was sent/) as string,
   })
 })
 
@@ -139,7 +139,7 @@ test('a job that was asked, and has finished its work, is done, and release says
   expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
 })
 
-test('a holder that does not heed it keeps the lock, until it is taken away by its fence, and by no other', async () => {
+test('a holder that does not heed it keeps the lock, until it is force-released by its fencing token, and by no other', async () => {
   const place = new Place()
   // SIGCONT does not end the command.
   const holder = await place.holds('kept', '--signal', 'CONT', '--ttl', '10')
@@ -153,7 +153,9 @@ test('a holder that does not heed it keeps the lock, until it is taken away by i
   const wrong = await say(place, 'release', 'kept', '--force', '--fencing-token', '1')
   expect(wrong).toMatchObject({
     code: 75,
-    stderr: expect.stringMatching(/nobody has fence 1, and nothing has changed/) as string,
+    stderr: expect.stringMatching(
+      /no holder or waiter has fencing token 1, so nothing was changed/,
+    ) as string,
   })
   expect(runs(holder.pid)).toBe(true)
   expect(

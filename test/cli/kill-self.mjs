@@ -2,7 +2,7 @@
  * Loaded into a `holdfast` process: kills it with kill -9 at about the time when it starts its command.
  *
  * KILL_SELF is `before`, `after`, or a number of microseconds after the call of `spawn`. With a number, another thread kills the process.
- * So it also dies between fork and exec, or between exec and the message to the guardian.
+ * So it also dies between fork and exec, or between exec and the message to the watchdog.
  */
 import child_process from 'node:child_process'
 import { syncBuiltinESMExports } from 'node:module'

@@ -74,7 +74,7 @@ test('a candidate that an operator removes stands again', async () => {
     (await locks.inspect('job', { kind: 'election' }))?.waiters[0]?.fencingToken
   const removed = (await waiter())!
   expect(await locks.forceRelease('job', removed, { kind: 'election' })).toBe(true)
-  await second.says(/an operator has removed this candidate from "job"; it stands again/)
+  await second.says(/an operator removed this candidate from "job"; campaigning again/)
   let again: bigint | undefined
   await until(async () => (again = await waiter()) !== undefined, 'its next place')
   expect(again).toBeGreaterThan(removed)

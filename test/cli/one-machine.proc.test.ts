@@ -6,6 +6,7 @@ import { BIN, Place } from './helpers/holdfast.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const ADVICE = 'only this machine takes part'
+const CLI_WARNING = 'locks are local to this machine'
 /** Gives a program a home directory of its own, and so a store. */
 const ANOTHER_HOST = resolve('test/recipes/helpers/another-host.cjs')
 
@@ -22,7 +23,7 @@ test.skipIf(!hasTmux)('on a terminal (needs tmux)', async () => {
   ] as const) {
     shell.type(`clear; holdfast show no''thing ${url}; echo "end""ed ${count}"`)
     const screen = await shell.shows(new RegExp(`is free\\n(.*\\n)*ended ${count}`))
-    expect(screen.split(ADVICE).length - 1).toBe(count)
+    expect(screen.split(CLI_WARNING).length - 1).toBe(count)
   }
 })
 
@@ -37,7 +38,7 @@ test.each([['--url', 'memory:'], []])(
       const { code, stderr } = await place.start(words, { env: { HOLDFAST_URL: 'memory:' } }).ended
       expect({ code, stderr }).toEqual({
         code: 78,
-        stderr: expect.stringContaining('leave out --url') as string,
+        stderr: expect.stringContaining('omit --url') as string,
       })
     }
   },
@@ -59,5 +60,5 @@ test('a job of cron prints nothing, because cron would send it by mail; a servic
   const service = host.sh("holdfast lead job -- sh -c 'echo leads; sleep 60'")
   await service.says('leads')
   service.kill('SIGTERM')
-  expect((await service.ended).stderr.split(ADVICE).length).toBe(2)
+  expect((await service.ended).stderr.split(CLI_WARNING).length).toBe(2)
 })

@@ -28,7 +28,7 @@ describe('exit codes', () => {
     expect(code).toBe(75)
     expect(stderr).toMatch(
       new RegExp(
-        `holdfast: "x" is held; gave up after 500 ms\n  held by  \\S+ pid ${holder.pid} \\(nightly\\)\n  since    .*\n` +
+        `holdfast: "x" is held; timed out after 500 ms\n  held by  \\S+ pid ${holder.pid} \\(nightly\\)\n  since    .*\n` +
           `  release  holdfast release x --request --url ${place.url}\n$`,
       ),
     )
@@ -255,7 +255,7 @@ describe('what the command leaves running', () => {
       await place.has('up')
       const next = await place.waits('x', 'echo next >> $DIR/log')
       await holder.says(
-        /the command has ended, but left sh \(pid \d+\) .*running\. "x" is held until that ends, too/,
+        /the command exited, but left sh \(pid \d+\) .*running\. "x" stays held while descendants run/,
       )
       place.go()
       expect(await holder.ended).toMatchObject({ code: 3 })

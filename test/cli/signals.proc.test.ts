@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs'
 import { constants } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { Signals } from '../../src/cli/supervisor/signals.ts'
+import { SignalHandler } from '../../src/cli/supervisor/signals.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
@@ -59,7 +59,7 @@ test.runIf(process.platform === 'linux').each(['the wrapper', 'the command'])(
       `trap 'echo TERM >> $DIR/got' TERM; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done`,
     )
     await place.has('up')
-    // The guardian, the command, and the one that notices it.
+    // The watchdog, the command, and the one that notices it.
     const children = (): number[] =>
       readFileSync(`/proc/${command.pid}/task/${command.pid}/children`, 'latin1')
         .trim()
@@ -126,7 +126,7 @@ test('only a job that exits with 0 is done', async () => {
 test('when the command has ended, a signal ends us though the server does not answer; the rest of the command is left alone', async () => {
   const server = forTest(await RedisServer.start())
   const wire = forTest(await Proxy.start(server.port))
-  const leaving = wire.stall(/\r\nleave\r\n/, 'up')
+  const leaving = wire.stall(/\r\nrelease\r\n/, 'up')
   const place = new Place(`redis://127.0.0.1:${wire.port}`)
   const command = place.sh(
     'x',
@@ -165,7 +165,7 @@ test('a signal that comes twice at once, as from timeout or npm, was sent once: 
   const killed = vi.spyOn(process, 'kill').mockReturnValue(true)
   let now = 0
   const clock = vi.spyOn(realRuntime, 'monotonicMs').mockImplementation(() => now)
-  const signals = new Signals()
+  const signals = new SignalHandler()
   onTestFinished(() => {
     killed.mockRestore()
     clock.mockRestore()
@@ -174,11 +174,11 @@ test('a signal that comes twice at once, as from timeout or npm, was sent once: 
   })
   const send = (): boolean => process.emit('SIGTERM', 'SIGTERM')
   send()
-  expect(signals.interruption.reason).toBe('SIGTERM')
+  expect(signals.abortSignal.reason).toBe('SIGTERM')
   send()
   expect(killed).not.toHaveBeenCalled()
   now = 1000
-  const never = signals.unlessHurried(new Promise(() => {}))
+  const never = signals.awaitCleanup(new Promise(() => {}))
   send()
   expect(await never).toBe(undefined)
 })

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { MATRIX } from '../helpers/effort.ts'
 import type { Command } from './helpers/holdfast.ts'
-import { BIN, Place, guardianOf, runs, until } from './helpers/holdfast.ts'
+import { BIN, Place, findWatchdog, runs, until } from './helpers/holdfast.ts'
 
 /** How often each kill is repeated: `HOLDFAST_TRIALS=100 npx vitest run test/cli/watchdog`. */
 const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (MATRIX ? 3 : 1))
@@ -97,14 +97,14 @@ describe('a wrapper that is killed -9', () => {
   })
 })
 
-test('a wrapper that is killed -9 together with its guardian: the next one waits for the command', async () => {
+test('a wrapper that is killed -9 together with its watchdog: the next one waits for the command', async () => {
   const place = new Place()
   const first = await place.holds('x')
   const command = Number(place.read('pid'))
   const next = await place.waits('x', LOOK)
-  // A running wrapper could replace its guardian between the two kills.
+  // A running wrapper could replace its watchdog between the two kills.
   first.kill('SIGSTOP')
-  for (const pid of [guardianOf(first.pid)!, first.pid]) process.kill(pid, 'SIGKILL')
+  for (const pid of [findWatchdog(first.pid)!, first.pid]) process.kill(pid, 'SIGKILL')
   await first.gone
   expect(await place.sh('x', 'true', '-n').ended).toMatchObject({ code: 75 })
   expect(runs(command)).toBe(true)
@@ -151,22 +151,22 @@ describe('a wrapper that is stopped', () => {
     expect(place.read('log')).toMatch(/^asked\n(.*\n)*.*the lease on "x"/m)
   })
 
-  test('and a machine that stands still past its ttl: its guardian has its turn before the next one starts', async () => {
+  test('and a machine that stands still past its ttl: its watchdog has its turn before the next one starts', async () => {
     const place = new Place()
     const holder = plant(place, TREES['one that ignores TERM'], ['--ttl', '10'])
     await place.has('up')
     const next = await place.waits('x', LOOK, '-v')
-    const guardian = guardianOf(holder.pid)!
+    const watchdog = findWatchdog(holder.pid)!
     holder.kill('SIGSTOP')
     next.kill('SIGSTOP')
-    process.kill(guardian, 'SIGSTOP')
+    process.kill(watchdog, 'SIGSTOP')
     await sleep(11_000)
     next.kill('SIGCONT')
     // On a busy machine the processes may continue at different times. This delay does the same.
     await sleep(300)
-    process.kill(guardian, 'SIGCONT')
+    process.kill(watchdog, 'SIGCONT')
     const { stdout, stderr } = await next.ended
-    expect(stderr).toContain('the machine stood still')
+    expect(stderr).toContain('the machine was paused')
     expect(stdout).toBe(`/proc/${holder.pid}/environ\n`)
   })
 })
@@ -182,14 +182,14 @@ test('a lease that is not renewed: the command is asked to end, in time and once
   const { code, stderr } = await holder.ended
   expect(place.read('log')).toBe('asked\n')
   expect(stderr).toMatch(
-    /"x" was not renewed in time \(.+\), and its lease ends in [\d.]+ m?s; the command is asked to end \(SIGUSR1\)/,
+    /"x" was not renewed in time \(.+\), and its lease expires in [\d.]+ m?s; sending SIGUSR1 to the command/,
   )
   expect(code).toBe(79)
 })
 
 test('a date that is corrected by an hour, or a sleep of the machine, ends no command that holds in a file: store', async () => {
   const place = new Place()
-  // Only the wall clock shows either of them. The guardian starts without this hook, so it reads the real clock.
+  // Only the wall clock shows either of them. The watchdog starts without this hook, so it reads the real clock.
   const leap = `data:text/javascript,import fs from 'node:fs'; const now = Date.now; Date.now = () => now() + 3600000 * fs.existsSync('${place.dir}/up')`
   const line = 'touch $DIR/up; sleep 2.5; exit 5'
   const words = ['run', '--url', place.url, 'x', '--', 'sh', '-c', line]
@@ -199,15 +199,15 @@ test('a date that is corrected by an hour, or a sleep of the machine, ends no co
   })
 })
 
-describe('a guardian', () => {
+describe('a watchdog', () => {
   test('that is killed is replaced, and the new one does its work', async () => {
     const place = new Place()
     const holder = plant(place, TREES['a grandchild behind sh'], ['-v'])
     await place.has('up')
-    const guardian = guardianOf(holder.pid)!
-    process.kill(guardian, 'SIGKILL')
-    await until(() => ![undefined, guardian].includes(guardianOf(holder.pid)), 'another guardian')
-    expect(holder.stderr).toMatch(/the guardian ended \(SIGKILL\); another takes its place/)
+    const watchdog = findWatchdog(holder.pid)!
+    process.kill(watchdog, 'SIGKILL')
+    await until(() => ![undefined, watchdog].includes(findWatchdog(holder.pid)), 'another watchdog')
+    expect(holder.stderr).toMatch(/the watchdog exited \(SIGKILL\); restarting it/)
     const next = await place.waits('x', LOOK)
     holder.kill('SIGKILL')
     expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
@@ -216,21 +216,21 @@ describe('a guardian', () => {
   test('that stood still past the ttl ends nothing, nor does it heed a service manager; it goes with its wrapper', async () => {
     const place = new Place()
     const holder = await place.holds('x', '--ttl', '8', '-v')
-    const guardian = guardianOf(holder.pid)!
-    // The guardian shows its code until it runs.
+    const watchdog = findWatchdog(holder.pid)!
+    // The watchdog shows its code until it runs.
     await until(
-      () => !readFileSync(`/proc/${guardian}/cmdline`, 'latin1').includes('-e'),
-      'the guardian',
+      () => !readFileSync(`/proc/${watchdog}/cmdline`, 'latin1').includes('-e'),
+      'the watchdog',
     )
     await sleep(500)
-    process.kill(guardian, 'SIGSTOP')
+    process.kill(watchdog, 'SIGSTOP')
     await sleep(9000)
-    for (const signal of ['SIGTERM', 'SIGHUP', 'SIGCONT'] as const) process.kill(guardian, signal)
+    for (const signal of ['SIGTERM', 'SIGHUP', 'SIGCONT'] as const) process.kill(watchdog, signal)
     await sleep(500)
-    expect(guardianOf(holder.pid)).toBe(guardian)
+    expect(findWatchdog(holder.pid)).toBe(watchdog)
     place.go()
     expect(await holder.ended).toMatchObject({ code: 0 })
-    await until(() => !runs(guardian), 'the end of the guardian')
+    await until(() => !runs(watchdog), 'the end of the watchdog')
   })
 })
 

@@ -13,10 +13,10 @@ const { spawn, spawnSync } = processes
 const BOOT = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8')
 processes.spawnSync = (file, ...more) =>
   file === '/usr/sbin/sysctl' ? { status: 0, stdout: BOOT } : spawnSync(file, ...more)
-// The guardian of a command must believe that it runs on a Mac, too.
+// The watchdog of a command must believe that it runs on a Mac, too.
 const preloaded = process.execArgv.flatMap((word, at, all) =>
   word === '--require' ? [word, all[at + 1]] : [],
 )
 processes.spawn = (file, words, options) =>
-  spawn(file, options?.argv0 === 'holdfast-guardian' ? [...preloaded, ...words] : words, options)
+  spawn(file, options?.argv0 === 'holdfast-watchdog' ? [...preloaded, ...words] : words, options)
 syncBuiltinESMExports()

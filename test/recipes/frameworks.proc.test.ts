@@ -206,7 +206,7 @@ test('one conversation has one answer at a time, until its stream has ended or t
   const code = programWith('./agent.js').replace(RECIPE_SERVER, server.url) + drive
   const { stdout, stderr } = await inTypeScript(new Host('one')).file('agent.js', agent).code(code)
     .ended
-  expect([stdout, stderr]).toEqual(['HELD\nhello\nhello\n', ''])
+  expect([stdout, stderr]).toEqual(['LOCK_HELD\nhello\nhello\n', ''])
 })
 
 test('every program of the page has a test above', () => {

@@ -1,65 +1,64 @@
-/** `holdfast doctor`: checks the server and prints what it found. */
+/** `holdfast doctor`: runs the backend's diagnostics and prints the results. */
 import { styleText } from 'node:util'
 import type { Diagnostic } from '../../contract.ts'
 import { clean } from '../../util/format.ts'
-import { advice, error as failed } from '../../backends/shared/diagnostics.ts'
 import { messageOf } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
-import { COMMON, define } from '../args.ts'
-import { ONLY_HERE, isUnnamed, withLocks } from '../open-client.ts'
-import { EXIT, exitCodeOf } from '../exit.ts'
-import { columns } from '../terminal.ts'
-import { answer } from '../output.ts'
+import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { LOCAL_BACKEND_WARNING, isDefaultBackend, withLocks } from '../open-client.ts'
+import { EXIT_CODE, getExitCode } from '../exit.ts'
+import { formatColumns } from '../terminal.ts'
+import { printResult } from '../output.ts'
 
-/** Longer lines are hard to read, however wide the terminal is. */
-const WIDEST = 120
+/** The table wraps here even on a wider terminal, because longer lines are hard to read. */
+const MAX_TABLE_COLUMNS = 120
 
-export const doctor: CliCommand = define({
+export const doctor: CliCommand = defineCommand({
   summary: 'check a server and its settings',
   about: [
-    'Check a server before you trust it: its latency, version and clock, settings that endanger locks, and what this user may do.',
+    "Check whether a server is safe for locking: its latency, version and clock, settings that weaken the guarantees, and the current user's permissions.",
   ],
-  options: COMMON,
-  examples: [
-    { text: 'before you trust a server', line: 'holdfast doctor --url redis://127.0.0.1' },
-  ],
-  async start({ values: { url } }) {
-    const { kind, findings } = await withLocks(url, async (locks) => {
-      const unnamed = isUnnamed(url) ? [advice('server', ONLY_HERE)] : []
-      return {
-        kind: locks.backendKind,
-        findings: [...(await locks.diagnose().catch(unreachable)), ...unnamed],
-      }
-    })
-    const error = findings.find(({ severity }) => severity === 'error')
-    const rows = findings.map(({ severity, check, message }) => {
+  options: COMMON_OPTIONS,
+  examples: [{ text: 'check a Redis server', line: 'holdfast doctor --url redis://127.0.0.1' }],
+  async execute({ values: { url } }) {
+    const { backendKind, diagnostics } = await withLocks(url, async (locks) => ({
+      backendKind: locks.backendKind,
+      diagnostics: [...(await locks.diagnose().catch(diagnoseOutage))],
+    }))
+    if (isDefaultBackend(url))
+      diagnostics.push({ severity: 'warning', check: 'server', message: LOCAL_BACKEND_WARNING })
+    const rows = diagnostics.map(({ severity, check, message }) => {
       return [severity === 'error' ? 'ERROR' : severity, clean(check), clean(message)]
     })
-    const table = columns(rows, '', Math.min(process.stdout.columns || WIDEST, WIDEST))
-    const safe = findings.some(({ severity }) => severity === 'warning')
-      ? 'safe, apart from the advice above'
-      : 'safe'
-    const verdict = error ? styleText('red', isAway(error) ? 'not reachable' : 'not safe') : safe
-    answer(`${table}\n${kind}: ${verdict}\n`, {
-      backendKind: kind,
-      ok: !error,
-      diagnostics: findings,
-    })
-    return { code: error ? exitCodeFor(error) : 0 }
+    const width = Math.min(process.stdout.columns || MAX_TABLE_COLUMNS, MAX_TABLE_COLUMNS)
+    const failure = diagnostics.find(({ severity }) => severity === 'error')
+    const hasWarnings = diagnostics.some(({ severity }) => severity === 'warning')
+    printResult(
+      `${formatColumns(rows, '', width)}\n${backendKind}: ${formatVerdict(failure, hasWarnings)}\n`,
+      { backendKind, ok: !failure, diagnostics },
+    )
+    return { code: failure ? getFailureExitCode(failure) : 0 }
   },
 })
 
-/** @throws the error, if the server has answered */
-function unreachable(thrown: unknown): readonly Diagnostic[] {
-  if (exitCodeOf(thrown) !== EXIT.unavailable) throw thrown
-  return [failed('reachability', `no answer: ${messageOf(thrown)}`)]
+/** Converts an error that means "backend unavailable" into a diagnostic. Rethrows all others. */
+function diagnoseOutage(error: unknown): readonly Diagnostic[] {
+  if (getExitCode(error) !== EXIT_CODE.unavailable) throw error
+  return [{ severity: 'error', check: 'reachability', message: `no reply: ${messageOf(error)}` }]
 }
 
-function isAway({ check }: Diagnostic): boolean {
+function formatVerdict(failure: Diagnostic | undefined, hasWarnings: boolean): string {
+  if (failure) return styleText('red', isReachabilityCheck(failure) ? 'not reachable' : 'not safe')
+  return hasWarnings ? 'safe, apart from the warnings above' : 'safe'
+}
+
+function isReachabilityCheck({ check }: Diagnostic): boolean {
   return check.endsWith('reachability')
 }
 
-function exitCodeFor(error: Diagnostic): number {
-  if (isAway(error)) return EXIT.unavailable
-  return error.check.endsWith('rights') ? EXIT.denied : EXIT.config
+function getFailureExitCode(failure: Diagnostic): number {
+  if (isReachabilityCheck(failure)) return EXIT_CODE.unavailable
+  return failure.check.endsWith('permissions')
+    ? EXIT_CODE.permissionDenied
+    : EXIT_CODE.invalidConfig
 }

@@ -20,7 +20,7 @@ export const COMMANDS: Readonly<Record<string, CliCommand>> = {
   doctor,
 }
 
-/** The options of `holdfast` without a command. */
+/** The options that `holdfast` accepts without a command. */
 export const PROGRAM = {
   help: { short: 'h', help: 'print this help' },
   version: { short: 'V', help: 'print the version' },

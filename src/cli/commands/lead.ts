@@ -4,69 +4,75 @@ import { clean } from '../../util/format.ts'
 import { codeOf } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { CliCommand } from '../args.ts'
-import { COMMON, SECONDS, define } from '../args.ts'
-import { adviseServer, leave } from '../open-client.ts'
-import type { Ending } from '../exit.ts'
-import { EXIT, exitCodeOf } from '../exit.ts'
+import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
+import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
+import type { ExitStatus } from '../exit.ts'
+import { EXIT_CODE, getExitCode } from '../exit.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
-import { ENVIRONMENT, HOLD, taskOf } from '../supervisor/task.ts'
-import { mention, say } from '../output.ts'
+import type { Task } from '../supervisor/task.ts'
+import { ENVIRONMENT_HELP, TASK_OPTIONS, openTask } from '../supervisor/task.ts'
+import { logDebug, logInfo } from '../output.ts'
 
-/** A command that fails at once is not started more often than this. */
-const AGAIN_MS = 5000
+/** The minimum time between two campaigns. Limits the restart rate of a crashing command. */
+const MIN_CAMPAIGN_INTERVAL_MS = 5000
 
-export const lead: CliCommand = define({
-  takes: 'NAME',
+export const lead: CliCommand = defineCommand({
+  positional: 'NAME',
   summary: 'run a command on one leader',
   about: [
-    'Run the command while this process is the leader of the election NAME. All candidates on the same server have one leader. Without --url or HOLDFAST_URL, each machine has its own.',
-    'If the leadership is lost, holdfast ends the command before anybody else can lead. When the command has ended, holdfast stands for election again.',
-    ENVIRONMENT,
-    SECONDS,
+    'Run the command while this process is the leader of the election NAME. Candidates that use the same server elect one leader. Without --url or HOLDFAST_URL, each machine elects its own.',
+    'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, holdfast campaigns again.',
+    ENVIRONMENT_HELP,
+    DURATION_HELP,
   ],
-  options: { ...HOLD, ...COMMON },
-  runs: true,
+  options: { ...TASK_OPTIONS, ...COMMON_OPTIONS },
+  hasChildCommand: true,
   examples: [
     {
       text: 'one scheduler among all pods',
       line: 'holdfast lead scheduler --url redis://my-redis -- ./scheduler.sh',
     },
   ],
-  async start(given) {
-    const { url } = given.values
-    adviseServer(url, true)
-    const task = await taskOf(url, given)
+  async execute(args) {
+    const { url } = args.values
+    warnIfDefaultBackend(url, true)
+    const task = await openTask(url, args)
     const { locks, signals } = task
     const election = locks.election(task.name)
     try {
       for (;;) {
-        const since = realRuntime.monotonicMs()
-        const campaign = runUnderLock(task, () =>
-          election.acquire({ wait: Infinity, signal: signals.interruption }),
-        )
-        const ending = await campaign.catch((error: unknown): Ending => {
-          const code = exitCodeOf(error)
-          const isEvicted = codeOf(error) === 'FORCE_RELEASED'
-          // Elections exist because leaders lose their lease. Another campaign does not help against other errors.
-          if (signals.endedBy || !(isEvicted || code === EXIT.lost || code === EXIT.unavailable))
-            throw error
-          const removed = `an operator has removed this candidate from "${clean(task.name)}"; it stands again, at the back of the queue`
-          say(isEvicted ? removed : (error as Error).message)
-          return { code }
-        })
-        if (signals.endedBy) return ending
-        mention(
-          `"${clean(task.name)}": the term ended (${'code' in ending ? ending.code : ending.signal})`,
-        )
-        signals.wait()
-        const pauseMs = AGAIN_MS - (realRuntime.monotonicMs() - since)
-        await sleep(Math.max(0, pauseMs), undefined, { signal: signals.interruption }).catch(
+        const startedAt = realRuntime.monotonicMs()
+        const status = await runUnderLock(task, () =>
+          election.acquire({ wait: Infinity, signal: signals.abortSignal }),
+        ).catch((error: unknown) => handleCampaignError(task, error))
+        if (signals.terminationSignal) return status
+        const cause = 'code' in status ? status.code : status.signal
+        logDebug(`"${clean(task.name)}": the term ended (${cause})`)
+        signals.resumeWaiting()
+        const backoffMs = MIN_CAMPAIGN_INTERVAL_MS - (realRuntime.monotonicMs() - startedAt)
+        // The sleep rejects only on a termination signal, which the next statement handles.
+        await sleep(Math.max(0, backoffMs), undefined, { signal: signals.abortSignal }).catch(
           () => {},
         )
-        if (signals.endedBy) return { signal: signals.endedBy }
+        if (signals.terminationSignal) return { signal: signals.terminationSignal }
       }
     } finally {
-      await leave(locks, signals)
+      await closeClient(locks, signals)
     }
   },
 })
+
+/** Logs a lost lease, an outage or a force release. Rethrows errors that a retry cannot fix. */
+function handleCampaignError({ name, signals }: Task, error: unknown): ExitStatus {
+  const code = getExitCode(error)
+  const isForceReleased = codeOf(error) === 'FORCE_RELEASED'
+  const isTransient =
+    isForceReleased || code === EXIT_CODE.leaseLost || code === EXIT_CODE.unavailable
+  if (signals.terminationSignal || !isTransient) throw error
+  logInfo(
+    isForceReleased
+      ? `an operator removed this candidate from "${clean(name)}"; campaigning again from the back of the queue`
+      : (error as Error).message,
+  )
+  return { code }
+}

@@ -1,82 +1,81 @@
-/** `holdfast ls [PREFIX]`: prints a table of the names that are held or waited for. */
+/** `holdfast ls [PREFIX]`: prints a table of the locks that have holders or waiters. */
 import { styleText } from 'node:util'
 import { clean, stopwatch } from '../../util/format.ts'
 import type { Participant } from '../../admin/inspect.ts'
 import { isDone, unrenewedMs } from '../../core/owner-info.ts'
 import type { LockStatus } from '../../locks.ts'
 import type { CliCommand } from '../args.ts'
-import { COMMON, define } from '../args.ts'
-import { adviseServer, withLocks } from '../open-client.ts'
-import { processName, silencesIn } from '../format-lock.ts'
-import { columns, print } from '../terminal.ts'
-import { answer } from '../output.ts'
+import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { warnIfDefaultBackend, withLocks } from '../open-client.ts'
+import { describeUnresponsiveHolders, formatProcessName } from '../format-lock.ts'
+import { formatColumns, print } from '../terminal.ts'
+import { printResult } from '../output.ts'
 
-export const ls: CliCommand = define({
-  takes: '[PREFIX]',
+export const ls: CliCommand = defineCommand({
+  positional: '[PREFIX]',
   summary: 'list the locks that are held',
   about: [
-    'List who holds each lock, for how long, and how many are waiting. With PREFIX, list only names that begin with it.',
+    'List each lock with its holders, how long they have held it, and the number of waiters. With PREFIX, list only the names that start with it.',
   ],
-  options: { quiet: { short: 'q', help: 'print only the names, one per line' }, ...COMMON },
+  options: { quiet: { short: 'q', help: 'print only the names, one per line' }, ...COMMON_OPTIONS },
   examples: [
     { text: 'all deploys', line: 'holdfast ls deploy/' },
     { text: 'in a script', line: 'if [ -z "$(holdfast ls -q migrate)" ]; then echo idle; fi' },
   ],
-  async start({ values: { url, quiet }, word: start }) {
-    const views = await withLocks(url, (locks) => Array.fromAsync(locks.list(start)))
-    if (views.length === 0) adviseServer(url)
-    views.sort((a, b) => Number(isStuck(b)) - Number(isStuck(a)) || (a.name < b.name ? -1 : 1))
-    if (quiet) print(1, [...new Set(views.map(({ name }) => `${clean(name)}\n`))].join(''))
-    else
-      answer(
-        views.length > 0
-          ? tableOf(views)
-          : `${start ? `no lock whose name begins with "${clean(start)}"` : 'nothing'} is held\n`,
-        views,
-      )
+  async execute({ values: { url, quiet }, positional: prefix }) {
+    const queues = await withLocks(url, (locks) => Array.fromAsync(locks.list(prefix)))
+    if (queues.length === 0) warnIfDefaultBackend(url)
+    queues.sort(
+      (a, b) =>
+        Number(hasOverdueHolder(b)) - Number(hasOverdueHolder(a)) || (a.name < b.name ? -1 : 1),
+    )
+    const emptyMessage = prefix
+      ? `no lock with the prefix "${clean(prefix)}" is held\n`
+      : 'nothing is held\n'
+    if (quiet) print(1, [...new Set(queues.map(({ name }) => `${clean(name)}\n`))].join(''))
+    else printResult(queues.length > 0 ? formatLockTable(queues) : emptyMessage, queues)
     return { code: 0 }
   },
 })
 
-/** A holder has missed a renewal. */
-function isStuck({ holders }: LockStatus): boolean {
-  return holders.some((each) => unrenewedMs(each) !== undefined)
+/** Whether any holder has missed a renewal. */
+function hasOverdueHolder({ holders }: LockStatus): boolean {
+  return holders.some((holder) => unrenewedMs(holder) !== undefined)
 }
 
-/** Below the table is a line for each holder that does not answer. */
-export function tableOf(views: readonly LockStatus[]): string {
-  const table = columns(
-    [['NAME', 'HELD BY', 'FOR', 'WAITING', 'LEASE'], ...views.flatMap(rowsOf)],
-    '',
-  )
-  return [table, ...views.flatMap(silencesIn).map((silence) => `${silence}\n`)].join('')
+/** Formats the table of `holdfast ls`, followed by one line for each unresponsive holder. */
+export function formatLockTable(queues: readonly LockStatus[]): string {
+  const header = ['NAME', 'HELD BY', 'FOR', 'WAITING', 'LEASE']
+  const table = formatColumns([header, ...queues.flatMap(createRows)], '')
+  const notes = queues.flatMap(describeUnresponsiveHolders).map((line) => `${line}\n`)
+  return [table, ...notes].join('')
 }
 
-function rowsOf(view: LockStatus): string[][] {
-  const { holders, waiterCount, error } = view
-  const name = clean(view.name)
+function createRows(queue: LockStatus): string[][] {
+  const { holders, waiterCount, error } = queue
+  const name = clean(queue.name)
   if (error !== undefined) return [[name, `cannot be read: ${clean(error)}`]]
-  const queue = waiterCount > 0 ? String(waiterCount) : ''
-  if (holders.length === 0) return [[name, '', '', queue, '']]
-  return holders.map((holder, at) => {
-    const lease = stopwatch(holder.remainingMs)
+  const waitersCell = waiterCount > 0 ? String(waiterCount) : ''
+  if (holders.length === 0) return [[name, '', '', waitersCell, '']]
+  return holders.map((holder, index) => {
+    const leaseCell = stopwatch(holder.remainingMs)
     return [
-      at === 0 ? name : '',
-      [processName(holder), ...remarks(view, holder)].join(', '),
+      index === 0 ? name : '',
+      [formatProcessName(holder), ...getHolderTags(queue, holder)].join(', '),
       stopwatch(holder.heldMs ?? holder.ageMs),
-      at === 0 ? queue : '',
-      unrenewedMs(holder) === undefined ? lease : styleText('red', lease),
+      index === 0 ? waitersCell : '',
+      unrenewedMs(holder) === undefined ? leaseCell : styleText('red', leaseCell),
     ]
   })
 }
 
-/** What is special about a holder. An ordinary lock needs no word. */
-function remarks({ kind, capacity }: LockStatus, holder: Participant): string[] {
+/** Returns tags such as `shared`, `2 of 9` or `done`. The holder of a plain mutex has none. */
+function getHolderTags({ kind, capacity }: LockStatus, holder: Participant): string[] {
   const { exclusive, weight } = holder
-  const part = {
+  const tags = {
     lock: exclusive ? [] : ['shared'],
     semaphore: [`${weight} of ${capacity}`],
     election: ['leader'],
   }[kind]
-  return isDone(holder) ? [...part, 'done'] : part
+  return isDone(holder) ? [...tags, 'done'] : tags
 }

@@ -1,22 +1,33 @@
-/** `holdfast release NAME`: asks the holder to release it, or removes the holder or waiter with a fencing token, and nobody else. */
+/** `holdfast release NAME`: requests a release, or force-releases one holder or waiter. */
+import type { QueueKind } from '../../core/options.ts'
 import { QUEUE_KINDS } from '../../core/options.ts'
+import type { LockStatus, Locks } from '../../locks.ts'
 import { clean, seconds } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
-import { COMMON, define } from '../args.ts'
-import { adviseServer, queuesOf, withLocks } from '../open-client.ts'
-import { EXIT, ExitError, usageError } from '../exit.ts'
-import { processName, report } from '../format-lock.ts'
-import { answer, say } from '../output.ts'
+import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { inspectQueues, warnIfDefaultBackend, withLocks } from '../open-client.ts'
+import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
+import { formatLockDetails, formatProcessName } from '../format-lock.ts'
+import { logInfo, printResult } from '../output.ts'
 
-/** How long to wait for a holder that was asked. */
-const ASK_MS = 30_000
+/** How long `--request` waits for the holder to release, unless `--wait` is set. */
+const DEFAULT_WAIT_MS = 30_000
 
-export const release: CliCommand = define({
-  takes: 'NAME',
-  summary: 'get a lock back from its holder',
+interface ReleaseTarget {
+  readonly locks: Locks
+  readonly name: string
+  readonly kinds: readonly QueueKind[]
+  /** The non-empty queues with this name, as they were before the release. */
+  readonly queues: readonly LockStatus[]
+}
+
+export const release: CliCommand = defineCommand({
+  positional: 'NAME',
+  summary: 'request or force a release',
   about: [
-    'With --request, ask the holder to release NAME, and wait until it does. A command under holdfast run gets its --signal, and may finish its work. A program is told if it listens: lease.on("release-requested", …).',
-    'With --force, take NAME away from the holder or waiter with that fence, which holdfast show prints. The holder may keep working until its next renewal. So only do this if it is dead, or if a database checks its fence.',
+    'Release NAME, either cooperatively with --request, or with --force and --fencing-token.',
+    'With --request, notify the holder and wait until it releases the lock. A command under holdfast run receives its --signal and may finish its work. A program is notified through lease.on("release-requested", …).',
+    'With --force, remove the holder or waiter with the given fencing token, which holdfast show prints. A removed holder may keep working until its next renewal. Use this only if the holder is dead, or if the protected resource checks fencing tokens.',
   ],
   options: {
     request: { help: 'request a release from the holder, and wait for it' },
@@ -24,14 +35,10 @@ export const release: CliCommand = define({
     'fencing-token': { value: 'N', help: 'the holder or waiter that --force removes' },
     kind: {
       value: 'KIND',
-      help: 'lock, semaphore or election; default: the first of them that somebody holds',
+      help: 'lock, semaphore or election; default: the first of these that is held',
     },
-    wait: {
-      short: 'w',
-      value: 'DURATION',
-      help: 'how long to wait for a holder that was asked; default: 30s',
-    },
-    ...COMMON,
+    wait: { short: 'w', value: 'DURATION', help: 'how long --request waits; default: 30s' },
+    ...COMMON_OPTIONS,
   },
   examples: [
     { text: 'the holder is working', line: 'holdfast release deploy/api --request --wait 1m' },
@@ -40,78 +47,82 @@ export const release: CliCommand = define({
       line: 'holdfast release deploy/api --force --fencing-token 4711',
     },
   ],
-  async start({ values, word: name }) {
-    const { url, request, force, 'fencing-token': fencingToken, kind: only, wait = ASK_MS } = values
+  async execute({ values, positional: name }) {
+    const { url, request, force, 'fencing-token': fencingToken, kind, wait } = values
     if (fencingToken !== undefined && !force) throw usageError('--fencing-token requires --force')
     if (request === force) throw usageError('use either --request or --force --fencing-token N')
     if (force && fencingToken === undefined)
       throw usageError('--force requires --fencing-token N; holdfast show NAME prints the token')
-    const kinds = only ? [only] : QUEUE_KINDS
+    const kinds = kind ? [kind] : QUEUE_KINDS
     return withLocks(url, async (locks) => {
-      const before = await queuesOf(locks, name, kinds)
-      if (before.length === 0) adviseServer(url)
-      const asked = before.filter(({ holders }) => holders.length > 0).slice(0, 1)
-      const isFree = fencingToken === undefined && asked.length === 0
-      // If a job is done, there is nobody to ask. Wait only if it ends soon.
-      const pending = asked.filter(({ holders }) =>
-        holders.some((one) => !one.retained || one.remainingMs < wait),
-      )
-      const working = pending.flatMap(({ holders }) => holders.filter(({ retained }) => !retained))
-      if (fencingToken === undefined && working.length > 0)
-        say(`asked ${working.map(processName).join(', ')}; waiting up to ${seconds(wait)}`)
-      const outcomes = await Promise.all(
-        fencingToken === undefined
-          ? pending.map(({ kind }) => locks.requestRelease(name, { kind, wait }))
-          : before.map(({ kind }) =>
-              locks.forceRelease(name, BigInt(Math.trunc(fencingToken)), { kind }),
-            ),
-      )
-      if (!isFree && !outcomes.includes(true)) {
-        const after = await queuesOf(locks, name, kinds)
-        const isOver = after.some(
-          ({ kind, holders }) => kind === asked[0]?.kind && holders[0]?.retained,
-        )
-        const late = isOver
-          ? 'its job is done, and not due yet'
-          : `was not released within ${seconds(wait)}`
-        const why =
-          fencingToken === undefined
-            ? late
-            : `nobody has fence ${fencingToken}, and nothing has changed`
-        const now = after.map((view) => `\n${report(view, true).trimEnd()}`).join('')
-        throw new ExitError(
-          EXIT.held,
-          `"${clean(name)}": ${why}; ${now ? 'now:' : 'nobody holds it'}${now}`,
-        )
-      }
-      const holder = before
-        .flatMap(({ holders }) => holders)
-        .find((one) => Number(one.fencingToken) === fencingToken)
-      // On PostgreSQL, a transaction that began with `postgresCondition` keeps others out until it ends.
-      const left =
-        holder && locks.backendKind === 'postgres' ? await queuesOf(locks, name, kinds) : []
-      if (
-        left.some(({ holders }) => holders.some((one) => one.fencingToken === holder?.fencingToken))
-      ) {
-        const why = 'was taken away, but an open transaction of its holder keeps others out'
-        throw new ExitError(
-          EXIT.held,
-          `"${clean(name)}": ${why}; end that in the database, with pg_terminate_backend`,
-        )
-      }
-      const done = holder
-        ? `released${holder.retained ? '' : '. If its holder is alive, it may keep working until its next renewal'}`
-        : `still held, and the waiter with fence ${fencingToken} has left`
-      const said = isFree
-        ? 'free, so nobody was asked'
-        : fencingToken === undefined
-          ? 'released'
-          : done
-      answer(`${clean(name)} is ${said}\n`, {
-        name,
-        released: fencingToken === undefined || holder !== undefined,
-      })
+      const queues = await inspectQueues(locks, name, kinds)
+      if (queues.length === 0) warnIfDefaultBackend(url)
+      const target = { locks, name, kinds, queues }
+      if (fencingToken === undefined) await releaseByRequest(target, wait ?? DEFAULT_WAIT_MS)
+      else await releaseByForce(target, fencingToken)
       return { code: 0 }
     })
   },
 })
+
+async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<void> {
+  const { locks, name, kinds, queues } = target
+  const queue = queues.find(({ holders }) => holders.length > 0)
+  if (!queue)
+    return printResult(`${clean(name)} is free; no request was sent\n`, { name, released: true })
+  const activeHolders = queue.holders.filter(({ retained }) => !retained)
+  if (activeHolders.length > 0) {
+    const recipients = activeHolders.map(formatProcessName).join(', ')
+    logInfo(`requested a release from ${recipients}; waiting up to ${seconds(waitMs)}`)
+  }
+  // A completed job has no process to notify. Wait for it only if its retention ends in time.
+  const canRelease = queue.holders.some((holder) => !holder.retained || holder.remainingMs < waitMs)
+  if (canRelease && (await locks.requestRelease(name, { kind: queue.kind, wait: waitMs })))
+    return printResult(`${clean(name)} is released\n`, { name, released: true })
+  const current = await inspectQueues(locks, name, kinds)
+  const isRetained = current.some(
+    ({ kind, holders }) => kind === queue.kind && holders[0]?.retained,
+  )
+  const reason = isRetained
+    ? 'its job is done, and not due yet'
+    : `was not released within ${seconds(waitMs)}`
+  throw notReleasedError(name, reason, current)
+}
+
+async function releaseByForce(target: ReleaseTarget, fencingToken: number): Promise<void> {
+  const { locks, name, kinds, queues } = target
+  const results = await Promise.all(
+    queues.map(({ kind }) => locks.forceRelease(name, BigInt(Math.trunc(fencingToken)), { kind })),
+  )
+  if (!results.includes(true)) {
+    const reason = `no holder or waiter has fencing token ${fencingToken}, so nothing was changed`
+    throw notReleasedError(name, reason, await inspectQueues(locks, name, kinds))
+  }
+  const findHolder = (statuses: readonly LockStatus[]) =>
+    statuses
+      .flatMap(({ holders }) => holders)
+      .find((each) => Number(each.fencingToken) === fencingToken)
+  const holder = findHolder(queues)
+  if (!holder)
+    return printResult(
+      `${clean(name)} is still held; removed the waiter with fencing token ${fencingToken}\n`,
+      { name, released: false },
+    )
+  // On PostgreSQL, a transaction that ran `postgresCondition` blocks the queue until it ends.
+  if (locks.backendKind === 'postgres' && findHolder(await inspectQueues(locks, name, kinds)))
+    throw new ExitError(
+      EXIT_CODE.lockHeld,
+      `"${clean(name)}" was force-released, but an open transaction of its holder blocks other ` +
+        'clients; end the transaction with pg_terminate_backend',
+    )
+  const caveat = holder.retained
+    ? ''
+    : '. If its holder is alive, it may keep working until its next renewal'
+  printResult(`${clean(name)} is released${caveat}\n`, { name, released: true })
+}
+
+function notReleasedError(name: string, reason: string, queues: readonly LockStatus[]): ExitError {
+  const details = queues.map((queue) => `\n${formatLockDetails(queue, true).trimEnd()}`).join('')
+  const state = details ? `now:${details}` : 'the lock is free'
+  return new ExitError(EXIT_CODE.lockHeld, `"${clean(name)}": ${reason}; ${state}`)
+}

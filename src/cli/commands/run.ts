@@ -1,50 +1,48 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
 import { heldAround } from '../../observability/deadlock-detector.ts'
 import { clean, seconds } from '../../util/format.ts'
+import type { Lease } from '../../core/lease.ts'
 import { isDone } from '../../core/owner-info.ts'
 import type { LockStatus } from '../../locks.ts'
 import { isBusy } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
-import { COMMON, SECONDS, define } from '../args.ts'
-import { adviseServer, leave } from '../open-client.ts'
-import { EXIT, ExitError, usageError } from '../exit.ts'
+import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
+import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
+import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
-import { ENVIRONMENT, HOLD, taskOf } from '../supervisor/task.ts'
-import { report } from '../format-lock.ts'
-import { isWatched } from '../output.ts'
+import { ENVIRONMENT_HELP, TASK_OPTIONS, openTask } from '../supervisor/task.ts'
+import { formatLockDetails } from '../format-lock.ts'
+import { isInteractive } from '../output.ts'
 
-export const run: CliCommand = define({
-  takes: 'NAME',
+export const run: CliCommand = defineCommand({
+  positional: 'NAME',
   summary: 'hold a lock while a command runs',
   about: [
-    'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, only your own commands on this machine wait for each other.',
-    'If the lock is lost, holdfast ends the command and all that it started before anybody else gets the lock: it sends --signal, and kills the rest a quarter of --ttl later, by default after 7.5 s.',
-    'With --every, the command is a job. After it has exited with 0, nobody runs it again for nine tenths of DURATION, counted from its start. A run that failed or was cut off does not count, so call it often. If the job is running or done, holdfast exits with 0 at once.',
-    ENVIRONMENT,
-    SECONDS,
+    'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, the lock is local to the current user on this machine.',
+    'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
+    'With --every, the command is a periodic job. After it exits with 0, further runs are skipped until 90% of DURATION has elapsed since it started. A failed or interrupted run does not count, so schedule the job more often than its period. If the job is running or done, holdfast exits with 0 immediately.',
+    ENVIRONMENT_HELP,
+    DURATION_HELP,
   ],
   options: {
     wait: {
       short: 'w',
       value: 'DURATION',
-      help: 'how long to wait for the lock; default: forever, or 5s if the server cannot be reached',
+      help: 'how long to wait for the lock; default: forever, or 5s if the server is unavailable',
     },
     nonblock: { short: 'n', help: 'do not wait; the same as --wait 0' },
     'conflict-exit-code': {
       short: 'E',
       value: 'N',
-      help: 'exit code if somebody else has the lock; default: 75, or 0 with --every. 0 is silent in cron',
+      help: 'exit code if the lock is held; default: 75, or 0 with --every. 0 is silent in cron',
     },
-    shared: { short: 's', help: 'share the lock with other --shared holders' },
-    permits: { short: 'p', value: 'K/N', help: 'take K of the N permits of this name' },
-    every: {
-      value: 'DURATION',
-      help: 'the command is a job that has to succeed once in this time, such as 1d',
-    },
-    ...HOLD,
-    ...COMMON,
+    shared: { short: 's', help: 'acquire a shared (read) lock' },
+    permits: { short: 'p', value: 'K/N', help: 'acquire K permits of a semaphore that has N' },
+    every: { value: 'DURATION', help: 'run as a job that succeeds once per period, such as 1d' },
+    ...TASK_OPTIONS,
+    ...COMMON_OPTIONS,
   },
-  runs: true,
+  hasChildCommand: true,
   examples: [
     {
       text: 'a cron job once on three hosts',
@@ -63,62 +61,71 @@ export const run: CliCommand = define({
       line: "holdfast run backup -- sh -c 'tar c data | gzip > data.tgz'",
     },
   ],
-  async start(given) {
-    const { url, shared, permits, every } = given.values
-    const { 'conflict-exit-code': busyCode = every === undefined ? EXIT.held : 0 } = given.values
-    const atOnce = given.values.nonblock
-      ? '--nonblock'
-      : every === undefined
-        ? undefined
-        : '--every'
-    const wait = atOnce ? 0 : given.values.wait
-    if (atOnce && given.values.wait !== undefined)
-      throw usageError(`${atOnce} does not wait, but --wait does; leave one out`)
-    const kinds = [
-      shared && '--shared',
-      permits && '--permits',
-      every !== undefined && '--every',
-    ].filter(Boolean)
-    // Two holders at once would both do the job.
-    if (kinds.length > 1)
-      throw usageError(`${kinds.join(' and ')} are two kinds of locks; leave one out`)
-    if (!Number.isInteger(busyCode) || busyCode > 255)
-      throw usageError(`--conflict-exit-code is ${busyCode}; use a number from 0 to 255`)
-    // Jobs usually involve several machines, so the user may have forgotten to name a server.
-    if (every !== undefined) adviseServer(url)
-    const task = await taskOf(url, given)
+  async execute(args) {
+    const { url, shared, permits, nonblock, every: everyMs } = args.values
+    const isJob = everyMs !== undefined
+    const conflictCode = args.values['conflict-exit-code'] ?? (isJob ? 0 : EXIT_CODE.lockHeld)
+    const isNonBlocking = nonblock || isJob
+    if (isNonBlocking && args.values.wait !== undefined)
+      throw usageError(`${nonblock ? '--nonblock' : '--every'} does not wait; omit it or --wait`)
+    const waitMs = isNonBlocking ? 0 : args.values.wait
+    const modeFlags = [shared && '--shared', permits && '--permits', isJob && '--every'].filter(
+      Boolean,
+    )
+    // A job needs an exclusive lock: concurrent holders would each run it.
+    if (modeFlags.length > 1)
+      throw usageError(`${modeFlags.join(' and ')} are mutually exclusive; use only one`)
+    if (!Number.isInteger(conflictCode) || conflictCode > 255)
+      throw usageError(`--conflict-exit-code is ${conflictCode}; use a number from 0 to 255`)
+    // Jobs usually span several machines, so a missing URL is probably a mistake.
+    if (isJob) warnIfDefaultBackend(url)
+
+    const task = await openTask(url, args)
     const { name, locks, signals } = task
-    const kind = permits ? 'semaphore' : 'lock'
-    const isQuiet = task.quiet || (busyCode === 0 && !isWatched())
+    const acquire = async (): Promise<Lease> => {
+      const options = {
+        signal: signals.abortSignal,
+        ...(waitMs === undefined ? {} : { wait: waitMs }),
+      }
+      if (permits)
+        return locks
+          .semaphore(name, permits.capacity)
+          .acquire({ ...options, permits: permits.count })
+      return (shared ? locks.readWriteLock(name).readLock() : locks.mutex(name)).acquire(options)
+    }
     try {
-      // Without a wait there is nothing to say about it, however slow the machine is.
+      // A non-blocking attempt prints no progress messages, even if it is slow.
       return await runUnderLock(
-        { ...task, everyMs: every, quiet: task.quiet || wait === 0 },
-        async () => {
-          const options = { signal: signals.interruption, ...(wait === undefined ? {} : { wait }) }
-          if (permits)
-            return locks.semaphore(name, permits.of).acquire({ ...options, permits: permits.take })
-          return (shared ? locks.readWriteLock(name).readLock() : locks.mutex(name)).acquire(
-            options,
-          )
-        },
+        { ...task, everyMs, isQuiet: task.isQuiet || waitMs === 0 },
+        acquire,
       )
     } catch (error) {
       if (!isBusy(error)) throw error
-      const inspect = (): Promise<LockStatus | undefined> => locks.inspect(name, { kind })
-      const mistake =
-        every === undefined
-          ? undefined
-          : await heldAround(name, async () => (await inspect())?.holders)
-      if (mistake) throw new ExitError(EXIT.held, clean(mistake.message))
-      const view = isQuiet ? undefined : await inspect().catch(() => undefined)
-      const how = wait ? `gave up after ${seconds(wait)}` : 'did not wait'
-      // With --quiet, and with -E 0 in a cron job, the user wants no message about a skipped run.
-      const state = view?.holders.every(isDone) ? 'done' : 'held'
-      const text = `"${clean(name)}" is ${state}; ${how}${view ? `\n${report({ ...view, waiters: [] }).trimEnd()}` : ''}`
-      throw new ExitError(busyCode, isQuiet ? '' : text)
+      const inspect = (): Promise<LockStatus | undefined> =>
+        locks.inspect(name, { kind: permits ? 'semaphore' : 'lock' })
+      const selfDeadlock = isJob
+        ? await heldAround(name, async () => (await inspect())?.holders)
+        : undefined
+      if (selfDeadlock) throw new ExitError(EXIT_CODE.lockHeld, clean(selfDeadlock.message))
+      // A skipped run is silent with --quiet, and with -E 0 outside a terminal (as in cron).
+      if (task.isQuiet || (conflictCode === 0 && !isInteractive()))
+        throw new ExitError(conflictCode, '')
+      // The holder's details are optional, so a failed lookup must not change the exit code.
+      const queue = await inspect().catch(() => undefined)
+      throw new ExitError(conflictCode, formatConflict(name, queue, waitMs))
     } finally {
-      await leave(locks, signals)
+      await closeClient(locks, signals)
     }
   },
 })
+
+function formatConflict(
+  name: string,
+  queue: LockStatus | undefined,
+  waitMs: number | undefined,
+): string {
+  const state = queue?.holders.every(isDone) ? 'done' : 'held'
+  const outcome = waitMs ? `timed out after ${seconds(waitMs)}` : 'did not wait'
+  const details = queue ? `\n${formatLockDetails({ ...queue, waiters: [] }).trimEnd()}` : ''
+  return `"${clean(name)}" is ${state}; ${outcome}${details}`
+}

@@ -1,24 +1,24 @@
-/** `holdfast schema`: prints what a database needs, for people with their own migrations. */
+/** `holdfast schema`: prints the SQL schema, for teams that manage their own migrations. */
 import type { CliCommand } from '../args.ts'
-import { COMMON, define } from '../args.ts'
+import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { usageError } from '../exit.ts'
 import { print } from '../terminal.ts'
 
-export const schema: CliCommand = define({
-  takes: 'postgres|mysql',
+export const schema: CliCommand = defineCommand({
+  positional: 'postgres|mysql',
   summary: 'print the SQL for a migration',
   about: [
-    'Print the SQL that creates the schema holdfast in PostgreSQL, or the table holdfast in MySQL and MariaDB. Put it into a migration if the user of your application may not create it.',
+    'Print the SQL that creates the schema holdfast in PostgreSQL, or the table holdfast in MySQL and MariaDB. Add it to a migration if the database user of your application lacks the permission to create it.',
   ],
-  options: { help: COMMON.help },
+  options: { help: COMMON_OPTIONS.help },
   examples: [
     {
-      text: 'create the schema by hand',
+      text: 'create the schema manually',
       line: 'holdfast schema postgres | psql postgres://localhost/app',
     },
   ],
-  async start({ word }) {
-    switch (word) {
+  async execute({ positional: database }) {
+    switch (database) {
       case 'postgres':
         print(1, (await import('../../backends/postgres/index.ts')).schema())
         break
@@ -26,9 +26,7 @@ export const schema: CliCommand = define({
         print(1, `${(await import('../../backends/mysql/index.ts')).TABLE};`)
         break
       default:
-        throw usageError(
-          'unknown database; type holdfast schema postgres, or holdfast schema mysql',
-        )
+        throw usageError('unknown database; run holdfast schema postgres, or holdfast schema mysql')
     }
     return { code: 0 }
   },

@@ -1,26 +1,27 @@
-/** `holdfast show NAME`: prints who holds a name, who waits for it, and how to release it. */
+/** `holdfast show NAME`: prints a lock's holders and waiters, and how to release it. */
 import { clean } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
-import { COMMON, define } from '../args.ts'
-import { adviseServer, queuesOf, withLocks } from '../open-client.ts'
-import { report } from '../format-lock.ts'
-import { answer } from '../output.ts'
+import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { inspectQueues, warnIfDefaultBackend, withLocks } from '../open-client.ts'
+import { formatLockDetails } from '../format-lock.ts'
+import { printResult } from '../output.ts'
 
-export const show: CliCommand = define({
-  takes: 'NAME',
-  summary: 'show who holds it, and who waits',
+export const show: CliCommand = defineCommand({
+  positional: 'NAME',
+  summary: 'show holders and waiters',
   about: [
-    'Show who holds NAME, who is waiting for it, and the command that frees it. For a job, show its last success until it is due again.',
+    'Show the holders and waiters of NAME, and the command that releases it. For a job, show its last successful run until it is due again.',
   ],
-  options: COMMON,
-  examples: [{ text: 'who is blocking the deploy', line: 'holdfast show deploy/api' }],
-  async start({ values: { url }, word: name }) {
-    const views = await withLocks(url, (locks) => queuesOf(locks, name))
-    if (views.length === 0) adviseServer(url)
-    const texts = views.map((view) => {
-      return `${clean(name)}: ${view.kind === 'semaphore' ? `semaphore, ${view.capacity} permits` : view.kind}\n${report(view)}`
+  options: COMMON_OPTIONS,
+  examples: [{ text: 'find what is blocking the deploy', line: 'holdfast show deploy/api' }],
+  async execute({ values: { url }, positional: name }) {
+    const queues = await withLocks(url, (locks) => inspectQueues(locks, name))
+    if (queues.length === 0) warnIfDefaultBackend(url)
+    const sections = queues.map((queue) => {
+      const capacity = queue.kind === 'semaphore' ? `, ${queue.capacity} permits` : ''
+      return `${clean(name)}: ${queue.kind}${capacity}\n${formatLockDetails(queue)}`
     })
-    answer(texts.join('\n') || `${clean(name)} is free\n`, views)
+    printResult(sections.join('\n') || `${clean(name)} is free\n`, queues)
     return { code: 0 }
   },
 })

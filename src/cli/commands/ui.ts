@@ -1,40 +1,41 @@
-/** `holdfast ui`: the dashboard, on the loopback address. */
+/** `holdfast ui`: serves the dashboard, by default on the loopback interface. */
 import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { codeOf, messageOf } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
-import { COMMON, define } from '../args.ts'
-import { adviseServer, withLocks } from '../open-client.ts'
-import { EXIT, ExitError } from '../exit.ts'
-import { answer } from '../output.ts'
+import { COMMON_OPTIONS, defineCommand } from '../args.ts'
+import { warnIfDefaultBackend, withLocks } from '../open-client.ts'
+import { EXIT_CODE, ExitError } from '../exit.ts'
+import { printResult } from '../output.ts'
 
 /**
- * An address instead of a name. Otherwise: 1. the browser has a page of another website open;  2. the name of that website is made to mean
- * this machine;  3. the browser takes this dashboard for a part of that website.
+ * Matches a Host header that is `localhost` or an IP address. Rejecting other host names prevents
+ * DNS rebinding, in which a malicious site points its own name at this machine to read the
+ * dashboard.
  */
-const NO_NAME = /^(?:localhost|[\d.]+|\[[\da-f:.]+\])(?::\d+)?$/i
-/** A browser opens six connections for a page. */
-const CONNECTIONS_MAX = 200
+const LITERAL_HOST_PATTERN = /^(?:localhost|[\d.]+|\[[\da-f:.]+\])(?::\d+)?$/i
+/** Leaves room for many browsers, each of which opens up to six connections. */
+const MAX_CONNECTIONS = 200
 
-export const ui: CliCommand = define({
-  summary: 'show all locks in the browser',
+export const ui: CliCommand = defineCommand({
+  summary: 'serve the web dashboard',
   about: [
-    'Serve a web page until Ctrl-C, and print its URL. The page shows what is wrong, who holds each lock, who is waiting, and what happened in the last 24 hours.',
-    'Only people who know the printed URL can open the page. On a machine that you share, others can see that URL. There, set HOLDFAST_UI_PASSWORD, and the page asks for that password instead.',
+    'Serve the dashboard until Ctrl-C, and print its URL. It shows alerts, the holders and waiters of each lock, and the history of the last 24 hours.',
+    'The printed URL contains a random secret that grants access. On a shared machine, other users may see that URL, so set HOLDFAST_UI_PASSWORD to require a password instead.',
   ],
   options: {
-    port: { short: 'p', value: 'N', help: 'the port to listen on; default: a free one' },
+    port: { short: 'p', value: 'N', help: 'the port to listen on; default: any free port' },
     host: { value: 'ADDRESS', help: 'the address to listen on; default: 127.0.0.1' },
-    'allow-release': { help: 'let the page ask holders to release, and take locks away' },
+    'allow-release': { help: 'allow release requests and force releases from the dashboard' },
     'history-file': {
       value: 'FILE',
-      help: 'remember the last 24 hours in this file of at most 20 MB, also after a restart',
+      help: 'persist the 24-hour history in this file (at most 20 MB) across restarts',
     },
-    ...COMMON,
+    ...COMMON_OPTIONS,
   },
   examples: [{ text: 'the locks on a Redis server', line: 'holdfast ui --url redis://my-redis' }],
-  async start({ values }) {
+  async execute({ values }) {
     const {
       url,
       host = '127.0.0.1',
@@ -42,45 +43,47 @@ export const ui: CliCommand = define({
       'allow-release': allowRelease,
       'history-file': history = true,
     } = values
-    adviseServer(url)
-    // No other command needs these.
+    warnIfDefaultBackend(url)
+    // Loaded lazily, because no other command needs these modules.
     const { ui: dashboard } = await import('../../ui/index.ts')
     const { createServer } = process.getBuiltinModule('node:http')
     const { randomBytes } = process.getBuiltinModule('node:crypto')
-    // Not an option: everybody on a machine can read the options of a command.
+    // The password is not a flag, because other users can read the arguments of a process.
     const password = process.env['HOLDFAST_UI_PASSWORD']
-    // Other users of this machine can reach the page, and so can other websites in this browser. But they do not know this path.
-    const path = password ? '/' : `/${randomBytes(16).toString('base64url')}/`
+    // Other local users and other sites in the browser can reach the port. Without a password, a
+    // random path keeps them out.
+    const basePath = password ? '/' : `/${randomBytes(16).toString('base64url')}/`
     return withLocks(url, async (locks) => {
-      // People copy commands from the page into other terminals, where HOLDFAST_URL has another value, or none.
+      // Operators paste commands from the page into shells where HOLDFAST_URL may differ, so the
+      // commands always include the URL.
       const handle = dashboard(locks, {
         allowRelease,
         history,
         url: url ?? process.env['HOLDFAST_URL'] ?? 'file:',
       })
-      const server = createServer((incoming, outgoing) => {
-        const isInvited = password
-          ? isSame(passwordOf(incoming), password)
-          : isSame(incoming.url!.slice(0, path.length), path) &&
-            NO_NAME.test(incoming.headers.host ?? '')
-        if (isInvited) void handle(incoming, outgoing)
+      const server = createServer((request, response) => {
+        const isAuthorized = password
+          ? secretsEqual(parseBasicAuthPassword(request), password)
+          : secretsEqual(request.url!.slice(0, basePath.length), basePath) &&
+            LITERAL_HOST_PATTERN.test(request.headers.host ?? '')
+        if (isAuthorized) void handle(request, response)
         else if (password)
-          outgoing.writeHead(401, { 'www-authenticate': 'Basic realm="holdfast"' }).end()
-        else outgoing.writeHead(403).end('Open the whole URL that holdfast ui has printed.')
+          response.writeHead(401, { 'www-authenticate': 'Basic realm="holdfast"' }).end()
+        else response.writeHead(403).end('Open the full URL that holdfast ui printed.')
       })
-      server.maxConnections = CONNECTIONS_MAX
+      server.maxConnections = MAX_CONNECTIONS
       try {
         await once(server.listen(port, host), 'listening')
       } catch (error) {
-        const why = codeOf(error) === 'EADDRINUSE' ? `port ${port} is in use` : messageOf(error)
+        const reason = codeOf(error) === 'EADDRINUSE' ? `port ${port} is in use` : messageOf(error)
         throw new ExitError(
-          port > 65_535 ? EXIT.usage : EXIT.unavailable,
-          `${why}; use another --port or --host`,
+          port > 65_535 ? EXIT_CODE.usage : EXIT_CODE.unavailable,
+          `${reason}; use another --port or --host`,
         )
       }
-      const { port: given } = server.address() as AddressInfo
-      const address = `http://${host.includes(':') ? `[${host}]` : host}:${given}${path}`
-      answer(`${address}\n`, { url: address })
+      const { port: boundPort } = server.address() as AddressInfo
+      const address = `http://${host.includes(':') ? `[${host}]` : host}:${boundPort}${basePath}`
+      printResult(`${address}\n`, { url: address })
       const signal = await Promise.race(
         (['SIGINT', 'SIGTERM', 'SIGHUP'] as const).map((each) =>
           once(process, each).then(() => each),
@@ -93,17 +96,17 @@ export const ui: CliCommand = define({
   },
 })
 
-/** The password that a browser sends, with any user name. */
-function passwordOf({ headers }: IncomingMessage): string {
-  const [, given = ''] = headers.authorization?.split(' ') ?? []
-  return Buffer.from(given, 'base64')
+/** Extracts the password from a Basic authorization header. The user name is ignored. */
+function parseBasicAuthPassword({ headers }: IncomingMessage): string {
+  const [, credentials = ''] = headers.authorization?.split(' ') ?? []
+  return Buffer.from(credentials, 'base64')
     .toString()
     .replace(/^[^:]*:/, '')
 }
 
-/** Compares secrets in a time that does not depend on them. */
-function isSame(one: string, other: string): boolean {
+/** Compares two secrets in constant time. */
+function secretsEqual(actual: string, expected: string): boolean {
   const { createHash, timingSafeEqual } = process.getBuiltinModule('node:crypto')
   const hash = (text: string): Buffer => createHash('sha256').update(text).digest()
-  return timingSafeEqual(hash(one), hash(other))
+  return timingSafeEqual(hash(actual), hash(expected))
 }

@@ -1,107 +1,122 @@
 /**
- * Starts the command, forwards signals to it, and notices its end.
+ * Spawns the child command, forwards signals to it, and reports its exit.
  *
- * If stdin is a terminal, the command stays in our process group. In its own group it would lose the terminal, and Ctrl-C. Otherwise it
- * leads its own group.
+ * If stdin is a terminal, the command stays in the supervisor's process group, so that it keeps the
+ * terminal and receives Ctrl-C. Otherwise it leads a new session and process group.
  */
 import type { ChildProcess, SpawnOptions } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
 import type { Lease } from '../../core/lease.ts'
 import { WINDOWS } from '../../backends/shared/platform.ts'
 import { codeOf, messageOf } from '../../util/error-info.ts'
-import { EXIT, ExitError } from '../exit.ts'
-import type { Ending } from '../exit.ts'
-import { typed } from '../terminal.ts'
-import { INHERITED, IN_FOREGROUND, fromProc, inheritedFile, send, startOf } from './processes.ts'
+import { EXIT_CODE, ExitError } from '../exit.ts'
+import type { ExitStatus } from '../exit.ts'
+import { redactSecrets } from '../terminal.ts'
+import {
+  MARKER_FD,
+  SHARES_TERMINAL,
+  tryReadProc,
+  getMarkerPath,
+  trySignal,
+  getProcessStartTime,
+} from './processes.ts'
 import type { Task } from './task.ts'
-import type { Started } from './process-tree.ts'
-import { Tree } from './process-tree.ts'
+import type { ProcessIdentity } from './process-tree.ts'
+import { ProcessTree } from './process-tree.ts'
 
-/** The processes that the command left running get these instead, because background jobs ignore INT and QUIT. */
-const FOR_JOBS: Partial<Record<NodeJS.Signals, NodeJS.Signals>> = {
+/**
+ * Substitute signals for processes that outlive the command, because a shell's background jobs
+ * ignore INT and QUIT.
+ */
+const BACKGROUND_JOB_SIGNALS: Partial<Record<NodeJS.Signals, NodeJS.Signals>> = {
   SIGINT: 'SIGTERM',
   SIGQUIT: 'SIGTERM',
   SIGTSTP: 'SIGSTOP',
 }
 
-export class Child {
-  readonly tree: Tree = new Tree(process.pid)
-  /** Resolves with the code or signal of the command. */
-  readonly ended: Promise<Ending>
+export class ChildCommand {
+  readonly tree: ProcessTree = new ProcessTree(process.pid)
+  /** Resolves with the exit code or signal of the command. */
+  readonly exited: Promise<ExitStatus>
   readonly #pid: number | undefined
-  #hasEnded = false
+  #hasExited = false
 
   /**
-   * Starts the command.
+   * Spawns the command.
    *
-   * @param lifeline inherited as well. Otherwise: 1. `pkill -9 -f holdfast` kills us and the guardian;  2. the command goes on, and the next one
-   *   holds
-   * @param told called with its pid and start time, before anything else can happen in this process
+   * @param lifeline - The `file:` backend's liveness descriptor. The command inherits it, so that
+   *   the lock stays held even if both the supervisor and the watchdog are killed.
+   * @param onSpawn - Called synchronously with the command's pid and start time.
    */
   constructor(
-    { command, descriptors, spawn }: Pick<Task, 'command' | 'descriptors' | 'spawn'>,
+    { command, inheritedFds, spawn }: Pick<Task, 'command' | 'inheritedFds' | 'spawn'>,
     lease: Lease,
     lifeline: number | string | undefined,
-    told: (self: Started) => void,
+    onSpawn: (identity: ProcessIdentity) => void,
   ) {
     const [name = '', ...args] = command
-    // Where there is no /proc, we find the command's processes by pid and group.
-    const inherited = fromProc(() => openSync(inheritedFile(process.pid), 'r'))
+    // Without /proc there is no marker, and descendants are found by pid and process group.
+    const markerFd = tryReadProc(() => openSync(getMarkerPath(process.pid), 'r'))
     const child = spawnChecked(spawn, name, args, {
       env: {
         ...process.env,
         HOLDFAST_NAME: lease.name,
         HOLDFAST_FENCING_TOKEN: String(lease.fencingToken),
       },
-      stdio: Array.from({ length: Math.max(INHERITED + 1, ...descriptors) + 1 }, (_, fd) => {
-        if (fd === INHERITED + 1) return typeof lifeline === 'number' ? lifeline : 'ignore'
-        if (fd === INHERITED) return inherited ?? 'ignore'
-        return fd < 3 || descriptors.includes(fd) ? fd : 'ignore'
+      stdio: Array.from({ length: Math.max(MARKER_FD + 1, ...inheritedFds) + 1 }, (_, fd) => {
+        if (fd === MARKER_FD + 1) return typeof lifeline === 'number' ? lifeline : 'ignore'
+        if (fd === MARKER_FD) return markerFd ?? 'ignore'
+        return fd < 3 || inheritedFds.includes(fd) ? fd : 'ignore'
       }),
-      detached: !IN_FOREGROUND,
+      detached: !SHARES_TERMINAL,
     })
-    if (inherited !== undefined) closeSync(inherited)
+    if (markerFd !== undefined) closeSync(markerFd)
     this.#pid = child.pid
     if (child.pid !== undefined) {
-      // The command may be dead already. It keeps its pid and its start time until we collect it.
-      const self = { pid: child.pid, startedAt: startOf(child.pid) }
-      told(self)
-      this.tree.plant(self)
+      // Even if the command has exited, its pid and start time stay valid until it is reaped.
+      const identity = { pid: child.pid, startedAt: getProcessStartTime(child.pid) }
+      onSpawn(identity)
+      this.tree.addRoot(identity)
     }
-    this.ended = new Promise((resolve, reject) => {
-      child.once('error', (error) => reject(notStarted(name, error)))
+    this.exited = new Promise((resolve, reject) => {
+      child.once('error', (error) => reject(toSpawnError(name, error)))
       child.once('exit', (code, signal) => {
-        this.#hasEnded = true
+        this.#hasExited = true
         resolve(signal === null ? { code: code ?? 0 } : { signal })
       })
     })
   }
 
-  /** Forwards a signal that was sent to us. @param isShared the command has got it, too */
-  forward(signal: NodeJS.Signals, isShared: boolean): void {
-    // The command could not be started. A signal to pid 0 would go to our own group.
+  /**
+   * Forwards a signal that the supervisor received.
+   *
+   * @param wasBroadcast - Whether the sender also delivered the signal to the command.
+   */
+  forward(signal: NodeJS.Signals, wasBroadcast: boolean): void {
+    // There is no pid if the spawn failed. Signalling pid 0 would hit the supervisor's own group.
     if (this.#pid === undefined || WINDOWS) return
-    const forJobs = FOR_JOBS[signal] ?? signal
-    if (isShared && !(this.#hasEnded && forJobs !== signal)) return
-    if (this.#hasEnded) for (const { pid } of this.tree.left) send(pid, forJobs)
-    // The kernel ignores TSTP in a group whose leader has its parent in another session.
-    else if (!IN_FOREGROUND) send(-this.#pid, signal === 'SIGTSTP' ? 'SIGSTOP' : signal)
-    // A signal to the group would also reach us, and the other commands of a pipeline.
+    const backgroundSignal = BACKGROUND_JOB_SIGNALS[signal] ?? signal
+    if (wasBroadcast && !(this.#hasExited && backgroundSignal !== signal)) return
+    if (this.#hasExited) for (const { pid } of this.tree.remaining) trySignal(pid, backgroundSignal)
+    // The kernel ignores TSTP in an orphaned process group, so send STOP instead.
+    else if (!SHARES_TERMINAL) trySignal(-this.#pid, signal === 'SIGTSTP' ? 'SIGSTOP' : signal)
+    // Signalling the shared group would also hit the supervisor and the rest of its pipeline.
     else this.tree.signal(signal)
   }
 
   /**
-   * Sends a signal that has ended the command to what it left in other groups. Otherwise: 1. `timeout` sends TERM, once, and the command ends.
-   * 2. A job that it started with `setsid` works on, and nobody ever gets the lock.
+   * Sends the signal that terminated the command to its descendants in other process groups. A
+   * descendant started with `setsid` would otherwise miss a single TERM, such as that of
+   * timeout(1), and hold the lock indefinitely.
    */
-  endOtherGroups(signal: NodeJS.Signals): void {
-    if (IN_FOREGROUND) return
-    for (const { pid, group } of this.tree.left)
-      if (group !== this.#pid) send(pid, FOR_JOBS[signal] ?? signal)
+  signalOtherGroups(signal: NodeJS.Signals): void {
+    if (SHARES_TERMINAL) return
+    for (const { pid, group } of this.tree.remaining)
+      if (group !== this.#pid) trySignal(pid, BACKGROUND_JOB_SIGNALS[signal] ?? signal)
   }
 }
 
-/** @throws ExitError 126 if the command or an argument cannot be quoted safely for `cmd.exe` */
+/** @throws ExitError with code 126 if an argument cannot be quoted safely for `cmd.exe`. */
 function spawnChecked(
   spawn: Task['spawn'],
   file: string,
@@ -113,18 +128,21 @@ function spawnChecked(
   } catch (error) {
     if (codeOf(error) !== 'ERR_INVALID_ARG_VALUE') throw error
     throw new ExitError(
-      EXIT.notExecutable,
-      `${typed(file)}: cannot be executed: ${messageOf(error)}`,
+      EXIT_CODE.notExecutable,
+      `${redactSecrets(file)}: cannot be executed: ${messageOf(error)}`,
     )
   }
 }
 
-function notStarted(file: string, error: NodeJS.ErrnoException): unknown {
+function toSpawnError(file: string, error: NodeJS.ErrnoException): unknown {
   if (!error.syscall?.startsWith('spawn')) return error
   if (error.code !== 'ENOENT')
-    return new ExitError(EXIT.notExecutable, `${typed(file)}: cannot be executed: ${error.code}`)
-  const why = /\s/.test(file)
-    ? 'it is one word with spaces; leave out the quotes'
+    return new ExitError(
+      EXIT_CODE.notExecutable,
+      `${redactSecrets(file)}: cannot be executed: ${error.code}`,
+    )
+  const hint = /\s/.test(file)
+    ? 'because it is a single argument with spaces; remove the quotes'
     : 'or its interpreter is missing'
-  return new ExitError(EXIT.notFound, `${typed(file)}: command not found, ${why}`)
+  return new ExitError(EXIT_CODE.notFound, `${redactSecrets(file)}: command not found, ${hint}`)
 }

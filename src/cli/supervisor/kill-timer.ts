@@ -1,100 +1,110 @@
 /**
- * Ends a command in time: asks it to end, and kills it a while later. The wrapper and its guardian do this in the same way.
+ * Stops a command before its lease expires: first with a termination signal, then with KILL. The
+ * supervisor and its watchdog each run one timer.
  *
- * The wrapper sets a deadline, and sends it to the guardian. All processes of a machine read the same monotonic clock. An elapsed clock adds
- * the jumps of the wall clock, but only those since its own process was started. So each of the two converts a deadline when it gets it.
- * Later jumps count, because the machine may have slept. Earlier jumps do not count. Otherwise:
- * 1. the guardian starts, its wrapper waits;  2. the machine sleeps for an hour;  3. the wrapper holds, for 30 s;
- * 4. by the guardian's clock that was over long ago, and it kills a healthy command.
+ * Deadlines are exchanged as readings of the machine's monotonic clock, which all processes share.
+ * Each timer converts a deadline to its own lease clock on receipt. A later system suspend
+ * therefore counts against the deadline, but an earlier one does not. Without the conversion, a
+ * watchdog that had been through a suspend would treat new deadlines as expired and kill a healthy
+ * command.
  */
 import { ElapsedClock } from '../../runtime/lease-clock.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import { machineMs } from '../../runtime/runtime.ts'
 
-/** The wrapper and its guardian read the same clocks. */
+/** Clocks whose readings are comparable between processes on one machine. */
 export const machineClocks: Clocks = { monotonicMs: machineMs, wallMs: () => Date.now() }
 
 /**
- * The clocks that decide when a lease ends. A `file:` store uses only the monotonic clock of the machine. That clock stops while the
- * machine sleeps, and nobody can set it. So the wall clock must not count. Otherwise: 1. a job holds;  2. the machine sleeps for an hour,
- * or its date is corrected;  3. the job is killed, although nobody else could hold.
+ * Returns the clocks by which a backend's leases expire.
+ *
+ * A `file:` store uses only the monotonic clock, which stops during system suspend and cannot be
+ * set. The wall clock is ignored there, because a suspend or a date correction would otherwise kill
+ * a command whose lease is still valid.
  */
-export function clocksOf(backendKind: string): Clocks {
+export function selectClocks(backendKind: string): Clocks {
   return backendKind === 'file' ? { monotonicMs: machineMs, wallMs: () => 0 } : machineClocks
 }
 
-/** Readings of the machine's monotonic clock. */
-export interface Deadline {
-  readonly askAt: number
+/** When to send the termination signal and KILL, on the machine's monotonic clock. */
+export interface KillDeadline {
+  readonly terminateAt: number
   readonly killAt: number
 }
 
-interface CountdownEvents {
-  ask(killInMs: number): void
-  /** Called again and again, because a command may be started that late. */
+interface KillTimerCallbacks {
+  terminate(killInMs: number): void
+  /** Called repeatedly after the deadline, because the command may be spawned that late. */
   kill(): void
 }
 
-/** The longest timer. If the machine sleeps, a timer is late by as long as it slept. */
-const LONGEST_SLEEP_MS = 1000
+/** Caps each timer, because a system suspend delays a timer by the length of the suspend. */
+const MAX_CHECK_INTERVAL_MS = 1000
 
-export class Countdown {
+export class KillTimer {
   readonly #clock: ElapsedClock
-  readonly #events: CountdownEvents
-  #askAt = Infinity
+  readonly #callbacks: KillTimerCallbacks
+  #terminateAt = Infinity
   #killAt = Infinity
-  #isAsked = false
+  #hasSentSignal = false
   #timer: NodeJS.Timeout | undefined
-  #next: NodeJS.Immediate | undefined
+  #pendingCheck: NodeJS.Immediate | undefined
 
-  constructor(clocks: Clocks, events: CountdownEvents) {
+  constructor(clocks: Clocks, callbacks: KillTimerCallbacks) {
     this.#clock = new ElapsedClock(clocks)
-    this.#events = events
+    this.#callbacks = callbacks
   }
 
-  /** Replaces the deadline, even if something was due by the old one. */
-  set({ askAt, killAt }: Deadline): void {
-    this.#askAt = this.#clock.at(askAt)
+  /** Replaces the deadline, even if the previous one has already passed. */
+  set({ terminateAt, killAt }: KillDeadline): void {
+    this.#terminateAt = this.#clock.at(terminateAt)
     this.#killAt = this.#clock.at(killAt)
-    this.#isAsked = false
-  }
-
-  /** Whether the command was asked to end, or should have been. The clock decides, because this process may have stood still. */
-  get over(): boolean {
-    return this.#clock.now() >= this.#askAt
+    this.#hasSentSignal = false
   }
 
   /**
-   * Does what is due, now and later. It looks at the clock only after this process has read what was sent to it: the event loop runs timers
-   * first, then reads, then runs `setImmediate`. Otherwise:
-   * 1. the guardian stands still, because it was stopped or swapped out;  2. the lease is renewed meanwhile, and renewed again;
-   * 3. the guardian goes on, and its timer is due;  4. by the old deadline it kills a healthy command.
+   * Whether the termination deadline has passed. Reads the clock, because this process may have
+   * been paused before its timer could fire.
    */
-  run(): void {
-    this.#next ??= setImmediate(() => {
-      this.#next = undefined
+  get isExpired(): boolean {
+    return this.#clock.now() >= this.#terminateAt
+  }
+
+  /**
+   * Checks the deadline soon, and keeps checking it until `stop`.
+   *
+   * Each check is deferred with `setImmediate`, so that pending input is read first. After a pause,
+   * an overdue timer would otherwise kill a healthy command although a newer deadline is already in
+   * the pipe.
+   */
+  schedule(): void {
+    this.#pendingCheck ??= setImmediate(() => {
+      this.#pendingCheck = undefined
       clearTimeout(this.#timer)
-      this.#timer = setTimeout(() => this.run(), Math.max(1, this.look()))
+      this.#timer = setTimeout(() => this.schedule(), Math.max(1, this.check()))
     })
   }
 
-  /** Does what is due. @returns the pause until the next look */
-  look(): number {
+  /** Fires the callback that is due, if any, and returns the delay in ms until the next check. */
+  check(): number {
     const now = this.#clock.now()
     if (now >= this.#killAt) {
-      this.#events.kill()
-      return LONGEST_SLEEP_MS
+      this.#callbacks.kill()
+      return MAX_CHECK_INTERVAL_MS
     }
-    if (now >= this.#askAt && !this.#isAsked) {
-      this.#isAsked = true
-      this.#events.ask(this.#killAt - now)
+    if (now >= this.#terminateAt && !this.#hasSentSignal) {
+      this.#hasSentSignal = true
+      this.#callbacks.terminate(this.#killAt - now)
     }
-    return Math.min((this.#isAsked ? this.#killAt : this.#askAt) - now, LONGEST_SLEEP_MS)
+    return Math.min(
+      (this.#hasSentSignal ? this.#killAt : this.#terminateAt) - now,
+      MAX_CHECK_INTERVAL_MS,
+    )
   }
 
   stop(): void {
     clearTimeout(this.#timer)
-    clearImmediate(this.#next)
-    this.#next = undefined
+    clearImmediate(this.#pendingCheck)
+    this.#pendingCheck = undefined
   }
 }

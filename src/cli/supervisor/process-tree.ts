@@ -1,144 +1,167 @@
 /**
- * Finds and ends all processes that a command has started.
+ * Tracks, signals and kills a command and all of its descendants.
  *
- * A process belongs to the tree when
- * - it is the command, or a process of the tree has started it (once seen, it stays in the tree), or
- * - it is in a session or process group that a process of the tree leads, even if its parent has ended, or
- * - it has the descriptor that the command was started with. This finds daemons, which start their own session. It also finds the
- *   command if nobody was told its pid.
+ * A process belongs to the tree if any of these is true:
+ * - It is the command, or its parent is in the tree. Once seen, it remains a member.
+ * - Its session or process group is led by a member, even if its parent has exited.
+ * - It has the marker descriptor that the command inherited. This finds daemons in new sessions,
+ *   and the command itself if the supervisor died before reporting its pid.
  *
- * We miss a process that loses its parent, leaves the session and closes the descriptor before anybody looked. We find a process of another
- * user (`sudo`) but cannot end it. So we wait until it is gone.
+ * A process escapes if it is orphaned, leaves the session and closes the marker before any scan
+ * sees it. Processes of another user (`sudo`) cannot be killed, so the tree waits for them to exit.
  *
- * We wait for the guardians of nested runs but never signal them: each ends its own tree first, and then itself.
+ * Watchdogs of nested runs are awaited but never signalled: each kills its own tree and then exits.
  */
-import type { Process } from './processes.ts'
-import { inherits, isGuardian, nameless, processOf, processes, send } from './processes.ts'
+import type { ProcessInfo } from './processes.ts'
+import {
+  hasMarkerFd,
+  isWatchdog,
+  probePid,
+  getProcessInfo,
+  listProcesses,
+  trySignal,
+} from './processes.ts'
 
-/** Identifies a process. A later process with the same pid has another start time. */
-export interface Started {
+/** Identifies a process. The start time guards against pid reuse. */
+export interface ProcessIdentity {
   readonly pid: number
   readonly startedAt: number
 }
 
-/** The longest pause between two checks whether a process is gone: while others wait for its end, and while it still works. */
-const [SOON_MS, LATER_MS] = [50, 200]
+/** The maximum polling interval while waiting for killed processes to disappear. */
+const MAX_KILL_POLL_MS = 50
+/** The maximum polling interval while waiting for descendants that are still working. */
+const MAX_WAIT_POLL_MS = 200
 
-export class Tree {
-  readonly #wrapper: number
-  /** Every process that was ever seen in the tree, by pid, with its start time. */
-  readonly #known = new Map<number, number>()
-  /** Our own session. At a terminal, the command stays in it. */
-  readonly #session = processOf(process.pid)?.session
-  #command = 0
-  #killing: Promise<void> | undefined
+export class ProcessTree {
+  readonly #supervisorPid: number
+  /** The start time of every process that has been seen in the tree, by pid. */
+  readonly #startTimeByPid = new Map<number, number>()
+  /** The session of this process. In a terminal, the command shares it. */
+  readonly #session = getProcessInfo(process.pid)?.session
+  #rootPid = 0
+  #killInFlight: Promise<void> | undefined
 
-  /** @param wrapper the pid of the process that starts the command */
-  constructor(wrapper: number) {
-    this.#wrapper = wrapper
+  constructor(supervisorPid: number) {
+    this.#supervisorPid = supervisorPid
   }
 
-  /** Adds the command, which was just started. */
-  plant(child: Started): void {
-    this.#command = child.pid
-    this.#known.set(child.pid, child.startedAt)
+  /** Registers the spawned command as the root of the tree. */
+  addRoot(child: ProcessIdentity): void {
+    this.#rootPid = child.pid
+    this.#startTimeByPid.set(child.pid, child.startedAt)
   }
 
-  /** Whether any process of the tree still runs. */
-  get alive(): boolean {
-    return this.#find().length > 0
+  /** Whether any process in the tree is still running. */
+  get isAlive(): boolean {
+    return this.#scan().length > 0
   }
 
-  /** The processes that keep the lock after the command has ended. Daemons do not keep it. */
-  get left(): readonly Process[] {
-    return this.#find().filter((each) => this.#keepsLock(each))
+  /** The running processes that keep the lock held after the command exits. Excludes daemons. */
+  get remaining(): readonly ProcessInfo[] {
+    return this.#scan().filter((each) => this.#keepsLock(each))
   }
 
-  /** Resolves when the last process has let go of the lock. */
-  async outlived(): Promise<void> {
-    // A process may be about to become a daemon, so `#keepsLock` is asked again and again.
-    for (let { left } = this; left.length > 0; { left } = this)
-      await gone(left, LATER_MS, (each) => this.#keepsLock(each))
+  /** Resolves when only daemons are left in the tree. */
+  async waitForRemaining(): Promise<void> {
+    // A process may daemonize at any time, so `#keepsLock` is re-evaluated on every poll.
+    for (let { remaining } = this; remaining.length > 0; { remaining } = this)
+      await waitForExit(remaining, MAX_WAIT_POLL_MS, (each) => this.#keepsLock(each))
   }
 
   /**
-   * A daemon does not keep the lock. As with flock(1), a daemon has closed the descriptor. It must also have left the session, because
-   * Python, Node and Java close the descriptors of every program that they start.
+   * Whether a process keeps the lock held, which is true unless it is a daemon. As with flock(1), a
+   * daemon has closed the inherited descriptor. It must also have left the session, because Python,
+   * Node and Java close descriptors in every child that they spawn.
    */
-  #keepsLock({ pid, session }: Process): boolean {
-    return session === this.#command || session === this.#session || inherits(pid, this.#wrapper)
+  #keepsLock({ pid, session }: ProcessInfo): boolean {
+    return (
+      session === this.#rootPid ||
+      session === this.#session ||
+      hasMarkerFd(pid, this.#supervisorPid)
+    )
   }
 
   /**
-   * Sends a signal to each process of the tree. It may miss a process that is being forked at this moment. `kill` avoids that by stopping
-   * all processes first, but here a shell that watches its jobs would notice.
+   * Sends a signal to every process in the tree. May miss a process that is being forked. `kill`
+   * closes that race by stopping all processes first, but a shell with job control would notice
+   * that here.
    */
   signal(signal: NodeJS.Signals): void {
-    for (const { pid } of this.#find()) if (!isGuardian(pid)) send(pid, signal)
+    for (const { pid } of this.#scan()) if (!isWatchdog(pid)) trySignal(pid, signal)
   }
 
-  /** Kills the tree. Resolves only when every process is gone. Only one kill runs at a time. */
+  /** Kills the tree, and resolves when every process is gone. Concurrent calls share one run. */
   kill(): Promise<void> {
-    return (this.#killing ??= this.#kill().finally(() => (this.#killing = undefined)))
+    return (this.#killInFlight ??= this.#kill().finally(() => (this.#killInFlight = undefined)))
   }
 
   async #kill(): Promise<void> {
-    for (let all = this.#freeze(); all.length > 0; all = this.#freeze()) {
-      for (const { pid } of all) if (!isGuardian(pid)) send(pid, 'SIGKILL')
-      await gone(all, SOON_MS)
+    for (let processes = this.#stopAll(); processes.length > 0; processes = this.#stopAll()) {
+      for (const { pid } of processes) if (!isWatchdog(pid)) trySignal(pid, 'SIGKILL')
+      await waitForExit(processes, MAX_KILL_POLL_MS)
     }
   }
 
-  /** Stops all processes before they are killed. Otherwise the rest would start new ones, and we could no longer find orphans. */
-  #freeze(): readonly Process[] {
-    const frozen = new Set<number>()
+  /**
+   * Sends STOP to the whole tree before it is killed. Survivors could otherwise fork children that
+   * are orphaned before the next scan.
+   */
+  #stopAll(): readonly ProcessInfo[] {
+    const stoppedPids = new Set<number>()
     for (;;) {
-      const all = this.#find()
-      const fresh = all.filter(({ pid }) => !frozen.has(pid))
-      if (fresh.length === 0) return all
-      for (const { pid } of fresh) {
-        frozen.add(pid)
-        if (!isGuardian(pid)) send(pid, 'SIGSTOP')
+      const processes = this.#scan()
+      const unstopped = processes.filter(({ pid }) => !stoppedPids.has(pid))
+      if (unstopped.length === 0) return processes
+      for (const { pid } of unstopped) {
+        stoppedPids.add(pid)
+        if (!isWatchdog(pid)) trySignal(pid, 'SIGSTOP')
       }
     }
   }
 
-  #find(): readonly Process[] {
-    const listed = processes()
-    // Without a list, we only find the command, and what is in its group.
-    if (listed.length === 0)
-      return [...this.#known.keys()].flatMap((pid) => nameless(-pid) ?? nameless(pid) ?? [])
-    const all = listed.filter(({ pid }) => pid !== process.pid && pid !== this.#wrapper)
-    for (const { pid, startedAt } of all) {
-      // Another process has this pid now. The kernel reuses a pid only when no session or group still has that number.
-      if (this.#known.has(pid) && this.#known.get(pid) !== startedAt) this.#known.delete(pid)
-      if (inherits(pid, this.#wrapper)) this.#known.set(pid, startedAt)
+  #scan(): readonly ProcessInfo[] {
+    const allProcesses = listProcesses()
+    // Without a process list, only the command and its process group can be found.
+    if (allProcesses.length === 0)
+      return [...this.#startTimeByPid.keys()].flatMap(
+        (pid) => probePid(-pid) ?? probePid(pid) ?? [],
+      )
+    const processes = allProcesses.filter(
+      ({ pid }) => pid !== process.pid && pid !== this.#supervisorPid,
+    )
+    for (const { pid, startedAt } of processes) {
+      // Drop a pid that was reused. The kernel does not reuse the id of a live session or group.
+      if (this.#startTimeByPid.has(pid) && this.#startTimeByPid.get(pid) !== startedAt)
+        this.#startTimeByPid.delete(pid)
+      if (hasMarkerFd(pid, this.#supervisorPid)) this.#startTimeByPid.set(pid, startedAt)
     }
-    for (let before = -1; before !== this.#known.size;) {
-      before = this.#known.size
-      for (const { pid, startedAt, parent, session, group } of all)
-        if ([parent, session, group].some((each) => this.#known.has(each)))
-          this.#known.set(pid, startedAt)
+    for (let previousSize = -1; previousSize !== this.#startTimeByPid.size;) {
+      previousSize = this.#startTimeByPid.size
+      for (const { pid, startedAt, parent, session, group } of processes)
+        if ([parent, session, group].some((each) => this.#startTimeByPid.has(each)))
+          this.#startTimeByPid.set(pid, startedAt)
     }
-    return all.filter(({ pid }) => this.#known.has(pid))
+    return processes.filter(({ pid }) => this.#startTimeByPid.has(pid))
   }
 }
 
-/** Waits until these processes are gone. @param counts whether to wait for a process that still runs */
-async function gone(
-  these: readonly Process[],
-  longestMs: number,
-  counts: (process: Process) => boolean = () => true,
+/**
+ * Polls with exponential backoff until the given processes have exited.
+ *
+ * @param shouldWaitFor - Returns false for a running process that no longer needs to be awaited.
+ */
+async function waitForExit(
+  targets: readonly ProcessInfo[],
+  maxDelayMs: number,
+  shouldWaitFor: (process: ProcessInfo) => boolean = () => true,
 ): Promise<void> {
-  for (
-    let pauseMs = 1, left = these;
-    left.length > 0;
-    pauseMs = Math.min(pauseMs * 1.5, longestMs)
-  ) {
-    await new Promise((resolve) => setTimeout(resolve, pauseMs))
-    left = left.filter((each) => {
-      const now = processOf(each.pid)
-      return now?.startedAt === each.startedAt && counts(now)
+  let remaining = targets
+  for (let delayMs = 1; remaining.length > 0; delayMs = Math.min(delayMs * 1.5, maxDelayMs)) {
+    await new Promise((resolve) => setTimeout(resolve, delayMs))
+    remaining = remaining.filter((each) => {
+      const current = getProcessInfo(each.pid)
+      return current?.startedAt === each.startedAt && shouldWaitFor(current)
     })
   }
 }

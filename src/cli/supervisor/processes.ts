@@ -1,35 +1,41 @@
 /**
- * Lists the processes of this machine.
+ * Lists and inspects the processes of this machine.
  *
- * On Linux it reads /proc and starts no program. Elsewhere it starts `ps`, or PowerShell on Windows (platform.ts says what is missing
- * there). This file imports very little, so that the guardian starts quickly.
+ * Reads /proc on Linux. Runs PowerShell on Windows (see platform.ts for its limitations) and `ps`
+ * elsewhere. Imports are kept minimal, so that the watchdog starts quickly.
  */
 import { lstatSync, readFileSync, readdirSync, readlinkSync } from 'node:fs'
 import { isatty } from 'node:tty'
 import { LINUX, WINDOWS } from '../../backends/shared/platform.ts'
 
-export interface Process {
+export interface ProcessInfo {
   readonly pid: number
-  /** The name of the executable file. The kernel cuts it. */
+  /** The executable name, possibly truncated by the kernel. */
   readonly name: string
   readonly parent: number
   readonly group: number
   readonly session: number
-  /** Tells a process from a later one with the same pid. Clock ticks since the machine started; 0 where unknown. */
+  /** The start time in clock ticks since boot, or 0 if unknown. Guards against pid reuse. */
   readonly startedAt: number
 }
 
-/** The first word of a guardian's command line. The guardians of nested runs recognise each other by it. */
-export const GUARDIAN = 'holdfast-guardian'
+/** The watchdog's process title, by which an outer run recognizes the watchdog of a nested run. */
+export const WATCHDOG_TITLE = 'holdfast-watchdog'
 
-/** The terminal signals the command itself. On Windows, the console always signals all its processes. */
-export const IN_FOREGROUND: boolean = WINDOWS || isatty(0)
+/**
+ * Whether the command shares the supervisor's terminal and receives its signals directly. Always
+ * true on Windows, where the console signals all attached processes.
+ */
+export const SHARES_TERMINAL: boolean = WINDOWS || isatty(0)
 
 /** The flag in /proc/PID/stat that marks a kernel thread. */
-const KERNEL_THREAD = 0x20_00_00
+const KERNEL_THREAD_FLAG = 0x20_00_00
 
-/** @returns undefined if there is no /proc, if the process has ended, or if it belongs to another user */
-export function fromProc<T>(read: () => T): T | undefined {
+/**
+ * Runs a read of /proc. Returns `undefined` if there is no /proc, or if the process has exited or
+ * belongs to another user.
+ */
+export function tryReadProc<T>(read: () => T): T | undefined {
   try {
     return LINUX ? read() : undefined
   } catch {
@@ -37,8 +43,11 @@ export function fromProc<T>(read: () => T): T | undefined {
   }
 }
 
-/** @returns false if the process is gone, or if we may not signal it. Signal 0 only asks for that */
-export function send(pid: number, signal: NodeJS.Signals | 0): boolean {
+/**
+ * Sends a signal, and returns false if the process is gone or permission is denied. Signal 0 only
+ * performs that check.
+ */
+export function trySignal(pid: number, signal: NodeJS.Signals | 0): boolean {
   try {
     return process.kill(pid, signal)
   } catch {
@@ -46,107 +55,120 @@ export function send(pid: number, signal: NodeJS.Signals | 0): boolean {
   }
 }
 
-/** All running processes, without zombies. Empty: a chroot may have no /proc, and the sandbox of a coding agent on a Mac runs no `ps`. */
-export function processes(): Process[] {
-  if (WINDOWS) return fromWindows()
-  if (!LINUX) return fromPs()
-  const entries = fromProc(() => readdirSync('/proc')) ?? []
-  return entries.flatMap((entry) => (/^\d/.test(entry) ? (processOf(Number(entry)) ?? []) : []))
+/**
+ * Lists running processes, excluding zombies. The list is empty if it is unavailable, as in a
+ * chroot without /proc or a macOS sandbox that forbids `ps`.
+ */
+export function listProcesses(): ProcessInfo[] {
+  if (WINDOWS) return listWindowsProcesses()
+  if (!LINUX) return listProcessesWithPs()
+  const entries = tryReadProc(() => readdirSync('/proc')) ?? []
+  return entries.flatMap((entry) =>
+    /^\d/.test(entry) ? (getProcessInfo(Number(entry)) ?? []) : [],
+  )
 }
 
-/** One process, if it runs. */
-export function processOf(pid: number): Process | undefined {
-  if (WINDOWS) return nameless(pid)
+/** Looks up a process by pid. Returns `undefined` if it is not running. */
+export function getProcessInfo(pid: number): ProcessInfo | undefined {
+  if (WINDOWS) return probePid(pid)
   if (!LINUX) {
-    const all = fromPs()
-    return all.length > 0 ? all.find((each) => each.pid === pid) : nameless(pid)
+    const all = listProcessesWithPs()
+    return all.length > 0 ? all.find((each) => each.pid === pid) : probePid(pid)
   }
   const found = readStat(pid)
-  return found && !found.dead ? found : undefined
+  return found && !found.isDead ? found : undefined
 }
 
-/** The start time of a process, even of a zombie. */
-export function startOf(pid: number): number {
+/** Returns the start time of a process, including a zombie, or 0 if it is unknown. */
+export function getProcessStartTime(pid: number): number {
   return (LINUX && readStat(pid)?.startedAt) || 0
 }
 
 /**
- * The command and all its descendants inherit this descriptor, as with flock(1), and the next one. Scripts use the numbers up to 9, and shells
- * take free numbers from 10 on. A Node program closes the descriptors up to 15 when it starts another program. It closes that of flock, too.
+ * The descriptor that marks the command and its descendants, which inherit it as with flock(1). The
+ * next number is reserved for the lifeline.
+ *
+ * Scripts use descriptors up to 9, and shells allocate free ones from 10. A Node program closes
+ * descriptors up to 15 in the children that it spawns, as it does with that of flock(1).
  */
-export const INHERITED = 15
+export const MARKER_FD = 15
 
 /**
- * The descriptors from 3 on that this process was started with: `3>log` of a shell, or the job server of make. Node keeps the lower ones from
- * its children. Call this before a file or a connection is opened.
+ * Lists the descriptors above 2 that this process inherited, such as a shell's `3>log` or make's
+ * job server. Node does not pass the low ones on to children by itself. Call this before opening
+ * any file or connection.
  *
- * Node has some descriptors of its own by now: event queues, and pipes to itself. They have the lowest numbers that were free. So a pipe
- * below all event queues was there before, even if both of its ends are.
+ * Node has already opened event queues and self-pipes, at the lowest free numbers. A pipe numbered
+ * below every event queue was therefore inherited, even if both of its ends are open.
  */
-export function givenDescriptors(): number[] {
-  const open = (fromProc(() => readdirSync('/proc/self/fd')) ?? []).flatMap((entry) => {
+export function listInheritedFds(): number[] {
+  const openFds = (tryReadProc(() => readdirSync('/proc/self/fd')) ?? []).flatMap((entry) => {
     const path = `/proc/self/fd/${entry}`
-    // The mode of the link says whether the descriptor can be read or written. One of them was open for the list only.
+    // The link's mode distinguishes the read end of a pipe from the write end. The descriptor that
+    // listed the directory is already closed, and is skipped.
     return (
-      fromProc(() => ({
+      tryReadProc(() => ({
         fd: Number(entry),
         target: readlinkSync(path),
         mode: lstatSync(path).mode,
       })) ?? []
     )
   })
-  const first = Math.min(
-    ...open.flatMap(({ fd, target }) => (target.startsWith('anon_inode:') ? fd : [])),
+  const firstEventQueueFd = Math.min(
+    ...openFds.flatMap(({ fd, target }) => (target.startsWith('anon_inode:') ? fd : [])),
   )
-  const isOwn = ({ fd, target, mode }: (typeof open)[number]): boolean =>
+  const isOpenedByNode = ({ fd, target, mode }: (typeof openFds)[number]): boolean =>
     target.startsWith('anon_inode:') ||
-    (fd > first &&
+    (fd > firstEventQueueFd &&
       target.startsWith('pipe:') &&
-      open.some((other) => other.fd > first && other.target === target && other.mode !== mode))
-  const isTaken = (fd: number): boolean => fd < 3 || fd === INHERITED || fd === INHERITED + 1
-  return open.filter((each) => !isTaken(each.fd) && !isOwn(each)).map(({ fd }) => fd)
+      openFds.some(
+        (other) => other.fd > firstEventQueueFd && other.target === target && other.mode !== mode,
+      ))
+  const isReserved = (fd: number): boolean => fd < 3 || fd === MARKER_FD || fd === MARKER_FD + 1
+  return openFds.filter((each) => !isReserved(each.fd) && !isOpenedByNode(each)).map(({ fd }) => fd)
 }
 
 /**
- * The descriptor is open on a file that is different for each wrapper. It must not be the folder above that file: a command in a chroot
- * could escape through it.
+ * Returns the file that the marker descriptor refers to, which is unique to a supervisor. It must
+ * not be a directory, through which a command could escape a chroot.
  */
-export function inheritedFile(wrapper: number): string {
-  return `/proc/${wrapper}/stat`
+export function getMarkerPath(supervisorPid: number): string {
+  return `/proc/${supervisorPid}/stat`
 }
 
-/** Whether `pid` still has the descriptor that this wrapper gave to its command. A well-written daemon closes it. */
-export function inherits(pid: number, wrapper: number): boolean {
-  // When the wrapper is dead, the kernel may add: (deleted).
+/** Whether a process still has the given supervisor's marker descriptor. Daemons close it. */
+export function hasMarkerFd(pid: number, supervisorPid: number): boolean {
+  // The kernel may append " (deleted)" after the supervisor has exited.
   return (
-    fromProc(() => readlinkSync(`/proc/${pid}/fd/${INHERITED}`))?.split(' ')[0] ===
-    inheritedFile(wrapper)
+    tryReadProc(() => readlinkSync(`/proc/${pid}/fd/${MARKER_FD}`))?.split(' ')[0] ===
+    getMarkerPath(supervisorPid)
   )
 }
 
-export function isGuardian(pid: number): boolean {
+export function isWatchdog(pid: number): boolean {
   return (
-    fromProc(() => readFileSync(`/proc/${pid}/cmdline`, 'latin1'))?.startsWith(`${GUARDIAN}\0`) ??
-    false
+    tryReadProc(() => readFileSync(`/proc/${pid}/cmdline`, 'latin1'))?.startsWith(
+      `${WATCHDOG_TITLE}\0`,
+    ) ?? false
   )
 }
 
 /** Parses `pid (name) state parent group session …`. The name may contain any character. */
-function readStat(pid: number): (Process & { readonly dead: boolean }) | undefined {
-  const text = fromProc(() => readFileSync(`/proc/${pid}/stat`, 'latin1'))
-  if (text === undefined) return undefined
-  const nameEnd = text.lastIndexOf(')')
-  const name = text.slice(text.indexOf('(') + 1, nameEnd)
-  const [state, ...numbers] = text.slice(nameEnd + 2).split(' ')
+function readStat(pid: number): (ProcessInfo & { readonly isDead: boolean }) | undefined {
+  const statLine = tryReadProc(() => readFileSync(`/proc/${pid}/stat`, 'latin1'))
+  if (statLine === undefined) return undefined
+  const nameEnd = statLine.lastIndexOf(')')
+  const name = statLine.slice(statLine.indexOf('(') + 1, nameEnd)
+  const [state, ...numbers] = statLine.slice(nameEnd + 2).split(' ')
   const [parent = 0, group = 0, session = 0, , , flags = 0] = numbers.map(Number)
-  if ((flags & KERNEL_THREAD) !== 0) return undefined
-  // The first thread of a process can be dead while others still run.
-  const dead = (state === 'Z' || state === 'X') && Number(numbers[16]) <= 1
-  return { pid, name, parent, group, session, startedAt: Number(numbers[18]), dead }
+  if ((flags & KERNEL_THREAD_FLAG) !== 0) return undefined
+  // The main thread can be a zombie while other threads are still running.
+  const isDead = (state === 'Z' || state === 'X') && Number(numbers[16]) <= 1
+  return { pid, name, parent, group, session, startedAt: Number(numbers[18]), isDead }
 }
 
-/** macOS uses this. It is exported for a test. */
-export function fromPs(): Process[] {
+/** Lists processes with `ps`, as on macOS. Exported for tests. */
+export function listProcessesWithPs(): ProcessInfo[] {
   const { spawnSync } = process.getBuiltinModule('node:child_process')
   const { stdout } = spawnSync('ps', ['-A', '-o', 'pid=,ppid=,pgid=,stat=,comm='], {
     encoding: 'utf8',
@@ -165,45 +187,55 @@ export function fromPs(): Process[] {
   })
 }
 
-/** PowerShell takes half a second to start, and runs only when a command has to be ended. */
-const LIST_WINDOWS = {
+/**
+ * Commands that list processes on Windows, in order of preference. PowerShell takes half a second
+ * to start, so they run only when a command has to be terminated.
+ */
+const WINDOWS_LIST_COMMANDS = {
   powershell: [
     '-NoProfile',
     '-Command',
     'Get-CimInstance Win32_Process | ForEach-Object { "$($_.ParentProcessId) $($_.ProcessId) $($_.CreationDate.Ticks)" }',
   ],
-  // The fallback if there is no PowerShell. Not every Windows lets it report start times.
+  // Start times are omitted, because not every Windows version lets wmic report them.
   wmic: ['path', 'Win32_Process', 'get', 'ParentProcessId,ProcessId'],
 }
 
 /**
- * Windows still lists the pid of a parent that has ended, and may give that pid to another process. So a process that is older than its
- * listed parent is not its child. If the parent is gone, the start time of this process is used instead.
+ * Lists processes on Windows, which keeps reporting a dead parent's pid even after that pid is
+ * reused. A process that is older than its reported parent is therefore treated as having none. If
+ * the parent is gone, the start time of the current process is used for the comparison.
  */
-function fromWindows(): Process[] {
+function listWindowsProcesses(): ProcessInfo[] {
   const { spawnSync } = process.getBuiltinModule('node:child_process')
-  for (const [command, words] of Object.entries(LIST_WINDOWS)) {
-    const { stdout } = spawnSync(command, words, { encoding: 'latin1', windowsHide: true })
+  for (const [command, args] of Object.entries(WINDOWS_LIST_COMMANDS)) {
+    const { stdout } = spawnSync(command, args, { encoding: 'latin1', windowsHide: true })
     const found = [...(stdout ?? '').replaceAll('\0', '').matchAll(/^(\d+) +(\d+) *(\d*)/gm)].map(
       ([, ...each]) => each.map(Number),
     )
-    const startedAt = new Map(found.map(([, pid, at]) => [pid, at]))
-    const own = startedAt.get(process.pid) ?? 0
+    const startTimeByPid = new Map(found.map(([, pid, startTime]) => [pid, startTime]))
+    const selfStartTime = startTimeByPid.get(process.pid) ?? 0
     if (found.length > 0)
-      return found.map(([parent = 0, pid = 0, at = 0]) =>
-        withParent(pid, at < (startedAt.get(parent) ?? own) ? 0 : parent),
+      return found.map(([parent = 0, pid = 0, startTime = 0]) =>
+        createMinimalInfo(
+          pid,
+          startTime < (startTimeByPid.get(parent) ?? selfStartTime) ? 0 : parent,
+        ),
       )
   }
   return []
 }
 
-/** A process of which only the pid is known, if it runs. A negative pid is a process group, as for kill(2). */
-export function nameless(pid: number): Process | undefined {
-  return send(pid, 0)
-    ? { ...withParent(pid, 0), name: 'a process', session: Math.abs(pid) }
+/**
+ * Checks with signal 0 whether a process exists, and returns a minimal record if so. A negative pid
+ * denotes a process group, as in kill(2).
+ */
+export function probePid(pid: number): ProcessInfo | undefined {
+  return trySignal(pid, 0)
+    ? { ...createMinimalInfo(pid, 0), name: 'a process', session: Math.abs(pid) }
     : undefined
 }
 
-function withParent(pid: number, parent: number): Process {
+function createMinimalInfo(pid: number, parent: number): ProcessInfo {
   return { pid, name: '', parent, group: pid, session: pid, startedAt: 0 }
 }

@@ -1,4 +1,7 @@
-/** Runs a command under a lease. If the lease is lost, the command is gone before anyone else can hold the lock. */
+/**
+ * Supervises a command under a lease. If the lease cannot be renewed, the command is killed before
+ * another client can acquire the lock.
+ */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HoldfastEvents } from '../../core/events.ts'
@@ -6,39 +9,40 @@ import type { LeaseHandle, Lease } from '../../core/lease.ts'
 import { clean, seconds, stopwatch } from '../../util/format.ts'
 import { codeOf, messageOf } from '../../util/error-info.ts'
 import { machineMs } from '../../runtime/runtime.ts'
-import type { Ending } from '../exit.ts'
-import { EXIT, ExitError } from '../exit.ts'
-import type { Event } from '../output.ts'
-import { mention, say } from '../output.ts'
-import { tellOfWait } from '../wait-progress.ts'
-import { Child } from './child.ts'
-import type { Deadline } from './kill-timer.ts'
-import { Countdown, clocksOf } from './kill-timer.ts'
-import { Guard } from './watchdog-client.ts'
-import { stopSelf } from './signals.ts'
-import { watchStandstill } from './pause-detector.ts'
+import type { ExitStatus } from '../exit.ts'
+import { EXIT_CODE, ExitError } from '../exit.ts'
+import type { CliEvent } from '../output.ts'
+import { logDebug, logInfo } from '../output.ts'
+import { reportWaitProgress } from '../wait-progress.ts'
+import { ChildCommand } from './child.ts'
+import type { KillDeadline } from './kill-timer.ts'
+import { KillTimer, selectClocks } from './kill-timer.ts'
+import { WatchdogClient } from './watchdog-client.ts'
+import { suspendSelf } from './signals.ts'
+import { startPauseDetector } from './pause-detector.ts'
 import type { Task } from './task.ts'
 
-/** Pause between two checks whether a command that was asked to end still has running processes. */
-const LOOK_MS = 20
-/** Most processes that a command leaves running end sooner. Then nothing is printed. */
-const LEFT_SILENT_MS = 2000
+/** How often to check whether the processes of a terminated command have exited. */
+const POLL_INTERVAL_MS = 20
+/** The delay before reporting processes that outlive the command. Most exit sooner. */
+const DESCENDANT_NOTICE_DELAY_MS = 2000
 
 /**
- * Waits in a queue, runs the command when it holds, and releases.
+ * Acquires the lock, runs the command, and releases the lock.
  *
- * @returns how the command ended, or the signal that ended the wait
- * @throws ExitError 69: the lease was lost before the start;  79: it was lost later, and the command was ended;  126, 127: the command could
- *   not be started. And the errors of `acquire`
+ * @returns The command's exit status, or the signal that aborted the acquisition.
+ * @throws ExitError with code 69 if the lease was lost before the command started, 79 if it was
+ *   lost later, and 126 or 127 if the command could not be spawned.
+ * @throws Any error from `acquire`.
  */
-export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): Promise<Ending> {
-  const { name, backend, signals, quiet } = task
-  const stopTelling = quiet ? () => {} : tellOfWait()
-  const settled = watchStandstill()
-  const guard = new Guard(backend)
+export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): Promise<ExitStatus> {
+  const { name, backend, signals, isQuiet } = task
+  const stopProgress = isQuiet ? () => {} : reportWaitProgress()
+  const waitOutRecentPause = startPauseDetector()
+  const watchdog = new WatchdogClient(backend)
   let lease: LeaseHandle | undefined
   try {
-    lease = (await acquire().finally(stopTelling)) as LeaseHandle
+    lease = (await acquire().finally(stopProgress)) as LeaseHandle
     const { fencingToken, mode, waitedMs, remainingMs } = lease
     const event = {
       type: 'lock.acquired',
@@ -48,176 +52,189 @@ export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): P
       waitedMs,
       ttlMs: remainingMs,
     }
-    mention(
-      `acquired "${clean(name)}" after ${seconds(waitedMs)}, fence ${fencingToken}, wrapper pid ${process.pid}`,
+    logDebug(
+      `acquired "${clean(name)}" after ${seconds(waitedMs)}, fencing token ${fencingToken}, supervisor pid ${process.pid}`,
       event,
     )
-    await settled()
-    return await hold(task, lease, guard)
+    await waitOutRecentPause()
+    return await superviseCommand(task, lease, watchdog)
   } catch (error) {
-    if (signals.interruption.aborted && error === signals.interruption.reason)
+    if (signals.abortSignal.aborted && error === signals.abortSignal.reason)
       return { signal: error as NodeJS.Signals }
     if (codeOf(error) !== 'LEASE_LOST') throw error
     throw new ExitError(
-      EXIT.unavailable,
+      EXIT_CODE.unavailable,
       `"${clean(name)}" was lost before the command was started`,
     )
   } finally {
-    if (lease) await signals.unlessHurried(lease.release())
-    guard.tell({ isDone: true })
+    if (lease) await signals.awaitCleanup(lease.release())
+    watchdog.update({ isDone: true })
   }
 }
 
-async function hold(task: Task, lease: LeaseHandle, guard: Guard): Promise<Ending> {
+async function superviseCommand(
+  task: Task,
+  lease: LeaseHandle,
+  watchdog: WatchdogClient,
+): Promise<ExitStatus> {
   const { name, signal, signals, ttlMs } = task
-  const about = { name, fencingToken: String(lease.fencingToken) }
+  const eventFields = { name, fencingToken: String(lease.fencingToken) }
   if (task.everyMs !== undefined) lease.entry.beginJob()
-  let isAsked = false
-  /** Why the last renewal failed. */
-  let doubt = ''
-  const ask = (why: string, event: Event): void => {
-    isAsked = true
-    say(`${why}; the command is asked to end (${signal})`, { ...about, ...event })
+  let hasSentSignal = false
+  /** The error of the last failed renewal, formatted as a suffix for log messages. */
+  let renewErrorSuffix = ''
+  const terminateCommand = (reason: string, event: CliEvent): void => {
+    hasSentSignal = true
+    logInfo(`${reason}; sending ${signal} to the command`, { ...eventFields, ...event })
     child.tree.signal(signal)
   }
-  const countdown = new Countdown(clocksOf(task.backend.kind), {
-    ask(killInMs) {
-      // So the guardian does not ask, too.
+  const killTimer = new KillTimer(selectClocks(task.backend.kind), {
+    terminate(killInMs) {
+      // Move the watchdog's signal to the kill time, so that the command is signalled only once.
       const killAt = machineMs() + killInMs
-      guard.tell({ askAt: killAt, killAt })
-      const why = `"${clean(name)}" was not renewed in time${doubt}, and its lease ends in ${seconds(killInMs)}`
-      ask(why, { type: 'lock.at_risk', killInMs })
+      watchdog.update({ terminateAt: killAt, killAt })
+      const reason = `"${clean(name)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${seconds(killInMs)}`
+      terminateCommand(reason, { type: 'lock.at_risk', killInMs })
     },
     kill: () => void child.tree.kill(),
   })
-  const deadline = (): Deadline => {
+  const computeDeadline = (): KillDeadline => {
     const killAt = machineMs() + lease.remainingMs
-    return { askAt: killAt - graceMs, killAt }
+    return { terminateAt: killAt - graceMs, killAt }
   }
-  // A command needs a longer lease than a function: it must have time to end before the lease expires.
+  // Renew if much of the TTL is already used, so that the command has a full grace period.
   if (lease.remainingMs < (7 / 12) * ttlMs) await lease.renew()
-  /** The time between asking the command to end and killing it. A server may give less than the ttl. */
+  /** The time between the termination signal and KILL. A server may grant less than the TTL. */
   const graceMs = Math.min(ttlMs / 4, lease.remainingMs / 3)
-  await guard.start({ ...deadline(), signal })
+  await watchdog.start({ ...computeDeadline(), signal })
   lease.assertHeld()
-  signals.interruption.throwIfAborted()
-  countdown.set(deadline())
-  // This starts a process of its own. If Ctrl-Z stopped that process before it runs, we would wait for it forever. So it starts before the
-  // command, which may stop itself at once.
-  signals.forwardTo((received, isShared) => {
+  signals.abortSignal.throwIfAborted()
+  killTimer.set(computeDeadline())
+  // This spawns the signal probe, and would block forever if Ctrl-Z stopped the probe before exec.
+  // It must therefore precede the command, which may stop its process group immediately.
+  signals.forwardTo((received, wasBroadcast) => {
     if (received === 'SIGTSTP') {
-      // Nobody renews the lease meanwhile, so the guardian ends the command at the deadline.
-      say(
-        `stopping; "${clean(name)}" is held for ${stopwatch(lease.remainingMs)} more, then the command is ended`,
+      // Renewals pause while this process is stopped, so the watchdog enforces the deadline.
+      logInfo(
+        `stopping; "${clean(name)}" is held for ${stopwatch(lease.remainingMs)} more, then the command is terminated`,
       )
-      child.forward(received, isShared)
-      return stopSelf()
+      child.forward(received, wasBroadcast)
+      return suspendSelf()
     }
-    // If we were continued too late, the command must not continue: the lock no longer protects it.
-    countdown.look()
-    if (received !== 'SIGCONT' || !countdown.over) child.forward(received, isShared)
+    // Do not resume the command after the deadline, because the lock no longer protects it.
+    killTimer.check()
+    if (received !== 'SIGCONT' || !killTimer.isExpired) child.forward(received, wasBroadcast)
   })
-  const child = new Child(task, lease, guard.lifeline, (self) => guard.tell({ child: self }))
-  countdown.run()
+  const child = new ChildCommand(task, lease, watchdog.lifeline, (identity) =>
+    watchdog.update({ child: identity }),
+  )
+  killTimer.schedule()
 
-  const doubted = (message: unknown): void => {
-    const event = message as HoldfastEvents['holdfast:suspended']
+  const handleSuspended = (payload: unknown): void => {
+    const event = payload as HoldfastEvents['holdfast:suspended']
     if (event.fencingToken === lease.fencingToken && event.name === name)
-      doubt = ` (${clean(messageOf(event.error))})`
+      renewErrorSuffix = ` (${clean(messageOf(event.error))})`
   }
-  const renewed = (message: unknown): void => {
-    const event = message as HoldfastEvents['holdfast:renew']
+  const handleRenew = (payload: unknown): void => {
+    const event = payload as HoldfastEvents['holdfast:renew']
     if (event.fencingToken !== lease.fencingToken || event.name !== name) return
-    doubt = ''
-    mention(`renewed "${clean(name)}"`, {
+    renewErrorSuffix = ''
+    logDebug(`renewed "${clean(name)}"`, {
       type: 'lock.renewed',
-      ...about,
+      ...eventFields,
       ttlMs: event.remainingMs,
     })
-    // A renewal that came too late changes nothing: the command may have stopped halfway, so it must not look successful. Otherwise:
-    // 1. we are stopped;  2. the guardian asks the command to end;  3. we go on, and renew;  4. it exits with 0, half done.
-    if (countdown.over) return
-    countdown.set(deadline())
-    guard.tell(deadline())
+    // Ignore a renewal after the deadline. The watchdog may have signalled the command while this
+    // process was paused, and an interrupted command that exits with 0 must not count as a success.
+    if (killTimer.isExpired) return
+    killTimer.set(computeDeadline())
+    watchdog.update(computeDeadline())
   }
-  subscribe('holdfast:suspended', doubted)
-  subscribe('holdfast:renew', renewed)
-  const unlisten = [
-    () => unsubscribe('holdfast:suspended', doubted),
-    () => unsubscribe('holdfast:renew', renewed),
+  subscribe('holdfast:suspended', handleSuspended)
+  subscribe('holdfast:renew', handleRenew)
+  const listenerRemovers = [
+    () => unsubscribe('holdfast:suspended', handleSuspended),
+    () => unsubscribe('holdfast:renew', handleRenew),
     lease.on('lost', () => {
-      countdown.set({ askAt: 0, killAt: 0 })
-      countdown.run()
+      killTimer.set({ terminateAt: 0, killAt: 0 })
+      killTimer.schedule()
     }),
-    lease.on('release-requested', (by = 'somebody') =>
-      ask(`${by} asks for "${clean(name)}"`, { type: 'lock.release_requested', by }),
+    lease.on('release-requested', (by = 'another client') =>
+      terminateCommand(`${by} requested the release of "${clean(name)}"`, {
+        type: 'lock.release_requested',
+        by,
+      }),
     ),
   ]
 
   try {
-    const ending = await child.ended
-    const sent = (): NodeJS.Signals | undefined => signals.endedBy ?? (isAsked ? signal : undefined)
-    const before = sent()
-    if (!task.untilExit && !countdown.over) {
-      if (before) child.endOtherGroups(before)
-      await outlived(child, name)
+    const status = await child.exited
+    const getSentSignal = (): NodeJS.Signals | undefined =>
+      signals.terminationSignal ?? (hasSentSignal ? signal : undefined)
+    const signalBeforeExit = getSentSignal()
+    if (!task.ignoresDescendants && !killTimer.isExpired) {
+      if (signalBeforeExit) child.signalOtherGroups(signalBeforeExit)
+      await waitForDescendants(child, name)
     }
-    if (countdown.over) {
-      // The countdown kills what does not end by itself. Processes that the command left running get the same time as the command.
-      await signals.unlessHurried(ended(child))
+    if (killTimer.isExpired) {
+      // Descendants get the same grace period as the command. The kill timer then kills the rest.
+      await signals.awaitCleanup(waitForTreeExit(child))
       await child.tree.kill()
       throw new ExitError(
-        EXIT.lost,
-        `${lossText(lease) ?? `the lease on "${clean(name)}" was not renewed in time`}; the command was ended`,
+        EXIT_CODE.leaseLost,
+        `${getLossMessage(lease) ?? `the lease on "${clean(name)}" was not renewed in time`}; the command was terminated`,
       )
     }
-    countdown.stop()
-    // A signal that came after the end of the command has ended the processes that it left at work.
-    const isDone = 'code' in ending && ending.code === 0 && sent() === before
-    if (isDone && task.everyMs !== undefined) lease.entry.succeed(task.everyMs)
+    killTimer.stop()
+    // A signal after the command exited has interrupted its descendants, so the job is incomplete.
+    const isSuccess = 'code' in status && status.code === 0 && getSentSignal() === signalBeforeExit
+    if (isSuccess && task.everyMs !== undefined) lease.entry.succeed(task.everyMs)
     else if (task.everyMs !== undefined) {
-      const how = 'code' in ending ? `exit code ${ending.code}` : ending.signal
-      say(`"${clean(name)}" is not done (${how}), so the next call runs it again`, {
+      const cause = 'code' in status ? `exit code ${status.code}` : status.signal
+      logInfo(`"${clean(name)}" is not done (${cause}), so the next call runs it again`, {
         type: 'job.failed',
-        ...about,
-        ...ending,
+        ...eventFields,
+        ...status,
       })
     }
-    const outcome = await signals.unlessHurried(lease.release())
-    // Sometimes only the reply to the release tells us.
-    if (lossText(lease) !== undefined)
-      throw new ExitError(EXIT.lost, `"${clean(name)}" was lost before the command ended`)
-    const event = { type: 'lock.released', ...about, outcome }
-    const unless = 'if the server stays away, it is free when its lease expires'
-    if (outcome === 'gone') say(`"${clean(name)}" is not released yet; ${unless}`, event)
-    else if (outcome) mention(`released "${clean(name)}"`, event)
-    return ending
+    const outcome = await signals.awaitCleanup(lease.release())
+    // A loss may be discovered only from the reply to the release.
+    if (getLossMessage(lease) !== undefined)
+      throw new ExitError(EXIT_CODE.leaseLost, `"${clean(name)}" was lost before the command ended`)
+    const event = { type: 'lock.released', ...eventFields, outcome }
+    const consequence = 'if the server stays unavailable, the lock is freed when its lease expires'
+    if (outcome === 'gone') logInfo(`"${clean(name)}" is not released yet; ${consequence}`, event)
+    else if (outcome) logDebug(`released "${clean(name)}"`, event)
+    return status
   } finally {
-    for (const end of unlisten) end()
-    countdown.stop()
+    for (const remove of listenerRemovers) remove()
+    killTimer.stop()
   }
 }
 
-/** Waits for the processes that the command left running. As with flock(1), they keep the lock. If it is lost, they are ended. */
-async function outlived({ tree }: Child, name: string): Promise<void> {
+/**
+ * Waits for descendants that outlive the command. As with flock(1), they keep the lock held, and
+ * they are terminated if the lease is lost.
+ */
+async function waitForDescendants({ tree }: ChildCommand, name: string): Promise<void> {
   const timer = setTimeout(() => {
-    const [first, ...others] = tree.left
+    const [first, ...others] = tree.remaining
     if (!first) return
-    const what = `${clean(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
-    say(
-      `the command has ended, but left ${what} running. "${clean(name)}" is held until that ends, too. ` +
-        'Ctrl-C ends it; --no-wait-children does not wait for it',
+    const summary = `${clean(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
+    logInfo(
+      `the command exited, but left ${summary} running. "${clean(name)}" stays held while descendants run. ` +
+        'Press Ctrl-C to terminate them, or use --no-wait-children',
     )
-  }, LEFT_SILENT_MS)
-  await tree.outlived()
+  }, DESCENDANT_NOTICE_DELAY_MS)
+  await tree.waitForRemaining()
   clearTimeout(timer)
 }
 
-async function ended({ tree }: Child): Promise<void> {
-  while (tree.alive) await sleep(LOOK_MS)
+async function waitForTreeExit({ tree }: ChildCommand): Promise<void> {
+  while (tree.isAlive) await sleep(POLL_INTERVAL_MS)
 }
 
-/** Why the lease was lost; `undefined`: it was not. */
-function lossText({ loss }: LeaseHandle): string | undefined {
+/** Returns why the lease was lost, or `undefined` if it was not. */
+function getLossMessage({ loss }: LeaseHandle): string | undefined {
   return loss && clean(loss.message).replace(/\.$/, '')
 }

@@ -1,56 +1,61 @@
 /**
- * Tells whether a signal that has reached us has reached the command as well.
+ * Detects whether a signal that the supervisor received was also delivered to the command.
  *
- * `kill` sends a signal to one process, a terminal to a process group, and systemd to all processes of a service. Nobody can see which
- * signals another process has had. So a process that does nothing runs beside the command. Whatever is sent to everybody ends it, and its
- * parent hears by which signal.
+ * `kill` signals one process, a terminal signals a process group, and systemd signals a whole
+ * service. A process cannot observe another's signals, so an idle probe process runs beside the
+ * command. A broadcast signal kills the probe, and its exit status reveals the signal.
  */
 import { spawn } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { IN_FOREGROUND } from './processes.ts'
+import { SHARES_TERMINAL } from './processes.ts'
 
 /**
- * A sender that goes from one process to the next reaches all within milliseconds. This is longer, because a script may know only us and the
- * command. Then most commands have ended by now.
+ * How long to wait for the probe to die. A broadcast reaches all processes within milliseconds. The
+ * window is longer because a script may signal only the supervisor and the command; most commands
+ * exit within it, and then need no second signal.
  */
-const NOTICE_MS = 1000
-const LOOK_MS = 10
+const BROADCAST_WINDOW_MS = 1000
+const POLL_INTERVAL_MS = 10
 
-export class Witness {
-  /** When it was ended by which signal. */
-  readonly #endedAt = new Map<NodeJS.Signals, number>()
+export class SignalProbe {
+  /** When each signal last killed the probe. */
+  readonly #killedAtBySignal = new Map<NodeJS.Signals, number>()
 
   constructor() {
-    this.#start()
+    this.#spawn()
   }
 
-  /** Whether everybody got the signal that we have just heard. @param isOver the answer is no longer needed */
-  async saw(signal: NodeJS.Signals, isOver: () => boolean): Promise<boolean> {
-    const heardAt = realRuntime.monotonicMs()
-    while (realRuntime.monotonicMs() - heardAt < NOTICE_MS && !isOver()) {
-      if (heardAt - (this.#endedAt.get(signal) ?? -Infinity) < NOTICE_MS)
-        return this.#endedAt.delete(signal)
-      await sleep(LOOK_MS)
+  /**
+   * Resolves to whether a signal that just arrived also killed the probe.
+   *
+   * @param isCancelled - Returns true once the result is no longer needed.
+   */
+  async wasBroadcast(signal: NodeJS.Signals, isCancelled: () => boolean): Promise<boolean> {
+    const receivedAt = realRuntime.monotonicMs()
+    while (realRuntime.monotonicMs() - receivedAt < BROADCAST_WINDOW_MS && !isCancelled()) {
+      if (receivedAt - (this.#killedAtBySignal.get(signal) ?? -Infinity) < BROADCAST_WINDOW_MS)
+        return this.#killedAtBySignal.delete(signal)
+      await sleep(POLL_INTERVAL_MS)
     }
     return false
   }
 
-  #start(): void {
-    // It ends with us, because then its input ends.
-    const witness = spawn('cat', {
+  #spawn(): void {
+    // The probe exits with the supervisor, because its stdin then reaches EOF.
+    const probe = spawn('cat', {
       cwd: '/',
       env: { PATH: process.env['PATH'] },
       stdio: ['pipe', 'ignore', 'ignore'],
-      detached: !IN_FOREGROUND,
+      detached: !SHARES_TERMINAL,
     })
-    witness.unref()
-    // A container may have no `cat`. Then only the end of the command shows that it got the signal.
-    witness.on('error', () => {})
-    witness.once('exit', (_, signal) => {
+    probe.unref()
+    // A container may lack `cat`. Signals are then forwarded unless the command exits first.
+    probe.on('error', () => {})
+    probe.once('exit', (_, signal) => {
       if (signal === null) return
-      this.#endedAt.set(signal, realRuntime.monotonicMs())
-      this.#start()
+      this.#killedAtBySignal.set(signal, realRuntime.monotonicMs())
+      this.#spawn()
     })
   }
 }

@@ -1,116 +1,122 @@
-/** Handles signals to this process. Each signal works in every phase, but its meaning changes. */
+/** Handles the signals that the supervisor receives. */
 import { basename } from 'node:path'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { WINDOWS } from '../../backends/shared/platform.ts'
-import { IN_FOREGROUND, send } from './processes.ts'
-import { Witness } from './signal-probe.ts'
+import { SHARES_TERMINAL, trySignal } from './processes.ts'
+import { SignalProbe } from './signal-probe.ts'
 
-/** They ask a process to end. */
-const ENDING: readonly NodeJS.Signals[] = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT']
-const OTHERS = ['SIGUSR1', 'SIGUSR2', 'SIGCONT', 'SIGTSTP'] as const
-/** These stop a process and continue it. They must be forwarded at once, and a second one changes nothing. */
-const OF_JOBS: readonly NodeJS.Signals[] = ['SIGCONT', 'SIGTSTP']
-
-/**
- * A signal that is repeated within this time counts once. timeout(1) signals its child and then the group. npm forwards a Ctrl-C that the
- * terminal has already sent to all.
- */
-const SAME_MS = 200
+const TERMINATION_SIGNALS: readonly NodeJS.Signals[] = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT']
+const OTHER_SIGNALS = ['SIGUSR1', 'SIGUSR2', 'SIGCONT', 'SIGTSTP'] as const
+/** Stop and continue signals. They are idempotent, and must be forwarded without delay. */
+const JOB_CONTROL_SIGNALS: readonly NodeJS.Signals[] = ['SIGCONT', 'SIGTSTP']
 
 /**
- * After a signal, the release still has this long. Otherwise: 1. a job has just ended by itself;  2. a deploy signals us, and we exit in the
- * middle of the release;  3. the server never hears that the job is done, so it is done again.
+ * Repeats of a signal within this window count as one. timeout(1) signals its child and then the
+ * group, and npm forwards a Ctrl-C that the terminal has already delivered.
  */
-const LAST_MS = 1000
-
-/** @param isShared the command got the signal, too */
-type Forward = (signal: NodeJS.Signals, isShared: boolean) => void
+const DEDUPE_WINDOW_MS = 200
 
 /**
- * Before the command runs, a signal such as INT or TERM ends the waiting. While the command runs, signals are forwarded to it. After its
- * end, a signal makes us exit without waiting for the server.
+ * How long a release may continue after a termination signal. Exiting immediately could lose the
+ * completion record of a job that has just succeeded, and the job would run again.
  */
-export class Signals {
-  /** The first signal of any phase that asked us to end. */
-  endedBy: NodeJS.Signals | undefined
-  readonly #interruption = new AbortController()
-  readonly #listener = (signal: NodeJS.Signals): void => this.#hear(signal)
-  #hurry = (): void => {}
-  readonly #hurried = new Promise<undefined>((resolve) => (this.#hurry = () => resolve(undefined)))
-  readonly #heardAt = new Map<NodeJS.Signals, number>()
-  #isLeaving = false
-  #forward: Forward | undefined
-  #witness: Witness | undefined
+const CLEANUP_GRACE_MS = 1000
+
+/** @param wasBroadcast - Whether the sender also delivered the signal to the command. */
+type SignalForwarder = (signal: NodeJS.Signals, wasBroadcast: boolean) => void
+
+/**
+ * Handles signals according to the current phase:
+ * - While waiting for the lock, a termination signal aborts the acquisition.
+ * - While the command runs, signals are forwarded to it.
+ * - During cleanup, a termination signal limits the wait for the server.
+ */
+export class SignalHandler {
+  /** The first termination signal that was received, in any phase. */
+  terminationSignal: NodeJS.Signals | undefined
+  readonly #abortController = new AbortController()
+  readonly #listener = (signal: NodeJS.Signals): void => this.#handleSignal(signal)
+  #abandonCleanup = (): void => {}
+  readonly #cleanupAbandoned = new Promise<undefined>(
+    (resolve) => (this.#abandonCleanup = () => resolve(undefined)),
+  )
+  readonly #receivedAtBySignal = new Map<NodeJS.Signals, number>()
+  #isCleaningUp = false
+  #forward: SignalForwarder | undefined
+  #probe: SignalProbe | undefined
 
   constructor() {
-    for (const signal of [...ENDING, ...OTHERS])
-      process.on(signal, signal === 'SIGHUP' && underNohup() ? () => {} : this.#listener)
+    for (const signal of [...TERMINATION_SIGNALS, ...OTHER_SIGNALS])
+      process.on(signal, signal === 'SIGHUP' && isUnderNohup() ? () => {} : this.#listener)
   }
 
-  /** Aborted when a signal ends the waiting. The reason is that signal. */
-  get interruption(): AbortSignal {
-    return this.#interruption.signal
+  /** Aborts if a termination signal arrives in the waiting phase. Its reason is the signal name. */
+  get abortSignal(): AbortSignal {
+    return this.#abortController.signal
   }
 
-  /** From now on, signals end the waiting again. */
-  wait(): void {
+  /** Returns to the waiting phase, in which a termination signal aborts the acquisition. */
+  resumeWaiting(): void {
     this.#forward = undefined
-    this.#isLeaving = false
+    this.#isCleaningUp = false
   }
 
-  /** From now on, signals are forwarded to the command. */
-  forwardTo(forward: Forward): void {
+  /** Enters the running phase, in which signals are passed to `forward`. */
+  forwardTo(forward: SignalForwarder): void {
     this.#forward = forward
-    if (!WINDOWS) this.#witness ??= new Witness()
+    if (!WINDOWS) this.#probe ??= new SignalProbe()
   }
 
   /**
-   * Waits for the work that is left after the command has ended. A signal ends this wait a moment later, but it does not change the exit
-   * code: that is still the command's.
+   * Enters the cleanup phase and awaits `cleanup`. Resolves to `undefined` shortly after a
+   * termination signal, which does not override the command's exit code.
    */
-  unlessHurried<T>(work: Promise<T>): Promise<T | undefined> {
+  awaitCleanup<T>(cleanup: Promise<T>): Promise<T | undefined> {
     this.#forward = undefined
-    this.#isLeaving = true
-    return Promise.race([work, this.#hurried])
+    this.#isCleaningUp = true
+    return Promise.race([cleanup, this.#cleanupAbandoned])
   }
 
-  #hear(signal: NodeJS.Signals): void {
+  #handleSignal(signal: NodeJS.Signals): void {
     const now = realRuntime.monotonicMs()
-    const isRepeated = now - (this.#heardAt.get(signal) ?? -Infinity) < SAME_MS
-    this.#heardAt.set(signal, now)
-    const isEnding = ENDING.includes(signal)
-    if (isEnding) this.endedBy ??= signal
-    // The terminal has sent Ctrl-Z to the command, too.
-    if (this.#forward && OF_JOBS.includes(signal))
-      return this.#forward(signal, signal === 'SIGTSTP' && IN_FOREGROUND)
-    if (signal === 'SIGTSTP') return stopSelf()
+    const isRepeated = now - (this.#receivedAtBySignal.get(signal) ?? -Infinity) < DEDUPE_WINDOW_MS
+    this.#receivedAtBySignal.set(signal, now)
+    const isTermination = TERMINATION_SIGNALS.includes(signal)
+    if (isTermination) this.terminationSignal ??= signal
+    // A terminal delivers Ctrl-Z to the command directly.
+    if (this.#forward && JOB_CONTROL_SIGNALS.includes(signal))
+      return this.#forward(signal, signal === 'SIGTSTP' && SHARES_TERMINAL)
+    if (signal === 'SIGTSTP') return suspendSelf()
     if (isRepeated) return
     if (this.#forward) return void this.#forwardOnce(signal, this.#forward)
-    if (!isEnding) return
-    if (this.#isLeaving) return void setTimeout(this.#hurry, LAST_MS)
-    if (!this.interruption.aborted) return this.#interruption.abort(signal)
-    // This is the second signal. The server does not answer, and the user does not want to wait for it.
+    if (!isTermination) return
+    if (this.#isCleaningUp) return void setTimeout(this.#abandonCleanup, CLEANUP_GRACE_MS)
+    if (!this.abortSignal.aborted) return this.#abortController.abort(signal)
+    // A second signal means that the user will not wait for an unresponsive server. Die by it.
     process.removeListener(signal, this.#listener)
-    send(process.pid, signal)
+    trySignal(process.pid, signal)
   }
 
-  /** The command may get the same signal from its sender, before us or after us. Many programs take a second one for "give up at once". */
-  async #forwardOnce(signal: NodeJS.Signals, forward: Forward): Promise<void> {
-    const isOver = (): boolean => this.#forward !== forward
-    const isShared = await this.#witness?.saw(signal, isOver)
-    if (!isOver()) forward(signal, isShared ?? true)
+  /**
+   * Forwards a signal, noting whether its sender also delivered it to the command. Many programs
+   * treat a duplicate as a request to skip graceful shutdown.
+   */
+  async #forwardOnce(signal: NodeJS.Signals, forward: SignalForwarder): Promise<void> {
+    const isCancelled = (): boolean => this.#forward !== forward
+    const wasBroadcast = await this.#probe?.wasBroadcast(signal, isCancelled)
+    if (!isCancelled()) forward(signal, wasBroadcast ?? true)
   }
 }
 
 /**
- * Whether to ignore HUP, as nohup(1) demands. Node resets the inherited signal settings before our first line runs. But bash, zsh and ksh put
- * the name of the program that they start into `_`.
+ * Whether the process was started by nohup(1) and must ignore HUP. Node resets inherited signal
+ * dispositions at startup, but bash, zsh and ksh record the launched program in `$_`.
  */
-function underNohup(): boolean {
+function isUnderNohup(): boolean {
   return basename(process.env['_'] ?? '') === 'nohup'
 }
 
-/** Stops this process, as the signal would without our listener. Returns when the process is continued. */
-export function stopSelf(): void {
-  send(process.pid, 'SIGSTOP')
+/** Stops this process, as TSTP would without a listener. Returns after CONT. */
+export function suspendSelf(): void {
+  trySignal(process.pid, 'SIGSTOP')
 }

@@ -1,70 +1,77 @@
-/** The options and arguments that `run` and `lead` share: the command, and how to end it. */
+/** The options that `run` and `lead` share, and the task that is built from them. */
 import { spawn } from 'node:child_process'
 import { WINDOWS } from '../../backends/shared/platform.ts'
-import type { Given } from '../args.ts'
-import type { OpenLocks } from '../open-client.ts'
-import { open } from '../open-client.ts'
-import { givenDescriptors } from './processes.ts'
-import { Signals } from './signals.ts'
+import type { ParsedArgs } from '../args.ts'
+import type { CliClient } from '../open-client.ts'
+import { openClient } from '../open-client.ts'
+import { listInheritedFds } from './processes.ts'
+import { SignalHandler } from './signals.ts'
 
-/** Without --ttl, a command gets as much time to end as under a lease of this length, even where leases last longer. */
-const TTL_MS = 30_000
+/**
+ * The TTL from which the grace period is derived without `--ttl`, even on a backend whose default
+ * lease is longer.
+ */
+const DEFAULT_TTL_MS = 30_000
 
-export const HOLD = {
+export const TASK_OPTIONS = {
   ttl: {
     value: 'DURATION',
-    help: 'how long the lease lasts without renewal; default: 30s, or 10m on one machine',
+    help: 'how long the lease lasts without renewal; default: 30s, or 10m with a local store',
   },
-  signal: { value: 'SIG', help: 'the signal that asks the command to end; default: TERM' },
+  signal: { value: 'SIG', help: 'the signal that terminates the command; default: TERM' },
   'no-wait-children': {
     short: 'o',
-    help: 'release the lock when the command ends, even if it left processes running',
+    help: 'release the lock when the command exits, even if its child processes are still running',
   },
-  label: { value: 'TEXT', help: 'a description for people who look at the lock' },
+  label: { value: 'TEXT', help: 'a description of the holder, shown by ls, show and ui' },
   quiet: { short: 'q', help: 'print only errors' },
-  verbose: { short: 'v', help: 'print every step' },
+  verbose: { short: 'v', help: 'log each acquire, renewal and release' },
 } as const
 
-export const ENVIRONMENT =
-  'The command gets the variables HOLDFAST_NAME and HOLDFAST_FENCING_TOKEN. holdfast itself only prints to stderr.'
+export const ENVIRONMENT_HELP =
+  'The command receives the environment variables HOLDFAST_NAME and HOLDFAST_FENCING_TOKEN. holdfast itself writes only to stderr.'
 
-/** A command that runs under a lock. */
-export interface Task extends OpenLocks {
+/** A command to run under a lock, with its lock client and settings. */
+export interface Task extends CliClient {
   readonly name: string
   readonly command: readonly string[]
-  /** Starts the command. On Windows, Node's own function cannot run a batch file such as `npx.cmd`. */
+  /** Spawns the command. On Windows, Node's `spawn` cannot run batch files such as `npx.cmd`. */
   readonly spawn: typeof spawn
-  /** The command is killed a quarter of this after it was asked to end. */
+  /** The lease TTL. The grace period between `signal` and KILL is at most a quarter of it. */
   readonly ttlMs: number
   readonly signal: NodeJS.Signals
-  /** Processes that the command leaves running do not keep the lock. */
-  readonly untilExit: boolean
-  /** The command gets these too, beside stdin, stdout and stderr. */
-  readonly descriptors: readonly number[]
-  readonly quiet: boolean
-  readonly signals: Signals
-  /** The command is a job that has to succeed once in this time. */
+  /** Whether to release the lock when the command exits, even if descendants are running. */
+  readonly ignoresDescendants: boolean
+  /** Descriptors to pass to the command in addition to stdin, stdout and stderr. */
+  readonly inheritedFds: readonly number[]
+  readonly isQuiet: boolean
+  readonly signals: SignalHandler
+  /** The period of the job, if the command runs with `--every`. */
   readonly everyMs?: number | undefined
 }
 
-/** Connects to the server for a command. @param url the typed `--url` */
-export async function taskOf(
+/**
+ * Builds a task from parsed arguments, installs signal handlers and opens the lock client.
+ *
+ * @param url - The value of `--url`.
+ */
+export async function openTask(
   url: string | undefined,
-  { values, word, command }: Given<typeof HOLD>,
+  { values, positional, command }: ParsedArgs<typeof TASK_OPTIONS>,
 ): Promise<Task> {
   const { ttl, signal = 'SIGTERM', label, quiet } = values
   return {
-    name: word,
+    name: positional,
     command,
     spawn: WINDOWS ? (await import('cross-spawn')).spawn : spawn,
-    ttlMs: ttl ?? TTL_MS,
+    ttlMs: ttl ?? DEFAULT_TTL_MS,
     signal,
-    // On Windows it is expensive to find the processes that a command left running.
-    untilExit: values['no-wait-children'] || WINDOWS,
-    descriptors: givenDescriptors(),
-    quiet,
-    signals: new Signals(),
-    ...(await open(url, {
+    // Listing descendants is too slow on Windows to do it after every command.
+    ignoresDescendants: values['no-wait-children'] || WINDOWS,
+    inheritedFds: listInheritedFds(),
+    isQuiet: quiet,
+    signals: new SignalHandler(),
+    ...(await openClient(url, {
       ...(ttl === undefined ? {} : { ttl }),
       ...(label === undefined ? {} : { label }),
     })),

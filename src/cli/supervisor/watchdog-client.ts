@@ -1,47 +1,58 @@
-/** The wrapper uses this file to start its guardian, to send it orders, and to replace it when it dies. */
+/**
+ * The supervisor's side of the watchdog: spawns it, sends it updates, and restarts it if it dies.
+ */
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
+import type { FileBackend } from '../../backends/file/index.ts'
 import type { Backend } from '../../contract.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { mention } from '../output.ts'
-import type { Deadline } from './kill-timer.ts'
-import { GUARDIAN } from './processes.ts'
-import type { Started } from './process-tree.ts'
+import { logDebug } from '../output.ts'
+import type { KillDeadline } from './kill-timer.ts'
+import { WATCHDOG_TITLE } from './processes.ts'
+import type { ProcessIdentity } from './process-tree.ts'
 
-/** A message from the wrapper to its guardian: one line of JSON. A newer one replaces it. */
-export interface Orders extends Deadline {
+/** The state that the supervisor sends to its watchdog as a JSON line. Each replaces the last. */
+export interface WatchdogState extends KillDeadline {
   readonly signal: NodeJS.Signals
-  /** The command, once it is started. */
-  readonly child?: Started
-  /** The command has ended, and its lock is released. */
+  /** The command, once it has been spawned. */
+  readonly child?: ProcessIdentity
+  /** True after the command has exited and the lock is released. The watchdog then exits. */
   readonly isDone?: boolean
 }
 
 /**
- * The code of the guardian, which the bundler puts beside this file (rolldown.config.ts). It is handed over as text. Yarn Plug'n'Play keeps it in
- * a zip file, which a new process cannot read. And a deploy may remove the file while the command runs.
+ * The watchdog's source code, which the bundler emits beside this file (rolldown.config.ts). It is
+ * cached and passed as an argument, because a new process cannot read Yarn Plug'n'Play zip files,
+ * and a deploy may delete the file while the command runs.
  */
-let code: string | undefined
+let watchdogSource: string | undefined
 
-/** If several guardians in a row die within this time, something is wrong with the machine. The next one starts this much later. */
+/**
+ * A watchdog that dies within this time counts as an early death. After `MAX_EARLY_DEATHS` in a
+ * row, each restart is delayed by the same time.
+ */
 const EARLY_DEATH_MS = 1000
-const EARLY_DEATHS_MAX = 3
-/** Pause between two attempts to connect to a new guardian, and their number. After that, the command runs without a guardian. */
-const TRY_AGAIN_MS = 10
-const TRIES_MAX = 500
+const MAX_EARLY_DEATHS = 3
+/**
+ * Polling for a new watchdog's pipe on Windows. After the last attempt, the command starts without
+ * confirmation that a watchdog is running.
+ */
+const CONNECT_RETRY_MS = 10
+const MAX_CONNECT_ATTEMPTS = 500
 
-/** A guard for a command that runs under a lease of this backend. */
-export class Guard {
+/** Keeps a watchdog process running for one command. */
+export class WatchdogClient {
   readonly #backend: Backend
-  #orders: Orders = { askAt: Infinity, killAt: Infinity, signal: 'SIGTERM' }
+  #state: WatchdogState = { terminateAt: Infinity, killAt: Infinity, signal: 'SIGTERM' }
   #process: ChildProcess | undefined
-  #earlyDeaths = 0
+  #earlyDeathCount = 0
   /**
-   * Only `file:` has one: the descriptor that the guardian and the command keep open, so that the lock is not free before both have ended.
-   * On Windows, the pipe on which the guardian listens.
+   * The `file:` backend's liveness descriptor. The watchdog and the command keep it open, so that
+   * the lock stays held until both have exited. On Windows, the name of the pipe that the watchdog
+   * listens on.
    */
   lifeline: number | string | undefined
 
@@ -50,67 +61,70 @@ export class Guard {
   }
 
   /**
-   * Starts the guardian. Nobody has to wait for it: it will read messages that were written before it was ready. Only on Windows, other processes
-   * cannot see it before that.
+   * Spawns the watchdog. Its pipe buffers messages, so there is no need to wait for it to start,
+   * except on Windows, where other clients cannot detect it until it listens.
    */
-  async start(orders: Orders): Promise<void> {
-    this.#orders = orders
-    const lifeline =
-      'lifeline' in this.#backend ? (this.#backend.lifeline as () => number | string)() : undefined
+  async start(state: WatchdogState): Promise<void> {
+    this.#state = state
+    const lifeline = (this.#backend as Partial<FileBackend>).lifeline?.()
     this.lifeline = lifeline
     this.#spawn()
     if (typeof lifeline !== 'string') return
-    for (let tries = 0; tries < TRIES_MAX && !(await listens(lifeline)); tries += 1)
-      await sleep(TRY_AGAIN_MS)
+    for (
+      let attempts = 0;
+      attempts < MAX_CONNECT_ATTEMPTS && !(await isListening(lifeline));
+      attempts += 1
+    )
+      await sleep(CONNECT_RETRY_MS)
   }
 
-  /** When this returns, the message is in the pipe. It is lost only if the guardian dies, and then the next one gets it. */
-  tell(orders: Partial<Orders>): void {
-    this.#orders = { ...this.#orders, ...orders }
-    this.#process?.stdin?.write(`${JSON.stringify(this.#orders)}\n`)
+  /** Writes the updated state to the pipe. If the watchdog dies, its replacement gets the state. */
+  update(state: Partial<WatchdogState>): void {
+    this.#state = { ...this.#state, ...state }
+    this.#process?.stdin?.write(`${JSON.stringify(this.#state)}\n`)
   }
 
   #spawn(): void {
-    if (this.#orders.isDone) return
+    if (this.#state.isDone) return
     const { lifeline } = this
     const startedAt = realRuntime.monotonicMs()
     const pipe = typeof lifeline === 'string' ? lifeline : ''
-    code ??= readFileSync(new URL('./watchdog.js', import.meta.url), 'utf8')
-    // The guardian must know how to recognise the command before the command exists. Otherwise: 1. the command is started;  2. this process is
-    // killed;  3. nobody knows what to end.
-    const guardian = spawn(
+    watchdogSource ??= readFileSync(new URL('./watchdog.js', import.meta.url), 'utf8')
+    // Pass the supervisor's pid up front. The watchdog can then find the command by its marker
+    // descriptor, even if the supervisor is killed before it reports the command's pid.
+    const watchdog = spawn(
       process.execPath,
-      ['-e', code, String(process.pid), this.#backend.kind, pipe],
+      ['-e', watchdogSource, String(process.pid), this.#backend.kind, pipe],
       {
-        argv0: GUARDIAN,
+        argv0: WATCHDOG_TITLE,
         cwd: '/',
-        // NODE_OPTIONS could keep the guardian from starting, so it is left out.
+        // An inherited NODE_OPTIONS could prevent the watchdog from starting.
         env: {},
         detached: true,
         windowsHide: true,
         stdio: ['pipe', 'ignore', 'ignore', typeof lifeline === 'number' ? lifeline : 'ignore'],
       },
     )
-    this.#process = guardian
-    guardian.unref()
-    // A broken pipe can be ignored: the guardian has ended, and `exit` reports that.
-    guardian.stdin!.on('error', () => {})
-    this.tell({})
-    const ended = (reason: string): void => {
-      if (this.#orders.isDone || this.#process !== guardian) return
+    this.#process = watchdog
+    watchdog.unref()
+    // A broken pipe means that the watchdog has died, which the `exit` listener handles.
+    watchdog.stdin!.on('error', () => {})
+    this.update({})
+    const handleExit = (reason: string): void => {
+      if (this.#state.isDone || this.#process !== watchdog) return
       this.#process = undefined
-      mention(`the guardian ended (${reason}); another takes its place`)
-      this.#earlyDeaths =
-        realRuntime.monotonicMs() - startedAt < EARLY_DEATH_MS ? this.#earlyDeaths + 1 : 0
-      if (this.#earlyDeaths < EARLY_DEATHS_MAX) this.#spawn()
+      logDebug(`the watchdog exited (${reason}); restarting it`)
+      this.#earlyDeathCount =
+        realRuntime.monotonicMs() - startedAt < EARLY_DEATH_MS ? this.#earlyDeathCount + 1 : 0
+      if (this.#earlyDeathCount < MAX_EARLY_DEATHS) this.#spawn()
       else setTimeout(() => this.#spawn(), EARLY_DEATH_MS).unref()
     }
-    guardian.once('error', (error) => ended(error.message))
-    guardian.once('exit', (code, signal) => ended(signal ?? `exit code ${code}`))
+    watchdog.once('error', (error) => handleExit(error.message))
+    watchdog.once('exit', (code, signal) => handleExit(signal ?? `exit code ${code}`))
   }
 }
 
-function listens(pipe: string): Promise<boolean> {
+function isListening(pipe: string): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect(pipe, () => {
       socket.destroy()

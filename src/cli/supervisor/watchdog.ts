@@ -1,82 +1,86 @@
 /**
- * Ends the command when its wrapper cannot do so, because the wrapper is stopped or was killed.
+ * The watchdog process. It terminates the command if the supervisor (the `holdfast run` or
+ * `holdfast lead` process) is stopped or killed.
  *
- * The guardian is its own process, in its own session. So a signal to the wrapper's process group or terminal does not reach it.
- * The wrapper sends it messages through a pipe, one line of JSON each. When a deadline passes, the guardian does what the wrapper should
- * have done. If the pipe ends before the command is done, the wrapper is dead. Then the guardian kills the tree at once.
+ * The watchdog runs in its own session, so signals to the supervisor's process group or terminal do
+ * not reach it. It reads deadlines from a pipe as JSON lines, and enforces them. EOF before the
+ * command is done means that the supervisor has died, and the process tree is killed immediately.
  *
- * For `file:`, the guardian inherits a socket as descriptor 3. Other processes connect to that socket to see whether the holder lives. The
- * kernel refuses connections only when all processes that have the socket are gone. So nobody can take the lock of a dead wrapper before
- * the guardian is done. Windows cannot pass on a socket. There the guardian listens on its own pipe, and other processes look for that pipe
- * when the wrapper's pipe is gone.
+ * With the `file:` backend, the watchdog inherits the holder's liveness socket as descriptor 3. The
+ * kernel refuses connections only after every process with that socket has exited, so a dead
+ * supervisor's lock stays held until the watchdog is done. Windows cannot inherit sockets. There
+ * the watchdog listens on its own named pipe, which clients probe once the supervisor's is gone.
  *
- * The pipe does not end too early. The wrapper may have forked a process that has not yet become the command. That process has a copy of
- * the wrapper's end of the pipe, and the kernel closes the copy when the process becomes the command. So when the pipe ends, no such
- * process is left. If there is a command, the guardian recognises it by the descriptor that it was given.
+ * EOF cannot race with the command's spawn. A forked child holds a copy of the pipe's write end
+ * until it calls exec, so at EOF any command already exists and has its marker descriptor.
  */
 import { closeSync, createReadStream } from 'node:fs'
-import { Countdown, clocksOf } from './kill-timer.ts'
-import type { Orders } from './watchdog-client.ts'
-import { GUARDIAN } from './processes.ts'
-import { Tree } from './process-tree.ts'
+import { KillTimer, selectClocks } from './kill-timer.ts'
+import type { WatchdogState } from './watchdog-client.ts'
+import { WATCHDOG_TITLE } from './processes.ts'
+import { ProcessTree } from './process-tree.ts'
 
-const LIFELINE = 3
+const LIFELINE_FD = 3
 /**
- * The guardian asks the command to end this much later than the wrapper, or after a quarter of the time until the kill if that is less. The
- * wrapper may only be slow, on a busy machine. Then the command is asked once: many programs quit immediately when they are asked a second
- * time.
+ * How long after the supervisor's deadline the watchdog sends the termination signal, capped at a
+ * quarter of the grace period. The delay avoids a duplicate signal when the supervisor is merely
+ * slow; many programs skip graceful shutdown on a second one.
  */
-const AFTER_WRAPPER_MS = 1000
+const SIGNAL_DELAY_MS = 1000
 
-// Deno puts the name of a file before them.
-const [wrapper, backendKind = '', pipe] = process.argv.slice(-3)
-// Otherwise `ps` would show the code, which is an argument.
-process.title = GUARDIAN
+// Take the arguments from the end, because Deno inserts a file name before them.
+const [supervisorPid, backendKind = '', pipe] = process.argv.slice(-3)
+// Without a title, `ps` would show the source code, which is passed as an argument.
+process.title = WATCHDOG_TITLE
 if (pipe) process.getBuiltinModule('node:net').createServer().listen(pipe)
-let unread = ''
+let partialLine = ''
 let signal: NodeJS.Signals = 'SIGTERM'
-const tree = new Tree(Number(wrapper))
-const countdown = new Countdown(clocksOf(backendKind), {
-  ask: () => tree.signal(signal),
+const tree = new ProcessTree(Number(supervisorPid))
+const killTimer = new KillTimer(selectClocks(backendKind), {
+  terminate: () => tree.signal(signal),
   kill: () => void tree.kill(),
 })
 
-// A service manager signals every process of a service, also the guardian. The guardian exits only when it is no longer needed.
+// Ignore signals that a service manager broadcasts. The watchdog must outlive the command.
 for (const each of ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2'] as const)
   process.on(each, () => {})
-// In some sandboxes, Node may not ask what kind of socket this is. Then it has an empty stream, as if the wrapper were dead.
-const isUnknown = process.stdin.constructor.name === 'Readable'
-const input: NodeJS.ReadableStream = isUnknown ? createReadStream('', { fd: 0 }) : process.stdin
+// Some sandboxes prevent Node from detecting the type of stdin. Node then substitutes an empty
+// stream, whose EOF would look like the supervisor's death, so read the descriptor directly.
+const isStdinStub = process.stdin.constructor.name === 'Readable'
+const input: NodeJS.ReadableStream = isStdinStub ? createReadStream('', { fd: 0 }) : process.stdin
 input.setEncoding('utf8')
-input.on('data', (text: string) => {
-  unread += text
-  const lines = unread.split('\n')
-  unread = lines.pop() ?? ''
-  for (const line of lines) hear(JSON.parse(line) as Orders)
-  countdown.run()
+input.on('data', (chunk: string) => {
+  partialLine += chunk
+  const lines = partialLine.split('\n')
+  partialLine = lines.pop() ?? ''
+  for (const line of lines) applyState(JSON.parse(line) as WatchdogState)
+  killTimer.schedule()
 })
-input.on('end', () => void wrapperDied())
-input.on('error', () => void wrapperDied())
+input.on('end', () => void handleSupervisorDeath())
+input.on('error', () => void handleSupervisorDeath())
 
-function hear({ askAt, killAt, child, isDone, ...orders }: Orders): void {
-  if (isDone) leave()
-  if (child) tree.plant(child)
-  signal = orders.signal
-  countdown.set({ askAt: askAt + Math.min(AFTER_WRAPPER_MS, (killAt - askAt) / 4), killAt })
+function applyState({ terminateAt, killAt, child, isDone, ...state }: WatchdogState): void {
+  if (isDone) exitWatchdog()
+  if (child) tree.addRoot(child)
+  signal = state.signal
+  killTimer.set({
+    terminateAt: terminateAt + Math.min(SIGNAL_DELAY_MS, (killAt - terminateAt) / 4),
+    killAt,
+  })
 }
 
-async function wrapperDied(): Promise<void> {
-  countdown.stop()
+async function handleSupervisorDeath(): Promise<void> {
+  killTimer.stop()
   await tree.kill()
-  leave()
+  exitWatchdog()
 }
 
-function leave(): never {
+function exitWatchdog(): never {
   try {
-    // Close the socket now. The kernel would close it later, when it cleans up this process, and a waiter may be waiting for that.
-    closeSync(LIFELINE)
+    // Close the liveness socket now, so that waiters need not wait for process teardown.
+    closeSync(LIFELINE_FD)
   } catch {
-    // Only `file:` passes this descriptor.
+    // Only the `file:` backend passes this descriptor.
   }
   process.exit()
 }

@@ -227,7 +227,7 @@ describe.skipIf(isMissing)('postgres', () => {
         code: 75,
         stdout: '',
         stderr: expect.stringContaining(
-          'an open transaction of its holder keeps others out',
+          'an open transaction of its holder blocks other clients',
         ) as string,
       })
     await client.query('COMMIT')

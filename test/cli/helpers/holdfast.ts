@@ -1,4 +1,4 @@
-/** Starts the command line as a user would, in a store of its own, and reads its output. */
+/** Runs the CLI as a child process against a temporary store, and captures its output. */
 import { spawn } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -11,7 +11,7 @@ export { until }
 export const BIN: string = resolve('bin/holdfast.cjs')
 
 export interface Ended {
-  /** As in a shell: for a signal, 128 plus its number. */
+  /** The exit code, or `null` if a signal killed the process. */
   readonly code: number | null
   readonly signal: NodeJS.Signals | null
   readonly stdout: string
@@ -21,15 +21,18 @@ export interface Ended {
 interface Options {
   readonly env?: NodeJS.ProcessEnv
   readonly input?: Buffer
-  /** Arguments of Node. */
+  /** Arguments for Node itself. */
   readonly node?: readonly string[]
-  /** The program; default: `holdfast`. */
+  /** The script to run. Defaults to `holdfast`. */
   readonly bin?: string
 }
 
 export class Command {
   readonly pid: number
-  /** Resolves when the process has exited and all output was read. Processes that it left running keep its output open. */
+  /**
+   * Resolves when the process has exited and its output is closed. Surviving descendants keep the
+   * output open.
+   */
   readonly ended: Promise<Ended>
   /** Resolves when the process has exited. */
   readonly gone: Promise<void>
@@ -40,7 +43,7 @@ export class Command {
   constructor(args: readonly string[], options: Options = {}) {
     this.#child = spawn(process.execPath, [...(options.node ?? []), options.bin ?? BIN, ...args], {
       stdio: ['pipe', 'pipe', 'pipe'],
-      // `nohup` sets this variable, and then the command would ignore SIGHUP.
+      // Clear `$_`, or the CLI would ignore SIGHUP when the tests run under `nohup`.
       env: { ...process.env, _: '', ...options.env },
     })
     this.pid = this.#child.pid!
@@ -68,40 +71,43 @@ export class Command {
   }
 }
 
-/** Holds the name until the file `go` is there. */
+/** A script that records its fencing token and pid, and runs until the file `go` exists. */
 const UNTIL_GO =
   'echo $HOLDFAST_FENCING_TOKEN > $DIR/fence; echo $$ > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
 
-/** A folder and the URL of a server. Default: a store in that folder. */
+/** A temporary directory and a backend URL, by default a `file:` store in that directory. */
 export class Place {
   readonly dir = mkdtempSync(join(tmpdir(), 'holdfast-cli-'))
   readonly url: string
   readonly #commands: Command[] = []
 
-  /** @param finished `onTestFinished` of the test, for one that runs beside others */
+  /** @param finished - The test's own `onTestFinished`, which concurrent tests must pass. */
   constructor(url?: string, finished: (end: () => Promise<void>) => void = onTestFinished) {
     this.url = url ?? `file:${this.dir}/store`
     finished(async () => {
       for (const command of this.#commands) command.kill('SIGCONT')
       for (const command of this.#commands) command.kill('SIGKILL')
-      // The guardians end the commands.
+      // The watchdogs kill the child commands.
       await Promise.all(this.#commands.map((command) => command.gone))
-      // A command in a terminal may still be giving back its lock.
+      // Retry, because a command in a terminal may still be releasing its lock.
       rmSync(this.dir, { recursive: true, force: true, maxRetries: 10 })
     })
   }
 
-  /** Starts `holdfast run` with these arguments. In scripts, `$DIR` is the folder. */
+  /** Starts `holdfast run` with these arguments. Scripts see the directory as `$DIR`. */
   run(...words: readonly string[]): Command {
     return this.start(['run', '--url', this.url, ...words])
   }
 
-  /** Runs a line of shell. */
+  /** Runs a shell command line under the named lock. */
   sh(name: string, line: string, ...options: readonly string[]): Command {
     return this.run(name, ...options, '--', 'sh', '-c', line)
   }
 
-  /** Holds the name until `go`, and then exits with 0. Its fence and its pid are in files. Resolves when it holds. */
+  /**
+   * Starts a holder that exits with 0 after `go()`. Resolves once it holds the lock and has written
+   * the files `fence` and `pid`.
+   */
   async holds(name: string, ...options: readonly string[]): Promise<Command> {
     const command = this.sh(name, UNTIL_GO, ...options)
     await this.has('up')
@@ -112,7 +118,7 @@ export class Place {
     writeFileSync(this.path('go'), '')
   }
 
-  /** A command that waits for the name, and is the first in the queue. */
+  /** Starts a waiter, and resolves once it is the only waiter in the queue. */
   async waits(name: string, line = 'true', ...options: readonly string[]): Promise<Command> {
     const command = this.sh(name, line, ...options)
     await command.says(/1st of 1/)
@@ -138,7 +144,7 @@ export class Place {
   }
 }
 
-/** Whether a process runs. A zombie does not. */
+/** Whether a process exists and is not a zombie. */
 export function runs(pid: number): boolean {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'latin1')
@@ -148,12 +154,12 @@ export function runs(pid: number): boolean {
   }
 }
 
-/** The pid of the guardian of a wrapper. */
-export function guardianOf(wrapper: number): number | undefined {
-  const children = readFileSync(`/proc/${wrapper}/task/${wrapper}/children`, 'utf8')
+/** Returns the pid of a supervisor's watchdog. */
+export function findWatchdog(supervisorPid: number): number | undefined {
+  const children = readFileSync(`/proc/${supervisorPid}/task/${supervisorPid}/children`, 'utf8')
     .trim()
     .split(' ')
   return children
     .map(Number)
-    .find((pid) => readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith('holdfast-guardian\0'))
+    .find((pid) => readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith('holdfast-watchdog\0'))
 }

@@ -1,4 +1,4 @@
-/** Every kind of server, for tests that run on each. */
+/** Starts a server for each backend, for tests that run against all of them. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir, userInfo } from 'node:os'
 import { join } from 'node:path'
@@ -8,7 +8,7 @@ import { startMariadb } from '../../helpers/mariadb.ts'
 import { Etcd } from '../../helpers/etcd.ts'
 import { RedisServer } from '../../helpers/redis.ts'
 
-/** The backend behind a URL. */
+/** A running server, or a temporary file store. */
 export interface Coordinator {
   readonly url: string
   end(): unknown
@@ -33,7 +33,7 @@ async function postgresServer(): Promise<Coordinator> {
     connectionString: `postgres://test@127.0.0.1:${server.port}/postgres`,
   })
   await admin.connect()
-  // The address names no user, so PostgreSQL takes the user who runs the tests.
+  // The URL has no user name, so the client defaults to the OS user.
   await admin.query(`CREATE ROLE "${userInfo().username}" SUPERUSER LOGIN`)
   await admin.end()
   return { url: `postgres://127.0.0.1:${server.port}/postgres`, end: () => server.end() }
@@ -49,7 +49,7 @@ async function mongoServer(): Promise<Coordinator> {
   return { url: `mongodb://127.0.0.1:${server.port}/shop`, end: () => server.end() }
 }
 
-/** Every kind of server that the tests of the command line use. */
+/** The name and start function of every backend whose server is installed. */
 export const COORDINATORS: readonly (readonly [string, () => Promise<Coordinator>])[] = [
   ['file', fileStore],
   ['redis', () => RedisServer.start()],

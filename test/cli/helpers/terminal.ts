@@ -1,4 +1,4 @@
-/** A real terminal, by tmux: the test types into it and reads its screen. */
+/** Drives a real terminal through tmux: sends keys and reads the screen. */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
@@ -10,7 +10,10 @@ export const hasTmux: boolean = spawnSync('tmux', ['-V']).status === 0
 export class Terminal {
   readonly #socket: string
 
-  /** A new shell in a window of `columns` columns. `hf` stands for `holdfast run` in the store of the place. */
+  /**
+   * Opens a shell in a window `columns` wide. It defines `hf` as `holdfast run` on the test's
+   * store.
+   */
   constructor(place: Place, columns: number) {
     this.#socket = join(place.dir, 'tmux')
     const shell = `PS1='. ' ENV= DIR=${place.dir} sh -i`

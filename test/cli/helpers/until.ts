@@ -1,4 +1,4 @@
-/** A file of its own, because programs outside of vitest use it, too. */
+/** Polls for a condition. Kept free of vitest imports, because standalone scripts use it too. */
 import { setTimeout as sleep } from 'node:timers/promises'
 
 export async function until(
@@ -10,7 +10,7 @@ export async function until(
   while (!(await condition())) {
     if (performance.now() > end)
       throw new Error(
-        `waited ${limitMs} ms in vain for ${typeof what === 'string' ? what : what()}`,
+        `timed out after ${limitMs} ms waiting for ${typeof what === 'string' ? what : what()}`,
       )
     await sleep(5)
   }

@@ -1,7 +1,8 @@
 'use strict'
 
-// Loaded into each process of a host (NODE_OPTIONS=--require). It gives the account the home of that host, and the machine its name. The
-// default store is in the home of the account, not in $HOME. So another $HOME alone would not be another machine.
+// Preloaded into every process of a simulated host (NODE_OPTIONS=--require). Overrides the host
+// name and the account's home directory. Setting $HOME is not enough, because the default store
+// ignores it.
 const os = require('node:os')
 const { syncBuiltinESMExports } = require('node:module')
 

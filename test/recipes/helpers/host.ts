@@ -1,4 +1,4 @@
-/** Simulates several machines on one. Each has its own home, temporary folder and name, and they share nothing. */
+/** Simulates several hosts on one machine, each with its own home, temp directory and host name. */
 import type { ChildProcess } from 'node:child_process'
 import { execFileSync, spawn } from 'node:child_process'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
@@ -13,7 +13,10 @@ export interface Ended {
   readonly stderr: string
 }
 
-/** The packages that programs of users import, in addition to holdfast. knip.json lists those that only documents import. */
+/**
+ * The packages that recipes import besides holdfast. knip.json lists those that only the docs
+ * import.
+ */
 export const PACKAGES: readonly string[] = [
   '@keyv',
   '@nestjs',
@@ -98,7 +101,7 @@ export class Host {
     })
   }
 
-  /** Creates a command for a recipe, in the home of this host. */
+  /** Writes an executable shell script into the host's home directory. */
   script(file: string, text: string): this {
     writeFileSync(join(this.home, file), `#!/bin/sh\n${text}\n`, { mode: 0o755 })
     return this
@@ -109,13 +112,17 @@ export class Host {
     return this
   }
 
-  /** Runs a line in a shell, as cron does. @param env the variables of a crontab, or of a pod */
+  /**
+   * Runs a shell command line, as cron does.
+   *
+   * @param env - The environment variables of the crontab or pod.
+   */
   sh(line: string, env: NodeJS.ProcessEnv = {}): Program {
     // `exec` replaces the shell by the command, so that a signal reaches the command.
     return this.start(['/bin/sh', '-c', `exec ${line}`], env)
   }
 
-  /** Makes `program.mjs` from the code of an example. */
+  /** Compiles the code of an example to `program.mjs`. */
   compile(text: string): void {
     this.file('program.mts', text)
     execFileSync(process.execPath, [TSC, ...COMPILER.split(' '), 'program.mts'], { cwd: this.home })
@@ -131,7 +138,7 @@ export class Host {
     const preload = resolve('test/recipes/helpers/another-host.cjs')
     const child = spawn(file!, words, {
       cwd: this.home,
-      // The program gets none of our own variables. With HOLDFAST_URL, a recipe that forgets its server would still work.
+      // Do not inherit the test's environment: HOLDFAST_URL would hide a recipe's missing URL.
       env: {
         PATH: [
           join(this.home, 'node_modules/.bin'),

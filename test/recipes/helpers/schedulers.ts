@@ -1,11 +1,11 @@
-/** The recipe for a nightly job, as the pages have it for each scheduler. */
+/** The documented nightly job recipe, in one variant per scheduler. */
 import { expect } from 'vitest'
 import { blocksOf, textOf } from '../../docs/pages.ts'
 
 const RECIPES = 'docs/recipes.md'
 const croner = blocksOf(RECIPES).find(({ code }) => code.includes("from 'croner'"))!.code
 
-/** The same program with another scheduler. The table of the page has its line. */
+/** Adapts the croner recipe to another scheduler, using the line from the page's table. */
 function withLine(name: string, imported: string, line: string): string {
   expect(textOf(RECIPES)).toContain(`| ${name} | \`${line}\` |`)
   const [head, ...rest] = croner.split('\n')
