@@ -28,8 +28,8 @@ describe('exit codes', () => {
     expect(code).toBe(75)
     expect(stderr).toMatch(
       new RegExp(
-        `holdfast: "x" is held; gave up after 500 ms\n  held by  \\S+ pid ${holder.pid} \\(nightly\\)\n  since    .*\n` +
-          `  release  holdfast release x --url ${place.url}\n$`,
+        `holdfast: "x" is held; timed out after 500 ms\n  held by  \\S+ pid ${holder.pid} \\(nightly\\)\n  since    .*\n` +
+          `  release  holdfast release x --request --url ${place.url}\n$`,
       ),
     )
     const busy = (...options: string[]) => place.run('x', '-n', ...options, '--', 'true').ended
@@ -130,9 +130,9 @@ describe('exit codes', () => {
     expect(events.at(-1)).toMatchObject({
       type: 'error',
       code: 79,
-      text: expect.stringContaining('by an operator'),
+      message: expect.stringContaining('by an operator'),
     })
-    const release = `${process.execPath} ${BIN} release x --url ${place.url} --fence $HOLDFAST_FENCING_TOKEN`
+    const release = `${process.execPath} ${BIN} release x --url ${place.url} --force --fencing-token $HOLDFAST_FENCING_TOKEN`
     expect(await place.sh('x', release, '--ttl', '10m').ended).toMatchObject({
       code: 79,
       stderr: expect.stringContaining('"x" was lost before the command ended') as string,
@@ -255,7 +255,7 @@ describe('what the command leaves running', () => {
       await place.has('up')
       const next = await place.waits('x', 'echo next >> $DIR/log')
       await holder.says(
-        /the command has ended, but left sh \(pid \d+\) .*running\. "x" is held until that ends, too/,
+        /the command exited, but left sh \(pid \d+\) .*running\. "x" stays held while descendants run/,
       )
       place.go()
       expect(await holder.ended).toMatchObject({ code: 3 })
@@ -285,7 +285,11 @@ describe('what the command leaves running', () => {
 
   test.each([
     ['a daemon', [], byNode('detached: true')],
-    ['anything, with --until-exit,', ['--until-exit'], 'sh $DIR/job > /dev/null 2>&1 &'],
+    [
+      'anything, with --no-wait-children,',
+      ['--no-wait-children'],
+      'sh $DIR/job > /dev/null 2>&1 &',
+    ],
   ])('%s does not keep the lock, and is left alone', async (_, options, start) => {
     const place = withJob()
     expect(await place.sh('x', start, ...options).ended).toMatchObject({ code: 0, stderr: '' })

@@ -213,13 +213,21 @@ describe.skipIf(isMissing)('postgres', () => {
     await client.query('BEGIN')
     await client.query(postgresCondition(lease))
     const next = locksAt().acquire('frozen')
-    const words = ['release', 'frozen', '--url', url(), '--fence', `${lease.fencingToken}`]
+    const words = [
+      'release',
+      'frozen',
+      '--url',
+      url(),
+      '--force',
+      '--fencing-token',
+      `${lease.fencingToken}`,
+    ]
     for (let time = 1; time <= 2; time += 1)
       expect(await new Command(words).ended).toMatchObject({
         code: 75,
         stdout: '',
         stderr: expect.stringContaining(
-          'an open transaction of its holder keeps others out',
+          'an open transaction of its holder blocks other clients',
         ) as string,
       })
     await client.query('COMMIT')
