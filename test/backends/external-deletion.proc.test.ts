@@ -47,8 +47,10 @@ const COMMANDS: Readonly<
   },
   postgres: {
     'DROP SCHEMA': postgres('DROP SCHEMA holdfast CASCADE'),
-    'DROP TABLE': postgres('DROP TABLE holdfast.entries, holdfast.gone, holdfast.names CASCADE'),
-    TRUNCATE: postgres('TRUNCATE holdfast.entries, holdfast.gone, holdfast.names'),
+    'DROP TABLE': postgres(
+      'DROP TABLE holdfast.requests, holdfast.tombstones, holdfast.names CASCADE',
+    ),
+    TRUNCATE: postgres('TRUNCATE holdfast.requests, holdfast.tombstones, holdfast.names'),
   },
   mysql: {
     'DROP TABLE': mysql('DROP TABLE holdfast'),

@@ -19,8 +19,8 @@ interface Place {
   refuse(): Promise<string>
 }
 
-const REFUSE = 'ALTER TABLE holdfast.names ADD CHECK (total = 0) NOT VALID'
-const FRONT = 'SELECT (front).id FROM holdfast.names'
+const REFUSE = 'ALTER TABLE holdfast.names ADD CHECK (request_count = 0) NOT VALID'
+const FRONT = 'SELECT (head).owner_token AS id FROM holdfast.names'
 
 const PLACES: Readonly<
   Record<string, readonly [kind: typeof POSTGRES | undefined, start: () => Promise<Place>]>
@@ -32,7 +32,7 @@ const PLACES: Readonly<
       forTest(server)
       const refuse = async (): Promise<string> => {
         const admin = forTest(await createConnection(url))
-        const [[row]] = await admin.query<RowDataPacket[]>('SELECT text FROM holdfast')
+        const [[row]] = await admin.query<RowDataPacket[]>('SELECT value AS text FROM holdfast')
         await admin.query('SET GLOBAL tx_read_only = 1')
         return String(row!['text'])
       }
@@ -71,7 +71,7 @@ const PLACES: Readonly<
       const client = `mongodb://127.0.0.1:${server.port}/shop`
       const refuse = async (): Promise<string> => {
         const admin = forTest(new MongoClient(client))
-        const { text } = (await admin.db().collection('holdfast').findOne({}))!
+        const { value: text } = (await admin.db().collection('holdfast').findOne({}))!
         const change = { collMod: 'holdfast', validator: { text: { $type: 'int' } } }
         // The server refuses this while it builds the index.
         await vi.waitFor(() => admin.db().command(change), { timeout: 30_000 })

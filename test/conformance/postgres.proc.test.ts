@@ -3,7 +3,7 @@ import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe } from 'vitest'
-import { openAt } from '../../src/backends/postgres/connection.ts'
+import { openLocation } from '../../src/backends/postgres/connection.ts'
 import { PostgresBackend, postgres, postgresAt } from '../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { hinting } from '../../src/testing/conformance/events.ts'
@@ -36,7 +36,7 @@ describe.skipIf(isMissing)('postgres', () => {
     inRealTime(() => {
       const location = parsePostgresUrl(url())
       return new PostgresBackend((...way) =>
-        openAt(location, ...way, 5000, async () => ({ postgres: postgresJs })),
+        openLocation(location, ...way, 5000, async () => ({ postgres: postgresJs })),
       )
     }),
   )

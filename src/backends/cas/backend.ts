@@ -1,4 +1,4 @@
-/** The backend for every store: it has one document for each name that is in use. */
+/** The backend for compare-and-swap stores. Routes each command to its lock name's document. */
 import type {
   Backend,
   Command,
@@ -14,20 +14,24 @@ import { Listeners } from '../shared/listeners.ts'
 import { looks } from '../shared/inspect-many.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { Document } from './queue-document.ts'
+import { QueueDocument } from './queue-document.ts'
 import type { Store } from './store.ts'
 
-export interface RegisterOptions {
-  /** How long one request to the store may take, in milliseconds. Default 5000. */
+export interface CasBackendOptions {
+  /**
+   * The timeout of one request to the store.
+   *
+   * @defaultValue 5000
+   */
   readonly timeoutMs?: number
   /** Clocks, timers and random numbers, for simulations. */
   readonly runtime?: Runtime
 }
 
-/** How many idle names a process remembers. */
-const IDLE_MAX = 1000
-/** Thousands of slow commands may ask whether a connection is dead. It is checked this often at most. */
-const CHECK_MS = 50
+/** Idle documents are evicted from the cache when it reaches this size. */
+const MAX_CACHED_DOCUMENTS = 1000
+/** Rate limit for `resetConnections`, which thousands of slow commands may call at once. */
+const CONNECTION_CHECK_INTERVAL_MS = 50
 
 export class CasBackend implements Backend {
   readonly kind: string
@@ -35,14 +39,15 @@ export class CasBackend implements Backend {
   readonly #runtime: Runtime
   readonly #timeoutMs: number
   readonly #listeners = new Listeners()
-  readonly #documents = new Map<string, Document>()
-  /** When the store last answered, and when the latest request was made to which it has answered. */
-  #answeredAt = -Infinity
-  #answeredTo = -Infinity
+  readonly #documents = new Map<string, QueueDocument>()
+  /** When the store last replied. */
+  #lastReplyAt = -Infinity
+  /** The send time of the most recently sent request that has received a reply. */
+  #latestRepliedSentAt = -Infinity
   #checkedAt = -Infinity
   #isClosed = false
 
-  constructor(store: Store, { timeoutMs = 5000, runtime = realRuntime }: RegisterOptions = {}) {
+  constructor(store: Store, { timeoutMs = 5000, runtime = realRuntime }: CasBackendOptions = {}) {
     this.kind = store.kind
     this.#store = store
     this.#runtime = runtime
@@ -51,53 +56,54 @@ export class CasBackend implements Backend {
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
-    return commands.map((command) => this.#ask(command) as Promise<CommandResult<C>>)
+    return commands.map((command) => this.#executeOne(command) as Promise<CommandResult<C>>)
   }
 
-  subscribe(hear: (hint: BackendEvent) => void): () => void {
-    return this.#listeners.add(hear)
+  subscribe(listener: (event: BackendEvent) => void): () => void {
+    return this.#listeners.add(listener)
   }
 
-  async *list(prefixes: readonly string[], waiters?: number): AsyncGenerator<QueueSnapshot[]> {
+  async *list(prefixes: readonly string[], maxWaiters?: number): AsyncGenerator<QueueSnapshot[]> {
     for (const prefix of prefixes) {
       for (let last: string | undefined = ''; last !== undefined;) {
         if (this.#isClosed) throw closed(this.kind)
         const names: readonly string[] = await this.#store.list(prefix, last)
-        yield looks(this, names, waiters)
+        yield looks(this, names, maxWaiters)
         last = names.at(-1)
       }
     }
   }
 
   async diagnose(): Promise<readonly Diagnostic[]> {
-    const look = (): Promise<unknown> => this.#ask({ op: 'inspect', name: 'diagnose:' })
-    // The first request also opens a connection.
-    await look()
+    const inspect = (): Promise<unknown> => this.#executeOne({ op: 'inspect', name: 'diagnose:' })
+    // Warm up, so that the measured latency excludes connecting.
+    await inspect()
     const startedAt = this.#runtime.monotonicMs()
-    await look()
-    const tookMs = this.#runtime.monotonicMs() - startedAt
+    await inspect()
+    const latencyMs = this.#runtime.monotonicMs() - startedAt
     return [
       ...((await this.#store.diagnose?.()) ?? []),
-      latency(tookMs),
+      latency(latencyMs),
       await rights(this, this.#runtime),
     ]
   }
 
   /**
-   * A slow command proves nothing: it may have lost many races, or wait for a free connection behind a thousand others. But a connection is dead if the
-   * store answers nothing at all, or others who have asked much later.
+   * Reconnects if the store has stopped replying, or has replied to requests that were sent much
+   * later than the oldest one in flight. A slow command alone does not indicate a dead connection:
+   * it may be retrying write conflicts, or be queued for a pooled connection.
    */
-  resetConnections(silentMs: number): boolean {
+  resetConnections(idleMs: number): boolean {
     const now = this.#runtime.monotonicMs()
-    if (now - this.#checkedAt < CHECK_MS) return false
+    if (now - this.#checkedAt < CONNECTION_CHECK_INTERVAL_MS) return false
     this.#checkedAt = now
-    const oldest = [...this.#documents.values()].reduce(
-      (first, { askedAt }) => Math.min(first, askedAt),
+    const oldestSentAt = [...this.#documents.values()].reduce(
+      (first, { inFlightSince }) => Math.min(first, inFlightSince),
       Infinity,
     )
-    // Not the whole time, because a request is sent a little later than its command.
-    const isSilent = now - Math.max(oldest, this.#answeredAt) >= 0.9 * silentMs
-    const isDead = isSilent || this.#answeredTo - oldest >= silentMs / 2
+    // Allow 10% slack, because a store request is sent slightly later than its command.
+    const isUnresponsive = now - Math.max(oldestSentAt, this.#lastReplyAt) >= 0.9 * idleMs
+    const isDead = isUnresponsive || this.#latestRepliedSentAt - oldestSentAt >= idleMs / 2
     if (isDead) this.#store.reconnect?.()
     return isDead
   }
@@ -110,28 +116,28 @@ export class CasBackend implements Backend {
     await this.#store.close()
   }
 
-  async #ask(command: Command): Promise<unknown> {
+  async #executeOne(command: Command): Promise<unknown> {
     if (this.#isClosed) throw closed(this.kind)
-    return this.#documentOf(nameOf(command)).ask(command)
+    return this.#getDocument(nameOf(command)).execute(command)
   }
 
-  #documentOf(name: string): Document {
-    const known = this.#documents.get(name)
-    if (known) return known
-    if (this.#documents.size >= IDLE_MAX)
-      for (const [each, document] of this.#documents)
-        if (document.isIdle) this.#documents.delete(each)
+  #getDocument(name: string): QueueDocument {
+    const cached = this.#documents.get(name)
+    if (cached) return cached
+    if (this.#documents.size >= MAX_CACHED_DOCUMENTS)
+      for (const [cachedName, document] of this.#documents)
+        if (document.isIdle) this.#documents.delete(cachedName)
     const options = {
       store: this.#store,
       runtime: this.#runtime,
       timeoutMs: this.#timeoutMs,
-      tell: (hint: BackendEvent) => this.#listeners.tell(hint),
-      answeredTo: (askedAt: number) => {
-        this.#answeredAt = this.#runtime.monotonicMs()
-        this.#answeredTo = Math.max(this.#answeredTo, askedAt)
+      emit: (event: BackendEvent) => this.#listeners.tell(event),
+      onReply: (sentAt: number) => {
+        this.#lastReplyAt = this.#runtime.monotonicMs()
+        this.#latestRepliedSentAt = Math.max(this.#latestRepliedSentAt, sentAt)
       },
     }
-    const document = new Document(options, name)
+    const document = new QueueDocument(options, name)
     this.#documents.set(name, document)
     return document
   }

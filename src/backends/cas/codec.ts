@@ -1,92 +1,107 @@
-/** The text of a document, as JSON. Later versions may add fields, which stay as they are. */
+/** Encodes a lock queue as JSON. Fields added by later versions are preserved. */
 import { BackendError } from '../../errors.ts'
 import { wrongFormat } from '../shared/errors.ts'
 import type { QueueEntry, TableState } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
 
-/** A program refuses a text with a format that it does not know. */
+/** The version of the stored format. A client rejects documents with an unknown format. */
 export const FORMAT = 1
-/** After this time, a text of another format counts as none. It is long enough for a clock that is set right. */
-const FORGOTTEN_MS = 3_600_000
+/**
+ * A document in an unknown format is treated as absent this long after it has expired. The margin
+ * allows for a correction of the store's clock.
+ */
+const UNKNOWN_FORMAT_GRACE_MS = 3_600_000
 
-export interface Text {
+export interface StoredQueue {
   readonly format: number
-  /** All entries have ended by then, by the store's clock. Each version understands this, whatever the format is. */
+  /** When all requests have expired, by the store's clock. Every format must have this field. */
   readonly endsAt: number
   readonly table: TableState
 }
 
 /**
- * Neighbours in a queue have much in common, and each hand-over writes the whole queue. So each place has only the fields in which it differs
- * from the one before it; `null`: it lacks this one. The same queue always has the same text.
+ * Serializes a queue deterministically. Every handover rewrites the whole queue, and adjacent
+ * requests are similar, so each stores only the fields that differ from its predecessor. `null`
+ * marks a field that it lacks.
  */
-export function encodeText(text: Text): string {
-  const queues = text.table.queues.map((queue) => ({ ...queue, places: changesOf(queue.places) }))
-  return inAscii(JSON.stringify({ ...text, table: { ...text.table, queues } }))
+export function encodeQueue(stored: StoredQueue): string {
+  const queues = stored.table.queues.map((queue) => ({
+    ...queue,
+    places: encodeDeltas(queue.places),
+  }))
+  return escapeNonAscii(JSON.stringify({ ...stored, table: { ...stored.table, queues } }))
 }
 
 /**
- * The same JSON, without letters that another charset would change. A client names its charset, but the server may ignore that, or say `SET
- * NAMES` for each connection. 1. A locks `José`, and the server writes `JosÃ©`.  2. B looks for `José`, does not find it, and holds, too.
+ * Escapes non-ASCII characters, because a server may ignore or override the client's charset. If it
+ * stored `José` as `JosÃ©`, the next client would not find that queue and would grant the lock a
+ * second time.
  */
-function inAscii(json: string): string {
+function escapeNonAscii(json: string): string {
   return json.replaceAll(
     /[^ -~]/g,
     (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`,
   )
 }
 
-function changesOf(places: readonly QueueEntry[]): object[] {
+function encodeDeltas(requests: readonly QueueEntry[]): object[] {
   const keys = Object.keys(
-    places.reduce((all, place) => Object.assign(all, place), {}),
+    requests.reduce((all, request) => Object.assign(all, request), {}),
   ).sort() as (keyof QueueEntry)[]
-  return places.map((place, index) => {
-    const changes: Record<string, unknown> = {}
+  return requests.map((request, index) => {
+    const delta: Record<string, unknown> = {}
     for (const key of keys)
-      if (place[key] !== places[index - 1]?.[key]) changes[key] = place[key] ?? null
-    return changes
+      if (request[key] !== requests[index - 1]?.[key]) delta[key] = request[key] ?? null
+    return delta
   })
 }
 
 /**
- * @param where names the document in an error
- * @returns what `encodeText` was given; `undefined`: another version wrote this, and nobody needs it any more
- * @throws BackendError
+ * Parses the output of {@link encodeQueue}.
+ *
+ * @param description - Identifies the document in error messages.
+ * @returns The queue, or `undefined` if it has an unknown format and expired long ago.
+ * @throws BackendError `INCOMPATIBLE_VERSION` or `STORE_CORRUPT`.
  */
-export function decodeText(json: string, nowMs: number, where: string): Text | undefined {
-  let text: Partial<Text> | undefined
+export function decodeText(
+  json: string,
+  nowMs: number,
+  description: string,
+): StoredQueue | undefined {
+  let stored: Partial<StoredQueue> | undefined
   try {
-    text = JSON.parse(json) as Partial<Text>
-    // A later format may have other places.
-    if (text.format === FORMAT) {
-      for (const { places } of text.table!.queues) fill(places as object[])
-      return text as Text
+    stored = JSON.parse(json) as Partial<StoredQueue>
+    // Other formats may encode their requests differently.
+    if (stored.format === FORMAT) {
+      for (const { places: requests } of stored.table!.queues) expandDeltas(requests as object[])
+      return stored as StoredQueue
     }
   } catch {
-    text = undefined
+    stored = undefined
   }
-  if (text?.endsAt !== undefined && text.endsAt + FORGOTTEN_MS < nowMs) return undefined
-  throw typeof text?.format === 'number'
-    ? wrongFormat(where, text.format, FORMAT)
+  if (stored?.endsAt !== undefined && stored.endsAt + UNKNOWN_FORMAT_GRACE_MS < nowMs)
+    return undefined
+  throw typeof stored?.format === 'number'
+    ? wrongFormat(description, stored.format, FORMAT)
     : new BackendError(
         'STORE_CORRUPT',
-        `${where} was not written by holdfast; delete it when nobody holds the lock`,
+        `${description} was not written by holdfast; delete it while the lock is not in use`,
       )
 }
 
-function fill(places: object[]): void {
-  for (const [index, changes] of places.entries()) {
-    const place: Record<string, unknown> = { ...places[index - 1], ...changes }
-    for (const [key, value] of Object.entries(changes)) if (value === null) place[key] = undefined
-    places[index] = place
+function expandDeltas(requests: object[]): void {
+  for (const [index, delta] of requests.entries()) {
+    const request: Record<string, unknown> = { ...requests[index - 1], ...delta }
+    for (const [key, value] of Object.entries(delta)) if (value === null) request[key] = undefined
+    requests[index] = request
   }
 }
 
-/** The part of the text that changes only if the queue does. */
-export function queueIn(json: string): string {
+/** Returns the serialized table without the header, whose expiry time changes on every write. */
+export function extractTableJson(json: string): string {
   return json.slice(json.indexOf('"table":'))
 }
 
-export const EMPTY: string = queueIn(
-  encodeText({ format: 0, endsAt: 0, table: new LockTable().dump() }),
+export const EMPTY_TABLE_JSON: string = extractTableJson(
+  encodeQueue({ format: 0, endsAt: 0, table: new LockTable().dump() }),
 )

@@ -1,6 +1,8 @@
 /**
- * Locks in any store that can read one document with its version, and write it only if the version is unchanged. MySQL, MariaDB and MongoDB
- * are such stores, and so is one that you write yourself.
+ * Builds a lock backend on any store that offers versioned reads and compare-and-swap writes. The
+ * MySQL, MariaDB and MongoDB backends use the same mechanism.
+ *
+ * @module
  */
 import type { Backend } from '../../contract.ts'
 import { ArgumentTypeError } from '../../errors.ts'
@@ -11,31 +13,39 @@ import type { Store } from './store.ts'
 export type { WriteRequest, ReadResult, Store } from './store.ts'
 
 /**
- * Locks in your own store.
+ * Creates a backend that keeps its locks in a custom compare-and-swap store. The backend provides
+ * FIFO queueing, lease expiry, fencing tokens and retries after write conflicts.
+ *
+ * @param store - The store. It is closed when the backend is closed.
+ * @returns A backend to pass to `connect()`.
+ * @throws `TypeError` if `store` lacks `read`, `compareAndSet`, `list` or `close`.
  *
  * @example
  * ```ts
  * import { connect } from 'holdfast'
- * import type { Store } from 'holdfast/store'
- * import { register } from 'holdfast/store'
+ * import { createBackend } from 'holdfast/store'
  *
- * const documents = new Map<string, { version: string; text: string }>()
- * const store: Store = {
+ * const documents = new Map<string, { version: string; value: string }>()
+ * const backend = createBackend({
  *   kind: 'map',
- *   read: async (name) => ({ version: '', text: '', ...documents.get(name), nowMs: Date.now() }),
- *   async write({ name, replaces, version, text }) {
- *     const isUnchanged = (documents.get(name)?.version ?? '') === replaces
- *     if (isUnchanged) documents.set(name, { version, text })
- *     return isUnchanged
+ *   async read(name) {
+ *     return { version: '', value: '', ...documents.get(name), nowMs: Date.now() }
  *   },
- *   list: async (prefix, after) => [...documents.keys()].sort().filter((name) => name.startsWith(prefix) && name > after),
- *   close: async () => {},
- * }
- * const locks = connect(register(store))
+ *   async compareAndSet({ name, expectedVersion, version, value }) {
+ *     if ((documents.get(name)?.version ?? '') !== expectedVersion) return false
+ *     documents.set(name, { version, value })
+ *     return true
+ *   },
+ *   async list(prefix, after) {
+ *     return [...documents.keys()].filter((name) => name.startsWith(prefix) && name > after).sort()
+ *   },
+ *   async close() {},
+ * })
+ *
+ * const locks = connect(backend)
  * await locks.run('demo', () => {})
  * await locks.close()
  * ```
- * @throws ArgumentTypeError unless `store` has the methods of a `Store`
  */
 export function createBackend(store: Store): Backend {
   const missing = ['read', 'compareAndSet', 'list', 'close'].filter(

@@ -1,8 +1,9 @@
 /**
- * The queue of one name, as a document in the store.
+ * The queue of one lock name, stored as a single document and updated optimistically.
  *
- * A round reads the document, carries out all commands of this process for that name, and writes it. If another process has written it
- * meanwhile, the round begins again. So the document is a lock-free register. All the rules are in `src/backends/engine/lock-table.ts`.
+ * Each round reads the document, applies all of this client's pending commands for the name, and
+ * writes it back with compare-and-swap. After a write conflict, the round is repeated. The locking
+ * rules are in `src/backends/engine/lock-table.ts`.
  */
 import type { Command, BackendEvent, AcquireResult } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
@@ -13,236 +14,257 @@ import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { pause } from '../../runtime/runtime.ts'
 import { Patience } from '../../runtime/timeout-clock.ts'
 import { messageOf } from '../../util/error-info.ts'
-import { breakNeeded, sayStarving } from './starvation.ts'
+import { readRequestedBackoff, requestBackoff } from './starvation.ts'
 import type { WriteRequest, Store } from './store.ts'
 import { MAX_CLOCK_SKEW_MS } from './store.ts'
-import type { Text } from './codec.ts'
-import { EMPTY, FORMAT, decodeText, encodeText, queueIn } from './codec.ts'
+import type { StoredQueue } from './codec.ts'
+import { EMPTY_TABLE_JSON, FORMAT, decodeText, encodeQueue, extractTableJson } from './codec.ts'
 
-/** The first waiter looks after this time whether its turn has come. Those behind it do so less often. */
-const POLL_MS = 20
-const POLL_MORE_MS = 5
-/** If the holders stay the same, everybody looks less often: after this part of the time since they changed. */
-const POLL_PART = 1 / 50
-const POLL_MAX_MS = 500
-/** After the store has failed, they look again after this time. */
-const FAILED_MS = 500
-/** If the store reports changes, only those listen who have no more waiters than this before them. They still look now and then, because a report can get lost. */
-const NEAR = 20
-const WATCHED_MS = 3000
-/** The longest pause of a join, if nobody waits before it. */
-const PAUSE_MAX_MS = 100
-/** How often a process that writes without a break asks whether it should make one, and the longest pause of any kind. */
-const BREAK_EVERY_MS = 2000
-const BREAK_MAX_MS = 1000
-/** For this long after it has read a document, a process may write it without reading it again. */
-const READ_MS = 60_000
+/** The poll interval of the first waiter. It grows with each waiter ahead in the queue. */
+const POLL_INTERVAL_MS = 20
+const DELAY_PER_WAITER_MS = 5
+/** Polling slows down to this fraction of the time since the holders last changed. */
+const IDLE_POLL_FRACTION = 1 / 50
+const MAX_POLL_INTERVAL_MS = 500
+/** The poll interval after a store error. */
+const POLL_AFTER_ERROR_MS = 500
+/** A client watches the document only if at most this many waiters are ahead of its first one. */
+const MAX_WATCH_POSITION = 20
+/** The poll interval while watching, as a fallback for lost notifications. */
+const POLL_WHILE_WATCHING_MS = 3000
+/** The maximum backoff of an `acquire` with no waiters ahead of it. */
+const ACQUIRE_BACKOFF_MS = 100
+/** How often a client that writes continuously checks for a starvation marker. */
+const STARVATION_CHECK_INTERVAL_MS = 2000
+/** The upper limit of every backoff. */
+const MAX_BACKOFF_MS = 1000
+/** How long after its last read a client may write without reading again. */
+const CACHE_TTL_MS = 60_000
 /**
  * How far the store's clock may be ahead of its estimate when a write without a read arrives. It
- * covers network jitter, and is deducted from the TTL that the caller is told.
+ * covers network jitter, and is deducted from the TTL that is reported to the caller.
  */
 const CLOCK_TOLERANCE_MS = 25
-/** After this many tries without progress, all commands pause, because the store must be behind, as a replica is. */
-const TRIES = 20
-/** After this many, and then every `TRIES`, a process asks the others to make breaks. */
-const STARVING_TRIES = 6
+/**
+ * After this many consecutive conflicts, renewals and releases back off too, because the reads are
+ * probably stale, as on a lagging replica.
+ */
+const STALE_READ_CONFLICTS = 20
+/** A client writes a starvation marker after this many conflicts, and then periodically. */
+const STARVATION_CONFLICTS = 6
 
-interface UnansweredCommand {
+interface PendingCommand {
   readonly command: Command
-  readonly resolve: (outcome: unknown) => void
+  readonly resolve: (result: unknown) => void
   readonly reject: (error: unknown) => void
 }
 
-/** Releases that found their entry, but whose write got no answer. If one is sent again and finds nothing, the first write has removed it. */
-const UNSURE = new WeakSet<Command>()
+/**
+ * Releases that found their request, but whose write has an unknown outcome. If a retry finds no
+ * request, the first write removed it, so the release still reports success.
+ */
+const UNCONFIRMED_RELEASES = new WeakSet<Command>()
 
-/** The document as this process last saw it. */
-interface SeenDocument {
-  readonly found: Text | undefined
+/** The document as this client last read or wrote it. */
+interface CachedDocument {
+  readonly stored: StoredQueue | undefined
   readonly version: string
-  /** The part of its text that changes only if the queue does. */
-  readonly queue: string
+  /** The serialized lock table, for detecting whether a round has changed anything. */
+  readonly tableJson: string
 }
 
-/** The same, while this process changes it. */
-interface LoadedDocument extends SeenDocument {
+/** A working copy of the document, to which a round applies its commands. */
+interface WorkingCopy extends CachedDocument {
   readonly now: ClockReading
   readonly table: LockTable
-  /** Whether it was read just now. Otherwise, somebody else may have written since then. */
+  /** Whether this round read the document. If not, it comes from the cache and may be stale. */
   readonly isFresh: boolean
 }
 
-/** What the store gets, and what this process remembers of it. */
-type NextDocument = Omit<SeenDocument, 'version'> &
-  Pick<WriteRequest, 'value' | 'holders' | 'ttlMs'>
+/** The result of a round: the fields to write, and the state to cache if the write succeeds. */
+type NextDocument = Omit<CachedDocument, 'version'> &
+  Pick<WriteRequest, 'value' | 'summary' | 'ttlMs'>
 
-export interface DocumentOptions {
+export interface QueueDocumentOptions {
   readonly store: Store
   readonly runtime: Runtime
-  /** How long a request to the store may take. */
+  /** The timeout of one request to the store. */
   readonly timeoutMs: number
-  readonly tell: (hint: BackendEvent) => void
-  /** Called when the store has answered a request that was made at `askedAt`. */
-  readonly answeredTo: (askedAt: number) => void
+  readonly emit: (event: BackendEvent) => void
+  /** Called when the store replies to a request that was sent at `sentAt`. */
+  readonly onReply: (sentAt: number) => void
 }
 
-export class Document {
-  readonly #options: DocumentOptions
+export class QueueDocument {
+  readonly #options: QueueDocumentOptions
   readonly #name: string
-  #unanswered: UnansweredCommand[] = []
+  #pending: PendingCommand[] = []
   #isRunning = false
   #isClosed = false
-  /** Somebody should read the document, even though there is no command. */
-  #isNews = false
-  /** The fences of our entries that wait. */
-  readonly #waiting = new Set<number>()
-  #holders = '[]'
-  /** When the holders changed. */
-  #movedAt = -Infinity
-  #pollMs = POLL_MS
-  #timer: Timer | undefined
+  /** Whether the document may have changed, so it must be read even without a pending command. */
+  #needsRefresh = false
+  /** The fencing tokens of this client's waiters. */
+  readonly #waiterTokens = new Set<number>()
+  #summary = '[]'
+  #summaryChangedAt = -Infinity
+  #pollMs = POLL_INTERVAL_MS
+  #pollTimer: Timer | undefined
   #unwatch: (() => void) | undefined
-  /** When this process last read, how long that took, and how far the store's clock was ahead of ours. */
+  /** When the last read was sent. */
   #readAt = -Infinity
-  #wayMs = 0
-  #aheadMs = 0
-  /** The last document that this process has read or written. Nobody else had written it before our last read. */
-  #last: SeenDocument | undefined
-  #isAlone = false
-  /** When this process last wrote, and since when it has made no pause between two writes. */
+  /** The round-trip time of the last read. */
+  #roundTripMs = 0
+  /** The store's clock minus this client's monotonic clock, as of the last read. */
+  #clockOffsetMs = 0
+  /** The document that this client last read or wrote. */
+  #cached: CachedDocument | undefined
+  /** Whether the last read showed that no other client had written in the meantime. */
+  #isSoleWriter = false
   #wroteAt = -Infinity
+  /** The start of the current run of back-to-back writes. */
   #busySince = 0
-  /** The last write that did without reading is still on its way, or has failed. */
+  /** Whether the last write that skipped its read is still in flight or has failed. */
   #mustRead = false
-  /** How many times in a row another process was faster. */
-  #lates = 0
-  /** Ends the pause after a lost race, because the caller of a new command may have no time. */
-  #endPause = (): void => {}
-  /** When the request was made that is still on its way. */
-  askedAt: number = Infinity
-  /** For time limits, because the store is not silent while this process stands still. */
-  readonly #patience: Patience
+  /** The number of consecutive write conflicts. */
+  #conflictCount = 0
+  /** Cuts the current backoff short, because a new command may be urgent. */
+  #endBackoff = (): void => {}
+  /** When the store request that is in flight was sent, or `Infinity` if there is none. */
+  inFlightSince: number = Infinity
+  /** Timeouts that exclude pauses of this process, which are not the store's fault. */
+  readonly #timeouts: Patience
 
-  constructor(options: DocumentOptions, name: string) {
+  constructor(options: QueueDocumentOptions, name: string) {
     this.#options = options
     this.#name = name
-    this.#patience = new Patience(options.runtime)
+    this.#timeouts = new Patience(options.runtime)
   }
 
-  /** Nobody here waits for anything, so the object can be forgotten. */
+  /** Whether there are no pending commands or waiters, so the object can be discarded. */
   get isIdle(): boolean {
-    return !this.#isRunning && !this.#isListening
+    return !this.#isRunning && !this.#hasWaiters
   }
 
-  ask(command: Command): Promise<unknown> {
+  execute(command: Command): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      this.#unanswered.push({ command, resolve, reject })
-      this.#endPause()
+      this.#pending.push({ command, resolve, reject })
+      this.#endBackoff()
       void this.#run()
     })
   }
 
   close(): void {
     this.#isClosed = true
-    this.#endPause()
-    for (const { reject } of this.#unanswered.splice(0)) reject(closed(this.#options.store.kind))
-    this.#listen()
+    this.#endBackoff()
+    for (const { reject } of this.#pending.splice(0)) reject(closed(this.#options.store.kind))
+    this.#updatePolling()
   }
 
   async #run(): Promise<void> {
     if (this.#isRunning) return
     this.#isRunning = true
-    // The other commands of the list come in this turn, too.
+    // Yield, so that the other commands of the same batch are included in the first round.
     await Promise.resolve()
-    while (!this.#isClosed && (this.#unanswered.length > 0 || this.#isNews)) {
-      await this.#letOthersWrite()
-      await this.#round()
+    while (!this.#isClosed && (this.#pending.length > 0 || this.#needsRefresh)) {
+      await this.#backOffIfNeeded()
+      await this.#runRound()
     }
     this.#isRunning = false
-    this.#listen()
+    this.#updatePolling()
   }
 
-  async #round(): Promise<void> {
-    const batch = this.#unanswered.splice(0)
-    this.#isNews = false
+  async #runRound(): Promise<void> {
+    const batch = this.#pending.splice(0)
+    this.#needsRefresh = false
     try {
-      await this.#carryOutAll(batch)
+      await this.#applyBatch(batch)
     } catch (error) {
-      // Nobody knows whether the commands were carried out, so their callers decide what to do. Without a command, a timer reads again.
-      this.#pollMs = FAILED_MS
-      const failed = storeError(this.#options.store.kind, error)
+      // The commands may or may not have been applied, so retrying is up to their callers. A failed
+      // poll is retried by the poll timer.
+      this.#pollMs = POLL_AFTER_ERROR_MS
+      const backendError = toStoreError(this.#options.store.kind, error)
       for (const { command, reject } of batch) {
-        // For a `leave`, NOT_REPLICATED says that there was an entry.
-        const isWrong =
-          failed.code === 'NOT_REPLICATED' && command.op === 'release' && !UNSURE.has(command)
+        // For a release, NOT_REPLICATED implies that the request existed.
+        const isMisleading =
+          backendError.code === 'NOT_REPLICATED' &&
+          command.op === 'release' &&
+          !UNCONFIRMED_RELEASES.has(command)
         reject(
-          isWrong ? new BackendError('UNAVAILABLE', failed.message, { cause: failed }) : failed,
+          isMisleading
+            ? new BackendError('UNAVAILABLE', backendError.message, { cause: backendError })
+            : backendError,
         )
       }
     }
   }
 
-  async #carryOutAll(batch: readonly UnansweredCommand[]): Promise<void> {
-    const copy = this.#remembered(batch) ?? (await this.#read())
-    const outcomes = batch.map(({ command }) => {
-      const outcome = this.#carryOut(command, copy)
-      return UNSURE.has(command) || outcome
+  async #applyBatch(batch: readonly PendingCommand[]): Promise<void> {
+    const copy = this.#loadFromCache(batch) ?? (await this.#read())
+    const results = batch.map(({ command }) => {
+      const result = this.#applyCommand(command, copy)
+      return UNCONFIRMED_RELEASES.has(command) || result
     })
-    const next = nextOf(copy)
+    const next = serializeCopy(copy)
     const isReadOnly =
-      next.queue === copy.queue &&
-      !batch.some(({ command }, index) => mustBeDurable(command, outcomes[index]))
-    const unanswered = (error: unknown): never => {
+      next.tableJson === copy.tableJson &&
+      !batch.some(({ command }, index) => mustBeDurable(command, results[index]))
+    const markUnconfirmed = (error: unknown): never => {
       for (const [index, { command }] of batch.entries())
-        if (command.op === 'release' && outcomes[index] === true) UNSURE.add(command)
+        if (command.op === 'release' && results[index] === true) UNCONFIRMED_RELEASES.add(command)
       throw error
     }
-    const isLate = isReadOnly ? !copy.isFresh : !(await this.#write(next, copy).catch(unanswered))
-    this.#lates = isLate && copy.isFresh ? this.#lates + 1 : 0
-    if (isLate) {
-      // Somebody was faster. Commands that came meanwhile join the next round.
-      this.#unanswered.unshift(...batch)
+    const mustRetry = isReadOnly
+      ? !copy.isFresh
+      : !(await this.#write(next, copy).catch(markUnconfirmed))
+    this.#conflictCount = mustRetry && copy.isFresh ? this.#conflictCount + 1 : 0
+    if (mustRetry) {
+      // Retry in the next round, together with any commands that have arrived since.
+      this.#pending.unshift(...batch)
       if (this.#isClosed) this.close()
       return
     }
     for (const [index, { resolve }] of batch.entries()) {
-      const { status, fencingToken } = (outcomes[index] ?? {}) as {
+      const { status, fencingToken } = (results[index] ?? {}) as {
         readonly status?: string
         readonly fencingToken?: number
       }
-      if (state === 'waiting') this.#waiting.add(fencingToken!)
-      else if (fencingToken !== undefined) this.#waiting.delete(fencingToken)
-      resolve(outcomes[index])
+      if (status === 'waiting') this.#waiterTokens.add(fencingToken!)
+      else if (fencingToken !== undefined) this.#waiterTokens.delete(fencingToken)
+      resolve(results[index])
     }
-    this.#tell(copy.table)
+    this.#notifyWaiters(copy.table)
   }
 
-  #carryOut(command: Command, { table, now, isFresh }: LoadedDocument): unknown {
+  #applyCommand(command: Command, { table, now, isFresh }: WorkingCopy): unknown {
     if (command.op === 'inspect') return table.inspect(this.#name, now, command.maxWaiters)
-    const extraMs = Math.min(this.#options.store.maxClockSkewMs ?? 0, MAX_CLOCK_SKEW_MS)
-    return shorter(
-      table.apply(longer(command, extraMs), now),
-      extraMs + (isFresh ? 0 : CLOCK_TOLERANCE_MS),
+    const skewMs = Math.min(this.#options.store.maxClockSkewMs ?? 0, MAX_CLOCK_SKEW_MS)
+    return reduceReportedTtl(
+      table.apply(extendTtls(command, skewMs), now),
+      skewMs + (isFresh ? 0 : CLOCK_TOLERANCE_MS),
     )
   }
 
-  async #read(): Promise<LoadedDocument> {
+  async #read(): Promise<WorkingCopy> {
     const { store, runtime } = this.#options
     const sentAt = runtime.monotonicMs()
-    // The clock of this process, from before the request left. So a late answer makes no lease look older than it is.
+    // Sample the client's clock before sending, so that a delayed reply cannot age a lease.
     const askerMs = runtime.wallMs()
-    const { version, value, nowMs } = await this.#answer(store.read(this.#name))
+    const { version, value, nowMs } = await this.#awaitReply(store.read(this.#name))
     this.#mustRead = false
     this.#readAt = sentAt
-    this.#wayMs = runtime.monotonicMs() - sentAt
-    this.#aheadMs = nowMs - sentAt
-    this.#isAlone = version === this.#last?.version
-    if (this.#lates > 0 && !this.#isAlone)
-      this.#options.tell({ type: 'contention', name: this.#name })
-    const where = `${store.kind}: the document of '${this.#name}'`
-    const found = version === '' ? undefined : decodeText(value, nowMs, where)
-    this.#last = { found, version, queue: found ? queueIn(value) : EMPTY }
-    return loaded(this.#last, { nowMs, askerMs, lagMs: this.#wayMs }, true)
+    this.#roundTripMs = runtime.monotonicMs() - sentAt
+    this.#clockOffsetMs = nowMs - sentAt
+    this.#isSoleWriter = version === this.#cached?.version
+    if (this.#conflictCount > 0 && !this.#isSoleWriter)
+      this.#options.emit({ type: 'contention', name: this.#name })
+    const description = `${store.kind}: the document for '${this.#name}'`
+    const stored = version === '' ? undefined : decodeText(value, nowMs, description)
+    this.#cached = {
+      stored,
+      version,
+      tableJson: stored ? extractTableJson(value) : EMPTY_TABLE_JSON,
+    }
+    return createWorkingCopy(this.#cached, { nowMs, askerMs, lagMs: this.#roundTripMs }, true)
   }
 
   /**
@@ -253,187 +275,227 @@ export class Document {
    * its clock is not ahead of the estimate, which would date the lease too early. An estimate that
    * is too late only lengthens a lease, as long as it expires nothing.
    */
-  #remembered(batch: readonly UnansweredCommand[]): LoadedDocument | undefined {
+  #loadFromCache(batch: readonly PendingCommand[]): WorkingCopy | undefined {
     const { runtime, store } = this.#options
-    const last = this.#last
-    if (!store.checksDeadline || !last?.found || this.#mustRead || batch.length === 0)
+    const cached = this.#cached
+    if (!store.checksDeadline || !cached?.stored || this.#mustRead || batch.length === 0)
       return undefined
     const nowMs = runtime.monotonicMs()
-    const isLikely = batch.every(({ command }) =>
-      // A lingering place ends at a point in time.
-      command.op === 'release' ? command.retainMs === 0 : this.#isAlone || command.op === 'renew',
+    const isLikelyCurrent = batch.every(({ command }) =>
+      // A retention period must end on time, so it needs a real reading of the store's clock.
+      command.op === 'release'
+        ? command.retainMs === 0
+        : this.#isSoleWriter || command.op === 'renew',
     )
-    const estimateMs = nowMs + this.#aheadMs
-    if (!isLikely || nowMs - this.#readAt > READ_MS || hasExpiryBy(last.found.table, estimateMs))
+    const estimateMs = nowMs + this.#clockOffsetMs
+    if (
+      !isLikelyCurrent ||
+      nowMs - this.#readAt > CACHE_TTL_MS ||
+      hasExpiryBy(cached.stored.table, estimateMs)
+    )
       return undefined
     this.#mustRead = true
-    return loaded(
-      last,
+    return createWorkingCopy(
+      cached,
       { nowMs: estimateMs, askerMs: runtime.wallMs(), lagMs: CLOCK_TOLERANCE_MS },
       false,
     )
   }
 
-  /** @returns `false` if another process has written meanwhile, or the estimated time was wrong */
-  async #write({ found, queue, ...content }: NextDocument, base: LoadedDocument): Promise<boolean> {
+  /** @returns `false` after a write conflict, or if the estimate of the store's clock was wrong. */
+  async #write(
+    { stored, tableJson, ...content }: NextDocument,
+    base: WorkingCopy,
+  ): Promise<boolean> {
     const { store, runtime } = this.#options
     const version = runtime.token()
     const deadlineAt = base.isFresh ? undefined : base.now.wallMs + CLOCK_TOLERANCE_MS
-    const change = {
+    const request = {
       ...content,
       name: this.#name,
       expectedVersion: base.version,
       version,
       deadlineAt,
     }
-    if (!(await this.#answer(store.compareAndSet(change)))) return false
+    if (!(await this.#awaitReply(store.compareAndSet(request)))) return false
     this.#mustRead = false
     const wroteAt = runtime.monotonicMs()
-    this.#last = { found, version, queue }
-    if (wroteAt - this.#wroteAt >= PAUSE_MAX_MS) this.#busySince = wroteAt
+    this.#cached = { stored, version, tableJson }
+    if (wroteAt - this.#wroteAt >= ACQUIRE_BACKOFF_MS) this.#busySince = wroteAt
     this.#wroteAt = wroteAt
     return true
   }
 
-  async #answer<T>(request: Promise<T>): Promise<T> {
-    const { answeredTo, runtime, timeoutMs } = this.#options
-    const askedAt = (this.askedAt = runtime.monotonicMs())
+  async #awaitReply<T>(request: Promise<T>): Promise<T> {
+    const { onReply, runtime, timeoutMs } = this.#options
+    const sentAt = (this.inFlightSince = runtime.monotonicMs())
     try {
-      const answer = await answered(request, timeoutMs, this.#patience)
-      answeredTo(askedAt)
-      return answer
+      const reply = await withReplyTimeout(request, timeoutMs, this.#timeouts)
+      onReply(sentAt)
+      return reply
     } finally {
-      this.askedAt = Infinity
+      this.inFlightSince = Infinity
     }
   }
 
   /**
-   * A join pauses when others may need the document more: after it has lost a race, because one of the others may want to release, and now
-   * and then if this process writes without a break while another one starves. Otherwise: 1. A process that is far away reads the document.
-   * 2. One that is near writes it.  3. The write of the first one is refused, each time.
+   * Delays `acquire` commands so that other clients can write. It backs off after a write conflict,
+   * because a competing write may be a release. It also pauses periodically if this client writes
+   * continuously while another is starving: a client with low latency could otherwise invalidate
+   * every read of a distant one before its write arrives.
    */
-  async #letOthersWrite(): Promise<void> {
+  async #backOffIfNeeded(): Promise<void> {
     const { store, runtime } = this.#options
-    if (this.#lates % TRIES === STARVING_TRIES) {
-      // A try has just failed, and after the pause, the next one reads and writes.
-      const breakMs = Math.min(2 * PAUSE_MAX_MS + 4 * this.#wayMs, BREAK_MAX_MS)
-      // If this fails, so does the next round, which says why.
-      sayStarving(store, this.#name, runtime.token(), breakMs).catch(() => {})
-    }
-    const isUrgent = this.#unanswered.some(({ command }) => command.op !== 'acquire')
-    if (isUrgent && this.#lates < TRIES) return
-    const now = runtime.monotonicMs()
-    if (this.#lates > 0) {
-      // Up to twice as long each time. So in a crowd, soon only as many write at once as get through. Behind a long queue, nobody is in a hurry.
-      const longestMs = Math.min(
-        PAUSE_MAX_MS + (isUrgent ? 0 : POLL_MORE_MS * this.#ahead),
-        BREAK_MAX_MS,
+    if (this.#conflictCount % STALE_READ_CONFLICTS === STARVATION_CONFLICTS) {
+      // Long enough for this client's backoff, followed by one read and one write.
+      const requestedBackoffMs = Math.min(
+        2 * ACQUIRE_BACKOFF_MS + 4 * this.#roundTripMs,
+        MAX_BACKOFF_MS,
       )
-      const pauseMs = runtime.random() * Math.min(longestMs, this.#wayMs * 2 ** this.#lates)
-      const timer = runtime.after(pauseMs, () => this.#endPause(), true)
-      await new Promise<void>((resolve) => (this.#endPause = resolve))
+      // If the store is failing, the next round reports the error.
+      requestBackoff(store, this.#name, runtime.token(), requestedBackoffMs).catch(() => {})
+    }
+    const isUrgent = this.#pending.some(({ command }) => command.op !== 'acquire')
+    if (isUrgent && this.#conflictCount < STALE_READ_CONFLICTS) return
+    const now = runtime.monotonicMs()
+    if (this.#conflictCount > 0) {
+      // Exponential backoff with full jitter, which adapts the write rate to what the store can
+      // accept. A longer queue allows a longer backoff, because the request has to wait anyway.
+      const maxBackoffMs = Math.min(
+        ACQUIRE_BACKOFF_MS + (isUrgent ? 0 : DELAY_PER_WAITER_MS * this.#waitersAhead),
+        MAX_BACKOFF_MS,
+      )
+      const backoffMs =
+        runtime.random() * Math.min(maxBackoffMs, this.#roundTripMs * 2 ** this.#conflictCount)
+      const timer = runtime.after(backoffMs, () => this.#endBackoff(), true)
+      await new Promise<void>((resolve) => (this.#endBackoff = resolve))
       return timer.cancel()
     }
-    if (now - this.#wroteAt >= PAUSE_MAX_MS || now - this.#busySince <= BREAK_EVERY_MS) return
+    if (
+      now - this.#wroteAt >= ACQUIRE_BACKOFF_MS ||
+      now - this.#busySince <= STARVATION_CHECK_INTERVAL_MS
+    )
+      return
     this.#busySince = now
-    const breakMs = await this.#answer(breakNeeded(store, this.#name)).catch(() => PAUSE_MAX_MS)
-    if (breakMs > 0) await pause(runtime, breakMs)
+    const requestedBackoffMs = await this.#awaitReply(
+      readRequestedBackoff(store, this.#name),
+    ).catch(() => ACQUIRE_BACKOFF_MS)
+    if (requestedBackoffMs > 0) await pause(runtime, requestedBackoffMs)
   }
 
-  /** Tells our waiters what has changed for them. */
-  #tell(table: LockTable): void {
+  /** Emits an event for each of this client's waiters whose status has changed. */
+  #notifyWaiters(table: LockTable): void {
     const name = this.#name
-    const { places = [], holders: count = 0 } = table.queue(name) ?? {}
-    const holding = places.slice(0, count)
-    const holders = turnsText(places.slice(0, count + 1))
-    const isOther = holders !== this.#holders
-    this.#holders = holders
-    if (isOther) this.#movedAt = this.#options.runtime.monotonicMs()
-    this.#pollMs = POLL_MS
-    for (const fencingToken of this.#waiting) {
-      const ahead = places.findIndex((place) => place.fencingToken === fencingToken) - count
+    const { places = [], holders: holderCount = 0 } = table.queue(name) ?? {}
+    const holders = places.slice(0, holderCount)
+    const summary = encodeSummary(places.slice(0, holderCount + 1))
+    const hasChanged = summary !== this.#summary
+    this.#summary = summary
+    if (hasChanged) this.#summaryChangedAt = this.#options.runtime.monotonicMs()
+    this.#pollMs = POLL_INTERVAL_MS
+    for (const fencingToken of this.#waiterTokens) {
+      const ahead =
+        places.findIndex((request) => request.fencingToken === fencingToken) - holderCount
       const isWaiting = ahead >= 0
-      if (!isWaiting) this.#waiting.delete(fencingToken)
-      // A lingering place may end sooner than the lease before it, by which the first waiter has set its timer.
-      const isSooner = isOther && ahead === 0 && holding.some(({ retained }) => retained)
-      if (!isWaiting || isSooner)
-        this.#options.tell({ type: 'request-changed', name, fencingToken })
+      if (!isWaiting) this.#waiterTokens.delete(fencingToken)
+      // The first waiter planned its poll for the end of the lease, but a retention can be shorter.
+      const mayBeGrantedSooner =
+        hasChanged && ahead === 0 && holders.some(({ retained }) => retained)
+      if (!isWaiting || mayBeGrantedSooner)
+        this.#options.emit({ type: 'request-changed', name, fencingToken })
     }
   }
 
-  /** How many wait before our first waiter; without one, how many wait at all. A queue never changes its order, so the last document still says that. */
-  get #ahead(): number {
-    const places = this.#last?.found?.table.queues[0]?.places ?? []
-    const [next = 0] = (JSON.parse(this.#holders) as number[][]).at(-1) ?? []
-    const first = Math.min(...this.#waiting)
+  /**
+   * The number of waiters ahead of this client's first waiter, or of all waiters if it has none. A
+   * queue is never reordered, so the cached document and the latest summary are sufficient.
+   */
+  get #waitersAhead(): number {
+    const places = this.#cached?.stored?.table.queues[0]?.places ?? []
+    const [next = 0] = (JSON.parse(this.#summary) as number[][]).at(-1) ?? []
+    const first = Math.min(...this.#waiterTokens)
     return places.filter(({ fencingToken }) => fencingToken >= next && fencingToken < first).length
   }
 
-  get #isListening(): boolean {
-    return !this.#isClosed && this.#waiting.size > 0
+  get #hasWaiters(): boolean {
+    return !this.#isClosed && this.#waiterTokens.size > 0
   }
 
-  /** Looks at the document again and again while somebody here waits: when the store says that it has changed, or by a timer. */
-  #listen(): void {
+  /**
+   * Keeps a watch or a poll timer active while this client has waiters, and stops both otherwise.
+   */
+  #updatePolling(): void {
     const { store, runtime } = this.#options
-    const look = (holders?: string): void => void this.#look(holders)
-    this.#timer?.cancel()
-    if (!this.#isListening) {
+    const poll = (summary?: string): void => void this.#poll(summary)
+    this.#pollTimer?.cancel()
+    if (!this.#hasWaiters) {
       this.#unwatch?.()
       this.#unwatch = undefined
       return
     }
-    const ahead = this.#ahead
-    // Each report costs the store and every process that hears it. Those far behind look now and then instead.
-    if (ahead <= NEAR) this.#unwatch ??= store.watch?.(this.#name, look)
-    const lazyMs = Math.min(POLL_MAX_MS, POLL_PART * (runtime.monotonicMs() - this.#movedAt))
-    const pollMs = Math.max(Math.min(POLL_MAX_MS, this.#pollMs + POLL_MORE_MS * ahead), lazyMs)
-    this.#timer = runtime.after(store.watch && this.#unwatch ? WATCHED_MS : pollMs, () => look())
+    const ahead = this.#waitersAhead
+    // Each notification costs the store and every watcher, so waiters far from the front poll.
+    if (ahead <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.#name, poll)
+    const idlePollMs = Math.min(
+      MAX_POLL_INTERVAL_MS,
+      IDLE_POLL_FRACTION * (runtime.monotonicMs() - this.#summaryChangedAt),
+    )
+    const pollMs = Math.max(
+      Math.min(MAX_POLL_INTERVAL_MS, this.#pollMs + DELAY_PER_WAITER_MS * ahead),
+      idlePollMs,
+    )
+    this.#pollTimer = runtime.after(
+      store.watch && this.#unwatch ? POLL_WHILE_WATCHING_MS : pollMs,
+      () => poll(),
+    )
   }
 
   /**
-   * Reads the document if the turn of an entry of ours has come, or is the next. A long queue is a long document.
+   * Checks the summary, and reads the whole document only if one of this client's waiters is now a
+   * holder or first in line. Reading a long queue is expensive.
    *
-   * @param news who holds, and who is next, if the store has said so
+   * @param pushedSummary - The summary, if a watch has delivered it.
    */
-  async #look(news?: string): Promise<void> {
+  async #poll(pushedSummary?: string): Promise<void> {
     const { store, runtime, timeoutMs } = this.#options
-    const ask = (): Promise<string> | undefined =>
-      store.readSummary && answered(store.readSummary(this.#name), timeoutMs, this.#patience)
-    // If this fails, so does the reading, which says why.
-    const holders = news ?? (await ask()?.catch(() => undefined))
-    // What is being read may be older than this news.
-    if (this.#isRunning) return void (this.#isNews = true)
-    const isOther = holders !== this.#holders
-    // Without a document, our entries are gone.
+    const readSummary = (): Promise<string> | undefined =>
+      store.readSummary &&
+      withReplyTimeout(store.readSummary(this.#name), timeoutMs, this.#timeouts)
+    // If this fails, the full read below reports the error.
+    const summary = pushedSummary ?? (await readSummary()?.catch(() => undefined))
+    // The read that is in flight may predate this change.
+    if (this.#isRunning) return void (this.#needsRefresh = true)
+    const hasChanged = summary !== this.#summary
+    // An empty summary may mean that the document was deleted, along with this client's requests.
     if (
-      !holders ||
-      (isOther && [...this.#waiting].some((fencingToken) => holders.includes(String(fencingToken))))
+      !summary ||
+      (hasChanged &&
+        [...this.#waiterTokens].some((fencingToken) => summary.includes(String(fencingToken))))
     ) {
-      this.#isNews = true
+      this.#needsRefresh = true
       return void this.#run()
     }
-    if (isOther) this.#movedAt = runtime.monotonicMs()
-    this.#holders = holders
-    this.#listen()
+    if (hasChanged) this.#summaryChangedAt = runtime.monotonicMs()
+    this.#summary = summary
+    this.#updatePolling()
   }
 }
 
-/** A reading or an estimate of the store's clock, with the fields of `Moment` that qualify it. */
+/** A reading or an estimate of the store's clock, with the fields that qualify it. */
 type StoreTime = { readonly nowMs: number } & Required<Pick<ClockReading, 'askerMs' | 'lagMs'>>
 
-function loaded(
-  last: SeenDocument,
+function createWorkingCopy(
+  cached: CachedDocument,
   { nowMs, askerMs, lagMs }: StoreTime,
   isFresh: boolean,
-): LoadedDocument {
-  const table = last.found ? LockTable.load(last.found.table) : new LockTable()
+): WorkingCopy {
+  const table = cached.stored ? LockTable.load(cached.stored.table) : new LockTable()
   const now = { monotonicMs: nowMs, wallMs: nowMs, askerMs, lagMs }
   table.pruneAll(now)
-  return { ...last, now, table, isFresh }
+  return { ...cached, now, table, isFresh }
 }
 
-/** Whether an entry or a tombstone of the document expires by this time on the store's clock. */
+/** Whether a request or a tombstone of the document expires by this time on the store's clock. */
 function hasExpiryBy({ queues, gone }: TableState, at: number): boolean {
   const isExpired = ({ until }: { readonly until: number }): boolean => until <= at
   return gone.some(isExpired) || queues.some(({ places }) => places.some(isExpired))
@@ -458,31 +520,32 @@ function mustBeDurable(command: Command, result: unknown): boolean {
   }
 }
 
-/** What is to be written after the changes. */
-function nextOf({ found: before, now, table }: LoadedDocument): NextDocument {
+/** Serializes a working copy for writing. */
+function serializeCopy({ stored: before, now, table }: WorkingCopy): NextDocument {
   const state = table.dump()
-  // A document has one name.
+  // A document contains at most one queue.
   const places = state.queues[0]?.places ?? []
-  const holders = places.filter(({ heldAt }) => heldAt !== undefined).length
-  // A clock that was ahead may have drawn the last fence. Until that is past, the next one must be larger.
-  const pastInMs = Math.max(0, table.lastFencingToken / 1000 - now.wallMs)
-  const endsInMs = places.reduce(
-    (most, each) => Math.max(most, each.until - now.monotonicMs),
-    pastInMs,
+  const holderCount = places.filter(({ heldAt }) => heldAt !== undefined).length
+  // The last fencing token may come from a clock that was ahead. Keep the document until that time
+  // has passed, so that the next token is still greater.
+  const tokenLeadMs = Math.max(0, table.lastFencingToken / 1000 - now.wallMs)
+  const ttlMs = places.reduce(
+    (max, request) => Math.max(max, request.until - now.monotonicMs),
+    tokenLeadMs,
   )
-  const found = { ...before, format: FORMAT, endsAt: now.wallMs + endsInMs, table: state }
-  const text = encodeText(found)
+  const stored = { ...before, format: FORMAT, endsAt: now.wallMs + ttlMs, table: state }
+  const value = encodeQueue(stored)
   return {
-    found,
-    queue: queueIn(text),
-    value: text,
-    holders: turnsText(places.slice(0, holders + 1)),
-    ttlMs: endsInMs,
+    stored,
+    tableJson: extractTableJson(value),
+    value,
+    summary: encodeSummary(places.slice(0, holderCount + 1)),
+    ttlMs,
   }
 }
 
-/** Who holds, and who is next. */
-function turnsText(places: readonly QueueEntry[]): string {
+/** Encodes the holders and the first waiter as `WriteRequest.summary`. */
+function encodeSummary(places: readonly QueueEntry[]): string {
   return JSON.stringify(
     places.map(({ fencingToken, heldAt, retained }) => [
       fencingToken,
@@ -492,8 +555,11 @@ function turnsText(places: readonly QueueEntry[]): string {
   )
 }
 
-/** Another process may read a clock that is ahead. For it, the lease must not end before the owner thinks so. */
-function longer(command: QueueCommand, ms: number): QueueCommand {
+/**
+ * Extends a command's TTLs by the clock skew, so that a client whose clock is ahead cannot expire
+ * the lease before its owner expects it.
+ */
+function extendTtls(command: QueueCommand, ms: number): QueueCommand {
   if (command.op === 'renew') return { ...command, ttlMs: command.ttlMs + ms }
   if (command.op !== 'acquire') return command
   const { request } = command
@@ -503,23 +569,27 @@ function longer(command: QueueCommand, ms: number): QueueCommand {
   }
 }
 
-function shorter(outcome: unknown, ms: number): unknown {
-  const { ttlMs } = Object(outcome) as { readonly ttlMs?: number }
-  return ttlMs === undefined ? outcome : { ...(outcome as object), ttlMs: Math.max(0, ttlMs - ms) }
+function reduceReportedTtl(result: unknown, ms: number): unknown {
+  const { ttlMs } = Object(result) as { readonly ttlMs?: number }
+  return ttlMs === undefined ? result : { ...(result as object), ttlMs: Math.max(0, ttlMs - ms) }
 }
 
-function storeError(kind: string, cause: unknown): BackendError {
+function toStoreError(kind: string, cause: unknown): BackendError {
   return cause instanceof BackendError
     ? cause
     : new BackendError('UNAVAILABLE', `${kind}: ${messageOf(cause)}`, { cause })
 }
 
-/** Await `work`, but reject if the store is silent for too long. */
-export function answered<T>(work: Promise<T>, timeoutMs: number, patience: Patience): Promise<T> {
+/** Settles like `work`, but rejects if that takes longer than `timeoutMs`. */
+export function withReplyTimeout<T>(
+  work: Promise<T>,
+  timeoutMs: number,
+  timeouts: Patience,
+): Promise<T> {
   return new Promise((resolve, reject) => {
-    const limit = patience.at(patience.now() + timeoutMs, () =>
-      reject(new Error(`no answer within ${timeoutMs} ms`)),
+    const timer = timeouts.at(timeouts.now() + timeoutMs, () =>
+      reject(new Error(`no reply within ${timeoutMs} ms`)),
     )
-    void work.then(resolve, reject).finally(() => limit.cancel())
+    void work.then(resolve, reject).finally(() => timer.cancel())
   })
 }

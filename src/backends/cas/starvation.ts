@@ -1,48 +1,49 @@
 /**
- * How a process says that its writes to a document are refused again and again. A refused write leaves no trace, so whoever is faster cannot know that.
+ * Prevents starvation under write contention. Other clients cannot see a failed compare-and-swap,
+ * so a client that keeps losing writes a marker that asks them to back off.
  *
- * It writes a second document, with an empty queue. Its `endsAt` says until when the others should make breaks. No promise of safety depends on it.
+ * The marker is a separate document with an empty queue, valid until its `endsAt`. It affects only
+ * fairness, not safety.
  */
 import { LockTable } from '../engine/lock-table.ts'
 import type { Store } from './store.ts'
-import type { Text } from './codec.ts'
-import { FORMAT, encodeText } from './codec.ts'
+import type { StoredQueue } from './codec.ts'
+import { FORMAT, encodeQueue } from './codec.ts'
 
-/** How long the others make breaks after a process has said so. */
-const STARVING_MS = 60_000
+const MARKER_TTL_MS = 60_000
 
-type Note = Text & { readonly breakMs: number }
+type StarvationMarker = StoredQueue & { readonly backoffMs: number }
 
-/** The whole name could be too long. Names that begin alike only share their breaks. */
-const noteOf = (name: string): string => `starving:${name.slice(0, 200)}`
+/** Truncates the name to fit the key limit. Locks with the same prefix merely share a marker. */
+const toMarkerName = (name: string): string => `starving:${name.slice(0, 200)}`
 
-/** How long a break somebody needs; 0: nobody starves. */
-export async function breakNeeded(store: Store, name: string): Promise<number> {
-  const { version, value, nowMs } = await store.read(noteOf(name))
-  const note = version === '' ? undefined : (JSON.parse(value) as Note)
-  return note && note.endsAt > nowMs ? note.breakMs : 0
+/** Returns the backoff in milliseconds that a starving client has requested, or 0 if none. */
+export async function readRequestedBackoff(store: Store, name: string): Promise<number> {
+  const { version, value, nowMs } = await store.read(toMarkerName(name))
+  const marker = version === '' ? undefined : (JSON.parse(value) as StarvationMarker)
+  return marker && marker.endsAt > nowMs ? marker.backoffMs : 0
 }
 
-/** If this write is refused, somebody else has just said the same. */
-export async function sayStarving(
+/** Writes the marker. A write conflict is harmless: another client has just written one. */
+export async function requestBackoff(
   store: Store,
   name: string,
   version: string,
-  breakMs: number,
+  backoffMs: number,
 ): Promise<void> {
-  const { version: replaces, nowMs } = await store.read(noteOf(name))
-  const note: Note = {
+  const { version: expectedVersion, nowMs } = await store.read(toMarkerName(name))
+  const marker: StarvationMarker = {
     format: FORMAT,
-    endsAt: nowMs + STARVING_MS,
-    breakMs,
+    endsAt: nowMs + MARKER_TTL_MS,
+    backoffMs,
     table: new LockTable().dump(),
   }
   await store.compareAndSet({
-    name: noteOf(name),
-    expectedVersion: replaces,
+    name: toMarkerName(name),
+    expectedVersion,
     version,
-    value: encodeText(note),
-    holders: '[]',
-    ttlMs: STARVING_MS,
+    value: encodeQueue(marker),
+    summary: '[]',
+    ttlMs: MARKER_TTL_MS,
   })
 }

@@ -1,78 +1,213 @@
-/** Everything that the register needs from a store. All rules of locks are in `src/backends/engine/lock-table.ts`. */
+/**
+ * The compare-and-swap interface that a custom store implements. The locking rules themselves are
+ * in `src/backends/engine/lock-table.ts`.
+ */
 import type { Diagnostic } from '../../contract.ts'
 
-/** Clocks of healthy machines differ by less. */
+/** The largest clock skew that is compensated. Healthy hosts differ by less. */
 export const MAX_CLOCK_SKEW_MS = 1000
 
-/** A document, as the store has it now. */
+/**
+ * The current state of one document, as returned by {@link Store.read}.
+ *
+ * @example
+ * ```ts
+ * import type { ReadResult } from 'holdfast/store'
+ *
+ * const missing: ReadResult = { version: '', value: '', nowMs: Date.now() }
+ * console.log(missing)
+ * ```
+ */
 export interface ReadResult {
-  /** A new one after each write, and never one that was used before. `''`: there is no document. */
+  /**
+   * The document's version, or `''` if the document does not exist. Must change with every write,
+   * and must never repeat, even after the document was deleted.
+   */
   readonly version: string
+
+  /** The {@link WriteRequest.value} of the last write, or `''` if the document does not exist. */
   readonly value: string
-  /** What the store's clock showed when it answered, in milliseconds since 1970. Leases expire by this clock. */
+
+  /**
+   * The store's time when it served the read, in milliseconds since the Unix epoch. Leases expire
+   * by this clock. If the store has no clock, use `Date.now()` and set
+   * {@link Store.maxClockSkewMs}.
+   */
   readonly nowMs: number
 }
 
-/** A document that takes the place of an older one. */
+/**
+ * A conditional write of one document, as passed to {@link Store.compareAndSet}.
+ *
+ * @example
+ * ```ts
+ * import type { WriteRequest } from 'holdfast/store'
+ *
+ * const documents = new Map<string, { version: string; value: string }>()
+ *
+ * export function compareAndSet({ name, expectedVersion, version, value }: WriteRequest): boolean {
+ *   if ((documents.get(name)?.version ?? '') !== expectedVersion) return false
+ *   documents.set(name, { version, value })
+ *   return true
+ * }
+ * ```
+ */
 export interface WriteRequest {
+  /** The document's key: at most 1,037 bytes of UTF-8. */
   readonly name: string
-  /** The version that it replaces. `''`: there was no document. */
+
+  /** The version that the document must still have, or `''` if it must not exist. */
   readonly expectedVersion: string
-  /** The new version: random text that nobody has used before. */
+
+  /** The version to store with the document: a random string that has never been used. */
   readonly version: string
+
+  /** The serialized lock queue, in ASCII. Contains owner tokens, so do not log it. */
   readonly value: string
-  /** Who holds, and who is next. Waiters don't have to be told about a write that does not change this, such as a renewal. */
-  readonly holders: string
-  /** All entries of the document end within this time, if nobody writes it again. A day later, the store may delete it. */
-  readonly ttlMs: number
+
   /**
-   * The store must refuse the write if its own clock is past this time, in milliseconds since 1970.
-   * Set only if the store has {@link Store.checksDeadline}, and only together with `replaces`.
+   * A short, opaque description of the holders and the first waiter. Waiters need no notification
+   * of a write that leaves it unchanged, such as a renewal. Only {@link Store.readSummary} and
+   * {@link Store.watch} use it.
+   */
+  readonly summary: string
+
+  /**
+   * The time in milliseconds until every request in the document has expired, unless it is written
+   * again. The store may delete the document one day after that.
+   */
+  readonly ttlMs: number
+
+  /**
+   * The store must reject the write if its own clock is past this time, in milliseconds since the
+   * Unix epoch. Only set if {@link Store.checksDeadline} is true and the document already exists.
+   *
+   * @defaultValue no deadline
    */
   readonly deadlineAt?: number | undefined
 }
 
-/** A store has documents by name. A name has at most 1,037 bytes. */
+/**
+ * A key-value store with compare-and-swap, which keeps one document for each lock name. Pass it to
+ * `createBackend()`, and test it with `conformance()` from `holdfast/testing`.
+ *
+ * Any method may reject. A `BackendError` is passed on as it is. Any other error is reported as
+ * `UNAVAILABLE`, which the client treats as transient.
+ *
+ * @example
+ * ```ts
+ * import type { Store } from 'holdfast/store'
+ *
+ * const documents = new Map<string, { version: string; value: string }>()
+ *
+ * export const store: Store = {
+ *   kind: 'map',
+ *   async read(name) {
+ *     return { version: '', value: '', ...documents.get(name), nowMs: Date.now() }
+ *   },
+ *   async compareAndSet({ name, expectedVersion, version, value }) {
+ *     if ((documents.get(name)?.version ?? '') !== expectedVersion) return false
+ *     documents.set(name, { version, value })
+ *     return true
+ *   },
+ *   async list(prefix, after) {
+ *     return [...documents.keys()].filter((name) => name.startsWith(prefix) && name > after).sort()
+ *   },
+ *   async close() {},
+ * }
+ * ```
+ */
 export interface Store {
-  /** The name of the store in messages. */
+  /** A short name for messages, for example `dynamodb`. */
   readonly kind: string
+
   /**
-   * Processes may read different clocks: behind several routers, or because the store has none, and `nowMs` is `Date.now()`. This is how much they
-   * can differ. All leases last that much longer than their holders think, a second at most. Default 0: there is one clock.
+   * The maximum difference, in milliseconds, between the clocks behind {@link ReadResult.nowMs}.
+   * Set it if clients read different clocks: those of several routers, or their own `Date.now()`.
+   * Every stored lease is extended by this much, up to 1,000 ms.
+   *
+   * @defaultValue `0`: all clients read the same clock
    */
   readonly maxClockSkewMs?: number
+
   /**
-   * Whether `write` checks {@link WriteRequest.deadlineAt} in the same atomic step as the version. The
-   * client may then skip the read before a write, which halves the requests of an uncontended lock.
+   * Whether {@link compareAndSet} checks {@link WriteRequest.deadlineAt} in the same atomic step as
+   * the version. The client may then skip the read before a write, which halves the round trips of
+   * an uncontended lock.
    *
    * @defaultValue `false`: every write follows a read
    */
   readonly checksDeadline?: boolean
-  read(name: string): Promise<ReadResult>
+
   /**
-   * Writes the document if nobody has written it since it had the version `replaces`. Resolves once the store can no longer lose it.
+   * Reads a document and the store's clock.
    *
-   * @returns whether it was written. An error means that nobody knows
+   * @param name - The document's key: at most 1,037 bytes of UTF-8.
+   * @returns The document. Its `version` is `''` if it does not exist.
    */
-  compareAndSet(change: WriteRequest): Promise<boolean>
-  /** The `holders` of the last write; `''`: there is no document. Without this method, a waiting process reads the whole document instead. */
+  read(name: string): Promise<ReadResult>
+
+  /**
+   * Atomically writes a document if it still has {@link WriteRequest.expectedVersion}. Must not
+   * resolve to `true` until the write is durable.
+   *
+   * @param request - The new document and the conditions for writing it.
+   * @returns `true` if the document was written, or `false` if it definitely was not.
+   * @throws Any error if the outcome is unknown. Do not return `false` in that case.
+   */
+  compareAndSet(request: WriteRequest): Promise<boolean>
+
+  /**
+   * Reads only the summary of a document, which makes polling cheaper. Without this method,
+   * waiters read the whole document.
+   *
+   * @param name - The document's key.
+   * @returns The last {@link WriteRequest.summary}, or `''` if the document does not exist.
+   */
   readSummary?(name: string): Promise<string>
-  /** The next names that begin with `prefix` and come after `after`, sorted by their bytes. The last page is empty. */
-  list(prefix: string, after: string): Promise<readonly string[]>
+
   /**
-   * Calls `changed` when the watch has begun, and after each write with other `holders`, until the returned function is called. If it passes those
-   * `holders`, most waiters need no other request. Without this method, a waiting process reads the document up to 50 times a second. A store may
-   * delete the method when it fails for good.
+   * Lists one page of document keys, for monitoring. The store chooses the page size.
+   *
+   * @param prefix - Only keys that start with this are returned.
+   * @param after - Only keys that sort after this are returned. `''` for the first page.
+   * @returns Keys in byte order. An empty page ends the listing.
    */
-  watch?(name: string, changed: (holders?: string) => void): () => void
-  /** Calls `hear` when a connection has ended. The store may come back without its data, so holders ask at once. */
-  onDisconnect?(hear: () => void): void
+  list(prefix: string, after: string): Promise<readonly string[]>
+
   /**
-   * A request got no answer. Requests on their way reject, and later ones use new connections. Without this method, a connection that a
-   * firewall has dropped uses up all the time that the caller has.
+   * Subscribes to changes of a document. Without this method, a waiting client polls up to 50 times
+   * per second. If watching fails permanently, the store may delete this method from itself.
+   *
+   * @param name - The document's key.
+   * @param onChange - Call it once the watch is active, and after each write that changes
+   *   {@link WriteRequest.summary}. Passing the new summary saves most waiters a read.
+   * @returns A function that ends the subscription.
+   */
+  watch?(name: string, onChange: (summary?: string) => void): () => void
+
+  /**
+   * Registers a listener for lost connections. Holders then renew immediately, because the store
+   * may have restarted without its data.
+   *
+   * @param listener - Call it whenever a connection ends.
+   */
+  onDisconnect?(listener: () => void): void
+
+  /**
+   * Called when the store appears unresponsive. Must reject the requests in flight, and use new
+   * connections for later ones. Without this method, a connection that a firewall has silently
+   * dropped can use up the caller's entire timeout.
    */
   reconnect?(): void
-  /** Says what people should know before they trust this store. */
+
+  /**
+   * Checks the store for settings that weaken the locking guarantees.
+   *
+   * @returns Diagnostics to include in `locks.diagnose()` and `holdfast doctor`.
+   */
   diagnose?(): Promise<readonly Diagnostic[]>
+
+  /** Closes connections and timers. Called at most once, when the backend is closed. */
   close(): Promise<void>
 }

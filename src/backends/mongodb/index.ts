@@ -1,10 +1,10 @@
 /**
- * Locks in a MongoDB database.
+ * The MongoDB backend, implemented as a compare-and-swap store.
  *
- * Each name has a document in the collection `holdfast`, and its text is the queue of that name. A process reads the document, changes the
- * queue, and replaces the document, provided that it still has the version that was read. `document.ts` does this. A write counts when a
- * majority of the servers has it, so a failover forgets no lock. A read may come from a server that is no longer the primary. That does no
- * harm, because the write that follows fails.
+ * Each lock name has one document in the collection `holdfast`, whose `value` is the serialized
+ * queue. A client reads the document and updates it if its version is unchanged (see
+ * `cas/queue-document.ts`). Writes use the majority write concern, so locks survive a failover. A
+ * stale read from a former primary is harmless, because the write that follows it fails.
  */
 import type {
   Collection,
@@ -25,193 +25,207 @@ import { codeOf, messageOf } from '../../util/error-info.ts'
 import { Patience } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextTurn } from '../../runtime/next-tick.ts'
-import { answered } from '../cas/queue-document.ts'
+import { withReplyTimeout } from '../cas/queue-document.ts'
 import { CasBackend } from '../cas/backend.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 
-/** A client of the package `mongodb`, Mongoose, or one of its connections. */
+/** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
 export interface MongoLike {
   startSession(...args: never[]): unknown
 }
 
-/** A connection of Mongoose, which contains a client. */
+/** A Mongoose connection, which wraps a `MongoClient`. */
 interface MongooseConnection {
-  /** Waits until it is open. Old versions do not have it. */
+  /** Resolves once the connection is open. Missing in old versions. */
   asPromise?(): Promise<unknown>
   getClient(): MongoClient | undefined
-  /** The name of its database, which need not be the one in the URL. */
+  /** The database name, which may differ from the one in the URL. */
   readonly name: string
 }
 
 interface StoredDocument {
   readonly _id: string
   readonly version: string
-  readonly text: string
-  readonly holders: string
-  /** All entries have ended by then. A day later, the server deletes the document. */
-  readonly endsAt: Date
+  readonly value: string
+  readonly summary: string
+  /** When all requests have expired. A TTL index deletes the document one day later. */
+  readonly expiresAt: Date
 }
 
-/** The answer to `hello`, as far as it is used here. */
+/** The fields of the `hello` reply that this backend uses. */
 interface Hello {
   readonly localTime: Date
-  /** `'isdbgrid'`: this is a router of a sharded cluster. */
+  /** `'isdbgrid'` if the server is a mongos router of a sharded cluster. */
   readonly msg?: string
   readonly setName?: string
 }
 
 const DAY_S = 86_400
 const TIMEOUT_MS = 5000
-const CLOSE_MS = 1000
-const PAGE = 100
-/** The changes that concern those who wait. An update lists the fields that it has changed. */
-const HOLDERS = { 'updateDescription.updatedFields.holders': { $exists: true } }
-const CHANGES = [
-  { $match: { $or: [{ operationType: { $ne: 'update' } }, HOLDERS] } },
+const CLOSE_TIMEOUT_MS = 1000
+const PAGE_SIZE = 100
+/** Matches updates that change the summary. Waiters do not need any other update. */
+const SUMMARY_CHANGED = { 'updateDescription.updatedFields.summary': { $exists: true } }
+const CHANGE_PIPELINE = [
+  { $match: { $or: [{ operationType: { $ne: 'update' } }, SUMMARY_CHANGED] } },
   {
     $project: {
       documentKey: 1,
-      'fullDocument.holders': 1,
-      'updateDescription.updatedFields.holders': 1,
+      'fullDocument.summary': 1,
+      'updateDescription.updatedFields.summary': 1,
     },
   },
 ]
 
-interface HoldersChange {
+interface SummaryChange {
   readonly documentKey?: { readonly _id: string }
-  /** Of a document that is new. */
-  readonly fullDocument?: Pick<StoredDocument, 'holders'>
-  readonly updateDescription?: { readonly updatedFields: Pick<StoredDocument, 'holders'> }
+  /** Set for inserts. */
+  readonly fullDocument?: Pick<StoredDocument, 'summary'>
+  readonly updateDescription?: { readonly updatedFields: Pick<StoredDocument, 'summary'> }
 }
-/** A broken change stream is opened again after this time. */
-const AGAIN_MS = 1000
+/** The delay before a failed change stream is reopened. */
+const STREAM_RETRY_MS = 1000
 
-/** What the driver calls a group of servers in which nobody can write. */
+/** The driver's topology types that have no writable server. */
 const NO_PRIMARY: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
 
 const DUPLICATE_KEY = 11_000
-/** The server refuses the login. */
-const LOGIN = 18
-/** Each text begins with the name of the error and the number that the server has given to it. */
-const SIGNS: readonly Sign[] = [
+const AUTHENTICATION_FAILED = 18
+/** Matched against the error's class name and server code, followed by its message. */
+const ERROR_RULES: readonly Sign[] = [
   [/^Mongo(?:Compatibility|Parse|InvalidArgument|Missing\w+)Error /, 'INVALID_CONFIG'],
-  // Atlas has one number for everything that it adds to MongoDB.
+  // Atlas uses code 8000 for all of its own errors.
   [/^\w+ (?:14031 |8000 .*quota)/, 'STORE_FULL'],
   [
     /^\w+ 13 .*requires authentication/,
     'PERMISSION_DENIED',
-    'put the user and the password into the URL',
+    'add the user and password to the URL',
   ],
   [/^\w+ 13 /, 'PERMISSION_DENIED', 'this user needs the role readWrite on that database'],
-  // The driver looks for the user in the database that the URL names, and Docker creates it in another one.
+  // The driver authenticates against the URL's database, but the Docker image creates its user in
+  // `admin`.
   [
     /^\w+ 18 /,
     'PERMISSION_DENIED',
     'check the password. If the user was created in the database admin, add authSource=admin to the URL',
   ],
-  [/^\w+ 8000 /, 'PERMISSION_DENIED', 'check the password, and what this user may do'],
-  // Written, but not by a majority within the time limit. Or there is no majority.
+  [/^\w+ 8000 /, 'PERMISSION_DENIED', 'check the password, and the permissions of this user'],
+  // The write concern timed out, or cannot be satisfied.
   [
     /^\w+ (?:64|100) /,
     'NOT_REPLICATED',
-    'a lock needs a majority of the members that store data; check them',
+    'a lock needs a majority of the members that store data; check their health',
   ],
   [
     /^\w+ (?:10107|13435|10058) /,
     'UNAVAILABLE',
-    'this server is a secondary. If it stays one, use the URL of the replica set',
+    'this server is a secondary. If this persists, use the URL of the replica set',
   ],
-  // The network, a failover, a conflict, a time limit, and Cosmos DB with too many requests.
+  // Network errors, failovers, write conflicts, timeouts, and Cosmos DB's rate limit.
   [
     /^\w+ (?:6|7|24|46|50|89|91|94|112|133|134|175|189|202|262|279|365|9001|11600|11601|11602|13436|16500) /,
     'UNAVAILABLE',
   ],
 ]
 
-/** Not documented, but the same in versions 4 to 7 of the driver. */
-interface Inside {
-  /** It reads these options when it connects. */
+/** Undocumented internals of `MongoClient`, unchanged in driver versions 4 to 7. */
+interface ClientInternals {
+  /** The options that the client reads when it connects. */
   readonly s: { readonly options: Record<string, unknown> }
-  /** Its connections, and the requests that wait for a server. */
+  /** Owns the connections, and the operations that are waiting for server selection. */
   readonly topology?: { close(): void }
 }
 
-/** Options that all our clients have, whatever the user has chosen. */
-const ours = (timeoutMs: number): MongoClientOptions => ({
+/** Returns the client options that override the application's. */
+const getRequiredOptions = (timeoutMs: number): MongoClientOptions => ({
   serverSelectionTimeoutMS: timeoutMs,
   waitQueueTimeoutMS: 0,
   minPoolSize: 0,
   maxPoolSize: 10,
   readPreference: 'primary',
-  // The answer of a change stream may take a second.
+  // A change stream's reply can take a second.
   socketTimeoutMS: 0,
 })
 
-/** Locks through our own client, with the options of this one. So a busy pool does not delay renewals. */
-export async function mongoThrough(given: MongoLike): Promise<Backend> {
-  // Mongoose itself stands for its first connection.
-  const one = ('connection' in given ? given.connection : given) as MongooseConnection | MongoClient
-  const isMongoose = 'getClient' in one
+/**
+ * Creates a backend with the options of the application's client. It uses a separate client, so
+ * that a busy pool cannot delay renewals.
+ */
+export async function mongoThrough(mongo: MongoLike): Promise<Backend> {
+  // For a Mongoose instance, use its default connection.
+  const source = ('connection' in mongo ? mongo.connection : mongo) as
+    | MongooseConnection
+    | MongoClient
+  const isMongoose = 'getClient' in source
   try {
-    if (isMongoose) await one.asPromise?.()
+    if (isMongoose) await source.asPromise?.()
   } catch {
-    // The first request says why.
+    // The first request reports the connection error.
   }
-  const theirs = isMongoose ? one.getClient() : one
-  if (!theirs)
+  const appClient = isMongoose ? source.getClient() : source
+  if (!appClient)
     throw new BackendError(
       'INVALID_CONFIG',
       'mongodb: not connected; call mongoose.connect() first',
     )
-  checkVersion(theirs)
-  const { s: their, constructor } = theirs as unknown as Inside & {
+  assertDriverVersion(appClient)
+  const { s: appState, constructor } = appClient as unknown as ClientInternals & {
     readonly constructor: typeof MongoClient
   }
   const store = new MongoStore(
     async (closing) => {
-      const client = new constructor('mongodb://localhost', ours(TIMEOUT_MS))
-      const { options } = (client as unknown as Inside).s
-      const own = Object.fromEntries(
-        Object.keys(ours(TIMEOUT_MS)).map((name) => [name, options[name]]),
+      const client = new constructor('mongodb://localhost', getRequiredOptions(TIMEOUT_MS))
+      const { options } = (client as unknown as ClientInternals).s
+      const required = Object.fromEntries(
+        Object.keys(getRequiredOptions(TIMEOUT_MS)).map((name) => [name, options[name]]),
       )
-      Object.assign(options, their.options, own)
-      // A program ends when its clients are closed, even if it forgets to close the locks.
+      Object.assign(options, appState.options, required)
+      // Let the process exit once the application closes its client, even if it never closes the
+      // locks.
       const stop = (): void => {
-        store.closesWhenIdle = () => (theirs as unknown as Inside).topology === undefined
+        store.closesWhenIdle = () =>
+          (appClient as unknown as ClientInternals).topology === undefined
         store.reconnect()
       }
-      theirs.on('topologyClosed', stop)
-      closing.addEventListener('abort', () => theirs.off('topologyClosed', stop))
+      appClient.on('topologyClosed', stop)
+      closing.addEventListener('abort', () => appClient.off('topologyClosed', stop))
       return client
     },
     TIMEOUT_MS,
-    isMongoose ? one.name : undefined,
+    isMongoose ? source.name : undefined,
   )
   return new CasBackend(store)
 }
 
-/** Many clients before version 4 do not wait for a majority, so a failover could forget a lock. */
-function checkVersion(client: Partial<MongoClient>): void {
+/**
+ * Rejects drivers before version 4. Many of them do not wait for a majority, so a failover could
+ * lose a lock.
+ */
+function assertDriverVersion(client: Partial<MongoClient>): void {
   if (client.options) return
-  const text =
+  const message =
     'mongodb: this client is too old; install version 4 or later of the package mongodb, or Mongoose 6 or later'
-  throw new BackendError('INVALID_CONFIG', text)
+  throw new BackendError('INVALID_CONFIG', message)
 }
 
-/** @param timeoutMs how long a connection or an answer may take */
+/**
+ * Creates a backend for a URL.
+ *
+ * @param timeoutMs - The timeout for connecting, and for each request.
+ */
 export function mongoAt(url: string, timeoutMs: number): Backend {
-  const make = async (): Promise<MongoClient> => {
+  const createClient = async (): Promise<MongoClient> => {
     const { MongoClient: Client } = await mongoClient()
-    const client = new Client(url, ours(timeoutMs))
-    checkVersion(client)
+    const client = new Client(url, getRequiredOptions(timeoutMs))
+    assertDriverVersion(client)
     return client
   }
-  return new CasBackend(new MongoStore(make, timeoutMs), { timeoutMs })
+  return new CasBackend(new MongoStore(createClient, timeoutMs), { timeoutMs })
 }
 
-/** Where the documents are, on an open connection. */
-interface Place {
+/** The database and the collection of a connected client. */
+interface MongoConnection {
   readonly db: Db
   readonly documents: Collection<StoredDocument>
 }
@@ -225,93 +239,101 @@ class MongoStore implements Store {
    * late request, such as the release before the process exits, must not leave ours open.
    */
   closesWhenIdle = (): boolean => false
-  readonly #server: Reconnecting<Place>
+  readonly #connections: Reconnecting<MongoConnection>
   #inFlight = 0
   #isIndexed = false
-  /** How far the server's clock was ahead of ours at the last read, at most. A write may come a minute later. */
-  #aheadMs = 0
-  /** Everybody who waits, and the name that each waits for. */
-  readonly #watchers = new Map<(holders?: string) => void, string>()
-  /** The last change stream that has begun. */
+  /**
+   * An upper bound on the server's clock minus this client's monotonic clock, as of the last read.
+   * Writes that skip their read use it for up to a minute.
+   */
+  #clockOffsetMs = 0
+  /** The watch callbacks, each with the lock name that it watches. */
+  readonly #watchers = new Map<(summary?: string) => void, string>()
+  /** The most recent change stream that became active. */
   #stream: { close(): Promise<void> } | undefined
   #isFollowing = false
 
-  #disconnected = (): void => {}
-  /** Why no server can be reached now. The driver keeps this to itself until its own time limit ends, which may be half a minute. */
-  #trouble: unknown
+  #disconnectListener = (): void => {}
+  /**
+   * The reason why no server is currently usable. The driver only reports it when server selection
+   * times out, which can take 30 s.
+   */
+  #topologyError: unknown
 
-  /** @param database default: the one that the URL names */
+  /** @param database - Defaults to the database in the URL. */
   constructor(
-    make: (closing: AbortSignal) => Promise<MongoClient>,
+    createClient: (closing: AbortSignal) => Promise<MongoClient>,
     timeoutMs: number,
     database?: string,
   ) {
-    this.#server = new Reconnecting(realRuntime, async (lost, closing) => {
-      const client = await make(closing)
-      const ended = (): void => this.#disconnected()
-      const changed = ({ newDescription }: TopologyDescriptionChangedEvent): void => {
+    this.#connections = new Reconnecting(realRuntime, async (lost, closing) => {
+      const client = await createClient(closing)
+      const onPoolCleared = (): void => this.#disconnectListener()
+      const onTopologyChange = ({ newDescription }: TopologyDescriptionChangedEvent): void => {
         const { servers, setName, type } = newDescription
         const errors = [...servers.values()].map(({ error }) => error)
-        const isAway = errors.every(Boolean)
-        this.#trouble = isAway
-          ? awayError(
-              errors[0],
-              setName,
-              client.options.hosts.some((host) => servers.has(String(host))),
-            )
-          : NO_PRIMARY.has(type)
+        const isUnreachable = errors.every(Boolean)
+        if (!isUnreachable) {
+          this.#topologyError = NO_PRIMARY.has(type)
             ? new Error('there is no primary; has the replica set been initiated?')
             : undefined
-        if (!isAway) return
-        lost(mongoError(this.#trouble))
-        // Otherwise: 1. `close` waits for the server;  2. the server is back, and the driver resumes our change stream;  3. `close` ends,
-        // and the server keeps that stream for ten minutes.
-        nextTurn(() => (client as unknown as Inside).topology?.close())
+          return
+        }
+        const isHostFromUrl = client.options.hosts.some((host) => servers.has(String(host)))
+        this.#topologyError = createUnreachableError(errors[0], setName, isHostFromUrl)
+        lost(toMongoError(this.#topologyError))
+        // Close the topology directly. `client.close()` waits for the server, and if that recovers,
+        // the driver resumes the change stream, which then leaks on the server for ten minutes.
+        nextTurn(() => (client as unknown as ClientInternals).topology?.close())
       }
       // The driver closes its connections to a server that has failed.
-      client.on('connectionPoolCleared', ended).on('topologyDescriptionChanged', changed)
+      client
+        .on('connectionPoolCleared', onPoolCleared)
+        .on('topologyDescriptionChanged', onTopologyChange)
       closing.addEventListener('abort', () => {
-        client.off('connectionPoolCleared', ended).off('topologyDescriptionChanged', changed)
+        client
+          .off('connectionPoolCleared', onPoolCleared)
+          .off('topologyDescriptionChanged', onTopologyChange)
         void client.close(true).catch(() => {})
       })
-      const place = placeIn(await client.connect(), timeoutMs, database)
+      const connection = openCollection(await client.connect(), timeoutMs, database)
       // The driver would reopen a closed client for the next command.
       closing.throwIfAborted()
-      await assertSafeServer(place.db)
-      return place
+      await assertSafeServer(connection.db)
+      return connection
     })
   }
 
-  onDisconnect(hear: () => void): void {
-    this.#disconnected = hear
+  onDisconnect(listener: () => void): void {
+    this.#disconnectListener = listener
   }
 
   read(name: string): Promise<ReadResult> {
-    return this.#ask(async (documents, db) => {
+    return this.#run(async (documents, db) => {
       const [document, { localTime }] = await Promise.all([
         documents.findOne({ _id: name }),
         this.#hello(db),
       ])
       return {
         version: document?.version ?? '',
-        value: document?.text ?? '',
+        value: document?.value ?? '',
         nowMs: localTime.getTime(),
       }
     })
   }
 
   readSummary(name: string): Promise<string> {
-    return this.#ask(
+    return this.#run(
       async (documents) =>
-        (await documents.findOne({ _id: name }, { projection: { holders: 1 } }))?.holders ?? '',
+        (await documents.findOne({ _id: name }, { projection: { summary: 1 } }))?.summary ?? '',
     )
   }
 
-  async compareAndSet(change: WriteRequest): Promise<boolean> {
+  async compareAndSet(request: WriteRequest): Promise<boolean> {
     try {
-      return await this.#write(change)
+      return await this.#write(request)
     } catch (error) {
-      if (change.deadlineAt === undefined || codeOf(error) !== 'UNKNOWN') throw error
+      if (request.deadlineAt === undefined || codeOf(error) !== 'UNKNOWN') throw error
       // A compatible server may lack `$expr` or `$$NOW`. Any other cause fails the next write, too.
       this.checksDeadline = false
       return false
@@ -323,22 +345,22 @@ class MongoStore implements Store {
     expectedVersion,
     version,
     value,
-    holders,
+    summary,
     ttlMs,
     deadlineAt,
   }: WriteRequest): Promise<boolean> {
-    return this.#ask(async (documents) => {
+    return this.#run(async (documents) => {
       const document = {
         version,
-        text: value,
-        holders,
-        endsAt: new Date(realRuntime.monotonicMs() + this.#aheadMs + ttlMs),
+        value,
+        summary,
+        expiresAt: new Date(realRuntime.monotonicMs() + this.#clockOffsetMs + ttlMs),
       }
       if (expectedVersion !== '') {
-        const inTime =
+        const deadlineFilter =
           deadlineAt === undefined ? {} : { $expr: { $lte: ['$$NOW', new Date(deadlineAt)] } }
         const { matchedCount } = await documents.updateOne(
-          { _id, version: expectedVersion, ...inTime },
+          { _id, version: expectedVersion, ...deadlineFilter },
           { $set: document },
         )
         return matchedCount === 1
@@ -346,47 +368,50 @@ class MongoStore implements Store {
       if (!this.#isIndexed) {
         this.#isIndexed = true
         // Without the index, old documents stay, which costs only space.
-        documents.createIndex({ endsAt: 1 }, { expireAfterSeconds: DAY_S }).catch(() => {})
+        documents.createIndex({ expiresAt: 1 }, { expireAfterSeconds: DAY_S }).catch(() => {})
       }
       try {
         await documents.insertOne({ _id, ...document })
         return true
       } catch (error) {
-        if (numberOf(error) === DUPLICATE_KEY) return false
+        if (getServerCode(error) === DUPLICATE_KEY) return false
         throw error
       }
     })
   }
 
   list(prefix: string, after: string): Promise<string[]> {
-    return this.#ask(async (documents, db) => {
+    return this.#run(async (documents, db) => {
       const { localTime } = await this.#hello(db)
       const start = `^${prefix.replaceAll(/[^\w]/gu, String.raw`\$&`)}`
-      const filter = { _id: { $gt: after, $regex: start }, endsAt: { $gt: localTime } }
+      const filter = { _id: { $gt: after, $regex: start }, expiresAt: { $gt: localTime } }
       const found = await documents
-        .find(filter, { projection: { _id: 1 }, sort: { _id: 1 }, limit: PAGE })
+        .find(filter, { projection: { _id: 1 }, sort: { _id: 1 }, limit: PAGE_SIZE })
         .toArray()
       return found.map(({ _id }) => _id)
     })
   }
 
-  /** One change stream serves all who wait. Without change streams, there is no such method, and they read again and again. */
-  watch?: NonNullable<Store['watch']> = (name, changed) => {
-    this.#watchers.set(changed, name)
-    if (this.#isFollowing) changed()
-    else void this.#follow()
-    return () => void this.#watchers.delete(changed)
+  /**
+   * All watchers share one change stream. If the server does not support change streams, this
+   * method is deleted and waiters poll.
+   */
+  watch?: NonNullable<Store['watch']> = (name, onChange) => {
+    this.#watchers.set(onChange, name)
+    if (this.#isFollowing) onChange()
+    else void this.#followChanges()
+    return () => void this.#watchers.delete(onChange)
   }
 
   diagnose(): Promise<Diagnostic[]> {
-    return this.#ask(async (_, db) => {
+    return this.#run(async (_, db) => {
       const { msg, setName } = await this.#hello(db)
       if (msg === 'isdbgrid') return [ok('cluster', 'sharded; each lock is on one shard')]
       return setName === undefined
         ? [
             advice(
               'failover',
-              'this is a single server; if it is lost, so are its locks. A replica set keeps them',
+              'this is a single server; its locks are lost if it fails. Use a replica set',
             ),
           ]
         : [ok('replica set', setName)]
@@ -394,76 +419,90 @@ class MongoStore implements Store {
   }
 
   reconnect(): void {
-    this.#server.renew(mongoError(this.#trouble ?? new Error('there was no answer')))
+    this.#connections.renew(
+      toMongoError(this.#topologyError ?? new Error('the server did not reply')),
+    )
   }
 
   async close(): Promise<void> {
-    // Otherwise, the server keeps the stream for ten minutes.
+    // An unclosed change stream stays on the server for ten minutes.
     if (this.#stream)
-      await answered(this.#stream.close(), CLOSE_MS, new Patience(realRuntime)).catch(() => {})
-    this.#server.close(closed('mongodb'))
+      await withReplyTimeout(
+        this.#stream.close(),
+        CLOSE_TIMEOUT_MS,
+        new Patience(realRuntime),
+      ).catch(() => {})
+    this.#connections.close(closed('mongodb'))
   }
 
-  /** Follows the changes as long as somebody waits. */
-  async #follow(): Promise<void> {
+  /** Keeps a change stream open while there are watchers. */
+  async #followChanges(): Promise<void> {
     this.#isFollowing = true
     while (this.watch && this.#watchers.size > 0) {
       try {
-        await this.#ask((documents) => this.#readStream(documents))
+        await this.#run((documents) => this.#readStream(documents))
       } catch (error) {
-        // The server has refused the first stream, as a single server does. Other errors pass, and a new stream begins.
+        // If the very first stream is rejected, as on a standalone server, fall back to polling.
+        // All other errors are treated as transient.
         if (!this.#stream && (error as BackendError).code !== 'UNAVAILABLE') delete this.watch
-        else await new Promise<void>((resolve) => realRuntime.after(AGAIN_MS, resolve))
-        this.#tell()
+        else await new Promise<void>((resolve) => realRuntime.after(STREAM_RETRY_MS, resolve))
+        this.#notifyWatchers()
       }
     }
     this.#isFollowing = false
   }
 
   async #readStream(documents: Collection<StoredDocument>): Promise<void> {
-    const stream = documents.watch<StoredDocument, HoldersChange>(CHANGES)
+    const stream = documents.watch<StoredDocument, SummaryChange>(CHANGE_PIPELINE)
     stream.once('resumeTokenChanged', () => {
-      // The stream has begun. It does not tell what was written before.
+      // The stream is active, but omits earlier writes, so all watchers must check.
       this.#stream = stream
-      this.#tell()
+      this.#notifyWatchers()
     })
     try {
       while (this.#watchers.size > 0) {
-        // If nothing changes, the answer comes after a second.
+        // Resolves to null after a second without changes.
         const change = await stream.tryNext()
-        // A closed stream answers at once, again and again, and would keep the process busy for good.
+        // A closed stream resolves immediately, which would make this a busy loop.
         if (stream.closed) throw new Error('the change stream has ended')
         if (!change) continue
         const { documentKey, fullDocument, updateDescription } = change
-        this.#tell(documentKey?._id, (updateDescription?.updatedFields ?? fullDocument)?.holders)
+        this.#notifyWatchers(
+          documentKey?._id,
+          (updateDescription?.updatedFields ?? fullDocument)?.summary,
+        )
       }
     } finally {
       await stream.close()
     }
   }
 
-  /** @param changed default: every name may have changed */
-  #tell(changed?: string, holders?: string): void {
-    for (const [tell, name] of this.#watchers) if (name === (changed ?? name)) tell(holders)
+  /** @param changedName - If omitted, all watchers are notified. */
+  #notifyWatchers(changedName?: string, summary?: string): void {
+    for (const [onChange, name] of this.#watchers)
+      if (name === (changedName ?? name)) onChange(summary)
   }
 
   async #hello(db: Db): Promise<Hello> {
-    const askedAt = realRuntime.monotonicMs()
+    const sentAt = realRuntime.monotonicMs()
     const hello = (await db.command({ hello: 1 })) as unknown as Hello
-    this.#aheadMs = hello.localTime.getTime() - askedAt
+    this.#clockOffsetMs = hello.localTime.getTime() - sentAt
     if (hello.msg === 'isdbgrid') this.maxClockSkewMs = MAX_CLOCK_SKEW_MS
     return hello
   }
 
-  async #ask<T>(act: (documents: Collection<StoredDocument>, db: Db) => Promise<T>): Promise<T> {
+  async #run<T>(
+    operation: (documents: Collection<StoredDocument>, db: Db) => Promise<T>,
+  ): Promise<T> {
     this.#inFlight += 1
     try {
-      return await this.#server.use(({ documents, db }) => act(documents, db))
+      return await this.#connections.use(({ documents, db }) => operation(documents, db))
     } catch (cause) {
-      const error = mongoError(cause)
-      // Perhaps the password is being changed.
-      const mayPass = this.#server.hasWorked && numberOf(cause) === LOGIN
-      throw mayPass ? new BackendError('UNAVAILABLE', error.message, { cause }) : error
+      const error = toMongoError(cause)
+      // Once a login has worked, a failure is transient: the password may be being rotated.
+      const isTransient =
+        this.#connections.hasWorked && getServerCode(cause) === AUTHENTICATION_FAILED
+      throw isTransient ? new BackendError('UNAVAILABLE', error.message, { cause }) : error
     } finally {
       this.#inFlight -= 1
       // One tick later, because a write follows its read at once.
@@ -472,18 +511,28 @@ class MongoStore implements Store {
   }
 }
 
-function placeIn(client: MongoClient, timeoutMs: number, database: string | undefined): Place {
-  // After a quarter of the time, the core takes the connection for broken. Then nobody would hear that a majority is missing.
+function openCollection(
+  client: MongoClient,
+  timeoutMs: number,
+  database: string | undefined,
+): MongoConnection {
+  // The lock client resets the connection after a quarter of the timeout. The write concern must
+  // time out earlier, or a missing majority would never be reported.
   const writeConcern = { w: 'majority', wtimeoutMS: Math.ceil(timeoutMs / 5) } as const
-  // The user may have told the client to return values in another form.
-  const form = { raw: false, promoteValues: true, promoteLongs: true, useBigInt64: false }
-  // With the read concern or the time limit that the user has chosen for their own data, a change stream may fail again and again.
+  // Override the application's BSON deserialization options.
+  const bsonOptions = { raw: false, promoteValues: true, promoteLongs: true, useBigInt64: false }
+  // The application's read concern or timeout could make change streams fail repeatedly.
   const unset: object = { readConcern: undefined, timeoutMS: undefined }
-  const db = client.db(database, { ...form, ...unset, writeConcern, readPreference: 'primary' })
+  const db = client.db(database, {
+    ...bsonOptions,
+    ...unset,
+    writeConcern,
+    readPreference: 'primary',
+  })
   return { db, documents: db.collection('holdfast') }
 }
 
-/** @throws BackendError `INVALID_CONFIG` for FerretDB 1, which matches and updates in separate steps */
+/** @throws BackendError `INVALID_CONFIG` for FerretDB 1, whose updates are not atomic. */
 async function assertSafeServer(db: Db): Promise<void> {
   // The Stable API does not include buildInfo. Any other failure recurs with the first command.
   const buildInfo = await db.command({ buildInfo: 1 }).catch(() => undefined)
@@ -495,30 +544,34 @@ async function assertSafeServer(db: Db): Promise<void> {
   throw new BackendError('INVALID_CONFIG', message)
 }
 
-/** @param isGiven whether the URL has the address of one of the servers */
-function awayError(
+/**
+ * Explains why no server is reachable.
+ *
+ * @param isHostFromUrl - Whether any of the servers is named in the URL.
+ */
+function createUnreachableError(
   error: Error | null | undefined,
   setName: string | null,
-  isGiven: boolean,
+  isHostFromUrl: boolean,
 ): Error {
   if (!error) return new Error(`none of these servers belongs to the replica set ${setName}`)
-  // In Docker, a member often has a name that only the other containers know.
-  const text = `${error.message}; this address comes from the replica set, and not from the URL. If there is only one server, add directConnection=true to the URL`
-  return isGiven ? error : new Error(text, { cause: error })
+  // In Docker, replica set members often advertise names that only other containers can resolve.
+  const message = `${error.message}; this address comes from the replica set, and not from the URL. If there is only one server, add directConnection=true to the URL`
+  return isHostFromUrl ? error : new Error(message, { cause: error })
 }
 
-function numberOf(thrown: unknown): number | undefined {
+function getServerCode(thrown: unknown): number | undefined {
   const { code } = Object(thrown) as { readonly code?: unknown }
   return typeof code === 'number' ? code : undefined
 }
 
-function mongoError(cause: unknown): BackendError {
-  const code = numberOf(cause)
+function toMongoError(cause: unknown): BackendError {
+  const code = getServerCode(cause)
   const name = (cause as Error | undefined)?.name
-  // The rest is the whole command, with the queue in it.
+  // Strip the command from the message, because it contains the queue and its owner tokens.
   const message = messageOf(cause).replace(/ to execute command \{.*/s, '')
   return failure('mongodb', cause, {
-    signs: SIGNS,
+    signs: ERROR_RULES,
     code: `${name} ${code ?? ''}`,
     message,
     isAnswer: code !== undefined,

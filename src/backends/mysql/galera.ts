@@ -22,7 +22,8 @@ const NOT_REPLICATED = 'holdfast: not replicated'
  */
 const PROBE = `BEGIN NOT ATOMIC
   DECLARE previous_id BLOB DEFAULT WSREP_LAST_WRITTEN_GTID();
-  INSERT INTO holdfast (name, version, text, holders, ends_at) VALUES (?, '', '', '', '2000-01-01');
+  INSERT INTO holdfast (name, version, value, summary, expires_at)
+    VALUES (?, '', '', '', '2000-01-01');
   DELETE FROM holdfast WHERE name = ?;
   IF WSREP_LAST_WRITTEN_GTID() = previous_id THEN
     SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${NOT_REPLICATED}';

@@ -9,24 +9,24 @@ type Query = (sql: string) => Promise<readonly Row[]>
 
 const SEMI_SYNC = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
 const REPLICAS = "SELECT 1 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'"
-/** An outage of a replica can be expected to last longer than a timeout below this. */
+/** A replica outage is likely to outlast a semi-synchronous timeout shorter than this. */
 const SHORT_TIMEOUT_MS = 3_600_000
 
-const EXCLUDED =
+const EXCLUDED_MESSAGE =
   'the binary log excludes this database, so its locks are not replicated; change binlog_do_db or binlog_ignore_db'
 
 /**
- * For a server whose writes are supposed to reach other servers before they count.
+ * Checks that the binary log includes the locks. For servers with synchronous replication.
  *
- * @throws BackendError `INVALID_CONFIG` if a binary log filter excludes the locks
+ * @throws BackendError `INVALID_CONFIG` if a binary log filter excludes the locks.
  */
 export async function assertLocksAreReplicated(query: Query): Promise<void> {
   if (await isExcludedFromBinlog(query))
-    throw new BackendError('INVALID_CONFIG', `mysql: ${EXCLUDED}`)
+    throw new BackendError('INVALID_CONFIG', `mysql: ${EXCLUDED_MESSAGE}`)
 }
 
 export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
-  if (await isExcludedFromBinlog(query)) return [error('replication', EXCLUDED)]
+  if (await isExcludedFromBinlog(query)) return [error('replication', EXCLUDED_MESSAGE)]
 
   const tryQuery = (sql: string): Promise<readonly Row[]> => queryIfPermitted(query, sql)
   const variables = await tryQuery(SEMI_SYNC)
@@ -36,15 +36,15 @@ export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
     )?.['Value']
   if (getVariable('enabled') === 'ON') {
     const timeoutMs = Number(getVariable('timeout'))
-    const text = `semi-synchronous replication becomes asynchronous after ${timeoutMs} ms, and a failover can then lose locks; set its timeout to hours`
-    return timeoutMs < SHORT_TIMEOUT_MS ? [advice('replication', text)] : []
+    const message = `semi-synchronous replication becomes asynchronous after ${timeoutMs} ms, and a failover can then lose locks; set its timeout to hours`
+    return timeoutMs < SHORT_TIMEOUT_MS ? [advice('replication', message)] : []
   }
-  const text =
+  const message =
     'replication is asynchronous, so a failover can lose the newest locks; enable semi-synchronous replication'
-  return (await tryQuery(REPLICAS)).length > 0 ? [advice('replication', text)] : []
+  return (await tryQuery(REPLICAS)).length > 0 ? [advice('replication', message)] : []
 }
 
-/** The statements need privileges that locks do not. Without them, there is nothing to report. */
+/** Returns no rows if the statement fails, because it needs privileges that locking does not. */
 function queryIfPermitted(query: Query, sql: string): Promise<readonly Row[]> {
   return query(sql).catch((cause: unknown) => {
     if (codeOf(cause) === 'UNAVAILABLE') throw cause

@@ -1,9 +1,9 @@
-/** Parses the address of a MySQL or MariaDB server. Also describes the pool that a user may have, without its package. */
+/** Parses MySQL and MariaDB URLs, and declares the pool type without importing mysql2. */
 import { readFileSync } from 'node:fs'
 import { isIP } from 'node:net'
 import { addressesOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
 
-/** A pool of mysql2, with callbacks or promises. */
+/** A mysql2 pool, with either the callback or the promise API. */
 export interface MysqlPool {
   getConnection(...args: never[]): unknown
 }
@@ -18,63 +18,75 @@ export interface MysqlLocation {
   readonly ssl?: object | string
 }
 
-/** The values for TLS of MySQL, of Prisma, of mysql2, and of clients in other languages. */
-const PLAIN = /^(?:false|0|disabled?|preferred|prefer)$/i
-const UNCHECKED = /^(?:required?|accept_invalid_certs|skip-verify)$/i
-const CHECKED = /^(?:true|1|strict|verify[-_](?:ca|identity|full))$/i
+/** The spellings of TLS modes in MySQL, Prisma, mysql2 and the drivers of other languages. */
+const PLAINTEXT_MODES = /^(?:false|0|disabled?|preferred|prefer)$/i
+const UNVERIFIED_MODES = /^(?:required?|accept_invalid_certs|skip-verify)$/i
+const VERIFIED_MODES = /^(?:true|1|strict|verify[-_](?:ca|identity|full))$/i
 
-/** Unknown parameters belong to the ORM that uses the same address. @throws BackendError `INVALID_CONFIG`; the message never shows a password */
-export function parseMysqlUrl(text: string): MysqlLocation {
-  const wrong = wrongUrl(text)
-  const parts = partsOf(text, wrong)
-  if (!parts) throw wrong('this is not a MySQL URL; write mysql://user:password@host:3306/database')
+/**
+ * Parses a `mysql:` URL. Unknown parameters are ignored, because an ORM may share the URL.
+ *
+ * @throws BackendError `INVALID_CONFIG`. The message never contains the password.
+ */
+export function parseMysqlUrl(url: string): MysqlLocation {
+  const invalid = wrongUrl(url)
+  const parts = partsOf(url, invalid)
+  if (!parts)
+    throw invalid('this is not a MySQL URL; write mysql://user:password@host:3306/database')
   const { user, password, hosts, path, query = '' } = parts
-  // The password is `12?c`. A part of it would be taken for a port, and an error would show it.
+  // With an unescaped `?` in the password, such as `12?c`, part of the password would be parsed as
+  // the port and leak into a connection error.
   if (query.includes('@'))
-    throw wrong('there is an @ after the question mark; write @ and ? as %40 and %3F')
-  const [address, other] = addressesOf(hosts || 'localhost', 3306, wrong)
-  if (other) throw wrong('there is more than one host; use the URL of the primary')
+    throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
+  const [address, secondAddress] = addressesOf(hosts || 'localhost', 3306, invalid)
+  if (secondAddress) throw invalid('there is more than one host; use the URL of the primary')
   if (path.length < 2)
-    throw wrong('the name of the database is missing; write mysql://user:password@host/database')
-  const given = (names: string, otherwise = ''): string =>
-    decoded(new RegExp(`(?:^|&)(?:${names})=([^&]*)`, 'i').exec(query)?.[1] ?? otherwise, wrong)
-  // Prisma, mysql2 and others each have a name for it.
-  const socketPath = given('(?:unix_?)?socket(?:Path)?')
-  // For Prisma, `sslcert` is the authority. For MySQL, `ssl-cert` is the certificate of the client.
+    throw invalid('the database name is missing; write mysql://user:password@host/database')
+  const getParameter = (names: string, fallback = ''): string =>
+    decoded(new RegExp(`(?:^|&)(?:${names})=([^&]*)`, 'i').exec(query)?.[1] ?? fallback, invalid)
+  // Prisma, mysql2 and other drivers name this parameter differently.
+  const socketPath = getParameter('(?:unix_?)?socket(?:Path)?')
+  // Prisma's `sslcert` is the CA certificate, whereas MySQL's `ssl-cert` is the client's.
   const paths = {
-    ca: given('sslcert|ssl[-_]?ca'),
-    cert: given('ssl[-_]cert'),
-    key: given('ssl[-_]?key'),
+    ca: getParameter('sslcert|ssl[-_]?ca'),
+    cert: getParameter('ssl[-_]cert'),
+    key: getParameter('ssl[-_]?key'),
   }
   const files = Object.entries(paths).filter(([, path]) => path !== '')
-  const mode = given('ssl|tls|useSSL|ssl[-_]?mode|sslaccept', files.length === 0 ? 'false' : 'true')
-  const ssl = tlsOf(mode, address!.host)
+  const mode = getParameter(
+    'ssl|tls|useSSL|ssl[-_]?mode|sslaccept',
+    files.length === 0 ? 'false' : 'true',
+  )
+  const ssl = parseTlsMode(mode, address!.host)
   if (ssl === null)
-    throw wrong('ssl is true, required (the certificate is not checked), false, or options in JSON')
+    throw invalid(
+      'ssl must be true, required (the certificate is not checked), false, or options in JSON',
+    )
   if (typeof ssl === 'object')
-    for (const [option, path] of files) Object.defineProperty(ssl, option, inFile(path))
+    for (const [option, path] of files) Object.defineProperty(ssl, option, createFileGetter(path))
   return {
     ...address!,
     user,
     password,
-    database: decoded(path.slice(1), wrong),
+    database: decoded(path.slice(1), invalid),
     ...(socketPath ? { socketPath } : {}),
     ...(ssl ? { ssl } : {}),
   }
 }
 
-/** @returns the options of TLS, `undefined` for no encryption, or `null` if the value is wrong */
-function tlsOf(value: string, host: string): object | string | undefined | null {
-  if (PLAIN.test(value)) return undefined
-  if (UNCHECKED.test(value)) return { rejectUnauthorized: false }
-  if (CHECKED.test(value)) {
-    // Otherwise, anybody's valid certificate would do. mysql2 cannot compare a certificate with an IP address.
+/** @returns The TLS options, `undefined` for plaintext, or `null` if the value is invalid. */
+function parseTlsMode(value: string, host: string): object | string | undefined | null {
+  if (PLAINTEXT_MODES.test(value)) return undefined
+  if (UNVERIFIED_MODES.test(value)) return { rejectUnauthorized: false }
+  if (VERIFIED_MODES.test(value)) {
+    // Without `verifyIdentity`, a valid certificate for any host would be accepted. mysql2 cannot
+    // verify a certificate against an IP address.
     return { verifyIdentity: isIP(host) === 0 && !/ca$/i.test(value) }
   }
-  // mysql2 knows the authorities of Amazon by this name.
+  // The name of mysql2's built-in profile with Amazon's CA certificates.
   if (value === 'Amazon RDS') return value
   try {
-    // The options of mysql2, perhaps with the certificate of an authority.
+    // mysql2's TLS options as JSON, which may include a CA certificate.
     const options: unknown = JSON.parse(value)
     return typeof options === 'object' ? options : null
   } catch {
@@ -82,16 +94,16 @@ function tlsOf(value: string, host: string): object | string | undefined | null 
   }
 }
 
-/** An option of TLS whose value is in a file. It is read for each connection, because a certificate is replaced before it expires. */
-function inFile(path: string): PropertyDescriptor {
-  let text = readFileSync(path, 'utf8')
+/** Returns a getter that rereads a file for each connection, because certificates are rotated. */
+function createFileGetter(path: string): PropertyDescriptor {
+  let content = readFileSync(path, 'utf8')
   const get = (): string => {
     try {
-      text = readFileSync(path, 'utf8')
+      content = readFileSync(path, 'utf8')
     } catch {
-      // It is being replaced.
+      // The file may be missing during a rotation. Keep its previous content.
     }
-    return text
+    return content
   }
   return { enumerable: true, get }
 }

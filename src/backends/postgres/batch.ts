@@ -1,171 +1,198 @@
 /**
- * Sends commands to the functions in the database (`schema.ts`), one call at a time. Commands that come meanwhile are sent with the next call. So a
- * busy name cannot use up a pool, and many commands share one flush to the disk.
+ * Batches commands into calls of the SQL functions in `schema.ts`. One call is in flight at a time,
+ * and commands that arrive meanwhile go into the next one. A contended lock therefore cannot
+ * exhaust a pool, and many commands share one disk flush.
  */
 import type { Command, Op } from '../../contract.ts'
 import { nameOf, unknownCommand } from '../../util/command.ts'
 import { micros } from '../engine/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
-import { isAnswered, isUndone, postgresError } from './errors.ts'
+import { isServerError, isRolledBack, toPostgresError } from './errors.ts'
 
 /**
- * A call has at most `COMMANDS_MAX` commands, and at most `COMMANDS_OF_NAME_MAX` about one name. The other commands go with the next call.
- * So a renewal does not wait behind a thousand joins of another name.
+ * The limits of one call. Excess commands go into the next call. The limit per name keeps a renewal
+ * from waiting behind a thousand `acquire` commands for another lock.
  */
-const COMMANDS_MAX = 500
-const COMMANDS_OF_NAME_MAX = 50
-/** A call that was undone this often fails. */
-const TRIES_MAX = 20
+const MAX_BATCH_SIZE = 500
+const MAX_COMMANDS_PER_NAME = 50
+/** A command fails once the server has rolled it back this many times. */
+const MAX_RETRIES = 20
 
-/** A command as the functions read it. */
+/** A command in the JSON format of the SQL functions. */
 interface CommandJson {
   readonly op: Op
-  readonly id?: string
-  readonly ttl?: number
+  readonly owner_token?: string
+  readonly ttl_us?: number
   readonly [field: string]: unknown
 }
 
 interface PendingCommand {
   readonly name: string
   readonly command: CommandJson
-  readonly resolve: (answer: unknown) => void
+  readonly resolve: (reply: unknown) => void
   readonly reject: (error: unknown) => void
-  tries: number
+  retries: number
 }
 
 interface PendingRenewal {
-  readonly ttl: unknown
-  /** The last list that asked for it. */
-  readonly list: number
-  readonly answer: Promise<unknown>
+  readonly ttlUs: number | undefined
+  /** The most recent `submit()` call that included this renewal. */
+  readonly submission: number
+  readonly reply: Promise<unknown>
 }
 
-export class Requests {
-  readonly #run: Connection['query']
-  readonly #inbox: string
+export class CommandBatcher {
+  readonly #query: Connection['query']
+  readonly #channel: string
   readonly #clocks: Clocks
   #pending: PendingCommand[] = []
-  /** For each name, by owner token: the last renewal, if it is not sent yet and has no other command behind it. */
+  /**
+   * Unsent renewals that a later one may share, by lock name and owner token. Any other command for
+   * the name clears its entry, so that commands are not reordered.
+   */
   readonly #renewals = new Map<string, Map<unknown, PendingRenewal>>()
-  /** Counts the lists of commands. */
-  #lists = 0
+  #submissionCount = 0
   #isSending = false
 
-  /** @param run sends a statement @param inbox the channel for hints about entries that join */
-  constructor(run: Connection['query'], inbox: string, clocks: Clocks) {
-    this.#run = run
-    this.#inbox = inbox
+  /**
+   * @param query - Runs one statement.
+   * @param channel - The NOTIFY channel for events about this client's requests.
+   */
+  constructor(query: Connection['query'], channel: string, clocks: Clocks) {
+    this.#query = query
+    this.#channel = channel
     this.#clocks = clocks
   }
 
-  /** Returns a promise of what the functions answer to each command. */
-  ask(commands: readonly Command[]): Promise<unknown>[] {
-    this.#lists += 1
-    const answers = commands.map((command) =>
-      this.#enqueue(nameOf(command), commandJson(command, this.#inbox)),
+  /** Queues the commands, and returns one promise of the undecoded reply for each. */
+  submit(commands: readonly Command[]): Promise<unknown>[] {
+    this.#submissionCount += 1
+    const replies = commands.map((command) =>
+      this.#enqueue(nameOf(command), toCommandJson(command, this.#channel)),
     )
-    void this.#send()
-    return answers
+    void this.#drain()
+    return replies
   }
 
   #enqueue(name: string, command: CommandJson): Promise<unknown> {
-    const { op, id, ttl } = command
+    const { op, owner_token: ownerToken, ttl_us: ttlUs } = command
     if (op !== 'renew') this.#renewals.delete(name)
     const renewals = this.#renewals.get(name) ?? new Map<unknown, PendingRenewal>()
-    const last = op === 'renew' ? renewals.get(id) : undefined
-    // A slow server gets one renewal for each entry. Without this, it would get another one after each timeout. In one list, each renewal
-    // has an answer of its own: if a holder renews between two renewals of a waiter, the second one is told a later end.
-    const answer =
-      last && last.ttl === ttl && last.list !== this.#lists
-        ? last.answer
+    const last = op === 'renew' ? renewals.get(ownerToken) : undefined
+    // Coalesce renewals of the same request, or a slow server would get another one after each
+    // timeout. Renewals within one submission stay separate: if the holder renews between two
+    // renewals of a waiter, their replies differ.
+    const reply =
+      last && last.ttlUs === ttlUs && last.submission !== this.#submissionCount
+        ? last.reply
         : new Promise((resolve, reject) => {
-            this.#pending.push({ name, command, resolve, reject, tries: 0 })
+            this.#pending.push({ name, command, resolve, reject, retries: 0 })
           })
     if (op === 'renew')
-      this.#renewals.set(name, renewals.set(id, { ttl, list: this.#lists, answer }))
-    return answer
+      this.#renewals.set(
+        name,
+        renewals.set(ownerToken, { ttlUs, submission: this.#submissionCount, reply }),
+      )
+    return reply
   }
 
-  async #send(): Promise<void> {
+  async #drain(): Promise<void> {
     if (this.#isSending) return
     this.#isSending = true
     while (this.#pending.length > 0) {
-      const batch = this.#nextBatch()
-      const again = await this.#call(batch)
-      for (const each of again) each.tries += 1
-      // Commands about other names go first. Commands about the same names keep their order.
-      const names = new Set(again.map(({ name }) => name))
-      const isSame = ({ name }: PendingCommand): boolean => names.has(name)
+      const batch = this.#takeBatch()
+      const toRetry = await this.#sendBatch(batch)
+      for (const pending of toRetry) pending.retries += 1
+      // Retry after the commands for other names, but keep the order within each name.
+      const names = new Set(toRetry.map(({ name }) => name))
+      const isRetriedName = ({ name }: PendingCommand): boolean => names.has(name)
       this.#pending = [
-        ...this.#pending.filter((each) => !isSame(each)),
-        ...again,
-        ...this.#pending.filter(isSame),
+        ...this.#pending.filter((pending) => !isRetriedName(pending)),
+        ...toRetry,
+        ...this.#pending.filter(isRetriedName),
       ]
     }
     this.#isSending = false
   }
 
-  /** Takes the commands of the next call from the list. */
-  #nextBatch(): readonly PendingCommand[] {
+  /** Removes the commands of the next call from the pending list. */
+  #takeBatch(): readonly PendingCommand[] {
     const [first] = this.#pending as [PendingCommand]
-    /** Names that were busy, or that may have made a call fail. Each gets a call of its own. */
-    const apart = new Set(this.#pending.filter(({ tries }) => tries > 0).map(({ name }) => name))
+    /** Names whose row was locked, or that may have made a call fail. Each gets its own call. */
+    const isolatedNames = new Set(
+      this.#pending.filter(({ retries }) => retries > 0).map(({ name }) => name),
+    )
     const counts = new Map<string, number>()
     const batch: PendingCommand[] = []
     const rest: PendingCommand[] = []
-    for (const each of this.#pending) {
-      const count = counts.get(each.name) ?? 0
-      counts.set(each.name, count + 1)
-      const isAllowed = apart.has(first.name) ? each.name === first.name : !apart.has(each.name)
-      const isNext = isAllowed && count < COMMANDS_OF_NAME_MAX && batch.length < COMMANDS_MAX
-      ;(isNext ? batch : rest).push(each)
+    for (const pending of this.#pending) {
+      const count = counts.get(pending.name) ?? 0
+      counts.set(pending.name, count + 1)
+      const isAllowed = isolatedNames.has(first.name)
+        ? pending.name === first.name
+        : !isolatedNames.has(pending.name)
+      const fitsBatch = isAllowed && count < MAX_COMMANDS_PER_NAME && batch.length < MAX_BATCH_SIZE
+      if (fitsBatch) batch.push(pending)
+      else rest.push(pending)
     }
     this.#pending = rest
     for (const { name, command } of batch) {
       const renewals = this.#renewals.get(name)
-      renewals?.delete(command.id)
+      renewals?.delete(command.owner_token)
       if (renewals?.size === 0) this.#renewals.delete(name)
     }
     return batch
   }
 
-  /** @returns the commands that were certainly not carried out, and must be sent again */
-  async #call(batch: readonly PendingCommand[]): Promise<readonly PendingCommand[]> {
+  /**
+   * Sends one batch, and returns the commands that were definitely not applied and need a retry.
+   */
+  async #sendBatch(batch: readonly PendingCommand[]): Promise<readonly PendingCommand[]> {
     const byName = new Map<string, PendingCommand[]>()
-    for (const each of batch) byName.set(each.name, [...(byName.get(each.name) ?? []), each])
-    // All processes send names in the same order. So no two of them wait for each other's new name.
+    for (const pending of batch)
+      byName.set(pending.name, [...(byName.get(pending.name) ?? []), pending])
+    // All clients sort the names, so that concurrent inserts of new names cannot deadlock.
     const names = [...byName.keys()].sort()
-    const requests = names.map(
+    const commandsByName = names.map(
       (name) => [name, byName.get(name)!.map(({ command }) => command)] as const,
     )
     try {
-      const values = [batchJson(requests), names.length === 1, micros(this.#clocks.wallMs())]
-      const [row] = await this.#run('SELECT holdfast.act_1($1, $2, $3) AS answers', values)
-      const answers = JSON.parse(String(row!['answers'])) as (readonly unknown[] | null)[]
+      const values = [
+        encodeBatch(commandsByName),
+        names.length === 1,
+        micros(this.#clocks.wallMs()),
+      ]
+      const [row] = await this.#query('SELECT holdfast.execute_1($1, $2, $3) AS replies', values)
+      const replies = JSON.parse(String(row!['replies'])) as (readonly unknown[] | null)[]
       return names.flatMap((name, index) => {
-        const answersOfName = answers[index]
+        const repliesForName = replies[index]
         const commands = byName.get(name)!
-        if (!answersOfName) return commands
-        for (const [place, { resolve }] of commands.entries()) resolve(answersOfName[place])
+        if (!repliesForName) return commands
+        for (const [position, { resolve }] of commands.entries()) resolve(repliesForName[position])
         return []
       })
     } catch (error) {
-      if (isUndone(error) ? batch[0]!.tries < TRIES_MAX : names.length > 1 && isAnswered(error))
-        return batch
-      for (const { reject } of batch) reject(postgresError(error))
+      // After any other server error, retry each name separately, so that only the culprit fails.
+      const shouldRetry = isRolledBack(error)
+        ? batch[0]!.retries < MAX_RETRIES
+        : names.length > 1 && isServerError(error)
+      if (shouldRetry) return batch
+      for (const { reject } of batch) reject(toPostgresError(error))
       return []
     }
   }
 }
 
-/** The first argument of the function. */
-function batchJson(requests: readonly (readonly [string, readonly CommandJson[]])[]): string {
-  return JSON.stringify(requests.map(([name, commands]) => ({ name, commands })))
+/** Encodes the `batch` argument of `holdfast.execute_1`. */
+function encodeBatch(
+  commandsByName: readonly (readonly [string, readonly CommandJson[]])[],
+): string {
+  return JSON.stringify(commandsByName.map(([name, commands]) => ({ name, commands })))
 }
 
-/** The command in the form that the functions read. With the fence of its claim, they find an entry faster. */
-function commandJson(command: Command, inbox: string): CommandJson {
+/** Converts a command for the SQL functions. A known fencing token speeds up their lookup. */
+function toCommandJson(command: Command, channel: string): CommandJson {
   const { op } = command
   switch (op) {
     case 'acquire': {
@@ -179,42 +206,40 @@ function commandJson(command: Command, inbox: string): CommandJson {
         blocking,
         metadata,
       } = command.request
-      const times = {
-        ttl: micros(ttlMs),
-        wait_ttl: micros(waiterTtlMs),
-        turn: micros(claimTimeoutMs),
-      }
       return {
         op,
-        id: ownerToken,
+        owner_token: ownerToken,
         weight,
         capacity,
-        ...times,
-        wait: blocking,
-        inbox,
-        info: metadata,
+        ttl_us: micros(ttlMs),
+        waiter_ttl_us: micros(waiterTtlMs),
+        claim_timeout_us: micros(claimTimeoutMs),
+        blocking,
+        channel,
+        metadata,
       }
     }
     case 'renew':
       return {
         op,
-        id: command.ref.ownerToken,
-        fencingToken: command.ref.fencingToken,
-        ttl: micros(command.ttlMs),
+        owner_token: command.ref.ownerToken,
+        fencing_token: command.ref.fencingToken,
+        ttl_us: micros(command.ttlMs),
       }
     case 'release': {
       const { ref, retainMs, tombstone = false } = command
       return {
         op,
-        id: ref.ownerToken,
-        fencingToken: ref.fencingToken,
-        linger: micros(retainMs),
-        for_good: tombstone,
+        owner_token: ref.ownerToken,
+        fencing_token: ref.fencingToken,
+        retain_us: micros(retainMs),
+        tombstone,
       }
     }
     case 'inspect':
+      return { op, max_waiters: command.maxWaiters }
     case 'forceRelease':
-      return command
+      return { op, fencing_token: command.fencingToken }
     default:
       return unknownCommand(command)
   }

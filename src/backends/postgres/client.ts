@@ -1,25 +1,25 @@
-/** The clients of PostgreSQL that users have, and the options of `pg`. */
+/** Structural types of the supported PostgreSQL drivers, and of the backend's own connection. */
 import type { Address } from '../shared/parse-url.ts'
 import type { PgSettings } from './url.ts'
 
-/** One server, and one way to connect to it. The names are those of the options of `pg`. */
+/** The options for one connection attempt to one server, named as in `pg`. */
 export interface ConnectionOptions extends PgSettings, Address {
   readonly ssl: object | false
   readonly connectionTimeoutMillis: number
 }
 
-/** A pool of `pg`. Its options are used for a connection of our own. */
+/** A `pg` pool. holdfast uses its options to open a separate connection. */
 export interface PgPool {
   readonly options: object
   readonly totalCount: number
 }
 
-/** An instance of postgres.js. Its options are used for a connection of our own. */
+/** A postgres.js instance. holdfast uses its options to open a separate connection. */
 export interface PostgresJs {
   readonly options: {
     readonly host: readonly string[]
     readonly port: readonly number[]
-    /** The path of a socket. */
+    /** The path of a Unix socket. */
     readonly path?: unknown
     readonly database: unknown
     readonly user: unknown
@@ -35,9 +35,9 @@ export interface PostgresJs {
 
 /** A PGlite database, which runs in this process. */
 export interface Pglite {
-  query(text: string, values?: unknown[]): Promise<{ readonly rows: readonly unknown[] }>
+  query(sql: string, values?: unknown[]): Promise<{ readonly rows: readonly unknown[] }>
   readonly exec: unknown
-  listen(channel: string, hear: (payload: string) => void): Promise<unknown>
+  listen(channel: string, listener: (payload: string) => void): Promise<unknown>
   unlisten(channel: string): Promise<unknown>
 }
 
@@ -46,14 +46,14 @@ export type PostgresLike = PgPool | PostgresJs | Pglite
 export type ResultRow = Readonly<Record<string, unknown>>
 
 export interface Connection {
-  /** The server process that the greeting named. The greeting of a pooler names a process that does not exist. */
+  /** The backend process ID from the startup handshake. A pooler reports a fake one. */
   readonly pid?: number
-  query(text: string, values?: readonly unknown[]): Promise<readonly ResultRow[]>
+  query(sql: string, values?: readonly unknown[]): Promise<readonly ResultRow[]>
   listen(channel: string): Promise<unknown>
 }
 
-export interface Events {
-  notified(channel: string, payload: string): void
-  /** The connection has ended. */
-  lost(error: Error): void
+export interface ConnectionEvents {
+  onNotification(channel: string, payload: string): void
+  /** Called when the connection ends unexpectedly. */
+  onLost(error: Error): void
 }

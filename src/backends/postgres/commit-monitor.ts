@@ -15,7 +15,7 @@ const HEADER_BYTES = 5
 
 export class CommitMonitor {
   #buffered: Buffer = Buffer.alloc(0)
-  /** Resolves when the last completed statement has committed, or with the reason why it has not. */
+  /** Resolves when the last completed statement has committed, or with the commit's error. */
   #commit: Promise<Error | undefined> = Promise.resolve(undefined)
   #resolveCommit: (error: Error | undefined) => void = () => {}
 

@@ -1,8 +1,8 @@
 /**
- * The connection of this process to the database. It sends commands and receives notifications.
+ * Opens the backend's dedicated connection, which sends commands and receives notifications.
  *
- * It is never one of the user's own connections. A pool may be busy with long queries, and renewals would wait behind them. On a connection
- * with an open transaction, others would see a lock only when the transaction ends.
+ * The application's connections are never borrowed. In a busy pool, renewals would wait behind long
+ * queries, and inside an open transaction, a lock would be invisible until the commit.
  */
 import { readFileSync } from 'node:fs'
 import { Socket } from 'node:net'
@@ -12,69 +12,81 @@ import { BackendError } from '../../errors.ts'
 import { KEEP_ALIVE_MS, SOCKET } from '../shared/connection-manager.ts'
 import { messageOf } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { passwordFor } from './pgpass.ts'
+import { findPassword } from './pgpass.ts'
 import type {
   Connection,
-  Events,
+  ConnectionEvents,
   ResultRow,
   ConnectionOptions,
   Pglite,
   PostgresJs,
   PostgresLike,
 } from './client.ts'
-import { UNCONFIRMED } from './errors.ts'
+import { UNCONFIRMED_COMMIT } from './errors.ts'
 import { openPostgresJs } from './postgres-js.ts'
 import { createSerializer } from './serialize.ts'
 import type { PgSettings, PostgresLocation } from './url.ts'
-import { waysOf } from './url.ts'
+import { getTlsAttempts } from './url.ts'
 
-/** @param closing closes the connection, even before it is open */
-export type OpenConnection = (events: Events, closing: AbortSignal) => Promise<Connection>
+/** Opens a connection. Aborting `closing` closes it, even while it is still connecting. */
+export type OpenConnection = (events: ConnectionEvents, closing: AbortSignal) => Promise<Connection>
 
-/** The timeout for a new connection, unless the options of the client have one. */
-const CONNECT_MS = 5000
+/** The connect timeout, unless the driver's options specify one. */
+const CONNECT_TIMEOUT_MS = 5000
 
 /** The part of a `pg` client that is used here. */
 interface PgClient {
-  /** Not documented. It gives access to the socket. */
+  /** Undocumented in `pg`. Gives access to the socket. */
   readonly connection?: { readonly stream?: { unref(): void } }
   readonly processID: number | null
   connect(): Promise<unknown>
-  query(text: string, values?: readonly unknown[]): Promise<{ readonly rows: readonly ResultRow[] }>
+  query(sql: string, values?: readonly unknown[]): Promise<{ readonly rows: readonly ResultRow[] }>
   end(): Promise<unknown>
-  on(event: 'notification', hear: (message: { channel: string; payload?: string }) => void): unknown
-  on(event: 'error', hear: (error: Error) => void): unknown
-  on(event: 'end', hear: () => void): unknown
-  on(event: 'notice', hear: (notice: { routine?: string | undefined }) => void): unknown
+  on(
+    event: 'notification',
+    listener: (message: { channel: string; payload?: string }) => void,
+  ): unknown
+  on(event: 'error', listener: (error: Error) => void): unknown
+  on(event: 'end', listener: () => void): unknown
+  on(event: 'notice', listener: (notice: { routine?: string | undefined }) => void): unknown
 }
 
-/** @throws BackendError `INVALID_CONFIG` for anything else */
-export function opener(client: PostgresLike): OpenConnection {
+/**
+ * Returns a function that opens connections with the settings of the application's client.
+ *
+ * @throws BackendError `INVALID_CONFIG` if the client is not supported.
+ */
+export function createOpener(client: PostgresLike): OpenConnection {
   if ('exec' in client && 'listen' in client)
     return (events, closing) => openPglite(client, events, closing)
   if ('unsafe' in client && 'options' in client)
-    return (events, closing) => openLikePostgresJs(client, events, closing)
+    return (events, closing) => openFromPostgresJs(client, events, closing)
   if ('Client' in client && 'options' in client) {
-    // The types do not say that a pool has the class of its clients.
+    // A pool exposes its client class, although the type declarations omit it.
     const { Client, options } = client as unknown as {
       Client: new (options: object) => PgClient
       options: { password?: unknown }
     }
-    // A pool hides its password from a copy of all options. It may be replaced while the program runs.
+    // The pool's password is not enumerable, and may be rotated at run time.
     return (events, closing) =>
       openPg(
-        new Client({ ...DEFAULTS, ...options, ...UNLIMITED, password: options.password }),
+        new Client({
+          ...PG_DEFAULTS,
+          ...options,
+          ...NO_QUERY_TIMEOUTS,
+          password: options.password,
+        }),
         events,
         closing,
       )
   }
-  const text = 'postgres() takes a Pool of pg, an instance of postgres.js, or a database of PGlite'
-  const more =
-    'query' in client ? ', but not a single Client or a driver for HTTP; pass the URL instead' : ''
-  throw new BackendError('INVALID_CONFIG', text + more)
+  const message = 'postgres() takes a pg Pool, a postgres.js instance, or a PGlite database'
+  const hint =
+    'query' in client ? ', but not a single Client or an HTTP driver; pass the URL instead' : ''
+  throw new BackendError('INVALID_CONFIG', message + hint)
 }
 
-/** A socket to a server. `pg` tells it only the host and the port. */
+/** A socket with holdfast's TCP options. `pg` itself passes only the host and the port. */
 class PgSocket extends Socket {
   override connect(...[port, host]: never[]): this {
     return typeof port === 'number'
@@ -83,134 +95,143 @@ class PgSocket extends Socket {
   }
 }
 
-/** Options of `pg` for one connection. Those of the user come after them. */
-const DEFAULTS = {
+/** Default `pg` options, which the application's options override. */
+const PG_DEFAULTS = {
   keepAlive: true,
   keepAliveInitialDelayMillis: KEEP_ALIVE_MS,
-  connectionTimeoutMillis: CONNECT_MS,
+  connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
 }
 
-/** The core decides how long a command may take. These replace the limits that the user has for queries. */
-const UNLIMITED = {
+/** Disables the application's query timeouts, because the lock client applies its own. */
+const NO_QUERY_TIMEOUTS = {
   query_timeout: undefined,
   statement_timeout: undefined,
   lock_timeout: undefined,
 }
 
 /**
- * Connects to the first of the servers that can write.
+ * Connects to the first writable server of the location.
  *
- * @param load returns a `PostgresClient`. Its type is not named here: users may have no client whose types they could load
+ * @param load - Returns a `PostgresClient`. The signature avoids that type, because it refers to
+ *   driver typings that users may not have installed.
  */
-export async function openAt(
+export async function openLocation(
   location: PostgresLocation,
-  events: Events,
+  events: ConnectionEvents,
   closing: AbortSignal,
-  timeoutMs: number = CONNECT_MS,
+  timeoutMs: number = CONNECT_TIMEOUT_MS,
   load: () => Promise<object> = postgresClient,
 ): Promise<Connection> {
-  const { addresses, ways, files, settings } = location
+  const { addresses, tlsAttempts, tlsFiles, settings } = location
   const client = (await load()) as PostgresClient
   const common = {
     ...settings,
-    // Without a user, psql takes the name of the account. Clients read only the environment, where a cron job has no user.
+    // Like psql, default to the OS account. The drivers only read environment variables, which do
+    // not name the user under cron.
     user: settings.user || process.env['PGUSER'] || realRuntime.identity.user,
     connectionTimeoutMillis: timeoutMs / addresses.length,
   }
-  // They are read each time, because a certificate is replaced before it expires.
+  // Read the files for each connection, because certificates are rotated.
   const certificates = Object.fromEntries(
-    files.map(([option, path]) => [option, readFileSync(path)]),
+    tlsFiles.map(([option, path]) => [option, readFileSync(path)]),
   )
-  let failure: unknown
+  let lastError: unknown
   for (const address of addresses)
-    for (const way of address.host.startsWith('/') ? [false as const] : ways) {
-      const ending = new AbortController()
-      closing.addEventListener('abort', () => ending.abort())
+    for (const tls of address.host.startsWith('/') ? [false as const] : tlsAttempts) {
+      const attempt = new AbortController()
+      closing.addEventListener('abort', () => attempt.abort())
       try {
         const password =
-          settings.password || process.env['PGPASSWORD'] || passwordFor({ ...common, ...address })
-        const options = { ...common, ...address, password, ssl: way && { ...certificates, ...way } }
-        const connection = await openWith(client, options, events, ending.signal)
-        // Nobody listens to this, but a standby refuses it. Then the next server may be the primary.
+          settings.password || process.env['PGPASSWORD'] || findPassword({ ...common, ...address })
+        const options = { ...common, ...address, password, ssl: tls && { ...certificates, ...tls } }
+        const connection = await openWithDriver(client, options, events, attempt.signal)
+        // A standby rejects NOTIFY, in which case the next address is tried.
         if (addresses.length > 1) await connection.query('NOTIFY holdfast')
         return connection
       } catch (error) {
-        failure = error
-        ending.abort()
-        // The next way can only help if the server refused this one.
+        lastError = error
+        attempt.abort()
+        // Another TLS setting can only help if the server rejected this one.
         if (!/SSL|TLS|pg_hba/.test(messageOf(error))) break
       }
     }
-  throw failure
+  throw lastError
 }
 
-function openWith(
+function openWithDriver(
   { pg, postgres }: PostgresClient,
   options: ConnectionOptions,
-  events: Events,
+  events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
   if (postgres) return openPostgresJs(postgres, options, new PgSocket(), events, closing)
-  // Older versions take no function as `stream`. A pool gets none, because its clients may have sockets of their own, such as a WebSocket.
-  const all: object = {
-    ...DEFAULTS,
+  // Older `pg` versions do not accept a function as `stream`. Clients created from a pool get no
+  // socket, because they may bring their own transport, such as a WebSocket.
+  const pgOptions: object = {
+    ...PG_DEFAULTS,
     stream: new PgSocket(),
     fallback_application_name: 'holdfast',
     ...options,
   }
-  // The types of pg do not know `processID`.
-  return openPg(new pg.Client(all) as unknown as PgClient, events, closing)
+  // The type declarations of `pg` omit `processID`.
+  return openPg(new pg.Client(pgOptions) as unknown as PgClient, events, closing)
 }
 
-async function openPg(client: PgClient, events: Events, closing: AbortSignal): Promise<Connection> {
+async function openPg(
+  client: PgClient,
+  events: ConnectionEvents,
+  closing: AbortSignal,
+): Promise<Connection> {
   let isOpen = false
-  const lost = (error: Error): void => {
-    if (isOpen) events.lost(error)
+  const onLost = (error: Error): void => {
+    if (isOpen) events.onLost(error)
   }
-  client.on('error', lost)
+  client.on('error', onLost)
   client.on('end', () =>
-    lost(new BackendError('UNAVAILABLE', 'postgres: the connection has ended')),
+    onLost(new BackendError('UNAVAILABLE', 'postgres: the connection has ended')),
   )
-  // This also ends a connection that is silent. Its queries reject.
+  // `end()` also closes an unresponsive connection, and rejects its queries.
   closing.addEventListener('abort', () => {
     isOpen = false
     client.end().catch(() => {})
   })
-  // One query at a time, because the client warns about a second one.
-  const inTurn = createSerializer()
+  // `pg` prints a warning if a query starts while another is in flight.
+  const serialize = createSerializer()
   let isConfirmed = true
   client.on('notice', ({ routine }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'))
-  client.on('notification', ({ channel, payload = '' }) => events.notified(channel, payload))
+  client.on('notification', ({ channel, payload = '' }) => events.onNotification(channel, payload))
   await client.connect()
   isOpen = true
-  // A caller who waits keeps the process alive. This connection does not. Older versions of pg have no `client.unref()`.
+  // Pending calls keep the process alive, but an idle connection must not. Older `pg` versions have
+  // no `client.unref()`.
   client.connection?.stream?.unref()
   return {
     ...(client.processID === null ? {} : { pid: client.processID }),
-    query: (text, values) =>
-      inTurn(async () => {
+    query: (sql, values) =>
+      serialize(async () => {
         isConfirmed = true
-        const { rows } = await client.query(text, values)
-        if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED)
+        const { rows } = await client.query(sql, values)
+        if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT)
         return rows
       }),
-    listen: (channel) => inTurn(() => client.query(`LISTEN ${channel}`)),
+    listen: (channel) => serialize(() => client.query(`LISTEN ${channel}`)),
   }
 }
 
-async function openLikePostgresJs(
+async function openFromPostgresJs(
   { options }: PostgresJs,
-  events: Events,
+  events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
-  // Otherwise: 1. The client reaches its server through a tunnel.  2. We connect to its host and port, where another server is.  3. Two hold.
+  // A custom socket may be a tunnel. Connecting directly to the host and port could reach a
+  // different server, which would grant the same lock a second time.
   if (options.socket)
     throw new BackendError(
       'INVALID_CONFIG',
-      'postgres: holdfast cannot use the option socket of postgres.js; pass a URL, or a Pool of pg with the option stream',
+      'postgres: holdfast cannot use the socket option of postgres.js; pass a URL, or a pg Pool with the stream option',
     )
   const [database, user, password] = await Promise.all(
-    [options.database, options.user, options.pass].map(resolved),
+    [options.database, options.user, options.pass].map(resolveOption),
   )
   const {
     host: hosts,
@@ -221,24 +242,28 @@ async function openLikePostgresJs(
     channel_binding,
     connection,
   } = options
-  const { role, options: words } = (connection ?? {}) as PgSettings & { readonly role?: string }
-  const [, folder, port] = /^(.*)\/\.s\.PGSQL\.(\d+)$/.exec(String(path)) ?? []
-  return openAt(
+  const { role, options: startupOptions } = (connection ?? {}) as PgSettings & {
+    readonly role?: string
+  }
+  const [, socketDirectory, port] = /^(.*)\/\.s\.PGSQL\.(\d+)$/.exec(String(path)) ?? []
+  return openLocation(
     {
-      addresses: folder
-        ? [{ host: folder, port: Number(port) }]
+      addresses: socketDirectory
+        ? [{ host: socketDirectory, port: Number(port) }]
         : hosts.map((host: string, index: number) => ({ host, port: ports[index]! })),
-      ways:
-        typeof ssl === 'string' ? (waysOf(ssl, channel_binding) ?? [{}]) : [ssl as object | false],
-      files: [],
+      tlsAttempts:
+        typeof ssl === 'string'
+          ? (getTlsAttempts(ssl, channel_binding) ?? [{}])
+          : [ssl as object | false],
+      tlsFiles: [],
       settings: {
         database,
         user,
         password,
         sslnegotiation,
         options: role
-          ? `${words ?? ''} -c role=${role.replaceAll(/[ \\]/g, String.raw`\$&`)}`
-          : words,
+          ? `${startupOptions ?? ''} -c role=${role.replaceAll(/[ \\]/g, String.raw`\$&`)}`
+          : startupOptions,
       } as PgSettings,
     },
     events,
@@ -246,23 +271,23 @@ async function openLikePostgresJs(
   )
 }
 
-/** Some settings may be a function that finds the value. */
-async function resolved(value: unknown): Promise<unknown> {
+/** Evaluates a postgres.js option, which may be a value or a function that returns it. */
+async function resolveOption(value: unknown): Promise<unknown> {
   return (typeof value === 'function' ? await (value as () => unknown)() : value) ?? undefined
 }
 
 async function openPglite(
   database: Pglite,
-  events: Events,
+  events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
   return {
-    query: async (text, values = []) =>
-      (await database.query(text, [...values])).rows as readonly ResultRow[],
+    query: async (sql, values = []) =>
+      (await database.query(sql, [...values])).rows as readonly ResultRow[],
     listen(channel) {
-      // If the database was closed before, nobody is listening.
+      // `unlisten` fails if the database is already closed, which has ended the subscription too.
       closing.addEventListener('abort', () => void database.unlisten(channel).catch(() => {}))
-      return database.listen(channel, (payload) => events.notified(channel, payload))
+      return database.listen(channel, (payload) => events.onNotification(channel, payload))
     },
   }
 }

@@ -1,30 +1,37 @@
-/** Translates errors of PostgreSQL and of its clients into errors of the contract. */
+/** Maps errors of PostgreSQL and its drivers to `BackendError`. */
 import type { BackendError } from '../../errors.ts'
 import type { Sign } from '../shared/error-mapping.ts'
 import { failure } from '../shared/error-mapping.ts'
 import { codeOf } from '../../util/error-info.ts'
 
-/** An operator has cancelled the wait for a standby. The standby may not have this commit, so the command counts as not answered. */
-export const UNCONFIRMED = 'postgres: no synchronous standby has confirmed this commit'
+/**
+ * The message for a commit whose wait for a synchronous standby was cancelled by an operator. The
+ * standby may lack the commit, so the command's outcome is treated as unknown.
+ */
+export const UNCONFIRMED_COMMIT = 'postgres: no synchronous standby has confirmed this commit'
 
-const TOO_OLD = 'holdfast needs PostgreSQL 12 or later, with the language plpgsql'
+const UNSUPPORTED_SERVER = 'holdfast needs PostgreSQL 12 or later, with the language plpgsql'
 
-/** The codes are those of https://www.postgresql.org/docs/current/errcodes-appendix.html. Poolers have one code for all their errors. */
-const SIGNS: readonly Sign[] = [
+/**
+ * Matches SQLSTATE codes and messages. Poolers report all their errors as 08P01.
+ *
+ * @see https://www.postgresql.org/docs/current/errcodes-appendix.html
+ */
+const ERROR_RULES: readonly Sign[] = [
   [
     /password must be a .*string/,
     'PERMISSION_DENIED',
-    'the server wants a password, and there is none in the address',
+    'the server requires a password; add it to the URL',
   ],
   [
     /Tenant or user not found/,
     'PERMISSION_DENIED',
-    'this pooler wants the name of the project behind that of the user',
+    'this pooler requires the project name after the user name, as in user.project',
   ],
   [
     /unsupported startup parameter/,
     'INVALID_CONFIG',
-    'the pooler refuses it; leave it out, or connect without the pooler',
+    'the pooler rejects this parameter; remove it, or connect without the pooler',
   ],
   [
     /^08P01 (?:database .* does not exist|no such database)/,
@@ -36,53 +43,61 @@ const SIGNS: readonly Sign[] = [
   [
     /^42501/,
     'PERMISSION_DENIED',
-    'its owner can run what `holdfast schema postgres` prints, and then: GRANT USAGE ON SCHEMA holdfast, GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast',
+    'as the database owner, run the output of `holdfast schema postgres`, and then: GRANT USAGE ON SCHEMA holdfast, GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA holdfast',
   ],
   [/^3D000/, 'INVALID_CONFIG', 'create it first, or lock in another database, such as postgres'],
   [
     /^25006/,
     'UNAVAILABLE',
-    'this server is a standby, or read-only for this user. If that does not pass, give the address of the primary',
+    'this server is a standby, or read-only for this user. If this persists, use the URL of the primary',
   ],
   [
     /^HF004/,
     'INVALID_CONFIG',
     'connect to the publisher, or disable the subscription if this server replaces it',
   ],
-  [/^(?:22021|22P05)/, 'INVALID_CONFIG', 'the database needs the encoding UTF8'],
+  [/^(?:22021|22P05)/, 'INVALID_CONFIG', 'the database encoding must be UTF8'],
   // The server cannot create or run the functions of holdfast.
-  [/^(?:0A|42)/, 'INVALID_CONFIG', TOO_OLD],
+  [/^(?:0A|42)/, 'INVALID_CONFIG', UNSUPPORTED_SERVER],
   [/^53100/, 'STORE_FULL'],
-  // The connection, a conflict, too little memory, a lock of the database, an operator, the disk, and the server itself.
+  // Connection failure, transaction rollback, insufficient resources, unavailable database lock,
+  // operator intervention, I/O error and internal error.
   [/^(?:08|40|53|55|57|58|XX)[0-9A-Z]{3} /, 'UNAVAILABLE'],
 ]
 
-/** The schema of holdfast, or something in it, is missing: a table, a column, a type or a function. The one code is for a missing right. */
+/**
+ * Whether the `holdfast` schema or one of its tables, columns, types or functions is missing.
+ * Excludes 42501, which means insufficient privilege.
+ */
 export function isSchemaMissing(error: unknown): boolean {
   return /^(?:3F|42(?!501))/.test(codeOf(error) ?? '')
 }
 
-/** The server undid the whole call, because of a conflict, a deadlock, or a row that was locked for too long. */
-export function isUndone(error: unknown): boolean {
+/** Whether the call was rolled back by a serialization failure, deadlock, timeout or cancel. */
+export function isRolledBack(error: unknown): boolean {
   return /^(40001|40P01|55P03|57014)$/.test(codeOf(error) ?? '')
 }
 
-/** Whether the server itself sent this error. Then the connection works, and the call was undone. */
-export function isAnswered(error: unknown): boolean {
+/** Whether the server sent this error, so the call was rolled back and the connection works. */
+export function isServerError(error: unknown): boolean {
   const code = codeOf(error) ?? ''
-  // 57P..: the server ends this connection. 08...: the connection is broken. EPIPE is an error of the socket.
+  // Class 57P means that the server is closing the connection, and class 08 that it is broken.
+  // Requiring a digit excludes socket errors such as EPIPE.
   return /^(?=.*\d)[0-9A-Z]{5}$/.test(code) && !/^(57P|08)/.test(code)
 }
 
-/** The connection is broken. Or its session can only read: the server is a standby, and the address may lead to another one by now. */
-export function endsConnection(error: unknown): boolean {
-  return !isAnswered(error) || codeOf(error) === '25006'
+/**
+ * Whether the connection must be replaced: it is broken, or it is read-only. After a failover, the
+ * same address may lead to the new primary.
+ */
+export function requiresReconnect(error: unknown): boolean {
+  return !isServerError(error) || codeOf(error) === '25006'
 }
 
-export function postgresError(cause: unknown): BackendError {
+export function toPostgresError(cause: unknown): BackendError {
   return failure('postgres', cause, {
-    signs: SIGNS,
+    signs: ERROR_RULES,
     code: codeOf(cause),
-    isAnswer: isAnswered(cause),
+    isAnswer: isServerError(cause),
   })
 }

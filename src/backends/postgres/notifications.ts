@@ -1,9 +1,9 @@
 /**
- * Receives the notifications of the database, on a channel of this process. It listens on the connection for commands.
+ * Receives LISTEN/NOTIFY events on a per-client channel, over the command connection.
  *
- * A pooler accepts LISTEN, but hardly any notification arrives, because it uses another connection for the next transaction. So a process
- * behind a pooler does not listen, and its waiters ask instead. They also ask if a notification that this process sends to itself does not
- * arrive.
+ * A transaction pooler accepts LISTEN but drops most notifications, because it switches server
+ * connections between transactions. Behind a pooler, the client therefore does not listen, and its
+ * waiters poll. They also poll if a probe notification that the client sends to itself is lost.
  */
 import type { BackendEvent } from '../../contract.ts'
 import { Listeners } from '../shared/listeners.ts'
@@ -11,70 +11,70 @@ import type { Reconnecting } from '../shared/connection-manager.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 
-/** If our own notification takes longer than this, no notification will come. */
-const OVERDUE_MS = 1000
+/** Notifications are considered unavailable if the probe takes longer than this. */
+const PROBE_TIMEOUT_MS = 1000
 
 export class Notifications {
-  /** The channel for hints about our entries. Its name needs no quotes in SQL, because clients quote in different ways. */
-  readonly inbox: string
+  /** This client's channel. The name needs no quoting in SQL, because drivers quote differently. */
+  readonly channel: string
   readonly #runtime: Runtime
-  readonly #server: Reconnecting<Connection>
+  readonly #connections: Reconnecting<Connection>
   readonly #listeners = new Listeners()
-  /** Set while this connection listens, or begins to. */
+  /** Set while the current connection is listening or starting to listen. */
   #listening: Promise<void> | undefined
-  #test: Timer | undefined
-  #isDeaf = false
+  #probeTimer: Timer | undefined
+  #isUnavailable = false
 
-  constructor(runtime: Runtime, server: Reconnecting<Connection>) {
+  constructor(runtime: Runtime, connections: Reconnecting<Connection>) {
     this.#runtime = runtime
-    this.#server = server
-    this.inbox = `holdfast_${Buffer.from(runtime.token(), 'base64url').toString('hex')}`
+    this.#connections = connections
+    this.channel = `holdfast_${Buffer.from(runtime.token(), 'base64url').toString('hex')}`
   }
 
-  listen(hear: (hint: BackendEvent) => void): () => void {
-    return this.#listeners.add(hear)
+  subscribe(listener: (event: BackendEvent) => void): () => void {
+    return this.#listeners.add(listener)
   }
 
-  /** Whether notifications do not arrive. */
-  get isDeaf(): boolean {
-    return this.#isDeaf
+  /** Whether notifications do not arrive, so waiters must poll. */
+  get isUnavailable(): boolean {
+    return this.#isUnavailable
   }
 
   /**
-   * Listen from now on. A free lock needs no notifications, so this is called when an entry has to wait. If it fails, the next answer
-   * "waiting" tries again.
+   * Starts listening. Called whenever a request has to wait, because uncontended locks need no
+   * notifications. A failure is ignored, since the next `waiting` result tries again.
    */
-  waits(): void {
-    this.#begin().catch(() => {})
+  ensureListening(): void {
+    this.#startListening().catch(() => {})
   }
 
-  hear(channel: string, payload: string): void {
-    // A pooler may hand us a server connection on which somebody else has listened.
-    if (channel !== this.inbox) return
-    this.#test?.cancel()
-    this.#test = undefined
-    this.#isDeaf = false
+  handle(channel: string, payload: string): void {
+    // A pooled server connection may still be listening on another client's channel.
+    if (channel !== this.channel) return
+    this.#probeTimer?.cancel()
+    this.#probeTimer = undefined
+    this.#isUnavailable = false
     if (payload === '') return this.#listeners.tell({ type: 'resync' })
-    // Every user of the database may send notifications, so any other text is ignored.
+    // Any database user can send notifications, so malformed payloads are ignored.
     const [, fencingToken, name] = /^(\d+) (.*)$/s.exec(payload) ?? []
     if (name !== undefined)
       this.#listeners.tell({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
   }
 
-  /** The connection has ended. Waiters are told, and their next answer begins to listen again. */
-  disconnected(): void {
+  /** Makes waiters poll after a disconnect. Their next `waiting` result restarts listening. */
+  handleDisconnect(): void {
     this.#listening = undefined
     this.#listeners.tell({ type: 'resync' })
   }
 
   close(): void {
-    this.#test?.cancel()
+    this.#probeTimer?.cancel()
     this.#listeners.clear()
   }
 
-  #begin(): Promise<void> {
+  #startListening(): Promise<void> {
     if (this.#listening) return this.#listening
-    const listening = this.#server.use((connection) => this.#listen(connection))
+    const listening = this.#connections.use((connection) => this.#listen(connection))
     this.#listening = listening
     listening.catch(() => {
       if (this.#listening === listening) this.#listening = undefined
@@ -84,17 +84,18 @@ export class Notifications {
 
   async #listen(connection: Connection): Promise<void> {
     const [row] = await connection.query('SELECT pg_backend_pid() AS pid')
-    // The server process that answers is not the one that greeted us, so this is a pooler. Some clients return numbers as text.
+    // A process ID that differs from the one in the handshake reveals a pooler. Some drivers return
+    // numbers as strings.
     if (connection.pid !== undefined && connection.pid !== Number(row!['pid'])) {
-      this.#isDeaf = true
+      this.#isUnavailable = true
       return this.#listeners.tell({ type: 'resync' })
     }
-    await connection.listen(this.inbox)
-    this.#test ??= this.#runtime.after(OVERDUE_MS, () => {
-      this.#isDeaf = true
+    await connection.listen(this.channel)
+    this.#probeTimer ??= this.#runtime.after(PROBE_TIMEOUT_MS, () => {
+      this.#isUnavailable = true
       this.#listeners.tell({ type: 'resync' })
     })
-    // An empty notification also tells our waiters to ask. Their grant may have come before this process listened.
-    await connection.query('SELECT pg_notify($1, $2)', [this.inbox, ''])
+    // The probe also triggers a resync. A grant before LISTEN would otherwise be a lost wakeup.
+    await connection.query('SELECT pg_notify($1, $2)', [this.channel, ''])
   }
 }

@@ -1,4 +1,7 @@
-/** Finds passwords in the file that `psql` reads. Of the two clients, one warns about its own support for it, and the other has none. */
+/**
+ * Reads passwords from `~/.pgpass`, as `psql` does. `pg` prints a warning when it uses the file
+ * itself, and postgres.js does not support it.
+ */
 import { readFileSync, statSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
@@ -11,12 +14,12 @@ interface Login {
   readonly database?: string | undefined
 }
 
-/** A colon or a backslash inside a field has a backslash before it. */
+/** Splits a line at colons. A backslash escapes a colon or backslash within a field. */
 const FIELDS = /(?:^|:)((?:\\.|[^:\\])*)/g
 
-export function passwordFor({ host, port, user, database = user }: Login): string | undefined {
+export function findPassword({ host, port, user, database = user }: Login): string | undefined {
   const wanted = [host.startsWith('/') ? 'localhost' : host, String(port), database, user]
-  for (const line of linesOf(fileOfUser())) {
+  for (const line of readPrivateLines(getPgpassPath())) {
     if (line.startsWith('#')) continue
     const fields = [...line.matchAll(FIELDS)].map(([, field]) => field!.replaceAll(/\\(.)/g, '$1'))
     if (wanted.every((value, index) => fields[index] === '*' || fields[index] === value))
@@ -25,7 +28,7 @@ export function passwordFor({ host, port, user, database = user }: Login): strin
   return undefined
 }
 
-function fileOfUser(): string {
+function getPgpassPath(): string {
   const { PGPASSFILE, APPDATA = '' } = process.env
   return (
     PGPASSFILE ||
@@ -33,8 +36,8 @@ function fileOfUser(): string {
   )
 }
 
-/** Like `psql`, this ignores a file that others may read. */
-function linesOf(file: string): readonly string[] {
+/** Like `psql`, ignores a file that the group or other users can access. */
+function readPrivateLines(file: string): readonly string[] {
   const { mode } = statSync(file, { throwIfNoEntry: false }) ?? {}
   if (mode === undefined || (!WINDOWS && (mode & 0o077) !== 0)) return []
   return readFileSync(file, 'utf8').split(/\r?\n/)

@@ -1,7 +1,8 @@
 /**
- * A connection through postgres.js, for projects without `pg`.
+ * Connects with postgres.js, for projects that do not have `pg`.
  *
- * The client gets a socket that is connected and encrypted. So a URL means the same as with `pg`.
+ * The driver is given a socket that is already connected and encrypted, so that a URL has the same
+ * meaning with both drivers.
  */
 import { once } from 'node:events'
 import type { Socket } from 'node:net'
@@ -10,19 +11,19 @@ import { connect as encrypt } from 'node:tls'
 import type postgres from 'postgres'
 import { BackendError } from '../../errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import type { Connection, ConnectionOptions, Events, ResultRow } from './client.ts'
+import type { Connection, ConnectionOptions, ConnectionEvents, ResultRow } from './client.ts'
 import { CommitMonitor } from './commit-monitor.ts'
-import { UNCONFIRMED } from './errors.ts'
+import { UNCONFIRMED_COMMIT } from './errors.ts'
 import { createSerializer } from './serialize.ts'
 
 const SSL_REQUEST = Buffer.from('0000000804d2162f', 'hex')
 
-/** @param raw not connected yet */
+/** @param rawSocket - A socket that is not connected yet. */
 export async function openPostgresJs(
-  create: typeof postgres,
+  createClient: typeof postgres,
   target: ConnectionOptions,
-  raw: Socket,
-  events: Events,
+  rawSocket: Socket,
+  events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
   const {
@@ -35,11 +36,11 @@ export async function openPostgresJs(
     application_name,
     connectionTimeoutMillis,
   } = target
-  let socket = raw
+  let socket = rawSocket
   let isOpen = false
   let isConfirmed = true
   const commits = new CommitMonitor()
-  const sql = create({
+  const sql = createClient({
     ...{ host, port, user, password, database, max: 1, fetch_types: false },
     ...{ ssl: false, connect_timeout: 0, idle_timeout: null, max_lifetime: null },
     connection: {
@@ -47,31 +48,34 @@ export async function openPostgresJs(
       ...(options ? { options } : {}),
     },
     socket: async () =>
-      (socket = await connected(raw, target)).on('data', (chunk: Buffer) => commits.read(chunk)),
+      (socket = await connectSocket(rawSocket, target)).on('data', (chunk: Buffer) =>
+        commits.read(chunk),
+      ),
     onnotice: ({ routine }: { routine?: string }) =>
       (isConfirmed &&= routine !== 'SyncRepWaitForLSN'),
-    onnotify: (channel: string, payload: string) => events.notified(channel, payload),
+    onnotify: (channel: string, payload: string) => events.onNotification(channel, payload),
     onclose() {
-      if (isOpen) events.lost(new BackendError('UNAVAILABLE', 'postgres: the connection has ended'))
+      if (isOpen)
+        events.onLost(new BackendError('UNAVAILABLE', 'postgres: the connection has ended'))
     },
   } as object)
   closing.addEventListener('abort', () => {
     isOpen = false
-    // Its queries reject.
+    // Destroying the socket rejects the queries in flight.
     socket.destroy()
     sql.end({ timeout: 0 }).catch(() => {})
   })
-  const inTurn = createSerializer()
+  const serialize = createSerializer()
   const query = (text: string, values: readonly unknown[] = []): Promise<readonly ResultRow[]> =>
-    inTurn(async () => {
+    serialize(async () => {
       isConfirmed = true
       const rows = await sql.unsafe(text, [...values] as never[])
       await commits.waitForCommit()
-      if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED)
+      if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT)
       return rows
     })
-  const limit = realRuntime.after(connectionTimeoutMillis, () =>
-    raw.destroy(new Error('timeout expired')),
+  const connectTimer = realRuntime.after(connectionTimeoutMillis, () =>
+    rawSocket.destroy(new Error('timeout expired')),
   )
   try {
     const { state } = await sql.unsafe('SELECT 1')
@@ -82,25 +86,25 @@ export async function openPostgresJs(
       listen: (channel) => query(`LISTEN ${channel}`),
     }
   } finally {
-    limit.cancel()
+    connectTimer.cancel()
   }
 }
 
-async function connected(
+async function connectSocket(
   socket: Socket,
   { host, port, ssl, sslnegotiation }: ConnectionOptions,
 ): Promise<Socket> {
   if (host.startsWith('/')) socket.connect(`${host}/.s.PGSQL.${port}`)
   else socket.connect(port, host)
-  // A caller who waits keeps the process alive. This connection does not.
+  // Pending calls keep the process alive, but an idle connection must not.
   socket.unref()
   await once(socket, 'connect')
   if (!ssl) return socket
   const isDirect = sslnegotiation === 'direct'
   if (!isDirect) {
     socket.write(SSL_REQUEST)
-    const [answer] = (await once(socket, 'data')) as [Buffer]
-    if (String(answer) !== 'S') throw new Error('The server does not support SSL connections')
+    const [reply] = (await once(socket, 'data')) as [Buffer]
+    if (String(reply) !== 'S') throw new Error('The server does not support SSL connections')
   }
   const name = isIP(host) ? {} : { servername: host }
   const secure = encrypt({

@@ -1,18 +1,18 @@
 /**
- * Parses the address of a PostgreSQL server. It means what it means for `psql`, with the same environment variables (`PGHOST`, `PGSSLMODE`,
- * …). Unknown parameters belong to the ORM that uses the same address.
+ * Parses a PostgreSQL URL as `psql` does, including its environment variables (`PGHOST`,
+ * `PGSSLMODE`, …). Unknown parameters are ignored, because an ORM may share the URL.
  */
 import { resolve } from 'node:path'
 import type { Address } from '../shared/parse-url.ts'
 import { addressesOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
 
 export interface PostgresLocation {
-  /** The servers, in the order in which they are tried. A host that begins with a slash is the folder of a socket. */
+  /** The servers to try, in order. A host that starts with a slash is a Unix socket directory. */
   readonly addresses: readonly Address[]
-  /** The options of TLS, or `false` for no encryption. If a server refuses the first way, the next one is tried. */
-  readonly ways: readonly (object | false)[]
-  /** The paths of certificates and keys. */
-  readonly files: readonly (readonly [option: string, path: string])[]
+  /** The TLS options to try in order, until the server accepts one. `false` means plaintext. */
+  readonly tlsAttempts: readonly (object | false)[]
+  /** The paths of certificates and keys, by TLS option. */
+  readonly tlsFiles: readonly (readonly [option: string, path: string])[]
   readonly settings: PgSettings
 }
 
@@ -26,82 +26,101 @@ export interface PgSettings {
   readonly application_name?: string | undefined
 }
 
-const UNCHECKED = { rejectUnauthorized: false }
-const ANY_NAME = { checkServerIdentity: () => undefined }
-/** The values of `sslmode`, and one that only Node.js has. */
-const MODES = new Map<unknown, PostgresLocation['ways']>([
+const NO_VERIFY = { rejectUnauthorized: false }
+const VERIFY_CA = { checkServerIdentity: () => undefined }
+/** The TLS attempts for each `sslmode`. `no-verify` exists only in Node.js drivers. */
+const SSL_MODES = new Map<unknown, PostgresLocation['tlsAttempts']>([
   ['disable', [false]],
-  ['allow', [false, UNCHECKED]],
-  ['prefer', [UNCHECKED, false]],
-  ['require', [UNCHECKED]],
-  ['no-verify', [UNCHECKED]],
-  ['verify-ca', [ANY_NAME]],
+  ['allow', [false, NO_VERIFY]],
+  ['prefer', [NO_VERIFY, false]],
+  ['require', [NO_VERIFY]],
+  ['no-verify', [NO_VERIFY]],
+  ['verify-ca', [VERIFY_CA]],
   ['verify-full', [{}]],
 ])
-/** If these were ignored, the connection would lead to another server, or would be less safe than that of `psql`. */
-const UNSUPPORTED = ['hostaddr', 'service', 'require_auth', 'requirepeer', 'sslcrl', 'sslcrldir']
+/** Ignoring these parameters could select another server, or be less secure than `psql`. */
+const UNSUPPORTED_PARAMETERS = [
+  'hostaddr',
+  'service',
+  'require_auth',
+  'requirepeer',
+  'sslcrl',
+  'sslcrldir',
+]
 
-/** @param mode the value of `sslmode` @param binding that of `channel_binding` @param authority the file of its certificate */
-export function waysOf(
+/**
+ * Returns the TLS options to try, or `undefined` if the mode is invalid.
+ *
+ * @param mode - The value of `sslmode`.
+ * @param binding - The value of `channel_binding`.
+ * @param rootCert - The value of `sslrootcert`.
+ */
+export function getTlsAttempts(
   mode: unknown,
   binding: unknown,
-  authority?: string,
-): PostgresLocation['ways'] | undefined {
-  // Channel binding proves who the server is. So does its certificate, which every client can check.
-  if (binding === 'require' || authority === 'system') return MODES.get('verify-full')
-  // If there is a certificate of an authority, the server's is checked against it.
-  return MODES.get(mode)?.map((way) =>
-    way === UNCHECKED && authority !== undefined ? ANY_NAME : way,
+  rootCert?: string,
+): PostgresLocation['tlsAttempts'] | undefined {
+  // Channel binding authenticates the server. Full certificate verification does so too, and works
+  // with every driver.
+  if (binding === 'require' || rootCert === 'system') return SSL_MODES.get('verify-full')
+  // As in libpq, a root certificate turns on verification of the certificate chain.
+  return SSL_MODES.get(mode)?.map((tls) =>
+    tls === NO_VERIFY && rootCert !== undefined ? VERIFY_CA : tls,
   )
 }
 
-/** @throws BackendError `INVALID_CONFIG`; the message never shows a password */
-export function parsePostgresUrl(text: string): PostgresLocation {
-  const wrong = wrongUrl(text)
-  const parts = partsOf(text, wrong)
+/** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
+export function parsePostgresUrl(url: string): PostgresLocation {
+  const invalid = wrongUrl(url)
+  const parts = partsOf(url, invalid)
   if (!parts?.scheme.startsWith('postgres'))
-    throw wrong('this is not a PostgreSQL URL; write postgres://user:password@host:5432/database')
+    throw invalid('this is not a PostgreSQL URL; write postgres://user:password@host:5432/database')
   const { user, password, hosts, path, query = '' } = parts
-  // 1. The password is `12?c`, and the URL is `postgres://me:12?c@host`.  2. The host would be `me`, and a part of the password its port.
-  // 3. An error about that host would show it.
+  // With an unescaped `?` in the password, as in `postgres://me:12?c@host`, part of the password
+  // would be parsed as the port and leak into a connection error.
   if (query.includes('@'))
-    throw wrong('there is an @ after the question mark; write @ and ? as %40 and %3F')
+    throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
   const pairs = query.split('&').map((pair) => /^([^=]*)=?(.*)$/s.exec(pair)!)
-  const parameters = new Map(pairs.map(([, key, value]) => [key!, decoded(value!, wrong)]))
-  for (const each of UNSUPPORTED)
-    if (parameters.has(each)) throw wrong(`${each} is not supported; leave it out`)
-  const given = (key: string): string | undefined =>
+  const parameters = new Map(pairs.map(([, key, value]) => [key!, decoded(value!, invalid)]))
+  for (const name of UNSUPPORTED_PARAMETERS)
+    if (parameters.has(name)) throw invalid(`${name} is not supported; remove it from the URL`)
+  const getSetting = (key: string): string | undefined =>
     parameters.get(key) || process.env[`PG${key.replace('_', '').toUpperCase()}`] || undefined
 
-  const ports = (given('port') ?? '5432').split(',').map(Number)
+  const ports = (getSetting('port') ?? '5432').split(',').map(Number)
   if (!ports.every((port) => port > 0 && port < 65_536))
-    throw wrong('a port is a number from 1 to 65535')
-  // The path of a socket may have colons in it, so these hosts have no port.
-  const bare = hosts === '' ? given('host') : parameters.get('host')
-  const addresses = bare
-    ? bare.split(',').map((host, index) => ({ host, port: ports[index] ?? ports[0]! }))
-    : addressesOf(hosts || 'localhost', ports[0]!, wrong).map(({ host, port }) => ({
-        host: decoded(host, wrong),
+    throw invalid('the port must be a number from 1 to 65535')
+  // A socket path may contain colons, so hosts from `host` or `PGHOST` are not split at a port.
+  const hostList = hosts === '' ? getSetting('host') : parameters.get('host')
+  const addresses = hostList
+    ? hostList.split(',').map((host, index) => ({ host, port: ports[index] ?? ports[0]! }))
+    : addressesOf(hosts || 'localhost', ports[0]!, invalid).map(({ host, port }) => ({
+        host: decoded(host, invalid),
         port,
       }))
 
-  const authority = given('sslrootcert')
-  const files = Object.entries({ ca: authority, cert: given('sslcert'), key: given('sslkey') })
+  const rootCert = getSetting('sslrootcert')
+  const tlsFiles = Object.entries({
+    ca: rootCert,
+    cert: getSetting('sslcert'),
+    key: getSetting('sslkey'),
+  })
   const mode =
-    given('sslmode') ?? (/^(?:1|true)$/.test(parameters.get('ssl') ?? '') ? 'require' : 'prefer')
-  const ways = waysOf(mode, given('channel_binding'), authority)
-  if (!ways) throw wrong(`sslmode is one of ${[...MODES.keys()].join(', ')}`)
+    getSetting('sslmode') ??
+    (/^(?:1|true)$/.test(parameters.get('ssl') ?? '') ? 'require' : 'prefer')
+  const tlsAttempts = getTlsAttempts(mode, getSetting('channel_binding'), rootCert)
+  if (!tlsAttempts) throw invalid(`sslmode must be one of ${[...SSL_MODES.keys()].join(', ')}`)
 
   return {
     addresses,
-    ways,
-    files: files.flatMap(([option, file]) =>
+    tlsAttempts,
+    tlsFiles: tlsFiles.flatMap(([option, file]) =>
       file && file !== 'system' ? [[option, resolve(file)] as const] : [],
     ),
     settings: {
       user: parameters.get('user') || user,
       password: parameters.get('password') || password,
-      database: parameters.get('dbname') || decoded(path.slice(1), wrong),
+      database: parameters.get('dbname') || decoded(path.slice(1), invalid),
       options: parameters.get('options'),
       sslnegotiation: parameters.get('sslnegotiation'),
       application_name: parameters.get('application_name'),

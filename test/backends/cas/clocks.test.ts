@@ -4,7 +4,7 @@ import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { survivesWrongClocks } from '../../helpers/differential.ts'
 
 survivesWrongClocks(() => {
-  const documents = new Map<string, { version: string; text: string }>()
+  const documents = new Map<string, { version: string; value: string }>()
   const clocks = { serverMs: 0, processMs: 0, trueMs: 0 }
   const store = {
     kind: 'map',
@@ -24,7 +24,7 @@ survivesWrongClocks(() => {
     }: WriteRequest) {
       if ((documents.get(name)?.version ?? '') !== expectedVersion || clocks.serverMs > deadlineAt)
         return false
-      documents.set(name, { version, text: value })
+      documents.set(name, { version, value })
       return true
     },
     list: async () => [],

@@ -96,7 +96,7 @@ test('a silent store is an error after the time limit', async () => {
   })
   await expect(scene.join(backend)).rejects.toMatchObject({
     code: 'UNAVAILABLE',
-    message: 'memory-store: no answer within 50 ms',
+    message: 'memory-store: no reply within 50 ms',
   })
 })
 
@@ -314,20 +314,20 @@ test('a fence is larger than the last one, though the document was deleted', asy
   expect(second.fencingToken).toBeGreaterThan(first.fencingToken)
 })
 
-test('a program refuses the document of a newer one, and changes nothing in it', async () => {
+test('a program refuses the document for a newer one, and changes nothing in it', async () => {
   const scene = new Scene()
   const document = {
     version: 'v',
     value: '{"format":2,"table":{"queues":[{"order":[7,9]}]}}',
-    holders: '',
+    summary: '',
   }
   scene.documents.all.set('a', document)
   await expect(scene.join(scene.process())).rejects.toMatchObject({
     code: 'INCOMPATIBLE_VERSION',
-    message: expect.stringContaining("memory-store: the document of 'a' has format 2"),
+    message: expect.stringContaining("memory-store: the document for 'a' has format 2"),
   })
   expect(scene.documents.all.get('a')).toBe(document)
-  scene.documents.all.set('a', { version: 'v', value: 'hello', holders: '' })
+  scene.documents.all.set('a', { version: 'v', value: 'hello', summary: '' })
   await expect(scene.join(scene.process())).rejects.toMatchObject({ code: 'STORE_CORRUPT' })
 })
 
@@ -487,7 +487,7 @@ test('a waiter hears of a release that comes while its process reads an older do
 test('a waiter hears at once that somebody has deleted the document', async () => {
   const scene = new Scene()
   const waiter = scene.process({}, () => ({
-    readSummary: async (name) => scene.documents.all.get(name)?.holders ?? '',
+    readSummary: async (name) => scene.documents.all.get(name)?.summary ?? '',
   }))
   const long = { ttlMs: 60_000, waiterTtlMs: 60_000, blocking: true }
   await scene.join(scene.process(), scene.entry(long))

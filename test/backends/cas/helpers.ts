@@ -1,5 +1,5 @@
-/** A store in this process, for tests. It can be slow, refuse writes, and lose answers. */
-import type { RegisterOptions } from '../../../src/backends/cas/backend.ts'
+/** An in-memory store for tests. It can add latency, reject writes and lose replies. */
+import type { CasBackendOptions } from '../../../src/backends/cas/backend.ts'
 import { CasBackend } from '../../../src/backends/cas/backend.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Backend, LockRequest, AcquireResult } from '../../../src/contract.ts'
@@ -9,20 +9,20 @@ import { SimulatedTime } from '../../../src/testing/simulated.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 
 export interface Faults {
-  /** How often a write is refused, as if somebody else had been faster. */
+  /** The probability that a write is rejected as a conflict. */
   readonly refuses?: number
-  /** How often the answer to a write is lost. */
+  /** The probability that the reply to a write is lost. */
   readonly loses?: number
   readonly latencyMs?: number
   readonly watches?: boolean
-  /** Each process reads another clock. They differ by so much at most. */
+  /** Gives each client its own store clock, with at most this much skew. */
   readonly maxClockSkewMs?: number
 }
 
-/** The documents. Several processes may share them. */
+/** The stored documents, which several clients may share. */
 class Documents {
-  readonly all: Map<string, { version: string; value: string; holders: string }> = new Map()
-  readonly watchers: Set<(name: string, holders: string) => void> = new Set()
+  readonly all: Map<string, { version: string; value: string; summary: string }> = new Map()
+  readonly watchers: Set<(name: string, summary: string) => void> = new Set()
 }
 
 function memoryStore(
@@ -32,14 +32,14 @@ function memoryStore(
   faults: Faults = {},
 ): Store {
   const { refuses = 0, loses = 0, latencyMs = 0, watches = false, maxClockSkewMs = 0 } = faults
-  const way = (): Promise<void> => {
+  const networkDelay = (): Promise<void> => {
     const ms = latencyMs * 2 * runtime.random()
     return ms === 0 ? Promise.resolve() : new Promise((resolve) => void runtime.after(ms, resolve))
   }
-  const sent = async <T>(act: () => T, lost = 0): Promise<T> => {
-    await way()
+  const roundTrip = async <T>(act: () => T, lost = 0): Promise<T> => {
+    await networkDelay()
     const answer = act()
-    await way()
+    await networkDelay()
     if (runtime.random() < lost) throw new Error('the answer was lost')
     return answer
   }
@@ -49,19 +49,19 @@ function memoryStore(
     maxClockSkewMs,
     checksDeadline: true,
     read: (name) =>
-      sent(() => ({
+      roundTrip(() => ({
         version: '',
         value: '',
         ...documents.all.get(name),
         nowMs: clock.wallMs() + aheadMs,
       })),
-    compareAndSet: ({ name, expectedVersion, version, value, holders, deadlineAt = Infinity }) =>
-      sent(() => {
+    compareAndSet: ({ name, expectedVersion, version, value, summary, deadlineAt = Infinity }) =>
+      roundTrip(() => {
         const old = documents.all.get(name)
         if (runtime.random() < refuses || (old?.version ?? '') !== expectedVersion) return false
         if (clock.wallMs() + aheadMs > deadlineAt) return false
-        documents.all.set(name, { version, value, holders })
-        if (old?.holders !== holders) for (const tell of documents.watchers) tell(name, holders)
+        documents.all.set(name, { version, value, summary })
+        if (old?.summary !== summary) for (const notify of documents.watchers) notify(name, summary)
         return true
       }, loses),
     list: async (prefix, after) =>
@@ -75,16 +75,16 @@ function memoryStore(
   return {
     ...store,
     watch(name, changed) {
-      const tell = (of: string, holders: string): void =>
-        void way().then(() => of === name && changed(holders))
-      documents.watchers.add(tell)
-      void way().then(() => changed())
-      return () => documents.watchers.delete(tell)
+      const notify = (of: string, summary: string): void =>
+        void networkDelay().then(() => of === name && changed(summary))
+      documents.watchers.add(notify)
+      void networkDelay().then(() => changed())
+      return () => documents.watchers.delete(notify)
     },
   }
 }
 
-/** Several processes on one store, in simulated time. */
+/** Several clients of one store, in simulated time. */
 export class Scene {
   readonly time: SimulatedTime
   readonly documents = new Documents()
@@ -102,7 +102,7 @@ export class Scene {
   process(
     faults?: Faults,
     change: (store: Store) => Partial<Store> = () => ({}),
-    options: RegisterOptions = {},
+    options: CasBackendOptions = {},
   ): Backend {
     const runtime = this.time.runtime()
     const store = memoryStore(this.documents, runtime, this.clock, faults)
@@ -127,7 +127,7 @@ export class Scene {
     return backend.execute([{ op: 'acquire', request: entry } as const])[0]!
   }
 
-  /** The same, while time goes on. */
+  /** Acquires, and advances simulated time until the result arrives. */
   join(backend: Backend, entry?: LockRequest): Promise<AcquireResult> {
     return this.during(this.ask(backend, entry))
   }
@@ -136,7 +136,10 @@ export class Scene {
     return this.during(backend.execute([{ op: 'release', ref: entry, retainMs: 0 } as const])[0]!)
   }
 
-  /** Lets time pass until `work` settles. Only one caller moves the clock. Otherwise time would pass for one while another still computes. */
+  /**
+   * Advances simulated time until `work` settles. Concurrent callers share one loop, so that time
+   * cannot advance while one of them is still computing.
+   */
   async during<T>(work: Promise<T>): Promise<T> {
     this.#works += 1
     const isOver = (): void => void (this.#works -= 1)

@@ -85,7 +85,7 @@ const MODES: Record<string, Mode> = {
           expectedVersion: replaces,
           version: 'newer',
           value: text,
-          holders: '',
+          summary: '',
           ttlMs: 0,
         }),
       ).toBe(true)

@@ -61,7 +61,7 @@ function plainDrive() {
       expectedVersion: replaces,
       version,
       value: '',
-      holders: '',
+      summary: '',
       ttlMs: endsInMs,
     })
   return { store, write, directory }

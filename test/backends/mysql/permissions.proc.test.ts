@@ -168,7 +168,7 @@ describe.skipIf(isMissing)('mysql', () => {
       await root.query("DROP USER root@'127.0.0.1'")
       const error = {
         code: 'PERMISSION_DENIED',
-        message: expect.stringContaining('let this host in') as string,
+        message: expect.stringContaining('allow or unblock this host') as string,
       }
       await expect(
         open(`mysql://root@127.0.0.1:${port}/shop`).tryAcquire('b'),
@@ -189,7 +189,7 @@ describe.skipIf(isMissing)('mysql', () => {
 
   test('a replica: the error asks for the primary, and so does the diagnosis', async () => {
     await set('read_only')
-    const error = 'give the address of the primary'
+    const error = 'use the URL of the primary'
     await expect(open().tryAcquire('c')).rejects.toThrow(error)
     await expect(open().diagnose()).rejects.toThrow(error)
   })

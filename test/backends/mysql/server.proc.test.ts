@@ -114,9 +114,9 @@ describe.skipIf(isMissing)('mysql', () => {
         await readOnly()
         return url
       },
-      'give the address of the primary',
+      'use the URL of the primary',
     ],
-    ['a server without encryption', async () => `${url}?ssl=true`, 'leave ssl out of the address'],
+    ['a server without encryption', async () => `${url}?ssl=true`, 'remove ssl from the URL'],
   ] as const)('%s: the error names the next step', async (_, address, text) => {
     await expect(open(await address()).tryAcquire('c')).rejects.toThrow(text)
   })
@@ -355,7 +355,7 @@ describe.skipIf(isMissing)('mysql', () => {
     await locks.run('faster', () => {})
     await admin.query('BEGIN')
     await admin.query(
-      "UPDATE holdfast SET ends_at = ends_at + INTERVAL 1 SECOND WHERE name = 'lock:faster'",
+      "UPDATE holdfast SET expires_at = expires_at + INTERVAL 1 SECOND WHERE name = 'lock:faster'",
     )
     const lease = locks.acquire('faster')
     const watcher = forTest(await createConnection(url))
@@ -371,7 +371,7 @@ describe.skipIf(isMissing)('mysql', () => {
   test('old rows are deleted, and a fence is larger than those before', async () => {
     const locks = open()
     const first = await locks.run('old', ({ fencingToken }) => fencingToken)
-    await admin.query("UPDATE holdfast SET ends_at = '2020-01-01'")
+    await admin.query("UPDATE holdfast SET expires_at = '2020-01-01'")
     const isThere = async (): Promise<boolean> => {
       const [rows] = await admin.query<RowDataPacket[]>(
         "SELECT name FROM holdfast WHERE name = 'lock:old'",
@@ -398,7 +398,7 @@ test.skipIf(DatabaseServer.missing(CLUSTER))(
     await admin.query('CREATE DATABASE shop')
     const locks = open(`mysql://test@127.0.0.1:${node.port}/shop`)
     const lease = await locks.acquire('a', { ttl: '5s' })
-    const [[row]] = await admin.query<RowDataPacket[]>('SELECT text FROM shop.holdfast')
+    const [[row]] = await admin.query<RowDataPacket[]>('SELECT value AS text FROM shop.holdfast')
     const { table } = JSON.parse(String(row!['text'])) as { readonly table: TableState }
     expect(table.queues[0]!.places[0]!.keptMs).toBe(6000)
     expect(lease.remainingMs).toBeLessThanOrEqual(5000)

@@ -10,7 +10,7 @@ import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { PostgresClient } from '../../../src/backends/shared/load-driver.ts'
 import type { OpenConnection } from '../../../src/backends/postgres/connection.ts'
-import { openAt, opener } from '../../../src/backends/postgres/connection.ts'
+import { openLocation, createOpener } from '../../../src/backends/postgres/connection.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
@@ -84,7 +84,7 @@ const PROBE = `SELECT concat_ws(' ', current_user, current_database(), current_s
 async function ours(open: OpenConnection): Promise<string> {
   const closing = new AbortController()
   try {
-    const connection = await open({ notified: () => {}, lost: () => {} }, closing.signal)
+    const connection = await open({ onNotification: () => {}, onLost: () => {} }, closing.signal)
     const [row] = await connection.query(PROBE)
     return String(row!['seen'])
   } catch {
@@ -97,7 +97,7 @@ async function ours(open: OpenConnection): Promise<string> {
 const at =
   (url: string, load?: () => Promise<PostgresClient>): OpenConnection =>
   async (events, closing) =>
-    openAt(parsePostgresUrl(url), events, closing, 5000, load)
+    openLocation(parsePostgresUrl(url), events, closing, 5000, load)
 /** For a project that has postgres.js, and no `pg`. */
 const throughPostgresJs = (url: string): OpenConnection =>
   at(url, async () => ({ postgres: postgresJs }))
@@ -171,14 +171,14 @@ describe.skipIf(isMissing)('an address', () => {
     for (const client of ['pg', 'postgres']) {
       const program = `
         import client from '${client}'
-        import { openAt } from './src/backends/postgres/connection.ts'
+        import { openLocation } from './src/backends/postgres/connection.ts'
         import { parsePostgresUrl } from './src/backends/postgres/url.ts'
         const place = parsePostgresUrl('${addressOf(text)}')
-        const events = { notified() {}, lost() {} }
+        const events = { onNotification() {}, onLost() {} }
         const load = async () => ({ ${client}: client })
         // Like a caller who waits.
         const waiting = setInterval(() => {}, 1000)
-        const connection = await openAt(place, events, new AbortController().signal, 5000, load)
+        const connection = await openLocation(place, events, new AbortController().signal, 5000, load)
         console.log(await connection.query('SELECT 1 AS one'))
         clearInterval(waiting)`
       const words = [
@@ -265,13 +265,15 @@ describe.skipIf(isMissing)('a client of', () => {
   test.each(['a@b', () => 'a@b', async () => 'a@b'])(
     'pg: its password and TLS are used (%s)',
     async (password) => {
-      expect(await ours(opener(new pg.Pool({ ...settings(), password, ssl })))).toBe(encrypted)
+      expect(await ours(createOpener(new pg.Pool({ ...settings(), password, ssl })))).toBe(
+        encrypted,
+      )
     },
   )
 
   test('pg: a password that the program replaces in its pool counts for the next connection', async () => {
     const pool = new pg.Pool({ ...settings(), password: 'old', ssl })
-    const open = opener(pool)
+    const open = createOpener(pool)
     pool.options.password = 'a@b'
     expect(await ours(open)).toBe(encrypted)
   })
@@ -279,10 +281,10 @@ describe.skipIf(isMissing)('a client of', () => {
   test.each(['a@b', () => 'a@b', async () => 'a@b'])(
     'postgres.js: the same (%s)',
     async (password) => {
-      expect(await ours(opener(postgresJs({ ...settings(), password, ssl: 'require' })))).toBe(
-        encrypted,
-      )
-      expect(await ours(opener(postgresJs({ ...settings(), password, ssl })))).toBe(encrypted)
+      expect(
+        await ours(createOpener(postgresJs({ ...settings(), password, ssl: 'require' }))),
+      ).toBe(encrypted)
+      expect(await ours(createOpener(postgresJs({ ...settings(), password, ssl })))).toBe(encrypted)
     },
   )
 
@@ -295,7 +297,9 @@ describe.skipIf(isMissing)('a client of', () => {
       }
     }
     expect(
-      await ours(opener(new pg.Pool({ ...settings(), password: 'a@b', ssl, Client } as object))),
+      await ours(
+        createOpener(new pg.Pool({ ...settings(), password: 'a@b', ssl, Client } as object)),
+      ),
     ).toBe(encrypted)
     expect(streams).toEqual([undefined])
   })
@@ -307,12 +311,12 @@ describe.skipIf(isMissing)('a client of', () => {
       ssl,
       socket: () => connectTo(server.port),
     } as object)
-    expect(await ours(opener(sql))).toBe('refused')
+    expect(await ours(createOpener(sql))).toBe('refused')
   })
 
   test('postgres.js: the role that it sets is ours, too', async () => {
     const connection = { role: 'app', options: '-c work_mem=8MB' }
-    const open = opener(
+    const open = createOpener(
       postgresJs({
         port: server.port,
         host: '127.0.0.1',
@@ -323,7 +327,7 @@ describe.skipIf(isMissing)('a client of', () => {
     )
     const closing = new AbortController()
     onTestFinished(() => closing.abort())
-    const own = await open({ notified() {}, lost() {} }, closing.signal)
+    const own = await open({ onNotification() {}, onLost() {} }, closing.signal)
     expect(
       await own.query("SELECT current_user::text AS role, current_setting('work_mem') AS memory"),
     ).toEqual([{ role: 'app', memory: '8MB' }])
@@ -334,11 +338,11 @@ describe.skipIf(isMissing)('a client of', () => {
       `127.0.0.1:1,127.0.0.1:${server.port}`,
       `${sockets}/.s.PGSQL.${server.port}`,
     ]
-    expect(await ours(opener(postgresJs({ host, user: 'test', database: 'postgres' })))).toMatch(
-      /^test/,
-    )
-    expect(await ours(opener(postgresJs({ path, user: 'app', database: 'postgres' })))).toMatch(
-      /^app/,
-    )
+    expect(
+      await ours(createOpener(postgresJs({ host, user: 'test', database: 'postgres' }))),
+    ).toMatch(/^test/)
+    expect(
+      await ours(createOpener(postgresJs({ path, user: 'app', database: 'postgres' }))),
+    ).toMatch(/^app/)
   })
 })

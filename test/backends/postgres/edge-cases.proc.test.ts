@@ -4,7 +4,7 @@ import pg from 'pg'
 import postgres3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { Proxy } from '../../../verify/torture/wire.ts'
-import { openAt } from '../../../src/backends/postgres/connection.ts'
+import { openLocation } from '../../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../../../src/contract.ts'
@@ -92,16 +92,19 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('functions that another version has not made are added, and nobody loses a lock', async () => {
     const lease = await locksAt().acquire('a')
-    await admin.query('ALTER FUNCTION holdfast.act_1 RENAME TO act_0')
-    onTestFinished(async () => void (await admin.query('DROP FUNCTION holdfast.act_0')))
+    await admin.query('ALTER FUNCTION holdfast.execute_1 RENAME TO execute_0')
+    onTestFinished(async () => void (await admin.query('DROP FUNCTION holdfast.execute_0')))
     expect(await locksAt().tryAcquire('a')).toBeUndefined()
     await lease.renew()
   })
 
   // MikroORM sends the first list: a DROP for each table that it does not know. The functions stay behind.
   test.each([
-    ['each table', ['TABLE holdfast.entries', 'TABLE holdfast.gone', 'TABLE holdfast.names']],
-    ['one table', ['TABLE holdfast.entries']],
+    [
+      'each table',
+      ['TABLE holdfast.requests', 'TABLE holdfast.tombstones', 'TABLE holdfast.names'],
+    ],
+    ['one table', ['TABLE holdfast.requests']],
     ['the table of all names', ['TABLE holdfast.names']],
     ['the schema', ['SCHEMA holdfast']],
   ])(
@@ -120,7 +123,7 @@ describe.skipIf(isMissing)('postgres', () => {
   test('a migration tool drops a function: the next call makes it again, and a holder keeps its lock', async () => {
     const [locks, others] = [locksAt(), locksAt()]
     const lease = await locks.acquire('dropped')
-    await admin.query('DROP FUNCTION holdfast.find_1 CASCADE')
+    await admin.query('DROP FUNCTION holdfast.find_request_1 CASCADE')
     await lease.renew()
     expect(await others.tryAcquire('dropped')).toBeUndefined()
     await lease.release()
@@ -145,12 +148,12 @@ describe.skipIf(isMissing)('postgres', () => {
   test('if notifications are dropped, diagnose gives the advice for PostgreSQL', async () => {
     const location = parsePostgresUrl(url())
     const backend = new PostgresBackend((events, closing) =>
-      openAt(location, { ...events, notified: () => {} }, closing),
+      openLocation(location, { ...events, onNotification: () => {} }, closing),
     )
     expect(await forTest(connect(backend)).diagnose()).toContainEqual({
       severity: 'warning',
       check: 'messages',
-      message: expect.stringContaining('the address of the database itself') as string,
+      message: expect.stringContaining('connect directly to the database') as string,
     })
   })
 
@@ -213,14 +216,20 @@ describe.skipIf(isMissing)('postgres', () => {
     await client.query('BEGIN')
     await client.query(postgresCondition(lease))
     const next = locksAt().acquire('frozen')
-    const words = ['release', 'frozen', '--url', url(), '--fence', `${lease.fencingToken}`]
+    const words = [
+      'release',
+      'frozen',
+      '--url',
+      url(),
+      '--force',
+      '--fencing-token',
+      `${lease.fencingToken}`,
+    ]
     for (let time = 1; time <= 2; time += 1)
       expect(await new Command(words).ended).toMatchObject({
         code: 75,
         stdout: '',
-        stderr: expect.stringContaining(
-          'an open transaction of its holder keeps others out',
-        ) as string,
+        stderr: expect.stringContaining('an open transaction of its holder blocks other') as string,
       })
     await client.query('COMMIT')
     expect((await next).fencingToken).toBeGreaterThan(lease.fencingToken)
@@ -349,7 +358,7 @@ describe.skipIf(isMissing)('postgres', () => {
     onTestFinished(async () => void (await admin.query('DROP FUNCTION fail_once CASCADE')))
     const location = parsePostgresUrl(url())
     const backend = new PostgresBackend((...rest) =>
-      openAt(location, ...rest, 5000, async () => ({ postgres: postgres3 })),
+      openLocation(location, ...rest, 5000, async () => ({ postgres: postgres3 })),
     )
     expect(await forTest(connect(backend)).tryAcquire('rolled back')).toMatchObject({
       state: 'held',
@@ -375,7 +384,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await awaitStandby()
     const waiting = async (): Promise<number[]> => {
       const { rows } = await admin.query<{ pid: number }>(
-        "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%act_1%'",
+        "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%execute_1%'",
       )
       return rows.map(({ pid }) => pid)
     }
@@ -458,7 +467,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await set('default_transaction_read_only', 'on')
     await expect(locksAt().acquire('a', { wait: '2s' })).rejects.toMatchObject({
       code: 'UNAVAILABLE',
-      message: expect.stringContaining('give the address of the primary') as string,
+      message: expect.stringContaining('use the URL of the primary') as string,
     })
     const waiting = locksAt().run('a', { wait: '10m' }, () => 'ran')
     await sleep(1000)
@@ -512,7 +521,7 @@ describe.skipIf(isMissing)('postgres', () => {
     expect(await all[0]!.diagnose()).toContainEqual({
       severity: 'warning',
       check: 'messages',
-      message: expect.stringContaining('the address of the database itself') as string,
+      message: expect.stringContaining('connect directly to the database') as string,
     })
   })
 

@@ -3,8 +3,8 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
-import { openAt } from '../../../src/backends/postgres/connection.ts'
-import { create, schema } from '../../../src/backends/postgres/schema.ts'
+import { openLocation } from '../../../src/backends/postgres/connection.ts'
+import { buildInstallStatement, schema } from '../../../src/backends/postgres/schema.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { DatabaseServer, POSTGRES } from '../../helpers/database.ts'
@@ -24,7 +24,7 @@ beforeAll(async () => {
   await admin.query(
     'CREATE TABLE server_clock (us bigint NOT NULL); INSERT INTO server_clock VALUES (0)',
   )
-  await admin.query(create(schema('(SELECT us FROM public.server_clock)')))
+  await admin.query(buildInstallStatement(schema('(SELECT us FROM public.server_clock)')))
 })
 afterAll(async () => {
   await admin?.end()
@@ -35,7 +35,7 @@ const url = (): string => `postgres://test@127.0.0.1:${server.port}/postgres`
 let processNow = START_MS
 const runtime = { ...realRuntime, wallMs: () => processNow }
 const backendAt = (): PostgresBackend =>
-  new PostgresBackend((...way) => openAt(parsePostgresUrl(url()), ...way), runtime)
+  new PostgresBackend((...way) => openLocation(parsePostgresUrl(url()), ...way), runtime)
 
 async function setClock(serverMs: number, processMs: number = serverMs): Promise<void> {
   processNow = processMs
@@ -46,7 +46,7 @@ const open = (): Subject => ({
   backends: [backendAt()],
   setClock,
   end: async () =>
-    void (await admin.query('TRUNCATE holdfast.names, holdfast.entries, holdfast.gone')),
+    void (await admin.query('TRUNCATE holdfast.names, holdfast.requests, holdfast.tombstones')),
 })
 
 const terms = { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true }
@@ -76,7 +76,7 @@ describe.skipIf(isMissing)('postgres', () => {
   test('a command of a later version gets no answer, and the others in its list do', async () => {
     const commands = [{ op: 'guess' }, { op: 'inspect' }]
     const { rows } = await admin.query<{ answers: string }>(
-      'SELECT holdfast.act_1($1, true, 0) AS answers',
+      'SELECT holdfast.execute_1($1, true, 0) AS answers',
       [JSON.stringify([{ name: 'a', commands }])],
     )
     expect(JSON.parse(rows[0]!.answers)).toEqual([[null, [0, 0, [], 0]]])
@@ -122,7 +122,7 @@ describe.skipIf(isMissing)('postgres', () => {
     expect(await use(10.9)).toBe(8000)
     for (const day of [12, 14, 16]) expect(await use(day)).toBeLessThan(8000)
     // A waiter is forgotten with its name.
-    expect(await count('entries')).toBe(await count('names WHERE total > 1'))
+    expect(await count('requests')).toBe(await count('names WHERE request_count > 1'))
   })
 
   test('the short path for a free lock keeps the rules: fences grow, leases end, and a late join is refused', async () => {
@@ -154,12 +154,12 @@ describe.skipIf(isMissing)('postgres', () => {
       ttlMs: 30_000,
       waiterTtlMs: 120_000,
     }
-    const waiter = { ...entry, id: 'waits' }
+    const waiter = { ...entry, ownerToken: 'waits' }
     const versions = async (): Promise<unknown> => {
-      const both = 'SELECT ctid FROM holdfast.names UNION ALL SELECT ctid FROM holdfast.entries'
+      const both = 'SELECT ctid FROM holdfast.names UNION ALL SELECT ctid FROM holdfast.requests'
       return (await admin.query(both)).rows
     }
-    await admin.query('TRUNCATE holdfast.names, holdfast.entries')
+    await admin.query('TRUNCATE holdfast.names, holdfast.requests')
     await setClock(START_MS)
     await acquire(entry)
     await acquire(waiter)
@@ -173,7 +173,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('whoever looks at a name that nobody uses leaves nothing in the database', async () => {
-    await admin.query('TRUNCATE holdfast.names, holdfast.entries')
+    await admin.query('TRUNCATE holdfast.names, holdfast.requests')
     expect(await verbsOf(forTest(backendAt())).inspect('seen')).toBeNull()
     expect(await count('names')).toBe(0)
   })
@@ -190,7 +190,7 @@ describe.skipIf(isMissing)('postgres', () => {
       blocking: false,
     }
     const day = 86_400_000
-    await admin.query('TRUNCATE holdfast.names, holdfast.entries')
+    await admin.query('TRUNCATE holdfast.names, holdfast.requests')
     await setClock(START_MS)
     await acquire(entry)
     await setClock(START_MS + 500)
@@ -199,10 +199,10 @@ describe.skipIf(isMissing)('postgres', () => {
     await renew(entry, 2 * day)
     await setClock(START_MS + 9 * day, START_MS + 2 * day)
     // The table has one page.
-    await admin.query('SELECT holdfast.forget_1($1, 1)', [processNow * 1000])
+    await admin.query('SELECT holdfast.delete_unused_names_1($1, 1)', [processNow * 1000])
     expect(await renew(entry, 1000)).toMatchObject({ status: 'held' })
     await setClock(START_MS + 99 * day)
-    await admin.query('SELECT holdfast.forget_1($1, 1)', [processNow * 1000])
+    await admin.query('SELECT holdfast.delete_unused_names_1($1, 1)', [processNow * 1000])
     expect(await count(`names WHERE name = 'old'`)).toBe(0)
   })
 })

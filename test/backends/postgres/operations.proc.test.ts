@@ -102,7 +102,7 @@ describe.skipIf(isMissing)('postgres', () => {
     const locks = forTest(connect(asOwner))
     expect(await locks.run('a', () => 'ran')).toBe('ran')
 
-    await subscribe('locks', 'holdfast.names, holdfast.entries, holdfast.gone')
+    await subscribe('locks', 'holdfast.names, holdfast.requests, holdfast.tombstones')
     const text = expect.stringMatching(/logical replication.*subscription "locks"/) as string
     await expect(locks.acquire('a')).rejects.toMatchObject({
       code: 'INVALID_CONFIG',

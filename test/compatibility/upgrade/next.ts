@@ -6,28 +6,28 @@ import type { Patch } from '../../simulation/mutant.ts'
 
 /** All functions, with another main one. It reads both formats. */
 const functions = (own: string, writes: number): string =>
-  `\${functions(clock).replaceAll('act_1', '${own}').replace('format <> 1', 'format > 2')` +
-  `.replace('front = queue.front WHERE', 'front = queue.front, format = ${writes} WHERE')}`
+  `\${defineFunctions(clock).replaceAll('execute_1', '${own}').replace('format <> 1', 'format > 2')` +
+  `.replace('head = queue.head WHERE', 'head = queue.head, format = ${writes} WHERE')}`
 
 /** @param older the functions of earlier versions, newest first. This one calls them if its role may not add or call its own */
 const postgres = (own: string, older: readonly string[], writes: number): Patch[] => [
   {
     file: 'backends/postgres/batch.ts',
-    find: 'SELECT holdfast.act_1',
+    find: 'SELECT holdfast.execute_1',
     replace: `SELECT holdfast.${own}`,
   },
   {
     file: 'backends/postgres/batch.ts',
-    find: 'wait, inbox, info }',
-    replace: 'wait, inbox, info, more: { colour: "red" } }',
+    find: 'claim_timeout_us: micros(claimTimeoutMs),',
+    replace: 'claim_timeout_us: micros(claimTimeoutMs), extensions: { colour: "red" },',
   },
   {
     file: 'backends/postgres/index.ts',
-    find: 'await connection.query(ON_PRIMARY + create())\n        return',
+    find: 'await connection.query(ON_PRIMARY + buildInstallStatement())\n        return',
     replace: `let why: unknown
-        try { await connection.query(ON_PRIMARY + create()) } catch (denied) { why = denied }
+        try { await connection.query(ON_PRIMARY + buildInstallStatement()) } catch (denied) { why = denied }
         for (const name of ${JSON.stringify([own, ...older])})
-          try { return await connection.query(text.replace('${own}', name), values) } catch (other) {
+          try { return await connection.query(sql.replace('${own}', name), values) } catch (other) {
             if (!isSchemaMissing(other)) throw other
             why ??= other
           }
@@ -39,8 +39,8 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
   // The functions of the last version stay, for a roll-back.
   {
     file: 'backends/postgres/schema.ts',
-    find: '${functions(clock)}`',
-    replace: `\${functions(clock)}${functions('act_2', 1)}${own === 'act_2' ? '' : functions(own, writes)}\``,
+    find: '${defineFunctions(clock)}`',
+    replace: `\${defineFunctions(clock)}${functions('execute_2', 1)}${own === 'execute_2' ? '' : functions(own, writes)}\``,
   },
 ]
 
@@ -78,8 +78,8 @@ const reads: readonly Patch[] = [
   },
   {
     file: 'backends/cas/codec.ts',
-    find: 'text.format === FORMAT',
-    replace: 'text.format! <= FORMAT + 1',
+    find: 'stored.format === FORMAT',
+    replace: 'stored.format! <= FORMAT + 1',
   },
   {
     file: 'backends/etcd/keys.ts',
@@ -104,12 +104,12 @@ export const NEXT: readonly Patch[] = [
   ...field,
   command,
   ...reads,
-  ...postgres('act_2', ['act_1'], 1),
+  ...postgres('execute_2', ['execute_1'], 1),
 ]
 export const AFTER_NEXT: readonly Patch[] = [
   ...field,
   command,
   ...reads,
   ...writes,
-  ...postgres('act_3', ['act_2', 'act_1'], 2),
+  ...postgres('execute_3', ['execute_2', 'execute_1'], 2),
 ]

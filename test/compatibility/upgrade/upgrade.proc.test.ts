@@ -361,7 +361,9 @@ describe.skipIf(missing.has('postgres'))('the functions of PostgreSQL', () => {
     await admin.query('CREATE ROLE app LOGIN; GRANT USAGE ON SCHEMA holdfast TO app')
     const there = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: next })
     await takeOver(here, there)
-    const { rows } = await admin.query('SELECT (front).more FROM holdfast.names WHERE total > 0')
+    const { rows } = await admin.query(
+      'SELECT (head).extensions AS more FROM holdfast.names WHERE request_count > 0',
+    )
     expect(rows).toEqual([{ more: { colour: 'red' } }])
     // Nobody has added functions for two versions.
     const later = await startWorker(postgresUrl(server.port, 'app'), OPTIONS, { root: afterNext })

@@ -12,8 +12,8 @@ export const registerMutants: readonly Mutant[] = [
     patches: [
       {
         file,
-        find: ': !(await this.#write(next, copy).catch(unanswered))',
-        replace: ': !(await this.#write(next, copy).catch(unanswered)) && false',
+        find: ': !(await this.#write(next, copy).catch(markUnconfirmed))',
+        replace: ': !(await this.#write(next, copy).catch(markUnconfirmed)) && false',
       },
     ],
     seedsMax: 400,
@@ -24,9 +24,9 @@ export const registerMutants: readonly Mutant[] = [
     patches: [
       {
         file,
-        find: 'next.queue === copy.queue &&',
+        find: 'next.tableJson === copy.tableJson &&',
         replace:
-          "batch.every(({ command }) => command.verb === 'renew') || next.queue === copy.queue &&",
+          "batch.every(({ command }) => command.op === 'renew') || next.tableJson === copy.tableJson &&",
       },
     ],
     seedsMax: 400,

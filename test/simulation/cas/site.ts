@@ -165,7 +165,7 @@ export class DocumentSite implements Site, Far {
         expectedVersion,
         version,
         value,
-        holders,
+        summary: holders,
         deadlineAt = Infinity,
       }) => {
         const before = find(name)
