@@ -25,16 +25,16 @@ const TOOLS = resolve('tools/loaders/node_modules')
 /** Takes a lock on each kind of server. */
 const PROGRAM = `
 export async function main(directory) {
-  const said = [await connect('file:' + directory).run('a', async (lease) => typeof lease.fence)]
+  const said = [await connect('file:' + directory).run('a', async (lease) => typeof lease.fencingToken)]
   for (const url of String(process.env.HOLDFAST_URLS).split(' ')) {
-    const locks = connect(url === 'memory:' ? memory() : url)
-    said.push(await locks.run('a', async (lease) => typeof lease.fence))
+    const locks = connect(url === 'memory:' ? memoryBackend() : url)
+    said.push(await locks.run('a', async (lease) => typeof lease.fencingToken))
     await locks.close()
   }
   return said.join()
 }`
-const IMPORTS = `import { connect } from 'holdfast'\nimport { memory } from 'holdfast/testing'\n`
-const REQUIRES = `const { connect } = require('holdfast')\nconst { memory } = require('holdfast/testing')\n`
+const IMPORTS = `import { connect } from 'holdfast'\nimport { memoryBackend } from 'holdfast/testing'\n`
+const REQUIRES = `const { connect } = require('holdfast')\nconst { memoryBackend } = require('holdfast/testing')\n`
 /** The expected output: one word for the store, `memory:`, and each other server. */
 const RIGHT = Array<string>(COORDINATORS.length + 2)
   .fill('bigint')
@@ -42,10 +42,10 @@ const RIGHT = Array<string>(COORDINATORS.length + 2)
 
 const TYPED = `${IMPORTS}
 export async function main(): Promise<bigint> {
-  const locks = connect(memory(), { ttl: '30s' })
+  const locks = connect(memoryBackend(), { ttl: '30s' })
   // @ts-expect-error: a number is no name
   await locks.tryAcquire(1)
-  return locks.run('a', async (lease) => lease.fence)
+  return locks.run('a', async (lease) => lease.fencingToken)
 }
 `
 

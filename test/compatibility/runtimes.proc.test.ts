@@ -71,7 +71,9 @@ test('under the permission model of Node, the error says that file: cannot work'
     program,
     temporaryDirectory(),
   ]
-  expect(String(spawnSync(process.execPath, words).stdout)).toMatch(/^DENIED .*--permission/)
+  expect(String(spawnSync(process.execPath, words).stdout)).toMatch(
+    /^PERMISSION_DENIED .*--permission/,
+  )
 })
 
 test('on a Mac, Bun and Deno read the clock that Node reads there', () => {
@@ -95,13 +97,13 @@ test('on a Mac, Bun and Deno read the clock that Node reads there', () => {
   expect(printed(boot + runtime, program)).toBe('held')
 })
 
-test('a date that is far in the future does not use up the fences', () => {
+test('a date that is far in the future does not use up the fencing tokens', () => {
   const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
   const program = `
     for (const url of [${store}, 'memory:']) {
       const locks = connect(url)
       const fences = []
-      for (let turn = 0; turn < 3; turn += 1) fences.push(await locks.run('a', ({ fence }) => fence))
+      for (let turn = 0; turn < 3; turn += 1) fences.push(await locks.run('a', ({ fencingToken }) => fencingToken))
       console.log(fences[0] < fences[1] && fences[1] < fences[2] && fences[2] < 2n ** 53n)
       await locks.close()
     }`
@@ -143,7 +145,7 @@ test.for([...others, sandbox])(
     const program = `
     import { connect } from ${LIBRARY}
     const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
-    for (const name of ['a', 'b']) console.log(String((await locks.acquire(name)).fence))
+    for (const name of ['a', 'b']) console.log(String((await locks.acquire(name)).fencingToken))
     setInterval(() => {}, 1000)`
     const other = spawn(text[0], [...text.slice(1), program], {
       stdio: ['ignore', 'pipe', 'inherit'],
@@ -174,7 +176,7 @@ describe.each(COORDINATORS)('at %s', (_, start) => {
       import { connect } from ${LIBRARY}
       const locks = connect(${JSON.stringify(url)}, { ttl: '10m' })
       console.log(String(await locks.tryAcquire('a')))
-      console.log(String(await locks.run('a', ({ fence }) => fence)))
+      console.log(String(await locks.run('a', ({ fencingToken }) => fencingToken)))
       await locks.close()`
       const other = spawn(text[0], [...text.slice(1), program], {
         stdio: ['ignore', 'pipe', 'inherit'],
@@ -206,7 +208,7 @@ test.for(others)('$name takes turns at memory:', ({ name, text }, { skip }) => {
 })
 
 test.for(others)(
-  '$name and Node: 500 sections each, one after the other, with growing fences',
+  '$name and Node: 500 sections each, one after the other, with growing fencing tokens',
   async ({ name, text }, { skip }) => {
     if (isMissing(text)) return skip(`${name} is not installed`)
     const directory = temporaryDirectory()
@@ -216,11 +218,11 @@ test.for(others)(
       const [count, log] = ${JSON.stringify([join(directory, 'count'), join(directory, 'log')])}
       const locks = connect(${JSON.stringify(`file:${join(directory, 'store')}`)}, { ttl: '10m' })
       for (let section = 0; section < 500; section += 1) {
-        await locks.run('a', async ({ fence }) => {
+        await locks.run('a', async ({ fencingToken }) => {
           const before = Number(readFileSync(count))
           await new Promise((resolve) => setImmediate(resolve))
           writeFileSync(count, String(before + 1))
-          appendFileSync(log, fence + ' ')
+          appendFileSync(log, fencingToken + ' ')
         })
       }
       await locks.close()`

@@ -60,7 +60,7 @@ function compile(files: Readonly<Record<string, string>>): string {
 }
 
 test('all parts of the package compile with all strict settings', () => {
-  const parts = ['register', 'guards', 'testing', 'redlock-compat', 'otel', 'prometheus', 'ui']
+  const parts = ['store', 'fencing', 'testing', 'redlock-compat', 'otel', 'prometheus', 'ui']
   expect(
     compile({
       'all.ts': ['', ...parts.map((part) => `/${part}`)]
@@ -80,7 +80,8 @@ const CALLS = {
   "connect('memory:', { ttl: '30' })": /^TS2322: Type '"30"' is not assignable/,
   "connect('memory:', { ttl: String(process.env['TTL']) })":
     /^TS2322: Type 'string' is not assignable to type 'Duration/,
-  "locks.run(['a', 'b'], { wait: '1.5h', ttl: '500ms' }, ({ fences }) => fences.size)": /^$/,
+  "locks.run(['a', 'b'], { wait: '1.5h', ttl: '500ms' }, ({ fencingTokens }) => fencingTokens.size)":
+    /^$/,
   "connect('memory:', { ttl: String(process.env['TTL']) as Duration, wait: 5 })": /^$/,
 }
 

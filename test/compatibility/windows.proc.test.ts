@@ -96,10 +96,10 @@ function sections(there: string, many: number): string {
   return `
     const locks = connect(${store}, { ttl: '1m' })
     for (let section = 0; section < ${many}; section += 1) {
-      await locks.run('a', async ({ fence }) => {
-        appendFileSync(${log}, fence + ' begins\\n')
+      await locks.run('a', async ({ fencingToken }) => {
+        appendFileSync(${log}, fencingToken + ' begins\\n')
         await new Promise((resolve) => setImmediate(resolve))
-        appendFileSync(${log}, fence + ' ends\\n')
+        appendFileSync(${log}, fencingToken + ' ends\\n')
       })
     }
     await locks.close()`
@@ -132,7 +132,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
   test.each([
     ['two processes: 500 sections each', 2, 500],
     ['eight processes that start at the same time at a new store', 8, 50],
-  ])('%s, one after the other, with growing fences', async (_, processes, many) => {
+  ])('%s, one after the other, with growing fencing tokens', async (_, processes, many) => {
     const { there, here } = place()
     const all = Array.from({ length: processes }, () => program(sections(there, many)))
     for (const { ended } of all) expect(await ended).toMatchObject({ code: 0, stderr: '' })
@@ -159,7 +159,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
       `appendFileSync(${JSON.stringify(`${there}\\log`)}, ${text} + '\\n')`
     const wait = `const locks = connect(${store}, { ttl: '10m' })`
     const holder = program(
-      `${wait}; const { fence } = await locks.acquire('a'); ${line('fence')}; setInterval(() => {}, 1000)`,
+      `${wait}; const { fencingToken } = await locks.acquire('a'); ${line('fencingToken')}; setInterval(() => {}, 1000)`,
     )
     const read = (): string[] => readFileSync(join(here, 'log'), 'utf8').trim().split('\n')
     await until(() => existsSync(join(here, 'log')), 'the first holder')
@@ -167,7 +167,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
       const second = locks.acquire('a')
       while ((await locks.inspect('a')).waiters.length === 0) await new Promise((resolve) => setTimeout(resolve, 10))
       ${line("'waits'")}
-      ${line('(await second).fence')}
+      ${line('(await second).fencingToken')}
       await locks.close()`)
     await until(() => read().length === 2, 'a waiter')
     holder.kill()
@@ -200,7 +200,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
       const other = program(`
         const locks = connect(${JSON.stringify(url)}, { ttl: '1m' })
         console.log(await locks.tryAcquire('a'))
-        console.log(String(await locks.run('a', ({ fence }) => fence)))
+        console.log(String(await locks.run('a', ({ fencingToken }) => fencingToken)))
         await locks.close()`)
       await until(() => other.said() !== '', 'a refusal')
       await mine.release()

@@ -18,13 +18,13 @@ export function ask<C extends Command>(backend: Executor, command: C): Promise<C
 }
 
 export function verbsOf(backend: Executor) {
-  const claimOf = ({ name, ownerToken }: RequestRef): RequestRef => ({ name, ownerToken })
+  const toRef = ({ name, ownerToken }: RequestRef): RequestRef => ({ name, ownerToken })
   return {
-    acquire: (entry: LockRequest) => ask(backend, { op: 'acquire', request: entry }),
-    renew: (claim: RequestRef, ttlMs: number) =>
-      ask(backend, { op: 'renew', ref: claimOf(claim), ttlMs }),
-    release: (claim: RequestRef, retainMs = 0) =>
-      ask(backend, { op: 'release', ref: claimOf(claim), retainMs }),
+    acquire: (request: LockRequest) => ask(backend, { op: 'acquire', request }),
+    renew: (ref: RequestRef, ttlMs: number) =>
+      ask(backend, { op: 'renew', ref: toRef(ref), ttlMs }),
+    release: (ref: RequestRef, retainMs = 0) =>
+      ask(backend, { op: 'release', ref: toRef(ref), retainMs }),
     inspect: (name: string) => ask(backend, { op: 'inspect', name }),
     forceRelease: (name: string, fencingToken: number) =>
       ask(backend, { op: 'forceRelease', name, fencingToken }),

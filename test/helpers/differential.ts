@@ -89,7 +89,7 @@ const terms: fc.Arbitrary<Terms> = fc.record(
 )
 const retainMs = fc.constantFrom(0, 0, 0, 80, 400)
 const rarely = fc.constantFrom(false, false, false, false, true)
-const join = fc.record({ op: fc.constant('acquire' as const), ...owner, terms })
+const acquire = fc.record({ op: fc.constant('acquire' as const), ...owner, terms })
 const other: fc.Arbitrary<Asked> = fc.oneof(
   { weight: 5, arbitrary: fc.record({ op: fc.constant('renew' as const), ...owner, ttlMs: ms }) },
   {
@@ -106,9 +106,9 @@ const other: fc.Arbitrary<Asked> = fc.oneof(
 const request = (asked: fc.Arbitrary<Asked>): fc.Arbitrary<Step> =>
   fc.record({ process: fc.nat(2), request: fc.array(asked, { minLength: 1, maxLength: 6 }) })
 const step: fc.Arbitrary<Step> = fc.oneof(
-  { weight: 5, arbitrary: request(join) },
+  { weight: 5, arbitrary: request(acquire) },
   { weight: 5, arbitrary: request(other) },
-  { weight: 3, arbitrary: request(fc.oneof(join, other)) },
+  { weight: 3, arbitrary: request(fc.oneof(acquire, other)) },
   { weight: 5, arbitrary: fc.record({ passMs: fc.constantFrom(1, 1, 1, 50, 100, 1000) }) },
   { weight: 3, arbitrary: fc.record({ disturb: fc.boolean() }) },
   { weight: 1, arbitrary: fc.constant('inspect' as const) },
@@ -197,10 +197,10 @@ class Pair {
     const expected = commands.map((command) => this.#expect(command, process, at))
     for (const [index, answer] of (await asked).entries()) {
       assertSame(answer, expected[index], commands[index]!)
-      const { entry } = commands[index] as { readonly entry?: LockRequest }
+      const command = commands[index]!
       const { fencingToken } = answer as { readonly fencingToken?: number }
-      if (entry && fencingToken !== undefined)
-        this.#fencingTokens.set(entry.ownerToken, fencingToken)
+      if (command.op === 'acquire' && fencingToken !== undefined)
+        this.#fencingTokens.set(command.request.ownerToken, fencingToken)
     }
     await this.#compareNews()
   }
@@ -265,15 +265,15 @@ class Pair {
     }
     // Mostly an entry that is there, of any process. With random ones, hardly any command would find an entry.
     const there = idsIn(this.#tables.get(name)!, name)
-    const claim: RequestRef =
+    const ref: RequestRef =
       each.n === 0 || there.length === 0 ? own : { name, ownerToken: there[each.n % there.length]! }
     switch (each.op) {
       case 'renew':
-        return { op: 'renew', ref: claim, ttlMs: each.ttlMs }
+        return { op: 'renew', ref, ttlMs: each.ttlMs }
       case 'release':
         return {
           op: 'release',
-          ref: claim,
+          ref,
           retainMs: each.retainMs,
           tombstone: each.tombstone ?? false,
         }
@@ -281,7 +281,7 @@ class Pair {
         return {
           op: 'forceRelease',
           name,
-          fencingToken: this.#fencingTokens.get(claim.ownerToken) ?? 1,
+          fencingToken: this.#fencingTokens.get(ref.ownerToken) ?? 1,
         }
     }
   }
@@ -346,10 +346,10 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
         await ops.acquire(holder)
         if (isCrowded)
           await ops.acquire({ ...whole, name: 'clocks', ownerToken: 'waiter', blocking: true })
-        const isFree = async (entry: LockRequest): Promise<boolean> => {
+        const isFree = async (request: LockRequest): Promise<boolean> => {
           const { status } = isCrowded
             ? await ops.renew({ name: 'clocks', ownerToken: 'waiter' }, 30_000)
-            : await ops.acquire(entry)
+            : await ops.acquire(request)
           return status === 'held'
         }
         return { ...ops, at, isFree }

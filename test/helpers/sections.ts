@@ -41,9 +41,7 @@ export async function sections(
         })
       } catch (error) {
         // While no server answers, an acquisition may fail. The worker then waits for its turn again.
-        expect((error as { code: string }).code).toMatch(
-          /UNAVAILABLE|UNAVAILABLE|NOT_REPLICATED|LEASE_LOST/,
-        )
+        expect((error as { code: string }).code).toMatch(/UNAVAILABLE|NOT_REPLICATED|LEASE_LOST/)
         await sleep(50)
       }
     }

@@ -1,27 +1,24 @@
 /** Loads the code under test: from `src/`, or from a copy with a planted mistake. */
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
-import type { MemoryBackend } from '../../src/backends/memory/index.ts'
-import type { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
-import type { EtcdError } from '../../src/backends/etcd/errors.ts'
-import type { LockTable } from '../../src/backends/engine/lock-table.ts'
-import type { CasBackend } from '../../src/backends/cas/backend.ts'
-import type { connectWithin } from '../../src/connect.ts'
-import type { Register } from '../../verify/register.ts'
+import type * as cas from '../../src/backends/cas/backend.ts'
+import type * as lockTable from '../../src/backends/engine/lock-table.ts'
+import type * as etcdErrors from '../../src/backends/etcd/errors.ts'
+import type * as etcd from '../../src/backends/etcd/index.ts'
+import type * as memory from '../../src/backends/memory/index.ts'
+import type * as connect from '../../src/connect.ts'
+import type * as register from '../../verify/register.ts'
 
 export const source: string = fileURLToPath(new URL('../../src', import.meta.url))
 
-export interface Library {
-  readonly connectWithin: typeof connectWithin
-  readonly MemoryBackend: typeof MemoryBackend
-  readonly CasBackend: typeof CasBackend
-  readonly EtcdBackend: typeof EtcdBackend
-  readonly EtcdClient: typeof EtcdClient
-  /** The simulated servers need these, too. */
-  readonly Table: typeof LockTable
-  readonly EtcdError: typeof EtcdError
-  readonly Register: typeof Register
-}
+/** The exports of all `FILES`. Derived from the modules, so that a rename fails to compile. */
+export type Library = typeof connect &
+  typeof memory &
+  typeof cas &
+  typeof etcd &
+  typeof etcdErrors &
+  typeof lockTable &
+  typeof register
 
 /** The resource is no part of the library. But a mistake can be planted in it, too. */
 export const REGISTER = '../verify/register.ts'

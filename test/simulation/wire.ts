@@ -276,7 +276,7 @@ function show(value: unknown): string {
   if (Array.isArray(value)) return value.map(show).join('; ')
   if (typeof value !== 'object' || value === null) return String(value)
   return Object.entries(value)
-    .filter(([key]) => key !== 'holder' && key !== 'incarnation')
+    .filter(([key]) => key !== 'holderMetadata' && key !== 'incarnation')
     .map(([key, part]) => `${key} ${String(part)}`)
     .join(', ')
 }

@@ -1,8 +1,9 @@
-// Asks Porcupine whether each name in a history was one lock with growing fences. It reads one operation a line:
+// Checks with Porcupine that each name in a history behaved as one lock with increasing fencing
+// tokens. Reads one operation per line:
 //
 //	go run . <history.ndjson
 //
-// It prints the names that were not, and exits with 1 if there are any.
+// It prints the names that are not linearizable, and exits with 1 if there are any.
 package main
 
 import (
@@ -21,20 +22,20 @@ import (
 
 // verify/operations.ts describes the fields.
 type operation struct {
-	Name     string
-	Op       string
-	Fence    int64
-	Weight   int64
-	Capacity int64
-	From     float64
-	Until    *float64
+	Name         string
+	Op           string
+	FencingToken int64
+	Weight       int64
+	Capacity     int64
+	From         float64
+	Until        *float64
 }
 
-type holder struct{ fence, weight int64 }
+type holder struct{ fencingToken, weight int64 }
 
 type lock struct {
-	holders   []holder
-	lastFence int64
+	holders          []holder
+	lastFencingToken int64
 }
 
 var model = porcupine.Model{
@@ -46,19 +47,19 @@ var model = porcupine.Model{
 			for _, each := range now.holders {
 				taken += each.weight
 			}
-			next := append(slices.Clone(now.holders), holder{op.Fence, op.Weight})
-			return taken <= op.Capacity && op.Fence > now.lastFence, lock{next, op.Fence}
+			next := append(slices.Clone(now.holders), holder{op.FencingToken, op.Weight})
+			return taken <= op.Capacity && op.FencingToken > now.lastFencingToken, lock{next, op.FencingToken}
 		}
 		// A release or an expiry ends only its own lease.
-		at := slices.IndexFunc(now.holders, func(each holder) bool { return each.fence == op.Fence })
+		at := slices.IndexFunc(now.holders, func(each holder) bool { return each.fencingToken == op.FencingToken })
 		if at < 0 {
 			return false, state
 		}
-		return true, lock{slices.Delete(slices.Clone(now.holders), at, at+1), now.lastFence}
+		return true, lock{slices.Delete(slices.Clone(now.holders), at, at+1), now.lastFencingToken}
 	},
 	Equal: func(a, b any) bool {
 		one, other := a.(lock), b.(lock)
-		return one.lastFence == other.lastFence && slices.Equal(one.holders, other.holders)
+		return one.lastFencingToken == other.lastFencingToken && slices.Equal(one.holders, other.holders)
 	},
 }
 

@@ -67,7 +67,7 @@ export type Came = 'written' | 'refused' | 'released' | (string & {})
 const AGAIN_MS = 20
 const WAIT_MS = 60_000
 /** A worker checks its event loop this often. If the check is later than `TOMBSTONE_TTL_MS`, the worker records that it stood still. */
-const [TURNS_EVERY_MS, TOMBSTONE_TTL_MS] = [50, 150]
+const [TURNS_EVERY_MS, MAX_LAG_MS] = [50, 150]
 
 interface Visit {
   readonly inside: Promise<Hold<Lease>>
@@ -148,7 +148,7 @@ class Player {
   #watchTurns(since: number): void {
     realRuntime.after(TURNS_EVERY_MS, () => {
       const now = machineNow()
-      if (now - since > TURNS_EVERY_MS + TOMBSTONE_TTL_MS)
+      if (now - since > TURNS_EVERY_MS + MAX_LAG_MS)
         this.#witness.note({ kind: 'pause', until: now, asleep: false }, since)
       if (!this.left) this.#watchTurns(now)
     })

@@ -135,7 +135,7 @@ async function lose(holder: Worker, other: Worker): Promise<void> {
     if (!signal.aborted) await new Promise((resolve) => signal.addEventListener('abort', resolve))
     return (signal.reason as { reason: string }).reason
   })
-  expect(await reason).toBe('evicted')
+  expect(await reason).toBe('force-released')
   const fencingToken = await holder.do((stage) => stage.acquire('killed', { ttl: '3s' }))
   const later = other.do((stage) => stage.acquire('killed'))
   await holder.kill()
@@ -512,8 +512,10 @@ test.each([
 
 async function open(root: string): Promise<Locks> {
   const { connect } = (await load(root, 'index.ts')) as { connect: (backend: unknown) => Locks }
-  const { memory } = (await load(root, 'testing/index.ts')) as { memory: () => unknown }
-  return connect(memory())
+  const { memoryBackend } = (await load(root, 'testing/index.ts')) as {
+    memoryBackend: () => unknown
+  }
+  return connect(memoryBackend())
 }
 
 async function functionsOf(root: string): Promise<ReadonlyMap<string, string>> {

@@ -199,7 +199,7 @@ export class DocumentSite implements Site, Far {
   }
 
   #parse(text: string): LockTable {
-    return this.#library.Table.load(decodeText(text, 0, 'the document')!.table)
+    return this.#library.LockTable.load(decodeText(text, 0, 'the document')!.table)
   }
 
   #lookOf(name: string, text: string): Look | undefined {

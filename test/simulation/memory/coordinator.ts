@@ -135,11 +135,11 @@ export class Coordinator implements Site, FarNode {
     this.#write(async () => {
       for (const hint of hints) this.#tell(hint)
       const said = (await outcome) as {
-        readonly state?: string
+        readonly status?: string
         readonly fencingToken?: number
       } | null
       if (said?.fencingToken === undefined) return
-      this.#observer.told(name, said.fencingToken, said.state === 'waiting')
+      this.#observer.told(name, said.fencingToken, said.status === 'waiting')
     })
     return outcome
   }
