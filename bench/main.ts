@@ -1,11 +1,15 @@
 /**
- * `npm run bench -- [start crowd redis file …] [--rounds 15] [--quick]`: compares holdfast with other locks for Node.js. `start` measures a program
- * that takes one lock, and `crowd` hundreds of callers who want the same one.
+ * Compares holdfast with other locks for Node.js.
  *
- * Prints a table for each kind of server; docs/bench.md says how to read it. Stores are in the folder that TMPDIR names.
+ * `npm run bench -- [start crowd redis file …] [--rounds 15] [--quick]`
  *
- * Each lock has its own processes, and all use the same server. They take turns of half a second, so a slow phase of the machine affects all
- * of them. The time beside holdfast is computed within each round, before any median is taken.
+ * `start` measures the cold start of a program that takes one lock. `crowd` measures hundreds of
+ * callers that contend for one lock. Prints one table for each kind of server; docs/bench.md
+ * explains them. Stores are created under TMPDIR.
+ *
+ * Each contestant has its own processes, and all share one server. Contestants alternate every half
+ * second, so that a slow phase of the machine affects all of them. The ratio to holdfast is
+ * computed within each round, before medians are taken.
  */
 import { mkdtempSync, rmSync } from 'node:fs'
 import os from 'node:os'
@@ -30,7 +34,7 @@ interface Server {
   end(): Promise<void>
 }
 
-/** The processes of one lock. The first one works alone, or holds while the others wait. */
+/** One contestant's processes. The first runs the uncontended jobs, or holds while others wait. */
 type Workers = readonly Worker[]
 
 const { values: options, positionals } = wordsOf(import.meta.url, {
@@ -51,9 +55,9 @@ const isWanted = (word: string): boolean => positionals.length === 0 || position
 
 const ROUNDS = options.quick ? 1 : Number(options.rounds)
 const TURN = { ms: 500 }
-/** Before the first round, because the compiler is still at work. */
+/** The warm-up before the first round, which lets the JIT compiler finish. */
 const WARM = { ms: options.quick ? 500 : 8000 }
-/** A measurement that takes longer has failed. */
+/** The timeout of one measurement. */
 const LIMIT_MS = 120_000
 
 const COLUMNS = [
@@ -64,10 +68,14 @@ const COLUMNS = [
 ]
 const CROWD_PROCESSES = 50
 const CROWDS = [100, 500, 1000]
-/** Each round of a crowd takes up to a minute. */
+/** Limited, because each contention round takes up to a minute. */
 const CROWD_ROUNDS = Math.min(ROUNDS, 3)
 
-/** The time of a free lock, and its CPU time in the process and in the server. @param all the processes that are not servers */
+/**
+ * Measures an uncontended lock: latency, client CPU time and server CPU time.
+ *
+ * @param all - All worker processes, whose CPU time must not count as the server's.
+ */
 async function costOf(worker: Worker, all: Workers): Promise<number[]> {
   const pids = all.map(({ pid }) => pid)
   const before = cpuOfServers(pids)
@@ -75,7 +83,10 @@ async function costOf(worker: Worker, all: Workers): Promise<number[]> {
   return [us, cpuUs / pairs, (cpuOfServers(pids) - before) / pairs]
 }
 
-/** One process holds a name, and two others wait for it, with half of the waiters each. Then each waiter releases as soon as it holds. */
+/**
+ * Measures handovers per second. One process holds the lock, and two others queue half of the
+ * waiters each. Every waiter releases as soon as it is granted the lock.
+ */
 async function handOvers([holder, ...others]: Workers, count: number): Promise<number> {
   await holder!.ask('hold')
   await Promise.all(others.map((worker) => worker.ask('wait', { count: count / others.length })))
@@ -85,7 +96,7 @@ async function handOvers([holder, ...others]: Workers, count: number): Promise<n
   return (count / (Math.max(...served) - start)) * 1e9
 }
 
-/** How long it takes until so many callers have all had the same lock. In seconds. */
+/** Returns the seconds until all `callers` have acquired and released the same lock. */
 async function crowdOf(workers: Workers, callers: number): Promise<number> {
   const start = performance.now()
   await Promise.all(
@@ -94,7 +105,7 @@ async function crowdOf(workers: Workers, callers: number): Promise<number> {
   return (performance.now() - start) / 1000
 }
 
-/** The databases' own locks need a connection for each holder and each waiter. */
+/** The connection limit. Session-scoped locks need one connection per holder and waiter. */
 const CONNECTIONS = 500
 
 const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
@@ -102,7 +113,7 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
   file: async () => [],
   redis: async () => [await RedisServer.start()],
   etcd: async () => {
-    // Etcd's own defaults. With shorter ones, a busy machine has a new leader all the time.
+    // etcd's defaults. Shorter timeouts cause constant leader elections on a busy machine.
     const etcd = await Etcd.start(3, {
       words: ['--heartbeat-interval=100', '--election-timeout=1000'],
     })
@@ -121,7 +132,7 @@ const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
   mysql: async () => {
     const { server, url } = await startMariadb()
     const connection = await createConnection(url)
-    // The server of the tests writes each page to the disk at once.
+    // Undo the test helper's setting, which flushes every dirty page immediately.
     await connection.query(
       `SET GLOBAL max_connections = ${CONNECTIONS}, GLOBAL innodb_max_dirty_pages_pct = DEFAULT`,
     )
@@ -136,7 +147,7 @@ const KINDS: Partial<Record<Group, typeof MARIADB>> = {
   mongodb: MONGODB,
 }
 
-/** Starts the servers of a group in a new place. `use` starts processes there. Afterwards, everything is deleted. */
+/** Starts a group's servers in a new directory, calls `use`, and then removes everything. */
 async function withServers<T>(
   group: Group,
   use: (start: (name: string, count: number) => Promise<Workers>) => Promise<T>,
@@ -165,12 +176,12 @@ function tableOf(group: Group): Promise<string> {
     for (const name of names) {
       const own = await start(name, 3)
       workers.set(name, own)
-      // The processes that wait need warm code, too. Each has names of its own.
+      // Warm up the waiting processes too. Each uses its own lock names.
       await Promise.all(own.map((worker) => worker.ask('names', WARM)))
       await own[0]!.ask('one', WARM)
     }
     const first = (name: string): Worker => workers.get(name)![0]!
-    // Processes share no lock in memory.
+    // In-memory locks are not shared between processes.
     const waiters = group === 'memory' ? [] : [10, 100]
     const measures = [
       (name: string) => costOf(first(name), [...workers.values()].flat()),
@@ -186,7 +197,7 @@ function tableOf(group: Group): Promise<string> {
   })
 }
 
-/** The first crowd meets cold code. It does not count, but it must get through as well. */
+/** Measures contention. The first round is a warm-up: it must complete, but does not count. */
 function crowdRowOf(group: Group): Promise<string> {
   return withServers(group, async (start) => {
     const workers = await start(`${group}:`, CROWD_PROCESSES)
@@ -206,14 +217,14 @@ function bounded<T>(work: Promise<T>): Promise<T> {
   return Promise.race([work, late])
 }
 
-/** @param measures return the numbers of one contestant for some of the columns */
+/** @param measures - Each returns one contestant's values for some of the columns. */
 async function compared(
   title: string,
   names: readonly string[],
   measures: readonly ((name: string) => Promise<readonly number[]>)[],
   columns: readonly string[],
 ): Promise<string> {
-  /** For each round, the numbers of each contestant. */
+  /** The values of each contestant, by round. */
   const samples: (readonly number[])[][] = []
   for (let round = 0; round < ROUNDS; round += 1) {
     console.error(`${title}: round ${round + 1} of ${ROUNDS}`)

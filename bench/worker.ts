@@ -1,4 +1,4 @@
-/** One process of a benchmark: `worker.ts <group> <contestant> <place>`. main.ts sends it jobs. */
+/** A benchmark worker: `worker.ts <group> <contestant> <place>`. main.ts sends it jobs. */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Locker, Open, Place } from './lib/contestant.ts'
 import type { Group } from './lib/groups.ts'
@@ -9,16 +9,18 @@ const [group, name = '', place = ''] = process.argv.slice(2)
 const contestants: Readonly<Record<string, Open>> = GROUPS[group as Group]
 const contestant = await contestants[name]!(JSON.parse(place) as Place)
 
-/** How many names `names` locks at once. */
+/** The number of names that the `names` job locks concurrently. */
 const NAMES = 64
-/** After this many operations, timers and sockets get a turn. A store that answers at once would starve them. */
+/**
+ * Operations between event loop ticks. A synchronous store would otherwise starve timers and I/O.
+ */
 const BATCH = 32
 
 interface Turn {
   readonly ms: number
 }
 
-/** How many pairs there were, the median of their times, and the CPU time of this process for all of them. */
+/** The number of acquire/release pairs, their median latency, and their total CPU time. */
 export interface Cost {
   readonly pairs: number
   readonly us: number
@@ -30,7 +32,7 @@ let waiting: readonly Promise<number>[] = []
 
 serve(
   {
-    /** One pair after the other, on a name that no other process wants. */
+    /** Runs sequential acquire/release pairs on an uncontended name. */
     async one({ ms }: Turn): Promise<Cost> {
       const before = process.cpuUsage()
       const took = await pairsFor(lockerOf('one'), ms)
@@ -38,7 +40,7 @@ serve(
       return { pairs: took.length, us: median(took) * 1e3, cpuUs: user + system }
     },
 
-    /** 64 tasks, each on a name of its own, one pair after the other. */
+    /** Runs `NAMES` concurrent tasks, each with sequential pairs on its own name. */
     async names({ ms }: Turn) {
       const lockers = Array.from({ length: NAMES }, (_, index) => lockerOf(`name-${index}`))
       const start = performance.now()
@@ -46,7 +48,7 @@ serve(
       return (pairs / (performance.now() - start)) * 1e3
     },
 
-    /** So many callers want one name once. */
+    /** Lets `count` concurrent callers acquire the same name once each. */
     async crowd({ count }: { readonly count: number }) {
       const locker = contestant.locker('crowd')
       await Promise.all(
@@ -54,11 +56,11 @@ serve(
       )
     },
 
-    /** Take the name that everybody wants. */
+    /** Acquires the contended name. */
     async hold() {
       held = await contestant.locker('queue').acquire()
     },
-    /** Add waiters for that name. Each releases as soon as it holds. */
+    /** Queues waiters for the contended name. Each releases as soon as it is granted. */
     wait({ count }: { readonly count: number }) {
       const locker = contestant.locker('queue')
       waiting = Array.from({ length: count }, async () => {
@@ -68,24 +70,24 @@ serve(
         return at
       })
     },
-    /** Release the name. Returns when that began. */
+    /** Releases the contended name. Returns the time at which the release started. */
     async release() {
       const at = now()
       await contestant.locker('queue').release(held)
       return at
     },
-    /** When the last waiter held. */
+    /** Returns the time at which the last waiter was granted the lock. */
     served: async () => Math.max(...(await Promise.all(waiting))),
   },
   () => contestant.close(),
 )
 
-/** For a name that only this process wants. */
+/** Returns a locker for a name that is unique to this process. */
 function lockerOf(name: string): Locker {
   return contestant.locker(`${name}-${process.pid}`)
 }
 
-/** The duration of each pair, in milliseconds. */
+/** Runs acquire/release pairs for `ms`. Returns the duration of each, in milliseconds. */
 async function pairsFor(locker: Locker, ms: number): Promise<number[]> {
   const took: number[] = []
   for (const end = performance.now() + ms; performance.now() < end; await nextTurn()) {
@@ -100,7 +102,7 @@ async function pairsFor(locker: Locker, ms: number): Promise<number[]> {
   return took
 }
 
-/** One task for each of `lockers` runs pair after pair. Returns the number of pairs of all tasks. */
+/** Runs one task of sequential pairs for each locker. Returns the total number of pairs. */
 async function tasksFor(lockers: readonly Locker[], ms: number): Promise<number> {
   const end = performance.now() + ms
   const pairs = lockers.map(async (locker) => {

@@ -1,12 +1,14 @@
 /**
- * Asks two judges whether locks behaved as locks: our checkers, and Porcupine, a checker by other authors. Needs Go.
+ * Records a lock history and checks it with our checkers and with Porcupine, an independent
+ * linearizability checker. Requires Go.
  *
- *   npm run judge                        100,000 operations on each backend; some minutes
- *   npm run judge -- redis etcd          some of them
+ *   npm run judge                        100,000 operations on each backend; takes minutes
+ *   npm run judge -- redis etcd          selected backends
  *   npm run judge -- --operations 5000
  *
- * Clients in this process lock many names. Now and then one of them loses its connection, or the process stands still, so that leases end.
- * Then faults are planted in the history, and both judges must find them. Exit code 0: they did, and refused nothing else.
+ * Clients in this process lock many names. Periodically one client is disconnected or the process
+ * is paused, so that leases expire. Violations are then planted in the history. The exit code is 0
+ * if both checkers find all of those, and no others.
  */
 import type { Locks } from '../src/index.ts'
 import { connect } from '../src/index.ts'
@@ -26,14 +28,17 @@ import { Witness } from './torture/witness.ts'
 import { WORKLOADS, takeTurn } from './torture/workloads.ts'
 
 const CLIENTS = 3
-/** Each client does so many things at a time, at names that it picks among so many groups. With fewer names, databases would mostly read for waiters. */
+/**
+ * Each client runs `LANES` concurrent tasks, on names from `GROUPS` groups. With fewer names, the
+ * databases would mostly serve polls from waiters.
+ */
 const LANES = 8
 const GROUPS = 20
 const TTL_MS = 2000
 /** The time between two faults. */
 const CALM_MS = 10_000
 
-/** `memory:` has no connection. Its clients share a process anyway, so they share the locks as well. */
+/** `memory:` has no connection to cut, and all of its clients share one `Locks` instance. */
 const MEMORY: (typeof BACKENDS)[number] = {
   name: 'memory',
   open: async () => {
@@ -48,14 +53,14 @@ const { values, positionals } = wordsOf(import.meta.url, {
   options: { operations: { type: 'string', default: '100000' } },
 })
 
-/** Nothing is protected here: only the history counts. */
+/** A stub for the registers. Only the lock history is checked here. */
 const seen = { accepted: true, version: 0 }
 const visit = async (): Promise<Visited> => [seen, seen]
 const visits = { read: visit, write: visit, readLate: visit, writeLate: visit }
 
 async function historyAt(place: Place, operations: number): Promise<History> {
   const recorder = new MemoryRecorder(machineNow)
-  // Only one client runs through a proxy, which needs more time than the lock.
+  // Only one client uses a proxy, because the proxy is slower than the lock.
   const { url, wire } = await place.lay()
   const open = (at: string): Locks => connect(at, { ttl: TTL_MS })
   const first = open(url)
@@ -71,7 +76,7 @@ async function historyAt(place: Place, operations: number): Promise<History> {
       const actor = { locks, witness, visits, ttlMs: TTL_MS, random, late: [] }
       while (!isOver) {
         const prefix = `judge/${Math.floor(random() * GROUPS)}/`
-        // A request fails while its server cannot be reached. The next one follows.
+        // Acquisitions fail while the server is unavailable. Back off and continue.
         await takeTurn(pick(random, WORKLOADS), { ...actor, prefix }).catch(() => sleep(20))
       }
     })
@@ -95,7 +100,7 @@ async function historyAt(place: Place, operations: number): Promise<History> {
   return historyOf(recorder.events.toSorted((a, b) => a.at - b.at))
 }
 
-/** Prints a row of the table. Returns whether the judges agree that it is right. */
+/** Checks one backend and prints its table row. Returns whether both checkers accept it. */
 async function judges({ name, open }: (typeof ALL)[number]): Promise<boolean> {
   const place = await open({})
   const history = await historyAt(place, Number(values.operations))

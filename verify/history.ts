@@ -1,45 +1,47 @@
 /**
  * The record of a run, which the checkers read.
  *
- * A history is a list of events on one monotonic clock. In a file, each event is a line of JSON. Workers record what user code saw, and
- * the trial records its faults. Some coordinators have their own log, which is added. No time may make a belief look longer than
- * it was. So a grant is recorded after user code has it, and a release before it is called.
+ * A history is a list of events on one monotonic clock, stored as one line of JSON each. Workers
+ * record what user code observed, the trial records its faults, and some servers add their own log.
+ * No timestamp may overstate how long a lock was held, so a grant is recorded after user code
+ * receives it, and a release before it is called.
  *
- * A *hold* is one request with its outcome. Its *beliefs* are the times in which user code may believe that it holds the lock. A belief
- * begins with the grant. It ends when release is called, the loss is seen, the deadline passes or the process dies. A renewal moves the
- * deadline. A renewal after the deadline begins a new belief, and does not fill the gap.
+ * A *hold* is one acquisition with its outcome. Its *beliefs* are the intervals in which user code
+ * may assume that it holds the lock. A belief starts at the grant, and ends at the release call,
+ * the detected loss, the deadline or the crash of the process. A renewal extends the deadline. A
+ * renewal after the deadline starts a new belief and leaves a gap.
  */
 import { closeSync, openSync, readFileSync, writeSync } from 'node:fs'
 
 export type Mode = 'exclusive' | 'shared' | 'semaphore'
 
 interface About {
-  /** Milliseconds on the scale of the history. */
+  /** Milliseconds on the history's clock. */
   readonly at: number
   readonly process: string
 }
 
 interface OfHold extends About {
-  /** The id of a request in the whole history. */
+  /** The id of the hold, unique within the history. */
   readonly hold: string
 }
 
 interface OfEntry extends About {
-  /** The queue. Two queues of one name (a lock, permits) are two names here. */
+  /** The queue's name. A mutex and a semaphore with the same lock name are different queues. */
   readonly name: string
   readonly fencingToken: number
-  /** The hold that the entry belongs to, if the coordinator stores that. */
+  /** The hold that the request belongs to, if the server stores it. */
   readonly hold?: string | undefined
 }
 
-/** User code asks, and waits unless `waits` is false. */
+/** User code starts an acquisition, which blocks unless `waits` is false. */
 export interface Ask extends OfHold {
   readonly kind: 'ask'
   readonly name: string
   readonly waits: boolean
 }
 
-/** User code has the lease. `until` is its deadline, on the clock of the history. */
+/** User code receives the lease. `until` is its deadline on the history's clock. */
 export interface Granted extends OfHold {
   readonly kind: 'granted'
   readonly name: string
@@ -47,9 +49,12 @@ export interface Granted extends OfHold {
   readonly mode: Mode
   readonly weight: number
   readonly capacity: number
-  /** The ttl that was asked for, if it is known. A deadline is never further away. */
+  /** The requested TTL, if known. No deadline is further away than this. */
   readonly ttlMs?: number
-  /** How long the lease should last from the grant on, but for the time of one answer, if it is known: the ttl without the margin, or a maxHold. */
+  /**
+   * The expected lifetime from the grant, if known, before subtracting one round trip: the TTL
+   * minus the margin, or `maxHold`.
+   */
   readonly wholeMs?: number
   readonly until: number
 }
@@ -70,26 +75,29 @@ export interface Released extends OfHold {
   readonly kind: 'released'
 }
 
-/** The answer to the release. `gone`: the lease had ended before. */
+/** The result of `release()`. Any outcome but `released` means that it may have ended earlier. */
 export interface Answered extends OfHold {
   readonly kind: 'answered'
   readonly outcome: 'released' | 'gone'
 }
 
-/** User code learns of the loss: its signal fired, or a check threw. */
+/** User code detects the loss: the signal aborted, or a check threw. */
 export interface Lost extends OfHold {
   readonly kind: 'lost'
   readonly by: 'signal' | 'check'
   readonly reason: string
 }
 
-/** The ask failed: held by another, waited too long, aborted, coordinator silent. */
+/**
+ * The acquisition failed: the lock was busy, it timed out or was aborted, or the server was
+ * unavailable.
+ */
 export interface GaveUp extends OfHold {
   readonly kind: 'gave-up'
   readonly code: string
 }
 
-/** An access to a register, as the register itself saw it, in the order in which it happened there. */
+/** An access to a register, recorded by the register in execution order. */
 export interface Access extends OfHold {
   readonly kind: 'access'
   readonly register: string
@@ -99,85 +107,92 @@ export interface Access extends OfHold {
   readonly accepted: boolean
   /** The version in the register before this access. */
   readonly version: number
-  /** For a write: the version it puts there, and the one that its writer had read. */
+  /** For a write: the new version, and the version that the writer had read. */
   readonly puts?: number | undefined
   readonly base?: number | undefined
 }
 
-/** The process of this event is gone for good. */
+/** The process died. */
 export interface Crash extends About {
   readonly kind: 'crash'
 }
 
-/** The process of this event stood still until then. `asleep`: its monotonic clock and its timers stood still, too. */
+/**
+ * The process was paused until `until`. With `asleep`, its monotonic clock and timers were stopped
+ * too, as in a system suspend.
+ */
 export interface Pause extends About {
   readonly kind: 'pause'
   readonly until: number
   readonly asleep: boolean
 }
 
-/** A fault strikes, or ends. */
+/** A fault starts or ends. */
 export interface Fault extends About {
   readonly kind: 'fault'
   readonly what: string
 }
 
-/** The last fault is over, and what it had delayed has arrived. */
+/** The last fault has ended, and all delayed messages have arrived. */
 export interface Healed extends About {
   readonly kind: 'healed'
 }
 
-/** The coordinator put an entry into its queue. */
+/** The server queued a request. */
 export interface Entered extends OfEntry {
   readonly kind: 'entered'
   readonly weight: number
   readonly capacity: number
 }
 
-/** The coordinator lets an entry hold. */
+/** The server granted a request. */
 export interface Holds extends OfEntry {
   readonly kind: 'holds'
 }
 
-/** The coordinator tells an entry that it waits. */
+/** The server replied that a request is waiting. */
 export interface Waits extends OfEntry {
   readonly kind: 'waits'
 }
 
-/** An entry has no owner any more, and stays until its time has run out. */
+/** A request was released, but is retained until `until`. */
 export interface Lingers extends OfEntry {
   readonly kind: 'lingers'
   readonly until: number
 }
 
-/** Somebody who looked at the queue saw this entry. `at` is when that look began. */
+/** A snapshot of the queue contained this request. `at` is the start of the `inspect` call. */
 export interface Seen extends OfEntry {
   readonly kind: 'seen'
 }
 
-/** An operator removed an entry. From here on nothing is promised to its holder. */
+/** An operator force-released a request, which voids the guarantees for its holder. */
 export interface Evicted extends OfEntry {
   readonly kind: 'evicted'
 }
 
 /**
- * The coordinator ended live entries: a stranger deleted them, or it lost its data. From then on nothing is promised to their owners.
+ * The server lost live requests, through data loss or external deletion. This voids the guarantees
+ * for their owners.
  */
 export interface Forgotten extends About {
   readonly kind: 'forgotten'
   readonly name: string
-  /** The last of them was ended by then. */
+  /** The time by which all affected requests were removed. */
   readonly until: number
   /** The fault also closed all connections, so holders notice it before waiters queue again. */
   readonly closesConnections?: boolean
 }
 
-/** An entry is gone. */
+/** The server removed a request. */
 export interface Left extends OfEntry {
   readonly kind: 'left'
 }
 
-/** The entries, timers and subscriptions that are left when everything was closed and the longest ttl has passed. */
+/**
+ * The requests, timers and subscriptions that remain after all clients have closed and the longest
+ * TTL has passed.
+ */
 export interface Residue extends About {
   readonly kind: 'residue'
   readonly entries: number
@@ -215,21 +230,21 @@ export type Event =
   | Residue
   | End
 
-/** An event without what the recorder adds. */
+/** An event without the fields that the recorder adds. */
 export type Note = Event extends infer E
   ? E extends Event
     ? Omit<E, 'at' | 'process'>
     : never
   : never
 
-/** An objection of a checker, with the events that show it. */
+/** A checker's finding, with the events that demonstrate it. */
 export interface Violation {
   readonly checker: string
   readonly text: string
   readonly events: readonly Event[]
 }
 
-/** A time in which user code may believe that it holds the lock, and how much of it. */
+/** An interval in which user code may assume that it holds `weight` of the lock. */
 export interface Belief {
   readonly hold: Hold
   readonly mode: Mode
@@ -238,7 +253,7 @@ export interface Belief {
   readonly until: number
 }
 
-/** A request with its outcome. */
+/** An acquisition with its outcome. */
 export interface Hold {
   readonly id: string
   readonly process: string
@@ -256,10 +271,10 @@ export interface Hold {
 export interface History {
   readonly events: readonly Event[]
   readonly holds: ReadonlyMap<string, Hold>
-  /** When each dead process died. */
+  /** The crash of each dead process, by process name. */
   readonly crashes: ReadonlyMap<string, Crash>
   readonly pauses: ReadonlyMap<string, readonly Pause[]>
-  /** By `entryKey`. */
+  /** The force releases, by `entryKey`. */
   readonly evictions: ReadonlyMap<string, Evicted>
   readonly forgettings: readonly Forgotten[]
   readonly beliefs: readonly Belief[]
@@ -267,13 +282,13 @@ export interface History {
   readonly endedAt: number
 }
 
-/** Writes down what happens in one process, or in a whole simulation. */
+/** Records the events of one process, or of a whole simulation. */
 export interface Recorder {
-  /** @param at if it did not happen right now */
+  /** @param at - The event's time. Defaults to now. */
   note(process: string, note: Note, at?: number): void
 }
 
-/** Keep a history in memory. `now` reads the scale of the history. */
+/** Keeps a history in memory. `now` reads the history's clock. */
 export class MemoryRecorder implements Recorder {
   readonly events: Event[] = []
   readonly #now: () => number
@@ -287,12 +302,12 @@ export class MemoryRecorder implements Recorder {
   }
 }
 
-/** Append a history to a file. Each line is with the kernel before `note` returns, so it survives a kill -9. */
+/** Appends a history to a file. Writes are synchronous, so recorded events survive SIGKILL. */
 export class FileRecorder implements Recorder {
   readonly #now: () => number
   readonly #file: number
 
-  /** `now` must be one clock for all processes that record: the machine's monotonic one. */
+  /** `now` must be a clock that all recording processes share: the host's monotonic clock. */
   constructor(path: string, now: () => number) {
     this.#file = openSync(path, 'a')
     this.#now = now
@@ -307,14 +322,18 @@ export class FileRecorder implements Recorder {
   }
 }
 
-/** Read what several recorders wrote, as one list in the order of time. */
+/** Merges the files of several recorders into one list, ordered by time. */
 export function readEvents(paths: readonly string[]): Event[] {
   return paths
     .flatMap((path) => parseEvents(readFileSync(path, 'utf8'), path))
     .sort((a, b) => a.at - b.at)
 }
 
-/** @throws SyntaxError for a broken line. A last line without its end is dropped: its writer died in the middle of it. */
+/**
+ * Parses one event per line. Drops an unterminated last line, whose writer was killed mid-write.
+ *
+ * @throws SyntaxError if any other line is malformed.
+ */
 export function parseEvents(text: string, source = 'history'): Event[] {
   const lines = text.split('\n')
   lines.pop()
@@ -329,7 +348,7 @@ export function parseEvents(text: string, source = 'history'): Event[] {
   })
 }
 
-/** Group events by hold, process and entry. They must be in the order of time. */
+/** Indexes events by hold, process and request. The events must be ordered by time. */
 export function historyOf(events: readonly Event[]): History {
   const holds = new Map<string, MutableHold>()
   const crashes = new Map<string, Crash>()
@@ -399,12 +418,15 @@ export function historyOf(events: readonly Event[]): History {
   }
 }
 
-/** When the hold ended for its user, deadlines aside; `Infinity` if it did not. */
+/** Returns when the hold was released or reported lost, or `Infinity`. Ignores deadlines. */
 export function endOf(hold: Hold): number {
   return Math.min(hold.released?.at ?? Infinity, hold.lost?.at ?? Infinity)
 }
 
-/** The losses of data that were going on for a name at that time. Until their end, part of the coordinator may still know an entry. */
+/**
+ * Returns the data losses in progress for a name at `time`. Until a loss ends, some servers may
+ * still have the request.
+ */
 export function forgettingsAt(
   { forgettings }: History,
   of: string,
@@ -413,7 +435,7 @@ export function forgettingsAt(
   return forgettings.filter(({ name, at, until }) => name === of && at <= time && time <= until)
 }
 
-/** The events of these holds that a reader of a violation wants to see. */
+/** Returns the events of these holds that help to explain a violation. */
 export function evidence(...holds: readonly Hold[]): Event[] {
   return holds
     .flatMap(({ ask, granted, deadlines, lost, released, gaveUp }) => {
@@ -424,7 +446,7 @@ export function evidence(...holds: readonly Hold[]): Event[] {
     .sort((a, b) => a.at - b.at)
 }
 
-/** Names an entry of the coordinator. */
+/** Returns a key that identifies a request on the server. */
 export function entryKey({
   name,
   fencingToken,
@@ -480,8 +502,8 @@ function addBeliefs(beliefs: Belief[], hold: Hold, granted: Granted, end: number
     from = Math.max(from, at)
   }
   for (const deadline of hold.deadlines) {
-    // A holder that renews after its deadline had no lease in between. A deadline that moves into the past ends the belief only
-    // now, because its holder did not know it before.
+    // A renewal after the deadline leaves a gap. A deadline that moves into the past ends the
+    // belief only now, because the holder did not know of it earlier.
     if (deadline.at > until || deadline.until < deadline.at) cut(deadline.at)
     until = deadline.until
   }

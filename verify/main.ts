@@ -1,15 +1,16 @@
 /**
- * Attacks the locks at servers that it starts itself. It kills, freezes, flushes and fails over the servers, and says whether the locks
- * kept their promises.
+ * Fault injection against real servers, which this command starts itself. It kills, pauses, flushes
+ * and fails over the servers, and checks that the lock guarantees hold.
  *
- *   npm run verify                                     all coordinators, all faults mixed, in about five minutes
- *   npm run verify -- --backend redis,etcd             some of them
+ *   npm run verify                           all backends with mixed faults; about five minutes
+ *   npm run verify -- --backend redis,etcd   selected backends
  *   npm run verify -- --backend etcd --fault leader-frozen --strikes 20
- *   npm run verify -- --long --out proof               each fault by itself, 20 strikes; hours. Trials whose results are in proof/
- *                                                      are not repeated, so it can be stopped and started again
- *   npm run verify -- --list                           the faults of each
+ *   npm run verify -- --long --out proof     each fault separately, 20 times; takes hours. Skips
+ *                                            trials with results in proof/, so it can be resumed
+ *   npm run verify -- --list                 list the faults of each backend
  *
- * Exit code 0: held. 1: violated. 2: proved nothing, because a server did not start, or a fault was not felt.
+ * Exit codes: 0 if the guarantees held, 1 if one was violated, and 2 if the run proved nothing
+ * because a server did not start or a fault had no effect.
  */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -93,7 +94,10 @@ async function main(): Promise<number> {
   return ending.signal.aborted ? 130 : EXIT_CODES[verdictOf(trials)]
 }
 
-/** The results of earlier runs, one file for each coordinator and fault. A trial that did not hold or ended early is repeated. */
+/**
+ * Stores trial results, one file per backend and fault, so that a run can be resumed. A trial that
+ * failed or ended early is repeated.
+ */
 class Kept {
   readonly #directory: string
   readonly #strikes: number
@@ -127,7 +131,7 @@ const ear: Ear = {
   },
 }
 
-/** Say which faults this machine cannot cause, so that nobody takes them for tested. */
+/** Lists the faults that this machine cannot inject, so that they are not mistaken for tested. */
 function printLeftOutFaults(arenas: readonly AnyArena[]): void {
   const wants = new Map<string, Set<string>>()
   for (const { name, needs } of arenas.flatMap(({ leftOut }) => leftOut)) {

@@ -1,8 +1,9 @@
 /**
- * A history as operations of locks, for judges by other authors: a line of JSON for each.
+ * Converts a history into lock operations for third-party checkers, one line of JSON each.
  *
- * Each hold takes the lock at some time between its request and its grant. It gives the lock back when its release is carried out, or
- * expires at any time after its user has stopped to believe in it. A request without a grant needs no operation.
+ * An acquire takes effect between its request and its grant. The lock is freed when the release
+ * executes, or expires at any time after the holder's last belief. A request that was never granted
+ * produces no operation.
  */
 import { spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
@@ -16,13 +17,13 @@ import { withPlanted } from './planted.ts'
 export interface Operation {
   readonly name: string
   readonly process: string
-  /** `release`: the server answered that it has released. `expire`: the lease ended in any other way. */
+  /** `release`: the server acknowledged the release. `expire`: the lease ended in any other way. */
   readonly op: 'acquire' | 'release' | 'expire'
   readonly fencingToken: number
-  /** How much of the lock it takes, and how much there is. A writer takes all, and a reader takes 1. */
+  /** The request's weight and the lock's capacity. A writer takes all of it; a reader takes 1. */
   readonly weight?: number
   readonly capacity?: number
-  /** It took effect between these times. Without `until`, at any later time. */
+  /** The interval in which the operation took effect. Without `until`, it is unbounded. */
   readonly from: number
   readonly until?: number
 }
@@ -54,18 +55,21 @@ export function linesOf(operations: readonly Operation[]): string {
   return operations.map((operation) => `${JSON.stringify(operation)}\n`).join('')
 }
 
-/** The answer of Porcupine about a history. */
+/** Porcupine's verdict on a history. */
 export interface Judgement {
   readonly operations: number
-  /** The names that were not one lock with growing fences. */
+  /** The names that did not behave as one lock with increasing fencing tokens. */
   readonly refused: readonly string[]
-  /** Names in which a fault was planted afterwards, to see that it is noticed. */
+  /** The names into which a violation was planted, to test the checkers. */
   readonly planted: readonly string[]
-  /** Planted faults that Porcupine or our checkers did not notice. */
+  /** The planted violations that Porcupine or our own checkers missed. */
   readonly missed: readonly string[]
 }
 
-/** Also asks about the same history with planted faults. `undefined`: Go is not installed. */
+/**
+ * Checks a history with Porcupine, and again with planted violations. Returns `undefined` if Go is
+ * not installed.
+ */
 export function judgementOf(history: History): Judgement | undefined {
   const operations = operationsOf(history)
   const refused = refusedByPorcupine(linesOf(operations))
@@ -80,9 +84,10 @@ export function judgementOf(history: History): Judgement | undefined {
 }
 
 /**
- * Asks Porcupine which names did not behave as one lock with growing fences. `undefined`: Go is not installed.
+ * Returns the names that did not behave as one lock with increasing fencing tokens, or `undefined`
+ * if Go is not installed.
  *
- * @throws Error if Go cannot build the program, for example because it cannot download Porcupine
+ * @throws Error if Go cannot build the checker, for example because it cannot download Porcupine.
  */
 export function refusedByPorcupine(lines: string): readonly string[] | undefined {
   const cwd = fileURLToPath(new URL('porcupine/', import.meta.url))

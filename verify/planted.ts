@@ -1,24 +1,24 @@
-/** Plants faults in the history of a good lock, to see that a judge notices them. */
+/** Plants violations in a correct history, to test that the checkers detect them. */
 import type { Event, History, Hold } from './history.ts'
 import { byName, historyOf } from './history.ts'
 
-/** Changes an event of the first of two exclusive holders, or of the next one. */
+/** Alters an event of one of two consecutive exclusive holders. */
 type Plant = (event: Event, first: Hold, next: Hold) => Event
 
 const PLANTS: readonly Plant[] = [
-  // The first holder releases while the next one already works.
+  // Overlap: the first holder releases after the next one was granted.
   (event, { id }, { granted, released }) => {
     const at = (granted!.at + released!.at) / 2
     if (!('hold' in event) || event.hold !== id) return event
     if (event.kind === 'granted') return { ...event, until: Infinity }
     return event.kind === 'released' || event.kind === 'answered' ? { ...event, at } : event
   },
-  // The next holder gets the fence of the first one.
+  // Duplicate token: the next holder gets the first holder's fencing token.
   (event, first, { id }) =>
     event.kind === 'granted' && event.hold === id
       ? { ...event, fencingToken: first.granted!.fencingToken }
       : event,
-  // Both fences are swapped, so they go back.
+  // Decreasing tokens: the two fencing tokens are swapped.
   (event, first, next) => {
     if (event.kind !== 'granted') return event
     const other = event.hold === first.id ? next : event.hold === next.id ? first : undefined
@@ -26,7 +26,7 @@ const PLANTS: readonly Plant[] = [
   },
 ]
 
-/** The names with a planted fault, and their history. */
+/** Returns the altered history, and the names that contain a planted violation. */
 export function withPlanted({ events, holds }: History): {
   readonly names: string[]
   readonly history: History
@@ -55,7 +55,7 @@ export function withPlanted({ events, holds }: History): {
   }
 }
 
-/** An exclusive holder that released in time, without a renewal. */
+/** Whether the hold is exclusive, and was released in time without a renewal. */
 function isPlain({ granted, answered, released, lost, deadlines }: Hold): boolean {
   return (
     granted!.mode === 'exclusive' &&

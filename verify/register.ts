@@ -1,20 +1,22 @@
 /**
- * A register that a lock protects, as a resource should behave: it refuses a holder that comes too late.
+ * A model of a resource that uses fencing tokens to reject stale holders.
  *
- * It stores x, the largest exclusive fence that it has seen, and s, the largest fence of any kind. It accepts an exclusive access if its
- * fence is at least s, and then sets both to that fence. It accepts a shared access if its fence is at least x, and then raises s to it. So
- * an old reader may read beside a newer one, and no access comes after that of a newer writer.
+ * It stores x, the largest exclusive token seen, and s, the largest token of any mode. An exclusive
+ * access needs a token of at least s, and sets both to its token. A shared access needs a token of
+ * at least x, and raises s. An old reader may therefore overlap with a newer reader, but nothing is
+ * accepted after a newer writer.
  *
- * Reads are checked as writes are. If only writes were checked, an update could be lost:
- * 1. the new holder reads;  2. the write of the old one arrives, with the largest fence seen so far;  3. the new holder writes a value that
- *    it made from the one it had read.
+ * Reads are fenced too. Fencing only writes would allow a lost update:
+ * 1. The new holder reads.
+ * 2. The old holder's write arrives, and still has the largest token seen.
+ * 3. The new holder writes a value that is based on its stale read.
  *
- * A second register accepts every access. It shows which updates would be lost without fences. If it never loses one in a run, the run has
- * proved nothing.
+ * An unfenced register accepts every access, and shows which updates would be lost without fencing.
+ * A run in which it loses none proves nothing about fencing.
  */
 import type { Access, Recorder } from './history.ts'
 
-/** The hold that accesses the register, with its fence at the time. */
+/** The hold that accesses the register, and its fencing token. */
 export interface Visitor {
   readonly process: string
   readonly hold: string
@@ -51,7 +53,7 @@ export class Register {
     return { accepted, version: this.#version }
   }
 
-  /** Replace the value with one that was made from version `base`. */
+  /** Writes a value that was derived from version `base`. Returns whether it was accepted. */
   write(visitor: Visitor, base: number): boolean {
     const accepted = this.#admit(visitor)
     const puts = this.#lastVersion + 1

@@ -1,10 +1,14 @@
-/** The result of a run: a list of trials, each with one server, one fault and a verdict. It is plain data, and is stored as JSON. */
+/**
+ * The result of a run: a list of trials, each with one server, one fault and a verdict. It is plain
+ * data, and is stored as JSON.
+ */
 import type { Violation } from './history.ts'
 import type { Judgement } from './operations.ts'
 
 /**
- * `held`: every promise was kept, and the fault was felt. `violated`: a promise was broken. `proved nothing`: a server did not start,
- * or no process felt the fault.
+ * - `held`: all guarantees held, and the fault had an observable effect.
+ * - `violated`: a guarantee was violated.
+ * - `proved nothing`: a server did not start, or the fault affected no process.
  */
 export type Verdict = 'held' | 'violated' | 'proved nothing'
 
@@ -12,19 +16,19 @@ export interface Figures {
   /** Acquisitions, accesses of registers, renewals and releases. */
   readonly operations: number
   readonly grants: number
-  /** How often the fault struck. */
+  /** How often the fault was injected. */
   readonly strikes: number
-  /** How often more processes believed at once that they hold than may. */
+  /** The number of violations of mutual exclusion. */
   readonly overlaps: number
-  /** Stale accesses that the registers with a guard refused. */
+  /** The number of stale accesses that fenced registers rejected. */
   readonly refused: number
 }
 
-/** The fault struck again and again while processes took turns. */
+/** The result of injecting one fault repeatedly while workers contend for locks. */
 export interface Trial {
   readonly coordinator: string
   readonly fault: string
-  /** The assumption that the fault breaks, in words. `undefined`: none, so every promise must hold. */
+  /** The assumption that the fault breaks. If `undefined`, all guarantees must hold. */
   readonly breaks?: string | undefined
   readonly seed: number
   readonly seconds: number
@@ -32,14 +36,14 @@ export interface Trial {
   /** The reason for the verdict, in a sentence. */
   readonly why: string
   readonly figures: Figures
-  /** The answer of Porcupine, if it was asked. */
+  /** Porcupine's verdict, if it was run. */
   readonly porcupine?: Judgement | undefined
   readonly violations: readonly Pick<Violation, 'checker' | 'text'>[]
   /** The holds and the events around the first violation. */
   readonly timeline: readonly string[]
 }
 
-/** One violated trial makes it `violated`. Otherwise one trial that proves nothing makes it `proved nothing`. */
+/** Combines verdicts: `violated` takes precedence over `proved nothing`, and that over `held`. */
 export function verdictOf(trials: readonly Pick<Trial, 'verdict'>[]): Verdict {
   if (trials.some(({ verdict }) => verdict === 'violated')) return 'violated'
   if (trials.length === 0 || trials.some(({ verdict }) => verdict === 'proved nothing'))

@@ -1,11 +1,14 @@
-/** The holds and the events around a broken promise, as lines of text. */
+/** Renders the holds and events around a violation as text. */
 import type { Event, History, Violation } from './history.ts'
 
 /** The length of a bar, in characters. */
 const WIDTH = 60
-/** At most so many faults are shown, those nearest to the violation. */
+/** The maximum number of faults to show. Those nearest to the violation are kept. */
 const FAULTS_MAX = 6
-/** Some libraries do not say how long a lease lasts. They have no fences either, so theirs are 0. */
+/**
+ * A lease longer than this is a placeholder from a library that exposes no TTL. Such libraries have
+ * no fencing tokens either, and record 0.
+ */
 const ENDLESS_MS = 1e8
 
 type What = 'holds' | 'waits' | 'stands still'
@@ -16,7 +19,7 @@ interface Mark {
   readonly until: number
 }
 
-/** All times are milliseconds from the moment at which the promise is broken. Without events, there are no lines. */
+/** Renders a timeline with times relative to the violation. It is empty if there are no events. */
 export function timelineOf({ events }: Pick<Violation, 'events'>, history: History): string[] {
   if (events.length === 0) return []
   const ids = new Set(events.flatMap((event) => ('hold' in event ? [event.hold] : [])))

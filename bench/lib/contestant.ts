@@ -13,7 +13,7 @@ export interface Contestant {
   close(): unknown
 }
 
-/** Where a contestant finds its server or its files. */
+/** The ports of a contestant's server, or the directory of its lock files. */
 export interface Place {
   readonly directory: string
   readonly ports: readonly number[]
@@ -21,18 +21,18 @@ export interface Place {
 
 export type Open = (place: Place) => Contestant | Promise<Contestant>
 
-/** The limit of a lease, for libraries that have one. */
+/** The lease TTL, for libraries that have one. */
 export const TTL_MS = 30_000
-/** Libraries that cannot wait ask again after so long. Their defaults are 100 to 300 ms. */
+/** The polling interval of libraries that cannot block. Their defaults are 100 to 300 ms. */
 export const AGAIN_MS = 10
-/** The wait limit, for libraries that need one. */
+/** The acquire timeout, for libraries that require one. */
 export const PATIENCE_MS = 600_000
 
-/** As any user has it: with queue, fence, lease and renewal. */
+/** holdfast with its default settings: queueing, fencing tokens, leases and renewal. */
 export function holdfast(urlOf: (place: Place) => string): Open {
   return async (place) => {
     const locks = connect(urlOf(place))
-    // The others get a client that is connected already.
+    // Connect before measuring, because the other contestants get a connected client.
     await locks.run('first', () => {})
     return {
       locker(name) {

@@ -1,7 +1,7 @@
 /** The CPU time of servers. Linux only. */
 import { readFileSync, readdirSync } from 'node:fs'
 
-/** The clock of the kernel for CPU time ticks this often. */
+/** The resolution of the kernel's CPU time accounting. */
 const TICK_US = 10_000
 
 interface Process {
@@ -10,15 +10,15 @@ interface Process {
 }
 
 /**
- * What all processes have used that this program has started, and those that they have started, in microseconds.
+ * Returns the CPU time, in microseconds, of all descendants of this process.
  *
- * @param others the processes that do not count
+ * @param others - The pids to exclude, together with their descendants.
  */
 export function cpuOfServers(others: readonly number[]): number {
   const processes = new Map<number, Process>()
   for (const pid of readdirSync('/proc').filter((name) => /^\d+$/.test(name)))
     try {
-      // The name of a program may have spaces and brackets.
+      // The command name may contain spaces and parentheses.
       const [, parent, ...fields] = readFileSync(`/proc/${pid}/stat`, 'utf8')
         .split(') ')
         .at(-1)!
@@ -30,7 +30,7 @@ export function cpuOfServers(others: readonly number[]): number {
         us: (user + system + ofEndedUser + ofEndedSystem) * TICK_US,
       })
     } catch {
-      // It has ended meanwhile.
+      // The process exited after it was listed.
     }
   const isServer = (pid: number): boolean => {
     const { parent } = processes.get(pid) ?? {}

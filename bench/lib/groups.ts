@@ -1,4 +1,4 @@
-/** The locks that are compared with each other, for each kind of server. The first one is holdfast. */
+/** The contestants for each kind of server. The first one in each group is holdfast. */
 import type { Open } from './contestant.ts'
 import { FILE, MEMORY } from './local.ts'
 import { REDIS } from './redis.ts'

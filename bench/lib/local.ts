@@ -1,4 +1,4 @@
-/** Locks within a process, and within a machine. */
+/** In-process and single-host contestants. */
 import { join } from 'node:path'
 import type { Open } from './contestant.ts'
 import { AGAIN_MS, holdfast } from './contestant.ts'

@@ -1,4 +1,4 @@
-/** Installs the packages that holdfast is compared with, in a folder of their own, when a benchmark needs them. */
+/** Installs the competing lock packages into bench/peers on demand. */
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
@@ -9,7 +9,7 @@ const folder = new URL('../peers/', import.meta.url)
 /** Loads one of the packages. */
 export const peers: NodeJS.Require = createRequire(new URL('package.json', folder))
 
-/** Make sure that exactly the pinned versions are installed. */
+/** Installs the pinned versions unless they are already installed. */
 export function ensurePeers(progress: (text: string) => void): void {
   if (Object.entries(pinned()).every(([name, version]) => installed(name) === version)) return
   progress('installing the peers into bench/peers')
@@ -23,7 +23,7 @@ export function pinned(): Record<string, string> {
   const { dependencies } = readJson(new URL('package.json', folder)) as {
     dependencies: Record<string, string>
   }
-  // The same package in two versions: `npm:redlock@4.2.0`, under another name.
+  // An npm alias such as `npm:redlock@4.2.0` installs a second version of a package.
   const versions = Object.entries(dependencies).map(([name, version]) => [
     name,
     version.replace(/^npm:.*@/, ''),

@@ -1,4 +1,4 @@
-/** The worker processes of the benchmark, and what both sides need. */
+/** The benchmark's worker processes: the parent's handle and the worker's message loop. */
 import type { ChildProcess } from 'node:child_process'
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -11,7 +11,7 @@ process.on('exit', () => {
   for (const child of running) child.kill('SIGKILL')
 })
 
-/** Nanoseconds, by the clock that all processes of the machine share. */
+/** Returns nanoseconds on the monotonic clock that all processes on this host share. */
 export function now(): number {
   return Number(process.hrtime.bigint())
 }
@@ -46,7 +46,7 @@ export class Worker {
     return this.#child.pid!
   }
 
-  /** One job at a time. */
+  /** Runs a job in the worker. Only one job may be in flight at a time. */
   ask<T>(job: string, options: object = {}): Promise<T> {
     this.#child.send({ job, options })
     return this.#answer() as Promise<T>
@@ -76,7 +76,7 @@ export class Worker {
   }
 }
 
-/** The worker's side: run the job that each message names, and send back the result. */
+/** Runs in the worker: executes the job that each message names and replies with its result. */
 export function serve(
   jobs: Readonly<Record<string, (options: never) => unknown>>,
   close: () => unknown,
@@ -89,7 +89,7 @@ export function serve(
     }
   }
   process.on('message', (message: { job: string; options: never }) => void run(message))
-  // Pending acquires need no answer any more.
+  // Exit without waiting for pending acquisitions.
   process.on('disconnect', () => void Promise.resolve(close()).finally(() => process.exit()))
   process.send!({})
 }

@@ -43,7 +43,7 @@ const redisSemaphore: Open = async (place) => {
     Mutex: new (client: unknown, key: string, options: object) => Mutex
   }
   const client = await clientOf(place)
-  // Without the callback, a lost lock would end in an unhandled rejection.
+  // Without `onLockLost`, a lost lock causes an unhandled rejection.
   const options = {
     lockTimeout: TTL_MS,
     acquireTimeout: PATIENCE_MS,
@@ -63,7 +63,7 @@ const redisSemaphore: Open = async (place) => {
   }
 }
 
-/** What people could write themselves: nobody else may set the key, and only its owner deletes it. */
+/** The hand-written baseline: `SET NX` to acquire, compare-and-delete to release. */
 const setNx: Open = async (place) => {
   const client = await clientOf(place)
   const script = "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0"
@@ -82,7 +82,7 @@ const setNx: Open = async (place) => {
   }
 }
 
-/** `lean` is its quickest mode. */
+/** redlock-universal in `lean` mode, which is its fastest. */
 const redlockUniversal: Open = async (place) => {
   interface Lock {
     acquire(): Promise<unknown>
@@ -110,7 +110,7 @@ const redlockUniversal: Open = async (place) => {
   }
 }
 
-/** @param storeOf makes its store from its package, and says how to close it */
+/** @param storeOf - Creates the verrou store and a function that closes it. */
 export function verrou(
   storeOf: (place: Place) => Promise<readonly [store: unknown, close: () => unknown]>,
 ): Open {

@@ -1,4 +1,6 @@
-/** The cost of a lock for a program that has just started, such as a command-line tool: as a package, and built into one file. */
+/**
+ * Measures the cold-start cost of one lock, both as an installed package and as a single bundle.
+ */
 import { execFile } from 'node:child_process'
 import { mkdtempSync, statSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -8,7 +10,7 @@ import { peers } from './peers.ts'
 
 const run = promisify(execFile)
 
-/** The time of the processor, which hardly depends on what else the machine does. */
+/** Prints CPU time rather than wall time, because CPU time hardly depends on other load. */
 const PRINTS = `const { user, system } = process.cpuUsage()
 console.log((user + system) / 1000, process.memoryUsage.rss() / 1e6)`
 
@@ -36,7 +38,7 @@ export const onRedis = (port: number): Programs => ({
     mutex.acquire().then(() => { ${PRINTS}; return mutex.release() }).then(() => process.exit())`,
 })
 
-/** @param client the one that the programs need. Nobody would install the others. */
+/** @param client - The driver to bundle. Other drivers stay external, as if not installed. */
 export async function starts(
   home: string,
   programs: Programs,

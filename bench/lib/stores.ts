@@ -13,7 +13,11 @@ const postgresAt = (place: Place): string => `postgres://test@${hostsOf(place)}/
 const mysqlAt = (place: Place): string => `mysql://test@${hostsOf(place)}/shop`
 const mongodbAt = (place: Place): string => `mongodb://${hostsOf(place)}/shop`
 
-/** For locks that do not wait. @param take `undefined`: somebody else holds */
+/**
+ * Polls a non-blocking lock until it is acquired.
+ *
+ * @param take - Resolves with `undefined` if the lock is busy.
+ */
 async function untilTaken<T>(take: () => Promise<T | undefined>): Promise<T> {
   for (;;) {
     const lock = await take()
@@ -54,7 +58,7 @@ const etcd3: Open = ({ ports }) => {
   }
 }
 
-/** Each waiter and each holder has a connection of its own, because these locks belong to the connection. */
+/** Session-scoped locks, which need one connection for each holder and each waiter. */
 function connections<C>(
   open: (place: Place) => Promise<C>,
   [take, give]: readonly [take: string, give: string],
@@ -119,7 +123,11 @@ const mongoLocks: Open = async (place) => {
   }
 }
 
-/** What people could write themselves: a row for each lock. @param ask returns how many rows it has changed */
+/**
+ * The hand-written baseline: one row for each lock.
+ *
+ * @param open - Returns a function that runs a statement and reports the affected row count.
+ */
 function rows(
   open: (
     place: Place,
@@ -184,7 +192,10 @@ const verrouIn = (client: 'pg' | 'mysql2', urlOf: (place: Place) => string): Ope
     return [knexStore({ connection: knex }).factory(), () => knex.destroy()]
   })
 
-/** InnoDB undoes a statement now and then if several want one row. These locks leave the retry to their user. */
+/**
+ * Retries after InnoDB deadlocks, which occur when several clients contend for one row. These locks
+ * leave the retry to their caller.
+ */
 function despiteDeadlocks(open: Open): Open {
   const again = async (ask: () => unknown): Promise<unknown> => {
     try {

@@ -1,7 +1,7 @@
 'use strict'
 
-// Makes a process on Linux believe that it runs on a Mac. Load it with `node --require`. The process then finds nothing that a Mac lacks;
-// src/backends/shared/platform.ts says what that is.
+// Simulates macOS on Linux; load it with `node --require`. The process then uses only features that
+// macOS has, as listed in src/backends/shared/platform.ts.
 const processes = require('node:child_process')
 const { readFileSync } = require('node:fs')
 const { syncBuiltinESMExports } = require('node:module')
@@ -9,11 +9,11 @@ const { syncBuiltinESMExports } = require('node:module')
 Object.defineProperty(process, 'platform', { value: 'darwin' })
 
 const { spawn, spawnSync } = processes
-// The boot id of Linux. With it, this process can share a store with processes that know this machine as Linux.
+// Report the Linux boot id, so that this process can share a store with ordinary Linux processes.
 const BOOT = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8')
 processes.spawnSync = (file, ...more) =>
   file === '/usr/sbin/sysctl' ? { status: 0, stdout: BOOT } : spawnSync(file, ...more)
-// The guardian of a command must believe that it runs on a Mac, too.
+// The watchdog process of `holdfast run` must simulate macOS too.
 const preloaded = process.execArgv.flatMap((word, at, all) =>
   word === '--require' ? [word, all[at + 1]] : [],
 )

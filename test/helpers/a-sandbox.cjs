@@ -1,6 +1,7 @@
 'use strict'
 
-// Refuses `ps` and most questions to `sysctl`, as the sandboxes of coding agents do on a Mac. Load it with `node --require`, after a-mac.cjs.
+// Blocks `ps` and `sysctl`, as the sandboxes of coding agents do on macOS. Load it with `node
+// --require`, after a-mac.cjs.
 const processes = require('node:child_process')
 const { syncBuiltinESMExports } = require('node:module')
 

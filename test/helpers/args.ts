@@ -1,13 +1,13 @@
-/** Reads the command line of a program of this repository. */
+/** Command-line parsing for this repository's scripts. */
 import { readFileSync } from 'node:fs'
 import type { ParseArgsConfig } from 'node:util'
 import { parseArgs } from 'node:util'
 
 /**
- * Like `parseArgs`, with two additions. An unknown argument is reported in one line, and ends the program with exit code 64. `--help`
- * prints the first comment of the program, which says how to call it.
+ * Like `parseArgs`, but reports an unknown argument in one line and exits with code 64. `--help`
+ * prints the script's first doc comment.
  *
- * @param url `import.meta.url` of the program
+ * @param url - The script's `import.meta.url`.
  */
 export function wordsOf<T extends ParseArgsConfig>(
   url: string,

@@ -13,7 +13,9 @@ export const REDIS_CLI: string = findClient(REDIS_SERVER, 'redis-cli')
 export const ETCD: string = findServer('ETCD')
 export const ETCDCTL: string = findClient(ETCD, 'etcdctl')
 
-/** Prefers the client in the server's directory, which has the same version, to the one on `PATH`. */
+/**
+ * Prefers the client in the server's directory, which has the same version, to the one on `PATH`.
+ */
 function findClient(server: string, name: string): string {
   const sibling = join(dirname(server), name)
   return existsSync(sibling) ? sibling : name

@@ -1,4 +1,4 @@
-/** Whether a test can open a page, and what an accessibility checker says about one. */
+/** Browser detection and accessibility checks for page tests. */
 import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
@@ -16,8 +16,9 @@ export function hasBrowser(): boolean {
 const AXE = readFileSync(createRequire(import.meta.url).resolve('axe-core'), 'utf8')
 
 /**
- * Resolves when nothing on the page moves. Otherwise the checker measures the contrast of a colour that is fading into another one. A page
- * reacts to a new colour scheme or size in the next frame, so this waits for two frames first.
+ * A script that resolves when all animations have finished, so that contrast is not measured during
+ * a colour transition. It first waits two frames, because a page reacts to a new colour scheme or
+ * size only in the next frame.
  */
 const STILL = `(async () => {
   const frame = () => new Promise((resolve) => requestAnimationFrame(resolve))
@@ -29,10 +30,10 @@ const STILL = `(async () => {
   }
 })()`
 
-/** Returns what the accessibility checker finds on the page, or only in the elements that match `part`. */
+/** Returns the axe-core violations in the elements that match the selector `part`. */
 export async function objections(page: Page, part = 'html', contrast = true): Promise<string[]> {
   if (contrast) await page.evaluate(STILL)
-  // The page may not allow foreign scripts, so the browser runs this one for the test.
+  // Inject axe-core by evaluation, because the page's content security policy may block scripts.
   if (!(await page.evaluate(`'axe' in window`))) await page.evaluate(AXE)
   return page.evaluate(`axe
     .run('${part}', { resultTypes: ['violations'], rules: { 'color-contrast': { enabled: ${contrast} } } })

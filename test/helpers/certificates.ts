@@ -1,16 +1,16 @@
-/** Makes a certificate authority for a test, and signs two certificates: one for a server with one name, and one for a client. */
+/** Creates a test certificate authority, a server certificate and a client certificate. */
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 
 /**
- * @param directory gets `ca.crt`, `server.crt`, `server.key`, `client.crt`, `client.key`
- * @param days how long the two are valid. `-1`: they expired yesterday
+ * @param directory - Receives `ca.crt`, `server.crt`, `server.key`, `client.crt` and `client.key`.
+ * @param days - The validity of both certificates. With `-1`, they expired yesterday.
  */
 export function certify(directory: string, name = 'IP:127.0.0.1', days = 2): void {
   const openssl = (...words: string[]): unknown =>
     execFileSync('openssl', words, { cwd: directory, stdio: 'pipe' })
-  // Old servers know no other keys.
+  // Old servers support only RSA keys.
   const key = ['-newkey', 'rsa:2048', '-nodes']
   openssl(
     'req',

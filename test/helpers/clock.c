@@ -1,4 +1,4 @@
-/* Changes the clocks of a process. A test sets them by a dial in shared memory; see clocks.ts. Loaded by LD_PRELOAD. */
+/* An LD_PRELOAD library that shifts or slows the clocks of a process. See clocks.ts. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <pthread.h>
@@ -33,7 +33,7 @@ static int64_t read_ns(clockid_t clock) {
   return now.tv_sec * 1000000000LL + now.tv_nsec;
 }
 
-/* How far a clock that runs at `rate` is behind when the machine's monotonic clock shows `now_ns`. */
+/* How far a clock that runs at `rate` lags when the real monotonic clock reads `now_ns`. */
 static int64_t behind_ns(int64_t now_ns) { return (now_ns - dial->since_ns) * (1 - dial->rate); }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
@@ -42,8 +42,8 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
   if (failed || !dial) return failed;
   int64_t ns = time->tv_sec * 1000000000LL + time->tv_nsec;
   /*
-   * Use only this one reading for a monotonic clock. The process may stand still between two readings, and the clock would then go back
-   * by that time.
+   * Derive a monotonic time from a single reading. If the process were paused between two
+   * readings, the clock would go backwards by the length of the pause.
    */
   if (clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE) ns -= behind_ns(ns);
   else if (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE) ns += dial->ahead_ns - behind_ns(before_ns);
@@ -62,8 +62,9 @@ int gettimeofday(struct timeval *restrict time, void *restrict zone) {
 }
 
 /*
- * MongoDB waits for times on the wall clock. After a leap, its threads would sleep until the real clock shows the same time.
- * Nobody can ask a condition variable for its clock. But no machine has run for a billion seconds, and 1970 is longer ago than that.
+ * MongoDB waits for absolute wall-clock times, which must be shifted back to real time, or its
+ * threads would oversleep after a jump. A condition variable does not expose its clock, so a
+ * deadline below a billion seconds is taken to be monotonic: no host has that much uptime.
  */
 int pthread_cond_timedwait(pthread_cond_t *restrict wakes, pthread_mutex_t *restrict mutex,
                            const struct timespec *restrict until) {

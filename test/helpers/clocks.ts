@@ -1,9 +1,9 @@
 /**
- * Changes the clocks of a process while a test runs: the wall clock jumps, or both clocks run slow. (If only the monotonic clock were
- * slow, the wall clock would make up for it.)
+ * Manipulates the clocks of another process: shifts its wall clock, or slows both clocks. Slowing
+ * only the monotonic clock would have no effect, because the wall clock would compensate.
  *
- * A small C library stands between the process and the clocks of the system. It reads a dial that the test turns. This needs Linux and a
- * C compiler.
+ * An `LD_PRELOAD` library (clock.c) intercepts the clock calls and reads its settings from a shared
+ * file, the dial. Requires Linux and a C compiler.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
@@ -13,7 +13,7 @@ import { fileURLToPath } from 'node:url'
 import { machineNow } from '../../verify/torture/clock.ts'
 
 export class Dial {
-  /** The environment of the process whose clocks this dial changes. */
+  /** The environment variables for the process whose clocks this dial controls. */
   readonly env: NodeJS.ProcessEnv
   readonly #path: string
   readonly #sinceMs = machineNow()
@@ -25,7 +25,11 @@ export class Dial {
     return compiled() !== undefined
   }
 
-  /** Returns `undefined` if there is no compiler. @param rate the speed of the clocks: 0.9 is slow */
+  /**
+   * Creates a dial, or returns `undefined` if there is no C compiler.
+   *
+   * @param rate - The clock speed; 0.9 is 10% slow.
+   */
   static make(rate = 1): Dial | undefined {
     const library = compiled()
     return library === undefined ? undefined : new Dial(library, rate)
@@ -38,13 +42,13 @@ export class Dial {
     this.#write()
   }
 
-  /** Lets the wall clock jump ahead by so many milliseconds, or back. */
+  /** Shifts the wall clock by `ms`, which may be negative. */
   leap(ms: number): void {
     this.#aheadMs += ms
     this.#write()
   }
 
-  /** The time on the machine's monotonic clock when the clock of the process shows `at`. */
+  /** Converts a time on the process's monotonic clock to the host's monotonic clock. */
   machineTime(at: number): number {
     return this.#sinceMs + (at - this.#sinceMs) / this.#rate
   }

@@ -1,9 +1,9 @@
 /**
- * Ends a run on a plain line, `N passed, N failed`, for people and scripts that read only the last one. Above it stands a line for
- * each failure, `FAILED where: why`, so that the end of a long log says enough.
+ * A Vitest reporter that ends a run with `N passed, N failed`, preceded by one line `FAILED where:
+ * why` for each failure, so that the tail of a long log is sufficient.
  *
- * A test that failed counts, and so does a failure outside of any test: a file that does not load, a hook, an unhandled rejection.
- * Whenever vitest calls the run failed, the second number is at least 1.
+ * Failures outside of tests count too: a file that does not load, a hook, an unhandled rejection.
+ * Whenever Vitest reports a failed run, the failure count is at least 1.
  */
 import { stripVTControlCharacters } from 'node:util'
 import type { Reporter, TestModule } from 'vitest/node'

@@ -1,4 +1,4 @@
-/** The commands of a backend as functions, for tests that send one command after the other. */
+/** Backend commands as functions, for tests that send one command at a time. */
 import type {
   Backend,
   RequestRef,
@@ -12,7 +12,7 @@ import type {
 
 type Executor = Pick<Backend, 'execute'>
 
-/** Sends one command by itself. */
+/** Executes a single command in a batch of its own. */
 export function ask<C extends Command>(backend: Executor, command: C): Promise<CommandResult<C>> {
   return backend.execute([command])[0]!
 }
@@ -31,7 +31,7 @@ export function verbsOf(backend: Executor) {
   }
 }
 
-/** The hints that come from now on; the list grows. */
+/** Returns a live array that collects the backend's events from now on. */
 export function hintsOf(backend: {
   subscribe(hear: (hint: BackendEvent) => void): () => void
 }): BackendEvent[] {
@@ -50,7 +50,7 @@ export async function queuesOf(
   return views.sort((a, b) => (a.name < b.name ? -1 : 1))
 }
 
-/** Replacements for some commands. `next` carries out the command as usual. */
+/** Overrides for some operations. `next` executes the command on the real backend. */
 type Handlers = {
   readonly [V in Op]?: (
     command: Command<V>,
@@ -58,7 +58,7 @@ type Handlers = {
   ) => Promise<CommandResult<Command<V>>>
 }
 
-/** A backend that carries out some commands in another way. */
+/** Wraps a backend so that `handlers` intercept some of its commands. */
 export function handling(backend: Backend, handlers: Handlers): Backend {
   const carryOut = (command: Command): Promise<unknown> => {
     const next = (other: Command = command): Promise<unknown> => ask(backend, other)

@@ -1,4 +1,4 @@
-/** `connect` for tests, with time limits that nobody else has to set: a busy machine answers late. */
+/** `connect` with access to the internal timeouts, which tests raise for busy machines. */
 import type { Target } from '../../src/connect.ts'
 import type { ConnectOptions, Limits } from '../../src/config.ts'
 import { connectWithin } from '../../src/connect.ts'

@@ -1,4 +1,4 @@
-/** Real SQL servers for tests. Each has a free port of the loopback and a folder of its own, and is ended by its pid. */
+/** Real database servers for tests. Each has its own loopback port and data directory. */
 import type { ChildProcess } from 'node:child_process'
 import { execFile, execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -31,7 +31,7 @@ interface Kind {
   /** The Debian package that contains the server. */
   readonly packageName: string
   readonly program: string | undefined
-  /** Prepares the folder, if the server does not do that itself. */
+  /** Initializes the data directory, if the server does not do that itself. */
   readonly init?: (directory: string) => Words
   readonly args: (directory: string, port: number) => string[]
   readonly ready: RegExp
@@ -63,7 +63,7 @@ export const POSTGRES: Kind = {
   ready: /ready to accept connections/,
 }
 
-/** PostgreSQL as people should run it: committed data is on the disk. */
+/** PostgreSQL with `fsync` on, as in production. */
 export const SYNCED_POSTGRES: Kind = {
   ...POSTGRES,
   args: (directory, port) =>
@@ -83,9 +83,9 @@ export const standbyOf = (primary: number): Kind => ({
 })
 
 /**
- * A pooler before a PostgreSQL server. It gives a connection to a client for one transaction at a time.
+ * PgBouncer in transaction pooling mode, in front of a PostgreSQL server.
  *
- * @param more settings of PgBouncer
+ * @param more - Additional PgBouncer settings.
  */
 export const pooler = (server: number, ...more: string[]): Kind => ({
   packageName: 'pgbouncer',
@@ -111,9 +111,9 @@ export const pooler = (server: number, ...more: string[]): Kind => ({
 })
 
 /**
- * Pgpool before a primary and its standby. It sends to the standby what it takes for a read.
+ * Pgpool in front of a primary and its standby. It routes apparent reads to the standby.
  *
- * @param overrides settings of Pgpool
+ * @param overrides - Pgpool settings.
  */
 export const pgpool = (
   primary: number,
@@ -175,7 +175,7 @@ const MYSQL: Kind = {
   init: (directory) => {
     const user = 'CREATE USER IF NOT EXISTS test;\nGRANT ALL ON *.* TO test WITH GRANT OPTION;\n'
     writeFileSync(join(directory, 'users.sql'), user)
-    // The program refuses a folder that is not empty.
+    // mysqld refuses to initialize a directory that is not empty.
     return [
       mysqld!,
       '--no-defaults',
@@ -191,7 +191,7 @@ const MYSQL: Kind = {
       `--tmpdir=${directory}`,
       `--init-file=${directory}/users.sql`,
     ],
-    // Without the first of these, its errors have no text.
+    // Without `--lc-messages-dir`, errors have no message text.
     ...[
       `--lc-messages-dir=${join(dirname(mysqld!), '../share')}`,
       NO_CERTIFICATES,
@@ -215,13 +215,13 @@ export const MARIADB: Kind = mysqld
           `--datadir=${directory}`,
           `--tmpdir=${directory}`,
         ],
-        // The path of a socket has 107 bytes at most, so it is relative to the data.
+        // A socket path is limited to 107 bytes, so it is relative to the data directory.
         ...['--bind-address=127.0.0.1', `--port=${port}`, '--socket=socket'],
       ],
       ready: /ready for connections/,
     }
 
-/** MariaDB with users and rights, and with a certificate of its own. Its administrator is `root`. */
+/** MariaDB with authentication, permissions and TLS. Its administrator is `root`. */
 export const GUARDED_MARIADB: Kind = {
   ...MARIADB,
   init: (directory) => {
@@ -251,7 +251,7 @@ export const GUARDED_MARIADB: Kind = {
   ],
 }
 
-/** MariaDB as the first server of a Galera cluster. `cluster` is the port for the others. */
+/** MariaDB as the first node of a Galera cluster. `cluster` is the replication port. */
 export const galera = (cluster: number): Kind => ({
   ...GUARDED_MARIADB,
   packageName: 'galera-4',
@@ -272,7 +272,7 @@ export const galera = (cluster: number): Kind => ({
   ready: /Synchronized with group, ready for connections/,
 })
 
-/** One MongoDB server. */
+/** A standalone MongoDB server. */
 export const SINGLE_MONGODB: Kind = {
   packageName: 'MongoDB (node tools/servers.mjs)',
   program: findServer('MONGOD'),
@@ -283,19 +283,19 @@ export const SINGLE_MONGODB: Kind = {
   ready: /"Waiting for connections"/,
 }
 
-/** A MongoDB server that is to be a member of a replica set. */
+/** A MongoDB server that is configured for a replica set, but not yet initiated. */
 export const MONGODB_MEMBER: Kind = {
   ...SINGLE_MONGODB,
   args: (directory, port) => [...SINGLE_MONGODB.args(directory, port), '--replSet=rs0'],
 }
 
-/** Makes a replica set of the servers at these ports, and waits until it has a primary. */
+/** Initiates a replica set of the servers at these ports, and waits for a primary. */
 export async function unite(...ports: number[]): Promise<void> {
   const members = ports.map((port, _id) => ({ _id, host: `127.0.0.1:${port}` }))
   const settings = { electionTimeoutMillis: 3000, heartbeatIntervalMillis: 1000 }
   const first = new MongoClient(`mongodb://${members[0]!.host}/?directConnection=true`)
   const united = first.db('admin').command({ replSetInitiate: { _id: 'rs0', members, settings } })
-  // After a crash, the server still knows its replica set, and refuses this.
+  // This fails after a restart, when the replica set is already initiated.
   await united.catch(() => {})
   await first.close()
   const all = new MongoClient(`mongodb://${members[0]!.host}/?replicaSet=rs0`)
@@ -306,7 +306,10 @@ export async function unite(...ports: number[]): Promise<void> {
 /** MongoDB as a replica set with one member. */
 export const MONGODB: Kind = { ...MONGODB_MEMBER, begin: unite }
 
-/** The same database, with a clock that a test can change. It runs as another user, who must be able to read the dial. */
+/**
+ * Returns `kind` with a clock that the dial controls. The dial is made accessible to all users,
+ * because the server may run as `nobody`.
+ */
 export function clocked(kind: Kind, { env }: Dial): Kind {
   for (const path of Object.values(env)) chmodSync(dirname(path!), 0o755)
   chmodSync(env['HOLDFAST_DIAL']!, 0o666)
@@ -336,7 +339,7 @@ export class DatabaseServer {
     this.#process = process
   }
 
-  /** Whether the server is not installed. If so, it prints a warning. */
+  /** Returns whether the server is not installed, and prints a warning if so. */
   static missing({ packageName, program }: Kind): boolean {
     if (program !== undefined) return false
     console.warn(`${packageName} is not installed: what needs it is not tested`)
@@ -375,7 +378,7 @@ export class DatabaseServer {
     return new DatabaseServer(port, directory, launch, await launch())
   }
 
-  /** Kills all processes of the server at once, as a crash of the machine would. Linux only. */
+  /** Kills all of the server's processes at once, like a host crash. Linux only. */
   async kill(): Promise<void> {
     const { pid } = this.#process
     const ended = once(this.#process, 'exit')
@@ -387,13 +390,13 @@ export class DatabaseServer {
     while (children.some(isRunning)) await sleep(5)
   }
 
-  /** Kills it, and starts it again with its data. */
+  /** Kills the server and restarts it with its data. */
   async crash(): Promise<void> {
     await this.kill()
     this.#process = await this.#launch()
   }
 
-  /** The server stands still until `thaw`. */
+  /** Pauses the server's main process until `thaw`. */
   freeze(): void {
     this.#process.kill('SIGSTOP')
   }
@@ -404,7 +407,8 @@ export class DatabaseServer {
 
   async end(): Promise<void> {
     const ended = once(this.#process, 'exit')
-    // At this signal, PostgreSQL ends its own children. At SIGKILL it could not. `false`: it has ended already.
+    // SIGQUIT, unlike SIGKILL, lets PostgreSQL stop its children. `kill` returns false if the
+    // server has already exited.
     if (this.#process.kill('SIGQUIT')) await ended
     rmSync(this.#directory, { recursive: true, force: true })
   }
@@ -414,7 +418,7 @@ function idOf(user: string, which: '-u' | '-g'): number {
   return Number(execFileSync('id', [which, user], { encoding: 'utf8' }))
 }
 
-/** Whether a process has not ended yet. One that nobody has asked for its exit code is a zombie. */
+/** Whether a process is still running. A zombie counts as exited. */
 function isRunning(pid: string): boolean {
   try {
     return !readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') Z ')

@@ -1,8 +1,8 @@
 /**
- * Sends random commands to a backend and to the reference, `Table`, at the same times. The answers, the queues and the hints must be the
- * same.
+ * Differential testing: sends the same random commands, at the same times, to a backend and to the
+ * reference `LockTable`. Results, queues and events must match.
  *
- * There are few names, few entries and few durations, so that commands often meet.
+ * The sets of names, requests and durations are small, so that commands often interact.
  */
 import assert from 'node:assert/strict'
 import fc from 'fast-check'
@@ -28,7 +28,7 @@ import { queuesOf, verbsOf } from './commands.ts'
 export const START_MS = 1_767_225_600_000
 const HOUR_MS = 3_600_000
 
-/** An entry that began to hold, or whose turn may come sooner. */
+/** A request that was granted the lock, or may be granted it sooner. */
 export type News = Pick<QueueEntry, 'name' | 'fencingToken' | 'owner'>
 
 /** A backend under test. */
@@ -36,20 +36,25 @@ export interface Subject {
   /** One for each process. */
   readonly backends: readonly Backend[]
   /**
-   * The backend is a log, which the reference reads. So all names share one row of fences, a list changes nothing, and the owner of an
-   * entry that joins hears that it holds.
+   * Whether the backend is a shared log that is replayed into a `LockTable`. All names then share
+   * one sequence of fencing tokens, a batch as such has no effect, and an `acquire` that is granted
+   * immediately also emits an event.
    */
   readonly isLog?: boolean
-  /** Sets the clock of the server, that of the processes, and one that is never wrong. */
+  /** Sets the server's clock, the clients' clock, and the true time. */
   readonly setClock: (serverMs: number, processMs: number, trueMs?: number) => Promise<void>
-  /** Another process writes to the log. @returns whether the reference must remove what has ended */
+  /**
+   * Lets another process write to the log.
+   *
+   * @returns Whether the reference must prune expired requests.
+   */
   readonly disturb?: (isWhole: boolean) => boolean
-  /** @param news what the reference tells since the last comparison */
+  /** @param news - The reference's events since the last comparison. */
   readonly compareNews?: (news: readonly News[]) => Promise<void>
   readonly end: () => Promise<void>
 }
 
-/** A name, and one of the entries that a process has there. */
+/** Selects a lock name and one of a process's requests for it. */
 interface Who {
   readonly name: number
   readonly n: number
@@ -64,16 +69,16 @@ type Asked =
   | (Who & { readonly op: 'forceRelease' })
 
 export type Step =
-  /** Commands in one list. */
+  /** One batch of commands. */
   | { readonly process: number; readonly request: readonly Asked[] }
   | { readonly passMs: number }
   | { readonly disturb: boolean }
-  /** By how much a clock is wrong from now on. */
+  /** Sets the skew of a clock. */
   | { readonly clock: 'server' | 'process'; readonly aheadMs: number }
   | 'inspect'
 
 const owner = { name: fc.nat(2), n: fc.nat(4) }
-/** Most entries live for long, compared with the steps of time. Otherwise a command would hardly ever find its entry. */
+/** TTLs that are mostly longer than the time steps, so that commands usually find their request. */
 const ms = fc.constantFrom(1, 50, 250, 1000, 5000)
 const terms: fc.Arbitrary<Terms> = fc.record(
   {
@@ -116,13 +121,14 @@ const step: fc.Arbitrary<Step> = fc.oneof(
     weight: 2,
     arbitrary: fc.record({
       clock: fc.constantFrom('server' as const, 'process' as const),
-      // The server forgets after five minutes who has left for good. It may do so a little earlier than the reference.
+      // Skew stays below the five-minute tombstone TTL, because a server may expire a tombstone
+      // slightly earlier than the reference.
       aheadMs: fc.constantFrom(0, 0, 0, 30, 600, 2000, 120_000, -30, -600, -2000, -120_000),
     }),
   },
 )
 
-/** @param open makes a backend whose server knows none of the names */
+/** @param open - Creates a backend whose server has no data for the test's lock names. */
 export async function agreesWithReference(
   open: () => Promise<Subject> | Subject,
   { runs = 300, examples = [] }: { runs?: number; examples?: readonly Step[][] } = {},
@@ -140,7 +146,7 @@ export async function agreesWithReference(
   expect(run).toBeGreaterThan(0)
 }
 
-/** The reference and the backend, side by side. */
+/** Runs the reference and the backend in lockstep. */
 class Pair {
   readonly #subject: Subject
   readonly #tables: Map<string, LockTable>
@@ -159,7 +165,7 @@ class Pair {
   async take(step: Step): Promise<void> {
     const at = await this.#setClock()
     if (step === 'inspect') return this.#compareQueues(at)
-    // The processes of a log share the monotonic clock of their machine, which nobody can set.
+    // Processes that share a log also share the host's monotonic clock, which has no skew.
     if ('clock' in step)
       return void (this.#subject.isLog || (this.#aheadMs[step.clock] = step.aheadMs))
     if ('passMs' in step) return void (this.#now += step.passMs)
@@ -209,12 +215,12 @@ class Pair {
     const table = this.#tables.get(nameOf(command))!
     const before = table.granted.length
     const outcome = table.apply(command, at, String(process))
-    // The answer to a join tells its owner that it holds.
+    // An immediate grant is reported by the `acquire` result, not by an event.
     if (command.op === 'acquire' && !this.#subject.isLog) table.granted.length = before
     return outcome
   }
 
-  /** A server removes what has ended when it gets a command about the name. */
+  /** Prunes expired requests, as a server does whenever it receives a command for the name. */
   #prune(name: string, at: ClockReading): void {
     this.#tables.get(name)!.release({ name, ownerToken: 'nobody' }, at)
   }
@@ -224,7 +230,7 @@ class Pair {
     if (!log || !this.#subject.disturb?.(isWhole)) return
     log.pruneAll(at)
     this.#collectNews()
-    // The next segment begins with a copy of the table, and a copy begins a new round through the names to forget.
+    // The next segment starts from a snapshot of the table, which restarts the sweep over names.
     const copy = LockTable.load(log.dump())
     for (const name of this.#tables.keys()) this.#tables.set(name, copy)
   }
@@ -238,7 +244,7 @@ class Pair {
     await this.#compareNews()
   }
 
-  /** Later commands may take back what is not told yet. */
+  /** Drains the reference's events, before later commands can cancel them. */
   #collectNews(): void {
     for (const table of this.#tables.values()) {
       for (const { name, fencingToken, owner } of [
@@ -263,7 +269,7 @@ class Pair {
       const weight = Math.min(each.terms.weight, each.terms.capacity)
       return { op: 'acquire', request: { ...each.terms, weight, ...own } }
     }
-    // Mostly an entry that is there, of any process. With random ones, hardly any command would find an entry.
+    // Prefer an existing request of any process, because random tokens would rarely match one.
     const there = idsIn(this.#tables.get(name)!, name)
     const ref: RequestRef =
       each.n === 0 || there.length === 0 ? own : { name, ownerToken: there[each.n % there.length]! }
@@ -292,8 +298,8 @@ function idsIn(table: LockTable, name: string): readonly string[] {
 }
 
 /**
- * The key of a row is no part of the contract. A server stores evictions apart from the queue, so it may forget one sooner or later than the
- * reference.
+ * Compares a result with the reference's, ignoring `key`. Any two `not-found` results match: a
+ * server stores force releases apart from the queue, and may expire them at a different time.
  */
 function assertSame(
   answer: CommandResult<Command>,
@@ -312,7 +318,7 @@ function assertSame(
   )
 }
 
-/** What wrong clocks may do, and what they may not, on any server. */
+/** Registers the tests for behaviour under clock skew, which apply to every server. */
 export function survivesWrongClocks(open: () => Promise<Subject> | Subject): void {
   describe.each([false, true])(
     'a clock is wrong while somebody holds (somebody waits: %s)',
@@ -331,7 +337,10 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
         ownerToken: id,
       })) as [LockRequest, LockRequest, LockRequest]
 
-      /** Somebody holds since `START_MS`. `at` sets the time, and by how much the clocks of the server and of the processes are wrong then. */
+      /**
+       * Sets up a lock that is held since `START_MS`. The returned `at` sets the time, and the skew
+       * of the server's and the clients' clocks.
+       */
       async function held() {
         const { backends, setClock, end } = await open()
         const [backend] = backends as [Backend]
@@ -421,7 +430,7 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
         const { at, isFree, renew } = await held()
         await at(10_000)
         await renew(holder, 30_000)
-        // This one was sent before, and arrives after it.
+        // This renewal was sent before the previous one, but arrives after it.
         await at(10_100, 0, -10_000)
         await renew(holder, 30_000)
         await at(30_000, HOUR_MS)

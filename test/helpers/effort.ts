@@ -3,14 +3,15 @@
 /** Whether to test every client, version and topology. `npm run test:matrix` sets it. */
 export const MATRIX = process.env['HOLDFAST_MATRIX'] === '1'
 
-/** Whether to run random tests for longer, and to run tests that take minutes at all. */
+/** Whether to run randomized tests for longer, and to include tests that take minutes. */
 export const LONG = process.env['HOLDFAST_LONG'] === '1'
 
 /**
- * The seed of all random tests. It stays the same in `npm test` and `npm run test:all`, so that they fail only if somebody broke something.
- * The matrix draws a new one for each row, and says how to repeat it. `HOLDFAST_SEED=7 npx vitest run test/backends/engine` sets it by hand.
+ * The seed of all randomized tests. It is fixed in `npm test` and `npm run test:all`, so that they
+ * fail only on a regression. The matrix draws a new seed for each row and prints it. To set it:
+ * `HOLDFAST_SEED=7 npx vitest run test/backends/engine`.
  */
 export const SEED = Number(process.env['HOLDFAST_SEED'] ?? 1)
 
-/** Random tests run so many times longer than in `npm test`. */
+/** The multiplier for the number of runs in randomized tests. */
 export const TIMES = LONG ? 10 : 1

@@ -1,4 +1,4 @@
-/** Asks the members of etcd which of them is the leader. */
+/** Finds the leader of an etcd cluster. */
 import { EtcdClient } from '../../src/backends/etcd/index.ts'
 import { eventually } from '../../verify/torture/clock.ts'
 import type { Etcd } from './etcd.ts'

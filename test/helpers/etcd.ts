@@ -1,4 +1,4 @@
-/** Real etcd members for tests. Each has free ports of the loopback and a directory of its own, and is ended by its pid. */
+/** Real etcd clusters for tests. Each member has its own loopback ports and data directory. */
 import type { ChildProcess } from 'node:child_process'
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -16,14 +16,17 @@ import { ETCD, ETCDCTL } from './binaries.ts'
 import { freePort } from './free-port.ts'
 import { endsWithUs } from './server-cleanup.ts'
 
-/** After a silence of ELECTION_MS, the members elect another leader. The shortest possible ttl is 1.5 times that, rounded up to seconds. */
+/**
+ * The heartbeat interval and election timeout. The minimum lease TTL is 1.5 times the election
+ * timeout, rounded up to seconds.
+ */
 const [HEARTBEAT_MS, ELECTION_MS] = [50, 500]
 const STARTS_MS = 20_000
-/** For tests that are not about silence: a busy machine may take its time. */
+/** A long request timeout, for tests that are not about timeouts and may run on a busy machine. */
 export const PATIENT = { requestTimeoutMs: 60_000 } as const
 
 export interface EtcdSetting {
-  /** The directory with the certificates that `certify` made. If it is set, every client needs one. */
+  /** A directory of certificates from `certify`. If set, clients must present a certificate. */
   readonly certificates?: string | undefined
   /** More arguments for each member. */
   readonly words?: readonly string[]
@@ -48,7 +51,7 @@ export class EtcdMember {
     return `${this.#scheme}://127.0.0.1:${this.port}`
   }
 
-  /** Starts it, or starts it again with the data on its disk. */
+  /** Starts the member, or restarts it with its data. */
   launch(): void {
     if (this.#ended) return
     const member = spawn(ETCD, this.#words, { stdio: 'ignore' })
@@ -56,7 +59,7 @@ export class EtcdMember {
     this.#process = member
   }
 
-  /** Stops the process. Its connections stay open. */
+  /** Pauses the process. Its connections stay open. */
   freeze(): void {
     this.#process?.kill('SIGSTOP')
   }
@@ -73,13 +76,13 @@ export class EtcdMember {
     await exited
   }
 
-  /** The process was killed, or could not start. */
+  /** Whether the process was killed or failed to start. */
   get ended(): boolean {
     const member = this.#process
     return member !== undefined && (member.exitCode !== null || member.signalCode !== null)
   }
 
-  /** Whether the member belongs to a cluster that has a leader. With certificates: whether it accepts connections. */
+  /** Whether the member's cluster has a leader. With TLS: whether it accepts connections. */
   healthy(): Promise<boolean> {
     return this.#scheme === 'http' ? this.#saysSo() : this.#listens()
   }
@@ -112,7 +115,7 @@ export class EtcdMember {
   }
 }
 
-/** Locks that never give up on a slow member. The connection ends with the member. */
+/** Connects with a long request timeout, so that a slow member does not fail the test. */
 export function patientLocks(url: string, more: TestOptions = {}): Locks {
   return connectLocks(url, { ...PATIENT, ...more })
 }
@@ -211,7 +214,7 @@ export class Etcd {
         '--election-timeout',
         String(ELECTION_MS),
       ]
-      // No test cuts the power. With fsync, a disk that others keep busy would stop the server for longer than a ttl.
+      // No test simulates power loss, and fsync on a busy disk could stall for longer than a TTL.
       const quick = ['--unsafe-no-fsync']
       const words = [
         '--name',
@@ -235,7 +238,12 @@ export class Etcd {
     return this.members.map(({ endpoint }) => endpoint)
   }
 
-  /** Runs `etcdctl` at these members. @param input a password that it asks for @returns the text that it prints */
+  /**
+   * Runs `etcdctl` against this cluster.
+   *
+   * @param input - Standard input, for a password prompt.
+   * @returns The trimmed standard output.
+   */
   async etcdctl(words: readonly string[], input?: string): Promise<string> {
     const env = { ...process.env, ETCDCTL_API: '3', ETCDCTL_ENDPOINTS: this.endpoints.join() }
     const running = promisify(execFile)(

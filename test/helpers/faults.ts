@@ -1,11 +1,11 @@
 /**
- * Simulates a bad network between the core and a coordinator.
+ * Injects network faults between the client and any backend.
  *
- * It wraps any backend. A plan says for each call what happens on the way: requests, replies and hints take time, are lost, come twice, or
- * overtake each other. Delays are timers of the given runtime, so they work in simulated time. If a process is paused, its messages arrive
- * when it goes on.
+ * A plan decides for each call whether its request, reply or event is delayed, lost, duplicated or
+ * reordered. Delays use the given runtime's timers, so they work in simulated time, and a paused
+ * process receives its messages when it resumes.
  *
- * A request that was sent still arrives after its caller has given up, as on a real network.
+ * As on a real network, a request that is in flight still arrives after its caller has timed out.
  */
 import { BackendError } from '../../src/errors.ts'
 import type {
@@ -20,44 +20,55 @@ import type {
 import type { Runtime } from '../../src/runtime/runtime.ts'
 import { pause, realRuntime } from '../../src/runtime/runtime.ts'
 
-/** A plan decides about these: commands, the other methods of a backend, and hints. */
+/** The calls that a plan can affect: commands, other backend methods, and events (`hint`). */
 export type CallKind = Op | 'list' | 'diagnose' | 'close' | 'hint'
 
-/** The entry or name that a call is about. For `list`, `name` is the prefix. It is `''` for a call that is about no name. */
+/**
+ * The request or lock that a call concerns. `name` is the prefix for `list`, and `''` if the call
+ * concerns no lock.
+ */
 export interface CallTarget {
   readonly name: string
   readonly ownerToken?: string
 }
 
-/** A fault says what happens to one call, or to one hint. */
+/** What happens to one call or one event. */
 export interface Fault {
-  /** How long the request, or the hint, is on its way. */
+  /** The delay of the request or event. */
   readonly requestMs?: number
-  /** How long the reply is on its way. */
+  /** The delay of the reply. */
   readonly replyMs?: number
-  /** `request`: it never arrives. `reply`: it is carried out, but the caller gets no answer. For a hint, both mean the same. */
+  /**
+   * `request`: the call is never executed. `reply`: it is executed, but its reply is lost. For an
+   * event, both drop it.
+   */
   readonly lose?: 'request' | 'reply'
-  /** The caller of a lost call never gets an answer. Without this, the caller gets an error when the answer would have come. */
+  /** Whether a lost call hangs forever. By default it rejects when its reply would have arrived. */
   readonly silent?: boolean
-  /** The call arrives a second time, this much later. Only the first arrival is answered. */
+  /** Delivers a duplicate of the call after this delay. The duplicate's reply is discarded. */
   readonly againMs?: number
-  /** The call does not arrive, and the caller gets this error. */
+  /** Rejects the call with this error, without executing it. */
   readonly fail?: Error
 }
 
-/** Says what happens to the `n`-th call of a verb, counted from 1. `undefined`: nothing does. */
+/**
+ * Returns the fault for the `n`-th call of an operation, counted from 1, or `undefined` for none.
+ */
 export type Plan = (op: CallKind, target: CallTarget, n: number) => Fault | undefined
 
 /**
- * `lossy`: every fifth request or reply is lost, with an error or in silence. `deaf`: hints never arrive. `silent`: nothing is ever
- * answered. `broken`: everything fails. `chaos`: calls are slow, overtake each other, arrive twice, or are lost.
+ * - `lossy`: one in five requests or replies is lost, with or without an error.
+ * - `deaf`: all events are dropped.
+ * - `silent`: every call hangs.
+ * - `broken`: every call fails.
+ * - `chaos`: calls are delayed, reordered, duplicated or lost.
  */
 export type Preset = 'lossy' | 'deaf' | 'silent' | 'broken' | 'chaos'
 
 /**
- * Put a bad network in front of a backend.
+ * Wraps a backend in a faulty network.
  *
- * @param runtime its timers make the delays, and the presets use its random numbers
+ * @param runtime - Provides the timers for delays and the random numbers for presets.
  */
 export function faulty(
   backend: Backend,
@@ -111,7 +122,7 @@ class Faulty implements Backend {
     this.kind = inner.kind
   }
 
-  /** Each command has its own fault. But commands for one name arrive in the order of the list. */
+  /** Each command gets its own fault, but commands for one name arrive in batch order. */
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
     const arrivals = new Map<string, Promise<void>>()
     return commands.map((command) => {
@@ -159,10 +170,10 @@ class Faulty implements Backend {
   }
 
   /**
-   * Send a call, and bring its answer back.
+   * Delivers a call and its reply, subject to the planned fault.
    *
-   * @param before resolves when it may arrive
-   * @param arrived is called when it has arrived, or never will
+   * @param before - The call does not arrive until this resolves.
+   * @param arrived - Called when the call has arrived or was lost.
    */
   async #carry<T>(
     op: CallKind,
@@ -181,7 +192,7 @@ class Faulty implements Backend {
       }
       if (fault.lose === 'request') return await this.#lost(op, fault)
       if (fault.againMs !== undefined) this.#again(fault.againMs, call)
-      // An error takes as long on its way back as a result.
+      // An error reply is delayed like a result.
       const answer = call()
       arrived()
       await Promise.allSettled([answer])
@@ -193,7 +204,7 @@ class Faulty implements Backend {
     }
   }
 
-  /** Let a request arrive a second time, and ignore the answer. */
+  /** Delivers a duplicate request after `ms`, and discards its reply. */
   #again(ms: number, call: () => Promise<unknown>): void {
     void this.#pass(ms)
       .then(call)
@@ -223,7 +234,7 @@ class Faulty implements Backend {
 
   async #pass(ms: number = 0): Promise<void> {
     if (ms === 0) return
-    // A message on its way keeps the process alive, as an open socket would.
+    // A message in flight keeps the process alive, as an open socket would.
     await pause(this.#runtime, ms)
   }
 }

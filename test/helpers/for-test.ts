@@ -1,17 +1,18 @@
 /**
- * Ends connections and servers. Not for tests that run beside others: these end theirs by the `onTestFinished` of their context.
+ * Automatic cleanup of connections and servers. Concurrent tests must use the `onTestFinished` of
+ * their own context instead.
  */
 import { afterAll, onTestFinished } from 'vitest'
 
 type Closing = { end(): unknown } | { close(): unknown } | { disconnect(): unknown }
 
-/** Ends it when the test has finished. */
+/** Closes the resource when the current test has finished. */
 export function forTest<T extends Closing>(it: T): T {
   onTestFinished(() => end(it))
   return it
 }
 
-/** Ends it after the last test of the file. */
+/** Closes the resource after the last test of the file. */
 export function forFile<T extends Closing>(it: T): T {
   afterAll(() => end(it))
   return it

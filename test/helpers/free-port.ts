@@ -4,12 +4,12 @@ import { once } from 'node:events'
 import { createServer } from 'node:net'
 
 /**
- * Systems give ports above 32,767 to clients, and to servers that take any port. So nobody takes one of these while a server of a test
- * is away. A server of a Redis cluster needs a second port, 10,000 above its own.
+ * A range below the ephemeral ports (32,768 and up), so that no other socket takes a server's port
+ * while it restarts. A Redis Cluster node also needs the port 10,000 above its own.
  */
 const [FIRST, COUNT] = [10_000, 10_000]
 
-/** Each process begins at a random port. It comes back to a port only after all others. */
+/** Each process starts at a random offset, and reuses a port only after all others. */
 let next = randomInt(COUNT)
 
 export async function freePort(): Promise<number> {

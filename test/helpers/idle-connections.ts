@@ -1,9 +1,9 @@
-/** Uses locks whose idle connections are forgotten by a firewall: nothing arrives any more, and nobody is told. */
+/** A scenario in which a firewall silently drops idle connections. */
 import { expect } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import type { Proxy } from '../../verify/torture/wire.ts'
 
-/** A try, a waiter and a nightly job need some more time then, and still get what they ask for. */
+/** Checks that `tryAcquire`, a waiter and a scheduled job all succeed after a connection drop. */
 export async function outlivesForgottenConnections(
   locks: Locks,
   wire: Proxy,

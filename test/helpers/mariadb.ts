@@ -10,7 +10,7 @@ export async function startMariadb(
   const address = `mysql://test@127.0.0.1:${server.port}`
   const connection = await createConnection(address)
   await connection.query('CREATE DATABASE shop')
-  // The server makes its files at its first start. If it crashes before they are on the disk, it does not start again.
+  // Flush the files from the first start. If the server crashes before that, it cannot restart.
   await connection.query(
     'SET GLOBAL innodb_max_dirty_pages_pct_lwm = 0, GLOBAL innodb_max_dirty_pages_pct = 0',
   )

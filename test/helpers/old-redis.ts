@@ -6,10 +6,10 @@ const IS_OLD = major < 6 || (major === 6 && minor < 2)
 
 export const IS_BEFORE_REDIS_7: boolean = major < 7
 
-/** The arguments of ACL SETUSER that this server knows. An old server has none for channels, and allows everybody to use all of them. */
+/** Filters ACL SETUSER arguments for this server. Before 6.2, channels have no permissions. */
 export function rights(words: readonly string[]): string[] {
   return words.filter((word) => !IS_OLD || !(word === 'resetchannels' || word.startsWith('&')))
 }
 
-/** Limits CLIENT PAUSE to writes. An old server cannot do that, and stops reads as well. */
+/** Limits CLIENT PAUSE to writes. Older servers cannot, and pause reads as well. */
 export const WRITES: readonly string[] = IS_OLD ? [] : ['WRITE']

@@ -1,8 +1,8 @@
-/** For tests in which the server is away while a caller waits for a lock. */
+/** For tests in which the server is unavailable while a caller waits for a lock. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents, Lease, Locks } from '../../src/index.ts'
 
-/** Resolves with the reason when the waiter for `name` has been told that the server does not answer. */
+/** Resolves with the message of the next `holdfast:unavailable` event for `name`. */
 function toldOf(name: string): Promise<string> {
   return new Promise((resolve) => {
     const hear = (message: unknown): void => {
@@ -15,7 +15,10 @@ function toldOf(name: string): Promise<string> {
   })
 }
 
-/** Asks for `name` while the server is away. Calls `come` when the waiter has noticed that, and `come` brings the server back. */
+/**
+ * Acquires `name` during an outage. Calls `come`, which must restore the server, once the waiter
+ * has detected the outage.
+ */
 export async function acquireBefore(
   locks: Locks,
   name: string,

@@ -1,4 +1,6 @@
-/** Packs the package as it would be published, and installs it into a project, without the network. */
+/**
+ * Packs the package as it would be published, and installs it into a project, without the network.
+ */
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -19,7 +21,7 @@ export function pack(folder: string): Packed {
   return { filename, files: files.map(({ path }) => path), size }
 }
 
-/** @param manifest more fields for the package.json of the project */
+/** @param manifest - Additional fields for the project's package.json. */
 export function install(folder: string, file: string, manifest: object = {}): void {
   writeFileSync(join(folder, 'package.json'), JSON.stringify({ private: true, ...manifest }))
   run(

@@ -7,13 +7,16 @@ import { RedisServer } from './redis.ts'
 
 const SLOTS = Array.from({ length: 16_384 }, (_, slot) => String(slot))
 
-/** The port of the cluster bus is the server's own port plus 10,000. Before Redis 7.0, it cannot be changed. */
+/**
+ * The port of the cluster bus is the server's own port plus 10,000. Before Redis 7.0, it cannot be
+ * changed.
+ */
 const CLUSTERED = ['--cluster-enabled', 'yes']
 
 /** How long a failover may take on a busy machine. */
 const PATIENCE_MS = 30_000
 
-/** A primary and its replicas. Each replica follows over a wire that a test can silence. */
+/** A primary and its replicas. Each replication link runs through a proxy that a test can cut. */
 export class ReplicaGroup {
   readonly primary: RedisServer
   readonly replicas: readonly RedisServer[]
@@ -43,14 +46,14 @@ export class ReplicaGroup {
     return group
   }
 
-  /** Ends all faults: all servers run, and the replicas follow. */
+  /** Ends all faults, and waits until the replicas have caught up. */
   async heal(): Promise<void> {
     for (const wire of this.wires) wire.heal()
     for (const replica of this.replicas) replica.thaw()
     await eventually('a primary whose replicas follow', () => this.#followed())
   }
 
-  /** The primary dies, and the first replica takes over with the data that it has. */
+  /** Kills the primary and promotes the first replica, with whatever data it has. */
   async failOver(): Promise<RedisServer> {
     const [next] = this.replicas
     await this.primary.kill()
@@ -74,7 +77,7 @@ export class ReplicaGroup {
   }
 }
 
-/** A single server with all data, and the URL by which clients find it. */
+/** A single server that has all data, and the URL by which clients reach it. */
 export interface Topology {
   readonly server: RedisServer
   readonly url: string
@@ -100,7 +103,7 @@ export async function clusterOfOne(
   return { server, url: `redis+cluster://127.0.0.1:${server.port}`, end: () => server.end() }
 }
 
-/** A server that is silent for so long counts as dead. If the time is short, a busy machine replaces servers that are alive. */
+/** `downMs` is the failure detection timeout. A short one causes spurious failovers under load. */
 interface GroupSetting {
   readonly downMs?: number
 }
@@ -119,7 +122,7 @@ export class SentinelGroup {
     this.#sentinels = sentinels
   }
 
-  /** @param password of the servers; the sentinels have none */
+  /** @param password - The password of the data servers. The sentinels have none. */
   static async start({ password, downMs }: SentinelSetting = {}): Promise<SentinelGroup> {
     const login =
       password === undefined ? [] : ['--requirepass', password, '--masterauth', password]
@@ -154,7 +157,7 @@ export class SentinelGroup {
     return this.#servers.find((server) => server.port === port)!
   }
 
-  /** The primary dies, and one of its replicas is made primary. */
+  /** Kills the primary, and waits until a replica is promoted. */
   async failOver(): Promise<void> {
     const old = await this.primary()
     await old.kill()
@@ -177,7 +180,7 @@ export class SentinelGroup {
     })
   }
 
-  /** Starts each killed server again, empty, as a replica of the primary that leads now. */
+  /** Restarts each killed server without data, as a replica of the current primary. */
   async heal(): Promise<void> {
     const primary = await this.primary()
     for (const server of this.#servers.filter(({ ended }) => ended)) {
@@ -192,8 +195,8 @@ export class SentinelGroup {
   }
 
   /**
-   * Resolves when the sentinels agree, whichever server is the primary by now. On a busy machine, a sentinel may have taken a live server
-   * for dead.
+   * Resolves when the sentinels agree on a primary. It may be any server, because a busy machine
+   * can cause a spurious failover.
    */
   async #settled(): Promise<void> {
     const told = async (): Promise<boolean> => {
@@ -250,7 +253,7 @@ export class ClusterGroup {
     return this.servers.map(({ port }) => ({ host: '127.0.0.1', port }))
   }
 
-  /** The primary of the slot of `key` dies, and its replica is made primary. */
+  /** Kills the primary that serves `key`, and waits until its replica is promoted. */
   async failOver(key: string): Promise<void> {
     const old = await this.#primaryOf(key)
     await old.kill()
@@ -265,13 +268,17 @@ export class ClusterGroup {
     return (await this.#primaries()).map(({ port }) => port)
   }
 
-  /** Starts each killed server again, empty. It follows the server that took its place. */
+  /** Restarts each killed server without data. It becomes a replica of its successor. */
   async heal(): Promise<void> {
     for (const server of this.servers.filter(({ ended }) => ended)) await server.start()
     await this.#serves()
   }
 
-  /** Stops the process of the primary that has the slot of `key`. @returns those of `keys` that are on other servers */
+  /**
+   * Pauses the primary that serves `key`.
+   *
+   * @returns The subset of `keys` that other servers serve.
+   */
   async freeze(key: string, keys: readonly string[]): Promise<string[]> {
     const frozen = await this.#primaryOf(key)
     const ports = await Promise.all(keys.map((each) => portOf(frozen.port, each)))
@@ -279,7 +286,11 @@ export class ClusterGroup {
     return keys.filter((_, index) => ports[index] !== frozen.port)
   }
 
-  /** Moves the slot of `key` to another primary, key by key, while it is in use. @param meanwhile runs before the first key moves */
+  /**
+   * Migrates the slot of `key` to another primary, one key at a time, while it is in use.
+   *
+   * @param meanwhile - Runs before the first key is moved.
+   */
   async migrate(key: string, meanwhile?: () => Promise<unknown>): Promise<void> {
     const from = await this.#primaryOf(key)
     const slot = String(await ask(from.port, 'CLUSTER', 'KEYSLOT', key))

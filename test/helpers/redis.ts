@@ -1,4 +1,4 @@
-/** Real Redis servers for tests. Each has a free port of the loopback, saves nothing unless asked, and is ended by its pid. */
+/** Real Redis servers for tests. Each has its own loopback port, and no persistence by default. */
 import type { ChildProcess } from 'node:child_process'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -11,7 +11,7 @@ import { freePort } from './free-port.ts'
 import { endsWithUs } from './server-cleanup.ts'
 
 export interface ServerSetting {
-  /** Added to the environment of the server, for clocks that a test changes. */
+  /** Additional environment variables for the server, such as those of a `Dial`. */
   readonly env?: NodeJS.ProcessEnv
   /** The data directory. The test removes it. */
   readonly directory?: string
@@ -38,7 +38,7 @@ export class RedisServer {
     this.#process = process
   }
 
-  /** @param args more arguments for `redis-server` */
+  /** @param args - Additional arguments for `redis-server`. */
   static start(...args: string[]): Promise<RedisServer> {
     return RedisServer.startWith({}, ...args)
   }
@@ -100,7 +100,7 @@ export class RedisServer {
     return `redis://127.0.0.1:${this.port}`
   }
 
-  /** Stops the process. Its connections stay open. */
+  /** Pauses the process. Its connections stay open. */
   freeze(): void {
     this.#process.kill('SIGSTOP')
   }
@@ -109,7 +109,7 @@ export class RedisServer {
     this.#process.kill('SIGCONT')
   }
 
-  /** It was killed, and has not been started again. */
+  /** Whether the server was killed and has not been restarted. */
   get ended(): boolean {
     return this.#process.exitCode !== null || this.#process.signalCode !== null
   }
@@ -122,7 +122,11 @@ export class RedisServer {
     await ended
   }
 
-  /** Starts the server again on the same port, with the data on its disk. @param args arguments besides those that it had */
+  /**
+   * Restarts the server on the same port, with its persisted data.
+   *
+   * @param args - Arguments to add to the original ones.
+   */
   async start(...args: string[]): Promise<void> {
     this.#process = await launch([...this.#words, ...args], this.#env)
   }

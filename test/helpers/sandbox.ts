@@ -1,8 +1,8 @@
 /**
- * The sandboxes of coding agents, imitated by the system calls that they refuse. The error is the same, EPERM.
+ * Imitates the Linux sandboxes of coding agents with seccomp filters that return EPERM.
  *
- * Codex on Linux: a program may make a Unix socket, but neither bind nor connect it. Claude Code on Linux: it may not even make one, and has a
- * network of its own.
+ * - Codex: a program can create a Unix socket, but cannot bind or connect it.
+ * - Claude Code: a program cannot create a Unix socket, and has its own network namespace.
  */
 import { spawnSync } from 'node:child_process'
 
@@ -26,10 +26,10 @@ os.execvp(command[0], command)`
 
 export type Sandbox = 'codex' | 'claude'
 
-/** What goes in front of a command to run it in this sandbox. `undefined`: it cannot be imitated here. */
+/** Returns the command prefix that runs a program in the sandbox, or `undefined` if unsupported. */
 export function sandbox(kind: Sandbox): readonly string[] | undefined {
   const inside = ['python3', '-c', PROGRAM, kind]
-  // Node talks to its child processes by sockets, which are of no use in there.
+  // Node uses sockets for a child's stdio, and the Codex filter blocks them. Use pipes instead.
   const line =
     kind === 'codex'
       ? ['sh', '-c', 'cat | "$0" "$@" | cat', ...inside]

@@ -1,4 +1,4 @@
-/** Critical sections, one after the other, through several connections, while something happens to the servers. */
+/** Runs contended critical sections on several connections while a test injects server faults. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished } from 'vitest'
 import type { Backend, Duration, Locks } from '../../src/index.ts'
@@ -7,12 +7,12 @@ import { connect } from './connect.ts'
 const WORKERS = 4
 
 /**
- * Checks that two workers never hold at once, and that fences grow.
+ * Checks mutual exclusion, and that fencing tokens increase.
  *
- * @param open makes a backend, or a URL, for one more worker
- * @param meanwhile causes the faults. It begins when all workers have had a turn, and all must have one again afterwards. It can also
- * wait for that itself, with `turns`
- * @param ttl the default outlives a failover
+ * @param open - Returns a backend or URL for one worker.
+ * @param meanwhile - Injects the faults. Every worker must make progress before and after it. It
+ *   can call `turns` to wait for such progress itself.
+ * @param ttl - The lease TTL. The default outlasts a failover.
  */
 export async function sections(
   open: () => Backend | string,
@@ -40,7 +40,7 @@ export async function sections(
           rounds[n]! += 1
         })
       } catch (error) {
-        // While no server answers, an acquisition may fail. The worker then waits for its turn again.
+        // An acquisition may fail while no server is available. The worker then retries.
         expect((error as { code: string }).code).toMatch(/UNAVAILABLE|NOT_REPLICATED|LEASE_LOST/)
         await sleep(50)
       }
@@ -60,6 +60,6 @@ export async function sections(
   await Promise.all(working)
   expect(fencingTokens).toEqual(fencingTokens.toSorted((one, other) => (one < other ? -1 : 1)))
   expect(new Set(fencingTokens).size).toBe(fencingTokens.length)
-  // The replicas had every grant when the primary died, because nothing here is written faster than they read.
+  // Exclusion holds across a failover here, because the write rate is too low for replicas to lag.
   expect(most).toBe(1)
 }

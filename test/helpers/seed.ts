@@ -1,4 +1,4 @@
-/** Runs before every test file: gives fast-check our seed. */
+/** Runs before every test file, and seeds fast-check. */
 import fc from 'fast-check'
 import { SEED } from './effort.ts'
 

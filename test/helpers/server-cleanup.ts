@@ -1,4 +1,4 @@
-/** Ends the servers of a test if the test process dies in the middle. */
+/** Kills a test's servers if the test process exits early. */
 import type { ChildProcess } from 'node:child_process'
 
 const running = new Map<ChildProcess, NodeJS.Signals>()
@@ -6,7 +6,7 @@ process.once('exit', () => {
   for (const [child, signal] of running) child.kill(signal)
 })
 
-/** Ends `child` when this process ends. */
+/** Sends `signal` to `child` when this process exits. */
 export function endsWithUs(child: ChildProcess, signal: NodeJS.Signals = 'SIGKILL'): void {
   running.set(child, signal)
   child.once('exit', () => running.delete(child))

@@ -1,4 +1,4 @@
-/** A small file system in memory, for tests and trials with a full disk. */
+/** A small tmpfs, for tests and trials that need a full disk. */
 import { execFileSync } from 'node:child_process'
 import { appendFileSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -10,14 +10,18 @@ export const NO_SMALL_DISK = 'a small disk of its own takes root, and the right 
 export class SmallDisk {
   readonly directory = mkdtempSync(join(tmpdir(), 'holdfast-disk-'))
 
-  /** Whether this process may mount one. */
+  /** Whether this process has permission to mount a file system. */
   static get possible(): boolean {
     const disk = SmallDisk.mount('64k')
     disk?.end()
     return disk !== undefined
   }
 
-  /** @param size as in `mount`: `256k` @returns `undefined` if this process may not mount */
+  /**
+   * Mounts a disk, or returns `undefined` if this process lacks the permission.
+   *
+   * @param size - A tmpfs size, such as `256k`.
+   */
   static mount(size: string): SmallDisk | undefined {
     const disk = new SmallDisk()
     try {

@@ -25,7 +25,9 @@ export function isTwemproxyMissing(): boolean {
   return DatabaseServer.missing({ ...PROGRAM, args: () => [], ready: /^/ })
 }
 
-/** Starts the shards and the proxy. The proxy hashes keys by their `{tag}`, as Redis Cluster does. */
+/**
+ * Starts the shards and the proxy. The proxy hashes keys by their `{tag}`, as Redis Cluster does.
+ */
 export async function startTwemproxy(): Promise<Twemproxy> {
   const shards = [await RedisServer.start(), await RedisServer.start()]
   const statsPort = await freePort()

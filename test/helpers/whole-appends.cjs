@@ -1,12 +1,12 @@
 'use strict'
 
-// Makes Node for Windows append to files as Windows does, when it runs in Wine. Load it with `node --require`. Windows appends in one
-// step, and overwrites nothing. Wine first looks for the end of the file, and then writes there, so one line in some thousand overwrites
-// the line of another process. Here each write waits for its turn.
+// Makes appends atomic under Wine, as they are on Windows. Load it with `node --require`. Wine
+// seeks to the end and then writes, so about one line in a few thousand overwrites a line of
+// another process. This file serializes writes with a lock directory.
 const fs = require('node:fs')
 
 const TURN = 'C:\\turn'
-/** A write takes microseconds. If a process has the turn for this many milliseconds, it was killed. */
+/** A write takes microseconds, so a process that holds the lock directory this long was killed. */
 const KILLED_MS = 100
 const { writeSync } = fs
 const nap = new Int32Array(new SharedArrayBuffer(4))
@@ -36,6 +36,6 @@ function giveBack() {
   try {
     fs.rmdirSync(TURN)
   } catch {
-    // Another process has done it.
+    // Another process has already removed it.
   }
 }

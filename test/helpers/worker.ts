@@ -16,7 +16,7 @@ export interface Setup {
 
 interface Sections {
   readonly name: string
-  /** A file with a number in it. Only the lock protects it. */
+  /** A file that contains a counter, protected only by the lock. */
   readonly counter?: string
   readonly count?: number
   readonly label?: string
@@ -25,14 +25,14 @@ interface Sections {
 /** The first parameter of each function that a test sends to a worker. */
 export class Stage {
   readonly holdfast: typeof holdfast = holdfast
-  /** `import`, which a function that was sent cannot call. */
+  /** Dynamic `import`, which a serialized function cannot call directly. */
   readonly load = (module: string): Promise<unknown> => import(module)
   readonly locks: holdfast.Locks
   /** The leases from `acquire` and `tryAcquire`, by the name of the lock. */
   readonly leases: Map<string, holdfast.Lease> = new Map()
   /** Values that a test needs again in a later call. */
   readonly kept: Map<string, unknown> = new Map()
-  /** Set to end `sections` before their count. */
+  /** Set this to stop `sections` early. */
   enough = false
   /** Called inside each section. */
   inside: () => void | Promise<void> = () => {}
@@ -41,14 +41,14 @@ export class Stage {
     this.locks = holdfast.connect(url, options)
   }
 
-  /** Acquires `name`. Returns the fence. */
+  /** Acquires `name` and returns the fencing token. */
   async acquire(name: string, options: holdfast.AcquireOptions = {}): Promise<number> {
     const lease = await this.locks.acquire(name, options)
     this.leases.set(name, lease)
     return Number(lease.fencingToken)
   }
 
-  /** Returns whether it holds. */
+  /** Returns whether the lock was acquired. */
   async tryAcquire(name: string): Promise<boolean> {
     const lease = await this.locks.tryAcquire(name)
     if (lease) this.leases.set(name, lease)
@@ -59,16 +59,19 @@ export class Stage {
     return this.leases.get(name)!.release()
   }
 
-  /** Acquires, adds one to the counter, and releases: `count` times, or until `enough` is set. Returns how many times. */
+  /**
+   * Increments the counter under the lock, `count` times or until `enough` is set. Returns the
+   * number of completed sections.
+   */
   async sections({ name, counter, count = Infinity, label }: Sections): Promise<number> {
     for (let done = 0; done < count; done += 1) {
       if (this.enough) return done
       await this.locks.run(name, label === undefined ? {} : { label }, async () => {
         if (counter !== undefined) {
           const number = Number(readFileSync(counter, 'utf8'))
-          // Without a lock, other workers would come in between here.
+          // Yield, so that other workers would interleave here if the lock failed.
           await turn()
-          // The new text is as long as the old one, so nobody reads half a number.
+          // Overwrite with a fixed width, so that a reader never sees a partial number.
           writeFileSync(counter, String(number + 1).padStart(12), { flag: 'r+' })
         }
         await this.inside()
@@ -78,7 +81,7 @@ export class Stage {
   }
 }
 
-/** Serves the calls of a test until the test is gone. */
+/** Serves the test's calls until the test process disconnects. */
 function main(setup: Setup): void {
   const stage = new Stage(setup)
   const perform = (act: string, word: unknown): unknown => {

@@ -1,8 +1,9 @@
 /**
- * Worker processes for tests. A test starts them, gives them work, stops, continues and kills them.
+ * Worker processes that a test can start, pause, resume and kill.
  *
- * A test sends functions: `worker.do(async ({ locks }) => ...)` runs in the worker. So the test contains both the work and the expected
- * result. The function travels as text. It sees its two parameters and the globals of Node, and no variables around it.
+ * `worker.do(async ({ locks }) => ...)` runs a function in the worker, so that a test contains both
+ * the work and its expected result. The function is sent as source text: it can use its two
+ * parameters and Node's globals, but no variables from enclosing scopes.
  */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -16,7 +17,7 @@ import type { Setup, Stage } from './worker.ts'
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 
 export interface WorkerOptions {
-  /** The command that starts the worker: `['unshare', '-n']`. */
+  /** A command prefix for the worker, such as `['unshare', '-n']`. */
   readonly under?: readonly string[]
   /** Arguments of Node. */
   readonly node?: readonly string[]
@@ -42,7 +43,10 @@ export class Worker extends WorkerProcess {
     super({ name: 'a worker', line, env }, () => {})
   }
 
-  /** Runs `act` in the worker, with `word` as its argument. The argument and the answer travel as JSON, and fences as numbers. */
+  /**
+   * Runs `act` in the worker with the argument `word`. The argument and the result are sent as
+   * JSON, with fencing tokens as numbers.
+   */
   do<T>(act: (stage: Stage) => T | Promise<T>): Promise<T>
   do<T, W>(act: (stage: Stage, word: W) => T | Promise<T>, word: W): Promise<T>
   do(act: (stage: Stage, word: never) => unknown, word?: unknown): Promise<unknown> {
@@ -50,7 +54,7 @@ export class Worker extends WorkerProcess {
   }
 }
 
-/** Starts a process that locks at this address. It ends with the test. */
+/** Starts a worker that connects to `url`. It is killed when the test finishes. */
 export async function startWorker(
   url: string,
   options: Omit<ConnectOptions, 'runtime'> = {},
@@ -69,7 +73,7 @@ export function startWorkers(
   return Promise.all(Array.from({ length: count }, () => startWorker(...where)))
 }
 
-/** A directory that ends with the test. */
+/** Creates a directory that is removed when the test finishes. */
 export function temporaryDirectory(): string {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-'))
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))

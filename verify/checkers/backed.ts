@@ -1,10 +1,10 @@
 /**
- * Backed: each granted lease has an entry in the coordinator's own log, and its user believes in it no longer than that entry
- * lasts.
+ * Checks that every lease is backed by a request in the server's log, and that the holder stops
+ * relying on the lease before that request is removed.
  *
- * This proves two things. No belief rests on an answer that was mixed up, meant for another, or never given. And a lease is over for
- * its user before it is over for the coordinator. Nothing is checked without such a log, nor for entries that the coordinator lost or
- * an operator evicted.
+ * This rules out a grant that rests on a misrouted or invented reply, and a lease that outlives its
+ * request. It checks nothing without a server log, and skips requests that the server lost or an
+ * operator force-released.
  */
 import type { Event, Hold, History, Violation } from '../history.ts'
 import { entryKey, evidence, forgettingsAt } from '../history.ts'

@@ -1,10 +1,10 @@
 /**
- * Exclusion: at no time do more processes believe that they hold a name than may. A writer is alone, readers share, and the holders of a
- * semaphore have no more permits than there are.
+ * Checks mutual exclusion: a writer is alone, readers may share, and the holders of a semaphore
+ * never exceed its capacity.
  *
- * A sweep over all beliefs finds every violation. Beliefs that do not overlap can be put in a row, so a serial order explains the
- * history. The checker relies on the assumptions of the
- * coordinator (clock rates, nothing forgotten). It may object to a history that breaks them.
+ * A sweep over all beliefs (see history.ts) finds every violation, because beliefs that do not
+ * overlap have a serial order. The checker assumes bounded clock drift and no data loss, so it may
+ * report a history in which those assumptions are broken.
  */
 import type { Belief, History, Violation } from '../history.ts'
 import { byName, evidence } from '../history.ts'
@@ -24,7 +24,7 @@ export function exclusion(history: History): Violation[] {
       violations.push({ ms, violation: { checker: 'exclusion', text, events: evidence(...holds) } })
     }
   }
-  // People see the longest one best.
+  // The longest overlap is the clearest example, so report it first.
   return violations.sort((a, b) => b.ms - a.ms).map(({ violation }) => violation)
 }
 
@@ -36,7 +36,10 @@ function excludes(one: Belief, other: Belief): boolean {
   )
 }
 
-/** A holder with another capacity is granted only after all others are gone. So the newest belief has the capacity of all. */
+/**
+ * Whether the beliefs exceed the lock's capacity. The newest belief's capacity applies to all,
+ * because a different capacity is granted only after all other holders are gone.
+ */
 function isTooMuch(belief: Belief, others: readonly Belief[]): boolean {
   if (belief.mode !== 'semaphore' || others.some(({ mode }) => mode === 'exclusive'))
     return others.length > 0

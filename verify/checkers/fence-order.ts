@@ -1,10 +1,12 @@
 /**
- * Fence order has three rules. Fences of one name are unique. A request that begins after a grant gets a larger fence than that
- * grant. Exclusive grants come in the order of their fences.
+ * Checks that a resource can order holders by their fencing tokens:
  *
- * So a resource can tell an old holder from a new one by comparing two numbers. The first two rules apply to every mode, whatever
- * clocks do. The third needs exclusion, and says more than the second: two requests of the same time have no order, but the one that
- * was granted later must have the larger fence.
+ * 1. The tokens of one name are unique.
+ * 2. A request that starts after a grant gets a larger token than that grant.
+ * 3. Exclusive grants occur in token order.
+ *
+ * Rules 1 and 2 apply to every mode and do not depend on clocks. Rule 3 depends on mutual
+ * exclusion, and also orders concurrent requests, which rule 2 does not.
  */
 import type { Granted, History, Hold, Violation } from '../history.ts'
 import { byName, entryKey, evidence } from '../history.ts'
@@ -37,7 +39,7 @@ export function fencingTokenOrder(history: History): Violation[] {
   return violations
 }
 
-/** In the order of the history. If two grants have the same time, the first holder may have released before the second grant. */
+/** Returns the grants in history order, which also orders grants that have the same timestamp. */
 function grantsOf({ events, holds }: History): Known[] {
   return events.flatMap((event) => {
     const hold = event.kind === 'granted' ? holds.get(event.hold) : undefined
@@ -57,7 +59,7 @@ function unique(holds: readonly Known[], object: Object): void {
   }
 }
 
-/** The fence of a grant must be larger than every fence that was granted before its request. */
+/** Checks that a grant's token exceeds every token that was granted before its request started. */
 function afterGrant(byGrant: readonly Known[], object: Object): void {
   const byAsk = byGrant.filter(({ ask }) => ask).sort((a, b) => a.ask!.at - b.ask!.at)
   let next = 0
@@ -76,14 +78,17 @@ function afterGrant(byGrant: readonly Known[], object: Object): void {
   }
 }
 
-/** A process that stood still while its grant was on its way gets a lease that is over, and its user is told so. */
+/**
+ * False if the lease had expired on arrival, because the process was paused with the grant in
+ * flight.
+ */
 function heldAtAll({ granted }: Known): boolean {
   return granted.until > granted.at
 }
 
 /**
- * An operator evicted the entry while the grant was on its way. That holder learns of it at its next renewal, so its grant may be recorded
- * late.
+ * Whether the request was force-released while its grant was in flight. The grant may then be
+ * recorded late, because the holder only finds out at its next renewal.
  */
 function grantedAfterEviction(history: History, { granted }: Known): boolean {
   const evicted =
@@ -91,7 +96,10 @@ function grantedAfterEviction(history: History, { granted }: Known): boolean {
   return evicted !== undefined && evicted.at < granted.at
 }
 
-/** The holder asked before the coordinator forgot its data. It may have been granted before that, and another holder since. */
+/**
+ * Whether the request started before a data loss. Its grant may predate the loss, and so be older
+ * than a grant that was recorded earlier.
+ */
 function grantedAcrossForgetting(history: History, { ask, granted }: Known): boolean {
   return history.forgettings.some(
     ({ name, at, until }) =>

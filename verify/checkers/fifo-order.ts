@@ -1,17 +1,21 @@
 /**
- * First in, first out: the coordinator grants nothing while a waiter with an earlier ticket stands in the queue. A request that fits
- * does not have to wait. A ticket is drawn once and never comes back. When a coordinator forgets, a new queue begins.
+ * Checks FIFO order: the server never grants a request while one with a smaller fencing token is
+ * waiting, and never queues a request that fits. A token is never reused. Data loss starts a new
+ * queue.
  *
- * The coordinator's own log proves that no waiter was overtaken. User code cannot see that: two readers that were granted together may
- * hear of it in either order. Without such a log, there is the order of exclusive grants, which `fence-order` checks, and what somebody saw who
- * looked at the queue: nobody stands before an exclusive holder.
+ * Only the server's log can prove this, because two readers that are granted together may be
+ * notified in either order. Without a log, two weaker checks remain: `fence-order` checks the order
+ * of exclusive grants, and no snapshot may show a request ahead of an exclusive holder.
  */
 import type { Event, Forgotten, History, Violation } from '../history.ts'
 import { byName, evidence } from '../history.ts'
 
 interface Line {
   readonly waiting: Map<number, Entered>
-  /** Tickets in the order of entering. The first `passed` of them no longer wait, and are skipped, because a queue may be long. */
+  /**
+   * Fencing tokens in arrival order. The first `passed` of them are no longer waiting, and are
+   * skipped to keep long queues fast.
+   */
   readonly entered: number[]
   passed: number
   readonly holding: Map<number, number>
@@ -40,10 +44,10 @@ export function fifoOrder(history: History): Violation[] {
     const object = (text: string, ...shown: readonly Event[]): void =>
       void violations.push({ checker: 'fifo-order', text: `"${name}": ${text}`, events: shown })
     events.forEach((event, index) => {
-      // After a loss of data every client enters the queue again, also one that had left.
+      // After data loss, any request may be queued again, even one that was released.
       if (event.kind === 'forgotten') line = newLine()
       else apply(line, event, object)
-      // One request can cause several events with the same time. The state between them means nothing.
+      // One command can cause several events with the same timestamp. Check only the final state.
       if (events[index + 1]?.at !== event.at) idle(line, event, object)
     })
   }
@@ -64,7 +68,7 @@ function overtaken({ events, beliefs, forgettings }: History): Violation[] {
       while (next < holding.length && holding[next]!.from < seen.at) next += 1
       const { hold, until = 0 } = holding[next - 1] ?? {}
       if (!hold || until <= seen.at || seen.fencingToken >= hold.granted!.fencingToken) return []
-      // After a loss of data, a queue may be as it was before.
+      // Data loss can restore an earlier state of the queue.
       if (
         forgettings.some(
           (each) => each.name === name && each.at <= seen.at && hold.ask!.at <= each.until,
@@ -115,7 +119,7 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
       line.waiting.delete(fencingToken)
       line.holding.set(fencingToken, place.weight)
       line.heldWeight += place.weight
-      // The entry that came first has the smallest ticket, as checked above.
+      // The oldest waiter has the smallest token, as checked above.
       const first = firstWaiting(line)
       if (first && first.fencingToken < fencingToken)
         object(

@@ -1,12 +1,12 @@
 /**
- * Grace period: after a server restarts without its data, no waiter is granted the lock until the
- * previous holder has been told. A client that first asks during that time cannot know of the loss,
- * and may overlap with the holder.
+ * Checks the grace period: after a server restarts without its data, no waiter is granted the lock
+ * until the previous holder has been notified. A client whose first request arrives during that
+ * time cannot know of the loss, and may overlap with the holder.
  */
 import type { Granted, History, Violation } from '../history.ts'
 import { exclusion } from './exclusion.ts'
 
-/** Waiters pause for 2 s. A holder that stood still for longer than this may notice too late. */
+/** Waiters back off for 2 s. A holder that is paused for longer than this may notice too late. */
 const IN_TIME_MS = 1500
 
 export function gracePeriod(history: History): Violation[] {
@@ -16,7 +16,7 @@ export function gracePeriod(history: History): Violation[] {
   return exclusion(history).flatMap((violation) => {
     const grants = violation.events.filter((event) => event.kind === 'granted')
     const isTooSoon = losses.some(({ name, at }) => {
-      // Whoever lost its place in another loss, a moment before, has paused since then.
+      // Exclude a waiter that lost its request in an earlier loss: its grace period began then.
       const hasPlace = (since: number): boolean =>
         !history.forgettings.some((each) => each.name === name && each.at > since && each.at < at)
       const waited = (hold: string): boolean =>

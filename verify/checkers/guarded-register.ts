@@ -1,9 +1,10 @@
 /**
- * The guarded register: no update is lost, no stale access is accepted, and no live one is refused.
+ * Checks the fenced register: no lost update, no stale access accepted, no current access rejected.
  *
- * So a resource that compares fences, on reads as well as writes, is safe whatever clocks, networks and coordinators do. The events come
- * from the register itself, in the order in which it served them, so one pass is enough. Each accepted write must be based on the version
- * that it replaced. The checker also applies the rule of the register again, and must accept the same accesses as the register did.
+ * This shows that a resource that compares fencing tokens, on reads as well as writes, is safe
+ * under any clock, network or server fault. The register logs accesses in execution order, so one
+ * pass is enough. Each accepted write must be based on the version that it replaces. The checker
+ * also re-evaluates the fencing rule, and must agree with the register on every access.
  */
 import type { Access, History, Violation } from '../history.ts'
 import { byName } from '../history.ts'

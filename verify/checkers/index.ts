@@ -1,4 +1,4 @@
-/** Every checker, and all of them at once. */
+/** Runs all checkers on a history. */
 import type { History, Violation } from '../history.ts'
 import { backed } from './backed.ts'
 import { exclusion } from './exclusion.ts'
@@ -14,7 +14,7 @@ import type { ToldOptions } from './told-in-time.ts'
 import { toldInTime } from './told-in-time.ts'
 
 export interface CheckOptions extends LivenessOptions, ToldOptions {
-  /** The names of the registers that check fences. The other registers may lose updates. */
+  /** The names of the registers that check fencing tokens. Other registers may lose updates. */
   readonly guarded: ReadonlySet<string>
 }
 

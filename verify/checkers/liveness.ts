@@ -1,27 +1,32 @@
 /**
- * Liveness: once the last fault is over, every waiter gets an answer, every grant reaches its caller with its whole ttl, and requests that
- * were given up do not block others.
+ * Checks liveness after the last fault: every acquisition completes, every grant reaches its caller
+ * with its full TTL, and cancelled requests do not block others.
  *
- * So there is no lost notification, no ghost in the queue and no stuck waiter. The caller derives the time limits from ttls and
- * timeouts. They count from the end of the last fault; nothing is checked before that.
+ * This rules out lost wakeups, orphaned requests and stuck waiters. The caller derives the limits
+ * from TTLs and timeouts. Nothing is checked before the last fault has ended.
  */
 import type { Event, History, Violation } from '../history.ts'
 import { entryKey, evidence } from '../history.ts'
 
 export interface LivenessOptions {
-  /** From the request to its answer, in milliseconds. If the last fault is later, the time starts there. */
+  /** The limit from the start of an acquisition, or the last fault if later, to its outcome. */
   readonly answerMs: number
-  /** From the coordinator's grant to its arrival in user code. If the last fault is later, the time starts there. */
+  /** The limit from the server's grant, or the last fault if later, to its arrival in user code. */
   readonly noticeMs: number
-  /** From the release, or from giving up, until the entry is gone or lingers. Only for requests after the last fault. */
+  /**
+   * The limit from a release or cancellation until the request is removed or retained. Applies only
+   * to requests that start after the last fault.
+   */
   readonly leaveMs: number
-  /** How long one request may take when no fault strikes. A caller that waited for less may have had no answer. Default 0. */
+  /**
+   * The fault-free round-trip limit. An acquisition that waited less may get no reply. Default 0.
+   */
   readonly requestMs?: number
-  /** How much of a lease may be over when its grant arrives in user code, and no fault strikes. Default 0. */
+  /** How much of a lease may have elapsed when a fault-free grant reaches user code. Default 0. */
   readonly spentMs?: number
 }
 
-/** How much shorter a lease may be because clocks run differently. */
+/** The fraction of a lease that remains after allowing for clock drift. */
 const CLOCKS_AGREE = 0.98
 
 export function liveness(history: History, options: LivenessOptions): Violation[] {
@@ -92,13 +97,14 @@ function entries(
           ...evidence(hold),
         ])
     }
-    // A hold may have tried more than once. The release ends the entry that was granted. Giving up ends all its entries.
+    // A hold may have several requests. A release ends the granted one; a cancellation ends all.
     const done = hold.granted
       ? hold.granted.fencingToken === event.fencingToken
         ? hold.released
         : undefined
       : hold.gaveUp
-    // During a fault, the release itself may be lost. Then the entry ends with its lease. `owned.ts` looks for one that comes after its release.
+    // A release can be lost during a fault, and its request then expires instead. `owned.ts` checks
+    // for requests that appear after their release.
     if (event.kind !== 'entered' || !done || !hold.ask || hold.ask.at < healedAt) continue
     const limit = Math.max(done.at, event.at) + options.leaveMs
     if (history.endedAt > limit && (gone.get(entryKey(event)) ?? Infinity) > limit)

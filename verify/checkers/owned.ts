@@ -1,15 +1,19 @@
 /**
- * Owned: each entry in a queue has an owner who knows of it. Nobody stands there after a release that the coordinator has answered.
+ * Checks that no request is in a queue after its release was acknowledged.
  *
- * Otherwise: 1. a join was late, and its sender asked again, worked and released;  2. the late join arrives;  3. a lock has no owner, and
- * everybody waits until its lease ends. Only somebody who looks at the queues sees this.
+ * The hazard is a delayed `acquire` that arrives after its retry was granted and released. It
+ * creates an orphaned holder that blocks the queue until it expires, which only a snapshot of the
+ * queue reveals.
  */
 import type { Event, History, Violation } from '../history.ts'
 import { evidence } from '../history.ts'
 
-/** PostgreSQL writes a release to its disk 600 ms after the answer at most. If it is killed before, the entry stays until its lease ends. */
+/**
+ * PostgreSQL flushes a release up to 600 ms after acknowledging it. If the server crashes before
+ * then, the request stays until it expires.
+ */
 const WRITTEN_MS = 1000
-/** Whoever gets the answer to a join that it has given up gives the entry back at once. */
+/** The time allowed for a client to release a request whose `acquire` it had already cancelled. */
 const GIVEN_BACK_MS = 100
 
 export function owned(history: History): Violation[] {
@@ -22,7 +26,7 @@ export function owned(history: History): Violation[] {
     const { answered } = hold ?? {}
     if (!hold || answered?.outcome !== 'released' || answered.at >= event.at || known.has(hold.id))
       continue
-    // A coordinator that loses data may also forget a release.
+    // Data loss can also undo a release.
     if (
       history.forgettings.some(
         (each) => each.name === name && answered.at <= each.until && each.at <= event.at,

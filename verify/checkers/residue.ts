@@ -1,13 +1,11 @@
 /**
- * Residue: when everything has been closed and the longest ttl has passed, the coordinator has no entry left, and the process no
- * timer or subscription. Entries without an owner lasted no longer than they had to.
- *
- * So nothing piles up, a process can end, and a lingering entry is never extended.
+ * Checks for leaks: after all clients have closed and the longest TTL has passed, no request, timer
+ * or subscription remains. Also checks that a retained request is never extended.
  */
 import type { Event, History, Violation } from '../history.ts'
 import { entryKey } from '../history.ts'
 
-/** The largest difference between the coordinator's clock and the history's over one linger, and of rounding. */
+/** The allowance for rounding, and for drift of the server's clock over one retention period. */
 const SLACK_MS = 5
 
 export function residue(history: History): Violation[] {

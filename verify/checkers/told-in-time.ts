@@ -1,23 +1,29 @@
 /**
- * Told in time: user code hears of a loss no later than its deadline, and from then on its lease stays lost.
+ * Checks loss detection: user code is notified of a loss by the lease's deadline, and a lost lease
+ * stays lost. Code that obeys the signal, or calls `assertHeld()` before each step, therefore stops
+ * before another client can hold the lock.
  *
- * So user code that obeys the signal, or calls `assertHeld()` before each step, stops before anybody else can hold the lock. By the
- * deadline a lease must have been released, or its signal fires within one turn of the event loop. A process that stood still then
- * hears of it within one turn after it goes on. After a sleep of the machine it may take a second, because each connection looks at its
- * clocks once a second. `assertHeld()` is never late. A lease whose entry is gone, because an operator evicted it, for example, is not
- * renewed any more: the next answer says that it is lost. A coordinator that notifies its holders of lost entries does so soon.
+ * - Unless the lease was released, its signal aborts within one tick of the deadline.
+ * - A paused process is notified within one tick of resuming.
+ * - After a system suspend it may take a second, the interval at which clients check their clocks.
+ * - `assertHeld()` is never late.
+ * - A lease whose request was removed, for example by a force release, is never renewed again.
+ * - A backend that notifies holders of removed requests does so within `goneMs`.
  */
 import type { Event, History, Hold, Violation } from '../history.ts'
 import { endOf, entryKey, evidence, forgettingsAt } from '../history.ts'
 
 export interface ToldOptions {
-  /** One turn of the event loop, plus rounding, in milliseconds. */
+  /** The allowance for one event loop tick and rounding, in milliseconds. */
   readonly turnMs: number
-  /** How long after a sleep of the machine a signal may stay silent. */
+  /** How long after a system suspend the signal may take to abort. */
   readonly afterSleepMs: number
-  /** How old the deadline in the answer to a renewal may be. Default 0. */
+  /** The maximum age of the deadline in a renewal's reply. Default 0. */
   readonly renewedMs?: number
-  /** For coordinators that notify holders: how soon a holder learns that its entry is gone. Default: at its next renewal. */
+  /**
+   * For backends that notify holders: the limit for detecting a removed request. By default, the
+   * holder may wait for its next renewal.
+   */
   readonly goneMs?: number
 }
 
@@ -43,7 +49,7 @@ export function toldInTime(history: History, options: ToldOptions): Violation[] 
   return violations
 }
 
-/** A clock that runs slow makes a ttl longer. */
+/** The factor by which a slow clock can stretch a TTL. */
 const CLOCKS_DIFFER = 1.02
 
 type Object = (text: string, ...events: readonly Event[]) => void
@@ -64,7 +70,7 @@ function silentAtDeadline(
   )
 }
 
-/** Whether user code learned of the loss at `told`, although it had to learn of it at `by`. */
+/** Whether a notification at `told` misses the deadline `by`, after allowing for pauses. */
 function isLate(
   history: History,
   hold: Hold,
@@ -73,12 +79,12 @@ function isLate(
   options: ToldOptions,
 ): boolean {
   let limit = by + options.turnMs
-  // The fast case: most holds need no excuse, and there may be many pauses.
+  // Fast path: most notifications are on time, and there may be many pauses.
   if (told <= limit) return false
   for (const { at, until, asleep } of history.pauses.get(hold.process) ?? []) {
     if (at > limit) break
-    // A pause that covers the limit moves the limit to the end of the pause, where the next pause may cover it. A sleep delays all timers,
-    // also those that would fire soon after it.
+    // A pause that covers the limit moves it to the pause's end, where the next pause may cover it
+    // again. A system suspend also delays timers that are due soon after it.
     limit = Math.max(limit, until + (asleep ? options.afterSleepMs : options.turnMs))
   }
   return told > limit && history.endedAt > limit
@@ -98,7 +104,7 @@ function checkedTooLate(
   options: ToldOptions,
   object: Object,
 ): void {
-  // The deadline as its holder knew it. A renewal after the deadline does not count here: it is a separate violation.
+  // The deadline as the holder knew it. A renewal after the deadline is a separate violation.
   let deadline = hold.granted!.until
   let renewals = 0
   for (const check of hold.checked) {
@@ -111,7 +117,7 @@ function checkedTooLate(
   }
 }
 
-/** If both have the same time, the order in the history decides. */
+/** Compares events by time, and by history order if their timestamps are equal. */
 function isBefore(events: readonly Event[], one: Event, other: Event): boolean {
   return one.at === other.at ? events.indexOf(one) < events.indexOf(other) : one.at < other.at
 }
@@ -121,7 +127,10 @@ function cameBack(hold: Hold, object: Object): void {
   if (after) object('was renewed after it had been reported lost', after)
 }
 
-/** A deadline more than a ttl after the end of the entry comes from an answer that was given after that end. */
+/**
+ * Reports a deadline more than one TTL after the request's removal, which implies a renewal that
+ * succeeded after the removal.
+ */
 function renewedGone(
   history: History,
   hold: Hold,

@@ -1,4 +1,7 @@
-/** One cell of the table: two processes want one lock, and a fault strikes the one that has it, or the server. */
+/**
+ * One cell of the comparison: two processes contend for a lock while a fault hits the holder or the
+ * server.
+ */
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
@@ -15,18 +18,18 @@ import { SERVERS } from './servers.ts'
 import type { Setup } from './worker.ts'
 
 const HOUR_MS = 3_600_000
-/** Longer than a lease, for faults that last and for what follows. */
+/** Longer than a lease. The duration of lasting faults, and of the observation after a fault. */
 const LONG_MS = 1.5 * TTL_MS
 
 interface Scene {
   readonly servers: Servers
-  /** For locks that are files. */
+  /** The directory for file-based locks. */
   readonly directory: string
   readonly a: WorkerProcess
   /** The connections of A and of B. */
   readonly cables: readonly Cable[]
   readonly pass: (ms: number) => Promise<void>
-  /** Resolves when this process works under the lock. */
+  /** Resolves when the worker is writing under the lock. */
   readonly works: (worker: WorkerProcess) => Promise<void>
 }
 
@@ -34,14 +37,18 @@ interface Fault {
   readonly about: string
   readonly needs?: keyof Servers
   /**
-   * - `B`: B asks for the lock after the fault. Some libraries ask only once, and would not meet it otherwise.
-   * - `A`: the same, and the fault decides when A asks.
+   * - `B`: B starts acquiring after the fault. A library that sends only one blocking request would
+   *   otherwise not be exposed to it.
+   * - `A`: the same, and the fault also decides when A acquires.
    */
   readonly before?: 'A' | 'B'
   readonly strike: (scene: Scene) => Promise<unknown>
 }
 
-/** The worst moment to lose data is after a renewal, because A asks again only when a part of its lease has passed. Some locks have no renewals. */
+/**
+ * Waits until just after A's next renewal, the worst moment for data loss because the following
+ * renewal is furthest away. Times out for locks that do not renew.
+ */
 async function afterRenewal({ cables: [own], pass }: Scene): Promise<void> {
   const sent = new Promise<void>((resolve) => {
     own!.breaksAt = (text) => (text.includes(NAME) && resolve(), false)
@@ -111,7 +118,7 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
     needs: 'restart',
     before: 'A',
     async strike({ a, cables: [own], pass, works }) {
-      // Some libraries read before they take the lock. So the last request with its name is the one that takes it.
+      // Some libraries read first, so the acquiring request is the last one with the lock's name.
       const sent = own!.ports.map(() => 0)
       const count = (text: string, place: number): number =>
         text.includes(NAME) ? (sent[place]! += 1) : 0
@@ -136,19 +143,19 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
 
 /** The result of one round. */
 export interface Round {
-  /** How long two worked at the same time: from the first write of a holder to the last one of the holder before. 0: they never did. */
+  /** The overlap, from a holder's first write to the previous holder's last write. 0 if none. */
   readonly bothMs: number
-  /** That holder was told to stop. */
+  /** Whether the previous holder was notified of its loss. */
   readonly isTold: boolean
-  /** A process has ended, because its library threw an error that nobody can catch. */
+  /** Whether a process crashed, because its library threw an uncatchable error. */
   readonly isGone: boolean
   /** The longest time without a write. */
   readonly idleMs: number
-  /** The events around the first late write, for people. */
+  /** The events around the first late write, as readable lines. */
   readonly timeline: readonly string[]
 }
 
-/** Returns `undefined` if this fault is not possible here. */
+/** Runs one round. Returns `undefined` if the fault does not apply to this server. */
 export async function play(
   lock: string,
   fault: string,
@@ -189,7 +196,7 @@ export async function play(
     workers.push(worker)
     void worker.exited.then(() => events.push({ kind: 'crash', process: name, at: machineNow() }))
     await worker.ready
-    // On a busy machine, the first try may take longer than the time limits of a library.
+    // On a busy machine, the first attempt may exceed a library's timeouts.
     const once = async (): Promise<boolean> => (
       await worker.ask('take'),
       await worker.ask('release'),
@@ -210,7 +217,7 @@ export async function play(
     if (needs && !servers[needs]) return undefined
     const a = await launch('A')
     const b = await launch('B', servers.isClockOfB ? servers.dial!.env : {})
-    // The worst moment for a failover: the replica does not hear of the grant.
+    // The worst case for a failover: the grant is never replicated.
     servers.lag?.()
     const asked = machineNow()
     if (before !== 'A') void a.ask('work')
@@ -223,9 +230,9 @@ export async function play(
     note('is over')
     if (before) void b.ask('work')
     await pass(LONG_MS)
-    // The process of A has ended if its library could not renew, and threw an error that nobody can catch.
+    // A may have crashed, if its library threw an uncatchable error when a renewal failed.
     await a.ask('finish').catch(() => {})
-    // If B never gets the lock, the time without a write says so.
+    // If B never acquires the lock, `idleMs` shows it.
     await works(b).catch(() => signal.throwIfAborted())
     return judge([...readEvents(histories), ...events], from, machineNow())
   } finally {
@@ -237,7 +244,7 @@ export async function play(
   }
 }
 
-/** @param from when the fault began */
+/** @param from - The start time of the fault. */
 export function judge(unsorted: readonly Event[], from: number, until: number): Round {
   const events = unsorted.toSorted((a, b) => a.at - b.at)
   const writes = events.filter((event) => event.kind === 'access')

@@ -1,6 +1,6 @@
 /**
- * The locks that `npm run compare` measures. Each one is used as its own documentation says for work that may take longer than a lease.
- * An adapter may fail when somebody else holds: worker.ts asks again.
+ * The locks that `npm run compare` measures. Each is used as its documentation recommends for work
+ * that may outlast a lease. An adapter may throw if the lock is busy; worker.ts then retries.
  */
 import { join } from 'node:path'
 import { connect } from '../../src/index.ts'
@@ -10,24 +10,24 @@ import pg from 'pg'
 import { peers } from '../../bench/lib/peers.ts'
 import type { ServerName } from './servers.ts'
 
-/** The length of all leases. proper-lockfile documents none that is shorter. */
+/** The TTL of all leases. It is the minimum that proper-lockfile documents. */
 export const TTL_MS = 5000
 export const NAME = 'job'
 
 export interface Place {
   readonly ports: readonly number[]
   readonly directory: string
-  /** There is one replica, and it may have to take over. */
+  /** Whether the server has a replica that may be promoted. */
   readonly isReplicated: boolean
 }
 
 export interface Held {
-  /** Whether the library says by now that the work must stop. */
+  /** Whether the library currently reports the lock as lost. */
   isLost(): boolean
   release(): unknown
 }
 
-/** Connects. The result takes the lock once. */
+/** Connects, and returns a function that acquires the lock. */
 type Open = (place: Place) => () => Promise<Held>
 
 export interface Lock {
@@ -52,7 +52,7 @@ function holdfast(urlOf: (place: Place) => string): Open {
   }
 }
 
-/** For libraries that run a function under the lock, renew it, and pass a signal. */
+/** Adapts a library that runs a callback under the lock, renews it, and passes a signal. */
 function running(
   run: (work: (signal: AbortSignal) => Promise<void>) => Promise<unknown>,
 ): Promise<Held> {
@@ -67,7 +67,7 @@ function running(
   })
 }
 
-/** For libraries that let the program renew, and say when the lock expires. */
+/** Adapts a library that leaves renewal to the caller and exposes the expiry time. */
 function renewed(
   renew: () => Promise<unknown>,
   isExpired: () => boolean,
@@ -81,7 +81,7 @@ function renewed(
   }
 }
 
-/** Without a time limit, a silent connection would keep a library from learning that its lock is lost. */
+/** Creates clients with a command timeout, so that a dead connection cannot hide a lost lock. */
 function clientsOf({ ports }: Place, commandTimeout = TTL_MS / 10): Redis[] {
   return ports.map((port) => new Redis(port, { commandTimeout }).on('error', () => {}))
 }
@@ -97,7 +97,7 @@ interface Redlock {
   on(event: string, listener: () => void): Redlock
 }
 type RedlockClass = new (clients: Redis[], options: object) => Redlock
-/** With retries, an extension would go on after the end of the lock. */
+/** Retries are off, because a retried extension could continue after the lock has expired. */
 const REDLOCK = { retryCount: 0, automaticExtensionThreshold: TTL_MS / 2 }
 const redlockAt = (Class: RedlockClass, place: Place): Redlock =>
   new Class(clientsOf(place), REDLOCK).on('error', () => {})
@@ -136,7 +136,7 @@ interface RedisSemaphore {
 
 const redisSemaphore: Open = (place) => {
   const { Mutex, RedlockMutex } = peers('redis-semaphore') as RedisSemaphore
-  // If a renewal takes longer than the limit, Mutex ends the process. So the limit is as long as a lease allows.
+  // `Mutex` crashes the process if a renewal times out, so use the longest timeout that fits.
   const clients = clientsOf(place, TTL_MS / 2)
   const options = { lockTimeout: TTL_MS, refreshInterval: TTL_MS / 5, onLockLost() {} }
   return async () => {

@@ -1,13 +1,16 @@
 /**
- * Measures which locks of Node.js hold when something fails. docs/which-locks-hold.md has the rules.
+ * Measures which Node.js locks keep mutual exclusion under faults. docs/which-locks-hold.md
+ * describes the method.
  *
- *   npm run compare                                     each lock with each fault three times: 45 minutes
- *   npm run compare -- --lock redlock --fault frozen    those with these words in their names. Both options can be repeated
- *   npm run compare -- --rounds 1 --jobs 8              each cell once, and 8 at a time instead of 4
- *   npm run compare -- --out results.json               also write the results to a file
- *   npm run compare -- --keep                           also write them to the documents. Cells that were not measured stay
+ *   npm run compare                          every lock and fault, three times; takes 45 minutes
+ *   npm run compare -- --lock redlock --fault frozen
+ *                                            filter by substring; both options can be repeated
+ *   npm run compare -- --rounds 1 --jobs 8   measure each cell once, 8 at a time instead of 4
+ *   npm run compare -- --out results.json    also write the results to a file
+ *   npm run compare -- --keep                also update the docs; unmeasured cells are kept
  *
- * It starts its own servers: Redis, PostgreSQL, MariaDB, etcd and MongoDB (node tools/servers.mjs installs it). Ctrl-C ends all of them.
+ * Starts its own servers: Redis, PostgreSQL, MariaDB, etcd and MongoDB (which
+ * `node tools/servers.mjs` installs). Ctrl-C stops all of them.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
@@ -41,7 +44,7 @@ function versions(): Results['versions'] {
   const packages = Object.entries({ ...devDependencies, ...pinned(), holdfast: version })
   const measured = new Set(Object.values(LOCKS).map(({ packageName }) => packageName))
   return Object.fromEntries([
-    // The same package in two versions: `npm:redlock@4.2.0`, under another name.
+    // An npm alias such as `npm:redlock@4.2.0` installs a second version of a package.
     ...packages
       .filter(([name]) => measured.has(name))
       .map(([name, text]) => [name, text.replace(/^npm:.*@/, '')]),
@@ -61,7 +64,9 @@ function serversHere(): Readonly<Record<string, string>> {
   )
 }
 
-/** All connections go through this process. A longer delay could decide over a cell. */
+/**
+ * The tolerated event loop delay. All connections are proxied here, so more could skew a result.
+ */
 const MOST_DELAY_NS = 1e9
 
 const ending = new AbortController()
@@ -91,7 +96,7 @@ const plan = Array.from({ length: Number(values.rounds) }, () => names).flat()
 const count = plan.length
 const cells: Record<string, Round[]> = {}
 
-/** Measures one round after the other, until none is left. */
+/** Runs planned rounds sequentially until none is left. */
 async function measure(): Promise<void> {
   for (let next = plan.shift(); next && !ending.signal.aborted; next = plan.shift()) {
     const name = cellName(...next)
@@ -117,7 +122,7 @@ async function measure(): Promise<void> {
       console.log(lineOf(name, round ? [round] : []))
     } catch (error) {
       if (ending.signal.aborted) return
-      // One server that does not start is no reason to lose the other results.
+      // Keep the other results if one server fails to start.
       console.error(`${name} was not measured: ${String(error)}`)
       process.exitCode = 1
     }
@@ -125,7 +130,7 @@ async function measure(): Promise<void> {
 }
 
 if (!Dial.possible) console.error('clocks cannot jump here: that takes a C compiler')
-// A busy disk would let requests take longer than the time limits of the libraries.
+// Use a tmpfs, because a busy disk could make requests exceed the libraries' timeouts.
 if (existsSync('/dev/shm')) process.env['TMPDIR'] = '/dev/shm'
 ensurePeers((text) => console.error(text))
 await Promise.all(Array.from({ length: Number(values.jobs) }, measure))

@@ -1,4 +1,4 @@
-/** Writes the results of `npm run compare` into the documents, so that they say what was measured. */
+/** Generates the comparison page and its images from the results of `npm run compare`. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import type { Round } from './cell.ts'
 import { FAULTS } from './cell.ts'
@@ -24,7 +24,7 @@ export function cellName(lock: string, fault: string): string {
 
 const longest = (times: readonly number[]): string => `${(Math.max(...times) / 1000).toFixed(1)} s`
 
-/** Whether A and B worked at the same time, and for how long at most. */
+/** Summarizes whether A and B overlapped, and the longest overlap. */
 function summaryOf(rounds: readonly Round[]): string {
   if (rounds.every(({ bothMs }) => bothMs === 0))
     return rounds.some(({ isGone }) => isGone) ? 'held, process ended' : 'held'
@@ -39,7 +39,7 @@ export function lineOf(name: string, rounds: readonly Round[]): string {
   return `${name}: ${summaryOf(rounds)}; nobody worked for ${longest(rounds.map(({ idleMs }) => idleMs))}`
 }
 
-/** After a late request, nobody works at the same time as anybody else. The page says in words what it costs. */
+/** The table's columns. `late` never causes an overlap, so the page describes it in prose. */
 const COLUMNS = Object.keys(FAULTS).filter((fault) => fault !== 'late')
 
 function tableOf({ versions, cells }: Results): string[] {
@@ -70,7 +70,7 @@ function roundsOf({ versions, cells }: Results): string[] {
   ]
 }
 
-/** How two end up working at the same time. */
+/** The titles of the example timelines, by cell. */
 const STORIES: Readonly<Record<string, string>> = {
   'redlock5 using, frozen': 'A wakes up, and writes before it notices anything',
 }
@@ -84,12 +84,12 @@ function storiesOf({ cells }: Results): string[] {
   })
 }
 
-/** The documents with parts that this file writes: each between two comments with its name. */
+/** The generated sections of each document. Each lies between two HTML comments that name it. */
 const PARTS: Readonly<Record<string, Readonly<Record<string, (results: Results) => string[]>>>> = {
   'docs/which-locks-hold.md': { table: tableOf, rounds: roundsOf, stories: storiesOf },
 }
 
-/** @returns the text of each document, up to date */
+/** @returns The up-to-date content of each generated file, by path. */
 export function pagesFrom(results: Results): ReadonlyMap<string, string> {
   const frozen = (lock: string) => results.cells[cellName(lock, 'frozen')]
   return new Map([

@@ -1,7 +1,9 @@
-/** Draws what `npm run compare` measured when the process that held the lock stood still. */
+/** Draws the results of `npm run compare` for the fault that pauses the holder. */
 import type { Round } from './cell.ts'
 
-/** Each library as its documentation begins, and those that hold only with a program that renews by hand. */
+/**
+ * The rows: each library in its default usage, then those that are safe only with manual renewal.
+ */
 const ROWS: readonly (readonly [lock: string, name: string, how: string])[] = [
   ['holdfast redis:', 'holdfast', 'Redis'],
   ['holdfast postgres:', 'holdfast', 'PostgreSQL'],
@@ -16,12 +18,12 @@ const ROWS: readonly (readonly [lock: string, name: string, how: string])[] = [
   ['mysql2 GET_LOCK', 'GET_LOCK', 'MariaDB'],
 ]
 
-/** The times of the picture in seconds: A freezes at 0. */
+/** The time axis in seconds. A is paused at 0. */
 const [START, WAKES, END] = [-1.5, 7.5, 10.5]
 /** The tracks in pixels. */
 const [LEFT, WIDTH] = [208, 352]
 
-/** In pixels. `right` and `down` move the bars, and `result` places the words about them. */
+/** In pixels. `right` and `down` offset the bars, and `result` positions the verdict. */
 interface Layout {
   readonly width: number
   readonly row: number
@@ -43,7 +45,7 @@ export const WIDE: Layout = {
     'A writes even though B has the lock: data is lost. Measured with 5 s leases: npm run compare',
   ],
 }
-/** The bars are below the words, which are large enough to read. */
+/** The narrow layout. Bars go below their labels, so that the text stays readable. */
 export const PHONE: Layout = {
   width: 388,
   row: 49,
@@ -66,7 +68,7 @@ function bar(kind: string, from: number, to: number, text = ''): string {
   return `<rect class="${kind}" x="${x(from)}" width="${x(to) - x(from)}" height="19" rx="2"/>${label}`
 }
 
-/** What happened, and how it ended. */
+/** Returns one lock's bars and its verdict. */
 function trackOf(
   rounds: readonly Round[],
 ): readonly [drawing: string, kind: 'good' | 'bad' | 'slow', text: string] {
@@ -90,7 +92,7 @@ function trackOf(
   return [drawing + mark, 'bad', 'two write at once']
 }
 
-/** @param frozen the rounds in which the holder of this lock was frozen */
+/** @param frozen - Returns the rounds in which a lock's holder was paused. */
 export function frozenPicture(
   frozen: (lock: string) => readonly Round[] | undefined,
   layout: Layout,

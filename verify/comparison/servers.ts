@@ -1,4 +1,4 @@
-/** The servers behind the locks of `npm run compare`, and their faults. All of them keep on disk what they have acknowledged. */
+/** The servers for `npm run compare` and their faults. All persist acknowledged writes. */
 import { readdirSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { Redis } from 'ioredis5'
@@ -25,19 +25,22 @@ import { Proxy } from '../torture/wire.ts'
 
 export interface Servers {
   readonly ports: readonly number[]
-  /** The clock that decides when a lease ends. */
+  /** Controls the clock that decides lease expiry. */
   readonly dial?: Dial
-  /** There is no server: it is the clock of B, the process that waits. */
+  /** Whether the dial controls the clock of B, the waiter, because there is no server. */
   readonly isClockOfB?: boolean
-  /** The server is killed, and starts again with its data. */
+  /** Kills the server and restarts it with its data. */
   restart?(): Promise<unknown>
-  /** Makes an empty server, which may take seconds. The result kills the old one, and returns the ports of the new one. */
+  /**
+   * Starts an empty server, which may take seconds. The returned function kills the old server and
+   * returns the new ports.
+   */
   replace?(): Promise<() => Promise<readonly number[]>>
-  /** Somebody tidies up: all data of the locks is deleted, on every server. Locks that are files have theirs in `directory`. */
+  /** Deletes all lock data on every server, or in `directory` for file-based locks. */
   deleteAll?(directory: string): Promise<unknown>
-  /** Replicas hear nothing of the primary from now on. */
+  /** Cuts the replication link. */
   lag?(): unknown
-  /** The server dies. Returns the ports of those that take its place. */
+  /** Kills the primary, and returns the ports to use afterwards. */
   failOver?(): Promise<readonly number[]>
   end(): unknown
 }
@@ -45,7 +48,7 @@ export interface Servers {
 type Start = () => Promise<Servers>
 type Kind = typeof POSTGRES
 
-/** A file that was written outlives the process, also before it is on the disk. */
+/** An append-only file without fsync, which is enough to survive a process crash. */
 const DURABLE = ['--appendonly', 'yes', '--appendfsync', 'no']
 
 async function askPostgres(port: number, text: string): Promise<void> {
@@ -95,7 +98,7 @@ function database(
   }
 }
 
-/** A commit waits until the replica has it, for as long as that takes. */
+/** Starts a semi-synchronous pair, in which a commit waits indefinitely for the replica. */
 async function mariadbPair(): Promise<Servers> {
   const numbered = (id: number): Kind => ({
     ...MARIADB,
@@ -222,7 +225,7 @@ async function etcd(): Promise<Servers> {
     ports,
     restart: async () => (await killLeader()).launch(),
     async replace() {
-      // All members, because one of them alone would get the data from the others.
+      // Replace all members, because a single empty member would catch up from the others.
       const empty = await Etcd.start(3)
       return async () => {
         await cluster.end()
@@ -248,7 +251,7 @@ async function files(): Promise<Servers> {
   }
 }
 
-/** The programs that tell their versions. */
+/** The server executables, for reading their versions. */
 export const PROGRAMS: Readonly<Partial<Record<ServerName, string>>> = {
   Redis: REDIS_SERVER,
   PostgreSQL: POSTGRES.program!,
@@ -257,7 +260,7 @@ export const PROGRAMS: Readonly<Partial<Record<ServerName, string>>> = {
   etcd: ETCD,
 }
 
-/** How to start each kind of server. Some have others for a failover. */
+/** How to start each kind of server and, for some, a replicated topology for failovers. */
 export const SERVERS = {
   Redis: [redis(1), redisPair],
   'three Redis servers': [redis(3)],

@@ -1,6 +1,6 @@
 /**
- * The program of a process that works under one of the locks of `npm run compare`. It asks the library whether the work must stop before each
- * write, and writes down what it sees. After a loss or an error it asks for the lock again.
+ * A worker process of `npm run compare`. It checks with the library before each write whether the
+ * lock is lost, and records its observations. After a loss or an error, it acquires again.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Note } from '../history.ts'
@@ -19,7 +19,7 @@ export interface Setup extends Place {
 }
 
 const [WRITES_EVERY_MS, AGAIN_MS] = [50, 100]
-/** The libraries do not all say how long a lease lasts. */
+/** A placeholder for the lease's lifetime, which not all libraries expose. */
 const UNKNOWN_MS = 1e9
 
 const setup = JSON.parse(process.env[SETUP]!) as Setup
@@ -61,14 +61,14 @@ async function work(count: number): Promise<void> {
 }
 
 const acts: Readonly<Record<string, () => unknown>> = {
-  /** Takes the lock without work, so that everything is connected and created. */
+  /** Acquires the lock without working, to set up connections and schemas. */
   async take() {
     tried = await take()
   },
   release: () => tried.release(),
   async work() {
     for (let count = 1; !isOver; count += 1) {
-      // The reason is in the history: somebody else holds, or the server is down.
+      // The lock is busy or the server is down. Record the reason and retry.
       await work(count).catch((error: unknown) =>
         note({ kind: 'gave-up', hold: `${setup.process}${count}`, code: String(error) }),
       )

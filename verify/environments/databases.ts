@@ -15,7 +15,7 @@ import { SLOW_CLOCKS } from './slow-clocks.ts'
 class DatabasePlace implements Place {
   readonly server: DatabaseServer
   readonly url: string
-  /** Changes the server's clock, if this machine can do that. */
+  /** Controls the server's clock, if this machine supports that. */
   readonly #dial: Dial | undefined
 
   constructor({ server, url }: Started, dial: Dial | undefined) {
@@ -57,7 +57,10 @@ const faults: readonly Fault<DatabasePlace>[] = [
   },
 ]
 
-/** When its clock is set back, MongoDB itself confirms no more writes by a majority until the clock has caught up. */
+/**
+ * Excludes `clock-back` for MongoDB, which acknowledges no majority writes until its clock has
+ * caught up.
+ */
 const isFair = (kind: string, { name }: Fault<DatabasePlace>): boolean =>
   kind !== 'mongodb' || name !== 'clock-back'
 
@@ -69,7 +72,7 @@ interface Started {
   readonly url: string
 }
 
-/** Whether this is a database that is not installed. If so, it prints a warning. */
+/** Returns whether `name` is a database that is not installed, and prints a warning if so. */
 export function isMissing(name: string): boolean {
   return name in KINDS && DatabaseServer.missing(KINDS[name as keyof typeof KINDS])
 }

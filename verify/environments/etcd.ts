@@ -14,7 +14,7 @@ import { leaderOf } from '../../test/helpers/etcd-leader.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
 const COUNT = 3
-/** Short enough that the other members do not elect another leader. */
+/** A pause that is too short to trigger a leader election. */
 const STILL_MS = 100
 
 class EtcdPlace implements Place {
@@ -48,7 +48,7 @@ class EtcdPlace implements Place {
     )
   }
 
-  /** The entries of a lock, in the order of its queue. */
+  /** Reads the keys of a lock's requests. */
   async entries(name: string) {
     const key = Buffer.from(`holdfast/lock/lock:${name}/`)
     const rangeEnd = Buffer.from(`holdfast/lock/lock:${name}0`)
@@ -109,7 +109,8 @@ const faults: readonly Fault<EtcdPlace>[] = [
     strike: async ({ workers, place, random }) => {
       const places = [await place.leader(), await place.follower(random)]
       workers.note(`freeze members ${places.join(', ')}`)
-      // The leader is frozen last and continues first. Otherwise it could end leases that the next leader keeps.
+      // Pause the leader last and resume it first, or it could revoke leases that its successor
+      // keeps.
       for (const member of places.toReversed()) place.etcd.members[member]!.freeze()
       await sleep(workers.ttlMs * (1.1 + random()))
     },

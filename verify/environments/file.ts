@@ -27,7 +27,7 @@ class FilePlace implements Place {
     return { url: this.url }
   }
 
-  /** A user deletes the store without knowing what it is. */
+  /** Deletes the store's directory, as an unaware user might. */
   remove(): void {
     const aside = join(this.#directory, 'removed')
     // Rename it first, because other processes may still create files in it.

@@ -1,4 +1,4 @@
-/** A fault of servers: their disk is full. */
+/** The full-disk fault. */
 import { sleep } from '../torture/clock.ts'
 import type { Fault, Scene } from '../torture/nemesis.ts'
 import { inside } from '../torture/nemesis.ts'
@@ -16,9 +16,9 @@ export function diskFor({ needs }: Pick<Fault, 'needs'>): SmallDisk | undefined 
 }
 
 /**
- * Fill the disk for longer than a lease, while a worker holds.
+ * Fills the disk for longer than a lease while a worker holds the lock.
  *
- * @param noticed resolves when the coordinator has noticed that the disk is full, or that it has room again
+ * @param noticed - Resolves when the server has detected that the disk is full, or has space again.
  */
 export async function fill(
   scene: Scene<OnDisk>,

@@ -1,10 +1,10 @@
-/** Finds out which needs of faults this machine can meet. */
+/** Detects which fault prerequisites this machine meets. */
 import { spawnSync } from 'node:child_process'
 import type { Need } from '../torture/nemesis.ts'
 import { Dial } from '../../test/helpers/clocks.ts'
 import { SmallDisk } from '../../test/helpers/small-disk.ts'
 
-/** The monotonic clock of a time namespace is this far ahead. */
+/** The offset of the monotonic clock in the time namespace, in seconds. */
 export const AHEAD_S = 100_000
 const [UNSHARE, WORDS] = [
   'unshare',
@@ -13,7 +13,7 @@ const [UNSHARE, WORDS] = [
 /** The command that starts a process in a time namespace of its own. */
 export const ELSEWHERE: readonly string[] = [UNSHARE, ...WORDS]
 
-/** The needs that depend on the machine. A wire depends on the coordinator. */
+/** The prerequisites that depend on the machine. `wire` depends on the backend instead. */
 type NeedOfMachine = Exclude<Need, 'wire'>
 
 const needs: Readonly<
@@ -27,7 +27,7 @@ const needs: Readonly<
   },
 }
 
-/** Says what to install or allow. */
+/** Describes what to install or permit to meet a prerequisite. */
 export function textOf(need: NeedOfMachine): string {
   return needs[need].text
 }

@@ -1,4 +1,4 @@
-/** All kinds of servers that `npm run verify` attacks. */
+/** All environments that `npm run verify` tests. */
 import type { AnyArena } from '../torture/verify.ts'
 import type { Arena, Place } from '../torture/trial.ts'
 import { any } from '../torture/verify.ts'
@@ -10,7 +10,7 @@ import { file } from './file.ts'
 import { cluster, sentinel } from './redis-groups.ts'
 import { redis } from './redis.ts'
 
-/** One arena for each backend that several processes can share. */
+/** One environment for each backend that several processes can share. */
 export const BACKENDS: readonly Pick<Arena, 'name' | 'open'>[] = [
   file,
   redis,
@@ -20,7 +20,7 @@ export const BACKENDS: readonly Pick<Arena, 'name' | 'open'>[] = [
   mongodb,
 ]
 
-/** Adds the needs that this machine can meet. */
+/** Adds the prerequisites that this machine meets. */
 function here<P extends Place>(arena: Arena<P>): AnyArena {
   const has = new Set([...arena.has, ...HERE])
   return any({ ...arena, has, clock: HERE.has('clock') ? (rate) => Dial.make(rate)! : undefined })

@@ -7,12 +7,17 @@ import { WORKLOADS, exclusiveNames } from '../torture/workloads.ts'
 import { ClusterGroup, SentinelGroup } from '../../test/helpers/redis-groups.ts'
 import { SLOW_CLOCKS } from './slow-clocks.ts'
 
-/** Failovers happen only when they are planned, because a server must be silent for this long. So each loss of data is in the history. */
+/**
+ * The failure detection timeout. It is long enough to prevent unplanned failovers, so that every
+ * data loss is recorded in the history.
+ */
 const DOWN_MS = 3000
 
 const REPLICATED = 'what was acknowledged has reached the replica that takes over'
 
-/** The servers tell clients their addresses. So there is no proxy between a worker and its server. */
+/**
+ * A replicated topology. Workers connect without a proxy, because servers announce their addresses.
+ */
 class GroupPlace<G extends SentinelGroup | ClusterGroup> implements Place {
   readonly group: G
   readonly url: string

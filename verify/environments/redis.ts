@@ -24,9 +24,9 @@ class RedisPlace implements Place {
   #server: RedisServer
   #admin: Redis
 
-  /** Changes the server's clock, if this machine can do that. */
+  /** Controls the server's clock, if this machine supports that. */
   readonly #dial: Dial | undefined
-  /** The disk that the server writes to, if a fault wants to fill it. */
+  /** The server's disk, if the fault needs to fill it. */
   readonly disk: SmallDisk | undefined
 
   private constructor(server: RedisServer, dial: Dial | undefined, disk: SmallDisk | undefined) {
@@ -64,13 +64,16 @@ class RedisPlace implements Place {
     return line
   }
 
-  /** Start a replica, and wait until it has all data. It shares the server's clock: a clock that is behind would lower the fences. */
+  /**
+   * Starts a replica and waits for its initial sync. It shares the primary's clock, because a clock
+   * that is behind would produce smaller fencing tokens.
+   */
   async replica(): Promise<RedisServer> {
     const env = this.#dial?.env ?? {}
     const replica = await RedisServer.startWith({ env })
     const admin = adminOf(replica)
-    // A command, not a start option. The replica later takes the place of the primary. With the option, a restart would make it follow the
-    // dead primary.
+    // Use a command rather than a startup option. Otherwise a restart after the promotion would
+    // make this server replicate the dead primary again.
     await admin.replicaof('127.0.0.1', this.#server.port)
     await eventually(
       async () => (await admin.info('replication')).includes('master_link_status:up'),
@@ -80,7 +83,7 @@ class RedisPlace implements Place {
     return replica
   }
 
-  /** From now on the server writes its data to disk. `fsync` says how often. */
+  /** Enables the append-only file with the given fsync policy. */
   async persists(fsync: 'always' | 'everysec'): Promise<void> {
     await this.#admin.config(
       'SET',
@@ -97,7 +100,7 @@ class RedisPlace implements Place {
     )
   }
 
-  /** The server stops writing to disk, and its file is worth nothing any more. */
+  /** Disables the append-only file, which leaves the existing file stale. */
   async forgetsWritten(): Promise<void> {
     await this.#admin.config('SET', 'appendonly', 'no')
   }
@@ -110,7 +113,7 @@ class RedisPlace implements Place {
     )
   }
 
-  /** End all connections of this type, except that of the log. */
+  /** Kills all connections of this type, except for a `MONITOR` client. */
   async endConnections(type: string): Promise<void> {
     const all = (await this.#admin.call('CLIENT', 'LIST', 'TYPE', type)) as string
     for (const [, id, flags] of all.matchAll(/^id=(\d+) .* flags=(\S+)/gm))
@@ -118,7 +121,7 @@ class RedisPlace implements Place {
         await this.#admin.call('CLIENT', 'KILL', 'ID', id!, 'SKIPME', 'yes')
   }
 
-  /** Kill the server. The replica takes its place, with the data that it has. */
+  /** Kills the server and promotes the replica, with whatever data it has. */
   async failOver(replica: RedisServer): Promise<void> {
     await this.#server.kill()
     replica.thaw()
@@ -223,7 +226,7 @@ const faults: readonly Fault<RedisPlace>[] = [
     strike: async (scene) => {
       const { place } = scene
       await place.persists('everysec')
-      // Redis notices a full disk when the last page is full. It checks once a second whether there is room again.
+      // Redis detects a full disk only when the last page fills up, and rechecks once a second.
       await fill(scene, (room) =>
         eventually(async () => (await place.writes()) === room, 'a server that has noticed'),
       )
@@ -260,7 +263,7 @@ const faults: readonly Fault<RedisPlace>[] = [
     name: 'restarted-empty',
     about:
       'the server is killed, and starts again without its data, while somebody holds and others wait',
-    // Only those who ask for the first time in that moment may hold too soon.
+    // Only a client whose first request arrives during the grace period may overlap.
     breaks: LOSES,
     strike: async (scene) => {
       const { workers, place, random } = scene

@@ -1,10 +1,10 @@
-/** Faults of a server's clock. A lease ends only when the clock of the process that asks agrees. */
+/** Faults of the server's clock. A lease expires only if the requesting client's clock agrees. */
 import { sleep } from '../torture/clock.ts'
 import type { Fault, Scene } from '../torture/nemesis.ts'
 import { inside } from '../torture/nemesis.ts'
 
 interface Clocked {
-  /** Set the wall clock of the server forward, or back. */
+  /** Shifts the server's wall clock by `ms`, which may be negative. */
   leap(ms: number): void
 }
 
@@ -15,7 +15,7 @@ async function leap(scene: Scene<Clocked>, ms: number): Promise<void> {
   await inside(scene, async () => {
     workers.note(`the clock of the server leaps by ${ms} ms`)
     place.leap(ms)
-    // The old holder is still inside when the next one could be granted.
+    // Keep the holder in its critical section while a waiter could wrongly be granted the lock.
     await sleep(workers.ttlMs / 4)
   })
 }

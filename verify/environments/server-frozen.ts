@@ -1,4 +1,4 @@
-/** A fault of each server that a test starts: it stands still. */
+/** The fault that pauses a server process. */
 import { sleep } from '../torture/clock.ts'
 import type { Fault } from '../torture/nemesis.ts'
 

@@ -1,6 +1,6 @@
 /**
- * Faults of a process's clocks, for coordinators where each process counts its lease by its own clock. Processes that share a store share a
- * clock.
+ * Clock drift faults, for backends where each process times its lease with its own clock. They do
+ * not apply to `file:`, whose processes share one clock.
  */
 import { sleep } from '../torture/clock.ts'
 import type { Fault, Scene } from '../torture/nemesis.ts'
@@ -8,12 +8,13 @@ import { inside } from '../torture/nemesis.ts'
 import { wasLost } from '../torture/felt.ts'
 import { allNames } from '../torture/workloads.ts'
 
-/** The margin of a lease, a tenth, allows this rate. */
+/** The slowest clock rate that the default safety margin of 10% tolerates. */
 const MARGIN = 0.9
 const [A_LITTLE, MUCH] = [0.95, 0.6]
 
 /**
- * A worker whose clocks run at `rate` takes turns like all others. Then it is frozen while it holds, for a little longer than its lease.
+ * Adds a worker whose clocks run at `rate`, and pauses it while it holds the lock, for slightly
+ * longer than its lease.
  */
 async function slow(scene: Scene, rate: number): Promise<void> {
   const { workers, random } = scene
@@ -24,7 +25,7 @@ async function slow(scene: Scene, rate: number): Promise<void> {
     await sleep(workers.ttlMs * (1.1 + 0.2 * random()))
     slow.worker.continue()
   }
-  // Beyond the margin, its entries end while it still has reason to think that they are alive.
+  // Beyond the margin, the worker's requests expire while it still considers them valid.
   const ended = (): Promise<void> => workers.forgets(allNames(workers.prefix), still)
   await inside(scene, rate < MARGIN ? ended : still, slow)
   await workers.dismiss(slow)

@@ -1,106 +1,125 @@
 ------------------------------ MODULE handover ------------------------------
-(* How a lock goes from one process to the next, when every message can be lost, late or doubled. The first entry of the queue holds. When *)
-(* an entry becomes the first, the server sends a hint to its process, which then asks: only an answer lets it believe that it holds.      *)
-(* queue.tla shows that a holder stops believing before its entry ends. So here, both happen in one step, and there is no clock.           *)
-(* Rules is the set of rules that all keep. Without any one of them, TLC finds a way in which something below the line breaks.             *)
+(* The handover of a lock when any message can be lost, delayed or duplicated. The request at the
+   head of the queue holds the lock. On promotion, the server sends an event to its owner, which
+   then polls: only a reply makes a process a holder.
+
+   queue.tla shows that a holder stops before its request expires. Here both happen in one step,
+   so the model has no clock.
+
+   Rules is the set of rules in force. Without any one of them, TLC finds a violation of a
+   property at the end of this file. *)
 EXTENDS Integers, Sequences, TLC
 
-CONSTANTS Processes, Tries, Faults, Rules
+CONSTANTS Processes, MaxAttempts, Faults, Rules
 
 VARIABLES
-  queue,     \* the owner tokens of the entries, in the order of their arrival
-  messages,  \* all that are on their way: <<kind, token>>
-  process,   \* what each process does, and the number of its try
-  gone,      \* the owner tokens whose release has arrived. The server remembers them for as long as a join may be late
-  tries,     \* how many tries have begun
-  faults     \* how much may still go wrong
-vars == <<queue, messages, process, gone, tries, faults>>
+  queue,      \* the owner tokens of the requests, in FIFO order
+  messages,   \* the messages in flight: <<kind, owner token>>
+  process,    \* the state of each process, and the number of its attempt
+  tombstones, \* the released owner tokens, kept for as long as an acquire can be delayed
+  attempts,   \* the number of attempts started
+  faults      \* the number of faults that may still occur
+vars == <<queue, messages, process, tombstones, attempts, faults>>
 
-Keeps(rule) == rule \in Rules
-(* The owner token of a try: whose it is, and which one. *)
-Token(p) == <<p, IF Keeps("each try has a new token") THEN process[p].try ELSE 1>>
-Owns(p, token) == token = Token(p)
-IsAlive(token) == LET p == token[1] IN Owns(p, token) /\ process[p].does \in {"wait", "hold"}
-Does(p, what) == process' = [process EXCEPT ![p].does = what]
+Enforces(rule) == rule \in Rules
+(* The owner token of an attempt: its process and its number. *)
+OwnerToken(p) == <<p, IF Enforces("each attempt has a new owner token") THEN process[p].attempt
+    ELSE 1>>
+Owns(p, token) == token = OwnerToken(p)
+IsAlive(token) == LET p == token[1] IN Owns(p, token) /\ process[p].state \in {"waiting", "holding"}
+SetState(p, newState) == process' = [process EXCEPT ![p].state = newState]
 Without(token) == SelectSeq(queue, LAMBDA each : each # token)
-Hint(before, after) == IF after # <<>> /\ (before = <<>> \/ Head(before) # Head(after)) THEN {<<"hint", Head(after)>>} ELSE {}
+GrantEvent(before, after) == IF after # <<>> /\ (before = <<>> \/ Head(before) # Head(after))
+    THEN {<<"event", Head(after)>>} ELSE {}
 Fault == faults > 0 /\ faults' = faults - 1
 
 Init ==
-  /\ queue = <<>> /\ messages = {} /\ gone = {} /\ tries = 0 /\ faults = Faults
-  /\ process = [p \in Processes |-> [does |-> "rest", try |-> 1]]
+  /\ queue = <<>> /\ messages = {} /\ tombstones = {} /\ attempts = 0 /\ faults = Faults
+  /\ process = [p \in Processes |-> [state |-> "idle", attempt |-> 1]]
 
-(* Answers to older tries have no effect, because their token is another one. So they are left out. *)
-Begin(p) ==
-  /\ process[p].does = "rest" /\ tries < Tries
-  /\ tries' = tries + 1
-  /\ process' = [process EXCEPT ![p] = [does |-> "wait", try |-> tries']]
-  /\ messages' = {<<"join", Token(p)'>>} \cup
-       {message \in messages : message[1] \in {"join", "leave"} \/ message[2][1] # p \/ message[2] = Token(p)'}
-  /\ UNCHANGED <<queue, gone, faults>>
+(* Starts an attempt. Replies to earlier attempts carry another owner token and have no effect,
+   so they are discarded. *)
+Acquire(p) ==
+  /\ process[p].state = "idle" /\ attempts < MaxAttempts
+  /\ attempts' = attempts + 1
+  /\ process' = [process EXCEPT ![p] = [state |-> "waiting", attempt |-> attempts']]
+  /\ messages' = {<<"acquire", OwnerToken(p)'>>} \cup
+       {message \in messages : message[1] \in {"acquire", "release"} \/ message[2][1] # p \/
+           message[2] = OwnerToken(p)'}
+  /\ UNCHANGED <<queue, tombstones, faults>>
 
-(* A waiter that hears nothing asks again. A join that finds its entry changes nothing. *)
-Ask(p) ==
-  /\ process[p].does = "wait" /\ Keeps("a waiter also asks without a hint")
-  /\ \A message \in messages : message[2] # Token(p)
-  /\ messages' = messages \cup {<<"join", Token(p)>>}
-  /\ UNCHANGED <<queue, process, gone, tries, faults>>
+(* A waiter with no message in flight retries its acquire, which is idempotent. *)
+Poll(p) ==
+  /\ process[p].state = "waiting" /\ Enforces("a waiter polls without an event")
+  /\ \A message \in messages : message[2] # OwnerToken(p)
+  /\ messages' = messages \cup {<<"acquire", OwnerToken(p)>>}
+  /\ UNCHANGED <<queue, process, tombstones, attempts, faults>>
 
 Release(p) ==
-  /\ process[p].does = "hold"
-  /\ Does(p, "rest")
-  /\ messages' = messages \cup {<<"leave", Token(p)>>}
-  /\ UNCHANGED <<queue, gone, tries, faults>>
+  /\ process[p].state = "holding"
+  /\ SetState(p, "idle")
+  /\ messages' = messages \cup {<<"release", OwnerToken(p)>>}
+  /\ UNCHANGED <<queue, tombstones, attempts, faults>>
 
-(* A message arrives. If it is doubled, it will arrive once more. *)
-Arrive(message) ==
+(* Delivers a message. A duplicated message stays in flight. *)
+Deliver(message) ==
   LET token == message[2]
       p == token[1]
-      isThere == \E i \in DOMAIN queue : queue[i] = token
-      whose == IF Keeps("a release names its own entry") \/ queue = <<>> THEN token ELSE Head(queue)
-      isLate == token \in gone /\ Keeps("a join after its release is refused")
-      after == CASE message[1] = "join" /\ ~isThere /\ ~isLate -> Append(queue, token)
-                 [] message[1] = "leave" -> Without(whose)
+      isQueued == \E i \in DOMAIN queue : queue[i] = token
+      target == IF Enforces("a release removes only its own request") \/ queue = <<>> THEN token
+          ELSE Head(queue)
+      isTombstoned == token \in tombstones /\ Enforces("a release leaves a tombstone")
+      after == CASE message[1] = "acquire" /\ ~isQueued /\ ~isTombstoned -> Append(queue, token)
+                 [] message[1] = "release" -> Without(target)
                  [] OTHER -> queue
-      answers == CASE message[1] = "join" /\ after # <<>> /\ Head(after) = token -> {<<"held", token>>}
-                   [] message[1] = "leave" -> Hint(queue, after)
-                   [] message[1] = "hint" /\ Owns(p, token) /\ process[p].does = "wait" -> {<<"join", token>>}
+      replies == CASE message[1] = "acquire" /\ after # <<>> /\ Head(after) = token ->
+                     {<<"held", token>>}
+                   [] message[1] = "release" -> GrantEvent(queue, after)
+                   [] message[1] = "event" /\ Owns(p, token) /\ process[p].state = "waiting" ->
+                       {<<"acquire", token>>}
                    [] OTHER -> {}
-      grants == \/ message[1] = "held" /\ (process[p].does = "wait" \/ ~Keeps("an answer after the release does not count"))
-                \/ message[1] = "hint" /\ process[p].does = "wait" /\ ~Keeps("a hint is no grant")
+      grants == \/ message[1] = "held" /\
+                    (process[p].state = "waiting" \/
+                    ~Enforces("a reply after the release is ignored"))
+                \/ message[1] = "event" /\ process[p].state = "waiting" /\
+                    ~Enforces("an event is not a grant")
   IN
   /\ message \in messages
   /\ queue' = after
-  /\ gone' = IF message[1] = "leave" THEN gone \cup {token} ELSE gone
-  /\ IF grants /\ Owns(p, token) THEN Does(p, "hold") ELSE UNCHANGED process
-  /\ \/ messages' = (messages \ {message}) \cup answers /\ UNCHANGED faults
-     \/ messages' = messages \cup answers /\ Fault
-  /\ UNCHANGED tries
+  /\ tombstones' = IF message[1] = "release" THEN tombstones \cup {token} ELSE tombstones
+  /\ IF grants /\ Owns(p, token) THEN SetState(p, "holding") ELSE UNCHANGED process
+  /\ \/ messages' = (messages \ {message}) \cup replies /\ UNCHANGED faults
+     \/ messages' = messages \cup replies /\ Fault
+  /\ UNCHANGED attempts
 
-Lose(message) == Fault /\ message \in messages /\ messages' = messages \ {message} /\ UNCHANGED <<queue, process, gone, tries>>
+Drop(message) == Fault /\ message \in messages /\ messages' = messages \ {message} /\
+    UNCHANGED <<queue, process, tombstones, attempts>>
 
-(* The lease of an entry ends. Its process has stopped believing, and does not count older answers. *)
-End(token) ==
-  /\ IsAlive(token) \/ Keeps("an entry without an owner ends")
+(* A request expires. Its owner has already stopped, and ignores replies that are still in
+   flight. *)
+Expire(token) ==
+  /\ IsAlive(token) \/ Enforces("an orphaned request expires")
   /\ queue' = Without(token)
-  /\ messages' = (messages \ {<<"held", token>>}) \cup Hint(queue, queue')
+  /\ messages' = (messages \ {<<"held", token>>}) \cup GrantEvent(queue, queue')
   /\ IF IsAlive(token) THEN Fault ELSE UNCHANGED faults
-  /\ IF IsAlive(token) /\ process[token[1]].does = "hold" THEN Does(token[1], "rest") ELSE UNCHANGED process
-  /\ UNCHANGED <<gone, tries>>
+  /\ IF IsAlive(token) /\ process[token[1]].state = "holding" THEN SetState(token[1], "idle")
+      ELSE UNCHANGED process
+  /\ UNCHANGED <<tombstones, attempts>>
 
 Next ==
-  \/ \E p \in Processes : Begin(p) \/ Ask(p) \/ Release(p)
-  \/ \E message \in messages : Arrive(message) \/ Lose(message)
-  \/ \E i \in DOMAIN queue : End(queue[i])
-(* A process that can go on does so, without any luck. *)
+  \/ \E p \in Processes : Acquire(p) \/ Poll(p) \/ Release(p)
+  \/ \E message \in messages : Deliver(message) \/ Drop(message)
+  \/ \E i \in DOMAIN queue : Expire(queue[i])
+(* Weak fairness: a process that can make progress eventually does. *)
 Spec == Init /\ [][Next]_vars
   /\ \A p \in Processes :
-       /\ WF_vars(Ask(p) \/ Release(p) \/ \E message \in messages : message[2][1] = p /\ Arrive(message))
-       /\ WF_vars(\E i \in DOMAIN queue : queue[i][1] = p /\ ~IsAlive(queue[i]) /\ End(queue[i]))
+       /\ WF_vars(Poll(p) \/ Release(p) \/ \E message \in messages :
+           message[2][1] = p /\ Deliver(message))
+       /\ WF_vars(\E i \in DOMAIN queue : queue[i][1] = p /\ ~IsAlive(queue[i]) /\ Expire(queue[i]))
 
 -----------------------------------------------------------------------------
-Holds(p) == process[p].does = "hold"
-OneHolds == \A p, q \in Processes : Holds(p) /\ Holds(q) => p = q
-NoneComesBack == \A i \in DOMAIN queue : queue[i] \notin gone
-NobodyWaitsInVain == \A p \in Processes : process[p].does = "wait" ~> process[p].does # "wait"
+Holds(p) == process[p].state = "holding"
+MutualExclusion == \A p, q \in Processes : Holds(p) /\ Holds(q) => p = q
+NoResurrection == \A i \in DOMAIN queue : queue[i] \notin tombstones
+NoStarvation == \A p \in Processes : process[p].state = "waiting" ~> process[p].state # "waiting"
 =============================================================================

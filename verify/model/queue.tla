@@ -1,152 +1,189 @@
 ------------------------------- MODULE queue -------------------------------
-(* How one server lets processes hold a lock, one after the other. It keeps a queue, and the first entry holds. Each entry has a lease,    *)
-(* and its process asks again and again, which renews it. A process may die, and a request or an answer may take longer than a lease.      *)
-(* One clock may be wrong: that of the server jumps ahead and back, or that of a process is years behind. So a lease ends only when it is  *)
-(* over by two clocks: that of the server, and that of the process that asks.                                                              *)
-(* Rules is the set of rules that all keep. Without any one of them, TLC finds a way in which something below the line breaks.             *)
+(* A lock on a single server. The server keeps a FIFO queue, and the request at its head holds
+   the lock. Each request has a lease, which its process renews. A process may crash, and a
+   command or reply may be delayed for longer than a lease.
+
+   One clock may be wrong: the server clock jumps forward and back, or a client clock is years
+   behind. A lease therefore expires only when both the server clock and the clock of the calling
+   client agree.
+
+   Rules is the set of rules in force. Without any one of them, TLC finds a violation of a
+   property at the end of this file. *)
 EXTENDS Integers, Sequences, TLC
 
-CONSTANTS Processes, Ttl, Drift, Tries, Delays, Rules
+CONSTANTS Processes, Ttl, Drift, MaxAttempts, Delays, Rules
 
 VARIABLES
-  queue,    \* the entries: whose it is, its fencing token, how long its lease is, how much of that is left by the server's clock, and how
-            \* long ago the clock of a process showed what is stored with the lease
-  fence,    \* the newest fencing token
-  process,  \* what each process does, its request, how long ago it sent that, how long it still believes that it holds, how far its clock is
-            \* behind, and how long ago it sent a renewal that it no longer waits for
-  tries,    \* how often processes have joined
-  held,     \* the fencing tokens of all who have believed that they hold, in that order
-  delays,   \* how often time may still pass before everybody has asked and read the answer
-  jumps     \* how much the next jumps of the server's clock may leave of each lease: nothing, or years
-vars == <<queue, fence, process, tries, held, delays, jumps>>
+  queue,        \* the requests: owner, fencing token, TTL, remaining time by the server clock, and
+                \* the age of the client timestamp that is stored with the lease
+  fencingToken, \* the latest fencing token
+  process,      \* for each process: its state, its call in flight and the age of that call, the
+                \* remaining time of its lease, how far its clock is behind, and the age of a
+                \* renewal that it has abandoned
+  attempts,     \* the number of acquisitions started
+  grantHistory, \* the fencing tokens of all holders, in grant order
+  delays,       \* how many more ticks may pass while a call or poll is outstanding
+  jumps         \* the remaining time that future jumps of the server clock may give every lease:
+                \* zero, or years
+vars == <<queue, fencingToken, process, attempts, grantHistory, delays, jumps>>
 
 Years == 100
 LongAgo == 2 * Years + Ttl + Delays
 None == -1
-Keeps(rule) == rule \in Rules
-Less(n) == IF n > 0 THEN n - 1 ELSE 0
+Enforces(rule) == rule \in Rules
+Decrement(n) == IF n > 0 THEN n - 1 ELSE 0
 Max(a, b) == IF a > b THEN a ELSE b
 Min(a, b) == IF a < b THEN a ELSE b
 
 Init ==
-  /\ queue = <<>> /\ fence = 0 /\ tries = 0 /\ held = <<>> /\ delays = Delays
-  /\ \E behind \in {0, Years} :
-       /\ jumps = IF behind = 0 THEN {0, Years} ELSE {}
-       /\ process = [p \in Processes |-> [does |-> "rest", request |-> "none", age |-> 0, fence |-> 0, left |-> 0, old |-> None,
-                                          behind |-> IF p = CHOOSE q \in Processes : TRUE THEN behind ELSE 0]]
+  /\ queue = <<>> /\ fencingToken = 0 /\ attempts = 0 /\ grantHistory = <<>> /\ delays = Delays
+  /\ \E skew \in {0, Years} :
+       /\ jumps = IF skew = 0 THEN {0, Years} ELSE {}
+       /\ process = [p \in Processes |-> [state |-> "idle", call |-> "none", age |-> 0,
+           fencingToken |-> 0, remaining |-> 0, staleAge |-> None,
+                                          skew |-> IF p = CHOOSE q \in Processes :
+                                              TRUE THEN skew ELSE 0]]
 
 Set(p, change) == process' = [process EXCEPT ![p] = change @@ @]
 
-IsUpToDate(it) == it.old = None /\ it.request = "none" /\ (it.does = "wait" => it.age = 0)
+IsSettled(proc) == proc.staleAge = None /\ proc.call = "none" /\
+    (proc.state = "waiting" => proc.age = 0)
 
-(* A time unit passes for everybody. A clock that was set back by years never catches up. *)
+(* One time unit passes on all clocks. A clock that was set back by years never catches up. *)
 Tick ==
-  /\ delays' = IF \A p \in Processes : IsUpToDate(process[p]) THEN delays ELSE delays - 1
+  /\ delays' = IF \A p \in Processes : IsSettled(process[p]) THEN delays ELSE delays - 1
   /\ delays' >= 0
   /\ queue' = [i \in DOMAIN queue |-> [queue[i] EXCEPT
-       !.left = IF @ > Ttl THEN @ ELSE Less(@),
-       !.asked = IF @ % Years = Ttl + Delays THEN @ ELSE @ + 1]]
+       !.remaining = IF @ > Ttl THEN @ ELSE Decrement(@),
+       !.clientAge = IF @ % Years = Ttl + Delays THEN @ ELSE @ + 1]]
   /\ process' = [p \in Processes |-> [process[p] EXCEPT
-       !.left = Less(@),
-       !.age = CASE process[p].request # "none" -> @ + 1 [] process[p].does = "wait" -> 1 [] OTHER -> 0,
-       !.old = IF @ = None THEN None ELSE @ + 1]]
-  /\ UNCHANGED <<fence, tries, held, jumps>>
+       !.remaining = Decrement(@),
+       !.age = CASE process[p].call # "none" -> @ + 1 [] process[p].state = "waiting" ->
+           1 [] OTHER -> 0,
+       !.staleAge = IF @ = None THEN None ELSE @ + 1]]
+  /\ UNCHANGED <<fencingToken, attempts, grantHistory, jumps>>
 
-(* A process joins the queue, or asks again. A holder whose time is over does not ask. One that is not answered asks once more. *)
-Ask(p) ==
-  LET me == process[p]
-      isAgain == me.does = "hold" /\ me.request = "sent" /\ me.age > 0 /\ me.old = None
+(* A process sends an acquire or a renewal. A holder past its deadline does not renew. A holder
+   that gets no reply retries once. *)
+Send(p) ==
+  LET self == process[p]
+      isRetry == self.state = "holding" /\ self.call = "sent" /\ self.age > 0 /\
+          self.staleAge = None
   IN
-  /\ me.request = "none" \/ isAgain
-  /\ \/ me.does = "rest" /\ tries < Tries
-     \/ me.does = "wait" /\ me.age > 0
-     \/ me.does = "hold" /\ me.left > 0
-  /\ tries' = IF me.does = "rest" THEN tries + 1 ELSE tries
-  /\ Set(p, [does |-> IF me.does = "hold" THEN "hold" ELSE "wait", request |-> "sent", age |-> 0,
-             old |-> IF isAgain THEN me.age ELSE me.old])
-  /\ UNCHANGED <<queue, fence, held, delays, jumps>>
+  /\ self.call = "none" \/ isRetry
+  /\ \/ self.state = "idle" /\ attempts < MaxAttempts
+     \/ self.state = "waiting" /\ self.age > 0
+     \/ self.state = "holding" /\ self.remaining > 0
+  /\ attempts' = IF self.state = "idle" THEN attempts + 1 ELSE attempts
+  /\ Set(p, [state |-> IF self.state = "holding" THEN "holding"
+      ELSE "waiting", call |-> "sent", age |-> 0,
+             staleAge |-> IF isRetry THEN self.age ELSE self.staleAge])
+  /\ UNCHANGED <<queue, fencingToken, grantHistory, delays, jumps>>
 
 Release(p) ==
-  /\ process[p].does = "hold"
-  /\ Set(p, [does |-> "leave", request |-> "sent", left |-> 0])
-  /\ UNCHANGED <<queue, fence, tries, held, delays, jumps>>
+  /\ process[p].state = "holding"
+  /\ Set(p, [state |-> "releasing", call |-> "sent", remaining |-> 0])
+  /\ UNCHANGED <<queue, fencingToken, attempts, grantHistory, delays, jumps>>
 
-Die(p) ==
-  /\ process[p].does \in {"wait", "hold"} /\ process[p].request = "none"
-  /\ Set(p, [does |-> "dead", age |-> 0, left |-> 0])
-  /\ UNCHANGED <<queue, fence, tries, held, delays, jumps>>
+Crash(p) ==
+  /\ process[p].state \in {"waiting", "holding"} /\ process[p].call = "none"
+  /\ Set(p, [state |-> "dead", age |-> 0, remaining |-> 0])
+  /\ UNCHANGED <<queue, fencingToken, attempts, grantHistory, delays, jumps>>
 
-(* The queue after a request of p. `asked` says how long ago the clocks showed what the request says. *)
-After(found, p, does, asked, next) ==
-  LET lease(entry, ttl) ==
-        LET isOld == asked > entry.asked /\ Keeps("an old request sets no clock back") IN
-        [entry EXCEPT !.ttl = ttl, !.left = ttl, !.asked = IF isOld THEN @ ELSE asked]
-      checked(entry) ==
-        LET byAsker == IF Keeps("a lease ends when two clocks say so") THEN Max(0, entry.ttl - (entry.asked - asked)) ELSE 0
-            most == IF Keeps("no lease has more left than it is long") THEN entry.ttl ELSE 2 * Years
-            left == Min(most, IF entry.left > 0 THEN entry.left ELSE byAsker)
-        IN CASE left = entry.left -> entry
-             [] entry.left > 0 -> lease(entry, left)
-             [] Keeps("a clock keeps a lease only once") -> [entry EXCEPT !.ttl = left, !.left = left, !.asked = LongAgo]
-             [] OTHER -> [entry EXCEPT !.left = left]
+(* The queue after a command from p. `clientAge` is the age of the client timestamp in the
+   command. *)
+Apply(found, p, state, clientAge, nextToken) ==
+  LET restart(lease, ttl) ==
+        LET isStale == clientAge > lease.clientAge /\
+            Enforces("a stale command does not rewind the client time") IN
+        [lease EXCEPT !.ttl = ttl, !.remaining = ttl, !.clientAge = IF isStale THEN @
+            ELSE clientAge]
+      checked(lease) ==
+        LET byClient == IF Enforces("expiry needs both clocks")
+            THEN Max(0, lease.ttl - (lease.clientAge - clientAge)) ELSE 0
+            limit == IF Enforces("remaining time is capped at the TTL") THEN lease.ttl
+                ELSE 2 * Years
+            remaining == Min(limit, IF lease.remaining > 0 THEN lease.remaining ELSE byClient)
+        IN CASE remaining = lease.remaining -> lease
+             [] lease.remaining > 0 -> restart(lease, remaining)
+             [] Enforces("a client clock extends a lease only once") ->
+                 [lease EXCEPT !.ttl = remaining, !.remaining = remaining, !.clientAge = LongAgo]
+             [] OTHER -> [lease EXCEPT !.remaining = remaining]
       now == [i \in DOMAIN found |-> checked(found[i])]
-      alive == IF Keeps("a request first removes ended entries") THEN SelectSeq(now, LAMBDA entry : entry.left > 0) ELSE now
-      renewed(entry) ==
-        IF entry.of = p /\ (entry.left < Ttl \/ Keeps("a renewal counts even if it adds no time")) THEN lease(entry, Ttl) ELSE entry
-      after == CASE does = "leave" -> SelectSeq(alive, LAMBDA entry : entry.of # p)
-                 [] \E i \in DOMAIN alive : alive[i].of = p -> [i \in DOMAIN alive |-> renewed(alive[i])]
-                 [] does = "wait" -> Append(alive, [of |-> p, fence |-> next, ttl |-> Ttl, left |-> Ttl, asked |-> asked])
+      alive == IF Enforces("a command first prunes expired requests")
+          THEN SelectSeq(now, LAMBDA lease : lease.remaining > 0) ELSE now
+      renewed(lease) ==
+        IF lease.owner = p /\ (lease.remaining < Ttl \/
+            Enforces("a renewal is recorded even if it adds no time")) THEN restart(lease, Ttl)
+            ELSE lease
+      after == CASE state = "releasing" -> SelectSeq(alive, LAMBDA lease : lease.owner # p)
+                 [] \E i \in DOMAIN alive : alive[i].owner = p ->
+                     [i \in DOMAIN alive |-> renewed(alive[i])]
+                 [] state = "waiting" ->
+                     Append(alive, [owner |-> p, fencingToken |-> nextToken, ttl |-> Ttl,
+                     remaining |-> Ttl, clientAge |-> clientAge])
                  [] OTHER -> alive
-      isGranted == after # <<>> /\ found # <<>> /\ Head(after).fence # Head(found).fence
-  IN IF isGranted THEN <<lease(Head(after), Ttl)>> \o Tail(after) ELSE after
+      isGranted == after # <<>> /\ found # <<>> /\
+          Head(after).fencingToken # Head(found).fencingToken
+  IN IF isGranted THEN <<restart(Head(after), Ttl)>> \o Tail(after) ELSE after
 
-(* The server carries out a request. Its clock may have jumped before: once ahead, and once back. If it jumps ahead twice within a lease,  *)
-(* two may hold.                                                                                                                           *)
+(* The server executes a command. Its clock may jump first, at most once forward and once back.
+   Two forward jumps within one lease could cause two holders. *)
 Serve(p) ==
-  LET me == process[p]
-      next == IF Keeps("fencing tokens never begin again") \/ queue # <<>> THEN fence + 1 ELSE 1
+  LET self == process[p]
+      nextToken == IF Enforces("fencing tokens never reset") \/ queue # <<>> THEN fencingToken + 1
+          ELSE 1
   IN
   \E jump \in {None} \cup IF queue = <<>> THEN {} ELSE jumps :
-    LET found == [i \in DOMAIN queue |-> [queue[i] EXCEPT !.left = IF jump = None THEN @ ELSE jump]] IN
+    LET found == [i \in DOMAIN queue |-> [queue[i] EXCEPT !.remaining = IF jump = None THEN @
+        ELSE jump]] IN
     /\ jumps' = jumps \ {jump}
-    /\ \/ /\ me.request = "sent"
-          /\ queue' = After(found, p, me.does, me.age + me.behind, next)
-          /\ fence' = IF \E i \in DOMAIN queue' : queue'[i].fence = next THEN next ELSE fence
-          /\ Set(p, CASE me.does = "leave" -> [does |-> "rest", request |-> "none", age |-> 0]
-                      [] queue' # <<>> /\ Head(queue').of = p -> [request |-> "held", fence |-> Head(queue').fence]
-                      [] OTHER -> [request |-> "none"])
-       \/ /\ me.old # None
-          /\ queue' = After(found, p, "hold", me.old + me.behind, next)
-          /\ Set(p, [old |-> None])
-          /\ UNCHANGED fence
-    /\ UNCHANGED <<tries, held, delays>>
+    /\ \/ /\ self.call = "sent"
+          /\ queue' = Apply(found, p, self.state, self.age + self.skew, nextToken)
+          /\ fencingToken' = IF \E i \in DOMAIN queue' :
+              queue'[i].fencingToken = nextToken THEN nextToken ELSE fencingToken
+          /\ Set(p, CASE self.state = "releasing" -> [state |-> "idle", call |-> "none", age |-> 0]
+                      [] queue' # <<>> /\ Head(queue').owner = p ->
+                          [call |-> "held", fencingToken |-> Head(queue').fencingToken]
+                      [] OTHER -> [call |-> "none"])
+       \/ /\ self.staleAge # None
+          /\ queue' = Apply(found, p, "holding", self.staleAge + self.skew, nextToken)
+          /\ Set(p, [staleAge |-> None])
+          /\ UNCHANGED fencingToken
+    /\ UNCHANGED <<attempts, grantHistory, delays>>
 
-(* The process reads that it holds. By its own clock, the lease ends late by up to Drift. *)
-Read(p) ==
-  LET me == process[p]
-      age == IF Keeps("a lease counts from its request") THEN me.age ELSE 0
-      margin == IF Keeps("a holder stops early, because clocks differ") THEN Drift ELSE 0
+(* A process receives a grant. Its own clock may overestimate the lease by up to Drift. *)
+ReceiveGrant(p) ==
+  LET self == process[p]
+      age == IF Enforces("a lease is timed from the send") THEN self.age ELSE 0
+      margin == IF Enforces("a holder keeps a margin for clock drift") THEN Drift ELSE 0
   IN
-  /\ me.request = "held"
-  /\ \E late \in 0..Drift :
-       LET left == Ttl - margin - age + late IN
-       IF left > 0
-         THEN /\ Set(p, [does |-> "hold", request |-> "none", age |-> 0, fence |-> 0, left |-> Max(left, me.left)])
-              /\ held' = IF me.does = "wait" THEN Append(held, me.fence) ELSE held
-         ELSE Set(p, [request |-> "none", fence |-> 0]) /\ UNCHANGED held
-  /\ UNCHANGED <<queue, fence, tries, delays, jumps>>
+  /\ self.call = "held"
+  /\ \E drift \in 0..Drift :
+       LET remaining == Ttl - margin - age + drift IN
+       IF remaining > 0
+         THEN /\ Set(p, [state |-> "holding", call |-> "none", age |-> 0, fencingToken |-> 0,
+                  remaining |-> Max(remaining, self.remaining)])
+              /\ grantHistory' = IF self.state = "waiting"
+                  THEN Append(grantHistory, self.fencingToken) ELSE grantHistory
+         ELSE Set(p, [call |-> "none", fencingToken |-> 0]) /\ UNCHANGED grantHistory
+  /\ UNCHANGED <<queue, fencingToken, attempts, delays, jumps>>
 
-Next == Tick \/ \E p \in Processes : Ask(p) \/ Release(p) \/ Die(p) \/ Serve(p) \/ Read(p)
-(* Time passes. Each request is answered, each holder releases or dies, and each waiter asks again. *)
+Next == Tick \/ \E p \in Processes : Send(p) \/ Release(p) \/ Crash(p) \/ Serve(p) \/
+    ReceiveGrant(p)
+(* Fairness: time passes, every command gets a reply, every holder releases or crashes, and every
+   waiter polls. *)
 Spec == Init /\ [][Next]_vars /\ WF_vars(Tick)
   /\ \A p \in Processes :
-       /\ []<>(process[p].request = "none" /\ process[p].old = None)
-       /\ []<>(process[p].does # "hold")
-       /\ []<>(process[p].does # "wait" \/ process[p].age = 0)
+       /\ []<>(process[p].call = "none" /\ process[p].staleAge = None)
+       /\ []<>(process[p].state # "holding")
+       /\ []<>(process[p].state # "waiting" \/ process[p].age = 0)
 
 -----------------------------------------------------------------------------
-Holds(p) == process[p].does = "hold" /\ (process[p].left > 0 \/ ~Keeps("a holder looks at its clock"))
-OneHolds == \A p, q \in Processes : Holds(p) /\ Holds(q) => p = q
-FencesGrow == \A i, j \in DOMAIN held : i < j => held[i] < held[j]
-NobodyWaitsInVain == \A p \in Processes : process[p].does = "wait" ~> process[p].does # "wait"
+Holds(p) == process[p].state = "holding" /\
+    (process[p].remaining > 0 \/ ~Enforces("a holder checks its deadline"))
+MutualExclusion == \A p, q \in Processes : Holds(p) /\ Holds(q) => p = q
+FencingTokensIncrease == \A i, j \in DOMAIN grantHistory :
+    i < j => grantHistory[i] < grantHistory[j]
+NoStarvation == \A p \in Processes : process[p].state = "waiting" ~> process[p].state # "waiting"
 =============================================================================

@@ -1,80 +1,86 @@
 ------------------------------ MODULE recovery ------------------------------
-(* The server loses all of its data, so the next client to join is granted the lock. The previous
-   holder must stop before a waiter joins again. Each request is answered at once here;
-   handover.tla models late messages.
-   Rules is the set of rules in force. Without any one of them, TLC finds a violation. *)
+(* The server loses all of its data, so the next acquire is granted immediately. The previous
+   holder must stop before a waiter requeues. Replies are instantaneous here; handover.tla models
+   delayed messages.
+
+   Rules is the set of rules in force. Without any one of them, TLC finds a violation of a
+   property at the end of this file. *)
 EXTENDS Integers, Sequences, TLC
 
 CONSTANTS Processes, Losses, Rules
 
 VARIABLES
-  queue,    \* the processes that have an entry on the server, in FIFO order. The first one holds
-  process,  \* what each process does, and how it relates to the last data loss:
-            \*   "cut"       its connection was closed by the loss, and it has not joined since
-            \*   "requeued"  it was waiting, and has joined again
-            \*   "new"       it has asked for the lock since, unaware of the loss
-  losses    \* how many more times the server may lose its data
+  queue,   \* the processes with a request on the server, in FIFO order. The first one holds
+  process, \* the state of each process, and its relation to the last data loss:
+           \* - "disconnected": the loss closed its connection, and it has not requeued
+           \* - "requeued": it was waiting, and has requeued
+           \* - "new": it started acquiring afterwards, unaware of the loss
+  losses   \* how many more times the server may lose its data
 
-Keeps(rule) == rule \in Rules
-Alike == Permutations(Processes)
-Holds(p) == process[p].does = "hold"
-IsThere(p) == \E i \in DOMAIN queue : queue[i] = p
-MustAsk(p) == Holds(p) /\ process[p].is = "cut"
+Enforces(rule) == rule \in Rules
+ProcessSymmetry == Permutations(Processes)
+Holds(p) == process[p].state = "holding"
+IsQueued(p) == \E i \in DOMAIN queue : queue[i] = p
+MustRenew(p) == Holds(p) /\ process[p].sinceLoss = "disconnected"
 
 Init ==
   /\ queue = <<>> /\ losses = Losses
-  /\ process = [p \in Processes |-> [does |-> "rest", is |-> "new"]]
+  /\ process = [p \in Processes |-> [state |-> "idle", sinceLoss |-> "new"]]
 
-Set(p, does, is) == process' = [process EXCEPT ![p] = [does |-> does, is |-> is]]
+Set(p, state, sinceLoss) ==
+    process' = [process EXCEPT ![p] = [state |-> state, sinceLoss |-> sinceLoss]]
 
 (* The server appends a process to the queue. *)
-Join(p, is) ==
+Enqueue(p, sinceLoss) ==
   /\ queue' = Append(queue, p)
-  /\ Set(p, IF queue = <<>> THEN "hold" ELSE "wait", is)
+  /\ Set(p, IF queue = <<>> THEN "holding" ELSE "waiting", sinceLoss)
   /\ UNCHANGED losses
 
-(* A process wants the lock. Nothing tells it that the server has lost its data. *)
-Come(p) == process[p].does = "rest" /\ Join(p, "new")
+(* A new acquisition, by a process that cannot know of the data loss. *)
+Acquire(p) == process[p].state = "idle" /\ Enqueue(p, "new")
 
-(* A process renews, and its entry is there. *)
-Ask(p) ==
-  /\ IsThere(p)
-  /\ Set(p, IF Head(queue) = p THEN "hold" ELSE "wait", process[p].is)
+(* A renewal that finds its request. *)
+Renew(p) ==
+  /\ IsQueued(p)
+  /\ Set(p, IF Head(queue) = p THEN "holding" ELSE "waiting", process[p].sinceLoss)
   /\ UNCHANGED <<queue, losses>>
 
-(* A holder renews, and its entry is gone, so its lease is lost. *)
-Notice(p) ==
-  /\ Holds(p) /\ ~IsThere(p)
-  /\ Set(p, IF Keeps("a holder whose entry is gone stops") THEN "rest" ELSE "hold", "new")
+(* A holder renews and its request is not found, so its lease is lost. *)
+DetectLoss(p) ==
+  /\ Holds(p) /\ ~IsQueued(p)
+  /\ Set(p, IF Enforces("a holder stops if its request is not found") THEN "idle"
+      ELSE "holding", "new")
   /\ UNCHANGED <<queue, losses>>
 
-(* A waiter renews, and its entry is gone. It joins again after the grace period, by which time
-   every holder that asked at once has its answer. *)
-JoinAnew(p) ==
-  /\ process[p].does = "wait" /\ ~IsThere(p)
-  /\ \/ \A q \in Processes : ~MustAsk(q)
-     \/ ~Keeps("a waiter whose place is gone pauses")
-     \/ ~Keeps("a holder asks at once when its connection ends")
-  /\ Join(p, "requeued")
+(* A waiter renews and its request is not found. It requeues after the grace period, by which
+   time every holder that renewed immediately has its reply. *)
+Requeue(p) ==
+  /\ process[p].state = "waiting" /\ ~IsQueued(p)
+  /\ \/ \A q \in Processes : ~MustRenew(q)
+     \/ ~Enforces("a waiter observes the grace period")
+     \/ ~Enforces("a holder renews immediately on disconnect")
+  /\ Enqueue(p, "requeued")
 
-Leave(p) ==
-  /\ process[p].does # "rest"
+Release(p) ==
+  /\ process[p].state # "idle"
   /\ queue' = SelectSeq(queue, LAMBDA each : each # p)
-  /\ Set(p, "rest", process[p].is)
+  /\ Set(p, "idle", process[p].sinceLoss)
   /\ UNCHANGED losses
 
-(* The server loses all of its data and closes all connections. This does not happen again before
-   all holders have asked. *)
-Lose ==
+(* The server loses all of its data and closes all connections. This does not recur until all
+   holders have renewed. *)
+LoseData ==
   /\ losses > 0 /\ losses' = losses - 1
-  /\ \A p \in Processes : ~MustAsk(p)
+  /\ \A p \in Processes : ~MustRenew(p)
   /\ queue' = <<>>
-  /\ process' = [p \in Processes |-> [process[p] EXCEPT !.is = "cut"]]
+  /\ process' = [p \in Processes |-> [process[p] EXCEPT !.sinceLoss = "disconnected"]]
 
-Next == Lose \/ \E p \in Processes : Come(p) \/ Ask(p) \/ Notice(p) \/ JoinAnew(p) \/ Leave(p)
+Next == LoseData \/ \E p \in Processes :
+    Acquire(p) \/ Renew(p) \/ DetectLoss(p) \/ Requeue(p) \/ Release(p)
 
 -----------------------------------------------------------------------------
-(* The only overlap: a new client joins before the previous holder has noticed the loss. *)
-OneHolds == \A p, q \in Processes :
-  Holds(p) /\ Holds(q) => p = q \/ {process[p].is, process[q].is} = {"new", "cut"}
+(* The only permitted overlap: a new client acquires before the previous holder detects the loss. *)
+MutualExclusion == \A p, q \in Processes :
+  Holds(p) /\ Holds(q) => p = q \/ {process[p].sinceLoss, process[q].sinceLoss} = {"new",
+      "disconnected"}
 =============================================================================

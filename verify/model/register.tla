@@ -1,130 +1,145 @@
 ------------------------------ MODULE register ------------------------------
-(* How src/backends/cas locks: processes share one document. Each reads it, and writes it if nobody has written it since.             *)
-(* A write may arrive late, and its answer may be lost. A process may read the store's clock ahead of the time by up to Differ, and that   *)
-(* clock may jump ahead. As in queue.tla, a lease ends only when it is over by two clocks: that of the store, and that of the reader.      *)
-(* Rules is the set of rules that the processes keep. With all of them, all invariants hold. Without any one of them, TLC finds a way      *)
-(* in which an invariant breaks. check.mjs runs all of these.                                                                              *)
+(* The protocol of src/backends/cas: processes share one document, which they update with
+   compare-and-swap. A write may be delayed, and its reply may be lost. A reading of the store
+   clock may be up to MaxSkew ahead, and that clock may jump forward. As in queue.tla, a lease
+   expires only when both the store clock and the clock of the reader agree.
+
+   Rules is the set of rules in force. Without any one of them, TLC finds a violation of a
+   property at the end of this file. *)
 EXTENDS Integers, FiniteSets, TLC
 
-CONSTANTS Processes, Ttl, Differ, End, Tries, Writes, Rules
+CONSTANTS Processes, Ttl, MaxSkew, MaxTime, MaxAttempts, Writes, Rules
 
 VARIABLES
-  now,       \* the time
-  jumped,    \* how far the store's clock has jumped ahead
-  document,  \* the version, the holder, how long its lease is, when that ends by the store's clock, and what the writer's clock showed
-  writes,    \* the writes that are on their way
-  process,   \* what each process does, and until when it believes that it holds
-  left       \* the entries whose release was answered
+  now,      \* the true time
+  jumped,   \* how far the store clock has jumped forward
+  document, \* the version, the holder, its TTL, its expiry by the store clock, and the client time
+            \* of the writer
+  writes,   \* the writes in flight
+  process,  \* the state of each process, and the deadline of its lease
+  released  \* the requests whose release was acknowledged
 
-Nobody == <<>>
-Keeps(rule) == rule \in Rules
-Length == Ttl + IF Keeps("a lease lasts longer than its holder thinks") THEN Differ ELSE 0
+NoHolder == <<>>
+Enforces(rule) == rule \in Rules
+StoredTtl == Ttl + IF Enforces("the stored TTL includes the clock skew") THEN MaxSkew ELSE 0
 Max(a, b) == IF a > b THEN a ELSE b
 Min(a, b) == IF a < b THEN a ELSE b
-Rest == [at |-> "rest", does |-> "nothing", began |-> 0]
-Free == [holder |-> Nobody, ttl |-> 0, ends |-> 0, asked |-> 0]
+Idle == [step |-> "idle", op |-> "nothing", startedAt |-> 0]
+Free == [holder |-> NoHolder, ttl |-> 0, expiresAt |-> 0, clientTime |-> 0]
 
 Init ==
   /\ now = 0 /\ jumped = 0
   /\ document = [version |-> 0] @@ Free
   /\ writes = {}
-  /\ left = {}
-  /\ process = [p \in Processes |-> [phase |-> "out", try |-> 0, until |-> 0] @@ Rest]
+  /\ released = {}
+  /\ process = [p \in Processes |-> [phase |-> "out", attempt |-> 0, until |-> 0] @@ Idle]
 
 Set(p, change) == process' = [process EXCEPT ![p] = change @@ process[p]]
 
 Tick ==
-  /\ now < End /\ now' = now + 1
+  /\ now < MaxTime /\ now' = now + 1
   /\ process' = [p \in Processes |-> [process[p] EXCEPT !.until = IF @ > now' THEN @ ELSE 0]]
-  /\ UNCHANGED <<jumped, document, writes, left>>
+  /\ UNCHANGED <<jumped, document, writes, released>>
 
-(* A process calls a command. After a lock or a release without an answer, it must release before it locks again. *)
+(* A process starts a command. After an acquire or release timed out, it must release before it
+   acquires again. *)
 Begin(p) ==
-  LET me == process[p] IN
-  /\ me.at = "rest"
-  /\ \/ /\ me.phase = "out" /\ me.try < Tries
-        /\ Set(p, [at |-> "read", does |-> "lock", phase |-> "in", try |-> me.try + 1, began |-> now])
-     \/ /\ me.phase = "in" /\ me.until > now
-        /\ Set(p, [at |-> "read", does |-> "renew", began |-> now])
-     \/ /\ me.phase \in {"in", "leaving"}
-        /\ Set(p, [at |-> "read", does |-> "release", phase |-> "leaving", until |-> 0])
-  /\ UNCHANGED <<now, jumped, document, writes, left>>
+  LET self == process[p] IN
+  /\ self.step = "idle"
+  /\ \/ /\ self.phase = "out" /\ self.attempt < MaxAttempts
+        /\ Set(p, [step |-> "read", op |-> "acquire", phase |-> "in", attempt |-> self.attempt + 1,
+            startedAt |-> now])
+     \/ /\ self.phase = "in" /\ self.until > now
+        /\ Set(p, [step |-> "read", op |-> "renew", startedAt |-> now])
+     \/ /\ self.phase \in {"in", "releasing"}
+        /\ Set(p, [step |-> "read", op |-> "release", phase |-> "releasing", until |-> 0])
+  /\ UNCHANGED <<now, jumped, document, writes, released>>
 
-(* The lease in the document, for a process that reads these clocks. *)
-Found(store, own) ==
-  LET rest == Min(document.ttl, document.ttl - (own - document.asked)) IN
-  CASE document.ends > store -> document
-    [] rest > 0 /\ Keeps("a lease ends when two clocks say so") -> [ttl |-> rest, ends |-> store + rest, asked |-> -Length] @@ document
+(* The lease in the document, as judged with these two clock readings. *)
+CurrentLease(storeNow, clientNow) ==
+  LET remaining == Min(document.ttl, document.ttl - (clientNow - document.clientTime)) IN
+  CASE document.expiresAt > storeNow -> document
+    [] remaining > 0 /\ Enforces("expiry needs both clocks") ->
+        [ttl |-> remaining, expiresAt |-> storeNow + remaining, clientTime |-> -StoredTtl] @@
+        document
     [] OTHER -> Free
 
-(* A process reads the document and the store's clock, after its own clock. It sends the write that follows, or knows the answer already.  *)
+(* A process reads the document and the store clock, after its own clock. It then either sends a
+   write or already has its result. *)
 Read(p) ==
-  LET me == process[p]
-      entry == <<p, me.try>>
-      end(change) == Set(p, change @@ Rest) /\ UNCHANGED <<writes, left>>
+  LET self == process[p]
+      request == <<p, self.attempt>>
+      finish(change) == Set(p, change @@ Idle) /\ UNCHANGED <<writes, released>>
   IN
-  /\ me.at = "read"
-  /\ jumped' \in IF document.holder = Nobody THEN {jumped} ELSE {jumped, Length}
-  /\ \E store \in (now + jumped')..(now + jumped' + Differ) :
-       LET found == Found(store, me.began)
-           isMine == found.holder = entry
-           mine == [holder |-> entry, ttl |-> Length, ends |-> store + Length, asked |-> Max(me.began, IF isMine THEN found.asked ELSE 0)]
-           send(text) ==
-             /\ writes' = writes \cup {[from |-> p, replaces |-> document.version, heard |-> TRUE,
-                                        text |-> [key \in DOMAIN Free |-> text[key]]]}
-             /\ Set(p, [at |-> "write"])
-             /\ UNCHANGED left
-       IN CASE me.does = "lock" /\ (isMine \/ found.holder = Nobody) -> send(mine)
-            [] me.does = "lock" -> end([phase |-> "out"])
-            [] me.does = "renew" /\ isMine /\ ~Keeps("a renewal is written") -> end([until |-> me.began + Ttl])
-            [] me.does = "renew" /\ isMine -> send(mine)
-            [] me.does = "renew" -> end([until |-> 0, phase |-> "leaving"])
+  /\ self.step = "read"
+  /\ jumped' \in IF document.holder = NoHolder THEN {jumped} ELSE {jumped, StoredTtl}
+  /\ \E storeNow \in (now + jumped')..(now + jumped' + MaxSkew) :
+       LET found == CurrentLease(storeNow, self.startedAt)
+           isMine == found.holder = request
+           mine == [holder |-> request, ttl |-> StoredTtl, expiresAt |-> storeNow + StoredTtl,
+               clientTime |-> Max(self.startedAt, IF isMine THEN found.clientTime ELSE 0)]
+           send(value) ==
+             /\ writes' = writes \cup {[from |-> p, expectedVersion |-> document.version,
+                 isAwaited |-> TRUE,
+                                        value |-> [key \in DOMAIN Free |-> value[key]]]}
+             /\ Set(p, [step |-> "write"])
+             /\ UNCHANGED released
+       IN CASE self.op = "acquire" /\ (isMine \/ found.holder = NoHolder) -> send(mine)
+            [] self.op = "acquire" -> finish([phase |-> "out"])
+            [] self.op = "renew" /\ isMine /\ ~Enforces("a renewal is written") ->
+                finish([until |-> self.startedAt + Ttl])
+            [] self.op = "renew" /\ isMine -> send(mine)
+            [] self.op = "renew" -> finish([until |-> 0, phase |-> "releasing"])
             [] isMine -> send(Free)
-            [] Keeps("a release that finds nothing is written") -> send(found)
-            [] OTHER -> /\ Set(p, [phase |-> "out"] @@ Rest)
-                        /\ left' = left \cup {entry}
+            [] Enforces("a release that finds nothing is written") -> send(found)
+            [] OTHER -> /\ Set(p, [phase |-> "out"] @@ Idle)
+                        /\ released' = released \cup {request}
                         /\ UNCHANGED writes
   /\ UNCHANGED <<now, document>>
 
-(* A write reaches the store. If it is refused, its process begins again. *)
-Arrive(w) ==
-  LET isNext == document.version = w.replaces \/ ~Keeps("a write needs the version that was read") IN
-  /\ document' = IF isNext THEN [version |-> document.version + 1] @@ w.text ELSE document
+(* A write reaches the store. On a write conflict, its process reads again. *)
+CompareAndSet(w) ==
+  LET matches == document.version = w.expectedVersion \/
+      ~Enforces("a write compares the version") IN
+  /\ document' = IF matches THEN [version |-> document.version + 1] @@ w.value ELSE document
   /\ writes' = writes \ {w}
-  /\ IF w.heard THEN Set(w.from, [at |-> IF isNext THEN "won" ELSE "read"]) ELSE UNCHANGED process
-  /\ UNCHANGED <<now, jumped, left>>
+  /\ IF w.isAwaited THEN Set(w.from, [step |-> IF matches THEN "written" ELSE "read"])
+      ELSE UNCHANGED process
+  /\ UNCHANGED <<now, jumped, released>>
 
-Answer(p) ==
-  LET me == process[p] IN
-  /\ me.at = "won"
-  /\ IF me.does = "release"
-       THEN Set(p, [phase |-> "out"] @@ Rest) /\ left' = left \cup {<<p, me.try>>}
-       ELSE /\ Set(p, [until |-> (IF Keeps("a lease counts from its call") THEN me.began ELSE now) + Ttl] @@ Rest)
-            /\ UNCHANGED left
+ReceiveReply(p) ==
+  LET self == process[p] IN
+  /\ self.step = "written"
+  /\ IF self.op = "release"
+       THEN Set(p, [phase |-> "out"] @@ Idle) /\ released' = released \cup {<<p, self.attempt>>}
+       ELSE /\ Set(p, [until |-> (IF Enforces("a lease is timed from the call") THEN self.startedAt
+                ELSE now) + Ttl] @@ Idle)
+            /\ UNCHANGED released
   /\ UNCHANGED <<now, jumped, document, writes>>
 
-(* No answer comes in time. The write may still arrive. *)
-GiveUp(p) ==
-  LET me == process[p] IN
-  /\ me.at \in {"write", "won"}
-  /\ writes' = {IF w.from = p THEN [w EXCEPT !.heard = FALSE] ELSE w : w \in writes}
-  /\ Set(p, [phase |-> IF me.does = "renew" THEN "in" ELSE "leaving"] @@ Rest)
-  /\ UNCHANGED <<now, jumped, document, left>>
+(* A command times out. Its write may still be in flight. *)
+TimeOut(p) ==
+  LET self == process[p] IN
+  /\ self.step \in {"write", "written"}
+  /\ writes' = {IF w.from = p THEN [w EXCEPT !.isAwaited = FALSE] ELSE w : w \in writes}
+  /\ Set(p, [phase |-> IF self.op = "renew" THEN "in" ELSE "releasing"] @@ Idle)
+  /\ UNCHANGED <<now, jumped, document, released>>
 
 Next ==
   \/ Tick
-  \/ \E p \in Processes : Begin(p) \/ Read(p) \/ Answer(p) \/ GiveUp(p)
-  \/ \E w \in writes : Arrive(w)
+  \/ \E p \in Processes : Begin(p) \/ Read(p) \/ ReceiveReply(p) \/ TimeOut(p)
+  \/ \E w \in writes : CompareAndSet(w)
 
-(* A process may try for ever. TLC looks at so many writes. *)
-Alike == Permutations(Processes)
-Small == document.version <= Writes /\ Cardinality(writes) <= 2
+(* A process may retry forever, so TLC needs a bound on the number of writes. *)
+ProcessSymmetry == Permutations(Processes)
+StateConstraint == document.version <= Writes /\ Cardinality(writes) <= 2
 
 -----------------------------------------------------------------------------
-OneHolds == \A p, q \in Processes : process[p].until > now /\ process[q].until > now => p = q
-(* Until a clock jumps, a lease lasts for as long as its holder thinks, by each of the two. So then one of them is enough. *)
-NoneEndsEarly == \A p \in Processes :
-  jumped = 0 /\ process[p].until > now /\ document.holder = <<p, process[p].try>> =>
-    Min(document.ends, document.asked + document.ttl) >= process[p].until + Differ
-NoneComesBack == document.holder \notin left
+MutualExclusion == \A p, q \in Processes : process[p].until > now /\ process[q].until > now => p = q
+(* Until a clock jumps, the stored lease outlasts the deadline of its holder by each of the two
+   clocks, so either clock alone is sufficient. *)
+NoEarlyExpiry == \A p \in Processes :
+  jumped = 0 /\ process[p].until > now /\ document.holder = <<p, process[p].attempt>> =>
+    Min(document.expiresAt, document.clientTime + document.ttl) >= process[p].until + MaxSkew
+NoResurrection == document.holder \notin released
 =============================================================================

@@ -1,89 +1,108 @@
 ------------------------------ MODULE segments ------------------------------
-(* How the processes of a `file:` store agree on one log. They append lines to the newest file, a segment. When it is long, somebody seals *)
-(* it, and anybody may make the next one. Each step is one system call. A process may stand still before any step, for as long as it likes. *)
-(* Rules is the set of rules that all keep. Without any one of them, TLC finds a way in which something below the line breaks.            *)
+(* How the processes of a `file:` store agree on one log. They append lines to the newest file,
+   called a segment. When it is full, one process seals it, and any process may create the next
+   one. Each step is one system call, and a process may be paused indefinitely before any step.
+
+   Rules is the set of rules in force. Without any one of them, TLC finds a violation of a
+   property at the end of this file. *)
 EXTENDS Integers, Sequences, TLC
 
 CONSTANTS Processes, Segments, Holders, Rules
 
 VARIABLES
-  file,     \* all files, also those that have lost their name: number, whether the name is there, whether it is sealed, and what its lines say
-  process,  \* the next step of each process, the file that it has open, a number, and the fencing token with which it believes that it holds
-  held      \* all fencing tokens that somebody has got, in that order
-vars == <<file, process, held>>
+  file,         \* all files, including unlinked ones: the segment number, whether it is linked,
+                \* whether it is sealed, and the lock state in its lines
+  process,      \* for each process: its next step, its open file, a segment number, and the
+                \* fencing token with which it holds the lock
+  grantHistory  \* all fencing tokens that were granted, in order
+vars == <<file, process, grantHistory>>
 
-Keeps(rule) == rule \in Rules
-Alike == Permutations(Processes)
-Nobody == "nobody"
-Named == {i \in DOMAIN file : file[i].isNamed}
-Newest == IF Named = {} THEN 0 ELSE CHOOSE n \in {file[i].number : i \in Named} : \A i \in Named : file[i].number <= n
+Enforces(rule) == rule \in Rules
+ProcessSymmetry == Permutations(Processes)
+NoHolder == "nobody"
+Linked == {i \in DOMAIN file : file[i].isLinked}
+Newest == IF Linked = {} THEN 0 ELSE CHOOSE n \in {file[i].number : i \in Linked} :
+    \A i \in Linked : file[i].number <= n
 
 Init ==
-  /\ file = <<>> /\ held = <<>>
-  /\ process = [p \in Processes |-> [next |-> "look", at |-> 0, number |-> 0, fence |-> 0]]
+  /\ file = <<>> /\ grantHistory = <<>>
+  /\ process = [p \in Processes |-> [next |-> "list", openFile |-> 0, number |-> 0,
+      fencingToken |-> 0]]
 
-Does(p, step, change) == process[p].next = step /\ process' = [process EXCEPT ![p] = change @@ @]
+Step(p, step, change) == process[p].next = step /\ process' = [process EXCEPT ![p] = change @@ @]
 
-Look(p) ==
-  /\ Does(p, "look", IF Newest = 0 THEN [next |-> "make", number |-> 1, at |-> 0] ELSE [next |-> "open", number |-> Newest, at |-> 0])
-  /\ UNCHANGED <<file, held>>
+List(p) ==
+  /\ Step(p, "list", IF Newest = 0 THEN [next |-> "create", number |-> 1, openFile |-> 0]
+      ELSE [next |-> "open", number |-> Newest, openFile |-> 0])
+  /\ UNCHANGED <<file, grantHistory>>
 
 Open(p) ==
-  LET found == {i \in Named : file[i].number = process[p].number}
-      next == IF Keeps("an opened segment must still be the newest") THEN "check" ELSE "use"
+  LET found == {i \in Linked : file[i].number = process[p].number}
+      next == IF Enforces("an opened segment must still be the newest") THEN "check" ELSE "use"
   IN
-  /\ Does(p, "open", IF found = {} THEN [next |-> "look"] ELSE [next |-> next, at |-> CHOOSE i \in found : TRUE])
-  /\ UNCHANGED <<file, held>>
+  /\ Step(p, "open", IF found = {} THEN [next |-> "list"]
+      ELSE [next |-> next, openFile |-> CHOOSE i \in found : TRUE])
+  /\ UNCHANGED <<file, grantHistory>>
 
-Check(p) == Does(p, "check", [next |-> IF Newest = process[p].number THEN "use" ELSE "look"]) /\ UNCHANGED <<file, held>>
+Check(p) == Step(p, "check", [next |-> IF Newest = process[p].number THEN "use" ELSE "list"]) /\
+    UNCHANGED <<file, grantHistory>>
 
-Opened(p) == file[process[p].at]
+Opened(p) == file[process[p].openFile]
 
-Join(p) ==
-  LET fence == Opened(p).last + 1 IN
-  /\ Does(p, "use", [fence |-> fence])
-  /\ process[p].fence = 0 /\ Opened(p).holder = Nobody
-  /\ ~Opened(p).isSealed \/ ~Keeps("a line behind the seal does not count")
-  /\ held' = Append(held, fence)
-  /\ file' = IF Opened(p).isSealed THEN file ELSE [file EXCEPT ![process[p].at] = [last |-> fence, holder |-> p] @@ @]
+Acquire(p) ==
+  LET fencingToken == Opened(p).lastToken + 1 IN
+  /\ Step(p, "use", [fencingToken |-> fencingToken])
+  /\ process[p].fencingToken = 0 /\ Opened(p).holder = NoHolder
+  /\ ~Opened(p).isSealed \/ ~Enforces("a line after the seal is ignored")
+  /\ grantHistory' = Append(grantHistory, fencingToken)
+  /\ file' = IF Opened(p).isSealed THEN file
+      ELSE [file EXCEPT ![process[p].openFile] = [lastToken |-> fencingToken, holder |-> p] @@ @]
 
-Leave(p) ==
-  /\ Does(p, "use", [fence |-> 0])
-  /\ process[p].fence > 0 /\ ~Opened(p).isSealed
-  /\ file' = [file EXCEPT ![process[p].at].holder = Nobody]
-  /\ UNCHANGED held
+Release(p) ==
+  /\ Step(p, "use", [fencingToken |-> 0])
+  /\ process[p].fencingToken > 0 /\ ~Opened(p).isSealed
+  /\ file' = [file EXCEPT ![process[p].openFile].holder = NoHolder]
+  /\ UNCHANGED grantHistory
 
-(* The segment is long, or another process has sealed it. *)
+(* The segment is full, or another process has sealed it. *)
 Seal(p) ==
-  /\ Does(p, "use", [next |-> "make", number |-> process[p].number + 1])
-  /\ file' = [file EXCEPT ![process[p].at].isSealed = Keeps("a segment ends with a seal")]
-  /\ UNCHANGED held
+  /\ Step(p, "use", [next |-> "create", number |-> process[p].number + 1])
+  /\ file' = [file EXCEPT ![process[p].openFile].isSealed = Enforces("a segment ends with a seal")]
+  /\ UNCHANGED grantHistory
 
-(* The next segment begins with what the last one says. *)
-Make(p) ==
-  LET me == process[p]
-      before == IF me.at = 0 THEN [last |-> 0, holder |-> Nobody] ELSE [last |-> Opened(p).last, holder |-> Opened(p).holder]
-      isThere == \E i \in Named : file[i].number = me.number
-      others == [i \in DOMAIN file |-> [file[i] EXCEPT !.isNamed = @ /\ file[i].number # me.number]]
-      made == [number |-> me.number, isNamed |-> TRUE, isSealed |-> FALSE] @@
-        IF Keeps("a new segment appears complete") THEN before ELSE [last |-> 0, holder |-> Nobody]
+(* The next segment starts with a snapshot of the previous one. *)
+Create(p) ==
+  LET self == process[p]
+      before == IF self.openFile = 0 THEN [lastToken |-> 0, holder |-> NoHolder]
+          ELSE [lastToken |-> Opened(p).lastToken, holder |-> Opened(p).holder]
+      exists == \E i \in Linked : file[i].number = self.number
+      others == [i \in DOMAIN file |-> [file[i] EXCEPT !.isLinked = @ /\
+          file[i].number # self.number]]
+      created == [number |-> self.number, isLinked |-> TRUE, isSealed |-> FALSE] @@
+        IF Enforces("a new segment appears atomically") THEN before
+            ELSE [lastToken |-> 0, holder |-> NoHolder]
   IN
-  /\ Does(p, "make", [next |-> "remove"])
-  /\ file' = IF isThere /\ Keeps("a new segment replaces none") THEN file ELSE Append(others, made)
-  /\ UNCHANGED held
+  /\ Step(p, "create", [next |-> "remove"])
+  /\ file' = IF exists /\ Enforces("a new segment never overwrites another") THEN file
+      ELSE Append(others, created)
+  /\ UNCHANGED grantHistory
 
 Remove(p) ==
-  /\ Does(p, "remove", [next |-> "look"])
-  /\ file' = [i \in DOMAIN file |-> [file[i] EXCEPT !.isNamed = @ /\ file[i].number >= process[p].number]]
-  /\ UNCHANGED held
+  /\ Step(p, "remove", [next |-> "list"])
+  /\ file' = [i \in DOMAIN file |-> [file[i] EXCEPT !.isLinked = @ /\
+      file[i].number >= process[p].number]]
+  /\ UNCHANGED grantHistory
 
-Next == \E p \in Processes : Look(p) \/ Open(p) \/ Check(p) \/ Join(p) \/ Leave(p) \/ Seal(p) \/ Make(p) \/ Remove(p)
+Next == \E p \in Processes : List(p) \/ Open(p) \/ Check(p) \/ Acquire(p) \/ Release(p) \/
+    Seal(p) \/ Create(p) \/ Remove(p)
 Spec == Init /\ [][Next]_vars
 
-(* TLC looks at so many segments and holders. *)
-Small == Newest <= Segments /\ Len(file) <= Segments + 1 /\ Len(held) <= Holders
+(* Bounds the numbers of segments and holders that TLC explores. *)
+StateConstraint == Newest <= Segments /\ Len(file) <= Segments + 1 /\ Len(grantHistory) <= Holders
 
 -----------------------------------------------------------------------------
-OneHolds == \A p, q \in Processes : process[p].fence > 0 /\ process[q].fence > 0 => p = q
-FencesGrow == \A i, j \in DOMAIN held : i < j => held[i] < held[j]
+MutualExclusion == \A p, q \in Processes :
+    process[p].fencingToken > 0 /\ process[q].fencingToken > 0 => p = q
+FencingTokensIncrease == \A i, j \in DOMAIN grantHistory :
+    i < j => grantHistory[i] < grantHistory[j]
 =============================================================================

@@ -1,4 +1,4 @@
-/** The time in a history that several processes write: all of them read the monotonic clock of the machine. */
+/** The clock of multi-process histories: the host's monotonic clock, which all processes share. */
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import type { Event } from '../history.ts'
 
@@ -7,7 +7,11 @@ export function machineNow(): number {
   return realRuntime.monotonicMs()
 }
 
-/** The same event on the machine's clock. @param machineTime converts from the clock of the event's process */
+/**
+ * Converts an event's timestamps to the host's clock.
+ *
+ * @param machineTime - Converts from the clock of the process that recorded the event.
+ */
 export function onMachineTime(event: Event, machineTime: (at: number) => number): Event {
   const until = 'until' in event ? { until: machineTime(event.until) } : {}
   return { ...event, at: machineTime(event.at), ...until }
@@ -18,9 +22,9 @@ export function sleep(ms: number): Promise<void> {
 }
 
 /**
- * Wait for a condition that must become true. The time limit is long, because it must also fit slow machines.
+ * Polls until `check` returns true. The default timeout is long, to allow for slow machines.
  *
- * @throws Error that says `what` has not come
+ * @throws Error that names `what`, on timeout.
  */
 export async function until(
   check: () => boolean | Promise<boolean>,
@@ -33,7 +37,7 @@ export async function until(
   throw new Error(`${what} has not come within ${withinMs} ms: ${check.toString()}`)
 }
 
-/** Like `until`, for many conditions at once. It checks less often, so that the workers get the processor. */
+/** Like `until`, but polls less often, so that many concurrent waits do not starve the workers. */
 export function eventually(check: () => boolean | Promise<boolean>, what: string): Promise<void> {
   return until(check, what, 60_000, 20)
 }

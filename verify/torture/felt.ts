@@ -1,4 +1,4 @@
-/** Signs in the history that a process felt a fault. A fault that no process felt proves nothing. */
+/** Predicates that detect whether a fault affected a process. If it did not, it proves nothing. */
 import type { History, Hold } from '../history.ts'
 
 export function wasLost(history: History): boolean {
@@ -9,7 +9,9 @@ export function wasPaused({ pauses }: History): boolean {
   return pauses.size > 0
 }
 
-/** A guarded register refused a holder that came too late. Holders that came late on purpose do not count. */
+/**
+ * Whether a fenced register rejected a stale write. Deliberate writes after release do not count.
+ */
 export function wasRefused({ events, holds }: History): boolean {
   return events.some(
     (event) =>
@@ -20,7 +22,7 @@ export function wasRefused({ events, holds }: History): boolean {
   )
 }
 
-/** A request failed with one of these codes. */
+/** Returns a predicate for whether any acquisition failed with one of these codes. */
 export function askedInVain(...codes: readonly string[]): (history: History) => boolean {
   return (history) =>
     someHold(history, ({ gaveUp }) => gaveUp !== undefined && codes.includes(gaveUp.code))
@@ -40,7 +42,7 @@ export function diedWaiting(history: History): boolean {
   )
 }
 
-/** A worker held or waited when a fault struck. */
+/** Whether any worker was holding or waiting when a fault was injected. */
 export function wasStruck({ events, holds }: History): boolean {
   const strikes = events.filter(({ kind }) => kind === 'fault')
   return [...holds.values()].some(({ ask, released, lost, gaveUp }) => {

@@ -2,7 +2,7 @@
 import type { Line } from './workers.ts'
 import { Cable } from './wire.ts'
 
-/** @param url the address of servers that the trial has started */
+/** @param url - The URL of servers that the trial has started on the loopback interface. */
 export async function lineTo(url: string): Promise<Line & { readonly wire: Cable }> {
   const wire = await Cable.start(
     [...url.matchAll(/127\.0\.0\.1:(\d+)/g)].map(([, port]) => Number(port)),

@@ -1,4 +1,4 @@
-/** Looks at the queues again and again, as an operator does, and records who stands in them. */
+/** Polls the queues with `inspect`, as an operator would, and records their requests. */
 import type { ConnectOptions } from '../../src/config.ts'
 import { connect } from '../../src/connect.ts'
 import type { Seen } from '../history.ts'
@@ -34,7 +34,7 @@ export class Looks {
     for (; !this.#isOver; await sleep(EVERY_MS)) {
       const at = machineNow()
       const queues = Promise.all(names.map((name) => locks.inspect(name)))
-      // While the server is down, there is nothing to see.
+      // `inspect` fails while the server is down. Skip this poll.
       for (const queue of await queues.catch(() => []))
         for (const { fencingToken, owner, retained } of [
           ...(queue?.holders ?? []),

@@ -1,9 +1,9 @@
 /**
- * Faults of processes and connections. They leave the server alone, so they can strike at any server, also at one that others use.
- * Faults of servers are in `arenas/`.
+ * Process and network faults. They do not touch the server, so they work with any server, even a
+ * shared one. Server faults are in `environments/`.
  *
- * Each fault strikes once and then repairs the damage. Meanwhile the other workers take turns at the same names. A fault must be
- * visible in the history: a fault that no process felt proves nothing.
+ * Each `strike` injects its fault once and then heals it, while the other workers contend for the
+ * same names. The effect must be visible in the history, or the trial proves nothing.
  */
 import type { History } from '../history.ts'
 import { sleep } from './clock.ts'
@@ -14,10 +14,10 @@ import { pick } from './random.ts'
 import type { Came } from './player.ts'
 import { allNames, exclusiveNames } from './workloads.ts'
 
-/** A condition that some faults need and that not every server or machine meets, such as a connection that can be cut. */
+/** A prerequisite of a fault that not every server or machine meets. `wire` is a proxy. */
 export type Need = 'wire' | 'clock' | 'small disk' | 'time namespace'
 
-/** The tools of a fault. `place` is the server, for faults of that kind of server. */
+/** The context of a fault. `place` is the running server, for server-specific faults. */
 export interface Scene<P = unknown> {
   readonly workers: Workers
   readonly random: Random
@@ -29,22 +29,25 @@ export interface Fault<P = unknown> {
   readonly name: string
   /** A sentence about the fault. */
   readonly about: string
-  /** The assumption of exclusion that it breaks. */
+  /** The assumption behind mutual exclusion that this fault breaks, if any. */
   readonly breaks?: string
   readonly needs?: Need | undefined
   readonly strike: (scene: Scene<P>) => Promise<void>
-  /** Whether the history shows that a process felt it. Default: a worker held or waited when it struck. */
+  /**
+   * Whether the history shows the fault's effect. By default, a worker must have been holding or
+   * waiting when it was injected.
+   */
   readonly felt?: (history: History) => boolean
 }
 
-/** How many requests each worker makes at once in a crowd. */
+/** The number of concurrent acquisitions per worker in the `crowd` fault. */
 const CROWD = 20
 
 // Shared by many faults
 
 /**
- * A worker, `victim` or a random one, acquires a lock and keeps it while `trouble` strikes. Then it finishes its turn. Faults of servers
- * use this, too.
+ * Lets `victim`, by default a random worker, hold a lock while `trouble` runs, and then finish its
+ * critical section. Server faults use this too.
  */
 export async function inside(
   { workers, random }: Scene,
@@ -55,7 +58,7 @@ export async function inside(
   try {
     await victim.does('enter', { name: pick(random, exclusiveNames(workers.prefix)), ttlMs })
   } catch {
-    // The error comes from the fault before. That one is over, so the next request succeeds.
+    // The previous fault caused this error. It has been healed, so the next acquisition succeeds.
     await victim.does('finish')
     return undefined
   }
@@ -63,7 +66,7 @@ export async function inside(
   return victim.alive ? victim.does('finish') : undefined
 }
 
-/** The server forgets its data while a worker holds. */
+/** Runs `act`, which makes the server lose data, while a worker holds a lock. */
 export async function forgets(
   scene: Scene,
   what: string,
@@ -73,12 +76,12 @@ export async function forgets(
   await inside(scene, async () => {
     workers.note(what)
     await workers.forgets(allNames(workers.prefix), act)
-    // The old holder is still inside when the next one is granted.
+    // Keep the old holder in its critical section while the next one is granted the lock.
     await sleep(workers.ttlMs / 4)
   })
 }
 
-/** Freeze a holder for `least` to `most` ttls. */
+/** Pauses a holder for a random time between `least` and `most` TTLs. */
 async function freeze(scene: Scene, least: number, most: number): Promise<void> {
   const { workers, random } = scene
   await inside(scene, async (victim) => {
@@ -240,7 +243,7 @@ export const FAULTS: readonly Fault[] = [
         },
         victim,
       )
-      // After a real sleep, the clock agrees with those of others.
+      // After a real suspend, the wall clock agrees with those of other hosts.
       workers.leap(victim, -ms)
     },
     felt: wasLost,
@@ -295,7 +298,7 @@ export const FAULTS: readonly Fault[] = [
       for (const hand of hands) workers.keepBack(hand, random)
       await sleep(workers.ttlMs * random())
       for (const hand of hands) workers.goesThrough(hand)
-      // Everybody takes locks and releases them, over new connections.
+      // Let every worker acquire and release over new connections.
       await workers.goOn()
       for (const hand of hands) workers.mend(hand)
       await sleep(workers.ttlMs / 2)
@@ -303,7 +306,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'answers-lost',
-    about: 'what the coordinator answers does not arrive, and then the connection is reset',
+    about: 'replies from the server are lost, and then the connection is reset',
     needs: 'wire',
     strike: async ({ workers, random }) => {
       const [victim] = workers.victims(random, 1) as [Hand]

@@ -1,4 +1,7 @@
-/** The inside of a worker. It takes one turn after the other in several lanes, and carries out the requests of the trial. */
+/**
+ * The logic of a worker process. It runs workloads in concurrent lanes, and executes the trial's
+ * commands.
+ */
 import { spawn } from 'node:child_process'
 import type { ConnectOptions } from '../../src/config.ts'
 import type { Lease } from '../../src/core/lease.ts'
@@ -22,7 +25,7 @@ export interface Setup {
   readonly options: Omit<ConnectOptions, 'runtime'>
   readonly ttlMs: number
   readonly history: string
-  /** The socket of the registers. */
+  /** The path of the registers' socket. */
   readonly registers: string
   readonly prefix: string
   readonly workloads: readonly Workload[]
@@ -30,43 +33,47 @@ export interface Setup {
   readonly seed: number
 }
 
-/** The requests that a worker answers, each with its parameter. */
+/** The commands that a worker accepts. */
 export interface Acts {
-  /** Take one turn after the other until `rest`. */
+  /** Runs workloads continuously until `rest`. */
   work(): void
-  /** Stop taking turns. Returns the codes of the errors that its requests for locks ended with. */
+  /** Stops the workloads. Returns the error codes of all failed acquisitions. */
   rest(): readonly string[]
-  /** Returns the number of its turns so far. */
+  /** Returns the number of completed workload iterations. */
   turns(): number
-  /** Acquire the lock and keep it. Returns when it holds. */
+  /** Acquires the lock and keeps it. Returns once it is granted. */
   enter(word: { readonly name: string; readonly ttlMs?: number | undefined }): {
     readonly fencingToken: number
   }
-  /** Ask for the lock, and return at once. */
+  /** Starts an acquisition without waiting for it. */
   beg(word: { readonly name: string }): void
-  /** Finish the turn that `enter` or `beg` began: read, write, release. Returns the outcome. */
+  /** Completes the critical section that `enter` or `beg` started: reads, writes and releases. */
   finish(): Came
-  /** Ask for the lock `count` times at once. Returns when each request has held it, one after the other. */
+  /** Starts `count` concurrent acquisitions. Returns when all were granted and released. */
   crowd(word: { readonly name: string; readonly count: number }): void
-  /** Start a child process that lives for `ms`. It inherits what every child inherits. */
+  /** Starts a child process that lives for `ms`, with default inheritance. */
   spawn(word: { readonly ms: number }): void
-  /** Block the event loop for `ms`: no timer fires and no socket is read. */
+  /** Blocks the event loop for `ms`. */
   block(word: { readonly ms: number }): void
-  /** Block the event loop until `beforeMs` before the end of its lease, then release at once. A negative value means after the end. */
+  /**
+   * Blocks the event loop until `beforeMs` before the lease's deadline, then releases. A negative
+   * value releases after the deadline.
+   */
   linger(word: { readonly beforeMs: number }): Came
-  /** Release everything. */
+  /** Closes the client, which releases all locks. */
   leave(): void
 }
 
 /**
- * The guarded register accepted the write or refused it, or the lock was released without a write, or the request failed with this code.
+ * The outcome of a critical section: the fenced register accepted or rejected the write, the lock
+ * was released without a write, or the acquisition failed with this error code.
  */
 export type Came = 'written' | 'refused' | 'released' | (string & {})
 
-/** The pause after a request that failed. */
+/** The backoff after a failed acquisition. */
 const AGAIN_MS = 20
 const WAIT_MS = 60_000
-/** A worker checks its event loop this often. If the check is later than `TOMBSTONE_TTL_MS`, the worker records that it stood still. */
+/** The interval of the event loop check, and the lag above which it records a pause. */
 const [TURNS_EVERY_MS, MAX_LAG_MS] = [50, 150]
 
 interface Visit {
@@ -144,7 +151,10 @@ class Player {
     },
   }
 
-  /** The cause does not matter, and may be a busy machine: while the event loop stands still, user code cannot learn of a loss. */
+  /**
+   * Records event loop stalls as pauses. Whatever their cause, even machine load, user code cannot
+   * detect a loss during one.
+   */
   #watchTurns(since: number): void {
     realRuntime.after(TURNS_EVERY_MS, () => {
       const now = machineNow()
@@ -204,7 +214,7 @@ class Player {
     try {
       hold.check()
     } catch {
-      // The holder comes too late, and the guarded register will refuse it.
+      // The lease is lost. Write anyway, to test that the fenced register rejects it.
     }
     const [fenced] = await visits.write(name, visitor, read)
     await hold.release()
@@ -216,7 +226,11 @@ function blockUntil(end: number): void {
   while (machineNow() < end);
 }
 
-/** The program of a worker. @param open returns the library that takes the locks */
+/**
+ * Runs a worker process.
+ *
+ * @param open - Returns the lock client under test.
+ */
 export async function play(open: (setup: Setup) => Locking | Promise<Locking>): Promise<void> {
   const setup = JSON.parse(process.env[SETUP]!) as Setup
   const player = new Player(setup, await open(setup), await Visits.open(setup.registers))

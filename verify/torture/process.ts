@@ -1,7 +1,6 @@
 /**
- * A worker process. It gets requests as lines of JSON, and can be stopped, continued and killed. Each of these attacks is recorded.
- *
- * `serve.ts` is the other end.
+ * The parent's handle on a worker process. It sends commands as lines of JSON, and can pause,
+ * resume and kill the worker, which it records in the history. `serve.ts` is the worker's side.
  */
 import type { ChildProcess } from 'node:child_process'
 import { spawn } from 'node:child_process'
@@ -14,12 +13,12 @@ import type { Answer } from './serve.ts'
 export interface Launch {
   /** Its name in the history. */
   readonly name: string
-  /** The command that starts it, as separate words. */
+  /** The command line that starts the worker. */
   readonly line: readonly string[]
   readonly env?: NodeJS.ProcessEnv | undefined
 }
 
-/** A worker has ended, by `kill` or by itself. If it ended by itself, that is an error, too. */
+/** The worker was killed, or exited unexpectedly. */
 export class WorkerGone extends Error {
   override readonly name = 'WorkerGone'
 }
@@ -63,7 +62,7 @@ export class WorkerProcess {
       env: env ?? process.env,
     })
     this.#child.stderr!.setEncoding('utf8').on('data', (text: string) => (this.#stderr += text))
-    // A write to a dying process fails. Its end answers the request.
+    // Writing to a dying process fails. The `close` handler rejects the pending call.
     this.#child.stdin!.on('error', () => {})
     this.exited = new Promise((resolve) => {
       this.#child.on('error', (error) => (this.#stderr += error.message))
@@ -90,7 +89,7 @@ export class WorkerProcess {
     return !this.#gone && !this.#killed
   }
 
-  /** Ask the worker to do `act`, with the parameter `word`. Both `word` and the answer travel as JSON. */
+  /** Runs the command `act` with the argument `word`. The argument and result are sent as JSON. */
   ask(act: string, word?: unknown): Promise<unknown> {
     const answer = new Promise<unknown>((resolve, reject) => {
       if (this.#gone) return reject(this.#goneError())
@@ -103,7 +102,7 @@ export class WorkerProcess {
     return answer
   }
 
-  /** Send SIGSTOP. Resolves when the kernel reports that the process is stopped. */
+  /** Sends SIGSTOP. Resolves when the kernel reports that the process is stopped. */
   async stop(): Promise<void> {
     this.#stoppedAt = machineNow()
     process.kill(this.#pid, 'SIGSTOP')
@@ -119,11 +118,11 @@ export class WorkerProcess {
     this.#record({ kind: 'pause', process: this.name, at, until: machineNow(), asleep: false })
   }
 
-  /** Send SIGKILL. Resolves when the process is gone. */
+  /** Sends SIGKILL. Resolves when the process has exited. */
   async kill(): Promise<void> {
     if (this.alive) {
       this.#killed = true
-      // Recorded before it dies, so that the history never says that a dead process believes.
+      // Record the crash first, so that the history never shows a dead process as a holder.
       this.#record({ kind: 'crash', process: this.name, at: machineNow() })
       this.#signal('SIGKILL')
     }
@@ -131,9 +130,9 @@ export class WorkerProcess {
   }
 
   /**
-   * The worker has released everything, and must now end by itself, as any program does that has nothing left to do.
+   * Waits for a worker that has closed its client to exit on its own.
    *
-   * @throws WorkerGone if something kept it alive
+   * @throws WorkerGone if an open handle kept the worker alive.
    */
   async ends(): Promise<void> {
     this.#killed = true
@@ -144,7 +143,7 @@ export class WorkerProcess {
   }
 
   #signal(signal: NodeJS.Signals): void {
-    // The command in front of Node, if any, may have started it as a child. So both processes get the signal.
+    // A command prefix may have started Node as its child, so signal both processes.
     for (const pid of new Set([this.#pid, this.#child.pid])) {
       try {
         if (pid !== undefined && pid > 0) process.kill(pid, signal)

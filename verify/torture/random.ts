@@ -1,4 +1,4 @@
-/** Random numbers that can be repeated: the same seed and the same words give the same numbers. */
+/** Seeded random numbers: the same inputs give the same sequence. */
 
 export type Random = () => number
 

@@ -1,6 +1,6 @@
 /**
- * Registers that workers read and write under their locks, two for each name. One checks fences, the other accepts every access. They are
- * in the process of the trial, which no fault strikes, and the workers reach them over a socket.
+ * The registers that workers access under their locks: a fenced and an unfenced one for each name.
+ * They live in the trial's process, which no fault affects, and are served over a socket.
  */
 import { once } from 'node:events'
 import type { Server, Socket } from 'node:net'
@@ -14,9 +14,9 @@ import { machineNow } from './clock.ts'
 import type { Visit, Visited } from './visits.ts'
 
 interface Pair {
-  /** Refuses a holder that comes too late. */
+  /** Rejects stale holders. */
   readonly fenced: Register
-  /** Shows which updates would be lost without fences. */
+  /** Unfenced. Shows which updates would be lost without fencing tokens. */
   readonly open: Register
 }
 
@@ -33,7 +33,7 @@ export class Registers {
     this.#server = createServer((socket) => this.#serve(socket))
   }
 
-  /** @param path of a socket that does not exist yet */
+  /** @param path - The path for a new Unix socket. */
   static async start(path: string): Promise<Registers> {
     const registers = new Registers(path)
     registers.#server.listen(path)
@@ -45,7 +45,7 @@ export class Registers {
     return this.#recorder.events
   }
 
-  /** The names of the registers that check fences. */
+  /** The names of the registers that check fencing tokens. */
   get guarded(): ReadonlySet<string> {
     return new Set([...this.#pairs.values()].map(({ fenced }) => fenced.name))
   }
@@ -76,7 +76,8 @@ export class Registers {
     lines.on('line', (line) => {
       socket.write(`${JSON.stringify(this.#admit(JSON.parse(line) as Visit))}\n`)
     })
-    // A process that is killed before it has read its answer resets the connection. `readline` reports that error once more.
+    // A worker that is killed before reading its reply resets the connection, and `readline`
+    // re-emits that error.
     lines.on('error', () => {})
   }
 
@@ -87,7 +88,7 @@ export class Registers {
   }
 }
 
-/** Read the register, or write a value that was made from version `base`. */
+/** Reads the register or, if `base` is set, writes a value that was derived from that version. */
 function visit(
   register: Register,
   visitor: Visit['visitor'],

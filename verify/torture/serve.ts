@@ -1,8 +1,10 @@
-/** The inside of a worker process: it answers calls, a line of JSON each, until its parent is gone. */
+/**
+ * The worker's side of the protocol: replies to calls, one line of JSON each, until stdin closes.
+ */
 import { createInterface } from 'node:readline'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 
-/** A line that it prints: first its pid, then an answer to each call. */
+/** A line of the worker's output: first its pid, then one reply for each call. */
 export interface Answer {
   readonly pid?: number
   readonly id?: number
@@ -21,16 +23,16 @@ interface Call {
   readonly word: unknown
 }
 
-/** A worker that has released everything must end within this time. */
+/** The time within which a worker must exit after closing its client. */
 const LINGERS_MS = 10_000
 
 /**
- * @param perform carries out a request
- * @param left whether the worker has released everything, so that it must end by itself
+ * @param perform - Executes a command.
+ * @param left - Whether the worker has closed its client, and so must exit on its own.
  */
 export function serve(perform: (act: string, word: unknown) => unknown, left: () => boolean): void {
   const say = (message: Answer): void =>
-    // A fence is below 2^53, so it fits into a number. JSON has no bigint.
+    // JSON has no bigint. A fencing token is below 2^53, so it fits into a number.
     void process.stdout.write(
       `${JSON.stringify(message, (_, value: unknown) => (typeof value === 'bigint' ? Number(value) : value))}\n`,
     )
@@ -47,7 +49,7 @@ export function serve(perform: (act: string, word: unknown) => unknown, left: ()
         },
       )
   })
-  // The parent is gone. A worker that has left must end by itself: this shows that nothing keeps its process alive.
+  // A worker that has closed its client must exit on its own, which proves that no handle leaked.
   lines.on('close', () => {
     if (!left()) process.exit()
     realRuntime.after(LINGERS_MS, () => {

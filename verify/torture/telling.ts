@@ -4,11 +4,11 @@ import type { Trial, Verdict } from '../report.ts'
 import { verdictOf } from '../report.ts'
 import type { Planned, VerifyOptions } from './verify.ts'
 
-/** The place where output goes. */
+/** An output sink. */
 export interface Ear {
-  /** A line that stays. */
+  /** Prints a permanent line. */
   line(text: string): void
-  /** The current state. The next text replaces it. */
+  /** Shows a progress message, which the next output replaces. */
   now(text: string): void
 }
 
@@ -84,7 +84,7 @@ const CONCLUSIONS: Readonly<Record<Verdict, string>> = {
   'proved nothing': 'a server did not start, or a fault was not felt',
 }
 
-/** The conclusion in a sentence, and how much was done for it. */
+/** Formats the overall verdict, with the numbers of trials, faults and operations. */
 export function conclusionOf(trials: readonly Trial[]): string {
   const sum = (of: 'strikes' | 'operations'): number =>
     trials.reduce((total, { figures }) => total + figures[of], 0)

@@ -1,6 +1,6 @@
 /**
- * One trial: workers take turns at a server while a fault strikes again and again. Then the checkers read the whole history, and look
- * for entries that are left over.
+ * Runs one trial: workers contend for locks while a fault is injected repeatedly. The checkers then
+ * examine the whole history, including leftover requests.
  */
 import { connect } from '../../src/connect.ts'
 import type { CheckOptions } from '../checkers/index.ts'
@@ -19,45 +19,45 @@ import { WorkerGone } from './process.ts'
 import { randomOf } from './random.ts'
 import type { Workload } from './workloads.ts'
 
-/** A kind of coordinator, with its faults. */
+/** A test environment: a kind of server and its faults. */
 export interface Arena<P extends Place = Place> {
   readonly name: string
-  /** As short as the coordinator allows, because faults must last longer than a lease. */
+  /** The shortest TTL that the server allows, because faults must outlast a lease. */
   readonly ttlMs: number
   readonly workloads: readonly Workload[]
-  /** The needs of faults that are met here. */
+  /** The fault prerequisites that this environment meets. */
   readonly has: ReadonlySet<Need>
   /** Creates the clocks of a worker, if they can be changed. */
   readonly clock?: ((rate?: number) => WorkerClock) | undefined
-  /** The faults of this kind of coordinator, in addition to those of processes and connections. */
+  /** The server-specific faults, in addition to the process and network faults. */
   readonly faults: readonly Fault<P>[]
   open(fault: Pick<Fault, 'needs'>): Promise<P>
 }
 
-/** A running coordinator. */
+/** A running server, or group of servers. */
 export interface Place {
-  /** The address of the coordinator, without a proxy. */
+  /** The server's URL, without a proxy. */
   readonly url: string
-  /** Prepare a connection for the next worker. */
+  /** Prepares a connection for the next worker. */
   lay(): Promise<Line>
-  /** Repair all damage. Resolves when the coordinator works again. */
+  /** Heals all faults. Resolves when the server is available again. */
   recovers(): Promise<void>
   end(): Promise<void>
 }
 
 export interface TrialOptions {
   readonly seed: number
-  /** The trial lasts until the fault has struck this often, and until `seconds` have passed. */
+  /** The trial runs until the fault was injected this often and `seconds` have passed. */
   readonly strikes: number
   readonly seconds: number
-  /** The line that starts a worker. */
+  /** The command line that starts a worker. */
   readonly program: readonly string[]
-  /** Ends the trial early, as soon as the current strike is over. */
+  /** Ends the trial early, after the current fault is healed. */
   readonly signal?: AbortSignal | undefined
   readonly progress?: ((strikes: number) => void) | undefined
   /** Only these checkers are used. Default: all. */
   readonly checkers?: ReadonlySet<string> | undefined
-  /** Another judge of the history. It may have no answer. */
+  /** An additional, independent checker. Returns `undefined` if it is not available. */
   readonly judge?: ((history: History) => Judgement | undefined) | undefined
   /** Called with the whole history if a trial did not hold. */
   readonly keep?: ((trial: Trial, events: readonly Event[]) => void) | undefined
@@ -73,11 +73,11 @@ const BOUNDS: Omit<CheckOptions, 'guarded'> = {
   answerMs: 90_000,
   noticeMs: 10_000,
   leaveMs: 10_000,
-  // On a busy machine, a request may get no answer in time although no fault strikes. A worker that never gets one has no next turn, and
-  // `goOn` notices that.
+  // On a busy machine, a request can time out without any fault. `goOn` still detects a worker that
+  // makes no progress at all.
   requestMs: Infinity,
 }
-/** The entries of killed workers end by themselves within this time. */
+/** The requests of killed workers must expire within this time. */
 const TIDY_MS = 60_000
 
 /** The reason why a trial stopped early. */
@@ -95,7 +95,7 @@ export async function trial<P extends Place>(
     ({ checker }) => options.checkers?.has(checker) ?? true,
   )
   const overlaps = violations.filter(({ checker }) => checker === 'exclusion').length
-  // Two holders at once are expected when a fault breaks an assumption.
+  // Overlapping holders are expected if the fault breaks an assumption.
   const broken = violations.filter(
     ({ checker }) => fault.breaks === undefined || checker !== 'exclusion',
   )
@@ -173,7 +173,7 @@ async function recorded<P extends Place>(
   let stopped: Stopped | undefined
   let place: P | undefined
   let workers: Workers | undefined
-  // An array, because a function call cannot have this many arguments.
+  // Copied rather than pushed, because this many events would exceed the argument limit.
   let events: readonly Event[] = []
   try {
     place = await arena.open(fault)
@@ -205,11 +205,11 @@ async function recorded<P extends Place>(
     events = [await residue(place.url, prefix)]
   } catch (error) {
     stopped = await stoppedBy(error, struck, place?.url)
-    // No fault strikes after this point, and no request came after the last one.
+    // No fault is injected after this point, and no acquisition started after the last one.
     workers?.healed()
   } finally {
-    // The workers may still be running, and their files are read one after the other. So only what came before the end counts. Otherwise: 1. The file of
-    // A is read while it holds.  2. A releases, and B gets the lock.  3. The file of B is read, and both seem to hold.
+    // Ignore events after this time. Workers may still be running while their files are read one by
+    // one, so A's file could lack a release that precedes a grant in B's file: a false overlap.
     const at = machineNow()
     const before = workers?.events().filter((event) => event.at <= at) ?? []
     events = [...events, { kind: 'end', process: 'trial', at }, ...before]
@@ -225,8 +225,8 @@ async function recorded<P extends Place>(
 }
 
 /**
- * If a worker ended by itself, or got stuck although the coordinator answers, a promise was broken. Any other error is a problem of the
- * trial or of the server.
+ * Classifies the error that stopped a trial. It is a violation if a worker crashed, or got stuck
+ * although the server is available. Any other error is a problem of the trial or the server.
  */
 async function stoppedBy(
   error: unknown,
@@ -247,7 +247,7 @@ async function stoppedBy(
   }
 }
 
-/** @throws the error of the coordinator, if it does not answer */
+/** @throws The backend's error if the server is unavailable. */
 async function answers(url: string): Promise<void> {
   const locks = connect(url)
   try {
@@ -257,7 +257,7 @@ async function answers(url: string): Promise<void> {
   }
 }
 
-/** Counts the entries that are left after all workers have released and the leases of the dead have ended. */
+/** Counts the requests that remain after all workers have released and orphans have expired. */
 async function residue(url: string, prefix: string): Promise<Event> {
   const locks = connect(url)
   let entries = NaN

@@ -1,4 +1,4 @@
-/** Chooses the trials and runs one after the other. A trial that an earlier run has done is not repeated. */
+/** Plans trials and runs them sequentially, skipping those that an earlier run completed. */
 import type { Trial } from '../report.ts'
 import type { Fault } from './nemesis.ts'
 import { FAULTS } from './nemesis.ts'
@@ -10,11 +10,11 @@ export interface VerifyOptions extends Pick<
   TrialOptions,
   'seed' | 'program' | 'signal' | 'judge' | 'keep' | 'checkers'
 > {
-  /** The time for all trials together, roughly. Each fault strikes at least once. */
+  /** The approximate time for all trials together. Each fault is injected at least once. */
   readonly minutes: number
   /** Run a trial for each fault, instead of one with all faults mixed. */
   readonly each: boolean
-  /** Each fault strikes at least this often. */
+  /** The minimum number of injections of each fault. */
   readonly strikes: number
   /** Only these faults, by name. Empty: all. */
   readonly faults: readonly string[]
@@ -37,12 +37,12 @@ interface Plan extends Planned {
   run(seconds: number): Promise<Trial>
 }
 
-/** An arena without the type of its places. */
+/** An `Arena` with its server type erased. */
 export interface AnyArena {
   readonly name: string
-  /** All faults that can strike there. */
+  /** All faults that can be injected in this environment. */
   readonly faults: readonly Pick<Fault, 'name' | 'about' | 'breaks'>[]
-  /** Faults that cannot strike here, because something that they need is missing. */
+  /** The faults whose prerequisites are not met. */
   readonly leftOut: readonly Pick<Fault, 'name' | 'needs'>[]
   plans(options: VerifyOptions): readonly Plan[]
 }
@@ -55,12 +55,15 @@ export function any<P extends Place>(arena: Arena<P>): AnyArena {
   return { name: arena.name, faults, leftOut, plans: (options) => plansOf(arena, faults, options) }
 }
 
-/** The names of two trials that mix faults at random. The first has the faults that break no assumption, the second the others. */
+/**
+ * The names of the two trials that mix faults at random: those that break no assumption, and those
+ * that do.
+ */
 const MIXED: readonly [string, string] = ['mixed', 'mixed-broken']
-/** The time that a trial needs besides its faults: for the start, the warm-up, the end, and the search for entries that are left. */
+/** A trial's overhead: startup, warm-up, shutdown and the check for leftover requests. */
 const BESIDE_SECONDS = 8
 
-/** @returns the trials that were run. No new trial begins when `signal` has aborted. */
+/** @returns The completed trials. No new trial starts after `signal` has aborted. */
 export async function verify(
   arenas: readonly AnyArena[],
   options: VerifyOptions,
@@ -105,7 +108,7 @@ function plansOf<P extends Place>(
   })
 }
 
-/** A fault that strikes as each of `faults` in turn, in a random order. */
+/** Creates a fault that injects each of `faults` in random order, and then repeats. */
 function mixed<P>(name: string, faults: readonly Fault<P>[]): Fault<P>[] {
   if (faults.length === 0) return []
   const left: Fault<P>[] = []
@@ -115,7 +118,7 @@ function mixed<P>(name: string, faults: readonly Fault<P>[]): Fault<P>[] {
       name,
       about: 'one fault after the other, at random',
       ...(breaks.length === 0 ? {} : { breaks: breaks.join('; or ') }),
-      // Only the small disk must be there from the start. Other needs are met when a worker starts.
+      // Only the small disk must exist from the start. Other prerequisites are set up per worker.
       needs: faults.find(({ needs }) => needs === 'small disk')?.needs,
       strike: (scene) => {
         if (left.length === 0) left.push(...faults)

@@ -8,9 +8,9 @@ import type { Visitor } from '../register.ts'
 export interface Visit {
   readonly name: string
   readonly visitor: Visitor
-  /** For a write: the versions that were read before, of the fenced register and of the open one. */
+  /** For a write: the versions previously read from the fenced and the unfenced register. */
   readonly bases?: readonly [number, number]
-  /** The visitor knows that it is late, and leaves out the open register. */
+  /** Marks a deliberately stale access, which skips the unfenced register. */
   readonly stale?: boolean
 }
 
@@ -19,7 +19,7 @@ interface Seen {
   readonly version: number
 }
 
-/** The answers of the fenced register and of the open one. */
+/** The replies of the fenced and the unfenced register. */
 export type Visited = readonly [fenced: Seen, open: Seen]
 
 export class Visits {
@@ -47,7 +47,7 @@ export class Visits {
     return this.#visit({ name, visitor, bases: [fenced.version, open.version] })
   }
 
-  /** Read as a holder does that was stopped and does not know that it is late. The fenced register must refuse it. */
+  /** Reads like a paused holder whose lease has ended. The fenced register must reject it. */
   readLate(name: string, visitor: Visitor): Promise<Visited> {
     return this.#visit({ name, visitor, stale: true })
   }

@@ -1,4 +1,4 @@
-/** Proxies between a client and a server, which can cut, slow and silence connections: one method for each fault. */
+/** TCP proxies that inject network faults between a client and a server. */
 import { once } from 'node:events'
 import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
@@ -12,35 +12,35 @@ const ROUND_TRIP_MS = 50
 interface Link {
   readonly client: Socket
   readonly server: Socket
-  /** Whether data in this direction is kept back. */
+  /** Whether data in this direction is withheld. */
   readonly silent: Record<OneWay, boolean>
-  /** The arrival time of the last piece. A later piece never overtakes it. */
+  /** The delivery time of the last chunk. Later chunks never overtake it. */
   readonly arrivesAt: Record<OneWay, number>
-  /** The pieces on their way, in order. */
+  /** The chunks in flight, in order. */
   readonly underway: Record<OneWay, (() => void)[]>
 }
 
 /** The faults of a connection. */
 export interface Wire {
-  /** Nothing arrives any more. Neither side sees an end or a reset. */
+  /** Withholds all data. Neither side sees a close or a reset. */
   silence(way?: Way): void
 
   /** Like `silence`, but only for the connections that are open now. */
   deaden(way?: Way): void
 
   /**
-   * Is asked about each piece of data from a client. If it says yes, that connection breaks, and the network keeps the piece: the server gets
-   * it at `heal`.
+   * Called for each chunk from a client. If it returns true, the client's connection is reset, and
+   * the chunk is delivered to the server at `heal`.
    */
   breaksAt: ((text: string, place: number) => boolean) | undefined
 
-  /** Every piece takes `ms` longer. `jitter` varies that: with 0.5, by up to a half more or less. */
+  /** Delays every chunk by `ms`. A `jitter` of 0.5 varies the delay by up to ±50%. */
   slow(ms: number, way?: Way, jitter?: number): void
 
-  /** End all faults. Data that was kept back arrives. */
+  /** Ends all faults, and delivers withheld data. */
   heal(): void
 
-  /** All connections end with a reset. New ones work. */
+  /** Resets all open connections. New connections work. */
   reset(): void
 
   end(): Promise<void>
@@ -52,13 +52,13 @@ export class Proxy implements Wire {
   readonly #wires = new Set<Link>()
   #target: number
   breaksAt: Wire['breaksAt']
-  /** Whether all connections are silent in this direction. */
+  /** Whether data in this direction is withheld on all connections. */
   readonly #silent = { up: false, down: false }
   readonly #delayMs = { up: 0, down: 0 }
   #jitter = 0
-  /** The next piece that matches stalls its connection. */
+  /** The pattern of the next chunk that stalls its connection. */
   #stall: { readonly sign: RegExp; readonly way: OneWay; readonly met: () => void } | undefined
-  /** Data that was sent during the silence, in order. It arrives after `heal`, as after a lost route. */
+  /** Withheld data, in order. `heal` delivers it, like TCP retransmission after a partition. */
   readonly #kept: (() => void)[] = []
 
   private constructor(target: number, listener: Server) {
@@ -88,8 +88,8 @@ export class Proxy implements Wire {
   }
 
   /**
-   * The next piece of data that matches, and all data behind it on the same connection, does not arrive before `heal`. Other connections
-   * work as before. Resolves when such a piece was found.
+   * Withholds the next matching chunk, and all later data on its connection, until `heal`. Other
+   * connections are unaffected. Resolves when a chunk matches.
    */
   stall(sign: RegExp, way: OneWay): Promise<void> {
     return new Promise((met) => (this.#stall = { sign, way, met }))
@@ -116,13 +116,13 @@ export class Proxy implements Wire {
     }
   }
 
-  /** From now on the proxy connects to another server. Open connections are reset. */
+  /** Redirects the proxy to another server, and resets open connections. */
   leadTo(targetPort: number): void {
     this.leadNewTo(targetPort)
     this.reset()
   }
 
-  /** From now on new connections go to another server. Open connections stay. */
+  /** Redirects new connections to another server. Open connections stay. */
   leadNewTo(targetPort: number): void {
     this.#target = targetPort
   }
@@ -163,10 +163,10 @@ export class Proxy implements Wire {
     if (way === 'up' && this.breaksAt?.(bytes.toString('latin1'), 0)) {
       this.#kept.push(() => {
         wire.server.write(bytes)
-        // The client's system sends the end of a connection again when it knows that the piece has arrived: after a round trip.
+        // The client's kernel retransmits the close one round trip after the chunk is delivered.
         setTimeout(() => wire.server.end(), ROUND_TRIP_MS)
       })
-      // Its end must not end the connection to the server as well.
+      // Keep the server's side open when the client's side closes.
       wire.client.removeAllListeners('close').resetAndDestroy()
       return
     }
@@ -180,14 +180,14 @@ export class Proxy implements Wire {
     const delayMs = this.#delayMs[way] * (1 + this.#jitter * (2 * Math.random() - 1))
     wire.arrivesAt[way] = Math.max(wire.arrivesAt[way], now + delayMs)
     if (wire.arrivesAt[way] <= now && wire.underway[way].length === 0) return arrive()
-    // Timers of different lengths that end together fire in any order. So each timer delivers the oldest piece, and no piece overtakes
-    // another.
+    // Timers with different delays that are due together fire in any order. Each timer therefore
+    // delivers the oldest chunk, which preserves the order.
     wire.underway[way].push(arrive)
     setTimeout(() => wire.underway[way].shift()!(), wire.arrivesAt[way] - now)
   }
 }
 
-/** The wires of a client that talks to several servers. Each fault strikes all of them. */
+/** The proxies between one client and several servers. Each fault affects all of them. */
 export class Cable implements Wire {
   readonly #proxies: readonly Proxy[]
 
@@ -203,18 +203,18 @@ export class Cable implements Wire {
     return this.#proxies.map(({ port }) => port)
   }
 
-  /** `place` says which of the wires it is. */
+  /** The callback's `place` is the index of the proxy. */
   set breaksAt(check: Wire['breaksAt']) {
     for (const [place, proxy] of this.#proxies.entries())
       proxy.breaksAt = check && ((text) => check(text, place))
   }
 
-  /** From now on the wires lead to other servers, as many as before. */
+  /** Redirects the proxies to the same number of other servers, and resets open connections. */
   leadTo(targetPorts: readonly number[]): void {
     for (const [place, proxy] of this.#proxies.entries()) proxy.leadTo(targetPorts[place]!)
   }
 
-  /** The same for new connections. Open ones stay. */
+  /** Redirects new connections only. */
   leadNewTo(targetPorts: readonly number[]): void {
     for (const [place, proxy] of this.#proxies.entries()) proxy.leadNewTo(targetPorts[place]!)
   }

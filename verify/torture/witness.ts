@@ -1,8 +1,8 @@
 /**
- * Records what user code sees of its leases: the request, the grant, each deadline, the loss, the release.
+ * Records what user code observes of its leases: acquisition, grant, deadlines, loss and release.
  *
- * No record may claim that a holder believed for longer than it did. So the clock is read before the remaining time of a lease, and a
- * release is recorded before it is called.
+ * No record may overstate how long a lock was held. The clock is therefore read before a lease's
+ * remaining time, and a release is recorded before it is called.
  */
 import { subscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../../src/core/events.ts'
@@ -41,16 +41,16 @@ export interface Ask<L> {
   readonly names: readonly string[]
   readonly waits: boolean
   readonly shape?: Shape
-  /** @param id the id of the hold in the history. It is also the label of the lease, for people who look at the queue. */
+  /** @param id - The hold's id in the history. Use it as the label, so that `inspect` shows it. */
   readonly take: (id: string) => Promise<L | undefined>
-  /** The fence for each name, by which the resource knows the holder. */
+  /** Returns the fencing token for each name. */
   readonly fencingTokens: (lease: L) => readonly bigint[]
 }
 
 export class Witness {
   readonly process: string
   readonly #recorder: Recorder
-  /** The hold of each grant, by name and fence. Their renewals are recorded. */
+  /** The id of each active hold, by name and fencing token, for recording renewals. */
   readonly #granted = new Map<string, string>()
   #count = 0
 
@@ -65,12 +65,14 @@ export class Witness {
     })
   }
 
-  /** @param at if it did not happen right now */
+  /** @param at - The event's time. Defaults to now. */
   note(note: Note, at?: number): void {
     this.#recorder.note(this.process, note, at)
   }
 
-  /** Call `take` and record the outcome. `undefined`: the lock was not free, and the caller did not want to wait. */
+  /**
+   * Calls `take` and records the outcome. Returns `undefined` if a non-blocking attempt was busy.
+   */
   async asks<L extends Watched>(ask: Ask<L>): Promise<Hold<L> | undefined> {
     const { names, waits, shape = EXCLUSIVE, take, fencingTokens } = ask
     this.#count += 1
@@ -125,7 +127,7 @@ export class Witness {
     }
     const heard = (): void => {
       const reason = lease.signal.reason as LeaseLostError
-      // The locks are being closed: a function is told to end, and has its lease until then.
+      // Graceful shutdown: the callback is asked to stop, but keeps its lease until it does.
       if (reason.code === 'CLOSED') return
       isOver()
       lost('signal', reason)
@@ -150,7 +152,8 @@ export class Witness {
         lease.signal.removeEventListener('abort', heard)
         for (const { hold } of parts) this.note({ kind: 'released', hold })
         const outcome = await lease.release()
-        // If one of several names is gone, the answer does not say which one.
+        // For a multi-lock that was not released cleanly, the result does not say which name
+        // failed.
         if (outcome === 'released' || parts.length === 1)
           for (const { hold } of parts) this.note({ kind: 'answered', hold, outcome })
         return outcome

@@ -1,6 +1,6 @@
 /**
- * The worker processes of a trial, and the attacks on them, one method each. Each worker connects through its own proxy if the
- * server allows that. Each attack is written into the history.
+ * The worker processes of a trial, with one method for each fault, which is recorded in the
+ * history. Each worker connects through its own proxy if the server allows that.
  */
 import { closeSync, existsSync, mkdtempSync, openSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -19,10 +19,10 @@ import type { Acts, Came, Setup } from './player.ts'
 import type { Workload } from './workloads.ts'
 import { allNames } from './workloads.ts'
 
-/** The connection of a worker to the coordinator. */
+/** A worker's connection to the server. */
 export interface Line {
   readonly url: string
-  /** The proxy on the way, if there is one. */
+  /** The proxy, if there is one. */
   readonly wire?: Wire | undefined
 }
 
@@ -30,7 +30,7 @@ export interface Line {
 export interface WorkerClock {
   /** The environment that its process is started with. */
   readonly env: NodeJS.ProcessEnv
-  /** Set the wall clock forward, or back. */
+  /** Shifts the wall clock by `ms`, which may be negative. */
   leap(ms: number): void
   /** Converts a time of the worker's monotonic clock to the machine's. */
   machineTime(at: number): number
@@ -41,14 +41,14 @@ export interface WorkerClock {
 export interface Peculiar {
   /** The speed of its clocks; 0.9 is slow. */
   readonly rate?: number
-  /** A command that starts it: `['unshare', '-n']`. */
+  /** A command prefix, such as `['unshare', '-n']`. */
   readonly under?: readonly string[]
   /** Its monotonic clock is this many milliseconds ahead of the machine's. */
   readonly aheadMs?: number
 }
 
 export interface WorkersOptions {
-  /** The line that starts a worker; its set-up is added as the last word. */
+  /** The command line that starts a worker. */
   readonly program: readonly string[]
   readonly lay: () => Promise<Line>
   readonly clock?: ((rate?: number) => WorkerClock) | undefined
@@ -60,10 +60,10 @@ export interface WorkersOptions {
   readonly seed: number
 }
 
-/** The beginning of the message that a worker is stuck. */
+/** The prefix of the error message for a worker that makes no progress. */
 export const NEXT_TURNS = 'the next turns of '
 
-/** A worker, its wire and its clock. */
+/** A worker with its proxy and its clock. */
 export class Hand {
   readonly worker: WorkerProcess
   readonly wire: Wire | undefined
@@ -148,13 +148,13 @@ export class Workers {
     return this.#hands.filter(({ alive }) => alive)
   }
 
-  /** Choose `count` different workers at random. */
+  /** Picks `count` distinct workers at random. */
   victims(random: Random, count: number): Hand[] {
     const left = [...this.hands]
     return Array.from({ length: count }, () => left.splice(left.indexOf(pick(random, left)), 1)[0]!)
   }
 
-  /** Start another worker, and let it work. */
+  /** Starts another worker and its workloads. */
   async hire({ rate, under = [], aheadMs = 0 }: Peculiar = {}): Promise<Hand> {
     this.#count += 1
     const { program, lay, clock: clockOf, ...rest } = this.#options
@@ -166,8 +166,8 @@ export class Workers {
     const setup: Setup = { ...rest, process, url, history, registers: this.registers.path }
     const clock = clockOf?.(rate)
     const line = [...under, ...program]
-    // Every user of the machine can read the arguments of a command, and the URL may contain a password. So the URL goes into the
-    // environment.
+    // Pass the setup in the environment: the URL may contain a password, and arguments are visible
+    // to all users of the host.
     const env = { ...globalThis.process.env, ...clock?.env, [SETUP]: JSON.stringify(setup) }
     const worker = new WorkerProcess({ name: process, line, env }, (event) =>
       this.#events.push(event),
@@ -184,21 +184,24 @@ export class Workers {
     return hand
   }
 
-  /** The worker ends its turns, releases everything and exits. */
+  /** Stops the worker's workloads, closes its client, and waits for it to exit. */
   async dismiss(hand: Hand): Promise<void> {
     await hand.does('rest')
     await hand.does('leave')
     await hand.worker.ends()
   }
 
-  // Attacks
+  // Faults
 
-  /** @param process the worker that it strikes, if it is one worker */
+  /** @param process - The affected worker, if there is exactly one. */
   note(what: string, process = 'fault'): void {
     this.#events.push({ kind: 'fault', process, at: machineNow(), what })
   }
 
-  /** Carry out a fault that ends live entries of these names. With `lateMs`, the entries may end up to that much later. */
+  /**
+   * Runs a fault that removes live requests for these names, and records the data loss. The removal
+   * may take effect up to `lateMs` later.
+   */
   async forgets<T>(
     names: readonly string[],
     fault: () => Promise<T>,
@@ -224,12 +227,12 @@ export class Workers {
     }
   }
 
-  /** The event loop of the worker is blocked for `ms`. */
+  /** Blocks the worker's event loop for `ms`. */
   async block(hand: Hand, ms: number): Promise<void> {
     await this.#standsStill(hand, () => hand.does('block', { ms }))
   }
 
-  /** The worker blocks its event loop until about the end of its lease, and then releases at once. */
+  /** Blocks the worker's event loop until about its lease's deadline, and then releases. */
   async linger(hand: Hand, beforeMs: number): Promise<Came> {
     this.note(`releases ${beforeMs.toFixed(1)} ms before its end`, hand.name)
     return this.#standsStill(hand, () => hand.does('linger', { beforeMs }))
@@ -247,7 +250,7 @@ export class Workers {
     wire!.silence(way)
   }
 
-  /** The open connections of the worker fall silent. It can open new ones. */
+  /** Withholds data on the worker's open connections. New connections work. */
   deaden({ name, wire }: Hand, way: Way): void {
     this.note(`has dead connections (${way})`, name)
     wire!.deaden(way)
@@ -263,7 +266,10 @@ export class Workers {
     wire!.reset()
   }
 
-  /** Its connections break, each at a random request, until `goesThrough`. The server gets these requests after `mend`. */
+  /**
+   * Resets the worker's connections at random requests, until `goesThrough`. The server receives
+   * those requests after `mend`.
+   */
   keepBack({ name, wire }: Hand, random: Random): void {
     this.note('is disconnected, and what it has sent is late', name)
     wire!.breaksAt = () => random() < 0.1
@@ -278,7 +284,7 @@ export class Workers {
     clock!.leap(ms)
   }
 
-  /** Data that was kept back arrives. */
+  /** Heals the worker's proxy, which delivers withheld data. */
   mend({ name, wire }: Hand): void {
     this.note('is connected as before', name)
     wire?.heal()
@@ -286,7 +292,7 @@ export class Workers {
 
   // Progress of the workers
 
-  /** Wait until each live worker has completed `more` turns. */
+  /** Waits until each live worker has completed `more` workload iterations. */
   async goOn(more = 2): Promise<void> {
     const before = await Promise.all(
       this.hands.map(async (hand) => [hand, await hand.does('turns')] as const),
@@ -305,7 +311,9 @@ export class Workers {
     this.#events.push({ kind: 'healed', process: 'fault', at: machineNow() })
   }
 
-  /** Each worker ends its current turn and releases everything. Returns the codes of all errors that their requests ended with. */
+  /**
+   * Shuts all workers down gracefully. Returns the error codes of all their failed acquisitions.
+   */
   async leaves(): Promise<ReadonlySet<string>> {
     const codes = await Promise.all(this.hands.map((hand) => hand.does('rest')))
     const leaving = this.hands
@@ -314,7 +322,9 @@ export class Workers {
     return new Set(codes.flat())
   }
 
-  /** The events that all workers recorded, and the attacks on them, in the order of time. Names are short: `x1`. */
+  /**
+   * Returns all recorded events and faults, ordered by time, with the prefix removed from names.
+   */
   events(): Event[] {
     const written = this.#hands.flatMap(({ name, machineTime }) =>
       readEvents([join(this.#directory, `${name}.ndjson`)]).map((event) =>

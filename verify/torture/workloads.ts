@@ -1,9 +1,9 @@
 /**
- * The turns of a worker. In each turn it takes a kind of lock, and reads and writes the registers of that name.
+ * The workloads. Each iteration acquires one kind of lock, and reads and writes its registers.
  *
- * The worker checks whether it still holds the lock, and then writes in any case. Real code does the same if it is stopped between the
- * two. Then the register that checks fences must refuse the write. Now and then a worker comes back long after its release, as if it had
- * slept all the time.
+ * A worker checks its lease and then writes regardless of the result, as real code does when it is
+ * paused between the two. The fenced register must then reject the write. Occasionally a worker
+ * reuses a fencing token long after its release, as if it had been paused all that time.
  */
 import type { AcquireOptions } from '../../src/core/options.ts'
 import type { Lease } from '../../src/core/lease.ts'
@@ -32,16 +32,16 @@ export type Locking = Pick<
   'acquire' | 'readWriteLock' | 'semaphore' | 'election' | 'once' | 'close'
 >
 
-/** Everything that a turn needs. */
+/** The context of a workload iteration. */
 export interface Actor {
   readonly locks: Locking
   readonly witness: Witness
   readonly visits: Pick<Visits, 'read' | 'write' | 'readLate' | 'writeLate'>
-  /** The beginning of each name. */
+  /** The prefix of all lock names. */
   readonly prefix: string
   readonly ttlMs: number
   readonly random: Random
-  /** Holds that are over. The worker may come back with them. */
+  /** Ended holds, whose fencing tokens the worker may reuse. */
   readonly late: Late[]
 }
 
@@ -59,7 +59,7 @@ export function exclusiveNames(prefix: string): readonly string[] {
   return ['x1', 'x2'].map((name) => `${prefix}${name}`)
 }
 
-/** One turn. @throws the error of the acquire */
+/** Runs one iteration of a workload. Rejects if the acquisition fails unexpectedly. */
 export async function takeTurn(workload: Workload, actor: Actor): Promise<void> {
   if (actor.random() < 0.05) await comeBack(actor)
   await turns[workload](actor)
@@ -144,7 +144,7 @@ const turns: Record<Workload, (actor: Actor) => Promise<void>> = {
   },
 }
 
-/** A lease that another function releases. */
+/** A view of a lease that `once` owns and releases. */
 class Lent implements WithFencingToken {
   readonly #lease: Lease
 
@@ -168,7 +168,7 @@ class Lent implements WithFencingToken {
     this.#lease.assertHeld()
   }
 
-  /** Only the other function hears whether the lease lasted until then. */
+  /** Reports no clean release, because only `once` receives the real result. */
   async release(): Promise<'gone'> {
     return 'gone'
   }
@@ -195,14 +195,17 @@ interface Wish<L> extends Pick<Ask<L>, 'names' | 'fencingTokens' | 'shape'> {
   readonly take: (options: AcquireOptions) => Promise<L>
 }
 
-/** Most requests wait until they get the lock. Some only try, some give up soon, and some are aborted at a random moment. */
+/**
+ * Acquires with random options: mostly blocking, but sometimes non-blocking, with a short timeout,
+ * or with a signal that aborts at a random time.
+ */
 async function ask<L extends Watched>(
   { random, witness, ttlMs }: Actor,
   { take, ...wish }: Wish<L>,
 ): Promise<Hold<L> | undefined> {
   const patience = random()
-  // Most requests have no `wait`, so they fail when the server is down. With `wait` they would go on waiting, and no worker might feel the
-  // fault.
+  // Most acquisitions omit `wait`, so that they fail during an outage. With `wait` they would
+  // retry, and the fault might have no visible effect.
   const wait = patience < 0.1 ? { wait: 0 } : patience < 0.2 ? { wait: random() * ttlMs } : {}
   const signal = patience > 0.9 ? AbortSignal.timeout(Math.ceil(random() * 30)) : undefined
   try {
@@ -223,7 +226,7 @@ function isUsual(error: unknown): boolean {
   return code === 'LOCK_HELD' || code === 'WAIT_TIMEOUT'
 }
 
-/** Read, do something, write, release. */
+/** Runs a critical section: reads, waits, writes and releases. */
 async function section(
   actor: Actor,
   hold: Hold,
@@ -247,7 +250,7 @@ async function section(
   try {
     hold.check()
   } catch {
-    // The holder comes too late, and the guarded register will refuse it.
+    // The lease is lost. Write anyway, to test that the fenced register rejects it.
   }
   if (mode === 'exclusive')
     for (const [index, { name, visitor }] of own.entries())
@@ -256,7 +259,7 @@ async function section(
   if (random() < 0.2 && late.length < LATE_MAX) late.push(...own)
 }
 
-/** Mostly a few milliseconds. Sometimes a large part of the ttl, so that the lease must be renewed. */
+/** Waits a few milliseconds, or occasionally up to one TTL to force a renewal. */
 async function stay({ random, ttlMs }: Actor): Promise<void> {
   const ms = random() < 0.97 ? random() * 4 : random() * ttlMs
   const until = machineNow() + ms
@@ -264,7 +267,7 @@ async function stay({ random, ttlMs }: Actor): Promise<void> {
   while (machineNow() < until)
 }
 
-/** A holder whose lease ended long ago reads and writes with its old fence. */
+/** Accesses the registers with the fencing token of a lease that ended long ago. */
 async function comeBack({ visits, late, random }: Actor): Promise<void> {
   const [old] = late.splice(Math.floor(random() * late.length), 1)
   if (!old) return
