@@ -26,7 +26,7 @@ interface OfHold extends About {
   readonly hold: string
 }
 
-interface OfEntry extends About {
+interface OfRequest extends About {
   /** The queue's name. A mutex and a semaphore with the same lock name are different queues. */
   readonly name: string
   readonly fencingToken: number
@@ -139,36 +139,36 @@ export interface Healed extends About {
 }
 
 /** The server queued a request. */
-export interface Entered extends OfEntry {
+export interface Entered extends OfRequest {
   readonly kind: 'entered'
   readonly weight: number
   readonly capacity: number
 }
 
 /** The server granted a request. */
-export interface Holds extends OfEntry {
+export interface Holds extends OfRequest {
   readonly kind: 'holds'
 }
 
 /** The server replied that a request is waiting. */
-export interface Waits extends OfEntry {
+export interface Waits extends OfRequest {
   readonly kind: 'waits'
 }
 
 /** A request was released, but is retained until `until`. */
-export interface Lingers extends OfEntry {
-  readonly kind: 'lingers'
+export interface Retained extends OfRequest {
+  readonly kind: 'retained'
   readonly until: number
 }
 
 /** A snapshot of the queue contained this request. `at` is the start of the `inspect` call. */
-export interface Seen extends OfEntry {
+export interface Seen extends OfRequest {
   readonly kind: 'seen'
 }
 
 /** An operator force-released a request, which voids the guarantees for its holder. */
-export interface Evicted extends OfEntry {
-  readonly kind: 'evicted'
+export interface ForceReleased extends OfRequest {
+  readonly kind: 'force-released'
 }
 
 /**
@@ -185,7 +185,7 @@ export interface Forgotten extends About {
 }
 
 /** The server removed a request. */
-export interface Left extends OfEntry {
+export interface Left extends OfRequest {
   readonly kind: 'left'
 }
 
@@ -222,9 +222,9 @@ export type Event =
   | Entered
   | Holds
   | Waits
-  | Lingers
+  | Retained
   | Seen
-  | Evicted
+  | ForceReleased
   | Forgotten
   | Left
   | Residue
@@ -274,8 +274,8 @@ export interface History {
   /** The crash of each dead process, by process name. */
   readonly crashes: ReadonlyMap<string, Crash>
   readonly pauses: ReadonlyMap<string, readonly Pause[]>
-  /** The force releases, by `entryKey`. */
-  readonly evictions: ReadonlyMap<string, Evicted>
+  /** The force releases, by `requestKey`. */
+  readonly forceReleases: ReadonlyMap<string, ForceReleased>
   readonly forgettings: readonly Forgotten[]
   readonly beliefs: readonly Belief[]
   /** The end of the recording. */
@@ -353,7 +353,7 @@ export function historyOf(events: readonly Event[]): History {
   const holds = new Map<string, MutableHold>()
   const crashes = new Map<string, Crash>()
   const paused: Pause[] = []
-  const evictions = new Map<string, Evicted>()
+  const forceReleases = new Map<string, ForceReleased>()
   const forgettings: Forgotten[] = []
   for (const event of events) {
     switch (event.kind) {
@@ -387,8 +387,8 @@ export function historyOf(events: readonly Event[]): History {
       case 'pause':
         paused.push(event)
         break
-      case 'evicted':
-        if (!evictions.has(entryKey(event))) evictions.set(entryKey(event), event)
+      case 'force-released':
+        if (!forceReleases.has(requestKey(event))) forceReleases.set(requestKey(event), event)
         break
       case 'forgotten':
         forgettings.push(event)
@@ -402,8 +402,14 @@ export function historyOf(events: readonly Event[]): History {
   for (const hold of holds.values()) {
     if (!hold.granted) continue
     const crashedAt = crashes.get(hold.process)?.at ?? Infinity
-    const evictedAt = evictions.size === 0 ? undefined : evictions.get(entryKey(hold.granted))?.at
-    addBeliefs(beliefs, hold, hold.granted, Math.min(endOf(hold), crashedAt, evictedAt ?? Infinity))
+    const forceReleasedAt =
+      forceReleases.size === 0 ? undefined : forceReleases.get(requestKey(hold.granted))?.at
+    addBeliefs(
+      beliefs,
+      hold,
+      hold.granted,
+      Math.min(endOf(hold), crashedAt, forceReleasedAt ?? Infinity),
+    )
   }
   const pauses = byName(paused, ({ process }) => process)
   return {
@@ -411,7 +417,7 @@ export function historyOf(events: readonly Event[]): History {
     holds,
     crashes,
     pauses,
-    evictions,
+    forceReleases,
     forgettings,
     beliefs,
     endedAt: events.at(-1)?.at ?? 0,
@@ -447,7 +453,7 @@ export function evidence(...holds: readonly Hold[]): Event[] {
 }
 
 /** Returns a key that identifies a request on the server. */
-export function entryKey({
+export function requestKey({
   name,
   fencingToken,
 }: {

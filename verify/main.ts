@@ -75,9 +75,9 @@ async function main(): Promise<number> {
     program: [process.execPath, WORKER],
     signal: ending.signal,
     judge: judgementOf,
-    keep: ({ coordinator, fault }, events) =>
+    keep: ({ backend, fault }, events) =>
       writeFileSync(
-        join(values.out, `${coordinator}.${fault}.ndjson`),
+        join(values.out, `${backend}.${fault}.ndjson`),
         events.map((event) => `${JSON.stringify(event)}\n`).join(''),
       ),
     tell: {
@@ -118,8 +118,8 @@ class Kept {
     writeFileSync(this.#path(trial), JSON.stringify(trial))
   }
 
-  #path({ coordinator, fault }: Planned): string {
-    return join(this.#directory, `${coordinator}.${fault}.json`)
+  #path({ backend, fault }: Planned): string {
+    return join(this.#directory, `${backend}.${fault}.json`)
   }
 }
 

@@ -26,7 +26,7 @@ export interface Figures {
 
 /** The result of injecting one fault repeatedly while workers contend for locks. */
 export interface Trial {
-  readonly coordinator: string
+  readonly backend: string
   readonly fault: string
   /** The assumption that the fault breaks. If `undefined`, all guarantees must hold. */
   readonly breaks?: string | undefined

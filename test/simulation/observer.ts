@@ -77,7 +77,7 @@ export class Observer {
   }
 
   evicted(name: string, { fencingToken, hold }: Pick<Seen, 'fencingToken' | 'hold'>): void {
-    this.#recorder.note(this.#process, { kind: 'evicted', name, fencingToken, hold })
+    this.#recorder.note(this.#process, { kind: 'force-released', name, fencingToken, hold })
   }
 
   /**
@@ -127,7 +127,7 @@ export class Observer {
     const atMostUntil = before?.atMostUntil ?? -Infinity
     const untilBefore = Math.max(before?.seen.lingersUntil ?? -Infinity, atMostUntil)
     if (lingersUntil !== undefined && lingersUntil > untilBefore + ROUNDING_MS)
-      this.#recorder.note(this.#process, { kind: 'lingers', ...about, until: lingersUntil })
+      this.#recorder.note(this.#process, { kind: 'retained', ...about, until: lingersUntil })
     known.set(fencingToken, { seen, holds: before?.holds ?? false, atMostUntil })
   }
 }

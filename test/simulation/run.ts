@@ -166,7 +166,7 @@ class Schedule {
 
   async #close(): Promise<void> {
     // Let the last requests arrive first. A backend that closes gives up its connections, and does not wait for them.
-    await this.#time.advance(this.#bounds.leaveMs)
+    await this.#time.advance(this.#bounds.releaseMs)
     const alive = this.#workers.filter(({ inbox }) => !inbox.dead)
     await this.#until(Promise.all(alive.map(({ locks }) => locks.close())), 60_000)
     const longest = Math.max(
@@ -376,7 +376,7 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
   )
   return {
     guarded,
-    turnMs: 1,
+    tickMs: 1,
     afterSleepMs: 1050,
     // Every task before it may take its time, and its process may die.
     answerMs: 2 * workMs + tasks.length * (ttlMs + 2 * timeoutMs + allowance.claimTimeoutMs),
@@ -386,7 +386,7 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
       timeoutMs +
       2 * wayMs +
       allowance.noticeMs,
-    leaveMs: allowance.leaveWays * wayMs + allowance.leaveMs,
+    releaseMs: allowance.leaveWays * wayMs + allowance.leaveMs,
     requestMs,
     spentMs: requestMs + allowance.noticeMs,
     renewedMs: allowance.renewedMs ?? 0,

@@ -65,11 +65,11 @@ const EVERYWHERE = [
   'crash',
   'pause',
 ]
-const QUEUE = [...EVERYWHERE, 'checked', 'lingers']
+const QUEUE = [...EVERYWHERE, 'checked', 'retained']
 
 test.each([
-  ['one coordinator', memoryPlanOf, 100, true, [...QUEUE, 'evicted', 'forgotten']],
-  ['register', registerPlanOf, 100, false, [...QUEUE, 'evicted']],
+  ['one coordinator', memoryPlanOf, 100, true, [...QUEUE, 'force-released', 'forgotten']],
+  ['register', registerPlanOf, 100, false, [...QUEUE, 'force-released']],
   [
     'etcd',
     etcdPlanOf,

@@ -8,12 +8,12 @@ import type { Story } from './story.ts'
 import { CAPACITY, spans, story, storyOf } from './story.ts'
 
 const BOUNDS = {
-  turnMs: 1,
+  tickMs: 1,
   afterSleepMs: 1000,
   goneMs: 10,
   answerMs: 100,
   noticeMs: 10,
-  leaveMs: 20,
+  releaseMs: 20,
   guarded: new Set(['r']),
 }
 const found = (s: Story): string[] =>
@@ -68,27 +68,27 @@ const cases: readonly Case[] = [
   [
     'a fence that comes twice',
     story().hold('a', 1, [0, 0, 1]).hold('b', 1, [0, 2, 3]),
-    'fence-order: "n": a and b both have fence 1',
+    'fence-order: "n": a and b both have token 1',
   ],
   [
     'a fence that goes back for a later request',
     story().hold('a', 2, [0, 0, 1], shared).hold('b', 1, [2, 2, 3], shared),
-    'fence-order: "n": b asked after the grant of a, and got a smaller fence',
+    'fence-order: "n": b started after the grant of a, and got a smaller token',
   ],
   [
     'writers that are not served in the order of their fences',
     story().hold('a', 2, [0, 1, 2]).hold('b', 1, [0, 3, 4]),
-    'fence-order: "n": b was granted after a, with a smaller fence',
+    'fence-order: "n": b was granted after a, with a smaller token',
   ],
   [
     'a waiter that is overtaken',
     queue(entered(entered(story(), 0, 1, 3, 3), 0, 2, 1, 3), 0, 'holds', 2),
-    'fifo-order: "n": ticket 2 holds before 1, which waits',
+    'fifo-order: "n": token 2 holds before 1, which waits',
   ],
   [
     'a queue that grants too much',
     queue(entered(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 2), 1, 'holds', 2),
-    'fifo-order: "n": ticket 2 holds, but 2 of 1 are taken',
+    'fifo-order: "n": token 2 holds, but 2 of 1 are taken',
   ],
   [
     'a ticket that comes back',
@@ -98,22 +98,22 @@ const cases: readonly Case[] = [
       'holds',
       1,
     ),
-    'fifo-order: "n": ticket 1 came a second time',
+    'fifo-order: "n": token 1 came a second time',
   ],
   [
     'a holder that is told to wait',
     queue(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 'waits', 1),
-    'fifo-order: "n": ticket 1 is told to wait, though it holds',
+    'fifo-order: "n": token 1 is told to wait, though it holds',
   ],
   [
     'a waiter that fits',
     entered(story(), 0, 1),
-    'fifo-order: "n": ticket 1 waits at 0, though it fits',
+    'fifo-order: "n": token 1 waits at 0, though it fits',
   ],
   [
     'a waiter that stands before a holder',
     seen(story().hold('b', 2, [0, 5, 9]), 6, 'a', 1),
-    'fifo-order: "n": b holds with ticket 2, and 1 stands before it',
+    'fifo-order: "n": b holds with token 2, and 1 is ahead of it',
   ],
   [
     'a lock that is taken after its holder has released',
@@ -125,17 +125,17 @@ const cases: readonly Case[] = [
       'a',
       2,
     ),
-    'owned: "n": a released at 6, and stood in the queue at 7 with ticket 2',
+    'owned: "n": a released at 6, and was still queued at 7 with token 2',
   ],
   [
     'a grant that the coordinator does not know',
     logged(5).hold('b', 2, [6, 7, 8]),
-    'backed: b: was granted 2, and the coordinator lets nobody hold by that',
+    'backed: b: was granted 2, but the server never granted that token',
   ],
   [
     'a holder that believes for longer than its entry lasts',
     queue(logged(90), 50, 'left', 1),
-    'backed: a: believed until 90, and its entry was gone at 50',
+    'backed: a: believed until 90, and its request was removed at 50',
   ],
   [
     'a loss that is told too late',
@@ -161,24 +161,24 @@ const cases: readonly Case[] = [
   [
     'a renewal of an entry that is gone',
     end(queue(logged(), 50, 'left', 1).at(51, 'a', renewed(160)).at(52, 'a', lost)),
-    'told-in-time: a: was renewed until 160, though its entry was gone at 50',
+    'told-in-time: a: was renewed until 160, though its request was removed at 50',
   ],
   [
     'a holder that does not hear of lost data',
     queue(logged(30).at(5, 'c', { kind: 'forgotten', name: 'n', until: 5 }), 5, 'left', 1),
-    'told-in-time: a: was not told for 10 ms that its entry was gone at 5',
+    'told-in-time: a: was not told for 10 ms that its request was removed at 5',
   ],
   [
     'a stale access that is accepted',
     story()
       .at(0, 'a', { ...access, hold: 'a', fencingToken: 2 })
       .at(1, 'b', { ...access, hold: 'b', fencingToken: 1 }),
-    'guarded-register: "r": a stale read of b with fence 1 was accepted',
+    'guarded-register: "r": a stale read of b with token 1 was accepted',
   ],
   [
     'a live access that is refused',
     story().at(0, 'a', { ...access, hold: 'a', fencingToken: 2, accepted: false }),
-    'guarded-register: "r": a live read of a with fence 2 was refused',
+    'guarded-register: "r": a live read of a with token 2 was refused',
   ],
   [
     'a lost update',
@@ -190,19 +190,19 @@ const cases: readonly Case[] = [
   [
     'a waiter that gets no answer',
     end(story().at(0, 'a', { kind: 'ask', hold: 'a', name: 'n', waits: true })),
-    'liveness: a waited for an answer beyond 100',
+    'liveness: a waited for a result beyond 100',
   ],
   [
     'an error without a reason',
     story()
       .at(1, 'a', { kind: 'ask', hold: 'a', name: 'n', waits: true })
       .at(5, 'a', { kind: 'gave-up', hold: 'a', code: 'UNAVAILABLE' }),
-    'liveness: a asked when all was well, and was told that the coordinator is silent',
+    'liveness: a failed with UNAVAILABLE after the last fault had ended',
   ],
   [
     'a grant that arrives late',
     logged(undefined, 100, 20),
-    'liveness: a heard of its grant 19 ms late',
+    'liveness: a received its grant 19 ms late',
   ],
   [
     'a lease that begins with less than its ttl',
@@ -214,7 +214,7 @@ const cases: readonly Case[] = [
   [
     'an entry that stays in the queue',
     end(logged(5)),
-    'liveness: the entry of a stood in the queue beyond 25',
+    'liveness: the request of a stayed in the queue beyond 25',
   ],
   [
     'something that is left over',
@@ -224,9 +224,9 @@ const cases: readonly Case[] = [
   [
     'an entry without an owner that is kept longer',
     story()
-      .at(0, 'c', { kind: 'lingers', name: 'n', fencingToken: 1, until: 50 })
-      .at(1, 'c', { kind: 'lingers', name: 'n', fencingToken: 1, until: 90 }),
-    'residue: lingering ticket 1 on "n" was kept longer',
+      .at(0, 'c', { kind: 'retained', name: 'n', fencingToken: 1, until: 50 })
+      .at(1, 'c', { kind: 'retained', name: 'n', fencingToken: 1, until: 90 }),
+    'residue: retained request 1 on "n" was kept longer',
   ],
 ]
 
@@ -255,10 +255,10 @@ test('after a loss of data, a new queue begins, and its tickets must grow', () =
     queue(entered(s, at, fencingToken, 1, 2), at, 'holds', fencingToken)
   expect(found(granted(granted(lost(), 6, 1), 7, 2))).toEqual([])
   expect(found(granted(granted(lost(), 6, 2), 7, 1))).toEqual([
-    'fifo-order: "n": ticket 1 was drawn after 2',
+    'fifo-order: "n": token 1 was issued after 2',
   ])
   expect(found(granted(granted(lost(), 6, 9), 7, 8))).toEqual([
-    'fifo-order: "n": ticket 8 was drawn after 9',
+    'fifo-order: "n": token 8 was issued after 9',
   ])
 })
 
@@ -268,7 +268,7 @@ const ends: Record<string, (s: Story) => Story> = {
   'its process died': (s) => s.hold('a', 1, [0, 0]).at(10, 'a', { kind: 'crash' }),
   'it was released': (s) => s.hold('a', 1, [0, 0, 10]),
   'an operator evicted it': (s) =>
-    s.hold('a', 1, [0, 0]).at(10, 'c', { kind: 'evicted', name: 'n', fencingToken: 1 }),
+    s.hold('a', 1, [0, 0]).at(10, 'c', { kind: 'force-released', name: 'n', fencingToken: 1 }),
   'its renewal came too late': (s) =>
     s.hold('a', 1, [0, 0, 30], { until: 10 }).at(21, 'a', renewed(40)),
 }

@@ -124,7 +124,7 @@ describe.concurrent('what proves nothing', () => {
     const kept: (readonly Event[])[] = []
     const keep = (_: Trial, events: readonly Event[]): void => void kept.push(events)
     const ended = await trial({ ...arena, open: async () => place }, idle, { ...options, keep })
-    expect(ended).toMatchObject({ verdict: 'proved nothing', why: 'nobody felt the fault' })
+    expect(ended).toMatchObject({ verdict: 'proved nothing', why: 'the fault affected no process' })
     expect(kept).toHaveLength(1)
     expect(kept[0]!.filter(({ kind }) => kind === 'granted').length).toBe(ended.figures.grants)
   })

@@ -7,7 +7,7 @@
  * operator force-released.
  */
 import type { Event, Hold, History, Violation } from '../history.ts'
-import { entryKey, evidence, forgettingsAt } from '../history.ts'
+import { requestKey, evidence, forgettingsAt } from '../history.ts'
 
 /** The largest error of the log's clock, plus rounding, in milliseconds. */
 const SLACK_MS = 5
@@ -17,8 +17,8 @@ export function backed(history: History): Violation[] {
   const holding = new Set<string>()
   const gone = new Map<string, Event>()
   for (const event of history.events) {
-    if (event.kind === 'holds') holding.add(entryKey(event))
-    if (event.kind === 'left') gone.set(entryKey(event), event)
+    if (event.kind === 'holds') holding.add(requestKey(event))
+    if (event.kind === 'left') gone.set(requestKey(event), event)
   }
   if (holding.size === 0) return []
   const object = (text: string, hold: Hold, ...more: readonly Event[]): void =>
@@ -29,20 +29,17 @@ export function backed(history: History): Violation[] {
     })
   for (const hold of history.holds.values()) {
     const { granted } = hold
-    const left = granted && gone.get(entryKey(granted))
+    const left = granted && gone.get(requestKey(granted))
     if (left && forgettingsAt(history, granted.name, left.at).length > 0) continue
-    if (granted && !holding.has(entryKey(granted)))
-      object(
-        `was granted ${granted.fencingToken}, and the coordinator lets nobody hold by that`,
-        hold,
-      )
+    if (granted && !holding.has(requestKey(granted)))
+      object(`was granted ${granted.fencingToken}, but the server never granted that token`, hold)
   }
   for (const { hold, until } of history.beliefs) {
     const { name } = hold.granted!
-    const left = gone.get(entryKey(hold.granted!))
+    const left = gone.get(requestKey(hold.granted!))
     if (!left || until <= left.at + SLACK_MS || forgettingsAt(history, name, left.at).length > 0)
       continue
-    object(`believed until ${until}, and its entry was gone at ${left.at}`, hold, left)
+    object(`believed until ${until}, and its request was removed at ${left.at}`, hold, left)
   }
   return violations
 }

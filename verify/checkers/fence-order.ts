@@ -9,7 +9,7 @@
  * exclusion, and also orders concurrent requests, which rule 2 does not.
  */
 import type { Granted, History, Hold, Violation } from '../history.ts'
-import { byName, entryKey, evidence } from '../history.ts'
+import { byName, requestKey, evidence } from '../history.ts'
 
 interface Known extends Hold {
   readonly granted: Granted
@@ -30,7 +30,7 @@ export function fencingTokenOrder(history: History): Violation[] {
       byGrant.filter(
         (hold) =>
           heldAtAll(hold) &&
-          !grantedAfterEviction(history, hold) &&
+          !grantedAfterForceRelease(history, hold) &&
           !grantedAcrossForgetting(history, hold),
       ),
       object,
@@ -54,7 +54,7 @@ function unique(holds: readonly Known[], object: Object): void {
   for (const hold of holds) {
     const { fencingToken } = hold.granted
     const other = seen.get(fencingToken)
-    if (other) object(`${other.id} and ${hold.id} both have fence ${fencingToken}`, other, hold)
+    if (other) object(`${other.id} and ${hold.id} both have token ${fencingToken}`, other, hold)
     else seen.set(fencingToken, hold)
   }
 }
@@ -71,7 +71,7 @@ function afterGrant(byGrant: readonly Known[], object: Object): void {
     }
     if (floor && hold.granted.fencingToken < floor.granted.fencingToken)
       object(
-        `${hold.id} asked after the grant of ${floor.id}, and got a smaller fence`,
+        `${hold.id} started after the grant of ${floor.id}, and got a smaller token`,
         floor,
         hold,
       )
@@ -90,10 +90,10 @@ function heldAtAll({ granted }: Known): boolean {
  * Whether the request was force-released while its grant was in flight. The grant may then be
  * recorded late, because the holder only finds out at its next renewal.
  */
-function grantedAfterEviction(history: History, { granted }: Known): boolean {
-  const evicted =
-    history.evictions.size === 0 ? undefined : history.evictions.get(entryKey(granted))
-  return evicted !== undefined && evicted.at < granted.at
+function grantedAfterForceRelease(history: History, { granted }: Known): boolean {
+  const forceRelease =
+    history.forceReleases.size === 0 ? undefined : history.forceReleases.get(requestKey(granted))
+  return forceRelease !== undefined && forceRelease.at < granted.at
 }
 
 /**
@@ -112,7 +112,7 @@ function inGrantOrder(byGrant: readonly Known[], object: Object): void {
   for (const hold of byGrant) {
     if (hold.granted.mode !== 'exclusive') continue
     if (last && hold.granted.fencingToken < last.granted.fencingToken)
-      object(`${hold.id} was granted after ${last.id}, with a smaller fence`, last, hold)
+      object(`${hold.id} was granted after ${last.id}, with a smaller token`, last, hold)
     if (!last || hold.granted.fencingToken > last.granted.fencingToken) last = hold
   }
 }

@@ -22,7 +22,7 @@ interface Line {
   readonly seen: Set<number>
   capacity: number
   heldWeight: number
-  lastTicket: number
+  lastToken: number
 }
 
 type Entered = Extract<Event, { kind: 'entered' }>
@@ -75,7 +75,7 @@ function overtaken({ events, beliefs, forgettings }: History): Violation[] {
         )
       )
         return []
-      const text = `"${name}": ${hold.id} holds with ticket ${hold.granted!.fencingToken}, and ${seen.fencingToken} stands before it`
+      const text = `"${name}": ${hold.id} holds with token ${hold.granted!.fencingToken}, and ${seen.fencingToken} is ahead of it`
       return [{ checker: 'fifo-order', text, events: [...evidence(hold), seen] }]
     })
   })
@@ -92,7 +92,7 @@ function newLine(): Line {
     seen: new Set(),
     capacity: 0,
     heldWeight: 0,
-    lastTicket: -1,
+    lastToken: -1,
   }
 }
 
@@ -100,11 +100,11 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
   const { fencingToken } = event
   switch (event.kind) {
     case 'entered':
-      if (line.seen.has(fencingToken)) object(`ticket ${fencingToken} came a second time`, event)
-      else if (fencingToken < line.lastTicket)
-        object(`ticket ${fencingToken} was drawn after ${line.lastTicket}`, event)
+      if (line.seen.has(fencingToken)) object(`token ${fencingToken} came a second time`, event)
+      else if (fencingToken < line.lastToken)
+        object(`token ${fencingToken} was issued after ${line.lastToken}`, event)
       line.seen.add(fencingToken)
-      line.lastTicket = Math.max(line.lastTicket, fencingToken)
+      line.lastToken = Math.max(line.lastToken, fencingToken)
       line.capacity = event.capacity
       line.waiting.set(fencingToken, event)
       line.entered.push(fencingToken)
@@ -113,7 +113,7 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
       const place = line.waiting.get(fencingToken)
       if (!place) {
         if (!line.holding.has(fencingToken))
-          object(`ticket ${fencingToken} holds, and does not stand in the queue`, event)
+          object(`token ${fencingToken} holds, and is not in the queue`, event)
         break
       }
       line.waiting.delete(fencingToken)
@@ -123,20 +123,20 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
       const first = firstWaiting(line)
       if (first && first.fencingToken < fencingToken)
         object(
-          `ticket ${fencingToken} holds before ${first.fencingToken}, which waits`,
+          `token ${fencingToken} holds before ${first.fencingToken}, which waits`,
           first,
           event,
         )
       if (line.heldWeight > line.capacity && line.holding.size > 1)
         object(
-          `ticket ${fencingToken} holds, but ${line.heldWeight} of ${line.capacity} are taken`,
+          `token ${fencingToken} holds, but ${line.heldWeight} of ${line.capacity} are taken`,
           event,
         )
       break
     }
     case 'waits':
       if (line.holding.has(fencingToken))
-        object(`ticket ${fencingToken} is told to wait, though it holds`, event)
+        object(`token ${fencingToken} is told to wait, though it holds`, event)
       break
     case 'left': {
       line.heldWeight -= line.holding.get(fencingToken) ?? 0
@@ -150,7 +150,7 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
 function idle(line: Line, event: Event, object: Object): void {
   const first = firstWaiting(line)
   if (first && line.heldWeight + first.weight <= line.capacity)
-    object(`ticket ${first.fencingToken} waits at ${event.at}, though it fits`, first, event)
+    object(`token ${first.fencingToken} waits at ${event.at}, though it fits`, first, event)
 }
 
 function firstWaiting(line: Line): Entered | undefined {

@@ -32,13 +32,13 @@ export function guardedRegister(history: History, registers: ReadonlySet<string>
       const before = largest ? [largest] : []
       if (event.accepted && !welcome)
         object(
-          `a stale ${event.does} of ${event.hold} with fence ${fencingToken} was accepted`,
+          `a stale ${event.does} of ${event.hold} with token ${fencingToken} was accepted`,
           ...before,
           event,
         )
       if (!event.accepted && welcome)
         object(
-          `a live ${event.does} of ${event.hold} with fence ${fencingToken} was refused`,
+          `a live ${event.does} of ${event.hold} with token ${fencingToken} was refused`,
           ...before,
           event,
         )

@@ -6,7 +6,7 @@
  * from TTLs and timeouts. Nothing is checked before the last fault has ended.
  */
 import type { Event, History, Violation } from '../history.ts'
-import { entryKey, evidence } from '../history.ts'
+import { requestKey, evidence } from '../history.ts'
 
 export interface LivenessOptions {
   /** The limit from the start of an acquisition, or the last fault if later, to its outcome. */
@@ -17,7 +17,7 @@ export interface LivenessOptions {
    * The limit from a release or cancellation until the request is removed or retained. Applies only
    * to requests that start after the last fault.
    */
-  readonly leaveMs: number
+  readonly releaseMs: number
   /**
    * The fault-free round-trip limit. An acquisition that waited less may get no reply. Default 0.
    */
@@ -53,7 +53,7 @@ function answers(
     const limit = Math.max(ask.at, healedAt) + answerMs
     const answer = granted ?? gaveUp
     if (answer ? answer.at > limit : history.endedAt > limit)
-      object(`${hold.id} waited for an answer beyond ${limit}`, evidence(hold))
+      object(`${hold.id} waited for a result beyond ${limit}`, evidence(hold))
     if (granted?.wholeMs !== undefined && granted.at > healedAt) {
       const leastMs = granted.wholeMs * CLOCKS_AGREE - spentMs
       if (granted.until - granted.at < leastMs)
@@ -63,10 +63,7 @@ function answers(
         )
     }
     if (gaveUp?.code === 'UNAVAILABLE' && ask.at > healedAt && gaveUp.at - ask.at >= requestMs)
-      object(
-        `${hold.id} asked when all was well, and was told that the coordinator is silent`,
-        evidence(hold),
-      )
+      object(`${hold.id} failed with UNAVAILABLE after the last fault had ended`, evidence(hold))
   }
 }
 
@@ -78,8 +75,8 @@ function entries(
 ): void {
   const gone = new Map<string, number>()
   for (const event of history.events) {
-    if (event.kind !== 'left' && event.kind !== 'lingers') continue
-    const key = entryKey(event)
+    if (event.kind !== 'left' && event.kind !== 'retained') continue
+    const key = requestKey(event)
     if (!gone.has(key)) gone.set(key, event.at)
   }
   for (const event of history.events) {
@@ -92,7 +89,7 @@ function entries(
       hold.granted?.fencingToken === event.fencingToken
     ) {
       if (hold.granted.at > event.at + options.noticeMs)
-        object(`${hold.id} heard of its grant ${hold.granted.at - event.at} ms late`, [
+        object(`${hold.id} received its grant ${hold.granted.at - event.at} ms late`, [
           event,
           ...evidence(hold),
         ])
@@ -106,9 +103,9 @@ function entries(
     // A release can be lost during a fault, and its request then expires instead. `owned.ts` checks
     // for requests that appear after their release.
     if (event.kind !== 'entered' || !done || !hold.ask || hold.ask.at < healedAt) continue
-    const limit = Math.max(done.at, event.at) + options.leaveMs
-    if (history.endedAt > limit && (gone.get(entryKey(event)) ?? Infinity) > limit)
-      object(`the entry of ${hold.id} stood in the queue beyond ${limit}`, [
+    const limit = Math.max(done.at, event.at) + options.releaseMs
+    if (history.endedAt > limit && (gone.get(requestKey(event)) ?? Infinity) > limit)
+      object(`the request of ${hold.id} stayed in the queue beyond ${limit}`, [
         event,
         ...evidence(hold),
       ])

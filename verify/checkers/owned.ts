@@ -45,7 +45,7 @@ export function owned(history: History): Violation[] {
     )
     if (isBrief) continue
     known.add(hold.id)
-    const text = `"${name}": ${hold.id} released at ${answered.at}, and stood in the queue at ${event.at} with ticket ${fencingToken}`
+    const text = `"${name}": ${hold.id} released at ${answered.at}, and was still queued at ${event.at} with token ${fencingToken}`
     violations.push({ checker: 'owned', text, events: [...evidence(hold), event] })
   }
   return violations

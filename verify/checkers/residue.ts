@@ -3,7 +3,7 @@
  * or subscription remains. Also checks that a retained request is never extended.
  */
 import type { Event, History, Violation } from '../history.ts'
-import { entryKey } from '../history.ts'
+import { requestKey } from '../history.ts'
 
 /** The allowance for rounding, and for drift of the server's clock over one retention period. */
 const SLACK_MS = 5
@@ -12,22 +12,22 @@ export function residue(history: History): Violation[] {
   const violations: Violation[] = []
   const object = (text: string, ...events: readonly Event[]): void =>
     void violations.push({ checker: 'residue', text, events })
-  const retained = new Map<string, Extract<Event, { kind: 'lingers' }>>()
+  const retained = new Map<string, Extract<Event, { kind: 'retained' }>>()
   for (const event of history.events) {
     switch (event.kind) {
       case 'residue':
         for (const what of ['entries', 'timers', 'subscriptions'] as const)
           if (event[what] > 0) object(`${event[what]} ${what} are left`, event)
         break
-      case 'lingers': {
-        const before = retained.get(entryKey(event))
+      case 'retained': {
+        const before = retained.get(requestKey(event))
         if (before && event.until > before.until + SLACK_MS)
           object(
-            `lingering ticket ${event.fencingToken} on "${event.name}" was kept longer`,
+            `retained request ${event.fencingToken} on "${event.name}" was kept longer`,
             before,
             event,
           )
-        if (!before) retained.set(entryKey(event), event)
+        if (!before) retained.set(requestKey(event), event)
         break
       }
       case 'forgotten':

@@ -11,11 +11,11 @@
  * - A backend that notifies holders of removed requests does so within `goneMs`.
  */
 import type { Event, History, Hold, Violation } from '../history.ts'
-import { endOf, entryKey, evidence, forgettingsAt } from '../history.ts'
+import { endOf, requestKey, evidence, forgettingsAt } from '../history.ts'
 
 export interface ToldOptions {
   /** The allowance for one event loop tick and rounding, in milliseconds. */
-  readonly turnMs: number
+  readonly tickMs: number
   /** How long after a system suspend the signal may take to abort. */
   readonly afterSleepMs: number
   /** The maximum age of the deadline in a renewal's reply. Default 0. */
@@ -30,7 +30,7 @@ export interface ToldOptions {
 export function toldInTime(history: History, options: ToldOptions): Violation[] {
   const violations: Violation[] = []
   const gone = new Map<string, Event>()
-  for (const event of history.events) if (event.kind === 'left') gone.set(entryKey(event), event)
+  for (const event of history.events) if (event.kind === 'left') gone.set(requestKey(event), event)
   for (const hold of history.holds.values()) {
     if (!hold.granted) continue
     const object = (text: string, ...more: readonly Event[]): void =>
@@ -42,7 +42,7 @@ export function toldInTime(history: History, options: ToldOptions): Violation[] 
     silentAtDeadline(history, hold, options, object)
     checkedTooLate(history, hold, options, object)
     cameBack(hold, object)
-    const left = gone.get(entryKey(hold.granted))
+    const left = gone.get(requestKey(hold.granted))
     renewedGone(history, hold, left, options, object)
     forgottenInSilence(history, hold, left, options, object)
   }
@@ -78,14 +78,14 @@ function isLate(
   by: number,
   options: ToldOptions,
 ): boolean {
-  let limit = by + options.turnMs
+  let limit = by + options.tickMs
   // Fast path: most notifications are on time, and there may be many pauses.
   if (told <= limit) return false
   for (const { at, until, asleep } of history.pauses.get(hold.process) ?? []) {
     if (at > limit) break
     // A pause that covers the limit moves it to the pause's end, where the next pause may cover it
     // again. A system suspend also delays timers that are due soon after it.
-    limit = Math.max(limit, until + (asleep ? options.afterSleepMs : options.turnMs))
+    limit = Math.max(limit, until + (asleep ? options.afterSleepMs : options.tickMs))
   }
   return told > limit && history.endedAt > limit
 }
@@ -110,7 +110,7 @@ function checkedTooLate(
   for (const check of hold.checked) {
     for (; (hold.deadlines[renewals]?.at ?? Infinity) <= check.at; renewals += 1)
       deadline = hold.deadlines[renewals]!.until
-    if (check.at > deadline + options.turnMs)
+    if (check.at > deadline + options.tickMs)
       object(`assertHeld() returned at ${check.at}, after ${deadline}`, check)
     if (hold.lost && isBefore(events, hold.lost, check))
       object('assertHeld() returned after the loss', check)
@@ -144,11 +144,11 @@ function renewedGone(
     left.at,
     ...forgettingsAt(history, name, left.at).map(({ until }) => until),
   )
-  const limit = goneAt + ttlMs * CLOCKS_DIFFER + options.turnMs + (options.renewedMs ?? 0)
+  const limit = goneAt + ttlMs * CLOCKS_DIFFER + options.tickMs + (options.renewedMs ?? 0)
   const renewed = hold.deadlines.find(({ until }) => until > limit)
   if (renewed)
     object(
-      `was renewed until ${renewed.until}, though its entry was gone at ${goneAt}`,
+      `was renewed until ${renewed.until}, though its request was removed at ${goneAt}`,
       left,
       renewed,
     )
@@ -166,5 +166,5 @@ function forgottenInSilence(
   if (forgettingsAt(history, granted.name, left.at).length === 0) return
   const told = Math.min(toldAt(history, hold), lastDeadline(hold))
   if (isLate(history, hold, told, left.at + options.goneMs, options))
-    object(`was not told for ${options.goneMs} ms that its entry was gone at ${left.at}`, left)
+    object(`was not told for ${options.goneMs} ms that its request was removed at ${left.at}`, left)
 }

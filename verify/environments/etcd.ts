@@ -82,7 +82,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'follower-frozen',
-    about: 'a member that does not lead stands still',
+    about: 'a member that does not lead is paused',
     strike: async ({ workers, place, random }) => {
       const follower = await place.follower(random)
       workers.note(`freeze a follower, ${follower}`)
@@ -92,7 +92,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'member-slow',
-    about: 'a member stands still half of the time, as one whose disk is slow',
+    about: 'a member is paused half of the time, as if its disk were slow',
     strike: async ({ workers, place, random }) => {
       const slow = pick(random, [0, 1, 2])
       workers.note(`slow down a member, ${slow}`)
@@ -105,7 +105,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'majority-frozen',
-    about: 'two of three stand still for longer than a lease',
+    about: 'two of three are paused for longer than a lease',
     strike: async ({ workers, place, random }) => {
       const places = [await place.leader(), await place.follower(random)]
       workers.note(`freeze members ${places.join(', ')}`)
@@ -126,7 +126,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'compacted',
-    about: 'all that happened until now is forgotten, and a watch that comes back has missed it',
+    about: 'the history is compacted, so a reconnecting watch has missed events',
     strike: async ({ workers, place }) => {
       workers.note('compact')
       for (const hand of workers.hands) workers.reset(hand)
@@ -136,8 +136,8 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'leases-revoked',
-    about: 'the lease of whoever holds is revoked by an operator',
-    breaks: 'nobody but its holder ends a lease',
+    about: 'an operator revokes the lease of a holder',
+    breaks: 'only its holder revokes a lease',
     strike: (scene) =>
       forgets(scene, 'revoke leases', async () => {
         const { workers, place } = scene
@@ -150,7 +150,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'leader-frozen',
-    about: 'the leader stands still for longer than a lease, and goes on',
+    about: 'the leader is paused for longer than a lease, and resumes',
     breaks: 'a leader that was deposed ends no lease',
     strike: async (scene) => {
       const { workers, place, random } = scene

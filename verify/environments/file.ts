@@ -55,7 +55,7 @@ const faults: readonly Fault<FilePlace>[] = [
   },
   {
     name: 'other-clock',
-    about: 'somebody asks whose monotonic clock is another one: what a lease lasts it cannot know',
+    about: 'a process with a different monotonic clock uses the store, and cannot time leases',
     needs: 'time namespace',
     strike: async ({ workers, random }) => {
       const stranger = await workers.hire({ under: ELSEWHERE, aheadMs: AHEAD_S * 1000 })
@@ -67,7 +67,7 @@ const faults: readonly Fault<FilePlace>[] = [
   },
   {
     name: 'store-removed',
-    about: 'the directory is removed while somebody holds',
+    about: 'the directory is removed while a lock is held',
     breaks: 'the store stays where it is',
     strike: async (scene) => {
       const { workers, place } = scene

@@ -45,7 +45,7 @@ const keyOf = (name: string): string => `holdfast:{lock:${name}}`
 const ofSentinels: readonly Fault<GroupPlace<SentinelGroup>>[] = [
   {
     name: 'failover',
-    about: 'the primary is killed while somebody holds, and a replica takes over',
+    about: 'the primary is killed while a lock is held, and a replica takes over',
     breaks: REPLICATED,
     strike: (scene) => forgets(scene, 'failover', () => scene.place.group.failOver()),
   },
@@ -54,7 +54,7 @@ const ofSentinels: readonly Fault<GroupPlace<SentinelGroup>>[] = [
 const ofCluster: readonly Fault<GroupPlace<ClusterGroup>>[] = [
   {
     name: 'failover',
-    about: 'a primary is killed while somebody holds, and its replica takes over',
+    about: 'a primary is killed while a lock is held, and its replica takes over',
     breaks: REPLICATED,
     strike: (scene) => {
       const name = pick(scene.random, exclusiveNames(scene.workers.prefix))

@@ -206,7 +206,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   {
     name: 'restarted',
     about:
-      'the server is killed while somebody holds, and starts again from its disk, with all that it has acknowledged',
+      'the server is killed while a lock is held, and starts again from its disk, with all that it has acknowledged',
     strike: async (scene) => {
       const { workers, place } = scene
       await place.persists('always')
@@ -248,7 +248,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'evicted',
-    about: 'the server evicts keys, those of locks among them, while somebody holds',
+    about: 'the server evicts keys, those of locks among them, while a lock is held',
     breaks: LOSES,
     strike: (scene) =>
       forgets(scene, 'evict', async () => {
@@ -262,7 +262,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   {
     name: 'restarted-empty',
     about:
-      'the server is killed, and starts again without its data, while somebody holds and others wait',
+      'the server is killed, and starts again without its data, while a lock is held and has waiters',
     // Only a client whose first request arrives during the grace period may overlap.
     breaks: LOSES,
     strike: async (scene) => {
@@ -287,13 +287,13 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'flushed',
-    about: 'all keys are deleted while somebody holds',
+    about: 'all keys are deleted while a lock is held',
     breaks: LOSES,
     strike: (scene) => forgets(scene, 'flush', () => scene.place.admin.flushall()),
   },
   {
     name: 'keys-deleted',
-    about: 'the keys of a lock are deleted by a stranger while somebody holds',
+    about: 'the keys of a lock are deleted by another client while a lock is held',
     breaks: LOSES,
     strike: (scene) =>
       forgets(scene, 'delete keys', async () => {
@@ -305,7 +305,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'failover',
-    about: 'a replica takes over that has not heard of the last grants',
+    about: 'a replica that lacks the latest grants is promoted',
     breaks: LOSES,
     strike: async (scene) => {
       const { workers, place } = scene

@@ -24,14 +24,14 @@ export const SERVER_CLOCK: readonly Fault<Clocked>[] = [
   {
     name: 'clock-back',
     about:
-      'the wall clock of the server is set back by an hour while somebody holds, and stays there',
+      'the wall clock of the server is set back by an hour while a lock is held, and stays there',
     needs: 'clock',
     strike: (scene) => leap(scene, -HOUR_MS),
   },
   {
     name: 'clock-ahead',
     about:
-      'the wall clock of the server leaps ahead by an hour while somebody holds, and stays there',
+      'the wall clock of the server leaps ahead by an hour while a lock is held, and stays there',
     needs: 'clock',
     strike: (scene) => leap(scene, HOUR_MS),
   },

@@ -8,7 +8,7 @@ interface Frozen {
 
 export const SERVER_FROZEN: Fault<Frozen> = {
   name: 'server-frozen',
-  about: 'the server stands still for longer than a lease',
+  about: 'the server is paused for longer than a lease',
   strike: async ({ workers, random, place }) => {
     workers.note('freeze the server')
     place.server.freeze()

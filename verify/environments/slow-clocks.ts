@@ -34,14 +34,14 @@ async function slow(scene: Scene, rate: number): Promise<void> {
 export const SLOW_CLOCKS: readonly Fault[] = [
   {
     name: 'clock-slow',
-    about: 'the clocks of a holder run slow, within the margin of its lease, and it stands still',
+    about: 'the clocks of a holder run slow, within the margin of its lease, and it is paused',
     needs: 'clock',
     strike: (scene) => slow(scene, A_LITTLE),
     felt: wasLost,
   },
   {
     name: 'clock-too-slow',
-    about: 'the clocks of a holder run slow, beyond the margin of its lease, and it stands still',
+    about: 'the clocks of a holder run slow, beyond the margin of its lease, and it is paused',
     needs: 'clock',
     breaks: 'clocks run at the same rate, within a tenth',
     strike: (scene) => slow(scene, MUCH),

@@ -69,7 +69,10 @@ function searchAll(name, config) {
   if (!property || !flags.includes('--brief')) return search(name, config)
   const all = search(name, config.replace(property, ''))
   return all.breaks === 'nothing'
-    ? search(name, config.replace(/MaxAttempts = .*/, 'MaxAttempts = 2').replace(/Delays = .*/, 'Delays = 1'))
+    ? search(
+        name,
+        config.replace(/MaxAttempts = .*/, 'MaxAttempts = 2').replace(/Delays = .*/, 'Delays = 1'),
+      )
     : all
 }
 

@@ -80,7 +80,7 @@ Read(p) ==
                clientTime |-> Max(self.startedAt, IF isMine THEN found.clientTime ELSE 0)]
            send(value) ==
              /\ writes' = writes \cup {[from |-> p, expectedVersion |-> document.version,
-                 isAwaited |-> TRUE,
+                                        isAwaited |-> TRUE,
                                         value |-> [key \in DOMAIN Free |-> value[key]]]}
              /\ Set(p, [step |-> "write"])
              /\ UNCHANGED released

@@ -132,14 +132,13 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'holder-frozen-briefly',
-    about: 'a holder stands still for less than its lease',
+    about: 'a holder is paused for less than its lease',
     strike: (scene) => freeze(scene, 0.2, 0.5),
     felt: wasPaused,
   },
   {
     name: 'holder-frozen',
-    about:
-      'a holder stands still for longer than its lease, and goes on in the middle of a statement',
+    about: 'a holder is paused for longer than its lease, and resumes in the middle of a statement',
     strike: (scene) => freeze(scene, 1.1, 2.1),
     felt: (history) => wasLost(history) && wasRefused(history),
   },
@@ -155,7 +154,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'frozen-while-asking',
-    about: 'a process stands still from its request to long after the answer',
+    about: 'a process is paused from its acquire until long after the reply',
     strike: async ({ workers, random }) => {
       const [victim] = workers.victims(random, 1) as [Hand]
       await victim.does('beg', { name: pick(random, exclusiveNames(workers.prefix)) })
@@ -179,7 +178,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'starved',
-    about: 'all processes get the processor in turns only',
+    about: 'all processes are starved of CPU time',
     strike: async ({ workers, random }) => {
       const { hands } = workers
       for (let turn = 0; turn < 10; turn += 1) {
@@ -194,7 +193,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'crowd',
-    about: 'everybody asks for a name many times at once while somebody holds',
+    about: 'all workers acquire one name many times concurrently while a lock is held',
     strike: async (scene) => {
       const { workers, random } = scene
       const name = pick(random, exclusiveNames(workers.prefix))
@@ -227,7 +226,7 @@ export const FAULTS: readonly Fault[] = [
   {
     name: 'suspended',
     about:
-      'a holder stands still, and its wall clock has gone on for longer than its lease: as after a sleep of the machine',
+      'a holder is paused, and its wall clock has gone on for longer than its lease: as after a sleep of the machine',
     needs: 'clock',
     strike: async (scene) => {
       const { workers, random } = scene
@@ -250,7 +249,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'cut-off',
-    about: 'the connection of a holder falls silent, for longer than its lease',
+    about: 'a holder is partitioned from the server for longer than its lease',
     needs: 'wire',
     strike: async (scene) => {
       await inside(scene, async (victim) => {
@@ -263,8 +262,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'connections-dead',
-    about:
-      'what connects a holder falls silent, or what is answered on it, for longer than a lease; it could connect anew',
+    about: 'the open connections of a holder drop data for longer than a lease; new ones work',
     needs: 'wire',
     strike: async (scene) => {
       await inside(scene, async (victim) => {
@@ -276,7 +274,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'requests-late',
-    about: 'what a holder says does not arrive until its lease is over; then all of it does',
+    about: 'the commands of a holder are delayed until its lease has expired',
     needs: 'wire',
     strike: async (scene) => {
       await inside(scene, async (victim) => {
@@ -290,8 +288,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'requests-after-reset',
-    about:
-      'connections break, and the server gets what was sent last on them when its sender has long asked again',
+    about: 'connections are reset, and their last commands arrive long after the retries',
     needs: 'wire',
     strike: async ({ workers, random }) => {
       const { hands } = workers

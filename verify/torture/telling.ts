@@ -24,8 +24,8 @@ const MOST_SHOWN = 5
 export function tellTo(ear: Ear): VerifyOptions['tell'] {
   let place = ''
   return {
-    begins: ({ coordinator, fault }, number, count) => {
-      place = `${number} of ${count}: ${coordinator}, ${fault}`
+    begins: ({ backend, fault }, number, count) => {
+      place = `${number} of ${count}: ${backend}, ${fault}`
       ear.now(place)
     },
     struck: (_: Planned, strikes) => ear.now(`${place}: ${counted(strikes, 'strike')}`),
@@ -36,7 +36,7 @@ export function tellTo(ear: Ear): VerifyOptions['tell'] {
 }
 
 function linesAbout({
-  coordinator,
+  backend,
   fault,
   verdict,
   why,
@@ -54,7 +54,7 @@ function linesAbout({
     ...(overlaps === 0 ? [] : [counted(overlaps, 'overlap')]),
     ...(porcupine === undefined ? [] : [answerOf(porcupine)]),
   ]
-  const first = `${verdict.padEnd(14)}  ${coordinator}, ${fault}: ${about.join(', ')}`
+  const first = `${verdict.padEnd(14)}  ${backend}, ${fault}: ${about.join(', ')}`
   if (verdict === 'held') return [first]
   if (verdict === 'proved nothing') return [first, `    ${why}`]
   const [shown, ...others] = violations
@@ -67,7 +67,7 @@ function linesAbout({
     ...timeline.map((line) => `        ${line}`),
     ...others,
     ...(more > 0 ? [`    and ${more} more`] : []),
-    `    again: npm run verify -- --backend ${coordinator} --fault ${fault} --seed ${seed}`,
+    `    again: npm run verify -- --backend ${backend} --fault ${fault} --seed ${seed}`,
   ]
 }
 

@@ -68,11 +68,11 @@ const LANES = 2
 
 /** Long time limits, because all processes may share two cores with other programs. */
 const BOUNDS: Omit<CheckOptions, 'guarded'> = {
-  turnMs: 1000,
+  tickMs: 1000,
   afterSleepMs: 2000,
   answerMs: 90_000,
   noticeMs: 10_000,
-  leaveMs: 10_000,
+  releaseMs: 10_000,
   // On a busy machine, a request can time out without any fault. `goOn` still detects a worker that
   // makes no progress at all.
   requestMs: Infinity,
@@ -119,7 +119,7 @@ export async function trial<P extends Place>(
   }
   const figures: Figures = { ...counted(history), strikes, overlaps }
   const ended: Trial = {
-    coordinator: arena.name,
+    backend: arena.name,
     fault: fault.name,
     ...(fault.breaks === undefined ? {} : { breaks: fault.breaks }),
     seed: options.seed,
@@ -147,11 +147,11 @@ function verdict<P>(
   if (strikes === 0 || operations === 0)
     return { verdict: 'proved nothing', why: 'nothing was struck' }
   if (!(fault.felt ?? wasStruck)(history))
-    return { verdict: 'proved nothing', why: 'nobody felt the fault' }
+    return { verdict: 'proved nothing', why: 'the fault affected no process' }
   const why =
     fault.breaks === undefined
       ? 'every promise was kept'
-      : `two held at once ${overlaps} times, as expected, and all that looks at fences was right`
+      : `two held at once ${overlaps} times, as expected, and all fencing checks passed`
   return { verdict: 'held', why }
 }
 

@@ -29,7 +29,7 @@ export interface VerifyOptions extends Pick<
 }
 
 export interface Planned {
-  readonly coordinator: string
+  readonly backend: string
   readonly fault: string
 }
 
@@ -99,7 +99,7 @@ function plansOf<P extends Place>(
     faults.length > 0 ? faults.includes(fault.name) : isMixed(fault) !== each,
   )
   return chosen.map((fault) => {
-    const planned = { coordinator: arena.name, fault: fault.name }
+    const planned = { backend: arena.name, fault: fault.name }
     const progress = (struck: number): void => tell.struck(planned, struck)
     return {
       ...planned,
