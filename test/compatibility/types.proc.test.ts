@@ -114,7 +114,7 @@ export const paid: Promise<number> = pay(connect('memory:'), simulatedTime())\n`
   const names = Object.entries(other).filter(
     ([name, each]) => name.endsWith('Error') && error instanceof (each as never),
   )
-  expect(names.map(([name]) => name)).toEqual(['LockHeldError', 'HoldfastError'])
+  expect(names.map(([name]) => name)).toEqual(['HoldfastError', 'LockHeldError'])
   class Own extends other.LockHeldError {}
   expect(error).not.toBeInstanceOf(Own)
   expect(new Own('a', undefined)).toBeInstanceOf(Own)

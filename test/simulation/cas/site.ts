@@ -27,7 +27,7 @@ export class DocumentSite implements Site, Far {
   readonly violations: Violation[] = []
   readonly excuses: [] = []
   readonly fencingTokensUntil: number = Infinity
-  readonly #documents = new Map<string, { readonly version: string; readonly text: string }>()
+  readonly #documents = new Map<string, { readonly version: string; readonly value: string }>()
   readonly #watchers = new Set<Subscriber>()
   /** The owner tokens of entries whose `leave` was answered. */
   readonly #left = new Set<string>()
@@ -134,7 +134,7 @@ export class DocumentSite implements Site, Far {
 
   async entries(): Promise<number> {
     let count = 0
-    for (const [name, { text }] of this.#documents) {
+    for (const [name, { value: text }] of this.#documents) {
       // After a clock was set back, a lease begins again when somebody asks. Here, nobody asks any more.
       const nowMs = this.#clocks.wallMs() + this.#setBackMs
       const view = this.#parse(text).inspect(name, { monotonicMs: nowMs, wallMs: nowMs })
@@ -173,7 +173,7 @@ export class DocumentSite implements Site, Far {
         this.#checkNew(name, before.value, value)
         // While the clocks disagree, a queue loses some time.
         if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
-        this.#documents.set(name, { version, text: value })
+        this.#documents.set(name, { version, value })
         this.#observer.look(name, this.#lookOf(name, value))
         if (maxClockSkewMs > 0) this.#observer.mayLinger(name, maxClockSkewMs)
         for (const each of this.#watchers)
