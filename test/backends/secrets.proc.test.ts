@@ -90,7 +90,7 @@ test.for(Object.entries(PLACES))('%s', async ([, [kind, start]], { skip }) => {
     forTest(connect(client, { requestTimeoutMs: 2000 })),
   ]
   await holder.acquire('a', { ttl: '10m' })
-  const [, token] = /"id":"([^"]+)"/.exec(await refuse())!
+  const [, token] = /"(?:id|ownerToken)":"([^"]+)"/.exec(await refuse())!
   const error = await other.acquire('a').catch((thrown: unknown) => thrown)
   expect(error).toBeInstanceOf(Error)
   expect(inspect(error, { depth: Infinity, showHidden: true })).not.toContain(token)

@@ -13,7 +13,7 @@ const { spawn, spawnSync } = processes
 const BOOT = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8')
 processes.spawnSync = (file, ...more) =>
   file === '/usr/sbin/sysctl' ? { status: 0, stdout: BOOT } : spawnSync(file, ...more)
-// The watchdog process of `holdfast run` must simulate macOS too.
+// The watchdog of a command must believe that it runs on a Mac, too.
 const preloaded = process.execArgv.flatMap((word, at, all) =>
   word === '--require' ? [word, all[at + 1]] : [],
 )
