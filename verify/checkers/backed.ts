@@ -1,13 +1,13 @@
 /**
- * Backed: each granted lease has an entry in the coordinator's own log, and its user believes in it no longer than that entry
- * lasts.
+ * Checks that every lease is backed by a request in the server's log, and that the holder stops
+ * relying on the lease before that request is removed.
  *
- * This proves two things. No belief rests on an answer that was mixed up, meant for another, or never given. And a lease is over for
- * its user before it is over for the coordinator. Nothing is checked without such a log, nor for entries that the coordinator lost or
- * an operator evicted.
+ * This rules out a grant that rests on a misrouted or invented reply, and a lease that outlives its
+ * request. It checks nothing without a server log, and skips requests that the server lost or an
+ * operator force-released.
  */
 import type { Event, Hold, History, Violation } from '../history.ts'
-import { entryKey, evidence, forgettingsAt } from '../history.ts'
+import { requestKey, evidence, forgettingsAt } from '../history.ts'
 
 /** The largest error of the log's clock, plus rounding, in milliseconds. */
 const SLACK_MS = 5
@@ -17,8 +17,8 @@ export function backed(history: History): Violation[] {
   const holding = new Set<string>()
   const gone = new Map<string, Event>()
   for (const event of history.events) {
-    if (event.kind === 'holds') holding.add(entryKey(event))
-    if (event.kind === 'left') gone.set(entryKey(event), event)
+    if (event.kind === 'holds') holding.add(requestKey(event))
+    if (event.kind === 'left') gone.set(requestKey(event), event)
   }
   if (holding.size === 0) return []
   const object = (text: string, hold: Hold, ...more: readonly Event[]): void =>
@@ -29,20 +29,17 @@ export function backed(history: History): Violation[] {
     })
   for (const hold of history.holds.values()) {
     const { granted } = hold
-    const left = granted && gone.get(entryKey(granted))
+    const left = granted && gone.get(requestKey(granted))
     if (left && forgettingsAt(history, granted.name, left.at).length > 0) continue
-    if (granted && !holding.has(entryKey(granted)))
-      object(
-        `was granted ${granted.fencingToken}, and the coordinator lets nobody hold by that`,
-        hold,
-      )
+    if (granted && !holding.has(requestKey(granted)))
+      object(`was granted ${granted.fencingToken}, but the server never granted that token`, hold)
   }
   for (const { hold, until } of history.beliefs) {
     const { name } = hold.granted!
-    const left = gone.get(entryKey(hold.granted!))
+    const left = gone.get(requestKey(hold.granted!))
     if (!left || until <= left.at + SLACK_MS || forgettingsAt(history, name, left.at).length > 0)
       continue
-    object(`believed until ${until}, and its entry was gone at ${left.at}`, hold, left)
+    object(`believed until ${until}, and its request was removed at ${left.at}`, hold, left)
   }
   return violations
 }

@@ -1,35 +1,33 @@
 /**
- * Residue: when everything has been closed and the longest ttl has passed, the coordinator has no entry left, and the process no
- * timer or subscription. Entries without an owner lasted no longer than they had to.
- *
- * So nothing piles up, a process can end, and a lingering entry is never extended.
+ * Checks for leaks: after all clients have closed and the longest TTL has passed, no request, timer
+ * or subscription remains. Also checks that a retained request is never extended.
  */
 import type { Event, History, Violation } from '../history.ts'
-import { entryKey } from '../history.ts'
+import { requestKey } from '../history.ts'
 
-/** The largest difference between the coordinator's clock and the history's over one linger, and of rounding. */
+/** The allowance for rounding, and for drift of the server's clock over one retention period. */
 const SLACK_MS = 5
 
 export function residue(history: History): Violation[] {
   const violations: Violation[] = []
   const object = (text: string, ...events: readonly Event[]): void =>
     void violations.push({ checker: 'residue', text, events })
-  const retained = new Map<string, Extract<Event, { kind: 'lingers' }>>()
+  const retained = new Map<string, Extract<Event, { kind: 'retained' }>>()
   for (const event of history.events) {
     switch (event.kind) {
       case 'residue':
         for (const what of ['entries', 'timers', 'subscriptions'] as const)
           if (event[what] > 0) object(`${event[what]} ${what} are left`, event)
         break
-      case 'lingers': {
-        const before = retained.get(entryKey(event))
+      case 'retained': {
+        const before = retained.get(requestKey(event))
         if (before && event.until > before.until + SLACK_MS)
           object(
-            `lingering ticket ${event.fencingToken} on "${event.name}" was kept longer`,
+            `retained request ${event.fencingToken} on "${event.name}" was kept longer`,
             before,
             event,
           )
-        if (!before) retained.set(entryKey(event), event)
+        if (!before) retained.set(requestKey(event), event)
         break
       }
       case 'forgotten':

@@ -1,30 +1,36 @@
 /**
- * Told in time: user code hears of a loss no later than its deadline, and from then on its lease stays lost.
+ * Checks loss detection: user code is notified of a loss by the lease's deadline, and a lost lease
+ * stays lost. Code that obeys the signal, or calls `assertHeld()` before each step, therefore stops
+ * before another client can hold the lock.
  *
- * So user code that obeys the signal, or calls `assertHeld()` before each step, stops before anybody else can hold the lock. By the
- * deadline a lease must have been released, or its signal fires within one turn of the event loop. A process that stood still then
- * hears of it within one turn after it goes on. After a sleep of the machine it may take a second, because each connection looks at its
- * clocks once a second. `assertHeld()` is never late. A lease whose entry is gone, because an operator evicted it, for example, is not
- * renewed any more: the next answer says that it is lost. A coordinator that notifies its holders of lost entries does so soon.
+ * - Unless the lease was released, its signal aborts within one tick of the deadline.
+ * - A paused process is notified within one tick of resuming.
+ * - After a system suspend it may take a second, the interval at which clients check their clocks.
+ * - `assertHeld()` is never late.
+ * - A lease whose request was removed, for example by a force release, is never renewed again.
+ * - A backend that notifies holders of removed requests does so within `goneMs`.
  */
 import type { Event, History, Hold, Violation } from '../history.ts'
-import { endOf, entryKey, evidence, forgettingsAt } from '../history.ts'
+import { endOf, requestKey, evidence, forgettingsAt } from '../history.ts'
 
 export interface ToldOptions {
-  /** One turn of the event loop, plus rounding, in milliseconds. */
-  readonly turnMs: number
-  /** How long after a sleep of the machine a signal may stay silent. */
+  /** The allowance for one event loop tick and rounding, in milliseconds. */
+  readonly tickMs: number
+  /** How long after a system suspend the signal may take to abort. */
   readonly afterSleepMs: number
-  /** How old the deadline in the answer to a renewal may be. Default 0. */
+  /** The maximum age of the deadline in a renewal's reply. Default 0. */
   readonly renewedMs?: number
-  /** For coordinators that notify holders: how soon a holder learns that its entry is gone. Default: at its next renewal. */
+  /**
+   * For backends that notify holders: the limit for detecting a removed request. By default, the
+   * holder may wait for its next renewal.
+   */
   readonly goneMs?: number
 }
 
 export function toldInTime(history: History, options: ToldOptions): Violation[] {
   const violations: Violation[] = []
   const gone = new Map<string, Event>()
-  for (const event of history.events) if (event.kind === 'left') gone.set(entryKey(event), event)
+  for (const event of history.events) if (event.kind === 'left') gone.set(requestKey(event), event)
   for (const hold of history.holds.values()) {
     if (!hold.granted) continue
     const object = (text: string, ...more: readonly Event[]): void =>
@@ -36,14 +42,14 @@ export function toldInTime(history: History, options: ToldOptions): Violation[] 
     silentAtDeadline(history, hold, options, object)
     checkedTooLate(history, hold, options, object)
     cameBack(hold, object)
-    const left = gone.get(entryKey(hold.granted))
+    const left = gone.get(requestKey(hold.granted))
     renewedGone(history, hold, left, options, object)
     forgottenInSilence(history, hold, left, options, object)
   }
   return violations
 }
 
-/** A clock that runs slow makes a ttl longer. */
+/** The factor by which a slow clock can stretch a TTL. */
 const CLOCKS_DIFFER = 1.02
 
 type Object = (text: string, ...events: readonly Event[]) => void
@@ -64,7 +70,7 @@ function silentAtDeadline(
   )
 }
 
-/** Whether user code learned of the loss at `told`, although it had to learn of it at `by`. */
+/** Whether a notification at `told` misses the deadline `by`, after allowing for pauses. */
 function isLate(
   history: History,
   hold: Hold,
@@ -72,14 +78,14 @@ function isLate(
   by: number,
   options: ToldOptions,
 ): boolean {
-  let limit = by + options.turnMs
-  // The fast case: most holds need no excuse, and there may be many pauses.
+  let limit = by + options.tickMs
+  // Fast path: most notifications are on time, and there may be many pauses.
   if (told <= limit) return false
   for (const { at, until, asleep } of history.pauses.get(hold.process) ?? []) {
     if (at > limit) break
-    // A pause that covers the limit moves the limit to the end of the pause, where the next pause may cover it. A sleep delays all timers,
-    // also those that would fire soon after it.
-    limit = Math.max(limit, until + (asleep ? options.afterSleepMs : options.turnMs))
+    // A pause that covers the limit moves it to the pause's end, where the next pause may cover it
+    // again. A system suspend also delays timers that are due soon after it.
+    limit = Math.max(limit, until + (asleep ? options.afterSleepMs : options.tickMs))
   }
   return told > limit && history.endedAt > limit
 }
@@ -98,20 +104,20 @@ function checkedTooLate(
   options: ToldOptions,
   object: Object,
 ): void {
-  // The deadline as its holder knew it. A renewal after the deadline does not count here: it is a separate violation.
+  // The deadline as the holder knew it. A renewal after the deadline is a separate violation.
   let deadline = hold.granted!.until
   let renewals = 0
   for (const check of hold.checked) {
     for (; (hold.deadlines[renewals]?.at ?? Infinity) <= check.at; renewals += 1)
       deadline = hold.deadlines[renewals]!.until
-    if (check.at > deadline + options.turnMs)
+    if (check.at > deadline + options.tickMs)
       object(`assertHeld() returned at ${check.at}, after ${deadline}`, check)
     if (hold.lost && isBefore(events, hold.lost, check))
       object('assertHeld() returned after the loss', check)
   }
 }
 
-/** If both have the same time, the order in the history decides. */
+/** Compares events by time, and by history order if their timestamps are equal. */
 function isBefore(events: readonly Event[], one: Event, other: Event): boolean {
   return one.at === other.at ? events.indexOf(one) < events.indexOf(other) : one.at < other.at
 }
@@ -121,7 +127,10 @@ function cameBack(hold: Hold, object: Object): void {
   if (after) object('was renewed after it had been reported lost', after)
 }
 
-/** A deadline more than a ttl after the end of the entry comes from an answer that was given after that end. */
+/**
+ * Reports a deadline more than one TTL after the request's removal, which implies a renewal that
+ * succeeded after the removal.
+ */
 function renewedGone(
   history: History,
   hold: Hold,
@@ -135,11 +144,11 @@ function renewedGone(
     left.at,
     ...forgettingsAt(history, name, left.at).map(({ until }) => until),
   )
-  const limit = goneAt + ttlMs * CLOCKS_DIFFER + options.turnMs + (options.renewedMs ?? 0)
+  const limit = goneAt + ttlMs * CLOCKS_DIFFER + options.tickMs + (options.renewedMs ?? 0)
   const renewed = hold.deadlines.find(({ until }) => until > limit)
   if (renewed)
     object(
-      `was renewed until ${renewed.until}, though its entry was gone at ${goneAt}`,
+      `was renewed until ${renewed.until}, though its request was removed at ${goneAt}`,
       left,
       renewed,
     )
@@ -157,5 +166,5 @@ function forgottenInSilence(
   if (forgettingsAt(history, granted.name, left.at).length === 0) return
   const told = Math.min(toldAt(history, hold), lastDeadline(hold))
   if (isLate(history, hold, told, left.at + options.goneMs, options))
-    object(`was not told for ${options.goneMs} ms that its entry was gone at ${left.at}`, left)
+    object(`was not told for ${options.goneMs} ms that its request was removed at ${left.at}`, left)
 }
