@@ -1,34 +1,62 @@
 /**
- * A guard for data in etcd. The lock and the data are in one store, so the transaction that writes can check that the lease is still held.
+ * Fencing for data in the etcd cluster that also stores the lock.
  *
- * Each place in the queue is a key, and the revision that created the key is the fencing token. Nobody can overtake a holder. So a process holds the
- * lock for as long as its key exists with that revision. No clock is involved.
+ * Each lock request is a key, and its create revision is the fencing token. A holder cannot be
+ * overtaken, so it holds the lock exactly as long as its key exists with that revision. A
+ * transaction can check this atomically with its writes, without relying on any clock.
  */
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describe } from '../util/format.ts'
 
-/**
- * Makes a condition for an etcd transaction: "write only if I still hold the lock". It is true if the key exists, and was created at this revision.
- *
- * Over the JSON interface of etcd, it is `{ target: 'CREATE', key: base64(key), createRevision: String(createRevision) }` in `compare`. With the
- * package `etcd3`, write `client.if(key, 'Create', '==', String(createRevision))`. In Go, write
- * `clientv3.Compare(clientv3.CreateRevision(key), "=", rev)`.
- *
- * @param lease a lease on one name, held on etcd
- * @throws ArgumentTypeError if the lease is not held on etcd, or is one on several names; LeaseLostError
- */
-export function etcdCondition(lease: Lease): {
+/** An etcd comparison that is true while a lease is held. See {@link etcdCondition}. */
+export interface EtcdCondition {
+  /** The key that exists as long as the lease is held. */
   readonly key: string
+  /** The create revision that the key must have. Equal to the lease's fencing token. */
   readonly createRevision: bigint
-} {
-  const entry = (lease as Partial<LeaseHandle> | null)?.entry
-  if (!entry)
+}
+
+/**
+ * Returns the comparison that makes an etcd transaction succeed only while the lease is held.
+ *
+ * - JSON gateway: add `{ target: 'CREATE', key: base64(key), createRevision: String(createRevision)
+ *   }` to `compare`.
+ * - The `etcd3` package: `client.if(key, 'Create', '==', String(createRevision))`.
+ * - Go: `clientv3.Compare(clientv3.CreateRevision(key), "=", rev)`.
+ *
+ * @param lease - A lease on a single lock, held on the same etcd cluster as the data.
+ * @returns The key of the lease and the create revision that it must have.
+ * @throws `LeaseLostError` if the lease is already lost or released.
+ * @throws `TypeError` if the lease is not held on etcd, or covers several locks.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ * import { etcdCondition } from 'holdfast/fencing'
+ *
+ * await connect('etcd://localhost:2379').run('account:7', async (lease) => {
+ *   const { key, createRevision } = etcdCondition(lease)
+ *   const response = await fetch('http://localhost:2379/v3/kv/txn', {
+ *     method: 'POST',
+ *     body: JSON.stringify({
+ *       compare: [{ target: 'CREATE', key: btoa(key), createRevision: String(createRevision) }],
+ *       success: [{ requestPut: { key: btoa('balance'), value: btoa('70') } }],
+ *     }),
+ *   })
+ *   const { succeeded } = (await response.json()) as { succeeded?: boolean }
+ *   if (!succeeded) throw new Error('the lock was lost')
+ * })
+ * ```
+ */
+export function etcdCondition(lease: Lease): EtcdCondition {
+  const heldLock = (lease as Partial<LeaseHandle> | null)?.entry
+  if (!heldLock)
     throw new ArgumentTypeError(
       `etcdCondition needs a lease on one name; this is ${describe(lease)}`,
     )
   lease.assertHeld()
-  const { key } = entry
+  const { key } = heldLock
   if (key === undefined || key.startsWith('holdfast.names:'))
     throw new ArgumentTypeError(`"${lease.name}" is not a lock on etcd`)
   return { key, createRevision: lease.fencingToken }

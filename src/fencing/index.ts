@@ -1,10 +1,18 @@
 /**
- * Guards protect a resource by fencing tokens. A guard refuses a holder whose token is stale, for reads as well as for writes.
+ * Fencing for the resources that a lock protects. A guard rejects the reads and writes of a holder
+ * whose fencing token is stale. A condition makes a transaction depend on the lease itself.
+ *
+ * @module
  */
+export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/connection.ts'
+export type { Mode } from '../core/options.ts'
 export { etcdCondition } from './etcd.ts'
+export type { EtcdCondition } from './etcd.ts'
 export { postgresCondition } from './postgres.ts'
+export type { PostgresCondition } from './postgres.ts'
 export { redisGuard } from './redis.ts'
-export type { RedisGuard } from './redis.ts'
+export type { GuardedScript, GuardedScriptInput } from './redis.ts'
+export type { RedisGuard, RedisGuardOptions, RedisValue } from './redis.ts'
 export { sqlGuard } from './sql.ts'
-export type { SqlGuard } from './sql.ts'
+export type { SqlDialect, SqlGuard, SqlQuery, SqlRows } from './sql.ts'
 export type { Holder } from './token-rule.ts'

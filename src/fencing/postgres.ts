@@ -1,22 +1,34 @@
 /**
- * A guard for data in the PostgreSQL database that grants the lock. The transaction that writes checks first that the lease is still held.
+ * Fencing for data in the PostgreSQL database that also stores the lock.
  *
- * The check locks the row for the name until the end of the transaction. The database only ends a lease once it has that row to itself. So nobody
- * else gets the lock before the commit, even if the lease expired long ago. No clock is involved.
+ * The check takes a row lock on the lock's row until the transaction ends, and removing a lease
+ * needs that row exclusively. So no other client can acquire the lock before the commit, even if
+ * the lease has expired in the meantime. No clock is involved.
  */
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describe } from '../util/format.ts'
 
+/** A statement that fails unless a lease is held. See {@link postgresCondition}. */
+export interface PostgresCondition {
+  /** The SQL text, with the placeholders `$1` and `$2`. */
+  readonly text: string
+  /** The values of the placeholders. */
+  readonly values: [name: string, fencingToken: string]
+}
+
 /**
- * Makes the first statement of your transaction: "write only if I still hold the lock".
+ * Returns a statement that fails with SQLSTATE `HF001` unless the lease is still held.
  *
- * The statement fails with the code `HF001` if the lease is no longer held. Run it before the first read, and keep the transaction short, because
- * nobody else can get the lock until it ends.
+ * Run it first in your transaction, before any read. Keep the transaction short: no other client
+ * can acquire the lock until it ends.
  *
- * @param lease a lease on one name, held on the same database
- * @returns the statement and its values, as `query` of pg takes them
- * @throws ArgumentTypeError if the lease is not held on PostgreSQL, or is one of a semaphore or on several names; LeaseLostError
+ * @param lease - A lease on a single lock, held in the same database as the data.
+ * @returns The statement and its parameters, in the form that `query()` of `pg` accepts.
+ * @throws `LeaseLostError` if the lease is already lost or released.
+ * @throws `TypeError` if the lease is not held on PostgreSQL, belongs to a semaphore, or covers
+ *   several locks.
+ *
  * @example
  * ```ts
  * import { connect } from 'holdfast'
@@ -38,12 +50,9 @@ import { describe } from '../util/format.ts'
  * })
  * ```
  */
-export function postgresCondition(lease: Lease): {
-  readonly text: string
-  readonly values: [name: string, fencingToken: string]
-} {
-  const entry = (lease as Partial<LeaseHandle> | null)?.entry
-  if (!entry)
+export function postgresCondition(lease: Lease): PostgresCondition {
+  const heldLock = (lease as Partial<LeaseHandle> | null)?.entry
+  if (!heldLock)
     throw new ArgumentTypeError(
       `postgresCondition needs a lease on one name; this is ${describe(lease)}`,
     )
@@ -52,7 +61,7 @@ export function postgresCondition(lease: Lease): {
       `"${lease.name}" is a semaphore, which has several holders; use a mutex`,
     )
   lease.assertHeld()
-  const [, name] = /^holdfast\.names:(.*)$/s.exec(entry.key ?? '') ?? []
+  const [, name] = /^holdfast\.names:(.*)$/s.exec(heldLock.key ?? '') ?? []
   if (name === undefined)
     throw new ArgumentTypeError(`"${lease.name}" is not a lock on PostgreSQL; use sqlGuard`)
   return { text: 'SELECT holdfast.assert_held($1, $2)', values: [name, String(lease.fencingToken)] }

@@ -1,28 +1,81 @@
 /**
- * A guard for data in Redis. One script checks the fencing token and then runs the command, so nothing can happen in between.
+ * Fencing for data in Redis. One script checks the fencing token and runs the command, atomically.
  *
- * A hash next to the data remembers the accepted tokens of a name. In a cluster, the hash and the data must be in the same slot, so name the data
- * after the lock: for the lock `account:7`, use the key `account:7`, or any key with `{account:7}` in it.
+ * The accepted tokens of each lock are stored in a hash next to the data, with the fields `x` and
+ * `s` of `token-rule.ts`.
  */
 import type { RedisLike, RunScript, Script } from '../backends/redis/connection.ts'
-import { runnerOf, scriptOf } from '../backends/redis/connection.ts'
+import { createScriptRunner, createScript } from '../backends/redis/connection.ts'
 import type { Duration } from '../util/duration.ts'
 import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
 import { checkKnown, finite, positive } from '../util/validate.ts'
 import { describe } from '../util/format.ts'
 import { messageOf } from '../util/error-info.ts'
 import type { Holder } from './token-rule.ts'
-import { visitorOf } from './token-rule.ts'
+import { validateHolder } from './token-rule.ts'
 
-/** Text, or a number that is sent as text. */
-type RedisValue = string | number | bigint
+/** An argument of a Redis command. Numbers are sent as strings. */
+export type RedisValue = string | number | bigint
+
+/** Options for {@link redisGuard}. */
+export interface RedisGuardOptions {
+  /**
+   * How long the guard remembers a lock's tokens after the last accepted access. Numbers are
+   * milliseconds. Must be positive and finite.
+   *
+   * Once the tokens have expired, the guard accepts any token. So choose a time that is longer than
+   * any holder can be paused.
+   *
+   * @defaultValue no expiry
+   */
+  readonly tokenTtl?: Duration | undefined
+}
+
+/** The keys and arguments for one call of a {@link GuardedScript}. */
+export interface GuardedScriptInput {
+  /**
+   * The script's `KEYS`. In a cluster, they must be in the hash slot of the lock's name.
+   *
+   * @defaultValue `[]`
+   */
+  readonly keys?: readonly string[] | undefined
+
+  /**
+   * The script's `ARGV`.
+   *
+   * @defaultValue `[]`
+   */
+  readonly args?: readonly RedisValue[] | undefined
+}
 
 /**
- * Runs Redis commands for a holder, and refuses them if its fencing token is stale. That applies to reads and writes.
+ * Checks a fencing token and runs a Lua script, atomically. Created by `RedisGuard.script()`.
  *
- * @param client a connected client or cluster of ioredis or node-redis. The guard changes nothing on it.
- * @param options `keep` is how long a token is remembered after the last accepted access. Default: forever.
- * @throws BackendError `INVALID_CONFIG` if `client` is something else
+ * @param holder - The lease, or its name and fencing token.
+ * @param input - The script's keys and arguments.
+ * @returns The script's reply.
+ * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
+ * @throws `TypeError` or `RangeError` if an argument is invalid.
+ * @throws Any error of the Redis client.
+ */
+export type GuardedScript<Reply = unknown> = (
+  holder: Holder,
+  input?: GuardedScriptInput,
+) => Promise<Reply>
+
+/**
+ * Creates a guard that runs Redis commands on behalf of a lock holder, and rejects both reads and
+ * writes if the holder's fencing token is stale. The lock itself may be on any backend.
+ *
+ * In a cluster, the data must be in the hash slot of the lock's name. For the lock `account:7`, use
+ * the key `account:7`, or any key that contains `{account:7}`.
+ *
+ * @param client - A connected ioredis or node-redis client or cluster. It is not modified.
+ * @param options - See {@link RedisGuardOptions}.
+ * @returns The guard.
+ * @throws `BackendError` with code `INVALID_CONFIG` if `client` is not a Redis client.
+ * @throws `TypeError` or `RangeError` if an option is invalid.
+ *
  * @example
  * ```ts
  * import { connect } from 'holdfast'
@@ -38,74 +91,150 @@ type RedisValue = string | number | bigint
  * client.disconnect()
  * ```
  */
-export function redisGuard(
-  client: RedisLike,
-  options: { readonly keep?: Duration } = {},
-): RedisGuard {
+export function redisGuard(client: RedisLike, options: RedisGuardOptions = {}): RedisGuard {
   return new RedisGuard(client, options)
 }
 
-const OPTIONS: ReadonlySet<string> = new Set(['keep'])
+const OPTION_NAMES: ReadonlySet<string> = new Set(['tokenTtl'])
 
-// In: the key of the accepted tokens, a token, its mode, how long to remember it (milliseconds, 0: forever).
-// Out: nil, or the error to reply. Tokens are below 2^53, so Lua's numbers are exact.
-const CHECK = `
-local function check(key, fence, mode, keep)
-  local seen = redis.call('HMGET', key, 'x', 's')
-  local x, s = seen[1] or '0', seen[2] or '0'
-  local limit = mode == 'exclusive' and s or x
-  if tonumber(fence) < tonumber(limit) then return redis.error_reply('STALEFENCE ' .. limit) end
-  if mode == 'exclusive' then
-    redis.call('HSET', key, 'x', fence, 's', fence)
-  elseif tonumber(fence) > tonumber(s) then
-    redis.call('HSET', key, 's', fence)
+// Implements `token-rule.ts`. Returns nil if the token is accepted, and an error reply otherwise.
+// A `ttlMs` of 0 means no expiry. Tokens are below 2^53, so Lua's numbers represent them exactly.
+const CHECK_TOKEN_LUA = `
+local function checkToken(key, token, mode, ttlMs)
+  local stored = redis.call('HMGET', key, 'x', 's')
+  local maxExclusive = stored[1] or '0'
+  local maxAny = stored[2] or '0'
+  local minAccepted = mode == 'exclusive' and maxAny or maxExclusive
+  if tonumber(token) < tonumber(minAccepted) then
+    return redis.error_reply('STALETOKEN ' .. minAccepted)
   end
-  -- Another guard may have set an end.
-  if keep == '0' then redis.call('PERSIST', key) else redis.call('PEXPIRE', key, keep) end
+  if mode == 'exclusive' then
+    redis.call('HSET', key, 'x', token, 's', token)
+  elseif tonumber(token) > tonumber(maxAny) then
+    redis.call('HSET', key, 's', token)
+  end
+  if ttlMs == '0' then
+    -- Another guard may have set a TTL.
+    redis.call('PERSIST', key)
+  else
+    redis.call('PEXPIRE', key, ttlMs)
+  end
 end
 `
 
 /**
- * A script that checks the token and then runs `body`. `body` sees only its own `KEYS` and `ARGV`.
+ * Creates a script that checks the token and then runs `body`, which sees only its own `KEYS` and
+ * `ARGV`.
  *
- * The key of the tokens comes last, because a sharding proxy routes a script by its first key, and
- * the script must run where the data is.
+ * The token key comes last, because a sharding proxy routes a script by its first key, and the
+ * script must run where the data is.
  */
-function guarded(body: string): Script {
-  return scriptOf(`${CHECK}
-local refused = check(KEYS[#KEYS], ARGV[1], ARGV[2], ARGV[3])
-if refused then return refused end
+function createGuardedScript(body: string): Script {
+  return createScript(`${CHECK_TOKEN_LUA}
+local rejection = checkToken(KEYS[#KEYS], ARGV[1], ARGV[2], ARGV[3])
+if rejection then return rejection end
 return (function(KEYS, ARGV)
 ${body}
 end)({ unpack(KEYS, 1, #KEYS - 1) }, { unpack(ARGV, 4) })`)
 }
 
-const NOTHING = guarded(`return 'OK'`)
-const COMMAND = guarded(`return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))`)
+const CHECK_ONLY_SCRIPT = createGuardedScript(`return 'OK'`)
+const COMMAND_SCRIPT = createGuardedScript(`return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))`)
 
-/** @see redisGuard */
+/** Runs Redis commands that are fenced by a token. Create one with {@link redisGuard}. */
 export class RedisGuard {
   readonly #run: RunScript
-  readonly #keepMs: number
+  readonly #tokenTtlMs: number
 
-  constructor(client: RedisLike, options: { readonly keep?: Duration }) {
-    checkKnown(options, OPTIONS)
-    const { keep } = options
-    this.#keepMs = keep === undefined ? 0 : Math.ceil(positive(keep, 'keep', finite))
-    this.#run = runnerOf(client)
+  constructor(client: RedisLike, options: RedisGuardOptions) {
+    checkKnown(options, OPTION_NAMES)
+    const { tokenTtl } = options
+    this.#tokenTtlMs =
+      tokenTtl === undefined ? 0 : Math.ceil(positive(tokenTtl, 'tokenTtl', finite))
+    this.#run = createScriptRunner(client)
   }
 
-  /** Checks the fencing token and remembers it, but runs no command. A command that you send later is a separate step. */
+  /**
+   * Checks and records the fencing token without running a command. Commands that you send
+   * afterwards are not atomic with this check.
+   *
+   * @param holder - The lease, or its name and fencing token.
+   * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @throws Any error of the Redis client.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   * import { redisGuard } from 'holdfast/fencing'
+   * import { Redis } from 'ioredis'
+   *
+   * const client = new Redis()
+   * const guard = redisGuard(client)
+   * await connect(client).run('account:7', async (lease) => {
+   *   await guard.check(lease)
+   * })
+   * client.disconnect()
+   * ```
+   */
   async check(holder: Holder): Promise<void> {
-    await this.#send(NOTHING, holder, [], [])
+    await this.#send(CHECK_ONLY_SCRIPT, holder, [], [])
   }
 
-  /** `GET key`. */
+  /**
+   * Checks the fencing token and runs `GET`, atomically.
+   *
+   * @param holder - The lease, or its name and fencing token.
+   * @param key - The key to read.
+   * @returns The value, or `null` if the key does not exist.
+   * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @throws Any error of the Redis client.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   * import { redisGuard } from 'holdfast/fencing'
+   * import { Redis } from 'ioredis'
+   *
+   * const client = new Redis()
+   * const guard = redisGuard(client)
+   * await connect(client).run('account:7', async (lease) => {
+   *   console.log(await guard.get(lease, 'account:7'))
+   * })
+   * client.disconnect()
+   * ```
+   */
   async get(holder: Holder, key: string): Promise<string | null> {
     return this.call<string | null>(holder, 'GET', key)
   }
 
-  /** `SET key value`, with options: `guard.set(lease, 'a', 1, 'PX', 5000)`. */
+  /**
+   * Checks the fencing token and runs `SET`, atomically.
+   *
+   * @param holder - The lease, or its name and fencing token.
+   * @param key - The key to write.
+   * @param value - The new value.
+   * @param options - Further arguments of `SET`, such as `'PX', 5000`.
+   * @returns The server's reply, normally `'OK'`.
+   * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @throws Any error of the Redis client.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   * import { redisGuard } from 'holdfast/fencing'
+   * import { Redis } from 'ioredis'
+   *
+   * const client = new Redis()
+   * const guard = redisGuard(client)
+   * await connect(client).run('account:7', async (lease) => {
+   *   await guard.set(lease, 'account:7', 70, 'PX', 5000)
+   * })
+   * client.disconnect()
+   * ```
+   */
   async set(
     holder: Holder,
     key: string,
@@ -116,10 +245,32 @@ export class RedisGuard {
   }
 
   /**
-   * Runs any command whose only key comes first: `guard.call(lease, 'HINCRBY', 'account:7', 'balance', -30)`. Returns the server's reply
-   * unchanged. `Reply` is its type, and nothing verifies it. For several keys, or several commands in one step, use `script`.
+   * Checks the fencing token and runs a single-key command, atomically. For several keys or
+   * commands, use {@link RedisGuard.script}.
    *
-   * @throws StaleFencingTokenError, and the errors of the client
+   * @typeParam Reply - The type of the reply. Not checked at run time.
+   * @param holder - The lease, or its name and fencing token.
+   * @param command - A command whose first argument is its only key.
+   * @param key - The key.
+   * @param args - The remaining arguments.
+   * @returns The server's reply.
+   * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @throws Any error of the Redis client.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   * import { redisGuard } from 'holdfast/fencing'
+   * import { Redis } from 'ioredis'
+   *
+   * const client = new Redis()
+   * const guard = redisGuard(client)
+   * await connect(client).run('account:7', async (lease) => {
+   *   await guard.call<number>(lease, 'HINCRBY', 'account:7', 'balance', -30)
+   * })
+   * client.disconnect()
+   * ```
    */
   async call<Reply = unknown>(
     holder: Holder,
@@ -128,15 +279,17 @@ export class RedisGuard {
     ...args: readonly RedisValue[]
   ): Promise<Reply> {
     checkString(command, 'a command')
-    return (await this.#send(COMMAND, holder, [key], [command, ...args])) as Reply
+    return (await this.#send(COMMAND_SCRIPT, holder, [key], [command, ...args])) as Reply
   }
 
   /**
-   * Makes a function that checks the fencing token and runs your own script, in one step.
+   * Creates a function that checks the fencing token and runs your Lua script, atomically.
    *
-   * @param lua the text that you would pass to `EVAL`. `KEYS` and `ARGV` are those of your call, without the key of the tokens. In a cluster, all
-   *   keys must be in the slot of the lock's name.
-   * @returns `Reply` is the type of the script's reply. Nothing verifies it.
+   * @typeParam Reply - The type of the script's reply. Not checked at run time.
+   * @param lua - The source, as for `EVAL`. `KEYS` and `ARGV` contain only what you pass.
+   * @returns A function that runs the script. See {@link GuardedScript}.
+   * @throws `TypeError` if `lua` is empty or starts with a `#!` line.
+   *
    * @example
    * ```ts
    * import { connect } from 'holdfast'
@@ -155,18 +308,13 @@ export class RedisGuard {
    * client.disconnect()
    * ```
    */
-  script<Reply = unknown>(
-    lua: string,
-  ): (
-    holder: Holder,
-    input?: { readonly keys?: readonly string[]; readonly args?: readonly RedisValue[] },
-  ) => Promise<Reply> {
+  script<Reply = unknown>(lua: string): GuardedScript<Reply> {
     checkString(lua, 'a script')
     if (lua.trimStart().startsWith('#!'))
       throw new ArgumentTypeError('the script begins with #!; leave that line out')
-    const script = guarded(lua)
+    const script = createGuardedScript(lua)
     return async (holder, input = {}) => {
-      checkKnown(input, INPUT)
+      checkKnown(input, INPUT_NAMES)
       return (await this.#send(script, holder, input.keys ?? [], input.args ?? [])) as Reply
     }
   }
@@ -177,39 +325,44 @@ export class RedisGuard {
     keys: readonly string[],
     args: readonly RedisValue[],
   ): Promise<unknown> {
-    const visitor = visitorOf(holder)
-    const { name, fencingToken, mode } = visitor
+    const { name, fencingToken, mode } = validateHolder(holder)
     if (!Array.isArray(keys) || !Array.isArray(args))
       throw new ArgumentTypeError('keys and args must be arrays')
     for (const key of keys) checkString(key, 'a key')
-    const words = [String(fencingToken), mode, String(this.#keepMs), ...args.map(textOf)]
+    const scriptArgs = [
+      String(fencingToken),
+      mode,
+      String(this.#tokenTtlMs),
+      ...args.map(encodeValue),
+    ]
     try {
-      return await this.#run(script, [...keys, keyOf(name)], words)
+      return await this.#run(script, [...keys, getTokenKey(name)], scriptArgs)
     } catch (error) {
-      const newest = /^STALEFENCE (\d+)/.exec(messageOf(error))?.[1]
-      throw newest
-        ? new StaleFencingTokenError(name, fencingToken, BigInt(newest), { cause: error })
+      const latestToken = /^STALETOKEN (\d+)/.exec(messageOf(error))?.[1]
+      throw latestToken
+        ? new StaleFencingTokenError(name, fencingToken, BigInt(latestToken), { cause: error })
         : error
     }
   }
 }
 
 /**
- * This key is in the slot of `name`, and of every key whose hash tag is `name`. A name with a hash tag of its own keeps that tag. It gets
- * another prefix, because `a` and `{a}` are two names.
+ * Returns the key that stores the tokens of a lock. It shares a hash slot with the key `name`, and
+ * with every key whose hash tag is `name`. A name that contains braces keeps its own hash tag, and
+ * gets a different prefix so that `a` and `{a}` do not collide.
  */
-function keyOf(name: string): string {
-  return /[{}]/.test(name) ? `holdfast:fence::${name}` : `holdfast:fence:{${name}}`
+function getTokenKey(name: string): string {
+  return /[{}]/.test(name) ? `holdfast:fencing::${name}` : `holdfast:fencing:{${name}}`
 }
 
-const INPUT: ReadonlySet<string> = new Set(['keys', 'args'])
+const INPUT_NAMES: ReadonlySet<string> = new Set(['keys', 'args'])
 
-function checkString(value: unknown, what: string): void {
+function checkString(value: unknown, description: string): void {
   if (typeof value !== 'string' || value === '')
-    throw new ArgumentTypeError(`${what} is ${describe(value)}; pass a string`)
+    throw new ArgumentTypeError(`${description} is ${describe(value)}; pass a string`)
 }
 
-function textOf(value: RedisValue): string {
+function encodeValue(value: RedisValue): string {
   if (typeof value === 'string' || typeof value === 'number' || typeof value === 'bigint')
     return String(value)
   throw new ArgumentTypeError(`an argument is ${describe(value)}; pass a string or a number`)

@@ -1,32 +1,43 @@
 /**
- * A guard for data in an SQL database. The check is a statement in the user's own transaction, so the check and the changes happen together
- * or not at all.
+ * Fencing for data in an SQL database. The check is a statement in the caller's transaction, so it
+ * commits or rolls back together with the caller's changes.
  *
- * The statement always writes the row of the name, even if the fencing token is stale, and returns the remembered tokens. They show whether
- * the token was accepted. The row stays locked until the transaction ends, so no other holder can come between the check and the commit.
+ * The statement upserts the lock's row even if the token is stale, and returns the stored tokens
+ * (`x` and `s` of `token-rule.ts`), which show whether it was accepted. The row stays locked until
+ * the transaction ends, so no other holder can pass the check before the commit.
  */
 import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
 import { checkFunction } from '../util/validate.ts'
-import type { Holder, Visitor } from './token-rule.ts'
-import { visitorOf } from './token-rule.ts'
+import type { Holder, ValidatedHolder } from './token-rule.ts'
+import { validateHolder } from './token-rule.ts'
 import { describe } from '../util/format.ts'
 
-/** The rows that a statement returned: an array with one object per row. */
+/** The databases that {@link sqlGuard} supports. `'mysql'` also covers MariaDB. */
+export type SqlDialect = 'postgres' | 'sqlite' | 'mysql'
+
+/** The result of a statement, as one object per row. */
 export type SqlRows = readonly object[]
 
 /**
- * Sends one statement of the guard in the open transaction, and returns its rows.
+ * Runs one of the guard's statements in your open transaction.
  *
- * With `pg`: `(sql, params) => client.query(sql, params).then(({ rows }) => rows)`.
- * With `node:sqlite`: `(sql, params) => database.prepare(sql).all(...params)`.
+ * - With `pg`: `(sql, params) => client.query(sql, params).then(({ rows }) => rows)`
+ * - With `node:sqlite`: `(sql, params) => database.prepare(sql).all(...params)`
+ *
+ * @param sql - The statement, with placeholders in the style of the dialect.
+ * @param params - The values of the placeholders.
+ * @returns The rows, or a promise of them.
  */
-export type SqlQuery<Answer> = (sql: string, params: (string | bigint)[]) => Answer
+export type SqlQuery<Result> = (sql: string, params: (string | bigint)[]) => Result
 
 /**
- * Makes a guard for an SQL database. Before a holder reads or writes, the guard checks its fencing token and refuses a stale one.
+ * Creates a guard that checks a holder's fencing token inside an SQL transaction, and rejects a
+ * stale one. The lock itself may be on any backend.
  *
- * @param dialect `'mysql'` is for MariaDB as well, and was tested with MariaDB
- * @throws ArgumentTypeError for an unknown dialect
+ * @param dialect - The database. `'mysql'` also covers MariaDB, and is tested with MariaDB.
+ * @returns The guard. Run its `schema` statement once before the first check.
+ * @throws `TypeError` if the dialect is unknown.
+ *
  * @example
  * ```ts
  * import { DatabaseSync } from 'node:sqlite'
@@ -49,130 +60,219 @@ export type SqlQuery<Answer> = (sql: string, params: (string | bigint)[]) => Ans
  * })
  * ```
  */
-export function sqlGuard(dialect: 'postgres' | 'sqlite' | 'mysql'): SqlGuard {
+export function sqlGuard(dialect: SqlDialect): SqlGuard {
   return new SqlGuard(dialect)
 }
 
-interface Dialect {
-  /** The table that remembers fencing tokens. */
+interface DialectSyntax {
+  /** The table that stores the fencing tokens. */
   readonly table: string
-  /** Makes one statement that creates the table, if it is not there, from its columns. */
-  readonly create: (columns: string) => string
-  /** `$1`, or `?`. */
-  readonly parameter: (index: number) => string
-  readonly text: string
+  /** Returns a single, idempotent statement that creates the table with these columns. */
+  readonly createTable: (columns: string) => string
+  /** Returns the placeholder for a parameter, such as `$1` or `?`. */
+  readonly placeholder: (index: number) => string
+  /** The column type of the lock name. */
+  readonly nameType: string
   /**
-   * Names are sent as hexadecimal digits, which are the same in every charset. 1. A writes `José` over a connection with latin1, and freezes.  2. B
-   * writes over one with utf8mb4, which is another row.  3. A writes, and is not refused.
+   * Whether names are sent hex-encoded, which is independent of the connection's charset. Otherwise
+   * `José` would be two rows for a latin1 and a utf8mb4 connection, and a stale holder on one of
+   * them would not be rejected.
    */
-  readonly inHex: boolean
-  /** The end of the INSERT. It updates the row if there is one already. */
-  readonly update: (x: string, s: string) => string
-  /** The value that the INSERT tried to insert. */
-  readonly given: (column: 'x' | 's') => string
+  readonly isNameHexEncoded: boolean
+  /** Returns the upsert clause that sets the columns of an existing row to these expressions. */
+  readonly onConflict: (x: string, s: string) => string
+  /** Returns the expression for the value that the INSERT proposed for a column. */
+  readonly proposed: (column: 'x' | 's') => string
   /** Whether the INSERT returns the row. Otherwise a second statement reads it. */
-  readonly returns: boolean
+  readonly hasReturning: boolean
 }
 
-const AMONG_OTHERS = {
-  table: 'holdfast_fences',
-  create: (columns: string) => `CREATE TABLE IF NOT EXISTS holdfast_fences ${columns}`,
+const DEFAULT_SCHEMA_TABLE = {
+  table: 'holdfast_fencing_tokens',
+  createTable: (columns: string) => `CREATE TABLE IF NOT EXISTS holdfast_fencing_tokens ${columns}`,
 }
 
-const STANDARD = {
-  ...AMONG_OTHERS,
-  text: 'TEXT',
-  inHex: false,
-  update: (x: string, s: string) =>
+const ON_CONFLICT_DIALECT = {
+  ...DEFAULT_SCHEMA_TABLE,
+  nameType: 'TEXT',
+  isNameHexEncoded: false,
+  onConflict: (x: string, s: string) =>
     `ON CONFLICT (name) DO UPDATE SET x = ${x}, s = ${s} RETURNING x, s`,
-  given: (column: 'x' | 's') => `excluded.${column}`,
-  returns: true,
+  proposed: (column: 'x' | 's') => `excluded.${column}`,
+  hasReturning: true,
 }
 
-const DIALECTS: Readonly<Record<'postgres' | 'sqlite' | 'mysql', Dialect>> = {
+const DIALECTS: Readonly<Record<SqlDialect, DialectSyntax>> = {
   postgres: {
-    ...STANDARD,
-    // The schema of the locks. Some migration tools drop each table that they do not know in the schemas of the application, and then a guard
-    // would accept a late holder.
-    table: 'holdfast.fences',
-    // A role that may not create a schema can run this, too, when the table is there. The number is that of `backends/postgres/schema.ts`: many
-    // processes may start at once, and only one creates the schema.
-    create: (columns) => `DO $$ BEGIN
+    ...ON_CONFLICT_DIALECT,
+    // Use holdfast's own schema. Some migration tools drop unknown tables from the application's
+    // schemas, after which the guard would accept a stale holder.
+    table: 'holdfast.fencing_tokens',
+    // If the table exists, this also works for a role that may not create schemas. The advisory
+    // lock, shared with `backends/postgres/schema.ts`, serializes processes that start
+    // concurrently.
+    createTable: (columns) => `DO $$ BEGIN
   PERFORM pg_advisory_xact_lock(4739001623);
-  IF to_regclass('holdfast.fences') IS NULL THEN
+  IF to_regclass('holdfast.fencing_tokens') IS NULL THEN
     CREATE SCHEMA IF NOT EXISTS holdfast;
-    CREATE TABLE holdfast.fences ${columns};
+    CREATE TABLE holdfast.fencing_tokens ${columns};
   END IF;
 END $$`,
-    parameter: (index) => `$${index}`,
+    placeholder: (index) => `$${index}`,
   },
-  sqlite: { ...STANDARD, parameter: () => '?' },
+  sqlite: { ...ON_CONFLICT_DIALECT, placeholder: () => '?' },
   mysql: {
-    ...AMONG_OTHERS,
-    parameter: () => '?',
+    ...DEFAULT_SCHEMA_TABLE,
+    placeholder: () => '?',
     // This type compares names byte by byte. Many collations treat `a` and `A` as equal.
-    text: 'VARBINARY(512)',
-    inHex: true,
-    update: (x, s) => `ON DUPLICATE KEY UPDATE x = ${x}, s = ${s}`,
-    given: (column) => `VALUES(${column})`,
-    returns: false,
+    nameType: 'VARBINARY(512)',
+    isNameHexEncoded: true,
+    onConflict: (x, s) => `ON DUPLICATE KEY UPDATE x = ${x}, s = ${s}`,
+    proposed: (column) => `VALUES(${column})`,
+    hasReturning: false,
   },
 }
 
-/** @see sqlGuard */
+/** Checks fencing tokens inside SQL transactions. Create one with {@link sqlGuard}. */
 export class SqlGuard {
-  /** The statement that creates the table if it does not exist. Run it once, in a migration or when your program starts. */
+  /**
+   * The statement that creates the guard's table if it does not exist. Run it once, in a migration
+   * or at startup.
+   */
   readonly schema: string
-  /** Raises the remembered tokens, if the new token is accepted. */
-  readonly #raise: string
-  /** Reads the remembered tokens, if `#raise` does not return them. */
-  readonly #look: string | undefined
-  readonly #inHex: boolean
+  /** Raises the stored tokens if the new token is accepted. */
+  readonly #upsertSql: string
+  /** Reads the stored tokens, in dialects whose upsert cannot return them. */
+  readonly #selectSql: string | undefined
+  readonly #isNameHexEncoded: boolean
 
-  constructor(dialect: keyof typeof DIALECTS) {
+  constructor(dialect: SqlDialect) {
     if (!Object.hasOwn(DIALECTS, dialect))
       throw new ArgumentTypeError(
         `unknown dialect ${describe(dialect)}; there are ${Object.keys(DIALECTS).join(', ')}`,
       )
-    const { table, create, text, inHex, parameter, update, given, returns } = DIALECTS[dialect]
-    // A shared access sends 0 as x, which does not raise x. And s can rise to every larger token: a token above s is never below x, so it
-    // is never stale. So one statement serves both modes.
-    const x = `CASE WHEN ${table}.s <= ${given('s')} AND ${table}.x < ${given('x')} THEN ${given('x')} ELSE ${table}.x END`
-    const s = `CASE WHEN ${table}.s < ${given('s')} THEN ${given('s')} ELSE ${table}.s END`
-    const name = inHex ? `UNHEX(${parameter(1)})` : parameter(1)
-    this.schema = create(`(name ${text} PRIMARY KEY, x BIGINT NOT NULL, s BIGINT NOT NULL)`)
-    this.#raise = `INSERT INTO ${table} (name, x, s) VALUES (${name}, ${parameter(2)}, ${parameter(3)}) ${update(x, s)}`
+    const {
+      table,
+      createTable,
+      nameType,
+      isNameHexEncoded,
+      placeholder,
+      onConflict,
+      proposed,
+      hasReturning,
+    } = DIALECTS[dialect]
+    // One statement serves both modes. A shared access proposes 0 for `x`, which never raises it.
+    // `s` can be raised unconditionally, because a token above `s` is also above `x` and cannot be
+    // stale.
+    const x =
+      `CASE WHEN ${table}.s <= ${proposed('s')} AND ${table}.x < ${proposed('x')} THEN ` +
+      `${proposed('x')} ELSE ${table}.x END`
+    const s = `CASE WHEN ${table}.s < ${proposed('s')} THEN ${proposed('s')} ELSE ${table}.s END`
+    const name = isNameHexEncoded ? `UNHEX(${placeholder(1)})` : placeholder(1)
+    this.schema = createTable(
+      `(name ${nameType} PRIMARY KEY, x BIGINT NOT NULL, s BIGINT NOT NULL)`,
+    )
+    this.#upsertSql =
+      `INSERT INTO ${table} (name, x, s) VALUES (${name}, ${placeholder(2)}, ` +
+      `${placeholder(3)}) ${onConflict(x, s)}`
     // A locking read sees the current row, not the row as it was when the transaction began.
-    this.#look = returns ? undefined : `SELECT x, s FROM ${table} WHERE name = ${name} FOR UPDATE`
-    this.#inHex = inHex
+    this.#selectSql = hasReturning
+      ? undefined
+      : `SELECT x, s FROM ${table} WHERE name = ${name} FOR UPDATE`
+    this.#isNameHexEncoded = isNameHexEncoded
   }
 
   /**
-   * Checks the fencing token and remembers it. Call this first in the transaction that reads and writes your data. If it throws, roll back.
+   * Checks and records the fencing token, using a synchronous driver. Call it first in the
+   * transaction that reads and writes your data, and roll back if it throws.
    *
-   * @param query sends a statement in that transaction. If it returns a promise, `check` returns one, too.
-   * @throws StaleFencingTokenError, and the errors of `query`
+   * @param holder - The lease, or its name and fencing token.
+   * @param query - Runs a statement in that transaction, and returns its rows.
+   * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @throws Any error of `query`.
+   *
+   * @example
+   * ```ts
+   * import { DatabaseSync } from 'node:sqlite'
+   * import { connect } from 'holdfast'
+   * import { sqlGuard } from 'holdfast/fencing'
+   *
+   * const database = new DatabaseSync(':memory:')
+   * const guard = sqlGuard('sqlite')
+   * database.exec(guard.schema)
+   * await connect().run('account:7', (lease) => {
+   *   database.exec('BEGIN IMMEDIATE')
+   *   try {
+   *     guard.check(lease, (sql, params) => database.prepare(sql).all(...params))
+   *     database.exec('COMMIT')
+   *   } catch (error) {
+   *     database.exec('ROLLBACK')
+   *     throw error
+   *   }
+   * })
+   * ```
    */
   check(holder: Holder, query: SqlQuery<SqlRows>): void
+  /**
+   * Checks and records the fencing token, using an asynchronous driver. Call it first in the
+   * transaction that reads and writes your data, and roll back if it rejects.
+   *
+   * @param holder - The lease, or its name and fencing token.
+   * @param query - Runs a statement in that transaction, and returns a promise of its rows.
+   * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @throws Any error of `query`.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   * import { sqlGuard } from 'holdfast/fencing'
+   * import { Pool } from 'pg'
+   *
+   * const pool = new Pool({ connectionString: 'postgres://localhost' })
+   * const guard = sqlGuard('postgres')
+   * await pool.query(guard.schema)
+   * await connect(pool).run('account:7', async (lease) => {
+   *   const client = await pool.connect()
+   *   try {
+   *     await client.query('BEGIN')
+   *     await guard.check(lease, async (sql, params) => (await client.query(sql, params)).rows)
+   *     await client.query('UPDATE account SET balance = balance - 30 WHERE id = 7')
+   *     await client.query('COMMIT')
+   *   } catch (error) {
+   *     await client.query('ROLLBACK')
+   *     throw error
+   *   } finally {
+   *     client.release()
+   *   }
+   * })
+   * ```
+   */
   check(holder: Holder, query: SqlQuery<PromiseLike<SqlRows>>): Promise<void>
   check(holder: Holder, query: SqlQuery<SqlRows | PromiseLike<SqlRows>>): void | PromiseLike<void> {
-    const visitor = visitorOf(holder)
+    const validated = validateHolder(holder)
     checkFunction(query, 'check')
-    const { fencingToken, mode } = visitor
-    const name = this.#inHex ? Buffer.from(visitor.name).toString('hex') : visitor.name
-    const raised = query(this.#raise, [
+    const { fencingToken, mode } = validated
+    const name = this.#isNameHexEncoded
+      ? Buffer.from(validated.name).toString('hex')
+      : validated.name
+    const upserted = query(this.#upsertSql, [
       name,
       mode === 'exclusive' ? fencingToken : 0n,
       fencingToken,
     ])
-    const look = this.#look
-    if (look === undefined) return whenThere(raised, (rows) => judge(visitor, rows))
-    return whenThere(raised, () => whenThere(query(look, [name]), (rows) => judge(visitor, rows)))
+    const selectSql = this.#selectSql
+    if (selectSql === undefined)
+      return thenMaybeAsync(upserted, (rows) => assertAccepted(validated, rows))
+    return thenMaybeAsync(upserted, () =>
+      thenMaybeAsync(query(selectSql, [name]), (rows) => assertAccepted(validated, rows)),
+    )
   }
 }
 
-/** Calls `use` with the answer of a driver, which may be a promise. */
-function whenThere<A, B>(
+/** Calls `use` with a value: synchronously, or after it resolves if it is a promise. */
+function thenMaybeAsync<A, B>(
   value: A | PromiseLike<A>,
   use: (value: A) => B | PromiseLike<B>,
 ): B | PromiseLike<B> {
@@ -181,17 +281,21 @@ function whenThere<A, B>(
   return isPromise ? Promise.resolve(value).then(use) : use(value as A)
 }
 
-/** Throws if the token is stale. The rows already contain a token that was accepted, and the rule accepts it again. */
-function judge({ name, fencingToken, mode }: Visitor, rows: SqlRows): void {
+/**
+ * Throws if the token is stale. The row was read after the upsert, but the rule still applies: a
+ * token that it has accepted passes again.
+ */
+function assertAccepted({ name, fencingToken, mode }: ValidatedHolder, rows: SqlRows): void {
   const row =
     Array.isArray(rows) && rows.length === 1 ? (rows[0] as Partial<Record<'x' | 's', unknown>>) : {}
-  const [x, s] = [fencingTokenOf(row.x), fencingTokenOf(row.s)]
-  const limit = mode === 'exclusive' ? s : x
-  if (fencingToken < limit) throw new StaleFencingTokenError(name, fencingToken, limit)
+  const maxExclusive = parseToken(row.x)
+  const maxAny = parseToken(row.s)
+  const minAccepted = mode === 'exclusive' ? maxAny : maxExclusive
+  if (fencingToken < minAccepted) throw new StaleFencingTokenError(name, fencingToken, minAccepted)
 }
 
-/** Drivers give a 64-bit integer as text, as a bigint or as a number. */
-function fencingTokenOf(value: unknown): bigint {
+/** Parses a BIGINT column, which drivers return as a string, a bigint or a number. */
+function parseToken(value: unknown): bigint {
   if (typeof value === 'bigint') return value
   if (typeof value === 'string' && /^\d+$/.test(value)) return BigInt(value)
   if (typeof value === 'number' && Number.isSafeInteger(value)) return BigInt(value)

@@ -1,59 +1,83 @@
 /**
- * The rule by which a resource accepts or refuses a fencing token.
+ * The rule by which a resource accepts or rejects a fencing token.
  *
- * For each name, the resource remembers x, the largest exclusive token that it has accepted, and s, the largest token of any mode.
- * - It accepts an exclusive access only if the token is not below s. Then x and s become that token.
- * - It accepts a shared access only if the token is not below x. Then s becomes that token, if that is larger.
+ * For each lock name, the resource stores two tokens: `x`, the greatest exclusive token that it has
+ * accepted, and `s`, the greatest token of any mode.
+ * - An exclusive access needs a token of at least `s`. It sets both `x` and `s` to that token.
+ * - A shared access needs a token of at least `x`. It raises `s` to that token.
  *
- * Reads follow the same rule as writes. Otherwise:
- * 1. the new holder reads;  2. the write of the old one arrives, with the largest fence seen so far, and is accepted;
- * 3. the new holder writes a value based on what it read before: the old one's update is lost.
+ * Reads follow the same rule as writes. Otherwise a delayed write from the previous holder could be
+ * accepted between the new holder's read and its write, and would be a lost update.
  *
- * `redis.ts` and `sql.ts` implement this rule in Lua and SQL. One suite tests all guards.
+ * `redis.ts` and `sql.ts` implement the rule in Lua and SQL. One test suite covers all guards.
  */
 import type { Mode } from '../core/options.ts'
 import { checkName } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import { describe } from '../util/format.ts'
 
-/** The holder that accesses a resource. A `Lease` is a `Holder`. For a `MultiLease`, write `{ name, fence: set.fences.get(name)! }`. */
+/**
+ * The lock holder on whose behalf a guard accesses a resource. Every `Lease` is a `Holder`.
+ *
+ * Build one by hand for one lock of a `MultiLease`, or for a token that was received from another
+ * process.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ * import type { Holder } from 'holdfast/fencing'
+ *
+ * await connect().run(['a', 'b'], (lease) => {
+ *   const holder: Holder = { name: 'a', fencingToken: lease.fencingTokens.get('a')! }
+ *   console.log(holder)
+ * })
+ * ```
+ */
 export interface Holder {
-  /** The name of the lock that protects the resource. Tokens are remembered for each name separately. */
+  /** The name of the lock that protects the resource. Tokens are tracked per name. */
   readonly name: string
+  /** The lease's fencing token, from 1 to 2^53 - 1. */
   readonly fencingToken: bigint
-  /** Default `'exclusive'`. A leader counts as exclusive. Permits are refused, because their tokens cannot be ordered. */
-  readonly mode?: Mode
+  /**
+   * How the lock is held. `'leader'` counts as exclusive. `'semaphore'` is rejected, because its
+   * concurrent holders have different tokens that are all valid.
+   *
+   * @defaultValue `'exclusive'`
+   */
+  readonly mode?: Mode | undefined
 }
 
-/** A validated holder. */
-export interface Visitor {
+/** A valid {@link Holder}, with its mode reduced to the two that the rule distinguishes. */
+export interface ValidatedHolder {
   readonly name: string
   readonly fencingToken: bigint
   readonly mode: 'exclusive' | 'shared'
 }
 
-/** Fencing tokens are below this, because Lua and some database drivers represent them as floating-point numbers. */
+/** The exclusive upper bound of tokens. Lua and some drivers represent them as doubles. */
 const FENCING_TOKEN_LIMIT = 2n ** 53n
 
 /**
- * Validates a holder.
+ * Validates a holder and normalizes its mode.
  *
- * @throws ArgumentTypeError, ArgumentRangeError if it is not valid, or has permits: their holders have different tokens at the same time, and all
- *   are valid
+ * @throws `TypeError` or `RangeError` if it is invalid or belongs to a semaphore.
  */
-export function visitorOf(holder: Holder): Visitor {
+export function validateHolder(holder: Holder): ValidatedHolder {
   if (typeof holder !== 'object' || holder === null)
     throw new ArgumentTypeError(
-      `the holder is ${describe(holder)}; pass a lease, or { name, fence, mode }`,
+      `the holder is ${describe(holder)}; pass a lease, or { name, fencingToken, mode }`,
     )
   const { name, fencingToken, mode = 'exclusive' } = holder
   checkName(name)
   if (typeof fencingToken !== 'bigint')
     throw new ArgumentTypeError(
-      `fence is ${describe(fencingToken)}; pass the bigint of a lease, such as lease.fence`,
+      `fencingToken is ${describe(fencingToken)}; ` +
+        'pass the bigint of a lease, such as lease.fencingToken',
     )
   if (fencingToken < 1n || fencingToken >= FENCING_TOKEN_LIMIT)
-    throw new ArgumentRangeError(`fence is ${fencingToken}; a fence is above 0 and below 2^53`)
+    throw new ArgumentRangeError(
+      `fencingToken is ${fencingToken}; it must be above 0 and below 2^53`,
+    )
   switch (mode) {
     case 'exclusive':
     case 'leader':
@@ -62,12 +86,11 @@ export function visitorOf(holder: Holder): Visitor {
       return { name, fencingToken, mode }
     case 'semaphore':
       throw new ArgumentTypeError(
-        `"${name}": a semaphore has several holders at a time, so a guard cannot tell who is late; ` +
+        `"${name}": ` +
+          'a semaphore has several holders at a time, so a guard cannot detect a stale one; ' +
           'use a mutex for the data.',
       )
     default:
-      throw new ArgumentTypeError(
-        `mode is ${describe(mode)}; pass exclusive, shared, leader or permits`,
-      )
+      throw new ArgumentTypeError(`mode is ${describe(mode)}; pass exclusive, shared or leader`)
   }
 }

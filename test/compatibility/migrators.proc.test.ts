@@ -274,7 +274,7 @@ describe.each([
       expect(await forTest(connect(url)).tryAcquire('a')).toBeUndefined()
       await rowsOf(
         url,
-        `SELECT * FROM ${place === 'mysql' ? 'holdfast_fences' : 'holdfast.fences'}`,
+        `SELECT * FROM ${place === 'mysql' ? 'holdfast_fencing_tokens' : 'holdfast.fencing_tokens'}`,
       )
     },
   )

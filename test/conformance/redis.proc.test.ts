@@ -4,7 +4,7 @@ import { Redis as Redis5 } from 'ioredis5'
 import * as nodeRedisPackage from 'redis'
 import { createClient as createClient5 } from 'redis5'
 import type { RedisLike } from '../../src/backends/redis/index.ts'
-import { clientAt } from '../../src/backends/redis/driver.ts'
+import { createClientForLocation } from '../../src/backends/redis/driver.ts'
 import { RedisBackend, redis } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { backendFor } from '../../src/connect.ts'
@@ -43,7 +43,9 @@ conforms('redis at an address, through node-redis', () =>
   inRealTime(
     () =>
       new RedisBackend(
-        clientAt(parseRedisUrl(server.url), async () => ({ redis: nodeRedisPackage })),
+        createClientForLocation(parseRedisUrl(server.url), async () => ({
+          redis: nodeRedisPackage,
+        })),
       ),
   ),
 )

@@ -88,11 +88,11 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
       guard.check({ name: 'old', fencingToken: 1n }, through(connection)),
     )
     const late = transaction(async (connection) => {
-      await connection.query('SELECT * FROM holdfast_fences')
+      await connection.query('SELECT * FROM holdfast_fencing_tokens')
       await transaction((other) => guard.check({ name: 'old', fencingToken: 2n }, through(other)))
       await guard.check({ name: 'old', fencingToken: 1n }, through(connection))
     })
-    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', newest: 2n })
+    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', latestToken: 2n })
   })
 
   test('prepared statements will do, and names that differ in their case are two', async () => {
@@ -106,7 +106,7 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
     )
     await expect(late).rejects.toMatchObject({
       code: 'STALE_FENCING_TOKEN',
-      newest: 2n ** 53n - 1n,
+      latestToken: 2n ** 53n - 1n,
     })
   })
 
@@ -118,7 +118,7 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
       guard.check({ name: 'José', fencingToken: 2n }, through(connection)),
     )
     const late = guard.check({ name: 'José', fencingToken: 1n }, through(await old.getConnection()))
-    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', newest: 2n })
+    await expect(late).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN', latestToken: 2n })
   })
 })
 

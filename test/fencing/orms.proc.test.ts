@@ -116,7 +116,7 @@ test.skipIf(isMissing).for(titled.filter(([, { connected }]) => connected))(
   ([name, orm]) => {
     expect(textOf('docs/backends/postgres.md')).toContain(`| ${name} | \`${orm.connected}\` |`)
     const code = `const locks = ${orm.connected}
-    console.log(await locks.run('a', ({ fence }) => typeof fence))
+    console.log(await locks.run('a', ({ fencingToken }) => typeof fencingToken))
     await locks.close()`
     expect(run(orm, code)).toBe('bigint\n')
   },
@@ -133,8 +133,8 @@ test.skipIf(isMissing).for(titled)(
     const pool2 = new Pool({ connectionString: url })
     await pool2.query(guard.schema)
     await pool2.end()
-    const access = (fence, end) => {
-      const lease = { name: '${name}', fence }
+    const access = (fencingToken, end) => {
+      const lease = { name: '${name}', fencingToken }
       const work = async (tx) => {
         const query = ${query}
         await guard.check(lease, query)

@@ -80,8 +80,8 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
             }, isolation),
           ).catch((error: unknown) => {
             // The lock of the test has a shorter name.
-            if ((error as { lock?: string }).lock === name)
-              Object.assign(error as object, { lock: short })
+            if ((error as { lockName?: string }).lockName === name)
+              Object.assign(error as object, { lockName: short })
             throw error
           })
         return {
@@ -133,7 +133,7 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
 
   test('a program that may only read and write the table can also ask for it', async () => {
     await pool.query(`CREATE ROLE few LOGIN; GRANT USAGE ON SCHEMA holdfast TO few;
-      GRANT SELECT, INSERT, UPDATE ON holdfast.fences TO few`)
+      GRANT SELECT, INSERT, UPDATE ON holdfast.fencing_tokens TO few`)
     await transaction(async (client) => {
       await client.query('SET LOCAL ROLE few')
       await client.query(guard.schema)

@@ -75,7 +75,7 @@ describe.each(clients)('%s', (title, open) => {
         code: 'STALE_FENCING_TOKEN',
         lockName: name,
         fencingToken: 1n,
-        newest: 2n,
+        latestToken: 2n,
       })
     expect(await guard.get(now, key)).toBe('7')
     await guard.check(now)
@@ -98,7 +98,7 @@ describe.each(clients)('%s', (title, open) => {
     )
     await expect(guard.get({ name, fencingToken: 3n }, name)).rejects.toMatchObject({
       code: 'STALE_FENCING_TOKEN',
-      newest: 4n,
+      latestToken: 4n,
     })
   })
 })
@@ -123,19 +123,19 @@ function inRedis(guard: RedisGuard, key: string): Cell {
 test('the fence does not expire unless that is asked for', async () => {
   const guard = redisGuard(admin)
   await guard.set({ name: 'kept', fencingToken: 3n }, 'kept', 'x', 'PX', 1)
-  expect(await admin.ttl('holdfast:fence:{kept}')).toBe(-1)
-  expect(await admin.hgetall('holdfast:fence:{kept}')).toEqual({ x: '3', s: '3' })
-  await redisGuard(admin, { keep: '10m' }).check({ name: 'passing', fencingToken: 3n })
-  expect(await admin.pttl('holdfast:fence:{passing}')).toBeGreaterThan(0)
-  await redisGuard(admin, { keep: 1 }).check({ name: 'gone', fencingToken: 3n })
-  await expect.poll(() => admin.exists('holdfast:fence:{gone}')).toBe(0)
+  expect(await admin.ttl('holdfast:fencing:{kept}')).toBe(-1)
+  expect(await admin.hgetall('holdfast:fencing:{kept}')).toEqual({ x: '3', s: '3' })
+  await redisGuard(admin, { tokenTtl: '10m' }).check({ name: 'passing', fencingToken: 3n })
+  expect(await admin.pttl('holdfast:fencing:{passing}')).toBeGreaterThan(0)
+  await redisGuard(admin, { tokenTtl: 1 }).check({ name: 'gone', fencingToken: 3n })
+  await expect.poll(() => admin.exists('holdfast:fencing:{gone}')).toBe(0)
   await expect(guard.check({ name: 'gone', fencingToken: 1n })).resolves.toBeUndefined()
 })
 
 test('a guard that remembers forever does so, even if the last one did not', async () => {
-  await redisGuard(admin, { keep: '10m' }).check({ name: 'both', fencingToken: 1n })
+  await redisGuard(admin, { tokenTtl: '10m' }).check({ name: 'both', fencingToken: 1n })
   await redisGuard(admin).check({ name: 'both', fencingToken: 2n })
-  expect(await admin.ttl('holdfast:fence:{both}')).toBe(-1)
+  expect(await admin.ttl('holdfast:fencing:{both}')).toBe(-1)
 })
 
 test('the rights that the page names are enough', async () => {
@@ -146,7 +146,7 @@ test('the rights that the page names are enough', async () => {
     'app',
     'on',
     '>secret',
-    '~holdfast:fence:*',
+    '~holdfast:fencing:*',
     '~own',
     '-@all',
     ...rights,
@@ -156,7 +156,7 @@ test('the rights that the page names are enough', async () => {
   const client = await ioRedis(
     new Redis(server.port, { username: 'app', password: 'secret', enableReadyCheck: false }),
   )
-  const guard = redisGuard(client, { keep: '1m' })
+  const guard = redisGuard(client, { tokenTtl: '1m' })
   await guard.set({ name: 'own', fencingToken: 1n }, 'own', 'x')
   expect(await redisGuard(client).get({ name: 'own', fencingToken: 1n }, 'own')).toBe('x')
 })
@@ -169,11 +169,11 @@ test('a server that has forgotten the scripts is told them again', async () => {
 })
 
 test('a fence that something else has overwritten lets nobody in', async () => {
-  await admin.set('holdfast:fence:{spoilt}', 'x')
+  await admin.set('holdfast:fencing:{spoilt}', 'x')
   await expect(
     redisGuard(admin).get({ name: 'spoilt', fencingToken: 1n }, 'spoilt'),
   ).rejects.toThrow('WRONGTYPE')
-  await admin.hset('holdfast:fence:{odd}', 'x', 'y', 's', 'z')
+  await admin.hset('holdfast:fencing:{odd}', 'x', 'y', 's', 'z')
   await expect(redisGuard(admin).get({ name: 'odd', fencingToken: 1n }, 'odd')).rejects.toThrow(
     'compare',
   )
@@ -206,7 +206,7 @@ test.each([
     await redisGuard(client).set(lease, 'mine', 'x')
     const plain = await ioRedis(open({}))
     expect(await plain.get(`${keyPrefix}mine`)).toBe('x')
-    expect(await plain.hget(`${keyPrefix}holdfast:fence:{mine}`, 'x')).toBe(
+    expect(await plain.hget(`${keyPrefix}holdfast:fencing:{mine}`, 'x')).toBe(
       String(lease.fencingToken),
     )
   },
@@ -215,8 +215,8 @@ test.each([
 test('wrong arguments are errors that say what to give, and nothing is sent', async () => {
   expect(() => redisGuard({} as never)).toThrow(expect.objectContaining({ code: 'INVALID_CONFIG' }))
   expect(() => redisGuard(admin, { keyprefix: 'a' } as never)).toThrow("unknown option 'keyprefix'")
-  expect(() => redisGuard(admin, { keep: 0 })).toThrow('keep is 0')
-  expect(() => redisGuard(admin, { keep: Infinity })).toThrow('keep is Infinity')
+  expect(() => redisGuard(admin, { tokenTtl: 0 })).toThrow('tokenTtl is 0')
+  expect(() => redisGuard(admin, { tokenTtl: Infinity })).toThrow('tokenTtl is Infinity')
   const guard = redisGuard(admin)
   expect(() => guard.script('#!lua flags=no-writes\nreturn 1')).toThrow('leave that line out')
   expect(() => guard.script('')).toThrow('a script is')
@@ -232,5 +232,5 @@ test('wrong arguments are errors that say what to give, and nothing is sent', as
     [guard.get({ ...holder, mode: 'semaphore' }, 'a'), 'a semaphore has several holders'],
   ]
   for (const [promise, message] of wrong) await expect(promise).rejects.toThrow(message)
-  expect(await admin.exists('holdfast:fence:{args}')).toBe(0)
+  expect(await admin.exists('holdfast:fencing:{args}')).toBe(0)
 })

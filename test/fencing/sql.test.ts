@@ -52,7 +52,7 @@ test('a driver that gives bigints, text or promises will do', async () => {
   await expect(guard.check({ name: 'a', fencingToken: 8n }, text)).resolves.toBeUndefined()
   await expect(guard.check({ name: 'a', fencingToken: 7n }, text)).rejects.toMatchObject({
     code: 'STALE_FENCING_TOKEN',
-    newest: 8n,
+    latestToken: 8n,
   })
 })
 

@@ -1,30 +1,32 @@
 import { expect, test } from 'vitest'
-import { visitorOf } from '../../src/fencing/token-rule.ts'
+import { validateHolder } from '../../src/fencing/token-rule.ts'
 import { connect } from '../../src/index.ts'
 
 test('every kind of lease is a holder, but permits are none', async () => {
   const locks = connect('memory:')
   await locks.run('a', async (lease) =>
-    expect(visitorOf(lease)).toEqual({
+    expect(validateHolder(lease)).toEqual({
       name: 'a',
       fencingToken: lease.fencingToken,
       mode: 'exclusive',
     }),
   )
   const reading = await locks.readWriteLock('a').readLock().acquire()
-  expect(visitorOf(reading).mode).toBe('shared')
+  expect(validateHolder(reading).mode).toBe('shared')
   await reading.release()
   const writing = await locks.readWriteLock('a').writeLock().acquire()
-  expect(visitorOf(writing).mode).toBe('exclusive')
-  await locks.election('e').run((term) => expect(visitorOf(term).mode).toBe('exclusive'))
+  expect(validateHolder(writing).mode).toBe('exclusive')
+  await locks.election('e').run((term) => expect(validateHolder(term).mode).toBe('exclusive'))
   await locks.run(['b', 'c'], (set) => {
-    expect(visitorOf({ name: 'b', fencingToken: set.fencingTokens.get('b')! }).mode).toBe(
+    expect(validateHolder({ name: 'b', fencingToken: set.fencingTokens.get('b')! }).mode).toBe(
       'exclusive',
     )
   })
   const permit = await locks.semaphore('s', 2).acquire()
-  expect(() => visitorOf(permit)).toThrow(expect.objectContaining({ code: 'INVALID_ARGUMENT' }))
-  expect(() => visitorOf(permit)).toThrow('a semaphore has several holders at a time')
+  expect(() => validateHolder(permit)).toThrow(
+    expect.objectContaining({ code: 'INVALID_ARGUMENT' }),
+  )
+  expect(() => validateHolder(permit)).toThrow('a semaphore has several holders at a time')
   await locks.close()
 })
 
@@ -32,16 +34,16 @@ test.each([
   [undefined, 'the holder is undefined'],
   ['a', "the holder is 'a'"],
   [{ name: '', fencingToken: 1n }, 'a name is empty'],
-  [{ name: 'a' }, 'fence is undefined; pass the bigint of a lease'],
-  [{ name: 'a', fencingToken: 1 }, 'fence is 1; pass the bigint of a lease'],
-  [{ name: 'a', fencingToken: '1' }, "fence is '1'"],
-  [{ name: 'a', fencingToken: 0n }, 'fence is 0; a fence is above 0'],
-  [{ name: 'a', fencingToken: -1n }, 'fence is -1'],
+  [{ name: 'a' }, 'fencingToken is undefined; pass the bigint of a lease'],
+  [{ name: 'a', fencingToken: 1 }, 'fencingToken is 1; pass the bigint of a lease'],
+  [{ name: 'a', fencingToken: '1' }, "fencingToken is '1'"],
+  [{ name: 'a', fencingToken: 0n }, 'fencingToken is 0; it must be above 0'],
+  [{ name: 'a', fencingToken: -1n }, 'fencingToken is -1'],
   [{ name: 'a', fencingToken: 2n ** 53n }, 'below 2^53'],
   [{ name: 'a', fencingToken: 1n, mode: 'write' }, "mode is 'write'"],
 ])('%o is no holder', (holder, message) => {
-  expect(() => visitorOf(holder as never)).toThrow(message)
-  expect(() => visitorOf(holder as never)).toThrow(
+  expect(() => validateHolder(holder as never)).toThrow(message)
+  expect(() => validateHolder(holder as never)).toThrow(
     expect.objectContaining({ code: 'INVALID_ARGUMENT' }),
   )
 })

@@ -296,7 +296,7 @@ const faults: readonly Fault<RedisPlace>[] = [
       forgets(scene, 'delete keys', async () => {
         const heads = exclusiveNames(scene.workers.prefix).map((name) => `holdfast:{lock:${name}}`)
         await scene.place.admin.del(
-          ...heads.flatMap((head) => [head, `${head}:order`, `${head}:ends`, `${head}:places`]),
+          ...heads.flatMap((head) => [head, `${head}:order`, `${head}:ends`, `${head}:requests`]),
         )
       }),
   },

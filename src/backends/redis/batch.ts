@@ -1,6 +1,6 @@
 /**
  * Sends commands to the server, as one call of the script (`queue.lua`) for each lock name. The
- * calls of one list are pipelined.
+ * calls of one batch are pipelined.
  *
  * A call never spans two names. Sharding proxies such as twemproxy and Envoy route a script by its
  * first key, so the second lock would be granted on the wrong shard. A client cannot rule such a
@@ -13,75 +13,82 @@ import type { Clocks } from '../../runtime/runtime.ts'
 import type { Reconnecting } from '../shared/connection-manager.ts'
 import type { Connection, RunScript } from './connection.ts'
 import { redisError } from './errors.ts'
-import type { Naming } from './keys.ts'
+import type { KeyBuilder } from './keys.ts'
 import type { Scripts } from './script.ts'
 
-/** One call has this many commands at most, because a server does nothing else while it runs a script. */
-const COMMANDS_MAX = 500
+/** The maximum number of commands per script call. A running script blocks the server. */
+const MAX_COMMANDS_PER_CALL = 500
 
 /** Sends calls of the script over the current connection. */
 export interface Sender {
-  /** Set while the connection is blocked. Resolves when it no longer is. */
+  /** Set while the connection is blocked by WAIT. Resolves when it is usable again. */
   readonly blocked?: Promise<void> | undefined
   readonly run: RunScript
   /** Calls `send`, and writes all scripts that it runs to the socket together. */
   pipeline(send: () => void): void
 }
 
-interface AwaitedCommand {
+interface PendingCommand {
   readonly command: Command
-  readonly resolve: (answer: unknown) => void
+  readonly resolve: (reply: unknown) => void
   readonly reject: (error: unknown) => void
 }
 
-export class Requests {
-  readonly #client: Sender
+/** Groups commands by lock name, and sends each group as a call of the script. */
+export class BatchSender {
+  readonly #sender: Sender
   readonly #scripts: Scripts
-  readonly #naming: Naming
+  readonly #keyBuilder: KeyBuilder
   readonly #inbox: string
   readonly #clocks: Clocks
-  /** The last text about the owner of an entry. A program nearly always sends the same. */
-  #about: { readonly info: string | undefined; readonly text: string } | undefined
-  /** Commands that are not sent yet, because the connection is blocked. */
-  #pending: AwaitedCommand[] = []
+  /** The most recent metadata and its encoding. A program nearly always sends the same. */
+  #cachedOwner: { readonly metadata: string | undefined; readonly json: string } | undefined
+  /** Commands that are held back while the connection is blocked. */
+  #pending: PendingCommand[] = []
 
-  /** @param inbox the channel for hints about entries that join */
-  constructor(client: Sender, scripts: Scripts, naming: Naming, inbox: string, clocks: Clocks) {
-    this.#client = client
+  /** @param inbox - The channel on which the server publishes events about our requests. */
+  constructor(
+    sender: Sender,
+    scripts: Scripts,
+    keyBuilder: KeyBuilder,
+    inbox: string,
+    clocks: Clocks,
+  ) {
+    this.#sender = sender
     this.#scripts = scripts
-    this.#naming = naming
+    this.#keyBuilder = keyBuilder
     this.#inbox = inbox
     this.#clocks = clocks
   }
 
-  /** Returns a promise of what the script answers to each command. */
-  ask(commands: readonly Command[]): Promise<unknown>[] {
-    const answers = commands.map(
+  /** Sends the commands, and returns one promise of the script's raw reply for each. */
+  send(commands: readonly Command[]): Promise<unknown>[] {
+    const replies = commands.map(
       (command) =>
         new Promise((resolve, reject) => this.#pending.push({ command, resolve, reject })),
     )
-    this.#send()
-    return answers
+    this.#flush()
+    return replies
   }
 
-  #send(): void {
-    const { blocked } = this.#client
-    if (blocked) return void blocked.then(() => this.#send())
+  #flush(): void {
+    const { blocked } = this.#sender
+    if (blocked) return void blocked.then(() => this.#flush())
     const pending = this.#pending
     this.#pending = []
-    const only = pending.length === 1 ? pending[0] : undefined
-    if (only) this.#call(nameOf(only.command), pending)
-    else this.#client.pipeline(() => this.#callForEachName(pending))
+    const single = pending.length === 1 ? pending[0] : undefined
+    if (single) this.#callScript(nameOf(single.command), pending)
+    else this.#sender.pipeline(() => this.#callForEachName(pending))
   }
 
-  #callForEachName(pending: readonly AwaitedCommand[]): void {
+  #callForEachName(pending: readonly PendingCommand[]): void {
     for (const [name, group] of Map.groupBy(pending, ({ command }) => nameOf(command)))
-      for (let first = 0; first < group.length; first += COMMANDS_MAX)
-        this.#call(name, group.slice(first, first + COMMANDS_MAX))
+      for (let offset = 0; offset < group.length; offset += MAX_COMMANDS_PER_CALL)
+        this.#callScript(name, group.slice(offset, offset + MAX_COMMANDS_PER_CALL))
   }
 
-  /** What a command has to say, as the script reads it. The last words are left out if they say nothing. */
-  #words(command: Command): readonly string[] {
+  /** Encodes the arguments of a command for `queue.lua`. Trailing defaults are omitted. */
+  #encodeArguments(command: Command): readonly string[] {
     switch (command.op) {
       case 'acquire': {
         const {
@@ -94,24 +101,22 @@ export class Requests {
           blocking,
           metadata,
         } = command.request
-        if (!this.#about || this.#about.info !== metadata)
-          this.#about = {
-            info: metadata,
-            text: JSON.stringify({ info: metadata, inbox: this.#inbox }),
-          }
-        const words = [ownerToken, time(ttlMs), String(weight), String(capacity), this.#about.text]
-        words.push(blocking ? time(waiterTtlMs) : '0', blocking ? time(claimTimeoutMs) : '0')
-        return words
+        return [
+          ownerToken,
+          formatMicros(ttlMs),
+          String(weight),
+          String(capacity),
+          this.#encodeOwner(metadata),
+          blocking ? formatMicros(waiterTtlMs) : '0',
+          blocking ? formatMicros(claimTimeoutMs) : '0',
+        ]
       }
       case 'renew':
-        return [command.ref.ownerToken, time(command.ttlMs)]
+        return [command.ref.ownerToken, formatMicros(command.ttlMs)]
       case 'release': {
         const { ref, retainMs, tombstone = false } = command
-        return [
-          ref.ownerToken,
-          ...(retainMs > 0 || tombstone ? [time(retainMs)] : []),
-          ...(tombstone ? ['1'] : []),
-        ]
+        if (tombstone) return [ref.ownerToken, formatMicros(retainMs), '1']
+        return retainMs > 0 ? [ref.ownerToken, formatMicros(retainMs)] : [ref.ownerToken]
       }
       case 'forceRelease':
         return [String(command.fencingToken)]
@@ -122,39 +127,53 @@ export class Requests {
     }
   }
 
-  #call(name: string, batch: readonly AwaitedCommand[], script = this.#scripts.usual): void {
-    const args = [time(this.#clocks.wallMs())]
+  /** Returns the JSON that the script stores as a request's `ownerJson`. */
+  #encodeOwner(metadata: string | undefined): string {
+    if (!this.#cachedOwner || this.#cachedOwner.metadata !== metadata)
+      this.#cachedOwner = { metadata, json: JSON.stringify({ metadata, inbox: this.#inbox }) }
+    return this.#cachedOwner.json
+  }
+
+  #callScript(
+    name: string,
+    batch: readonly PendingCommand[],
+    script = this.#scripts.standard,
+  ): void {
+    const args = [formatMicros(this.#clocks.wallMs())]
     for (const { command } of batch) {
-      const words = this.#words(command)
-      args.push(String(words.length + 1), command.op, ...words)
+      const commandArgs = this.#encodeArguments(command)
+      args.push(String(commandArgs.length + 1), command.op, ...commandArgs)
     }
-    this.#client.run(script, this.#naming.of(name), args).then(
-      (answers) => {
+    this.#sender.run(script, this.#keyBuilder.getKeys(name), args).then(
+      (replies) => {
         for (const [index, { resolve, reject }] of batch.entries()) {
-          const answer = (answers as readonly unknown[])[index]
-          if (isFailed(answer)) reject(redisError(answer[1]))
-          else resolve(answer)
+          const reply = (replies as readonly unknown[])[index]
+          if (isErrorReply(reply)) reject(redisError(reply[1]))
+          else resolve(reply)
         }
       },
       (cause: unknown) => {
         const error = redisError(cause)
-        // If the memory is full, nothing was carried out, and the server can still renew and release.
-        const isFull = error.code === 'STORE_FULL' && script === this.#scripts.usual
-        const again = isFull ? batch.filter(({ command }) => command.op !== 'acquire') : []
-        for (const each of batch) if (!again.includes(each)) each.reject(error)
-        if (again.length > 0) this.#call(name, again, this.#scripts.whenFull)
+        // At `maxmemory`, no command was applied. All but `acquire` can still succeed with the
+        // `allowOom` variant of the script.
+        const isOutOfMemory = error.code === 'STORE_FULL' && script === this.#scripts.standard
+        const retryable = isOutOfMemory
+          ? batch.filter(({ command }) => command.op !== 'acquire')
+          : []
+        for (const pending of batch) if (!retryable.includes(pending)) pending.reject(error)
+        if (retryable.length > 0) this.#callScript(name, retryable, this.#scripts.allowOom)
       },
     )
   }
 }
 
-function time(ms: number): string {
+function formatMicros(ms: number): string {
   return String(micros(ms))
 }
 
-/** Whether one command of a list has failed. */
-function isFailed(answer: unknown): answer is readonly ['error', unknown] {
-  return Array.isArray(answer) && answer[0] === 'error'
+/** Whether a reply reports the failure of a single command within a batch. */
+function isErrorReply(reply: unknown): reply is readonly ['error', unknown] {
+  return Array.isArray(reply) && reply[0] === 'error'
 }
 
 /** Returns the `pipeline` method of a sender that uses the connections of `server`. */

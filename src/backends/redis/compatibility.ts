@@ -1,7 +1,7 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
 import { BackendError } from '../../errors.ts'
 import type { Clocks, Runtime, Timer } from '../../runtime/runtime.ts'
-import type { Client, Connection, Events, Script } from './connection.ts'
+import type { Client, Connection, ConnectionEvents, Script } from './connection.ts'
 import { SelectRejectedError, isCommandRejected } from './errors.ts'
 
 /** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
@@ -14,10 +14,16 @@ export function findUnsafeSetup(info: string): string | undefined {
   if (/^garnet_version:/m.test(info))
     return 'this server is Garnet, whose scripts can grant a lock twice; use Redis or Valkey'
   if (/^role:active-replica\b/m.test(info))
-    return 'this server is a KeyDB active replica, so its peer can grant the same lock; use a server with a single primary'
+    return (
+      'this server is a KeyDB active replica, so its peer can grant the same lock; ' +
+      'use a server with a single primary'
+    )
   // A read-only replica rejects writes by itself, and may become the primary while a caller waits.
   if (/^slave_read_only:0/m.test(info))
-    return 'this server is a writable replica, so its primary can grant the same lock; connect to the primary'
+    return (
+      'this server is a writable replica, so its primary can grant the same lock; ' +
+      'connect to the primary'
+    )
   return undefined
 }
 
@@ -38,7 +44,7 @@ const CHECK_TTL_MS = 1000
 interface RecheckOptions {
   readonly clocks: Clocks
   /** Closes the connection. */
-  readonly lost: Events['lost']
+  readonly lost: ConnectionEvents['lost']
 }
 
 /**
@@ -53,7 +59,7 @@ export function recheckPeriodically(
 ): Connection {
   let nextCheckAt = clocks.monotonicMs() + CHECK_TTL_MS
   let pendingCheck: Promise<void> | undefined
-  const run: Connection['run'] = (script, keys, args, sent) => {
+  const run: Connection['run'] = (script, keys, args, onSent) => {
     const now = clocks.monotonicMs()
     if (now >= nextCheckAt) {
       nextCheckAt = now + CHECK_TTL_MS
@@ -62,7 +68,7 @@ export function recheckPeriodically(
       })
       pendingCheck = check
     }
-    const reply = connection.run(script, keys, args, sent)
+    const reply = connection.run(script, keys, args, onSent)
     return pendingCheck ? resolveAfter(pendingCheck, reply) : reply
   }
   return { ...connection, run }
@@ -73,12 +79,12 @@ export function recheckPeriodically(
  * A single check at connection time could reach an unresponsive node, and stall all other slots.
  * One check suffices, because a demoted cluster node redirects writes.
  */
-export function checkFirstNode(connection: Connection, lost: Events['lost']): Connection {
+export function checkFirstNode(connection: Connection, lost: ConnectionEvents['lost']): Connection {
   let isChecked = false
-  const run: Connection['run'] = (script, keys, args, sent) => {
-    if (isChecked) return connection.run(script, keys, args, sent)
+  const run: Connection['run'] = (script, keys, args, onSent) => {
+    if (isChecked) return connection.run(script, keys, args, onSent)
     const check = checkOrClose(connection, keys, lost).then(() => void (isChecked = true))
-    return resolveAfter(check, connection.run(script, keys, args, sent))
+    return resolveAfter(check, connection.run(script, keys, args, onSent))
   }
   return { ...connection, run }
 }
@@ -86,7 +92,7 @@ export function checkFirstNode(connection: Connection, lost: Events['lost']): Co
 function checkOrClose(
   connection: Connection,
   [key = '']: readonly string[],
-  lost: Events['lost'],
+  lost: ConnectionEvents['lost'],
 ): Promise<void> {
   return assertSafeServer(connection, key).catch((error: BackendError) => {
     lost(error)
@@ -103,10 +109,10 @@ async function resolveAfter(check: Promise<void>, reply: Promise<unknown>): Prom
 const PROBE_ATTEMPTS = 3
 const PROBE_TIMEOUT_MS = 2000
 
-/** Opens a connection. A rejected SELECT counts only if it recurs on further connections. */
+/** Opens a connection. A rejected SELECT is reported only if it recurs on new connections. */
 export async function openConnection(
   client: Client,
-  events: Events,
+  events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
   for (let attempt = 1; ; attempt += 1) {
@@ -142,8 +148,8 @@ export class OptionalCommand {
   /**
    * Runs a request that depends on the command.
    *
-   * @throws BackendError `INVALID_CONFIG` if the server does not support the command, and otherwise
-   * the request's own error
+   * @throws BackendError `INVALID_CONFIG` if the server does not support the command, and
+   *   otherwise the request's own error
    */
   async use<T>(request: () => Promise<T>): Promise<T> {
     if (this.#unsupportedError) throw this.#unsupportedError
@@ -161,11 +167,12 @@ export class OptionalCommand {
   async #runProbes(): Promise<void> {
     for (let attempt = 0; attempt < PROBE_ATTEMPTS; attempt += 1)
       if (!(await this.#isProbeRejected())) return
-    const message = `redis: this server or proxy does not support ${this.#probe[0]}, ${this.#advice}`
+    const message =
+      `redis: this server or proxy does not support ${this.#probe[0]}, ` + this.#advice
     this.#unsupportedError = new BackendError('INVALID_CONFIG', message)
   }
 
-  /** Whether a new connection answers `PING`, and then rejects the probe. */
+  /** Whether a new connection replies to `PING`, and then rejects the probe. */
   async #isProbeRejected(): Promise<boolean> {
     const closing = new AbortController()
     let timer: Timer | undefined
@@ -174,10 +181,10 @@ export class OptionalCommand {
     })
     const send = async (): Promise<boolean> => {
       const connection = await this.#client.open({ message() {}, lost() {} }, closing.signal)
-      await connection.everywhere('PING')
-      return connection.everywhere(...this.#probe).then(() => false, isCommandRejected)
+      await connection.sendToPrimaries('PING')
+      return connection.sendToPrimaries(...this.#probe).then(() => false, isCommandRejected)
     }
-    // A server that cannot be reached says nothing about the command.
+    // An unreachable server is no evidence that the command is unsupported.
     const isRejected = await Promise.race([send().catch(() => false), timeout])
     timer?.cancel()
     closing.abort()

@@ -1,9 +1,10 @@
 /**
- * The interface that this backend needs from a Redis client, and how to get it from ioredis and from node-redis.
+ * The connection interface that this backend needs, with adapters for ioredis and node-redis.
  *
- * The user's client is only a template: the backend opens its own connections, with the same options. So it never waits behind a blocking
- * command or a queue of the program, and it changes nothing on the client. A lost connection never comes back: its requests reject, and
- * `Reconnecting` opens another one.
+ * The user's client is only a template: the backend opens its own connections with the same
+ * options. Lock commands therefore never queue behind the application's commands, and the client is
+ * not modified. A lost connection does not reconnect: its requests reject, and the connection
+ * manager opens a new one.
  */
 import { createHash } from 'node:crypto'
 import { BackendError } from '../../errors.ts'
@@ -13,17 +14,17 @@ import { realRuntime } from '../../runtime/runtime.ts'
 import { SelectRejectedError, isCommandRejected, redisError } from './errors.ts'
 import { Connector } from './socket.ts'
 
-/** A script, and the hash by which a server knows it. Without the hash, the source is sent at once. */
+/** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */
 export interface Script {
   readonly source: string
   readonly sha?: string
 }
 
-export function scriptOf(source: string): Script {
+export function createScript(source: string): Script {
   return { source, sha: createHash('sha1').update(source).digest('hex') }
 }
 
-/** ioredis 5 and 6, a `Redis` or a `Cluster`. */
+/** The methods that holdfast needs from a `Redis` or `Cluster` client of ioredis 5 or 6. */
 export interface IoRedisLike {
   evalsha(sha: string, keys: number, ...args: string[]): Promise<unknown>
   eval(script: string, keys: number, ...args: string[]): Promise<unknown>
@@ -33,7 +34,10 @@ export interface IoRedisLike {
   readonly isCluster?: boolean
 }
 
-/** node-redis 5 and 6: a client from `createClient`, `createCluster` or `createSentinel`. */
+/**
+ * The methods that holdfast needs from a client of node-redis 5 or 6, created by `createClient`,
+ * `createCluster` or `createSentinel`.
+ */
 export interface NodeRedisLike {
   evalSha(sha: string, options: { keys: string[]; arguments: string[] }): Promise<unknown>
   eval(script: string, options: { keys: string[]; arguments: string[] }): Promise<unknown>
@@ -41,22 +45,26 @@ export interface NodeRedisLike {
   readonly isOpen: boolean
 }
 
+/** An ioredis or node-redis client. */
 export type RedisLike = IoRedisLike | NodeRedisLike
 
-/** Runs a script. Returns the answer, or the error, as the client gives it. `sent` is called each time that the script was sent. */
+/**
+ * Runs a script, and passes on the driver's reply or error unchanged. Calls `onSent` after each
+ * transmission, including the EVAL that follows a NOSCRIPT error.
+ */
 export type RunScript = (
   script: Script,
   keys: readonly string[],
   args: readonly string[],
-  sent?: () => void,
+  onSent?: () => void,
 ) => Promise<unknown>
 
-export interface Events {
-  message(text: string): void
+export interface ConnectionEvents {
+  message(payload: string): void
   lost(error: BackendError): void
 }
 
-/** A connection. Answers are numbers, text, and lists of them. */
+/** An open connection. Replies are numbers, strings, or arrays of them. */
 export interface Connection {
   readonly run: RunScript
   /**
@@ -64,32 +72,43 @@ export interface Connection {
    * pipelines by itself.
    */
   readonly pipeline?: (send: () => void) => void
-  /** Sends a command without a key to every primary of a cluster. Returns one answer for each. */
-  everywhere(...command: string[]): Promise<unknown[]>
-  /** Yields the matching keys in batches, as the server has them. Some may come twice. */
+  /** Sends a keyless command to every primary, and returns one reply for each. */
+  sendToPrimaries(...command: string[]): Promise<unknown[]>
+  /** Yields the matching keys, one SCAN page at a time. A key may appear more than once. */
   scan(pattern: string): AsyncIterable<readonly string[]>
   subscribe(channel: string): Promise<unknown>
 }
 
 export interface Client {
-  /** Whether keys of different names may lie on different nodes. */
-  readonly cluster: boolean
-  /** @param closing closes the connection, even before it is open */
-  open(events: Events, closing: AbortSignal): Promise<Connection>
+  /** Whether this is a Redis Cluster, where locks may be stored on different nodes. */
+  readonly isCluster: boolean
+  /** @param closing - Closes the connection when it aborts, even while it is still opening. */
+  open(events: ConnectionEvents, closing: AbortSignal): Promise<Connection>
 }
 
-/** @throws BackendError `INVALID_CONFIG` if it is neither, or cannot subscribe: a pool, a pipeline, or a client with callbacks */
-export function clientOf(client: RedisLike): Client {
-  return isIoRedis(client) ? ioRedis(client) : nodeRedis(client as NodeRedisConnection)
+/**
+ * Adapts an ioredis or node-redis client for use as a connection template.
+ *
+ * @throws BackendError `INVALID_CONFIG` for any other value, including a pool, a pipeline or a
+ *   callback-based client.
+ */
+export function adaptClient(client: RedisLike): Client {
+  return isIoRedis(client) ? adaptIoRedis(client) : adaptNodeRedis(client as NodeRedisConnection)
 }
 
-/** Runs scripts on the user's own connection. @throws BackendError as `clientOf` */
-export function runnerOf(client: RedisLike): RunScript {
-  return isIoRedis(client) ? runIo(client) : runNode(client as NodeRedisLike)
+/**
+ * Returns a function that runs scripts on the user's own connection.
+ *
+ * @throws BackendError `INVALID_CONFIG` if `client` is not a supported client.
+ */
+export function createScriptRunner(client: RedisLike): RunScript {
+  return isIoRedis(client)
+    ? createIoRedisRunner(client)
+    : createNodeRedisRunner(client as NodeRedisLike)
 }
 
-/** Before version 4, clients of node-redis take callbacks, and ignore most of our options. */
-export function tooOld(): BackendError {
+/** The error for node-redis 3 and older, which use callbacks and ignore most of our options. */
+export function driverTooOldError(): BackendError {
   return new BackendError(
     'INVALID_CONFIG',
     'redis: the package redis is too old; install version 4 or later, or ioredis',
@@ -100,7 +119,7 @@ function isIoRedis(client: RedisLike): client is IoRedisConnection {
   if (typeof client === 'object' && client !== null && typeof client.duplicate === 'function') {
     if ('defineCommand' in client) return true
     if ('evalSha' in client) return false
-    if ('evalsha' in client) throw tooOld()
+    if ('evalsha' in client) throw driverTooOldError()
   }
   throw new BackendError(
     'INVALID_CONFIG',
@@ -108,44 +127,47 @@ function isIoRedis(client: RedisLike): client is IoRedisConnection {
   )
 }
 
-/** Runs a script by its hash. If the node does not know the script, this sends the source. */
-function run(
+/** Runs a script with EVALSHA, and falls back to EVAL if the node has not cached it. */
+function evalWithFallback(
   bySha: (() => Promise<unknown>) | false,
   bySource: () => Promise<unknown>,
-  sent = (): void => {},
+  onSent = (): void => {},
 ): Promise<unknown> {
-  const answer = (bySha || bySource)()
-  sent()
-  return answer.catch((error: unknown) => {
+  const reply = (bySha || bySource)()
+  onSent()
+  return reply.catch((error: unknown) => {
     if (!messageOf(error).startsWith('NOSCRIPT')) throw error
-    const again = bySource()
-    sent()
-    return again
+    const retry = bySource()
+    onSent()
+    return retry
   })
 }
 
 /**
- * The same while a cluster moves a slot to another node. A key that does not exist is on neither side, so the cluster refuses a call that names it.
- * The last key of a name hardly ever exists, and those in the middle only if somebody waits. So the script gets fewer keys then. If it needs one of the
- * others, it fails before it has written anything.
+ * Wraps a script runner so that it works during a slot migration.
+ *
+ * While a slot migrates, the cluster rejects a multi-key call if one of its keys does not exist.
+ * The tombstones key rarely exists, and the order and requests keys exist only under contention, so
+ * the call is retried with fewer keys. If the script needs an omitted key, it fails before it
+ * writes.
  */
-const whileMoving =
+const withSlotMigrationRetry =
   (run: RunScript): RunScript =>
   async (script, keys, args) => {
     try {
       return await run(script, keys, args)
     } catch (error) {
-      // ioredis follows the nodes in a circle, and names only their last answer.
+      // ioredis follows the redirections in a loop, and reports only the last one.
       if (keys.length === 1 || !/TRYAGAIN|Too many Cluster redirections/.test(messageOf(error)))
         throw error
-      return whileMoving(run)(script, keys.slice(0, keys.length > 3 ? 3 : 1), args)
+      return withSlotMigrationRetry(run)(script, keys.slice(0, keys.length > 3 ? 3 : 1), args)
     }
   }
 
 /** Yields the keys of one node. */
 async function* scanNode(
   pattern: string,
-  command: (...words: string[]) => Promise<unknown>,
+  command: (...args: string[]) => Promise<unknown>,
 ): AsyncGenerator<readonly string[]> {
   let cursor = '0'
   do {
@@ -164,32 +186,33 @@ interface IoRedisConnection extends IoRedisLike {
   subscribe(channel: string): Promise<unknown>
   disconnect(): void
   duplicate(...options: object[]): unknown
-  /** Only a single connection has this. */
+  /** Absent on a cluster client. */
   readonly stream?: { unref(): void; cork(): void; uncork(): void }
   readonly options?: {
     readonly db?: number
     readonly Connector?: unknown
-    /** A cluster has this: the options of each node. */
+    /** The options for each node. Only on a cluster client. */
     readonly redisOptions?: object
   }
   nodes?(role: 'master'): IoRedisLike[]
 }
 
-/** Options for our own connection. They replace those of the user that would change requests or answers, or send something twice. */
-const IO_REDIS: object = {
+/** Overrides for the user's options that would alter commands or replies, or resend commands. */
+const IO_REDIS_OVERRIDES: object = {
   lazyConnect: true,
-  // Otherwise, the command line would not find the locks of a program whose client has a prefix.
+  // With a key prefix, the CLI and other clients would not find the locks.
   keyPrefix: '',
   retryStrategy: null,
-  // Otherwise, each answer "I don't know this script" could end the connection, before the script is sent.
+  // The user's handler could close the connection on NOSCRIPT, before the script is resent.
   reconnectOnError: null,
   autoResendUnfulfilledCommands: false,
   enableAutoPipelining: false,
   enableOfflineQueue: true,
   enableReadyCheck: false,
-  // A server with too many clients answers the first request with its reason, and closes the connection at the second one.
+  // At `maxclients`, the server reports the reason in reply to the first command, and resets the
+  // connection on the second.
   disableClientInfo: true,
-  // With protocol 3, ioredis 6 takes the refusal of a server in protected mode for a remark about the password.
+  // With RESP3, ioredis 6 mistakes the protected-mode error for a password warning.
   protocol: 2,
   replyMapping: 'legacy',
   stringNumbers: false,
@@ -198,8 +221,8 @@ const IO_REDIS: object = {
   disconnectTimeout: 0,
   keepAlive: KEEP_ALIVE_MS,
 }
-/** The same for a cluster. */
-const IO_REDIS_CLUSTER: object = {
+/** The equivalent of `IO_REDIS_OVERRIDES` for a cluster client. */
+const IO_REDIS_CLUSTER_OVERRIDES: object = {
   lazyConnect: true,
   keyPrefix: '',
   clusterRetryStrategy: () => null,
@@ -207,36 +230,35 @@ const IO_REDIS_CLUSTER: object = {
   enableOfflineQueue: true,
   enableReadyCheck: false,
   retryDelayOnFailover: 0,
-  // Of 16 tries. See `whileMoving`.
+  // The delay between each of the 16 attempts that ioredis makes. See `withSlotMigrationRetry`.
   retryDelayOnTryAgain: 10,
 }
 
-function ioRedis(client: IoRedisConnection): Client {
-  const { options = {}, isCluster: cluster = false } = client
+function adaptIoRedis(client: IoRedisConnection): Client {
+  const { options = {}, isCluster = false } = client
   return {
-    cluster,
+    isCluster,
     open(events, closing) {
-      const isOwn = !options.Connector
-      const node = { ...IO_REDIS, ...(isOwn ? { Connector } : {}) }
-      const connection = cluster
-        ? // ioredis 5 would forget the password and TLS.
+      const nodeOptions = { ...IO_REDIS_OVERRIDES, ...(options.Connector ? {} : { Connector }) }
+      const connection = isCluster
+        ? // ioredis 5 drops the password and TLS options unless they are repeated.
           client.duplicate([], {
-            ...IO_REDIS_CLUSTER,
-            redisOptions: { ...options.redisOptions, ...node },
+            ...IO_REDIS_CLUSTER_OVERRIDES,
+            redisOptions: { ...options.redisOptions, ...nodeOptions },
           })
-        : client.duplicate({ ...node, db: 0 })
+        : client.duplicate({ ...nodeOptions, db: 0 })
       return openIoRedis(connection as IoRedisConnection, events, closing, options.db)
     },
   }
 }
 
-const runIo =
+const createIoRedisRunner =
   (client: IoRedisLike): RunScript =>
-  ({ sha, source }, keys, args, sent) =>
-    run(
+  ({ sha, source }, keys, args, onSent) =>
+    evalWithFallback(
       sha !== undefined && (() => client.evalsha(sha, keys.length, ...keys, ...args)),
       () => client.eval(source, keys.length, ...keys, ...args),
-      sent,
+      onSent,
     )
 
 /**
@@ -245,10 +267,10 @@ const runIo =
  */
 async function selectDatabase(
   database: number,
-  send: (...words: [string, ...string[]]) => Promise<unknown>,
+  send: (...args: [string, ...string[]]) => Promise<unknown>,
 ): Promise<void> {
-  // A server that refuses a client says why, and closes the connection. That reply is only read if
-  // one small request comes first.
+  // A server that rejects a client sends the reason and closes the connection. That reply is only
+  // received if the first command is a single, small one.
   await send('PING')
   if (database === 0) return
   try {
@@ -261,51 +283,58 @@ async function selectDatabase(
 
 async function openIoRedis(
   connection: IoRedisConnection,
-  events: Events,
+  events: ConnectionEvents,
   closing: AbortSignal,
   database = 0,
 ): Promise<Connection> {
-  let why: unknown
+  let lastError: unknown
   // Without a listener, ioredis prints the error.
   connection.on(
     'error',
-    (error: Error & { lastNodeError?: Error }) => (why = error.lastNodeError ?? error),
+    (error: Error & { lastNodeError?: Error }) => (lastError = error.lastNodeError ?? error),
   )
   let nodeError: Error | undefined
   connection.on('node error', (error: Error) => (nodeError = error))
   connection.on('connect', () => connection.stream?.unref())
-  connection.on('message', (_: string, text: string) => events.message(text))
+  connection.on('message', (_: string, payload: string) => events.message(payload))
   closing.addEventListener('abort', () => connection.disconnect())
   try {
     await connection.connect()
-    if (!connection.isCluster)
-      await selectDatabase(database, (...words) => connection.call(...words))
-    connection.on('end', () => events.lost(redisError(why ?? new Error('the connection was lost'))))
+    if (!connection.isCluster) await selectDatabase(database, (...args) => connection.call(...args))
+    connection.on('end', () =>
+      events.lost(redisError(lastError ?? new Error('the connection was lost'))),
+    )
   } catch (error) {
-    throw error instanceof BackendError ? error : redisError(why ?? error)
+    throw error instanceof BackendError ? error : redisError(lastError ?? error)
   }
-  const primaries = (): readonly IoRedisLike[] => connection.nodes?.('master') ?? [connection]
-  let forMessages: Promise<Connection> | undefined
-  /** Every node of a cluster has all messages. A cluster's own connection for them would keep the process alive. */
-  const atNode = (): Promise<Connection> => {
-    const nodes = primaries()
+  const getPrimaries = (): readonly IoRedisLike[] => connection.nodes?.('master') ?? [connection]
+  let subscriber: Promise<Connection> | undefined
+  /**
+   * Opens a pub/sub connection to a random node; a cluster broadcasts messages to all of them. The
+   * cluster client's own subscriber would keep the process alive.
+   */
+  const openSubscriber = (): Promise<Connection> => {
+    const nodes = getPrimaries()
     const node = nodes[Math.floor(realRuntime.random() * nodes.length)]!
     const opening = openIoRedis(node.duplicate() as IoRedisConnection, events, closing)
-    opening.catch(() => (forMessages = undefined))
+    opening.catch(() => (subscriber = undefined))
     return opening
   }
-  /** A cluster may announce addresses that we cannot reach, as in Docker. Only an event names them. */
-  const explained = (error: unknown): never => {
-    const isVague = nodeError && messageOf(error).includes('Connection is closed')
-    throw isVague
-      ? new Error(`a node that the cluster announces does not answer: ${messageOf(nodeError)}`)
+  /**
+   * A cluster may announce unreachable addresses, for example in Docker. ioredis reports those only
+   * in a `node error` event, so add them to its generic error.
+   */
+  const rethrowWithNodeError = (error: unknown): never => {
+    const isGenericError = nodeError && messageOf(error).includes('Connection is closed')
+    throw isGenericError
+      ? new Error(`a node that the cluster announces is unreachable: ${messageOf(nodeError)}`)
       : error
   }
-  const inCluster = whileMoving(runIo(connection))
+  const runInCluster = withSlotMigrationRetry(createIoRedisRunner(connection))
   return {
     run: connection.isCluster
-      ? (...call) => inCluster(...call).catch(explained)
-      : runIo(connection),
+      ? (...call) => runInCluster(...call).catch(rethrowWithNodeError)
+      : createIoRedisRunner(connection),
     pipeline(send) {
       const { stream } = connection
       stream?.cork()
@@ -315,14 +344,16 @@ async function openIoRedis(
         stream?.uncork()
       }
     },
-    everywhere: (command, ...args) =>
-      Promise.all(primaries().map((node) => node.call(command, ...args))),
+    sendToPrimaries: (command, ...args) =>
+      Promise.all(getPrimaries().map((node) => node.call(command, ...args))),
     async *scan(pattern) {
-      for (const node of primaries())
+      for (const node of getPrimaries())
         yield* scanNode(pattern, (command, ...args) => node.call(command, ...args))
     },
     subscribe: async (channel) =>
-      (connection.isCluster ? await (forMessages ??= atNode()) : connection).subscribe(channel),
+      (connection.isCluster ? await (subscriber ??= openSubscriber()) : connection).subscribe(
+        channel,
+      ),
   }
 }
 
@@ -330,47 +361,48 @@ interface NodeRedisConnection extends NodeRedisLike {
   on(event: string | symbol, listener: (...args: never[]) => void): unknown
   connect(): Promise<unknown>
   duplicate(overrides?: object): unknown
-  /** Only a client of one server has this. */
+  /** Absent on a cluster client. */
   readonly options?: { readonly database?: number; readonly socket?: object }
-  subscribe(channel: string, listener: (text: string) => void): Promise<unknown>
+  subscribe(channel: string, listener: (payload: string) => void): Promise<unknown>
   destroy?(): void
   disconnect?(): unknown
   unref?(): void
-  sendCommand?(words: string[]): Promise<unknown>
+  sendCommand?(args: string[]): Promise<unknown>
   readonly masters?: readonly unknown[]
-  /** Not documented. In a cluster, `defaults` are the options of each node. */
+  /** Undocumented. On a cluster client, `defaults` holds the options for each node. */
   readonly _options?: { readonly defaults?: object }
   nodeClient?(node: unknown): NodeRedisConnection | Promise<NodeRedisConnection>
 }
 
-const runNode =
+const createNodeRedisRunner =
   (client: NodeRedisLike): RunScript =>
-  ({ sha, source }, keys, args, sent) => {
+  ({ sha, source }, keys, args, onSent) => {
     const options = { keys: [...keys], arguments: [...args] }
-    return run(
+    return evalWithFallback(
       sha !== undefined && (() => client.evalSha(sha, options)),
       () => client.eval(source, options),
-      sent,
+      onSent,
     )
   }
 
-function nodeRedis(client: NodeRedisConnection): Client {
+function adaptNodeRedis(client: NodeRedisConnection): Client {
   return {
-    cluster: client.nodeClient !== undefined,
+    isCluster: client.nodeClient !== undefined,
     async open(events, closing) {
       const socket = {
         ...client.options?.socket,
         socketTimeout: undefined,
         reconnectStrategy: false,
       }
-      // Without an offline queue, a cluster asks a dead node for ever, and never looks for the new one.
+      // Without an offline queue, a cluster client retries a dead node indefinitely and never
+      // discovers its replacement.
       const defaults = { ...client._options?.defaults, disableOfflineQueue: false }
       const overrides = { socket, defaults, keyPrefix: '', commandOptions: {}, legacyMode: false }
       const database = client.options?.database ?? 0
       const connection = client.duplicate(
         database === 0 ? overrides : { ...overrides, database: 0 },
       ) as NodeRedisConnection
-      // In node-redis 4, this has another name.
+      // node-redis 4 has `disconnect` instead of `destroy`.
       const close = (): unknown =>
         connection.destroy ? connection.destroy() : connection.disconnect!()
       // A cluster reconnects to its nodes by itself.
@@ -379,34 +411,36 @@ function nodeRedis(client: NodeRedisConnection): Client {
         if (isReady && !connection.isOpen) events.lost(redisError(error))
       })
       closing.addEventListener('abort', () => connection.isOpen && close())
-      // A caller who waits keeps the process alive. This connection does not.
+      // Pending calls keep the process alive. An idle connection must not.
       connection.unref?.()
       try {
         await connection.connect()
         if (database !== 0)
-          await selectDatabase(database, (...words) => connection.sendCommand!(words))
+          await selectDatabase(database, (...args) => connection.sendCommand!(args))
         isReady = true
       } catch (error) {
         throw redisError(error)
       }
-      // The same function each time, because the client calls all functions that a channel was given.
-      const hear = (text: string): void => events.message(text)
-      const primaries = async (): Promise<NodeRedisConnection[]> =>
+      // Reuse one listener, because node-redis calls every listener that was added for a channel.
+      const onMessage = (payload: string): void => events.message(payload)
+      const getPrimaries = async (): Promise<NodeRedisConnection[]> =>
         connection.nodeClient
           ? Promise.all(connection.masters!.map(async (node) => connection.nodeClient!(node)))
           : [connection]
       return {
-        run: connection.nodeClient ? whileMoving(runNode(connection)) : runNode(connection),
-        async everywhere(...words) {
-          // WAIT must follow its script without a delay, so one server gets this synchronously.
-          const nodes = connection.nodeClient ? await primaries() : [connection]
-          return Promise.all(nodes.map((node) => node.sendCommand!(words)))
+        run: connection.nodeClient
+          ? withSlotMigrationRetry(createNodeRedisRunner(connection))
+          : createNodeRedisRunner(connection),
+        async sendToPrimaries(...args) {
+          // WAIT must directly follow its script, so do not yield if there is only one server.
+          const nodes = connection.nodeClient ? await getPrimaries() : [connection]
+          return Promise.all(nodes.map((node) => node.sendCommand!(args)))
         },
         async *scan(pattern) {
-          for (const node of await primaries())
-            yield* scanNode(pattern, (...words) => node.sendCommand!(words))
+          for (const node of await getPrimaries())
+            yield* scanNode(pattern, (...args) => node.sendCommand!(args))
         },
-        subscribe: (channel) => connection.subscribe(channel, hear),
+        subscribe: (channel) => connection.subscribe(channel, onMessage),
       }
     },
   }

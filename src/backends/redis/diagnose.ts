@@ -1,4 +1,4 @@
-/** Reports the state of a server, and what that means for the guarantees. */
+/** Checks a Redis server's configuration for settings that weaken the locking guarantees. */
 import type { Backend, Diagnostic } from '../../contract.ts'
 import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -7,22 +7,24 @@ import { findUnsafeSetup } from './compatibility.ts'
 import type { Connection } from './connection.ts'
 import { redisError } from './errors.ts'
 
-/** If a clock is further off than this, fences can go back when another server takes over. */
-const CLOCK_OFF_MS = 1000
+/** With more clock skew than this, fencing tokens can decrease after a failover. */
+const MAX_CLOCK_SKEW_MS = 1000
 
-/** The fields of INFO. */
-type Facts = ReadonlyMap<string, string>
+type InfoFields = ReadonlyMap<string, string>
 
-/** Relatives of Redis that holdfast was not tested with. INFO has its own field for each. */
-const RELATIVES = {
+/**
+ * Redis-compatible servers that holdfast is not tested with, by the INFO field that identifies
+ * them.
+ */
+const UNTESTED_SERVERS = {
   dragonfly_version: 'Dragonfly',
   kvrocks_version: 'Kvrocks',
   mvcc_depth: 'KeyDB',
 }
 
-/** What the client expects of replication. */
-interface Expectation {
-  /** How many replicas must have a grant before it counts. */
+/** The client's replication settings. */
+interface ReplicationConfig {
+  /** The number of replicas that must acknowledge each grant. */
   readonly replicas: number
   readonly hasSentinels: boolean
 }
@@ -30,146 +32,168 @@ interface Expectation {
 export async function diagnose(
   server: Reconnecting<Connection>,
   backend: Backend,
-  expectation: Expectation,
+  config: ReplicationConfig,
 ): Promise<Diagnostic[]> {
-  let found: Diagnostic[]
+  let diagnostics: Diagnostic[]
   try {
     const connection = await server.get()
-    found = [...(await settings(connection, expectation)), ...(await times(connection))]
+    diagnostics = [...(await checkSettings(connection, config)), ...(await checkTiming(connection))]
   } catch (cause) {
     const { code, message } = redisError(cause)
-    // A user or a proxy may lack INFO, and locks work without it. Some proxies hang up.
-    const works = (): Promise<unknown> =>
-      backend.execute([{ op: 'inspect', name: 'diagnose:' }])[0]!
-    if (
-      code === 'UNAVAILABLE' &&
-      !(await works().then(
-        () => true,
-        () => false,
-      ))
-    )
-      return [error('reachability', `no answer: ${message}`)]
-    found = [
+    // Locks work without INFO, which a user may not be permitted to run. Some proxies close the
+    // connection when they receive it.
+    if (code === 'UNAVAILABLE' && !(await isReachable(backend)))
+      return [error('reachability', `no reply: ${message}`)]
+    diagnostics = [
       advice(
         'settings',
-        `they could not be checked (${message}); if this is a proxy, run doctor against each server behind it`,
+        `the server settings could not be checked (${message}); ` +
+          'if this is a proxy, run doctor against each server behind it',
       ),
     ]
   }
-  const trial = await rights(backend)
-  if (trial.check !== 'messages') return [...found, trial]
+  const probeResult = await rights(backend)
+  if (probeResult.check !== 'messages') return [...diagnostics, probeResult]
   return [
-    ...found,
+    ...diagnostics,
     advice(
       'messages',
-      `${trial.message}, or the user may lack the rights to channels: &holdfast:*`,
+      `${probeResult.message}, or the user may lack the channel permission: &holdfast:*`,
     ),
   ]
 }
 
-async function settings(connection: Connection, expectation: Expectation): Promise<Diagnostic[]> {
-  const infos = (await connection.everywhere('INFO')) as string[]
+async function isReachable(backend: Backend): Promise<boolean> {
+  const [result] = await Promise.allSettled(backend.execute([{ op: 'inspect', name: 'diagnose:' }]))
+  return result?.status === 'fulfilled'
+}
+
+async function checkSettings(
+  connection: Connection,
+  config: ReplicationConfig,
+): Promise<Diagnostic[]> {
+  const infos = (await connection.sendToPrimaries('INFO')) as string[]
   return infos.flatMap((info) => {
     const unsafeSetup = findUnsafeSetup(info)
     if (unsafeSetup !== undefined) return [error('setup', unsafeSetup)]
-    const facts = new Map(info.split('\r\n').map((line) => line.split(':', 2) as [string, string]))
+    const fields = new Map(info.split('\r\n').map((line) => line.split(':', 2) as [string, string]))
     return [
-      version(facts),
-      ...eviction(facts),
-      ...persistence(facts),
-      replication(facts, expectation),
+      checkVersion(fields),
+      ...checkEviction(fields),
+      ...checkPersistence(fields),
+      checkReplication(fields, config),
     ]
   })
 }
 
-function version(facts: Facts): Diagnostic {
-  const [, relative] = Object.entries(RELATIVES).find(([field]) => facts.has(field)) ?? []
-  if (relative)
-    return advice('version', `holdfast was not tested with ${relative}; use Redis or Valkey`)
-  const valkey = facts.get('valkey_version')
+function checkVersion(fields: InfoFields): Diagnostic {
+  const [, untestedServer] =
+    Object.entries(UNTESTED_SERVERS).find(([field]) => fields.has(field)) ?? []
+  if (untestedServer)
+    return advice('version', `holdfast was not tested with ${untestedServer}; use Redis or Valkey`)
+  const valkey = fields.get('valkey_version')
   if (valkey !== undefined) return ok('version', `Valkey ${valkey}`)
-  const redis = facts.get('redis_version') ?? 'of unknown version'
+  const redis = fields.get('redis_version') ?? 'of unknown version'
   return Number.parseInt(redis, 10) < 6
     ? error('version', `Redis ${redis} is too old; use 6.2 or later`)
     : ok('version', `Redis ${redis}`)
 }
 
-/** Returns nothing if the server does not say. */
-function eviction(facts: Facts): Diagnostic[] {
-  const policy = facts.get('maxmemory_policy')
+/** Returns no diagnostic if INFO lacks the field. */
+function checkEviction(fields: InfoFields): Diagnostic[] {
+  const policy = fields.get('maxmemory_policy')
   if (policy === undefined) return []
-  if (policy === 'noeviction') return [ok('eviction', 'if the memory is full, no lock is evicted')]
-  const text = `maxmemory-policy is ${policy}, so the server can forget a lock when its memory is full; set it to noeviction`
+  if (policy === 'noeviction') return [ok('eviction', 'locks are not evicted when memory is full')]
+  const message =
+    `maxmemory-policy is ${policy}, so the server can evict a lock when its memory is full; ` +
+    'set it to noeviction'
   return [
-    facts.get('maxmemory') === '0'
-      ? advice('eviction', `${text} before a maxmemory is set`)
-      : error('eviction', text),
+    fields.get('maxmemory') === '0'
+      ? advice('eviction', `${message} before a maxmemory is set`)
+      : error('eviction', message),
   ]
 }
 
-/** Returns nothing if the server does not say. */
-function persistence(facts: Facts): Diagnostic[] {
-  switch (facts.get('aof_enabled')) {
+/** Returns no diagnostic if INFO lacks the field. */
+function checkPersistence(fields: InfoFields): Diagnostic[] {
+  switch (fields.get('aof_enabled')) {
     case undefined:
       return []
     case '1':
       return [
         ok(
           'persistence',
-          'appendonly is on; with appendfsync everysec, a power failure can lose the locks of the last two seconds',
+          'appendonly is on; with appendfsync everysec, a power failure can lose the locks of ' +
+            'the last two seconds',
         ),
       ]
     default:
       return [
         advice(
           'persistence',
-          'appendonly is off: after a restart, a lock that is held can be granted again. Fences still grow',
+          'appendonly is off: after a restart, a lock that is held can be granted again. ' +
+            'Fencing tokens still increase',
         ),
       ]
   }
 }
 
-function replication(facts: Facts, { replicas: wanted, hasSentinels }: Expectation): Diagnostic {
-  const there = Number(facts.get('connected_slaves') ?? 0)
-  if (facts.get('role') === 'slave')
+function checkReplication(
+  fields: InfoFields,
+  { replicas: requiredCount, hasSentinels }: ReplicationConfig,
+): Diagnostic {
+  const connectedCount = Number(fields.get('connected_slaves') ?? 0)
+  if (fields.get('role') === 'slave')
     return error('replication', 'this server is a replica; connect to the primary')
-  if (there < wanted)
+  if (connectedCount < requiredCount)
     return error(
       'replication',
-      `replicas is ${wanted}, but there are only ${there}: no lock can be granted or renewed`,
+      `replicas is ${requiredCount}, but there are only ${connectedCount}: ` +
+        'no lock can be granted or renewed',
     )
-  if (there === 0 && hasSentinels)
+  if (connectedCount === 0 && hasSentinels)
     return advice(
       'replication',
       'no replica is connected at the moment, so the sentinels cannot fail over; check again later',
     )
-  if (there === 0) return ok('replication', 'there are no replicas, so no failover can lose a lock')
-  if (wanted === 0)
+  if (connectedCount === 0)
+    return ok('replication', 'there are no replicas, so no failover can lose a lock')
+  if (requiredCount === 0)
     return advice(
       'replication',
-      `after a failover, a lock that is held can be granted again; set replicas to ${there} to prevent it, at the price that locks stop while a replica is down`,
+      'after a failover, a lock that is held can be granted again; set replicas to ' +
+        `${connectedCount} to prevent it. Locks are then unavailable while a replica is down`,
     )
-  if (wanted < there)
+  if (requiredCount < connectedCount)
     return advice(
       'replication',
-      `replicas is ${wanted}, but there are ${there}: after a failover, a lock that is held can be granted again; set it to ${there}`,
+      `replicas is ${requiredCount}, but there are ${connectedCount}: ` +
+        `after a failover, a lock that is held can be granted again; set it to ${connectedCount}`,
     )
-  return ok('replication', `all ${there} replicas confirm each lock`)
+  return ok('replication', `all ${connectedCount} replicas confirm each lock`)
 }
 
-/** Measures how long an answer takes on an open connection, and compares the clocks. */
-async function times(connection: Connection): Promise<Diagnostic[]> {
-  const [before, sentAt] = [realRuntime.wallMs(), realRuntime.monotonicMs()]
-  const answers = (await connection.everywhere('TIME')) as (readonly [string, string])[]
-  const tookMs = realRuntime.monotonicMs() - sentAt
-  const here = (before + realRuntime.wallMs()) / 2
-  return [latency(tookMs), ...answers.map((answer) => clock(answer, here))]
+/** Measures the round-trip time of an open connection, and the clock skew of each primary. */
+async function checkTiming(connection: Connection): Promise<Diagnostic[]> {
+  const [sentAtWallMs, sentAt] = [realRuntime.wallMs(), realRuntime.monotonicMs()]
+  const replies = (await connection.sendToPrimaries('TIME')) as (readonly [string, string])[]
+  const roundTripMs = realRuntime.monotonicMs() - sentAt
+  const localTimeMs = (sentAtWallMs + realRuntime.wallMs()) / 2
+  return [latency(roundTripMs), ...replies.map((reply) => checkClockSkew(reply, localTimeMs))]
 }
 
-function clock([seconds, micros]: readonly [string, string], here: number): Diagnostic {
-  const offMs = Number(seconds) * 1000 + Number(micros) / 1000 - here
-  const text = `its clock is ${Math.abs(offMs).toFixed(0)} ms ${offMs < 0 ? 'behind' : 'ahead of'} this machine's`
-  return Math.abs(offMs) > CLOCK_OFF_MS
-    ? advice('clock', `${text}; correct it, or fences can go back when another server takes over`)
-    : ok('clock', text)
+function checkClockSkew(
+  [seconds, micros]: readonly [string, string],
+  localTimeMs: number,
+): Diagnostic {
+  const skewMs = Number(seconds) * 1000 + Number(micros) / 1000 - localTimeMs
+  const message =
+    `the server clock is ${Math.abs(skewMs).toFixed(0)} ms ` +
+    `${skewMs < 0 ? 'behind' : 'ahead of'} this machine's`
+  return Math.abs(skewMs) > MAX_CLOCK_SKEW_MS
+    ? advice(
+        'clock',
+        `${message}; synchronize the clocks, or fencing tokens can decrease after a failover`,
+      )
+    : ok('clock', message)
 }

@@ -1,4 +1,7 @@
-/** The client for an address: ioredis or node-redis, whichever the project has. It is loaded for the first connection, and not before. */
+/**
+ * Creates the client for a URL, using ioredis or node-redis, whichever is installed. The driver is
+ * loaded when the first connection opens.
+ */
 import { isIP } from 'node:net'
 import { type ConnectionOptions, checkServerIdentity } from 'node:tls'
 import type { Cluster, Redis } from 'ioredis'
@@ -8,7 +11,7 @@ import { nodeRedisClient, redisClient } from '../shared/load-driver.ts'
 import { BackendError } from '../../errors.ts'
 import { SOCKET } from '../shared/connection-manager.ts'
 import type { Client, RedisLike } from './connection.ts'
-import { clientOf, tooOld } from './connection.ts'
+import { adaptClient, driverTooOldError } from './connection.ts'
 import type { SentinelOptions } from './sentinel.ts'
 import { SentinelClient } from './sentinel.ts'
 import type { Location } from './url.ts'
@@ -23,63 +26,67 @@ type AddressMap =
 
 /** A location that needs no sentinels. */
 type DirectLocation = Location & { readonly kind: Exclude<Location['kind'], 'sentinel'> }
-type Security = ReturnType<typeof securityOf>
+type TlsOptions = ReturnType<typeof getTlsOptions>
 
-export function clientAt(
+export function createClientForLocation(
   location: Location,
   load: () => Promise<RedisClient> = redisClient,
 ): Client {
-  const security = securityOf(location)
-  const direct = (target: DirectLocation): Client =>
-    lazyClient(target.kind === 'cluster', async () => {
+  const tlsOptions = getTlsOptions(location)
+  const directClient = (target: DirectLocation): Client =>
+    createLazyClient(target.kind === 'cluster', async () => {
       const { ioredis, redis } = await load()
       return redis
-        ? throughNodeRedis(target, security, redis)
-        : throughIoRedis(target, security, ioredis)
+        ? createNodeRedisClient(target, tlsOptions, redis)
+        : createIoRedisClient(target, tlsOptions, ioredis)
     })
   const { kind, tls, master = '', addresses } = location
-  if (kind !== 'sentinel') return direct({ ...location, kind })
+  if (kind !== 'sentinel') return directClient({ ...location, kind })
   return new SentinelClient({
     name: master,
     sentinels: addresses,
     // The credentials and the database in the URL are those of the primary.
-    sentinelAt: (address) => direct({ kind: 'single', tls, addresses: [address], database: 0 }),
-    primaryAt: (address) => direct({ ...location, kind: 'single', addresses: [address] }),
+    createSentinelClient: (address) =>
+      directClient({ kind: 'single', tls, addresses: [address], database: 0 }),
+    createPrimaryClient: (address) =>
+      directClient({ ...location, kind: 'single', addresses: [address] }),
   })
 }
 
 /**
  * Adapts a user's client. A client in Sentinel mode only contributes its options.
  *
- * @throws BackendError as `clientOf`
+ * @throws BackendError `INVALID_CONFIG` if `client` is not a supported client.
  */
-export function clientFrom(client: RedisLike): Client {
+export function createClientFromTemplate(client: RedisLike): Client {
   // Validates the client, also in Sentinel mode.
-  const direct = clientOf(client)
-  const options = ioRedisSentinelOptions(client) ?? nodeRedisSentinelOptions(client)
-  return options ? new SentinelClient(options) : direct
+  const directClient = adaptClient(client)
+  const options = getIoRedisSentinelOptions(client) ?? getNodeRedisSentinelOptions(client)
+  return options ? new SentinelClient(options) : directClient
 }
 
 /** Defers loading the client library until a connection is opened. */
-function lazyClient(cluster: boolean, create: () => Promise<RedisLike>): Client {
+function createLazyClient(isCluster: boolean, create: () => Promise<RedisLike>): Client {
   return {
-    cluster,
+    isCluster,
     async open(events, closing) {
       const client = await create()
       closing.throwIfAborted()
-      return clientOf(client).open(events, closing)
+      return adaptClient(client).open(events, closing)
     },
   }
 }
 
-function ioRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined {
+function getIoRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined {
   const redis = client as Redis
   const { options } = redis
   // In ioredis, a custom connector takes precedence over `sentinels`.
   if (!options?.sentinels || options.Connector) return undefined
   const { natMap } = options
-  const single = (overrides: object): Client =>
-    clientOf(redis.duplicate({ sentinels: undefined, path: '', lazyConnect: true, ...overrides }))
+  const createNodeClient = (overrides: object): Client =>
+    adaptClient(
+      redis.duplicate({ sentinels: undefined, path: '', lazyConnect: true, ...overrides }),
+    )
   return {
     name: options.name ?? '',
     sentinels: options.sentinels.map(
@@ -89,38 +96,38 @@ function ioRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined 
         port,
       }),
     ),
-    sentinelAt: (address) =>
-      single({
+    createSentinelClient: (address) =>
+      createNodeClient({
         ...address,
         username: options.sentinelUsername,
         password: options.sentinelPassword,
         tls: options.sentinelTLS,
         db: 0,
       }),
-    primaryAt: (address) =>
-      single({
-        ...translate(address, natMap),
+    createPrimaryClient: (address) =>
+      createNodeClient({
+        ...mapAddress(address, natMap),
         family: 0,
         tls: options.enableTLSForSentinelMode ? options.tls : undefined,
       }),
   }
 }
 
-function nodeRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined {
+function getNodeRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined {
   if (!('getMasterNode' in client)) return undefined
   const { name, sentinelRootNodes, sentinelClientOptions, nodeClientOptions, nodeAddressMap } =
     readOptions(client)
-  const single = (address: Address, options: typeof nodeClientOptions): Client =>
-    lazyClient(false, async () => {
+  const createNodeClient = (address: Address, options: typeof nodeClientOptions): Client =>
+    createLazyClient(false, async () => {
       const { createClient } = await nodeRedisClient()
-      const socket = { ...SOCKET, ...options?.socket, ...translate(address, nodeAddressMap) }
+      const socket = { ...SOCKET, ...options?.socket, ...mapAddress(address, nodeAddressMap) }
       return createClient({ ...options, socket, RESP: 2 } as never)
     })
   return {
     name,
     sentinels: sentinelRootNodes,
-    sentinelAt: (address) => single(address, sentinelClientOptions),
-    primaryAt: (address) => single(address, nodeClientOptions),
+    createSentinelClient: (address) => createNodeClient(address, sentinelClientOptions),
+    createPrimaryClient: (address) => createNodeClient(address, nodeClientOptions),
   }
 }
 
@@ -143,59 +150,63 @@ function readOptions(client: RedisLike): NodeRedisSentinelOptions {
 }
 
 /** Applies `natMap` of ioredis or `nodeAddressMap` of node-redis. */
-function translate(address: Address, map: AddressMap | undefined): Address {
+function mapAddress(address: Address, map: AddressMap | undefined): Address {
   const key = `${address.host}:${address.port}`
   return (typeof map === 'function' ? map(key) : map?.[key]) ?? address
 }
 
-function throughIoRedis(
+function createIoRedisClient(
   location: DirectLocation,
-  security: Security,
+  tlsOptions: TlsOptions,
   driver: IoRedis,
 ): Redis | Cluster {
   const { kind, addresses, path, database: db } = location
-  const own = { lazyConnect: true, ...loginOf(location), ...security }
+  const nodeOptions = { lazyConnect: true, ...getCredentials(location), ...tlsOptions }
   switch (kind) {
     case 'single':
-      return new driver({ ...own, db, ...addresses[0]! })
+      return new driver({ ...nodeOptions, db, ...addresses[0]! })
     case 'unix':
-      return new driver({ ...own, db, path: path! })
+      return new driver({ ...nodeOptions, db, path: path! })
     case 'cluster':
-      return new driver.Cluster([...addresses], { lazyConnect: true, redisOptions: own })
+      return new driver.Cluster([...addresses], { lazyConnect: true, redisOptions: nodeOptions })
   }
 }
 
-function throughNodeRedis(
+function createNodeRedisClient(
   location: DirectLocation,
-  security: Security,
+  tlsOptions: TlsOptions,
   driver: NodeRedis,
 ): RedisLike {
-  // An old client would connect at once, to another server, and end the program if there is none.
-  if (!('createCluster' in driver)) throw tooOld()
+  // node-redis 3 would immediately connect to its default address, and crash the process if no
+  // server is there.
+  if (!('createCluster' in driver)) throw driverTooOldError()
   const { kind, addresses, path, database } = location
-  const { tls } = security
-  const secure = { ...SOCKET, ...(tls ? { tls: true as const, ...tls } : {}) }
-  // Protocol 2 is the one that every server knows.
-  // It is the default before node-redis 6, where setting it sends a HELLO that twemproxy rejects.
+  const { tls } = tlsOptions
+  const socketOptions = { ...SOCKET, ...(tls ? { tls: true as const, ...tls } : {}) }
+  // Every server supports RESP2. It is the default before node-redis 6, where setting it explicitly
+  // sends a HELLO that twemproxy rejects.
   const protocol = 'DEFAULT_RESP' in driver ? ({ RESP: 2 } as const) : {}
   const common = { ...protocol, disableClientInfo: true } as const
-  const login = { ...loginOf(location), database }
-  const nodes = addresses.map((address) => ({ ...common, socket: { ...secure, ...address } }))
+  const credentials = { ...getCredentials(location), database }
+  const nodes = addresses.map((address) => ({
+    ...common,
+    socket: { ...socketOptions, ...address },
+  }))
   switch (kind) {
     case 'single':
-      return driver.createClient({ ...login, ...nodes[0]! })
+      return driver.createClient({ ...credentials, ...nodes[0]! })
     case 'unix':
-      return driver.createClient({ ...common, ...login, socket: { path: path!, tls: false } })
+      return driver.createClient({ ...common, ...credentials, socket: { path: path!, tls: false } })
     case 'cluster':
       return driver.createCluster({
         ...common,
         rootNodes: nodes,
-        defaults: { ...loginOf(location), socket: secure },
+        defaults: { ...getCredentials(location), socket: socketOptions },
       })
   }
 }
 
-function loginOf({ username, password }: Location): {
+function getCredentials({ username, password }: Location): {
   readonly username?: string
   readonly password?: string
 } {
@@ -205,20 +216,23 @@ function loginOf({ username, password }: Location): {
   }
 }
 
-/** A cluster and sentinels name servers by their IP addresses, but a provider's certificate only has the name that is in the URL. */
-function securityOf({ kind, tls, unchecked, addresses }: Location): {
+/**
+ * Returns the TLS options. Clusters and sentinels report nodes by IP address, but a provider's
+ * certificate covers only the host name in the URL, so either name is accepted.
+ */
+function getTlsOptions({ kind, tls, skipCertificateCheck, addresses }: Location): {
   readonly tls?: ConnectionOptions
 } {
   if (!tls) return {}
-  const names = addresses.map(({ host }) => host)
-  // A proxy may find the server by this name, and Node does not send it by itself.
-  const named = kind === 'single' && !isIP(names[0]!) ? { servername: names[0]! } : {}
+  const hostNames = addresses.map(({ host }) => host)
+  // A proxy may route by SNI, which Node does not send by default.
+  const sni = kind === 'single' && !isIP(hostNames[0]!) ? { servername: hostNames[0]! } : {}
   return {
     tls: {
-      ...named,
-      rejectUnauthorized: !unchecked,
+      ...sni,
+      rejectUnauthorized: !skipCertificateCheck,
       checkServerIdentity(server, certificate) {
-        const errors = [server, ...names].map((name) => checkServerIdentity(name, certificate))
+        const errors = [server, ...hostNames].map((name) => checkServerIdentity(name, certificate))
         return errors.includes(undefined) ? undefined : errors[0]
       },
     },

@@ -1,6 +1,4 @@
-/**
- * Receives the messages of the server. A process has one connection for them, and one channel.
- */
+/** Receives events from the server. Each backend has one pub/sub connection and one channel. */
 import type { RequestRef, BackendEvent } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closed } from '../shared/errors.ts'
@@ -8,129 +6,144 @@ import type { Reconnecting } from '../shared/connection-manager.ts'
 import { Listeners } from '../shared/listeners.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
-import type { Naming } from './keys.ts'
+import type { KeyBuilder } from './keys.ts'
 
-/** A hint that comes this much later than the answer to its owner is overdue. */
-const OVERDUE_MS = 1000
-/** After this time, a subscription that failed is tried again. */
-const AGAIN_MS = 1000
+/** How long after a poll has revealed a grant its event may still arrive. */
+const EVENT_TIMEOUT_MS = 1000
+/** The backoff after a failed subscription. */
+const RESUBSCRIBE_BACKOFF_MS = 1000
 
 export class Notifications {
-  /** The server sends hints about an entry to the channel that its join names. */
+  /** The channel for events about our requests. Each `acquire` passes it to the server. */
   readonly inbox: string
-  readonly #naming: Naming
+  readonly #keyBuilder: KeyBuilder
   readonly #runtime: Runtime
   readonly #server: Reconnecting<Connection>
   readonly #listeners = new Listeners()
-  /** The owner tokens of our entries that were waiting by the last answer, and when that answer came. */
-  readonly #waiting = new Map<string, number>()
-  /** Set while this connection hears about our entries, or is about to. */
-  #hearing: Promise<void> | undefined
-  #isDeaf = false
-  /** When the last hint about an entry of ours came. */
-  #heardAt = -Infinity
-  /** Runs while a hint is overdue. */
-  #doubt: Timer | undefined
+  /** The owner token of each waiting request, and the time of its last `waiting` reply. */
+  readonly #waitingSince = new Map<string, number>()
+  /** Set while the subscription is active or in flight, and during the backoff after a failure. */
+  #subscription: Promise<void> | undefined
+  #hasSubscriptionFailed = false
+  #lastEventAt = -Infinity
+  /** Runs while an expected event has not arrived. See `handleHeld`. */
+  #eventTimeout: Timer | undefined
 
-  /** @param open makes the connection for messages. It calls `hear` for each one, and `ended` when a connection has ended */
+  /**
+   * @param open - Creates the pub/sub connection. It must call `onMessage` for each message, and
+   *   `onClose` whenever the connection closes.
+   */
   constructor(
-    naming: Naming,
+    keyBuilder: KeyBuilder,
     runtime: Runtime,
-    open: (hear: (text: string) => void, ended: () => void) => Reconnecting<Connection>,
+    open: (onMessage: (message: string) => void, onClose: () => void) => Reconnecting<Connection>,
   ) {
-    this.#naming = naming
+    this.#keyBuilder = keyBuilder
     this.#runtime = runtime
-    this.inbox = naming.inbox(runtime.token())
+    this.inbox = keyBuilder.getInboxChannel(runtime.token())
     this.#server = open(
-      (text) => this.#hear(text),
-      () => this.#ended(),
+      (message) => this.#handleMessage(message),
+      () => this.#handleClose(),
     )
   }
 
-  listen(hear: (hint: BackendEvent) => void): () => void {
-    return this.#listeners.add(hear)
-  }
-
-  /** Whether no hints arrive: the user has no rights for channels, or the server accepts no second connection. Then waiters ask. */
-  get isDeaf(): boolean {
-    return this.#isDeaf
+  subscribe(listener: (event: BackendEvent) => void): () => void {
+    return this.#listeners.add(listener)
   }
 
   /**
-   * An entry of this process has to wait, so we listen to the server's hints from now on. A free lock needs no hints, and no second
-   * connection. If the subscription fails, it is tried again after a while.
+   * Whether events are unavailable, so that waiters must poll. Typically the user lacks channel
+   * permissions, or the server accepts no second connection.
    */
-  waits({ ownerToken }: RequestRef): void {
-    this.#waiting.set(ownerToken, this.#runtime.monotonicMs())
-    if (this.#hearing) return
-    const hearing = this.#server
+  get hasSubscriptionFailed(): boolean {
+    return this.#hasSubscriptionFailed
+  }
+
+  /**
+   * Records that a request is waiting, and subscribes if necessary. Subscribing lazily saves
+   * uncontended locks a second connection. A failed subscription is retried after a backoff.
+   */
+  handleWaiting({ ownerToken }: RequestRef): void {
+    this.#waitingSince.set(ownerToken, this.#runtime.monotonicMs())
+    if (this.#subscription) return
+    const subscription = this.#server
       .use((connection) => connection.subscribe(this.inbox))
       .then(
-        () => this.#begins(false),
+        () => this.#handleSubscribeResult(false),
         () => {
-          this.#runtime.after(AGAIN_MS, () => {
-            if (this.#hearing === hearing) this.#hearing = undefined
+          this.#runtime.after(RESUBSCRIBE_BACKOFF_MS, () => {
+            if (this.#subscription === subscription) this.#subscription = undefined
           })
-          this.#begins(true)
+          this.#handleSubscribeResult(true)
         },
       )
-    this.#hearing = hearing
+    this.#subscription = subscription
   }
 
   /**
-   * The owner of an entry has learned by asking that it holds. The server says so in a hint as well. If this hint does not come, our
-   * connection is deaf, because a load balancer has dropped it without a word, for example. Then we use a new one.
+   * Records that a request holds the lock, and checks the health of the subscription.
+   *
+   * The server publishes an event whenever it promotes a waiter. If that event never arrives, the
+   * connection is presumed dead (for example, dropped by a load balancer) and is replaced.
    */
-  holds({ ownerToken }: RequestRef): void {
-    const since = this.#waiting.get(ownerToken)
-    this.#waiting.delete(ownerToken)
-    // A hint can overtake the answer that says "waiting".
-    if (since === undefined || this.#doubt || this.#heardAt > since - OVERDUE_MS) return
-    const before = this.#heardAt
-    this.#doubt = this.#runtime.after(OVERDUE_MS, () => {
-      this.#doubt = undefined
-      if (this.#heardAt === before) this.renew()
+  handleHeld({ ownerToken }: RequestRef): void {
+    const waitingSince = this.#waitingSince.get(ownerToken)
+    this.#waitingSince.delete(ownerToken)
+    // The event may have overtaken the last `waiting` reply.
+    if (
+      waitingSince === undefined ||
+      this.#eventTimeout ||
+      this.#lastEventAt > waitingSince - EVENT_TIMEOUT_MS
+    )
+      return
+    const previousEventAt = this.#lastEventAt
+    this.#eventTimeout = this.#runtime.after(EVENT_TIMEOUT_MS, () => {
+      this.#eventTimeout = undefined
+      if (this.#lastEventAt === previousEventAt) this.#resetConnection()
     })
   }
 
-  isOver({ ownerToken }: RequestRef): void {
-    this.#waiting.delete(ownerToken)
+  untrack({ ownerToken }: RequestRef): void {
+    this.#waitingSince.delete(ownerToken)
   }
 
-  /** The connection for commands has ended. The server may come back without its data, so holders ask at once. */
-  disconnected(): void {
-    this.renew()
+  /**
+   * Handles the loss of a command connection. The server may restart without its data, so `resync`
+   * makes holders renew immediately.
+   */
+  handleDisconnect(): void {
+    this.#resetConnection()
     this.#listeners.tell({ type: 'resync' })
   }
 
-  renew(): void {
+  #resetConnection(): void {
     this.#server.renew(
-      new BackendError('UNAVAILABLE', 'redis: the connection for messages was silent'),
+      new BackendError('UNAVAILABLE', 'redis: the pub/sub connection is unresponsive'),
     )
   }
 
   close(): void {
-    this.#doubt?.cancel()
+    this.#eventTimeout?.cancel()
     this.#listeners.clear()
     this.#server.close(closed('redis'))
   }
 
-  #begins(isDeaf: boolean): void {
-    this.#isDeaf = isDeaf
+  #handleSubscribeResult(hasFailed: boolean): void {
+    this.#hasSubscriptionFailed = hasFailed
     this.#listeners.tell({ type: 'resync' })
   }
 
-  /** The connection has ended. Waiters are told, and their next answer opens another one. */
-  #ended(): void {
-    this.#hearing = undefined
+  /** Makes waiters poll. Their next `waiting` reply opens a new subscription. */
+  #handleClose(): void {
+    this.#subscription = undefined
     this.#listeners.tell({ type: 'resync' })
   }
 
-  #hear(text: string): void {
-    this.#heardAt = this.#runtime.monotonicMs()
-    // Anybody may publish here, so any other text is ignored.
-    const [, fencingToken, head = ''] = /^(\d+) (.*)$/s.exec(text) ?? []
-    const name = this.#naming.nameOf(head)
+  #handleMessage(message: string): void {
+    this.#lastEventAt = this.#runtime.monotonicMs()
+    // Any client can publish to this channel, so malformed messages are ignored.
+    const [, fencingToken, head = ''] = /^(\d+) (.*)$/s.exec(message) ?? []
+    const name = this.#keyBuilder.parseName(head)
     if (name !== undefined)
       this.#listeners.tell({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
   }

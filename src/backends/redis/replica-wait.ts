@@ -1,14 +1,16 @@
 /**
- * Sends scripts whose answers count only when enough replicas have the data.
+ * Sends scripts, and reports their results only after enough replicas have acknowledged them.
  *
- * WAIT counts what was written on its own connection, and blocks that connection. So it follows the script on its own connection.
- * Calls that are pipelined together share one WAIT.
- * While it blocks, `Requests` gathers the next commands (`blocked`).
+ * WAIT covers only the writes of its own connection, and blocks that connection. So it follows the
+ * script on a dedicated connection. Pipelined calls share one WAIT, and `BatchSender` collects
+ * further commands until it returns (see `blocked`).
  *
- * Holders and waiters rely on their leases. Without the replicas, nobody knows whether a lease survives the loss of the server, so the
- * answer is an error. A refusal or a loss is true without them. A `leave` comes here if its entry lingers.
+ * A lease that is not replicated may not survive a failover, so `held` and `waiting` replies become
+ * errors if too few replicas acknowledge them. So do the replies to a release with `retainMs`.
+ * Rejections and `not-found` replies are valid without replication.
  *
- * If a server does not know the script yet, and a replica is away, this waits twice: WAIT follows the refusal as well.
+ * If the script is not cached on the server and a replica is down, a call takes two timeouts,
+ * because WAIT also follows the NOSCRIPT error.
  */
 import { BackendError } from '../../errors.ts'
 import type { Reconnecting } from '../shared/connection-manager.ts'
@@ -18,9 +20,9 @@ import { redisError } from './errors.ts'
 import type { Sender } from './batch.ts'
 import { createPipeline } from './batch.ts'
 
-export class Replicated implements Sender {
+export class ReplicaWaitSender implements Sender {
   readonly pipeline: Sender['pipeline']
-  /** Set while an answer is outstanding. Resolves with the last one. */
+  /** Set while calls are in flight. Resolves when the last one and its WAIT have completed. */
   blocked: Promise<void> | undefined
   readonly #server: Reconnecting<Connection>
   readonly #waitCommand: OptionalCommand
@@ -29,7 +31,7 @@ export class Replicated implements Sender {
   /** The WAIT that is scheduled on a connection but not sent yet. */
   readonly #unsentWaits = new Map<Connection, Promise<unknown>>()
 
-  /** @param server a connection that nothing else is sent on */
+  /** @param server - A connection that is used for nothing else. */
   constructor(
     server: Reconnecting<Connection>,
     waitCommand: OptionalCommand,
@@ -52,25 +54,27 @@ export class Replicated implements Sender {
     keys: readonly string[],
     args: readonly string[],
   ): Promise<unknown> {
-    let waited: Promise<unknown> | undefined
-    const said = this.#server.use((connection) =>
+    let waitResult: Promise<unknown> | undefined
+    const scriptReply = this.#server.use((connection) =>
       connection.run(script, keys, args, () => {
-        waited = this.#scheduleWait(connection)
+        waitResult = this.#scheduleWait(connection)
       }),
     )
-    const over: Promise<void> = Promise.allSettled([this.blocked, said])
-      .then(() => waited)
+    const completion: Promise<void> = Promise.allSettled([this.blocked, scriptReply])
+      .then(() => waitResult)
       .then(() => {
-        if (this.blocked === over) this.blocked = undefined
+        if (this.blocked === completion) this.blocked = undefined
       })
-    this.blocked = over
-    const answers = (await said) as unknown[]
-    if (!answers.some(needsReplicas)) return answers
-    const got = await waited
-    if (got instanceof Error) throw got
-    if (Number(got) >= this.#replicas) return answers
-    return answers.map((answer) =>
-      needsReplicas(answer) ? ['error', this.#tooFew(Number(got), answer)] : answer,
+    this.blocked = completion
+    const replies = (await scriptReply) as unknown[]
+    if (!replies.some(needsReplicas)) return replies
+    const ackCount = await waitResult
+    if (ackCount instanceof Error) throw ackCount
+    if (Number(ackCount) >= this.#replicas) return replies
+    return replies.map((reply) =>
+      needsReplicas(reply)
+        ? ['error', this.#createReplicationError(Number(ackCount), reply)]
+        : reply,
     )
   }
 
@@ -80,30 +84,33 @@ export class Replicated implements Sender {
     if (unsent) return unsent
     const scheduled = Promise.resolve().then(() => {
       this.#unsentWaits.delete(connection)
-      return this.#wait(connection)
+      return this.#sendWait(connection)
     })
     this.#unsentWaits.set(connection, scheduled)
     return scheduled
   }
 
-  /** Returns how many replicas have the data, or why that is not known. */
-  #wait(connection: Connection): Promise<unknown> {
-    return connection.everywhere('WAIT', String(this.#replicas), String(this.#timeoutMs)).then(
+  /** Resolves with the number of replicas that acknowledged, or with the error. Never rejects. */
+  #sendWait(connection: Connection): Promise<unknown> {
+    return connection.sendToPrimaries('WAIT', String(this.#replicas), String(this.#timeoutMs)).then(
       ([count]) => count,
       (error: unknown) => redisError(error),
     )
   }
 
-  #tooFew(count: number, answer: unknown): BackendError {
-    const text = `only ${count} of ${this.#replicas} replicas have confirmed it within ${this.#timeoutMs} ms; check the replicas. After a failover, wait until the old primary has rejoined as one`
-    // A `leave` that found nothing may be the second one, and only the first one knows whether there was something.
-    return new BackendError(answer === 0 ? 'UNAVAILABLE' : 'NOT_REPLICATED', `redis: ${text}`)
+  #createReplicationError(count: number, reply: unknown): BackendError {
+    const message =
+      `only ${count} of ${this.#replicas} replicas acknowledged the write within ` +
+      `${this.#timeoutMs} ms; check the replicas. After a failover, wait until the old ` +
+      'primary has rejoined as a replica'
+    // A release that found no request may be a retry, so it is unknown whether the request existed.
+    return new BackendError(reply === 0 ? 'UNAVAILABLE' : 'NOT_REPLICATED', `redis: ${message}`)
   }
 }
 
-function needsReplicas(answer: unknown): boolean {
+function needsReplicas(reply: unknown): boolean {
   return (
-    typeof answer === 'number' ||
-    (Array.isArray(answer) && (answer[0] === 'held' || answer[0] === 'waiting'))
+    typeof reply === 'number' ||
+    (Array.isArray(reply) && (reply[0] === 'held' || reply[0] === 'waiting'))
   )
 }

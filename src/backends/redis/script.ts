@@ -1,29 +1,32 @@
-/** The script that runs the queues on the server: `queue.lua`. */
+/** Loads `queue.lua`, the script that implements the lock queues on the server. */
 import { readFileSync } from 'node:fs'
 import type { Script } from './connection.ts'
-import { scriptOf } from './connection.ts'
+import { createScript } from './connection.ts'
 
-/** Without its comments, which no server needs. */
-export const QUEUE: string = readFileSync(new URL('queue.lua', import.meta.url), 'utf8').replaceAll(
-  /^\s*(?:--.*)?\n/gm,
-  '',
-)
+// The build inlines the file by matching this exact expression, so it must stay on one line.
+const fileContents = readFileSync(new URL('queue.lua', import.meta.url), 'utf8')
+
+/** The source of `queue.lua`, without comment lines and blank lines. */
+export const QUEUE_SOURCE: string = fileContents.replaceAll(/^\s*(?:--.*)?\n/gm, '')
 
 export interface Scripts {
-  readonly usual: Script
-  /** For renewals, releases and everything else that must work when the server's memory is full. */
-  readonly whenFull: Script
+  readonly standard: Script
+  /** The variant for renewals, releases and other commands that must work at `maxmemory`. */
+  readonly allowOom: Script
 }
 
 /**
- * A write that changes nothing, because this key never exists. A server whose memory is full refuses the first write of a script if that
- * may need memory, but no write after the first one. The flag `allow-oom` does the same, but does not compile before Redis 7.0. `pcall` is
- * needed because a server may refuse a key that is not in KEYS. There the script goes on, and only a full memory stops it.
+ * A no-op write (the key never exists) that lets the rest of a script run at `maxmemory`. Redis
+ * rejects a write that may allocate only if it is the script's first write.
+ *
+ * The `allow-oom` flag has the same effect, but does not compile before Redis 7.0. `pcall` is
+ * needed because some servers reject a key that is not in KEYS. On those, the script continues, and
+ * fails only if memory is full.
  */
-const WRITE_NOTHING = `redis.pcall('DEL', KEYS[1] .. ':none')`
+const NO_OP_WRITE = `redis.pcall('DEL', KEYS[1] .. ':none')`
 
-export function scriptsOf(source: string): Scripts {
-  return { usual: scriptOf(source), whenFull: scriptOf(`${WRITE_NOTHING}\n${source}`) }
+export function createScripts(source: string): Scripts {
+  return { standard: createScript(source), allowOom: createScript(`${NO_OP_WRITE}\n${source}`) }
 }
 
-export const SCRIPTS: Scripts = scriptsOf(QUEUE)
+export const SCRIPTS: Scripts = createScripts(QUEUE_SOURCE)

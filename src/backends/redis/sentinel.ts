@@ -2,7 +2,7 @@
  * Finds the primary through Redis Sentinel, and closes the connections to it when it is replaced.
  *
  * In a planned failover, the old primary accepts writes for about ten more seconds. Its connections
- * report no error in that time, so only the sentinels can tell that they lead to the wrong server.
+ * report no error in that time, so only the sentinels reveal that they lead to the wrong server.
  *
  * A client library only supplies plain connections, one socket each. Its own Sentinel mode may
  * resend a command on a new socket, where WAIT would not cover the script that preceded it.
@@ -13,7 +13,7 @@ import type { Clocks, Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { Address } from '../shared/parse-url.ts'
 import { Reconnecting } from '../shared/connection-manager.ts'
-import type { Client, Connection, Events } from './connection.ts'
+import type { Client, Connection, ConnectionEvents } from './connection.ts'
 import { redisError } from './errors.ts'
 
 /** Events only trigger a query sooner. Polling bounds the delay if an event is missed. */
@@ -39,9 +39,9 @@ export interface SentinelOptions {
   readonly name: string
   readonly sentinels: readonly Address[]
   /** Creates a client for one sentinel. */
-  sentinelAt(address: Address): Client
+  createSentinelClient(address: Address): Client
   /** Creates a client for one server, from the address that the sentinels report. */
-  primaryAt(address: Address): Client
+  createPrimaryClient(address: Address): Client
 }
 
 /** What one sentinel has reported about the primary. */
@@ -59,14 +59,14 @@ interface Report {
 }
 
 interface TrackedConnection {
-  readonly events: Events
+  readonly events: ConnectionEvents
   /** Undefined until the primary is chosen. */
   address?: Address
 }
 
 /** Opens connections to the current primary. Each one is reported as lost after a failover. */
 export class SentinelClient implements Client {
-  readonly cluster = false
+  readonly isCluster = false
   readonly #options: SentinelOptions
   readonly #runtime: Runtime
   readonly #monitors: readonly SentinelMonitor[]
@@ -82,7 +82,7 @@ export class SentinelClient implements Client {
     )
   }
 
-  async open(events: Events, closing: AbortSignal): Promise<Connection> {
+  async open(events: ConnectionEvents, closing: AbortSignal): Promise<Connection> {
     closing.throwIfAborted()
     const tracked: TrackedConnection = { events }
     this.#connections.add(tracked)
@@ -99,7 +99,7 @@ export class SentinelClient implements Client {
         `redis: no sentinel names the primary ${this.#options.name}`,
       )
     tracked.address = primary
-    const connection = await this.#options.primaryAt(primary).open(events, closing)
+    const connection = await this.#options.createPrimaryClient(primary).open(events, closing)
     closing.throwIfAborted()
     for (const monitor of this.#monitors) monitor.start()
     return connection
@@ -118,7 +118,8 @@ export class SentinelClient implements Client {
     } catch (error) {
       throw discoveryError(this.#options.name, (error as AggregateError).errors as BackendError[])
     }
-    // The fastest sentinel may be stale, whereas a majority includes one that knows the last failover.
+    // The fastest sentinel may be stale, whereas a majority includes one that knows the last
+    // failover.
     await Promise.race([whenFulfilled(queries, this.#majority), Promise.allSettled(expected)])
     await new Promise<void>((resolve) => {
       const timer = this.#runtime.after(GRACE_MS, resolve)
@@ -142,11 +143,13 @@ export class SentinelClient implements Client {
     // A majority overrules reports that are outdated, or that name a server which is down.
     const candidates = [confirmed, recent].find(({ length }) => length >= this.#majority) ?? all
     const reports = candidates.filter((report) => !this.#isForeign(report, candidates))
-    const votes = ({ address }: Report): number =>
-      reports.filter((other) => isSame(other.address, address)).length
+    const countVotes = ({ address }: Report): number =>
+      reports.filter((other) => isSameAddress(other.address, address)).length
     const [best] = reports.toSorted(
       (a, b) =>
-        b.epoch - a.epoch || votes(b) - votes(a) || Number(b.isReachable) - Number(a.isReachable),
+        b.epoch - a.epoch ||
+        countVotes(b) - countVotes(a) ||
+        Number(b.isReachable) - Number(a.isReachable),
     )
     return best?.address
   }
@@ -156,13 +159,14 @@ export class SentinelClient implements Client {
    * replica. Then the report is no result of a failover, but a leftover of an earlier deployment.
    */
   #isForeign({ address }: Report, reports: readonly Report[]): boolean {
-    const others = reports.filter((report) => !isSame(report.address, address))
-    const majority = [...Map.groupBy(others, (report) => format(report.address)).values()].find(
-      ({ length }) => length >= this.#majority,
-    )
+    const others = reports.filter((report) => !isSameAddress(report.address, address))
+    const majority = [
+      ...Map.groupBy(others, (report) => formatAddress(report.address)).values(),
+    ].find(({ length }) => length >= this.#majority)
     return (
-      majority?.every(({ replicas }) => replicas?.every((replica) => !isSame(replica, address))) ??
-      false
+      majority?.every(({ replicas }) =>
+        replicas?.every((replica) => !isSameAddress(replica, address)),
+      ) ?? false
     )
   }
 
@@ -170,8 +174,10 @@ export class SentinelClient implements Client {
     const primary = this.#choosePrimary()
     if (!primary) return
     for (const { events, address } of this.#connections) {
-      if (!address || isSame(address, primary)) continue
-      const message = `redis: the primary ${this.#options.name} has moved from ${format(address)} to ${format(primary)}`
+      if (!address || isSameAddress(address, primary)) continue
+      const message =
+        `redis: the primary ${this.#options.name} has moved from ${formatAddress(address)} ` +
+        `to ${formatAddress(primary)}`
       events.lost(new BackendError('UNAVAILABLE', message))
     }
   }
@@ -199,8 +205,8 @@ class SentinelMonitor {
     this.#onReport = onReport
     // If this query fails, the next poll repeats it.
     const refresh = (): void => void this.query().catch(() => {})
-    const open = (lost: Events['lost'], closing: AbortSignal): Promise<Connection> =>
-      options.sentinelAt(address).open({ message: refresh, lost }, closing)
+    const open = (lost: ConnectionEvents['lost'], closing: AbortSignal): Promise<Connection> =>
+      options.createSentinelClient(address).open({ message: refresh, lost }, closing)
     this.#queries = new Reconnecting(runtime, open)
     this.#subscription = new Reconnecting(runtime, async (lost, closing) => {
       const connection = await open(lost, closing)
@@ -247,7 +253,7 @@ class SentinelMonitor {
       const { code, message } = redisError(cause)
       throw new BackendError(
         code,
-        `sentinel ${format(this.#address)}: ${message.replace(/^redis: /, '')}`,
+        `sentinel ${formatAddress(this.#address)}: ${message.replace(/^redis: /, '')}`,
         { cause },
       )
     } finally {
@@ -283,9 +289,9 @@ async function readReport(
   clocks: Clocks,
 ): Promise<Report | undefined> {
   const [replicas, state, address] = await Promise.allSettled([
-    connection.everywhere('SENTINEL', 'REPLICAS', name),
-    connection.everywhere('SENTINEL', 'MASTER', name),
-    connection.everywhere('SENTINEL', 'GET-MASTER-ADDR-BY-NAME', name),
+    connection.sendToPrimaries('SENTINEL', 'REPLICAS', name),
+    connection.sendToPrimaries('SENTINEL', 'MASTER', name),
+    connection.sendToPrimaries('SENTINEL', 'GET-MASTER-ADDR-BY-NAME', name),
   ])
   if (address.status === 'rejected') throw address.reason
   const [reply] = address.value as [[host: string, port: string] | null]
@@ -320,7 +326,8 @@ function parseAddress(fields: readonly string[]): Address {
 function discoveryError(name: string, errors: readonly BackendError[]): BackendError {
   const cause = errors.find(({ code }) => code === 'UNAVAILABLE') ?? errors[0]
   const reasons = errors.map(({ message }) => message).join('; ')
-  const message = `redis: cannot find the primary ${name}; check its name and the sentinels (${reasons})`
+  const advice = 'check its name and the sentinels'
+  const message = `redis: cannot find the primary ${name}; ${advice} (${reasons})`
   return new BackendError(cause?.code ?? 'INVALID_CONFIG', message, { cause })
 }
 
@@ -337,10 +344,10 @@ function whenFulfilled(promises: readonly Promise<void>[], count: number): Promi
   })
 }
 
-function isSame(a: Address, b: Address): boolean {
+function isSameAddress(a: Address, b: Address): boolean {
   return a.host === b.host && a.port === b.port
 }
 
-function format({ host, port }: Address): string {
+function formatAddress({ host, port }: Address): string {
   return `${host}:${port}`
 }

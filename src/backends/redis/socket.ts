@@ -1,12 +1,12 @@
-/** Connects the sockets of ioredis, whose own connector does not say why it failed. */
+/** Opens sockets for ioredis, whose built-in connector does not report why it failed. */
 import type { Socket } from 'node:net'
 import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import { SOCKET } from '../shared/connection-manager.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 
-/** If a server has not answered a TLS handshake after this time, it is asked without TLS. */
-const SILENT_MS = 1000
+/** How long a TLS handshake may take before the server is probed without TLS. */
+const PLAINTEXT_PROBE_DELAY_MS = 1000
 
 interface SocketOptions {
   readonly path?: string
@@ -16,7 +16,7 @@ interface SocketOptions {
   readonly tls?: object
 }
 
-/** For the option `Connector` of ioredis. */
+/** Implements the `Connector` option of ioredis. */
 export class Connector {
   readonly #options: SocketOptions
   #socket: Socket | undefined
@@ -36,17 +36,17 @@ export class Connector {
       port: number
     }
     const socket = (this.#socket = tls ? connectTls(options) : connect(options))
-    // A caller who waits keeps the process alive. This connection does not.
+    // Pending calls keep the process alive. An idle connection must not.
     socket.unref()
     if (tls) {
-      // A Redis without TLS never answers a handshake, because it waits for the end of a line.
-      const timer = realRuntime.after(SILENT_MS, () => {
-        const plain = connect(options).unref()
-        plain.once('data', () =>
+      // A plaintext Redis never replies to a TLS handshake, because it waits for a newline.
+      const timer = realRuntime.after(PLAINTEXT_PROBE_DELAY_MS, () => {
+        const probe = connect(options).unref()
+        probe.once('data', () =>
           socket.destroy(new Error('it does not support SSL; write redis:// instead of rediss://')),
         )
-        // The handshake goes on, and has its own errors.
-        plain.on('error', () => {}).end('PING\r\n')
+        // Errors of the probe can be ignored: the handshake continues and reports its own.
+        probe.on('error', () => {}).end('PING\r\n')
       })
       for (const end of ['secureConnect', 'close']) socket.once(end, () => timer.cancel())
     }

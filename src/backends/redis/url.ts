@@ -1,5 +1,5 @@
 /**
- * Parses the URLs of Redis:
+ * Parses Redis URLs:
  *
  * - `redis://user:password@host:6379/0`, the same with `valkey:`, and with `rediss:` for TLS
  * - `redis+unix:///path/to/socket?db=0`
@@ -11,31 +11,32 @@
 import type { Address } from '../shared/parse-url.ts'
 import { addressesOf, parametersOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
 
+/** A parsed Redis URL. */
 export interface Location {
   readonly kind: 'single' | 'unix' | 'sentinel' | 'cluster'
   readonly tls: boolean
-  /** Any certificate will do. */
-  readonly unchecked?: true
+  /** Set by `sslmode=require`: the server certificate is not verified. */
+  readonly skipCertificateCheck?: true
   readonly addresses: readonly Address[]
-  /** The path of a socket. */
+  /** The path of a Unix socket. */
   readonly path?: string
-  /** The name under which the sentinels know the primary. */
+  /** The name under which the sentinels monitor the primary. */
   readonly master?: string
   readonly username?: string
   readonly password?: string
   readonly database: number
-  /** How many replicas must have a grant or a renewal before it counts. */
+  /** The number of replicas that must acknowledge each grant and renewal. */
   readonly replicas?: number
 }
 
-/** More would be a mistake: a primary with that many replicas has other problems. */
+/** The upper limit of the `replicas` option. A larger value is almost certainly a mistake. */
 export const REPLICAS_MAX = 99
 
-/** The error for `replicas` with a cluster. */
-export const NO_REPLICAS_IN_A_CLUSTER: string =
+/** The error message for the `replicas` option on a cluster. */
+export const CLUSTER_REPLICAS_MESSAGE: string =
   'replicas does not work with a cluster; use a primary with replicas and sentinels'
 
-/** The schemes of Redis: the kind of server, whether it uses TLS, and the default port. */
+/** The supported URL schemes, with their topology, TLS setting and default port. */
 export const SCHEMES = {
   redis: { kind: 'single', tls: false, port: 6379 },
   rediss: { kind: 'single', tls: true, port: 6379 },
@@ -48,70 +49,84 @@ export const SCHEMES = {
   'rediss+cluster': { kind: 'cluster', tls: true, port: 6379 },
 } as const
 
-/** @throws BackendError `INVALID_CONFIG`; the message never shows a password */
+/** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
 export function parseRedisUrl(url: string): Location {
-  const wrong = wrongUrl(url)
-  const parts = partsOf(url, wrong)
+  const urlError = wrongUrl(url)
+  const parts = partsOf(url, urlError)
   const scheme = SCHEMES[(parts?.scheme ?? '') as keyof typeof SCHEMES]
-  if (!parts || !scheme) throw wrong('this is not a Redis URL; write redis://host:6379')
+  if (!parts || !scheme) throw urlError('this is not a Redis URL; write redis://host:6379')
   const { user: username, password, hosts, path, query } = parts
   const { kind, tls, port } = scheme
-  const decode = (text: string): string => decoded(text, wrong)
-  const database = (text: string | undefined): number => {
-    if (text === undefined || text === '') return 0
-    if (!/^\d{1,5}$/.test(text)) throw wrong('a database is a number; write redis://host:6379/0')
-    return Number(text)
+  const decode = (value: string): string => decoded(value, urlError)
+  const parseDatabase = (value: string | undefined): number => {
+    if (value === undefined || value === '') return 0
+    if (!/^\d{1,5}$/.test(value))
+      throw urlError('a database is a number; write redis://host:6379/0')
+    return Number(value)
   }
-  const login = {
+  const credentials = {
     ...(username === '' ? {} : { username }),
     ...(password === '' ? {} : { password }),
   }
-  const own = { ...(kind === 'unix' ? { db: '1' } : {}), ...(tls ? { sslmode: 'require' } : {}) }
-  // ioredis finds a server that has only an IPv6 address if the URL says `family=0`. Node tries all addresses by itself.
-  const parameters = parametersOf(query, { ...own, replicas: '1', family: '0' }, wrong)
+  const schemeParameters = {
+    ...(kind === 'unix' ? { db: '1' } : {}),
+    ...(tls ? { sslmode: 'require' } : {}),
+  }
+  // `family=0` is accepted and ignored. ioredis needs it in a URL to reach an IPv6-only host, but
+  // Node tries all address families by itself.
+  const parameters = parametersOf(
+    query,
+    { ...schemeParameters, replicas: '1', family: '0' },
+    urlError,
+  )
   const sslmode = parameters.get('sslmode') ?? 'verify-full'
   if (!/^(?:require|verify-full)$/.test(sslmode))
-    throw wrong('sslmode is require, for any certificate, or verify-full')
+    throw urlError('sslmode must be verify-full, or require to accept any certificate')
   const replicas = parameters.get('replicas')
-  if (replicas !== undefined && kind === 'cluster') throw wrong(NO_REPLICAS_IN_A_CLUSTER)
+  if (replicas !== undefined && kind === 'cluster') throw urlError(CLUSTER_REPLICAS_MESSAGE)
   if (replicas !== undefined && !/^[1-9]\d?$/.test(replicas))
-    throw wrong(`replicas is a number from 1 to ${REPLICAS_MAX}; leave it out to wait for none`)
+    throw urlError(`replicas is a number from 1 to ${REPLICAS_MAX}; leave it out to wait for none`)
   const common = {
-    ...{ kind, tls, ...login },
-    ...(sslmode === 'require' ? { unchecked: true as const } : {}),
+    kind,
+    tls,
+    ...credentials,
+    ...(sslmode === 'require' ? { skipCertificateCheck: true as const } : {}),
     ...(replicas === undefined ? {} : { replicas: Number(replicas) }),
   }
   if (kind === 'unix') {
-    if (hosts !== '') throw wrong('a socket has no host; write redis+unix:///path/to/socket')
-    if (path.length < 2) throw wrong('there is no path; write redis+unix:///path/to/socket')
+    if (hosts !== '') throw urlError('a socket has no host; write redis+unix:///path/to/socket')
+    if (path.length < 2)
+      throw urlError('the socket path is missing; write redis+unix:///path/to/socket')
     return {
       ...common,
       addresses: [],
       path: decode(path),
-      database: database(parameters.get('db')),
+      database: parseDatabase(parameters.get('db')),
     }
   }
-  const addresses = addressesOf(hosts, port, wrong)
-  const whole = { ...common, addresses }
-  const steps = path.split('/').slice(1).map(decode)
+  const addresses = addressesOf(hosts, port, urlError)
+  const withAddresses = { ...common, addresses }
+  const segments = path.split('/').slice(1).map(decode)
   switch (kind) {
     case 'single':
       if (addresses.length > 1)
-        throw wrong('it takes one host; for several, write redis+cluster:// or redis+sentinel://')
-      if (steps.length > 1)
-        throw wrong('after the host comes only the number of a database; write redis://host:6379/0')
-      return { ...whole, database: database(steps[0]) }
-    case 'sentinel': {
-      const [master, number, ...more] = steps
-      if (master === undefined || master === '' || more.length > 0)
-        throw wrong(
-          'after the hosts comes the name of the primary; write redis+sentinel://host:26379/mymaster',
+        throw urlError(
+          'this scheme takes one host; for several, write redis+cluster:// or redis+sentinel://',
         )
-      return { ...whole, master, database: database(number) }
+      if (segments.length > 1)
+        throw urlError('the path must be only the number of a database; write redis://host:6379/0')
+      return { ...withAddresses, database: parseDatabase(segments[0]) }
+    case 'sentinel': {
+      const [master, database, ...extra] = segments
+      if (master === undefined || master === '' || extra.length > 0)
+        throw urlError(
+          'the path must be the name of the primary; write redis+sentinel://host:26379/mymaster',
+        )
+      return { ...withAddresses, master, database: parseDatabase(database) }
     }
     case 'cluster':
-      if (steps.some((step) => step !== ''))
-        throw wrong('a cluster has one database; write nothing after the hosts')
-      return { ...whole, database: 0 }
+      if (segments.some((segment) => segment !== ''))
+        throw urlError('a cluster has only one database; remove the path')
+      return { ...withAddresses, database: 0 }
   }
 }

@@ -2,11 +2,11 @@
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
 import type { Client, RunScript } from '../../../src/backends/redis/connection.ts'
-import { clientOf, runnerOf } from '../../../src/backends/redis/connection.ts'
+import { adaptClient, createScriptRunner } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
-import { Naming } from '../../../src/backends/redis/keys.ts'
+import { KeyBuilder } from '../../../src/backends/redis/keys.ts'
 import type { Sender } from '../../../src/backends/redis/batch.ts'
-import { Requests } from '../../../src/backends/redis/batch.ts'
+import { BatchSender } from '../../../src/backends/redis/batch.ts'
 import type { Command, LockRequest } from '../../../src/contract.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
@@ -37,7 +37,7 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
   const keyCounts = new Set<number>()
   const pipelines: number[] = []
   let calls = 0
-  const watchedClient = watched(clientOf(admin), (_, keys) => {
+  const watchedClient = watched(adaptClient(admin), (_, keys) => {
     calls += 1
     keyCounts.add(keys.length)
   })
@@ -74,7 +74,7 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
 })
 
 test('a key with other text in it fails no other name of the same list', async () => {
-  const backend = forTest(new RedisBackend(clientOf(admin)))
+  const backend = forTest(new RedisBackend(adaptClient(admin)))
   await admin.set('holdfast:{text}', 'é')
   const joins = ['one', 'text', 'two'].map(
     (name) => ({ op: 'acquire', request: entry(name, name) }) as const,
@@ -85,7 +85,7 @@ test('a key with other text in it fails no other name of the same list', async (
 })
 
 test('if the server has evicted the head of a crowd, later ones hold and wait as usual', async () => {
-  const { acquire, renew } = verbsOf(forTest(new RedisBackend(clientOf(admin))))
+  const { acquire, renew } = verbsOf(forTest(new RedisBackend(adaptClient(admin))))
   for (const id of ['1', '2']) await acquire(entry('evicted', id))
   await admin.del('holdfast:{evicted}')
   expect(await acquire(entry('evicted', '3'))).toMatchObject({ status: 'held' })
@@ -95,7 +95,7 @@ test('if the server has evicted the head of a crowd, later ones hold and wait as
 })
 
 test('a name that is something else on the server is an error of its own, and is not written over', async () => {
-  const backend = forTest(new RedisBackend(clientOf(admin)))
+  const backend = forTest(new RedisBackend(adaptClient(admin)))
   await admin.hset('holdfast:{other}', 'field', 'value')
   const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
   await verbsOf(backend).acquire(mine)
@@ -111,12 +111,12 @@ test('a name that is something else on the server is an error of its own, and is
   await admin.flushall()
 })
 
-test.each(['holdfast:{other}', 'holdfast:{other}:places'])(
+test.each(['holdfast:{other}', 'holdfast:{other}:requests'])(
   'a stranger overwrites %s, and the outcomes of other names are as before',
   async (key) => {
-    const backend = forTest(new RedisBackend(clientOf(admin)))
+    const backend = forTest(new RedisBackend(adaptClient(admin)))
     const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
-    for (const each of [mine, other, { ...entry('other', 'second'), wait: true }])
+    for (const each of [mine, other, { ...entry('other', 'second'), blocking: true }])
       await verbsOf(backend).acquire(each)
     await admin.set(key, '')
     const renewals = [mine, other].map(
@@ -130,7 +130,7 @@ test.each(['holdfast:{other}', 'holdfast:{other}:places'])(
 )
 
 test('when the memory of the server is full, a release beside a renewal is carried out once', async () => {
-  const backend = forTest(new RedisBackend(clientOf(admin)))
+  const backend = forTest(new RedisBackend(adaptClient(admin)))
   const { acquire } = verbsOf(backend)
   const [renewed, released] = [entry('renewed', 'holder'), entry('released', 'holder')]
   for (const each of [renewed, released]) {
@@ -160,15 +160,15 @@ function observed(
   sender: Partial<Sender>,
   before: (names: readonly string[]) => Promise<void> = async () => {},
 ) {
-  const run = runnerOf(admin)
-  const naming = new Naming()
+  const run = createScriptRunner(admin)
+  const naming = new KeyBuilder()
   const calls: string[][] = []
   const sizes: number[] = []
-  const requests = new Requests(
+  const requests = new BatchSender(
     Object.assign(sender, {
       pipeline: (send: () => void) => send(),
       run: async (...[script, keys, args]: Parameters<RunScript>) => {
-        const names = keys.flatMap((key) => naming.nameOf(key) ?? [])
+        const names = keys.flatMap((key) => naming.parseName(key) ?? [])
         calls.push(names)
         sizes.push(args.filter((word) => word === 'acquire').length)
         await before(names)
@@ -181,7 +181,7 @@ function observed(
     realRuntime,
   )
   const join = (...names: string[]): Promise<unknown>[] =>
-    requests.ask(names.map((name) => ({ op: 'acquire', request: entry(name, 'id') })))
+    requests.send(names.map((name) => ({ op: 'acquire', request: entry(name, 'id') })))
   return { calls, sizes, join }
 }
 

@@ -5,7 +5,9 @@ import { expect } from 'vitest'
 import { connect } from '../../helpers/connect.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
-/** Acquires `names` for an hour in a process that has nothing else to do, and expects them to be free. */
+/**
+ * Acquires `names` for an hour in an otherwise idle process, and expects its exit to release them.
+ */
 export async function expectReleasedBeforeExit(
   url: string,
   names: readonly string[],

@@ -47,7 +47,7 @@ test('a queue of which a part is gone counts as gone', async () => {
   const waiter = locks.acquire('x', { ttl: '3s' })
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
   await admin.del('holdfast:{lock:x}:order')
-  expect(await lossOf(lease)).toBe('gone')
+  expect(await lossOf(lease)).toBe('not-found')
   expect((await waiter).fencingToken).toBeGreaterThan(lease.fencingToken)
 })
 
@@ -196,7 +196,7 @@ test('a user who may not read the settings can lock, and diagnose says what it d
   const levels = (await locks.diagnose()).map(({ severity, check }) => [severity, check])
   expect(levels).toEqual([
     ['warning', 'settings'],
-    ['ok', 'rights'],
+    ['ok', 'permissions'],
   ])
 })
 
@@ -214,7 +214,7 @@ test('behind a proxy that hangs up on INFO, as twemproxy does, diagnose says tha
   const locks = forTest(connect(`redis://127.0.0.1:${(proxy.address() as AddressInfo).port}`))
   expect((await locks.diagnose()).map(({ severity, check }) => [severity, check])).toEqual([
     ['warning', 'settings'],
-    ['ok', 'rights'],
+    ['ok', 'permissions'],
   ])
 })
 
@@ -228,7 +228,7 @@ test.each([
   const locks = forTest(connect(`redis://poor:secret@127.0.0.1:${server.port}`))
   await expect(locks.acquire('x')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
   expect(await locks.diagnose()).toContainEqual(
-    expect.objectContaining({ severity: 'error', check: 'rights' }),
+    expect.objectContaining({ severity: 'error', check: 'permissions' }),
   )
 })
 
@@ -313,7 +313,7 @@ test('a user who may not use the database of the address is told so, and holds i
   // The client was refused before the test could add a listener.
   await client.ping()
   const refused = {
-    DENIED: [`${url}/3`, client],
+    PERMISSION_DENIED: [`${url}/3`, client],
     INVALID_CONFIG: [`redis://127.0.0.1:${server.port}/99`],
   }
   for (const [code, targets] of Object.entries(refused))

@@ -3,7 +3,7 @@ import { Redis } from 'ioredis'
 import * as nodeRedis from 'redis'
 import * as nodeRedis5 from 'redis5'
 import { describe, expect, onTestFinished, test } from 'vitest'
-import { clientAt } from '../../../src/backends/redis/driver.ts'
+import { createClientForLocation } from '../../../src/backends/redis/driver.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import { redisGuard } from '../../../src/fencing/index.ts'
@@ -63,7 +63,9 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
   })
 
   test('a URL works through node-redis 5', async () => {
-    const client = clientAt(parseRedisUrl(url), async () => ({ redis: nodeRedis5 as never }))
+    const client = createClientForLocation(parseRedisUrl(url), async () => ({
+      redis: nodeRedis5 as never,
+    }))
     expect(
       await forTest(connect(new RedisBackend(client), PATIENT)).tryAcquire('version 5'),
     ).toBeDefined()
@@ -116,7 +118,7 @@ describe.skipIf(!twemproxy)('behind twemproxy', () => {
     { driver: 'node-redis', load: async () => ({ redis: nodeRedis }) },
   ])('a database number is refused at the first lock, through $driver', async ({ load }) => {
     const locks = forTest(
-      connect(new RedisBackend(clientAt(parseRedisUrl(`${url}/9`), load)), PATIENT),
+      connect(new RedisBackend(createClientForLocation(parseRedisUrl(`${url}/9`), load)), PATIENT),
     )
     await expect(locks.acquire('numbered', { wait: '10m' })).rejects.toMatchObject({
       code: 'INVALID_CONFIG',

@@ -4,8 +4,8 @@ import { Cluster, Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterEach, describe, expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
-import { clientOf } from '../../../src/backends/redis/connection.ts'
-import { clientAt } from '../../../src/backends/redis/driver.ts'
+import { adaptClient } from '../../../src/backends/redis/connection.ts'
+import { createClientForLocation } from '../../../src/backends/redis/driver.ts'
 import { RedisBackend, redis, redisAt } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
@@ -26,7 +26,11 @@ const admin = forFile(new Redis(group.primary.port))
 afterEach(() => group.heal())
 
 function backendAt(url: string, replicas: number, replicaTimeoutMs: number): RedisBackend {
-  return new RedisBackend(clientAt(parseRedisUrl(url)), { replicas }, { replicaTimeoutMs })
+  return new RedisBackend(
+    createClientForLocation(parseRedisUrl(url)),
+    { replicas },
+    { replicaTimeoutMs },
+  )
 }
 
 function locksAt(url: string, options: TestOptions = {}): Locks {
@@ -39,7 +43,7 @@ function locksAt(url: string, options: TestOptions = {}): Locks {
 /** Locks through a client that stays open until the locks are closed. */
 function locksThrough(client: RedisLike & { on: Redis['on'] }, end: () => void): Locks {
   client.on('error', () => {})
-  const locks = connect(new RedisBackend(clientOf(client), { replicas: 1 }, SLOW), PATIENT)
+  const locks = connect(new RedisBackend(adaptClient(client), { replicas: 1 }, SLOW), PATIENT)
   onTestFinished(async () => {
     await locks.close()
     end()
@@ -268,7 +272,7 @@ test.for([0, 1])(
     await old.config('SET', 'replica-read-only', 'no')
     let skippedMs = 0
     const runtime = { ...realRuntime, monotonicMs: () => realRuntime.monotonicMs() + skippedMs }
-    const client = clientAt(parseRedisUrl(`redis://127.0.0.1:${endpoint.port}`))
+    const client = createClientForLocation(parseRedisUrl(`redis://127.0.0.1:${endpoint.port}`))
     const locks = forTest(
       connect(new RedisBackend(client, { replicas }, { ...SLOW, runtime }), PATIENT),
     )
@@ -304,7 +308,7 @@ test('diagnose() tells how many replicas there are, and how many count', async (
     severity: 'warning',
     message: expect.stringContaining('set replicas to 1'),
   })
-  expect(await finding(1)).toMatchObject({ level: 'ok' })
+  expect(await finding(1)).toMatchObject({ severity: 'ok' })
   expect(await finding(2)).toMatchObject({
     severity: 'error',
     message: expect.stringContaining('no lock can be granted'),

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict'
 import { expect, onTestFinished, test } from 'vitest'
 import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
-import { clientOf } from '../../../src/backends/redis/connection.ts'
+import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import type { News, Step, Subject } from '../../helpers/differential.ts'
 import { START_MS, agreesWithReference, survivesWrongClocks } from '../../helpers/differential.ts'
@@ -19,7 +19,7 @@ async function open(): Promise<Subject & { readonly backends: readonly [RedisBac
   // A run that has failed leaves something behind.
   await admin.flushall()
   return {
-    backends: [new RedisBackend(clientOf(admin), {}, { scripts: staged })],
+    backends: [new RedisBackend(adaptClient(admin), {}, { scripts: staged })],
     setClock: (serverMs, processMs) => setClock(admin, serverMs, processMs),
     compareNews,
     async end() {
@@ -104,7 +104,7 @@ test('when the clock is set back, a name is remembered until its last fence is p
   expect(await admin.pttl('holdfast:{back}')).toBeGreaterThan(600_000)
 })
 
-test.each(['has expired', 'was evicted'])(
+test.each(['has expired', 'was force-released'])(
   'after a lease %s, the last fence is remembered for a day, so fences grow if the clock is set back',
   async (how) => {
     const { backends, setClock, end } = await open()
@@ -113,11 +113,11 @@ test.each(['has expired', 'was evicted'])(
       await end()
     })
     const paused = { ...whole, name: 'paused', ownerToken: 'first' }
-    const next = { ...paused, id: 'second' }
+    const next = { ...paused, ownerToken: 'second' }
     const { forceRelease, acquire, release } = verbsOf(backends[0])
     await setClock(START_MS, START_MS)
     const { fencingToken } = (await acquire(paused)) as HeldResult
-    if (how === 'was evicted') await forceRelease('paused', fencingToken)
+    if (how === 'was force-released') await forceRelease('paused', fencingToken)
     else await setClock(START_MS + 10_000, START_MS + 10_000)
     expect(await acquire(next)).toMatchObject({ status: 'held' })
     await release(next)

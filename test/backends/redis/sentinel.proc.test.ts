@@ -9,7 +9,10 @@ import { Redis as Redis5 } from 'ioredis5'
 import * as nodeRedis from 'redis'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { Client } from '../../../src/backends/redis/connection.ts'
-import { clientAt, clientFrom } from '../../../src/backends/redis/driver.ts'
+import {
+  createClientForLocation,
+  createClientFromTemplate,
+} from '../../../src/backends/redis/driver.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { SentinelClient } from '../../../src/backends/redis/sentinel.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
@@ -50,13 +53,13 @@ function ioRedisOptions(sentinels: readonly Listening[], username?: string): obj
 
 /** Every way to reach a primary through sentinels. */
 const WAYS = Object.entries<(sentinels: readonly Listening[], username?: string) => Client>({
-  'a URL through ioredis': (...args) => clientAt(parseRedisUrl(urlOf(...args))),
+  'a URL through ioredis': (...args) => createClientForLocation(parseRedisUrl(urlOf(...args))),
   'a URL through node-redis': (...args) =>
-    clientAt(parseRedisUrl(urlOf(...args)), async () => ({ redis: nodeRedis })),
-  'an ioredis 6 client': (...args) => clientFrom(new Redis(ioRedisOptions(...args))),
-  'an ioredis 5 client': (...args) => clientFrom(new Redis5(ioRedisOptions(...args))),
+    createClientForLocation(parseRedisUrl(urlOf(...args)), async () => ({ redis: nodeRedis })),
+  'an ioredis 6 client': (...args) => createClientFromTemplate(new Redis(ioRedisOptions(...args))),
+  'an ioredis 5 client': (...args) => createClientFromTemplate(new Redis5(ioRedisOptions(...args))),
   'a createSentinel client': (sentinels, username) =>
-    clientFrom(
+    createClientFromTemplate(
       nodeRedis.createSentinel({
         name: 'main',
         sentinelRootNodes: sentinels.map(addressOf),
@@ -78,12 +81,13 @@ function locksOn(client: Client, replicas = 0): Locks {
 }
 
 function createClient(sentinels: readonly Listening[], runtime: Runtime): Client {
-  const direct = ({ port }: Address): Client => clientAt(parseRedisUrl(`redis://127.0.0.1:${port}`))
+  const direct = ({ port }: Address): Client =>
+    createClientForLocation(parseRedisUrl(`redis://127.0.0.1:${port}`))
   const options = {
     name: 'main',
     sentinels: sentinels.map(addressOf),
-    sentinelAt: direct,
-    primaryAt: direct,
+    createSentinelClient: direct,
+    createPrimaryClient: direct,
   }
   return new SentinelClient(options, runtime)
 }
@@ -390,16 +394,18 @@ describe.each(WAYS)('%s', (_, open) => {
       { message() {}, lost },
       closing.signal,
     )
-    const ids = await Promise.all([1, 2, 3, 4].map(() => connection.everywhere('CLIENT', 'ID')))
+    const ids = await Promise.all(
+      [1, 2, 3, 4].map(() => connection.sendToPrimaries('CLIENT', 'ID')),
+    )
     expect(new Set(ids.flat()).size).toBe(1)
-    const inFlight = connection.everywhere('WAIT', '1', '0').catch(() => 'rejected')
+    const inFlight = connection.sendToPrimaries('WAIT', '1', '0').catch(() => 'rejected')
     await expect.poll(() => clientList(primary, 'cmd=wait')).toHaveLength(1)
 
     await ask(primary.port, 'CLIENT', 'KILL', 'ID', String(ids[0]))
 
     await expect.poll(() => lost).toHaveBeenCalled()
     expect(await inFlight).toBe('rejected')
-    await expect(connection.everywhere('WAIT', '0', '0')).rejects.toThrow(/closed/)
+    await expect(connection.sendToPrimaries('WAIT', '0', '0')).rejects.toThrow(/closed/)
   })
 
   test('the documented permissions suffice, and close() disconnects from the sentinels', async () => {

@@ -1,34 +1,40 @@
-/** The script of a queue, with a clock that the test sets, and with a list instead of channels. */
+/** A variant of `queue.lua` whose clocks the test sets, and which appends events to a list. */
 import type { Redis } from 'ioredis'
 import type { Client, RunScript } from '../../../src/backends/redis/connection.ts'
 import type { Scripts } from '../../../src/backends/redis/script.ts'
-import { QUEUE, scriptsOf } from '../../../src/backends/redis/script.ts'
+import { QUEUE_SOURCE, createScripts } from '../../../src/backends/redis/script.ts'
 
 /** 1 January 2026. */
 export const START_MS = 1_767_225_600_000
 
-export const staged: Scripts = scriptsOf(
-  QUEUE.replace("redis.call('TIME')", "{ 0, redis.call('GET', 'test:now') }")
+export const staged: Scripts = createScripts(
+  QUEUE_SOURCE.replace("redis.call('TIME')", "{ 0, redis.call('GET', 'test:now') }")
     .replace('ARGV[1] + 0', "redis.call('GET', 'test:process') + 0")
-    .replace("call('PUBLISH', cjson.decode(place.about).inbox,", "call('RPUSH', 'test:hints',"),
+    .replace(
+      "call('PUBLISH', cjson.decode(request.ownerJson).inbox,",
+      "call('RPUSH', 'test:hints',",
+    ),
 )
 
-/** The same client, which calls `seen` before each script that it runs. */
-export function watched(client: Client, seen: (...asked: Parameters<RunScript>) => void): Client {
+/** Wraps a client so that `onScript` is called before each script that it runs. */
+export function watched(
+  client: Client,
+  onScript: (...call: Parameters<RunScript>) => void,
+): Client {
   return {
     ...client,
-    async open(...way) {
-      const connection = await client.open(...way)
-      const run: RunScript = (...asked) => {
-        seen(...asked)
-        return connection.run(...asked)
+    async open(...args) {
+      const connection = await client.open(...args)
+      const run: RunScript = (...call) => {
+        onScript(...call)
+        return connection.run(...call)
       }
       return { ...connection, run }
     },
   }
 }
 
-/** @param processMs what the clocks of the processes show */
+/** Sets the server's clock to `ms`, and the clients' clocks to `processMs`. */
 export async function setClock(client: Redis, ms: number, processMs: number = ms): Promise<void> {
   await client.mset('test:now', String(ms * 1000), 'test:process', String(processMs * 1000))
 }

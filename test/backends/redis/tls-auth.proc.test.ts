@@ -12,7 +12,7 @@ import { promisify } from 'node:util'
 import { Redis } from 'ioredis'
 import * as nodeRedis from 'redis'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { clientAt } from '../../../src/backends/redis/driver.ts'
+import { createClientForLocation } from '../../../src/backends/redis/driver.ts'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
@@ -265,7 +265,7 @@ test('node-redis, where the project has no ioredis: every kind of address', asyn
     forTest(cluster).url,
   ]
   for (const url of urls) {
-    const client = clientAt(parseRedisUrl(url), async () => ({ redis: nodeRedis }))
+    const client = createClientForLocation(parseRedisUrl(url), async () => ({ redis: nodeRedis }))
     await handOver(forTest(connect(new RedisBackend(client))))
   }
 })

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { Naming } from '../../../src/backends/redis/keys.ts'
+import { KeyBuilder } from '../../../src/backends/redis/keys.ts'
 import { SCHEMES, parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import { connect } from '../../../src/index.ts'
 
@@ -65,7 +65,7 @@ test.each([
 
 test.each([
   ['redis://', 'no list of hosts'],
-  ['redis://a,b', 'it takes one host'],
+  ['redis://a,b', 'takes one host'],
   ['redis://h/x', 'a database is a number'],
   ['redis://h/1/2', 'only the number of a database'],
   ['redis://h:port', 'no list of hosts'],
@@ -79,7 +79,7 @@ test.each([
   ['redis+cluster://a?replicas=1', 'replicas does not work with a cluster'],
   ['redis://u:%zz@h', 'percent-encoded'],
   ['redis+unix://h/path', 'a socket has no host'],
-  ['redis+unix://', 'there is no path'],
+  ['redis+unix://', 'the socket path is missing'],
   ['redis+unix:///s?x=1', 'it takes only ?db=1&replicas=1&family=0'],
   ['redis+sentinel://a', 'the name of the primary'],
   ['redis+cluster://a/1', 'one database'],
@@ -99,13 +99,13 @@ test('no error shows a password', () => {
 })
 
 test('a name is in its hash tag whatever characters it has, and is found again', () => {
-  const naming = new Naming()
+  const naming = new KeyBuilder()
   for (const name of ['lock:a', 'lock:{a}', 'lock:100%', 'lock:%7b', 'lock:}{%25']) {
-    const [head, ...others] = naming.of(name)
+    const [head, ...others] = naming.getKeys(name)
     const tag = /\{(.*?)\}/.exec(head)![1]
     for (const key of others) expect(/\{(.*?)\}/.exec(key)![1]).toBe(tag)
-    expect(naming.nameOf(head)).toBe(name)
-    for (const key of others) expect(naming.nameOf(key)).toBeUndefined()
+    expect(naming.parseName(head)).toBe(name)
+    for (const key of others) expect(naming.parseName(key)).toBeUndefined()
   }
 })
 

@@ -5,7 +5,7 @@ import { connect as connectTo, createServer } from 'node:net'
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { expect, onTestFinished, test } from 'vitest'
-import { clientOf } from '../../../src/backends/redis/connection.ts'
+import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
@@ -18,7 +18,9 @@ const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
 
 test('no script begins with flags: servers before Redis 7.0 would grant a lock, and then not renew or release it', async () => {
   const sources: string[] = []
-  const backend = new RedisBackend(watched(clientOf(admin), ({ source }) => sources.push(source)))
+  const backend = new RedisBackend(
+    watched(adaptClient(admin), ({ source }) => sources.push(source)),
+  )
   const entry = {
     name: 'x',
     ownerToken: 'a',

@@ -306,7 +306,7 @@ test('redis: the fields of the next version stay when this version lets its entr
     await startWorker(server.url, OPTIONS, { root: next }),
   ]
   await takeOver(here, there)
-  const [place] = await admin.hvalsBuffer('holdfast:{lock:a}:places')
+  const [place] = await admin.hvalsBuffer('holdfast:{lock:a}:requests')
   expect(place!.toString('latin1')).toMatch(/colour":"red/)
 })
 

@@ -1,7 +1,8 @@
 /**
- * Tests that every guard must pass, on a value with a version, stored in each kind of store.
+ * The tests that every guard must pass. They access a versioned value in the guard's store.
  *
- * All accesses are recorded in the order in which the store carried them out. The checker of the guarded register judges them.
+ * Accesses are recorded in the order in which the store applied them, and the guarded-register
+ * checker verifies that history.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import fc from 'fast-check'
@@ -11,13 +12,13 @@ import { guardedRegister } from '../../../verify/checkers/guarded-register.ts'
 import type { Access } from '../../../verify/history.ts'
 import { historyOf } from '../../../verify/history.ts'
 
-/** The result of an accepted access, and its place in the order of all accesses. */
+/** The result of an accepted access, and its position in the order of all accesses. */
 export interface Found {
   readonly version: number
   readonly order: number
 }
 
-/** A value behind a guard. Each call is an access of its own, over the same store. */
+/** A value protected by a guard. Each call is a separate access to the same store. */
 export interface Cell {
   read(holder: Holder): Promise<Found>
   write(holder: Holder, version: number): Promise<Found>
@@ -28,7 +29,7 @@ type Kind = 'exclusive' | 'shared'
 /** Guards that share a server get different names. */
 let cells = 0
 
-/** @param open returns an unused cell that the lock `name` protects */
+/** @param open - Returns an unused cell that is protected by the lock `name`. */
 export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } = {}): void {
   const fresh = async (): Promise<Story> => {
     const name = `cell:${(cells += 1)}`
@@ -36,7 +37,7 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
   }
 
   test('lets in whom the rule lets in, and nobody else', async () => {
-    // Fences of one digit and of two, because a guard that compares text would order them wrongly.
+    // Mix one-digit and two-digit tokens, which a string comparison would order incorrectly.
     const visits = fc.array(
       fc.record({ fencingToken: fc.integer({ min: 7, max: 12 }), shared: fc.boolean() }),
       {
@@ -50,7 +51,7 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
         const accepted: { fencingToken: number; mode: Kind }[] = []
         for (const { fencingToken, shared } of list) {
           const mode = shared ? 'shared' : 'exclusive'
-          const may = bySentence(accepted, fencingToken, mode)
+          const may = isAcceptedByRule(accepted, fencingToken, mode)
           expect(await story.read(story.holder(fencingToken, mode)), JSON.stringify(list)).toBe(may)
           if (may) accepted.push({ fencingToken, mode })
         }
@@ -67,7 +68,7 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
     expect(await story.write(story.holder(fencingToken))).toBe(false)
     expect(story.refusals.at(-1)).toMatchObject({
       fencingToken: BigInt(fencingToken),
-      newest: BigInt(fencingToken + 1),
+      latestToken: BigInt(fencingToken + 1),
     })
   })
 
@@ -86,7 +87,7 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
         code: 'STALE_FENCING_TOKEN',
         lockName: story.name,
         fencingToken: 1n,
-        newest: 2n,
+        latestToken: 2n,
       })
     }
     expect((await story.cell.read(b)).version).toBe(1)
@@ -133,8 +134,8 @@ export function everyGuard(open: (name: string) => Promise<Cell>, { runs = 40 } 
   })
 }
 
-/** The rule of the design, computed from all accepted accesses, without any stored state. */
-function bySentence(
+/** The reference for the token rule, computed from all accepted accesses without stored state. */
+function isAcceptedByRule(
   accepted: readonly { fencingToken: number; mode: Kind }[],
   fencingToken: number,
   mode: Kind,
@@ -182,7 +183,10 @@ class Story {
     return guardedRegister(historyOf(accesses), new Set([this.name])).map(({ text }) => text)
   }
 
-  /** Only accepted accesses have a place in the order of the store. `everyGuard` checks refusals one by one. */
+  /**
+   * Records an access. Only accepted ones have a position in the store's order; `everyGuard` checks
+   * rejections individually.
+   */
   async #try(
     holder: Holder,
     does: Access['does'],
