@@ -47,7 +47,7 @@ test('a queue of which a part is gone counts as gone', async () => {
   const waiter = locks.acquire('x', { ttl: '3s' })
   await expect.poll(async () => (await locks.inspect('x'))?.waiters.length).toBe(1)
   await admin.del('holdfast:{lock:x}:order')
-  expect(await lossOf(lease)).toBe('gone')
+  expect(await lossOf(lease)).toBe('not-found')
   expect((await waiter).fencingToken).toBeGreaterThan(lease.fencingToken)
 })
 
@@ -313,7 +313,7 @@ test('a user who may not use the database of the address is told so, and holds i
   // The client was refused before the test could add a listener.
   await client.ping()
   const refused = {
-    DENIED: [`${url}/3`, client],
+    PERMISSION_DENIED: [`${url}/3`, client],
     INVALID_CONFIG: [`redis://127.0.0.1:${server.port}/99`],
   }
   for (const [code, targets] of Object.entries(refused))
