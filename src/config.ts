@@ -1,4 +1,4 @@
-/** What `connect` can be told, and the locks that it makes of a backend. */
+/** Validates the options of `connect`, and creates a client for a backend. */
 import type { Backend } from './contract.ts'
 import type { Duration } from './util/duration.ts'
 import { parseDuration } from './util/duration.ts'
@@ -45,7 +45,7 @@ export interface ConnectOptions {
   readonly replicas?: number
 }
 
-/** Some of `SessionOptions`. */
+/** Overrides the internal timeouts of a client, for tests and simulations. */
 export interface Limits {
   readonly requestTimeoutMs?: number | undefined
   readonly waiterTtlMs?: number | undefined
@@ -55,19 +55,20 @@ export interface Limits {
 }
 
 export const REQUEST_TIMEOUT_MS = 5000
-/** An outage that is shorter changes no order. */
-const WAIT_TTL_MS = 120_000
-const TURN_MS = 6000
-const TTL_MS = 30_000
-const TELL_AFTER_MS = 5000
-const TELL_EVERY_MS = 60_000
+/** Waiters keep their FIFO order through an outage that is shorter than this. */
+const WAITER_TTL_MS = 120_000
+const CLAIM_TIMEOUT_MS = 6000
+const DEFAULT_TTL_MS = 30_000
+const SLOW_ACQUIRE_AFTER_MS = 5000
+const SLOW_ACQUIRE_INTERVAL_MS = 60_000
 /**
- * How long a lease and a waiter's place last on one machine. There, a process that does not renew is alive but busy, and some tools block
- * their event loop for up to two minutes. It still renews as often as for the usual ttl.
+ * The TTL of holders and waiters with a local backend. There, a process that misses renewals is
+ * alive but busy, and some tools block their event loop for up to two minutes. The renewal interval
+ * is still derived from the default TTL.
  */
 const LOCAL_TTL_MS = 600_000
 
-const KNOWN = new Set([
+const CONNECT_OPTION_NAMES = new Set([
   'prefix',
   'ttl',
   'wait',
@@ -79,39 +80,43 @@ const KNOWN = new Set([
   'replicas',
 ])
 
-/** @param isUnnamed the user has named no server */
-export function locksOn(
+/**
+ * Creates the client for a backend.
+ *
+ * @param isDefaultTarget - Whether the local backend is in use only because no URL was configured.
+ */
+export function createLocks(
   backend: Backend,
   options: ConnectOptions,
   limits: Limits = {},
-  isUnnamed = false,
+  isDefaultTarget = false,
 ): Locks {
   const { prefix = '', wait, margin, label, runtime = realRuntime } = options
   const {
     requestTimeoutMs = REQUEST_TIMEOUT_MS,
-    tellAfterMs = TELL_AFTER_MS,
-    tellEveryMs = TELL_EVERY_MS,
+    tellAfterMs = SLOW_ACQUIRE_AFTER_MS,
+    tellEveryMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
   const { grace = '5s', handleSignals = false } = options
   const { isLocal = false } = backend
   const {
-    waiterTtlMs = isLocal ? LOCAL_TTL_MS : WAIT_TTL_MS,
-    claimTimeoutMs = Math.min(TURN_MS, waiterTtlMs),
+    waiterTtlMs = isLocal ? LOCAL_TTL_MS : WAITER_TTL_MS,
+    claimTimeoutMs = Math.min(CLAIM_TIMEOUT_MS, waiterTtlMs),
   } = limits
-  const usual = isLocal
-    ? { ttlMs: LOCAL_TTL_MS, paceMs: TTL_MS }
-    : { ttlMs: TTL_MS, paceMs: undefined }
+  const defaultTtls = isLocal
+    ? { ttlMs: LOCAL_TTL_MS, renewalTtlMs: DEFAULT_TTL_MS }
+    : { ttlMs: DEFAULT_TTL_MS, renewalTtlMs: undefined }
   const defaults = {
     prefix,
     ...(options.ttl === undefined
-      ? usual
-      : { ttlMs: finite(options.ttl, 'ttl'), paceMs: undefined }),
+      ? defaultTtls
+      : { ttlMs: finite(options.ttl, 'ttl'), renewalTtlMs: undefined }),
     waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
     marginMs: margin === undefined ? undefined : finite(margin, 'margin'),
     label,
   }
   checkTtl(defaults.ttlMs, defaults.marginMs)
-  const session = new Session(backend, runtime, {
+  const context = new Session(backend, runtime, {
     requestTimeoutMs,
     waiterTtlMs,
     claimTimeoutMs,
@@ -119,17 +124,19 @@ export function locksOn(
     tellAfterMs,
     tellEveryMs,
   })
-  if (handleSignals) session.afterClose(closeOnSignal(session))
-  return new Locks({ session, defaults }, isUnnamed)
+  if (handleSignals) context.afterClose(closeOnSignal(context))
+  return new Locks({ context, defaults }, isDefaultTarget)
 }
 
-export function checkOptions(options: ConnectOptions): void {
-  checkKnown(options, KNOWN)
+export function checkConnectOptions(options: ConnectOptions): void {
+  checkKnown(options, CONNECT_OPTION_NAMES)
   const { prefix, label, runtime, handleSignals = false } = options
   if (prefix !== undefined && prefix !== '') checkName(prefix, 'prefix')
   checkText(label, 'label')
   if (typeof handleSignals !== 'boolean')
     throw new ArgumentTypeError(`handleSignals is ${describe(handleSignals)}; pass true or false`)
   if (runtime !== undefined && typeof (runtime as Partial<Runtime> | null)?.after !== 'function')
-    throw new ArgumentTypeError(`runtime is ${describe(runtime)}; pass one of simulatedTime()`)
+    throw new ArgumentTypeError(
+      `runtime is ${describe(runtime)}; pass a runtime from simulatedTime()`,
+    )
 }

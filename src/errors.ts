@@ -1,10 +1,10 @@
 /**
- * The errors. Each has a class and a stable `code`. Expected outcomes are values and not errors: `tryAcquire` returns `undefined`,
- * `release` returns `'gone'`. Tell errors apart by `code`, or by `instanceof`.
+ * The error classes. Each has a stable `code`. Expected outcomes are values instead: `tryAcquire`
+ * returns `undefined` for a busy lock, and `release` reports a lost lease in its result.
  */
 import { recognize } from './util/brand-errors.ts'
 import { describeExpiry, seconds } from './util/format.ts'
-import { jsonOf } from './util/json.ts'
+import { toJsonRecord } from './util/json.ts'
 
 /** All errors of holdfast have a `code`. Most also have the `lock` that they are about. */
 export class HoldfastError extends Error {
@@ -15,18 +15,18 @@ export class HoldfastError extends Error {
 
   constructor(
     code: string,
-    lock: string | undefined,
+    lockName: string | undefined,
     message: string,
     options?: { cause?: unknown },
   ) {
     super(message, options)
     this.code = code
-    this.lockName = lock
+    this.lockName = lockName
   }
 
   /** The properties of the error. As with any error, message and stack are left out. Fences become text. */
   toJSON(): object {
-    return jsonOf(this)
+    return toJsonRecord(this)
   }
 }
 
@@ -36,8 +36,12 @@ export class LockHeldError extends HoldfastError {
   /** Describes the holder, if it is known. */
   readonly holder: string | undefined
 
-  constructor(lock: string, holder: string | undefined, advice = 'To wait for it, set wait.') {
-    super('LOCK_HELD', lock, `"${lock}" is held${by(holder)}. ${advice}`)
+  constructor(lockName: string, holder: string | undefined, advice = 'To wait for it, set wait.') {
+    super(
+      'LOCK_HELD',
+      lockName,
+      `"${lockName}" is held by ${holder ?? 'another client'}. ${advice}`,
+    )
     this.holder = holder
   }
 }
@@ -52,19 +56,19 @@ export class WaitTimeoutError extends HoldfastError {
   readonly holder: string | undefined
 
   constructor(
-    lock: string,
+    lockName: string,
     waitedMs: number,
     ahead?: number,
     holder?: string,
     expiresInMs?: number,
   ) {
     const expiry = expiresInMs === undefined ? '' : ` ${describeExpiry(seconds(expiresInMs))}`
-    const place = ahead === undefined ? '' : ` with ${ahead} ahead`
+    const position = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     super(
       'WAIT_TIMEOUT',
-      lock,
-      `"${lock}" was not granted within ${seconds(waitedMs)}${place}${held}.${expiry} Try again, or set a longer wait.`,
+      lockName,
+      `"${lockName}" was not granted within ${seconds(waitedMs)}${position}${held}.${expiry} Try again, or set a longer wait.`,
     )
     this.waitedMs = waitedMs
     this.ahead = ahead
@@ -76,11 +80,11 @@ export class WaitTimeoutError extends HoldfastError {
 export class ForceReleasedError extends HoldfastError {
   override readonly name = 'ForceReleasedError'
 
-  constructor(lock: string) {
+  constructor(lockName: string) {
     super(
       'FORCE_RELEASED',
-      lock,
-      `an operator has removed this waiter from the queue for "${lock}". Ask again only if that was a mistake.`,
+      lockName,
+      `an operator has removed this waiter from the queue for "${lockName}". Retry only if that was a mistake.`,
     )
   }
 }
@@ -107,7 +111,7 @@ export class LeaseLostError extends HoldfastError {
   readonly fencingToken: bigint
 
   constructor(
-    lock: string,
+    lockName: string,
     reason: LossReason,
     fencingToken: bigint,
     detail: string,
@@ -116,8 +120,8 @@ export class LeaseLostError extends HoldfastError {
     const advice =
       reason === 'released'
         ? 'Acquire it again.'
-        : `Work done since then is not protected; check it with fence ${fencingToken}.`
-    super('LEASE_LOST', lock, `the lease on "${lock}" ${detail} ${advice}`, options)
+        : `Writes made after the loss may have overlapped with another holder. This lease's fencing token was ${fencingToken}.`
+    super('LEASE_LOST', lockName, `the lease on "${lockName}" ${detail} ${advice}`, options)
     this.reason = reason
     this.fencingToken = fencingToken
   }
@@ -131,15 +135,20 @@ export class StaleFencingTokenError extends HoldfastError {
   /** The newest fence that the resource has seen. */
   readonly latestToken: bigint
 
-  constructor(lock: string, fencingToken: bigint, newest: bigint, options?: { cause?: unknown }) {
+  constructor(
+    lockName: string,
+    fencingToken: bigint,
+    latestToken: bigint,
+    options?: { cause?: unknown },
+  ) {
     super(
       'STALE_FENCING_TOKEN',
-      lock,
-      `fence ${fencingToken} of "${lock}" was refused: the resource has already seen fence ${newest}. Stop: somebody else has, or had, the lock.`,
+      lockName,
+      `fencing token ${fencingToken} of "${lockName}" was rejected: the resource has already seen token ${latestToken}. Stop, because another client has acquired the lock since.`,
       options,
     )
     this.fencingToken = fencingToken
-    this.latestToken = newest
+    this.latestToken = latestToken
   }
 }
 
@@ -147,11 +156,11 @@ export class StaleFencingTokenError extends HoldfastError {
 export class CapacityMismatchError extends HoldfastError {
   override readonly name = 'CapacityMismatchError'
 
-  constructor(lock: string, permits: number, inUse: number) {
+  constructor(lockName: string, permits: number, actualPermits: number) {
     super(
       'CAPACITY_MISMATCH',
-      lock,
-      `"${lock}" is in use with ${inUse} permits, not ${permits}; everybody must use the same number.`,
+      lockName,
+      `"${lockName}" is in use with ${actualPermits} permits, not ${permits}; all clients must use the same number.`,
     )
   }
 }
@@ -160,8 +169,8 @@ export class CapacityMismatchError extends HoldfastError {
 export class UnavailableError extends HoldfastError {
   override readonly name = 'UnavailableError'
 
-  constructor(lock: string | undefined, what: string, options?: { cause?: unknown }) {
-    super('UNAVAILABLE', lock, what, options)
+  constructor(lockName: string | undefined, message: string, options?: { cause?: unknown }) {
+    super('UNAVAILABLE', lockName, message, options)
   }
 }
 
@@ -169,16 +178,16 @@ export class UnavailableError extends HoldfastError {
 export class ClosedError extends HoldfastError {
   override readonly name = 'ClosedError'
 
-  constructor(lock?: string) {
-    super('CLOSED', lock, 'close() was called. Stop, or call connect() again.')
+  constructor(lockName?: string) {
+    super('CLOSED', lockName, 'close() was called. Stop, or call connect() again.')
   }
 }
 
 /**
- * Properties of an error that repeat what was sent. Clients add them (ioredis, mysql2, PGlite, postgres.js), and so do servers (PostgreSQL,
- * MongoDB). They contain owner tokens, and anyone who has one can release the lock.
+ * Error properties that echo the command, added by drivers (ioredis, mysql2, PGlite, postgres.js)
+ * or servers (PostgreSQL, MongoDB). They contain owner tokens, which suffice to release a lock.
  */
-const SENT = [
+const SENSITIVE_ERROR_FIELDS = [
   'command',
   'sql',
   'query',
@@ -202,7 +211,7 @@ export class BackendError extends Error {
     super(message, options)
     this.code = code
     const cause: object = Object(options?.cause)
-    for (const key of SENT) Reflect.deleteProperty(cause, key)
+    for (const key of SENSITIVE_ERROR_FIELDS) Reflect.deleteProperty(cause, key)
   }
 }
 
@@ -236,10 +245,6 @@ export class ArgumentTypeError extends TypeError {
 export class ArgumentRangeError extends RangeError {
   override readonly name = 'ArgumentRangeError'
   readonly code = 'INVALID_ARGUMENT'
-}
-
-function by(holder: string | undefined): string {
-  return holder === undefined ? ' by somebody else' : ` by ${holder}`
 }
 
 recognize({

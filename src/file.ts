@@ -1,21 +1,11 @@
-/**
- * holdfast without its servers, for a tool that is built into one file: less than half of the size.
- *
- * @example
- * ```ts
- * import { connect } from 'holdfast/file'
- *
- * const locks = connect('file:~/.my-tool/locks')
- * await locks.run('settings', { wait: '1m' }, () => save(settings))
- * ```
- */
+/** holdfast with only the `file:` backend. In a bundled tool, it is less than half the size. */
 import { inFiles } from './backends/file/index.ts'
 import { parseFileUrl } from './backends/file/url.ts'
 import type { Locks } from './locks.ts'
 import { ArgumentTypeError } from './errors.ts'
 import { describe } from './util/format.ts'
 import type { ConnectOptions } from './config.ts'
-import { checkOptions, locksOn } from './config.ts'
+import { checkConnectOptions, createLocks } from './config.ts'
 
 export * from './errors.ts'
 
@@ -25,6 +15,6 @@ export function connect(url: string, options: Omit<ConnectOptions, 'replicas'> =
     throw new ArgumentTypeError(
       `holdfast/file got ${describe(url)}; pass a file: URL, or import connect from 'holdfast'`,
     )
-  checkOptions(options)
-  return locksOn(inFiles(parseFileUrl(url.trim())), options)
+  checkConnectOptions(options)
+  return createLocks(inFiles(parseFileUrl(url.trim())), options)
 }

@@ -1,8 +1,5 @@
 /**
- * holdfast: locks that hold across processes and machines.
- *
- * Start with `connect`. A *lease* is the right to hold a *name* for a while. Its *fence* grows with every grant, so that a resource can
- * refuse an old holder.
+ * holdfast: distributed locks with leases, FIFO ordering and fencing tokens. Start with `connect`.
  */
 export { connect } from './connect.ts'
 export type { ConnectOptions } from './config.ts'

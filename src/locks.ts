@@ -1,37 +1,37 @@
-/** The object that `connect` returns. It has a method for each primitive. */
+/** The client that `connect` returns, with a method for each primitive. */
 import type { Diagnostic, QueueSnapshot } from './contract.ts'
-import { ask } from './admin/request-release.ts'
-import { layersHere } from './primitives/lock-context.ts'
+import { requestRelease } from './admin/request-release.ts'
+import { getEnclosingLocksOfClient } from './primitives/lock-context.ts'
 import type { Duration } from './util/duration.ts'
 import { warn } from './util/warnings.ts'
-import { evict, evictions } from './admin/force-release.ts'
+import { forceRelease, listForceReleases } from './admin/force-release.ts'
 import type { BaseLease, Lease } from './core/lease.ts'
 import type { Participant } from './admin/inspect.ts'
-import { WAITERS_MAX, inspected, look } from './admin/inspect.ts'
+import { MAX_LISTED_WAITERS, toParticipant, inspectQueue } from './admin/inspect.ts'
 import type { AcquireOptions, QueueKind } from './core/options.ts'
-import { QUEUE_KINDS, queueName } from './core/options.ts'
+import { QUEUE_KINDS, formatQueueName } from './core/options.ts'
 import { checkKnown, checkName, finite, positive } from './util/validate.ts'
 import type { Session } from './core/client-context.ts'
 import type { OwnerInfo } from './core/owner-info.ts'
 import type { Election } from './primitives/election.ts'
 import { elect, election } from './primitives/election.ts'
-import type { Lockable, Scope, TryOptions } from './primitives/lockable.ts'
+import type { Lockable, LockScope, TryOptions } from './primitives/lockable.ts'
 import type { ReadWriteLock } from './primitives/mutex.ts'
-import { lockOf, readWriteLock } from './primitives/mutex.ts'
+import { createLock, readWriteLock } from './primitives/mutex.ts'
 import type { OnceOptions, OnceResult } from './primitives/once.ts'
 import { once } from './primitives/once.ts'
 import type { Semaphore } from './primitives/semaphore.ts'
 import { semaphore } from './primitives/semaphore.ts'
 import type { MultiLease } from './primitives/multi-lock.ts'
-import { several } from './primitives/multi-lock.ts'
+import { createMultiLock } from './primitives/multi-lock.ts'
 import { wrap } from './primitives/wrap.ts'
 import { ArgumentTypeError } from './errors.ts'
 import { describe } from './util/format.ts'
 
-/** One name, or several that are held together. */
-type Names = string | readonly string[]
+/** One lock name, or several that are acquired together. */
+type LockNames = string | readonly string[]
 
-/** The arguments of `run` after the name. The overloads say which kind of lease the function takes. */
+/** The arguments of `run` after the name. Its overloads select the lease type `L`. */
 type RunArguments<T, L> =
   | [fn: (lease: L) => T | Promise<T>]
   | [options: AcquireOptions, fn: (lease: L) => T | Promise<T>]
@@ -41,7 +41,7 @@ interface QueueOptions {
   readonly kind?: QueueKind
 }
 
-const KNOWN = new Set(['kind'])
+const QUEUE_OPTION_NAMES = new Set(['kind'])
 
 export interface RequestReleaseOptions extends QueueOptions {
   /** Ask only the holder with this fence, which `inspect` shows. Default: all holders. */
@@ -50,7 +50,7 @@ export interface RequestReleaseOptions extends QueueOptions {
   readonly wait?: Duration
 }
 
-const KNOWN_TO_ASK = new Set(['kind', 'fencingToken', 'wait'])
+const REQUEST_RELEASE_OPTION_NAMES = new Set(['kind', 'fencingToken', 'wait'])
 
 /** The holders and the first hundred waiters of a name, in order. Show it to people, but never base a decision on it. */
 export interface LockStatus {
@@ -75,39 +75,38 @@ export interface ForceRelease {
   readonly owner: Partial<OwnerInfo>
 }
 
-/** The warning below is given once per process. */
-let warned = false
+let hasWarnedOfLocalBackend = false
 
 /**
- * Elections and scheduled jobs usually involve several machines, but the default store only covers one, or even just one container. Then
- * each replica would lead. So a user who has not named a server gets a warning.
+ * Warns once per process that the default backend covers only one host or container. Elections and
+ * scheduled jobs usually span several, and each replica would become a leader.
  */
-function warnOfOneMachine(): void {
-  if (warned) return
-  warned = true
+function warnOfLocalBackend(): void {
+  if (hasWarnedOfLocalBackend) return
+  hasWarnedOfLocalBackend = true
   warn(
     'LOCAL_BACKEND',
-    'only this machine takes part. For several machines, name a server: HOLDFAST_URL=redis://host. ' +
-      'If you only want this one, say so: HOLDFAST_URL=file:',
+    'no server is configured, so locks only cover this machine. To coordinate several machines, set HOLDFAST_URL=redis://host. ' +
+      'To silence this warning, set HOLDFAST_URL=file:',
   )
 }
 
 /** The signatures for one name stand last, because the compiler explains a mistake by the last one. */
 export class Locks implements AsyncDisposable {
-  readonly #session: Session
-  readonly #scope: Scope
-  readonly #unnamed: boolean
+  readonly #context: Session
+  readonly #scope: LockScope
+  readonly #isDefaultTarget: boolean
 
   /** Use `connect`. @param unnamed the user named no server, so this is the default store */
-  constructor(scope: Scope, unnamed = false) {
-    this.#session = scope.session
+  constructor(scope: LockScope, isDefaultTarget = false) {
+    this.#context = scope.context
     this.#scope = scope
-    this.#unnamed = unnamed
+    this.#isDefaultTarget = isDefaultTarget
   }
 
   /** The kind of backend: `memory`, `file`, … */
   get backendKind(): string {
-    return this.#session.backend.kind
+    return this.#context.backend.kind
   }
 
   /** What every name on the server begins with. */
@@ -118,7 +117,7 @@ export class Locks implements AsyncDisposable {
   /** A lock as an object, for a name that is used in many places. */
   mutex(name: string): Lockable {
     checkName(name)
-    return lockOf(this.#scope, name)
+    return createLock(this.#scope, name)
   }
 
   /** Hold `name` while `fn` runs. @see Lockable.run */
@@ -130,10 +129,10 @@ export class Locks implements AsyncDisposable {
   ): Promise<T>
   run<T>(name: string, fn: (lease: Lease) => T | Promise<T>): Promise<T>
   run<T>(name: string, options: AcquireOptions, fn: (lease: Lease) => T | Promise<T>): Promise<T>
-  async run<T>(names: Names, ...rest: RunArguments<T, never>): Promise<T> {
-    // `run(fn)`: without this, the error would be about the function.
+  async run<T>(names: LockNames, ...rest: RunArguments<T, never>): Promise<T> {
+    // For `run(fn)`, report the missing name instead of a missing function.
     if (typeof names === 'function') checkName(names)
-    return this.#lockable(names).run(
+    return this.#getLockable(names).run(
       ...(rest as [AcquireOptions, (lease: BaseLease) => T | Promise<T>]),
     )
   }
@@ -141,15 +140,15 @@ export class Locks implements AsyncDisposable {
   /** Wait for `name`, or for all of several names. @see Lockable.acquire */
   acquire(names: readonly string[], options?: AcquireOptions): Promise<MultiLease>
   acquire(name: string, options?: AcquireOptions): Promise<Lease>
-  acquire(names: Names, options?: AcquireOptions): Promise<BaseLease> {
-    return this.#lockable(names).acquire(options)
+  acquire(names: LockNames, options?: AcquireOptions): Promise<BaseLease> {
+    return this.#getLockable(names).acquire(options)
   }
 
   /** Take `name`, or all of several names, without waiting. Returns `undefined` if that is not possible. @see Lockable.tryAcquire */
   tryAcquire(names: readonly string[], options?: TryOptions): Promise<MultiLease | undefined>
   tryAcquire(name: string, options?: TryOptions): Promise<Lease | undefined>
-  tryAcquire(names: Names, options?: TryOptions): Promise<BaseLease | undefined> {
-    return this.#lockable(names).tryAcquire(options)
+  tryAcquire(names: LockNames, options?: TryOptions): Promise<BaseLease | undefined> {
+    return this.#getLockable(names).tryAcquire(options)
   }
 
   /** Many readers or one writer. */
@@ -165,7 +164,7 @@ export class Locks implements AsyncDisposable {
 
   /** An election, to stand in it or to observe it. */
   election(name: string): Election {
-    if (this.#unnamed) warnOfOneMachine()
+    if (this.#isDefaultTarget) warnOfLocalBackend()
     return election(this.#scope, name)
   }
 
@@ -181,7 +180,7 @@ export class Locks implements AsyncDisposable {
    * `HOLDFAST_URL`: without a server, each machine has its own leader.
    */
   elect(name: string, options?: AcquireOptions): AsyncIterableIterator<Lease> {
-    if (this.#unnamed) warnOfOneMachine()
+    if (this.#isDefaultTarget) warnOfLocalBackend()
     return elect(this.#scope, name, options)
   }
 
@@ -196,7 +195,7 @@ export class Locks implements AsyncDisposable {
     options: OnceOptions,
     fn: (lease: Lease) => T | Promise<T>,
   ): Promise<OnceResult<T>> {
-    if (this.#unnamed) warnOfOneMachine()
+    if (this.#isDefaultTarget) warnOfLocalBackend()
     return once(this.#scope, name, options, fn)
   }
 
@@ -220,7 +219,7 @@ export class Locks implements AsyncDisposable {
     options: OnceOptions,
     fn: (lease: Lease, ...args: A) => T | Promise<T>,
   ): (...args: A) => Promise<T | undefined> {
-    if (this.#unnamed) warnOfOneMachine()
+    if (this.#isDefaultTarget) warnOfLocalBackend()
     return wrap(this.#scope, name, options, fn)
   }
 
@@ -231,25 +230,30 @@ export class Locks implements AsyncDisposable {
    * If the lease of any function around this code was lost, you get that one, because all work under it should stop.
    */
   current(): Lease | MultiLease | undefined {
-    const around = layersHere(this.#session)
-    const layer = around.find(({ lease }) => lease.loss) ?? around[0]
-    return layer?.lease as Lease | MultiLease | undefined
+    const frames = getEnclosingLocksOfClient(this.#context)
+    const frame = frames.find(({ lease }) => lease.loss) ?? frames[0]
+    return frame?.lease as Lease | MultiLease | undefined
   }
 
   /** The holders and the waiters of `name`. `undefined`: there are none. */
   async inspect(name: string, options: QueueOptions = {}): Promise<LockStatus | undefined> {
-    const view = await look(this.#session, name, this.#queue(name, options), WAITERS_MAX)
-    return view && this.#inspection(view)
+    const snapshot = await inspectQueue(
+      this.#context,
+      name,
+      this.#resolveQueueName(name, options),
+      MAX_LISTED_WAITERS,
+    )
+    return snapshot && this.#toLockStatus(snapshot)
   }
 
   /**
    * All names that start with `start` and have a holder or a waiter, of all kinds, in any order. More are fetched as you read on, so leave the loop
    * when you have seen enough.
    */
-  list(start = ''): AsyncIterableIterator<LockStatus> {
-    if (typeof start !== 'string')
-      throw new ArgumentTypeError(`start is ${describe(start)}; pass a string`)
-    return this.#list(start)
+  list(prefix = ''): AsyncIterableIterator<LockStatus> {
+    if (typeof prefix !== 'string')
+      throw new ArgumentTypeError(`prefix is ${describe(prefix)}; pass a string`)
+    return this.#list(prefix)
   }
 
   /**
@@ -261,13 +265,13 @@ export class Locks implements AsyncDisposable {
    */
   async requestRelease(name: string, options: RequestReleaseOptions = {}): Promise<boolean> {
     checkName(name)
-    checkKnown(options, KNOWN_TO_ASK)
+    checkKnown(options, REQUEST_RELEASE_OPTION_NAMES)
     const { fencingToken, wait = '30s', ...rest } = options
     if (fencingToken !== undefined) checkFencingToken(fencingToken)
     const { label } = this.#scope.defaults
-    return ask(this.#session, {
+    return requestRelease(this.#context, {
       name,
-      queue: this.#queue(name, rest),
+      queue: this.#resolveQueueName(name, rest),
       waitMs: positive(wait, 'wait', finite),
       fencingToken,
       label,
@@ -285,16 +289,16 @@ export class Locks implements AsyncDisposable {
     fencingToken: bigint,
     options: QueueOptions = {},
   ): Promise<boolean> {
-    const queue = this.#queue(name, options)
+    const queue = this.#resolveQueueName(name, options)
     checkFencingToken(fencingToken)
-    return evict(this.#session, name, queue, fencingToken)
+    return forceRelease(this.#context, name, queue, fencingToken)
   }
 
   /** What was taken away in the last minute, by `evict`, `holdfast release` or a dashboard, and by whom. */
   async recentForceReleases(): Promise<readonly ForceRelease[]> {
-    const all = await evictions(this.#session)
-    return all.map(({ owner, fencingToken, queue }) => ({
-      ...this.#named(queue),
+    const records = await listForceReleases(this.#context)
+    return records.map(({ owner, fencingToken, queue }) => ({
+      ...this.#parseQueueName(queue),
       fencingToken: BigInt(fencingToken),
       owner,
     }))
@@ -302,7 +306,7 @@ export class Locks implements AsyncDisposable {
 
   /** Check the server, and report what its state and settings mean for the guarantees of the locks. */
   async diagnose(): Promise<readonly Diagnostic[]> {
-    return this.#session.askOnce(() => this.#session.backend.diagnose())
+    return this.#context.askOnce(() => this.#context.backend.diagnose())
   }
 
   /**
@@ -317,57 +321,63 @@ export class Locks implements AsyncDisposable {
    * rejects with `CLOSED`.
    */
   close(): Promise<void> {
-    const own = layersHere(this.#session).flatMap(({ lease }) => lease.parts)
-    return this.#session.close(own.map(({ entry }) => entry))
+    const callerLeases = getEnclosingLocksOfClient(this.#context).flatMap(
+      ({ lease }) => lease.parts,
+    )
+    return this.#context.close(callerLeases.map((lease) => lease.entry))
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.close()
   }
 
-  #lockable(names: Names): Lockable<AcquireOptions, BaseLease> {
+  #getLockable(names: LockNames): Lockable<AcquireOptions, BaseLease> {
     return (
-      Array.isArray(names) ? several(this.#scope, names) : lockOf(this.#scope, names as string)
+      Array.isArray(names)
+        ? createMultiLock(this.#scope, names)
+        : createLock(this.#scope, names as string)
     ) as Lockable<AcquireOptions, BaseLease>
   }
 
-  async *#list(start: string): AsyncGenerator<LockStatus> {
-    const prefixes = QUEUE_KINDS.map((kind) => queueName(kind, this.#scope.defaults.prefix, start))
-    const pages = this.#session.backend.list(prefixes, WAITERS_MAX)[Symbol.asyncIterator]()
+  async *#list(prefix: string): AsyncGenerator<LockStatus> {
+    const prefixes = QUEUE_KINDS.map((kind) =>
+      formatQueueName(kind, this.#scope.defaults.prefix, prefix),
+    )
+    const pages = this.#context.backend.list(prefixes, MAX_LISTED_WAITERS)[Symbol.asyncIterator]()
     for (;;) {
-      // Each page has the time limit of a request. If that runs out, nobody asks for another page.
-      const { done, value } = await this.#session.askOnce(() => pages.next())
+      // Each page has its own request timeout. After a timeout, no further page is fetched.
+      const { done, value } = await this.#context.askOnce(() => pages.next())
       if (done) return
-      for (const view of value) yield this.#inspection(view)
+      for (const snapshot of value) yield this.#toLockStatus(snapshot)
     }
   }
 
-  /** The queue of `name` that the options ask for. */
-  #queue(name: string, options: QueueOptions): string {
+  /** Validates the arguments, and returns the backend's name for the queue. */
+  #resolveQueueName(name: string, options: QueueOptions): string {
     checkName(name)
-    checkKnown(options, KNOWN)
+    checkKnown(options, QUEUE_OPTION_NAMES)
     const { kind = 'lock' } = options
     if (!QUEUE_KINDS.includes(kind))
       throw new ArgumentTypeError(
         `unknown kind ${describe(kind)}; there are ${QUEUE_KINDS.join(', ')}`,
       )
-    return queueName(kind, this.#scope.defaults.prefix, name)
+    return formatQueueName(kind, this.#scope.defaults.prefix, name)
   }
 
-  #named(queue: string): { readonly name: string; readonly kind: QueueKind } {
+  #parseQueueName(queue: string): { readonly name: string; readonly kind: QueueKind } {
     const colon = queue.indexOf(':')
     const name = queue.slice(colon + 1 + this.#scope.defaults.prefix.length)
     return { name, kind: queue.slice(0, colon) as QueueKind }
   }
 
-  #inspection(view: QueueSnapshot): LockStatus {
+  #toLockStatus(snapshot: QueueSnapshot): LockStatus {
     return {
-      ...this.#named(view.name),
-      capacity: view.capacity,
-      holders: view.holders.map((entry) => inspected(entry, view.capacity)),
-      waiters: view.waiters.map((entry) => inspected(entry, view.capacity)),
-      waiterCount: view.waiters.length + (view.omittedWaiters ?? 0),
-      ...(view.error === undefined ? {} : { error: view.error }),
+      ...this.#parseQueueName(snapshot.name),
+      capacity: snapshot.capacity,
+      holders: snapshot.holders.map((request) => toParticipant(request, snapshot.capacity)),
+      waiters: snapshot.waiters.map((request) => toParticipant(request, snapshot.capacity)),
+      waiterCount: snapshot.waiters.length + (snapshot.omittedWaiters ?? 0),
+      ...(snapshot.error === undefined ? {} : { error: snapshot.error }),
     }
   }
 }
@@ -375,6 +385,6 @@ export class Locks implements AsyncDisposable {
 function checkFencingToken(fencingToken: unknown): void {
   if (typeof fencingToken !== 'bigint')
     throw new ArgumentTypeError(
-      `fence is ${describe(fencingToken)}; pass a bigint, as inspect shows it`,
+      `fencingToken is ${describe(fencingToken)}; pass a bigint, as returned by inspect()`,
     )
 }

@@ -1,55 +1,58 @@
 /**
- * Takes a lock away from its holder, and leaves a note that says who did it. The notes are entries in their own queue, so backends need
- * no command for this.
+ * Force-releases a request, and records who did it. The audit records are retained requests in a
+ * dedicated queue, so backends need no extra command for them.
  */
 import { MAX_CAPACITY } from '../contract.ts'
-import { look } from './inspect.ts'
+import { inspectQueue } from './inspect.ts'
 import type { Session } from '../core/client-context.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 import { decodeWho } from '../core/owner-info.ts'
 
-const NOTES = 'evicted:'
-const NOTE_MS = 60_000
+const AUDIT_QUEUE = 'force-release:'
+const AUDIT_RETENTION_MS = 60_000
 
-/** @returns whether the queue had an entry with this fence */
-export function evict(
-  session: Session,
+/** Removes the request with this fencing token, and returns whether it existed. */
+export function forceRelease(
+  context: Session,
   name: string,
   queue: string,
   fencingToken: bigint,
 ): Promise<boolean> {
-  const { batcher, runtime } = session
-  const claim = { name: NOTES, ownerToken: runtime.token() }
-  const place = {
+  const { dispatcher, runtime } = context
+  const ref = { name: AUDIT_QUEUE, ownerToken: runtime.token() }
+  const sharedRequest = {
     weight: 1,
     capacity: MAX_CAPACITY,
     blocking: false,
-    ttlMs: NOTE_MS,
-    waiterTtlMs: NOTE_MS,
+    ttlMs: AUDIT_RETENTION_MS,
+    waiterTtlMs: AUDIT_RETENTION_MS,
   }
-  const metadata = session.info(
-    { label: undefined, ttlMs: NOTE_MS, paceMs: undefined },
-    { evicts: `${fencingToken} ${queue}` },
+  const metadata = context.info(
+    { label: undefined, ttlMs: AUDIT_RETENTION_MS, renewalTtlMs: undefined },
+    { forceReleaseTarget: `${fencingToken} ${queue}` },
   )
-  // All three are sent together, the note first. The lock is taken away even if the note fails, or has to wait for a replica that is down.
-  session
-    .ask(name, () => batcher.ask({ op: 'acquire', request: { ...claim, ...place, metadata } }))
+  // The three commands are sent in one batch, the audit record first. The force release proceeds
+  // even if the record fails, or waits for an unavailable replica.
+  context
+    .ask(name, () =>
+      dispatcher.ask({ op: 'acquire', request: { ...ref, ...sharedRequest, metadata } }),
+    )
     .catch(() => {})
-  // Without an owner, it stays when this process ends.
-  void session.leave({ op: 'release', ref: claim, retainMs: NOTE_MS }, NOTE_MS)
-  return session.ask(name, () =>
-    batcher.ask({ op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) }),
+  // Retain the record, so that it outlives this process.
+  void context.leave({ op: 'release', ref, retainMs: AUDIT_RETENTION_MS }, AUDIT_RETENTION_MS)
+  return context.ask(name, () =>
+    dispatcher.ask({ op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) }),
   )
 }
 
-/** Who has taken something away in the last minute, with the fence and the queue of the entry. */
-export async function evictions(
-  session: Session,
+/** Returns the audit records of the force releases in the last minute. */
+export async function listForceReleases(
+  context: Session,
 ): Promise<{ owner: Partial<OwnerInfo>; fencingToken: string; queue: string }[]> {
-  const view = await look(session, NOTES, NOTES)
-  return (view?.holders ?? []).map(({ metadata }) => {
-    const { evicts, ...owner } = decodeWho(metadata)
-    const [, fencingToken = '', queue = ''] = /^(\d+) (.*)$/.exec(String(evicts)) ?? []
+  const snapshot = await inspectQueue(context, AUDIT_QUEUE, AUDIT_QUEUE)
+  return (snapshot?.holders ?? []).map(({ metadata }) => {
+    const { forceReleaseTarget, ...owner } = decodeWho(metadata)
+    const [, fencingToken = '', queue = ''] = /^(\d+) (.*)$/.exec(String(forceReleaseTarget)) ?? []
     return { owner, fencingToken, queue }
   })
 }

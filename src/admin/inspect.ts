@@ -1,17 +1,16 @@
-/** Reads one queue, for people and for observers: once, or again and again. */
+/** Reads the state of one queue, once or by polling. */
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { ClosedError } from '../errors.ts'
-import { jsonable } from '../util/json.ts'
+import { withToJson } from '../util/json.ts'
 import type { Session } from '../core/client-context.ts'
 import { isFinal } from '../core/client-context.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
-import { decodeWho, earlierMs } from '../core/owner-info.ts'
+import { decodeWho, toSafeMs } from '../core/owner-info.ts'
 
-/** An observer looks this often. */
-const OBSERVE_MS = 1000
+const POLL_INTERVAL_MS = 1000
 
-/** How many waiters of a queue people see. */
-export const WAITERS_MAX = 100
+/** The maximum number of waiters per queue that `inspect` and `list` return. */
+export const MAX_LISTED_WAITERS = 100
 
 /** A holder or a waiter, for people to read. Durations are in milliseconds. */
 export interface Participant {
@@ -30,76 +29,80 @@ export interface Participant {
   readonly retained: boolean
 }
 
-export function inspected(entry: RequestSnapshot, capacity: number): Participant {
-  const owner = decodeWho(entry.metadata)
-  return jsonable({
-    fencingToken: BigInt(entry.fencingToken),
+export function toParticipant(request: RequestSnapshot, capacity: number): Participant {
+  const owner = decodeWho(request.metadata)
+  return withToJson({
+    fencingToken: BigInt(request.fencingToken),
     owner,
-    weight: entry.weight,
-    exclusive: entry.weight === capacity,
-    ageMs: entry.ageMs + earlierMs(owner.waitedMs),
-    heldMs: entry.heldMs,
-    remainingMs: entry.remainingMs,
-    retained: entry.retained,
+    weight: request.weight,
+    exclusive: request.weight === capacity,
+    ageMs: request.ageMs + toSafeMs(owner.waitedMs),
+    heldMs: request.heldMs,
+    remainingMs: request.remainingMs,
+    retained: request.retained,
   })
 }
 
 /**
- * The queue of `name` as it stands; `undefined` when nobody is in it.
+ * Returns a snapshot of a queue, or `undefined` if it is empty.
  *
- * @param waiters how many of them to show. Programs only need the holders, and thousands may be waiting
+ * @param maxWaiters - Defaults to 0, because most callers only need the holders, and a queue may
+ *   have thousands of waiters.
  */
-export async function look(
-  session: Session,
+export async function inspectQueue(
+  context: Session,
   name: string,
   queue: string,
-  waiters: number = 0,
+  maxWaiters: number = 0,
 ): Promise<QueueSnapshot | undefined> {
   return (
-    (await session.ask(name, () =>
-      session.batcher.ask({ op: 'inspect', name: queue, maxWaiters: waiters }),
+    (await context.ask(name, () =>
+      context.dispatcher.ask({ op: 'inspect', name: queue, maxWaiters }),
     )) ?? undefined
   )
 }
 
 /**
- * Yield the holders of a queue once a second, until `signal` aborts or the locks are closed. After the first answer, the loop goes on while the
- * server is down.
+ * Polls the holders of a queue once a second, until `signal` aborts or the client is closed. After
+ * the first reply, transient errors are ignored.
  */
 export async function* observe(
-  session: Session,
+  context: Session,
   name: string,
   queue: string,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<QueueSnapshot | undefined> {
-  if (session.closed) throw new ClosedError(name)
-  let isAnswered = false
-  const unlessAway = (error: unknown): undefined => {
-    if (!isAnswered || isFinal(error, true)) throw error
+  if (context.closed) throw new ClosedError(name)
+  let hasReplied = false
+  const ignoreTransientError = (error: unknown): undefined => {
+    if (!hasReplied || isFinal(error, true)) throw error
   }
-  const isOver = (): boolean => signal?.aborted === true || session.closed
-  /** Ends what the loop awaits. */
-  let end = (): void => {}
-  const stop = (): void => end()
-  const member = { closeDown: stop }
+  const isStopped = (): boolean => signal?.aborted === true || context.closed
+  /** Interrupts the poll or sleep that the loop is awaiting. */
+  let interrupt = (): void => {}
+  const stop = (): void => interrupt()
+  const resource = { closeDown: stop }
   try {
-    session.addMember(member)
+    context.addMember(resource)
     signal?.addEventListener('abort', stop)
-    while (!isOver()) {
-      const answer = look(session, name, queue).then((view) => ({ view }), unlessAway)
-      const seen = await new Promise<Awaited<typeof answer>>((resolve, reject) => {
-        end = () => resolve(undefined)
-        answer.then(resolve, reject)
+    while (!isStopped()) {
+      const poll = inspectQueue(context, name, queue).then(
+        (snapshot) => ({ snapshot }),
+        ignoreTransientError,
+      )
+      const reply = await new Promise<Awaited<typeof poll>>((resolve, reject) => {
+        interrupt = () => resolve(undefined)
+        poll.then(resolve, reject)
       })
-      if (isOver()) return
-      if (seen) {
-        isAnswered = true
-        yield seen.view
+      if (isStopped()) return
+      if (reply) {
+        hasReplied = true
+        yield reply.snapshot
       }
-      if (!isOver()) await session.pause(OBSERVE_MS, (early) => (end = early))
+      if (!isStopped()) await context.pause(POLL_INTERVAL_MS, (wake) => (interrupt = wake))
     }
   } finally {
-    session.removeMember(member)
+    context.removeMember(resource)
     signal?.removeEventListener('abort', stop)
   }
 }

@@ -1,80 +1,95 @@
 /**
- * Asks the holders of a name to release it. They decide themselves, and may finish their work first.
+ * Cooperative release: asks the holders of a lock to release it when their work allows.
  *
- * Each queue has a second queue, for these requests. A request lists the fences that it is for, so later holders ignore it. A holder that
- * listens looks at the second queue. So backends need no command for this.
+ * Release requests are stored in a companion queue, which holders with a listener poll, so backends
+ * need no extra command. Each one lists the fencing tokens that it targets, so that later holders
+ * ignore it.
  */
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
-import { look, observe } from './inspect.ts'
+import { inspectQueue, observe } from './inspect.ts'
 import type { Session } from '../core/client-context.ts'
 import { CHECK_MS } from '../core/client-context.ts'
 import { decodeWho, whoText } from '../core/owner-info.ts'
 
-export const queueOfAsks = (queue: string): string => `ask:${queue}`
+export const getReleaseRequestQueue = (queue: string): string => `release-request:${queue}`
 
-/** The requests in this queue to release the entry with this fence: the fence of each, and the process that asks, if it is known. */
-export function asksFor(
-  view: QueueSnapshot | null,
+/**
+ * Returns the release requests that target a holder. Each is identified by its own fencing token,
+ * and comes with a description of the requester, if known.
+ */
+export function findReleaseRequests(
+  snapshot: QueueSnapshot | null,
   fencingToken: number,
-): (readonly [ask: number, by: string | undefined])[] {
-  return (view?.holders ?? []).flatMap((ask) => {
-    const { asks, ...owner } = decodeWho(ask.metadata)
-    return String(asks).split(' ').includes(String(fencingToken))
-      ? [[ask.fencingToken, whoText(owner)]]
+): (readonly [requestId: number, requester: string | undefined])[] {
+  return (snapshot?.holders ?? []).flatMap((request) => {
+    const { releaseTargets, ...owner } = decodeWho(request.metadata)
+    return String(releaseTargets).split(' ').includes(String(fencingToken))
+      ? [[request.fencingToken, whoText(owner)]]
       : []
   })
 }
 
-export interface Ask {
+export interface ReleaseRequest {
   readonly name: string
   readonly queue: string
-  /** How long to wait for the releases. */
+  /** The maximum time to wait for the holders to release. */
   readonly waitMs: number
-  /** Only the holder with this fence is asked; `undefined`: all holders. */
+  /** Targets only the holder with this fencing token. If not set, all holders are targeted. */
   readonly fencingToken: bigint | undefined
   readonly label: string | undefined
 }
 
 /**
- * Ask the holders, and wait for their releases.
+ * Publishes a release request, and waits for the targeted holders to release.
  *
- * @returns whether they have all let others in. `false`: one did not release in time, its job is done and not due yet, or no holder has
- *   the given fence
+ * @returns `false` if a holder did not release in time or is retained, or if no holder has the
+ *   given fencing token.
  */
-export async function ask(
-  session: Session,
-  { name, queue, waitMs, fencingToken, label }: Ask,
+export async function requestRelease(
+  context: Session,
+  { name, queue, waitMs, fencingToken, label }: ReleaseRequest,
 ): Promise<boolean> {
-  const isAsked = (each: RequestSnapshot): boolean =>
-    fencingToken === undefined || BigInt(each.fencingToken) === fencingToken
+  const isTargeted = (holder: RequestSnapshot): boolean =>
+    fencingToken === undefined || BigInt(holder.fencingToken) === fencingToken
   const fencingTokens =
-    (await look(session, name, queue))?.holders.filter(isAsked).map((each) => each.fencingToken) ??
-    []
+    (await inspectQueue(context, name, queue))?.holders
+      .filter(isTargeted)
+      .map((holder) => holder.fencingToken) ?? []
   if (fencingTokens.length === 0) return fencingToken === undefined
-  const { batcher, options, patience, runtime } = session
+  const { dispatcher, options, timeouts, runtime } = context
   const ttlMs = waitMs + options.requestTimeoutMs
-  const claim = { name: queueOfAsks(queue), ownerToken: runtime.token() }
-  // The requests are shared holders, so they do not wait for each other.
-  const place = { weight: 1, capacity: MAX_CAPACITY, blocking: false, ttlMs, waiterTtlMs: ttlMs }
-  const entry = {
-    ...claim,
-    ...place,
-    metadata: session.info({ label, ttlMs, paceMs: undefined }, { asks: fencingTokens.join(' ') }),
+  const ref = { name: getReleaseRequestQueue(queue), ownerToken: runtime.token() }
+  // Release requests are shared holders of the companion queue, so they never block each other.
+  const sharedRequest = {
+    weight: 1,
+    capacity: MAX_CAPACITY,
+    blocking: false,
+    ttlMs,
+    waiterTtlMs: ttlMs,
   }
-  const isOver = new AbortController()
-  const limit = patience.after(waitMs, () => isOver.abort())
+  const request = {
+    ...ref,
+    ...sharedRequest,
+    metadata: context.info(
+      { label, ttlMs, renewalTtlMs: undefined },
+      { releaseTargets: fencingTokens.join(' ') },
+    ),
+  }
+  const timeout = new AbortController()
+  const timer = timeouts.after(waitMs, () => timeout.abort())
   try {
-    await session.ask(name, () => batcher.ask({ op: 'acquire', request: entry }))
-    for await (const view of observe(session, name, queue, isOver.signal)) {
-      const left = view?.holders.filter((each) => fencingTokens.includes(each.fencingToken)) ?? []
-      // Nobody works under a lingering entry, so do not wait for its end.
-      if (left.every(({ retained }) => retained)) return left.length === 0
+    await context.ask(name, () => dispatcher.ask({ op: 'acquire', request }))
+    for await (const snapshot of observe(context, name, queue, timeout.signal)) {
+      const remaining =
+        snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
+      // A retained holder has no owner that could release it, so stop waiting.
+      if (remaining.every(({ retained }) => retained)) return remaining.length === 0
     }
     return false
   } finally {
-    limit.cancel()
-    // The holders hear of it even if nobody waits until they look.
-    void session.leave({ op: 'release', ref: claim, retainMs: 2 * CHECK_MS }, ttlMs)
+    timer.cancel()
+    // Retain the request for two polling intervals, so that holders see it even after a short wait.
+    void context.leave({ op: 'release', ref, retainMs: 2 * CHECK_MS }, ttlMs)
   }
 }

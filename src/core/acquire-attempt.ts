@@ -1,8 +1,10 @@
 /**
- * One attempt to hold a name: it joins the queue, and waits there until it holds. The drawing in `held-lock.ts` shows what comes next.
+ * One acquisition attempt: queues a request, and waits until it is granted. `held-lock.ts` has the
+ * state diagram.
  *
- * `join` sends the first command. Then the keeper renews the place. All answers come in through `answered`. An error of the join goes to
- * `#silent`, and one of the keeper to `unanswered`.
+ * `join` sends the `acquire` command, after which the lease renewer keeps the request alive.
+ * Results of both go to `answered`. A failed `acquire` goes to `#silent`, a failed renewal to
+ * `unanswered`.
  */
 import type { RequestRef, Command, HeldResult, AcquireResult, WaitingResult } from '../contract.ts'
 import type { Appointment } from '../runtime/timer-queue.ts'
@@ -21,7 +23,7 @@ import type { Session } from './client-context.ts'
 import { isFinal, retryAt } from './client-context.ts'
 import { describeExpiry, seconds } from '../util/format.ts'
 import type { Wait } from './acquire-retry.ts'
-import { describeWho } from './owner-info.ts'
+import { describeOwner } from './owner-info.ts'
 
 /** Ask who holds the lock this long before the caller gives up. */
 const FIND_HOLDER_MS = 500
@@ -70,7 +72,7 @@ export class Attempt implements Renewable {
 
   /** @param info describes the owner to people who look at the queue */
   constructor(session: Session, request: Request, info: string, wait: Wait) {
-    const { queue: name, weight, capacity, ttlMs, paceMs, waitMs } = request
+    const { queue: name, weight, capacity, ttlMs, renewalTtlMs, waitMs } = request
     this.#session = session
     this.#request = request
     this.#wait = wait
@@ -79,15 +81,15 @@ export class Attempt implements Renewable {
     const { waiterTtlMs, claimTimeoutMs } = session.options
     this.intervalMs = Math.min(claimTimeoutMs, ttlMs) / 3
     // Where the coordinator notices that a process has ended, one that does not ask is only busy.
-    const patience = session.backend.isLocal
+    const timeouts = session.backend.isLocal
       ? {
           waiterTtlMs: Math.min(waiterTtlMs, ttlMs),
-          ...(paceMs !== undefined && { orphanGraceMs: paceMs }),
+          ...(renewalTtlMs !== undefined && { orphanGraceMs: renewalTtlMs }),
         }
       : { waiterTtlMs, claimTimeoutMs: Math.min(claimTimeoutMs, ttlMs) }
     const { ownerToken } = this.claim
     const entry = {
-      ...patience,
+      ...timeouts,
       name,
       ownerToken,
       weight,
@@ -101,15 +103,15 @@ export class Attempt implements Renewable {
 
   /** Take a place in the queue, and wait until it holds. Rejects with the error for the caller. */
   join(): Promise<JoinOutcome> {
-    const { batcher, clock, keeper, patience, runtime } = this.#session
+    const { dispatcher, clock, renewer, timeouts, runtime } = this.#session
     const sentAt = clock.now()
     const withinMs = this.#wait.begin()
     this.#endKeepAlive = runtime.stayAlive()
     this.#session.addMember(this)
     this.#request.signal?.addEventListener('abort', this.#giveUp, { once: true })
-    this.#unheard = keeper.unheard
-    this.#timeout = patience.after(withinMs, () => this.#late())
-    this.#joining = batcher.ask(this.#join, withinMs).then(
+    this.#unheard = renewer.unheard
+    this.#timeout = timeouts.after(withinMs, () => this.#late())
+    this.#joining = dispatcher.ask(this.#join, withinMs).then(
       (standing) => {
         this.#joining = undefined
         this.#timeout?.cancel()
@@ -149,7 +151,7 @@ export class Attempt implements Renewable {
           ? new CapacityMismatchError(name, capacity, answer.capacity ?? capacity)
           : new LockHeldError(
               name,
-              describeWho(answer.holderMetadata),
+              describeOwner(answer.holderMetadata),
               this.#adviseOnHolder(answer.retryAfterMs),
             ),
       )
@@ -161,7 +163,7 @@ export class Attempt implements Renewable {
     if (!this.#isTrying) return
     if (isFinal(error, true)) return this.#fail(error)
     this.renewAt = retryAt(this.#session, this.endsAt)
-    this.#session.keeper.plan(this)
+    this.#session.renewer.plan(this)
     // The keeper loses patience early if a lease in the same batch is about to end. That is not the server's fault.
     this.#wait.unanswered(error instanceof UnavailableError ? undefined : error)
   }
@@ -175,7 +177,7 @@ export class Attempt implements Renewable {
     }
     this.endsAt = this.#session.clock.now() + this.#session.options.requestTimeoutMs
     if (this.renewAt < Infinity) this.renewAt = 0
-    this.#session.keeper.plan(this)
+    this.#session.renewer.plan(this)
   }
 
   /**
@@ -184,7 +186,7 @@ export class Attempt implements Renewable {
    */
   hear(): void {
     if (this.renewAt === Infinity) this.#askAgain = true
-    else this.#session.keeper.renewNow(this)
+    else this.#session.renewer.renewNow(this)
   }
 
   busy(): void {
@@ -213,7 +215,7 @@ export class Attempt implements Renewable {
     { fencingToken, ahead, ttlMs: keptMs, retryAfterMs }: WaitingResult,
     sentAt: number,
   ): void {
-    const { clock, keeper, options, patience } = this.#session
+    const { clock, renewer, options, timeouts } = this.#session
     const { name, kind, waitMs } = this.#request
     const isFirst = this.#state === 'joining'
     this.#state = 'waiting'
@@ -224,16 +226,16 @@ export class Attempt implements Renewable {
     const pauseMs = this.#askAgain ? 0 : Math.max(retryAfterMs, 0)
     this.#askAgain = false
     this.renewAt = Math.min(sentAt + this.intervalMs, clock.now() + pauseMs)
-    keeper.plan(this)
+    renewer.plan(this)
     if (!isFirst) return
     const limit = this.#wait.since + waitMs
     const giveUp = (): void => this.#fail(this.#wait.tooLong())
     if (waitMs < Infinity)
-      this.#timeout = patience.at(limit - Math.min(FIND_HOLDER_MS, waitMs / 2), () => {
+      this.#timeout = timeouts.at(limit - Math.min(FIND_HOLDER_MS, waitMs / 2), () => {
         this.#wait.findHolder()
-        this.#timeout = patience.at(limit, giveUp)
+        this.#timeout = timeouts.at(limit, giveUp)
       })
-    if (keeper.unheard > this.#unheard) this.hear()
+    if (renewer.unheard > this.#unheard) this.hear()
     emit('holdfast:queued', () => ({ name, kind, fencingToken: BigInt(fencingToken), ahead }))
   }
 
@@ -268,9 +270,9 @@ export class Attempt implements Renewable {
    * other.
    */
   #late(): void {
-    const { batcher, patience } = this.#session
-    const moreMs = this.#wait.prolong(batcher.answeredAt(this.claim.name))
-    if (moreMs > 0) this.#timeout = patience.after(moreMs, () => this.#late())
+    const { dispatcher, timeouts } = this.#session
+    const moreMs = this.#wait.prolong(dispatcher.answeredAt(this.claim.name))
+    if (moreMs > 0) this.#timeout = timeouts.after(moreMs, () => this.#late())
     else this.#silent(undefined)
   }
 
@@ -298,7 +300,7 @@ export class Attempt implements Renewable {
     const { ttlMs, waiterTtlMs } = this.#join.request
     // A join that was not answered has probably made no place. If it has, that place costs the next one a turn.
     const keptMs = left ? ttlMs : Math.max(ttlMs, waiterTtlMs)
-    const tombstone = this.#session.batcher.mayArrive(this.#join)
+    const tombstone = this.#session.dispatcher.mayArrive(this.#join)
     void this.#session.leave(
       { op: 'release', ref: this.claim, retainMs: 0, tombstone },
       keptMs,
@@ -306,7 +308,7 @@ export class Attempt implements Renewable {
       left,
     )
     if (!this.#joining) return
-    this.#session.batcher.forget(this.#join)
+    this.#session.dispatcher.forget(this.#join)
     this.#session.waitForJoin(this.#joining)
   }
 }

@@ -1,17 +1,20 @@
-/** One caller's wait for a lock, over all its attempts: how long it lasts, even while the server does not answer, and which error ends it. */
+/**
+ * The retry policy of one acquisition across all of its attempts: the deadline, the backoff during
+ * an outage, and the error to report.
+ */
 import type { QueueSnapshot } from '../contract.ts'
 import { BackendError, ClosedError, UnavailableError, WaitTimeoutError } from '../errors.ts'
 import { messageOf } from '../util/error-info.ts'
 import { emit } from './events.ts'
-import { look } from '../admin/inspect.ts'
+import { inspectQueue } from '../admin/inspect.ts'
 import type { Request } from './options.ts'
 import type { Appointment } from '../runtime/timer-queue.ts'
 import type { Session } from './client-context.ts'
 import { RETRY_FIRST_MS, RETRY_LONGEST_MS, isFinal } from './client-context.ts'
 import { seconds } from '../util/format.ts'
 import type { Caller } from '../observability/slow-acquire.ts'
-import { tellOfWait } from '../observability/slow-acquire.ts'
-import { describeWho } from './owner-info.ts'
+import { watchSlowAcquire } from '../observability/slow-acquire.ts'
+import { describeOwner } from './owner-info.ts'
 
 /**
  * How long a waiter pauses before it queues again when the server has lost its entry. The previous
@@ -52,7 +55,7 @@ export class Wait {
     this.#caller = caller
     this.#session = session
     this.#request = request
-    this.since = session.patience.now()
+    this.since = session.timeouts.now()
   }
 
   /**
@@ -60,8 +63,8 @@ export class Wait {
    * server may be away for as long as one request may take. With `wait: 0` the caller gives up at once.
    */
   get until(): number {
-    const { waitMs, coversServer } = this.#request
-    if (waitMs > 0 && coversServer) return this.since + waitMs
+    const { waitMs, hasExplicitTimeout } = this.#request
+    if (waitMs > 0 && hasExplicitTimeout) return this.since + waitMs
     if (this.#silentSince === undefined) return Infinity
     return waitMs === 0
       ? this.#silentSince
@@ -80,14 +83,14 @@ export class Wait {
     if (this.#session.closed) throw new ClosedError(name)
     // Our place is gone, and a new request would end with this error at once.
     if (isFinal(this.#cause)) throw this.#cause
-    if (this.until === Infinity || this.#session.patience.now() < this.until) return
+    if (this.until === Infinity || this.#session.timeouts.now() < this.until) return
     const error = this.#error()
     if (error !== undefined) throw error
   }
 
   /** An attempt begins. @returns how long its join may take */
   begin(): number {
-    this.#answeredAt = this.#session.patience.now()
+    this.#answeredAt = this.#session.timeouts.now()
     return Math.min(this.#session.options.requestTimeoutMs, this.until - this.#answeredAt)
   }
 
@@ -96,7 +99,7 @@ export class Wait {
     if (at > this.#answeredAt) this.answered(at)
     return (
       Math.min(this.#answeredAt + this.#session.options.requestTimeoutMs, this.until) -
-      this.#session.patience.now()
+      this.#session.timeouts.now()
     )
   }
 
@@ -111,7 +114,7 @@ export class Wait {
     if (this.waitedMs < waitMs) return
     if (this.#session.closed) throw new ClosedError(name)
     if (waitMs > 0) throw new WaitTimeoutError(name, this.waitedMs, undefined)
-    const text = `"${name}": the server answers too slowly for a ttl of ${seconds(ttlMs)}; use a longer one`
+    const text = `"${name}": the server responds too slowly for a ttl of ${seconds(ttlMs)}; use a longer one`
     throw new UnavailableError(name, text)
   }
 
@@ -136,7 +139,7 @@ export class Wait {
   /** Why the server grants nothing. `undefined`: it answers. */
   get silence(): string | undefined {
     if (!this.isSilent) return undefined
-    return this.#serverError?.message ?? this.#text('does not answer')
+    return this.#serverError?.message ?? this.#text('is not responding')
   }
 
   /** We have a place in the queue. */
@@ -153,10 +156,10 @@ export class Wait {
   }
 
   #tell(): void {
-    this.#telling ??= tellOfWait(this.#session, this.#request, this.#caller, this)
+    this.#telling ??= watchSlowAcquire(this.#session, this.#request, this.#caller, this)
   }
 
-  answered(at: number = this.#session.patience.now()): void {
+  answered(at: number = this.#session.timeouts.now()): void {
     this.#answeredAt = at
     this.#isAnswered = true
     this.#silentSince = undefined
@@ -187,7 +190,7 @@ export class Wait {
   async #pause(ms: number, isOver?: Promise<unknown>): Promise<void> {
     const { signal } = this.#request
     const session = this.#session
-    const remainingMs = this.until - session.patience.now()
+    const remainingMs = this.until - session.timeouts.now()
     if (remainingMs <= 0 || session.closed || signal?.aborted) return
     let end = (): void => {}
     const stop = { closeDown: (): void => end() }
@@ -206,21 +209,21 @@ export class Wait {
     const { name, queue } = this.#request
     const seen = (view: QueueSnapshot | undefined): void => {
       const holder = view?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
-      const { backend, patience } = this.#session
+      const { backend, timeouts } = this.#session
       // A local backend frees the lock of a process that has ended.
       const expiresAt =
         holder && !holder.retained && !backend.isLocal
-          ? patience.now() + holder.remainingMs
+          ? timeouts.now() + holder.remainingMs
           : undefined
-      this.#holder = { description: describeWho(holder?.metadata), expiresAt }
+      this.#holder = { description: describeOwner(holder?.metadata), expiresAt }
     }
-    look(this.#session, name, queue).then(seen, () => {})
+    inspectQueue(this.#session, name, queue).then(seen, () => {})
   }
 
   /** The error when `wait` is over: somebody else held the lock, or the server has stopped answering. */
   tooLong(): unknown {
     const { description, expiresAt = 0 } = this.#holder ?? {}
-    const remainingMs = expiresAt - this.#session.patience.now()
+    const remainingMs = expiresAt - this.#session.timeouts.now()
     const expiresInMs = remainingMs > 0 ? remainingMs : undefined
     return (
       this.#error() ??
@@ -231,7 +234,7 @@ export class Wait {
   /** The error for a caller that gives up now; `undefined`: the server answers. */
   #error(): unknown {
     if (this.#silentSince === undefined) return undefined
-    const { name, waitMs, coversServer } = this.#request
+    const { name, waitMs, hasExplicitTimeout } = this.#request
     const cause = this.#cause
     // The wait ended in the middle of a request, as it may at any time. Nothing is wrong with the server.
     if (
@@ -241,10 +244,10 @@ export class Wait {
     )
       return new WaitTimeoutError(name, this.waitedMs, undefined)
     if (this.#serverError) return this.#serverError
-    const advice = waitMs > 0 && !coversServer ? '. To wait for the server, too, set a wait' : ''
+    const advice = waitMs > 0 && !hasExplicitTimeout ? '. To retry during an outage, set wait' : ''
     const isRefused = cause !== undefined && this.#silentMs < 1000
     const text = this.#text(
-      isRefused ? 'cannot be reached' : `did not answer within ${seconds(this.#silentMs)}`,
+      isRefused ? 'cannot be reached' : `did not respond within ${seconds(this.#silentMs)}`,
     )
     return new UnavailableError(
       name,
@@ -260,11 +263,11 @@ export class Wait {
   }
 
   get waitedMs(): number {
-    return this.#session.patience.now() - this.since
+    return this.#session.timeouts.now() - this.since
   }
 
   get #silentMs(): number {
-    return this.#session.patience.now() - this.#silentSince!
+    return this.#session.timeouts.now() - this.#silentSince!
   }
 
   #text(what: string): string {

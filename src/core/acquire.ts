@@ -1,9 +1,9 @@
 /**
- * The waiting loop for all backends.
+ * The acquisition loop, shared by all backends.
  *
- * A caller joins the queue. If the lock is free, this one request is enough. Each attempt has its own owner token: when a place is lost, or
- * the outcome of a join stays unknown, the next attempt gets a new token. Before that, `dispatcher.ts` may have sent the join once more with
- * the old one.
+ * An uncontended lock takes one `acquire` command. If a request is lost, or the outcome of its
+ * command stays unknown, the loop starts a new attempt with a new owner token. Within an attempt,
+ * the dispatcher may resend the command once with the same token.
  */
 import { codeOf } from '../util/error-info.ts'
 import { Attempt } from './acquire-attempt.ts'
@@ -16,45 +16,44 @@ import type { Caller } from '../observability/slow-acquire.ts'
 import type { OwnerInfo } from './owner-info.ts'
 
 /**
- * Wait in the queue until the lock is granted.
+ * Queues a request, and waits until the lock is granted. See `Locks.acquire` for the errors.
  *
- * @param who describes the owner to people who look at the queue, on top of what every entry says
- * @throws LockHeldError, WaitTimeoutError, CapacityMismatchError, ForceReleasedError, UnavailableError, ClosedError, or the reason of the caller's signal
+ * @param owner - Metadata to add to the default description of this process.
  */
 export async function acquire(
-  session: Session,
+  context: Session,
   request: Request,
   caller: Caller,
   owner?: Partial<OwnerInfo>,
 ): Promise<HeldLock> {
-  const wait = new Wait(session, request, caller)
+  const retry = new Wait(context, request, caller)
   try {
-    if (session.closed) await session.rejectClosed(request.name)
-    // After the first attempt, the place in the queue is new, but the caller has been waiting all along.
-    for (let about = owner; ; about = { ...owner, waitedMs: Math.round(wait.waitedMs) }) {
-      wait.checkBeforeAttempt()
-      const attempt = new Attempt(session, request, session.info(request, about), wait)
+    if (context.closed) await context.rejectClosed(request.name)
+    // A later attempt is a new request, so its metadata records the time already spent waiting.
+    for (let metadata = owner; ; metadata = { ...owner, waitedMs: Math.round(retry.waitedMs) }) {
+      retry.checkBeforeAttempt()
+      const attempt = new Attempt(context, request, context.info(request, metadata), retry)
       const outcome = await attempt.join()
       if (outcome === 'silent') {
-        await wait.forServer(attempt.left)
+        await retry.forServer(attempt.left)
         continue
       }
       if (typeof outcome === 'object') {
         if (!outcome.loss) return outcome
-        // Since the answer, this process was frozen, or the locks were closed. The caller must not get this lease.
+        // The process was paused or the client closed after the grant, so discard this lease.
         void outcome.release()
       }
-      if (outcome === 'gone') await wait.awaitGracePeriod()
-      wait.waited = true
-      wait.checkAfterLapse()
+      if (outcome === 'gone') await retry.awaitGracePeriod()
+      retry.waited = true
+      retry.checkAfterLapse()
     }
   } catch (error) {
     const { name, kind } = request
-    // The code of an `AbortError` is a number, and its name says more.
+    // An `AbortError` has a numeric code, so report its name instead.
     const code = (): string => codeOf(error) ?? (error instanceof Error ? error.name : 'ABORTED')
-    emit('holdfast:acquire-failed', () => ({ name, kind, waitedMs: wait.waitedMs, code: code() }))
+    emit('holdfast:acquire-failed', () => ({ name, kind, waitedMs: retry.waitedMs, code: code() }))
     throw error
   } finally {
-    wait.end()
+    retry.end()
   }
 }

@@ -1,4 +1,7 @@
-/** All locks of one `connect()` share a session: the backend, the clock, the keeper, and the leases and waiters that `close` ends. */
+/**
+ * The state that all locks of one client share: the backend, the clocks, the lease renewer, and the
+ * holders and waiters that `close` must end.
+ */
 import type { Backend, RequestRef, Command, QueueSnapshot } from '../contract.ts'
 import type { BackendErrorCode } from '../errors.ts'
 import { BackendError, ClosedError, UnavailableError } from '../errors.ts'
@@ -15,7 +18,7 @@ import { seconds } from '../util/format.ts'
 import { Keeper } from './lease-renewer.ts'
 import type { Request } from './options.ts'
 import type { OwnerInfo } from './owner-info.ts'
-import { OUTER, encodeWho } from './owner-info.ts'
+import { INHERITED_LOCK, encodeOwnerInfo } from './owner-info.ts'
 
 export interface SessionOptions {
   /** How long one request may take. */
@@ -58,7 +61,7 @@ interface Monitored extends Closable {
 }
 
 /** The part of a request that goes into the info of an entry. */
-type Described = Pick<Request, 'label' | 'ttlMs' | 'paceMs'>
+type Described = Pick<Request, 'label' | 'ttlMs' | 'renewalTtlMs'>
 
 /** The pause before a retry doubles each time, from the first value up to the second. */
 export const RETRY_FIRST_MS = 50
@@ -87,9 +90,9 @@ export class Session {
   /** The ends of leases, by `clock`. */
   readonly agenda: Agenda
   /** How long callers wait, by a separate clock. */
-  readonly patience: Patience
-  readonly batcher: Batcher
-  readonly keeper: Keeper
+  readonly timeouts: Patience
+  readonly dispatcher: Batcher
+  readonly renewer: Keeper
   readonly options: SessionOptions
 
   readonly #stopListening: () => void
@@ -121,16 +124,16 @@ export class Session {
     const clocks = { monotonicMs: () => runtime.monotonicMs(), wallMs: () => 0 }
     this.clock = new ElapsedClock(backend.isLocal ? clocks : runtime)
     this.agenda = new Agenda(runtime, this.clock)
-    this.patience = new Patience(runtime)
-    this.batcher = new Batcher(backend, this.patience, options.requestTimeoutMs)
-    this.keeper = new Keeper(
+    this.timeouts = new Patience(runtime)
+    this.dispatcher = new Batcher(backend, this.timeouts, options.requestTimeoutMs)
+    this.renewer = new Keeper(
       this.#open,
-      this.batcher,
+      this.dispatcher,
       this.clock,
       this.agenda,
       options.requestTimeoutMs,
     )
-    this.#stopListening = backend.subscribe((hint) => this.keeper.take(hint))
+    this.#stopListening = backend.subscribe((hint) => this.renewer.take(hint))
   }
 
   get closed(): boolean {
@@ -138,20 +141,25 @@ export class Session {
   }
 
   /** The info of an entry, which describes this process to people. The usual text is cached: making it takes a tenth of an acquisition. */
-  info({ label, ttlMs, paceMs }: Described, more?: Partial<OwnerInfo>): string {
+  info({ label, ttlMs, renewalTtlMs }: Described, more?: Partial<OwnerInfo>): string {
     const usual = this.#usualInfo
-    if (!more && usual?.label === label && usual?.ttlMs === ttlMs && usual.paceMs === paceMs)
+    if (
+      !more &&
+      usual?.label === label &&
+      usual?.ttlMs === ttlMs &&
+      usual.renewalTtlMs === renewalTtlMs
+    )
       return usual.text
     // JSON leaves out what is undefined.
-    const text = encodeWho({
+    const text = encodeOwnerInfo({
       ...this.runtime.identity,
       label,
       ttlMs,
-      paceMs,
-      parentLock: OUTER,
+      renewalTtlMs,
+      parentLock: INHERITED_LOCK,
       ...more,
     })
-    if (!more) this.#usualInfo = { label, ttlMs, paceMs, text }
+    if (!more) this.#usualInfo = { label, ttlMs, renewalTtlMs, text }
     return text
   }
 
@@ -237,7 +245,7 @@ export class Session {
     return this.ask(undefined, async () => {
       // If there is no answer, the request itself says why.
       if (this.backend.resetConnections)
-        await this.batcher.ask({ op: 'inspect', name: 'diagnose:' }).catch(() => {})
+        await this.dispatcher.ask({ op: 'inspect', name: 'diagnose:' }).catch(() => {})
       return request()
     })
   }
@@ -264,7 +272,7 @@ export class Session {
       left?.()
       return true
     }
-    const leave = (): Promise<boolean> => this.bounded(ref.name, () => this.batcher.ask(command))
+    const leave = (): Promise<boolean> => this.bounded(ref.name, () => this.dispatcher.ask(command))
     const over = (): void => {
       this.#hasLeft()
       left?.()
@@ -298,7 +306,7 @@ export class Session {
   /** Whether an entry that has left is still there. It is not if it had expired before the request came through. */
   async #lingers({ name, fencingToken }: RequestRef): Promise<boolean> {
     const look = (): Promise<QueueSnapshot | null> =>
-      this.batcher.ask({ op: 'inspect', name, maxWaiters: 0 })
+      this.dispatcher.ask({ op: 'inspect', name, maxWaiters: 0 })
     const view = await this.bounded(name, look).catch(() => null)
     return view?.holders.some((each) => each.fencingToken === fencingToken) ?? false
   }
@@ -327,7 +335,7 @@ export class Session {
         alarm.cancel()
         resolve()
       }
-      const alarm = this.patience.after(ms, end)
+      const alarm = this.timeouts.after(ms, end)
       waker?.(end)
     })
   }
@@ -385,7 +393,7 @@ export class Session {
       // Many programs call `process.exit` as soon as `close` has resolved.
       warnSync(
         'GRACE_PERIOD_EXCEEDED',
-        `the function under "${lease.name}" is still running after the grace of ${seconds(this.options.graceMs)}, and may be cut off. ` +
+        `the function under "${lease.name}" is still running after the grace period of ${seconds(this.options.graceMs)}, and may be interrupted. ` +
           'Make it stop when the signal of its lease aborts, or set a longer grace.',
       )
     }
@@ -471,8 +479,8 @@ export class Session {
     const alive = this.runtime.stayAlive()
     try {
       return await new Promise<T>((resolve, reject) => {
-        limit = this.patience.after(requestTimeoutMs, () => {
-          const text = `the server (${this.backend.kind}) did not answer within ${seconds(requestTimeoutMs)}`
+        limit = this.timeouts.after(requestTimeoutMs, () => {
+          const text = `the server (${this.backend.kind}) did not respond within ${seconds(requestTimeoutMs)}`
           reject(new UnavailableError(lock, text))
         })
         op().then(resolve, reject)
@@ -491,7 +499,7 @@ function isMonitored(member: Closable): member is Monitored {
 /** People should know if a job is done, but the server may not know that. */
 export function unconfirmed(queue: string, why: string): string {
   const name = queue.slice(queue.indexOf(':') + 1)
-  return `the work under "${name}" is done, but the server has not confirmed that (${why}). So it may be done once more before its time.`
+  return `the work under "${name}" has completed, but the server has not acknowledged the completion (${why}). It may run again before its period has ended.`
 }
 
 /**

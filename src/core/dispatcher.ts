@@ -1,9 +1,10 @@
 /**
- * Sends commands to the backend in batches: all commands of one turn of the event loop travel together. Each has its own outcome.
+ * Sends the commands of one event-loop tick to the backend as one batch.
  *
- * An old connection cannot be trusted: a firewall may have dropped it silently, and then neither an answer nor an error ever comes. So a
- * command that gets no answer for part of its time, or whose connection breaks, is sent once more over a new connection. It keeps its owner
- * token, so that the coordinator finds the entry if the first command was carried out. With a new token, that entry would be in its way.
+ * A firewall can drop an idle connection without causing an error. A command that gets no reply
+ * within a fraction of its timeout, or whose connection breaks, is therefore resent once on a new
+ * connection. It keeps its owner token, which makes the retry idempotent: with a new token, it
+ * could be blocked by its own first attempt.
  */
 import type { Backend, Command, CommandResult } from '../contract.ts'
 import { BackendError } from '../errors.ts'
@@ -34,7 +35,7 @@ interface AskedCommand {
 
 export class Batcher {
   readonly #backend: Backend
-  readonly #patience: Patience
+  readonly #timeouts: Patience
   readonly #requestTimeoutMs: number
   #unsent: AskedCommand[] = []
   readonly #sendAll = (): void => {
@@ -52,9 +53,9 @@ export class Batcher {
   #tookMs = Infinity
   readonly #answeredAt = new Map<string, number>()
 
-  constructor(backend: Backend, patience: Patience, requestTimeoutMs: number) {
+  constructor(backend: Backend, timeouts: Patience, requestTimeoutMs: number) {
     this.#backend = backend
-    this.#patience = patience
+    this.#timeouts = timeouts
     this.#requestTimeoutMs = requestTimeoutMs
   }
 
@@ -104,7 +105,7 @@ export class Batcher {
 
   #send(asked: readonly AskedCommand[]): void {
     const connection = this.#connection
-    const sentAt = this.#patience.now()
+    const sentAt = this.#timeouts.now()
     const limit =
       this.#backend.resetConnections &&
       this.#limit(sentAt, Math.min(...asked.map(({ withinMs }) => withinMs)))
@@ -118,7 +119,7 @@ export class Batcher {
       outcome.then(
         (answer) => {
           settle()
-          const now = this.#patience.now()
+          const now = this.#timeouts.now()
           if (connection === this.#connection) this.#tookMs = now - sentAt
           if (each.command.op === 'acquire' || each.command.op === 'renew')
             this.#note(nameOf(each.command), now)
@@ -126,7 +127,7 @@ export class Batcher {
         },
         (error: unknown) => {
           settle()
-          this.#failed(each, error, this.#patience.now() - sentAt)
+          this.#failed(each, error, this.#timeouts.now() - sentAt)
         },
       )
     }
@@ -156,9 +157,9 @@ export class Batcher {
       if (this.#backend.resetConnections!(silentMs)) {
         this.#connection += 1
         this.#tookMs = Infinity
-      } else limit = this.#patience.after(SILENCE_MIN_MS, check)
+      } else limit = this.#timeouts.after(SILENCE_MIN_MS, check)
     }
-    let limit = this.#patience.at(sentAt + silentMs, check)
+    let limit = this.#timeouts.at(sentAt + silentMs, check)
     return { cancel: () => limit.cancel() }
   }
 

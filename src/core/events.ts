@@ -1,18 +1,11 @@
 /**
- * Publishes what happens to leases on `node:diagnostics_channel`. All observers subscribe there. Without a subscriber, an event costs next
- * to nothing.
- *
- * @example
- * ```ts
- * import { subscribe } from 'node:diagnostics_channel'
- *
- * subscribe('holdfast:lost', (event) => console.error(event))
- * ```
+ * Publishes lock events on `node:diagnostics_channel`, where metrics and tracing subscribe. An
+ * event without subscribers is not even created.
  */
 import type { Channel, TracingChannel } from 'node:diagnostics_channel'
 import { channel, tracingChannel } from 'node:diagnostics_channel'
 import type { LossReason } from '../errors.ts'
-import { jsonable } from '../util/json.ts'
+import { withToJson } from '../util/json.ts'
 import type { Participant } from '../admin/inspect.ts'
 
 export interface About {
@@ -21,7 +14,7 @@ export interface About {
   readonly kind: string
 }
 
-interface AboutLease extends About {
+interface LeaseEventFields extends About {
   readonly fencingToken: bigint
   /** The number of the lease in this process. The events of one lease share it. */
   readonly leaseId: number
@@ -45,15 +38,15 @@ export interface HoldfastEvents {
   /** The server has not answered a caller for `silentMs`. `text` says why. Published for each request that fails. */
   'holdfast:unavailable': About & { readonly unavailableMs: number; readonly message: string }
   /** The lock was granted. */
-  'holdfast:acquire': AboutLease & { readonly waitedMs: number }
+  'holdfast:acquire': LeaseEventFields & { readonly waitedMs: number }
   /** The caller did not get the lock. `code` is that of the error, or the name of the reason with which the caller aborted. */
   'holdfast:acquire-failed': About & { readonly waitedMs: number; readonly code: string }
   /** A renewal was answered. */
-  'holdfast:renew': AboutLease & { readonly remainingMs: number }
+  'holdfast:renew': LeaseEventFields & { readonly remainingMs: number }
   /** A renewal was not answered, so nobody knows whether the lease still exists. */
-  'holdfast:suspended': AboutLease & { readonly remainingMs: number; readonly error: unknown }
-  'holdfast:lost': AboutLease & { readonly heldMs: number; readonly reason: LossReason }
-  'holdfast:release': AboutLease & {
+  'holdfast:suspended': LeaseEventFields & { readonly remainingMs: number; readonly error: unknown }
+  'holdfast:lost': LeaseEventFields & { readonly heldMs: number; readonly reason: LossReason }
+  'holdfast:release': LeaseEventFields & {
     readonly heldMs: number
     readonly outcome: 'released' | 'gone'
   }
@@ -71,14 +64,14 @@ export const channels: { readonly [K in keyof HoldfastEvents]: Channel } = {
   'holdfast:release': channel('holdfast:release'),
 }
 
-/** Publish, if anybody listens; `make` runs only then. */
+/** Publishes an event. `createPayload` is only called if the channel has subscribers. */
 export function emit<K extends keyof HoldfastEvents>(
   event: K,
-  make: () => HoldfastEvents[K],
+  createPayload: () => HoldfastEvents[K],
 ): void {
   const target = channels[event]
-  if (target.hasSubscribers) target.publish(jsonable(make()))
+  if (target.hasSubscribers) target.publish(withToJson(createPayload()))
 }
 
-/** The calls that ask for a lock, from their beginning to their end. */
+/** Traces each acquisition, from the call until the grant or failure. */
 export const acquisitions: TracingChannel<object, About> = tracingChannel('holdfast:acquire')

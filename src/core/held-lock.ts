@@ -1,24 +1,25 @@
 /**
- * An entry of this process that holds. This is the life of an entry, from the join to its end:
+ * The state of a granted lock, from the grant until it is lost or released:
  *
- *     joining ──► waiting ──► held ◄──► suspended
- *        │           │          │          │
- *        └─────┬─────┘          └────┬─────┘
- *              ▼                     ▼
- *             over            lost or released
+ *      joining ──► waiting ──► held ◄──► suspended
+ *         │           │          │          │
+ *         └─────┬─────┘          └────┬─────┘
+ *               ▼                     ▼
+ *              over            lost or released
  *
- * `acquire-attempt.ts` has the left half. This file has the right one, and begins with the grant.
+ * `acquire-attempt.ts` implements the left half, and this file the right half.
  *
- * A lease knows when it ends, even without an answer from the coordinator. The deadline counts from before the request was sent, on a clock
- * that would rather run fast than slow. A timer checks it, so `signal` aborts without any I/O. After a blocked event loop, the user's next
- * statement runs before the timer. So each method checks it as well. A property also answers by the clock, but it never ends the lease, because
- * that calls listeners, and nobody expects that of `lease.state`.
+ * The deadline of a lease is computed locally, from the time before the command was sent, on a
+ * clock that errs towards running fast. A timer enforces it, so `signal` aborts without any I/O.
+ * After an event-loop stall, application code runs before that timer, so every method checks the
+ * deadline too. Getters also consult the clock, but never end the lease, which would call
+ * listeners.
  *
- * Each step tells users and observers last, because they may release the lease, or close the locks.
+ * Each transition notifies listeners last, because they may release the lease or close the client.
  */
 import type { RequestRef, Command, HeldResult, QueueSnapshot, RenewResult } from '../contract.ts'
 import { messageOf } from '../util/error-info.ts'
-import { asksFor, queueOfAsks } from '../admin/request-release.ts'
+import { findReleaseRequests, getReleaseRequestQueue } from '../admin/request-release.ts'
 import type { Duration } from '../util/duration.ts'
 import type { ClosedError, LossReason } from '../errors.ts'
 import { LeaseLostError, UnavailableError } from '../errors.ts'
@@ -27,7 +28,7 @@ import { warn } from '../util/warnings.ts'
 import type { Renewable } from './lease-renewer.ts'
 import { LeaseHandle } from './lease.ts'
 import type { Request } from './options.ts'
-import { checkTtl, marginOf, ttlFor, usableMs } from './options.ts'
+import { checkTtl, getMarginMs, getTtlForUsableMs, getUsableMs } from './options.ts'
 import { finite } from '../util/validate.ts'
 import type { Session } from './client-context.ts'
 import { retryAt, unconfirmed } from './client-context.ts'
@@ -40,7 +41,7 @@ export type LeaseState = 'held' | 'suspended' | 'lost' | 'released'
 /** The events of a lease: the states that it enters, and `'asked'` when somebody asks its holder to release it. */
 export type LeaseEvent = LeaseState | 'release-requested'
 
-const GONE = 'is gone: the server no longer knows it.'
+const GONE = 'was not found on the server.'
 
 /**
  * A job that is done is not done again for this part of its period, because no schedule is exact: the next run may begin a moment earlier in its
@@ -128,7 +129,7 @@ export class HeldLock implements Renewable {
     const { ttlMs, marginMs } = this.#request
     return Math.max(
       ttlMs,
-      Math.floor(ttlFor(this.#goodUntil - this.#session.clock.now(), marginMs)),
+      Math.floor(getTtlForUsableMs(this.#goodUntil - this.#session.clock.now(), marginMs)),
     )
   }
 
@@ -155,7 +156,7 @@ export class HeldLock implements Renewable {
   }
 
   /** `release` was called, perhaps after a loss. */
-  get isGivenBack(): boolean {
+  get releaseCalled(): boolean {
     return this.#releasing !== undefined
   }
 
@@ -163,7 +164,7 @@ export class HeldLock implements Renewable {
   hold(): void {
     this.#number = count += 1
     this.#session.addHeldLock(this)
-    this.#session.keeper.plan(this)
+    this.#session.renewer.plan(this)
     emit('holdfast:acquire', () => ({ ...this.#about(), waitedMs: this.lease.waitedMs }))
   }
 
@@ -173,7 +174,7 @@ export class HeldLock implements Renewable {
     if (!this.#isHeld) return
     if (!this.#isOurs(renewal)) {
       if (renewal.status === 'not-found' && renewal.forceReleased)
-        return this.#lose(this.#lossOf('force-released', 'was ended by an operator.'))
+        return this.#lose(this.#lossOf('force-released', 'was force-released by an operator.'))
       return this.#lose(this.#lossOf('not-found', GONE))
     }
     this.confirmedAt = Math.max(this.confirmedAt, sentAt)
@@ -184,7 +185,7 @@ export class HeldLock implements Renewable {
       validity(sentAt, askedMs, keptMs, this.#request.marginMs),
     )
     this.renewAt = this.#renewal(sentAt, Math.min(askedMs, keptMs))
-    this.#session.keeper.plan(this)
+    this.#session.renewer.plan(this)
     if (this.#state === 'suspended') this.#become('held')
     this.#doubt = undefined
     emit('holdfast:renew', () => ({
@@ -197,7 +198,7 @@ export class HeldLock implements Renewable {
     this.checkClock()
     if (!this.#isHeld) return
     this.renewAt = retryAt(this.#session, this.endsAt)
-    this.#session.keeper.plan(this)
+    this.#session.renewer.plan(this)
     // The last tries before the deadline have short timeouts. An earlier error says more than such a timeout, so keep it.
     if (!(error instanceof UnavailableError)) this.#doubt = error
     else this.#doubt ??= error
@@ -224,7 +225,7 @@ export class HeldLock implements Renewable {
       // The server may have lost its data, and the holder must notice before waiters queue again.
       // That includes a lease that needs no more renewals.
       if (this.#lastsUntilMaxHold) this.renewAt = this.endsAt
-      this.#session.keeper.renewNow(this)
+      this.#session.renewer.renewNow(this)
     }
   }
 
@@ -233,7 +234,7 @@ export class HeldLock implements Renewable {
     if (!this.#isHeld) return
     // The function is told to end, and keeps the lease until then.
     if (this.running) return this.interrupt(error)
-    this.#lose(this.#lossOf('closed', 'ended because its locks were closed.', error))
+    this.#lose(this.#lossOf('closed', 'ended because the client was closed.', error))
     void this.release()
   }
 
@@ -246,7 +247,7 @@ export class HeldLock implements Renewable {
     if (this.#jobSince !== undefined)
       warn(
         'JOB_INTERRUPTED',
-        `"${this.name}" was cut off, because this program has ended; the next call runs it again.`,
+        `"${this.name}" was interrupted, because the process is exiting; the next call runs it again.`,
       )
     void this.release()
     if (!this.running) return
@@ -260,14 +261,14 @@ export class HeldLock implements Renewable {
    * still running. Once our socket is closed, others on this machine cannot see when this process ends.
    */
   outstay(): void {
-    const { paceMs, marginMs } = this.#request
-    if (paceMs === undefined || !this.#isHeld) return
+    const { renewalTtlMs, marginMs } = this.#request
+    if (renewalTtlMs === undefined || !this.#isHeld) return
     this.#session.removeMember(this)
     this.#goodUntil = Math.min(
       this.#goodUntil,
-      this.#session.clock.now() + usableMs(paceMs, marginMs),
+      this.#session.clock.now() + getUsableMs(renewalTtlMs, marginMs),
     )
-    void this.#session.leave(this.#leaving(paceMs), this.#longestTtlMs)
+    void this.#session.leave(this.#leaving(renewalTtlMs), this.#longestTtlMs)
   }
 
   async renew(ttl?: Duration): Promise<void> {
@@ -282,7 +283,7 @@ export class HeldLock implements Renewable {
   begin(request: Request): void {
     this.#request = request
     this.#heldSince = this.#session.clock.now()
-    this.#session.keeper.plan(this)
+    this.#session.renewer.plan(this)
   }
 
   /** A job begins under this lease, which was granted just now. */
@@ -317,23 +318,23 @@ export class HeldLock implements Renewable {
    * too, until A renews. If there is no answer, the renewals tell the user.
    */
   check(probesDataLoss: boolean): void {
-    const { batcher, clock, keeper } = this.#session
+    const { dispatcher, clock, renewer } = this.#session
     const { name, fencingToken } = this.claim
     const sentAt = clock.now()
     const look = (queue: string, seen: (view: QueueSnapshot | null) => void): void => {
       const heard = (view: QueueSnapshot | null): unknown => this.#isHeld && seen(view)
-      batcher.ask({ op: 'inspect', name: queue, maxWaiters: 0 }).then(heard, () => {})
+      dispatcher.ask({ op: 'inspect', name: queue, maxWaiters: 0 }).then(heard, () => {})
     }
     if (probesDataLoss)
       look(name, (view) => {
         if (view?.holders.some((each) => each.fencingToken === fencingToken))
           this.confirmedAt = Math.max(this.confirmedAt, sentAt)
-        else keeper.missed()
+        else renewer.missed()
       })
     const asks = this.#asks
     if (!asks) return
-    look(queueOfAsks(name), (view) => {
-      for (const [ask, by] of asksFor(view, fencingToken)) {
+    look(getReleaseRequestQueue(name), (view) => {
+      for (const [ask, by] of findReleaseRequests(view, fencingToken)) {
         const isNews = !asks.has(ask)
         asks.add(ask)
         // Whoever hears of the first one may release at once.
@@ -365,14 +366,14 @@ export class HeldLock implements Renewable {
   }
 
   #leaving(retainMs: number): Command<'release'> {
-    const tombstone = this.#session.batcher.mayArrive(this.#join)
+    const tombstone = this.#session.dispatcher.mayArrive(this.#join)
     return { op: 'release', ref: this.claim, retainMs, tombstone }
   }
 
   /** How often to renew a lease of `ttlMs`: after a third of the time for which the holder may rely on it. */
   #intervalOf(ttlMs: number): number {
-    const { marginMs, paceMs = Infinity } = this.#request
-    return usableMs(Math.min(ttlMs, paceMs), marginMs) / 3
+    const { marginMs, renewalTtlMs = Infinity } = this.#request
+    return getUsableMs(Math.min(ttlMs, renewalTtlMs), marginMs) / 3
   }
 
   /** When to renew. Never, if the lease is certain to last until its `maxHold`. */
@@ -386,9 +387,9 @@ export class HeldLock implements Renewable {
     const loss = this.#lossAt(now)
     if (!loss || !this.#isHeld) return loss
     const isMaxHold = loss.reason === 'max-hold'
-    const { marginMs, ttlMs, paceMs = ttlMs } = this.#request
+    const { marginMs, ttlMs, renewalTtlMs = ttlMs } = this.#request
     // After `maxHold`, the lease is no longer renewed. Give the holder time to stop after its signal has aborted, then let the next one in.
-    const retainMs = marginOf(paceMs, marginMs)
+    const retainMs = getMarginMs(renewalTtlMs, marginMs)
     // A listener of the signal may release at once, before the `leave` below.
     if (isMaxHold) this.#keptUntil = now + retainMs
     this.#lose(loss)
@@ -411,12 +412,12 @@ export class HeldLock implements Renewable {
         `ended: it was held for its maxHold of ${seconds(maxHoldMs)}.`,
       )
     if (this.closing) {
-      const text = 'ended: its locks were closed, and its function went on for longer than grace.'
+      const text = 'ended: the client was closed, and its function exceeded the grace period.'
       return this.#lossOf('closed', text, this.closing)
     }
     // Without an error, this process stood still, or the answer was still on its way.
     const why = this.#doubt === undefined ? '' : ` (${messageOf(this.#doubt)})`
-    const text = `ended ${seconds(now - this.#goodUntil)} ago: no renewal was answered in time for its ttl of ${seconds(ttlMs)}${why}.`
+    const text = `ended ${seconds(now - this.#goodUntil)} ago: no renewal succeeded within its ttl of ${seconds(ttlMs)}${why}.`
     return this.#lossOf('expired', text, this.#doubt)
   }
 
@@ -488,12 +489,12 @@ export class HeldLock implements Renewable {
 
   async #ask(command: Command<'renew'>): Promise<RenewResult> {
     try {
-      return await this.#session.bounded(this.name, () => this.#session.batcher.ask(command))
+      return await this.#session.bounded(this.name, () => this.#session.dispatcher.ask(command))
     } catch (error) {
       this.checkClock()
       if (this.#loss) throw this.#loss
       if (error instanceof UnavailableError) throw error
-      const text = `"${this.name}": the server did not answer; without a renewal the lease ends`
+      const text = `"${this.name}": the server did not respond; the lease expires unless a later renewal succeeds`
       throw new UnavailableError(this.name, text, { cause: error })
     }
   }
@@ -515,5 +516,5 @@ function validity(
   keptMs: number,
   marginMs: number | undefined,
 ): number {
-  return sentAt + usableMs(Math.min(askedMs, keptMs), marginMs)
+  return sentAt + getUsableMs(Math.min(askedMs, keptMs), marginMs)
 }

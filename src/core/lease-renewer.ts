@@ -1,12 +1,13 @@
 /**
- * Renews all entries of this connection, those of waiters and those of holders, and passes on the hints about them.
+ * Renews the requests of one client, both holders and waiters, and routes backend events to them.
  *
- * `held` moves the deadline, which is counted from when the request was sent. `waiting` keeps the place of a waiter. `lost` ends the entry
- * at once. An error says nothing about the entry, so the old deadline stays. At its deadline a lease ends in this process. The coordinator
- * keeps it a little longer, for the margin, and may then let somebody else in.
+ * A `held` result extends the deadline, measured from when the renewal was sent. `waiting` keeps a
+ * waiter queued, and `not-found` ends the request immediately. An error leaves the deadline
+ * unchanged. At the deadline, the lease is lost locally; the server keeps it for the margin before
+ * it grants the lock to another client.
  *
- * Entries are renewed in batches. When one renewal is due, all entries that are halfway through their interval are renewed with it. So a
- * thousand leases that were taken at different times soon need only two requests per interval.
+ * When one renewal is due, all requests that are halfway through their interval are renewed in the
+ * same batch. A thousand leases thus converge on two batches per interval.
  */
 import type { RequestRef, BackendEvent, RenewResult } from '../contract.ts'
 import type { Agenda, Appointment } from '../runtime/timer-queue.ts'
@@ -45,7 +46,7 @@ export class Keeper {
    * whoever has to wait asks once more if this has grown since the join was sent.
    */
   unheard = 0
-  readonly #batcher: Batcher
+  readonly #dispatcher: Batcher
   readonly #clock: ElapsedClock
   readonly #agenda: Agenda
   readonly #requestTimeoutMs: number
@@ -57,13 +58,13 @@ export class Keeper {
   /** @param members the entries, and others that are not renewed */
   constructor(
     members: ReadonlySet<Closable>,
-    batcher: Batcher,
+    dispatcher: Batcher,
     clock: ElapsedClock,
     agenda: Agenda,
     requestTimeoutMs: number,
   ) {
     this.#members = members
-    this.#batcher = batcher
+    this.#dispatcher = dispatcher
     this.#clock = clock
     this.#agenda = agenda
     this.#requestTimeoutMs = requestTimeoutMs
@@ -156,7 +157,7 @@ export class Keeper {
     const limit = this.#agenda.at(sentAt + timeoutMs, () => {
       const error = new UnavailableError(
         undefined,
-        `a renewal was not answered within ${seconds(timeoutMs)}`,
+        `a renewal timed out after ${seconds(timeoutMs)}`,
       )
       const silent = [...pending]
       pending.clear()
@@ -170,7 +171,7 @@ export class Keeper {
     const commands = entries.map(
       ({ claim, ttlMs }) => ({ op: 'renew', ref: claim, ttlMs }) as const,
     )
-    for (const [index, outcome] of this.#batcher.execute(commands, timeoutMs).entries()) {
+    for (const [index, outcome] of this.#dispatcher.execute(commands, timeoutMs).entries()) {
       const entry = entries[index]!
       outcome.then(
         (renewal) => {

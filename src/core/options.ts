@@ -1,4 +1,4 @@
-/** Checks the options of a caller, and fills in the defaults. After that, names are valid, and durations are in milliseconds. */
+/** Validates the options of an acquisition, applies defaults, and converts durations to ms. */
 import { MAX_CAPACITY } from '../contract.ts'
 import type { Duration } from '../util/duration.ts'
 import { parseDuration } from '../util/duration.ts'
@@ -35,72 +35,90 @@ export interface WaitOptions {
 
 export interface AcquireOptions extends LeaseOptions, WaitOptions {}
 
-/** Says which kind of queue a lock uses, and how much of its capacity. */
-export interface Shape {
+/** The kind of queue that a primitive uses, and the share of its capacity that a request takes. */
+export interface LockType {
   readonly kind: QueueKind
   readonly mode: Mode
   readonly weight: number
   readonly capacity: number
 }
 
-/** A lock and a read-write lock of one name share a queue; semaphores and elections have their own queues. */
+/** A mutex and a read-write lock share a queue per name. Semaphores and elections do not. */
 export const QUEUE_KINDS = ['lock', 'semaphore', 'election'] as const
 export type QueueKind = (typeof QUEUE_KINDS)[number]
 export type Mode = 'exclusive' | 'shared' | 'semaphore' | 'leader'
 
-export const EXCLUSIVE: Shape = {
+export const EXCLUSIVE: LockType = {
   kind: 'lock',
   mode: 'exclusive',
   weight: MAX_CAPACITY,
   capacity: MAX_CAPACITY,
 }
-export const SHARED: Shape = { kind: 'lock', mode: 'shared', weight: 1, capacity: MAX_CAPACITY }
+export const SHARED: LockType = { kind: 'lock', mode: 'shared', weight: 1, capacity: MAX_CAPACITY }
 
-/** All durations in milliseconds. */
-export interface Request extends Shape {
-  /** The name that the user gave. */
+/** The validated options of one acquisition, with defaults applied. */
+export interface Request extends LockType {
+  /** The lock name, as passed by the application. */
   readonly name: string
-  /** The name of the queue at the coordinator. */
+  /** The backend's name for the queue, which includes the kind and the prefix. */
   readonly queue: string
   readonly ttlMs: number
-  /** The lease is renewed as if it lasted only this long, so that people see soon when its holder does not answer. `undefined`: `ttlMs`. */
-  readonly paceMs: number | undefined
+  /**
+   * The TTL from which the renewal interval is derived, if not `ttlMs`. Frequent renewals of a long
+   * lease let operators see early that its holder is unresponsive.
+   */
+  readonly renewalTtlMs: number | undefined
   readonly marginMs: number | undefined
   readonly waitMs: number
-  /** A `wait` was set. So it also limits how long the caller waits for a server that does not answer. */
-  readonly coversServer: boolean
+  /**
+   * Whether `wait` was set. If so, it also bounds the time spent waiting for an unavailable server.
+   */
+  readonly hasExplicitTimeout: boolean
   readonly maxHoldMs: number
   readonly signal: AbortSignal | undefined
   readonly label: string | undefined
 }
 
-/** Defaults for options that were left out. */
-export interface Defaults {
+/** The client-wide defaults for acquisition options. */
+export interface OptionDefaults {
   readonly prefix: string
   readonly ttlMs: number
-  readonly paceMs?: number | undefined
-  /** `undefined`: wait for the lock forever, but not for a server that does not answer. */
+  readonly renewalTtlMs?: number | undefined
+  /** If not set, a busy lock is awaited indefinitely, but an unavailable server is not. */
   readonly waitMs: number | undefined
   readonly marginMs: number | undefined
   readonly label: string | undefined
 }
 
-/** The first renewal comes after a third of this, and its answer and a retry need the rest. */
-const USABLE_MIN_MS = 100
-/** The names of all `AcquireOptions`. */
-export const OPTIONS: readonly string[] = ['ttl', 'margin', 'maxHold', 'label', 'wait', 'signal']
-const KNOWN: ReadonlySet<string> = new Set(OPTIONS)
+/**
+ * The minimum of TTL minus margin. The first renewal is sent after a third of it, which leaves the
+ * rest for the reply and a retry.
+ */
+const MIN_USABLE_MS = 100
+export const ACQUIRE_OPTION_NAMES: readonly string[] = [
+  'ttl',
+  'margin',
+  'maxHold',
+  'label',
+  'wait',
+  'signal',
+]
+const DEFAULT_OPTION_NAMES: ReadonlySet<string> = new Set(ACQUIRE_OPTION_NAMES)
 
-/** Check all options, and fill in the defaults. `known` has more names if a primitive has its own options. */
-export function requestOf(
+/**
+ * Validates the name and the options, and applies the defaults.
+ *
+ * @param optionNames - The allowed options, for a primitive that has additional ones.
+ */
+export function resolveOptions(
   name: string,
-  shape: Shape,
+  lockType: LockType,
   options: AcquireOptions,
-  defaults: Defaults,
-  known: ReadonlySet<string> = KNOWN,
+  defaults: OptionDefaults,
+  optionNames: ReadonlySet<string> = DEFAULT_OPTION_NAMES,
 ): Request {
   checkName(name)
-  checkKnown(options, known)
+  checkKnown(options, optionNames)
   checkSignal(options.signal)
   checkText(options.label, 'label')
   const ttlMs = options.ttl === undefined ? defaults.ttlMs : finite(options.ttl, 'ttl')
@@ -109,50 +127,51 @@ export function requestOf(
   checkTtl(ttlMs, marginMs)
   const waitMs = options.wait === undefined ? defaults.waitMs : parseDuration(options.wait, 'wait')
   return {
-    ...shape,
+    ...lockType,
     name,
-    queue: queueName(shape.kind, defaults.prefix, name),
+    queue: formatQueueName(lockType.kind, defaults.prefix, name),
     ttlMs,
-    // Longer than the margin, because a lease is renewed before that begins.
-    paceMs:
-      options.ttl === undefined && defaults.paceMs !== undefined
-        ? defaults.paceMs + (marginMs ?? 0)
+    // Add the margin, because a renewal must complete before the margin begins.
+    renewalTtlMs:
+      options.ttl === undefined && defaults.renewalTtlMs !== undefined
+        ? defaults.renewalTtlMs + (marginMs ?? 0)
         : undefined,
     marginMs,
     waitMs: waitMs ?? Infinity,
-    coversServer: waitMs !== undefined,
+    hasExplicitTimeout: waitMs !== undefined,
     maxHoldMs: options.maxHold === undefined ? Infinity : positive(options.maxHold, 'maxHold'),
     signal: options.signal,
     label: options.label ?? defaults.label,
   }
 }
 
-export function queueName(kind: QueueKind, prefix: string, name: string): string {
+export function formatQueueName(kind: QueueKind, prefix: string, name: string): string {
   return `${kind}:${prefix}${name}`
 }
 
-/** How long a holder may rely on a lease of `ttlMs`. */
-export function usableMs(ttlMs: number, marginMs: number | undefined): number {
-  return ttlMs - marginOf(ttlMs, marginMs)
+/** Returns how long a holder may rely on a lease: its TTL minus the margin. */
+export function getUsableMs(ttlMs: number, marginMs: number | undefined): number {
+  return ttlMs - getMarginMs(ttlMs, marginMs)
 }
 
-/** The ttl of a lease that the holder may use for this long. */
-export function ttlFor(usableMs: number, marginMs: number | undefined): number {
+/** Returns the TTL that leaves `usableMs` after subtracting the margin. */
+export function getTtlForUsableMs(usableMs: number, marginMs: number | undefined): number {
   return marginMs === undefined ? Math.max(usableMs / 0.9, usableMs + 100) : usableMs + marginMs
 }
 
-/** The holder treats its lease as lost this long before the coordinator ends it. */
-export function marginOf(ttlMs: number, marginMs: number | undefined): number {
-  // Clocks drift, and replies take time, by far less than a tenth of the ttl. A busy event loop needs 100 ms to report the loss.
+/** Returns how long before the server-side expiry the client treats a lease as lost. */
+export function getMarginMs(ttlMs: number, marginMs: number | undefined): number {
+  // A tenth of the TTL amply covers clock drift and latency. A busy event loop needs 100 ms to
+  // report the loss.
   return marginMs ?? Math.max(ttlMs / 10, 100)
 }
 
-/** @throws ArgumentRangeError when the ttl is 0, or too short for its margin */
+/** Throws an `ArgumentRangeError` if the TTL is 0, or too short for its margin. */
 export function checkTtl(ttlMs: number, marginMs: number | undefined): void {
   if (ttlMs === 0) throw new ArgumentRangeError('ttl is 0; use a duration above 0, such as 30s')
-  const least = marginOf(ttlMs, marginMs) + USABLE_MIN_MS
-  if (ttlMs < least) {
-    const text = `ttl is ${ttlMs} ms, but must be at least ${USABLE_MIN_MS} ms longer than its margin, so that there is time to renew`
-    throw new ArgumentRangeError(`${text}; use ${least} ms or more, or a smaller margin`)
+  const minTtlMs = getMarginMs(ttlMs, marginMs) + MIN_USABLE_MS
+  if (ttlMs < minTtlMs) {
+    const problem = `ttl is ${ttlMs} ms, but must be at least ${MIN_USABLE_MS} ms longer than its margin, so that there is time to renew`
+    throw new ArgumentRangeError(`${problem}; use ${minTtlMs} ms or more, or a smaller margin`)
   }
 }

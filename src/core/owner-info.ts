@@ -1,19 +1,19 @@
-/** The info of an entry describes its owner. This file writes it for the coordinator, and formats it for people. */
+/** Encodes, decodes and formats the metadata that describes the owner of a request. */
 import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
 import type { Identity } from '../runtime/runtime.ts'
-import { TEXT_MAX, clean, quoted, stopwatch } from '../util/format.ts'
+import { MAX_LABEL_LENGTH, clean, quoted, stopwatch } from '../util/format.ts'
 
 /** Everybody who can look at the coordinator sees this. So it has no command line, no environment and no secret. */
 export interface OwnerInfo extends Identity {
   readonly label?: string
   /** A request to release has the fences of the leases that it is for. */
-  readonly asks?: string
+  readonly releaseTargets?: string
   /** Whoever takes a lock away says which one: its fence and its queue, such as `4711 lock:deploy`. */
-  readonly evicts?: string
+  readonly forceReleaseTarget?: string
   /** How long its lease lasts without renewal, in milliseconds. */
   readonly ttlMs?: number
   /** Its lease is renewed as if it lasted only this long. */
-  readonly paceMs?: number
+  readonly renewalTtlMs?: number
   /** How long it may hold at most. Near that end, it stops renewing. */
   readonly maxHoldMs?: number
   /** How long the caller had already waited when it queued again after losing its position. */
@@ -30,143 +30,162 @@ export interface ParentLock {
 }
 
 const { HOLDFAST_NAME: name, HOLDFAST_FENCING_TOKEN: fencingToken } = process.env
-/** The lock of the `holdfast run` that started this process. */
-export const OUTER: ParentLock | undefined =
+/** The lock held by the `holdfast run` command that started this process, if any. */
+export const INHERITED_LOCK: ParentLock | undefined =
   name === undefined || fencingToken === undefined ? undefined : { name, fencingToken }
 
-export function encodeWho(owner: {
+export function encodeOwnerInfo(owner: {
   readonly [K in keyof OwnerInfo]?: OwnerInfo[K] | undefined
 }): string {
   return JSON.stringify(owner)
 }
 
-/** Read the info of an entry. A program in another version may have written it, so nothing in it is trusted. */
-export function decodeWho(info: string = '{}'): Partial<OwnerInfo> {
-  return Object.defineProperty(parsed(info), 'toString', TO_STRING)
+/** Parses request metadata. Another version may have written it, so no field can be trusted. */
+export function decodeWho(metadata: string = '{}'): Partial<OwnerInfo> {
+  return Object.defineProperty(parseMetadata(metadata), 'toString', TO_STRING_DESCRIPTOR)
 }
 
-const TO_STRING = {
+const TO_STRING_DESCRIPTOR = {
   value(this: Partial<OwnerInfo>): string {
-    return whoText(this) ?? 'somebody'
+    return whoText(this) ?? 'an unknown client'
   },
 }
 
-function parsed(info: string): Partial<OwnerInfo> {
+function parseMetadata(metadata: string): Partial<OwnerInfo> {
   try {
-    const value: unknown = JSON.parse(info)
+    const value: unknown = JSON.parse(metadata)
     return typeof value === 'object' && value !== null ? value : {}
   } catch {
-    // Text that is not JSON is shown as a label.
-    return { label: info }
+    // Metadata that is not JSON is shown as a label.
+    return { label: metadata }
   }
 }
 
-/** The info of an entry as text; `undefined` when it says nothing. */
-export function describeWho(info: string | undefined): string | undefined {
-  return whoText(decodeWho(info))
+/** Formats request metadata for messages. Returns `undefined` if it identifies no owner. */
+export function describeOwner(metadata: string | undefined): string | undefined {
+  return whoText(decodeWho(metadata))
 }
 
-/** A longer label is cut where it names a process. */
-const LABEL_SHOWN = 60
+/** Longer labels are truncated in the description of an owner. */
+const MAX_SHOWN_LABEL_LENGTH = 60
 
 /**
- * The name of a process, everywhere: `web-2 pid 4121 (nightly report)`, or `web-2 pid 4121 (alice)` if it has no label. It depends on nothing but
- * the process, so people can search for it. The values are not trusted, and this text ends up on terminals, so it is cleaned.
+ * Formats an owner as `web-2 pid 4121 (nightly report)`, or with the user name if it has no label.
+ * The format is the same everywhere, so that operators can search logs for it. Control characters
+ * are removed, because the values are untrusted and are printed to terminals.
  */
 export function whoText(owner: Partial<OwnerInfo>): string | undefined {
   const pid = plain(owner.pid)
-  const place = [plain(owner.host), pid && `pid ${pid}`].filter(Boolean).join(' ')
+  const hostAndPid = [plain(owner.host), pid && `pid ${pid}`].filter(Boolean).join(' ')
   const label = plain(owner.label) || plain(owner.user)
-  const about = label.length > LABEL_SHOWN ? `${label.slice(0, LABEL_SHOWN)}…` : label
-  return place && about ? `${place} (${about})` : place || about || undefined
+  const shownLabel =
+    label.length > MAX_SHOWN_LABEL_LENGTH ? `${label.slice(0, MAX_SHOWN_LABEL_LENGTH)}…` : label
+  return hostAndPid && shownLabel
+    ? `${hostAndPid} (${shownLabel})`
+    : hostAndPid || shownLabel || undefined
 }
 
-/** What is known of a holder that has stopped renewing. Only where the end of a process is noticed at once does it have a `paceMs`. */
-export function silenceOf({ paceMs }: { readonly paceMs?: unknown }): string {
-  return paceMs === undefined ? 'dead, frozen or cut off' : 'busy or stopped'
+/**
+ * Returns the possible reasons why a holder has stopped renewing. `renewalTtlMs` is only set with a
+ * local backend, which would have detected a crash.
+ */
+export function silenceOf({ renewalTtlMs }: { readonly renewalTtlMs?: unknown }): string {
+  return renewalTtlMs === undefined ? 'dead, frozen or cut off' : 'busy or stopped'
 }
 
-/** `has not renewed for 2:10: dead, frozen or cut off`. `undefined`: the holder has missed no renewal. */
-export function troubleOf(holder: Renewing): string | undefined {
-  const lateMs = unrenewedMs(holder)
-  return lateMs === undefined
+/**
+ * Describes an overdue holder, as in `has not renewed for 2:10: busy or stopped`. Returns
+ * `undefined` if it has not missed a renewal.
+ */
+export function troubleOf(holder: RenewalStatus): string | undefined {
+  const sinceRenewalMs = unrenewedMs(holder)
+  return sinceRenewalMs === undefined
     ? undefined
-    : `has not renewed for ${stopwatch(lateMs)}: ${silenceOf(holder.owner)}`
+    : `has not renewed for ${stopwatch(sinceRenewalMs)}: ${silenceOf(holder.owner)}`
 }
 
-/** A duration in the info. It may be of any type, and of any size. */
-export function earlierMs(part: unknown): number {
-  return typeof part === 'number' && part > 0 && part < Number.MAX_SAFE_INTEGER ? part : 0
+/** Converts an untrusted metadata value to milliseconds, or to 0 if it is invalid. */
+export function toSafeMs(value: unknown): number {
+  return typeof value === 'number' && value > 0 && value < Number.MAX_SAFE_INTEGER ? value : 0
 }
 
-/** A part of the info as text. It may be of any type, and of any length. */
-export function plain(part: unknown): string {
-  return typeof part === 'string' || typeof part === 'number'
-    ? clean(String(part).slice(0, TEXT_MAX))
+/** Converts an untrusted metadata value to a printable string of bounded length. */
+export function plain(value: unknown): string {
+  return typeof value === 'string' || typeof value === 'number'
+    ? clean(String(value).slice(0, MAX_LABEL_LENGTH))
     : ''
 }
 
-/** The part of a holder that tells whether it renews its lease. */
-interface Renewing {
+/** The fields of a holder that show whether it is renewing its lease. */
+interface RenewalStatus {
   readonly remainingMs: number
   readonly heldMs: number | undefined
   readonly retained: boolean
-  /** Another program may have written it, so nothing in it is trusted. */
+  /** Untrusted, because another client wrote it. */
   readonly owner: {
     readonly ttlMs?: unknown
-    readonly paceMs?: unknown
+    readonly renewalTtlMs?: unknown
     readonly maxHoldMs?: unknown
   }
 }
 
 /**
- * The time since the last renewal, if the holder has missed one: it renews after a third of its pace, and half of it is over. A holder that may
- * not hold for longer than its lease lasts does not renew.
+ * Returns the time since a holder's last renewal if it has missed one, and otherwise `undefined`.
+ *
+ * Renewals are due after a third of the renewal TTL, and count as missed after half of it. A holder
+ * whose lease already lasts until its `maxHold` is not expected to renew.
  */
 export function unrenewedMs({
   remainingMs,
   heldMs,
   retained,
   owner,
-}: Renewing): number | undefined {
+}: RenewalStatus): number | undefined {
   const [ttlMs, maxHoldMs] = [Number(owner.ttlMs), Number(owner.maxHoldMs ?? Infinity)]
-  // The coordinator may have shortened the lease of a dead holder.
-  const passedMs = Math.min(ttlMs - remainingMs, heldMs ?? Infinity)
-  const isLate =
+  // Cap at `heldMs`, because the backend may have shortened the lease of a crashed holder.
+  const sinceRenewalMs = Math.min(ttlMs - remainingMs, heldMs ?? Infinity)
+  const isOverdue =
     !retained &&
-    passedMs > Number(owner.paceMs ?? ttlMs) / 2 &&
+    sinceRenewalMs > Number(owner.renewalTtlMs ?? ttlMs) / 2 &&
     (heldMs ?? 0) + remainingMs < maxHoldMs
-  return isLate ? passedMs : undefined
+  return isOverdue ? sinceRenewalMs : undefined
 }
 
-/** Whether its job is done, and not due yet. A shorter rest is that of an open transaction, whose program may be frozen. */
+/**
+ * Whether a holder is a completed job that is retained until its next period. A very short
+ * retention instead means an open transaction, whose process may be paused.
+ */
 export function isDone({
   retained,
   remainingMs,
-}: Pick<Renewing, 'retained' | 'remainingMs'>): boolean {
+}: Pick<RenewalStatus, 'retained' | 'remainingMs'>): boolean {
   return retained && remainingMs > OPEN_TRANSACTION_RECHECK_MS
 }
 
 /**
- * A command that frees a lock, ready to be copied. A holder that renews its lease is only asked, so that it can finish its work.
+ * Formats a shell command that frees a lock. A holder that is still renewing gets a release
+ * request, so that it can finish its work. Any other holder is force-released.
  *
- * @param url the server, without its password. Otherwise the command would ask another server, find nobody, and release nothing
- * @param isAsked the holder was asked already, and did not release
- * @returns undefined if the name has invisible characters, which people cannot copy
+ * @param url - The server's URL without its password, so that the command reaches the same server.
+ * @param wasRequested - Whether the holder has already ignored a release request.
+ * @returns `undefined` if the name has invisible characters, which cannot be copied.
  */
 export function releaseCommand(
   { name, kind }: { readonly name: string; readonly kind: string },
-  holder: Renewing & { readonly fencingToken: bigint },
+  holder: RenewalStatus & { readonly fencingToken: bigint },
   url: string | undefined,
-  isAsked = false,
+  wasRequested = false,
 ): string | undefined {
   if (clean(name) !== name) return undefined
-  const isAlive = !holder.retained && unrenewedMs(holder) === undefined
-  // A lock, permits and an election may have the same name. The lock is asked first.
-  const which = kind === 'lock' ? '' : ` --kind ${kind}`
-  const whom = isAlive && !isAsked ? which : ` --fence ${holder.fencingToken}`
-  const options = `${whom}${url === undefined ? '' : ` --url ${quoted(url)}`}`
-  // A name that looks like an option comes last, behind `--`.
+  const isRenewing = !holder.retained && unrenewedMs(holder) === undefined
+  // A lock, a semaphore and an election may share a name. The CLI tries the lock first.
+  const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
+  const actionFlags =
+    isRenewing && !wasRequested
+      ? ` --request${kindFlag}`
+      : ` --force --fencing-token ${holder.fencingToken}`
+  const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoted(url)}`}`
+  // A name that looks like an option must come last, after `--`.
   return name.startsWith('-')
     ? `holdfast release${options} -- ${quoted(name)}`
     : `holdfast release ${quoted(name)}${options}`

@@ -1,149 +1,190 @@
 /**
- * Finds out whether a caller is waiting for itself: the code around it holds the lock, or whoever holds it is waiting for a lock of that code.
+ * Detects that a waiter is blocked by one of its own enclosing locks, either directly or through a
+ * cycle of holders and waiters.
  *
- * This is a warning, not an error, because nobody can know whether the code around the caller awaits the result.
+ * The result is only a warning, because it is unknown whether the enclosing code awaits the waiter.
  */
 import { readAncestorPids } from '../runtime/ancestors.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { layersAround } from '../primitives/lock-context.ts'
+import { getEnclosingLocks } from '../primitives/lock-context.ts'
 import { LockHeldError } from '../errors.ts'
 import type { LeaseHandle } from '../core/lease.ts'
 import type { Participant } from '../admin/inspect.ts'
-import { look } from '../admin/inspect.ts'
+import { inspectQueue } from '../admin/inspect.ts'
 import type { Request } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
 import type { Session } from '../core/client-context.ts'
 import type { ParentLock } from '../core/owner-info.ts'
-import { OUTER, decodeWho } from '../core/owner-info.ts'
+import { INHERITED_LOCK, decodeWho } from '../core/owner-info.ts'
 
-/** How many locks, and how many waiters of each, are checked. */
-const LOOK_MAX = 100
+/** Bounds the search: the number of locks, and the number of waiters per lock. */
+const SEARCH_LIMIT = 100
 
-/** A lock whose holder cannot go on before the caller does. */
-interface Blocked extends ParentLock {
-  /** `code`: the code around the caller holds it. `other`: somebody who waits for `own`, or has started this program. */
-  readonly holder: 'code' | 'other'
-  /** The lock around the caller from which this one was found. */
-  readonly own: string
+/** A lock whose holder cannot proceed until the caller does. */
+interface BlockedLock extends ParentLock {
+  /**
+   * - `caller`: the caller's enclosing code holds it.
+   * - `other`: its holder waits for `rootLockName`, or is an ancestor of this process.
+   */
+  readonly holder: 'caller' | 'other'
+  /** The caller's enclosing lock from which the search reached this one. */
+  readonly rootLockName: string
 }
 
 interface Deadlock {
   readonly code: string
-  readonly text: string
+  readonly message: string
 }
 
-/** @param held the leases of the caller and of the code around it @param holders those of the lock that it wants */
+/**
+ * Returns a warning if a waiter appears to be deadlocked.
+ *
+ * @param held - The leases of the caller and its enclosing code.
+ * @param holders - The holders of the lock that the caller is waiting for.
+ */
 export async function findDeadlock(
-  session: Session,
+  context: Session,
   request: Request,
   held: readonly LeaseHandle[],
   holders: readonly Participant[],
 ): Promise<Deadlock | undefined> {
   const { name, kind } = request
-  const blocked = await blockedBy(session, request, held)
-  const found = holders.flatMap(
-    ({ fencingToken }) => blocked.get(keyOf({ name, fencingToken: String(fencingToken) })) ?? [],
+  const blocked = await findBlockedLocks(context, request, held)
+  const blockedHolders = holders.flatMap(
+    ({ fencingToken }) =>
+      blocked.get(formatLockKey({ name, fencingToken: String(fencingToken) })) ?? [],
   )
-  const isOwn = found.some(({ holder }) => holder === 'code')
-  if (isOwn) {
+  const isHeldByCaller = blockedHolders.some(({ holder }) => holder === 'caller')
+  if (isHeldByCaller) {
     const advice =
       kind === 'semaphore'
-        ? 'Take all permits at once.'
-        : 'Take the lock only once: pass the lease to the inner function, or find it there with locks.current().'
-    const text = `"${name}" is held by the code around this call. If that code awaits the result, it waits for itself. ${advice}`
-    return { code: 'SELF_DEADLOCK', text }
+        ? 'Acquire all permits at once.'
+        : 'Acquire the lock only once: pass the lease to the inner function, or find it there with locks.current().'
+    const message = `"${name}" is held by the code that encloses this call. If that code awaits the result, it deadlocks. ${advice}`
+    return { code: 'SELF_DEADLOCK', message }
   }
-  const outer = holders.find(isAround)
-  if (outer) {
-    const text = `"${name}" is held by ${String(outer.owner)}, which has started this program. If it waits for this program to end, both wait forever.`
-    return { code: 'SELF_DEADLOCK', text: `${text} Take the lock only once, in the outer program.` }
+  const ancestor = holders.find(isHeldByAncestor)
+  if (ancestor) {
+    const message = `"${name}" is held by ${String(ancestor.owner)}, which has started this program. If it waits for this program to end, both wait forever.`
+    return {
+      code: 'SELF_DEADLOCK',
+      message: `${message} Acquire the lock only once, in the outer program.`,
+    }
   }
-  // Another holder may give its permits back.
-  if (found.length === 0 || (kind === 'semaphore' && found.length < holders.length))
+  // A semaphore is not deadlocked while any other holder can still release its permits.
+  if (
+    blockedHolders.length === 0 ||
+    (kind === 'semaphore' && blockedHolders.length < holders.length)
+  )
     return undefined
-  const text = `"${name}" is held by somebody who is waiting for "${found[0]!.own}", which you hold. Neither can continue.`
+  const message = `"${name}" is held by a client that is waiting for "${blockedHolders[0]!.rootLockName}", which you hold. Neither can continue.`
   return {
     code: 'DEADLOCK',
-    text: `${text} Take the locks in the same order everywhere, or all in one call.`,
+    message: `${message} Acquire the locks in the same order everywhere, or all in one call.`,
   }
 }
 
 /**
- * A job that was refused must fail if the code around it holds the lock, or a program that has started this one. Otherwise: 1. `holdfast run report
- * --every 1d` starts a program;  2. that wants to do the job `report` by `once`, and is refused;  3. it ends without an error, so the job counts as
- * done, night after night.
+ * Returns an error if a job's lock is held by its enclosing code or by an ancestor process.
  *
- * @returns the error to fail with
+ * Such a job must fail instead of being skipped. If `holdfast run report --every 1d` starts a
+ * program that skips `once('report')` and exits with 0, the job counts as done without ever
+ * running.
  */
 export async function heldAround(
   name: string,
-  holdersOf: () => Promise<readonly Participant[] | undefined>,
+  readHolders: () => Promise<readonly Participant[] | undefined>,
 ): Promise<LockHeldError | undefined> {
-  const around = [OUTER, ...layersAround().flatMap(({ lease }) => lease.parts)]
-  const fencingTokens = around.flatMap((each) =>
+  const enclosingLocks = [
+    INHERITED_LOCK,
+    ...getEnclosingLocks().flatMap(({ lease }) => lease.parts),
+  ]
+  const fencingTokens = enclosingLocks.flatMap((each) =>
     each?.name === name ? String(each.fencingToken) : [],
   )
-  // Without an answer, the job is skipped like any other.
-  const holders = await holdersOf().catch(() => undefined)
+  // If the holders cannot be read, skip the job as usual.
+  const holders = await readHolders().catch(() => undefined)
   const holder = holders?.find(
     (each) =>
-      !each.retained && (fencingTokens.includes(String(each.fencingToken)) || isAround(each)),
+      !each.retained &&
+      (fencingTokens.includes(String(each.fencingToken)) || isHeldByAncestor(each)),
   )
   return (
     holder &&
     new LockHeldError(
       name,
       String(holder.owner),
-      'This job runs under that lock. Take the lock only once.',
+      'This job runs under that lock. Acquire the lock only once.',
     )
   )
 }
 
-/** The holder has started this program, and held the lock when it did. */
-function isAround({ owner, heldMs = 0 }: Participant): boolean {
-  const isEarlier = heldMs > process.uptime() * 1000
+/** Whether a holder is an ancestor process that already held the lock when this one started. */
+function isHeldByAncestor({ owner, heldMs = 0 }: Participant): boolean {
+  const predatesProcess = heldMs > process.uptime() * 1000
   return (
-    isEarlier &&
+    predatesProcess &&
     owner.host === realRuntime.identity.host &&
     readAncestorPids().includes(Number(owner.pid))
   )
 }
 
 /**
- * Find all locks whose holders cannot go on before the caller does. This begins with the locks of the code around the caller. Each lock
- * leads to more: those that its holder already had, and those of whoever waits for it.
+ * Walks the wait-for graph from the caller's enclosing locks, and returns all locks whose holders
+ * depend on the caller. Each lock leads to the parent locks of its holder and its waiters.
  */
-async function blockedBy(
-  session: Session,
+async function findBlockedLocks(
+  context: Session,
   { name, queue, kind }: Request,
   held: readonly LeaseHandle[],
-): Promise<ReadonlyMap<string, Blocked>> {
+): Promise<ReadonlyMap<string, BlockedLock>> {
   const prefix = queue.slice(kind.length + 1, queue.length - name.length)
-  const blocked = new Map<string, Blocked>()
-  const add = (lock: ParentLock | undefined, holder: Blocked['holder'], own = lock?.name): void => {
-    if (!lock || own === undefined || blocked.size >= LOOK_MAX || blocked.has(keyOf(lock))) return
-    blocked.set(keyOf(lock), { name: lock.name, fencingToken: lock.fencingToken, holder, own })
+  const blocked = new Map<string, BlockedLock>()
+  const add = (
+    lock: ParentLock | undefined,
+    holder: BlockedLock['holder'],
+    rootLockName = lock?.name,
+  ): void => {
+    if (
+      !lock ||
+      rootLockName === undefined ||
+      blocked.size >= SEARCH_LIMIT ||
+      blocked.has(formatLockKey(lock))
+    )
+      return
+    blocked.set(formatLockKey(lock), {
+      name: lock.name,
+      fencingToken: lock.fencingToken,
+      holder,
+      rootLockName,
+    })
   }
-  for (const each of held) add({ name: each.name, fencingToken: String(each.fencingToken) }, 'code')
-  add(OUTER, 'other')
-  // The loop also reads what is added meanwhile.
+  for (const each of held)
+    add({ name: each.name, fencingToken: String(each.fencingToken) }, 'caller')
+  add(INHERITED_LOCK, 'other')
+  // Iterating over a `Map` also visits the entries that are added during the loop.
   for (const lock of blocked.values()) {
     for (const each of QUEUE_KINDS) {
-      const view = await look(session, lock.name, `${each}:${prefix}${lock.name}`, LOOK_MAX)
-      const holder = view?.holders.find(
+      const snapshot = await inspectQueue(
+        context,
+        lock.name,
+        `${each}:${prefix}${lock.name}`,
+        SEARCH_LIMIT,
+      )
+      const holder = snapshot?.holders.find(
         ({ fencingToken }) => String(fencingToken) === lock.fencingToken,
       )
-      if (!view || !holder) continue
-      add(decodeWho(holder.metadata).parentLock, lock.holder, lock.own)
-      // Another holder may give its permits back.
+      if (!snapshot || !holder) continue
+      add(decodeWho(holder.metadata).parentLock, lock.holder, lock.rootLockName)
+      // The waiters of a semaphore may get their permits from another holder.
       if (each !== 'semaphore')
-        for (const { metadata } of view.waiters)
-          add(decodeWho(metadata).parentLock, 'other', lock.own)
+        for (const { metadata } of snapshot.waiters)
+          add(decodeWho(metadata).parentLock, 'other', lock.rootLockName)
     }
   }
   return blocked
 }
 
-function keyOf({ name, fencingToken }: ParentLock): string {
+function formatLockKey({ name, fencingToken }: ParentLock): string {
   return `${fencingToken} ${name}`
 }

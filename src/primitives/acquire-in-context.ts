@@ -1,10 +1,11 @@
 /**
- * Takes a lock on one name, by `acquire`. Before that, it looks at the code around the caller: if that has lost the same lock, the caller
- * gets none, and if it holds it, the caller gets a warning that it may be waiting for itself.
+ * Acquires one lock, taking the caller's enclosing locks into account. Acquisition fails if an
+ * enclosing lease on the same lock was lost. If that lease is still held, the wait is reported as a
+ * possible self-deadlock.
  */
 import { acquire } from '../core/acquire.ts'
-import type { Layer } from './lock-context.ts'
-import { layersAround } from './lock-context.ts'
+import type { LockFrame } from './lock-context.ts'
+import { getEnclosingLocks } from './lock-context.ts'
 import { acquisitions } from '../core/events.ts'
 import type { LeaseHandle, InternalLease } from '../core/lease.ts'
 import type { Request } from '../core/options.ts'
@@ -12,57 +13,67 @@ import type { Session } from '../core/client-context.ts'
 import type { Caller } from '../observability/slow-acquire.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 
-/** @param taken what the caller already has of a set of names */
-export async function obtain(
-  session: Session,
+/**
+ * Acquires a lock, and records the innermost enclosing lock as its parent.
+ *
+ * @param acquired - The leases that a multi-lock has acquired so far.
+ */
+export async function acquireInContext(
+  context: Session,
   request: Request,
-  taken: readonly LeaseHandle[] = [],
+  acquired: readonly LeaseHandle[] = [],
 ): Promise<LeaseHandle> {
-  const around = layersAround()
-  const outer = around.filter((each) => each.session === session).map(({ lease }) => lease)
-  checkNotLost(outer, request)
-  const innermost = taken.at(-1) ?? outer.find(({ loss }) => !loss)?.parts.at(-1)
-  const owner = whoOf(request, innermost)
+  const frames = getEnclosingLocks()
+  const enclosingLeases = frames
+    .filter((each) => each.context === context)
+    .map(({ lease }) => lease)
+  checkNotLost(enclosingLeases, request)
+  const innermost = acquired.at(-1) ?? enclosingLeases.find(({ loss }) => !loss)?.parts.at(-1)
+  const owner = createOwnerMetadata(request, innermost)
   const { name, kind } = request
   const caller =
-    taken.length === 0 && around.length === 0 ? NOBODY : callerOf(request, taken, around)
+    acquired.length === 0 && frames.length === 0
+      ? CALLER_WITHOUT_LOCKS
+      : describeCaller(request, acquired, frames)
   return (
-    await acquisitions.tracePromise(() => acquire(session, request, caller, owner), { name, kind })
+    await acquisitions.tracePromise(() => acquire(context, request, caller, owner), { name, kind })
   ).lease
 }
 
-/** Most callers hold nothing. */
-const NOBODY: Caller = { held: [] }
+/** Avoids an allocation in the common case, in which the caller holds no lock. */
+const CALLER_WITHOUT_LOCKS: Caller = { held: [] }
 
-function callerOf(
+function describeCaller(
   { name, waitMs }: Request,
-  taken: readonly LeaseHandle[],
-  around: readonly Layer[],
+  acquired: readonly LeaseHandle[],
+  frames: readonly LockFrame[],
 ): Caller {
-  const held = [...taken, ...around.flatMap(({ lease }) => lease.parts)]
-  // This takes as long as half an acquisition. So a caller that waits for others only gets the names.
-  const mayBeOwn = waitMs > 0 && held.some((each) => each.name === name)
-  return { held, stack: mayBeOwn ? new Error('the call').stack : undefined }
+  const held = [...acquired, ...frames.flatMap(({ lease }) => lease.parts)]
+  // A stack trace costs half an acquisition, so only capture it for a possible self-deadlock.
+  const maySelfDeadlock = waitMs > 0 && held.some((each) => each.name === name)
+  return { held, stack: maySelfDeadlock ? new Error('the call').stack : undefined }
 }
 
 /**
- * After a loss, nobody may start over in the middle of the work. Otherwise: 1. a function reads a balance under its lock, and is frozen;
- * 2. somebody else holds, and changes the balance;  3. the function hears of the loss, and wants to save what it has, through another function
- * that takes the same lock;  4. that one gets a newer fence, so the guard of the database accepts the old balance.
+ * Throws the `LeaseLostError` of an enclosing lease on the same lock.
  *
- * @throws LeaseLostError
+ * Reacquiring inside a lost critical section would yield a newer fencing token, with which data
+ * that was read under the lost lease could overwrite the writes of an intervening holder.
  */
-function checkNotLost(around: readonly InternalLease[], { queue }: Request): void {
-  for (const { parts, loss, isGivenBack } of around)
-    // A timer may outlive its function, and begin the next `run`.
-    if (loss && !isGivenBack && parts.some(({ entry }) => entry.claim.name === queue)) throw loss
+function checkNotLost(enclosingLeases: readonly InternalLease[], { queue }: Request): void {
+  for (const { parts, loss, releaseCalled } of enclosingLeases)
+    // Ignore released leases: a timer can outlive its critical section and start the next `run`.
+    if (loss && !releaseCalled && parts.some((part) => part.entry.claim.name === queue)) throw loss
 }
 
-/** The parts of the info that are not the same for each entry. */
-function whoOf({ maxHoldMs }: Request, outer?: LeaseHandle): Partial<OwnerInfo> | undefined {
-  if (!outer && maxHoldMs === Infinity) return undefined
+/** Returns the owner metadata that is specific to this request, if any. */
+function createOwnerMetadata(
+  { maxHoldMs }: Request,
+  parent?: LeaseHandle,
+): Partial<OwnerInfo> | undefined {
+  if (!parent && maxHoldMs === Infinity) return undefined
   return {
-    ...(outer && { parentLock: { name: outer.name, fencingToken: String(outer.fencingToken) } }),
+    ...(parent && { parentLock: { name: parent.name, fencingToken: String(parent.fencingToken) } }),
     ...(maxHoldMs < Infinity && { maxHoldMs }),
   }
 }

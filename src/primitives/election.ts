@@ -1,22 +1,22 @@
-/** Elections: the candidates stand in a queue, and the first one is the leader. */
+/** Leader election: candidates wait in a FIFO queue, and the first one is the leader. */
 import type { QueueSnapshot } from '../contract.ts'
 import { ClosedError, ForceReleasedError } from '../errors.ts'
 import { warn } from '../util/warnings.ts'
-import { jsonable } from '../util/json.ts'
+import { withToJson } from '../util/json.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
-import { look, observe } from '../admin/inspect.ts'
-import type { AcquireOptions, Request, Shape } from '../core/options.ts'
+import { inspectQueue, observe } from '../admin/inspect.ts'
+import type { AcquireOptions, Request, LockType } from '../core/options.ts'
 import { checkKnown, checkName, checkSignal } from '../util/validate.ts'
-import { queueName, requestOf } from '../core/options.ts'
+import { formatQueueName, resolveOptions } from '../core/options.ts'
 import type { Session } from '../core/client-context.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 import { decodeWho } from '../core/owner-info.ts'
-import type { Lockable, Scope } from './lockable.ts'
-import { lockOf } from './mutex.ts'
-import { obtain } from './acquire-in-context.ts'
+import type { Lockable, LockScope } from './lockable.ts'
+import { createLock } from './mutex.ts'
+import { acquireInContext } from './acquire-in-context.ts'
 
-const LEADER: Shape = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
-const KNOWN_TO_OBSERVE = new Set(['signal'])
+const LEADER: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
+const OBSERVE_OPTION_NAMES = new Set(['signal'])
 
 /** The leader as others see it. */
 export interface Leader {
@@ -36,80 +36,83 @@ export interface Election extends Lockable {
   observe(options?: { readonly signal?: AbortSignal }): AsyncIterableIterator<Leader | undefined>
 }
 
-export function election(scope: Scope, name: string): Election {
+export function election(scope: LockScope, name: string): Election {
   checkName(name)
-  const { session, defaults } = scope
-  const queue = queueName('election', defaults.prefix, name)
+  const { context, defaults } = scope
+  const queue = formatQueueName('election', defaults.prefix, name)
 
-  async function* changes(signal: AbortSignal | undefined): AsyncGenerator<Leader | undefined> {
-    let seen: bigint | null | undefined = null
-    for await (const view of observe(session, name, queue, signal)) {
-      const current = leaderIn(view)
-      if (current?.fencingToken === seen) continue
-      seen = current?.fencingToken
+  async function* watchLeader(signal: AbortSignal | undefined): AsyncGenerator<Leader | undefined> {
+    let lastToken: bigint | null | undefined = null
+    for await (const snapshot of observe(context, name, queue, signal)) {
+      const current = findLeader(snapshot)
+      if (current?.fencingToken === lastToken) continue
+      lastToken = current?.fencingToken
       yield current
     }
   }
 
   return {
-    leader: async () => leaderIn(await look(session, name, queue)),
+    leader: async () => findLeader(await inspectQueue(context, name, queue)),
     observe: (options = {}) => {
-      checkKnown(options, KNOWN_TO_OBSERVE)
+      checkKnown(options, OBSERVE_OPTION_NAMES)
       checkSignal(options.signal)
-      return changes(options.signal)
+      return watchLeader(options.signal)
     },
-    ...lockOf(scope, name, LEADER),
+    ...createLock(scope, name, LEADER),
   }
 }
 
-/** Campaign, lead, and campaign again. */
+/** Implements `Locks.elect`: yields a lease for each term that this process wins. */
 export function elect(
-  scope: Scope,
+  scope: LockScope,
   name: string,
   options: AcquireOptions = {},
 ): AsyncGenerator<Lease> {
-  const request = requestOf(name, LEADER, options, scope.defaults)
-  // Ignore the default `wait` of `connect`. It is meant for locks, and would end the loop while somebody else leads.
-  return terms(
+  const request = resolveOptions(name, LEADER, options, scope.defaults)
+  // Ignore the client's default `wait`, which would end the loop while another candidate leads.
+  return runTerms(
     scope,
-    options.wait === undefined ? { ...request, waitMs: Infinity, coversServer: true } : request,
+    options.wait === undefined
+      ? { ...request, waitMs: Infinity, hasExplicitTimeout: true }
+      : request,
   )
 }
 
-async function* terms({ session }: Scope, request: Request): AsyncGenerator<Lease> {
-  if (session.closed) throw new ClosedError(request.name)
-  let isEvicted = false
-  while (!request.signal?.aborted && !session.closed) {
-    // An operator ends a campaign or a term, but not the program: a replica that left the loop would never lead again.
-    if (isEvicted) {
-      const text = `an operator has removed this process from the election "${request.name}". It stands again, at the back of the queue.`
-      warn('FORCE_RELEASED', `${text} To keep it out, stop the program.`)
+async function* runTerms({ context }: LockScope, request: Request): AsyncGenerator<Lease> {
+  if (context.closed) throw new ClosedError(request.name)
+  let wasForceReleased = false
+  while (!request.signal?.aborted && !context.closed) {
+    // A force release ends a campaign or term, but not the loop. Otherwise this replica could never
+    // become the leader again.
+    if (wasForceReleased) {
+      const message = `an operator has removed this process from the election "${request.name}". It campaigns again, from the back of the queue.`
+      warn('FORCE_RELEASED', `${message} To keep it out, stop the program.`)
     }
-    const current = await campaign(session, request)
+    const current = await campaign(context, request)
     if (!current) return
-    if (current !== 'evicted') {
-      // The body of the loop runs under this lease.
-      const ended = session.runUnder([current.entry])
+    if (current !== 'force-released') {
+      // Register the loop body as a critical section, so that `close` waits for it.
+      const endRun = context.runUnder([current.entry])
       try {
         yield current
       } finally {
         await current.release()
-        ended()
+        endRun()
       }
     }
-    isEvicted = current === 'evicted' || current.loss?.reason === 'force-released'
+    wasForceReleased = current === 'force-released' || current.loss?.reason === 'force-released'
   }
 }
 
-/** Stand until elected; `undefined` when the candidate's own signal ended the campaign, or `close()`. */
+/** Waits to be elected. Returns `undefined` if the signal aborted or the client was closed. */
 async function campaign(
-  session: Session,
+  context: Session,
   request: Request,
-): Promise<LeaseHandle | 'evicted' | undefined> {
+): Promise<LeaseHandle | 'force-released' | undefined> {
   try {
-    return await obtain(session, request)
+    return await acquireInContext(context, request)
   } catch (error) {
-    if (error instanceof ForceReleasedError) return 'evicted'
+    if (error instanceof ForceReleasedError) return 'force-released'
     if (
       error instanceof ClosedError ||
       (request.signal?.aborted && error === request.signal.reason)
@@ -119,9 +122,9 @@ async function campaign(
   }
 }
 
-function leaderIn(view: QueueSnapshot | undefined): Leader | undefined {
-  const first = view?.holders[0]
-  // After its `maxHold`, a leader has time to stop, and leads no longer.
+function findLeader(snapshot: QueueSnapshot | undefined): Leader | undefined {
+  const first = snapshot?.holders[0]
+  // A leader that is retained after its `maxHold` is only being given time to stop.
   if (!first || first.retained) return undefined
-  return jsonable({ fencingToken: BigInt(first.fencingToken), owner: decodeWho(first.metadata) })
+  return withToJson({ fencingToken: BigInt(first.fencingToken), owner: decodeWho(first.metadata) })
 }

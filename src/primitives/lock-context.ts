@@ -1,52 +1,54 @@
 /**
- * Knows under which locks the current code runs. So code can find its lease, and ask whether it is still protected. And it gets a warning
- * when it may be waiting for itself.
+ * Tracks the locks that enclose the running code, for `locks.current()` and deadlock detection.
  *
- * Only the locks of `run` are known, because a lease from `acquire` can be passed on to other code. The context follows async calls, even
- * into work that nobody awaits.
+ * Only critical sections such as `run` are tracked, because a lease from `acquire` can be passed to
+ * other code. The context follows async calls, including those that are never awaited.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { InternalLease } from '../core/lease.ts'
 import type { Session } from '../core/client-context.ts'
 
 /**
- * A function that runs under a lock. Other copies of this package read it, perhaps in another version. So add to it, but never change what
- * is there.
+ * One enclosing critical section. Other copies and versions of this package read these objects, so
+ * fields may be added but never changed.
  */
-export interface Layer {
-  readonly session: Session
-  /** The object that the function got. */
+export interface LockFrame {
+  readonly context: Session
+  /** The lease that was passed to the critical section. */
   readonly lease: InternalLease
 }
 
-/** All copies of this package in a process share it. A lock is found here, whichever copy took it. */
-const SHARED = Symbol.for('holdfast:layers')
-const shared = globalThis as { [SHARED]?: AsyncLocalStorage<readonly Layer[]> }
+/** All copies of this package in a process share the storage, and so see each other's locks. */
+const STORAGE_KEY = Symbol.for('holdfast:layers')
+const globals = globalThis as { [STORAGE_KEY]?: AsyncLocalStorage<readonly LockFrame[]> }
 
 /**
- * Run `fn` under `lease`. This forgets all leases that were given back, even those that were lost before.
+ * Calls `fn` with `lease` as its innermost enclosing lock.
  *
- * Otherwise: 1. a function under `run` sets a timer for the next `run`, and ends;  2. so does the next one;  3. each of them keeps all
- * earlier leases in memory.
+ * Released leases are dropped from the context, even lost ones. Otherwise a chain of `run` calls,
+ * each scheduled by a timer in the previous one, would keep all earlier leases in memory.
  */
-export function holding<T>(session: Session, lease: InternalLease, fn: () => T): T {
-  // Created at the first use, because an import must not change the global object.
-  const context = (shared[SHARED] ??= new AsyncLocalStorage())
-  const outer = context.getStore()?.filter((each) => !each.lease.isGivenBack) ?? []
-  return context.run([{ session, lease }, ...outer], fn)
+export function runInLockContext<T>(context: Session, lease: InternalLease, fn: () => T): T {
+  // Created lazily, because importing the package must not modify the global object.
+  const storage = (globals[STORAGE_KEY] ??= new AsyncLocalStorage())
+  const outer = storage.getStore()?.filter((frame) => !frame.lease.releaseCalled) ?? []
+  return storage.run([{ context, lease }, ...outer], fn)
 }
 
 /**
- * The functions around the running code that hold a lock, or have lost one, the innermost first.
+ * Returns the enclosing critical sections whose lease is held or lost, innermost first.
  *
- * A lost lease stays, even after its function has ended. Otherwise: 1. a function awaits two writes at once, and its lease is lost;  2. the
- * first write notices, and throws, which ends the function;  3. the second write finds no lease to check, and goes on.
+ * A lost lease stays visible after its function has ended. If one of two concurrent writes throws
+ * because of the loss, the other must still find the lease, or it would continue unchecked.
  */
-export function layersAround(): readonly Layer[] {
-  return shared[SHARED]?.getStore()?.filter(({ lease }) => !lease.isGivenBack || lease.loss) ?? []
+export function getEnclosingLocks(): readonly LockFrame[] {
+  return (
+    globals[STORAGE_KEY]?.getStore()?.filter(({ lease }) => !lease.releaseCalled || lease.loss) ??
+    []
+  )
 }
 
-/** The same, but only those of one connection. */
-export function layersHere(session: Session): readonly Layer[] {
-  return layersAround().filter((each) => each.session === session)
+/** Like `getEnclosingLocks`, but only returns the locks of one client. */
+export function getEnclosingLocksOfClient(context: Session): readonly LockFrame[] {
+  return getEnclosingLocks().filter((frame) => frame.context === context)
 }

@@ -1,17 +1,17 @@
-/** `run`, `acquire` and `tryAcquire`: the three ways to hold something, the same for every primitive. */
-import { holding } from './lock-context.ts'
+/** Implements `run`, `acquire` and `tryAcquire` for all primitives. */
+import { runInLockContext } from './lock-context.ts'
 import { ArgumentTypeError, LockHeldError } from '../errors.ts'
 import { warn } from '../util/warnings.ts'
 import type { BaseLease, InternalLease, Lease } from '../core/lease.ts'
-import type { AcquireOptions, Defaults } from '../core/options.ts'
+import type { AcquireOptions, OptionDefaults } from '../core/options.ts'
 import { checkFunction, checkObject } from '../util/validate.ts'
 import type { Session } from '../core/client-context.ts'
 import { codeOf, messageOf } from '../util/error-info.ts'
 
-/** Every primitive is made from a scope: the session, and the defaults for options. */
-export interface Scope {
-  readonly session: Session
-  readonly defaults: Defaults
+/** What a primitive needs from its client: the shared context and the option defaults. */
+export interface LockScope {
+  readonly context: Session
+  readonly defaults: OptionDefaults
 }
 
 /** All options except `wait`. A try does not wait. */
@@ -34,10 +34,10 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
   tryAcquire(options?: TryOptions<O>): Promise<L | undefined>
 }
 
-/** Make the three methods from `take`. */
-export function lockable<O extends AcquireOptions, L extends InternalLease>(
-  scope: Scope,
-  take: (options: O) => Promise<L>,
+/** Builds a `Lockable` from a function that acquires its lease. */
+export function createLockable<O extends AcquireOptions, L extends InternalLease>(
+  scope: LockScope,
+  acquireLease: (options: O) => Promise<L>,
 ): Lockable<O, L> {
   return {
     async run<T>(
@@ -45,16 +45,16 @@ export function lockable<O extends AcquireOptions, L extends InternalLease>(
     ): Promise<T> {
       const [options, fn] = args.length === 1 ? [{} as O, args[0]] : args
       checkFunction(fn, 'run')
-      const lease = await take(options)
-      return runHolding(scope.session, lease, fn)
+      const lease = await acquireLease(options)
+      return runWithLease(scope.context, lease, fn)
     },
-    acquire: async (options = {} as O) => take(options),
+    acquire: async (options = {} as O) => acquireLease(options),
     tryAcquire: async (options = {} as O) => {
-      checkTry(options)
+      checkTryOptions(options)
       try {
-        return await take({ ...options, wait: 0 } as O)
+        return await acquireLease({ ...options, wait: 0 } as O)
       } catch (error) {
-        // Somebody else has it. That is a normal result of a try.
+        // A busy lock is an expected result of `tryAcquire`.
         if (error instanceof LockHeldError) return undefined
         throw error
       }
@@ -62,101 +62,105 @@ export function lockable<O extends AcquireOptions, L extends InternalLease>(
   }
 }
 
-/** Check the options before they are copied, because a copy of `null` is an object. */
-function checkTry(options: unknown): void {
+/** Validates the options before they are spread, which would turn `null` into an object. */
+function checkTryOptions(options: unknown): void {
   checkObject(options)
   if ('wait' in options)
     throw new ArgumentTypeError("tryAcquire has no option 'wait': it never waits")
 }
 
-/** Run `fn` under a lease that is held, release it, and report a loss. */
-export async function runHolding<L extends InternalLease, T>(
-  session: Session,
+/** Calls `fn` under a held lease, releases the lease, and throws if it was lost. */
+export async function runWithLease<L extends InternalLease, T>(
+  context: Session,
   lease: L,
   fn: (lease: L) => T | Promise<T>,
 ): Promise<T> {
-  const endRun = session.runUnder(lease.parts.map(({ entry }) => entry))
-  const giveBack = async (): Promise<void> => {
+  const endRun = context.runUnder(lease.parts.map((part) => part.entry))
+  const releaseAndEndRun = async (): Promise<void> => {
     await lease.release()
     endRun()
   }
-  let atWork = true
-  let leftBehind = false
+  let isRunning = true
+  let isAbandoned = false
   const work = async (): Promise<T> => {
     try {
       // `close` may have ended the lease since the grant.
       lease.assertHeld()
-      return await holding(session, lease, () => fn(lease))
+      return await runInLockContext(context, lease, () => fn(lease))
     } catch (error) {
-      // `run` has rejected with the loss, so nobody awaits this.
-      if (leftBehind && !isStop(error, lease.signal))
+      // `run` has already rejected with the loss, so this error would otherwise go unreported.
+      if (isAbandoned && !isCausedByAbort(error, lease.signal))
         warn(
           'LEASE_LOST',
           `the function under "${lease.parts[0]!.name}" has failed after its lease was lost: ${messageOf(error)}`,
         )
       throw error
     } finally {
-      atWork = false
-      if (leftBehind) void giveBack()
+      isRunning = false
+      if (isAbandoned) void releaseAndEndRun()
     }
   }
   let value: T
   try {
-    value = await unlessAbandoned(session, lease, work)
+    value = await awaitWithGracePeriod(context, lease, work)
   } catch (error) {
-    // With a long ttl, the margin is longer than `grace`. So the function may still stop in time. Release the lease only when it has ended.
-    leftBehind = atWork
-    if (!leftBehind) await giveBack()
+    // Release an abandoned function's lease only when the function ends. With a long TTL, the
+    // margin exceeds `grace`, so it may still stop before the lock expires on the server.
+    isAbandoned = isRunning
+    if (!isAbandoned) await releaseAndEndRun()
     const { loss } = lease
-    // Node's own functions stop with an AbortError that is caused by the reason of the signal.
+    // Node's APIs reject with an `AbortError` whose cause is the reason of the signal.
     if (loss && (error as Partial<Error> | undefined)?.cause === loss) throw loss
-    // The function's own error says more about what it did. But the code that handles this error must know of the loss.
+    // Rethrow the function's error, which is more specific, but attach the loss to it.
     if (loss && error !== loss) {
       if (Object.isExtensible(error))
         Object.defineProperty(error, 'leaseLost', { value: loss, configurable: true })
-      // It is a string, or a frozen error.
+      // A primitive or frozen value cannot carry the loss.
       else warn('LEASE_LOST', messageOf(loss))
     }
     throw error
   }
-  // The answer to the release may be the first report of a loss.
-  await giveBack()
+  // The reply to the release may be the first sign of a loss.
+  await releaseAndEndRun()
   if (lease.loss) throw lease.loss
   return value
 }
 
-/** Whether a function stopped because the signal of its lease told it to. Then it throws the reason, an AbortError, or an error caused by one. */
-export function isStop(thrown: unknown, { aborted, reason }: AbortSignal): boolean {
-  // The second name is that of axios.
-  const isIt = (error: Partial<Error>): boolean =>
+/**
+ * Whether an error results from the abort of a signal: it is the signal's reason, an `AbortError`,
+ * or directly caused by one of them.
+ */
+export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSignal): boolean {
+  // axios throws `CanceledError`.
+  const isAbortError = (error: Partial<Error>): boolean =>
     error.name === 'AbortError' ||
     error.name === 'CanceledError' ||
     codeOf(error) === codeOf(reason)
   const { cause } = Object(thrown) as Partial<Error>
-  // Only the first cause, because causes can be circular.
-  return aborted && (isIt(Object(thrown)) || isIt(Object(cause)))
+  // Follow only one `cause`, because the chain can be circular.
+  return aborted && (isAbortError(Object(thrown)) || isAbortError(Object(cause)))
 }
 
-/** Await `work`. If the lease is lost, and `work` does not end within the grace, go on without it. */
-async function unlessAbandoned<T>(
-  session: Session,
+/** Awaits `work`, but rejects with the loss if it is still running `grace` after a lease loss. */
+async function awaitWithGracePeriod<T>(
+  context: Session,
   lease: InternalLease,
   work: () => Promise<T>,
 ): Promise<T> {
-  const undo: (() => void)[] = []
+  const cleanups: (() => void)[] = []
   const abandoned = new Promise<never>((_, reject) => {
-    const lost = (): void => {
+    const startGracePeriod = (): void => {
       const { loss } = lease
       if (!loss) return
-      const limit = session.patience.after(session.options.graceMs, () => reject(loss))
-      undo.push(session.runtime.stayAlive(), () => limit.cancel())
+      const graceTimer = context.timeouts.after(context.options.graceMs, () => reject(loss))
+      cleanups.push(context.runtime.stayAlive(), () => graceTimer.cancel())
     }
-    for (const each of lease.parts) undo.push(each.watch('lost', lost))
-    lost()
+    for (const each of lease.parts) cleanups.push(each.watch('lost', startGracePeriod))
+    startGracePeriod()
   })
   try {
     return await Promise.race([work(), abandoned])
   } finally {
-    for (const each of undo) each()
+    for (const cleanUp of cleanups) cleanUp()
   }
 }

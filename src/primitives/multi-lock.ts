@@ -1,10 +1,10 @@
 /**
- * Takes several names at once: all or nothing.
+ * Acquires several locks, all or nothing.
  *
- * The names are taken one after the other, in sorted order. All callers use this order, so two never wait for each other, unless one of
- * them already held a name before the call. While the caller waits for the rest, the leases that it already has are renewed. If one of them
- * is lost, all are released and taken again, within the same deadline. But if an operator has taken it away, the call is over, as for a
- * single name.
+ * Locks are acquired one at a time in sorted order, which prevents deadlock unless a caller already
+ * held one of them. Earlier leases are renewed while the caller waits for later ones. If one is
+ * lost, all are released and acquired again within the same deadline. A force release fails the
+ * call instead, as it does for a single lock.
  */
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
@@ -15,13 +15,13 @@ import {
   WaitTimeoutError,
 } from '../errors.ts'
 import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease.ts'
-import { Disposable } from '../core/lease.ts'
+import { BaseLeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, Request } from '../core/options.ts'
-import { EXCLUSIVE, requestOf } from '../core/options.ts'
+import { EXCLUSIVE, resolveOptions } from '../core/options.ts'
 import type { Session } from '../core/client-context.ts'
-import type { Lockable, Scope } from './lockable.ts'
-import { lockable } from './lockable.ts'
-import { obtain } from './acquire-in-context.ts'
+import type { Lockable, LockScope } from './lockable.ts'
+import { createLockable } from './lockable.ts'
+import { acquireInContext } from './acquire-in-context.ts'
 
 /** Leases on several names that are held, lost and released together. */
 export interface MultiLease extends BaseLease {
@@ -31,109 +31,114 @@ export interface MultiLease extends BaseLease {
   readonly fencingTokens: ReadonlyMap<string, bigint>
 }
 
-export function several(
-  scope: Scope,
+export function createMultiLock(
+  scope: LockScope,
   names: readonly string[],
 ): Lockable<AcquireOptions, MultiLease> {
-  return lockable<AcquireOptions, HeldLeaseSet>(scope, (options) => takeAll(scope, names, options))
+  return createLockable<AcquireOptions, MultiLeaseHandle>(scope, (options) =>
+    acquireAll(scope, names, options),
+  )
 }
 
-async function takeAll(
-  scope: Scope,
+async function acquireAll(
+  scope: LockScope,
   names: readonly string[],
   options: AcquireOptions,
-): Promise<HeldLeaseSet> {
-  if (names.length === 0) throw new ArgumentTypeError('there are no names; pass at least one')
+): Promise<MultiLeaseHandle> {
+  if (names.length === 0)
+    throw new ArgumentTypeError('the list of names is empty; pass at least one')
   if (new Set(names).size < names.length)
     throw new ArgumentTypeError('a name is given twice; pass each name once')
-  const { patience } = scope.session
-  const requests = names.map((name) => requestOf(name, EXCLUSIVE, options, scope.defaults))
+  const { timeouts } = scope.context
+  const requests = names.map((name) => resolveOptions(name, EXCLUSIVE, options, scope.defaults))
   requests.sort((a, b) => (a.queue < b.queue ? -1 : 1))
-  const since = patience.now()
+  const startedAt = timeouts.now()
   for (;;) {
-    const leases = await takeRound(scope, requests, since)
-    if (leases) return new HeldLeaseSet(leases, patience.now() - since)
+    const leases = await acquireInOrder(scope, requests, startedAt)
+    if (leases) return new MultiLeaseHandle(leases, timeouts.now() - startedAt)
   }
 }
 
-/** Take all names, one after the other. `undefined`: one was lost while the caller waited for another. */
-async function takeRound(
-  scope: Scope,
+/** Acquires all locks in order. Returns `undefined` if one was lost while waiting for another. */
+async function acquireInOrder(
+  scope: LockScope,
   requests: readonly Request[],
-  since: number,
+  startedAt: number,
 ): Promise<LeaseHandle[] | undefined> {
-  const { session } = scope
+  const { context } = scope
   const leases: LeaseHandle[] = []
-  const over = new AbortController()
-  const undo: (() => void)[] = []
+  const cancellation = new AbortController()
+  const cleanups: (() => void)[] = []
   const { signal } = requests[0]!
-  const abort = (): void => over.abort(signal!.reason)
+  const abort = (): void => cancellation.abort(signal!.reason)
   signal?.addEventListener('abort', abort)
   if (signal?.aborted) abort()
   try {
-    for (const each of requests) {
-      const waitMs = each.waitMs === 0 ? 0 : since + each.waitMs - session.patience.now()
-      // The wait is over. Another request would be a try without waiting, and report that somebody holds instead of the timeout.
-      if (each.waitMs > 0 && waitMs <= 0)
-        throw new WaitTimeoutError(each.name, session.patience.now() - since, undefined)
-      // `maxHold` counts from the grant of the last name.
-      const lease = await obtain(
-        session,
-        { ...each, maxHoldMs: Infinity, waitMs, signal: over.signal },
+    for (const request of requests) {
+      const waitMs = request.waitMs === 0 ? 0 : startedAt + request.waitMs - context.timeouts.now()
+      // With no time left, the next request would be non-blocking, and fail with `LOCK_HELD`
+      // instead of `WAIT_TIMEOUT`.
+      if (request.waitMs > 0 && waitMs <= 0)
+        throw new WaitTimeoutError(request.name, context.timeouts.now() - startedAt, undefined)
+      // `maxHold` starts when the last lock is granted.
+      const lease = await acquireInContext(
+        context,
+        { ...request, maxHoldMs: Infinity, waitMs, signal: cancellation.signal },
         leases,
       )
       leases.push(lease)
-      undo.push(lease.watch('lost', () => over.abort(lease.loss)))
+      cleanups.push(lease.watch('lost', () => cancellation.abort(lease.loss)))
     }
-    await refresh(
-      session,
+    await renewEarlierLeases(
+      context,
       leases.slice(0, -1),
-      since + (requests[0]!.waitMs || Infinity),
-      over.signal,
+      startedAt + (requests[0]!.waitMs || Infinity),
+      cancellation.signal,
     )
     for (const lease of leases) lease.assertHeld()
     for (const [index, lease] of leases.entries()) lease.entry.begin(requests[index]!)
     return leases
   } catch (error) {
     const released = Promise.all(leases.map((lease) => lease.release()))
-    // When a try reports that it was refused, it has let go of everything. Any other caller is told at once, because the server may be
-    // silent.
+    // A failed `tryAcquire` returns only after releasing everything. Other errors are thrown
+    // immediately, because the server may be unresponsive.
     if (error instanceof LockHeldError) await released
     const lost = leases.find(({ loss }) => loss && loss === error)
-    // The caller had none of the leases yet. So it hears what a waiter hears, and not of a loss.
+    // The caller never received these leases, so report a waiter's error instead of a lease loss.
     if (!lost) throw error
     if (lost.loss?.reason === 'closed') throw lost.loss.cause
     if (lost.loss?.reason === 'force-released') throw new ForceReleasedError(lost.name)
     return undefined
   } finally {
-    for (const each of undo) each()
+    for (const cleanUp of cleanups) cleanUp()
     signal?.removeEventListener('abort', abort)
   }
 }
 
 /**
- * Renew all leases but the last one, which is new. The first one is as old as the wait for the last name, so the caller would begin with
- * less than its ttl. If the server is down now, the caller has what is left, like any holder in an outage: all names were granted.
+ * Renews the leases that were acquired before the last one, so that the caller starts with a full
+ * TTL. Failures are ignored: all locks were granted, and the caller has their remaining time, like
+ * any holder during an outage.
  */
-async function refresh(
-  session: Session,
+async function renewEarlierLeases(
+  context: Session,
   leases: readonly LeaseHandle[],
-  until: number,
+  deadline: number,
   signal: AbortSignal,
 ): Promise<void> {
   if (leases.length === 0) return
-  const answered = Promise.allSettled(leases.map((lease) => lease.renew()))
-  await session.pause(
-    Math.min(until - session.patience.now(), session.options.requestTimeoutMs),
+  const renewals = Promise.allSettled(leases.map((lease) => lease.renew()))
+  await context.pause(
+    Math.min(deadline - context.timeouts.now(), context.options.requestTimeoutMs),
     (end) => {
       signal.addEventListener('abort', end)
-      void answered.then(end)
+      void renewals.then(end)
     },
   )
   signal.throwIfAborted()
 }
 
-class HeldLeaseSet extends Disposable implements MultiLease, InternalLease {
+class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLease {
   readonly names: readonly string[]
   readonly fencingTokens: ReadonlyMap<string, bigint>
   readonly waitedMs: number
@@ -145,7 +150,7 @@ class HeldLeaseSet extends Disposable implements MultiLease, InternalLease {
     super()
     this.#parts = parts
     this.waitedMs = waitedMs
-    // Somebody may have held the second name while we took the first one, and be gone by now.
+    // Another client may have held and released a later name while the first was being acquired.
     this.waited = parts.length > 1 || parts.some((lease) => lease.waited)
     this.names = parts.map(({ name }) => name)
     this.fencingTokens = new Map(parts.map(({ name, fencingToken }) => [name, fencingToken]))
@@ -159,15 +164,15 @@ class HeldLeaseSet extends Disposable implements MultiLease, InternalLease {
     return this.#parts.find(({ loss }) => loss)?.loss
   }
 
-  get isGivenBack(): boolean {
-    return this.#parts.every(({ isGivenBack }) => isGivenBack)
+  get releaseCalled(): boolean {
+    return this.#parts.every(({ releaseCalled }) => releaseCalled)
   }
 
   get signal(): AbortSignal {
-    // Whoever reads this first says where its listeners run.
+    // The first read determines the async context of the abort listeners.
     const signals = this.#parts.map(({ signal }) => signal)
     this.#signal ??= AbortSignal.any(signals)
-    // By the clock, a part may be over before its listeners have heard of it.
+    // A lease may have expired by the clock before its timer has aborted the combined signal.
     return signals.find(({ aborted }) => aborted) ?? this.#signal
   }
 

@@ -1,20 +1,20 @@
 /** Mutexes and read-write locks. */
 import type { LeaseHandle } from '../core/lease.ts'
-import type { AcquireOptions, Shape } from '../core/options.ts'
-import { EXCLUSIVE, SHARED, requestOf } from '../core/options.ts'
-import type { Scope, Lockable } from './lockable.ts'
-import { lockable } from './lockable.ts'
-import { obtain } from './acquire-in-context.ts'
+import type { AcquireOptions, LockType } from '../core/options.ts'
+import { EXCLUSIVE, SHARED, resolveOptions } from '../core/options.ts'
+import type { LockScope, Lockable } from './lockable.ts'
+import { createLockable } from './lockable.ts'
+import { acquireInContext } from './acquire-in-context.ts'
 
-/** A lock on one name. @param shape default: a mutex */
-export function lockOf(
-  scope: Scope,
+/** Creates a lock on one name, which is a mutex unless `lockType` says otherwise. */
+export function createLock(
+  scope: LockScope,
   name: string,
-  shape: Shape = EXCLUSIVE,
+  lockType: LockType = EXCLUSIVE,
 ): Lockable<AcquireOptions, LeaseHandle> {
-  const take = (options: AcquireOptions): Promise<LeaseHandle> =>
-    obtain(scope.session, requestOf(name, shape, options, scope.defaults))
-  return lockable(scope, take)
+  const acquireLease = (options: AcquireOptions): Promise<LeaseHandle> =>
+    acquireInContext(scope.context, resolveOptions(name, lockType, options, scope.defaults))
+  return createLockable(scope, acquireLease)
 }
 
 /**
@@ -28,9 +28,9 @@ export interface ReadWriteLock {
   writeLock(): Lockable
 }
 
-export function readWriteLock(scope: Scope, name: string): ReadWriteLock {
+export function readWriteLock(scope: LockScope, name: string): ReadWriteLock {
   return {
-    readLock: () => lockOf(scope, name, SHARED),
-    writeLock: () => lockOf(scope, name),
+    readLock: () => createLock(scope, name, SHARED),
+    writeLock: () => createLock(scope, name),
   }
 }

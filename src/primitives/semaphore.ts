@@ -1,11 +1,11 @@
-/** A semaphore has a number of permits. Its holders take one or more each. */
+/** Counting semaphores: each holder takes one or more of a fixed number of permits. */
 import type { LeaseHandle } from '../core/lease.ts'
-import type { AcquireOptions, Shape } from '../core/options.ts'
-import { OPTIONS, requestOf } from '../core/options.ts'
-import { checkName, wholeNumber } from '../util/validate.ts'
-import type { Lockable, Scope } from './lockable.ts'
-import { lockable } from './lockable.ts'
-import { obtain } from './acquire-in-context.ts'
+import type { AcquireOptions, LockType } from '../core/options.ts'
+import { ACQUIRE_OPTION_NAMES, resolveOptions } from '../core/options.ts'
+import { checkName, parseInteger } from '../util/validate.ts'
+import type { Lockable, LockScope } from './lockable.ts'
+import { createLockable } from './lockable.ts'
+import { acquireInContext } from './acquire-in-context.ts'
 import { ArgumentRangeError } from '../errors.ts'
 
 export interface SemaphoreOptions extends AcquireOptions {
@@ -13,23 +13,29 @@ export interface SemaphoreOptions extends AcquireOptions {
   readonly permits?: number
 }
 
-const KNOWN = new Set(['permits', ...OPTIONS])
+const SEMAPHORE_OPTION_NAMES = new Set(['permits', ...ACQUIRE_OPTION_NAMES])
 
 /** All users of a name share its permits. They must agree on how many there are. */
 export interface Semaphore extends Lockable<SemaphoreOptions> {}
 
-export function semaphore(scope: Scope, name: string, permits: number): Semaphore {
+export function semaphore(scope: LockScope, name: string, permits: number): Semaphore {
   checkName(name)
-  const capacity = wholeNumber(permits, 'permits', 1)
-  const one: Shape = { kind: 'semaphore', mode: 'semaphore', weight: 1, capacity }
-  const take = (options: SemaphoreOptions): Promise<LeaseHandle> => {
-    const request = requestOf(name, one, options, scope.defaults, KNOWN)
-    const weight = options.permits === undefined ? 1 : wholeNumber(options.permits, 'permits', 1)
+  const capacity = parseInteger(permits, 'permits', 1)
+  const singlePermit: LockType = { kind: 'semaphore', mode: 'semaphore', weight: 1, capacity }
+  const acquireLease = (options: SemaphoreOptions): Promise<LeaseHandle> => {
+    const request = resolveOptions(
+      name,
+      singlePermit,
+      options,
+      scope.defaults,
+      SEMAPHORE_OPTION_NAMES,
+    )
+    const weight = options.permits === undefined ? 1 : parseInteger(options.permits, 'permits', 1)
     if (weight > capacity)
       throw new ArgumentRangeError(
         `permits is ${weight}, but "${name}" has only ${capacity}; take ${capacity} or fewer`,
       )
-    return obtain(scope.session, { ...request, weight })
+    return acquireInContext(scope.context, { ...request, weight })
   }
-  return lockable<SemaphoreOptions, LeaseHandle>(scope, take)
+  return createLockable<SemaphoreOptions, LeaseHandle>(scope, acquireLease)
 }

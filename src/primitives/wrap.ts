@@ -1,21 +1,21 @@
-/** `wrap` makes a function for a scheduler, which knows nothing about locks. So the function never rejects because of one. */
+/** Implements `wrap`: a scheduler callback for a job, which never rejects because of the lock. */
 import { LeaseLostError } from '../errors.ts'
 import { warn, warnSync } from '../util/warnings.ts'
 import type { Lease } from '../core/lease.ts'
 import { codeOf, messageOf } from '../util/error-info.ts'
-import type { Scope } from './lockable.ts'
-import { isStop } from './lockable.ts'
+import type { LockScope } from './lockable.ts'
+import { isCausedByAbort } from './lockable.ts'
 import type { OnceOptions } from './once.ts'
-import { jobOf, once } from './once.ts'
+import { resolveJob, once } from './once.ts'
 
 export function wrap<A extends unknown[], T>(
-  scope: Scope,
+  scope: LockScope,
   name: string,
   options: OnceOptions,
   fn: (lease: Lease, ...args: A) => T | Promise<T>,
 ): (...args: A) => Promise<T | undefined> {
   // The first run may be at night.
-  jobOf(scope, name, options, fn)
+  resolveJob(scope, name, options, fn)
   return async (...args) => {
     let lease: Lease | undefined
     try {
@@ -36,11 +36,11 @@ export function wrap<A extends unknown[], T>(
         // Many programs call `process.exit` as soon as `close` has resolved.
         warnSync(
           'JOB_INTERRUPTED',
-          `"${name}" was cut off, because its locks were closed; the next call runs it again.`,
+          `"${name}" was interrupted, because the client was closed; the next call runs it again.`,
         )
       // If the function threw a text, `once` has warned already.
       else if (Object.isExtensible(error)) warn('LEASE_LOST', messageOf(reason))
-      if (isStop(error, signal)) return undefined
+      if (isCausedByAbort(error, signal)) return undefined
       throw error
     }
   }

@@ -1,17 +1,17 @@
 /**
- * Make `instanceof` recognize the errors of another copy of this package. A monorepo has one for each version of a client.
+ * Makes `instanceof` recognize errors from other copies of this package, as found in monorepos.
  *
- * @param classes by name, because a bundler may have renamed them
+ * @param classes - Keyed by name, because a bundler may have renamed the classes.
  */
 export function recognize(classes: Readonly<Record<string, Function>>): void {
-  for (const [name, own] of Object.entries(classes)) {
-    const mark = Symbol.for(`holdfast.${name}`)
-    Object.defineProperty(own.prototype, mark, { value: true })
-    Object.defineProperty(own, Symbol.hasInstance, {
-      // Classes that users derive from it inherit this.
+  for (const [name, errorClass] of Object.entries(classes)) {
+    const brand = Symbol.for(`holdfast.${name}`)
+    Object.defineProperty(errorClass.prototype, brand, { value: true })
+    Object.defineProperty(errorClass, Symbol.hasInstance, {
+      // Subclasses inherit this method, and must keep the default behaviour.
       value(this: Function, thrown: unknown): boolean {
-        return this === own
-          ? mark in Object(thrown)
+        return this === errorClass
+          ? brand in Object(thrown)
           : Function.prototype[Symbol.hasInstance].call(this, thrown)
       },
     })

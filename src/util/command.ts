@@ -2,16 +2,13 @@
 import type { Command } from '../contract.ts'
 import { BackendError } from '../errors.ts'
 
-/** The name that a command is about. */
+/** Returns the name of the queue that a command targets. */
 export function nameOf(command: Command): string {
-  return 'request' in command
-    ? command.request.name
-    : 'ref' in command
-      ? command.ref.name
-      : command.name
+  if (command.op === 'acquire') return command.request.name
+  return command.op === 'renew' || command.op === 'release' ? command.ref.name : command.name
 }
 
-/** For the end of a `switch` over commands: the compiler names any command that is missing from it. */
+/** The default case of a `switch` over commands. Fails to compile if a command is not handled. */
 export function unknownCommand(command: never): never {
   throw new BackendError(
     'INVALID_CONFIG',

@@ -11,14 +11,17 @@ export function codeOf(thrown: unknown): string | undefined {
   return typeof code === 'string' ? code : undefined
 }
 
-const BUSY: ReadonlySet<string | undefined> = new Set(['LOCK_HELD', 'WAIT_TIMEOUT'])
+const BUSY_CODES: ReadonlySet<string | undefined> = new Set(['LOCK_HELD', 'WAIT_TIMEOUT'])
 
-/** Whether a lock was not granted because somebody else has it. */
+/** Whether an error means that another client holds the lock. */
 export function isBusy(thrown: unknown): boolean {
-  return BUSY.has(codeOf(thrown))
+  return BUSY_CODES.has(codeOf(thrown))
 }
 
-/** The message of an error. An error about several addresses has none of its own, only those of its `errors`. */
+/**
+ * Returns the message of an error. For an `AggregateError`, such as a failure to connect to several
+ * addresses, it joins the messages of the inner errors.
+ */
 export function messageOf(thrown: unknown): string {
   const { message, errors } = (thrown ?? {}) as {
     readonly message?: unknown

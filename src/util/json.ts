@@ -1,31 +1,31 @@
 /**
- * Writes fences as JSON. A fence is a bigint, and `JSON.stringify` throws for those, so whoever logged a lost lease would get another
- * error. That is why every object with a fence that users get has this `toJSON`.
+ * Serializes fencing tokens, which are bigints and would make `JSON.stringify` throw. Every public
+ * object that contains one has a `toJSON` from this file, so that it can be logged safely.
  */
 
-/** The properties of `source` that `keys` names, with fences as text. */
-export function jsonOf(
+/** Copies the given properties of `source`, converting bigints to strings. */
+export function toJsonRecord(
   source: object,
   keys: readonly string[] = Object.keys(source),
 ): Record<string, unknown> {
-  const there = keys.filter((key) => key in source)
+  const presentKeys = keys.filter((key) => key in source)
   return Object.fromEntries(
-    there.map((key) => [key, written((source as Record<string, unknown>)[key])]),
+    presentKeys.map((key) => [key, toJsonValue((source as Record<string, unknown>)[key])]),
   )
 }
 
-/** Give `record` a `toJSON`, so that `JSON.stringify` can write it. Loops, copies and comparisons do not see the difference. */
-export function jsonable<T extends object>(record: T): T {
-  return Object.defineProperty(record, 'toJSON', TO_JSON)
+/** Adds a non-enumerable `toJSON`, which does not affect iteration, spreading or comparison. */
+export function withToJson<T extends object>(record: T): T {
+  return Object.defineProperty(record, 'toJSON', TO_JSON_DESCRIPTOR)
 }
 
-const TO_JSON = {
+const TO_JSON_DESCRIPTOR = {
   value(this: object): Record<string, unknown> {
-    return jsonOf(this)
+    return toJsonRecord(this)
   },
 }
 
-function written(value: unknown): unknown {
+function toJsonValue(value: unknown): unknown {
   if (typeof value === 'bigint') return String(value)
-  return value instanceof Map ? jsonOf(Object.fromEntries(value)) : value
+  return value instanceof Map ? toJsonRecord(Object.fromEntries(value)) : value
 }

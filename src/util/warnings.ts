@@ -1,13 +1,20 @@
 /** Emits process warnings of the type `HoldfastWarning`. */
 
-const TYPE = 'HoldfastWarning'
+const WARNING_TYPE = 'HoldfastWarning'
 
-/** Tell the people who run this program. Node writes a warning to stderr, and `detail` below it, unless the program listens for warnings. */
-export function warn(code: string, text: string, detail?: string): void {
-  process.emitWarning(text, { type: TYPE, code: `HOLDFAST_${code}`, ...(detail && { detail }) })
+/** Emits a process warning. By default, Node prints it to stderr, followed by `detail`. */
+export function warn(code: string, message: string, detail?: string): void {
+  process.emitWarning(message, {
+    type: WARNING_TYPE,
+    code: `HOLDFAST_${code}`,
+    ...(detail && { detail }),
+  })
 }
 
 /** Like `warn`, but synchronous, because the caller may exit the process before the next tick. */
-export function warnSync(code: string, text: string): void {
-  process.emit('warning', Object.assign(new Error(text), { name: TYPE, code: `HOLDFAST_${code}` }))
+export function warnSync(code: string, message: string): void {
+  process.emit(
+    'warning',
+    Object.assign(new Error(message), { name: WARNING_TYPE, code: `HOLDFAST_${code}` }),
+  )
 }

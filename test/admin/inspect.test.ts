@@ -79,10 +79,10 @@ test('list shows all names of all kinds that begin with a text', async () => {
     'lock orders:1',
     'lock orders:2',
     'lock users:1',
-    'permits orders:gpu',
+    'semaphore orders:gpu',
     'election orders',
   ])
-  expect(await list('orders:')).toEqual(['lock orders:1', 'lock orders:2', 'permits orders:gpu'])
+  expect(await list('orders:')).toEqual(['lock orders:1', 'lock orders:2', 'semaphore orders:gpu'])
   expect(await list('nobody')).toEqual([])
 })
 

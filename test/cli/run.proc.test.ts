@@ -222,7 +222,7 @@ describe('the command', () => {
     )
     await two.says(/^"a" is held by .*, which has started this program/m)
     for (const each of others)
-      await each.says(/^"[mn]" is held by somebody who is waiting for "[mn]", which you hold/m)
+      await each.says(/^"[mn]" is held by a client that is waiting for "[mn]", which you hold/m)
   })
 })
 

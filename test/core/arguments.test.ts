@@ -144,7 +144,7 @@ test('calls that give an object throw at once', () => {
   expect(() => locks.list(null as never)).toThrow('start is null; pass a string')
 })
 
-test.each(['semaphore', 'constructor', '', null, 5])(
+test.each(['permits', 'constructor', '', null, 5])(
   'there is no kind of queue that is called %j',
   async (kind) => {
     const { locks, calls } = world()
@@ -152,7 +152,7 @@ test.each(['semaphore', 'constructor', '', null, 5])(
       locks.inspect('a', { kind: kind as never }),
       locks.forceRelease('a', 1n, { kind: kind as never }),
     ]) {
-      await expect(given).rejects.toThrow(/^unknown kind .*; there are lock, permits, election$/)
+      await expect(given).rejects.toThrow(/^unknown kind .*; there are lock, semaphore, election$/)
       await expect(given).rejects.toMatchObject({
         name: 'ArgumentTypeError',
         code: 'INVALID_ARGUMENT',
@@ -163,8 +163,8 @@ test.each(['semaphore', 'constructor', '', null, 5])(
 )
 
 test.each([
-  [0, 'permits is 0; pass a whole number from 1'],
-  [1.5, 'permits is 1.5; pass a whole number'],
+  [0, 'permits is 0; pass an integer from 1'],
+  [1.5, 'permits is 1.5; pass an integer'],
   [2 ** 31, 'permits is 2147483648'],
 ])('a semaphore of %j permits is refused', (permits, message) => {
   expect(() => world().locks.semaphore('a', permits)).toThrow(message)
@@ -266,7 +266,7 @@ test.each([
   [['memory:', { ttl: 0 }], 'ttl is 0'],
   [['memory:', { replicas: 1 }], 'the option replicas is only for redis:'],
   [['postgres://h', { replicas: 1 }], 'the option replicas is only for redis:'],
-  [['redis://h', { replicas: 1.5 }], 'replicas is 1.5; pass a whole number from 0 to 99'],
+  [['redis://h', { replicas: 1.5 }], 'replicas is 1.5; pass an integer from 0 to 99'],
   [['redis://h', { replicas: '1' }], "replicas is '1'"],
   [['memory:', { wait: NaN }], 'wait is NaN'],
 ])('connect(...%j) is refused, with the reason', (given, message) => {

@@ -26,7 +26,7 @@ test('after wait the place is given up, and the error says how it stood', async 
   await expect(time.runUntilSettled(impatient)).rejects.toMatchObject({
     code: 'WAIT_TIMEOUT',
     ahead: 1,
-    lock: 'a',
+    lockName: 'a',
   })
   expect(time.now).toBeCloseTo(10_000, 0)
   expect((await other.locks.inspect('a'))?.waiters).toHaveLength(1)

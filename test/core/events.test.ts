@@ -29,7 +29,7 @@ test('waiting, holding, renewing and releasing are told', async () => {
   const about = { name: 'a', kind: 'lock' }
   expect(seen).toMatchObject([
     ['acquire', { ...about, fencingToken: first.fencingToken }],
-    ['wait', { ...about, fencingToken: lease.fencingToken, ahead: 1 }],
+    ['queued', { ...about, fencingToken: lease.fencingToken, ahead: 1 }],
     ['acquire', { ...about, fencingToken: lease.fencingToken }],
     ['release', { ...about, fencingToken: first.fencingToken, outcome: 'released' }],
     ['renew', { ...about, fencingToken: lease.fencingToken }],
@@ -46,7 +46,7 @@ test('doubt and loss are told, with the reason', async () => {
   const lease = await locks.acquire('a', { ttl: '30s' })
   await time.advance(30_000)
   expect(seen[1]).toMatchObject([
-    'doubt',
+    'suspended',
     { fencingToken: lease.fencingToken, error: { code: 'UNAVAILABLE' } },
   ])
   expect(seen.at(-1)).toMatchObject([
@@ -63,6 +63,6 @@ test('giving up is told, with the code of the reason', async () => {
   await time.runUntilSettled(locks.acquire('a', { wait: 10 })).catch(() => {})
   await locks.acquire('a', { signal: AbortSignal.abort() }).catch(() => {})
   await locks.acquire('a', { signal: AbortSignal.abort('text') }).catch(() => {})
-  const codes = seen.filter(([event]) => event === 'give-up').map(([, { code }]) => code)
+  const codes = seen.filter(([event]) => event === 'acquire-failed').map(([, { code }]) => code)
   expect(codes).toEqual(['LOCK_HELD', 'WAIT_TIMEOUT', expect.anything(), 'ABORTED'])
 })

@@ -1,4 +1,4 @@
-/** Tools for the tests of the core: a backend in memory, processes that use it, and simulated time. */
+/** Helpers for core tests: simulated processes that share an in-memory backend. */
 import { onTestFinished, vi } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
@@ -12,31 +12,31 @@ import { viewOf } from '../conformance/helpers/view.ts'
 import { connect } from '../helpers/connect.ts'
 
 export interface ProcessOptions extends ConnectOptions, Limits {
-  /** The faults of its network. */
+  /** The network faults to inject. */
   readonly plan?: Plan | Preset
-  /** Puts another layer between the process and the backend. */
+  /** Wraps the backend that this process uses. */
   readonly wrap?: (backend: Backend) => Backend
 }
 
 export interface Process {
   readonly locks: Locks
   readonly runtime: SimulatedRuntime
-  /** The calls of this process, in order: `join`, `renew`, … */
+  /** The backend calls of this process, in order: `acquire`, `renew`, … */
   readonly calls: CallKind[]
 }
 
 export interface World extends Process {
   readonly time: SimulatedTime
-  /** The backend itself, without a network in front of it. */
+  /** The shared backend, without fault injection. */
   readonly coordinator: Backend
-  /** Another process. */
+  /** A second process, without faults. */
   readonly other: Process
   readonly process: (options?: ProcessOptions) => Process
-  /** Whether another process can take `name` right now. */
+  /** Whether the second process can acquire `name` immediately. */
   readonly isFree: (name: string) => Promise<boolean>
 }
 
-/** Two processes on one backend. The process under test gets `options`. The `other` one has no faults. */
+/** Creates two processes on one backend. `options` apply to the process under test. */
 export function world(options: ProcessOptions = {}): World {
   const time = simulatedTime()
   const coordinator = memoryBackend({ clocks: time.runtime() })
@@ -47,14 +47,14 @@ export function world(options: ProcessOptions = {}): World {
   }: ProcessOptions = {}): Process => {
     const runtime = time.runtime()
     const calls: CallKind[] = []
-    const noted: Plan = (op, target, n) => {
+    const recordingPlan: Plan = (op, target, n) => {
       calls.push(op)
       return typeof plan === 'string' ? undefined : plan(op, target, n)
     }
-    const near = wrap(viewOf(coordinator))
+    const clientBackend = wrap(viewOf(coordinator))
     const backend = faulty(
-      typeof plan === 'string' ? faulty(near, plan, runtime) : near,
-      noted,
+      typeof plan === 'string' ? faulty(clientBackend, plan, runtime) : clientBackend,
+      recordingPlan,
       runtime,
     )
     return { runtime, calls, locks: connect(backend, { runtime, ...rest }) }
@@ -68,7 +68,7 @@ export function world(options: ProcessOptions = {}): World {
   return { time, coordinator, process, other, isFree, ...process(options) }
 }
 
-/** The state of a promise right now. It does not wait for the promise. */
+/** Returns an object that is updated when the promise settles, for synchronous assertions. */
 export function outcomeOf<T>(work: Promise<T>): { value?: T; error?: unknown; settled: boolean } {
   const outcome: { value?: T; error?: unknown; settled: boolean } = { settled: false }
   work.then(
@@ -78,19 +78,19 @@ export function outcomeOf<T>(work: Promise<T>): { value?: T; error?: unknown; se
   return outcome
 }
 
-/** The warnings of this process, from now until the end of the test: `HOLDFAST_LEASE_LOST: the lease on …`. */
+/** Collects process warnings as `CODE: message` until the end of the test. */
 export function warnings(): string[] {
-  const heard: string[] = []
+  const collected: string[] = []
   const spy = vi.spyOn(process, 'emitWarning').mockImplementation((text, options) => {
-    heard.push(`${(options as unknown as { code: string }).code}: ${text}`)
+    collected.push(`${(options as unknown as { code: string }).code}: ${text}`)
   })
-  const hear = (warning: Error): void => {
-    heard.push(`${(warning as Error & { readonly code?: string }).code}: ${warning.message}`)
+  const collect = (warning: Error): void => {
+    collected.push(`${(warning as Error & { readonly code?: string }).code}: ${warning.message}`)
   }
-  process.on('warning', hear)
+  process.on('warning', collect)
   onTestFinished(() => {
     spy.mockRestore()
-    process.off('warning', hear)
+    process.off('warning', collect)
   })
-  return heard
+  return collected
 }

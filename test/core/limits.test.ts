@@ -60,6 +60,6 @@ test('a prefix keeps applications on one coordinator apart', async () => {
   for await (const { name, kind } of shop.list()) seen.push([kind, name])
   expect(seen).toEqual([
     ['lock', 'a'],
-    ['permits', 's'],
+    ['semaphore', 's'],
   ])
 })

@@ -89,7 +89,7 @@ for (const [server, fault] of [
 
 test('the error says for how long the server was away, and why', async () => {
   const { time, locks } = away()
-  const text = '"a": the server (memory) did not answer within 60 s: it says why'
+  const text = '"a": the server (memory) did not respond within 60 s: it says why'
   await expect(time.runUntilSettled(locks.acquire('a', { wait: '1m' }))).rejects.toMatchObject({
     message: text,
   })
@@ -162,7 +162,7 @@ test('a server whose memory is full for a while is waited for as well, and is as
   ]
   await here.time.advance(30_000)
   expect(usual.error).toMatchObject({ code: 'STORE_FULL' })
-  expect(heard[0]).toMatchObject({ text: '"a" has to wait: it says why' })
+  expect(heard[0]).toMatchObject({ message: '"a" has to wait: it says why' })
   expect(here.calls.filter((op) => op === 'acquire').length).toBeLessThan(50)
   here.fault = undefined
   await here.time.advance(3000)
@@ -234,10 +234,10 @@ test('those who observe hear for how long the server has been away, and why', as
   expect(heard[0]).toEqual({
     name: 'a',
     kind: 'lock',
-    silentMs: 0,
-    text: expect.stringContaining('it says why'),
+    unavailableMs: 0,
+    message: expect.stringContaining('it says why'),
   })
-  expect((heard.at(-1) as { silentMs: number }).silentMs).toBeGreaterThan(20_000)
+  expect((heard.at(-1) as { unavailableMs: number }).unavailableMs).toBeGreaterThan(20_000)
 })
 
 test('elections outlast an outage: candidates, the one who led, and observers', async () => {

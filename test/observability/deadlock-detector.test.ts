@@ -50,7 +50,7 @@ test.each(circles)('%s are warned', async (_, pairs) => {
   expect(warned.length).toBeGreaterThan(0)
   for (const each of warned)
     expect(each).toMatch(
-      /^HOLDFAST_DEADLOCK: "[abc]" is held by somebody who is waiting for "[0abc]", which you hold/,
+      /^HOLDFAST_DEADLOCK: "[abc]" is held by a client that is waiting for "[0abc]", which you hold/,
     )
 })
 
@@ -78,7 +78,7 @@ test('who waits for a permit is warned when all holders wait for it, because ano
     void two.locks.run('a', () => gpu(two).acquire())
     await time.advance(12_000)
     expect(
-      warned.some((each) => each.includes('"gpu" is held by somebody who is waiting for "a"')),
+      warned.some((each) => each.includes('"gpu" is held by a client that is waiting for "a"')),
     ).toBe(permits === 1)
   }
 })

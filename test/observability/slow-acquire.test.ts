@@ -113,6 +113,6 @@ test('a silent server brings one warning for all names, and none if the error sa
   for (const name of ['a', 'b', 'c']) void locks.acquire(name, { wait: '5m' }).catch(() => {})
   await time.advance(200_000)
   expect(warned).toEqual([
-    expect.stringMatching(/^HOLDFAST_SLOW_ACQUIRE: .* the server \(memory\) does not answer: /),
+    expect.stringMatching(/^HOLDFAST_SLOW_ACQUIRE: .* the server \(memory\) is not responding: /),
   ])
 })

@@ -86,7 +86,7 @@ test('a run that was killed keeps others out until its lease expires', async () 
   expect(await other.locks.once('report', { every: '1d' }, () => {})).toMatchObject({ ran: true })
 })
 
-test('a run that goes on after its locks were closed, and succeeds, is a success', async () => {
+test('a run that goes on after the client was closed, and succeeds, is a success', async () => {
   const { time, locks, other } = world()
   const run = outcomeOf(
     locks.once('report', { every: '1d' }, (lease) => stopped(lease).catch(() => 'saved')),
@@ -187,7 +187,7 @@ test('a job under its own lock fails, so the one around it does not count as don
   const { locks } = world()
   const inner = (): Promise<unknown> => locks.once('report', { every: '1h' }, () => {})
   await expect(locks.once('report', { every: '1h' }, inner)).rejects.toThrow(
-    /Take the lock only once/,
+    /Acquire the lock only once/,
   )
   expect(await locks.run('other', inner)).toMatchObject({ ran: true })
   expect(await locks.run('other', inner)).toEqual({ ran: false })

@@ -116,7 +116,7 @@ test.each(stops)('a function that was told to stop may throw %s', async (_, erro
   expect(warned).toEqual([expect.stringContaining('HOLDFAST_LEASE_LOST: the lease on "report"')])
   expect(await time.runUntilSettled(job(() => locks.close()))).toBeUndefined()
   expect(warned.slice(1)).toEqual([
-    'HOLDFAST_JOB_INTERRUPTED: "report" was cut off, because its locks were closed; the next call runs it again.',
+    'HOLDFAST_JOB_INTERRUPTED: "report" was interrupted, because the client was closed; the next call runs it again.',
   ])
 })
 

@@ -86,7 +86,7 @@ test('an inspection, findings and the result of once can be written', async () =
     holders: [holder],
     waiters: [],
   })
-  expect(written(await locks.diagnose())).toMatchObject([{ level: 'ok' }])
+  expect(written(await locks.diagnose())).toMatchObject([{ severity: 'ok' }])
   expect(written(await locks.once('b', { every: '1m' }, () => 7))).toEqual({ ran: true, value: 7 })
 })
 
@@ -110,7 +110,7 @@ test('an error is written with its fences as text', async () => {
     code: 'STALE_FENCING_TOKEN',
     lockName: 'a',
     fencingToken: '1',
-    newest: '2',
+    latestToken: '2',
   })
 })
 

@@ -47,8 +47,8 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
 const field: readonly Patch[] = [
   {
     file: 'core/acquire-attempt.ts',
-    find: 'wait: waitMs > 0, info }',
-    replace: 'wait: waitMs > 0, info, colour: "red" }',
+    find: 'metadata: info,',
+    replace: 'metadata: info, colour: "red",',
   },
   {
     file: 'backends/redis/batch.ts',

@@ -65,7 +65,7 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: entry,
-        find: 'return sentAt + usableMs(Math.min(askedMs, keptMs), marginMs)',
+        find: 'return sentAt + getUsableMs(Math.min(askedMs, keptMs), marginMs)',
         replace: 'return sentAt + Math.min(askedMs, keptMs)',
       },
     ],
@@ -144,7 +144,7 @@ export const memoryMutants: readonly Mutant[] = [
       {
         file: entry,
         find: 'if (!this.#isOurs(renewal)) {',
-        replace: "if (renewal.state === 'waiting') {",
+        replace: "if (renewal.status === 'waiting') {",
       },
       {
         file: entry,
@@ -166,9 +166,9 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: 'id: session.runtime.token() }',
+        find: 'ownerToken: session.runtime.token() }',
         replace:
-          'id: ((session as never as Record<string, string>)[`token of ${request.queue}`] ??= session.runtime.token()) }',
+          'ownerToken: ((session as never as Record<string, string>)[`token of ${request.queue}`] ??= session.runtime.token()) }',
       },
     ],
     seedsMax: 400,
@@ -179,7 +179,7 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: "if (answer.state === 'held' || answer.state === 'waiting') this.#leave()\n",
+        find: "if (answer.status === 'held' || answer.status === 'waiting') this.#leave()\n",
         replace: '',
       },
     ],
