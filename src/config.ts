@@ -14,17 +14,17 @@ import { realRuntime } from './runtime/runtime.ts'
 
 export interface ConnectOptions {
   /** A prefix for every name, such as `'shop:'`. It keeps applications apart that share a server. */
-  readonly prefix?: string
+  readonly prefix?: string | undefined
   /** Default for every lease: how long it lasts without renewal. `'30s'`, and `'10m'` on one machine (`file:`). */
-  readonly ttl?: Duration
+  readonly ttl?: Duration | undefined
   /** Default for every acquisition: how long to wait. `Infinity`. */
-  readonly wait?: Duration
+  readonly wait?: Duration | undefined
   /** Default for every lease: how long before its end it counts as lost. A tenth of ttl, at least 100 ms. */
-  readonly margin?: Duration
+  readonly margin?: Duration | undefined
   /** Default for every acquisition: describes this program to people who look at a queue. */
-  readonly label?: string
+  readonly label?: string | undefined
   /** How long `run` waits for its function to end after a loss. `'5s'`. */
-  readonly grace?: Duration
+  readonly grace?: Duration | undefined
   /**
    * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
    * process. A second signal ends it at once. It is meant for scripts and for development: if the
@@ -38,11 +38,11 @@ export interface ConnectOptions {
    * const locks = connect('redis://localhost', { handleSignals: true })
    * ```
    */
-  readonly handleSignals?: boolean
+  readonly handleSignals?: boolean | undefined
   /** Clocks, timers and random numbers, for simulations. */
-  readonly runtime?: Runtime
+  readonly runtime?: Runtime | undefined
   /** Redis: how many replicas must have confirmed a grant or a renewal before it counts. `0`. */
-  readonly replicas?: number
+  readonly replicas?: number | undefined
 }
 
 /** Overrides the internal timeouts of a client, for tests and simulations. */
@@ -68,7 +68,7 @@ const SLOW_ACQUIRE_INTERVAL_MS = 60_000
  */
 const LOCAL_TTL_MS = 600_000
 
-const CONNECT_OPTION_NAMES = new Set([
+const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'prefix',
   'ttl',
   'wait',
@@ -126,6 +126,23 @@ export function createLocks(
   })
   if (handleSignals) context.afterClose(closeOnSignal(context))
   return new Locks({ context, defaults }, isDefaultTarget)
+}
+
+/**
+ * Whether the only argument of `connect` is options instead of a target: a plain object that has no
+ * methods, and names at least one option. An empty object may be a missing setting, which must not
+ * select the default target.
+ */
+export function isConnectOptions(value: unknown): value is ConnectOptions {
+  if (typeof value !== 'object' || value === null) return false
+  // Not compared with `Object.prototype`, which differs between realms, as in Jest.
+  const prototype: unknown = Object.getPrototypeOf(value)
+  const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null
+  return (
+    isPlain &&
+    Object.keys(value).some((key) => CONNECT_OPTION_NAMES.has(key)) &&
+    Object.values(value).every((field) => typeof field !== 'function')
+  )
 }
 
 export function checkConnectOptions(options: ConnectOptions): void {

@@ -9,12 +9,12 @@ import { toJsonRecord } from './util/json.ts'
 /** All errors of holdfast have a `code`. Most also have the `lock` that they are about. */
 export class HoldfastError extends Error {
   override readonly name: string = 'HoldfastError'
-  readonly code: string
+  readonly code: HoldfastErrorCode
   /** The name that the error is about. */
   readonly lockName: string | undefined
 
   constructor(
-    code: string,
+    code: HoldfastErrorCode,
     lockName: string | undefined,
     message: string,
     options?: { cause?: unknown },
@@ -33,6 +33,8 @@ export class HoldfastError extends Error {
 /** `LOCK_HELD`: somebody else holds the name, and the caller did not want to wait. */
 export class LockHeldError extends HoldfastError {
   override readonly name = 'LockHeldError'
+  /** Always `'LOCK_HELD'`. */
+  declare readonly code: 'LOCK_HELD'
   /** Describes the holder, if it is known. */
   readonly holder: string | undefined
 
@@ -49,6 +51,8 @@ export class LockHeldError extends HoldfastError {
 /** `WAIT_TIMEOUT`: the caller's `wait` ran out while it stood in the queue. */
 export class WaitTimeoutError extends HoldfastError {
   override readonly name = 'WaitTimeoutError'
+  /** Always `'WAIT_TIMEOUT'`. */
+  declare readonly code: 'WAIT_TIMEOUT'
   readonly waitedMs: number
   /** How many were ahead in the queue at the end, holders included. `undefined` if the caller had no place in a queue. */
   readonly ahead: number | undefined
@@ -79,6 +83,8 @@ export class WaitTimeoutError extends HoldfastError {
 /** `FORCE_RELEASED`: an operator ended the wait. */
 export class ForceReleasedError extends HoldfastError {
   override readonly name = 'ForceReleasedError'
+  /** Always `'FORCE_RELEASED'`. */
+  declare readonly code: 'FORCE_RELEASED'
 
   constructor(lockName: string) {
     super(
@@ -107,6 +113,8 @@ export type LossReason =
 /** `LEASE_LOST`: the lease ended before it was released. Work done since then is not protected. */
 export class LeaseLostError extends HoldfastError {
   override readonly name = 'LeaseLostError'
+  /** Always `'LEASE_LOST'`. */
+  declare readonly code: 'LEASE_LOST'
   readonly reason: LossReason
   readonly fencingToken: bigint
 
@@ -130,6 +138,8 @@ export class LeaseLostError extends HoldfastError {
 /** `STALE_FENCING_TOKEN`: a resource turned a holder away, because it has already seen a later one. Nothing was read or written. */
 export class StaleFencingTokenError extends HoldfastError {
   override readonly name = 'StaleFencingTokenError'
+  /** Always `'STALE_FENCING_TOKEN'`. */
+  declare readonly code: 'STALE_FENCING_TOKEN'
   /** The fence that was refused. */
   readonly fencingToken: bigint
   /** The newest fence that the resource has seen. */
@@ -155,6 +165,8 @@ export class StaleFencingTokenError extends HoldfastError {
 /** `CAPACITY_MISMATCH`: others use this semaphore with another number of permits right now. */
 export class CapacityMismatchError extends HoldfastError {
   override readonly name = 'CapacityMismatchError'
+  /** Always `'CAPACITY_MISMATCH'`. */
+  declare readonly code: 'CAPACITY_MISMATCH'
 
   constructor(lockName: string, permits: number, actualPermits: number) {
     super(
@@ -168,6 +180,8 @@ export class CapacityMismatchError extends HoldfastError {
 /** `UNAVAILABLE`: the server did not answer in time, or grants nothing for now. `cause` is the last error of a request, if any. */
 export class UnavailableError extends HoldfastError {
   override readonly name = 'UnavailableError'
+  /** Always `'UNAVAILABLE'`. */
+  declare readonly code: 'UNAVAILABLE'
 
   constructor(lockName: string | undefined, message: string, options?: { cause?: unknown }) {
     super('UNAVAILABLE', lockName, message, options)
@@ -177,6 +191,8 @@ export class UnavailableError extends HoldfastError {
 /** `CLOSED`: `close()` was called on these locks. */
 export class ClosedError extends HoldfastError {
   override readonly name = 'ClosedError'
+  /** Always `'CLOSED'`. */
+  declare readonly code: 'CLOSED'
 
   constructor(lockName?: string) {
     super('CLOSED', lockName, 'close() was called. Stop, or call connect() again.')
@@ -203,13 +219,12 @@ const SENSITIVE_ERROR_FIELDS = [
  * The coordinator could not do what was asked. `code` is stable; `cause` is the original error, without what was sent, because errors end
  * up in logs.
  */
-export class BackendError extends Error {
+export class BackendError extends HoldfastError {
   override readonly name: string = 'BackendError'
-  readonly code: BackendErrorCode
+  declare readonly code: BackendErrorCode
 
   constructor(code: BackendErrorCode, message: string, options?: { cause?: unknown }) {
-    super(message, options)
-    this.code = code
+    super(code, undefined, message, options)
     const cause: object = Object(options?.cause)
     for (const key of SENSITIVE_ERROR_FIELDS) Reflect.deleteProperty(cause, key)
   }
@@ -247,7 +262,41 @@ export class ArgumentRangeError extends RangeError {
   readonly code = 'INVALID_ARGUMENT'
 }
 
-recognize({
-  ...{ BackendError, CapacityMismatchError, ClosedError, ForceReleasedError, LockHeldError },
-  ...{ HoldfastError, LeaseLostError, StaleFencingTokenError, UnavailableError, WaitTimeoutError },
-})
+export type AnyHoldfastError =
+  | BackendError
+  | CapacityMismatchError
+  | ClosedError
+  | ForceReleasedError
+  | LeaseLostError
+  | LockHeldError
+  | StaleFencingTokenError
+  | UnavailableError
+  | WaitTimeoutError
+
+export type HoldfastErrorCode =
+  | BackendErrorCode
+  | 'CAPACITY_MISMATCH'
+  | 'FORCE_RELEASED'
+  | 'LEASE_LOST'
+  | 'LOCK_HELD'
+  | 'STALE_FENCING_TOKEN'
+  | 'WAIT_TIMEOUT'
+
+const ERROR_CLASSES = {
+  BackendError,
+  CapacityMismatchError,
+  ClosedError,
+  ForceReleasedError,
+  LeaseLostError,
+  LockHeldError,
+  StaleFencingTokenError,
+  UnavailableError,
+  WaitTimeoutError,
+}
+
+export function isHoldfastError(error: unknown): error is AnyHoldfastError {
+  // Not `instanceof HoldfastError`: other subclasses reuse codes without the matching fields.
+  return Object.values(ERROR_CLASSES).some((errorClass) => error instanceof errorClass)
+}
+
+recognize({ HoldfastError, ...ERROR_CLASSES })

@@ -37,17 +37,17 @@ type RunArguments<T, L> =
   | [options: AcquireOptions, fn: (lease: L) => T | Promise<T>]
 
 /** Says which queue of a name to look at. */
-interface QueueOptions {
-  readonly kind?: QueueKind
+export interface QueueOptions {
+  readonly kind?: QueueKind | undefined
 }
 
 const QUEUE_OPTION_NAMES = new Set(['kind'])
 
 export interface RequestReleaseOptions extends QueueOptions {
   /** Ask only the holder with this fence, which `inspect` shows. Default: all holders. */
-  readonly fencingToken?: bigint
+  readonly fencingToken?: bigint | undefined
   /** How long to wait for the release. Default `'30s'`. */
-  readonly wait?: Duration
+  readonly wait?: Duration | undefined
 }
 
 const REQUEST_RELEASE_OPTION_NAMES = new Set(['kind', 'fencingToken', 'wait'])

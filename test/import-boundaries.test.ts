@@ -26,7 +26,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection`],
-  [/^(?:config|connect|file|index|locks|adapters\/|testing\/|ui\/)/, LIBRARY],
+  [/^(?:backend$|config|connect|file|index|locks|adapters\/|testing\/|ui\/)/, LIBRARY],
   [/^cli\//, `${LIBRARY}|ui/.*`],
   [/^/, 'nothing'],
 ]

@@ -73,7 +73,7 @@ export interface Released extends OfHold {
 /** The answer to the release. `gone`: the lease had ended before. */
 export interface Answered extends OfHold {
   readonly kind: 'answered'
-  readonly outcome: 'released' | 'gone'
+  readonly outcome: 'released' | 'lost' | 'unconfirmed'
 }
 
 /** User code learns of the loss: its signal fired, or a check threw. */

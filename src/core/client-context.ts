@@ -17,7 +17,7 @@ import { warnSync } from '../util/warnings.ts'
 import { seconds } from '../util/format.ts'
 import { Keeper } from './lease-renewer.ts'
 import type { Request } from './options.ts'
-import type { OwnerInfo } from './owner-info.ts'
+import type { OwnerMetadata } from './owner-info.ts'
 import { INHERITED_LOCK, encodeOwnerInfo } from './owner-info.ts'
 
 export interface SessionOptions {
@@ -141,7 +141,7 @@ export class Session {
   }
 
   /** The info of an entry, which describes this process to people. The usual text is cached: making it takes a tenth of an acquisition. */
-  info({ label, ttlMs, renewalTtlMs }: Described, more?: Partial<OwnerInfo>): string {
+  info({ label, ttlMs, renewalTtlMs }: Described, more?: Partial<OwnerMetadata>): string {
     const usual = this.#usualInfo
     if (
       !more &&

@@ -6,15 +6,16 @@ import type { Channel, TracingChannel } from 'node:diagnostics_channel'
 import { channel, tracingChannel } from 'node:diagnostics_channel'
 import type { LossReason } from '../errors.ts'
 import { withToJson } from '../util/json.ts'
+import type { ReleaseOutcome } from './release-outcome.ts'
 import type { Participant } from '../admin/inspect.ts'
 
-export interface About {
+export interface LockEventFields {
   readonly name: string
   /** The kind of queue: `lock`, `permits` or `election`. */
   readonly kind: string
 }
 
-interface LeaseEventFields extends About {
+export interface LeaseEventFields extends LockEventFields {
   readonly fencingToken: bigint
   /** The number of the lease in this process. The events of one lease share it. */
   readonly leaseId: number
@@ -22,12 +23,12 @@ interface LeaseEventFields extends About {
 
 export interface HoldfastEvents {
   /** A caller has to wait, and has a place in the queue. */
-  'holdfast:queued': About & { readonly fencingToken: bigint; readonly ahead: number }
+  'holdfast:queued': LockEventFields & { readonly fencingToken: bigint; readonly ahead: number }
   /**
    * A caller has been waiting for 5 s; then for every minute. `text` says for whom, or that the server does not answer. You can show it as it is.
    * It may have several lines. Without a listener, the first one for each name is a warning.
    */
-  'holdfast:slow-acquire': About & {
+  'holdfast:slow-acquire': LockEventFields & {
     readonly waitedMs: number
     readonly message: string
     readonly holders: readonly Participant[]
@@ -36,11 +37,14 @@ export interface HoldfastEvents {
     readonly waiters?: number
   }
   /** The server has not answered a caller for `silentMs`. `text` says why. Published for each request that fails. */
-  'holdfast:unavailable': About & { readonly unavailableMs: number; readonly message: string }
+  'holdfast:unavailable': LockEventFields & {
+    readonly unavailableMs: number
+    readonly message: string
+  }
   /** The lock was granted. */
   'holdfast:acquire': LeaseEventFields & { readonly waitedMs: number }
   /** The caller did not get the lock. `code` is that of the error, or the name of the reason with which the caller aborted. */
-  'holdfast:acquire-failed': About & { readonly waitedMs: number; readonly code: string }
+  'holdfast:acquire-failed': LockEventFields & { readonly waitedMs: number; readonly code: string }
   /** A renewal was answered. */
   'holdfast:renew': LeaseEventFields & { readonly remainingMs: number }
   /** A renewal was not answered, so nobody knows whether the lease still exists. */
@@ -48,7 +52,7 @@ export interface HoldfastEvents {
   'holdfast:lost': LeaseEventFields & { readonly heldMs: number; readonly reason: LossReason }
   'holdfast:release': LeaseEventFields & {
     readonly heldMs: number
-    readonly outcome: 'released' | 'gone'
+    readonly outcome: ReleaseOutcome
   }
 }
 
@@ -74,4 +78,5 @@ export function emit<K extends keyof HoldfastEvents>(
 }
 
 /** Traces each acquisition, from the call until the grant or failure. */
-export const acquisitions: TracingChannel<object, About> = tracingChannel('holdfast:acquire')
+export const acquisitions: TracingChannel<object, LockEventFields> =
+  tracingChannel('holdfast:acquire')

@@ -27,6 +27,7 @@ import { emit } from './events.ts'
 import { warn } from '../util/warnings.ts'
 import type { Renewable } from './lease-renewer.ts'
 import { LeaseHandle } from './lease.ts'
+import type { ReleaseOutcome } from './release-outcome.ts'
 import type { Request } from './options.ts'
 import { checkTtl, getMarginMs, getTtlForUsableMs, getUsableMs } from './options.ts'
 import { finite } from '../util/validate.ts'
@@ -81,7 +82,7 @@ export class HeldLock implements Renewable {
   #keptUntil = 0
   #loss: LeaseLostError | undefined
   #doubt: unknown
-  #releasing: Promise<'released' | 'gone'> | undefined
+  #releasing: Promise<ReleaseOutcome> | undefined
   #number = 0
   /** The requests to release it that its user has heard of; `undefined`: nobody listens. */
   #asks: Set<number> | undefined
@@ -343,7 +344,7 @@ export class HeldLock implements Renewable {
     })
   }
 
-  release(): Promise<'released' | 'gone'> {
+  release(): Promise<ReleaseOutcome> {
     const now = this.#session.clock.now()
     this.checkClock(now)
     if (this.#releasing) return this.#releasing
@@ -456,7 +457,7 @@ export class HeldLock implements Renewable {
     }))
   }
 
-  async #giveBack(now: number): Promise<'released' | 'gone'> {
+  async #giveBack(now: number): Promise<ReleaseOutcome> {
     const heldMs = now - this.#heldSince
     const isLate = !this.#isHeld
     if (!isLate) this.#end('released')
@@ -472,7 +473,8 @@ export class HeldLock implements Renewable {
     )
     // Somebody else may have held at the same time. Note the loss, so that `run` reports it.
     if (wasThere === false && !isLate) this.#noteLoss(this.#lossOf('not-found', GONE))
-    const outcome = wasThere === true && !isLate ? 'released' : 'gone'
+    const isLost = isLate || wasThere === false
+    const outcome = isLost ? 'lost' : wasThere ? 'released' : 'unconfirmed'
     emit('holdfast:release', () => ({ ...this.#about(), heldMs, outcome }))
     return outcome
   }

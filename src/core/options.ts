@@ -17,20 +17,20 @@ export interface LeaseOptions {
    * How long the lease lasts without renewal. It is renewed before a third of that has passed. Default `'30s'`, and `'10m'` on one machine
    * (`file:`), where a dead holder is noticed at once.
    */
-  readonly ttl?: Duration
+  readonly ttl?: Duration | undefined
   /** The lease counts as lost this long before the server ends it, so that the work has time to stop. Default: a tenth of ttl, at least 100 ms. */
-  readonly margin?: Duration
+  readonly margin?: Duration | undefined
   /** The longest time to hold. After that the lease is lost, with the reason `max-hold`. Default: no limit. */
-  readonly maxHold?: Duration
+  readonly maxHold?: Duration | undefined
   /** Tells people who look at the queue what this is for. */
-  readonly label?: string
+  readonly label?: string | undefined
 }
 
 export interface WaitOptions {
   /** How long to wait for the grant: 0, a duration, or `Infinity`. Default `Infinity`. */
-  readonly wait?: Duration
+  readonly wait?: Duration | undefined
   /** Stops waiting when it aborts: the promise rejects with `signal.reason`. It has no effect on a lease that was granted. */
-  readonly signal?: AbortSignal
+  readonly signal?: AbortSignal | undefined
 }
 
 export interface AcquireOptions extends LeaseOptions, WaitOptions {}

@@ -1,27 +1,40 @@
 /** Encodes, decodes and formats the metadata that describes the owner of a request. */
 import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
-import type { Identity } from '../runtime/runtime.ts'
 import { MAX_LABEL_LENGTH, clean, quoted, stopwatch } from '../util/format.ts'
 
-/** Everybody who can look at the coordinator sees this. So it has no command line, no environment and no secret. */
-export interface OwnerInfo extends Identity {
+/**
+ * Describes the process that made a request. Every client of the server can read it, so it has no
+ * command line, environment or secrets. It is not validated: use it for display only.
+ */
+export interface OwnerInfo {
+  /** The host name. */
+  readonly host: string
+  /** The process ID. */
+  readonly pid: number
+  /** The name of the operating system user. */
+  readonly user: string
+  /** The `label` option of the request. */
   readonly label?: string
-  /** A request to release has the fences of the leases that it is for. */
-  readonly releaseTargets?: string
-  /** Whoever takes a lock away says which one: its fence and its queue, such as `4711 lock:deploy`. */
-  readonly forceReleaseTarget?: string
-  /** How long its lease lasts without renewal, in milliseconds. */
+  /** The TTL of the lease, in milliseconds. */
   readonly ttlMs?: number
-  /** Its lease is renewed as if it lasted only this long. */
-  readonly renewalTtlMs?: number
-  /** How long it may hold at most. Near that end, it stops renewing. */
+  /** The `maxHold` option, in milliseconds. Renewals stop once the lease lasts until then. */
   readonly maxHoldMs?: number
-  /** How long the caller had already waited when it queued again after losing its position. */
+  /** The milliseconds that the caller had already waited, if it had to queue again. */
   readonly waitedMs?: number
-  /** The lock under which the asking code runs. So people see who waits for whom. */
+  /** The innermost lock that the caller held when it made the request. */
   readonly parentLock?: ParentLock
-  /** The name of the process, as in `locked by ${holder.who}`. */
+  /** Formats the owner for messages, as in `web-2 pid 4121 (nightly report)`. */
   toString(): string
+}
+
+/** The stored metadata of a request: the public fields, and those of the internal protocol. */
+export interface OwnerMetadata extends OwnerInfo {
+  /** For a release request, the fencing tokens of the targeted holders, separated by spaces. */
+  readonly releaseTargets?: string
+  /** For the audit record of a force release, its target, as in `4711 lock:deploy`. */
+  readonly forceReleaseTarget?: string
+  /** The TTL from which the renewal interval is derived, if not `ttlMs`. */
+  readonly renewalTtlMs?: number
 }
 
 export interface ParentLock {
@@ -35,13 +48,13 @@ export const INHERITED_LOCK: ParentLock | undefined =
   name === undefined || fencingToken === undefined ? undefined : { name, fencingToken }
 
 export function encodeOwnerInfo(owner: {
-  readonly [K in keyof OwnerInfo]?: OwnerInfo[K] | undefined
+  readonly [K in keyof OwnerMetadata]?: OwnerMetadata[K] | undefined
 }): string {
   return JSON.stringify(owner)
 }
 
 /** Parses request metadata. Another version may have written it, so no field can be trusted. */
-export function decodeWho(metadata: string = '{}'): Partial<OwnerInfo> {
+export function decodeWho(metadata: string = '{}'): Partial<OwnerMetadata> {
   return Object.defineProperty(parseMetadata(metadata), 'toString', TO_STRING_DESCRIPTOR)
 }
 
@@ -51,7 +64,7 @@ const TO_STRING_DESCRIPTOR = {
   },
 }
 
-function parseMetadata(metadata: string): Partial<OwnerInfo> {
+function parseMetadata(metadata: string): Partial<OwnerMetadata> {
   try {
     const value: unknown = JSON.parse(metadata)
     return typeof value === 'object' && value !== null ? value : {}
@@ -89,7 +102,7 @@ export function whoText(owner: Partial<OwnerInfo>): string | undefined {
  * Returns the possible reasons why a holder has stopped renewing. `renewalTtlMs` is only set with a
  * local backend, which would have detected a crash.
  */
-export function silenceOf({ renewalTtlMs }: { readonly renewalTtlMs?: unknown }): string {
+export function silenceOf({ renewalTtlMs }: RenewalStatus['owner']): string {
   return renewalTtlMs === undefined ? 'dead, frozen or cut off' : 'busy or stopped'
 }
 

@@ -26,6 +26,12 @@ export interface Leader {
   readonly owner: Partial<OwnerInfo>
 }
 
+/** Options for {@link Election.observe}. */
+export interface ObserveOptions {
+  /** Ends the iteration when it aborts. */
+  readonly signal?: AbortSignal | undefined
+}
+
 export interface Election extends Lockable {
   /** The current leader. Show it to people, but never base a decision on it. `undefined`: nobody leads. */
   leader(): Promise<Leader | undefined>
@@ -33,7 +39,7 @@ export interface Election extends Lockable {
    * Yield the current leader, and then each change, until `signal` aborts. It looks once a second, so it may miss a short term. After the first
    * answer, the loop keeps going while the server is down.
    */
-  observe(options?: { readonly signal?: AbortSignal }): AsyncIterableIterator<Leader | undefined>
+  observe(options?: ObserveOptions): AsyncIterableIterator<Leader | undefined>
 }
 
 export function election(scope: LockScope, name: string): Election {

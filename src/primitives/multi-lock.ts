@@ -18,6 +18,7 @@ import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease.ts'
 import { BaseLeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, Request } from '../core/options.ts'
 import { EXCLUSIVE, resolveOptions } from '../core/options.ts'
+import type { ReleaseOutcome } from '../core/release-outcome.ts'
 import type { Session } from '../core/client-context.ts'
 import type { Lockable, LockScope } from './lockable.ts'
 import { createLockable } from './lockable.ts'
@@ -188,8 +189,9 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
     await Promise.all(this.#parts.map((lease) => lease.renew(ttl)))
   }
 
-  async release(): Promise<'released' | 'gone'> {
+  async release(): Promise<ReleaseOutcome> {
     const outcomes = await Promise.all(this.#parts.map((lease) => lease.release()))
-    return outcomes.every((outcome) => outcome === 'released') ? 'released' : 'gone'
+    if (outcomes.includes('lost')) return 'lost'
+    return outcomes.includes('unconfirmed') ? 'unconfirmed' : 'released'
   }
 }

@@ -10,7 +10,7 @@ import { ArgumentRangeError } from '../errors.ts'
 
 export interface SemaphoreOptions extends AcquireOptions {
   /** How many permits to take. Default 1. */
-  readonly permits?: number
+  readonly permits?: number | undefined
 }
 
 const SEMAPHORE_OPTION_NAMES = new Set(['permits', ...ACQUIRE_OPTION_NAMES])

@@ -139,7 +139,10 @@ test('show: a holder that renews is asked, and the lock is taken from one that d
     / +release +holdfast release deploy\/api --fence 1\n/,
   )
   // Where a lease lasts long because the end of a process is noticed at once.
-  const busy = entry(1n, { remainingMs: 470_000, owner: { ttlMs: 600_000, renewalTtlMs: 30_000 } })
+  const busy = entry(1n, {
+    remainingMs: 470_000,
+    owner: { ttlMs: 600_000, ...{ renewalTtlMs: 30_000 } },
+  })
   expect(report(view({ holders: [busy] }))).toMatch(
     /^ +has not renewed for 2:10: busy or stopped$[^]+ release deploy\/api --fence 1$/m,
   )

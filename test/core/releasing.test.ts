@@ -28,7 +28,7 @@ test('after a loss release says gone, and still gives back what is there', async
   await time.advance(27_500)
   expect(lease.state).toBe('lost')
   expect(await isFree('a')).toBe(false)
-  expect(await lease.release()).toBe('gone')
+  expect(await lease.release()).toBe('lost')
   expect(await isFree('a')).toBe(true)
 })
 
@@ -40,7 +40,7 @@ test('with a silent coordinator release is bounded, says gone, and goes on tryin
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
   await lease.renew('1h')
-  expect(await time.runUntilSettled(lease.release())).toBe('gone')
+  expect(await time.runUntilSettled(lease.release())).toBe('unconfirmed')
   expect(time.now).toBeLessThan(5010)
   await time.advance(back - 5100)
   expect(await isFree('a')).toBe(false)
@@ -53,7 +53,7 @@ test('close gives back what is held, also when the server is restarted meanwhile
     plan: (op) => (op === 'release' && time.now < 3000 ? { lose: 'request' } : undefined),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
-  expect(await lease.release()).toBe('gone')
+  expect(await lease.release()).toBe('lost')
   await time.runUntilSettled(locks.close())
   expect(await isFree('a')).toBe(true)
 })
@@ -67,7 +67,7 @@ test('close gives back what is held, and its holders see it lost', async () => {
   expect(signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'closed' })
   await closing
   expect(lease.state).toBe('lost')
-  expect(await lease.release()).toBe('gone')
+  expect(await lease.release()).toBe('lost')
   expect(await isFree('a')).toBe(true)
   expect(calls.filter((op) => op === 'close')).toHaveLength(1)
 })

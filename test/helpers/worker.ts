@@ -55,7 +55,7 @@ export class Stage {
     return lease !== undefined
   }
 
-  release(name: string): Promise<'released' | 'gone'> {
+  release(name: string): Promise<'released' | 'lost' | 'unconfirmed'> {
     return this.leases.get(name)!.release()
   }
 

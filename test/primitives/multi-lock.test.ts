@@ -108,7 +108,7 @@ test('when one of them is lost, the set is', async () => {
   expect(set.signal.reason).toMatchObject({ code: 'LEASE_LOST', lockName: 'b' })
   expect(() => set.assertHeld()).toThrow('"b"')
   expect(set.remainingMs).toBe(0)
-  expect(await set.release()).toBe('gone')
+  expect(await set.release()).toBe('lost')
 })
 
 test('one name in an array is a set of one', async () => {

@@ -16,7 +16,7 @@ export interface Watched {
   readonly signal: AbortSignal
   readonly remainingMs: number
   assertHeld(): void
-  release(): Promise<'released' | 'gone'>
+  release(): Promise<'released' | 'lost' | 'unconfirmed'>
 }
 
 /** A lease whose events are recorded. */
@@ -26,7 +26,7 @@ export interface Hold<L extends Watched = Watched> {
   readonly lease: L
   /** Calls `assertHeld()` and records it. */
   check(): void
-  release(): Promise<'released' | 'gone'>
+  release(): Promise<'released' | 'lost' | 'unconfirmed'>
 }
 
 export interface Shape {

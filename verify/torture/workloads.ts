@@ -169,8 +169,8 @@ class Lent implements WithFencingToken {
   }
 
   /** Only the other function hears whether the lease lasted until then. */
-  async release(): Promise<'gone'> {
-    return 'gone'
+  async release(): Promise<'lost'> {
+    return 'lost'
   }
 }
 

@@ -189,7 +189,8 @@ async function hold(task: Task, lease: LeaseHandle, guard: Guard): Promise<Endin
       throw new ExitError(EXIT.lost, `"${clean(name)}" was lost before the command ended`)
     const event = { type: 'lock.released', ...about, outcome }
     const unless = 'if the server stays away, it is free when its lease expires'
-    if (outcome === 'gone') say(`"${clean(name)}" is not released yet; ${unless}`, event)
+    if (outcome && outcome !== 'released')
+      say(`"${clean(name)}" is not released yet; ${unless}`, event)
     else if (outcome) mention(`released "${clean(name)}"`, event)
     return ending
   } finally {

@@ -235,7 +235,7 @@ test.skipIf(DatabaseServer.missing(MONGODB_MEMBER))(
       expect(lease.release()).resolves.toBe('released'),
       expect(locks.forceRelease('c', evicted.fencingToken)).rejects.toMatchObject(error),
     ])
-    expect(await evicted.release()).toBe('gone')
+    expect(await evicted.release()).toBe('lost')
     await setFault('off')
     expect(await locks.run('b', { wait: '1m' }, () => 'ran')).toBe('ran')
   },

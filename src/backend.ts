@@ -1,0 +1,27 @@
+/** The entry point `holdfast/backend`: the contract, errors and constants for backend authors. */
+export { MAX_CAPACITY, TOMBSTONE_TTL_MS } from './contract.ts'
+export type {
+  AcquireCommand,
+  AcquireResult,
+  Backend,
+  BackendEvent,
+  Command,
+  CommandResult,
+  Diagnostic,
+  ForceReleaseCommand,
+  HeldResult,
+  InspectCommand,
+  LockRequest,
+  NotFoundResult,
+  Op,
+  QueueSnapshot,
+  RejectedResult,
+  ReleaseCommand,
+  RenewCommand,
+  RenewResult,
+  RequestRef,
+  RequestSnapshot,
+  WaitingResult,
+} from './contract.ts'
+export { BackendError } from './errors.ts'
+export type { BackendErrorCode } from './errors.ts'
