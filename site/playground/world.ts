@@ -188,7 +188,7 @@ export class Worker {
       marginMs: undefined,
       label: undefined,
     }
-    const locks = new Locks({ session: new Session(network, runtime, options), defaults })
+    const locks = new Locks({ context: new Session(network, runtime, options), defaults })
     void this.#repeat(runtime, () => this.#writeUnder(locks))
     void this.#repeat(runtime, () => this.#writeUnderKey())
   }

@@ -110,6 +110,6 @@ test('elect: a removed candidate or leader stands again as the last one, and a w
   await remove(place, 'holders', 'a', 'election')
   expect([terms.length, loop.settled]).toEqual([2, false])
   expect(warned).toEqual(
-    Array(2).fill(expect.stringMatching(/^HOLDFAST_FORCE_RELEASED: .*"a".*stands again/)),
+    Array(2).fill(expect.stringMatching(/^HOLDFAST_FORCE_RELEASED: .*"a".*campaigns again/)),
   )
 })

@@ -141,7 +141,7 @@ test('calls that give an object throw at once', () => {
   expect(() => locks.election('a').observe({ signal: 'x' as never })).toThrow(
     "signal is 'x'; pass an AbortSignal",
   )
-  expect(() => locks.list(null as never)).toThrow('start is null; pass a string')
+  expect(() => locks.list(null as never)).toThrow('prefix is null; pass a string')
 })
 
 test.each(['permits', 'constructor', '', null, 5])(
@@ -227,7 +227,9 @@ test('functions, values and fences are checked', async () => {
   )
   await expect(locks.once('a', {} as never, () => {})).rejects.toThrow('every is undefined')
   await expect(locks.election('a').acquire({ label: 5 as never })).rejects.toThrow('label is 5')
-  await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow('fence is 5; pass a bigint')
+  await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow(
+    'fencingToken is 5; pass a bigint',
+  )
   await expect(locks.acquire([])).rejects.toThrow('there are no names')
   await expect(locks.acquire(['a', 'a'])).rejects.toThrow('a name is given twice')
   await expect(locks.acquire({} as never)).rejects.toMatchObject(bad)
@@ -260,7 +262,7 @@ test.each([
   [['memory:', null], 'options are null'],
   [['memory:', { prefix: 'a\n' }], 'prefix has a control character in it'],
   [['memory:', { prefix: 'x'.repeat(513) }], 'prefix has 513 bytes'],
-  [['memory:', { runtime: null }], 'runtime is null; pass one of simulatedTime()'],
+  [['memory:', { runtime: null }], 'runtime is null; pass a runtime from simulatedTime()'],
   [['memory:', { label: 5 }], 'label is 5'],
   [['memory:', { label: 'x'.repeat(1001) }], 'label has 1001 characters'],
   [['memory:', { ttl: 0 }], 'ttl is 0'],

@@ -85,7 +85,7 @@ test('without any answer it is lost at its deadline, before anybody else can hol
     lockName: 'a',
   })
   expect(loss.cause).toMatchObject({ code: 'UNAVAILABLE' })
-  expect(loss.message).toContain(`check it with fence ${lease.fencingToken}`)
+  expect(loss.message).toContain(`fencing token was ${lease.fencingToken}`)
   expect(() => lease.assertHeld()).toThrow(loss)
   await time.advance(3100)
   expect(await isFree('a')).toBe(true)

@@ -28,7 +28,7 @@ test('who is refused does not get to see what could steer a terminal', async () 
     ownerToken: '2',
     metadata: '\u0007',
   })
-  await expect(locks.acquire('b', { wait: 0 })).rejects.toThrow('"b" is held by somebody else.')
+  await expect(locks.acquire('b', { wait: 0 })).rejects.toThrow('"b" is held by another client.')
   const long = JSON.stringify({ label: 'x'.repeat(2_000_000) })
   await verbsOf(coordinator).acquire({ ...entry, name: 'lock:c', ownerToken: '3', metadata: long })
   await expect(locks.acquire('c', { wait: 0 })).rejects.toMatchObject({

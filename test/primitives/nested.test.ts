@@ -15,7 +15,7 @@ test('code that waits for itself gets a warning that shows the call', async () =
   expect(warned.mock.calls).toMatchObject([
     [
       expect.stringMatching(
-        /^"a" is held by the code around this call.* pass the lease .* find it there with locks\.current\(\)\.$/,
+        /^"a" is held by the code that encloses this call.* pass the lease .* find it there with locks\.current\(\)\.$/,
       ),
       {
         code: 'HOLDFAST_SELF_DEADLOCK',

@@ -63,7 +63,7 @@ test('a value in a message is short, and does not show what it holds', () => {
     shown('x'.repeat(41)),
     shown([1]),
     shown({ secret: 1 }),
-  ]).toEqual(["'a'", `'${'x'.repeat(40)}'`, 'text of 41 characters', 'an array', 'an object'])
+  ]).toEqual(["'a'", `'${'x'.repeat(40)}'`, 'a string of 41 characters', 'an array', 'an object'])
   expect([shown(true), shown(5), shown(undefined), shown(null)]).toEqual([
     'true',
     '5',
