@@ -1,7 +1,7 @@
 /** Turns the events of this process into measurements. `otel.ts` and `prometheus.ts` pass them on to their libraries. */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkKnown } from '../util/validate.ts'
-import type { About, HoldfastEvents } from '../core/events.ts'
+import type { HoldfastEvents, LockEventFields } from '../core/events.ts'
 import { acquisitions } from '../core/events.ts'
 
 /** `group` and `kind` are on every measurement. The others add detail to some of them. */
@@ -71,7 +71,10 @@ export function measure(meters: Meters, options: MeasureOptions = {}): () => voi
   checkKnown(options, new Set(['group']))
   const { group = byPrefix() } = options
   checkFunction(group, 'group')
-  const labelsOf = ({ name, kind }: About): Labels => ({ group: groupOf(group, name), kind })
+  const labelsOf = ({ name, kind }: LockEventFields): Labels => ({
+    group: groupOf(group, name),
+    kind,
+  })
 
   /** The leases that are held, by their number. A lost lease is released as well, and must not count twice. */
   const held = new Set<number>()
@@ -102,13 +105,13 @@ export function measure(meters: Meters, options: MeasureOptions = {}): () => voi
     'holdfast:release': ends,
   }
   /** The calls that wait, since this was called. */
-  const waiting = new Set<About>()
+  const waiting = new Set<LockEventFields>()
   const waits = {
-    start(call: About) {
+    start(call: LockEventFields) {
       waiting.add(call)
       meters.waiting(1, labelsOf(call))
     },
-    asyncEnd(call: About) {
+    asyncEnd(call: LockEventFields) {
       if (waiting.delete(call)) meters.waiting(-1, labelsOf(call))
     },
   }

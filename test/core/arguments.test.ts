@@ -197,7 +197,8 @@ const FUNCTIONS = Object.entries(ENTRIES).flatMap(([entry, all]) =>
   Object.entries(all)
     .filter(
       ([name, value]) =>
-        typeof value === 'function' && /^(?!simulatedTime)[a-z]|^Redlock$/.test(name),
+        typeof value === 'function' &&
+        /^(?!simulatedTime|isHoldfastError)[a-z]|^Redlock$/.test(name),
     )
     .map(
       ([name, value]) =>

@@ -190,6 +190,6 @@ test('a join that was sent twice is refused for good, also if the server has los
   const locks = connect({ ...backend, resetConnections: () => true }, { runtime: time.runtime() })
   const lease = await time.runUntilSettled(locks.acquire('job'))
   store = memoryBackend({ clocks })
-  expect(await time.runUntilSettled(lease.release())).toBe('unconfirmed')
+  expect(await time.runUntilSettled(lease.release())).toBe('lost')
   expect([joins, left.map(({ tombstone }) => tombstone)]).toEqual([2, [true]])
 })

@@ -53,7 +53,7 @@ test('close gives back what is held, also when the server is restarted meanwhile
     plan: (op) => (op === 'release' && time.now < 3000 ? { lose: 'request' } : undefined),
   })
   const lease = await locks.acquire('a', { ttl: '30s' })
-  expect(await lease.release()).toBe('lost')
+  expect(await lease.release()).toBe('unconfirmed')
   await time.runUntilSettled(locks.close())
   expect(await isFree('a')).toBe(true)
 })

@@ -122,7 +122,7 @@ function promised(play: Play): Promised {
   })
   if (lostAt < endsAt) {
     told.push(['max-hold', lostAt])
-    if (ending === 'releases') told.push(['gone', endsAt])
+    if (ending === 'releases') told.push(['lost', endsAt])
     return next(lostAt + marginOf(asked))
   }
   if (ending === 'releases') {

@@ -126,7 +126,7 @@ export class Witness {
     const heard = (): void => {
       const reason = lease.signal.reason as LeaseLostError
       // The locks are being closed: a function is told to end, and has its lease until then.
-      if (reason.code === 'CLOSED') return
+      if ((reason.code as string) === 'CLOSED') return
       isOver()
       lost('signal', reason)
     }
