@@ -1,4 +1,4 @@
-/** The entry point `holdfast/backend`: the contract, errors and constants for backend authors. */
+/** The contract, errors and constants for backend authors: `holdfast/backend`. */
 export { MAX_CAPACITY, TOMBSTONE_TTL_MS } from './contract.ts'
 export type {
   AcquireCommand,

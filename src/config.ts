@@ -12,36 +12,69 @@ import { describe } from './util/format.ts'
 import type { Runtime } from './runtime/runtime.ts'
 import { realRuntime } from './runtime/runtime.ts'
 
+/** Options for `connect()`. Durations that are numbers are milliseconds. */
 export interface ConnectOptions {
-  /** A prefix for every name, such as `'shop:'`. It keeps applications apart that share a server. */
+  /**
+   * Prepended to every lock name, to separate applications that share a server.
+   *
+   * @defaultValue `''`
+   */
   readonly prefix?: string | undefined
-  /** Default for every lease: how long it lasts without renewal. `'30s'`, and `'10m'` on one machine (`file:`). */
+  /**
+   * The default time for which a lock survives without a renewal. See `AcquireOptions.ttl`.
+   *
+   * @defaultValue `'30s'`, or `'10m'` with the local `file:` backend
+   */
   readonly ttl?: Duration | undefined
-  /** Default for every acquisition: how long to wait. `Infinity`. */
+  /**
+   * The default maximum time to wait for a lock. See `AcquireOptions.wait`.
+   *
+   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server
+   */
   readonly wait?: Duration | undefined
-  /** Default for every lease: how long before its end it counts as lost. A tenth of ttl, at least 100 ms. */
+  /**
+   * The default for how long before its expiry a lease counts as lost. See `AcquireOptions.margin`.
+   *
+   * @defaultValue 10% of the TTL, and at least 100 ms
+   */
   readonly margin?: Duration | undefined
-  /** Default for every acquisition: describes this program to people who look at a queue. */
+  /** The default description of this client's requests. See `AcquireOptions.label`. */
   readonly label?: string | undefined
-  /** How long `run` waits for its function to end after a loss. `'5s'`. */
+  /**
+   * How long `run` waits for its function after a lease loss, and how long `close` waits for
+   * running functions.
+   *
+   * @defaultValue `'5s'`
+   */
   readonly grace?: Duration | undefined
   /**
    * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
    * process. A second signal ends it at once. It is meant for scripts and for development: if the
    * application has its own listener for a signal, holdfast ignores that signal.
    *
-   * Without it, a signal ends the process at once, and its locks stay taken until their TTL expires.
+   * Without it, a signal ends the process at once, and its locks stay held until they expire.
    *
    * @defaultValue `false`
    * @example
    * ```ts
+   * import { connect } from 'holdfast'
+   *
    * const locks = connect('redis://localhost', { handleSignals: true })
    * ```
    */
   readonly handleSignals?: boolean | undefined
-  /** Clocks, timers and random numbers, for simulations. */
+  /**
+   * Replaces clocks, timers and randomness, for tests with `simulatedTime()`.
+   *
+   * @defaultValue the real clocks and timers
+   */
   readonly runtime?: Runtime | undefined
-  /** Redis: how many replicas must have confirmed a grant or a renewal before it counts. `0`. */
+  /**
+   * Redis only: the number of replicas that must acknowledge each grant and renewal. A higher
+   * number makes it less likely that a failover loses a lock, and adds latency.
+   *
+   * @defaultValue `0`
+   */
   readonly replicas?: number | undefined
 }
 

@@ -6,11 +6,17 @@ import { recognize } from './util/brand-errors.ts'
 import { describeExpiry, seconds } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
-/** All errors of holdfast have a `code`. Most also have the `lock` that they are about. */
+/**
+ * The base class of all holdfast errors, except those for invalid arguments. To narrow an error by
+ * its `code` in TypeScript, use {@link isHoldfastError}.
+ */
 export class HoldfastError extends Error {
   override readonly name: string = 'HoldfastError'
+  /**
+   * A stable identifier of the failure. Unlike the message, it does not change between versions.
+   */
   readonly code: HoldfastErrorCode
-  /** The name that the error is about. */
+  /** The lock that the error concerns, if there is one. */
   readonly lockName: string | undefined
 
   constructor(
@@ -24,18 +30,18 @@ export class HoldfastError extends Error {
     this.lockName = lockName
   }
 
-  /** The properties of the error. As with any error, message and stack are left out. Fences become text. */
+  /** Returns the error's fields, without message and stack. Fencing tokens become strings. */
   toJSON(): object {
     return toJsonRecord(this)
   }
 }
 
-/** `LOCK_HELD`: somebody else holds the name, and the caller did not want to wait. */
+/** The lock is busy, and `wait` was 0. It is safe to retry. */
 export class LockHeldError extends HoldfastError {
   override readonly name = 'LockHeldError'
   /** Always `'LOCK_HELD'`. */
   declare readonly code: 'LOCK_HELD'
-  /** Describes the holder, if it is known. */
+  /** A description of the holder, if known. */
   readonly holder: string | undefined
 
   constructor(lockName: string, holder: string | undefined, advice = 'To wait for it, set wait.') {
@@ -48,15 +54,16 @@ export class LockHeldError extends HoldfastError {
   }
 }
 
-/** `WAIT_TIMEOUT`: the caller's `wait` ran out while it stood in the queue. */
+/** The lock was not granted within `wait`. It is safe to retry. */
 export class WaitTimeoutError extends HoldfastError {
   override readonly name = 'WaitTimeoutError'
   /** Always `'WAIT_TIMEOUT'`. */
   declare readonly code: 'WAIT_TIMEOUT'
+  /** How long the caller waited, in milliseconds. */
   readonly waitedMs: number
-  /** How many were ahead in the queue at the end, holders included. `undefined` if the caller had no place in a queue. */
+  /** The number of holders and waiters still ahead, or `undefined` if the caller was not queued. */
   readonly ahead: number | undefined
-  /** Describes the holder, if it is known. */
+  /** A description of the holder, if known. */
   readonly holder: string | undefined
 
   constructor(
@@ -80,7 +87,7 @@ export class WaitTimeoutError extends HoldfastError {
   }
 }
 
-/** `FORCE_RELEASED`: an operator ended the wait. */
+/** An operator removed the caller from the queue while it was waiting. */
 export class ForceReleasedError extends HoldfastError {
   override readonly name = 'ForceReleasedError'
   /** Always `'FORCE_RELEASED'`. */
@@ -95,27 +102,35 @@ export class ForceReleasedError extends HoldfastError {
   }
 }
 
-/** Why a lease ended before it was released. */
+/**
+ * Why a lease is no longer valid.
+ *
+ * - `'expired'`: no renewal succeeded in time, so another client may now acquire the lock.
+ * - `'not-found'`: the server no longer has the lease, because it expired there or data was lost.
+ * - `'force-released'`: an operator removed it.
+ * - `'max-hold'`: it was held for `maxHold`.
+ * - `'closed'`: the client was closed.
+ * - `'released'`: it was used after its release.
+ */
 export type LossReason =
-  /** No renewal was answered in time: by the local clock somebody else may hold from now on. */
   | 'expired'
-  /** The server said that the entry is gone: it was flushed, or ended by the server's clock. */
   | 'not-found'
-  /** An operator ended it. */
   | 'force-released'
-  /** It was held for `maxHold`. */
   | 'max-hold'
-  /** The `Locks` it came from were closed. */
   | 'closed'
-  /** The lease was not lost: its holder released it, and then used it. */
   | 'released'
 
-/** `LEASE_LOST`: the lease ended before it was released. Work done since then is not protected. */
+/**
+ * The lease ended before it was released. Work done after the loss may have overlapped with another
+ * holder, so check its effects before retrying.
+ */
 export class LeaseLostError extends HoldfastError {
   override readonly name = 'LeaseLostError'
   /** Always `'LEASE_LOST'`. */
   declare readonly code: 'LEASE_LOST'
+  /** Why the lease ended. */
   readonly reason: LossReason
+  /** The fencing token of the lost lease. */
   readonly fencingToken: bigint
 
   constructor(
@@ -135,14 +150,17 @@ export class LeaseLostError extends HoldfastError {
   }
 }
 
-/** `STALE_FENCING_TOKEN`: a resource turned a holder away, because it has already seen a later one. Nothing was read or written. */
+/**
+ * A resource rejected an access, because it has already seen the fencing token of a later holder.
+ * Nothing was read or written.
+ */
 export class StaleFencingTokenError extends HoldfastError {
   override readonly name = 'StaleFencingTokenError'
   /** Always `'STALE_FENCING_TOKEN'`. */
   declare readonly code: 'STALE_FENCING_TOKEN'
-  /** The fence that was refused. */
+  /** The token that was rejected. */
   readonly fencingToken: bigint
-  /** The newest fence that the resource has seen. */
+  /** The highest token that the resource has seen. */
   readonly latestToken: bigint
 
   constructor(
@@ -162,7 +180,7 @@ export class StaleFencingTokenError extends HoldfastError {
   }
 }
 
-/** `CAPACITY_MISMATCH`: others use this semaphore with another number of permits right now. */
+/** The semaphore is currently in use with a different total number of permits. */
 export class CapacityMismatchError extends HoldfastError {
   override readonly name = 'CapacityMismatchError'
   /** Always `'CAPACITY_MISMATCH'`. */
@@ -177,7 +195,10 @@ export class CapacityMismatchError extends HoldfastError {
   }
 }
 
-/** `UNAVAILABLE`: the server did not answer in time, or grants nothing for now. `cause` is the last error of a request, if any. */
+/**
+ * The server did not respond in time, or cannot currently grant locks. `cause` is the last error
+ * from the backend, if any.
+ */
 export class UnavailableError extends HoldfastError {
   override readonly name = 'UnavailableError'
   /** Always `'UNAVAILABLE'`. */
@@ -188,7 +209,7 @@ export class UnavailableError extends HoldfastError {
   }
 }
 
-/** `CLOSED`: `close()` was called on these locks. */
+/** The client was closed before or during the operation. */
 export class ClosedError extends HoldfastError {
   override readonly name = 'ClosedError'
   /** Always `'CLOSED'`. */
@@ -216,11 +237,21 @@ const SENSITIVE_ERROR_FIELDS = [
 ]
 
 /**
- * The coordinator could not do what was asked. `code` is stable; `cause` is the original error, without what was sent, because errors end
- * up in logs.
+ * A backend could not execute a command. `cause` is the driver's error. The constructor deletes the
+ * fields of `cause` that echo the command, to keep owner tokens out of logs.
+ *
+ * @example
+ * ```ts
+ * import { BackendError } from 'holdfast/backend'
+ *
+ * function toBackendError(cause: unknown): BackendError {
+ *   return new BackendError('UNAVAILABLE', 'the connection was closed', { cause })
+ * }
+ * ```
  */
 export class BackendError extends HoldfastError {
   override readonly name: string = 'BackendError'
+  /** The kind of failure, which determines whether the client retries. */
   declare readonly code: BackendErrorCode
 
   constructor(code: BackendErrorCode, message: string, options?: { cause?: unknown }) {
@@ -231,11 +262,24 @@ export class BackendError extends HoldfastError {
 }
 
 /**
- * `UNAVAILABLE`, `NOT_REPLICATED` (done, but it might not outlive the coordinator, so it does not count) and `STORE_FULL` may pass by
- * themselves. The others will not: `PERMISSION_DENIED` (no rights), `INVALID_CONFIG` (it cannot be used for locks as it is), `STORE_NOT_FOUND`,
- * `STORE_CORRUPT`, `INCOMPATIBLE_VERSION` (made by another version), `STORE_MISMATCH` (made under another clock), `CLOSED`. With `UNKNOWN`,
- * nobody can say: the coordinator has answered with an error that its backend does not know. It ends a new request. But whoever already has
- * an entry asks again, because the coordinator has worked before.
+ * The `code` of a {@link BackendError}.
+ *
+ * Transient, so the client retries:
+ * - `UNAVAILABLE`: there was no reply, or the server cannot currently serve commands.
+ * - `NOT_REPLICATED`: the command was applied, but might not survive a failover.
+ * - `STORE_FULL`: the server is out of memory or disk space.
+ *
+ * Permanent:
+ * - `PERMISSION_DENIED`: authentication or authorization failed.
+ * - `INVALID_CONFIG`: the URL or a server setting is unusable for locks.
+ * - `STORE_NOT_FOUND`: the directory of the locks keeps being removed.
+ * - `STORE_CORRUPT`: other software has overwritten lock data.
+ * - `INCOMPATIBLE_VERSION`: the data was written by an incompatible version of holdfast.
+ * - `STORE_MISMATCH`: the data is shared with processes that use a different clock or mode.
+ * - `CLOSED`: the backend was closed.
+ *
+ * `UNKNOWN` is a server error that the backend does not recognize. It fails a new request, but is
+ * retried for one that is already queued.
  */
 export type BackendErrorCode =
   | 'UNAVAILABLE'
@@ -250,18 +294,21 @@ export type BackendErrorCode =
   | 'CLOSED'
   | 'UNKNOWN'
 
-/** `INVALID_ARGUMENT`: an argument of the wrong type or form. */
+/** An argument has the wrong type or format. This is a `TypeError`, not a `HoldfastError`. */
 export class ArgumentTypeError extends TypeError {
   override readonly name = 'ArgumentTypeError'
+  /** Always `'INVALID_ARGUMENT'`. */
   readonly code = 'INVALID_ARGUMENT'
 }
 
-/** `INVALID_ARGUMENT`: an argument outside of its range. */
+/** An argument is out of range. This is a `RangeError`, not a `HoldfastError`. */
 export class ArgumentRangeError extends RangeError {
   override readonly name = 'ArgumentRangeError'
+  /** Always `'INVALID_ARGUMENT'`. */
   readonly code = 'INVALID_ARGUMENT'
 }
 
+/** The union of holdfast's error classes, discriminated by `code`. */
 export type AnyHoldfastError =
   | BackendError
   | CapacityMismatchError
@@ -273,6 +320,7 @@ export type AnyHoldfastError =
   | UnavailableError
   | WaitTimeoutError
 
+/** The `code` of any {@link HoldfastError}. */
 export type HoldfastErrorCode =
   | BackendErrorCode
   | 'CAPACITY_MISMATCH'
@@ -294,6 +342,25 @@ const ERROR_CLASSES = {
   WaitTimeoutError,
 }
 
+/**
+ * Checks whether a value is one of holdfast's errors, and narrows it to a union that its `code`
+ * discriminates. Also recognizes errors from other copies of this package.
+ *
+ * @returns `false` for other values, including argument errors and the errors of
+ *   `holdfast/redlock-compat`.
+ *
+ * @example
+ * ```ts
+ * import { connect, isHoldfastError } from 'holdfast'
+ *
+ * try {
+ *   await connect().run('report', { wait: '1s' }, () => console.log('reporting'))
+ * } catch (error) {
+ *   if (!isHoldfastError(error) || error.code !== 'WAIT_TIMEOUT') throw error
+ *   console.log(`still held by ${error.holder} after ${error.waitedMs} ms`)
+ * }
+ * ```
+ */
 export function isHoldfastError(error: unknown): error is AnyHoldfastError {
   // Not `instanceof HoldfastError`: other subclasses reuse codes without the matching fields.
   return Object.values(ERROR_CLASSES).some((errorClass) => error instanceof errorClass)

@@ -33,7 +33,23 @@ export type { Semaphore, SemaphoreOptions } from './primitives/semaphore.ts'
 export type { Clocks, Identity, Runtime, Timer } from './runtime/runtime.ts'
 export type { Duration } from './util/duration.ts'
 
-/** As `connect` of `holdfast`, with the same locks. It only takes a `file:` URL. */
+/**
+ * Creates a lock client that stores its locks in a directory. It shares them with clients that
+ * `holdfast` creates for the same URL.
+ *
+ * @param url - A `file:` URL.
+ * @param options - The name prefix, and defaults for all locks.
+ * @throws `TypeError` or `RangeError` if the URL has another scheme, or an option is invalid.
+ * @throws `BackendError` with the code `INVALID_CONFIG` if the URL is malformed.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast/file'
+ *
+ * const locks = connect('file:~/.my-tool/locks')
+ * await locks.run('settings', { wait: '1m' }, () => console.log('saving'))
+ * ```
+ */
 export function connect(url: string, options: Omit<ConnectOptions, 'replicas'> = {}): Locks {
   if (typeof url !== 'string' || !url.startsWith('file:'))
     throw new ArgumentTypeError(

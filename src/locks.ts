@@ -36,42 +36,66 @@ type RunArguments<T, L> =
   | [fn: (lease: L) => T | Promise<T>]
   | [options: AcquireOptions, fn: (lease: L) => T | Promise<T>]
 
-/** Says which queue of a name to look at. */
+/** Selects one of the queues of a name. */
 export interface QueueOptions {
+  /**
+   * The kind of primitive. A lock, a semaphore and an election with the same name are independent.
+   *
+   * @defaultValue `'lock'`
+   */
   readonly kind?: QueueKind | undefined
 }
 
 const QUEUE_OPTION_NAMES = new Set(['kind'])
 
+/** Options for {@link Locks.requestRelease}. */
 export interface RequestReleaseOptions extends QueueOptions {
-  /** Ask only the holder with this fence, which `inspect` shows. Default: all holders. */
+  /**
+   * Targets only the holder with this fencing token, as returned by `inspect`.
+   *
+   * @defaultValue all current holders
+   */
   readonly fencingToken?: bigint | undefined
-  /** How long to wait for the release. Default `'30s'`. */
+  /**
+   * The maximum time to wait for the release, above 0. Numbers are milliseconds.
+   *
+   * @defaultValue `'30s'`
+   */
   readonly wait?: Duration | undefined
 }
 
 const REQUEST_RELEASE_OPTION_NAMES = new Set(['kind', 'fencingToken', 'wait'])
 
-/** The holders and the first hundred waiters of a name, in order. Show it to people, but never base a decision on it. */
+/**
+ * A snapshot of the holders and waiters of a lock. It may already be stale, so use it for
+ * monitoring, and never for mutual exclusion.
+ */
 export interface LockStatus {
+  /** The lock name, without the client's prefix. */
   readonly name: string
+  /** The kind of primitive. */
   readonly kind: QueueKind
+  /** The permits of a semaphore, 1 for an election, or 2^31 - 1 for a lock. */
   readonly capacity: number
+  /** The holders, in queue order. */
   readonly holders: readonly Participant[]
+  /** The first 100 waiters, in queue order. */
   readonly waiters: readonly Participant[]
-  /** How many are waiting, including those that are not in `waiters`. */
+  /** The number of waiters, including those that are not in {@link waiters}. */
   readonly waiterCount: number
-  /** Why this queue cannot be read. Then it shows no holders and no waiters. */
+  /** Set if the queue could not be read. Both lists are then empty. */
   readonly error?: string
 }
 
-/** Somebody has taken a lock away. */
+/** The audit record of a force release. */
 export interface ForceRelease {
+  /** The lock name, without the client's prefix. */
   readonly name: string
+  /** The kind of primitive. */
   readonly kind: QueueKind
-  /** The fence of the holder or waiter that lost its place. */
+  /** The fencing token of the targeted holder or waiter. */
   readonly fencingToken: bigint
-  /** Who did it. */
+  /** The process that performed the force release. */
   readonly owner: Partial<OwnerInfo>
 }
 
@@ -91,44 +115,172 @@ function warnOfLocalBackend(): void {
   )
 }
 
-/** The signatures for one name stand last, because the compiler explains a mistake by the last one. */
+/**
+ * A lock client, which provides mutexes, read-write locks, semaphores, leader election and
+ * scheduled jobs on one backend. Create it with `connect()`, and share it within the process.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ *
+ * const locks = connect()
+ * await locks.run('invoice:42', (lease) => console.log(lease.fencingToken))
+ * await locks.close()
+ * ```
+ */
 export class Locks implements AsyncDisposable {
   readonly #context: Session
   readonly #scope: LockScope
   readonly #isDefaultTarget: boolean
 
-  /** Use `connect`. @param unnamed the user named no server, so this is the default store */
+  /** Not part of the public API. Use `connect()`. */
   constructor(scope: LockScope, isDefaultTarget = false) {
     this.#context = scope.context
     this.#scope = scope
     this.#isDefaultTarget = isDefaultTarget
   }
 
-  /** The kind of backend: `memory`, `file`, … */
+  /** The kind of backend, such as `'redis'`, `'file'` or `'memory'`. */
   get backendKind(): string {
     return this.#context.backend.kind
   }
 
-  /** What every name on the server begins with. */
+  /** The `prefix` option of `connect()`, which is prepended to every lock name. */
   get prefix(): string {
     return this.#scope.defaults.prefix
   }
 
-  /** A lock as an object, for a name that is used in many places. */
+  /**
+   * Returns an exclusive lock as an object, for a name that is used in several places. Does not
+   * contact the server.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @throws `TypeError` or `RangeError` if the name is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const migrations = locks.mutex('migrations')
+   * await migrations.run(() => console.log('migrating'))
+   * ```
+   */
   mutex(name: string): Lockable {
     checkName(name)
     return createLock(this.#scope, name)
   }
 
-  /** Hold `name` while `fn` runs. @see Lockable.run */
+  /**
+   * Acquires exclusive locks on all `names` with the default options, calls `fn`, and releases them
+   * when `fn` settles. Losing any one of them loses the whole lease.
+   *
+   * @param names - One or more distinct lock names. They are acquired in sorted order, which
+   *   prevents deadlock between callers.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns The value returned by `fn`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
+   *   overlapped with another holder.
+   * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
+   *   property.
+   * @throws Any error of `acquire`, in which case `fn` has not been called.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await locks.run(['account:1', 'account:2'], (lease) => console.log(lease.fencingTokens))
+   * ```
+   */
   run<T>(names: readonly string[], fn: (lease: MultiLease) => T | Promise<T>): Promise<T>
+  /**
+   * Acquires exclusive locks on all `names`, calls `fn`, and releases them when `fn` settles.
+   * Losing any one of them loses the whole lease.
+   *
+   * @param names - One or more distinct lock names. They are acquired in sorted order, which
+   *   prevents deadlock between callers.
+   * @param options - See {@link AcquireOptions}. `wait` covers all names together.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns The value returned by `fn`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
+   *   overlapped with another holder.
+   * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
+   *   property.
+   * @throws Any error of `acquire`, in which case `fn` has not been called.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await locks.run(['account:1', 'account:2'], { wait: '5s' }, (lease) => lease.assertHeld())
+   * ```
+   */
   run<T>(
     names: readonly string[],
     options: AcquireOptions,
     fn: (lease: MultiLease) => T | Promise<T>,
   ): Promise<T>
+  /**
+   * Acquires an exclusive lock with the default options, calls `fn`, and releases the lock when
+   * `fn` settles. Waiters are served in FIFO order. The lock is not reentrant.
+   *
+   * Waits indefinitely for a busy lock, unless `connect()` set `wait`.
+   *
+   * The lease is renewed while `fn` runs. If it is lost, `lease.signal` aborts, but `fn` is not
+   * interrupted: pass the signal to your I/O, and call `lease.assertHeld()` before each side
+   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns The value returned by `fn`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
+   *   overlapped with another holder.
+   * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
+   *   property.
+   * @throws Any error of `acquire`, in which case `fn` has not been called.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await locks.run('prices', ({ signal }) => fetch('https://example.com/refresh', { signal }))
+   * ```
+   */
   run<T>(name: string, fn: (lease: Lease) => T | Promise<T>): Promise<T>
+  /**
+   * Acquires an exclusive lock, calls `fn`, and releases the lock when `fn` settles. Waiters are
+   * served in FIFO order. The lock is not reentrant.
+   *
+   * The lease is renewed while `fn` runs. If it is lost, `lease.signal` aborts, but `fn` is not
+   * interrupted: pass the signal to your I/O, and call `lease.assertHeld()` before each side
+   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns The value returned by `fn`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
+   *   overlapped with another holder.
+   * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
+   *   property.
+   * @throws Any error of `acquire`, in which case `fn` has not been called.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await locks.run('invoice:42', { wait: '10s' }, async (lease) => {
+   *   lease.assertHeld()
+   *   await fetch('https://example.com/invoices/42/send', { method: 'POST', signal: lease.signal })
+   * })
+   * ```
+   */
   run<T>(name: string, options: AcquireOptions, fn: (lease: Lease) => T | Promise<T>): Promise<T>
+  // The single-name overloads are last, because TypeScript reports errors against the last one.
   async run<T>(names: LockNames, ...rest: RunArguments<T, never>): Promise<T> {
     // For `run(fn)`, report the missing name instead of a missing function.
     if (typeof names === 'function') checkName(names)
@@ -137,47 +289,199 @@ export class Locks implements AsyncDisposable {
     )
   }
 
-  /** Wait for `name`, or for all of several names. @see Lockable.acquire */
+  /**
+   * Acquires exclusive locks on all `names`, or on none of them, and returns one lease for all.
+   *
+   * @param names - One or more distinct lock names. They are acquired in sorted order, which
+   *   prevents deadlock between callers.
+   * @param options - See {@link AcquireOptions}. `wait` covers all names together.
+   * @returns The lease. Release it with `await using` or `lease.release()`.
+   * @throws `LockHeldError` if the lock is busy and `wait` is 0.
+   * @throws `WaitTimeoutError` if the lock is still busy after `wait`.
+   * @throws `ForceReleasedError` if an operator removed this waiter.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   * @throws `signal.reason` if `options.signal` aborted.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await using lease = await locks.acquire(['account:1', 'account:2'], { wait: '5s' })
+   * console.log(lease.fencingTokens.get('account:1'))
+   * ```
+   */
   acquire(names: readonly string[], options?: AcquireOptions): Promise<MultiLease>
+  /**
+   * Acquires an exclusive lock, and returns its lease. Waiters are served in FIFO order. The lock
+   * is not reentrant.
+   *
+   * The lease is renewed until you release it, even if you drop every reference to it. Prefer
+   * {@link Locks.run}, which always releases the lock, and reports a lost lease as an error.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
+   * @returns The lease. Release it with `await using` or `lease.release()`.
+   * @throws `LockHeldError` if the lock is busy and `wait` is 0.
+   * @throws `WaitTimeoutError` if the lock is still busy after `wait`.
+   * @throws `ForceReleasedError` if an operator removed this waiter.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   * @throws `signal.reason` if `options.signal` aborted.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await using lease = await locks.acquire('migrations', { wait: '1m' })
+   * console.log(lease.fencingToken)
+   * ```
+   */
   acquire(name: string, options?: AcquireOptions): Promise<Lease>
   acquire(names: LockNames, options?: AcquireOptions): Promise<BaseLease> {
     return this.#getLockable(names).acquire(options)
   }
 
-  /** Take `name`, or all of several names, without waiting. Returns `undefined` if that is not possible. @see Lockable.tryAcquire */
+  /**
+   * Acquires exclusive locks on all `names` if none of them is busy. Never waits for a holder.
+   *
+   * @param names - One or more distinct lock names. They are acquired in sorted order, which
+   *   prevents deadlock between callers.
+   * @param options - The options of `acquire`, except `wait`.
+   * @returns The lease, or `undefined` if it could not be granted immediately.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await using lease = await locks.tryAcquire(['account:1', 'account:2'])
+   * if (!lease) console.log('an account is busy')
+   * ```
+   */
   tryAcquire(names: readonly string[], options?: TryOptions): Promise<MultiLease | undefined>
+  /**
+   * Acquires an exclusive lock if it has no holder or waiter. Never waits for a holder.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - The options of `acquire`, except `wait`.
+   * @returns The lease, or `undefined` if it could not be granted immediately.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await using lease = await locks.tryAcquire('cleanup')
+   * if (!lease) console.log('another process is cleaning up')
+   * ```
+   */
   tryAcquire(name: string, options?: TryOptions): Promise<Lease | undefined>
   tryAcquire(names: LockNames, options?: TryOptions): Promise<BaseLease | undefined> {
     return this.#getLockable(names).tryAcquire(options)
   }
 
-  /** Many readers or one writer. */
+  /**
+   * Returns a lock that admits many readers or one writer. Does not contact the server.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @throws `TypeError` or `RangeError` if the name is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const catalog = locks.readWriteLock('catalog')
+   * await catalog.readLock().run(() => console.log('reading'))
+   * await catalog.writeLock().run(() => console.log('writing'))
+   * ```
+   */
   readWriteLock(name: string): ReadWriteLock {
     checkName(name)
     return readWriteLock(this.#scope, name)
   }
 
-  /** A semaphore: the holders of `name` share `permits` permits. */
+  /**
+   * Returns a counting semaphore. Does not contact the server.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param permits - The total number of permits, a positive integer. All clients must agree on it,
+   *   or acquisition fails with `CapacityMismatchError`.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await locks.semaphore('exports', 4).run({ permits: 2 }, () => console.log('exporting'))
+   * ```
+   */
   semaphore(name: string, permits: number): Semaphore {
     return semaphore(this.#scope, name, permits)
   }
 
-  /** An election, to stand in it or to observe it. */
+  /**
+   * Returns an election, in which this process can campaign or observe the leader. To campaign
+   * continuously, use {@link Locks.elect}.
+   *
+   * Without a server URL, this only coordinates the processes of one machine.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @throws `TypeError` or `RangeError` if the name is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const leader = await locks.election('scheduler').leader()
+   * console.log(leader?.owner.host)
+   * ```
+   */
   election(name: string): Election {
     if (this.#isDefaultTarget) warnOfLocalBackend()
     return election(this.#scope, name)
   }
 
   /**
-   * Campaign, and lead, again and again: `for await (const term of locks.elect('scheduler')) await lead(term)`. Each iteration of the loop is one
-   * term. The leader resigns when the iteration ends, or when you leave the loop.
+   * Campaigns for leadership repeatedly. The loop body runs each time this process is elected, and
+   * leadership is released when the body ends.
    *
-   * The loop ends when `options.signal` aborts, or the locks are closed. A loss only ends the term: see `term.signal`. The loop also keeps going
-   * while the server is down, and after an operator has removed this candidate. `options.wait` limits how long one campaign may take. After that the
-   * loop throws.
+   * The loop ends when `options.signal` aborts or the client is closed. A lost lease only ends the
+   * current term, by aborting its `signal`. The loop continues through server outages, and after an
+   * operator has force-released this candidate.
    *
-   * All candidates that use the same server have one leader. Candidates on several machines need `connect('redis://…')` or
-   * `HOLDFAST_URL`: without a server, each machine has its own leader.
+   * Without a server URL, this only coordinates the processes of one machine.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - See {@link AcquireOptions}. `wait` limits each campaign, after which the loop
+   *   throws. The default `wait` of `connect()` does not apply.
+   * @returns An iterator with one lease per term.
+   *
+   * @example
+   * ```ts
+   * import { setTimeout } from 'node:timers/promises'
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for await (const term of locks.elect('scheduler')) {
+   *   while (!term.signal.aborted) await setTimeout(1000)
+   * }
+   * ```
    */
   elect(name: string, options?: AcquireOptions): AsyncIterableIterator<Lease> {
     if (this.#isDefaultTarget) warnOfLocalBackend()
@@ -185,10 +489,28 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Run `fn`, unless somebody else is running it, or it has succeeded within `options.every`. Call this often, because only success counts: a run that
-   * threw, was cut off or was killed keeps nobody out.
+   * Runs a job, unless another client is running it or it has succeeded within the current period.
+   * Only success counts: after a run that threw, was interrupted or crashed, the next call runs the
+   * job again. So call this more often than `options.every`.
    *
-   * A job that several machines schedule needs `connect('redis://…')` or `HOLDFAST_URL`: without a server, each machine runs it.
+   * Without a server URL, this only coordinates the processes of one machine.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - The period and the lease options. See {@link OnceOptions}.
+   * @param fn - The job. It should stop when `lease.signal` aborts.
+   * @returns Whether the job ran, and its value if it did.
+   * @throws `LeaseLostError` if the lease was lost, or any error thrown by `fn`.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const { ran } = await locks.once('report', { every: '1d' }, () => console.log('reporting'))
+   * ```
    */
   async once<T>(
     name: string,
@@ -200,18 +522,27 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Make a function for a scheduler that all replicas have: croner, cron, node-schedule, `setInterval`.
+   * Wraps a job for a scheduler that runs on every replica, such as cron or `setInterval`. Each
+   * call behaves like {@link Locks.once}.
    *
-   * `fn` has to succeed once in each period, as with `once`. The returned function passes its arguments on, after the lease.
+   * The returned function only rejects with errors thrown by `fn`, so that an outage cannot crash
+   * the process from a timer. Lock failures become the warnings `HOLDFAST_JOB_SKIPPED`,
+   * `HOLDFAST_LEASE_LOST` and `HOLDFAST_JOB_INTERRUPTED`.
    *
-   * It only rejects with what `fn` throws. Otherwise a server that is down would crash a program that calls it from a timer. If there is no
-   * lease, or the job was cut off, the function resolves to `undefined`, and a warning says why: `HOLDFAST_JOB_SKIPPED`, `HOLDFAST_LEASE_LOST`,
-   * `HOLDFAST_JOB_INTERRUPTED`.
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - The period and the lease options. See {@link OnceOptions}.
+   * @param fn - The job. It receives the lease, followed by the arguments of the call.
+   * @returns A function that resolves to the value of `fn`, or to `undefined` if the job was
+   *   skipped or interrupted.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
    *
    * @example
    * ```ts
-   * const report = locks.wrap('report', { every: '1d' }, async (lease) => makeReport(lease.signal))
-   * new Cron('*\/10 3-5 * * *', { catch: (error) => console.error(error) }, report)
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const report = locks.wrap('report', { every: '1d' }, () => console.log('reporting'))
+   * setInterval(() => report().catch(console.error), 600_000)
    * ```
    */
   wrap<A extends unknown[], T>(
@@ -224,10 +555,20 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * The lease under which this code runs: that of the innermost `run` or `once` around it. For code that the lease is not passed to, such as a
-   * function deep inside, or a handler in a framework. `undefined`: there is none.
+   * Returns the lease of this client's innermost enclosing `run` or `once`, for code to which the
+   * lease is not passed. If any enclosing lease was lost, returns that one instead, because all
+   * work under it should stop.
    *
-   * If the lease of any function around this code was lost, you get that one, because all work under it should stop.
+   * @returns The lease, or `undefined` outside of a critical section.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const save = () => locks.current()?.assertHeld()
+   * await locks.run('settings', save)
+   * ```
    */
   current(): Lease | MultiLease | undefined {
     const frames = getEnclosingLocksOfClient(this.#context)
@@ -235,7 +576,25 @@ export class Locks implements AsyncDisposable {
     return frame?.lease as Lease | MultiLease | undefined
   }
 
-  /** The holders and the waiters of `name`. `undefined`: there are none. */
+  /**
+   * Reads the holders and waiters of a lock, for monitoring.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - The kind of primitive, if it is not a lock.
+   * @returns The status, or `undefined` if there are no holders or waiters.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const status = await locks.inspect('deploy')
+   * for (const holder of status?.holders ?? []) console.log(String(holder.owner))
+   * ```
+   */
   async inspect(name: string, options: QueueOptions = {}): Promise<LockStatus | undefined> {
     const snapshot = await inspectQueue(
       this.#context,
@@ -247,8 +606,21 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * All names that start with `start` and have a holder or a waiter, of all kinds, in any order. More are fetched as you read on, so leave the loop
-   * when you have seen enough.
+   * Lists the locks, semaphores and elections that have a holder or waiter, in no particular order.
+   * Pages are fetched on demand, so it is cheap to leave the loop early.
+   *
+   * @param prefix - Only names that start with this are listed. By default, all are.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for await (const status of locks.list('orders:')) console.log(status.name, status.waiterCount)
+   * ```
    */
   list(prefix = ''): AsyncIterableIterator<LockStatus> {
     if (typeof prefix !== 'string')
@@ -257,11 +629,25 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Ask whoever holds `name` to release it, and wait for that. The holder decides: it is told through `lease.on('release-requested', …)`, and a command under
-   * `holdfast run` gets a signal. To take the lock away in any case, use `evict`.
+   * Asks the holders of a lock to release it, and waits until they do. This is cooperative: a
+   * holder receives the `'release-requested'` event, and a command under `holdfast run` receives a
+   * signal. See also {@link Locks.forceRelease}.
    *
-   * @returns true if everybody who was asked has released it within `wait`, and lets others in, or if nobody
-   *   held it. False if nobody has the given `fence`
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - The holder to target, and how long to wait.
+   * @returns `true` if all targeted holders released within `wait`, or the lock was free. `false`
+   *   if one still holds or is retained, or if no holder has the given `fencingToken`.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const isReleased = await locks.requestRelease('deploy', { wait: '1m' })
+   * ```
    */
   async requestRelease(name: string, options: RequestReleaseOptions = {}): Promise<boolean> {
     checkName(name)
@@ -279,10 +665,27 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * For operators: end the lease or the wait of the entry with this `fence`, which `inspect` shows. Its owner finds out at its next renewal at the
-   * latest. Until then, only a resource that checks the fence can refuse what the owner does.
+   * Removes a holder or waiter without its consent. Intended for operators.
    *
-   * @returns false if the queue has no entry with that fence (any more)
+   * This can briefly cause two holders: the owner may keep working until its next renewal, and only
+   * a resource that checks fencing tokens rejects its writes.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param fencingToken - Identifies the holder or waiter, as returned by {@link Locks.inspect}.
+   * @param options - The kind of primitive, if it is not a lock.
+   * @returns `false` if no holder or waiter has that fencing token.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const holder = (await locks.inspect('deploy'))?.holders[0]
+   * if (holder) await locks.forceRelease('deploy', holder.fencingToken)
+   * ```
    */
   async forceRelease(
     name: string,
@@ -294,7 +697,22 @@ export class Locks implements AsyncDisposable {
     return forceRelease(this.#context, name, queue, fencingToken)
   }
 
-  /** What was taken away in the last minute, by `evict`, `holdfast release` or a dashboard, and by whom. */
+  /**
+   * Returns the force releases of the last minute, whether made through the API, the CLI or the
+   * dashboard.
+   *
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for (const { name, owner } of await locks.recentForceReleases()) console.log(name, owner.host)
+   * ```
+   */
   async recentForceReleases(): Promise<readonly ForceRelease[]> {
     const records = await listForceReleases(this.#context)
     return records.map(({ owner, fencingToken, queue }) => ({
@@ -304,21 +722,45 @@ export class Locks implements AsyncDisposable {
     }))
   }
 
-  /** Check the server, and report what its state and settings mean for the guarantees of the locks. */
+  /**
+   * Checks whether the server's state and settings weaken the locking guarantees.
+   *
+   * @returns One result per check, as printed by `holdfast doctor`.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for (const { severity, message } of await locks.diagnose()) console.log(severity, message)
+   * ```
+   */
   async diagnose(): Promise<readonly Diagnostic[]> {
     return this.#context.askOnce(() => this.#context.backend.diagnose())
   }
 
   /**
-   * Refuse new locks, give up every place in a queue, release what is held, and close the connection.
+   * Shuts the client down gracefully: cancels all waiters, releases all locks, and closes the
+   * connections. Later calls reject with `ClosedError`.
    *
-   * If a function is still running under a lock (`run`, `once`, an iteration of `elect`), that lock is released when the function has ended. Its
-   * `signal` aborts at once, and the lease is renewed meanwhile, so that the function can save its work. `close` waits `grace` (5 s) for that; a
-   * function that is still running after that keeps its lock until the lease expires. It never waits for the function that calls it. Leases from
-   * `acquire` are released at once, because only you know what still depends on them.
+   * A running critical section (`run`, `once`, or the body of an `elect` loop) has its `signal`
+   * aborted, but keeps its lease so that it can save its work. `close` waits up to `grace` (default
+   * 5 s) for it; after that, its lock is left to expire. `close` never waits for the critical
+   * section that calls it. Leases from `acquire` are released immediately.
    *
-   * This takes a limited time: if the server is away right after a job of `once`, until the lease of the job has expired. Afterwards, everything
-   * rejects with `CLOSED`.
+   * If the server is unavailable just after a job of `once` has succeeded, `close` retries the
+   * completion until the job's lease expires.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * process.once('SIGTERM', () => void locks.close())
+   * ```
    */
   close(): Promise<void> {
     const callerLeases = getEnclosingLocksOfClient(this.#context).flatMap(
@@ -327,6 +769,7 @@ export class Locks implements AsyncDisposable {
     return this.#context.close(callerLeases.map((lease) => lease.entry))
   }
 
+  /** Calls {@link Locks.close} at the end of an `await using` block. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.close()
   }

@@ -12,20 +12,28 @@ const POLL_INTERVAL_MS = 1000
 /** The maximum number of waiters per queue that `inspect` and `list` return. */
 export const MAX_LISTED_WAITERS = 100
 
-/** A holder or a waiter, for people to read. Durations are in milliseconds. */
+/** A holder or waiter, as reported for monitoring. Durations are in milliseconds. */
 export interface Participant {
+  /** The fencing token, which also identifies the participant for `forceRelease`. */
   readonly fencingToken: bigint
+  /** The process that made the request. */
   readonly owner: Partial<OwnerInfo>
-  /** How much of the capacity it takes. An exclusive holder takes all of it. */
+  /**
+   * Its share of the capacity: 1 for a reader, the number of permits, or all of it if exclusive.
+   */
   readonly weight: number
+  /** Whether it takes the whole capacity. */
   readonly exclusive: boolean
-  /** Time since the caller began to wait, including any time before it had to queue again. */
+  /** The time since the caller began to wait, including earlier attempts. */
   readonly ageMs: number
-  /** Time since the grant, or `undefined` for a waiter. */
+  /** The time since the grant, or `undefined` for a waiter. */
   readonly heldMs: number | undefined
-  /** How long the server keeps it without renewal. */
+  /** The time until it expires on the server, unless it is renewed. */
   readonly remainingMs: number
-  /** The holder is gone, and still keeps others out for `remainingMs`: its job is done for this period, or it has to stop after its `maxHold`. */
+  /**
+   * Whether it has no owner, but blocks others for `remainingMs`. That is the case for a job that
+   * is complete for this period, and for a holder that is given time to stop after `maxHold`.
+   */
   readonly retained: boolean
 }
 

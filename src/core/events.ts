@@ -9,47 +9,67 @@ import { withToJson } from '../util/json.ts'
 import type { ReleaseOutcome } from './release-outcome.ts'
 import type { Participant } from '../admin/inspect.ts'
 
+/** The fields of every event. */
 export interface LockEventFields {
+  /** The lock name, without the client's prefix. */
   readonly name: string
-  /** The kind of queue: `lock`, `permits` or `election`. */
+  /** The kind of primitive: `lock`, `semaphore` or `election`. */
   readonly kind: string
 }
 
+/** The fields of every event about a granted lease. */
 export interface LeaseEventFields extends LockEventFields {
+  /** The fencing token of the lease. */
   readonly fencingToken: bigint
-  /** The number of the lease in this process. The events of one lease share it. */
+  /** Identifies the lease within this process, to correlate its events. */
   readonly leaseId: number
 }
 
+/**
+ * The payload of each `node:diagnostics_channel` channel, by channel name.
+ *
+ * @example
+ * ```ts
+ * import { subscribe } from 'node:diagnostics_channel'
+ * import type { HoldfastEvents } from 'holdfast'
+ *
+ * subscribe('holdfast:lost', (message) => {
+ *   const { name, reason } = message as HoldfastEvents['holdfast:lost']
+ *   console.error(`lost ${name}: ${reason}`)
+ * })
+ * ```
+ */
 export interface HoldfastEvents {
-  /** A caller has to wait, and has a place in the queue. */
+  /** The lock is busy, and the request was queued behind `ahead` others. */
   'holdfast:queued': LockEventFields & { readonly fencingToken: bigint; readonly ahead: number }
   /**
-   * A caller has been waiting for 5 s; then for every minute. `text` says for whom, or that the server does not answer. You can show it as it is.
-   * It may have several lines. Without a listener, the first one for each name is a warning.
+   * A caller has waited for 5 s. Repeats up to once a minute. `message` names the holder or the
+   * outage, and may span several lines. Without a subscriber, the first one per name is a warning.
    */
   'holdfast:slow-acquire': LockEventFields & {
     readonly waitedMs: number
     readonly message: string
     readonly holders: readonly Participant[]
-    /** The place among `waiters`. These two are missing if the server does not answer. */
+    /** The caller's position among `waiters`. Both are absent if the server is unavailable. */
     readonly position?: number
     readonly waiters?: number
   }
-  /** The server has not answered a caller for `silentMs`. `text` says why. Published for each request that fails. */
+  /** A waiter's command failed. The server has been unavailable for `unavailableMs`. */
   'holdfast:unavailable': LockEventFields & {
     readonly unavailableMs: number
     readonly message: string
   }
   /** The lock was granted. */
   'holdfast:acquire': LeaseEventFields & { readonly waitedMs: number }
-  /** The caller did not get the lock. `code` is that of the error, or the name of the reason with which the caller aborted. */
+  /** An acquisition failed. `code` is the error's code, or the name of the abort reason. */
   'holdfast:acquire-failed': LockEventFields & { readonly waitedMs: number; readonly code: string }
-  /** A renewal was answered. */
+  /** A renewal succeeded. */
   'holdfast:renew': LeaseEventFields & { readonly remainingMs: number }
-  /** A renewal was not answered, so nobody knows whether the lease still exists. */
+  /** A renewal failed. The lease is lost after `remainingMs`, unless a retry succeeds. */
   'holdfast:suspended': LeaseEventFields & { readonly remainingMs: number; readonly error: unknown }
+  /** A lease ended before it was released. */
   'holdfast:lost': LeaseEventFields & { readonly heldMs: number; readonly reason: LossReason }
+  /** A call of `release()` has completed. */
   'holdfast:release': LeaseEventFields & {
     readonly heldMs: number
     readonly outcome: ReleaseOutcome

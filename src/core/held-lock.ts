@@ -36,10 +36,17 @@ import { retryAt, unconfirmed } from './client-context.ts'
 import { seconds } from '../util/format.ts'
 import type { Wait } from './acquire-retry.ts'
 
-/** `suspended`: a renewal was not answered; it may still hold. `lost` and `released` are final. */
+/**
+ * The state of a lease.
+ *
+ * - `'held'`: the lease is valid.
+ * - `'suspended'`: a renewal failed and is being retried. The lease is valid until its deadline.
+ * - `'lost'`: the lease ended before it was released. This is final.
+ * - `'released'`: the holder released it. This is final.
+ */
 export type LeaseState = 'held' | 'suspended' | 'lost' | 'released'
 
-/** The events of a lease: the states that it enters, and `'asked'` when somebody asks its holder to release it. */
+/** The events of a lease: each state that it enters, and a request to release it. */
 export type LeaseEvent = LeaseState | 'release-requested'
 
 const GONE = 'was not found on the server.'

@@ -12,27 +12,60 @@ import {
   positive,
 } from '../util/validate.ts'
 
+/** Options that control a lease. Defaults for most of them can be set in `connect()`. */
 export interface LeaseOptions {
   /**
-   * How long the lease lasts without renewal. It is renewed before a third of that has passed. Default `'30s'`, and `'10m'` on one machine
-   * (`file:`), where a dead holder is noticed at once.
+   * How long the lock survives without a renewal. Numbers are milliseconds.
+   *
+   * Renewal is automatic, so the TTL does not limit how long you can hold the lock; {@link maxHold}
+   * does. A shorter TTL frees the lock sooner after a crash, and a longer one tolerates longer
+   * outages and event-loop stalls. It must exceed {@link margin} by at least 100 ms, and be at most
+   * 366 days.
+   *
+   * @defaultValue `'30s'`, or `'10m'` with the local `file:` backend, which detects crashes itself
    */
   readonly ttl?: Duration | undefined
-  /** The lease counts as lost this long before the server ends it, so that the work has time to stop. Default: a tenth of ttl, at least 100 ms. */
+  /**
+   * How long before the server-side expiry the client treats the lease as lost. It covers clock
+   * drift, and the time that your code needs to stop. Numbers are milliseconds.
+   *
+   * @defaultValue 10% of {@link ttl}, and at least 100 ms
+   */
   readonly margin?: Duration | undefined
-  /** The longest time to hold. After that the lease is lost, with the reason `max-hold`. Default: no limit. */
+  /**
+   * The maximum time to hold the lock, measured from the grant. When it elapses, the lease is lost
+   * with the reason `'max-hold'`. Numbers are milliseconds.
+   *
+   * @defaultValue `Infinity`
+   */
   readonly maxHold?: Duration | undefined
-  /** Tells people who look at the queue what this is for. */
+  /**
+   * A description that appears in `inspect()`, the CLI, the dashboard, and the errors of other
+   * clients. At most 1,000 characters. Do not include secrets.
+   */
   readonly label?: string | undefined
 }
 
+/** Options that control the wait for a busy lock. */
 export interface WaitOptions {
-  /** How long to wait for the grant: 0, a duration, or `Infinity`. Default `Infinity`. */
+  /**
+   * The maximum time to wait for the lock. Numbers are milliseconds.
+   *
+   * - A duration: waits that long in total, including server outages.
+   * - `Infinity`: waits indefinitely, including server outages.
+   * - `0`: fails immediately if the lock is busy. See also `tryAcquire()`.
+   *
+   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server
+   */
   readonly wait?: Duration | undefined
-  /** Stops waiting when it aborts: the promise rejects with `signal.reason`. It has no effect on a lease that was granted. */
+  /**
+   * Cancels the acquisition, which then rejects with `signal.reason`. Has no effect once the lock
+   * is granted. To detect the loss of a held lock, use `lease.signal`.
+   */
   readonly signal?: AbortSignal | undefined
 }
 
+/** Options for `run` and `acquire`: timeout, cancellation, TTL and label. */
 export interface AcquireOptions extends LeaseOptions, WaitOptions {}
 
 /** The kind of queue that a primitive uses, and the share of its capacity that a request takes. */
@@ -45,7 +78,12 @@ export interface LockType {
 
 /** A mutex and a read-write lock share a queue per name. Semaphores and elections do not. */
 export const QUEUE_KINDS = ['lock', 'semaphore', 'election'] as const
+/** The namespace of a name. `'lock'` covers both mutexes and read-write locks. */
 export type QueueKind = (typeof QUEUE_KINDS)[number]
+/**
+ * How a lease holds its name: as a mutex or write lock (`'exclusive'`), as a read lock
+ * (`'shared'`), with permits (`'semaphore'`), or as the winner of an election (`'leader'`).
+ */
 export type Mode = 'exclusive' | 'shared' | 'semaphore' | 'leader'
 
 export const EXCLUSIVE: LockType = {

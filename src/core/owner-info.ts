@@ -37,8 +37,11 @@ export interface OwnerMetadata extends OwnerInfo {
   readonly renewalTtlMs?: number
 }
 
+/** A lock that the owner of a request already held. It shows who is waiting for whom. */
 export interface ParentLock {
+  /** The lock name. */
   readonly name: string
+  /** The fencing token of the lease, as a decimal string. */
   readonly fencingToken: string
 }
 

@@ -18,11 +18,11 @@ import { acquireInContext } from './acquire-in-context.ts'
 const LEADER: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
 const OBSERVE_OPTION_NAMES = new Set(['signal'])
 
-/** The leader as others see it. */
+/** The leader of an election, as seen by an observer. */
 export interface Leader {
-  /** The number of the term. */
+  /** The fencing token of the term. It increases with each new term. */
   readonly fencingToken: bigint
-  /** The process, with the `label` that the candidate gave: its address, for example. */
+  /** The leader's process. Its `label` can carry application data, such as an address. */
   readonly owner: Partial<OwnerInfo>
 }
 
@@ -32,12 +32,30 @@ export interface ObserveOptions {
   readonly signal?: AbortSignal | undefined
 }
 
+/** A leader election. Acquiring it campaigns for one term, and releasing it resigns. */
 export interface Election extends Lockable {
-  /** The current leader. Show it to people, but never base a decision on it. `undefined`: nobody leads. */
+  /**
+   * Reads the current leader. The result may already be stale, so never use it for mutual
+   * exclusion.
+   *
+   * @returns The leader, or `undefined` if there is none.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   */
   leader(): Promise<Leader | undefined>
   /**
-   * Yield the current leader, and then each change, until `signal` aborts. It looks once a second, so it may miss a short term. After the first
-   * answer, the loop keeps going while the server is down.
+   * Yields the current leader and then each change, until `options.signal` aborts or the client is
+   * closed. It polls once a second, so it can miss a short term. After the first reply, it
+   * continues through server outages.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * for await (const leader of locks.election('scheduler').observe()) console.log(leader?.owner)
+   * ```
    */
   observe(options?: ObserveOptions): AsyncIterableIterator<Leader | undefined>
 }

@@ -14,23 +14,67 @@ export interface LockScope {
   readonly defaults: OptionDefaults
 }
 
-/** All options except `wait`. A try does not wait. */
+/** Options for `tryAcquire`: those of `acquire`, except `wait`. */
 export type TryOptions<O extends AcquireOptions = AcquireOptions> = Omit<O, 'wait'>
 
-/** Something that can be held. */
+/**
+ * A primitive that can be acquired: a mutex, one side of a read-write lock, a semaphore or an
+ * election. Waiters are served in FIFO order. None of them is reentrant.
+ */
 export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends BaseLease = Lease> {
   /**
-   * Hold the lock while `fn` runs, and release it when `fn` is done.
+   * Acquires the lock with the default options, calls `fn`, and releases it when `fn` settles.
    *
-   * @returns what `fn` returned
-   * @throws what `fn` threw (a loss is attached to it as `leaseLost`); LeaseLostError when the lease was lost, even if
-   *   `fn` resolved; what `acquire` throws
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns The value returned by `fn`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
+   *   overlapped with another holder.
+   * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
+   *   property.
+   * @throws Any error of `acquire`, in which case `fn` has not been called.
    */
   run<T>(fn: (lease: L) => T | Promise<T>): Promise<T>
+  /**
+   * Acquires the lock, calls `fn`, and releases it when `fn` settles.
+   *
+   * The lease is renewed while `fn` runs. If it is lost, `lease.signal` aborts, but `fn` is not
+   * interrupted: pass the signal to your I/O, and call `lease.assertHeld()` before each side
+   * effect. If `fn` is still running `grace` (default 5 s) after the loss, `run` rejects anyway.
+   *
+   * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
+   * @param fn - The critical section. It should stop when `lease.signal` aborts.
+   * @returns The value returned by `fn`.
+   * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
+   *   overlapped with another holder.
+   * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
+   *   property.
+   * @throws Any error of `acquire`, in which case `fn` has not been called.
+   */
   run<T>(options: O, fn: (lease: L) => T | Promise<T>): Promise<T>
-  /** Wait for the lock. Rejects if it was not granted. The error's `code` says why. */
+  /**
+   * Acquires the lock. The lease is renewed until you release it.
+   *
+   * @param options - Timeout, TTL and cancellation. See {@link AcquireOptions}.
+   * @returns The lease. Release it with `await using` or `lease.release()`.
+   * @throws `LockHeldError` if the lock is busy and `wait` is 0.
+   * @throws `WaitTimeoutError` if the lock is still busy after `wait`.
+   * @throws `ForceReleasedError` if an operator removed this waiter.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   * @throws `signal.reason` if `options.signal` aborted.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   */
   acquire(options?: O): Promise<L>
-  /** Take the lock if nobody holds it or waits for it. Otherwise return `undefined`. */
+  /**
+   * Acquires the lock if it is available and has no waiters. Never waits for a holder.
+   *
+   * @param options - The options of `acquire`, except `wait`.
+   * @returns The lease, or `undefined` if it could not be granted immediately.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   */
   tryAcquire(options?: TryOptions<O>): Promise<L | undefined>
 }
 

@@ -24,11 +24,11 @@ import type { Lockable, LockScope } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireInContext } from './acquire-in-context.ts'
 
-/** Leases on several names that are held, lost and released together. */
+/** Exclusive locks on several names, which are held, lost and released together. */
 export interface MultiLease extends BaseLease {
-  /** The names, sorted. */
+  /** The lock names, sorted. */
   readonly names: readonly string[]
-  /** The fence of each name. */
+  /** The fencing token for each name. */
   readonly fencingTokens: ReadonlyMap<string, bigint>
 }
 

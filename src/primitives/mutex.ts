@@ -18,13 +18,13 @@ export function createLock(
 }
 
 /**
- * Many readers or one writer. A waiting writer stops later readers, so writers do not starve. A mutex of the same name is
- * its write side.
+ * A lock that admits many readers or one writer. A waiting writer blocks later readers, so writers
+ * do not starve. A mutex with the same name is the same as the write lock.
  */
 export interface ReadWriteLock {
-  /** The shared side. */
+  /** Returns the shared lock, which only excludes writers. */
   readLock(): Lockable
-  /** The exclusive side. */
+  /** Returns the exclusive lock, which excludes readers and other writers. */
   writeLock(): Lockable
 }
 

@@ -8,14 +8,19 @@ import { createLockable } from './lockable.ts'
 import { acquireInContext } from './acquire-in-context.ts'
 import { ArgumentRangeError } from '../errors.ts'
 
+/** Options for acquiring permits from a semaphore. */
 export interface SemaphoreOptions extends AcquireOptions {
-  /** How many permits to take. Default 1. */
+  /**
+   * The number of permits to acquire, from 1 to the semaphore's total.
+   *
+   * @defaultValue `1`
+   */
   readonly permits?: number | undefined
 }
 
 const SEMAPHORE_OPTION_NAMES = new Set(['permits', ...ACQUIRE_OPTION_NAMES])
 
-/** All users of a name share its permits. They must agree on how many there are. */
+/** A counting semaphore. All clients that use its name must agree on the number of permits. */
 export interface Semaphore extends Lockable<SemaphoreOptions> {}
 
 export function semaphore(scope: LockScope, name: string, permits: number): Semaphore {

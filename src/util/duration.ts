@@ -5,9 +5,9 @@ import { describe } from './format.ts'
 const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const
 
 /**
- * Milliseconds as a number, or a string such as `'250ms'`, `'30s'`, `'5m'`, `'1.5h'`, `'1d'`.
+ * Milliseconds as a number, or a string with a unit: `'250ms'`, `'30s'`, `'5m'`, `'1.5h'`, `'1d'`.
  *
- * Any other text is checked when the program runs: `ttl: process.env.TTL as Duration`.
+ * Strings are also validated at run time, so `process.env.TTL as Duration` is safe.
  */
 export type Duration = number | `${number}${keyof typeof UNIT_MS}`
 

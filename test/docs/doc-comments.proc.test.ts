@@ -1,0 +1,133 @@
+/** Checks the hover documentation in the declarations that the build has emitted. */
+import { spawnSync } from 'node:child_process'
+import {
+  globSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs'
+import { tmpdir } from 'node:os'
+import { dirname, join, resolve } from 'node:path'
+import { expect, onTestFinished, test } from 'vitest'
+
+interface Declaration {
+  readonly name: string
+  readonly file: string
+  /** The statement, with each doc comment replaced by `DOC`. */
+  readonly text: string
+  readonly hasDocComment: boolean
+}
+
+const DOC = '/** */'
+const DECLARATION =
+  /^export (?:default |declare |abstract )*(?:class|const|function|interface|type) (\w+)/
+const EXPORT_LIST = /^export (?:type )?(?:\{([^}]*)\}|\*)(?: from '(.+)\.ts')?/
+/** Types that only describe the shape of a driver or runtime need no comment on each member. */
+const STRUCTURAL_TYPES = /^dist[\\/](?:backends|runtime)[\\/]/
+
+const manifest = JSON.parse(readFileSync('package.json', 'utf8')) as {
+  readonly exports: Record<string, string>
+}
+const entryPoints = new Map(
+  Object.entries(manifest.exports)
+    .filter(([, file]) => file.endsWith('.js'))
+    .map(([path, file]) => [path.replace('.', 'holdfast'), join(file.replace(/\.js$/, '.d.ts'))]),
+)
+
+/** Returns the declarations that a file exports, one per overload, following re-exports. */
+function readExports(file: string): Declaration[] {
+  const statements = readFileSync(file, 'utf8')
+    .replaceAll(/\/\*\*[^]*?\*\//g, DOC)
+    .split(/^(?=[a-z])/m)
+  return statements.flatMap((text, index) => {
+    const hasDocComment = statements[index - 1]?.endsWith(`${DOC}\n`) ?? false
+    const name = DECLARATION.exec(text)?.[1]
+    if (name !== undefined) return { name, file, text, hasDocComment }
+    const [, list, from] = EXPORT_LIST.exec(text) ?? []
+    if (from === undefined) return []
+    const available = readExports(join(dirname(file), `${from}.d.ts`))
+    if (list === undefined) return available
+    return [...list.matchAll(/(?:type )?(\w+)(?: as (\w+))?/g)].flatMap(([, original, alias]) => {
+      const matches = available.filter((declaration) => declaration.name === original)
+      if (matches.length === 0) throw new Error(`${file}: found no declaration of ${original}`)
+      return matches.map((declaration) => ({ ...declaration, name: alias ?? declaration.name }))
+    })
+  })
+}
+
+/** Returns the members without a doc comment, apart from constructors and an error's `name`. */
+function findUndocumentedMembers({ name, text }: Declaration): string[] {
+  if (!/^export (?:declare )?(?:class|interface) /.test(text)) return []
+  const lines = text.split('\n')
+  return lines
+    .filter((line, index) => /^ {4}[\w'[$]/.test(line) && lines[index - 1]?.trim() !== DOC)
+    .filter((line) => !line.startsWith('    constructor('))
+    .filter((line) => !(name.endsWith('Error') && line.startsWith('    readonly name')))
+    .map((line) => `${name}: ${line.trim()}`)
+}
+
+/** Returns the code of each `@example` in `src/`, with a file name that identifies its source. */
+function readExamples(): { readonly fileName: string; readonly code: string }[] {
+  return globSync('src/**/*.ts').flatMap((path) => {
+    const source = readFileSync(path, 'utf8')
+    return [...source.matchAll(/^ *\* @example\b([^]*?)(?=^ *\* @|^ *\*\/)/gm)].map((match) => {
+      const line = source.slice(0, match.index).split('\n').length
+      const code = /```ts\n([^]*?)```/.exec(match[1]!.replaceAll(/^ *\* ?/gm, ''))?.[1]
+      if (code === undefined) throw new Error(`${path}:${line}: the example has no ts block`)
+      return {
+        fileName: `${path.replaceAll(/[\\/]/g, '_')}.${line}.mts`,
+        code: code.replaceAll(String.raw`*\/`, '*/'),
+      }
+    })
+  })
+}
+
+test.each([...entryPoints])('every export of %s has a doc comment', (_, file) => {
+  const declarations = readExports(file)
+  expect(declarations.length).toBeGreaterThan(0)
+  const undocumented = declarations.filter(({ hasDocComment }) => !hasDocComment)
+  expect(undocumented.map(({ name }) => name).join(', ')).toBe('')
+})
+
+test.each(['holdfast', 'holdfast/file', 'holdfast/backend'])(
+  'every member and overload in %s has a doc comment',
+  (entryPoint) => {
+    const declarations = readExports(entryPoints.get(entryPoint)!).filter(
+      ({ file }) => !STRUCTURAL_TYPES.test(file),
+    )
+    expect(declarations.flatMap(findUndocumentedMembers)).toEqual([])
+  },
+)
+
+test('every @example compiles on its own', () => {
+  const project = mkdtempSync(join(tmpdir(), 'holdfast-examples-'))
+  onTestFinished(() => rmSync(project, { recursive: true, force: true }))
+  // Examples can import holdfast from the inner node_modules, and the drivers from the outer one.
+  const sources = join(project, 'examples')
+  mkdirSync(join(sources, 'node_modules'), { recursive: true })
+  symlinkSync(resolve('node_modules'), join(project, 'node_modules'), 'junction')
+  symlinkSync(resolve('.'), join(sources, 'node_modules/holdfast'), 'junction')
+  const examples = readExamples()
+  expect(examples.length).toBeGreaterThan(30)
+  for (const { fileName, code } of examples) writeFileSync(join(sources, fileName), code)
+  const compilerOptions = {
+    target: 'es2023',
+    module: 'nodenext',
+    lib: ['es2023', 'esnext.disposable'],
+    types: ['node'],
+    strict: true,
+    skipLibCheck: true,
+    noEmit: true,
+  }
+  writeFileSync(join(sources, 'tsconfig.json'), JSON.stringify({ compilerOptions }))
+  const compiler = resolve('node_modules/typescript/bin/tsc')
+  const { status, stdout } = spawnSync(process.execPath, [compiler], {
+    cwd: sources,
+    encoding: 'utf8',
+  })
+  expect(stdout).toBe('')
+  expect(status).toBe(0)
+}, 60_000)
