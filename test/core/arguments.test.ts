@@ -231,11 +231,11 @@ test('functions, values and fences are checked', async () => {
   await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow(
     'fencingToken is 5; pass a bigint',
   )
-  await expect(locks.acquire([])).rejects.toThrow('there are no names')
+  await expect(locks.acquire([])).rejects.toThrow('the list of names is empty')
   await expect(locks.acquire(['a', 'a'])).rejects.toThrow('a name is given twice')
   await expect(locks.acquire({} as never)).rejects.toMatchObject(bad)
   const lease = await locks.acquire('a')
-  expect(() => lease.on('lost', 5 as never)).toThrow('a listener is a function')
+  expect(() => lease.on('lost', 5 as never)).toThrow('listener is 5; pass a function')
   await expect(lease.renew('soon' as '1s')).rejects.toThrow("ttl is 'soon'")
   await expect(lease.renew(0)).rejects.toThrow('ttl is 0')
   await expect(lease.renew(150)).rejects.toThrow('use 200 ms or more')
