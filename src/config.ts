@@ -1,4 +1,4 @@
-/** What `connect` can be told, and the locks that it makes of a backend. */
+/** Validates the options of `connect`, and creates a client for a backend. */
 import type { Backend } from './contract.ts'
 import type { Duration } from './util/duration.ts'
 import { parseDuration } from './util/duration.ts'
@@ -12,40 +12,73 @@ import { describe } from './util/format.ts'
 import type { Runtime } from './runtime/runtime.ts'
 import { realRuntime } from './runtime/runtime.ts'
 
+/** Options for `connect()`. Durations that are numbers are milliseconds. */
 export interface ConnectOptions {
-  /** A prefix for every name, such as `'shop:'`. It keeps applications apart that share a server. */
-  readonly prefix?: string
-  /** Default for every lease: how long it lasts without renewal. `'30s'`, and `'10m'` on one machine (`file:`). */
-  readonly ttl?: Duration
-  /** Default for every acquisition: how long to wait. `Infinity`. */
-  readonly wait?: Duration
-  /** Default for every lease: how long before its end it counts as lost. A tenth of ttl, at least 100 ms. */
-  readonly margin?: Duration
-  /** Default for every acquisition: describes this program to people who look at a queue. */
-  readonly label?: string
-  /** How long `run` waits for its function to end after a loss. `'5s'`. */
-  readonly grace?: Duration
+  /**
+   * Prepended to every lock name, to separate applications that share a server.
+   *
+   * @defaultValue `''`
+   */
+  readonly prefix?: string | undefined
+  /**
+   * The default time for which a lock survives without a renewal. See `AcquireOptions.ttl`.
+   *
+   * @defaultValue `'30s'`, or `'10m'` with the local `file:` backend
+   */
+  readonly ttl?: Duration | undefined
+  /**
+   * The default maximum time to wait for a lock. See `AcquireOptions.wait`.
+   *
+   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server
+   */
+  readonly wait?: Duration | undefined
+  /**
+   * The default for how long before its expiry a lease counts as lost. See `AcquireOptions.margin`.
+   *
+   * @defaultValue 10% of the TTL, and at least 100 ms
+   */
+  readonly margin?: Duration | undefined
+  /** The default description of this client's requests. See `AcquireOptions.label`. */
+  readonly label?: string | undefined
+  /**
+   * How long `run` waits for its function after a lease loss, and how long `close` waits for
+   * running functions.
+   *
+   * @defaultValue `'5s'`
+   */
+  readonly grace?: Duration | undefined
   /**
    * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
    * process. A second signal ends it at once. It is meant for scripts and for development: if the
    * application has its own listener for a signal, holdfast ignores that signal.
    *
-   * Without it, a signal ends the process at once, and its locks stay taken until their TTL expires.
+   * Without it, a signal ends the process at once, and its locks stay held until they expire.
    *
    * @defaultValue `false`
    * @example
    * ```ts
+   * import { connect } from 'holdfast'
+   *
    * const locks = connect('redis://localhost', { handleSignals: true })
    * ```
    */
-  readonly handleSignals?: boolean
-  /** Clocks, timers and random numbers, for simulations. */
-  readonly runtime?: Runtime
-  /** Redis: how many replicas must have confirmed a grant or a renewal before it counts. `0`. */
-  readonly replicas?: number
+  readonly handleSignals?: boolean | undefined
+  /**
+   * Replaces clocks, timers and randomness, for tests with `simulatedTime()`.
+   *
+   * @defaultValue the real clocks and timers
+   */
+  readonly runtime?: Runtime | undefined
+  /**
+   * Redis only: the number of replicas that must acknowledge each grant and renewal. A higher
+   * number makes it less likely that a failover loses a lock, and adds latency.
+   *
+   * @defaultValue `0`
+   */
+  readonly replicas?: number | undefined
 }
 
-/** Some of `SessionOptions`. */
+/** Overrides the internal timeouts of a client, for tests and simulations. */
 export interface Limits {
   readonly requestTimeoutMs?: number | undefined
   readonly waiterTtlMs?: number | undefined
@@ -55,19 +88,20 @@ export interface Limits {
 }
 
 export const REQUEST_TIMEOUT_MS = 5000
-/** An outage that is shorter changes no order. */
-const WAIT_TTL_MS = 120_000
-const TURN_MS = 6000
-const TTL_MS = 30_000
-const TELL_AFTER_MS = 5000
-const TELL_EVERY_MS = 60_000
+/** Waiters keep their FIFO order through an outage that is shorter than this. */
+const WAITER_TTL_MS = 120_000
+const CLAIM_TIMEOUT_MS = 6000
+const DEFAULT_TTL_MS = 30_000
+const SLOW_ACQUIRE_AFTER_MS = 5000
+const SLOW_ACQUIRE_INTERVAL_MS = 60_000
 /**
- * How long a lease and a waiter's place last on one machine. There, a process that does not renew is alive but busy, and some tools block
- * their event loop for up to two minutes. It still renews as often as for the usual ttl.
+ * The TTL of holders and waiters with a local backend. There, a process that misses renewals is
+ * alive but busy, and some tools block their event loop for up to two minutes. The renewal interval
+ * is still derived from the default TTL.
  */
 const LOCAL_TTL_MS = 600_000
 
-const KNOWN = new Set([
+const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'prefix',
   'ttl',
   'wait',
@@ -79,39 +113,43 @@ const KNOWN = new Set([
   'replicas',
 ])
 
-/** @param isUnnamed the user has named no server */
-export function locksOn(
+/**
+ * Creates the client for a backend.
+ *
+ * @param isDefaultTarget - Whether the local backend is in use only because no URL was configured.
+ */
+export function createLocks(
   backend: Backend,
   options: ConnectOptions,
   limits: Limits = {},
-  isUnnamed = false,
+  isDefaultTarget = false,
 ): Locks {
   const { prefix = '', wait, margin, label, runtime = realRuntime } = options
   const {
     requestTimeoutMs = REQUEST_TIMEOUT_MS,
-    tellAfterMs = TELL_AFTER_MS,
-    tellEveryMs = TELL_EVERY_MS,
+    tellAfterMs = SLOW_ACQUIRE_AFTER_MS,
+    tellEveryMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
   const { grace = '5s', handleSignals = false } = options
   const { isLocal = false } = backend
   const {
-    waiterTtlMs = isLocal ? LOCAL_TTL_MS : WAIT_TTL_MS,
-    claimTimeoutMs = Math.min(TURN_MS, waiterTtlMs),
+    waiterTtlMs = isLocal ? LOCAL_TTL_MS : WAITER_TTL_MS,
+    claimTimeoutMs = Math.min(CLAIM_TIMEOUT_MS, waiterTtlMs),
   } = limits
-  const usual = isLocal
-    ? { ttlMs: LOCAL_TTL_MS, paceMs: TTL_MS }
-    : { ttlMs: TTL_MS, paceMs: undefined }
+  const defaultTtls = isLocal
+    ? { ttlMs: LOCAL_TTL_MS, renewalTtlMs: DEFAULT_TTL_MS }
+    : { ttlMs: DEFAULT_TTL_MS, renewalTtlMs: undefined }
   const defaults = {
     prefix,
     ...(options.ttl === undefined
-      ? usual
-      : { ttlMs: finite(options.ttl, 'ttl'), paceMs: undefined }),
+      ? defaultTtls
+      : { ttlMs: finite(options.ttl, 'ttl'), renewalTtlMs: undefined }),
     waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
     marginMs: margin === undefined ? undefined : finite(margin, 'margin'),
     label,
   }
   checkTtl(defaults.ttlMs, defaults.marginMs)
-  const session = new Session(backend, runtime, {
+  const context = new Session(backend, runtime, {
     requestTimeoutMs,
     waiterTtlMs,
     claimTimeoutMs,
@@ -119,17 +157,36 @@ export function locksOn(
     tellAfterMs,
     tellEveryMs,
   })
-  if (handleSignals) session.afterClose(closeOnSignal(session))
-  return new Locks({ session, defaults }, isUnnamed)
+  if (handleSignals) context.afterClose(closeOnSignal(context))
+  return new Locks({ context, defaults }, isDefaultTarget)
 }
 
-export function checkOptions(options: ConnectOptions): void {
-  checkKnown(options, KNOWN)
+/**
+ * Whether the only argument of `connect` is options instead of a target: a plain object that has no
+ * methods, and names at least one option. An empty object may be a missing setting, which must not
+ * select the default target.
+ */
+export function isConnectOptions(value: unknown): value is ConnectOptions {
+  if (typeof value !== 'object' || value === null) return false
+  // Not compared with `Object.prototype`, which differs between realms, as in Jest.
+  const prototype: unknown = Object.getPrototypeOf(value)
+  const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null
+  return (
+    isPlain &&
+    Object.keys(value).some((key) => CONNECT_OPTION_NAMES.has(key)) &&
+    Object.values(value).every((field) => typeof field !== 'function')
+  )
+}
+
+export function checkConnectOptions(options: ConnectOptions): void {
+  checkKnown(options, CONNECT_OPTION_NAMES)
   const { prefix, label, runtime, handleSignals = false } = options
   if (prefix !== undefined && prefix !== '') checkName(prefix, 'prefix')
   checkText(label, 'label')
   if (typeof handleSignals !== 'boolean')
     throw new ArgumentTypeError(`handleSignals is ${describe(handleSignals)}; pass true or false`)
   if (runtime !== undefined && typeof (runtime as Partial<Runtime> | null)?.after !== 'function')
-    throw new ArgumentTypeError(`runtime is ${describe(runtime)}; pass one of simulatedTime()`)
+    throw new ArgumentTypeError(
+      `runtime is ${describe(runtime)}; pass a runtime from simulatedTime()`,
+    )
 }

@@ -1,70 +1,85 @@
 /**
- * The errors. Each has a class and a stable `code`. Expected outcomes are values and not errors: `tryAcquire` returns `undefined`,
- * `release` returns `'gone'`. Tell errors apart by `code`, or by `instanceof`.
+ * The error classes. Each has a stable `code`. Expected outcomes are values instead: `tryAcquire`
+ * returns `undefined` for a busy lock, and `release` reports a lost lease in its result.
  */
 import { recognize } from './util/brand-errors.ts'
 import { describeExpiry, seconds } from './util/format.ts'
-import { jsonOf } from './util/json.ts'
+import { toJsonRecord } from './util/json.ts'
 
-/** All errors of holdfast have a `code`. Most also have the `lock` that they are about. */
+/**
+ * The base class of all holdfast errors, except those for invalid arguments. To narrow an error by
+ * its `code` in TypeScript, use {@link isHoldfastError}.
+ */
 export class HoldfastError extends Error {
   override readonly name: string = 'HoldfastError'
-  readonly code: string
-  /** The name that the error is about. */
+  /**
+   * A stable identifier of the failure. Unlike the message, it does not change between versions.
+   */
+  readonly code: HoldfastErrorCode
+  /** The lock that the error concerns, if there is one. */
   readonly lockName: string | undefined
 
   constructor(
-    code: string,
-    lock: string | undefined,
+    code: HoldfastErrorCode,
+    lockName: string | undefined,
     message: string,
     options?: { cause?: unknown },
   ) {
     super(message, options)
     this.code = code
-    this.lockName = lock
+    this.lockName = lockName
   }
 
-  /** The properties of the error. As with any error, message and stack are left out. Fences become text. */
+  /** Returns the error's fields, without message and stack. Fencing tokens become strings. */
   toJSON(): object {
-    return jsonOf(this)
+    return toJsonRecord(this)
   }
 }
 
-/** `LOCK_HELD`: somebody else holds the name, and the caller did not want to wait. */
+/** The lock is busy, and `wait` was 0. It is safe to retry. */
 export class LockHeldError extends HoldfastError {
   override readonly name = 'LockHeldError'
-  /** Describes the holder, if it is known. */
+  /** Always `'LOCK_HELD'`. */
+  declare readonly code: 'LOCK_HELD'
+  /** A description of the holder, if known. */
   readonly holder: string | undefined
 
-  constructor(lock: string, holder: string | undefined, advice = 'To wait for it, set wait.') {
-    super('LOCK_HELD', lock, `"${lock}" is held${by(holder)}. ${advice}`)
+  constructor(lockName: string, holder: string | undefined, advice = 'To wait for it, set wait.') {
+    super(
+      'LOCK_HELD',
+      lockName,
+      `"${lockName}" is held by ${holder ?? 'another client'}. ${advice}`,
+    )
     this.holder = holder
   }
 }
 
-/** `WAIT_TIMEOUT`: the caller's `wait` ran out while it stood in the queue. */
+/** The lock was not granted within `wait`. It is safe to retry. */
 export class WaitTimeoutError extends HoldfastError {
   override readonly name = 'WaitTimeoutError'
+  /** Always `'WAIT_TIMEOUT'`. */
+  declare readonly code: 'WAIT_TIMEOUT'
+  /** How long the caller waited, in milliseconds. */
   readonly waitedMs: number
-  /** How many were ahead in the queue at the end, holders included. `undefined` if the caller had no place in a queue. */
+  /** The number of holders and waiters still ahead, or `undefined` if the caller was not queued. */
   readonly ahead: number | undefined
-  /** Describes the holder, if it is known. */
+  /** A description of the holder, if known. */
   readonly holder: string | undefined
 
   constructor(
-    lock: string,
+    lockName: string,
     waitedMs: number,
     ahead?: number,
     holder?: string,
     expiresInMs?: number,
   ) {
     const expiry = expiresInMs === undefined ? '' : ` ${describeExpiry(seconds(expiresInMs))}`
-    const place = ahead === undefined ? '' : ` with ${ahead} ahead`
+    const position = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     super(
       'WAIT_TIMEOUT',
-      lock,
-      `"${lock}" was not granted within ${seconds(waitedMs)}${place}${held}.${expiry} Try again, or set a longer wait.`,
+      lockName,
+      `"${lockName}" was not granted within ${seconds(waitedMs)}${position}${held}.${expiry} Try again, or set a longer wait.`,
     )
     this.waitedMs = waitedMs
     this.ahead = ahead
@@ -72,42 +87,54 @@ export class WaitTimeoutError extends HoldfastError {
   }
 }
 
-/** `FORCE_RELEASED`: an operator ended the wait. */
+/** An operator removed the caller from the queue while it was waiting. */
 export class ForceReleasedError extends HoldfastError {
   override readonly name = 'ForceReleasedError'
+  /** Always `'FORCE_RELEASED'`. */
+  declare readonly code: 'FORCE_RELEASED'
 
-  constructor(lock: string) {
+  constructor(lockName: string) {
     super(
       'FORCE_RELEASED',
-      lock,
-      `an operator has removed this waiter from the queue for "${lock}". Ask again only if that was a mistake.`,
+      lockName,
+      `an operator has removed this waiter from the queue for "${lockName}". Retry only if that was a mistake.`,
     )
   }
 }
 
-/** Why a lease ended before it was released. */
+/**
+ * Why a lease is no longer valid.
+ *
+ * - `'expired'`: no renewal succeeded in time, so another client may now acquire the lock.
+ * - `'not-found'`: the server no longer has the lease, because it expired there or data was lost.
+ * - `'force-released'`: an operator removed it.
+ * - `'max-hold'`: it was held for `maxHold`.
+ * - `'closed'`: the client was closed.
+ * - `'released'`: it was used after its release.
+ */
 export type LossReason =
-  /** No renewal was answered in time: by the local clock somebody else may hold from now on. */
   | 'expired'
-  /** The server said that the entry is gone: it was flushed, or ended by the server's clock. */
   | 'not-found'
-  /** An operator ended it. */
   | 'force-released'
-  /** It was held for `maxHold`. */
   | 'max-hold'
-  /** The `Locks` it came from were closed. */
   | 'closed'
-  /** The lease was not lost: its holder released it, and then used it. */
   | 'released'
 
-/** `LEASE_LOST`: the lease ended before it was released. Work done since then is not protected. */
+/**
+ * The lease ended before it was released. Work done after the loss may have overlapped with another
+ * holder, so check its effects before retrying.
+ */
 export class LeaseLostError extends HoldfastError {
   override readonly name = 'LeaseLostError'
+  /** Always `'LEASE_LOST'`. */
+  declare readonly code: 'LEASE_LOST'
+  /** Why the lease ended. */
   readonly reason: LossReason
+  /** The fencing token of the lost lease. */
   readonly fencingToken: bigint
 
   constructor(
-    lock: string,
+    lockName: string,
     reason: LossReason,
     fencingToken: bigint,
     detail: string,
@@ -116,69 +143,88 @@ export class LeaseLostError extends HoldfastError {
     const advice =
       reason === 'released'
         ? 'Acquire it again.'
-        : `Work done since then is not protected; check it with fence ${fencingToken}.`
-    super('LEASE_LOST', lock, `the lease on "${lock}" ${detail} ${advice}`, options)
+        : `Writes made after the loss may have overlapped with another holder. This lease's fencing token was ${fencingToken}.`
+    super('LEASE_LOST', lockName, `the lease on "${lockName}" ${detail} ${advice}`, options)
     this.reason = reason
     this.fencingToken = fencingToken
   }
 }
 
-/** `STALE_FENCING_TOKEN`: a resource turned a holder away, because it has already seen a later one. Nothing was read or written. */
+/**
+ * A resource rejected an access, because it has already seen the fencing token of a later holder.
+ * Nothing was read or written.
+ */
 export class StaleFencingTokenError extends HoldfastError {
   override readonly name = 'StaleFencingTokenError'
-  /** The fence that was refused. */
+  /** Always `'STALE_FENCING_TOKEN'`. */
+  declare readonly code: 'STALE_FENCING_TOKEN'
+  /** The token that was rejected. */
   readonly fencingToken: bigint
-  /** The newest fence that the resource has seen. */
+  /** The highest token that the resource has seen. */
   readonly latestToken: bigint
 
-  constructor(lock: string, fencingToken: bigint, newest: bigint, options?: { cause?: unknown }) {
+  constructor(
+    lockName: string,
+    fencingToken: bigint,
+    latestToken: bigint,
+    options?: { cause?: unknown },
+  ) {
     super(
       'STALE_FENCING_TOKEN',
-      lock,
-      `fence ${fencingToken} of "${lock}" was refused: the resource has already seen fence ${newest}. Stop: somebody else has, or had, the lock.`,
+      lockName,
+      `fencing token ${fencingToken} of "${lockName}" was rejected: the resource has already seen token ${latestToken}. Stop, because another client has acquired the lock since.`,
       options,
     )
     this.fencingToken = fencingToken
-    this.latestToken = newest
+    this.latestToken = latestToken
   }
 }
 
-/** `CAPACITY_MISMATCH`: others use this semaphore with another number of permits right now. */
+/** The semaphore is currently in use with a different total number of permits. */
 export class CapacityMismatchError extends HoldfastError {
   override readonly name = 'CapacityMismatchError'
+  /** Always `'CAPACITY_MISMATCH'`. */
+  declare readonly code: 'CAPACITY_MISMATCH'
 
-  constructor(lock: string, permits: number, inUse: number) {
+  constructor(lockName: string, permits: number, actualPermits: number) {
     super(
       'CAPACITY_MISMATCH',
-      lock,
-      `"${lock}" is in use with ${inUse} permits, not ${permits}; everybody must use the same number.`,
+      lockName,
+      `"${lockName}" is in use with ${actualPermits} permits, not ${permits}; all clients must use the same number.`,
     )
-  }
-}
-
-/** `UNAVAILABLE`: the server did not answer in time, or grants nothing for now. `cause` is the last error of a request, if any. */
-export class UnavailableError extends HoldfastError {
-  override readonly name = 'UnavailableError'
-
-  constructor(lock: string | undefined, what: string, options?: { cause?: unknown }) {
-    super('UNAVAILABLE', lock, what, options)
-  }
-}
-
-/** `CLOSED`: `close()` was called on these locks. */
-export class ClosedError extends HoldfastError {
-  override readonly name = 'ClosedError'
-
-  constructor(lock?: string) {
-    super('CLOSED', lock, 'close() was called. Stop, or call connect() again.')
   }
 }
 
 /**
- * Properties of an error that repeat what was sent. Clients add them (ioredis, mysql2, PGlite, postgres.js), and so do servers (PostgreSQL,
- * MongoDB). They contain owner tokens, and anyone who has one can release the lock.
+ * The server did not respond in time, or cannot currently grant locks. `cause` is the last error
+ * from the backend, if any.
  */
-const SENT = [
+export class UnavailableError extends HoldfastError {
+  override readonly name = 'UnavailableError'
+  /** Always `'UNAVAILABLE'`. */
+  declare readonly code: 'UNAVAILABLE'
+
+  constructor(lockName: string | undefined, message: string, options?: { cause?: unknown }) {
+    super('UNAVAILABLE', lockName, message, options)
+  }
+}
+
+/** The client was closed before or during the operation. */
+export class ClosedError extends HoldfastError {
+  override readonly name = 'ClosedError'
+  /** Always `'CLOSED'`. */
+  declare readonly code: 'CLOSED'
+
+  constructor(lockName?: string) {
+    super('CLOSED', lockName, 'close() was called. Stop, or call connect() again.')
+  }
+}
+
+/**
+ * Error properties that echo the command, added by drivers (ioredis, mysql2, PGlite, postgres.js)
+ * or servers (PostgreSQL, MongoDB). They contain owner tokens, which suffice to release a lock.
+ */
+const SENSITIVE_ERROR_FIELDS = [
   'command',
   'sql',
   'query',
@@ -191,27 +237,49 @@ const SENT = [
 ]
 
 /**
- * The coordinator could not do what was asked. `code` is stable; `cause` is the original error, without what was sent, because errors end
- * up in logs.
+ * A backend could not execute a command. `cause` is the driver's error. The constructor deletes the
+ * fields of `cause` that echo the command, to keep owner tokens out of logs.
+ *
+ * @example
+ * ```ts
+ * import { BackendError } from 'holdfast/backend'
+ *
+ * function toBackendError(cause: unknown): BackendError {
+ *   return new BackendError('UNAVAILABLE', 'the connection was closed', { cause })
+ * }
+ * ```
  */
-export class BackendError extends Error {
+export class BackendError extends HoldfastError {
   override readonly name: string = 'BackendError'
-  readonly code: BackendErrorCode
+  /** The kind of failure, which determines whether the client retries. */
+  declare readonly code: BackendErrorCode
 
   constructor(code: BackendErrorCode, message: string, options?: { cause?: unknown }) {
-    super(message, options)
-    this.code = code
+    super(code, undefined, message, options)
     const cause: object = Object(options?.cause)
-    for (const key of SENT) Reflect.deleteProperty(cause, key)
+    for (const key of SENSITIVE_ERROR_FIELDS) Reflect.deleteProperty(cause, key)
   }
 }
 
 /**
- * `UNAVAILABLE`, `NOT_REPLICATED` (done, but it might not outlive the coordinator, so it does not count) and `STORE_FULL` may pass by
- * themselves. The others will not: `PERMISSION_DENIED` (no rights), `INVALID_CONFIG` (it cannot be used for locks as it is), `STORE_NOT_FOUND`,
- * `STORE_CORRUPT`, `INCOMPATIBLE_VERSION` (made by another version), `STORE_MISMATCH` (made under another clock), `CLOSED`. With `UNKNOWN`,
- * nobody can say: the coordinator has answered with an error that its backend does not know. It ends a new request. But whoever already has
- * an entry asks again, because the coordinator has worked before.
+ * The `code` of a {@link BackendError}.
+ *
+ * Transient, so the client retries:
+ * - `UNAVAILABLE`: there was no reply, or the server cannot currently serve commands.
+ * - `NOT_REPLICATED`: the command was applied, but might not survive a failover.
+ * - `STORE_FULL`: the server is out of memory or disk space.
+ *
+ * Permanent:
+ * - `PERMISSION_DENIED`: authentication or authorization failed.
+ * - `INVALID_CONFIG`: the URL or a server setting is unusable for locks.
+ * - `STORE_NOT_FOUND`: the directory of the locks keeps being removed.
+ * - `STORE_CORRUPT`: other software has overwritten lock data.
+ * - `INCOMPATIBLE_VERSION`: the data was written by an incompatible version of holdfast.
+ * - `STORE_MISMATCH`: the data is shared with processes that use a different clock or mode.
+ * - `CLOSED`: the backend was closed.
+ *
+ * `UNKNOWN` is a server error that the backend does not recognize. It fails a new request, but is
+ * retried for one that is already queued.
  */
 export type BackendErrorCode =
   | 'UNAVAILABLE'
@@ -226,23 +294,76 @@ export type BackendErrorCode =
   | 'CLOSED'
   | 'UNKNOWN'
 
-/** `INVALID_ARGUMENT`: an argument of the wrong type or form. */
+/** An argument has the wrong type or format. This is a `TypeError`, not a `HoldfastError`. */
 export class ArgumentTypeError extends TypeError {
   override readonly name = 'ArgumentTypeError'
+  /** Always `'INVALID_ARGUMENT'`. */
   readonly code = 'INVALID_ARGUMENT'
 }
 
-/** `INVALID_ARGUMENT`: an argument outside of its range. */
+/** An argument is out of range. This is a `RangeError`, not a `HoldfastError`. */
 export class ArgumentRangeError extends RangeError {
   override readonly name = 'ArgumentRangeError'
+  /** Always `'INVALID_ARGUMENT'`. */
   readonly code = 'INVALID_ARGUMENT'
 }
 
-function by(holder: string | undefined): string {
-  return holder === undefined ? ' by somebody else' : ` by ${holder}`
+/** The union of holdfast's error classes, discriminated by `code`. */
+export type AnyHoldfastError =
+  | BackendError
+  | CapacityMismatchError
+  | ClosedError
+  | ForceReleasedError
+  | LeaseLostError
+  | LockHeldError
+  | StaleFencingTokenError
+  | UnavailableError
+  | WaitTimeoutError
+
+/** The `code` of any {@link HoldfastError}. */
+export type HoldfastErrorCode =
+  | BackendErrorCode
+  | 'CAPACITY_MISMATCH'
+  | 'FORCE_RELEASED'
+  | 'LEASE_LOST'
+  | 'LOCK_HELD'
+  | 'STALE_FENCING_TOKEN'
+  | 'WAIT_TIMEOUT'
+
+const ERROR_CLASSES = {
+  BackendError,
+  CapacityMismatchError,
+  ClosedError,
+  ForceReleasedError,
+  LeaseLostError,
+  LockHeldError,
+  StaleFencingTokenError,
+  UnavailableError,
+  WaitTimeoutError,
 }
 
-recognize({
-  ...{ BackendError, CapacityMismatchError, ClosedError, ForceReleasedError, LockHeldError },
-  ...{ HoldfastError, LeaseLostError, StaleFencingTokenError, UnavailableError, WaitTimeoutError },
-})
+/**
+ * Checks whether a value is one of holdfast's errors, and narrows it to a union that its `code`
+ * discriminates. Also recognizes errors from other copies of this package.
+ *
+ * @returns `false` for other values, including argument errors and the errors of
+ *   `holdfast/redlock-compat`.
+ *
+ * @example
+ * ```ts
+ * import { connect, isHoldfastError } from 'holdfast'
+ *
+ * try {
+ *   await connect().run('report', { wait: '1s' }, () => console.log('reporting'))
+ * } catch (error) {
+ *   if (!isHoldfastError(error) || error.code !== 'WAIT_TIMEOUT') throw error
+ *   console.log(`still held by ${error.holder} after ${error.waitedMs} ms`)
+ * }
+ * ```
+ */
+export function isHoldfastError(error: unknown): error is AnyHoldfastError {
+  // Not `instanceof HoldfastError`: other subclasses reuse codes without the matching fields.
+  return Object.values(ERROR_CLASSES).some((errorClass) => error instanceof errorClass)
+}
+
+recognize({ HoldfastError, ...ERROR_CLASSES })

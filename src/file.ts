@@ -1,30 +1,60 @@
-/**
- * holdfast without its servers, for a tool that is built into one file: less than half of the size.
- *
- * @example
- * ```ts
- * import { connect } from 'holdfast/file'
- *
- * const locks = connect('file:~/.my-tool/locks')
- * await locks.run('settings', { wait: '1m' }, () => save(settings))
- * ```
- */
+/** holdfast with only the `file:` backend. In a bundled tool, it is less than half the size. */
 import { inFiles } from './backends/file/index.ts'
 import { parseFileUrl } from './backends/file/url.ts'
 import type { Locks } from './locks.ts'
 import { ArgumentTypeError } from './errors.ts'
 import { describe } from './util/format.ts'
 import type { ConnectOptions } from './config.ts'
-import { checkOptions, locksOn } from './config.ts'
+import { checkConnectOptions, createLocks } from './config.ts'
 
 export * from './errors.ts'
+export type { Participant } from './admin/inspect.ts'
+export type { ConnectOptions } from './config.ts'
+export type { Diagnostic } from './contract.ts'
+export type { HoldfastEvents, LeaseEventFields, LockEventFields } from './core/events.ts'
+export type { LeaseState } from './core/held-lock.ts'
+export type { ReleaseOutcome } from './core/release-outcome.ts'
+export type { BaseLease, Lease } from './core/lease.ts'
+export type { AcquireOptions, LeaseOptions, Mode, QueueKind, WaitOptions } from './core/options.ts'
+export type { OwnerInfo, ParentLock } from './core/owner-info.ts'
+export type {
+  ForceRelease,
+  LockStatus,
+  Locks,
+  QueueOptions,
+  RequestReleaseOptions,
+} from './locks.ts'
+export type { Election, Leader, ObserveOptions } from './primitives/election.ts'
+export type { Lockable, TryOptions } from './primitives/lockable.ts'
+export type { MultiLease } from './primitives/multi-lock.ts'
+export type { ReadWriteLock } from './primitives/mutex.ts'
+export type { OnceOptions, OnceResult } from './primitives/once.ts'
+export type { Semaphore, SemaphoreOptions } from './primitives/semaphore.ts'
+export type { Clocks, Identity, Runtime, Timer } from './runtime/runtime.ts'
+export type { Duration } from './util/duration.ts'
 
-/** As `connect` of `holdfast`, with the same locks. It only takes a `file:` URL. */
+/**
+ * Creates a lock client that stores its locks in a directory. It shares them with clients that
+ * `holdfast` creates for the same URL.
+ *
+ * @param url - A `file:` URL.
+ * @param options - The name prefix, and defaults for all locks.
+ * @throws `TypeError` or `RangeError` if the URL has another scheme, or an option is invalid.
+ * @throws `BackendError` with the code `INVALID_CONFIG` if the URL is malformed.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast/file'
+ *
+ * const locks = connect('file:~/.my-tool/locks')
+ * await locks.run('settings', { wait: '1m' }, () => console.log('saving'))
+ * ```
+ */
 export function connect(url: string, options: Omit<ConnectOptions, 'replicas'> = {}): Locks {
   if (typeof url !== 'string' || !url.startsWith('file:'))
     throw new ArgumentTypeError(
       `holdfast/file got ${describe(url)}; pass a file: URL, or import connect from 'holdfast'`,
     )
-  checkOptions(options)
-  return locksOn(inFiles(parseFileUrl(url.trim())), options)
+  checkConnectOptions(options)
+  return createLocks(inFiles(parseFileUrl(url.trim())), options)
 }

@@ -78,7 +78,7 @@ export interface Released extends OfHold {
 /** The result of `release()`. Any outcome but `released` means that it may have ended earlier. */
 export interface Answered extends OfHold {
   readonly kind: 'answered'
-  readonly outcome: 'released' | 'gone'
+  readonly outcome: 'released' | 'lost' | 'unconfirmed'
 }
 
 /** User code detects the loss: the signal aborted, or a check threw. */

@@ -4,7 +4,7 @@
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkKnown } from '../util/validate.ts'
-import type { About, HoldfastEvents } from '../core/events.ts'
+import type { HoldfastEvents, LockEventFields } from '../core/events.ts'
 import { acquisitions } from '../core/events.ts'
 
 /** Metric labels. Every metric has `group` and `kind`; the others apply only to some metrics. */
@@ -86,7 +86,10 @@ export function recordMetrics(meters: Meters, options: MeasureOptions = {}): () 
   checkKnown(options, new Set(['group']))
   const { group = createPrefixGrouper() } = options
   checkFunction(group, 'group')
-  const getLabels = ({ name, kind }: About): Labels => ({ group: resolveGroup(group, name), kind })
+  const getLabels = ({ name, kind }: LockEventFields): Labels => ({
+    group: resolveGroup(group, name),
+    kind,
+  })
 
   /** The IDs of held leases. A lost lease also emits `release`, and must not be counted twice. */
   const held = new Set<number>()
@@ -117,13 +120,13 @@ export function recordMetrics(meters: Meters, options: MeasureOptions = {}): () 
     'holdfast:release': handleLeaseEnd,
   }
   /** Pending acquisitions. Those that began before recording started must not be subtracted. */
-  const waiting = new Set<About>()
+  const waiting = new Set<LockEventFields>()
   const acquisitionTracer = {
-    start(call: About) {
+    start(call: LockEventFields) {
       waiting.add(call)
       meters.waiting(1, getLabels(call))
     },
-    asyncEnd(call: About) {
+    asyncEnd(call: LockEventFields) {
       if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
     },
   }

@@ -1,36 +1,36 @@
 /** Mutexes and read-write locks. */
 import type { LeaseHandle } from '../core/lease.ts'
-import type { AcquireOptions, Shape } from '../core/options.ts'
-import { EXCLUSIVE, SHARED, requestOf } from '../core/options.ts'
-import type { Scope, Lockable } from './lockable.ts'
-import { lockable } from './lockable.ts'
-import { obtain } from './acquire-in-context.ts'
+import type { AcquireOptions, LockType } from '../core/options.ts'
+import { EXCLUSIVE, SHARED, resolveOptions } from '../core/options.ts'
+import type { LockScope, Lockable } from './lockable.ts'
+import { createLockable } from './lockable.ts'
+import { acquireInContext } from './acquire-in-context.ts'
 
-/** A lock on one name. @param shape default: a mutex */
-export function lockOf(
-  scope: Scope,
+/** Creates a lock on one name, which is a mutex unless `lockType` says otherwise. */
+export function createLock(
+  scope: LockScope,
   name: string,
-  shape: Shape = EXCLUSIVE,
+  lockType: LockType = EXCLUSIVE,
 ): Lockable<AcquireOptions, LeaseHandle> {
-  const take = (options: AcquireOptions): Promise<LeaseHandle> =>
-    obtain(scope.session, requestOf(name, shape, options, scope.defaults))
-  return lockable(scope, take)
+  const acquireLease = (options: AcquireOptions): Promise<LeaseHandle> =>
+    acquireInContext(scope.context, resolveOptions(name, lockType, options, scope.defaults))
+  return createLockable(scope, acquireLease)
 }
 
 /**
- * Many readers or one writer. A waiting writer stops later readers, so writers do not starve. A mutex of the same name is
- * its write side.
+ * A lock that admits many readers or one writer. A waiting writer blocks later readers, so writers
+ * do not starve. A mutex with the same name is the same as the write lock.
  */
 export interface ReadWriteLock {
-  /** The shared side. */
+  /** Returns the shared lock, which only excludes writers. */
   readLock(): Lockable
-  /** The exclusive side. */
+  /** Returns the exclusive lock, which excludes readers and other writers. */
   writeLock(): Lockable
 }
 
-export function readWriteLock(scope: Scope, name: string): ReadWriteLock {
+export function readWriteLock(scope: LockScope, name: string): ReadWriteLock {
   return {
-    readLock: () => lockOf(scope, name, SHARED),
-    writeLock: () => lockOf(scope, name),
+    readLock: () => createLock(scope, name, SHARED),
+    writeLock: () => createLock(scope, name),
   }
 }

@@ -141,10 +141,10 @@ test('calls that give an object throw at once', () => {
   expect(() => locks.election('a').observe({ signal: 'x' as never })).toThrow(
     "signal is 'x'; pass an AbortSignal",
   )
-  expect(() => locks.list(null as never)).toThrow('start is null; pass a string')
+  expect(() => locks.list(null as never)).toThrow('prefix is null; pass a string')
 })
 
-test.each(['semaphore', 'constructor', '', null, 5])(
+test.each(['permits', 'constructor', '', null, 5])(
   'there is no kind of queue that is called %j',
   async (kind) => {
     const { locks, calls } = world()
@@ -152,7 +152,7 @@ test.each(['semaphore', 'constructor', '', null, 5])(
       locks.inspect('a', { kind: kind as never }),
       locks.forceRelease('a', 1n, { kind: kind as never }),
     ]) {
-      await expect(given).rejects.toThrow(/^unknown kind .*; there are lock, permits, election$/)
+      await expect(given).rejects.toThrow(/^unknown kind .*; there are lock, semaphore, election$/)
       await expect(given).rejects.toMatchObject({
         name: 'ArgumentTypeError',
         code: 'INVALID_ARGUMENT',
@@ -163,8 +163,8 @@ test.each(['semaphore', 'constructor', '', null, 5])(
 )
 
 test.each([
-  [0, 'permits is 0; pass a whole number from 1'],
-  [1.5, 'permits is 1.5; pass a whole number'],
+  [0, 'permits is 0; pass an integer from 1'],
+  [1.5, 'permits is 1.5; pass an integer'],
   [2 ** 31, 'permits is 2147483648'],
 ])('a semaphore of %j permits is refused', (permits, message) => {
   expect(() => world().locks.semaphore('a', permits)).toThrow(message)
@@ -197,7 +197,8 @@ const FUNCTIONS = Object.entries(ENTRIES).flatMap(([entry, all]) =>
   Object.entries(all)
     .filter(
       ([name, value]) =>
-        typeof value === 'function' && /^(?!simulatedTime)[a-z]|^Redlock$/.test(name),
+        typeof value === 'function' &&
+        /^(?!simulatedTime|isHoldfastError)[a-z]|^Redlock$/.test(name),
     )
     .map(
       ([name, value]) =>
@@ -227,12 +228,14 @@ test('functions, values and fences are checked', async () => {
   )
   await expect(locks.once('a', {} as never, () => {})).rejects.toThrow('every is undefined')
   await expect(locks.election('a').acquire({ label: 5 as never })).rejects.toThrow('label is 5')
-  await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow('fence is 5; pass a bigint')
-  await expect(locks.acquire([])).rejects.toThrow('there are no names')
+  await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow(
+    'fencingToken is 5; pass a bigint',
+  )
+  await expect(locks.acquire([])).rejects.toThrow('the list of names is empty')
   await expect(locks.acquire(['a', 'a'])).rejects.toThrow('a name is given twice')
   await expect(locks.acquire({} as never)).rejects.toMatchObject(bad)
   const lease = await locks.acquire('a')
-  expect(() => lease.on('lost', 5 as never)).toThrow('a listener is a function')
+  expect(() => lease.on('lost', 5 as never)).toThrow('listener is 5; pass a function')
   await expect(lease.renew('soon' as '1s')).rejects.toThrow("ttl is 'soon'")
   await expect(lease.renew(0)).rejects.toThrow('ttl is 0')
   await expect(lease.renew(150)).rejects.toThrow('use 200 ms or more')
@@ -260,13 +263,13 @@ test.each([
   [['memory:', null], 'options are null'],
   [['memory:', { prefix: 'a\n' }], 'prefix has a control character in it'],
   [['memory:', { prefix: 'x'.repeat(513) }], 'prefix has 513 bytes'],
-  [['memory:', { runtime: null }], 'runtime is null; pass one of simulatedTime()'],
+  [['memory:', { runtime: null }], 'runtime is null; pass a runtime from simulatedTime()'],
   [['memory:', { label: 5 }], 'label is 5'],
   [['memory:', { label: 'x'.repeat(1001) }], 'label has 1001 characters'],
   [['memory:', { ttl: 0 }], 'ttl is 0'],
   [['memory:', { replicas: 1 }], 'the option replicas is only for redis:'],
   [['postgres://h', { replicas: 1 }], 'the option replicas is only for redis:'],
-  [['redis://h', { replicas: 1.5 }], 'replicas is 1.5; pass a whole number from 0 to 99'],
+  [['redis://h', { replicas: 1.5 }], 'replicas is 1.5; pass an integer from 0 to 99'],
   [['redis://h', { replicas: '1' }], "replicas is '1'"],
   [['memory:', { wait: NaN }], 'wait is NaN'],
 ])('connect(...%j) is refused, with the reason', (given, message) => {

@@ -169,8 +169,8 @@ class Lent implements WithFencingToken {
   }
 
   /** Reports no clean release, because only `once` receives the real result. */
-  async release(): Promise<'gone'> {
-    return 'gone'
+  async release(): Promise<'lost'> {
+    return 'lost'
   }
 }
 

@@ -203,7 +203,8 @@ async function superviseCommand(
       throw new ExitError(EXIT_CODE.leaseLost, `"${clean(name)}" was lost before the command ended`)
     const event = { type: 'lock.released', ...eventFields, outcome }
     const consequence = 'if the server stays unavailable, the lock is freed when its lease expires'
-    if (outcome === 'gone') logInfo(`"${clean(name)}" is not released yet; ${consequence}`, event)
+    if (outcome && outcome !== 'released')
+      logInfo(`"${clean(name)}" is not released yet; ${consequence}`, event)
     else if (outcome) logDebug(`released "${clean(name)}"`, event)
     return status
   } finally {
