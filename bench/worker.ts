@@ -1,5 +1,5 @@
 /** A benchmark worker: `worker.ts <group> <contestant> <place>`. main.ts sends it jobs. */
-import { setImmediate as nextTurn } from 'node:timers/promises'
+import { setImmediate as nextLoopIteration } from 'node:timers/promises'
 import type { Locker, Open, Place } from './lib/contestant.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
@@ -90,7 +90,7 @@ function lockerOf(name: string): Locker {
 /** Runs acquire/release pairs for `ms`. Returns the duration of each, in milliseconds. */
 async function pairsFor(locker: Locker, ms: number): Promise<number[]> {
   const took: number[] = []
-  for (const end = performance.now() + ms; performance.now() < end; await nextTurn()) {
+  for (const end = performance.now() + ms; performance.now() < end; await nextLoopIteration()) {
     let last = performance.now()
     for (let index = 0; index < BATCH && last < end; index += 1) {
       await locker.release(await locker.acquire())

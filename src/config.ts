@@ -2,13 +2,18 @@
 import type { Backend } from './contract.ts'
 import type { Duration } from './util/duration.ts'
 import { parseDuration } from './util/duration.ts'
-import { checkKnown, checkName, checkText, finite } from './util/validate.ts'
+import {
+  checkOptionNames,
+  checkName,
+  checkOptionalString,
+  parseFiniteDuration,
+} from './util/validate.ts'
 import { checkTtl } from './core/options.ts'
-import { Session } from './core/client-context.ts'
+import { ClientContext } from './core/client-context.ts'
 import { closeOnSignal } from './core/signal-handler.ts'
 import { Locks } from './locks.ts'
 import { ArgumentTypeError } from './errors.ts'
-import { describe } from './util/format.ts'
+import { describeValue } from './util/format.ts'
 import type { Runtime } from './runtime/runtime.ts'
 import { realRuntime } from './runtime/runtime.ts'
 
@@ -79,12 +84,12 @@ export interface ConnectOptions {
 }
 
 /** Overrides the internal timeouts of a client, for tests and simulations. */
-export interface Limits {
+export interface InternalTimeouts {
   readonly requestTimeoutMs?: number | undefined
   readonly waiterTtlMs?: number | undefined
   readonly claimTimeoutMs?: number | undefined
-  readonly tellAfterMs?: number | undefined
-  readonly tellEveryMs?: number | undefined
+  readonly slowAcquireAfterMs?: number | undefined
+  readonly slowAcquireIntervalMs?: number | undefined
 }
 
 export const REQUEST_TIMEOUT_MS = 5000
@@ -121,14 +126,14 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
 export function createLocks(
   backend: Backend,
   options: ConnectOptions,
-  limits: Limits = {},
+  limits: InternalTimeouts = {},
   isDefaultTarget = false,
 ): Locks {
   const { prefix = '', wait, margin, label, runtime = realRuntime } = options
   const {
     requestTimeoutMs = REQUEST_TIMEOUT_MS,
-    tellAfterMs = SLOW_ACQUIRE_AFTER_MS,
-    tellEveryMs = SLOW_ACQUIRE_INTERVAL_MS,
+    slowAcquireAfterMs = SLOW_ACQUIRE_AFTER_MS,
+    slowAcquireIntervalMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
   const { grace = '5s', handleSignals = false } = options
   const { isLocal = false } = backend
@@ -143,19 +148,19 @@ export function createLocks(
     prefix,
     ...(options.ttl === undefined
       ? defaultTtls
-      : { ttlMs: finite(options.ttl, 'ttl'), renewalTtlMs: undefined }),
+      : { ttlMs: parseFiniteDuration(options.ttl, 'ttl'), renewalTtlMs: undefined }),
     waitMs: wait === undefined ? undefined : parseDuration(wait, 'wait'),
-    marginMs: margin === undefined ? undefined : finite(margin, 'margin'),
+    marginMs: margin === undefined ? undefined : parseFiniteDuration(margin, 'margin'),
     label,
   }
   checkTtl(defaults.ttlMs, defaults.marginMs)
-  const context = new Session(backend, runtime, {
+  const context = new ClientContext(backend, runtime, {
     requestTimeoutMs,
     waiterTtlMs,
     claimTimeoutMs,
-    graceMs: finite(grace, 'grace'),
-    tellAfterMs,
-    tellEveryMs,
+    graceMs: parseFiniteDuration(grace, 'grace'),
+    slowAcquireAfterMs,
+    slowAcquireIntervalMs,
   })
   if (handleSignals) context.afterClose(closeOnSignal(context))
   return new Locks({ context, defaults }, isDefaultTarget)
@@ -179,14 +184,16 @@ export function isConnectOptions(value: unknown): value is ConnectOptions {
 }
 
 export function checkConnectOptions(options: ConnectOptions): void {
-  checkKnown(options, CONNECT_OPTION_NAMES)
+  checkOptionNames(options, CONNECT_OPTION_NAMES)
   const { prefix, label, runtime, handleSignals = false } = options
   if (prefix !== undefined && prefix !== '') checkName(prefix, 'prefix')
-  checkText(label, 'label')
+  checkOptionalString(label, 'label')
   if (typeof handleSignals !== 'boolean')
-    throw new ArgumentTypeError(`handleSignals is ${describe(handleSignals)}; pass true or false`)
+    throw new ArgumentTypeError(
+      `handleSignals is ${describeValue(handleSignals)}; pass true or false`,
+    )
   if (runtime !== undefined && typeof (runtime as Partial<Runtime> | null)?.after !== 'function')
     throw new ArgumentTypeError(
-      `runtime is ${describe(runtime)}; pass a runtime from simulatedTime()`,
+      `runtime is ${describeValue(runtime)}; pass a runtime from simulatedTime()`,
     )
 }

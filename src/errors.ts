@@ -2,8 +2,8 @@
  * The error classes. Each has a stable `code`. Expected outcomes are values instead: `tryAcquire`
  * returns `undefined` for a busy lock, and `release` reports a lost lease in its result.
  */
-import { recognize } from './util/brand-errors.ts'
-import { describeExpiry, seconds } from './util/format.ts'
+import { brandErrors } from './util/brand-errors.ts'
+import { describeExpiry, formatDuration } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
 /**
@@ -73,13 +73,14 @@ export class WaitTimeoutError extends HoldfastError {
     holder?: string,
     expiresInMs?: number,
   ) {
-    const expiry = expiresInMs === undefined ? '' : ` ${describeExpiry(seconds(expiresInMs))}`
+    const expiry =
+      expiresInMs === undefined ? '' : ` ${describeExpiry(formatDuration(expiresInMs))}`
     const position = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     super(
       'WAIT_TIMEOUT',
       lockName,
-      `"${lockName}" was not granted within ${seconds(waitedMs)}${position}${held}.${expiry} Try again, or set a longer wait.`,
+      `"${lockName}" was not granted within ${formatDuration(waitedMs)}${position}${held}.${expiry} Try again, or set a longer wait.`,
     )
     this.waitedMs = waitedMs
     this.ahead = ahead
@@ -366,4 +367,4 @@ export function isHoldfastError(error: unknown): error is AnyHoldfastError {
   return Object.values(ERROR_CLASSES).some((errorClass) => error instanceof errorClass)
 }
 
-recognize({ HoldfastError, ...ERROR_CLASSES })
+brandErrors({ HoldfastError, ...ERROR_CLASSES })

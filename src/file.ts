@@ -1,9 +1,9 @@
 /** holdfast with only the `file:` backend. In a bundled tool, it is less than half the size. */
-import { inFiles } from './backends/file/index.ts'
+import { createFileBackend } from './backends/file/index.ts'
 import { parseFileUrl } from './backends/file/url.ts'
 import type { Locks } from './locks.ts'
 import { ArgumentTypeError } from './errors.ts'
-import { describe } from './util/format.ts'
+import { describeValue } from './util/format.ts'
 import type { ConnectOptions } from './config.ts'
 import { checkConnectOptions, createLocks } from './config.ts'
 
@@ -53,8 +53,8 @@ export type { Duration } from './util/duration.ts'
 export function connect(url: string, options: Omit<ConnectOptions, 'replicas'> = {}): Locks {
   if (typeof url !== 'string' || !url.startsWith('file:'))
     throw new ArgumentTypeError(
-      `holdfast/file got ${describe(url)}; pass a file: URL, or import connect from 'holdfast'`,
+      `holdfast/file got ${describeValue(url)}; pass a file: URL, or import connect from 'holdfast'`,
     )
   checkConnectOptions(options)
-  return createLocks(inFiles(parseFileUrl(url.trim())), options)
+  return createLocks(createFileBackend(parseFileUrl(url.trim())), options)
 }

@@ -10,8 +10,13 @@ import type { Participant } from './admin/inspect.ts'
 import { MAX_LISTED_WAITERS, toParticipant, inspectQueue } from './admin/inspect.ts'
 import type { AcquireOptions, QueueKind } from './core/options.ts'
 import { QUEUE_KINDS, formatQueueName } from './core/options.ts'
-import { checkKnown, checkName, finite, positive } from './util/validate.ts'
-import type { Session } from './core/client-context.ts'
+import {
+  checkOptionNames,
+  checkName,
+  parseFiniteDuration,
+  parsePositiveDuration,
+} from './util/validate.ts'
+import type { ClientContext } from './core/client-context.ts'
 import type { OwnerInfo } from './core/owner-info.ts'
 import type { Election } from './primitives/election.ts'
 import { elect, election } from './primitives/election.ts'
@@ -26,7 +31,7 @@ import type { MultiLease } from './primitives/multi-lock.ts'
 import { createMultiLock } from './primitives/multi-lock.ts'
 import { wrap } from './primitives/wrap.ts'
 import { ArgumentTypeError } from './errors.ts'
-import { describe } from './util/format.ts'
+import { describeValue } from './util/format.ts'
 
 /** One lock name, or several that are acquired together. */
 type LockNames = string | readonly string[]
@@ -129,7 +134,7 @@ function warnOfLocalBackend(): void {
  * ```
  */
 export class Locks implements AsyncDisposable {
-  readonly #context: Session
+  readonly #context: ClientContext
   readonly #scope: LockScope
   readonly #isDefaultTarget: boolean
 
@@ -624,7 +629,7 @@ export class Locks implements AsyncDisposable {
    */
   list(prefix = ''): AsyncIterableIterator<LockStatus> {
     if (typeof prefix !== 'string')
-      throw new ArgumentTypeError(`prefix is ${describe(prefix)}; pass a string`)
+      throw new ArgumentTypeError(`prefix is ${describeValue(prefix)}; pass a string`)
     return this.#list(prefix)
   }
 
@@ -651,14 +656,14 @@ export class Locks implements AsyncDisposable {
    */
   async requestRelease(name: string, options: RequestReleaseOptions = {}): Promise<boolean> {
     checkName(name)
-    checkKnown(options, REQUEST_RELEASE_OPTION_NAMES)
+    checkOptionNames(options, REQUEST_RELEASE_OPTION_NAMES)
     const { fencingToken, wait = '30s', ...rest } = options
     if (fencingToken !== undefined) checkFencingToken(fencingToken)
     const { label } = this.#scope.defaults
     return requestRelease(this.#context, {
       name,
       queue: this.#resolveQueueName(name, rest),
-      waitMs: positive(wait, 'wait', finite),
+      waitMs: parsePositiveDuration(wait, 'wait', parseFiniteDuration),
       fencingToken,
       label,
     })
@@ -739,7 +744,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   async diagnose(): Promise<readonly Diagnostic[]> {
-    return this.#context.askOnce(() => this.#context.backend.diagnose())
+    return this.#context.sendWithoutRetry(() => this.#context.backend.diagnose())
   }
 
   /**
@@ -766,7 +771,7 @@ export class Locks implements AsyncDisposable {
     const callerLeases = getEnclosingLocksOfClient(this.#context).flatMap(
       ({ lease }) => lease.parts,
     )
-    return this.#context.close(callerLeases.map((lease) => lease.entry))
+    return this.#context.close(callerLeases.map((lease) => lease.heldLock))
   }
 
   /** Calls {@link Locks.close} at the end of an `await using` block. */
@@ -789,7 +794,7 @@ export class Locks implements AsyncDisposable {
     const pages = this.#context.backend.list(prefixes, MAX_LISTED_WAITERS)[Symbol.asyncIterator]()
     for (;;) {
       // Each page has its own request timeout. After a timeout, no further page is fetched.
-      const { done, value } = await this.#context.askOnce(() => pages.next())
+      const { done, value } = await this.#context.sendWithoutRetry(() => pages.next())
       if (done) return
       for (const snapshot of value) yield this.#toLockStatus(snapshot)
     }
@@ -798,11 +803,11 @@ export class Locks implements AsyncDisposable {
   /** Validates the arguments, and returns the backend's name for the queue. */
   #resolveQueueName(name: string, options: QueueOptions): string {
     checkName(name)
-    checkKnown(options, QUEUE_OPTION_NAMES)
+    checkOptionNames(options, QUEUE_OPTION_NAMES)
     const { kind = 'lock' } = options
     if (!QUEUE_KINDS.includes(kind))
       throw new ArgumentTypeError(
-        `unknown kind ${describe(kind)}; there are ${QUEUE_KINDS.join(', ')}`,
+        `unknown kind ${describeValue(kind)}; there are ${QUEUE_KINDS.join(', ')}`,
       )
     return formatQueueName(kind, this.#scope.defaults.prefix, name)
   }
@@ -828,6 +833,6 @@ export class Locks implements AsyncDisposable {
 function checkFencingToken(fencingToken: unknown): void {
   if (typeof fencingToken !== 'bigint')
     throw new ArgumentTypeError(
-      `fencingToken is ${describe(fencingToken)}; pass a bigint, as returned by inspect()`,
+      `fencingToken is ${describeValue(fencingToken)}; pass a bigint, as returned by inspect()`,
     )
 }

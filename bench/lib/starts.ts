@@ -17,14 +17,14 @@ console.log((user + system) / 1000, process.memoryUsage.rss() / 1e6)`
 const required = (path: string): string => `require(${JSON.stringify(path)})`
 type Programs = Readonly<Record<string, string>>
 
-const inFiles = (
+const createFileBackend = (
   entry: string,
 ): string => `const locks = ${required(resolve(entry))}.connect('file:' + process.argv[2])
     locks.acquire('a').then((lease) => { ${PRINTS}; return lease.release() })`
 
 export const onOneMachine = (): Programs => ({
-  'holdfast/file': inFiles('dist/file.js'),
-  holdfast: inFiles('dist/index.js'),
+  'holdfast/file': createFileBackend('dist/file.js'),
+  holdfast: createFileBackend('dist/index.js'),
   'proper-lockfile': `${required(peers.resolve('proper-lockfile'))}
     .lock(process.argv[2], { realpath: false }).then((release) => { ${PRINTS}; return release() })`,
   'Node alone': PRINTS,

@@ -9,8 +9,9 @@ import { AGAIN_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
 import { peers } from './peers.ts'
 import { verrou } from './redis.ts'
 
-const postgresAt = (place: Place): string => `postgres://test@${hostsOf(place)}/postgres`
-const mysqlAt = (place: Place): string => `mysql://test@${hostsOf(place)}/shop`
+const createPostgresBackendAt = (place: Place): string =>
+  `postgres://test@${hostsOf(place)}/postgres`
+const createMysqlBackend = (place: Place): string => `mysql://test@${hostsOf(place)}/shop`
 const mongodbAt = (place: Place): string => `mongodb://${hostsOf(place)}/shop`
 
 /**
@@ -88,7 +89,7 @@ function connections<C>(
 
 const advisoryLock = connections<pg.Client>(
   async (place) => {
-    const client = new pg.Client({ connectionString: postgresAt(place) })
+    const client = new pg.Client({ connectionString: createPostgresBackendAt(place) })
     await client.connect()
     return client
   },
@@ -98,7 +99,7 @@ const advisoryLock = connections<pg.Client>(
 )
 
 const getLock = connections<Connection>(
-  (place) => createConnection(mysqlAt(place)),
+  (place) => createConnection(createMysqlBackend(place)),
   ['SELECT GET_LOCK(?, 1000)', 'SELECT RELEASE_LOCK(?)'],
   (connection, text, name) => connection.query(text, [name]),
   (connection) => connection.end(),
@@ -155,7 +156,7 @@ const TABLE = 'CREATE TABLE IF NOT EXISTS simple (name VARCHAR(100) PRIMARY KEY,
 
 const rowInPostgres = rows(
   async (place) => {
-    const pool = new pg.Pool({ connectionString: postgresAt(place) })
+    const pool = new pg.Pool({ connectionString: createPostgresBackendAt(place) })
     await pool.query(TABLE)
     const ask = async (text: string, id: string): Promise<number> =>
       (await pool.query(text, [id.split(' ')[0], id])).rowCount ?? 0
@@ -169,7 +170,7 @@ const rowInPostgres = rows(
 
 const rowInMysql = rows(
   async (place) => {
-    const pool = createPool(mysqlAt(place))
+    const pool = createPool(createMysqlBackend(place))
     await pool.query(TABLE)
     const ask = async (text: string, id: string): Promise<number> =>
       (await pool.query<ResultSetHeader>(text, [id.split(' ')[0], id]))[0].affectedRows
@@ -225,16 +226,16 @@ export const ETCD: Readonly<Record<string, Open>> = {
   etcd3,
 }
 export const POSTGRES: Readonly<Record<string, Open>> = {
-  'postgres:': holdfast(postgresAt),
+  'postgres:': holdfast(createPostgresBackendAt),
   '`INSERT`, `DELETE`': rowInPostgres,
   '`pg_advisory_lock`': advisoryLock,
-  verrou: verrouIn('pg', postgresAt),
+  verrou: verrouIn('pg', createPostgresBackendAt),
 }
 export const MYSQL: Readonly<Record<string, Open>> = {
-  'mysql:': holdfast(mysqlAt),
+  'mysql:': holdfast(createMysqlBackend),
   '`INSERT`, `DELETE`': despiteDeadlocks(rowInMysql),
   '`GET_LOCK`': getLock,
-  verrou: despiteDeadlocks(verrouIn('mysql2', mysqlAt)),
+  verrou: despiteDeadlocks(verrouIn('mysql2', createMysqlBackend)),
 }
 export const MONGODB: Readonly<Record<string, Open>> = {
   'mongodb:': holdfast(mongodbAt),

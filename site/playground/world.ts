@@ -4,8 +4,8 @@
  * both.
  */
 import { memoryBackend } from '../../src/backends/memory/index.ts'
-import { Session } from '../../src/core/client-context.ts'
-import { decodeWho } from '../../src/core/owner-info.ts'
+import { ClientContext } from '../../src/core/client-context.ts'
+import { decodeOwnerInfo } from '../../src/core/owner-info.ts'
 import { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
@@ -100,7 +100,7 @@ export class World {
     await this.time.advance(ms)
     const view = await this.store.execute([{ op: 'inspect', name: 'lock:row' }])[0]!
     const holder = view?.holders[0]
-    const owner = holder && decodeWho(holder.metadata).host
+    const owner = holder && decodeOwnerInfo(holder.metadata).host
     const before = this.workers.find(({ name }) => name === this.guarded.bars.at(-1)?.owner)
     this.guarded.holds(owner, this.now, before?.isWorking ?? false)
     if (this.key.until <= this.now) this.key.owner = undefined
@@ -188,8 +188,8 @@ export class Worker {
       waiterTtlMs: TTL_MS,
       claimTimeoutMs: TTL_MS,
       graceMs: 60_000,
-      tellAfterMs: Infinity,
-      tellEveryMs: Infinity,
+      slowAcquireAfterMs: Infinity,
+      slowAcquireIntervalMs: Infinity,
     }
     const defaults = {
       prefix: '',
@@ -198,7 +198,7 @@ export class Worker {
       marginMs: undefined,
       label: undefined,
     }
-    const locks = new Locks({ context: new Session(network, runtime, options), defaults })
+    const locks = new Locks({ context: new ClientContext(network, runtime, options), defaults })
     void this.#repeat(runtime, () => this.#writeUnder(locks))
     void this.#repeat(runtime, () => this.#writeUnderKey())
   }

@@ -3,9 +3,9 @@
  * through their libraries.
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
-import { checkFunction, checkKnown } from '../util/validate.ts'
+import { checkFunction, checkOptionNames } from '../util/validate.ts'
 import type { HoldfastEvents, LockEventFields } from '../core/events.ts'
-import { acquisitions } from '../core/events.ts'
+import { acquireTracingChannel } from '../core/events.ts'
 
 /** Metric labels. Every metric has `group` and `kind`; the others apply only to some metrics. */
 export interface Labels {
@@ -83,7 +83,7 @@ function classifyFailure(code: string): NonNullable<Labels['outcome']> {
  * @returns A function that stops recording.
  */
 export function recordMetrics(meters: Meters, options: MeasureOptions = {}): () => void {
-  checkKnown(options, new Set(['group']))
+  checkOptionNames(options, new Set(['group']))
   const { group = createPrefixGrouper() } = options
   checkFunction(group, 'group')
   const getLabels = ({ name, kind }: LockEventFields): Labels => ({
@@ -132,10 +132,10 @@ export function recordMetrics(meters: Meters, options: MeasureOptions = {}): () 
   }
   const all = Object.entries(listeners) as [string, (event: unknown) => void][]
   for (const [channel, listener] of all) subscribe(channel, listener)
-  acquisitions.subscribe(acquisitionTracer as never)
+  acquireTracingChannel.subscribe(acquisitionTracer as never)
   return () => {
     for (const [channel, listener] of all) unsubscribe(channel, listener)
-    acquisitions.unsubscribe(acquisitionTracer as never)
+    acquireTracingChannel.unsubscribe(acquisitionTracer as never)
   }
 }
 

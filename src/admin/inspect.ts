@@ -2,10 +2,10 @@
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { ClosedError } from '../errors.ts'
 import { withToJson } from '../util/json.ts'
-import type { Session } from '../core/client-context.ts'
-import { isFinal } from '../core/client-context.ts'
+import type { ClientContext } from '../core/client-context.ts'
+import { isPermanentError } from '../core/client-context.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
-import { decodeWho, toSafeMs } from '../core/owner-info.ts'
+import { decodeOwnerInfo, toSafeMs } from '../core/owner-info.ts'
 
 const POLL_INTERVAL_MS = 1000
 
@@ -38,7 +38,7 @@ export interface Participant {
 }
 
 export function toParticipant(request: RequestSnapshot, capacity: number): Participant {
-  const owner = decodeWho(request.metadata)
+  const owner = decodeOwnerInfo(request.metadata)
   return withToJson({
     fencingToken: BigInt(request.fencingToken),
     owner,
@@ -58,14 +58,14 @@ export function toParticipant(request: RequestSnapshot, capacity: number): Parti
  *   have thousands of waiters.
  */
 export async function inspectQueue(
-  context: Session,
+  context: ClientContext,
   name: string,
   queue: string,
   maxWaiters: number = 0,
 ): Promise<QueueSnapshot | undefined> {
   return (
-    (await context.ask(name, () =>
-      context.dispatcher.ask({ op: 'inspect', name: queue, maxWaiters }),
+    (await context.send(name, () =>
+      context.dispatcher.send({ op: 'inspect', name: queue, maxWaiters }),
     )) ?? undefined
   )
 }
@@ -75,7 +75,7 @@ export async function inspectQueue(
  * the first reply, transient errors are ignored.
  */
 export async function* observe(
-  context: Session,
+  context: ClientContext,
   name: string,
   queue: string,
   signal: AbortSignal | undefined,
@@ -83,15 +83,15 @@ export async function* observe(
   if (context.closed) throw new ClosedError(name)
   let hasReplied = false
   const ignoreTransientError = (error: unknown): undefined => {
-    if (!hasReplied || isFinal(error, true)) throw error
+    if (!hasReplied || isPermanentError(error, true)) throw error
   }
   const isStopped = (): boolean => signal?.aborted === true || context.closed
   /** Interrupts the poll or sleep that the loop is awaiting. */
   let interrupt = (): void => {}
   const stop = (): void => interrupt()
-  const resource = { closeDown: stop }
+  const resource = { handleClose: stop }
   try {
-    context.addMember(resource)
+    context.register(resource)
     signal?.addEventListener('abort', stop)
     while (!isStopped()) {
       const poll = inspectQueue(context, name, queue).then(
@@ -107,10 +107,10 @@ export async function* observe(
         hasReplied = true
         yield reply.snapshot
       }
-      if (!isStopped()) await context.pause(POLL_INTERVAL_MS, (wake) => (interrupt = wake))
+      if (!isStopped()) await context.sleep(POLL_INTERVAL_MS, (wake) => (interrupt = wake))
     }
   } finally {
-    context.removeMember(resource)
+    context.unregister(resource)
     signal?.removeEventListener('abort', stop)
   }
 }

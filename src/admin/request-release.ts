@@ -8,9 +8,9 @@
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import { inspectQueue, observe } from './inspect.ts'
-import type { Session } from '../core/client-context.ts'
-import { CHECK_MS } from '../core/client-context.ts'
-import { decodeWho, whoText } from '../core/owner-info.ts'
+import type { ClientContext } from '../core/client-context.ts'
+import { HOLDER_POLL_INTERVAL_MS } from '../core/client-context.ts'
+import { decodeOwnerInfo, formatOwner } from '../core/owner-info.ts'
 
 export const getReleaseRequestQueue = (queue: string): string => `release-request:${queue}`
 
@@ -23,9 +23,9 @@ export function findReleaseRequests(
   fencingToken: number,
 ): (readonly [requestId: number, requester: string | undefined])[] {
   return (snapshot?.holders ?? []).flatMap((request) => {
-    const { releaseTargets, ...owner } = decodeWho(request.metadata)
+    const { releaseTargets, ...owner } = decodeOwnerInfo(request.metadata)
     return String(releaseTargets).split(' ').includes(String(fencingToken))
-      ? [[request.fencingToken, whoText(owner)]]
+      ? [[request.fencingToken, formatOwner(owner)]]
       : []
   })
 }
@@ -47,7 +47,7 @@ export interface ReleaseRequest {
  *   given fencing token.
  */
 export async function requestRelease(
-  context: Session,
+  context: ClientContext,
   { name, queue, waitMs, fencingToken, label }: ReleaseRequest,
 ): Promise<boolean> {
   const isTargeted = (holder: RequestSnapshot): boolean =>
@@ -71,7 +71,7 @@ export async function requestRelease(
   const request = {
     ...ref,
     ...sharedRequest,
-    metadata: context.info(
+    metadata: context.encodeMetadata(
       { label, ttlMs, renewalTtlMs: undefined },
       { releaseTargets: fencingTokens.join(' ') },
     ),
@@ -79,7 +79,7 @@ export async function requestRelease(
   const timeout = new AbortController()
   const timer = timeouts.after(waitMs, () => timeout.abort())
   try {
-    await context.ask(name, () => dispatcher.ask({ op: 'acquire', request }))
+    await context.send(name, () => dispatcher.send({ op: 'acquire', request }))
     for await (const snapshot of observe(context, name, queue, timeout.signal)) {
       const remaining =
         snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
@@ -90,6 +90,6 @@ export async function requestRelease(
   } finally {
     timer.cancel()
     // Retain the request for two polling intervals, so that holders see it even after a short wait.
-    void context.leave({ op: 'release', ref, retainMs: 2 * CHECK_MS }, ttlMs)
+    void context.release({ op: 'release', ref, retainMs: 2 * HOLDER_POLL_INTERVAL_MS }, ttlMs)
   }
 }

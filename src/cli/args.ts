@@ -23,7 +23,7 @@ export interface Option {
 export type Options = Readonly<Record<string, Option>>
 
 /** Formats an option's name as it appears on the command line, for example `--wait`. */
-export function flagOf(name: string): string {
+export function formatFlag(name: string): string {
   return `--${name}`
 }
 
@@ -65,7 +65,7 @@ export interface CliCommand<O extends Options = Options> {
   /** One line for the list of commands. */
   readonly summary: string
   /** The paragraphs of the help text. `-h` prints only the first. */
-  readonly about: readonly string[]
+  readonly description: readonly string[]
   readonly options: O
   /** Whether the arguments after `--` are a child command to run. */
   readonly hasChildCommand?: boolean
@@ -125,7 +125,7 @@ export function parseOptions<O extends Options>(
     // Keep only Node's first sentence. The rest suggests `--`, which has another meaning here.
     const message = redactSecrets(error.message.split(/\.(?:\s|$)/, 1).join())
     const unknownFlag = /^Unknown option '(--[^'=]+)/.exec(message)?.[1] ?? ''
-    throw usageError(`${message}${didYouMean(unknownFlag, names.map(flagOf))}`)
+    throw usageError(`${message}${didYouMean(unknownFlag, names.map(formatFlag))}`)
   }
 }
 
@@ -137,7 +137,7 @@ function isParseArgsError(error: unknown): error is Error {
 
 function parseValue(name: string, { value: placeholder }: Option, rawValue: unknown): unknown {
   if (placeholder === undefined) return rawValue === true
-  const flag = flagOf(name)
+  const flag = formatFlag(name)
   // `--host "$HOST"` with an unset variable must not select the default, or every interface.
   if (rawValue === '')
     throw usageError(`${flag} is empty; is its variable set? Omit the option to use the default`)

@@ -1,6 +1,6 @@
 /** Exit codes, and process termination with a code or by a signal. */
 import { constants } from 'node:os'
-import { codeOf } from '../util/error-info.ts'
+import { getErrorCode } from '../util/error-info.ts'
 
 /** 64 to 78 follow sysexits(3). 126 and 127 follow the shell. */
 export const EXIT_CODE = {
@@ -18,7 +18,7 @@ export const EXIT_CODE = {
 type ExitCodeRow = readonly [code: string | number, meaning: string, errorCodes?: string]
 
 /** Every exit code, with its help text and the library error codes that map to it. */
-export const EXITS: readonly ExitCodeRow[] = [
+export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
   ['0', 'success; run and lead propagate the exit code or signal of the command'],
   [EXIT_CODE.usage, 'invalid arguments', 'INVALID_ARGUMENT CAPACITY_MISMATCH'],
   [
@@ -68,8 +68,10 @@ export function usageError(message: string): ExitError {
 /** Maps an error to an exit code. An unrecognized error counts as an internal error (70). */
 export function getExitCode(error: unknown): number {
   if (error instanceof ExitError) return error.exitCode
-  const libraryCode = codeOf(error) ?? '-'
-  const row = EXITS.find(([, , errorCodes]) => errorCodes?.split(' ').includes(libraryCode))
+  const libraryCode = getErrorCode(error) ?? '-'
+  const row = EXIT_CODE_TABLE.find(([, , errorCodes]) =>
+    errorCodes?.split(' ').includes(libraryCode),
+  )
   return Number(row?.[0] ?? EXIT_CODE.internalError)
 }
 

@@ -1,16 +1,21 @@
 /** Formats holders and waiters for operators, with suggested `holdfast release` commands. */
 import { isatty } from 'node:tty'
-import { withoutPassword } from '../backends/shared/parse-url.ts'
+import { redactUrlPasswords } from '../backends/shared/parse-url.ts'
 import type { Participant } from '../admin/inspect.ts'
-import { ordinal, stopwatch } from '../util/format.ts'
-import { isDone, releaseCommand, troubleOf, whoText } from '../core/owner-info.ts'
+import { formatOrdinal, formatElapsed } from '../util/format.ts'
+import {
+  isCompletedJob,
+  formatReleaseCommand,
+  describeOverdueHolder,
+  formatOwner,
+} from '../core/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
 import { formatColumns } from './terminal.ts'
 import { getUrlOption } from './output.ts'
 
 /** Formats the host, pid and label of a holder or waiter. */
 export function formatProcessName({ owner }: Participant): string {
-  return whoText(owner) ?? 'an unknown process'
+  return formatOwner(owner) ?? 'an unknown process'
 }
 
 interface LockIdentity {
@@ -26,14 +31,14 @@ function suggestRelease(
 ): string | undefined {
   // In a terminal the next command inherits HOLDFAST_URL. The reader of a mail or log does not.
   const url = getUrlOption() ?? (isatty(2) ? undefined : process.env['HOLDFAST_URL'])
-  const safeUrl = url === undefined ? undefined : withoutPassword(url)
-  return releaseCommand(lock, holder, safeUrl, isAlreadyRequested)
+  const safeUrl = url === undefined ? undefined : redactUrlPasswords(url)
+  return formatReleaseCommand(lock, holder, safeUrl, isAlreadyRequested)
 }
 
 /** Returns a line for each holder that stopped renewing: likely causes and a force-release hint. */
 export function describeUnresponsiveHolders(lock: LockStatus): string[] {
   return lock.holders.flatMap((holder) => {
-    const problem = troubleOf(holder)
+    const problem = describeOverdueHolder(holder)
     if (problem === undefined) return []
     const hints = formatForceReleaseHints({ ...lock, holders: [holder] })
     return [`${formatProcessName(holder)} ${problem}`, ...hints].join('. ')
@@ -45,7 +50,7 @@ export function formatForceReleaseHints(
   lock: LockIdentity & { readonly holders: readonly Participant[] },
 ): string[] {
   return lock.holders
-    .flatMap((holder) => (troubleOf(holder) && suggestRelease(lock, holder)) ?? [])
+    .flatMap((holder) => (describeOverdueHolder(holder) && suggestRelease(lock, holder)) ?? [])
     .map((command) => `To force-release the lock: ${command}`)
 }
 
@@ -65,8 +70,8 @@ export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false):
   const rows = [
     ...holders.flatMap(createHolderRows),
     ...waiters.map((waiter, index) => [
-      ordinal(index + 1),
-      `${formatProcessName(waiter)} for ${stopwatch(waiter.ageMs)}, fencing token ${waiter.fencingToken}`,
+      formatOrdinal(index + 1),
+      `${formatProcessName(waiter)} for ${formatElapsed(waiter.ageMs)}, fencing token ${waiter.fencingToken}`,
     ]),
     ['queue', omittedWaiters > 0 ? omittedSummary : ''],
     ...[...commands].map((command) => ['release', command]),
@@ -77,19 +82,24 @@ export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false):
 function createHolderRows(holder: Participant): string[][] {
   const elapsedMs = holder.heldMs ?? holder.ageMs
   const startTime = new Date(Date.now() - elapsedMs).toTimeString().slice(0, 8)
-  const elapsed = stopwatch(elapsedMs)
-  const remaining = stopwatch(holder.remainingMs)
+  const elapsed = formatElapsed(elapsedMs)
+  const remaining = formatElapsed(holder.remainingMs)
   const token = `fencing token ${holder.fencingToken}`
-  if (isDone(holder))
+  if (isCompletedJob(holder))
     return [
       ['done by', formatProcessName(holder)],
       ['started', `${startTime} (${elapsed} ago), ${token}`],
       ['next run', `in ${remaining} at the earliest`],
-      ['', troubleOf(holder) ?? ''],
+      ['', describeOverdueHolder(holder) ?? ''],
     ]
   return [
     [holder.exclusive ? 'held by' : 'shared by', formatProcessName(holder)],
     ['since', `${startTime} (${elapsed}), ${token}, lease ${remaining}`],
-    ['', holder.retained ? 'its open transaction blocks other clients' : (troubleOf(holder) ?? '')],
+    [
+      '',
+      holder.retained
+        ? 'its open transaction blocks other clients'
+        : (describeOverdueHolder(holder) ?? ''),
+    ],
   ]
 }

@@ -1,7 +1,7 @@
 /** Formats the output of `--help` and `-h`. */
 import type { CliCommand, Options } from './args.ts'
-import { flagOf } from './args.ts'
-import { EXITS } from './exit.ts'
+import { formatFlag } from './args.ts'
+import { EXIT_CODE_TABLE } from './exit.ts'
 import { formatColumns, wrapText } from './terminal.ts'
 
 const HELP_COLUMNS = 79
@@ -9,7 +9,7 @@ const HELP_COLUMNS = 79
 const SHORT_HELP_OPTION_COUNT = 6
 
 /** Formats a command's synopsis, such as `NAME [options] -- command [argument...]`. */
-export function usageOf(command: CliCommand, options = '[options]'): string {
+export function formatSynopsis(command: CliCommand, options = '[options]'): string {
   const childCommand = command.hasChildCommand && '-- command [argument...]'
   return [command.positional, options, childCommand].filter(Boolean).join(' ')
 }
@@ -20,7 +20,7 @@ export function formatProgramHelp(
   options: Options,
 ): string {
   const rows = Object.entries(commands).map(([name, command]) => {
-    return [`holdfast ${name} ${usageOf(command, '')}`, command.summary]
+    return [`holdfast ${name} ${formatSynopsis(command, '')}`, command.summary]
   })
   const footer = 'Run holdfast COMMAND --help for details.\n'
   return [`usage:\n${formatColumns(rows)}`, formatOptions(options), footer].join('\n')
@@ -33,15 +33,15 @@ export function formatProgramHelp(
  * @param isFull - True for `--help`. False for `-h`, which fits on one screen.
  */
 export function formatCommandHelp(name: string, command: CliCommand, isFull: boolean): string {
-  const paragraphs = (isFull ? command.about : command.about.slice(0, 1)).map(
+  const paragraphs = (isFull ? command.description : command.description.slice(0, 1)).map(
     (paragraph) => `${wrapText(paragraph, HELP_COLUMNS).join('\n')}\n`,
   )
   const sections = isFull ? formatFullSections(command) : formatShortSections(name, command)
-  return [`usage: ${name} ${usageOf(command)}\n`, ...paragraphs, ...sections].join('\n')
+  return [`usage: ${name} ${formatSynopsis(command)}\n`, ...paragraphs, ...sections].join('\n')
 }
 
 function formatFullSections({ options, examples }: CliCommand): string[] {
-  const exitCodeRows = EXITS.map(([code, meaning]) => [String(code), meaning])
+  const exitCodeRows = EXIT_CODE_TABLE.map(([code, meaning]) => [String(code), meaning])
   return [
     formatOptions(options),
     `examples:\n${examples.map(({ text, line }) => `  # ${text}\n  ${line}\n`).join('')}`,
@@ -61,7 +61,7 @@ function formatShortSections(name: string, { options, examples }: CliCommand): s
 function formatOptions(options: Options): string {
   const rows = Object.entries(options).map(([name, { short, value, help }]) => {
     const shortFlag = short ? `-${short}, ` : '    '
-    return [`${shortFlag}${flagOf(name)}${value ? ` ${value}` : ''}`, help]
+    return [`${shortFlag}${formatFlag(name)}${value ? ` ${value}` : ''}`, help]
   })
   return formatColumns(rows, '  ', HELP_COLUMNS)
 }

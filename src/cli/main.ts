@@ -6,7 +6,7 @@ import type { ExitStatus } from './exit.ts'
 import { usageError } from './exit.ts'
 import { formatProgramHelp } from './help.ts'
 import { runCommand, runProgram } from './program.ts'
-import { COMMANDS, PROGRAM } from './commands/index.ts'
+import { COMMANDS, TOP_LEVEL_OPTIONS } from './commands/index.ts'
 import { print, redactSecrets } from './terminal.ts'
 
 void runProgram(dispatch)
@@ -26,8 +26,8 @@ async function dispatch(args: readonly string[]): Promise<ExitStatus> {
     throw usageError(
       `options come after the command; write holdfast ${misplacedCommand} ${redactSecrets(firstArg)}`,
     )
-  const { values } = parseOptions(PROGRAM, args)
-  print(1, values.version ? `${readVersion()}\n` : formatProgramHelp(COMMANDS, PROGRAM))
+  const { values } = parseOptions(TOP_LEVEL_OPTIONS, args)
+  print(1, values.version ? `${readVersion()}\n` : formatProgramHelp(COMMANDS, TOP_LEVEL_OPTIONS))
   return { code: 0 }
 }
 

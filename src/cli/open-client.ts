@@ -5,7 +5,7 @@ import type { Backend } from '../contract.ts'
 import type { ConnectOptions } from '../config.ts'
 import type { QueueKind } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
-import { clean } from '../util/format.ts'
+import { stripControlChars } from '../util/format.ts'
 import type { LockStatus, Locks } from '../locks.ts'
 import { EXIT_CODE, ExitError } from './exit.ts'
 import type { SignalHandler } from './supervisor/signals.ts'
@@ -36,14 +36,14 @@ export async function openClient(
   options: ConnectOptions = {},
 ): Promise<CliClient> {
   // Loaded lazily, so that `--help` starts quickly.
-  const { backendFor, connectWithin } = await import('../connect.ts')
-  const backend = backendFor(url)
+  const { createBackendForUrl, connectWithTimeouts } = await import('../connect.ts')
+  const backend = createBackendForUrl(url)
   if (backend.kind === 'memory')
     throw new ExitError(EXIT_CODE.invalidConfig, MEMORY_BACKEND_MESSAGE)
-  const locks = connectWithin(
+  const locks = connectWithTimeouts(
     isInteractive()
-      ? { tellAfterMs: PROGRESS_DELAY_MS, tellEveryMs: PROGRESS_INTERVAL_MS }
-      : { tellAfterMs: PROGRESS_DELAY_MS },
+      ? { slowAcquireAfterMs: PROGRESS_DELAY_MS, slowAcquireIntervalMs: PROGRESS_INTERVAL_MS }
+      : { slowAcquireAfterMs: PROGRESS_DELAY_MS },
     backend,
     options,
   )
@@ -57,9 +57,9 @@ export async function withLocks<T>(
 ): Promise<T> {
   const { backend, locks } = await openClient(url)
   // Only the `file:` backend reports a missing directory.
-  const missingPath = (backend as Partial<FileBackend>).missing
+  const missingPath = (backend as Partial<FileBackend>).missingDirectory
   if (missingPath !== undefined && !isDefaultBackend(url))
-    logInfo(`${clean(missingPath)} does not exist; the first lock creates it`)
+    logInfo(`${stripControlChars(missingPath)} does not exist; the first lock creates it`)
   try {
     return await callback(locks)
   } finally {

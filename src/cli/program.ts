@@ -1,11 +1,11 @@
 /** Runs a CLI command, and turns its result or error into a message and an exit status. */
-import { clean } from '../util/format.ts'
-import { messageOf } from '../util/error-info.ts'
+import { stripControlChars } from '../util/format.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import type { CliCommand } from './args.ts'
 import { parseOptions } from './args.ts'
 import type { ExitStatus } from './exit.ts'
 import { EXIT_CODE, ExitError, exitWith, getExitCode, usageError } from './exit.ts'
-import { formatCommandHelp, usageOf } from './help.ts'
+import { formatCommandHelp, formatSynopsis } from './help.ts'
 import { print, redactSecrets } from './terminal.ts'
 import { configureOutput, logInfo } from './output.ts'
 
@@ -16,7 +16,9 @@ export async function runProgram(
   // Exiting without notifying the watchdog makes the watchdog kill the child command.
   process.on('uncaughtException', (error) => process.exit(reportError(error)))
   // Node's default handler prints a stack trace into holdfast, which does not help a CLI user.
-  process.removeAllListeners('warning').on('warning', ({ message }) => logInfo(clean(message)))
+  process
+    .removeAllListeners('warning')
+    .on('warning', ({ message }) => logInfo(stripControlChars(message)))
   try {
     await exitWith(await main(process.argv.slice(2)))
   } catch (error) {
@@ -60,7 +62,7 @@ function validatePositionals(
   const { positional: placeholder, hasChildCommand } = command
   const extraArgs = redactSecrets(rest.join(' '))
   if (first === undefined && placeholder && !placeholder.startsWith('['))
-    throw usageError(`${placeholder} is missing; write ${name} ${usageOf(command, '')}`)
+    throw usageError(`${placeholder} is missing; write ${name} ${formatSynopsis(command, '')}`)
   if (first !== undefined && !placeholder)
     throw usageError(`unexpected argument '${redactSecrets(first)}'; ${name} takes no argument`)
   if (hasChildCommand && childCommand.length === 0)
@@ -88,7 +90,7 @@ function reportError(error: unknown): number {
 function formatFatalError(error: unknown, code: number): string {
   if (error instanceof ExitError) return error.message
   // The message may quote a server reply, which could contain terminal escape sequences.
-  if (code !== EXIT_CODE.internalError) return clean(messageOf(error))
+  if (code !== EXIT_CODE.internalError) return stripControlChars(getErrorMessage(error))
   const details = error instanceof Error ? (error.stack ?? error.message) : String(error)
   return `this is a bug in holdfast: ${details}`
 }

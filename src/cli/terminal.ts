@@ -1,6 +1,6 @@
 /** Terminal text: synchronous output, redaction, display width and column layout. */
 import { writeSync } from 'node:fs'
-import { clean } from '../util/format.ts'
+import { stripControlChars } from '../util/format.ts'
 
 /**
  * Removes control characters and anything that could be a password from user input, so that an
@@ -8,7 +8,7 @@ import { clean } from '../util/format.ts'
  * `holdfast redis://:secret@host`.
  */
 export function redactSecrets(input: string): string {
-  return clean(input.replace(/:\/\/.*/s, '://…').replace(/:.*@/s, ':…@'))
+  return stripControlChars(input.replace(/:\/\/.*/s, '://…').replace(/:.*@/s, ':…@'))
 }
 
 /** How many times `print` sleeps for 1 ms on a full pipe before it drops the remaining output. */

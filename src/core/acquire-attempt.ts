@@ -7,7 +7,7 @@
  * `unanswered`.
  */
 import type { RequestRef, Command, HeldResult, AcquireResult, WaitingResult } from '../contract.ts'
-import type { Appointment } from '../runtime/timer-queue.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { HeldLock } from './held-lock.ts'
 import type { ClosedError } from '../errors.ts'
 import {
@@ -18,11 +18,11 @@ import {
 } from '../errors.ts'
 import { emit } from './events.ts'
 import type { Renewable } from './lease-renewer.ts'
-import type { Request } from './options.ts'
-import type { Session } from './client-context.ts'
-import { isFinal, retryAt } from './client-context.ts'
-import { describeExpiry, seconds } from '../util/format.ts'
-import type { Wait } from './acquire-retry.ts'
+import type { ResolvedOptions } from './options.ts'
+import type { ClientContext } from './client-context.ts'
+import { isPermanentError, retryAt } from './client-context.ts'
+import { describeExpiry, formatDuration } from '../util/format.ts'
+import type { AcquireRetry } from './acquire-retry.ts'
 import { describeOwner } from './owner-info.ts'
 
 /** Ask who holds the lock this long before the caller gives up. */
@@ -37,8 +37,8 @@ const FIND_HOLDER_MS = 500
  */
 type JoinOutcome = HeldLock | 'lapsed' | 'gone' | 'silent'
 
-export class Attempt implements Renewable {
-  readonly claim: RequestRef
+export class AcquireAttempt implements Renewable {
+  readonly ref: RequestRef
   /** 0 until it has a place. */
   fencingToken: number = 0
   readonly ttlMs: number
@@ -47,11 +47,11 @@ export class Attempt implements Renewable {
   /** If no answer comes by then, the caller's patience decides. */
   endsAt: number = Infinity
   /** After `silent`: resolves when the server has answered the `leave`, or the entry must have ended. */
-  left: Promise<void> = Promise.resolve()
+  released: Promise<void> = Promise.resolve()
 
-  readonly #session: Session
-  readonly #request: Request
-  readonly #wait: Wait
+  readonly #session: ClientContext
+  readonly #request: ResolvedOptions
+  readonly #wait: AcquireRetry
   readonly #join: Command<'acquire'>
   #state: 'joining' | 'waiting' | 'held' | 'over' = 'joining'
   /** The server has promised to keep the place until then. */
@@ -63,7 +63,7 @@ export class Attempt implements Renewable {
   /** A hint came while a renewal was on its way, and the answer to that may be older than the hint. */
   #askAgain = false
   /** When the caller gives up, if nothing changes before that. */
-  #timeout: Appointment | undefined
+  #timeout: TimerHandle | undefined
   /** Call this to let the process end. */
   #endKeepAlive = (): void => {}
   readonly #giveUp = (): void => this.#fail(this.#request.signal!.reason)
@@ -71,13 +71,13 @@ export class Attempt implements Renewable {
   #reject!: (error: unknown) => void
 
   /** @param info describes the owner to people who look at the queue */
-  constructor(session: Session, request: Request, info: string, wait: Wait) {
+  constructor(session: ClientContext, request: ResolvedOptions, info: string, wait: AcquireRetry) {
     const { queue: name, weight, capacity, ttlMs, renewalTtlMs, waitMs } = request
     this.#session = session
     this.#request = request
     this.#wait = wait
     this.ttlMs = ttlMs
-    this.claim = { name, ownerToken: session.runtime.token() }
+    this.ref = { name, ownerToken: session.runtime.token() }
     const { waiterTtlMs, claimTimeoutMs } = session.options
     this.intervalMs = Math.min(claimTimeoutMs, ttlMs) / 3
     // Where the coordinator notices that a process has ended, one that does not ask is only busy.
@@ -87,7 +87,7 @@ export class Attempt implements Renewable {
           ...(renewalTtlMs !== undefined && { orphanGraceMs: renewalTtlMs }),
         }
       : { waiterTtlMs, claimTimeoutMs: Math.min(claimTimeoutMs, ttlMs) }
-    const { ownerToken } = this.claim
+    const { ownerToken } = this.ref
     const entry = {
       ...timeouts,
       name,
@@ -102,16 +102,16 @@ export class Attempt implements Renewable {
   }
 
   /** Take a place in the queue, and wait until it holds. Rejects with the error for the caller. */
-  join(): Promise<JoinOutcome> {
+  start(): Promise<JoinOutcome> {
     const { dispatcher, clock, renewer, timeouts, runtime } = this.#session
     const sentAt = clock.now()
     const withinMs = this.#wait.begin()
     this.#endKeepAlive = runtime.stayAlive()
-    this.#session.addMember(this)
+    this.#session.register(this)
     this.#request.signal?.addEventListener('abort', this.#giveUp, { once: true })
     this.#unheard = renewer.unheard
     this.#timeout = timeouts.after(withinMs, () => this.#late())
-    this.#joining = dispatcher.ask(this.#join, withinMs).then(
+    this.#joining = dispatcher.send(this.#join, withinMs).then(
       (standing) => {
         this.#joining = undefined
         this.#timeout?.cancel()
@@ -161,7 +161,7 @@ export class Attempt implements Renewable {
 
   unanswered(error: unknown): void {
     if (!this.#isTrying) return
-    if (isFinal(error, true)) return this.#fail(error)
+    if (isPermanentError(error, true)) return this.#fail(error)
     this.renewAt = retryAt(this.#session, this.endsAt)
     this.#session.renewer.plan(this)
     // The keeper loses patience early if a lease in the same batch is about to end. That is not the server's fault.
@@ -193,7 +193,7 @@ export class Attempt implements Renewable {
     if (this.#state === 'joining') this.#wait.busy()
   }
 
-  closeDown(error: ClosedError): void {
+  handleClose(error: ClosedError): void {
     this.#fail(error)
   }
 
@@ -202,7 +202,7 @@ export class Attempt implements Renewable {
     // A local backend frees the lock of a process that has ended.
     return this.#session.backend.isLocal
       ? advice
-      : `${advice} ${describeExpiry(seconds(expiresInMs))}`
+      : `${advice} ${describeExpiry(formatDuration(expiresInMs))}`
   }
 
   /** It does not hold yet. */
@@ -228,7 +228,7 @@ export class Attempt implements Renewable {
     this.renewAt = Math.min(sentAt + this.intervalMs, clock.now() + pauseMs)
     renewer.plan(this)
     if (!isFirst) return
-    const limit = this.#wait.since + waitMs
+    const limit = this.#wait.startedAt + waitMs
     const giveUp = (): void => this.#fail(this.#wait.tooLong())
     if (waitMs < Infinity)
       this.#timeout = timeouts.at(limit - Math.min(FIND_HOLDER_MS, waitMs / 2), () => {
@@ -271,7 +271,7 @@ export class Attempt implements Renewable {
    */
   #late(): void {
     const { dispatcher, timeouts } = this.#session
-    const moreMs = this.#wait.prolong(dispatcher.answeredAt(this.claim.name))
+    const moreMs = this.#wait.prolong(dispatcher.answeredAt(this.ref.name))
     if (moreMs > 0) this.#timeout = timeouts.after(moreMs, () => this.#late())
     else this.#silent(undefined)
   }
@@ -279,9 +279,9 @@ export class Attempt implements Renewable {
   /** No answer came, so we do not know whether we have a place. Leave it. The next attempt has a new token. */
   #silent(error: unknown): void {
     if (!this.#isTrying) return
-    if (isFinal(error)) return this.#fail(error)
+    if (isPermanentError(error)) return this.#fail(error)
     this.#end('over')
-    this.left = new Promise((resolve) => this.#leave(resolve))
+    this.released = new Promise((resolve) => this.#leave(resolve))
     this.#resolve('silent')
     this.#wait.unanswered(error)
   }
@@ -292,7 +292,7 @@ export class Attempt implements Renewable {
     this.#timeout?.cancel()
     this.#endKeepAlive()
     this.#request.signal?.removeEventListener('abort', this.#giveUp)
-    this.#session.removeMember(this)
+    this.#session.unregister(this)
   }
 
   /** @param left called when the coordinator has answered, or the entry must have expired */
@@ -301,8 +301,8 @@ export class Attempt implements Renewable {
     // A join that was not answered has probably made no place. If it has, that place costs the next one a turn.
     const keptMs = left ? ttlMs : Math.max(ttlMs, waiterTtlMs)
     const tombstone = this.#session.dispatcher.mayArrive(this.#join)
-    void this.#session.leave(
-      { op: 'release', ref: this.claim, retainMs: 0, tombstone },
+    void this.#session.release(
+      { op: 'release', ref: this.ref, retainMs: 0, tombstone },
       keptMs,
       undefined,
       left,

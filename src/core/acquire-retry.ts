@@ -4,14 +4,14 @@
  */
 import type { QueueSnapshot } from '../contract.ts'
 import { BackendError, ClosedError, UnavailableError, WaitTimeoutError } from '../errors.ts'
-import { messageOf } from '../util/error-info.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import { emit } from './events.ts'
 import { inspectQueue } from '../admin/inspect.ts'
-import type { Request } from './options.ts'
-import type { Appointment } from '../runtime/timer-queue.ts'
-import type { Session } from './client-context.ts'
-import { RETRY_FIRST_MS, RETRY_LONGEST_MS, isFinal } from './client-context.ts'
-import { seconds } from '../util/format.ts'
+import type { ResolvedOptions } from './options.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
+import type { ClientContext } from './client-context.ts'
+import { RETRY_FIRST_MS, RETRY_LONGEST_MS, isPermanentError } from './client-context.ts'
+import { formatDuration } from '../util/format.ts'
 import type { Caller } from '../observability/slow-acquire.ts'
 import { watchSlowAcquire } from '../observability/slow-acquire.ts'
 import { describeOwner } from './owner-info.ts'
@@ -25,18 +25,18 @@ const DATA_LOSS_GRACE_MS = 2000
 /** How long a join may lose its races against others. A process that is far away may never win one, and its caller should hear of that. */
 const CROWD_MS = 60_000
 
-export class Wait {
+export class AcquireRetry {
   /** By the clock of patience, like all times here. */
-  readonly since: number
+  readonly startedAt: number
   /** The fence of our place in the queue, and how many were ahead of it by the last answer. */
   fencingToken = 0
   ahead = 0
   /** Somebody else was first, in one of the attempts. */
   waited: boolean = false
-  readonly #session: Session
-  readonly #request: Request
+  readonly #session: ClientContext
+  readonly #request: ResolvedOptions
   readonly #caller: Caller
-  #telling: Appointment | undefined
+  #telling: TimerHandle | undefined
   /** When the last answer came; if there was none, when the last attempt began. */
   #answeredAt = 0
   /** The holder that blocks the caller, and when its lease expires if it has stopped renewing. */
@@ -51,20 +51,20 @@ export class Wait {
   #isAnswered = false
   #pauseMs = RETRY_FIRST_MS
 
-  constructor(session: Session, request: Request, caller: Caller) {
+  constructor(session: ClientContext, request: ResolvedOptions, caller: Caller) {
     this.#caller = caller
     this.#session = session
     this.#request = request
-    this.since = session.timeouts.now()
+    this.startedAt = session.timeouts.now()
   }
 
   /**
    * When the caller gives up if no answer comes. A `wait` that was set also covers the time in which the server is away. Without it, the
    * server may be away for as long as one request may take. With `wait: 0` the caller gives up at once.
    */
-  get until(): number {
+  get deadline(): number {
     const { waitMs, hasExplicitTimeout } = this.#request
-    if (waitMs > 0 && hasExplicitTimeout) return this.since + waitMs
+    if (waitMs > 0 && hasExplicitTimeout) return this.startedAt + waitMs
     if (this.#silentSince === undefined) return Infinity
     return waitMs === 0
       ? this.#silentSince
@@ -82,8 +82,8 @@ export class Wait {
     signal?.throwIfAborted()
     if (this.#session.closed) throw new ClosedError(name)
     // Our place is gone, and a new request would end with this error at once.
-    if (isFinal(this.#cause)) throw this.#cause
-    if (this.until === Infinity || this.#session.timeouts.now() < this.until) return
+    if (isPermanentError(this.#cause)) throw this.#cause
+    if (this.deadline === Infinity || this.#session.timeouts.now() < this.deadline) return
     const error = this.#error()
     if (error !== undefined) throw error
   }
@@ -91,14 +91,14 @@ export class Wait {
   /** An attempt begins. @returns how long its join may take */
   begin(): number {
     this.#answeredAt = this.#session.timeouts.now()
-    return Math.min(this.#session.options.requestTimeoutMs, this.until - this.#answeredAt)
+    return Math.min(this.#session.options.requestTimeoutMs, this.deadline - this.#answeredAt)
   }
 
   /** The join is late, and the server last answered somebody else `at` that time. @returns how much longer the join may take */
   prolong(at: number): number {
     if (at > this.#answeredAt) this.answered(at)
     return (
-      Math.min(this.#answeredAt + this.#session.options.requestTimeoutMs, this.until) -
+      Math.min(this.#answeredAt + this.#session.options.requestTimeoutMs, this.deadline) -
       this.#session.timeouts.now()
     )
   }
@@ -109,12 +109,12 @@ export class Wait {
   }
 
   /** The last attempt had a place or a lease, and it is gone. @throws if there is no time for another one */
-  checkAfterLapse(): void {
+  checkAfterExpiry(): void {
     const { name, waitMs, ttlMs } = this.#request
     if (this.waitedMs < waitMs) return
     if (this.#session.closed) throw new ClosedError(name)
     if (waitMs > 0) throw new WaitTimeoutError(name, this.waitedMs, undefined)
-    const text = `"${name}": the server responds too slowly for a ttl of ${seconds(ttlMs)}; use a longer one`
+    const text = `"${name}": the server responds too slowly for a ttl of ${formatDuration(ttlMs)}; use a longer one`
     throw new UnavailableError(name, text)
   }
 
@@ -131,13 +131,13 @@ export class Wait {
       name,
       kind,
       unavailableMs: this.#silentMs,
-      message: `"${name}" has to wait: ${this.silence}`,
+      message: `"${name}" has to wait: ${this.outageMessage}`,
     }))
     this.#tell()
   }
 
   /** Why the server grants nothing. `undefined`: it answers. */
-  get silence(): string | undefined {
+  get outageMessage(): string | undefined {
     if (!this.isSilent) return undefined
     return this.#serverError?.message ?? this.#text('is not responding')
   }
@@ -173,11 +173,11 @@ export class Wait {
    *
    * @param left resolves with that answer
    */
-  async forServer(left: Promise<void>): Promise<void> {
+  async backOff(left: Promise<void>): Promise<void> {
     // Longer each time. A server whose memory is full answers the `leave` at once, but would refuse the next attempt as well.
     const pauseMs = this.#pauseMs * (0.5 + this.#session.runtime.random() / 2)
     this.#pauseMs = Math.min(2 * this.#pauseMs, RETRY_LONGEST_MS)
-    const isOver = Promise.all([left, this.#session.pause(pauseMs, undefined, false)])
+    const isOver = Promise.all([left, this.#session.sleep(pauseMs, undefined, false)])
     await this.#pause(pauseMs + this.#request.ttlMs, isOver)
   }
 
@@ -190,18 +190,18 @@ export class Wait {
   async #pause(ms: number, isOver?: Promise<unknown>): Promise<void> {
     const { signal } = this.#request
     const session = this.#session
-    const remainingMs = this.until - session.timeouts.now()
+    const remainingMs = this.deadline - session.timeouts.now()
     if (remainingMs <= 0 || session.closed || signal?.aborted) return
     let end = (): void => {}
-    const stop = { closeDown: (): void => end() }
-    session.addMember(stop)
-    await session.pause(Math.min(ms, remainingMs), (early) => {
+    const stop = { handleClose: (): void => end() }
+    session.register(stop)
+    await session.sleep(Math.min(ms, remainingMs), (early) => {
       end = early
       signal?.addEventListener('abort', early, { once: true })
       void isOver?.then(early)
     })
     signal?.removeEventListener('abort', end)
-    session.removeMember(stop)
+    session.unregister(stop)
   }
 
   /** `wait` is nearly over. Ask who holds the lock, because the error should say that. */
@@ -247,7 +247,7 @@ export class Wait {
     const advice = waitMs > 0 && !hasExplicitTimeout ? '. To retry during an outage, set wait' : ''
     const isRefused = cause !== undefined && this.#silentMs < 1000
     const text = this.#text(
-      isRefused ? 'cannot be reached' : `did not respond within ${seconds(this.#silentMs)}`,
+      isRefused ? 'cannot be reached' : `did not respond within ${formatDuration(this.#silentMs)}`,
     )
     return new UnavailableError(
       name,
@@ -263,7 +263,7 @@ export class Wait {
   }
 
   get waitedMs(): number {
-    return this.#session.timeouts.now() - this.since
+    return this.#session.timeouts.now() - this.startedAt
   }
 
   get #silentMs(): number {
@@ -271,7 +271,7 @@ export class Wait {
   }
 
   #text(what: string): string {
-    const why = this.#cause === undefined ? '' : `: ${messageOf(this.#cause)}`
+    const why = this.#cause === undefined ? '' : `: ${getErrorMessage(this.#cause)}`
     return `the server (${this.#session.backend.kind}) ${what}${why}`
   }
 }

@@ -5,13 +5,13 @@
  * command stays unknown, the loop starts a new attempt with a new owner token. Within an attempt,
  * the dispatcher may resend the command once with the same token.
  */
-import { codeOf } from '../util/error-info.ts'
-import { Attempt } from './acquire-attempt.ts'
+import { getErrorCode } from '../util/error-info.ts'
+import { AcquireAttempt } from './acquire-attempt.ts'
 import type { HeldLock } from './held-lock.ts'
 import { emit } from './events.ts'
-import type { Request } from './options.ts'
-import type { Session } from './client-context.ts'
-import { Wait } from './acquire-retry.ts'
+import type { ResolvedOptions } from './options.ts'
+import type { ClientContext } from './client-context.ts'
+import { AcquireRetry } from './acquire-retry.ts'
 import type { Caller } from '../observability/slow-acquire.ts'
 import type { OwnerInfo } from './owner-info.ts'
 
@@ -21,21 +21,26 @@ import type { OwnerInfo } from './owner-info.ts'
  * @param owner - Metadata to add to the default description of this process.
  */
 export async function acquire(
-  context: Session,
-  request: Request,
+  context: ClientContext,
+  request: ResolvedOptions,
   caller: Caller,
   owner?: Partial<OwnerInfo>,
 ): Promise<HeldLock> {
-  const retry = new Wait(context, request, caller)
+  const retry = new AcquireRetry(context, request, caller)
   try {
     if (context.closed) await context.rejectClosed(request.name)
     // A later attempt is a new request, so its metadata records the time already spent waiting.
     for (let metadata = owner; ; metadata = { ...owner, waitedMs: Math.round(retry.waitedMs) }) {
       retry.checkBeforeAttempt()
-      const attempt = new Attempt(context, request, context.info(request, metadata), retry)
-      const outcome = await attempt.join()
+      const attempt = new AcquireAttempt(
+        context,
+        request,
+        context.encodeMetadata(request, metadata),
+        retry,
+      )
+      const outcome = await attempt.start()
       if (outcome === 'silent') {
-        await retry.forServer(attempt.left)
+        await retry.backOff(attempt.released)
         continue
       }
       if (typeof outcome === 'object') {
@@ -45,12 +50,13 @@ export async function acquire(
       }
       if (outcome === 'gone') await retry.awaitGracePeriod()
       retry.waited = true
-      retry.checkAfterLapse()
+      retry.checkAfterExpiry()
     }
   } catch (error) {
     const { name, kind } = request
     // An `AbortError` has a numeric code, so report its name instead.
-    const code = (): string => codeOf(error) ?? (error instanceof Error ? error.name : 'ABORTED')
+    const code = (): string =>
+      getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED')
     emit('holdfast:acquire-failed', () => ({ name, kind, waitedMs: retry.waitedMs, code: code() }))
     throw error
   } finally {

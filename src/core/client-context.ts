@@ -5,22 +5,22 @@
 import type { Backend, RequestRef, Command, QueueSnapshot } from '../contract.ts'
 import type { BackendErrorCode } from '../errors.ts'
 import { BackendError, ClosedError, UnavailableError } from '../errors.ts'
-import { codeOf, messageOf } from '../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
-import type { Appointment } from '../runtime/timer-queue.ts'
-import { Agenda } from '../runtime/timer-queue.ts'
-import { Batcher } from './dispatcher.ts'
-import { ElapsedClock } from '../runtime/lease-clock.ts'
-import { nextTurn } from '../runtime/next-tick.ts'
-import { Patience } from '../runtime/timeout-clock.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
+import { TimerQueue } from '../runtime/timer-queue.ts'
+import { Dispatcher } from './dispatcher.ts'
+import { LeaseClock } from '../runtime/lease-clock.ts'
+import { nextLoopIteration } from '../runtime/next-tick.ts'
+import { TimeoutQueue } from '../runtime/timeout-clock.ts'
 import { warnSync } from '../util/warnings.ts'
-import { seconds } from '../util/format.ts'
-import { Keeper } from './lease-renewer.ts'
-import type { Request } from './options.ts'
+import { formatDuration } from '../util/format.ts'
+import { LeaseRenewer } from './lease-renewer.ts'
+import type { ResolvedOptions } from './options.ts'
 import type { OwnerMetadata } from './owner-info.ts'
 import { INHERITED_LOCK, encodeOwnerInfo } from './owner-info.ts'
 
-export interface SessionOptions {
+export interface ClientContextOptions {
   /** How long one request may take. */
   readonly requestTimeoutMs: number
   /** How long a waiter's place is kept if it does not ask. */
@@ -30,22 +30,22 @@ export interface SessionOptions {
   /** How long `run` waits for its function after a loss, and `close` for the functions that hold a lease. */
   readonly graceMs: number
   /** After how long a program hears whom it waits for, and how often after that. */
-  readonly tellAfterMs: number
-  readonly tellEveryMs: number
+  readonly slowAcquireAfterMs: number
+  readonly slowAcquireIntervalMs: number
 }
 
 /** Something that ends when the locks are closed: a lease that is held, a waiter in a queue. */
-export interface Closable {
+export interface Resource {
   readonly name?: string
   /** A function runs under this lease, and releases it when it has ended. */
   running?: boolean
-  closeDown(error: ClosedError): void
+  handleClose(error: ClosedError): void
   /** Its function runs on after the grace, and from now on nobody renews the lease. */
   outstay?(): void
 }
 
 /** A held lock, as the periodic check sees it. */
-interface Monitored extends Closable {
+interface Monitored extends Resource {
   /** When the last request was sent that found the lock on the server, by the elapsed clock. */
   readonly confirmedAt: number
   /**
@@ -61,7 +61,7 @@ interface Monitored extends Closable {
 }
 
 /** The part of a request that goes into the info of an entry. */
-type Described = Pick<Request, 'label' | 'ttlMs' | 'renewalTtlMs'>
+type Described = Pick<ResolvedOptions, 'label' | 'ttlMs' | 'renewalTtlMs'>
 
 /** The pause before a retry doubles each time, from the first value up to the second. */
 export const RETRY_FIRST_MS = 50
@@ -74,7 +74,7 @@ const RENEWAL_RETRY_MS = 1000
 /**
  * How often a process asks about what it holds. Whoever asks for a release, or deletes the data of the locks, is noticed this soon.
  */
-export const CHECK_MS = 1000
+export const HOLDER_POLL_INTERVAL_MS = 1000
 /**
  * How many held locks each check probes for data loss. One is enough to detect a total loss. The
  * others detect a partial loss, such as one flushed shard, at a bounded cost.
@@ -83,21 +83,21 @@ const PROBES_PER_CHECK = 10
 /** After this many calls on a closed client, the next rejection waits for a tick. */
 const REJECTIONS_PER_TICK = 16
 
-export class Session {
+export class ClientContext {
   readonly backend: Backend
   readonly runtime: Runtime
-  readonly clock: ElapsedClock
+  readonly clock: LeaseClock
   /** The ends of leases, by `clock`. */
-  readonly agenda: Agenda
+  readonly leaseTimers: TimerQueue
   /** How long callers wait, by a separate clock. */
-  readonly timeouts: Patience
-  readonly dispatcher: Batcher
-  readonly renewer: Keeper
-  readonly options: SessionOptions
+  readonly timeouts: TimeoutQueue
+  readonly dispatcher: Dispatcher
+  readonly renewer: LeaseRenewer
+  readonly options: ClientContextOptions
 
   readonly #stopListening: () => void
   /** All that ends with the locks: entries and loops. Never empty, because V8 makes a new table each time that a set is emptied. */
-  readonly #open = new Set<Closable>([{ closeDown() {} }])
+  readonly #open = new Set<Resource>([{ handleClose() {} }])
   /** Called when a function has ended, while the locks are being closed. */
   readonly #functionEnded = new Set<() => void>()
   /** How many answers `close` waits for: to each `leave`, and to each join that was given up. `#left` is called after the last one. */
@@ -116,21 +116,21 @@ export class Session {
   #draining: Promise<void> | undefined
   #usualInfo: (Described & { readonly text: string }) | undefined
 
-  constructor(backend: Backend, runtime: Runtime, options: SessionOptions) {
+  constructor(backend: Backend, runtime: Runtime, options: ClientContextOptions) {
     this.backend = backend
     this.runtime = runtime
     this.options = options
     // If the coordinator sleeps when its users do, a sleep ends no lease. So this hides sleeps, with a wall clock that never moves.
     const clocks = { monotonicMs: () => runtime.monotonicMs(), wallMs: () => 0 }
-    this.clock = new ElapsedClock(backend.isLocal ? clocks : runtime)
-    this.agenda = new Agenda(runtime, this.clock)
-    this.timeouts = new Patience(runtime)
-    this.dispatcher = new Batcher(backend, this.timeouts, options.requestTimeoutMs)
-    this.renewer = new Keeper(
+    this.clock = new LeaseClock(backend.isLocal ? clocks : runtime)
+    this.leaseTimers = new TimerQueue(runtime, this.clock)
+    this.timeouts = new TimeoutQueue(runtime)
+    this.dispatcher = new Dispatcher(backend, this.timeouts, options.requestTimeoutMs)
+    this.renewer = new LeaseRenewer(
       this.#open,
       this.dispatcher,
       this.clock,
-      this.agenda,
+      this.leaseTimers,
       options.requestTimeoutMs,
     )
     this.#stopListening = backend.subscribe((hint) => this.renewer.take(hint))
@@ -141,7 +141,7 @@ export class Session {
   }
 
   /** The info of an entry, which describes this process to people. The usual text is cached: making it takes a tenth of an acquisition. */
-  info({ label, ttlMs, renewalTtlMs }: Described, more?: Partial<OwnerMetadata>): string {
+  encodeMetadata({ label, ttlMs, renewalTtlMs }: Described, more?: Partial<OwnerMetadata>): string {
     const usual = this.#usualInfo
     if (
       !more &&
@@ -164,7 +164,7 @@ export class Session {
   }
 
   /** `close` ends this member, unless it is removed before. */
-  addMember(member: Closable): void {
+  register(member: Resource): void {
     this.#open.add(member)
   }
 
@@ -176,7 +176,7 @@ export class Session {
       this.#removeExitListener ??= this.runtime.onBeforeExit?.(() => this.#releaseBeforeExit())
     if (this.#isCheckDue) return
     this.#isCheckDue = true
-    this.agenda.after(CHECK_MS, () => this.#check())
+    this.leaseTimers.after(HOLDER_POLL_INTERVAL_MS, () => this.#check())
   }
 
   /** Runs `cleanUp` as the last step of `close`. */
@@ -189,7 +189,7 @@ export class Session {
     const held = [...this.#open].filter(isMonitored)
     this.#isCheckDue = held.length > 0
     if (!this.#isCheckDue) return this.#stopWatchingExit()
-    this.agenda.after(CHECK_MS, () => this.#check())
+    this.leaseTimers.after(HOLDER_POLL_INTERVAL_MS, () => this.#check())
     // Probe the least recently confirmed locks. A lock that was confirmed after a data loss says
     // nothing about the locks that were confirmed before it.
     held.sort((one, other) => one.confirmedAt - other.confirmedAt)
@@ -210,12 +210,12 @@ export class Session {
     this.#removeExitListener = undefined
   }
 
-  removeMember(member: Closable): void {
+  unregister(member: Resource): void {
     this.#open.delete(member)
   }
 
   /** A function runs under `leases` from now on. Call the returned function when it has ended and the leases are released. */
-  runUnder(leases: readonly Required<Closable>[]): () => void {
+  enterCriticalSection(leases: readonly Required<Resource>[]): () => void {
     for (const lease of leases) lease.running = true
     return () => {
       for (const look of this.#functionEnded) look()
@@ -223,8 +223,8 @@ export class Session {
   }
 
   /** Send a request to the coordinator. It rejects if there is no answer within `requestTimeoutMs`. */
-  ask<T>(lock: string | undefined, op: () => Promise<T>): Promise<T> {
-    return this.closed ? this.rejectClosed(lock) : this.bounded(lock, op)
+  send<T>(lock: string | undefined, op: () => Promise<T>): Promise<T> {
+    return this.closed ? this.rejectClosed(lock) : this.withTimeout(lock, op)
   }
 
   /**
@@ -233,7 +233,7 @@ export class Session {
    */
   async rejectClosed(lock: string | undefined): Promise<never> {
     this.#rejectionCount += 1
-    if (this.#rejectionCount % REJECTIONS_PER_TICK === 0) await new Promise<void>(nextTurn)
+    if (this.#rejectionCount % REJECTIONS_PER_TICK === 0) await new Promise<void>(nextLoopIteration)
     throw new ClosedError(lock)
   }
 
@@ -241,11 +241,11 @@ export class Session {
    * Send a request that is not a command, and that is never sent twice. So a small command goes first, to find out whether the connection
    * still works.
    */
-  askOnce<T>(request: () => Promise<T>): Promise<T> {
-    return this.ask(undefined, async () => {
+  sendWithoutRetry<T>(request: () => Promise<T>): Promise<T> {
+    return this.send(undefined, async () => {
       // If there is no answer, the request itself says why.
       if (this.backend.resetConnections)
-        await this.dispatcher.ask({ op: 'inspect', name: 'diagnose:' }).catch(() => {})
+        await this.dispatcher.send({ op: 'inspect', name: 'diagnose:' }).catch(() => {})
       return request()
     })
   }
@@ -260,7 +260,7 @@ export class Session {
    * @param isDone a job has succeeded, and only this says so to the others. If they may not know, people get a warning
    * @returns whether the entry was there; `undefined` if there was no answer within the request timeout
    */
-  async leave(
+  async release(
     command: Command<'release'>,
     ttlMs: number,
     now: number = this.clock.now(),
@@ -272,7 +272,8 @@ export class Session {
       left?.()
       return true
     }
-    const leave = (): Promise<boolean> => this.bounded(ref.name, () => this.dispatcher.ask(command))
+    const leave = (): Promise<boolean> =>
+      this.withTimeout(ref.name, () => this.dispatcher.send(command))
     const over = (): void => {
       this.#hasLeft()
       left?.()
@@ -283,7 +284,7 @@ export class Session {
       over()
       return wasThere
     } catch (error) {
-      const answered = isFinal(error, true)
+      const answered = isPermanentError(error, true)
         ? Promise.resolve(false)
         : this.#leaveAgain(leave, now + ttlMs, ref.fencingToken !== undefined)
       const again = answered.then(async (isAnswered) => {
@@ -291,23 +292,23 @@ export class Session {
           !isDone || (isAnswered && (await this.#lingers(ref))) || this.clock.now() > now + retainMs
         over()
         if (!isKnown)
-          warnSync('JOB_COMPLETION_UNCONFIRMED', unconfirmed(ref.name, messageOf(error)))
+          warnSync('JOB_COMPLETION_UNCONFIRMED', unconfirmed(ref.name, getErrorMessage(error)))
       })
       // Meanwhile, the program stays alive. When the job is due again, nobody has to be kept out.
       if (isDone) {
-        const isOver = this.pause(retainMs, (end) => void again.then(end))
+        const isOver = this.sleep(retainMs, (end) => void again.then(end))
         this.#owed = Promise.all([this.#owed, isOver]).then(() => {})
       }
       // It was removed, but a failover may bring it back. So this goes on.
-      return codeOf(error) === 'NOT_REPLICATED' || undefined
+      return getErrorCode(error) === 'NOT_REPLICATED' || undefined
     }
   }
 
   /** Whether an entry that has left is still there. It is not if it had expired before the request came through. */
   async #lingers({ name, fencingToken }: RequestRef): Promise<boolean> {
     const look = (): Promise<QueueSnapshot | null> =>
-      this.dispatcher.ask({ op: 'inspect', name, maxWaiters: 0 })
-    const view = await this.bounded(name, look).catch(() => null)
+      this.dispatcher.send({ op: 'inspect', name, maxWaiters: 0 })
+    const view = await this.withTimeout(name, look).catch(() => null)
     return view?.holders.some((each) => each.fencingToken === fencingToken) ?? false
   }
 
@@ -319,7 +320,7 @@ export class Session {
   waitForJoin(answer: Promise<unknown>): void {
     this.#leaving += 1
     const over = (): void => this.#hasLeft()
-    this.bounded(undefined, () => answer).then(over, over)
+    this.withTimeout(undefined, () => answer).then(over, over)
   }
 
   /**
@@ -327,7 +328,7 @@ export class Session {
    *
    * @param keepsAlive the process stays alive until then
    */
-  pause(ms: number, waker?: (wake: () => void) => void, keepsAlive = true): Promise<void> {
+  sleep(ms: number, waker?: (wake: () => void) => void, keepsAlive = true): Promise<void> {
     return new Promise((resolve) => {
       const alive = keepsAlive ? this.runtime.stayAlive() : () => {}
       const end = (): void => {
@@ -346,11 +347,11 @@ export class Session {
    *
    * @param own the leases of the code that calls `close`. It does not wait for their functions, because they wait for it
    */
-  close(own: readonly Closable[] = []): Promise<void> {
+  close(own: readonly Resource[] = []): Promise<void> {
     // Set this first: the members call user code, which may ask for a lock or call `close` again.
     const isFirst = !this.#closed
     this.#closed = true
-    if (isFirst) for (const member of this.#open) member.closeDown(new ClosedError())
+    if (isFirst) for (const member of this.#open) member.handleClose(new ClosedError())
     this.#closing ??= this.#finish()
     return own.length === 0
       ? this.#closing
@@ -366,7 +367,7 @@ export class Session {
     this.#draining ??= this.#functionsEnded([])
     for (const member of this.#open) {
       if (isMonitored(member)) member.interrupt(new ClosedError())
-      else member.closeDown(new ClosedError())
+      else member.handleClose(new ClosedError())
     }
     return this.#draining
   }
@@ -393,7 +394,7 @@ export class Session {
       // Many programs call `process.exit` as soon as `close` has resolved.
       warnSync(
         'GRACE_PERIOD_EXCEEDED',
-        `the function under "${lease.name}" is still running after the grace period of ${seconds(this.options.graceMs)}, and may be interrupted. ` +
+        `the function under "${lease.name}" is still running after the grace period of ${formatDuration(this.options.graceMs)}, and may be interrupted. ` +
           'Make it stop when the signal of its lease aborts, or set a longer grace.',
       )
     }
@@ -409,12 +410,12 @@ export class Session {
   }
 
   /** Wait until no function holds a lease, except those that hold one of `own`; for `graceMs` at most. */
-  async #functionsEnded(own: readonly Closable[]): Promise<void> {
+  async #functionsEnded(own: readonly Resource[]): Promise<void> {
     const others = (): boolean =>
       [...this.#open].some((lease) => lease.running && !own.includes(lease))
     if (!others()) return
     let look = (): void => {}
-    await this.pause(this.options.graceMs, (end) => {
+    await this.sleep(this.options.graceMs, (end) => {
       look = () => void (others() || end())
       this.#functionEnded.add(look)
     })
@@ -423,7 +424,7 @@ export class Session {
 
   /** Wait for `work`, but no longer than a request may take. The coordinator may be out of reach, and leases expire by themselves. */
   async #atMost(work: Promise<unknown>): Promise<void> {
-    await this.bounded(undefined, () => work).catch(() => {})
+    await this.withTimeout(undefined, () => work).catch(() => {})
   }
 
   #hasLeft(): void {
@@ -457,13 +458,13 @@ export class Session {
     for (let pauseMs = RETRY_FIRST_MS; ; pauseMs = Math.min(2 * pauseMs, RETRY_LONGEST_MS)) {
       if ((this.closed && !hasHeld) || this.clock.now() + pauseMs >= until) return false
       const ms = pauseMs * (0.5 + this.runtime.random() / 2)
-      await this.pause(ms, undefined, false)
+      await this.sleep(ms, undefined, false)
       try {
         await leave()
         return true
       } catch (error) {
         // The entry may be gone or not. A second `leave` does no harm, so retry until the lease must have expired.
-        if (isFinal(error, true)) return false
+        if (isPermanentError(error, true)) return false
       }
     }
   }
@@ -472,15 +473,15 @@ export class Session {
    * Wait for an answer, but no longer than `requestTimeoutMs`. Then this rejects. It also works while the locks are being closed, so that a
    * running function can renew its lease.
    */
-  async bounded<T>(lock: string | undefined, op: () => Promise<T>): Promise<T> {
+  async withTimeout<T>(lock: string | undefined, op: () => Promise<T>): Promise<T> {
     const { requestTimeoutMs } = this.options
-    let limit: Appointment | undefined
+    let limit: TimerHandle | undefined
     // The caller must hear that no answer came. Otherwise a program could end in the middle of `close`.
     const alive = this.runtime.stayAlive()
     try {
       return await new Promise<T>((resolve, reject) => {
         limit = this.timeouts.after(requestTimeoutMs, () => {
-          const text = `the server (${this.backend.kind}) did not respond within ${seconds(requestTimeoutMs)}`
+          const text = `the server (${this.backend.kind}) did not respond within ${formatDuration(requestTimeoutMs)}`
           reject(new UnavailableError(lock, text))
         })
         op().then(resolve, reject)
@@ -492,7 +493,7 @@ export class Session {
   }
 }
 
-function isMonitored(member: Closable): member is Monitored {
+function isMonitored(member: Resource): member is Monitored {
   return 'check' in member
 }
 
@@ -506,7 +507,7 @@ export function unconfirmed(queue: string, why: string): string {
  * When to renew an entry again after an error. Soon, but never in a hot loop: each pause is a share of the time that is left, and at least
  * 10 ms.
  */
-export function retryAt({ clock, runtime }: Session, endsAt: number): number {
+export function retryAt({ clock, runtime }: ClientContext, endsAt: number): number {
   const now = clock.now()
   const leftMs = Math.max(0, endsAt - now)
   return now + Math.max(10, Math.min(RENEWAL_RETRY_MS, leftMs / 8) * (0.5 + runtime.random() / 2))
@@ -523,7 +524,7 @@ const MAY_PASS: ReadonlySet<string> = new Set<BackendErrorCode>([
  *
  * @param hasWorked the coordinator has answered this caller before, so an unknown error may pass
  */
-export function isFinal(error: unknown, hasWorked = false): boolean {
+export function isPermanentError(error: unknown, hasWorked = false): boolean {
   if (!(error instanceof BackendError) || MAY_PASS.has(error.code)) return false
   return !hasWorked || error.code !== 'UNKNOWN'
 }

@@ -8,9 +8,9 @@
  */
 import type { Backend, Command, CommandResult } from '../contract.ts'
 import { BackendError } from '../errors.ts'
-import { nameOf } from '../util/command.ts'
-import type { Appointment } from '../runtime/timer-queue.ts'
-import type { Patience } from '../runtime/timeout-clock.ts'
+import { getQueueName } from '../util/command.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
+import type { TimeoutQueue } from '../runtime/timeout-clock.ts'
 
 /**
  * A batch of this length is sent at once, without waiting for the end of the turn. So the server can start while this process makes the
@@ -33,9 +33,9 @@ interface AskedCommand {
   readonly reject: (error: unknown) => void
 }
 
-export class Batcher {
+export class Dispatcher {
   readonly #backend: Backend
-  readonly #timeouts: Patience
+  readonly #timeouts: TimeoutQueue
   readonly #requestTimeoutMs: number
   #unsent: AskedCommand[] = []
   readonly #sendAll = (): void => {
@@ -53,14 +53,14 @@ export class Batcher {
   #tookMs = Infinity
   readonly #answeredAt = new Map<string, number>()
 
-  constructor(backend: Backend, timeouts: Patience, requestTimeoutMs: number) {
+  constructor(backend: Backend, timeouts: TimeoutQueue, requestTimeoutMs: number) {
     this.#backend = backend
     this.#timeouts = timeouts
     this.#requestTimeoutMs = requestTimeoutMs
   }
 
   /** Carry out one command. @param withinMs how long its caller waits for the outcome */
-  ask<C extends Command>(
+  send<C extends Command>(
     command: C,
     withinMs: number = this.#requestTimeoutMs,
   ): Promise<CommandResult<C>> {
@@ -122,7 +122,7 @@ export class Batcher {
           const now = this.#timeouts.now()
           if (connection === this.#connection) this.#tookMs = now - sentAt
           if (each.command.op === 'acquire' || each.command.op === 'renew')
-            this.#note(nameOf(each.command), now)
+            this.#note(getQueueName(each.command), now)
           each.resolve(answer as never)
         },
         (error: unknown) => {
@@ -148,7 +148,7 @@ export class Batcher {
   }
 
   /** If no answer comes, the connection is replaced. */
-  #limit(sentAt: number, withinMs: number): Appointment {
+  #limit(sentAt: number, withinMs: number): TimerHandle {
     const connection = this.#connection
     const slowMs = Math.min(2 * this.#tookMs, this.#requestTimeoutMs * PART_OF_NEW)
     const silentMs = Math.max(withinMs * PART, slowMs, SILENCE_MIN_MS)
@@ -177,7 +177,7 @@ export class Batcher {
     if (!isLost || !isFirst || tookMs > withinMs / 2 || this.#forgotten.has(command))
       return reject(error)
     // The first command may have removed the entry.
-    this.ask(command).then(
+    this.send(command).then(
       (outcome) => (outcome === false ? reject(error) : resolve(outcome as never)),
       reject,
     )

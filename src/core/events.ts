@@ -98,5 +98,5 @@ export function emit<K extends keyof HoldfastEvents>(
 }
 
 /** Traces each acquisition, from the call until the grant or failure. */
-export const acquisitions: TracingChannel<object, LockEventFields> =
+export const acquireTracingChannel: TracingChannel<object, LockEventFields> =
   tracingChannel('holdfast:acquire')

@@ -18,7 +18,7 @@
  * Each transition notifies listeners last, because they may release the lease or close the client.
  */
 import type { RequestRef, Command, HeldResult, QueueSnapshot, RenewResult } from '../contract.ts'
-import { messageOf } from '../util/error-info.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import { findReleaseRequests, getReleaseRequestQueue } from '../admin/request-release.ts'
 import type { Duration } from '../util/duration.ts'
 import type { ClosedError, LossReason } from '../errors.ts'
@@ -28,13 +28,13 @@ import { warn } from '../util/warnings.ts'
 import type { Renewable } from './lease-renewer.ts'
 import { LeaseHandle } from './lease.ts'
 import type { ReleaseOutcome } from './release-outcome.ts'
-import type { Request } from './options.ts'
+import type { ResolvedOptions } from './options.ts'
 import { checkTtl, getMarginMs, getTtlForUsableMs, getUsableMs } from './options.ts'
-import { finite } from '../util/validate.ts'
-import type { Session } from './client-context.ts'
+import { parseFiniteDuration } from '../util/validate.ts'
+import type { ClientContext } from './client-context.ts'
 import { retryAt, unconfirmed } from './client-context.ts'
-import { seconds } from '../util/format.ts'
-import type { Wait } from './acquire-retry.ts'
+import { formatDuration } from '../util/format.ts'
+import type { AcquireRetry } from './acquire-retry.ts'
 
 /**
  * The state of a lease.
@@ -61,7 +61,7 @@ const PERIOD_SHARE = 0.9
 let count = 0
 
 export class HeldLock implements Renewable {
-  readonly claim: Required<RequestRef>
+  readonly ref: Required<RequestRef>
   /** If the coordinator is also a store: the key of the entry. */
   readonly key: string | undefined
   renewAt: number
@@ -71,11 +71,11 @@ export class HeldLock implements Renewable {
   readonly lease: LeaseHandle
   running: boolean = false
   /** Set when `close` was called while a function runs under this lease. */
-  closing: ClosedError | undefined
+  closedError: ClosedError | undefined
 
-  readonly #session: Session
+  readonly #session: ClientContext
   readonly #join: Command<'acquire'>
-  #request: Request
+  #request: ResolvedOptions
   #state: LeaseState = 'held'
   /** The holder relies on its lease until then. */
   #goodUntil: number
@@ -96,18 +96,18 @@ export class HeldLock implements Renewable {
 
   /** @param join the command that made the entry @param sentAt when the request for this answer was sent */
   constructor(
-    session: Session,
-    request: Request,
+    session: ClientContext,
+    request: ResolvedOptions,
     join: Command<'acquire'>,
     { fencingToken, ttlMs: keptMs, key }: HeldResult,
     sentAt: number,
-    wait: Wait,
+    wait: AcquireRetry,
   ) {
     const { ttlMs, marginMs } = request
     this.#session = session
     this.#request = request
     this.#join = join
-    this.claim = { name: join.request.name, ownerToken: join.request.ownerToken, fencingToken }
+    this.ref = { name: join.request.name, ownerToken: join.request.ownerToken, fencingToken }
     this.key = key
     this.#longestTtlMs = ttlMs
     this.#heldSince = session.clock.now()
@@ -121,12 +121,12 @@ export class HeldLock implements Renewable {
     return this.#request.name
   }
 
-  get request(): Request {
+  get request(): ResolvedOptions {
     return this.#request
   }
 
   get fencingToken(): number {
-    return this.claim.fencingToken
+    return this.ref.fencingToken
   }
 
   /**
@@ -177,7 +177,7 @@ export class HeldLock implements Renewable {
   }
 
   answered(renewal: RenewResult, sentAt: number, askedMs: number = this.ttlMs): void {
-    this.checkClock()
+    this.expireIfDue()
     // A late answer does not bring back a lease that was lost or released.
     if (!this.#isHeld) return
     if (!this.#isOurs(renewal)) {
@@ -203,7 +203,7 @@ export class HeldLock implements Renewable {
   }
 
   unanswered(error: unknown): void {
-    this.checkClock()
+    this.expireIfDue()
     if (!this.#isHeld) return
     this.renewAt = retryAt(this.#session, this.endsAt)
     this.#session.renewer.plan(this)
@@ -217,7 +217,7 @@ export class HeldLock implements Renewable {
   }
 
   ended(): void {
-    this.checkClock()
+    this.expireIfDue()
   }
 
   /**
@@ -225,7 +225,7 @@ export class HeldLock implements Renewable {
    * may be older than the hint, or wait for the answers of other leases.
    */
   hear(news: 'ask' | 'missed'): void {
-    this.checkClock()
+    this.expireIfDue()
     if (!this.#isHeld) return
     // The lease tells its user about a loss. If no answer comes, the next renewal asks again.
     if (news === 'ask') this.renew().catch(() => {})
@@ -237,8 +237,8 @@ export class HeldLock implements Renewable {
     }
   }
 
-  closeDown(error: ClosedError): void {
-    this.checkClock()
+  handleClose(error: ClosedError): void {
+    this.expireIfDue()
     if (!this.#isHeld) return
     // The function is told to end, and keeps the lease until then.
     if (this.running) return this.interrupt(error)
@@ -247,8 +247,8 @@ export class HeldLock implements Renewable {
   }
 
   interrupt(error: ClosedError): void {
-    this.closing ??= error
-    this.lease.stop(error)
+    this.closedError ??= error
+    this.lease.abortSignal(error)
   }
 
   releaseBeforeExit(): void {
@@ -261,7 +261,7 @@ export class HeldLock implements Renewable {
     if (!this.running) return
     // While the release is in flight, an unreferenced timer or socket can resume the function.
     this.#loss ??= this.#lossOf('released', 'was released, because the event loop ran empty.')
-    this.lease.stop(this.#loss)
+    this.lease.abortSignal(this.#loss)
   }
 
   /**
@@ -271,24 +271,24 @@ export class HeldLock implements Renewable {
   outstay(): void {
     const { renewalTtlMs, marginMs } = this.#request
     if (renewalTtlMs === undefined || !this.#isHeld) return
-    this.#session.removeMember(this)
+    this.#session.unregister(this)
     this.#goodUntil = Math.min(
       this.#goodUntil,
       this.#session.clock.now() + getUsableMs(renewalTtlMs, marginMs),
     )
-    void this.#session.leave(this.#leaving(renewalTtlMs), this.#longestTtlMs)
+    void this.#session.release(this.#leaving(renewalTtlMs), this.#longestTtlMs)
   }
 
   async renew(ttl?: Duration): Promise<void> {
-    const ttlMs = ttl === undefined ? this.ttlMs : finite(ttl, 'ttl')
+    const ttlMs = ttl === undefined ? this.ttlMs : parseFiniteDuration(ttl, 'ttl')
     checkTtl(ttlMs, this.#request.marginMs)
     this.#longestTtlMs = Math.max(this.#longestTtlMs, ttlMs)
     const sentAt = this.#session.clock.now()
-    this.answered(await this.#ask({ op: 'renew', ref: this.claim, ttlMs }), sentAt, ttlMs)
+    this.answered(await this.#ask({ op: 'renew', ref: this.ref, ttlMs }), sentAt, ttlMs)
   }
 
   /** The user has the lease from now on. */
-  begin(request: Request): void {
+  restartHoldTimer(request: ResolvedOptions): void {
     this.#request = request
     this.#heldSince = this.#session.clock.now()
     this.#session.renewer.plan(this)
@@ -305,11 +305,11 @@ export class HeldLock implements Renewable {
     const passedMs = runtime.wallMs() - this.#jobSince!
     this.#jobSince = undefined
     // After a loss, the caller gets an error, and that is no success.
-    if (this.checkClock()) return
+    if (this.expireIfDue()) return
     if (this.#releasing)
       return warn(
         'JOB_COMPLETION_UNCONFIRMED',
-        unconfirmed(this.claim.name, 'the job has released its own lease'),
+        unconfirmed(this.ref.name, 'the job has released its own lease'),
       )
     // On one machine, `clock` stands still while the machine sleeps. The next night comes all the same.
     const sleptMs = Math.max(0, passedMs - (clock.now() - this.#heldSince))
@@ -317,7 +317,7 @@ export class HeldLock implements Renewable {
   }
 
   /** Tell the user from now on when somebody asks for a release. */
-  listenForAsks(): void {
+  watchReleaseRequests(): void {
     this.#asks ??= new Set()
   }
 
@@ -327,11 +327,11 @@ export class HeldLock implements Renewable {
    */
   check(probesDataLoss: boolean): void {
     const { dispatcher, clock, renewer } = this.#session
-    const { name, fencingToken } = this.claim
+    const { name, fencingToken } = this.ref
     const sentAt = clock.now()
     const look = (queue: string, seen: (view: QueueSnapshot | null) => void): void => {
       const heard = (view: QueueSnapshot | null): unknown => this.#isHeld && seen(view)
-      dispatcher.ask({ op: 'inspect', name: queue, maxWaiters: 0 }).then(heard, () => {})
+      dispatcher.send({ op: 'inspect', name: queue, maxWaiters: 0 }).then(heard, () => {})
     }
     if (probesDataLoss)
       look(name, (view) => {
@@ -346,18 +346,18 @@ export class HeldLock implements Renewable {
         const isNews = !asks.has(ask)
         asks.add(ask)
         // Whoever hears of the first one may release at once.
-        if (isNews && this.#isHeld) this.lease.tell('release-requested', by)
+        if (isNews && this.#isHeld) this.lease.notify('release-requested', by)
       }
     })
   }
 
   release(): Promise<ReleaseOutcome> {
     const now = this.#session.clock.now()
-    this.checkClock(now)
+    this.expireIfDue(now)
     if (this.#releasing) return this.#releasing
     this.#releasing = this.#giveBack(now)
     // This comes last, because a listener may release as well, and gets the same answer.
-    if (this.#state === 'released') this.lease.tell('released')
+    if (this.#state === 'released') this.lease.notify('released')
     return this.#releasing
   }
 
@@ -375,7 +375,7 @@ export class HeldLock implements Renewable {
 
   #leaving(retainMs: number): Command<'release'> {
     const tombstone = this.#session.dispatcher.mayArrive(this.#join)
-    return { op: 'release', ref: this.claim, retainMs, tombstone }
+    return { op: 'release', ref: this.ref, retainMs, tombstone }
   }
 
   /** How often to renew a lease of `ttlMs`: after a third of the time for which the holder may rely on it. */
@@ -391,7 +391,7 @@ export class HeldLock implements Renewable {
   }
 
   /** End the lease if its time is over by the clock, and tell the user. @returns why it is lost */
-  checkClock(now: number = this.#session.clock.now()): LeaseLostError | undefined {
+  expireIfDue(now: number = this.#session.clock.now()): LeaseLostError | undefined {
     const loss = this.#lossAt(now)
     if (!loss || !this.#isHeld) return loss
     const isMaxHold = loss.reason === 'max-hold'
@@ -401,7 +401,7 @@ export class HeldLock implements Renewable {
     // A listener of the signal may release at once, before the `leave` below.
     if (isMaxHold) this.#keptUntil = now + retainMs
     this.#lose(loss)
-    if (isMaxHold) void this.#session.leave(this.#leaving(retainMs), this.#longestTtlMs)
+    if (isMaxHold) void this.#session.release(this.#leaving(retainMs), this.#longestTtlMs)
     return loss
   }
 
@@ -417,15 +417,15 @@ export class HeldLock implements Renewable {
     if (this.#maxHoldUntil <= this.#goodUntil)
       return this.#lossOf(
         'max-hold',
-        `ended: it was held for its maxHold of ${seconds(maxHoldMs)}.`,
+        `ended: it was held for its maxHold of ${formatDuration(maxHoldMs)}.`,
       )
-    if (this.closing) {
+    if (this.closedError) {
       const text = 'ended: the client was closed, and its function exceeded the grace period.'
-      return this.#lossOf('closed', text, this.closing)
+      return this.#lossOf('closed', text, this.closedError)
     }
     // Without an error, this process stood still, or the answer was still on its way.
-    const why = this.#doubt === undefined ? '' : ` (${messageOf(this.#doubt)})`
-    const text = `ended ${seconds(now - this.#goodUntil)} ago: no renewal succeeded within its ttl of ${seconds(ttlMs)}${why}.`
+    const why = this.#doubt === undefined ? '' : ` (${getErrorMessage(this.#doubt)})`
+    const text = `ended ${formatDuration(now - this.#goodUntil)} ago: no renewal succeeded within its ttl of ${formatDuration(ttlMs)}${why}.`
     return this.#lossOf('expired', text, this.#doubt)
   }
 
@@ -435,7 +435,7 @@ export class HeldLock implements Renewable {
    * with the old fence, as if we had held all along.
    */
   #isOurs(renewal: RenewResult): renewal is HeldResult {
-    return renewal.status === 'held' && renewal.fencingToken === this.claim.fencingToken
+    return renewal.status === 'held' && renewal.fencingToken === this.ref.fencingToken
   }
 
   #lossOf(reason: LossReason, detail: string, cause?: unknown): LeaseLostError {
@@ -451,7 +451,7 @@ export class HeldLock implements Renewable {
   #lose(loss: LeaseLostError): void {
     this.#end('lost')
     this.#noteLoss(loss)
-    this.lease.tell('lost')
+    this.lease.notify('lost')
   }
 
   #noteLoss(loss: LeaseLostError): void {
@@ -471,7 +471,7 @@ export class HeldLock implements Renewable {
     // Leave even after a loss: the user is done now, so the next one doesn't have to wait until the coordinator ends the lease.
     const retainMs = Math.max(0, this.#keptUntil - now)
     const isDone = retainMs > 0 && !isLate
-    const wasThere = await this.#session.leave(
+    const wasThere = await this.#session.release(
       this.#leaving(retainMs),
       this.#longestTtlMs,
       now,
@@ -488,19 +488,21 @@ export class HeldLock implements Renewable {
 
   #end(state: 'lost' | 'released'): void {
     this.#state = state
-    this.#session.removeMember(this)
+    this.#session.unregister(this)
   }
 
   #become(state: LeaseState): void {
     this.#state = state
-    this.lease.tell(state)
+    this.lease.notify(state)
   }
 
   async #ask(command: Command<'renew'>): Promise<RenewResult> {
     try {
-      return await this.#session.bounded(this.name, () => this.#session.dispatcher.ask(command))
+      return await this.#session.withTimeout(this.name, () =>
+        this.#session.dispatcher.send(command),
+      )
     } catch (error) {
-      this.checkClock()
+      this.expireIfDue()
       if (this.#loss) throw this.#loss
       if (error instanceof UnavailableError) throw error
       const text = `"${this.name}": the server did not respond; the lease expires unless a later renewal succeeds`

@@ -10,16 +10,16 @@
  * same batch. A thousand leases thus converge on two batches per interval.
  */
 import type { RequestRef, BackendEvent, RenewResult } from '../contract.ts'
-import type { Agenda, Appointment } from '../runtime/timer-queue.ts'
-import type { Batcher } from './dispatcher.ts'
-import type { ElapsedClock } from '../runtime/lease-clock.ts'
+import type { TimerQueue, TimerHandle } from '../runtime/timer-queue.ts'
+import type { Dispatcher } from './dispatcher.ts'
+import type { LeaseClock } from '../runtime/lease-clock.ts'
 import { UnavailableError } from '../errors.ts'
-import type { Closable } from './client-context.ts'
-import { seconds } from '../util/format.ts'
+import type { Resource } from './client-context.ts'
+import { formatDuration } from '../util/format.ts'
 
 /** An entry that the keeper renews. Points in time are readings of the elapsed clock. */
-export interface Renewable extends Closable {
-  readonly claim: RequestRef
+export interface Renewable extends Resource {
+  readonly ref: RequestRef
   readonly fencingToken: number
   readonly ttlMs: number
   readonly intervalMs: number
@@ -36,31 +36,31 @@ export interface Renewable extends Closable {
   busy?(): void
 }
 
-function isRenewable(member: Closable): member is Renewable {
+function isRenewable(member: Resource): member is Renewable {
   return 'renewAt' in member
 }
 
-export class Keeper {
+export class LeaseRenewer {
   /**
    * How often a hint was for somebody who could not hear it. A hint can overtake the answer to a join, which says what fence the entry has. So
    * whoever has to wait asks once more if this has grown since the join was sent.
    */
   unheard = 0
-  readonly #dispatcher: Batcher
-  readonly #clock: ElapsedClock
-  readonly #agenda: Agenda
+  readonly #dispatcher: Dispatcher
+  readonly #clock: LeaseClock
+  readonly #agenda: TimerQueue
   readonly #requestTimeoutMs: number
-  readonly #members: ReadonlySet<Closable>
-  #next: Appointment | undefined
+  readonly #members: ReadonlySet<Resource>
+  #next: TimerHandle | undefined
   #nextAt = Infinity
   #isRoundDue = false
 
   /** @param members the entries, and others that are not renewed */
   constructor(
-    members: ReadonlySet<Closable>,
-    dispatcher: Batcher,
-    clock: ElapsedClock,
-    agenda: Agenda,
+    members: ReadonlySet<Resource>,
+    dispatcher: Dispatcher,
+    clock: LeaseClock,
+    agenda: TimerQueue,
     requestTimeoutMs: number,
   ) {
     this.#members = members
@@ -93,7 +93,7 @@ export class Keeper {
     if (hint.type === 'resync') return this.missed()
     // No map by fence and name: each lock would pay for it, and hints only come when somebody waits.
     for (const each of this.#members) {
-      if (!isRenewable(each) || each.claim.name !== hint.name) continue
+      if (!isRenewable(each) || each.ref.name !== hint.name) continue
       if (hint.type === 'contention') each.busy?.()
       else if (each.fencingToken === hint.fencingToken) return each.hear('ask')
     }
@@ -157,7 +157,7 @@ export class Keeper {
     const limit = this.#agenda.at(sentAt + timeoutMs, () => {
       const error = new UnavailableError(
         undefined,
-        `a renewal timed out after ${seconds(timeoutMs)}`,
+        `a renewal timed out after ${formatDuration(timeoutMs)}`,
       )
       const silent = [...pending]
       pending.clear()
@@ -168,9 +168,7 @@ export class Keeper {
       if (inTime && pending.size === 0) limit.cancel()
       return inTime
     }
-    const commands = entries.map(
-      ({ claim, ttlMs }) => ({ op: 'renew', ref: claim, ttlMs }) as const,
-    )
+    const commands = entries.map(({ ref, ttlMs }) => ({ op: 'renew', ref, ttlMs }) as const)
     for (const [index, outcome] of this.#dispatcher.execute(commands, timeoutMs).entries()) {
       const entry = entries[index]!
       outcome.then(

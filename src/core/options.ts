@@ -4,12 +4,12 @@ import type { Duration } from '../util/duration.ts'
 import { parseDuration } from '../util/duration.ts'
 import { ArgumentRangeError } from '../errors.ts'
 import {
-  checkKnown,
+  checkOptionNames,
   checkName,
   checkSignal,
-  checkText,
-  finite,
-  positive,
+  checkOptionalString,
+  parseFiniteDuration,
+  parsePositiveDuration,
 } from '../util/validate.ts'
 
 /** Options that control a lease. Defaults for most of them can be set in `connect()`. */
@@ -95,7 +95,7 @@ export const EXCLUSIVE: LockType = {
 export const SHARED: LockType = { kind: 'lock', mode: 'shared', weight: 1, capacity: MAX_CAPACITY }
 
 /** The validated options of one acquisition, with defaults applied. */
-export interface Request extends LockType {
+export interface ResolvedOptions extends LockType {
   /** The lock name, as passed by the application. */
   readonly name: string
   /** The backend's name for the queue, which includes the kind and the prefix. */
@@ -154,14 +154,14 @@ export function resolveOptions(
   options: AcquireOptions,
   defaults: OptionDefaults,
   optionNames: ReadonlySet<string> = DEFAULT_OPTION_NAMES,
-): Request {
+): ResolvedOptions {
   checkName(name)
-  checkKnown(options, optionNames)
+  checkOptionNames(options, optionNames)
   checkSignal(options.signal)
-  checkText(options.label, 'label')
-  const ttlMs = options.ttl === undefined ? defaults.ttlMs : finite(options.ttl, 'ttl')
+  checkOptionalString(options.label, 'label')
+  const ttlMs = options.ttl === undefined ? defaults.ttlMs : parseFiniteDuration(options.ttl, 'ttl')
   const marginMs =
-    options.margin === undefined ? defaults.marginMs : finite(options.margin, 'margin')
+    options.margin === undefined ? defaults.marginMs : parseFiniteDuration(options.margin, 'margin')
   checkTtl(ttlMs, marginMs)
   const waitMs = options.wait === undefined ? defaults.waitMs : parseDuration(options.wait, 'wait')
   return {
@@ -177,7 +177,8 @@ export function resolveOptions(
     marginMs,
     waitMs: waitMs ?? Infinity,
     hasExplicitTimeout: waitMs !== undefined,
-    maxHoldMs: options.maxHold === undefined ? Infinity : positive(options.maxHold, 'maxHold'),
+    maxHoldMs:
+      options.maxHold === undefined ? Infinity : parsePositiveDuration(options.maxHold, 'maxHold'),
     signal: options.signal,
     label: options.label ?? defaults.label,
   }

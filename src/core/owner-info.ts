@@ -1,6 +1,11 @@
 /** Encodes, decodes and formats the metadata that describes the owner of a request. */
 import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
-import { MAX_LABEL_LENGTH, clean, quoted, stopwatch } from '../util/format.ts'
+import {
+  MAX_LABEL_LENGTH,
+  stripControlChars,
+  quoteForShell,
+  formatElapsed,
+} from '../util/format.ts'
 
 /**
  * Describes the process that made a request. Every client of the server can read it, so it has no
@@ -57,13 +62,13 @@ export function encodeOwnerInfo(owner: {
 }
 
 /** Parses request metadata. Another version may have written it, so no field can be trusted. */
-export function decodeWho(metadata: string = '{}'): Partial<OwnerMetadata> {
+export function decodeOwnerInfo(metadata: string = '{}'): Partial<OwnerMetadata> {
   return Object.defineProperty(parseMetadata(metadata), 'toString', TO_STRING_DESCRIPTOR)
 }
 
 const TO_STRING_DESCRIPTOR = {
   value(this: Partial<OwnerInfo>): string {
-    return whoText(this) ?? 'an unknown client'
+    return formatOwner(this) ?? 'an unknown client'
   },
 }
 
@@ -79,7 +84,7 @@ function parseMetadata(metadata: string): Partial<OwnerMetadata> {
 
 /** Formats request metadata for messages. Returns `undefined` if it identifies no owner. */
 export function describeOwner(metadata: string | undefined): string | undefined {
-  return whoText(decodeWho(metadata))
+  return formatOwner(decodeOwnerInfo(metadata))
 }
 
 /** Longer labels are truncated in the description of an owner. */
@@ -90,10 +95,10 @@ const MAX_SHOWN_LABEL_LENGTH = 60
  * The format is the same everywhere, so that operators can search logs for it. Control characters
  * are removed, because the values are untrusted and are printed to terminals.
  */
-export function whoText(owner: Partial<OwnerInfo>): string | undefined {
-  const pid = plain(owner.pid)
-  const hostAndPid = [plain(owner.host), pid && `pid ${pid}`].filter(Boolean).join(' ')
-  const label = plain(owner.label) || plain(owner.user)
+export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
+  const pid = toSafeString(owner.pid)
+  const hostAndPid = [toSafeString(owner.host), pid && `pid ${pid}`].filter(Boolean).join(' ')
+  const label = toSafeString(owner.label) || toSafeString(owner.user)
   const shownLabel =
     label.length > MAX_SHOWN_LABEL_LENGTH ? `${label.slice(0, MAX_SHOWN_LABEL_LENGTH)}…` : label
   return hostAndPid && shownLabel
@@ -105,7 +110,7 @@ export function whoText(owner: Partial<OwnerInfo>): string | undefined {
  * Returns the possible reasons why a holder has stopped renewing. `renewalTtlMs` is only set with a
  * local backend, which would have detected a crash.
  */
-export function silenceOf({ renewalTtlMs }: RenewalStatus['owner']): string {
+export function explainMissedRenewal({ renewalTtlMs }: RenewalStatus['owner']): string {
   return renewalTtlMs === undefined ? 'dead, frozen or cut off' : 'busy or stopped'
 }
 
@@ -113,11 +118,11 @@ export function silenceOf({ renewalTtlMs }: RenewalStatus['owner']): string {
  * Describes an overdue holder, as in `has not renewed for 2:10: busy or stopped`. Returns
  * `undefined` if it has not missed a renewal.
  */
-export function troubleOf(holder: RenewalStatus): string | undefined {
-  const sinceRenewalMs = unrenewedMs(holder)
+export function describeOverdueHolder(holder: RenewalStatus): string | undefined {
+  const sinceRenewalMs = getOverdueMs(holder)
   return sinceRenewalMs === undefined
     ? undefined
-    : `has not renewed for ${stopwatch(sinceRenewalMs)}: ${silenceOf(holder.owner)}`
+    : `has not renewed for ${formatElapsed(sinceRenewalMs)}: ${explainMissedRenewal(holder.owner)}`
 }
 
 /** Converts an untrusted metadata value to milliseconds, or to 0 if it is invalid. */
@@ -126,9 +131,9 @@ export function toSafeMs(value: unknown): number {
 }
 
 /** Converts an untrusted metadata value to a printable string of bounded length. */
-export function plain(value: unknown): string {
+export function toSafeString(value: unknown): string {
   return typeof value === 'string' || typeof value === 'number'
-    ? clean(String(value).slice(0, MAX_LABEL_LENGTH))
+    ? stripControlChars(String(value).slice(0, MAX_LABEL_LENGTH))
     : ''
 }
 
@@ -151,7 +156,7 @@ interface RenewalStatus {
  * Renewals are due after a third of the renewal TTL, and count as missed after half of it. A holder
  * whose lease already lasts until its `maxHold` is not expected to renew.
  */
-export function unrenewedMs({
+export function getOverdueMs({
   remainingMs,
   heldMs,
   retained,
@@ -171,7 +176,7 @@ export function unrenewedMs({
  * Whether a holder is a completed job that is retained until its next period. A very short
  * retention instead means an open transaction, whose process may be paused.
  */
-export function isDone({
+export function isCompletedJob({
   retained,
   remainingMs,
 }: Pick<RenewalStatus, 'retained' | 'remainingMs'>): boolean {
@@ -186,23 +191,23 @@ export function isDone({
  * @param wasRequested - Whether the holder has already ignored a release request.
  * @returns `undefined` if the name has invisible characters, which cannot be copied.
  */
-export function releaseCommand(
+export function formatReleaseCommand(
   { name, kind }: { readonly name: string; readonly kind: string },
   holder: RenewalStatus & { readonly fencingToken: bigint },
   url: string | undefined,
   wasRequested = false,
 ): string | undefined {
-  if (clean(name) !== name) return undefined
-  const isRenewing = !holder.retained && unrenewedMs(holder) === undefined
+  if (stripControlChars(name) !== name) return undefined
+  const isRenewing = !holder.retained && getOverdueMs(holder) === undefined
   // A lock, a semaphore and an election may share a name. The CLI tries the lock first.
   const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
   const actionFlags =
     isRenewing && !wasRequested
       ? ` --request${kindFlag}`
       : ` --force --fencing-token ${holder.fencingToken}`
-  const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoted(url)}`}`
+  const options = `${actionFlags}${url === undefined ? '' : ` --url ${quoteForShell(url)}`}`
   // A name that looks like an option must come last, after `--`.
   return name.startsWith('-')
-    ? `holdfast release${options} -- ${quoted(name)}`
-    : `holdfast release ${quoted(name)}${options}`
+    ? `holdfast release${options} -- ${quoteForShell(name)}`
+    : `holdfast release ${quoteForShell(name)}${options}`
 }

@@ -1,10 +1,10 @@
 /** Implements the option `handleSignals`: closes clients on a signal, and then raises it again. */
 import { constants } from 'node:os'
 import { inspect } from 'node:util'
-import { codeOf } from '../util/error-info.ts'
+import { getErrorCode } from '../util/error-info.ts'
 import { onBeforeExit } from '../runtime/before-exit.ts'
-import { pause, realRuntime } from '../runtime/runtime.ts'
-import { nextTick, nextTurn } from '../runtime/next-tick.ts'
+import { sleepFor, realRuntime } from '../runtime/runtime.ts'
+import { nextTick, nextLoopIteration } from '../runtime/next-tick.ts'
 
 /** Ctrl-C, a service manager, and nodemon. */
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGUSR2'] as const
@@ -50,7 +50,7 @@ class SignalHandler {
     if (this.#state === 'idle') this.#listen()
     return async () => {
       // Node drops a pending signal when its listener is removed. Two ticks include a poll for it.
-      await new Promise<void>((resolve) => nextTurn(() => nextTurn(resolve)))
+      await new Promise<void>((resolve) => nextLoopIteration(() => nextLoopIteration(resolve)))
       this.#clients.delete(client)
       if (this.#clients.size > 0 || this.#state !== 'listening') return
       this.#state = 'idle'
@@ -65,7 +65,7 @@ class SignalHandler {
     // After synchronous work, the process could exit without having polled for a pending signal.
     this.#removeExitListener = onBeforeExit(() => {
       this.#removeExitListener()
-      nextTurn(() => {})
+      nextLoopIteration(() => {})
     })
   }
 
@@ -92,7 +92,7 @@ class SignalHandler {
   async #terminate(signal: NodeJS.Signals): Promise<void> {
     this.#state = 'terminating'
     process.on('uncaughtException', reportUnlessClosed)
-    await pause(realRuntime, DUPLICATE_WINDOW_MS)
+    await sleepFor(realRuntime, DUPLICATE_WINDOW_MS)
     // Without a listener, a second signal ends even a process whose event loop is blocked.
     this.#removeListeners()
     if (process.pid === 1) for (const each of SIGNALS) process.on(each, raise)
@@ -100,7 +100,7 @@ class SignalHandler {
     await Promise.allSettled([...this.#clients].map((client) => client.drain()))
     await Promise.allSettled([...this.#clients].map((client) => client.terminate()))
     raise(signal)
-    await pause(realRuntime, DELIVERY_MS)
+    await sleepFor(realRuntime, DELIVERY_MS)
     // A listener that was added since the first signal must not keep a closed process alive.
     exitAsIfKilled(signal)
   }
@@ -125,7 +125,7 @@ function countListeners(signal: NodeJS.Signals): number {
  */
 function reportUnlessClosed(error: unknown): void {
   const { cause } = Object(error) as Partial<Error>
-  if (codeOf(error) !== 'CLOSED' && codeOf(cause) !== 'CLOSED')
+  if (getErrorCode(error) !== 'CLOSED' && getErrorCode(cause) !== 'CLOSED')
     process.stderr.write(`${inspect(error)}\n`)
 }
 

@@ -7,7 +7,7 @@
  */
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
-import { describe } from '../util/format.ts'
+import { describeValue } from '../util/format.ts'
 
 /** An etcd comparison that is true while a lease is held. See {@link etcdCondition}. */
 export interface EtcdCondition {
@@ -50,10 +50,10 @@ export interface EtcdCondition {
  * ```
  */
 export function etcdCondition(lease: Lease): EtcdCondition {
-  const heldLock = (lease as Partial<LeaseHandle> | null)?.entry
+  const heldLock = (lease as Partial<LeaseHandle> | null)?.heldLock
   if (!heldLock)
     throw new ArgumentTypeError(
-      `etcdCondition needs a lease on one name; this is ${describe(lease)}`,
+      `etcdCondition needs a lease on one name; this is ${describeValue(lease)}`,
     )
   lease.assertHeld()
   const { key } = heldLock

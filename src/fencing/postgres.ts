@@ -7,7 +7,7 @@
  */
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
-import { describe } from '../util/format.ts'
+import { describeValue } from '../util/format.ts'
 
 /** A statement that fails unless a lease is held. See {@link postgresCondition}. */
 export interface PostgresCondition {
@@ -51,10 +51,10 @@ export interface PostgresCondition {
  * ```
  */
 export function postgresCondition(lease: Lease): PostgresCondition {
-  const heldLock = (lease as Partial<LeaseHandle> | null)?.entry
+  const heldLock = (lease as Partial<LeaseHandle> | null)?.heldLock
   if (!heldLock)
     throw new ArgumentTypeError(
-      `postgresCondition needs a lease on one name; this is ${describe(lease)}`,
+      `postgresCondition needs a lease on one name; this is ${describeValue(lease)}`,
     )
   if (lease.mode === 'semaphore')
     throw new ArgumentTypeError(

@@ -8,9 +8,9 @@ import type { RedisLike, RunScript, Script } from '../backends/redis/connection.
 import { createScriptRunner, createScript } from '../backends/redis/connection.ts'
 import type { Duration } from '../util/duration.ts'
 import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
-import { checkKnown, finite, positive } from '../util/validate.ts'
-import { describe } from '../util/format.ts'
-import { messageOf } from '../util/error-info.ts'
+import { checkOptionNames, parseFiniteDuration, parsePositiveDuration } from '../util/validate.ts'
+import { describeValue } from '../util/format.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import type { Holder } from './token-rule.ts'
 import { validateHolder } from './token-rule.ts'
 
@@ -147,10 +147,12 @@ export class RedisGuard {
   readonly #tokenTtlMs: number
 
   constructor(client: RedisLike, options: RedisGuardOptions) {
-    checkKnown(options, OPTION_NAMES)
+    checkOptionNames(options, OPTION_NAMES)
     const { tokenTtl } = options
     this.#tokenTtlMs =
-      tokenTtl === undefined ? 0 : Math.ceil(positive(tokenTtl, 'tokenTtl', finite))
+      tokenTtl === undefined
+        ? 0
+        : Math.ceil(parsePositiveDuration(tokenTtl, 'tokenTtl', parseFiniteDuration))
     this.#run = createScriptRunner(client)
   }
 
@@ -314,7 +316,7 @@ export class RedisGuard {
       throw new ArgumentTypeError('the script begins with #!; leave that line out')
     const script = createGuardedScript(lua)
     return async (holder, input = {}) => {
-      checkKnown(input, INPUT_NAMES)
+      checkOptionNames(input, INPUT_NAMES)
       return (await this.#send(script, holder, input.keys ?? [], input.args ?? [])) as Reply
     }
   }
@@ -338,7 +340,7 @@ export class RedisGuard {
     try {
       return await this.#run(script, [...keys, getTokenKey(name)], scriptArgs)
     } catch (error) {
-      const latestToken = /^STALETOKEN (\d+)/.exec(messageOf(error))?.[1]
+      const latestToken = /^STALETOKEN (\d+)/.exec(getErrorMessage(error))?.[1]
       throw latestToken
         ? new StaleFencingTokenError(name, fencingToken, BigInt(latestToken), { cause: error })
         : error
@@ -359,11 +361,11 @@ const INPUT_NAMES: ReadonlySet<string> = new Set(['keys', 'args'])
 
 function checkString(value: unknown, description: string): void {
   if (typeof value !== 'string' || value === '')
-    throw new ArgumentTypeError(`${description} is ${describe(value)}; pass a string`)
+    throw new ArgumentTypeError(`${description} is ${describeValue(value)}; pass a string`)
 }
 
 function encodeValue(value: RedisValue): string {
   if (typeof value === 'string' || typeof value === 'number' || typeof value === 'bigint')
     return String(value)
-  throw new ArgumentTypeError(`an argument is ${describe(value)}; pass a string or a number`)
+  throw new ArgumentTypeError(`an argument is ${describeValue(value)}; pass a string or a number`)
 }

@@ -10,7 +10,7 @@ import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
 import { checkFunction } from '../util/validate.ts'
 import type { Holder, ValidatedHolder } from './token-rule.ts'
 import { validateHolder } from './token-rule.ts'
-import { describe } from '../util/format.ts'
+import { describeValue } from '../util/format.ts'
 
 /** The databases that {@link sqlGuard} supports. `'mysql'` also covers MariaDB. */
 export type SqlDialect = 'postgres' | 'sqlite' | 'mysql'
@@ -149,7 +149,7 @@ export class SqlGuard {
   constructor(dialect: SqlDialect) {
     if (!Object.hasOwn(DIALECTS, dialect))
       throw new ArgumentTypeError(
-        `unknown dialect ${describe(dialect)}; there are ${Object.keys(DIALECTS).join(', ')}`,
+        `unknown dialect ${describeValue(dialect)}; there are ${Object.keys(DIALECTS).join(', ')}`,
       )
     const {
       table,

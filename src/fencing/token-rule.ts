@@ -14,7 +14,7 @@
 import type { Mode } from '../core/options.ts'
 import { checkName } from '../util/validate.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
-import { describe } from '../util/format.ts'
+import { describeValue } from '../util/format.ts'
 
 /**
  * The lock holder on whose behalf a guard accesses a resource. Every `Lease` is a `Holder`.
@@ -65,13 +65,13 @@ const FENCING_TOKEN_LIMIT = 2n ** 53n
 export function validateHolder(holder: Holder): ValidatedHolder {
   if (typeof holder !== 'object' || holder === null)
     throw new ArgumentTypeError(
-      `the holder is ${describe(holder)}; pass a lease, or { name, fencingToken, mode }`,
+      `the holder is ${describeValue(holder)}; pass a lease, or { name, fencingToken, mode }`,
     )
   const { name, fencingToken, mode = 'exclusive' } = holder
   checkName(name)
   if (typeof fencingToken !== 'bigint')
     throw new ArgumentTypeError(
-      `fencingToken is ${describe(fencingToken)}; ` +
+      `fencingToken is ${describeValue(fencingToken)}; ` +
         'pass the bigint of a lease, such as lease.fencingToken',
     )
   if (fencingToken < 1n || fencingToken >= FENCING_TOKEN_LIMIT)
@@ -91,6 +91,8 @@ export function validateHolder(holder: Holder): ValidatedHolder {
           'use a mutex for the data.',
       )
     default:
-      throw new ArgumentTypeError(`mode is ${describe(mode)}; pass exclusive, shared or leader`)
+      throw new ArgumentTypeError(
+        `mode is ${describeValue(mode)}; pass exclusive, shared or leader`,
+      )
   }
 }

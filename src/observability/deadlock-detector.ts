@@ -11,11 +11,11 @@ import { LockHeldError } from '../errors.ts'
 import type { LeaseHandle } from '../core/lease.ts'
 import type { Participant } from '../admin/inspect.ts'
 import { inspectQueue } from '../admin/inspect.ts'
-import type { Request } from '../core/options.ts'
+import type { ResolvedOptions } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
-import type { Session } from '../core/client-context.ts'
+import type { ClientContext } from '../core/client-context.ts'
 import type { ParentLock } from '../core/owner-info.ts'
-import { INHERITED_LOCK, decodeWho } from '../core/owner-info.ts'
+import { INHERITED_LOCK, decodeOwnerInfo } from '../core/owner-info.ts'
 
 /** Bounds the search: the number of locks, and the number of waiters per lock. */
 const SEARCH_LIMIT = 100
@@ -43,8 +43,8 @@ interface Deadlock {
  * @param holders - The holders of the lock that the caller is waiting for.
  */
 export async function findDeadlock(
-  context: Session,
-  request: Request,
+  context: ClientContext,
+  request: ResolvedOptions,
   held: readonly LeaseHandle[],
   holders: readonly Participant[],
 ): Promise<Deadlock | undefined> {
@@ -91,7 +91,7 @@ export async function findDeadlock(
  * program that skips `once('report')` and exits with 0, the job counts as done without ever
  * running.
  */
-export async function heldAround(
+export async function findEnclosingHolderError(
   name: string,
   readHolders: () => Promise<readonly Participant[] | undefined>,
 ): Promise<LockHeldError | undefined> {
@@ -134,8 +134,8 @@ function isHeldByAncestor({ owner, heldMs = 0 }: Participant): boolean {
  * depend on the caller. Each lock leads to the parent locks of its holder and its waiters.
  */
 async function findBlockedLocks(
-  context: Session,
-  { name, queue, kind }: Request,
+  context: ClientContext,
+  { name, queue, kind }: ResolvedOptions,
   held: readonly LeaseHandle[],
 ): Promise<ReadonlyMap<string, BlockedLock>> {
   const prefix = queue.slice(kind.length + 1, queue.length - name.length)
@@ -175,11 +175,11 @@ async function findBlockedLocks(
         ({ fencingToken }) => String(fencingToken) === lock.fencingToken,
       )
       if (!snapshot || !holder) continue
-      add(decodeWho(holder.metadata).parentLock, lock.holder, lock.rootLockName)
+      add(decodeOwnerInfo(holder.metadata).parentLock, lock.holder, lock.rootLockName)
       // The waiters of a semaphore may get their permits from another holder.
       if (each !== 'semaphore')
         for (const { metadata } of snapshot.waiters)
-          add(decodeWho(metadata).parentLock, 'other', lock.rootLockName)
+          add(decodeOwnerInfo(metadata).parentLock, 'other', lock.rootLockName)
     }
   }
   return blocked

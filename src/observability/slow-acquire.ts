@@ -2,7 +2,7 @@
  * Reports what a slow acquisition is waiting for: as an event, or as a process warning if the event
  * has no subscriber. An uncontended lock never runs this code.
  */
-import type { Appointment } from '../runtime/timer-queue.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { findDeadlock } from './deadlock-detector.ts'
 import type { HoldfastEvents } from '../core/events.ts'
@@ -11,11 +11,11 @@ import { warn } from '../util/warnings.ts'
 import type { LeaseHandle } from '../core/lease.ts'
 import type { Participant } from '../admin/inspect.ts'
 import { toParticipant, inspectQueue } from '../admin/inspect.ts'
-import type { Request } from '../core/options.ts'
-import type { Session } from '../core/client-context.ts'
-import { clean, describeExpiry, ordinal, stopwatch } from '../util/format.ts'
-import type { Wait } from '../core/acquire-retry.ts'
-import { INHERITED_LOCK, isDone, troubleOf } from '../core/owner-info.ts'
+import type { ResolvedOptions } from '../core/options.ts'
+import type { ClientContext } from '../core/client-context.ts'
+import { stripControlChars, describeExpiry, formatOrdinal, formatElapsed } from '../util/format.ts'
+import type { AcquireRetry } from '../core/acquire-retry.ts'
+import { INHERITED_LOCK, isCompletedJob, describeOverdueHolder } from '../core/owner-info.ts'
 
 /** The code that is acquiring a lock. */
 export interface Caller {
@@ -39,12 +39,12 @@ const DEADLINE_MARGIN_MS = 1000
 
 /** Starts the periodic reports for one waiter. Cancel the returned timer when the wait ends. */
 export function watchSlowAcquire(
-  context: Session,
-  request: Request,
+  context: ClientContext,
+  request: ResolvedOptions,
   caller: Caller,
-  wait: Wait,
-): Appointment {
-  const { tellAfterMs, tellEveryMs } = context.options
+  wait: AcquireRetry,
+): TimerHandle {
+  const { slowAcquireAfterMs, slowAcquireIntervalMs } = context.options
   const { name, kind } = request
   const warned = warnedByRuntime.get(context.runtime) ?? new Set()
   warnedByRuntime.set(context.runtime, warned)
@@ -55,9 +55,9 @@ export function watchSlowAcquire(
     return isNew
   }
   const reportWait = async (): Promise<void> => {
-    if (wait.until - context.timeouts.now() < DEADLINE_MARGIN_MS) return
+    if (wait.deadline - context.timeouts.now() < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
-    const subject = wait.silence ?? name
+    const subject = wait.outageMessage ?? name
     // It is normal for an election candidate to wait for days.
     const isExpectedWait = subject === name && kind === 'election'
     const shouldWarn = !hasSubscribers && !isExpectedWait && markWarned(subject)
@@ -88,11 +88,14 @@ export function watchSlowAcquire(
     await reportWait().catch(() => warned.delete(name))
     if (!isStopped)
       timer = context.timeouts.after(
-        Math.min(10 * wait.waitedMs, tellEveryMs),
+        Math.min(10 * wait.waitedMs, slowAcquireIntervalMs),
         () => void reportAndReschedule(),
       )
   }
-  let timer = context.timeouts.at(wait.since + tellAfterMs, () => void reportAndReschedule())
+  let timer = context.timeouts.at(
+    wait.startedAt + slowAcquireAfterMs,
+    () => void reportAndReschedule(),
+  )
   return {
     cancel() {
       isStopped = true
@@ -103,14 +106,14 @@ export function watchSlowAcquire(
 
 /** Describes the wait. Returns `undefined` if the lock was granted and the reply is in flight. */
 async function createReport(
-  context: Session,
-  { name, queue }: Request,
-  wait: Wait,
+  context: ClientContext,
+  { name, queue }: ResolvedOptions,
+  wait: AcquireRetry,
 ): Promise<WaitReport | undefined> {
-  const heading = `waiting for ${clean(name)}`
-  const { silence } = wait
-  if (silence !== undefined)
-    return { message: `${heading}, ${stopwatch(wait.waitedMs)}: ${silence}`, holders: [] }
+  const heading = `waiting for ${stripControlChars(name)}`
+  const { outageMessage } = wait
+  if (outageMessage !== undefined)
+    return { message: `${heading}, ${formatElapsed(wait.waitedMs)}: ${outageMessage}`, holders: [] }
   const snapshot = await inspectQueue(context, name, queue)
   if (!snapshot || snapshot.holders.some(({ fencingToken }) => fencingToken === wait.fencingToken))
     return undefined
@@ -119,12 +122,12 @@ async function createReport(
   const waiters = Math.max(1, snapshot.waiters.length + (snapshot.omittedWaiters ?? 0))
   const position = Math.min(Math.max(wait.ahead - holders.length, 0) + 1, waiters)
   const overdueLines = holders.flatMap((each) => {
-    const overdue = troubleOf(each)
+    const overdue = describeOverdueHolder(each)
     return overdue
-      ? `\n${String(each.owner)} ${overdue}; its lease expires in ${stopwatch(each.remainingMs)}`
+      ? `\n${String(each.owner)} ${overdue}; its lease expires in ${formatElapsed(each.remainingMs)}`
       : []
   })
-  const summary = `${heading}: ${ordinal(position)} of ${waiters}, ${stopwatch(wait.waitedMs)}${formatHolders(holders)}`
+  const summary = `${heading}: ${formatOrdinal(position)} of ${waiters}, ${formatElapsed(wait.waitedMs)}${formatHolders(holders)}`
   return { message: summary + overdueLines.join(''), position, waiters, holders }
 }
 
@@ -132,15 +135,15 @@ async function createReport(
  * Says when the holder's lease expires. The only warning is usually emitted before a crashed holder
  * has missed its first renewal.
  */
-function formatExpiryLine({ backend }: Session, [holder]: readonly Participant[]): string {
-  if (!holder || holder.retained || backend.isLocal || troubleOf(holder)) return ''
-  return `\n${describeExpiry(stopwatch(holder.remainingMs))}`
+function formatExpiryLine({ backend }: ClientContext, [holder]: readonly Participant[]): string {
+  if (!holder || holder.retained || backend.isLocal || describeOverdueHolder(holder)) return ''
+  return `\n${describeExpiry(formatElapsed(holder.remainingMs))}`
 }
 
 function formatHolders([holder, ...others]: readonly Participant[]): string {
   if (!holder) return ''
-  const [owner, remaining] = [String(holder.owner), stopwatch(holder.remainingMs)]
-  if (isDone(holder)) return `; done by ${owner}, and due again in ${remaining}`
+  const [owner, remaining] = [String(holder.owner), formatElapsed(holder.remainingMs)]
+  if (isCompletedJob(holder)) return `; done by ${owner}, and due again in ${remaining}`
   const otherHolders = others.length > 0 ? ` and ${others.length} more` : ''
-  return `; held ${stopwatch(holder.heldMs ?? holder.ageMs)} by ${owner}${otherHolders}, lease ${remaining}`
+  return `; held ${formatElapsed(holder.heldMs ?? holder.ageMs)} by ${owner}${otherHolders}, lease ${remaining}`
 }

@@ -6,10 +6,10 @@
 import { acquire } from '../core/acquire.ts'
 import type { LockFrame } from './lock-context.ts'
 import { getEnclosingLocks } from './lock-context.ts'
-import { acquisitions } from '../core/events.ts'
+import { acquireTracingChannel } from '../core/events.ts'
 import type { LeaseHandle, InternalLease } from '../core/lease.ts'
-import type { Request } from '../core/options.ts'
-import type { Session } from '../core/client-context.ts'
+import type { ResolvedOptions } from '../core/options.ts'
+import type { ClientContext } from '../core/client-context.ts'
 import type { Caller } from '../observability/slow-acquire.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 
@@ -19,8 +19,8 @@ import type { OwnerInfo } from '../core/owner-info.ts'
  * @param acquired - The leases that a multi-lock has acquired so far.
  */
 export async function acquireInContext(
-  context: Session,
-  request: Request,
+  context: ClientContext,
+  request: ResolvedOptions,
   acquired: readonly LeaseHandle[] = [],
 ): Promise<LeaseHandle> {
   const frames = getEnclosingLocks()
@@ -36,7 +36,10 @@ export async function acquireInContext(
       ? CALLER_WITHOUT_LOCKS
       : describeCaller(request, acquired, frames)
   return (
-    await acquisitions.tracePromise(() => acquire(context, request, caller, owner), { name, kind })
+    await acquireTracingChannel.tracePromise(() => acquire(context, request, caller, owner), {
+      name,
+      kind,
+    })
   ).lease
 }
 
@@ -44,7 +47,7 @@ export async function acquireInContext(
 const CALLER_WITHOUT_LOCKS: Caller = { held: [] }
 
 function describeCaller(
-  { name, waitMs }: Request,
+  { name, waitMs }: ResolvedOptions,
   acquired: readonly LeaseHandle[],
   frames: readonly LockFrame[],
 ): Caller {
@@ -60,15 +63,15 @@ function describeCaller(
  * Reacquiring inside a lost critical section would yield a newer fencing token, with which data
  * that was read under the lost lease could overwrite the writes of an intervening holder.
  */
-function checkNotLost(enclosingLeases: readonly InternalLease[], { queue }: Request): void {
+function checkNotLost(enclosingLeases: readonly InternalLease[], { queue }: ResolvedOptions): void {
   for (const { parts, loss, releaseCalled } of enclosingLeases)
     // Ignore released leases: a timer can outlive its critical section and start the next `run`.
-    if (loss && !releaseCalled && parts.some((part) => part.entry.claim.name === queue)) throw loss
+    if (loss && !releaseCalled && parts.some((part) => part.heldLock.ref.name === queue)) throw loss
 }
 
 /** Returns the owner metadata that is specific to this request, if any. */
 function createOwnerMetadata(
-  { maxHoldMs }: Request,
+  { maxHoldMs }: ResolvedOptions,
   parent?: LeaseHandle,
 ): Partial<OwnerInfo> | undefined {
   if (!parent && maxHoldMs === Infinity) return undefined

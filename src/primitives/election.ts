@@ -5,12 +5,12 @@ import { warn } from '../util/warnings.ts'
 import { withToJson } from '../util/json.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { inspectQueue, observe } from '../admin/inspect.ts'
-import type { AcquireOptions, Request, LockType } from '../core/options.ts'
-import { checkKnown, checkName, checkSignal } from '../util/validate.ts'
+import type { AcquireOptions, ResolvedOptions, LockType } from '../core/options.ts'
+import { checkOptionNames, checkName, checkSignal } from '../util/validate.ts'
 import { formatQueueName, resolveOptions } from '../core/options.ts'
-import type { Session } from '../core/client-context.ts'
+import type { ClientContext } from '../core/client-context.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
-import { decodeWho } from '../core/owner-info.ts'
+import { decodeOwnerInfo } from '../core/owner-info.ts'
 import type { Lockable, LockScope } from './lockable.ts'
 import { createLock } from './mutex.ts'
 import { acquireInContext } from './acquire-in-context.ts'
@@ -78,7 +78,7 @@ export function election(scope: LockScope, name: string): Election {
   return {
     leader: async () => findLeader(await inspectQueue(context, name, queue)),
     observe: (options = {}) => {
-      checkKnown(options, OBSERVE_OPTION_NAMES)
+      checkOptionNames(options, OBSERVE_OPTION_NAMES)
       checkSignal(options.signal)
       return watchLeader(options.signal)
     },
@@ -102,7 +102,7 @@ export function elect(
   )
 }
 
-async function* runTerms({ context }: LockScope, request: Request): AsyncGenerator<Lease> {
+async function* runTerms({ context }: LockScope, request: ResolvedOptions): AsyncGenerator<Lease> {
   if (context.closed) throw new ClosedError(request.name)
   let wasForceReleased = false
   while (!request.signal?.aborted && !context.closed) {
@@ -116,7 +116,7 @@ async function* runTerms({ context }: LockScope, request: Request): AsyncGenerat
     if (!current) return
     if (current !== 'force-released') {
       // Register the loop body as a critical section, so that `close` waits for it.
-      const endRun = context.runUnder([current.entry])
+      const endRun = context.enterCriticalSection([current.heldLock])
       try {
         yield current
       } finally {
@@ -130,8 +130,8 @@ async function* runTerms({ context }: LockScope, request: Request): AsyncGenerat
 
 /** Waits to be elected. Returns `undefined` if the signal aborted or the client was closed. */
 async function campaign(
-  context: Session,
-  request: Request,
+  context: ClientContext,
+  request: ResolvedOptions,
 ): Promise<LeaseHandle | 'force-released' | undefined> {
   try {
     return await acquireInContext(context, request)
@@ -150,5 +150,8 @@ function findLeader(snapshot: QueueSnapshot | undefined): Leader | undefined {
   const first = snapshot?.holders[0]
   // A leader that is retained after its `maxHold` is only being given time to stop.
   if (!first || first.retained) return undefined
-  return withToJson({ fencingToken: BigInt(first.fencingToken), owner: decodeWho(first.metadata) })
+  return withToJson({
+    fencingToken: BigInt(first.fencingToken),
+    owner: decodeOwnerInfo(first.metadata),
+  })
 }

@@ -6,14 +6,14 @@
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { InternalLease } from '../core/lease.ts'
-import type { Session } from '../core/client-context.ts'
+import type { ClientContext } from '../core/client-context.ts'
 
 /**
  * One enclosing critical section. Other copies and versions of this package read these objects, so
  * fields may be added but never changed.
  */
 export interface LockFrame {
-  readonly context: Session
+  readonly context: ClientContext
   /** The lease that was passed to the critical section. */
   readonly lease: InternalLease
 }
@@ -28,7 +28,7 @@ const globals = globalThis as { [STORAGE_KEY]?: AsyncLocalStorage<readonly LockF
  * Released leases are dropped from the context, even lost ones. Otherwise a chain of `run` calls,
  * each scheduled by a timer in the previous one, would keep all earlier leases in memory.
  */
-export function runInLockContext<T>(context: Session, lease: InternalLease, fn: () => T): T {
+export function runInLockContext<T>(context: ClientContext, lease: InternalLease, fn: () => T): T {
   // Created lazily, because importing the package must not modify the global object.
   const storage = (globals[STORAGE_KEY] ??= new AsyncLocalStorage())
   const outer = storage.getStore()?.filter((frame) => !frame.lease.releaseCalled) ?? []
@@ -49,6 +49,6 @@ export function getEnclosingLocks(): readonly LockFrame[] {
 }
 
 /** Like `getEnclosingLocks`, but only returns the locks of one client. */
-export function getEnclosingLocksOfClient(context: Session): readonly LockFrame[] {
+export function getEnclosingLocksOfClient(context: ClientContext): readonly LockFrame[] {
   return getEnclosingLocks().filter((frame) => frame.context === context)
 }

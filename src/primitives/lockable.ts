@@ -5,12 +5,12 @@ import { warn } from '../util/warnings.ts'
 import type { BaseLease, InternalLease, Lease } from '../core/lease.ts'
 import type { AcquireOptions, OptionDefaults } from '../core/options.ts'
 import { checkFunction, checkObject } from '../util/validate.ts'
-import type { Session } from '../core/client-context.ts'
-import { codeOf, messageOf } from '../util/error-info.ts'
+import type { ClientContext } from '../core/client-context.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 
 /** What a primitive needs from its client: the shared context and the option defaults. */
 export interface LockScope {
-  readonly context: Session
+  readonly context: ClientContext
   readonly defaults: OptionDefaults
 }
 
@@ -115,11 +115,11 @@ function checkTryOptions(options: unknown): void {
 
 /** Calls `fn` under a held lease, releases the lease, and throws if it was lost. */
 export async function runWithLease<L extends InternalLease, T>(
-  context: Session,
+  context: ClientContext,
   lease: L,
   fn: (lease: L) => T | Promise<T>,
 ): Promise<T> {
-  const endRun = context.runUnder(lease.parts.map((part) => part.entry))
+  const endRun = context.enterCriticalSection(lease.parts.map((part) => part.heldLock))
   const releaseAndEndRun = async (): Promise<void> => {
     await lease.release()
     endRun()
@@ -136,7 +136,7 @@ export async function runWithLease<L extends InternalLease, T>(
       if (isAbandoned && !isCausedByAbort(error, lease.signal))
         warn(
           'LEASE_LOST',
-          `the function under "${lease.parts[0]!.name}" has failed after its lease was lost: ${messageOf(error)}`,
+          `the function under "${lease.parts[0]!.name}" has failed after its lease was lost: ${getErrorMessage(error)}`,
         )
       throw error
     } finally {
@@ -160,7 +160,7 @@ export async function runWithLease<L extends InternalLease, T>(
       if (Object.isExtensible(error))
         Object.defineProperty(error, 'leaseLost', { value: loss, configurable: true })
       // A primitive or frozen value cannot carry the loss.
-      else warn('LEASE_LOST', messageOf(loss))
+      else warn('LEASE_LOST', getErrorMessage(loss))
     }
     throw error
   }
@@ -179,7 +179,7 @@ export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSigna
   const isAbortError = (error: Partial<Error>): boolean =>
     error.name === 'AbortError' ||
     error.name === 'CanceledError' ||
-    codeOf(error) === codeOf(reason)
+    getErrorCode(error) === getErrorCode(reason)
   const { cause } = Object(thrown) as Partial<Error>
   // Follow only one `cause`, because the chain can be circular.
   return aborted && (isAbortError(Object(thrown)) || isAbortError(Object(cause)))
@@ -187,7 +187,7 @@ export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSigna
 
 /** Awaits `work`, but rejects with the loss if it is still running `grace` after a lease loss. */
 async function awaitWithGracePeriod<T>(
-  context: Session,
+  context: ClientContext,
   lease: InternalLease,
   work: () => Promise<T>,
 ): Promise<T> {
@@ -199,7 +199,8 @@ async function awaitWithGracePeriod<T>(
       const graceTimer = context.timeouts.after(context.options.graceMs, () => reject(loss))
       cleanups.push(context.runtime.stayAlive(), () => graceTimer.cancel())
     }
-    for (const each of lease.parts) cleanups.push(each.watch('lost', startGracePeriod))
+    for (const each of lease.parts)
+      cleanups.push(each.addInternalListener('lost', startGracePeriod))
     startGracePeriod()
   })
   try {

@@ -16,10 +16,10 @@ import {
 } from '../errors.ts'
 import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease.ts'
 import { BaseLeaseHandle } from '../core/lease.ts'
-import type { AcquireOptions, Request } from '../core/options.ts'
+import type { AcquireOptions, ResolvedOptions } from '../core/options.ts'
 import { EXCLUSIVE, resolveOptions } from '../core/options.ts'
 import type { ReleaseOutcome } from '../core/release-outcome.ts'
-import type { Session } from '../core/client-context.ts'
+import type { ClientContext } from '../core/client-context.ts'
 import type { Lockable, LockScope } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireInContext } from './acquire-in-context.ts'
@@ -63,7 +63,7 @@ async function acquireAll(
 /** Acquires all locks in order. Returns `undefined` if one was lost while waiting for another. */
 async function acquireInOrder(
   scope: LockScope,
-  requests: readonly Request[],
+  requests: readonly ResolvedOptions[],
   startedAt: number,
 ): Promise<LeaseHandle[] | undefined> {
   const { context } = scope
@@ -88,7 +88,7 @@ async function acquireInOrder(
         leases,
       )
       leases.push(lease)
-      cleanups.push(lease.watch('lost', () => cancellation.abort(lease.loss)))
+      cleanups.push(lease.addInternalListener('lost', () => cancellation.abort(lease.loss)))
     }
     await renewEarlierLeases(
       context,
@@ -97,7 +97,7 @@ async function acquireInOrder(
       cancellation.signal,
     )
     for (const lease of leases) lease.assertHeld()
-    for (const [index, lease] of leases.entries()) lease.entry.begin(requests[index]!)
+    for (const [index, lease] of leases.entries()) lease.heldLock.restartHoldTimer(requests[index]!)
     return leases
   } catch (error) {
     const released = Promise.all(leases.map((lease) => lease.release()))
@@ -122,14 +122,14 @@ async function acquireInOrder(
  * any holder during an outage.
  */
 async function renewEarlierLeases(
-  context: Session,
+  context: ClientContext,
   leases: readonly LeaseHandle[],
   deadline: number,
   signal: AbortSignal,
 ): Promise<void> {
   if (leases.length === 0) return
   const renewals = Promise.allSettled(leases.map((lease) => lease.renew()))
-  await context.pause(
+  await context.sleep(
     Math.min(deadline - context.timeouts.now(), context.options.requestTimeoutMs),
     (end) => {
       signal.addEventListener('abort', end)

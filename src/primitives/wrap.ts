@@ -2,7 +2,7 @@
 import { LeaseLostError } from '../errors.ts'
 import { warn, warnSync } from '../util/warnings.ts'
 import type { Lease } from '../core/lease.ts'
-import { codeOf, messageOf } from '../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { LockScope } from './lockable.ts'
 import { isCausedByAbort } from './lockable.ts'
 import type { OnceOptions } from './once.ts'
@@ -24,9 +24,9 @@ export function wrap<A extends unknown[], T>(
     } catch (error) {
       if (!lease) {
         // Some messages begin with the name.
-        const why = messageOf(error).replace(`"${name}": `, '')
+        const why = getErrorMessage(error).replace(`"${name}": `, '')
         // If the locks are closed, this program is about to end.
-        if (codeOf(error) !== 'CLOSED') warn('JOB_SKIPPED', `"${name}" was skipped: ${why}`)
+        if (getErrorCode(error) !== 'CLOSED') warn('JOB_SKIPPED', `"${name}" was skipped: ${why}`)
         return undefined
       }
       const { signal } = lease
@@ -39,7 +39,7 @@ export function wrap<A extends unknown[], T>(
           `"${name}" was interrupted, because the client was closed; the next call runs it again.`,
         )
       // If the function threw a text, `once` has warned already.
-      else if (Object.isExtensible(error)) warn('LEASE_LOST', messageOf(reason))
+      else if (Object.isExtensible(error)) warn('LEASE_LOST', getErrorMessage(reason))
       if (isCausedByAbort(error, signal)) return undefined
       throw error
     }

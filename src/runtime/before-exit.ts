@@ -1,5 +1,5 @@
 /** Notifies clients when the event loop has run empty, through one shared `beforeExit` listener. */
-import { nextTick, nextTurn } from './next-tick.ts'
+import { nextTick, nextLoopIteration } from './next-tick.ts'
 
 const listeners = new Set<() => void>()
 
@@ -25,7 +25,7 @@ function handleBeforeExit(): void {
     const hasNewWork = process.getActiveResourcesInfo().length > resourceCount
     // The new resource may be an idle stream, such as stdout, which would not trigger another
     // `beforeExit`. One more event loop iteration does.
-    if (hasNewWork) nextTurn(() => {})
+    if (hasNewWork) nextLoopIteration(() => {})
     else for (const listener of listeners) listener()
   })
 }

@@ -18,7 +18,7 @@ import type { Clocks } from './runtime.ts'
  */
 const JUMP_TOLERANCE_MS = 10
 
-export class ElapsedClock {
+export class LeaseClock {
   readonly #clocks: Clocks
   /** The wall clock minus the monotonic clock, as of the last jump. */
   #wallOffsetMs: number
@@ -37,7 +37,7 @@ export class ElapsedClock {
   }
 
   /** Converts a monotonic time to this clock's scale, assuming no further wall clock jumps. */
-  at(monotonicMs: number): number {
+  fromMonotonic(monotonicMs: number): number {
     this.now()
     return monotonicMs + this.#totalJumpMs
   }

@@ -8,4 +8,4 @@ import { setImmediate } from 'node:timers'
 export const nextTick: (fn: () => void) => void = process.nextTick.bind(process)
 
 /** The real `setImmediate`: calls `fn` after this event loop iteration's timers and I/O. */
-export const nextTurn: (fn: () => void) => void = setImmediate
+export const nextLoopIteration: (fn: () => void) => void = setImmediate

@@ -97,7 +97,7 @@ export interface Identity {
 }
 
 /** Resolves after `ms` milliseconds, and keeps the process alive until then. */
-export function pause(runtime: Runtime, ms: number): Promise<void> {
+export function sleepFor(runtime: Runtime, ms: number): Promise<void> {
   return new Promise((resolve) => runtime.after(ms, resolve, true))
 }
 
@@ -186,7 +186,7 @@ let readMachineMs: (() => number) | undefined
  *
  * @throws Error if the JavaScript runtime cannot read this clock.
  */
-export function machineMs(): number {
+export function readMachineClockMs(): number {
   readMachineMs ??= createMachineClockReader()
   return readMachineMs()
 }

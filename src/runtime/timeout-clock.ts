@@ -6,7 +6,7 @@
  * blamed. Wall clock changes do not count either. Leases use `LeaseClock` instead, because they
  * also expire while the process is paused.
  */
-import { Agenda } from './timer-queue.ts'
+import { TimerQueue } from './timer-queue.ts'
 import type { Runtime } from './runtime.ts'
 
 /**
@@ -16,7 +16,7 @@ import type { Runtime } from './runtime.ts'
 const STALL_THRESHOLD_MS = 1000
 
 /** A timer queue whose deadlines exclude the time during which the process was stalled. */
-export class Patience extends Agenda {
+export class TimeoutQueue extends TimerQueue {
   constructor(runtime: Runtime) {
     super(runtime, new TimeoutClock(runtime))
   }

@@ -26,7 +26,7 @@ interface TimerQueueClock {
 }
 
 /** A pending deadline in a timer queue. */
-export interface Appointment {
+export interface TimerHandle {
   cancel(): void
 }
 
@@ -37,7 +37,7 @@ interface ScheduledCallback {
   index: number
 }
 
-export class Agenda {
+export class TimerQueue {
   readonly #runtime: Runtime
   readonly #clock: TimerQueueClock
   readonly #items: ScheduledCallback[] = []
@@ -55,12 +55,12 @@ export class Agenda {
     return this.#clock.now()
   }
 
-  after(ms: number, callback: () => void): Appointment {
+  after(ms: number, callback: () => void): TimerHandle {
     return this.at(this.now() + ms, callback)
   }
 
   /** Calls `callback` once, as soon as the clock has reached `at`. */
-  at(at: number, callback: () => void): Appointment {
+  at(at: number, callback: () => void): TimerHandle {
     const item = { at, callback, index: this.#items.length }
     this.#items.push(item)
     this.#arm(at)

@@ -1,5 +1,5 @@
 /** Detects problems with locks and describes them as alerts, most severe first. */
-import { count, seconds, stopwatch } from '../util/format.ts'
+import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
 import type { Alert, WatchedLock, PastHold, PageParticipant } from './api-types.ts'
 import { isStuck } from './api-types.ts'
 
@@ -30,16 +30,16 @@ export function detectAlerts(
     const alert = { key: all[0]!.key, ...description }
     for (const { key } of all) if (!alerts.has(key)) alerts.set(key, alert)
   }
-  const formatAge = ({ since }: PageParticipant): string => stopwatch(now - since)
+  const formatAge = ({ since }: PageParticipant): string => formatElapsed(now - since)
 
   for (const affected of findMissedRenewals(locks)) {
     const { holder, lock } = affected[0]!
     const [next] = lock.waiters
     const then = next ? `${next.text} gets ${lock.name}` : `${lock.name} is free`
     const details =
-      `The last renewal was ${stopwatch(holder.unrenewedMs!)} ago: ${holder.missedRenewalCause}. ` +
-      `Unless that changes, ${then} in ${stopwatch(holder.until - now)}.` +
-      (affected.length > 1 ? ` ${count(affected.length)} locks are affected.` : '')
+      `The last renewal was ${formatElapsed(holder.getOverdueMs!)} ago: ${holder.missedRenewalCause}. ` +
+      `Unless that changes, ${then} in ${formatElapsed(holder.until - now)}.` +
+      (affected.length > 1 ? ` ${formatCount(affected.length)} locks are affected.` : '')
     const [processes, labels] = [
       new Set(affected.map((each) => each.holder.process)).size,
       new Set(affected.map((each) => each.holder.text)).size,
@@ -77,22 +77,22 @@ export function detectAlerts(
     const [{ lock, first, since, medianHoldMs }] = affected as [LongWait]
     const [holder] = lock.holders
     const callers = affected.reduce((sum, each) => sum + each.lock.waiting, 0)
-    const waitersText = callers === 1 ? first.text : count(callers, 'caller')
+    const waitersText = callers === 1 ? first.text : formatCount(callers, 'caller')
     const details = [
       since < first.since
-        ? `Callers have been waiting for ${stopwatch(now - since)}, and some have given up.`
+        ? `Callers have been waiting for ${formatElapsed(now - since)}, and some have given up.`
         : `${callers > 1 ? 'The first' : 'It'} has waited for ${formatAge(first)}.`,
       holder
         ? `${holder.text} has held ${affected.length > 1 ? lock.name : 'it'} for ${formatAge(holder)}.`
         : 'Nobody holds it.',
       medianHoldMs !== undefined &&
-        `A hold usually takes ${medianHoldMs < 60_000 ? seconds(medianHoldMs) : stopwatch(medianHoldMs)}.`,
+        `A hold usually takes ${medianHoldMs < 60_000 ? formatDuration(medianHoldMs) : formatElapsed(medianHoldMs)}.`,
     ]
     const description =
       affected.length > 1
         ? {
             name: holder!.text,
-            summary: `keeps ${waitersText} of ${count(affected.length)} locks waiting.`,
+            summary: `keeps ${waitersText} of ${formatCount(affected.length)} locks waiting.`,
           }
         : { name: lock.name, summary: `keeps ${waitersText} waiting.` }
     raise(
@@ -132,7 +132,7 @@ function findMissedRenewals(
 ): Iterable<readonly { readonly lock: WatchedLock; readonly holder: PageParticipant }[]> {
   const affected = locks.flatMap((lock) => {
     return lock.holders
-      .filter(({ unrenewedMs }) => unrenewedMs !== undefined)
+      .filter(({ getOverdueMs }) => getOverdueMs !== undefined)
       .map((holder) => ({ lock, holder }))
   })
   const byWaiting = affected.sort((a, b) => b.lock.waiting - a.lock.waiting)
@@ -249,13 +249,13 @@ export function formatHeadline(
       ? 'nobody is waiting'
       : waiting === 1
         ? 'one caller is waiting'
-        : `${count(waiting, 'caller')} are waiting`
+        : `${formatCount(waiting, 'caller')} are waiting`
   const state = isFree
     ? 'nothing is locked'
-    : `${count(held, 'lock')} ${held === 1 ? 'is' : 'are'} held, and ${waits}`
+    : `${formatCount(held, 'lock')} ${held === 1 ? 'is' : 'are'} held, and ${waits}`
   if (before) return before + state
   if (isPartial)
-    return `All is well with the ${count(locks.length, 'name')} that this page reads: ${state}`
+    return `All is well with the ${formatCount(locks.length, 'name')} that this page reads: ${state}`
   return isFree ? 'Nothing is locked' : `All is well: ${state}`
 }
 

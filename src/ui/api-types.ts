@@ -2,7 +2,7 @@
  * The JSON types of the dashboard's HTTP API. Timestamps are Unix time in milliseconds, on the
  * clock of the dashboard's server.
  */
-import { visible } from '../util/format.ts'
+import { escapeControlChars } from '../util/format.ts'
 
 /**
  * The states of a lock, most severe first.
@@ -51,7 +51,7 @@ export interface PageParticipant {
   readonly until: number
   readonly leaseMs: number
   /** The time since the last renewal. Set only if the holder has missed one. */
-  readonly unrenewedMs?: number
+  readonly getOverdueMs?: number
   /** The possible causes of the missed renewal, as display text. */
   readonly missedRenewalCause?: string
   readonly retained: boolean
@@ -237,5 +237,5 @@ export interface Snapshot {
 
 /** Returns the printable lock name from a lock key. */
 export function parseLockName(key: string): string {
-  return visible(key.slice(key.indexOf(' ') + 1))
+  return escapeControlChars(key.slice(key.indexOf(' ') + 1))
 }

@@ -13,7 +13,7 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { ArgumentTypeError } from '../errors.ts'
-import { messageOf } from '../util/error-info.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import type { PastHold, Incident } from './api-types.ts'
 
 export const DAY_MS = 86_400_000
@@ -116,7 +116,7 @@ export class History {
       // The disk may be full. The page shows the error and continues from memory; the next flush
       // rewrites the whole file.
       this.#expectedBytes = -1
-      this.writeError = messageOf(error)
+      this.writeError = getErrorMessage(error)
     }
   }
 
@@ -236,7 +236,7 @@ function readHistoryFile(file: string): string[] {
     else text = readFileSync(file, 'utf8')
     appendFileSync(file, '')
   } catch (cause) {
-    throw new ArgumentTypeError(`history: the file cannot be written: ${messageOf(cause)}`)
+    throw new ArgumentTypeError(`history: the file cannot be written: ${getErrorMessage(cause)}`)
   }
   if (text.startsWith(FILE_HEADER)) return text.slice(FILE_HEADER.length).split('\n')
   throw new ArgumentTypeError(

@@ -1,14 +1,14 @@
 /** The dashboard as a request handler for any web server. `holdfast ui` also uses it. */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Http2ServerRequest, Http2ServerResponse } from 'node:http2'
-import { withoutPassword } from '../backends/shared/parse-url.ts'
-import { checkKnown, checkText } from '../util/validate.ts'
+import { redactUrlPasswords } from '../backends/shared/parse-url.ts'
+import { checkOptionNames, checkOptionalString } from '../util/validate.ts'
 import type { QueueKind } from '../core/options.ts'
 import type { Locks } from '../locks.ts'
 import { ArgumentTypeError } from '../errors.ts'
-import { messageOf } from '../util/error-info.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import { ASSETS } from './assets.ts'
-import { Board } from './poller.ts'
+import { LockPoller } from './poller.ts'
 import { ICON } from './icon.ts'
 
 /** Options for {@link ui}. */
@@ -100,14 +100,14 @@ const HEADERS = {
  * ```
  */
 export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
-  checkKnown(options, new Set(['allowRelease', 'url', 'history']))
+  checkOptionNames(options, new Set(['allowRelease', 'url', 'history']))
   if (typeof (locks as Partial<Locks> | undefined)?.list !== 'function')
     throw new ArgumentTypeError('ui needs the locks: ui(connect(url))')
   const { allowRelease = false, url, history } = options
-  checkText(url, 'url')
-  const poller = new Board(
+  checkOptionalString(url, 'url')
+  const poller = new LockPoller(
     locks,
-    url === undefined ? undefined : withoutPassword(url),
+    url === undefined ? undefined : redactUrlPasswords(url),
     undefined,
     history,
   )
@@ -136,7 +136,7 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
       const result = await handle(toFetchRequest(request as NodeRequest))
       response.writeHead(result.status, Object.fromEntries(result.headers)).end(await result.text())
     } catch (error) {
-      response.writeHead(500).end(messageOf(error))
+      response.writeHead(500).end(getErrorMessage(error))
     }
   }
   return serve as Dashboard
@@ -179,7 +179,7 @@ function respondJson(value: unknown): Response {
  *
  * Parameters are in the query string, because many frameworks consume the body first.
  */
-async function release(poller: Board, { method, headers, url }: Request): Promise<Response> {
+async function release(poller: LockPoller, { method, headers, url }: Request): Promise<Response> {
   const { host: ownHost, searchParams } = new URL(url)
   const origin = headers.get('origin')
   const host = headers.get('host') ?? ownHost
@@ -201,6 +201,6 @@ async function release(poller: Board, { method, headers, url }: Request): Promis
       ),
     })
   } catch (error) {
-    return respond(400, messageOf(error))
+    return respond(400, getErrorMessage(error))
   }
 }

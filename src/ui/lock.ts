@@ -1,13 +1,13 @@
 /** Converts a lock's status into the form that the page displays. */
 import type { Participant } from '../admin/inspect.ts'
-import { visible } from '../util/format.ts'
+import { escapeControlChars } from '../util/format.ts'
 import {
-  isDone,
-  plain,
-  releaseCommand,
-  silenceOf,
-  unrenewedMs,
-  whoText,
+  isCompletedJob,
+  toSafeString,
+  formatReleaseCommand,
+  explainMissedRenewal,
+  getOverdueMs,
+  formatOwner,
 } from '../core/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
 import type { WatchedLock, PageParticipant, State } from './api-types.ts'
@@ -53,7 +53,7 @@ export function toWatchedLock(
     )
   return {
     key: `${kind} ${name}`,
-    name: visible(name),
+    name: escapeControlChars(name),
     kind,
     state: getState(status),
     holders,
@@ -71,7 +71,7 @@ export function toWatchedLock(
 function getState({ holders, error }: LockStatus): State {
   if (error !== undefined) return 'unreadable'
   if (holders.length === 0) return 'free'
-  return holders.every(isDone) ? 'over' : 'held'
+  return holders.every(isCompletedJob) ? 'over' : 'held'
 }
 
 function toPageParticipant(
@@ -82,21 +82,21 @@ function toPageParticipant(
 ): PageParticipant {
   const { at, prefix, url } = context
   const { fencingToken, heldMs, ageMs, remainingMs, retained, exclusive, owner } = participant
-  const text = whoText(owner) ?? 'an unknown client'
-  const process = whoText({ ...owner, label: '', user: '' }) ?? text
+  const text = formatOwner(owner) ?? 'an unknown client'
+  const process = formatOwner({ ...owner, label: '', user: '' }) ?? text
   const isSame = (each: PageParticipant): boolean => each.fencingToken === String(fencingToken)
   const [held, waited] = [before?.holders.find(isSame), before?.waiters.find(isSame)]
   const requestedAt = (held ?? waited)?.requestedAt ?? at - ageMs
   const since = heldMs === undefined ? requestedAt : (held?.since ?? at - heldMs)
-  const lateMs = unrenewedMs(participant)
+  const lateMs = getOverdueMs(participant)
   const showsCommand = heldMs !== undefined && url !== undefined
   const release = showsCommand
-    ? releaseCommand({ name: prefix + name, kind }, participant, url)
+    ? formatReleaseCommand({ name: prefix + name, kind }, participant, url)
     : undefined
   return {
     text,
     process,
-    user: plain(owner.user),
+    user: toSafeString(owner.user),
     fencingToken: String(fencingToken),
     requestedAt,
     since,
@@ -106,7 +106,10 @@ function toPageParticipant(
     until: at + remainingMs,
     // Clients other than holdfast do not store their TTL.
     leaseMs: Number(owner.ttlMs) || remainingMs,
-    ...(lateMs !== undefined && { unrenewedMs: lateMs, missedRenewalCause: silenceOf(owner) }),
+    ...(lateMs !== undefined && {
+      getOverdueMs: lateMs,
+      missedRenewalCause: explainMissedRenewal(owner),
+    }),
     retained,
     ...(owner.parentLock && { parentLock: owner.parentLock }),
     ...(release && { release }),

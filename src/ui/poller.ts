@@ -6,10 +6,10 @@
  * `history` is set.
  */
 import type { QueueKind } from '../core/options.ts'
-import { count, seconds, stopwatch } from '../util/format.ts'
-import { whoText } from '../core/owner-info.ts'
+import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
+import { formatOwner } from '../core/owner-info.ts'
 import type { ForceRelease, LockStatus, Locks } from '../locks.ts'
-import { codeOf, messageOf } from '../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import type {
@@ -79,7 +79,7 @@ export interface PageQuery {
 /** Polled statuses by lock key. `undefined` means that the lock has no holders or waiters. */
 type Statuses = ReadonlyMap<string, LockStatus | undefined>
 
-export class Board {
+export class LockPoller {
   readonly #locks: Locks
   readonly #runtime: Runtime
   readonly #url: string | undefined
@@ -206,7 +206,7 @@ export class Board {
       new Set(losses.map(({ key }) => key)).size +
       losses.reduce((sum, { others = 0 }) => sum + others, 0)
     const server = events.some(({ tag }) => tag === 'no answer') && 'the server was away'
-    const locks = lost > 0 && `${count(lost, 'lock')} ${lost === 1 ? 'was' : 'were'} lost`
+    const locks = lost > 0 && `${formatCount(lost, 'lock')} ${lost === 1 ? 'was' : 'were'} lost`
     return [server, locks].filter(Boolean).join(', and ')
   }
 
@@ -229,10 +229,10 @@ export class Board {
     let isClosed = false
     this.#inFlightPoll ??= this.#read()
       .catch((error: unknown) => {
-        isClosed = codeOf(error) === 'CLOSED'
+        isClosed = getErrorCode(error) === 'CLOSED'
         // The page keeps the last known state, and shows its age.
         const since = Number.isFinite(this.#repliedAt) ? this.#repliedAt : this.#runtime.wallMs()
-        this.#outage = { since: this.#outage?.since ?? since, text: messageOf(error) }
+        this.#outage = { since: this.#outage?.since ?? since, text: getErrorMessage(error) }
       })
       .finally(() => {
         this.#polledAt = this.#runtime.monotonicMs()
@@ -378,7 +378,7 @@ export class Board {
       this.#recordIncident(
         'no answer',
         '',
-        `For ${stopwatch(at - since)}: ${text}.${details}`,
+        `For ${formatElapsed(at - since)}: ${text}.${details}`,
         since,
       )
       this.#outage = undefined
@@ -387,7 +387,7 @@ export class Board {
       this.#recordIncident(
         'not watched',
         '',
-        `For ${stopwatch(at - this.#repliedAt)}, this page did not look.`,
+        `For ${formatElapsed(at - this.#repliedAt)}, this page did not look.`,
         this.#repliedAt,
       )
   }
@@ -430,12 +430,17 @@ export class Board {
       this.#recordIncident(
         'lost',
         key,
-        `${owner} did not renew for ${seconds(leaseMs)}: ${missedRenewalCause}.`,
+        `${owner} did not renew for ${formatDuration(leaseMs)}: ${missedRenewalCause}.`,
         to,
         process,
       )
     if (forced)
-      this.#recordIncident('taken away', key, `${whoText(forced.owner)} took it from ${owner}.`, to)
+      this.#recordIncident(
+        'taken away',
+        key,
+        `${formatOwner(forced.owner)} took it from ${owner}.`,
+        to,
+      )
   }
 
   /** Requests or forces a release on behalf of an operator who uses the page. */
@@ -489,8 +494,8 @@ export class Board {
 }
 
 /** Infers how a hold ended from its state at the previous poll. */
-function inferOutcome({ unrenewedMs, until }: PageParticipant, at: number): HoldOutcome {
-  if (unrenewedMs === undefined) return at < until ? 'released' : 'not seen'
+function inferOutcome({ getOverdueMs, until }: PageParticipant, at: number): HoldOutcome {
+  if (getOverdueMs === undefined) return at < until ? 'released' : 'not seen'
   // If the hold ended before its lease expired, the holder either recovered or was force-released
   // from the CLI.
   return at > until - REPLY_LATENCY_MS ? 'lost' : 'not seen'

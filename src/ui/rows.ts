@@ -129,16 +129,17 @@ function buildRow(
       end,
       ...(renewedAt && { renewedAt }),
     })),
-    ...holders.map(({ text, since, unrenewedMs }) => {
+    ...holders.map(({ text, since, getOverdueMs }) => {
       return {
         owner: text,
         from: since,
-        ...(unrenewedMs !== undefined && { renewedAt: now - unrenewedMs }),
+        ...(getOverdueMs !== undefined && { renewedAt: now - getOverdueMs }),
       }
     }),
   ]
   const isDense = group.length > 1 || holds.length > MAX_BARS
-  const holder = holders.find(({ unrenewedMs }) => unrenewedMs !== undefined) ?? findOldest(holders)
+  const holder =
+    holders.find(({ getOverdueMs }) => getOverdueMs !== undefined) ?? findOldest(holders)
   const next = findOldest(waiters)
   const last = past.reduce<PastHold | undefined>(
     (one, other) => (one && one.to > other.to ? one : other),

@@ -3,7 +3,7 @@
  *
  * @param classes - Keyed by name, because a bundler may have renamed the classes.
  */
-export function recognize(classes: Readonly<Record<string, Function>>): void {
+export function brandErrors(classes: Readonly<Record<string, Function>>): void {
   for (const [name, errorClass] of Object.entries(classes)) {
     const brand = Symbol.for(`holdfast.${name}`)
     Object.defineProperty(errorClass.prototype, brand, { value: true })

@@ -3,13 +3,13 @@ import type { Command } from '../contract.ts'
 import { BackendError } from '../errors.ts'
 
 /** Returns the name of the queue that a command targets. */
-export function nameOf(command: Command): string {
+export function getQueueName(command: Command): string {
   if (command.op === 'acquire') return command.request.name
   return command.op === 'renew' || command.op === 'release' ? command.ref.name : command.name
 }
 
 /** The default case of a `switch` over commands. Fails to compile if a command is not handled. */
-export function unknownCommand(command: never): never {
+export function throwUnknownCommand(command: never): never {
   throw new BackendError(
     'INVALID_CONFIG',
     `this backend does not know the command ${JSON.stringify(command)}`,

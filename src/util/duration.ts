@@ -1,6 +1,6 @@
 /** Parses durations: a number of milliseconds, or a string with a unit. */
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
-import { describe } from './format.ts'
+import { describeValue } from './format.ts'
 
 const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 } as const
 
@@ -23,7 +23,7 @@ export function parseDuration(value: number | string, optionName: string): numbe
   if (typeof value === 'string') return parseDurationString(value, optionName)
   if (typeof value !== 'number') {
     throw new ArgumentTypeError(
-      `${optionName} is ${describe(value)}; pass milliseconds as a number, or a string such as '30s'`,
+      `${optionName} is ${describeValue(value)}; pass milliseconds as a number, or a string such as '30s'`,
     )
   }
   if (Number.isNaN(value) || value < 0)

@@ -6,7 +6,7 @@
  */
 
 /** The code of an error, such as `'ENOENT'`. */
-export function codeOf(thrown: unknown): string | undefined {
+export function getErrorCode(thrown: unknown): string | undefined {
   const code = (thrown as { readonly code?: unknown } | null | undefined)?.code
   return typeof code === 'string' ? code : undefined
 }
@@ -14,20 +14,20 @@ export function codeOf(thrown: unknown): string | undefined {
 const BUSY_CODES: ReadonlySet<string | undefined> = new Set(['LOCK_HELD', 'WAIT_TIMEOUT'])
 
 /** Whether an error means that another client holds the lock. */
-export function isBusy(thrown: unknown): boolean {
-  return BUSY_CODES.has(codeOf(thrown))
+export function isLockBusyError(thrown: unknown): boolean {
+  return BUSY_CODES.has(getErrorCode(thrown))
 }
 
 /**
  * Returns the message of an error. For an `AggregateError`, such as a failure to connect to several
  * addresses, it joins the messages of the inner errors.
  */
-export function messageOf(thrown: unknown): string {
+export function getErrorMessage(thrown: unknown): string {
   const { message, errors } = (thrown ?? {}) as {
     readonly message?: unknown
     readonly errors?: unknown
   }
   if (Array.isArray(errors) && errors.length > 0)
-    return [...new Set(errors.map(messageOf))].join('; ')
+    return [...new Set(errors.map(getErrorMessage))].join('; ')
   return typeof message === 'string' ? message : String(thrown)
 }

@@ -11,18 +11,18 @@ const createInvisiblePattern = (): RegExp =>
  * Removes characters that could control a terminal or change the reading order: control and format
  * characters, and line separators.
  */
-export function clean(text: string): string {
+export function stripControlChars(text: string): string {
   return text.replace(createInvisiblePattern(), '')
 }
 
 /** Replaces invisible characters with their code points, so that distinct names look distinct. */
-export function visible(text: string): string {
+export function escapeControlChars(text: string): string {
   return text.replace(createInvisiblePattern(), (each) => `⟨${each.codePointAt(0)!.toString(16)}⟩`)
 }
 
 /** Quotes a string for a POSIX shell. */
-export function quoted(name: string): string {
-  const text = clean(name)
+export function quoteForShell(name: string): string {
+  const text = stripControlChars(name)
   const isPlain = /^[\w@%+=:,./-]+$/.test(text) && !text.startsWith('-')
   return isPlain ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`
 }
@@ -31,7 +31,7 @@ export function quoted(name: string): string {
  * Formats elapsed time as `0:14`, `3:07`, `2h 5m` or `3d 4h`. Hours get a unit, because `2:05:09`
  * would look like a time of day.
  */
-export function stopwatch(ms: number): string {
+export function formatElapsed(ms: number): string {
   const totalSeconds = Math.max(0, Math.floor(ms / 1000))
   const minutes = Math.floor(totalSeconds / 60)
   const hours = Math.floor(minutes / 60)
@@ -42,13 +42,13 @@ export function stopwatch(ms: number): string {
 }
 
 /** Formats a position as `1st`, `2nd`, `3rd` or `11th`. */
-export function ordinal(n: number): string {
+export function formatOrdinal(n: number): string {
   const isTeen = n % 100 >= 11 && n % 100 <= 13
   return `${n}${isTeen ? 'th' : (['th', 'st', 'nd', 'rd'][n % 10] ?? 'th')}`
 }
 
 /** Formats a duration as `850 ms`, `1.2 s` or `90 s`. */
-export function seconds(ms: number): string {
+export function formatDuration(ms: number): string {
   if (ms < 1000) return `${Math.round(ms)} ms`
   return `${ms < 10_000 ? (ms / 1000).toFixed(1) : Math.round(ms / 1000)} s`
 }
@@ -59,7 +59,7 @@ export function describeExpiry(remaining: string): string {
 }
 
 /** Formats a count as `2,905`, or with a noun as `one lock` or `2,905 locks`. */
-export function count(number: number, noun: string = ''): string {
+export function formatCount(number: number, noun: string = ''): string {
   const text = number.toLocaleString('en')
   return noun === '' ? text : number === 1 ? `one ${noun}` : `${text} ${noun}s`
 }
@@ -91,7 +91,7 @@ function computeEditDistance(a: string, b: string): number {
 }
 
 /** Describes any value for an error message. For a long string, only the length is shown. */
-export function describe(value: unknown): string {
+export function describeValue(value: unknown): string {
   if (value === null) return 'null'
   if (typeof value === 'string')
     return value.length > 40 ? `a string of ${value.length} characters` : `'${value}'`

@@ -3,7 +3,7 @@ import { MAX_CAPACITY } from '../contract.ts'
 import { ArgumentRangeError, ArgumentTypeError } from '../errors.ts'
 import type { Duration } from './duration.ts'
 import { parseDuration } from './duration.ts'
-import { MAX_LABEL_LENGTH, describe, didYouMean } from './format.ts'
+import { MAX_LABEL_LENGTH, describeValue, didYouMean } from './format.ts'
 
 const MAX_NAME_BYTES = 512
 /** A duration of more than a year is assumed to be a mistake. */
@@ -13,7 +13,7 @@ const MAX_DURATION_MS = 366 * 86_400_000
 export function checkObject(options: unknown): asserts options is object {
   if (typeof options !== 'object' || options === null || Array.isArray(options))
     throw new ArgumentTypeError(
-      `options are ${describe(options)}; pass an object, such as { wait: '10s' }`,
+      `options are ${describeValue(options)}; pass an object, such as { wait: '10s' }`,
     )
 }
 
@@ -21,7 +21,7 @@ export function checkObject(options: unknown): asserts options is object {
 export function checkName(name: unknown, argumentName = 'a name'): asserts name is string {
   if (typeof name !== 'string')
     throw new ArgumentTypeError(
-      `${argumentName} is ${describe(name)}; pass a string, such as 'orders:42'`,
+      `${argumentName} is ${describeValue(name)}; pass a string, such as 'orders:42'`,
     )
   if (name === '')
     throw new ArgumentTypeError(`${argumentName} is empty; use at least one character`)
@@ -42,7 +42,7 @@ export function checkName(name: unknown, argumentName = 'a name'): asserts name 
 }
 
 /** Throws unless `options` is an object whose keys are all in `optionNames`. */
-export function checkKnown(
+export function checkOptionNames(
   options: unknown,
   optionNames: ReadonlySet<string>,
 ): asserts options is object {
@@ -58,13 +58,13 @@ export function checkKnown(
 export function checkSignal(signal: unknown): void {
   // Not `instanceof`: a test environment such as jsdom has its own class.
   if (signal !== undefined && typeof (signal as AbortSignal | null)?.aborted !== 'boolean')
-    throw new ArgumentTypeError(`signal is ${describe(signal)}; pass an AbortSignal`)
+    throw new ArgumentTypeError(`signal is ${describeValue(signal)}; pass an AbortSignal`)
 }
 
 /** Throws unless `text` is `undefined`, or a string of at most `MAX_LABEL_LENGTH` characters. */
-export function checkText(text: unknown, argumentName: string): void {
+export function checkOptionalString(text: unknown, argumentName: string): void {
   if (text !== undefined && typeof text !== 'string')
-    throw new ArgumentTypeError(`${argumentName} is ${describe(text)}; pass a string`)
+    throw new ArgumentTypeError(`${argumentName} is ${describeValue(text)}; pass a string`)
   if (text !== undefined && text.length > MAX_LABEL_LENGTH)
     throw new ArgumentRangeError(
       `${argumentName} has ${text.length} characters; the limit is ${MAX_LABEL_LENGTH}`,
@@ -74,13 +74,13 @@ export function checkText(text: unknown, argumentName: string): void {
 /** Throws unless `fn` is a function. */
 export function checkFunction(fn: unknown, methodName: string): void {
   if (typeof fn !== 'function')
-    throw new ArgumentTypeError(`${methodName} needs a function; this is ${describe(fn)}`)
+    throw new ArgumentTypeError(`${methodName} needs a function; this is ${describeValue(fn)}`)
 }
 
 /** Returns `value` if it is an integer from `min` to `MAX_CAPACITY - 1`, and otherwise throws. */
 export function parseInteger(value: unknown, argumentName: string, min: number): number {
   if (typeof value !== 'number' || !Number.isInteger(value))
-    throw new ArgumentTypeError(`${argumentName} is ${describe(value)}; pass an integer`)
+    throw new ArgumentTypeError(`${argumentName} is ${describeValue(value)}; pass an integer`)
   if (value < min || value >= MAX_CAPACITY)
     throw new ArgumentRangeError(
       `${argumentName} is ${value}; pass an integer from ${min} to ${MAX_CAPACITY - 1}`,
@@ -88,20 +88,20 @@ export function parseInteger(value: unknown, argumentName: string, min: number):
   return value
 }
 
-export function finite(value: Duration, argumentName: string): number {
+export function parseFiniteDuration(value: Duration, argumentName: string): number {
   const ms = parseDuration(value, argumentName)
   if (ms > MAX_DURATION_MS)
     throw new ArgumentRangeError(
-      `${argumentName} is ${describe(value)}; the longest is a year ('366d')`,
+      `${argumentName} is ${describeValue(value)}; the longest is a year ('366d')`,
     )
   return ms
 }
 
 /** Parses a duration that must be positive. `parse` enforces the upper limit, if any. */
-export function positive(
+export function parsePositiveDuration(
   value: Duration,
   argumentName: string,
-  parse: typeof finite = parseDuration,
+  parse: typeof parseFiniteDuration = parseDuration,
 ): number {
   const ms = parse(value, argumentName)
   if (ms === 0) throw new ArgumentRangeError(`${argumentName} is 0; use a duration above 0`)

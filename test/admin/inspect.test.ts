@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { verbsOf } from '../helpers/commands.ts'
+import { bindCommands } from '../helpers/commands.ts'
 import { outcomeOf, world } from '../core/helpers.ts'
 
 test('inspect shows who holds, since when, and who waits, in order', async () => {
@@ -47,13 +47,13 @@ test('info of strangers is shown as far as it can be read', async () => {
   const entry = { weight: 1, capacity: 10, ttlMs: 9e9, waiterTtlMs: 9e9, blocking: true }
   const infos = ['plain text', '[1]', '5', 'null', '{"host":"x","label":"y"}']
   for (const [n, info] of infos.entries())
-    await verbsOf(coordinator).acquire({
+    await bindCommands(coordinator).acquire({
       ...entry,
       name: 'lock:a',
       ownerToken: `${n}`,
       metadata: info,
     })
-  await verbsOf(coordinator).acquire({ ...entry, name: 'lock:a', ownerToken: 'none' })
+  await bindCommands(coordinator).acquire({ ...entry, name: 'lock:a', ownerToken: 'none' })
   const seen = await locks.inspect('a')
   expect(seen?.holders.map(({ owner }) => owner)).toMatchObject([
     { label: 'plain text' },

@@ -6,8 +6,8 @@ import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import type { Coordinator } from '../cli/helpers/servers.ts'
-import { COORDINATORS } from '../cli/helpers/servers.ts'
+import type { BackendServer } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { ETCDCTL, REDIS_CLI } from '../helpers/binaries.ts'
 import { forTest } from '../helpers/for-test.ts'
 
@@ -66,8 +66,8 @@ const COMMANDS: Readonly<
   },
 }
 
-describe.each(COORDINATORS)('%s', (kind, start) => {
-  let server: Coordinator
+describe.each(BACKEND_SERVERS)('%s', (kind, start) => {
+  let server: BackendServer
   beforeAll(async () => void (server = await start()))
   afterAll(() => server.end())
 

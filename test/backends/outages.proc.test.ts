@@ -4,7 +4,7 @@ import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { eventually } from '../../verify/torture/clock.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
-import { COORDINATORS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { forTest } from '../helpers/for-test.ts'
 
 const WAITERS = 6
@@ -12,7 +12,7 @@ const WAITERS = 6
 const AWAY_MS = 9000
 
 // A file has no server, etcd ends the leases of places by itself, and a client of MongoDB finds the way around a proxy.
-const servers = COORDINATORS.filter(([kind]) => ['redis', 'postgres', 'mysql'].includes(kind))
+const servers = BACKEND_SERVERS.filter(([kind]) => ['redis', 'postgres', 'mysql'].includes(kind))
 
 test.for(servers)('%s: an outage does not change the order', async ([, start]) => {
   const server = forTest(await start())

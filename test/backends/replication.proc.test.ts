@@ -11,7 +11,7 @@ import { createConnection } from 'mysql2/promise'
 import pg from 'pg'
 import type { TestContext } from 'vitest'
 import { test } from 'vitest'
-import { backendFor } from '../../src/connect.ts'
+import { createBackendForUrl } from '../../src/connect.ts'
 import type { Backend, Command, LockRequest } from '../../src/contract.ts'
 import { Proxy } from '../../verify/torture/wire.ts'
 import {
@@ -26,7 +26,7 @@ import { leaderOf } from '../helpers/etcd-leader.ts'
 import { Etcd } from '../helpers/etcd.ts'
 import { startMariadb } from '../helpers/mariadb.ts'
 import { ReplicaGroup } from '../helpers/redis-groups.ts'
-import { ask } from '../helpers/commands.ts'
+import { executeSingle } from '../helpers/commands.ts'
 
 const HOUR_MS = 3_600_000
 const ATTEMPTS = 3
@@ -218,7 +218,7 @@ async function expectNoUnreplicatedSuccess(
     return resource
   }
   const open = (url: string): Backend => {
-    const backend = backendFor(url)
+    const backend = createBackendForUrl(url)
     track({ end: () => backend.close() })
     return backend
   }
@@ -236,14 +236,14 @@ async function expectNoUnreplicatedSuccess(
   ].map(({ held, command }) => ({ held, command: command as Command, backend: open(topology.url) }))
   for (const { backend, held } of cases)
     await expect
-      .poll(() => ask(backend, { op: 'acquire', request: held }))
+      .poll(() => executeSingle(backend, { op: 'acquire', request: held }))
       .toMatchObject({ status: 'held' })
 
   await topology.cutReplication()
   const acknowledged: string[] = []
   for (let attempt = 1; attempt <= ATTEMPTS; attempt += 1) {
     const replies = cases.map(({ backend, command }) =>
-      ask(backend, command).then(
+      executeSingle(backend, command).then(
         (result) => {
           const isLost =
             typeof result === 'object' &&
@@ -267,9 +267,11 @@ async function expectNoUnreplicatedSuccess(
   }
 
   const successor = open(await topology.failOver())
-  await expect.poll(() => ask(successor, { op: 'inspect', name: renewed.name })).not.toBeNull()
+  await expect
+    .poll(() => executeSingle(successor, { op: 'inspect', name: renewed.name }))
+    .not.toBeNull()
   const inspect = async ({ name }: LockRequest) =>
-    (await ask(successor, { op: 'inspect', name }))?.holders[0]
+    (await executeSingle(successor, { op: 'inspect', name }))?.holders[0]
   // The new primary knows none of the three commands, so none of them may have been acknowledged.
   expect(await inspect(acquired)).toBeUndefined()
   expect((await inspect(renewed))?.remainingMs).toBeLessThan(HOUR_MS / 2)

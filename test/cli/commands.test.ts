@@ -12,14 +12,14 @@ import {
 import { ProcessTree } from '../../src/cli/supervisor/process-tree.ts'
 import { formatLockDetails } from '../../src/cli/format-lock.ts'
 import { runCommand } from '../../src/cli/program.ts'
-import { COMMANDS, PROGRAM } from '../../src/cli/commands/index.ts'
+import { COMMANDS, TOP_LEVEL_OPTIONS } from '../../src/cli/commands/index.ts'
 import { getDisplayWidth } from '../../src/cli/terminal.ts'
 import { configureOutput } from '../../src/cli/output.ts'
 import type { Participant } from '../../src/admin/inspect.ts'
-import { ordinal } from '../../src/util/format.ts'
+import { formatOrdinal } from '../../src/util/format.ts'
 import type { LockStatus } from '../../src/locks.ts'
-import { messageOf } from '../../src/util/error-info.ts'
-import { runs } from './helpers/holdfast.ts'
+import { getErrorMessage } from '../../src/util/error-info.ts'
+import { isProcessRunning } from './helpers/holdfast.ts'
 
 test.each([
   ['run', 'NAME is missing; write holdfast run NAME'],
@@ -56,11 +56,11 @@ test.each([
   const error = await runCommand(`holdfast ${name}`, COMMANDS[name]!, args).catch(
     (reason: unknown) => reason,
   )
-  expect([getExitCode(error), messageOf(error)]).toEqual([64, expect.stringContaining(text)])
+  expect([getExitCode(error), getErrorMessage(error)]).toEqual([64, expect.stringContaining(text)])
 })
 
 test('-h fits on a terminal', () => {
-  for (const line of formatProgramHelp(COMMANDS, PROGRAM).split('\n'))
+  for (const line of formatProgramHelp(COMMANDS, TOP_LEVEL_OPTIONS).split('\n'))
     expect(line.length).toBeLessThan(80)
   for (const [name, command] of Object.entries(COMMANDS)) {
     const lines = (isWhole: boolean) =>
@@ -162,7 +162,7 @@ test('show: a holder that renews is asked, and the lock is taken from one that d
 
 test('text: its width in columns, and places as people say them', () => {
   expect(['abc', '漢字', 'e\u0301', '🔒', ''].map(getDisplayWidth)).toEqual([3, 4, 1, 2, 0])
-  expect([1, 2, 3, 4, 11, 12, 21, 111].map(ordinal).join(' ')).toBe(
+  expect([1, 2, 3, 4, 11, 12, 21, 111].map(formatOrdinal).join(' ')).toBe(
     '1st 2nd 3rd 4th 11th 12th 21st 111th',
   )
 })
@@ -183,7 +183,7 @@ test.runIf(process.platform === 'linux')(
     const tree = new ProcessTree(process.pid)
     tree.addRoot({ pid: bystander.pid!, startedAt: getProcessStartTime(bystander.pid!) - 1 })
     await tree.kill()
-    expect(runs(bystander.pid!)).toBe(true)
+    expect(isProcessRunning(bystander.pid!)).toBe(true)
     bystander.kill('SIGKILL')
   },
 )

@@ -3,13 +3,13 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { cpSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
 import { describe, expect, test } from 'vitest'
-import { BIN, Place, findWatchdog, runs } from './helpers/holdfast.ts'
+import { BIN, CliSandbox, findWatchdog, isProcessRunning } from './helpers/holdfast.ts'
 
 const HOLDFAST = `'${process.execPath}' '${BIN}' run x --`
 
 describe.runIf(process.platform === 'linux')('a command has, as with flock,', () => {
   test('the directory, masks, priority, limits and open files of the shell', () => {
-    const place = new Place()
+    const place = new CliSandbox()
     // Node raises the limit of open files, and nobody can tell what it was before. `echo $(readlink …)` would add a pipe of the shell itself.
     const probe = `pwd; umask; nice; cat /proc/self/oom_score_adj; grep -v 'open files' /proc/self/limits
       for fd in 3 4 5 6 7 8 9; do echo $fd; readlink /proc/$$/fd/$fd; done`
@@ -29,7 +29,7 @@ describe.runIf(process.platform === 'linux')('a command has, as with flock,', ()
   })
 
   test.skipIf(spawnSync('make', ['-v']).status !== 0)('the job server of make', () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const makefile =
       'all:\n\t+@$(LOCK) $(MAKE) --no-print-directory parts\nparts: a b\na b:\n\t@echo $@\n'
     writeFileSync(place.path('Makefile'), makefile)
@@ -47,21 +47,21 @@ describe.runIf(process.platform === 'linux')('a command has, as with flock,', ()
 })
 
 test('the watchdog needs no file: a deploy may replace the package while the command runs', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   for (const name of ['bin', 'dist', 'package.json'])
     cpSync(name, place.path(`app/${name}`), { recursive: true })
   symlinkSync(resolve('node_modules'), place.path('app/node_modules'))
   const script = 'echo $$ > $DIR/pid; touch $DIR/up; sleep 60'
   const words = ['run', '--url', place.url, 'x', '-v', '--', 'sh', '-c', script]
   const holder = place.start(words, { bin: place.path('app/bin/holdfast.cjs') })
-  await place.has('up')
+  await place.waitForFile('up')
   rmSync(place.path('app'), { recursive: true })
   process.kill(findWatchdog(holder.pid)!, 'SIGKILL')
-  await holder.says(/restarting it/)
+  await holder.waitForStderr(/restarting it/)
   // By the time that this one waits, the new watchdog has heard of the command.
   const next = place.run('x', '--', 'true')
-  await next.says(/1st of 1/)
+  await next.waitForStderr(/1st of 1/)
   holder.kill('SIGKILL')
   expect(await next.ended).toMatchObject({ code: 0 })
-  expect(runs(Number(place.read('pid')))).toBe(false)
+  expect(isProcessRunning(Number(place.read('pid')))).toBe(false)
 })

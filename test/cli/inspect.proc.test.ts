@@ -9,15 +9,15 @@ import { forTest } from '../helpers/for-test.ts'
 import { freePort } from '../helpers/free-port.ts'
 import { RedisServer } from '../helpers/redis.ts'
 import type { Ended } from './helpers/holdfast.ts'
-import { Place, runs } from './helpers/holdfast.ts'
+import { CliSandbox, isProcessRunning } from './helpers/holdfast.ts'
 
-const say = (place: Place, op: string, ...words: string[]): Promise<Ended> =>
+const say = (place: CliSandbox, op: string, ...words: string[]): Promise<Ended> =>
   place.start([op, '--url', place.url, ...words]).ended
 
 test('ls and show say who holds and who waits, also as JSON', async () => {
-  const place = new Place()
-  const holder = await place.holds('list/a')
-  const waiter = await place.waits('list/a')
+  const place = new CliSandbox()
+  const holder = await place.startHolder('list/a')
+  const waiter = await place.startWaiter('list/a')
   const { stdout, stderr, code } = await say(place, 'ls', 'list/')
   expect({ stderr, code }).toEqual({ stderr: '', code: 0 })
   expect(stdout).toMatch(new RegExp(`\nlist/a +\\S+ pid ${holder.pid} .* 1 +\\d:\\d\\d\n$`))
@@ -40,14 +40,16 @@ test('ls and show say who holds and who waits, also as JSON', async () => {
 })
 
 test('an option before the command: 64, and where to write it', async () => {
-  expect(await new Place().start(['--url', 'redis://:secret@host', 'ls']).ended).toMatchObject({
-    code: 64,
-    stderr: 'holdfast: options come after the command; write holdfast ls --url\n',
-  })
+  expect(await new CliSandbox().start(['--url', 'redis://:secret@host', 'ls']).ended).toMatchObject(
+    {
+      code: 64,
+      stderr: 'holdfast: options come after the command; write holdfast ls --url\n',
+    },
+  )
 })
 
 test('a directory that does not exist is named, and a look does not create it', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const typo = place.path('typo')
   for (const words of [['ls'], ['show', 'x'], ['release', 'x', '--request']])
     expect(await place.start([...words, '--url', `file:${typo}`]).ended).toMatchObject({
@@ -58,8 +60,8 @@ test('a directory that does not exist is named, and a look does not create it', 
 })
 
 test('the command that show prints asks the holder, whatever kind of lock it is', async () => {
-  const place = new Place()
-  const holder = await place.holds('some', '--permits', '1/2')
+  const place = new CliSandbox()
+  const holder = await place.startHolder('some', '--permits', '1/2')
   const line = /^ +release +holdfast (.+)$/m.exec((await say(place, 'show', 'some')).stdout)![1]!
   expect(await place.start(line.split(' ')).ended).toMatchObject({
     code: 0,
@@ -73,18 +75,18 @@ test('the command that show prints asks the holder, whatever kind of lock it is'
 })
 
 test('of a lock and an election with the same name, show has a command for each, and it asks no other', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const until = 'touch $DIR/$0; while :; do sleep 0.02; done'
   const [lock, leader] = ['run', 'lead'].map((op) =>
     place.start([op, 'both', '--url', place.url, '--', 'sh', '-c', until, op]),
   )
-  await Promise.all([place.has('run'), place.has('lead')])
+  await Promise.all([place.waitForFile('run'), place.waitForFile('lead')])
   const lines = [
     ...(await say(place, 'show', 'both')).stdout.matchAll(/^ +release +holdfast (.+)$/gm),
   ]
   const [first, second] = lines.map(([, line]) => line!.split(' '))
   expect(await place.start(second!).ended).toMatchObject({ code: 0, stdout: 'both is released\n' })
-  expect(runs(lock!.pid)).toBe(true)
+  expect(isProcessRunning(lock!.pid)).toBe(true)
   leader!.kill('SIGTERM')
   await leader!.ended
   expect(await place.start(first!).ended).toMatchObject({ code: 0 })
@@ -92,8 +94,8 @@ test('of a lock and an election with the same name, show has a command for each,
 })
 
 test('a command that was printed for a mail or a log names the server', async () => {
-  const place = new Place()
-  await place.holds('mailed')
+  const place = new CliSandbox()
+  await place.startHolder('mailed')
   const { stdout } = await place.start(['show', 'mailed'], { env: { HOLDFAST_URL: place.url } })
     .ended
   expect(stdout).toContain(`release  holdfast release mailed --request --url ${place.url}\n`)
@@ -116,21 +118,21 @@ test('what a server says cannot control the terminal', async () => {
     ['doctor'],
   ]) {
     const [op = '', ...rest] = words
-    const { stdout, stderr } = await new Place().start([op, '--url', url, ...rest]).ended
+    const { stdout, stderr } = await new CliSandbox().start([op, '--url', url, ...rest]).ended
     expect(stdout + stderr).toMatch(/hello/)
     expect(stdout + stderr).not.toMatch(/[^\P{Cc}\n]/u)
   }
 })
 
 test('a job that was asked, and has finished its work, is done, and release says so', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const holder = place.sh(
     'x',
     'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done',
     '--every',
     '10m',
   )
-  await place.has('up')
+  await place.waitForFile('up')
   const { code, stdout, stderr } = await say(place, 'release', 'x', '--request')
   expect([code, stdout, (await holder.ended).code]).toEqual([75, '', 0])
   expect(stderr).toContain('"x": its job is done, and not due yet; now:\n  done by   ')
@@ -140,9 +142,9 @@ test('a job that was asked, and has finished its work, is done, and release says
 })
 
 test('a holder that does not heed it keeps the lock, until it is force-released by its fencing token, and by no other', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   // SIGCONT does not end the command.
-  const holder = await place.holds('kept', '--signal', 'CONT', '--ttl', '10')
+  const holder = await place.startHolder('kept', '--signal', 'CONT', '--ttl', '10')
   const fencingToken = place.read('fence').trim()
   const asked = await say(place, 'release', 'kept', '--request', '--wait', '1')
   expect(asked).toMatchObject({ code: 75, stdout: '' })
@@ -157,7 +159,7 @@ test('a holder that does not heed it keeps the lock, until it is force-released 
       /no holder or waiter has fencing token 1, so nothing was changed/,
     ) as string,
   })
-  expect(runs(holder.pid)).toBe(true)
+  expect(isProcessRunning(holder.pid)).toBe(true)
   expect(
     await say(place, 'release', 'kept', '--force', '--fencing-token', fencingToken),
   ).toMatchObject({
@@ -168,7 +170,7 @@ test('a holder that does not heed it keeps the lock, until it is force-released 
 })
 
 test('doctor: 0 if the locks are safe, 69 where nobody is, 78 for a setting that endangers locks', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   await place.run('x', '--', 'true').ended
   const safe = await say(place, 'doctor')
   expect(safe).toMatchObject({

@@ -2,26 +2,31 @@
 import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import type { Command } from './helpers/holdfast.ts'
-import { Place, until } from './helpers/holdfast.ts'
+import type { CliProcess } from './helpers/holdfast.ts'
+import { CliSandbox, until } from './helpers/holdfast.ts'
 
 /** Writes into the log that it leads, and after SIGTERM that it ends. */
 const LEADS = `trap 'echo "$WHO ends" >> $DIR/log; exit 3' TERM
   echo "$WHO leads" >> $DIR/log; while :; do sleep 0.02; done`
 
-function candidate(place: Place, owner: string, line: string, ...options: string[]): Command {
+function candidate(
+  place: CliSandbox,
+  owner: string,
+  line: string,
+  ...options: string[]
+): CliProcess {
   const words = ['lead', '--url', place.url, 'job', ...options, '--', 'sh', '-c', line]
   return place.start(words, { env: { WHO: owner } })
 }
 
-const log = (place: Place): string => (existsSync(place.path('log')) ? place.read('log') : '')
+const log = (place: CliSandbox): string => (existsSync(place.path('log')) ? place.read('log') : '')
 
 test('TERM hands over: the command ends, the next one leads, and the code is that of the command', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const first = candidate(place, 'first', LEADS, '--label', '10.0.0.1')
   await until(() => log(place) === 'first leads\n', 'the first leader')
   const second = candidate(place, 'second', LEADS)
-  await second.says(/waiting for job: 1st of 1/)
+  await second.waitForStderr(/waiting for job: 1st of 1/)
   const { stdout } = await place.start(['show', 'job', '--url', place.url]).ended
   expect(stdout).toMatch(
     new RegExp(`^job: election\n  held by  \\S+ pid ${first.pid} \\(10\\.0\\.0\\.1\\)\n`),
@@ -32,8 +37,8 @@ test('TERM hands over: the command ends, the next one leads, and the code is tha
 })
 
 test('it campaigns again when its command has ended, and others may lead meanwhile; INT ends the campaign', async () => {
-  const place = new Place()
-  const start = (owner: string): Command =>
+  const place = new CliSandbox()
+  const start = (owner: string): CliProcess =>
     candidate(place, owner, 'echo "$WHO leads" >> $DIR/log', '-v')
   const all = [start('a'), start('b')]
   await until(
@@ -41,7 +46,7 @@ test('it campaigns again when its command has ended, and others may lead meanwhi
     'terms',
   )
   for (const each of all) {
-    await each.says(/"job": the term ended \(0\)/)
+    await each.waitForStderr(/"job": the term ended \(0\)/)
     each.kill('SIGINT')
     const { signal, code } = await each.ended
     expect(signal ?? code).toSatisfy((how) => how === 'SIGINT' || how === 0)
@@ -49,7 +54,7 @@ test('it campaigns again when its command has ended, and others may lead meanwhi
 })
 
 test('a loss ends the term and not the campaign', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const leader = candidate(place, 'it', LEADS)
   await until(() => log(place) === 'it leads\n', 'a leader')
   const locks = connect(place.url)
@@ -64,17 +69,17 @@ test('a loss ends the term and not the campaign', async () => {
 })
 
 test('a candidate that an operator removes stands again', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   candidate(place, 'first', LEADS)
   await until(() => log(place) === 'first leads\n', 'a leader')
   const second = candidate(place, 'second', LEADS)
-  await second.says(/waiting for job: 1st of 1/)
+  await second.waitForStderr(/waiting for job: 1st of 1/)
   const locks = connect(place.url)
   const waiter = async (): Promise<bigint | undefined> =>
     (await locks.inspect('job', { kind: 'election' }))?.waiters[0]?.fencingToken
   const removed = (await waiter())!
   expect(await locks.forceRelease('job', removed, { kind: 'election' })).toBe(true)
-  await second.says(/an operator removed this candidate from "job"; campaigning again/)
+  await second.waitForStderr(/an operator removed this candidate from "job"; campaigning again/)
   let again: bigint | undefined
   await until(async () => (again = await waiter()) !== undefined, 'its next place')
   expect(again).toBeGreaterThan(removed)

@@ -2,7 +2,7 @@
 import { resolve } from 'node:path'
 import { expect, test } from 'vitest'
 import { Host } from '../recipes/helpers/host.ts'
-import { BIN, Place } from './helpers/holdfast.ts'
+import { BIN, CliSandbox } from './helpers/holdfast.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const ADVICE = 'only this machine takes part'
@@ -11,7 +11,7 @@ const CLI_WARNING = 'locks are local to this machine'
 const ANOTHER_HOST = resolve('test/recipes/helpers/another-host.cjs')
 
 test.skipIf(!hasTmux)('on a terminal (needs tmux)', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const shell = new Terminal(place, 200)
   shell.type(
     `unset HOLDFAST_URL; export HOME=${place.dir} HOSTNAME=one NODE_OPTIONS=--require=${ANOTHER_HOST}; holdfast() { ${process.execPath} ${BIN} "$@"; }; clear`,
@@ -30,7 +30,7 @@ test.skipIf(!hasTmux)('on a terminal (needs tmux)', async () => {
 test.each([['--url', 'memory:'], []])(
   '78: memory: locks nobody out, as the address of a command (%s)',
   async (...url) => {
-    const place = new Place()
+    const place = new CliSandbox()
     for (const words of [
       ['run', 'job', ...url, '--', 'true'],
       ['ls', ...url],

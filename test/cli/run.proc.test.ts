@@ -5,11 +5,11 @@ import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { randomOf } from '../../verify/torture/random.ts'
 import { SEED } from '../helpers/effort.ts'
-import { BIN, Command, Place, runs, until } from './helpers/holdfast.ts'
+import { BIN, CliProcess, CliSandbox, isProcessRunning, until } from './helpers/holdfast.ts'
 
 describe('exit codes', () => {
   test('the code of the command is ours, and a signal that killed it kills us', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const ending = async (line: string) => {
       const { code, signal, stderr } = await place.sh('x', line).ended
       return [code ?? signal, stderr]
@@ -22,8 +22,8 @@ describe('exit codes', () => {
   })
 
   test('75: held, and who holds it, unless nobody wants to know', async () => {
-    const place = new Place()
-    const holder = await place.holds('x', '--label', 'nightly')
+    const place = new CliSandbox()
+    const holder = await place.startHolder('x', '--label', 'nightly')
     const { code, stderr } = await place.run('x', '-w', '0.5', '--', 'true').ended
     expect(code).toBe(75)
     expect(stderr).toMatch(
@@ -44,7 +44,7 @@ describe('exit codes', () => {
   })
 
   test('69, 77 and 78: the store is full, belongs to another user, or is open to others', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const words = ['run', 'x', '--url', place.url, '--', 'touch', place.path('up')]
     const full = spawnSync('sh', [
       '-c',
@@ -70,7 +70,7 @@ describe('exit codes', () => {
   })
 
   test('70: a bug of holdfast ends the command, and is said to be one', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const words = [
       'run',
       'x',
@@ -85,11 +85,11 @@ describe('exit codes', () => {
     const { code, stderr } = await place.start(words, { node: ['--import', bug] }).ended
     expect(stderr).toContain('holdfast: this is a bug in holdfast: Error: boom')
     expect(code).toBe(70)
-    await until(() => !runs(Number(place.read('pid'))), 'the end of the command')
+    await until(() => !isProcessRunning(Number(place.read('pid'))), 'the end of the command')
   })
 
   test('126 and 127: the command cannot be started, and a job that did not start is not done', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     writeFileSync(place.path('script'), '#!/bin/sh\n')
     writeFileSync(place.path('bad'), '#!/no/such/interpreter\n', { mode: 0o755 })
     const code = async (file: string) =>
@@ -102,8 +102,15 @@ describe('exit codes', () => {
   })
 
   test('a job that fails without a word is reported, for example in the mail of cron', async () => {
-    const { code, stderr } = await new Place().run('x', '--every', '60', '--', 'sh', '-c', 'exit 3')
-      .ended
+    const { code, stderr } = await new CliSandbox().run(
+      'x',
+      '--every',
+      '60',
+      '--',
+      'sh',
+      '-c',
+      'exit 3',
+    ).ended
     expect([code, stderr]).toEqual([
       3,
       'holdfast: "x" is not done (exit code 3), so the next call runs it again\n',
@@ -111,13 +118,13 @@ describe('exit codes', () => {
   })
 
   test('79: taken away, and killed at once; or only the answer to the release says so', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const holder = place.sh(
       'x',
       'trap "" TERM; echo $HOLDFAST_FENCING_TOKEN > $DIR/fence; touch $DIR/up; sleep 60',
       '--json',
     )
-    await place.has('up')
+    await place.waitForFile('up')
     const locks = connect(place.url)
     expect(await locks.forceRelease('x', BigInt(place.read('fence')))).toBe(true)
     await locks.close()
@@ -142,7 +149,7 @@ describe('exit codes', () => {
 
 describe('the command', () => {
   test('its stdin, stdout and stderr are untouched, byte for byte', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const random = randomOf(SEED)
     const input = Buffer.from(Array.from({ length: 3_000_000 }, () => 256 * random()))
     const { stdout, code } = await place.start(['run', '--url', place.url, 'x', '--', 'cat'], {
@@ -156,7 +163,7 @@ describe('the command', () => {
   })
 
   test('it gets the open files of its shell, and also those with high numbers', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const numbers = [3, 9, 10, 14, 17, 18, 63]
     const inner = numbers.map((fd) => `echo ${fd} >&${fd}`).join('; ')
     const open = numbers.map((fd) => `${fd}>$DIR/log${fd}`).join(' ')
@@ -166,7 +173,7 @@ describe('the command', () => {
   })
 
   test('it finds what it holds in its environment, and its name as it was typed', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const line = 'echo $HOLDFAST_NAME $HOLDFAST_FENCING_TOKEN; tr "\\0" " " < /proc/$$/cmdline'
     const { stdout } = await place.sh('a b', line).ended
     expect(stdout).toMatch(/^a b [1-9]\d*\nsh -c /)
@@ -180,8 +187,8 @@ describe('the command', () => {
         ['-p', '2/2'],
       ],
     ]) {
-      const place = new Place()
-      await place.holds('x', ...mode!)
+      const place = new CliSandbox()
+      await place.startHolder('x', ...mode!)
       expect(await place.run('x', ...mode!, '-n', '--', 'true').ended).toMatchObject({ code: 0 })
       expect(await place.run('x', ...other!, '-n', '--', 'true').ended).toMatchObject({ code: 75 })
     }
@@ -190,7 +197,7 @@ describe('the command', () => {
   test.each([[['x']], [['between', 'x']]])(
     'a job under its own lock is skipped, and does not count as done: %j',
     async (names) => {
-      const place = new Place()
+      const place = new CliSandbox()
       const inner = `${names.map((name) => `'${process.execPath}' '${BIN}' run ${name} --every 1h --url ${place.url} -- `).join('')}true`
       const { code, stderr } = await place.sh('x', inner, '--every', '1h').ended
       expect({ code, stderr }).toMatchObject({
@@ -202,7 +209,7 @@ describe('the command', () => {
   )
 
   test('commands that wait for themselves or for each other are warned', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const nested = (...names: string[]): string =>
       names
         .map((name) => `'${process.execPath}' '${BIN}' run ${name} --url ${place.url} -- `)
@@ -217,12 +224,14 @@ describe('the command', () => {
     const others = [['m', 'n'] as const, ['n', 'm'] as const].map(([mine, other]) =>
       place.sh(mine, `${meet(mine, other)}; ${nested(other)} true`),
     )
-    await one.says(
+    await one.waitForStderr(
       /^"x" is held by .* pid \d+ .*, which has started this program.* Take the lock only once/m,
     )
-    await two.says(/^"a" is held by .*, which has started this program/m)
+    await two.waitForStderr(/^"a" is held by .*, which has started this program/m)
     for (const each of others)
-      await each.says(/^"[mn]" is held by a client that is waiting for "[mn]", which you hold/m)
+      await each.waitForStderr(
+        /^"[mn]" is held by a client that is waiting for "[mn]", which you hold/m,
+      )
   })
 })
 
@@ -232,8 +241,8 @@ const byNode = (options: string): string =>
 
 describe('what the command leaves running', () => {
   /** A place with a job that runs until the file `go` exists. */
-  const withJob = (): Place => {
-    const place = new Place()
+  const withJob = (): CliSandbox => {
+    const place = new CliSandbox()
     const job =
       'echo $$ > DIR/pid; touch DIR/up; while [ ! -e DIR/go ]; do sleep 0.02; done; echo job >> DIR/log'
     writeFileSync(place.path('job'), job.replaceAll('DIR', place.dir))
@@ -252,9 +261,9 @@ describe('what the command leaves running', () => {
     async (_, start) => {
       const place = withJob()
       const holder = place.sh('x', `${start}\nexit 3`)
-      await place.has('up')
-      const next = await place.waits('x', 'echo next >> $DIR/log')
-      await holder.says(
+      await place.waitForFile('up')
+      const next = await place.startWaiter('x', 'echo next >> $DIR/log')
+      await holder.waitForStderr(
         /the command exited, but left sh \(pid \d+\) .*running\. "x" stays held while descendants run/,
       )
       place.go()
@@ -267,20 +276,20 @@ describe('what the command leaves running', () => {
   test('TERM ends it, and leaves the code as it is', async () => {
     const place = withJob()
     const holder = place.sh('x', 'setsid sh $DIR/job & exit 3')
-    await place.has('up')
-    await holder.says(/left sh/)
+    await place.waitForFile('up')
+    await holder.waitForStderr(/left sh/)
     holder.kill('SIGTERM')
     expect(await holder.ended).toMatchObject({ code: 3 })
-    expect(runs(Number(place.read('pid')))).toBe(false)
+    expect(isProcessRunning(Number(place.read('pid')))).toBe(false)
   })
 
   test('TERM that came before the command had ended ends it, too, even in a session of its own', async () => {
     const place = withJob()
     const holder = place.sh('x', 'setsid sh $DIR/job & wait')
-    await place.has('up')
+    await place.waitForFile('up')
     holder.kill('SIGTERM')
     expect(await holder.ended).toMatchObject({ signal: 'SIGTERM' })
-    expect(runs(Number(place.read('pid')))).toBe(false)
+    expect(isProcessRunning(Number(place.read('pid')))).toBe(false)
   })
 
   test.each([
@@ -294,19 +303,19 @@ describe('what the command leaves running', () => {
     const place = withJob()
     expect(await place.sh('x', start, ...options).ended).toMatchObject({ code: 0, stderr: '' })
     expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
-    await place.has('up')
-    expect(runs(Number(place.read('pid')))).toBe(true)
+    await place.waitForFile('up')
+    expect(isProcessRunning(Number(place.read('pid')))).toBe(true)
     place.go()
-    await place.has('log')
+    await place.waitForFile('log')
   })
 })
 
 test('off a terminal, one line says who holds, the place and the lease; -v and --json say more', async () => {
-  const place = new Place()
-  const holder = await place.holds('x', '--label', 'a\u001B[2Jb')
-  const waiter = await place.waits('x')
+  const place = new CliSandbox()
+  const holder = await place.startHolder('x', '--label', 'a\u001B[2Jb')
+  const waiter = await place.startWaiter('x')
   const program = place.run('x', '--json', '--', 'true')
-  await program.says(/2,/)
+  await program.waitForStderr(/2,/)
   const quiet = place.run('x', '-q', '--', 'true')
   place.go()
   expect((await waiter.ended).stderr).toMatch(
@@ -333,7 +342,7 @@ const canUnshare = spawnSync('unshare', ['--pid', '--fork', '--mount-proc', 'tru
 test.skipIf(!canUnshare)(
   'as the first process of a container: the end of the command is told by the code',
   () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const container = [
       '--pid',
       '--fork',
@@ -364,7 +373,7 @@ test('an old Node gets one clear line', () => {
 })
 
 test('a start loads no client of a server, and writes no file but the store', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const node = ['--import', new URL('record-loads.mjs', import.meta.url).href]
   const env = { TMPDIR: place.dir }
   await place.start(['run', '--url', place.url, 'x', '--', 'true'], { node, env }).ended
@@ -382,7 +391,7 @@ test('a start loads no client of a server, and writes no file but the store', as
 })
 
 test('neither the words of a command nor its environment are written into the store', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const words = [
     'run',
     '--url',
@@ -395,7 +404,7 @@ test('neither the words of a command nor its environment are written into the st
     '--password=hunter2',
   ]
   const { pid } = place.start(words, { env: { API_TOKEN: 'swordfish' } })
-  await place.has('up')
+  await place.waitForFile('up')
   const has = (text: string) => spawnSync('grep', ['-r', text, place.path('store')]).status === 0
   expect([String(pid), 'hunter2', 'swordfish', 'touch'].map(has)).toEqual([
     true,
@@ -406,9 +415,9 @@ test('neither the words of a command nor its environment are written into the st
 })
 
 test('the rest of the command line: help, version, and JSON for a mistake', async () => {
-  const said = async (...words: string[]) => (await new Command(words).ended).stdout
+  const said = async (...words: string[]) => (await new CliProcess(words).ended).stdout
   expect(await said('--version')).toMatch(/^\d+\.\d+\.\d+\n$/)
   expect(await said('--help')).toContain('holdfast run NAME -- command')
-  const { code, stderr } = await new Command(['run', 'x', '--wat', '--json', '--', 'true']).ended
+  const { code, stderr } = await new CliProcess(['run', 'x', '--wat', '--json', '--', 'true']).ended
   expect([code, JSON.parse(stderr)]).toMatchObject([64, { type: 'error', code: 64 }])
 })

@@ -5,7 +5,7 @@ import { expect, test } from 'vitest'
 import { connect } from '../helpers/connect.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { RedisServer } from '../helpers/redis.ts'
-import { Command } from './helpers/holdfast.ts'
+import { CliProcess } from './helpers/holdfast.ts'
 
 /** Capital letters that no message contains, and all characters that mean something in a URL. */
 const SIGNS = [...'Q J X ZQ QX @ : / ? # & = % %40 %zz , [ ] \\'.split(' '), ' ', '\n', "'"]
@@ -100,7 +100,7 @@ test.each([
   ['run', '--url', typed, 'job', '--', 'true'],
   [`--${typed}`],
 ])('the command line prints no password: %s %s', async (...words) => {
-  const { code, stdout, stderr } = await new Command(words).ended
+  const { code, stdout, stderr } = await new CliProcess(words).ended
   expect(code).not.toBe(0)
   expect(stdout + stderr).not.toBe('')
   expectNone(stdout + stderr, 'QJXZQJXZ')

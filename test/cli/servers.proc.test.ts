@@ -2,7 +2,7 @@
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
 import { Proxy } from '../../verify/torture/wire.ts'
 import { RedisServer } from '../helpers/redis.ts'
-import { Place } from './helpers/holdfast.ts'
+import { CliSandbox } from './helpers/holdfast.ts'
 
 let server: RedisServer
 let wire: Proxy
@@ -14,12 +14,12 @@ beforeEach(async () => {
     await server.end()
   }
 })
-const through = (): Place => new Place(`redis://127.0.0.1:${wire.port}`)
+const through = (): CliSandbox => new CliSandbox(`redis://127.0.0.1:${wire.port}`)
 
 test('79: cut off from the server, and the command is gone before another holds', async () => {
   const place = through()
-  const holder = await place.holds('cut', '--ttl', '6')
-  const next = await new Place(server.url).waits('cut', `! kill -0 ${place.read('pid')}`)
+  const holder = await place.startHolder('cut', '--ttl', '6')
+  const next = await new CliSandbox(server.url).startWaiter('cut', `! kill -0 ${place.read('pid')}`)
   wire.silence()
   expect(await next.ended).toMatchObject({ code: 0 })
   expect(await holder.ended).toMatchObject({ code: 79 })
@@ -36,7 +36,7 @@ test('at a server far away, a lock that is free is no reason for a message', asy
 
 test('a server that comes later is waited for, by those who said how long, and a line says why', async () => {
   await server.kill()
-  const place = new Place(server.url)
+  const place = new CliSandbox(server.url)
   const patient = place.run('later', '--wait', '10m', '--', 'true')
   const candidate = place.start([
     'lead',
@@ -49,12 +49,12 @@ test('a server that comes later is waited for, by those who said how long, and a
     'touch $DIR/led; sleep 600',
   ])
   for (const command of [patient, candidate])
-    await command.says(/waiting for later, .*ECONNREFUSED/)
+    await command.waitForStderr(/waiting for later, .*ECONNREFUSED/)
   const gone = { code: 69, stderr: expect.stringMatching(/ECONNREFUSED/) as string }
   for (const options of [['--wait', '0.5'], ['-n', '-E', '0'], []])
     expect(await place.run('later', ...options, '--', 'true').ended).toMatchObject(gone)
   await server.start()
   onTestFinished(() => candidate.kill('SIGTERM'))
   expect(await patient.ended).toMatchObject({ code: 0 })
-  await place.has('led')
+  await place.waitForFile('led')
 })

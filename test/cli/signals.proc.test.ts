@@ -11,14 +11,14 @@ import { Proxy } from '../../verify/torture/wire.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { Etcd } from '../helpers/etcd.ts'
 import { RedisServer } from '../helpers/redis.ts'
-import { BIN, Place, runs, until } from './helpers/holdfast.ts'
+import { BIN, CliSandbox, isProcessRunning, until } from './helpers/holdfast.ts'
 
 test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(
   '%s while waiting gives the place up',
   async (signal) => {
-    const place = new Place()
-    await place.holds('x')
-    const waiter = await place.waits('x')
+    const place = new CliSandbox()
+    await place.startHolder('x')
+    const waiter = await place.startWaiter('x')
     waiter.kill(signal)
     const ended = await waiter.ended
     expect(ended.code ?? 128 + constants.signals[ended.signal!]).toBe(
@@ -33,7 +33,7 @@ test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(
 test.each(['INT', 'TERM', 'USR1'])(
   '%s while the command runs goes to its whole group, and its code is ours',
   async (name) => {
-    const place = new Place()
+    const place = new CliSandbox()
     // A shell lets background processes ignore INT, so the grandchild runs in the foreground.
     const command = place.sh(
       'x',
@@ -41,7 +41,7 @@ test.each(['INT', 'TERM', 'USR1'])(
         sh -c 'trap "echo grandchild >> $DIR/got; exit" ${name}; touch $DIR/up; while :; do sleep 0.02; done'
         while :; do sleep 0.02; done`,
     )
-    await place.has('up')
+    await place.waitForFile('up')
     command.kill(`SIG${name}` as NodeJS.Signals)
     const { code, stderr } = await command.ended
     expect(code).toBe(42)
@@ -53,12 +53,12 @@ test.each(['INT', 'TERM', 'USR1'])(
 test.runIf(process.platform === 'linux').each(['the wrapper', 'the command'])(
   'systemd signals all processes of a service, %s first: the command gets it once, however long it takes to end',
   async (first) => {
-    const place = new Place()
+    const place = new CliSandbox()
     const command = place.sh(
       'x',
       `trap 'echo TERM >> $DIR/got' TERM; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done`,
     )
-    await place.has('up')
+    await place.waitForFile('up')
     // The watchdog, the command, and the one that notices it.
     const children = (): number[] =>
       readFileSync(`/proc/${command.pid}/task/${command.pid}/children`, 'latin1')
@@ -69,7 +69,7 @@ test.runIf(process.platform === 'linux').each(['the wrapper', 'the command'])(
     const all =
       first === 'the wrapper' ? [command.pid, ...children()] : [...children(), command.pid]
     for (const pid of all) process.kill(pid, 'SIGTERM')
-    await place.has('got')
+    await place.waitForFile('got')
     // It would be forwarded after a second.
     await sleep(1500)
     place.go()
@@ -79,10 +79,10 @@ test.runIf(process.platform === 'linux').each(['the wrapper', 'the command'])(
 )
 
 test('a stopped wrapper stops the command, and both go on', async () => {
-  const place = new Place()
-  const command = await place.holds('x')
+  const place = new CliSandbox()
+  const command = await place.startHolder('x')
   command.kill('SIGTSTP')
-  await command.says(/stopping; "x" is held for \d+:\d\d more/)
+  await command.waitForStderr(/stopping; "x" is held for \d+:\d\d more/)
   // D: after vfork, the shell stands still until its stopped child runs exec.
   const stands = (of: number) => / [TD] /.test(readFileSync(`/proc/${of}/stat`, 'latin1'))
   await until(() => stands(Number(place.read('pid'))) && stands(command.pid), 'both to stop')
@@ -103,9 +103,9 @@ test.for([
 ] as const)(
   'after SIGTERM, a job that %s: it is done only if it has finished',
   async ([, line, isCutOff]) => {
-    const place = new Place()
+    const place = new CliSandbox()
     const command = place.sh('x', line, '--every', '1h')
-    await place.has('up')
+    await place.waitForFile('up')
     command.kill('SIGTERM')
     await command.ended
     expect((await place.run('x', '-n', '-q', '--', 'true').ended).code).toBe(isCutOff ? 0 : 75)
@@ -113,7 +113,7 @@ test.for([
 )
 
 test('only a job that exits with 0 is done', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const next = async (line: string): Promise<number | null> => {
     await place.sh(line, line, '--every', '1h').ended
     return (await place.run(line, '-n', '-q', '--', 'true').ended).code
@@ -127,7 +127,7 @@ test('when the command has ended, a signal ends us though the server does not an
   const server = forTest(await RedisServer.start())
   const wire = forTest(await Proxy.start(server.port))
   const leaving = wire.stall(/\r\nrelease\r\n/, 'up')
-  const place = new Place(`redis://127.0.0.1:${wire.port}`)
+  const place = new CliSandbox(`redis://127.0.0.1:${wire.port}`)
   const command = place.sh(
     'x',
     'sleep 30 > /dev/null 2>&1 & echo $! > $DIR/pid; exit 7',
@@ -140,7 +140,7 @@ test('when the command has ended, a signal ends us though the server does not an
   // Without the signal it takes the 5 s of the request timeout, and says that the lock could not be released.
   expect(await command.ended).toMatchObject({ code: 7, stderr: '' })
   const pid = Number(place.read('pid'))
-  expect(runs(pid)).toBe(true)
+  expect(isProcessRunning(pid)).toBe(true)
   process.kill(pid, 'SIGKILL')
 })
 
@@ -148,12 +148,12 @@ test('a signal right after the end of the command leaves time for the release, s
   const { members } = forTest(await Etcd.start())
   // A release that says that a job is done takes several requests here.
   const wire = forTest(await Proxy.start(members[0]!.port))
-  const place = new Place(`etcd://127.0.0.1:${wire.port}`)
-  const command = await place.holds('x', '--every', '1h')
+  const place = new CliSandbox(`etcd://127.0.0.1:${wire.port}`)
+  const command = await place.startHolder('x', '--every', '1h')
   const pid = Number(place.read('pid'))
   wire.slow(30)
   place.go()
-  while (runs(pid)) await sleep(5)
+  while (isProcessRunning(pid)) await sleep(5)
   command.kill('SIGTERM')
   expect((await command.ended).code).toBe(0)
   wire.heal()
@@ -184,14 +184,14 @@ test('a signal that comes twice at once, as from timeout or npm, was sent once: 
 })
 
 test('under nohup, a hang-up of the terminal ends nothing', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const line =
     'echo $PPID > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done; exit 5'
   const words = [process.execPath, BIN, 'run', '--url', place.url, 'x', '--', 'sh', '-c', line]
   const env = { ...process.env, DIR: place.dir }
   const shell = spawn('bash', ['-c', 'nohup "$0" "$@"; exit', ...words], { env, stdio: 'ignore' })
   const ended = new Promise((done) => shell.once('exit', done))
-  await place.has('up')
+  await place.waitForFile('up')
   process.kill(Number(place.read('pid')), 'SIGHUP')
   await sleep(300)
   place.go()

@@ -1,15 +1,15 @@
 /** `holdfast run` at a real terminal. Only tmux gives a test a terminal on every system. Without tmux, these tests are skipped. */
 import { describe, expect, test } from 'vitest'
-import { Place, until } from './helpers/holdfast.ts'
+import { CliSandbox, until } from './helpers/holdfast.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const UNTIL_GO = 'touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
 
 describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
   test('a line for each change of the place, and then the command, which can read from the terminal', async () => {
-    const place = new Place()
-    const holder = await place.holds('x')
-    const ahead = await place.waits('x')
+    const place = new CliSandbox()
+    const holder = await place.startHolder('x')
+    const ahead = await place.startWaiter('x')
     const terminal = new Terminal(place, 100)
     terminal.type(`hf x -- sh -c 'read -r line < /dev/tty; echo "<$line>"'`)
     await terminal.shows(
@@ -24,13 +24,13 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
   })
 
   test('Ctrl-C while waiting gives up, while the command runs it is the command’s', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const terminal = new Terminal(place, 100)
     terminal.type(
       `hf asked -- sh -c 'trap "echo asked once >> $DIR/got; exit 9" INT; ${UNTIL_GO}'; echo code $?`,
     )
-    await place.has('up')
-    const waiting = new Terminal(new Place(), 100)
+    await place.waitForFile('up')
+    const waiting = new Terminal(new CliSandbox(), 100)
     waiting.type(`hf asked --url ${place.url} -- true`)
     await waiting.shows(/1st of 1/)
     waiting.press('C-c')
@@ -47,7 +47,7 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
   })
 
   test('a job that is done is not run again, and somebody who looks hears when it may, and how to run it now', async () => {
-    const terminal = new Terminal(new Place(), 100)
+    const terminal = new Terminal(new CliSandbox(), 100)
     terminal.type('hf report --every 1d -- true; hf report --every 1d -- echo again; echo code $?')
     await terminal.shows(
       /"report" is done; did not wait\n  done by .*\n.*\n  next run  in 21h 3\dm at the earliest\n  release /,
@@ -56,21 +56,21 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
   })
 
   test('the same signal by kill reaches the command as well', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const terminal = new Terminal(place, 100)
     const line = `trap "echo asked once >> $DIR/got; exit 9" INT; echo $PPID > $DIR/wrapper; ${UNTIL_GO}`
     terminal.type(`hf killed -- sh -c '${line}'; echo code $?`)
-    await place.has('up')
+    await place.waitForFile('up')
     process.kill(Number(place.read('wrapper')), 'SIGINT')
     await terminal.shows(/code 9/)
     expect(place.read('got')).toBe('asked once\n')
   })
 
   test('Ctrl-Z stops both, fg continues both', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const terminal = new Terminal(place, 100)
     terminal.type(`hf stopped -- sh -c '${UNTIL_GO}'; echo code $?`)
-    await place.has('up')
+    await place.waitForFile('up')
     terminal.press('C-z')
     await terminal.shows(/Stopped|Suspended/)
     place.go()
@@ -79,7 +79,7 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
   })
 
   test('a stop in the first moment of the command stops both, too', async () => {
-    const terminal = new Terminal(new Place(), 100)
+    const terminal = new Terminal(new CliSandbox(), 100)
     for (let round = 1; round <= 20; round++) {
       terminal.type(`hf early${round} -- sh -c 'kill -TSTP 0; echo went on ${round}'`)
       await terminal.shows(new RegExp(`stopping; "early${round}"[^]*(Stopped|Suspended)`))

@@ -4,8 +4,8 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { MATRIX } from '../helpers/effort.ts'
-import type { Command } from './helpers/holdfast.ts'
-import { BIN, Place, findWatchdog, runs, until } from './helpers/holdfast.ts'
+import type { CliProcess } from './helpers/holdfast.ts'
+import { BIN, CliSandbox, findWatchdog, isProcessRunning, until } from './helpers/holdfast.ts'
 
 /** How often each kill is repeated: `HOLDFAST_TRIALS=100 npx vitest run test/cli/watchdog`. */
 const trials = Number(process.env['HOLDFAST_TRIALS'] ?? (MATRIX ? 3 : 1))
@@ -31,11 +31,11 @@ grep -lsz "^HOLDFAST_TEST_TREE=$DIR$" /proc/[0-9]*/environ; exit 0`
 
 /** Starts a tree under the lock `x`. @param killSelf kills its wrapper at about the time when it starts its command: see kill-self.mjs */
 function plant(
-  place: Place,
+  place: CliSandbox,
   tree: string,
   options: readonly string[] = [],
   killSelf?: string,
-): Command {
+): CliProcess {
   const line = `note() { echo $1 >> $DIR/pids; }; note $$; ${tree}`
   const node =
     killSelf === undefined ? [] : ['--import', new URL('kill-self.mjs', import.meta.url).href]
@@ -55,10 +55,10 @@ describe('a wrapper that is killed -9', () => {
     '%s: all of it is gone before the next one starts',
     async (_, tree) => {
       for (let each = 0; each < trials; each += 1) {
-        const place = new Place()
+        const place = new CliSandbox()
         const first = plant(place, tree)
-        await place.has('up')
-        const next = await place.waits('x', LOOK)
+        await place.waitForFile('up')
+        const next = await place.startWaiter('x', LOOK)
         first.kill('SIGKILL')
         expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
       }
@@ -71,7 +71,7 @@ describe('a wrapper that is killed -9', () => {
     )
     for (const [at, when] of (moments as string[]).entries()) {
       for (const killSelf of [undefined, when]) {
-        const place = new Place()
+        const place = new CliSandbox()
         const first = plant(place, TREES['a daemon in its own session'], [], killSelf)
         if (killSelf === undefined) {
           await sleep(30 + 25 * (at % 12))
@@ -84,40 +84,40 @@ describe('a wrapper that is killed -9', () => {
   })
 
   test('a run inside of a run ends with the outer one, and its own lock is free only then', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const inner = `'${process.execPath}' '${BIN}' run inner --url ${place.url} -- sh -c`
     const outer = plant(
       place,
       `${inner} 'setsid sleep 1000 & echo $! >> $DIR/pids; touch $DIR/up; wait'`,
     )
-    await place.has('up')
-    const next = await place.waits('inner', LOOK)
+    await place.waitForFile('up')
+    const next = await place.startWaiter('inner', LOOK)
     outer.kill('SIGKILL')
     expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
   })
 })
 
 test('a wrapper that is killed -9 together with its watchdog: the next one waits for the command', async () => {
-  const place = new Place()
-  const first = await place.holds('x')
+  const place = new CliSandbox()
+  const first = await place.startHolder('x')
   const command = Number(place.read('pid'))
-  const next = await place.waits('x', LOOK)
+  const next = await place.startWaiter('x', LOOK)
   // A running wrapper could replace its watchdog between the two kills.
   first.kill('SIGSTOP')
   for (const pid of [findWatchdog(first.pid)!, first.pid]) process.kill(pid, 'SIGKILL')
-  await first.gone
+  await first.exited
   expect(await place.sh('x', 'true', '-n').ended).toMatchObject({ code: 75 })
-  expect(runs(command)).toBe(true)
+  expect(isProcessRunning(command)).toBe(true)
   place.go()
   expect(await next.ended).toMatchObject({ code: 0 })
 })
 
 describe('a wrapper that is stopped', () => {
   test('past its ttl: the command is dead before the next one starts, and it ends with 79 when it goes on', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const holder = plant(place, TREES['one that ignores TERM'], ['--ttl', '10'])
-    await place.has('up')
-    const next = await place.waits('x', LOOK)
+    await place.waitForFile('up')
+    const next = await place.startWaiter('x', LOOK)
     holder.kill('SIGSTOP')
     // The wrapper lives, and has the mark, too.
     expect((await next.ended).stdout).toBe(`/proc/${holder.pid}/environ\n`)
@@ -129,7 +129,7 @@ describe('a wrapper that is stopped', () => {
   })
 
   test('a command that heeds TERM has the time to end by itself, and who reads its output reads on', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const line = `trap 'echo asked; exit 0' TERM; echo $PPID > $DIR/pid; touch $DIR/up; while :; do sleep 0.02; done`
     writeFileSync(place.path('line'), line)
     const run = `exec '${process.execPath}' '${BIN}' run x --url ${place.url} --ttl 15 -- sh $DIR/line`
@@ -140,22 +140,22 @@ describe('a wrapper that is stopped', () => {
     })
     onTestFinished(() => void holder.kill('SIGKILL'))
     const ended = new Promise((done) => holder.once('exit', done))
-    await place.has('up')
+    await place.waitForFile('up')
     holder.kill('SIGSTOP')
     await until(() => place.read('log').includes('asked'), 'the end of the command')
     holder.kill('SIGCONT')
     // The command exited with 0, but it may have left work undone.
     expect(await ended).toBe(79)
-    await place.has('read')
+    await place.waitForFile('read')
     // The shell may write that its `sleep` was terminated, too.
     expect(place.read('log')).toMatch(/^asked\n(.*\n)*.*the lease on "x"/m)
   })
 
   test('and a machine that stands still past its ttl: its watchdog has its turn before the next one starts', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const holder = plant(place, TREES['one that ignores TERM'], ['--ttl', '10'])
-    await place.has('up')
-    const next = await place.waits('x', LOOK, '-v')
+    await place.waitForFile('up')
+    const next = await place.startWaiter('x', LOOK, '-v')
     const watchdog = findWatchdog(holder.pid)!
     holder.kill('SIGSTOP')
     next.kill('SIGSTOP')
@@ -172,12 +172,12 @@ describe('a wrapper that is stopped', () => {
 })
 
 test('a lease that is not renewed: the command is asked to end, in time and once, then killed, and the code is 79', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const line = `trap 'echo asked >> $DIR/log' TERM USR1; touch $DIR/up; while :; do sleep 0.02; done`
   const words = ['run', '--url', place.url, 'x', '--ttl', '16', '--signal', 'USR1']
   const node = ['--import', new URL('break-store.mjs', import.meta.url).href]
   const holder = place.start([...words, '--', 'sh', '-c', line], { node })
-  await place.has('up')
+  await place.waitForFile('up')
   writeFileSync(place.path('broken'), '')
   const { code, stderr } = await holder.ended
   expect(place.read('log')).toBe('asked\n')
@@ -188,7 +188,7 @@ test('a lease that is not renewed: the command is asked to end, in time and once
 })
 
 test('a date that is corrected by an hour, or a sleep of the machine, ends no command that holds in a file: store', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   // Only the wall clock shows either of them. The watchdog starts without this hook, so it reads the real clock.
   const leap = `data:text/javascript,import fs from 'node:fs'; const now = Date.now; Date.now = () => now() + 3600000 * fs.existsSync('${place.dir}/up')`
   const line = 'touch $DIR/up; sleep 2.5; exit 5'
@@ -201,21 +201,21 @@ test('a date that is corrected by an hour, or a sleep of the machine, ends no co
 
 describe('a watchdog', () => {
   test('that is killed is replaced, and the new one does its work', async () => {
-    const place = new Place()
+    const place = new CliSandbox()
     const holder = plant(place, TREES['a grandchild behind sh'], ['-v'])
-    await place.has('up')
+    await place.waitForFile('up')
     const watchdog = findWatchdog(holder.pid)!
     process.kill(watchdog, 'SIGKILL')
     await until(() => ![undefined, watchdog].includes(findWatchdog(holder.pid)), 'another watchdog')
     expect(holder.stderr).toMatch(/the watchdog exited \(SIGKILL\); restarting it/)
-    const next = await place.waits('x', LOOK)
+    const next = await place.startWaiter('x', LOOK)
     holder.kill('SIGKILL')
     expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
   })
 
   test('that stood still past the ttl ends nothing, nor does it heed a service manager; it goes with its wrapper', async () => {
-    const place = new Place()
-    const holder = await place.holds('x', '--ttl', '8', '-v')
+    const place = new CliSandbox()
+    const holder = await place.startHolder('x', '--ttl', '8', '-v')
     const watchdog = findWatchdog(holder.pid)!
     // The watchdog shows its code until it runs.
     await until(
@@ -230,18 +230,18 @@ describe('a watchdog', () => {
     expect(findWatchdog(holder.pid)).toBe(watchdog)
     place.go()
     expect(await holder.ended).toMatchObject({ code: 0 })
-    await until(() => !runs(watchdog), 'the end of the watchdog')
+    await until(() => !isProcessRunning(watchdog), 'the end of the watchdog')
   })
 })
 
 test('what escapes, as docs/cli/run.md says: one that lost its parent, left its session and closed its descriptors', async () => {
-  const place = new Place()
+  const place = new CliSandbox()
   const free = `(setsid bash -c 'exec 15<&- 16<&-; echo $$ > $DIR/free; exec sleep 60' &)`
   const holder = plant(
     place,
     `${free}; while [ ! -s $DIR/free ]; do sleep 0.02; done; touch $DIR/up; sleep 1000`,
   )
-  await place.has('up')
+  await place.waitForFile('up')
   const pid = place.read('free').trim()
   onTestFinished(() => void process.kill(Number(pid), 'SIGKILL'))
   holder.kill('SIGKILL')

@@ -9,20 +9,20 @@ import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { COORDINATORS } from '../cli/helpers/servers.ts'
-import type { Coordinator } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import type { BackendServer } from '../cli/helpers/servers.ts'
 import { RECIPE_SERVER, blocksOf } from '../docs/pages.ts'
 import { MATRIX } from '../helpers/effort.ts'
 import { freePort } from '../helpers/free-port.ts'
 import { pack } from '../helpers/package.ts'
 
 const place = mkdtempSync(join(tmpdir(), 'holdfast-installed-'))
-const servers = new Map<string, Coordinator>()
+const servers = new Map<string, BackendServer>()
 let packed: string
 
 beforeAll(async () => {
   packed = join(place, pack(place).filename)
-  for (const [name, start] of COORDINATORS)
+  for (const [name, start] of BACKEND_SERVERS)
     if (/redis|postgres|mysql|mongodb/.test(name)) servers.set(name, await start())
 })
 afterAll(async () => {
@@ -71,7 +71,7 @@ async function project(
 }
 
 const urlOf = (name: string): string => servers.get(name)!.url
-const has = (kind: string): boolean => COORDINATORS.some(([name]) => name === kind)
+const has = (kind: string): boolean => BACKEND_SERVERS.some(([name]) => name === kind)
 
 /** Somebody waits until the first one has released. */
 const PROGRAM = `

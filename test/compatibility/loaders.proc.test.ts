@@ -16,8 +16,8 @@ import {
 import { tmpdir } from 'node:os'
 import { basename, dirname, join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { Coordinator } from '../cli/helpers/servers.ts'
-import { COORDINATORS } from '../cli/helpers/servers.ts'
+import type { BackendServer } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { install, pack } from '../helpers/package.ts'
 
 const TOOLS = resolve('tools/loaders/node_modules')
@@ -36,7 +36,7 @@ export async function main(directory) {
 const IMPORTS = `import { connect } from 'holdfast'\nimport { memoryBackend } from 'holdfast/testing'\n`
 const REQUIRES = `const { connect } = require('holdfast')\nconst { memoryBackend } = require('holdfast/testing')\n`
 /** The expected output: one word for the store, `memory:`, and each other server. */
-const RIGHT = Array<string>(COORDINATORS.length + 2)
+const RIGHT = Array<string>(BACKEND_SERVERS.length + 2)
   .fill('bigint')
   .join()
 
@@ -64,7 +64,7 @@ const CLIENTS = ['ioredis', 'mongodb', 'mysql2', 'pg', 'rolldown']
 
 /** The user's project. It is outside of the clone, which has every client. */
 let home: string
-let coordinators: readonly Coordinator[] = []
+let coordinators: readonly BackendServer[] = []
 
 beforeAll(async () => {
   if (!existsSync(TOOLS)) return
@@ -75,7 +75,7 @@ beforeAll(async () => {
     ...CLIENTS.map((name) => resolve('node_modules', name)),
   ]
   for (const link of links) symlinkSync(link, join(home, 'node_modules', basename(link)))
-  coordinators = await Promise.all(COORDINATORS.map(([, start]) => start()))
+  coordinators = await Promise.all(BACKEND_SERVERS.map(([, start]) => start()))
   process.env['HOLDFAST_URLS'] = ['memory:', ...coordinators.map(({ url }) => url)].join(' ')
 })
 

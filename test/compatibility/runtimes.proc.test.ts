@@ -10,8 +10,8 @@ import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import { BIN, Place } from '../cli/helpers/holdfast.ts'
-import { COORDINATORS } from '../cli/helpers/servers.ts'
+import { BIN, CliSandbox } from '../cli/helpers/holdfast.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { temporaryDirectory } from '../helpers/workers.ts'
 
@@ -162,7 +162,7 @@ test.for([...others, sandbox])(
   },
 )
 
-describe.each(COORDINATORS)('at %s', (_, start) => {
+describe.each(BACKEND_SERVERS)('at %s', (_, start) => {
   test.for(others)(
     '$name is refused, and then waits for Node',
     async ({ name, text }, { skip }) => {
@@ -245,7 +245,7 @@ test.for([...others, sandbox])(
   'holdfast run on $name: when it is killed, its command is gone before the next one starts',
   async ({ name, text, file }, { skip }) => {
     if (isMissing(text)) return skip(`${name} is not installed`)
-    const place = new Place()
+    const place = new CliSandbox()
     const words = [...file.slice(1), BIN, 'run', '--url', place.url, 'x', '--', 'sh', '-c']
     const script = 'sleep 1000 & echo $! > $DIR/pid; touch $DIR/up; wait'
     const holder = spawn(file[0], [...words, script], {
@@ -253,7 +253,7 @@ test.for([...others, sandbox])(
       stdio: 'ignore',
     })
     onTestFinished(() => void holder.kill('SIGKILL'))
-    await place.has('up')
+    await place.waitForFile('up')
     const next = place.run(
       'x',
       '--',
@@ -261,7 +261,7 @@ test.for([...others, sandbox])(
       '-c',
       '{ read -r a b state c < /proc/$(cat $DIR/pid)/stat; } 2> $DIR/gone; echo "$state"',
     )
-    await next.says(/1st of 1/)
+    await next.waitForStderr(/1st of 1/)
     holder.kill('SIGKILL')
     // Z: a zombie, which is dead but was not collected by its parent.
     expect((await next.ended).stdout).toMatch(/^Z?\n$/)

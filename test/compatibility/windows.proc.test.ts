@@ -19,7 +19,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { randomOf } from '../../verify/torture/random.ts'
-import { COORDINATORS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { until } from '../cli/helpers/until.ts'
 import { SEED } from '../helpers/effort.ts'
 
@@ -188,7 +188,7 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
     expect(stdout).toBe('undefined true\n')
   })
 
-  test.skipIf(isWindows).each(COORDINATORS.filter(([scheme]) => scheme !== 'file'))(
+  test.skipIf(isWindows).each(BACKEND_SERVERS.filter(([scheme]) => scheme !== 'file'))(
     'at %s it is refused, and then waits for Node on Linux',
     async (_, start) => {
       const server = await start()

@@ -1,5 +1,5 @@
 /** The conformance suite through `etcd grpc-proxy`. The matrix also runs it with a namespace. */
-import { backendFor } from '../../src/connect.ts'
+import { createBackendForUrl } from '../../src/connect.ts'
 import { MATRIX } from '../helpers/effort.ts'
 import { Etcd, startGrpcProxy } from '../helpers/etcd.ts'
 import { forFile } from '../helpers/for-test.ts'
@@ -9,7 +9,11 @@ const etcd = forFile(await Etcd.start())
 
 for (const flags of MATRIX ? [[], ['--namespace=app/']] : [[]]) {
   const { url } = forFile(await startGrpcProxy(etcd, flags))
-  conforms(['etcd grpc-proxy', ...flags].join(' '), () => inRealTime(() => backendFor(url)), {
-    ttlMs: 4000,
-  })
+  conforms(
+    ['etcd grpc-proxy', ...flags].join(' '),
+    () => inRealTime(() => createBackendForUrl(url)),
+    {
+      ttlMs: 4000,
+    },
+  )
 }

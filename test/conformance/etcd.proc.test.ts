@@ -1,7 +1,7 @@
 /** Real etcd members. In the matrix also three members, one of which may be gone. */
 import { afterAll, beforeAll } from 'vitest'
 import { EtcdBackend, EtcdClient } from '../../src/backends/etcd/index.ts'
-import { backendFor } from '../../src/connect.ts'
+import { createBackendForUrl } from '../../src/connect.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
 import { Etcd } from '../helpers/etcd.ts'
 import { MATRIX } from '../helpers/effort.ts'
@@ -36,7 +36,7 @@ if (MATRIX) {
   conforms('etcd of three members, one of them gone', () => through(two!), OPTIONS)
   conforms(
     'etcd at an address',
-    () => inRealTime(() => backendFor(one.endpoints[0]!.replace('http', 'etcd'))),
+    () => inRealTime(() => createBackendForUrl(one.endpoints[0]!.replace('http', 'etcd'))),
     OPTIONS,
   )
 }

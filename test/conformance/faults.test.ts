@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { verbsOf } from '../helpers/commands.ts'
+import { bindCommands } from '../helpers/commands.ts'
 import type { LockRequest } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { Fault, Plan, Preset, CallKind } from '../helpers/faults.ts'
@@ -22,7 +22,7 @@ function withFault(op: CallKind, fault: Fault) {
   const inner = memoryBackend({ clocks: time.runtime() })
   const plan: Plan = (each, _target, n) => (each === op && n === 1 ? fault : undefined)
   const backend = faulty(inner, plan, time.runtime())
-  return { time, inner: verbsOf(inner), backend, ...verbsOf(backend) }
+  return { time, inner: bindCommands(inner), backend, ...bindCommands(backend) }
 }
 
 test('requests and replies take their time', async () => {
@@ -92,7 +92,7 @@ test.each(presets)('through a network that is %s the coordinator can be used', a
   const time = new SimulatedTime(11)
   const backend = faulty(memoryBackend({ clocks: time.runtime() }), preset, time.runtime())
   const asked = Array.from({ length: 50 }, (_, n) =>
-    verbsOf(backend).acquire({ ...entry(`${n}`), name: `${n}`, ttlMs: 1e6 }),
+    bindCommands(backend).acquire({ ...entry(`${n}`), name: `${n}`, ttlMs: 1e6 }),
   )
   await time.advance(10_000)
   let held = 0
@@ -104,10 +104,12 @@ test.each(presets)('through a network that is %s the coordinator can be used', a
 test('silent answers nothing, and broken fails always', async () => {
   const time = simulatedTime()
   const silent = faulty(memoryBackend(), 'silent', time.runtime())
-  await expect(time.runUntilSettled(verbsOf(silent).acquire(entry('one')))).rejects.toThrow(
+  await expect(time.runUntilSettled(bindCommands(silent).acquire(entry('one')))).rejects.toThrow(
     'has not settled',
   )
   const broken = faulty(memoryBackend(), 'broken')
-  await expect(verbsOf(broken).acquire(entry('one'))).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  await expect(bindCommands(broken).acquire(entry('one'))).rejects.toMatchObject({
+    code: 'UNAVAILABLE',
+  })
   await expect(broken.list([''])[Symbol.asyncIterator]().next()).rejects.toThrow('reset')
 })

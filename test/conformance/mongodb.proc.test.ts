@@ -1,7 +1,10 @@
 /** MongoDB: at an address, and through the user's client. */
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe } from 'vitest'
-import { mongoAt, mongoThrough } from '../../src/backends/mongodb/index.ts'
+import {
+  createMongoBackend,
+  createMongoBackendFromClient,
+} from '../../src/backends/mongodb/index.ts'
 import { LazyBackend } from '../../src/backends/shared/lazy.ts'
 import { DatabaseServer, MONGODB } from '../helpers/database.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
@@ -17,12 +20,12 @@ beforeAll(async () => {
 afterAll(() => server?.end())
 
 describe.skipIf(isMissing)('mongodb', () => {
-  conforms('at an address', () => inRealTime(() => mongoAt(url, 5000)))
+  conforms('at an address', () => inRealTime(() => createMongoBackend(url, 5000)))
 
   conforms('through a client', () => {
     const client = new MongoClient(url)
     return inRealTime(
-      () => new LazyBackend('mongodb', () => mongoThrough(client)),
+      () => new LazyBackend('mongodb', () => createMongoBackendFromClient(client)),
       () => client.close(),
     )
   })

@@ -2,7 +2,7 @@
 import { createPool as withCallbacks } from 'mysql2'
 import { createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe } from 'vitest'
-import { mysqlAt, mysqlThrough } from '../../src/backends/mysql/index.ts'
+import { createMysqlBackend, createMysqlBackendFromPool } from '../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../src/backends/mysql/url.ts'
 import { DatabaseServer, MARIADB } from '../helpers/database.ts'
 import { startMariadb } from '../helpers/mariadb.ts'
@@ -17,13 +17,13 @@ beforeAll(async () => {
 afterAll(() => server?.end())
 
 describe.skipIf(isMissing)('mysql', () => {
-  conforms('at an address', () => inRealTime(() => mysqlAt(parseMysqlUrl(url))))
+  conforms('at an address', () => inRealTime(() => createMysqlBackend(parseMysqlUrl(url))))
 
   conforms('through a pool of mysql2', () => {
     const pools = [createPool(url), withCallbacks(url)] as const
     let opened = 0
     return inRealTime(
-      () => mysqlThrough(pools[(opened += 1) % 2]!),
+      () => createMysqlBackendFromPool(pools[(opened += 1) % 2]!),
       () => pools.map((pool) => pool.end()),
     )
   })

@@ -4,7 +4,11 @@ import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe } from 'vitest'
 import { openLocation } from '../../src/backends/postgres/connection.ts'
-import { PostgresBackend, postgres, postgresAt } from '../../src/backends/postgres/index.ts'
+import {
+  PostgresBackend,
+  createPostgresBackend,
+  createPostgresBackendAt,
+} from '../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import type { BackendFixture } from '../../src/testing/index.ts'
@@ -27,7 +31,7 @@ afterAll(async () => {
 const url = ({ port }: DatabaseServer = server): string =>
   `postgres://test@127.0.0.1:${port}/postgres`
 const at = (address: string): BackendFixture =>
-  inRealTime(() => postgresAt(parsePostgresUrl(address)))
+  inRealTime(() => createPostgresBackendAt(parsePostgresUrl(address)))
 
 describe.skipIf(isMissing)('postgres', () => {
   conforms('at an address', () => at(url()))
@@ -44,7 +48,7 @@ describe.skipIf(isMissing)('postgres', () => {
   conforms('through a pool of pg', () => {
     const pool = new pg.Pool({ connectionString: url() })
     return inRealTime(
-      () => postgres(pool),
+      () => createPostgresBackend(pool),
       () => pool.end(),
     )
   })
@@ -52,7 +56,7 @@ describe.skipIf(isMissing)('postgres', () => {
   conforms('through postgres.js', () => {
     const sql = postgresJs(url())
     return inRealTime(
-      () => postgres(sql),
+      () => createPostgresBackend(sql),
       () => sql.end(),
     )
   })
@@ -62,7 +66,7 @@ describe.skipIf(hasNoPooler)('postgres', () => {
   // It delivers no notifications.
   conforms(
     'through PgBouncer',
-    () => inRealTime(() => postgresAt(parsePostgresUrl(url(bouncer)))),
+    () => inRealTime(() => createPostgresBackendAt(parsePostgresUrl(url(bouncer)))),
     {
       skip: Object.keys(eventTests),
     },
@@ -72,4 +76,6 @@ describe.skipIf(hasNoPooler)('postgres', () => {
 const database = new PGlite()
 afterAll(() => database.close())
 // This database runs in the same process, and is slower.
-conforms('postgres through PGlite', () => inRealTime(() => postgres(database)), { ttlMs: 2000 })
+conforms('postgres through PGlite', () => inRealTime(() => createPostgresBackend(database)), {
+  ttlMs: 2000,
+})

@@ -1,6 +1,6 @@
 /** Redis servers that are sharded behind a single `redis://` endpoint. */
 import { describe } from 'vitest'
-import { backendFor } from '../../src/connect.ts'
+import { createBackendForUrl } from '../../src/connect.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
 import { forFile } from '../helpers/for-test.ts'
 import { clusterOfOne } from '../helpers/redis-groups.ts'
@@ -21,12 +21,12 @@ const cluster = forFile(await clusterOfOne())
 const twemproxy = isTwemproxyMissing() ? undefined : forFile(await startTwemproxy())
 
 conforms('a one-node Redis Cluster addressed as redis://', () =>
-  inRealTime(() => backendFor(cluster.server.url)),
+  inRealTime(() => createBackendForUrl(cluster.server.url)),
 )
 
 describe.skipIf(!twemproxy)('redis', () => {
   // twemproxy supports neither pub/sub nor SCAN.
-  conforms('through twemproxy', () => inRealTime(() => backendFor(twemproxy!.url)), {
+  conforms('through twemproxy', () => inRealTime(() => createBackendForUrl(twemproxy!.url)), {
     skip: [...Object.keys(eventTests), ...LISTING],
   })
 })

@@ -7,7 +7,7 @@ import type { RedisLike } from '../../src/backends/redis/index.ts'
 import { createClientForLocation } from '../../src/backends/redis/driver.ts'
 import { RedisBackend, redis } from '../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
-import { backendFor } from '../../src/connect.ts'
+import { createBackendForUrl } from '../../src/connect.ts'
 import { MATRIX } from '../helpers/effort.ts'
 import { forFile } from '../helpers/for-test.ts'
 import { ReplicaGroup } from '../helpers/redis-groups.ts'
@@ -38,7 +38,7 @@ async function nodeRedis<T extends RedisLike & { connect(): Promise<unknown>; de
   return [client, () => client.destroy()] as const
 }
 
-conforms('redis at an address', () => inRealTime(() => backendFor(server.url)))
+conforms('redis at an address', () => inRealTime(() => createBackendForUrl(server.url)))
 conforms('redis at an address, through node-redis', () =>
   inRealTime(
     () =>

@@ -1,7 +1,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, test } from 'vitest'
 import type { Command, CommandResult } from '../../src/contract.ts'
-import { ask, handling } from '../helpers/commands.ts'
+import { executeSingle, handling } from '../helpers/commands.ts'
 import { outcomeOf, world } from './helpers.ts'
 
 test('what is asked for while the locks are being closed is refused, and nothing is left behind', async () => {
@@ -31,7 +31,7 @@ test.each([['a'], [['a', 'b']]])(
     let land = (): void => {}
     // The request still arrives at the server, although this process has closed its side.
     const late = <C extends Command>(command: C): Promise<CommandResult<C>> =>
-      new Promise((resolve) => (land = () => resolve(ask(coordinator, command))))
+      new Promise((resolve) => (land = () => resolve(executeSingle(coordinator, command))))
     const { time, locks, coordinator, isFree } = world({
       wrap: (near) => handling(near, { acquire: late }),
     })

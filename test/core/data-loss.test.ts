@@ -7,8 +7,8 @@ import type { Backend, Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import type { Clocks } from '../../src/runtime/runtime.ts'
-import { pause } from '../../src/runtime/runtime.ts'
-import { ask, handling } from '../helpers/commands.ts'
+import { sleepFor } from '../../src/runtime/runtime.ts'
+import { executeSingle, handling } from '../helpers/commands.ts'
 
 interface ForgetfulServer {
   readonly forgetful: Backend
@@ -46,7 +46,7 @@ test.each(['forget', 'flush'] as const)(
     const server = forgetfulServer(time.runtime())
     const runtime = time.runtime()
     const locks = connect(server.forgetful, { runtime })
-    const outcome = locks.run('job', () => pause(runtime, 5000)).catch((error: unknown) => error)
+    const outcome = locks.run('job', () => sleepFor(runtime, 5000)).catch((error: unknown) => error)
     await time.advance(500)
     server[fault]()
     expect(await time.runUntilSettled(outcome)).toMatchObject({
@@ -60,8 +60,8 @@ test('after data loss, a waiter is granted the lock only after the previous hold
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
   // The waiter notices the loss at once, and the holder only at its next periodic check.
-  const withoutHints: Backend = { ...forgetful, subscribe: () => () => {} }
-  const lease = await connect(withoutHints, { runtime: time.runtime() }).acquire('job')
+  const withPollingInterval: Backend = { ...forgetful, subscribe: () => () => {} }
+  const lease = await connect(withPollingInterval, { runtime: time.runtime() }).acquire('job')
   const next = connect(forgetful, { runtime: time.runtime() }).acquire('job')
   const stateAtGrant = next.then(() => lease.state)
   await time.advance(500)
@@ -137,7 +137,7 @@ test.each([
     flush()
     await other.acquire('long')
     const serve = async (name: string): Promise<void> => {
-      while (lease.state === 'held') await busy.run(name, () => pause(runtime, holdMs))
+      while (lease.state === 'held') await busy.run(name, () => sleepFor(runtime, holdMs))
     }
     for (let index = 0; index < count; index += 1) void serve(`short:${index}`)
     await time.advance(1000)
@@ -155,7 +155,7 @@ test('a lease that was renewed for longer lasts as long if the server loses only
       // The primary acknowledges the renewal, but its replica never receives it.
       renew: async (command) =>
         isReplicated
-          ? ask(store, command)
+          ? executeSingle(store, command)
           : { status: 'held', fencingToken: command.ref.fencingToken!, ttlMs: command.ttlMs },
     }),
     subscribe: (listener) => ((hear = listener), () => {}),
@@ -183,9 +183,9 @@ test('a join that was sent twice is refused for good, also if the server has los
     acquire: (command) =>
       (joins += 1) === 1
         ? Promise.reject(new BackendError('UNAVAILABLE', 'cut off'))
-        : ask(store, command),
-    renew: (command) => ask(store, command),
-    release: (command) => (left.push(command), ask(store, command)),
+        : executeSingle(store, command),
+    renew: (command) => executeSingle(store, command),
+    release: (command) => (left.push(command), executeSingle(store, command)),
   })
   const locks = connect({ ...backend, resetConnections: () => true }, { runtime: time.runtime() })
   const lease = await time.runUntilSettled(locks.acquire('job'))

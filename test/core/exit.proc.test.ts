@@ -6,8 +6,8 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { connect } from '../../src/index.ts'
-import type { Coordinator } from '../cli/helpers/servers.ts'
-import { COORDINATORS } from '../cli/helpers/servers.ts'
+import type { BackendServer } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { forFile, forTest } from '../helpers/for-test.ts'
 import { RedisServer } from '../helpers/redis.ts'
 import { temporaryDirectory } from '../helpers/workers.ts'
@@ -123,8 +123,8 @@ test('importing any entry point changes nothing in the process', async () => {
   expect(program.output).toEqual({ stdout: '', stderr: '' })
 })
 
-describe.each(COORDINATORS)('%s', (kind, startServer) => {
-  let server: Coordinator
+describe.each(BACKEND_SERVERS)('%s', (kind, startServer) => {
+  let server: BackendServer
   beforeAll(async () => void (server = await startServer()))
   afterAll(() => server.end())
 

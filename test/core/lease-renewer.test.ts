@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { forTest } from '../helpers/for-test.ts'
-import { handling, verbsOf } from '../helpers/commands.ts'
+import { handling, bindCommands } from '../helpers/commands.ts'
 import type { Backend } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
@@ -51,7 +51,10 @@ test('each hears its own answer', async () => {
   const leases = await Promise.all(names.map((name) => locks.acquire(name)))
   const [, evicted] = leases
   expect(
-    await verbsOf(backend).forceRelease(`lock:${evicted!.name}`, Number(evicted!.fencingToken)),
+    await bindCommands(backend).forceRelease(
+      `lock:${evicted!.name}`,
+      Number(evicted!.fencingToken),
+    ),
   ).toBe(true)
   await time.advance(9001)
   expect(leases.map(({ state }) => state)).toEqual(

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { verbsOf } from '../helpers/commands.ts'
+import { bindCommands } from '../helpers/commands.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
 import { world } from './helpers.ts'
 
@@ -18,11 +18,16 @@ test('who is refused does not get to see what could steer a terminal', async () 
     waiterTtlMs: 9e9,
     blocking: true,
   }
-  await verbsOf(coordinator).acquire({ ...entry, name: 'lock:a', ownerToken: '1', metadata: info })
+  await bindCommands(coordinator).acquire({
+    ...entry,
+    name: 'lock:a',
+    ownerToken: '1',
+    metadata: info,
+  })
   const refused = locks.acquire('a', { wait: 0 })
   await expect(refused).rejects.toMatchObject({ code: 'LOCK_HELD', holder: 'ab (]0;ownedjob)' })
   await expect(refused).rejects.toThrow('"a" is held by ab (]0;ownedjob).')
-  await verbsOf(coordinator).acquire({
+  await bindCommands(coordinator).acquire({
     ...entry,
     name: 'lock:b',
     ownerToken: '2',
@@ -30,7 +35,12 @@ test('who is refused does not get to see what could steer a terminal', async () 
   })
   await expect(locks.acquire('b', { wait: 0 })).rejects.toThrow('"b" is held by another client.')
   const long = JSON.stringify({ label: 'x'.repeat(2_000_000) })
-  await verbsOf(coordinator).acquire({ ...entry, name: 'lock:c', ownerToken: '3', metadata: long })
+  await bindCommands(coordinator).acquire({
+    ...entry,
+    name: 'lock:c',
+    ownerToken: '3',
+    metadata: long,
+  })
   await expect(locks.acquire('c', { wait: 0 })).rejects.toMatchObject({
     holder: `${'x'.repeat(60)}…`,
   })

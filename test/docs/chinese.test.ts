@@ -13,7 +13,7 @@ function gitNameOf(text: string): string {
     .slice(0, 12)
 }
 
-function codeOf(page: string): string[] {
+function getErrorCode(page: string): string[] {
   return blocksOf(page).map(({ code }) => code.replace(/(?<=^|\s)\/\/ .*|^-- .*/gm, ''))
 }
 
@@ -36,8 +36,8 @@ ${behind}
   })
 
   test('has only code of the English page, whose tests run it. Comments may differ', () => {
-    const tested = codeOf(english)
-    expect(codeOf(page).filter((code) => !tested.includes(code))).toEqual([])
+    const tested = getErrorCode(english)
+    expect(getErrorCode(page).filter((code) => !tested.includes(code))).toEqual([])
   })
 })
 

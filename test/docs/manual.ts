@@ -7,10 +7,10 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import type { CliCommand, Option } from '../../src/cli/args.ts'
-import { flagOf } from '../../src/cli/args.ts'
-import { EXITS } from '../../src/cli/exit.ts'
-import { usageOf } from '../../src/cli/help.ts'
-import { COMMANDS, PROGRAM } from '../../src/cli/commands/index.ts'
+import { formatFlag } from '../../src/cli/args.ts'
+import { EXIT_CODE_TABLE } from '../../src/cli/exit.ts'
+import { formatSynopsis } from '../../src/cli/help.ts'
+import { COMMANDS, TOP_LEVEL_OPTIONS } from '../../src/cli/commands/index.ts'
 import { publicApi } from './public-api.ts'
 
 const PUBLIC_API = 'test/public-api.txt'
@@ -49,11 +49,11 @@ export function files(): ReadonlyMap<string, string> {
 }
 
 function partsOf(name: string, command: CliCommand): string[] {
-  const { about, options, examples } = ownPartOf(command)
+  const { description, options, examples } = ownPartOf(command)
   return [
-    `\`holdfast ${name} ${usageOf(command)}\``,
+    `\`holdfast ${name} ${formatSynopsis(command)}\``,
     examples.map(({ text, line }) => `- ${text}: \`${line}\``).join('\n'),
-    ...about.map(marked),
+    ...description.map(marked),
     ...(options.length > 0 ? [optionTable(options)] : []),
   ]
 }
@@ -68,7 +68,7 @@ function ownPartOf(command: CliCommand): Omit<CliCommand, 'options'> & {
   const isOfRun = ([, option]: Row): boolean => Object.values(RUN.options).includes(option)
   return {
     ...command,
-    about: command.about.filter((text) => !RUN.about.includes(text)),
+    description: command.description.filter((text) => !RUN.description.includes(text)),
     options: rows.filter((row) => !isOfRun(row)),
     inherited: rows.filter(isOfRun),
   }
@@ -76,7 +76,7 @@ function ownPartOf(command: CliCommand): Omit<CliCommand, 'options'> & {
 
 /** `-w, --wait TIME` */
 function flagsOf([name, { short, value }]: Row): string {
-  return `${short ? `-${short}, ` : ''}${flagOf(name)}${value ? ` ${value}` : ''}`
+  return `${short ? `-${short}, ` : ''}${formatFlag(name)}${value ? ` ${value}` : ''}`
 }
 
 function optionTable(options: readonly Row[]): string {
@@ -84,7 +84,7 @@ function optionTable(options: readonly Row[]): string {
   return `| option | meaning |\n|---|---|\n${rows.join('\n')}`
 }
 
-const EXIT_TABLE = `| exit code | meaning |\n|---|---|\n${EXITS.map(([code, when]) => `| ${code} | ${cell(when)} |`).join('\n')}`
+const EXIT_TABLE = `| exit code | meaning |\n|---|---|\n${EXIT_CODE_TABLE.map(([code, when]) => `| ${code} | ${cell(when)} |`).join('\n')}`
 
 /** The text for a cell of a Markdown table. */
 function cell(text: string): string {
@@ -109,8 +109,8 @@ export function manPage(): string {
     '.SH NAME',
     roff('holdfast - locks that hold across processes and machines'),
     '.SH SYNOPSIS',
-    ...ALL.map(([name, command]) => `.B holdfast ${name}\n${roff(usageOf(command))}\n.br`),
-    ...Object.keys(PROGRAM).map((name) => `.B holdfast\n${roff(`--${name}`)}\n.br`),
+    ...ALL.map(([name, command]) => `.B holdfast ${name}\n${roff(formatSynopsis(command))}\n.br`),
+    ...Object.keys(TOP_LEVEL_OPTIONS).map((name) => `.B holdfast\n${roff(`--${name}`)}\n.br`),
     '.SH DESCRIPTION',
     roff(
       'holdfast runs commands one at a time, on one machine or on many, in the order in which they asked. If a holder dies, ' +
@@ -119,7 +119,7 @@ export function manPage(): string {
     ),
     ...ALL.flatMap(([name, command]) => section(name, command)),
     '.SH EXIT CODES',
-    ...EXITS.map(([code, when]) => `.TP\n.B ${roff(String(code))}\n${roff(when)}`),
+    ...EXIT_CODE_TABLE.map(([code, when]) => `.TP\n.B ${roff(String(code))}\n${roff(when)}`),
     '.SH ENVIRONMENT',
     '.TP\n.B HOLDFAST_URL',
     roff('the server, if there is no --url'),
@@ -130,12 +130,12 @@ export function manPage(): string {
 }
 
 function section(name: string, command: CliCommand): string[] {
-  const { about, options, inherited, examples } = ownPartOf(command)
+  const { description, options, inherited, examples } = ownPartOf(command)
   const also = inherited.map((row) => `--${row[0]}`).join(', ')
   return [
     `.SH ${name.toUpperCase()}`,
-    `.B holdfast ${name}\n${roff(usageOf(command))}`,
-    ...about.map((paragraph) => `.PP\n${roff(paragraph)}`),
+    `.B holdfast ${name}\n${roff(formatSynopsis(command))}`,
+    ...description.map((paragraph) => `.PP\n${roff(paragraph)}`),
     ...options.map(optionEntry),
     ...(also === '' ? [] : [`.PP\n${roff(`Like holdfast run, it also has ${also}.`)}`]),
     '.SS Examples',

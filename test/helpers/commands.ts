@@ -13,26 +13,29 @@ import type {
 type Executor = Pick<Backend, 'execute'>
 
 /** Executes a single command in a batch of its own. */
-export function ask<C extends Command>(backend: Executor, command: C): Promise<CommandResult<C>> {
+export function executeSingle<C extends Command>(
+  backend: Executor,
+  command: C,
+): Promise<CommandResult<C>> {
   return backend.execute([command])[0]!
 }
 
-export function verbsOf(backend: Executor) {
+export function bindCommands(backend: Executor) {
   const toRef = ({ name, ownerToken }: RequestRef): RequestRef => ({ name, ownerToken })
   return {
-    acquire: (request: LockRequest) => ask(backend, { op: 'acquire', request }),
+    acquire: (request: LockRequest) => executeSingle(backend, { op: 'acquire', request }),
     renew: (ref: RequestRef, ttlMs: number) =>
-      ask(backend, { op: 'renew', ref: toRef(ref), ttlMs }),
+      executeSingle(backend, { op: 'renew', ref: toRef(ref), ttlMs }),
     release: (ref: RequestRef, retainMs = 0) =>
-      ask(backend, { op: 'release', ref: toRef(ref), retainMs }),
-    inspect: (name: string) => ask(backend, { op: 'inspect', name }),
+      executeSingle(backend, { op: 'release', ref: toRef(ref), retainMs }),
+    inspect: (name: string) => executeSingle(backend, { op: 'inspect', name }),
     forceRelease: (name: string, fencingToken: number) =>
-      ask(backend, { op: 'forceRelease', name, fencingToken }),
+      executeSingle(backend, { op: 'forceRelease', name, fencingToken }),
   }
 }
 
 /** Returns a live array that collects the backend's events from now on. */
-export function hintsOf(backend: {
+export function recordBackendEvents(backend: {
   subscribe(hear: (hint: BackendEvent) => void): () => void
 }): BackendEvent[] {
   const hints: BackendEvent[] = []
@@ -41,7 +44,7 @@ export function hintsOf(backend: {
 }
 
 /** All queues whose names start with `prefix`, sorted by name. */
-export async function queuesOf(
+export async function listAllQueues(
   backend: { list(prefixes: readonly string[]): AsyncIterable<readonly QueueSnapshot[]> },
   prefix = '',
 ): Promise<QueueSnapshot[]> {
@@ -61,7 +64,7 @@ type Handlers = {
 /** Wraps a backend so that `handlers` intercept some of its commands. */
 export function handling(backend: Backend, handlers: Handlers): Backend {
   const carryOut = (command: Command): Promise<unknown> => {
-    const next = (other: Command = command): Promise<unknown> => ask(backend, other)
+    const next = (other: Command = command): Promise<unknown> => executeSingle(backend, other)
     const handle = handlers[command.op] as
       | ((command: Command, next: unknown) => Promise<unknown>)
       | undefined

@@ -1,16 +1,22 @@
 /** `connect` with access to the internal timeouts, which tests raise for busy machines. */
 import type { Target } from '../../src/connect.ts'
-import type { ConnectOptions, Limits } from '../../src/config.ts'
-import { connectWithin } from '../../src/connect.ts'
+import type { ConnectOptions, InternalTimeouts } from '../../src/config.ts'
+import { connectWithTimeouts } from '../../src/connect.ts'
 import type { Locks } from '../../src/locks.ts'
 
-export type TestOptions = ConnectOptions & Limits
+export type TestOptions = ConnectOptions & InternalTimeouts
 
 export function connect(target: Target, options: TestOptions = {}): Locks {
-  const { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, tellAfterMs, tellEveryMs, ...rest } =
-    options
-  return connectWithin(
-    { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, tellAfterMs, tellEveryMs },
+  const {
+    requestTimeoutMs,
+    waiterTtlMs,
+    claimTimeoutMs,
+    slowAcquireAfterMs,
+    slowAcquireIntervalMs,
+    ...rest
+  } = options
+  return connectWithTimeouts(
+    { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, slowAcquireAfterMs, slowAcquireIntervalMs },
     target,
     rest,
   )

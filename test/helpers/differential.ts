@@ -15,14 +15,14 @@ import type {
   CommandResult,
 } from '../../src/contract.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
-import { nameOf } from '../../src/util/command.ts'
+import { getQueueName } from '../../src/util/command.ts'
 import type {
   ClockReading,
   QueueEntry,
   QueueCommand,
 } from '../../src/backends/engine/lock-table.ts'
 import { LockTable } from '../../src/backends/engine/lock-table.ts'
-import { queuesOf, verbsOf } from './commands.ts'
+import { listAllQueues, bindCommands } from './commands.ts'
 
 /** 1 January 2026. */
 export const START_MS = 1_767_225_600_000
@@ -185,12 +185,16 @@ class Pair {
   }
 
   async #setClock(): Promise<ClockReading> {
-    const [serverMs, askerMs] = [
+    const [serverMs, clientWallMs] = [
       this.#now + this.#aheadMs.server,
       this.#now + this.#aheadMs.process,
     ]
-    await this.#subject.setClock(serverMs, askerMs)
-    return { monotonicMs: serverMs, wallMs: serverMs, ...(this.#subject.isLog ? {} : { askerMs }) }
+    await this.#subject.setClock(serverMs, clientWallMs)
+    return {
+      monotonicMs: serverMs,
+      wallMs: serverMs,
+      ...(this.#subject.isLog ? {} : { clientWallMs }),
+    }
   }
 
   async #carryOut(
@@ -199,7 +203,7 @@ class Pair {
     at: ClockReading,
   ): Promise<void> {
     const asked = Promise.all(this.#subject.backends[process]!.execute<Command>(commands))
-    for (const name of new Set(commands.map(nameOf))) this.#prune(name, at)
+    for (const name of new Set(commands.map(getQueueName))) this.#prune(name, at)
     const expected = commands.map((command) => this.#expect(command, process, at))
     for (const [index, answer] of (await asked).entries()) {
       assertSame(answer, expected[index], commands[index]!)
@@ -212,7 +216,7 @@ class Pair {
   }
 
   #expect(command: QueueCommand, process: number, at: ClockReading): unknown {
-    const table = this.#tables.get(nameOf(command))!
+    const table = this.#tables.get(getQueueName(command))!
     const before = table.granted.length
     const outcome = table.apply(command, at, String(process))
     // An immediate grant is reported by the `acquire` result, not by an event.
@@ -237,7 +241,7 @@ class Pair {
 
   async #compareQueues(at: ClockReading): Promise<void> {
     for (const backend of this.#subject.backends) {
-      const views = await queuesOf(backend, [...this.#tables.keys()][0]!.slice(0, -1))
+      const views = await listAllQueues(backend, [...this.#tables.keys()][0]!.slice(0, -1))
       const expected = [...this.#tables].flatMap(([name, table]) => table.inspect(name, at) ?? [])
       assert.deepEqual(views, expected)
     }
@@ -248,7 +252,7 @@ class Pair {
   #collectNews(): void {
     for (const table of this.#tables.values()) {
       for (const { name, fencingToken, owner } of [
-        ...table.sooner.splice(0),
+        ...table.needsWakeup.splice(0),
         ...table.granted.splice(0),
       ])
         this.#news.push({ name, fencingToken, owner })
@@ -294,7 +298,7 @@ class Pair {
 }
 
 function idsIn(table: LockTable, name: string): readonly string[] {
-  return table.queue(name)?.places.map(({ ownerToken }) => ownerToken) ?? []
+  return table.getQueue(name)?.entries.map(({ ownerToken }) => ownerToken) ?? []
 }
 
 /**
@@ -348,7 +352,7 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
           await backend.close()
           await end()
         })
-        const ops = verbsOf(backend)
+        const ops = bindCommands(backend)
         const at = (ms: number, serverAheadMs = 0, processAheadMs = 0): Promise<void> =>
           setClock(START_MS + ms + serverAheadMs, START_MS + ms + processAheadMs, START_MS + ms)
         await at(0)
@@ -446,7 +450,7 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
       await backend.close()
       await end()
     })
-    const { acquire, renew } = verbsOf(backend)
+    const { acquire, renew } = bindCommands(backend)
     const terms = {
       name: 'dead',
       weight: MAX_CAPACITY,

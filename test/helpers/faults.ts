@@ -18,7 +18,7 @@ import type {
   Op,
 } from '../../src/contract.ts'
 import type { Runtime } from '../../src/runtime/runtime.ts'
-import { pause, realRuntime } from '../../src/runtime/runtime.ts'
+import { sleepFor, realRuntime } from '../../src/runtime/runtime.ts'
 
 /** The calls that a plan can affect: commands, other backend methods, and events (`hint`). */
 export type CallKind = Op | 'list' | 'diagnose' | 'close' | 'hint'
@@ -235,7 +235,7 @@ class Faulty implements Backend {
   async #pass(ms: number = 0): Promise<void> {
     if (ms === 0) return
     // A message in flight keeps the process alive, as an open socket would.
-    await pause(this.#runtime, ms)
+    await sleepFor(this.#runtime, ms)
   }
 }
 

@@ -4,19 +4,19 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { expect, test } from 'vitest'
 import type { HoldfastEvents } from '../../src/index.ts'
-import { COORDINATORS } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { connect } from '../helpers/connect.ts'
 import { forTest } from '../helpers/for-test.ts'
 
-const INNER = `import { connectWithin } from '${new URL('../../src/connect.ts', import.meta.url).href}'
-const locks = connectWithin({ tellAfterMs: 200, tellEveryMs: 500 }, process.env.URL)
+const INNER = `import { connectWithTimeouts } from '${new URL('../../src/connect.ts', import.meta.url).href}'
+const locks = connectWithTimeouts({ slowAcquireAfterMs: 200, slowAcquireIntervalMs: 500 }, process.env.URL)
 await locks.run('build', () => {})
 await locks.close()`
 
-test.for(COORDINATORS)('%s: a waiter hears who holds the lock', async ([, start]) => {
+test.for(BACKEND_SERVERS)('%s: a waiter hears who holds the lock', async ([, start]) => {
   const server = forTest(await start())
   const [holder, waiter] = [1, 2].map(() =>
-    forTest(connect(server.url, { label: 'the build', tellAfterMs: 100 })),
+    forTest(connect(server.url, { label: 'the build', slowAcquireAfterMs: 100 })),
   )
   const told = new Promise<string>((resolve) => {
     const hear = (event: unknown): void => {

@@ -1,14 +1,14 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import { Agenda } from '../../src/runtime/timer-queue.ts'
-import { ElapsedClock } from '../../src/runtime/lease-clock.ts'
+import { TimerQueue } from '../../src/runtime/timer-queue.ts'
+import { LeaseClock } from '../../src/runtime/lease-clock.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 
 function setUp(drift = 0) {
   const time = simulatedTime()
   const runtime = time.runtime({ drift })
-  const clock = new ElapsedClock(runtime)
-  return { time, runtime, clock, agenda: new Agenda(runtime, clock), from: clock.now() }
+  const clock = new LeaseClock(runtime)
+  return { time, runtime, clock, agenda: new TimerQueue(runtime, clock), from: clock.now() }
 }
 
 test('whatever the clocks do, elapsed time never goes back and is never less than the monotonic clock says', () => {
@@ -43,7 +43,7 @@ test('whatever the clocks do, elapsed time never goes back and is never less tha
 test('the wall clock counts when it jumps ahead by more than it is ever slewed, from the first reading on', () => {
   const { time, runtime } = setUp()
   time.block(5000)
-  const clock = new ElapsedClock(runtime)
+  const clock = new LeaseClock(runtime)
   let leaps = 0
   clock.onJump(() => (leaps += 1))
   const from = runtime.monotonicMs()
@@ -115,7 +115,7 @@ test('a reading of the monotonic clock that comes from elsewhere leaves out the 
   }
   sleep(3_600_000)
   const untilMs = runtime.monotonicMs() + 1000
-  const until = clock.at(untilMs)
+  const until = clock.fromMonotonic(untilMs)
   expect(until - clock.now()).toBeCloseTo(1000, 0)
   time.block(400)
   expect(until - clock.now()).toBeCloseTo(600, 0)

@@ -8,7 +8,7 @@ import type {
   QueueSnapshot,
 } from '../../src/contract.ts'
 import { BackendError } from '../../src/errors.ts'
-import { nameOf } from '../../src/util/command.ts'
+import { getQueueName } from '../../src/util/command.ts'
 import type { MessageKind } from './plan.ts'
 import type { Caller } from './site.ts'
 import type { Far, Subscriber, Wire } from './wire.ts'
@@ -95,7 +95,7 @@ export class Link implements Backend {
     const first = commands[0]!
     const sentMs = this.#wallMs()
     const outcomes = new Promise<readonly unknown[]>((resolve, reject) => {
-      const answer = this.#wire.send(kindOf(first), this.#far, nameOf(first), () =>
+      const answer = this.#wire.send(kindOf(first), this.#far, getQueueName(first), () =>
         Promise.all(this.#far.execute(this.#wire.inbox.process, commands, sentMs)),
       )
       this.#open.add(reject)

@@ -164,7 +164,7 @@ export function lookInto(
   lingersUntil: (place: QueueEntry) => number,
 ): Look | undefined {
   if (!queue) return undefined
-  const seen = queue.places.map((place) => ({
+  const seen = queue.entries.map((place) => ({
     fencingToken: place.fencingToken,
     weight: place.weight,
     hold: labelOf(place.metadata),
@@ -172,8 +172,8 @@ export function lookInto(
   }))
   return {
     capacity: queue.capacity,
-    holders: seen.slice(0, queue.holders),
-    waiters: seen.slice(queue.holders),
+    holders: seen.slice(0, queue.holderCount),
+    waiters: seen.slice(queue.holderCount),
   }
 }
 

@@ -60,7 +60,7 @@ export class Worker {
     this.#stage = stage
     this.#plan = plan
     this.#random = random
-    this.locks = stage.library.connectWithin(plan, backend, { runtime, grace: 500 })
+    this.locks = stage.library.connectWithTimeouts(plan, backend, { runtime, grace: 500 })
     this.done = Promise.all(plan.lanes.map((lane) => this.#work(lane))).then(
       () => (this.idle = true),
     )
@@ -165,7 +165,7 @@ export class Worker {
     if (lease.signal.aborted) lost()
     else lease.signal.addEventListener('abort', lost, { once: true })
 
-    if (task.everyMs > 0) (lease as LeaseHandle).entry.beginJob()
+    if (task.everyMs > 0) (lease as LeaseHandle).heldLock.beginJob()
     const steps = task.accesses + 1
     for (let step = 0; step < steps; step += 1) {
       await this.#pause(task.holdMs / steps)
@@ -177,7 +177,7 @@ export class Worker {
     lease.signal.removeEventListener('abort', lost)
     // The last look before the release: a lease that is lost by now must be recorded as lost.
     if (lease.signal.aborted) lost()
-    if (task.everyMs > 0) (lease as LeaseHandle).entry.succeed(task.everyMs)
+    if (task.everyMs > 0) (lease as LeaseHandle).heldLock.succeed(task.everyMs)
   }
 
   #check(hold: string, lease: Lease): boolean {

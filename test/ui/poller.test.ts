@@ -9,7 +9,7 @@ import type { Backend } from '../../src/index.ts'
 import { connect } from '../helpers/connect.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import type { PageQuery } from '../../src/ui/poller.ts'
-import { Board } from '../../src/ui/poller.ts'
+import { LockPoller } from '../../src/ui/poller.ts'
 import type { Bar, LockRow, Snapshot } from '../../src/ui/api-types.ts'
 import { History } from '../../src/ui/history.ts'
 import { ui } from '../../src/ui/index.ts'
@@ -46,7 +46,7 @@ function scene(listMs = 0) {
     close: async () => {},
   }
   const locks = connect(slow, { runtime, requestTimeoutMs: 60_000 })
-  const board = new Board(locks, 'redis://a b', runtime)
+  const board = new LockPoller(locks, 'redis://a b', runtime)
   return {
     time,
     locks,
@@ -231,7 +231,11 @@ test('it says who waits for whom, if the program has a prefix and the page has n
   await time.advance(100)
   void shop.run('outer', () => shop.run('inner', () => never))
   await time.advance(1000)
-  const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime())
+  const own = new LockPoller(
+    connect(shared, { runtime: time.runtime() }),
+    undefined,
+    time.runtime(),
+  )
   const { alerts } = await time.runUntilSettled(own.snapshot({}, false))
   expect(alerts).toMatchObject([{ name: 'shop:outer', summary: 'waits for shop:inner.' }])
 })
@@ -249,8 +253,12 @@ test('it names the frozen holder among thousands of healthy ones, and remembers 
   )
   await frozen.acquire('ledger', { label: 'month end' })
   const waiting = healthy.acquire('ledger')
-  const own = new Board(connect(shared, { runtime: time.runtime() }), undefined, time.runtime())
-  const look = async (): Promise<Awaited<ReturnType<Board['snapshot']>>> =>
+  const own = new LockPoller(
+    connect(shared, { runtime: time.runtime() }),
+    undefined,
+    time.runtime(),
+  )
+  const look = async (): Promise<Awaited<ReturnType<LockPoller['snapshot']>>> =>
     time.runUntilSettled(own.snapshot({}, false))
   await look()
   dying.kill()
@@ -290,10 +298,10 @@ test('with a file, it reads without a page, and knows the night after a restart'
   const file = join(folder, 'night.jsonl')
   const { time, locks } = scene()
   const runtime = time.runtime()
-  expect(() => new Board(locks, undefined, runtime, join(folder, 'missing', 'file'))).toThrow(
+  expect(() => new LockPoller(locks, undefined, runtime, join(folder, 'missing', 'file'))).toThrow(
     'ENOENT',
   )
-  void new Board(locks, undefined, runtime, file)
+  void new LockPoller(locks, undefined, runtime, file)
   await time.advance(1000)
   const lease = await locks.acquire('nightly', { label: 'report' })
   await time.advance(60_000)
@@ -301,7 +309,7 @@ test('with a file, it reads without a page, and knows the night after a restart'
   await time.advance(3000)
   await time.runUntilSettled(locks.close())
   await time.advance(3000)
-  const later = new Board(connect('memory:'), undefined, runtime, file)
+  const later = new LockPoller(connect('memory:'), undefined, runtime, file)
   const { rows, detail } = await later.snapshot({ open: 'lock nightly' }, false)
   expect(rows).toMatchObject([
     {
@@ -468,7 +476,7 @@ test('many long waits do not push a loss out of the list', async () => {
     history.add({ event: { at: at + wait, tag: 'long wait', key: `lock ${wait}`, text: 'waited' } })
   history.read(at, 0)
   const { events } = await time.runUntilSettled(
-    new Board(locks, undefined, runtime, file).snapshot({}, false),
+    new LockPoller(locks, undefined, runtime, file).snapshot({}, false),
   )
   expect(events.at(-1)).toMatchObject({ tag: 'lost', key: 'lock ledger' })
   expect(events.length).toBeLessThan(500)
@@ -532,7 +540,7 @@ test('a frozen process and a dead one both lose their lock, and only one of them
   const { time, store, others } = scene()
   const [dead, frozen] = [time.runtime(), time.runtime()]
   const shop = connect(store.now, { runtime: frozen })
-  const board = new Board(others, undefined, time.runtime(), file)
+  const board = new LockPoller(others, undefined, time.runtime(), file)
   await connect(store.now, { runtime: dead }).acquire('import')
   await shop.acquire('payout')
   await time.advance(2000)
@@ -721,7 +729,7 @@ test('if there are more names than the page reads, it does not say that all is w
 test('the commands to copy name the whole lock', async () => {
   const locks = connect('memory:', { prefix: 'shop:' })
   await locks.acquire('order:45')
-  const { detail } = await new Board(locks, 'redis://host').snapshot(
+  const { detail } = await new LockPoller(locks, 'redis://host').snapshot(
     { open: 'lock order:45' },
     false,
   )
@@ -730,7 +738,7 @@ test('the commands to copy name the whole lock', async () => {
     holders: [{ release: 'holdfast release shop:order:45 --request --url redis://host' }],
   })
   // Without an address, the command would ask another server, and say that the lock is free.
-  const unnamed = await new Board(locks, undefined).snapshot({ open: 'lock order:45' }, false)
+  const unnamed = await new LockPoller(locks, undefined).snapshot({ open: 'lock order:45' }, false)
   expect(unnamed.detail?.holders[0]).not.toHaveProperty('release')
 })
 
@@ -793,7 +801,7 @@ test('a window in the past has the locks of that time, and a lost one comes firs
     connect(shared, { runtime: time.runtime() }),
     connect(shared, { runtime: dying }),
   ]
-  const own = new Board(
+  const own = new LockPoller(
     connect(shared, { runtime: time.runtime() }),
     undefined,
     time.runtime(),

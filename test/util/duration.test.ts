@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { parseDuration } from '../../src/util/duration.ts'
-import { describe as shown } from '../../src/util/format.ts'
+import { describeValue as shown } from '../../src/util/format.ts'
 
 test.each([
   [1.5, 1.5],

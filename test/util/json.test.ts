@@ -3,7 +3,7 @@ import { inspect } from 'node:util'
 import { expect, onTestFinished, test } from 'vitest'
 import type { Command, CommandResult } from '../../src/contract.ts'
 import { MemoryBackend } from '../../src/backends/memory/index.ts'
-import { redisError } from '../../src/backends/redis/errors.ts'
+import { toRedisBackendError } from '../../src/backends/redis/errors.ts'
 import { channels } from '../../src/core/events.ts'
 import { LeaseLostError, StaleFencingTokenError, connect } from '../../src/index.ts'
 import { forTest } from '../helpers/for-test.ts'
@@ -131,7 +131,7 @@ test('events can be written', async () => {
 
 test('an error of Redis does not show what was sent', () => {
   const command = { name: 'auth', args: ['me', 'secret'] }
-  const error = redisError(Object.assign(new Error('WRONGPASS invalid'), { command }))
+  const error = toRedisBackendError(Object.assign(new Error('WRONGPASS invalid'), { command }))
   expect(error.code).toBe('PERMISSION_DENIED')
   expect(inspect(error, { depth: Infinity })).not.toContain('secret')
 })

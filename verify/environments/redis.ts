@@ -299,7 +299,12 @@ const faults: readonly Fault<RedisPlace>[] = [
       forgets(scene, 'delete keys', async () => {
         const heads = exclusiveNames(scene.workers.prefix).map((name) => `holdfast:{lock:${name}}`)
         await scene.place.admin.del(
-          ...heads.flatMap((head) => [head, `${head}:order`, `${head}:tombstones`, `${head}:requests`]),
+          ...heads.flatMap((head) => [
+            head,
+            `${head}:order`,
+            `${head}:tombstones`,
+            `${head}:requests`,
+          ]),
         )
       }),
   },

@@ -7,11 +7,11 @@ import type {
   CommandResult,
   QueueSnapshot,
 } from '../../contract.ts'
-import { closed } from '../shared/errors.ts'
-import { nameOf } from '../../util/command.ts'
-import { latency, rights } from '../shared/diagnostics.ts'
+import { closedError } from '../shared/errors.ts'
+import { getQueueName } from '../../util/command.ts'
+import { diagnoseLatency, diagnosePermissions } from '../shared/diagnostics.ts'
 import { Listeners } from '../shared/listeners.ts'
-import { looks } from '../shared/inspect-many.ts'
+import { inspectMany } from '../shared/inspect-many.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { QueueDocument } from './queue-document.ts'
@@ -52,7 +52,7 @@ export class CasBackend implements Backend {
     this.#store = store
     this.#runtime = runtime
     this.#timeoutMs = timeoutMs
-    store.onDisconnect?.(() => this.#listeners.tell({ type: 'resync' }))
+    store.onDisconnect?.(() => this.#listeners.emit({ type: 'resync' }))
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
@@ -66,9 +66,9 @@ export class CasBackend implements Backend {
   async *list(prefixes: readonly string[], maxWaiters?: number): AsyncGenerator<QueueSnapshot[]> {
     for (const prefix of prefixes) {
       for (let last: string | undefined = ''; last !== undefined;) {
-        if (this.#isClosed) throw closed(this.kind)
+        if (this.#isClosed) throw closedError(this.kind)
         const names: readonly string[] = await this.#store.list(prefix, last)
-        yield looks(this, names, maxWaiters)
+        yield inspectMany(this, names, maxWaiters)
         last = names.at(-1)
       }
     }
@@ -83,8 +83,8 @@ export class CasBackend implements Backend {
     const latencyMs = this.#runtime.monotonicMs() - startedAt
     return [
       ...((await this.#store.diagnose?.()) ?? []),
-      latency(latencyMs),
-      await rights(this, this.#runtime),
+      diagnoseLatency(latencyMs),
+      await diagnosePermissions(this, this.#runtime),
     ]
   }
 
@@ -117,8 +117,8 @@ export class CasBackend implements Backend {
   }
 
   async #executeOne(command: Command): Promise<unknown> {
-    if (this.#isClosed) throw closed(this.kind)
-    return this.#getDocument(nameOf(command)).execute(command)
+    if (this.#isClosed) throw closedError(this.kind)
+    return this.#getDocument(getQueueName(command)).execute(command)
   }
 
   #getDocument(name: string): QueueDocument {
@@ -131,7 +131,7 @@ export class CasBackend implements Backend {
       store: this.#store,
       runtime: this.#runtime,
       timeoutMs: this.#timeoutMs,
-      emit: (event: BackendEvent) => this.#listeners.tell(event),
+      emit: (event: BackendEvent) => this.#listeners.emit(event),
       onReply: (sentAt: number) => {
         this.#lastReplyAt = this.#runtime.monotonicMs()
         this.#latestRepliedSentAt = Math.max(this.#latestRepliedSentAt, sentAt)

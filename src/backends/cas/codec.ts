@@ -1,6 +1,6 @@
 /** Encodes a lock queue as JSON. Fields added by later versions are preserved. */
 import { BackendError } from '../../errors.ts'
-import { wrongFormat } from '../shared/errors.ts'
+import { versionError } from '../shared/errors.ts'
 import type { QueueEntry, TableState } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
 
@@ -27,7 +27,7 @@ export interface StoredQueue {
 export function encodeQueue(stored: StoredQueue): string {
   const queues = stored.table.queues.map((queue) => ({
     ...queue,
-    places: encodeDeltas(queue.places),
+    entries: encodeDeltas(queue.entries),
   }))
   return escapeNonAscii(JSON.stringify({ ...stored, table: { ...stored.table, queues } }))
 }
@@ -63,7 +63,7 @@ function encodeDeltas(requests: readonly QueueEntry[]): object[] {
  * @returns The queue, or `undefined` if it has an unknown format and expired long ago.
  * @throws BackendError `INCOMPATIBLE_VERSION` or `STORE_CORRUPT`.
  */
-export function decodeText(
+export function decodeQueue(
   json: string,
   nowMs: number,
   description: string,
@@ -73,7 +73,7 @@ export function decodeText(
     stored = JSON.parse(json) as Partial<StoredQueue>
     // Other formats may encode their requests differently.
     if (stored.format === FORMAT) {
-      for (const { places: requests } of stored.table!.queues) expandDeltas(requests as object[])
+      for (const { entries: requests } of stored.table!.queues) expandDeltas(requests as object[])
       return stored as StoredQueue
     }
   } catch {
@@ -82,7 +82,7 @@ export function decodeText(
   if (stored?.endsAt !== undefined && stored.endsAt + UNKNOWN_FORMAT_GRACE_MS < nowMs)
     return undefined
   throw typeof stored?.format === 'number'
-    ? wrongFormat(description, stored.format, FORMAT)
+    ? versionError(description, stored.format, FORMAT)
     : new BackendError(
         'STORE_CORRUPT',
         `${description} was not written by holdfast; delete it while the lock is not in use`,

@@ -6,7 +6,7 @@
  */
 import type { Backend } from '../../contract.ts'
 import { ArgumentTypeError } from '../../errors.ts'
-import { describe } from '../../util/format.ts'
+import { describeValue } from '../../util/format.ts'
 import { CasBackend } from './backend.ts'
 import type { Store } from './store.ts'
 
@@ -53,7 +53,7 @@ export function createBackend(store: Store): Backend {
   )
   if (missing.length > 0)
     throw new ArgumentTypeError(
-      `createBackend needs a Store; ${describe(store)} has no ${missing.join(', ')}`,
+      `createBackend needs a Store; ${describeValue(store)} has no ${missing.join(', ')}`,
     )
   return new CasBackend(store)
 }

@@ -7,18 +7,18 @@
  */
 import type { Command, BackendEvent, AcquireResult } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
-import { closed } from '../shared/errors.ts'
+import { closedError } from '../shared/errors.ts'
 import type { ClockReading, QueueEntry, QueueCommand, TableState } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
-import { pause } from '../../runtime/runtime.ts'
-import { Patience } from '../../runtime/timeout-clock.ts'
-import { messageOf } from '../../util/error-info.ts'
+import { sleepFor } from '../../runtime/runtime.ts'
+import { TimeoutQueue } from '../../runtime/timeout-clock.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
 import { readRequestedBackoff, requestBackoff } from './starvation.ts'
 import type { WriteRequest, Store } from './store.ts'
 import { MAX_CLOCK_SKEW_MS } from './store.ts'
 import type { StoredQueue } from './codec.ts'
-import { EMPTY_TABLE_JSON, FORMAT, decodeText, encodeQueue, extractTableJson } from './codec.ts'
+import { EMPTY_TABLE_JSON, FORMAT, decodeQueue, encodeQueue, extractTableJson } from './codec.ts'
 
 /** The poll interval of the first waiter. It grows with each waiter ahead in the queue. */
 const POLL_INTERVAL_MS = 20
@@ -132,12 +132,12 @@ export class QueueDocument {
   /** When the store request that is in flight was sent, or `Infinity` if there is none. */
   inFlightSince: number = Infinity
   /** Timeouts that exclude pauses of this process, which are not the store's fault. */
-  readonly #timeouts: Patience
+  readonly #timeouts: TimeoutQueue
 
   constructor(options: QueueDocumentOptions, name: string) {
     this.#options = options
     this.#name = name
-    this.#timeouts = new Patience(options.runtime)
+    this.#timeouts = new TimeoutQueue(options.runtime)
   }
 
   /** Whether there are no pending commands or waiters, so the object can be discarded. */
@@ -156,7 +156,7 @@ export class QueueDocument {
   close(): void {
     this.#isClosed = true
     this.#endBackoff()
-    for (const { reject } of this.#pending.splice(0)) reject(closed(this.#options.store.kind))
+    for (const { reject } of this.#pending.splice(0)) reject(closedError(this.#options.store.kind))
     this.#updatePolling()
   }
 
@@ -248,7 +248,7 @@ export class QueueDocument {
     const { store, runtime } = this.#options
     const sentAt = runtime.monotonicMs()
     // Sample the client's clock before sending, so that a delayed reply cannot age a lease.
-    const askerMs = runtime.wallMs()
+    const clientWallMs = runtime.wallMs()
     const { version, value, nowMs } = await this.#awaitReply(store.read(this.#name))
     this.#mustRead = false
     this.#readAt = sentAt
@@ -258,13 +258,13 @@ export class QueueDocument {
     if (this.#conflictCount > 0 && !this.#isSoleWriter)
       this.#options.emit({ type: 'contention', name: this.#name })
     const description = `${store.kind}: the document for '${this.#name}'`
-    const stored = version === '' ? undefined : decodeText(value, nowMs, description)
+    const stored = version === '' ? undefined : decodeQueue(value, nowMs, description)
     this.#cached = {
       stored,
       version,
       tableJson: stored ? extractTableJson(value) : EMPTY_TABLE_JSON,
     }
-    return createWorkingCopy(this.#cached, { nowMs, askerMs, lagMs: this.#roundTripMs }, true)
+    return createWorkingCopy(this.#cached, { nowMs, clientWallMs, lagMs: this.#roundTripMs }, true)
   }
 
   /**
@@ -297,7 +297,7 @@ export class QueueDocument {
     this.#mustRead = true
     return createWorkingCopy(
       cached,
-      { nowMs: estimateMs, askerMs: runtime.wallMs(), lagMs: CLOCK_TOLERANCE_MS },
+      { nowMs: estimateMs, clientWallMs: runtime.wallMs(), lagMs: CLOCK_TOLERANCE_MS },
       false,
     )
   }
@@ -380,22 +380,22 @@ export class QueueDocument {
     const requestedBackoffMs = await this.#awaitReply(
       readRequestedBackoff(store, this.#name),
     ).catch(() => ACQUIRE_BACKOFF_MS)
-    if (requestedBackoffMs > 0) await pause(runtime, requestedBackoffMs)
+    if (requestedBackoffMs > 0) await sleepFor(runtime, requestedBackoffMs)
   }
 
   /** Emits an event for each of this client's waiters whose status has changed. */
   #notifyWaiters(table: LockTable): void {
     const name = this.#name
-    const { places = [], holders: holderCount = 0 } = table.queue(name) ?? {}
-    const holders = places.slice(0, holderCount)
-    const summary = encodeSummary(places.slice(0, holderCount + 1))
+    const { entries = [], holderCount = 0 } = table.getQueue(name) ?? {}
+    const holders = entries.slice(0, holderCount)
+    const summary = encodeSummary(entries.slice(0, holderCount + 1))
     const hasChanged = summary !== this.#summary
     this.#summary = summary
     if (hasChanged) this.#summaryChangedAt = this.#options.runtime.monotonicMs()
     this.#pollMs = POLL_INTERVAL_MS
     for (const fencingToken of this.#waiterTokens) {
       const ahead =
-        places.findIndex((request) => request.fencingToken === fencingToken) - holderCount
+        entries.findIndex((request) => request.fencingToken === fencingToken) - holderCount
       const isWaiting = ahead >= 0
       if (!isWaiting) this.#waiterTokens.delete(fencingToken)
       // The first waiter planned its poll for the end of the lease, but a retention can be shorter.
@@ -411,10 +411,10 @@ export class QueueDocument {
    * queue is never reordered, so the cached document and the latest summary are sufficient.
    */
   get #waitersAhead(): number {
-    const places = this.#cached?.stored?.table.queues[0]?.places ?? []
+    const entries = this.#cached?.stored?.table.queues[0]?.entries ?? []
     const [next = 0] = (JSON.parse(this.#summary) as number[][]).at(-1) ?? []
     const first = Math.min(...this.#waiterTokens)
-    return places.filter(({ fencingToken }) => fencingToken >= next && fencingToken < first).length
+    return entries.filter(({ fencingToken }) => fencingToken >= next && fencingToken < first).length
   }
 
   get #hasWaiters(): boolean {
@@ -482,23 +482,23 @@ export class QueueDocument {
 }
 
 /** A reading or an estimate of the store's clock, with the fields that qualify it. */
-type StoreTime = { readonly nowMs: number } & Required<Pick<ClockReading, 'askerMs' | 'lagMs'>>
+type StoreTime = { readonly nowMs: number } & Required<Pick<ClockReading, 'clientWallMs' | 'lagMs'>>
 
 function createWorkingCopy(
   cached: CachedDocument,
-  { nowMs, askerMs, lagMs }: StoreTime,
+  { nowMs, clientWallMs, lagMs }: StoreTime,
   isFresh: boolean,
 ): WorkingCopy {
   const table = cached.stored ? LockTable.load(cached.stored.table) : new LockTable()
-  const now = { monotonicMs: nowMs, wallMs: nowMs, askerMs, lagMs }
+  const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs }
   table.pruneAll(now)
   return { ...cached, now, table, isFresh }
 }
 
 /** Whether a request or a tombstone of the document expires by this time on the store's clock. */
-function hasExpiryBy({ queues, gone }: TableState, at: number): boolean {
-  const isExpired = ({ until }: { readonly until: number }): boolean => until <= at
-  return gone.some(isExpired) || queues.some(({ places }) => places.some(isExpired))
+function hasExpiryBy({ queues, tombstones }: TableState, at: number): boolean {
+  const isExpired = ({ expiresAt }: { readonly expiresAt: number }): boolean => expiresAt <= at
+  return tombstones.some(isExpired) || queues.some(({ entries }) => entries.some(isExpired))
 }
 
 /**
@@ -524,13 +524,13 @@ function mustBeDurable(command: Command, result: unknown): boolean {
 function serializeCopy({ stored: before, now, table }: WorkingCopy): NextDocument {
   const state = table.dump()
   // A document contains at most one queue.
-  const places = state.queues[0]?.places ?? []
-  const holderCount = places.filter(({ heldAt }) => heldAt !== undefined).length
+  const entries = state.queues[0]?.entries ?? []
+  const holderCount = entries.filter(({ heldAt }) => heldAt !== undefined).length
   // The last fencing token may come from a clock that was ahead. Keep the document until that time
   // has passed, so that the next token is still greater.
   const tokenLeadMs = Math.max(0, table.lastFencingToken / 1000 - now.wallMs)
-  const ttlMs = places.reduce(
-    (max, request) => Math.max(max, request.until - now.monotonicMs),
+  const ttlMs = entries.reduce(
+    (max, request) => Math.max(max, request.expiresAt - now.monotonicMs),
     tokenLeadMs,
   )
   const stored = { ...before, format: FORMAT, endsAt: now.wallMs + ttlMs, table: state }
@@ -539,15 +539,15 @@ function serializeCopy({ stored: before, now, table }: WorkingCopy): NextDocumen
     stored,
     tableJson: extractTableJson(value),
     value,
-    summary: encodeSummary(places.slice(0, holderCount + 1)),
+    summary: encodeSummary(entries.slice(0, holderCount + 1)),
     ttlMs,
   }
 }
 
 /** Encodes the holders and the first waiter as `WriteRequest.summary`. */
-function encodeSummary(places: readonly QueueEntry[]): string {
+function encodeSummary(entries: readonly QueueEntry[]): string {
   return JSON.stringify(
-    places.map(({ fencingToken, heldAt, retained }) => [
+    entries.map(({ fencingToken, heldAt, retained }) => [
       fencingToken,
       heldAt !== undefined,
       retained,
@@ -577,14 +577,14 @@ function reduceReportedTtl(result: unknown, ms: number): unknown {
 function toStoreError(kind: string, cause: unknown): BackendError {
   return cause instanceof BackendError
     ? cause
-    : new BackendError('UNAVAILABLE', `${kind}: ${messageOf(cause)}`, { cause })
+    : new BackendError('UNAVAILABLE', `${kind}: ${getErrorMessage(cause)}`, { cause })
 }
 
 /** Settles like `work`, but rejects if that takes longer than `timeoutMs`. */
 export function withReplyTimeout<T>(
   work: Promise<T>,
   timeoutMs: number,
-  timeouts: Patience,
+  timeouts: TimeoutQueue,
 ): Promise<T> {
   return new Promise((resolve, reject) => {
     const timer = timeouts.at(timeouts.now() + timeoutMs, () =>

@@ -1,6 +1,6 @@
 /** Orders the commands of a batch for backends whose requests can overtake each other in flight. */
 import type { Command, Op } from '../../contract.ts'
-import { nameOf } from '../../util/command.ts'
+import { getQueueName } from '../../util/command.ts'
 
 /** Consecutive commands with the same lock name and the same `op`. */
 interface CommandGroup {
@@ -14,13 +14,13 @@ interface CommandGroup {
  * Executes a batch so that commands for the same lock take effect in order: each waits until the
  * earlier ones have settled. Consecutive commands with the same `op` run concurrently.
  */
-export function inOrder(
+export function executeInOrder(
   commands: readonly Command[],
   execute: (command: Command) => Promise<unknown>,
 ): Promise<unknown>[] {
   const groupsByName = new Map<string, CommandGroup>()
   return commands.map((command) => {
-    const name = nameOf(command)
+    const name = getQueueName(command)
     let group = groupsByName.get(name)
     if (group?.op !== command.op) {
       group = {

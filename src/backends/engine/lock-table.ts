@@ -34,7 +34,7 @@ import type {
   WaitingResult,
 } from '../../contract.ts'
 import { TOMBSTONE_TTL_MS } from '../../contract.ts'
-import { unknownCommand } from '../../util/command.ts'
+import { throwUnknownCommand } from '../../util/command.ts'
 
 /** A queued request, either a holder or a waiter. Times are on the server's clock unless noted. */
 export interface QueueEntry {
@@ -56,9 +56,9 @@ export interface QueueEntry {
   /** The owner has died, and the entry is kept only because of {@link hasChildren}. */
   isOrphaned?: boolean
   /** When the lease expires. */
-  until: number
+  expiresAt: number
   /** The duration of the current lease. */
-  keptMs: number
+  leaseMs: number
   /** When the current lease started, on the client's clock. */
   clientLeaseStartAt?: number | undefined
   /** The wall-clock time at which a retained entry expires at the latest. */
@@ -72,9 +72,9 @@ export interface QueueEntry {
 export interface Queue {
   readonly name: string
   readonly capacity: number
-  readonly places: QueueEntry[]
+  readonly entries: QueueEntry[]
   /** The number of holders, which are the entries at the front of the queue. */
-  holders: number
+  holderCount: number
   /** The total weight of the holders. */
   heldWeight: number
   /**
@@ -97,7 +97,7 @@ export interface ClockReading {
   readonly monotonicMs: number
   readonly wallMs: number
   /** The wall clock of the client that sent the command. */
-  readonly askerMs?: number
+  readonly clientWallMs?: number
   /**
    * How much older this reading may be than the queue, if the two were not read atomically. A lease
    * that began within that time does not mean that the clock was set back.
@@ -124,7 +124,7 @@ export type QueueCommand = Command<Exclude<Op, 'inspect'>>
 /** Marks a cancelled or force-released request, so that a delayed `acquire` cannot requeue it. */
 interface Tombstone {
   readonly ownerToken: string
-  readonly until: number
+  readonly expiresAt: number
   readonly isForceReleased: boolean
 }
 
@@ -138,14 +138,14 @@ interface Tombstone {
 export interface TableState {
   readonly lastFencingToken: number
   readonly queues: readonly QueueState[]
-  readonly gone: readonly Tombstone[]
+  readonly tombstones: readonly Tombstone[]
 }
 
 /** The stored form of one queue. */
 interface QueueState {
   readonly name: string
   readonly capacity: number
-  readonly places: readonly QueueEntry[]
+  readonly entries: readonly QueueEntry[]
 }
 
 const NOT_FOUND = { status: 'not-found' } as const
@@ -160,7 +160,7 @@ export class LockTable {
    * Entries whose owners should poll now: force-released entries, and first waiters that may be
    * granted the lock before their `retryAfterMs`. The caller drains this list.
    */
-  readonly sooner: QueueEntry[] = []
+  readonly needsWakeup: QueueEntry[] = []
 
   /** Whether an entry's position or owner may have changed. The caller resets this flag. */
   hasChanged = true
@@ -180,7 +180,7 @@ export class LockTable {
 
   /** The number of entries, including retained ones. Two entries may share an owner token. */
   get entryCount(): number {
-    return [...this.#queues.values()].reduce((sum, queue) => sum + queue.places.length, 0)
+    return [...this.#queues.values()].reduce((sum, queue) => sum + queue.entries.length, 0)
   }
 
   /**
@@ -199,7 +199,7 @@ export class LockTable {
       case 'forceRelease':
         return this.forceRelease(command.name, command.fencingToken, now)
       default:
-        return unknownCommand(command)
+        return throwUnknownCommand(command)
     }
   }
 
@@ -241,8 +241,8 @@ export class LockTable {
       this.hasChanged = true
       queue.earliestExpiryAt = 0
       // The retention may end before the first waiter's next scheduled poll, so wake that waiter.
-      const first = queue.places[queue.holders]
-      if (first) this.sooner.push(first)
+      const first = queue.entries[queue.holderCount]
+      if (first) this.needsWakeup.push(first)
     } else {
       this.#remove(queue, entry, now)
     }
@@ -251,11 +251,11 @@ export class LockTable {
 
   forceRelease(name: string, fencingToken: number, now: ClockReading): boolean {
     const queue = this.#getPrunedQueue(name, now)
-    const entry = queue?.places.find((each) => each.fencingToken === fencingToken)
+    const entry = queue?.entries.find((each) => each.fencingToken === fencingToken)
     if (!queue || !entry) return false
     if (!entry.retained) {
       this.#addTombstone(entry.ownerToken, now, true)
-      this.sooner.push(entry)
+      this.needsWakeup.push(entry)
     }
     this.#remove(queue, entry, now)
     return true
@@ -275,7 +275,10 @@ export class LockTable {
     for (const entry of this.#entriesByOwnerToken.values()) {
       if (entry.owner !== owner) continue
       const { hasChildren = false, orphanGraceMs = Infinity } = entry
-      entry.until = Math.min(entry.until, now.monotonicMs + (hasChildren ? orphanGraceMs : 0))
+      entry.expiresAt = Math.min(
+        entry.expiresAt,
+        now.monotonicMs + (hasChildren ? orphanGraceMs : 0),
+      )
       entry.isOrphaned = true
       this.hasChanged = true
     }
@@ -288,10 +291,10 @@ export class LockTable {
   /** Removes all expired entries and tombstones. */
   pruneAll(now: ClockReading): void {
     for (const queue of this.#queues.values()) this.#prune(queue, now)
-    this.#tombstones = this.#tombstones.filter((tombstone) => tombstone.until > now.monotonicMs)
+    this.#tombstones = this.#tombstones.filter((tombstone) => tombstone.expiresAt > now.monotonicMs)
   }
 
-  queue(name: string): Readonly<Queue> | undefined {
+  getQueue(name: string): Readonly<Queue> | undefined {
     return this.#queues.get(name)
   }
 
@@ -303,7 +306,7 @@ export class LockTable {
    * Returns snapshots of the queues whose names start with one of the prefixes. Read-only, because
    * a replica may only be changed through its log.
    */
-  view(prefixes: readonly string[], now: ClockReading, maxWaiters?: number): QueueSnapshot[] {
+  list(prefixes: readonly string[], now: ClockReading, maxWaiters?: number): QueueSnapshot[] {
     const names = prefixes.flatMap((prefix) =>
       [...this.#queues.keys()].filter((each) => each.startsWith(prefix)).sort(),
     )
@@ -315,7 +318,7 @@ export class LockTable {
     const queue = this.#queues.get(name)
     if (!queue) return null
     const { capacity } = queue
-    const live = queue.places.filter((entry) => getRemainingMs(entry, now) > 0)
+    const live = queue.entries.filter((entry) => getRemainingMs(entry, now) > 0)
     if (live.length === 0) return null
     let weight = 0
     const holderCount = live.filter((entry) => (weight += entry.weight) <= capacity).length
@@ -337,35 +340,35 @@ export class LockTable {
       ...queue.unknownFields,
       name: queue.name,
       capacity: queue.capacity,
-      places: queue.places,
+      entries: queue.entries,
     }))
     return {
       ...this.#unknownFields,
       lastFencingToken: this.#lastFencingToken,
       queues,
-      gone: this.#tombstones,
+      tombstones: this.#tombstones,
     }
   }
 
-  static load({ lastFencingToken, queues, gone, ...unknownFields }: TableState): LockTable {
+  static load({ lastFencingToken, queues, tombstones, ...unknownFields }: TableState): LockTable {
     const table = new LockTable()
     table.#lastFencingToken = lastFencingToken
-    table.#tombstones = gone
+    table.#tombstones = tombstones
     table.#unknownFields = unknownFields
-    for (const { name, capacity, places, ...unknownFields } of queues) {
+    for (const { name, capacity, entries, ...unknownFields } of queues) {
       const queue = table.#createQueue(name, capacity, unknownFields)
       queue.earliestExpiryAt = 0
-      for (const entry of places) {
+      for (const entry of entries) {
         const copy = {
           ...entry,
           metadata: entry.metadata,
           owner: entry.owner,
           heldAt: entry.heldAt,
         }
-        queue.places.push(copy)
+        queue.entries.push(copy)
         table.#entriesByOwnerToken.set(copy.ownerToken, copy)
         if (copy.heldAt === undefined) continue
-        queue.holders += 1
+        queue.holderCount += 1
         queue.heldWeight += copy.weight
       }
     }
@@ -376,8 +379,8 @@ export class LockTable {
     const queue: Queue = {
       name,
       capacity,
-      places: [],
-      holders: 0,
+      entries: [],
+      holderCount: 0,
       heldWeight: 0,
       earliestExpiryAt: Infinity,
       lastCommandAt: -Infinity,
@@ -402,19 +405,19 @@ export class LockTable {
       ...storedFields,
       fencingToken,
       owner,
-      until: 0,
-      keptMs: 0,
+      expiresAt: 0,
+      leaseMs: 0,
       enqueuedAt: now.monotonicMs,
       heldAt: undefined,
       retained: false,
     }
     startLease(entry, request.waiterTtlMs, now)
-    queue.places.push(entry)
+    queue.entries.push(entry)
     this.#entriesByOwnerToken.set(entry.ownerToken, entry)
     this.hasChanged = true
     this.#grant(queue, now)
     if (entry.heldAt !== undefined) startLease(entry, ttlMs, now)
-    queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, entry.until)
+    queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, entry.expiresAt)
     return entry
   }
 
@@ -424,13 +427,13 @@ export class LockTable {
    */
   #grant(queue: Queue, now: ClockReading): void {
     for (;;) {
-      const next = queue.places[queue.holders]
+      const next = queue.entries[queue.holderCount]
       if (!next || queue.heldWeight + next.weight > queue.capacity) return
       next.heldAt = now.monotonicMs
       startLease(next, getClaimTimeoutMs(next), now)
-      queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, next.until)
+      queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, next.expiresAt)
       this.hasChanged = true
-      queue.holders += 1
+      queue.holderCount += 1
       queue.heldWeight += next.weight
       this.granted.push(next)
     }
@@ -439,23 +442,23 @@ export class LockTable {
   #remove(queue: Queue, entry: QueueEntry, now: ClockReading): void {
     this.#detach(queue, entry)
     this.#grant(queue, now)
-    if (queue.places.length === 0) this.#queues.delete(queue.name)
+    if (queue.entries.length === 0) this.#queues.delete(queue.name)
   }
 
   #detach(queue: Queue, entry: QueueEntry): void {
     const index = findPosition(queue, entry.fencingToken)
-    queue.places.splice(index, 1)
+    queue.entries.splice(index, 1)
     this.hasChanged = true
     // A duplicate `acquire` may have created a second entry with this owner token while this one
     // was retained. Keep the second entry indexed.
     if (this.#entriesByOwnerToken.get(entry.ownerToken) === entry)
       this.#entriesByOwnerToken.delete(entry.ownerToken)
-    const next = queue.places[index]
+    const next = queue.entries[index]
     if (next && next.heldAt === undefined) this.shifted.push(next)
     if (entry.heldAt === undefined) return
     // A force release prunes first, which may have just promoted the entry that is being removed.
     this.#cancelGrantEvent(entry)
-    queue.holders -= 1
+    queue.holderCount -= 1
     queue.heldWeight -= entry.weight
   }
 
@@ -469,7 +472,7 @@ export class LockTable {
     const queue = this.#queues.get(name)
     if (!queue) return undefined
     this.#prune(queue, now)
-    return queue.places.length > 0 ? queue : undefined
+    return queue.entries.length > 0 ? queue : undefined
   }
 
   /**
@@ -483,13 +486,13 @@ export class LockTable {
     const wasSetBack = now.monotonicMs < queue.lastCommandAt
     queue.lastCommandAt = now.monotonicMs
     if (now.monotonicMs < queue.earliestExpiryAt && !wasSetBack) return
-    const expired = queue.places.filter((each) => getRemainingMs(each, now) <= 0)
+    const expired = queue.entries.filter((each) => getRemainingMs(each, now) <= 0)
     for (const entry of expired) this.#detach(queue, entry)
     const { lagMs = 0 } = now
     const hasHolderExpired = expired.some(
       ({ heldAt, retained }) => heldAt !== undefined && !retained,
     )
-    for (const entry of queue.places) {
+    for (const entry of queue.entries) {
       const remainingMs = getRemainingMs(entry, now)
       const claimTimeoutMs =
         hasHolderExpired && entry.heldAt === undefined ? getClaimTimeoutMs(entry) : Infinity
@@ -499,18 +502,18 @@ export class LockTable {
       else if (serverRemainingMs > remainingMs + lagMs) {
         // The clock was set back. Restart the lease at the latest possible current time.
         startLease(entry, remainingMs, now)
-        entry.until += lagMs
+        entry.expiresAt += lagMs
       }
       // A client's clock can postpone an expiry only once. Otherwise a stopped client clock would
       // keep a dead holder forever.
       if (serverRemainingMs <= 0) entry.clientLeaseStartAt = 0
     }
     this.#grant(queue, now)
-    queue.earliestExpiryAt = queue.places.reduce(
-      (earliest, entry) => Math.min(earliest, entry.wallUntil === undefined ? entry.until : 0),
+    queue.earliestExpiryAt = queue.entries.reduce(
+      (earliest, entry) => Math.min(earliest, entry.wallUntil === undefined ? entry.expiresAt : 0),
       Infinity,
     )
-    if (queue.places.length === 0) this.#queues.delete(queue.name)
+    if (queue.entries.length === 0) this.#queues.delete(queue.name)
   }
 
   /**
@@ -524,7 +527,7 @@ export class LockTable {
     for (let checked = 0; checked < 2 && this.#queues.size > 0; checked += 1) {
       const { value: queue } = this.#sweepCursor.next()
       if (!queue) this.#sweepCursor = this.#queues.values()
-      else if (queue.places.every((entry) => entry.until <= now.monotonicMs))
+      else if (queue.entries.every((entry) => entry.expiresAt <= now.monotonicMs))
         this.#prune(queue, now)
     }
   }
@@ -535,17 +538,17 @@ export class LockTable {
 
   #findTombstone({ ownerToken }: RequestRef, now: ClockReading): Tombstone | undefined {
     return this.#tombstones.find(
-      (each) => each.ownerToken === ownerToken && each.until > now.monotonicMs,
+      (each) => each.ownerToken === ownerToken && each.expiresAt > now.monotonicMs,
     )
   }
 
   #addTombstone(ownerToken: string, now: ClockReading, isForceReleased: boolean): void {
     const others = this.#tombstones.filter(
-      (each) => each.ownerToken !== ownerToken && each.until > now.monotonicMs,
+      (each) => each.ownerToken !== ownerToken && each.expiresAt > now.monotonicMs,
     )
     this.#tombstones = [
       ...others,
-      { ownerToken, until: now.monotonicMs + TOMBSTONE_TTL_MS, isForceReleased },
+      { ownerToken, expiresAt: now.monotonicMs + TOMBSTONE_TTL_MS, isForceReleased },
     ]
   }
 
@@ -561,10 +564,10 @@ export class LockTable {
  * never moves backwards.
  */
 function startLease(entry: QueueEntry, durationMs: number, now: ClockReading): void {
-  entry.until = now.monotonicMs + durationMs
-  entry.keptMs = durationMs
-  if (now.askerMs !== undefined)
-    entry.clientLeaseStartAt = Math.max(now.askerMs, entry.clientLeaseStartAt ?? 0)
+  entry.expiresAt = now.monotonicMs + durationMs
+  entry.leaseMs = durationMs
+  if (now.clientWallMs !== undefined)
+    entry.clientLeaseStartAt = Math.max(now.clientWallMs, entry.clientLeaseStartAt ?? 0)
 }
 
 /** Returns the TTL between the promotion of a waiter and its first renewal as a holder. */
@@ -585,7 +588,7 @@ function extendLease(entry: QueueEntry, ttlMs: number, now: ClockReading): void 
 }
 
 function hasRoom(queue: Queue, weight: number): boolean {
-  return queue.holders === queue.places.length && queue.heldWeight + weight <= queue.capacity
+  return queue.holderCount === queue.entries.length && queue.heldWeight + weight <= queue.capacity
 }
 
 function createStatusResult(
@@ -598,7 +601,7 @@ function createStatusResult(
   if (entry.heldAt !== undefined) return { status: 'held', fencingToken, ttlMs }
   const ahead = findPosition(queue, fencingToken)
   // Only the first waiter polls when the earliest holder expires, which avoids a thundering herd.
-  const retryAfterMs = ahead === queue.holders ? getMinHolderRemainingMs(queue, now) : ttlMs
+  const retryAfterMs = ahead === queue.holderCount ? getMinHolderRemainingMs(queue, now) : ttlMs
   return { status: 'waiting', fencingToken, ttlMs, ahead, retryAfterMs }
 }
 
@@ -607,7 +610,7 @@ function createRejectedResult(
   queue: Queue,
   now: ClockReading,
 ): RejectedResult {
-  const holderMetadata = queue.places[0]!.metadata
+  const holderMetadata = queue.entries[0]!.metadata
   return {
     status: 'rejected',
     reason,
@@ -620,8 +623,8 @@ function createRejectedResult(
 /** Returns the time until the earliest holder expires, unless it renews. */
 function getMinHolderRemainingMs(queue: Queue, now: ClockReading): number {
   let first = Infinity
-  for (let index = 0; index < queue.holders; index += 1)
-    first = Math.min(first, getRemainingMs(queue.places[index]!, now))
+  for (let index = 0; index < queue.holderCount; index += 1)
+    first = Math.min(first, getRemainingMs(queue.entries[index]!, now))
   return first
 }
 
@@ -630,13 +633,18 @@ function getRemainingMs(entry: QueueEntry, now: ClockReading): number {
   const { clientLeaseStartAt, retained } = entry
   // If more time remains than the lease's duration, the server's clock was set back, and the lease
   // restarts.
-  const remainingMs = Math.min(getServerRemainingMs(entry, now), entry.keptMs)
+  const remainingMs = Math.min(getServerRemainingMs(entry, now), entry.leaseMs)
   // No work runs under a retained entry, so the server's clock alone decides when it expires.
-  if (remainingMs > 0 || retained || clientLeaseStartAt === undefined || now.askerMs === undefined)
+  if (
+    remainingMs > 0 ||
+    retained ||
+    clientLeaseStartAt === undefined ||
+    now.clientWallMs === undefined
+  )
     return remainingMs
   // If less time has passed on the client's clock, the server's clock has jumped forward.
-  const clientElapsedMs = Math.max(0, now.askerMs - clientLeaseStartAt)
-  return Math.max(remainingMs, entry.keptMs - clientElapsedMs)
+  const clientElapsedMs = Math.max(0, now.clientWallMs - clientLeaseStartAt)
+  return Math.max(remainingMs, entry.leaseMs - clientElapsedMs)
 }
 
 /**
@@ -645,16 +653,16 @@ function getRemainingMs(entry: QueueEntry, now: ClockReading): number {
  * laptop skip a daily job.
  */
 function getServerRemainingMs(entry: QueueEntry, now: ClockReading): number {
-  return Math.min(entry.until - now.monotonicMs, (entry.wallUntil ?? Infinity) - now.wallMs)
+  return Math.min(entry.expiresAt - now.monotonicMs, (entry.wallUntil ?? Infinity) - now.wallMs)
 }
 
 /** Finds the index of a queued entry by binary search. Queues are sorted by fencing token. */
 function findPosition(queue: Queue, fencingToken: number): number {
   let low = 0
-  let high = queue.places.length - 1
+  let high = queue.entries.length - 1
   while (low < high) {
     const middle = (low + high) >>> 1
-    if (queue.places[middle]!.fencingToken < fencingToken) low = middle + 1
+    if (queue.entries[middle]!.fencingToken < fencingToken) low = middle + 1
     else high = middle
   }
   return low

@@ -4,7 +4,7 @@
  */
 import type { Command, QueueSnapshot, AcquireResult } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
-import { unknownCommand } from '../../util/command.ts'
+import { throwUnknownCommand } from '../../util/command.ts'
 
 /** A number in a reply. Some drivers are configured to return numbers as strings. */
 export type Numeric = number | string
@@ -22,7 +22,7 @@ type StatusReply =
   | readonly ['not-found', forceReleased: Numeric]
 
 /** Decodes the server's reply to a command into the command's result. */
-export function outcomeOf(command: Command, rawReply: unknown): unknown {
+export function decodeCommandReply(command: Command, rawReply: unknown): unknown {
   switch (command.op) {
     case 'acquire':
     case 'renew':
@@ -33,7 +33,7 @@ export function outcomeOf(command: Command, rawReply: unknown): unknown {
     case 'forceRelease':
       return decodeBoolean(rawReply)
     default:
-      return unknownCommand(command)
+      return throwUnknownCommand(command)
   }
 }
 
@@ -75,7 +75,7 @@ function decodeStatus(rawReply: unknown): AcquireResult {
 const POLL_INTERVAL_MS = 50
 
 /** Shortens a waiter's `retryAfterMs` for a client that receives no events and has to poll. */
-export function withoutHints<S extends AcquireResult>(result: S): S {
+export function withPollingInterval<S extends AcquireResult>(result: S): S {
   if (result.status !== 'waiting') return result
   return { ...result, retryAfterMs: Math.min(result.retryAfterMs, POLL_INTERVAL_MS * result.ahead) }
 }
@@ -127,7 +127,7 @@ function toMillis(microseconds: Numeric): number {
 }
 
 /** Converts milliseconds to microseconds. Rounds up, so that no lease is shorter than requested. */
-export function micros(ms: number): number {
+export function toMicros(ms: number): number {
   return Math.ceil(ms * 1000)
 }
 

@@ -6,10 +6,10 @@
  * decides.
  */
 import { BackendError } from '../../errors.ts'
-import { closed } from '../shared/errors.ts'
-import { isForGood } from '../shared/error-mapping.ts'
-import { Reconnecting } from '../shared/connection-manager.ts'
-import { messageOf } from '../../util/error-info.ts'
+import { closedError } from '../shared/errors.ts'
+import { isPermanentConnectionError } from '../shared/error-mapping.ts'
+import { ConnectionManager } from '../shared/connection-manager.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { assertOneCluster } from './cluster-id.ts'
@@ -51,7 +51,7 @@ export class EtcdClient {
   readonly runtime: Runtime
   readonly #openConnection: OpenConnection
   readonly #options: ClientOptions
-  readonly #connections: Reconnecting<Connection>
+  readonly #connections: ConnectionManager<Connection>
   /** The index of the endpoint that the next connection attempt uses. */
   #nextEndpointIndex: number
   /** Resolves with the auth token, or with `undefined` while authentication is disabled. */
@@ -70,7 +70,7 @@ export class EtcdClient {
     this.#nextEndpointIndex = Math.floor(this.runtime.random() * options.endpoints.length)
     const isUnavailable = (error: unknown): boolean =>
       error instanceof EtcdError && error.grpc === GRPC.unavailable
-    this.#connections = new Reconnecting(
+    this.#connections = new ConnectionManager(
       this.runtime,
       (onLost, closing) => this.#connect(onLost, closing),
       isUnavailable,
@@ -117,14 +117,14 @@ export class EtcdClient {
 
   /** Fails over to the next member, unless the current one has replied within `idleMs`. */
   resetConnection(idleMs: number): boolean {
-    return this.#connections.renew(
+    return this.#connections.reset(
       new BackendError('UNAVAILABLE', 'etcd: no reply from the server'),
       idleMs,
     )
   }
 
   close(): void {
-    this.#connections.close(closed('etcd'))
+    this.#connections.close(closedError('etcd'))
   }
 
   #readTlsOptions(): TlsOptions {
@@ -161,12 +161,12 @@ export class EtcdClient {
         return await this.#openConnection(endpoint, this.#readTlsOptions(), handleClose, closing)
       } catch (error) {
         closing.throwIfAborted()
-        failures.push(`${endpoint}: ${messageOf(error)}`)
+        failures.push(`${endpoint}: ${getErrorMessage(error)}`)
       }
     }
     const message = `cannot connect to any member: ${failures.join('; ')}`
     // A member that is down may recover, so the error is permanent only if it is for all members.
-    throw failures.every(isForGood)
+    throw failures.every(isPermanentConnectionError)
       ? new EtcdError(GRPC.unavailable, message)
       : new BackendError('UNAVAILABLE', `etcd: ${message}`)
   }

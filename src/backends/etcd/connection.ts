@@ -11,7 +11,7 @@ import type {
   SecureClientSessionOptions,
 } from 'node:http2'
 import { connect, constants } from 'node:http2'
-import { SOCKET } from '../shared/connection-manager.ts'
+import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { EtcdError, GRPC, parseStatus } from './errors.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
@@ -75,7 +75,7 @@ export type OpenConnection = (
 
 export const openConnection: OpenConnection = async (endpoint, tlsOptions, onLost, closing) => {
   const options = {
-    ...SOCKET,
+    ...SERVER_SOCKET_OPTIONS,
     autoSelectFamilyAttemptTimeout: CONNECT_TIMEOUT_MS / 2,
     ...tlsOptions,
   }

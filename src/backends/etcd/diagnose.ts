@@ -1,6 +1,12 @@
 /** Checks the connected etcd member for conditions that weaken the locking guarantees. */
 import type { Backend, Diagnostic } from '../../contract.ts'
-import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
+import {
+  warningDiagnostic,
+  errorDiagnostic,
+  diagnoseLatency,
+  okDiagnostic,
+  diagnosePermissions,
+} from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './client.ts'
 import { MixedClustersError } from './cluster-id.ts'
@@ -20,33 +26,33 @@ export async function diagnose(
     // Warm up, so that the latency measurement excludes connection setup.
     await client.call('Status', {})
   } catch (cause) {
-    if (cause instanceof MixedClustersError) return [error('setup', cause.message)]
+    if (cause instanceof MixedClustersError) return [errorDiagnostic('setup', cause.message)]
     throw cause
   }
   const sentAt = realRuntime.monotonicMs()
   const { version, leader, errors } = await client.call('Status', {})
   return [
-    latency(realRuntime.monotonicMs() - sentAt),
+    diagnoseLatency(realRuntime.monotonicMs() - sentAt),
     checkVersion(version),
     leader === 0n
-      ? error(
+      ? errorDiagnostic(
           'leader',
           'this member has no leader, so no lock can be granted or renewed through it',
         )
-      : ok('leader', 'this member has a leader'),
-    ...errors.map((alarm) => error('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
-    await rights(backend),
+      : okDiagnostic('leader', 'this member has a leader'),
+    ...errors.map((alarm) => errorDiagnostic('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
+    await diagnosePermissions(backend),
   ]
 }
 
 export function checkVersion(version: string): Diagnostic {
   const [major = 0, minor = 0, patch = 0] = version.split(/[.-]/).map(Number)
   if (major < 3 || (major === 3 && minor < 4))
-    return error('version', `version ${version} is too old; upgrade to 3.4 or later`)
+    return errorDiagnostic('version', `version ${version} is too old; upgrade to 3.4 or later`)
   const safePatch = FIRST_SAFE_PATCH[minor]
   return major > 3 || safePatch === undefined || patch >= safePatch
-    ? ok('version', `version ${version}`)
-    : advice(
+    ? okDiagnostic('version', `version ${version}`)
+    : warningDiagnostic(
         'version',
         `version ${version} has known bugs that affect locks; upgrade to 3.${minor}.${safePatch} or later`,
       )

@@ -1,7 +1,7 @@
 /** etcd's gRPC errors, and their mapping to `BackendError`. */
 import { BackendError } from '../../errors.ts'
-import type { Sign } from '../shared/error-mapping.ts'
-import { failure } from '../shared/error-mapping.ts'
+import type { ErrorRule } from '../shared/error-mapping.ts'
+import { toBackendError } from '../shared/error-mapping.ts'
 
 /** https://grpc.io/docs/guides/status-codes/ */
 export const GRPC = {
@@ -108,7 +108,7 @@ export function isAuthTokenRejected(error: unknown): boolean {
 }
 
 /** Each pattern is matched against the gRPC code, a space, and the server's message. */
-const ERROR_RULES: readonly Sign[] = [
+const ERROR_RULES: readonly ErrorRule[] = [
   [
     /user name is empty/,
     'PERMISSION_DENIED',
@@ -125,9 +125,9 @@ const ERROR_RULES: readonly Sign[] = [
 
 export function toEtcdBackendError(cause: unknown): BackendError {
   const isGrpcStatus = cause instanceof EtcdError && !isOutcomeUnknown(cause)
-  return failure('etcd', cause, {
-    signs: ERROR_RULES,
+  return toBackendError('etcd', cause, {
+    rules: ERROR_RULES,
     code: isGrpcStatus ? cause.grpc : undefined,
-    isAnswer: isGrpcStatus,
+    isServerReply: isGrpcStatus,
   })
 }

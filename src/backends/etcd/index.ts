@@ -13,11 +13,11 @@ import type {
   CommandResult,
   QueueSnapshot,
 } from '../../contract.ts'
-import { closed } from '../shared/errors.ts'
-import { unknownCommand } from '../../util/command.ts'
-import { inOrder } from '../engine/command-ordering.ts'
-import { ElapsedClock } from '../../runtime/lease-clock.ts'
-import { looks } from '../shared/inspect-many.ts'
+import { closedError } from '../shared/errors.ts'
+import { throwUnknownCommand } from '../../util/command.ts'
+import { executeInOrder } from '../engine/command-ordering.ts'
+import { LeaseClock } from '../../runtime/lease-clock.ts'
+import { inspectMany } from '../shared/inspect-many.ts'
 import type { ClientOptions } from './client.ts'
 import { EtcdClient } from './client.ts'
 import { diagnose } from './diagnose.ts'
@@ -33,7 +33,7 @@ export type { ClientOptions } from './client.ts'
 export { EtcdClient } from './client.ts'
 
 /** Creates a backend from a parsed `etcd:` URL. */
-export function etcdAt(options: ClientOptions): EtcdBackend {
+export function createEtcdBackend(options: ClientOptions): EtcdBackend {
   return new EtcdBackend(new EtcdClient(options))
 }
 
@@ -52,7 +52,7 @@ export class EtcdBackend implements Backend {
   /** @param client - Owned by the backend: `close()` closes it. */
   constructor(client: EtcdClient) {
     const { runtime } = client
-    const clock = new ElapsedClock(runtime)
+    const clock = new LeaseClock(runtime)
     const leases = new EtcdLeases(client, clock)
     const queues = new Queues(client, leases)
     const notifications = new Notifications(client, (name) => queues.read(name))
@@ -64,7 +64,7 @@ export class EtcdBackend implements Backend {
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
     // Concurrent etcd calls can be reordered, so the contract's ordering is enforced here.
-    return inOrder(commands, (command) => this.#executeCommand(command)) as Promise<
+    return executeInOrder(commands, (command) => this.#executeCommand(command)) as Promise<
       CommandResult<C>
     >[]
   }
@@ -88,7 +88,7 @@ export class EtcdBackend implements Backend {
         const names = new Set(kvs.flatMap((kv) => parseLockName(kv.key) ?? []))
         const newNames = [...names].filter((name) => !listedNames.has(name))
         for (const name of newNames) listedNames.add(name)
-        yield looks(this, newNames, maxWaiters)
+        yield inspectMany(this, newNames, maxWaiters)
         startKey = more ? Buffer.concat([kvs.at(-1)!.key, Buffer.of(0)]) : undefined
       }
     }
@@ -130,7 +130,7 @@ export class EtcdBackend implements Backend {
         case 'forceRelease':
           return await this.#queues.forceRelease(command.name, command.fencingToken)
         default:
-          return unknownCommand(command)
+          return throwUnknownCommand(command)
       }
     } catch (error) {
       throw toEtcdBackendError(error)
@@ -138,6 +138,6 @@ export class EtcdBackend implements Backend {
   }
 
   #assertOpen(): void {
-    if (this.#isClosed) throw closed('etcd')
+    if (this.#isClosed) throw closedError('etcd')
   }
 }

@@ -6,7 +6,7 @@
  * are never reused and the owner can compute its key. Values are JSON, readable with `etcdctl`.
  */
 import type { RequestRef } from '../../contract.ts'
-import { wrongFormat } from '../shared/errors.ts'
+import { versionError } from '../shared/errors.ts'
 import type { Message, MessageInit } from './rpc.ts'
 import { COMPARE_RESULT, COMPARE_TARGET } from './rpc.ts'
 
@@ -109,7 +109,7 @@ export function parseStoredRequest({
 function decodeRecord(json: string): RequestRecord {
   const { holdfast, ...record } = JSON.parse(json) as RequestRecord & { readonly holdfast: number }
   if (holdfast === VERSION) return record
-  throw wrongFormat('etcd: a request for this lock', holdfast, VERSION)
+  throw versionError('etcd: a request for this lock', holdfast, VERSION)
 }
 
 /** Returns the holders: the longest prefix of the queue that fits the first request's capacity. */

@@ -4,7 +4,7 @@
  * After a release, the lease is reused if no call that refers to it is in flight. Otherwise it is
  * revoked, so that etcd rejects any delayed write.
  */
-import type { ElapsedClock } from '../../runtime/lease-clock.ts'
+import type { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { EtcdClient } from './client.ts'
 import { EtcdError, GRPC } from './errors.ts'
 import type { StoredRequest } from './keys.ts'
@@ -48,13 +48,13 @@ export type KeepAliveResult = 'renewed' | 'expired' | 'unsupported'
 
 export class EtcdLeases {
   readonly #client: EtcdClient
-  readonly #clock: ElapsedClock
+  readonly #clock: LeaseClock
   /** Leases with no key attached, by requested TTL in seconds. */
   readonly #pool = new Map<number, EtcdLease[]>()
   /** The keep-alive batches that have not been sent yet, by granted TTL. */
   readonly #keepAliveBatches = new Map<number, KeepAliveBatch>()
 
-  constructor(client: EtcdClient, clock: ElapsedClock) {
+  constructor(client: EtcdClient, clock: LeaseClock) {
     this.#client = client
     this.#clock = clock
   }

@@ -114,7 +114,7 @@ export class Notifications {
       watches: this.#watches,
       runtime: this.#runtime,
       readQueue: () => this.#readQueue(name),
-      emit: (event) => this.#listeners.tell(event),
+      emit: (event) => this.#listeners.emit(event),
       onIdle: () => {
         cache.close()
         this.#caches.delete(name)

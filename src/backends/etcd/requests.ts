@@ -20,9 +20,9 @@ import type {
   AcquireResult,
   WaitingResult,
 } from '../../contract.ts'
-import type { ElapsedClock } from '../../runtime/lease-clock.ts'
+import type { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
-import { pause } from '../../runtime/runtime.ts'
+import { sleepFor } from '../../runtime/runtime.ts'
 import { isStoreFull } from './errors.ts'
 import type { RequestRecord, StoredRequest } from './keys.ts'
 import { compareFirstInQueue, selectHolders, getRequestKey } from './keys.ts'
@@ -67,7 +67,7 @@ interface Dependencies {
   readonly queues: Queues
   readonly leases: EtcdLeases
   readonly notifications: Notifications
-  readonly clock: ElapsedClock
+  readonly clock: LeaseClock
   readonly runtime: Runtime
 }
 
@@ -155,7 +155,7 @@ export class LocalRequests {
     if (ahead === holders.length) {
       if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
       // The holder's lease has run out, but etcd has not deleted its key yet.
-      await pause(runtime, OVERDUE_RECHECK_MS)
+      await sleepFor(runtime, OVERDUE_RECHECK_MS)
       return this.renew(ref, ttlMs)
     }
     const isPromotion = stored.record.heldAt === undefined

@@ -6,8 +6,13 @@
  */
 import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
-import type { Wrong } from '../shared/parse-url.ts'
-import { addressesOf, parametersOf, partsOf, wrongUrl } from '../shared/parse-url.ts'
+import type { UrlErrorFactory } from '../shared/parse-url.ts'
+import {
+  parseHostList,
+  parseQueryParameters,
+  splitServerUrl,
+  createUrlErrorFactory,
+} from '../shared/parse-url.ts'
 import type { TlsOptions } from './connection.ts'
 import type { ClientOptions } from './client.ts'
 
@@ -17,16 +22,16 @@ const FILE_PARAMETERS: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
 
 /** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
 export function parseEtcdUrl(url: string): ClientOptions {
-  const createUrlError = wrongUrl(url)
-  const parts = partsOf(url, createUrlError)
+  const createUrlError = createUrlErrorFactory(url)
+  const parts = splitServerUrl(url, createUrlError)
   if (!parts || !/^etcds?$/.test(parts.scheme) || parts.path.length > 1)
     throw createUrlError('this is not an etcd URL; use etcd://host:2379')
   const { scheme, credentials, user, password, hosts, query } = parts
   const isTls = scheme === 'etcds'
-  const endpoints = addressesOf(hosts, DEFAULT_PORT, createUrlError).map(({ host, port }) => {
+  const endpoints = parseHostList(hosts, DEFAULT_PORT, createUrlError).map(({ host, port }) => {
     return `${isTls ? 'https' : 'http'}://${host.includes(':') ? `[${host}]` : host}:${port}`
   })
-  const parameters = parametersOf(query, PARAMETER_EXAMPLES, createUrlError)
+  const parameters = parseQueryParameters(query, PARAMETER_EXAMPLES, createUrlError)
   if (!isTls && [...FILE_PARAMETERS].some((file) => parameters.has(file)))
     throw createUrlError('certificates require TLS; use etcds://')
   if (parameters.has('cert') !== parameters.has('key'))
@@ -47,7 +52,7 @@ export function parseEtcdUrl(url: string): ClientOptions {
  */
 function createTlsOptionsReader(
   parameters: ReadonlyMap<string, string>,
-  createUrlError: Wrong,
+  createUrlError: UrlErrorFactory,
 ): () => TlsOptions {
   const files = [...FILE_PARAMETERS].flatMap((name) =>
     parameters.has(name) ? [[name, resolve(parameters.get(name)!)] as const] : [],

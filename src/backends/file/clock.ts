@@ -5,9 +5,9 @@
  * time namespace offsets it. A store therefore records which clock its timestamps came from.
  */
 import { BackendError } from '../../errors.ts'
-import { bootId, timeNamespace } from '../shared/platform.ts'
+import { readBootId, readTimeNamespace } from '../shared/platform.ts'
 import type { ClockReading } from '../engine/lock-table.ts'
-import { machineMs } from '../../runtime/runtime.ts'
+import { readMachineClockMs } from '../../runtime/runtime.ts'
 
 /** Identifies the clock of a store. Two times are comparable only if both fields are equal. */
 export interface ClockIdentity {
@@ -37,11 +37,11 @@ export function createMachineClock(): FileClock {
       )
       // Do not use performance.now() plus an offset. A process that was paused while measuring the
       // offset would lag permanently, and its leases would expire earlier than it expects.
-      const monotonicMs = machineMs()
+      const monotonicMs = readMachineClockMs()
       return { monotonicMs, wallMs: wallClock.refine(monotonicMs, readWallMs()) }
     },
     get identity() {
-      identity ??= { boot: bootId(), namespace: timeNamespace() }
+      identity ??= { boot: readBootId(), namespace: readTimeNamespace() }
       return identity
     },
   }
@@ -55,7 +55,7 @@ export function createMachineClock(): FileClock {
  */
 function readInitialMonotonicMs(): number {
   try {
-    return machineMs()
+    return readMachineClockMs()
   } catch (cause) {
     throw new BackendError('INVALID_CONFIG', `file: ${(cause as Error).message}`, { cause })
   }

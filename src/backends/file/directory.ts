@@ -18,7 +18,7 @@ import {
 import { homedir, userInfo } from 'node:os'
 import { dirname, isAbsolute, join, resolve } from 'node:path'
 import { BackendError } from '../../errors.ts'
-import { LINUX, WINDOWS } from '../shared/platform.ts'
+import { IS_LINUX, IS_WINDOWS } from '../shared/platform.ts'
 import { toFileError } from './errors.ts'
 
 /** The permission bits for a store's directories and files. */
@@ -60,7 +60,7 @@ export function resolveStorePath(path: string): string {
  */
 export function getDefaultDirectory(): string {
   const home = requireHomeDirectory(() => userInfo().homedir)
-  return WINDOWS
+  return IS_WINDOWS
     ? join(home, 'AppData', 'Local', 'holdfast')
     : join(home, '.local', 'state', 'holdfast')
 }
@@ -123,7 +123,7 @@ export function prepareDirectory(
   } catch (error) {
     throw toFileError(directory, error)
   }
-  if (!WINDOWS) {
+  if (!IS_WINDOWS) {
     assertSafePermissions(directory, isShared)
     assertSafePermissions(join(directory, subdirectory), isShared)
   }
@@ -154,9 +154,9 @@ export function isNetworkFs(directory: string): boolean {
   if (!existsSync(directory) && dirname(directory) !== directory)
     return isNetworkFs(dirname(directory))
   // On Windows, a network drive resolves to a UNC path. The type numbers are specific to Linux.
-  return WINDOWS
+  return IS_WINDOWS
     ? realpathSync.native(directory).startsWith('\\\\')
-    : LINUX && NETWORK_FS_TYPES.has(statfsSync(directory).type)
+    : IS_LINUX && NETWORK_FS_TYPES.has(statfsSync(directory).type)
 }
 
 /**

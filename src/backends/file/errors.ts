@@ -1,10 +1,10 @@
 /** Maps file system errors to backend errors. */
 import type { BackendError } from '../../errors.ts'
-import type { Sign } from '../shared/error-mapping.ts'
-import { failure } from '../shared/error-mapping.ts'
-import { codeOf } from '../../util/error-info.ts'
+import type { ErrorRule } from '../shared/error-mapping.ts'
+import { toBackendError } from '../shared/error-mapping.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 
-const ERROR_RULES: readonly Sign[] = [
+const ERROR_RULES: readonly ErrorRule[] = [
   [
     /^ENOSPC/,
     'STORE_FULL',
@@ -44,10 +44,10 @@ const ERROR_RULES: readonly Sign[] = [
 
 /** Converts a file system error to a `BackendError`. Returns a `BackendError` unchanged. */
 export function toFileError(directory: string, cause: unknown): BackendError {
-  const code = codeOf(cause)
-  return failure(`the lock store ${directory}`, cause, {
-    signs: ERROR_RULES,
+  const code = getErrorCode(cause)
+  return toBackendError(`the lock store ${directory}`, cause, {
+    rules: ERROR_RULES,
     code,
-    isAnswer: code !== undefined,
+    isServerReply: code !== undefined,
   })
 }

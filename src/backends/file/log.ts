@@ -39,13 +39,13 @@ import {
 import { join } from 'node:path'
 import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
-import { wrongFormat } from '../shared/errors.ts'
+import { versionError } from '../shared/errors.ts'
 import type { ClockReading } from '../engine/lock-table.ts'
 import { NO_BOOT_ID, syncNewFile } from '../shared/platform.ts'
-import { codeOf } from '../../util/error-info.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
 import type { FileModes } from './directory.ts'
-import type { LogLine, LogVerb } from './log-line.ts'
+import type { LogLine, LogOp } from './log-line.ts'
 import {
   decodeLine,
   decodeChecksummed,
@@ -149,7 +149,7 @@ export class Log {
   }
 
   /** Appends `ops` as one line, so that they take effect atomically, and returns their results. */
-  commit(ops: readonly LogVerb[]): OpResult[] {
+  commit(ops: readonly LogOp[]): OpResult[] {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
       const previousSegment = this.#segment
       const written = this.#append(ops)
@@ -228,7 +228,7 @@ export class Log {
   /**
    * Appends a line. Returns `undefined` if a short write tore it, so that all readers ignore it.
    */
-  #append(ops: readonly LogVerb[]): WrittenLine | undefined {
+  #append(ops: readonly LogOp[]): WrittenLine | undefined {
     const line: LogLine = { instance: this.#instance, now: this.#clock.now(), ops }
     const bytes = encodeLine(line)
     const written = writeSync(this.#segment.fd, bytes)
@@ -348,7 +348,7 @@ export class Log {
         tail: Buffer.alloc(TAIL_BYTES),
       }
     } catch (error) {
-      if (codeOf(error) === 'ENOENT') return undefined
+      if (getErrorCode(error) === 'ENOENT') return undefined
       throw error
     }
   }
@@ -366,7 +366,7 @@ export class Log {
     if (header && header.format !== FORMAT) {
       closeSync(segment.fd)
       if (segment.number !== this.#abandonedSegment)
-        throw wrongFormat(`the lock store ${this.#directory}`, header.format, FORMAT)
+        throw versionError(`the lock store ${this.#directory}`, header.format, FORMAT)
       this.#createSegment(segment.number + 1, this.#createInitialState())
       return undefined
     }
@@ -510,8 +510,8 @@ export class Log {
     } catch (error) {
       // The winner of the race removes stale temporary files next. If its clock is ahead, that
       // includes this one.
-      const isSwept = codeOf(error) === 'ENOENT' && this.#findHighestSegment() >= number
-      if (codeOf(error) !== 'EEXIST' && !isSwept) throw error
+      const isSwept = getErrorCode(error) === 'ENOENT' && this.#findHighestSegment() >= number
+      if (getErrorCode(error) !== 'EEXIST' && !isSwept) throw error
     }
   }
 
@@ -604,7 +604,7 @@ export function sealNewestSegment(directory: string, instance: string, wallMs: n
   return number
 }
 
-function isRetainingRelease(op: LogVerb): boolean {
+function isRetainingRelease(op: LogOp): boolean {
   return op.op === 'release' && op.retainMs > 0
 }
 

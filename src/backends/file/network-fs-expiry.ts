@@ -9,7 +9,7 @@
  */
 import { chmod, mkdir, opendir, readdir, rm, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { codeOf } from '../../util/error-info.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { FileModes } from './directory.ts'
 
@@ -79,5 +79,5 @@ async function readFirstEntries(directory: string): Promise<string[]> {
 }
 
 function ignoreExisting(error: unknown): void {
-  if (codeOf(error) !== 'EEXIST') throw error
+  if (getErrorCode(error) !== 'EEXIST') throw error
 }

@@ -27,13 +27,13 @@ import {
 import { join } from 'node:path'
 import type { Backend } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
-import { codeOf } from '../../util/error-info.ts'
-import { pause, realRuntime } from '../../runtime/runtime.ts'
+import { getErrorCode } from '../../util/error-info.ts'
+import { sleepFor, realRuntime } from '../../runtime/runtime.ts'
 import { CasBackend } from '../cas/backend.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
-import { ok } from '../shared/diagnostics.ts'
-import { WINDOWS } from '../shared/platform.ts'
+import { okDiagnostic } from '../shared/diagnostics.ts'
+import { IS_WINDOWS } from '../shared/platform.ts'
 import type { FileModes } from './directory.ts'
 import { prepareDirectory } from './directory.ts'
 import { ExpiryIndex, RETENTION_MS, isHash } from './network-fs-expiry.ts'
@@ -166,9 +166,9 @@ export class NetworkFsStore implements Store {
     })
   }
 
-  async diagnose(): Promise<ReturnType<typeof ok>[]> {
+  async diagnose(): Promise<ReturnType<typeof okDiagnostic>[]> {
     return [
-      ok(
+      okDiagnostic(
         'scope',
         'locks apply to all hosts that share this directory, if their clock skew is at most 1 s',
       ),
@@ -222,7 +222,7 @@ export class NetworkFsStore implements Store {
       if (parseVersionNumbers(await listDirectory(folder)).length > 0) return false
       // Windows never renames onto a directory, and has no distinct error for that.
       const isTargetOccupied =
-        isNotEmpty(error) || (WINDOWS && (await stat(folder).catch(() => {})) !== undefined)
+        isNotEmpty(error) || (IS_WINDOWS && (await stat(folder).catch(() => {})) !== undefined)
       if (!isTargetOccupied) throw error
       // Stray files in a folder whose versions were deleted would block the rename for ever.
       await removeFolder(folder, [])
@@ -265,7 +265,7 @@ export class NetworkFsStore implements Store {
     ) {
       await this.#append(number + 1, empty)
     } else if (damaged.state === 'erased') {
-      await pause(realRuntime, RESTORE_GRACE_MS)
+      await sleepFor(realRuntime, RESTORE_GRACE_MS)
       const newest = await readNewest(folder)
       if (newest?.number !== number || newest.state !== 'erased') return
       const previous = await readVersion(folder, number - 1)
@@ -299,14 +299,14 @@ export class NetworkFsStore implements Store {
         // If the file server's reply was lost, the retransmitted call fails although the link
         // exists.
         if ((await stat(temporary)).nlink === 2) return
-        if (!NO_HARD_LINK_CODES.has(codeOf(cause) ?? '')) throw cause
+        if (!NO_HARD_LINK_CODES.has(getErrorCode(cause) ?? '')) throw cause
         const message = `the lock store ${this.#directory} is on a file system without hard links; use another directory: file:/some/dir`
         throw new BackendError('INVALID_CONFIG', message, { cause })
       })
       await syncDirectory(folder)
       return true
     } catch (error) {
-      if (codeOf(error) === 'EEXIST') return false
+      if (getErrorCode(error) === 'EEXIST') return false
       throw error
     } finally {
       await tryUnlink(temporary)
@@ -397,7 +397,7 @@ async function syncDirectory(directory: string): Promise<void> {
       await handle.close()
     }
   } catch (error) {
-    if (!NO_DIRECTORY_SYNC_CODES.has(codeOf(error) ?? '')) throw error
+    if (!NO_DIRECTORY_SYNC_CODES.has(getErrorCode(error) ?? '')) throw error
   }
 }
 
@@ -406,18 +406,18 @@ async function listDirectory(directory: string): Promise<string[]> {
   try {
     return await readdir(directory)
   } catch (error) {
-    if (codeOf(error) === 'ENOENT') return []
+    if (getErrorCode(error) === 'ENOENT') return []
     throw error
   }
 }
 
 function isMissing(error: unknown): boolean {
-  return codeOf(error) === 'ENOENT' || codeOf(error) === 'ESTALE'
+  return getErrorCode(error) === 'ENOENT' || getErrorCode(error) === 'ESTALE'
 }
 
 /** POSIX allows both codes for a directory that is not empty. */
 function isNotEmpty(error: unknown): boolean {
-  return codeOf(error) === 'ENOTEMPTY' || codeOf(error) === 'EEXIST'
+  return getErrorCode(error) === 'ENOTEMPTY' || getErrorCode(error) === 'EEXIST'
 }
 
 function hashName(name: string): string {

@@ -31,8 +31,13 @@ import type { Server, Socket } from 'node:net'
 import { connect, createServer } from 'node:net'
 import { basename, dirname, join } from 'node:path'
 import { BackendError } from '../../errors.ts'
-import { NOBODY_LISTENS, REFUSES_WHEN_BUSY, WINDOWS, socketPath } from '../shared/platform.ts'
-import { codeOf } from '../../util/error-info.ts'
+import {
+  NO_LISTENER_ERROR_CODE,
+  REFUSES_WHEN_BACKLOG_FULL,
+  IS_WINDOWS,
+  resolveSocketPath,
+} from '../shared/platform.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { isPipeOpen, openPipe } from './pipe.ts'
@@ -126,7 +131,7 @@ export class Peers {
     server.on('error', () => {})
     // Without `exclusive`, a cluster's primary process would own the socket and outlive this
     // worker.
-    if (WINDOWS) {
+    if (IS_WINDOWS) {
       const isShared = this.#mode !== 0o600
       server.listen({
         path: this.#getSocketPath(this.#instance),
@@ -183,9 +188,9 @@ export class Peers {
   lifeline(): number | string {
     // A pid does not reveal which processes inherited a descriptor, so sandboxed waiters need a
     // pipe.
-    this.listen(!WINDOWS)
+    this.listen(!IS_WINDOWS)
     this.#hasLifeline = true
-    if (WINDOWS) return this.#getSocketPath(getLifelineName(this.#instance))
+    if (IS_WINDOWS) return this.#getSocketPath(getLifelineName(this.#instance))
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) return this.#pipeFd
     const { _handle: handle } = this.#server as Server & {
       readonly _handle?: { readonly fd: number }
@@ -221,7 +226,7 @@ export class Peers {
   async probe(instance: string): Promise<Liveness> {
     if (instance === this.#instance) return 'alive'
     const liveness = await this.#probeSocket(instance)
-    return WINDOWS && liveness === 'dead'
+    return IS_WINDOWS && liveness === 'dead'
       ? this.#probeSocket(instance, getLifelineName(instance))
       : liveness
   }
@@ -242,7 +247,7 @@ export class Peers {
    * Lists the pids that may be using the store. On Windows, this includes users of other stores.
    */
   async listPids(): Promise<readonly number[]> {
-    const [directory, prefix] = WINDOWS
+    const [directory, prefix] = IS_WINDOWS
       ? [dirname(this.#getSocketPath('')), basename(this.#getSocketPath(''))]
       : [this.#directory, '']
     const names = readdirSync(directory).filter((name) => name.startsWith(prefix))
@@ -344,7 +349,7 @@ export class Peers {
     socket.on('close', () => {
       if (peer.socket !== socket) return
       peer.socket = undefined
-      if (isDead && WINDOWS && name === instance)
+      if (isDead && IS_WINDOWS && name === instance)
         this.#connect(instance, peer, getLifelineName(instance))
       else if (isDead) {
         this.#peers.delete(instance)
@@ -404,7 +409,7 @@ export class Peers {
    * sandbox may have denied the connection.
    */
   #classifyConnectError(error: Error, instance: string): Liveness {
-    const isOpen = WINDOWS ? undefined : isPipeOpen(this.#getPipePath(instance))
+    const isOpen = IS_WINDOWS ? undefined : isPipeOpen(this.#getPipePath(instance))
     if (isOpen === true) return 'alive'
     return isOpen === false ||
       provesDeath(error, instance) ||
@@ -423,7 +428,7 @@ export class Peers {
   }
 
   #getSocketPath(instance: string): string {
-    return socketPath(this.#directory, this.#directoryFd, instance)
+    return resolveSocketPath(this.#directory, this.#directoryFd, instance)
   }
 
   #getPipePath(instance: string): string {
@@ -457,7 +462,10 @@ function getLifelineName(instance: string): string {
  * lock.
  */
 function provesDeath(error: Error, instance: string): boolean {
-  return codeOf(error) === NOBODY_LISTENS && !(REFUSES_WHEN_BUSY && isRunning(parsePid(instance)))
+  return (
+    getErrorCode(error) === NO_LISTENER_ERROR_CODE &&
+    !(REFUSES_WHEN_BACKLOG_FULL && isRunning(parsePid(instance)))
+  )
 }
 
 function isRunning(pid: number): boolean {
@@ -466,7 +474,7 @@ function isRunning(pid: number): boolean {
   try {
     return process.kill(pid, 0)
   } catch (error) {
-    return codeOf(error) !== 'ESRCH'
+    return getErrorCode(error) !== 'ESRCH'
   }
 }
 

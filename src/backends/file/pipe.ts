@@ -6,7 +6,7 @@
  * non-blocking open for writing fails if the pipe has no reader, including across containers.
  */
 import { closeSync, constants, openSync, renameSync } from 'node:fs'
-import { codeOf } from '../../util/error-info.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 
 const { O_NONBLOCK, O_RDWR, O_WRONLY } = constants
 
@@ -31,7 +31,7 @@ export function isPipeOpen(path: string): boolean | undefined {
     closeSync(openSync(path, O_WRONLY | O_NONBLOCK))
     return true
   } catch (error) {
-    const code = codeOf(error)
+    const code = getErrorCode(error)
     // Only ENXIO proves that there is no reader. After any other error, the process may be alive.
     return code === 'ENOENT' ? undefined : code !== 'ENXIO'
   }

@@ -6,8 +6,8 @@
  * unsupported because it kills `cmd.exe` with its parent and leaves no trace of what that started.
  */
 import { readFileSync, readdirSync, readlinkSync } from 'node:fs'
-import { codeOf } from '../../util/error-info.ts'
-import { LINUX } from '../shared/platform.ts'
+import { getErrorCode } from '../../util/error-info.ts'
+import { IS_LINUX } from '../shared/platform.ts'
 
 export interface ProcessId {
   readonly pid: number
@@ -66,7 +66,7 @@ export function identifySelf(): Identity | undefined {
 
 /** Identifies this process or one of its children. */
 export function identifyProcess(pid: number): ProcessId | undefined {
-  if (!LINUX) return { pid }
+  if (!IS_LINUX) return { pid }
   const stat = readStat(pid)
   return stat && { pid, startedAt: stat.startedAt, group: stat.group, session: stat.session }
 }
@@ -84,7 +84,7 @@ export function haveChildrenExited({ namespace, owner, children }: ProcessRecord
 }
 
 function hasExited({ pid, startedAt }: ProcessId): boolean {
-  const stat = LINUX ? readStat(pid) : undefined
+  const stat = IS_LINUX ? readStat(pid) : undefined
   // A missing entry in /proc proves nothing: `hidepid` hides the processes of other users.
   return stat ? stat.isZombie || stat.startedAt !== startedAt : isAbsent(pid)
 }
@@ -103,7 +103,7 @@ export function selectWithDescendants(
 ): readonly ProcessId[] {
   if (exited.length === 0) return exited
   // Without /proc, only the groups that one of these processes has led are known.
-  if (!LINUX)
+  if (!IS_LINUX)
     return exited.filter(
       ({ pid }, index) => !isAbsent(-pid) || (index === 0 && !isAbsent(-owner.pid)),
     )
@@ -178,12 +178,12 @@ function isAbsent(pid: number): boolean {
     process.kill(pid, 0)
     return false
   } catch (error) {
-    return codeOf(error) === 'ESRCH'
+    return getErrorCode(error) === 'ESRCH'
   }
 }
 
 function readPidNamespace(): string | undefined {
-  if (!LINUX) return process.platform === 'darwin' ? 'darwin' : undefined
+  if (!IS_LINUX) return process.platform === 'darwin' ? 'darwin' : undefined
   try {
     // Several pids in this line mean that /proc belongs to an outer namespace.
     const isOwnProc = /^NSpid:\s+\d+$/m.test(readFileSync('/proc/self/status', 'utf8'))

@@ -1,6 +1,6 @@
 /** Parses `file:` URLs. */
-import { decoded, wrongUrl } from '../shared/parse-url.ts'
-import { WINDOWS } from '../shared/platform.ts'
+import { decodeUrlPart, createUrlErrorFactory } from '../shared/parse-url.ts'
+import { IS_WINDOWS } from '../shared/platform.ts'
 
 /**
  * Parses `file:./locks` or `file:/var/lib/locks`, with an optional `?shared`.
@@ -9,7 +9,7 @@ import { WINDOWS } from '../shared/platform.ts'
  * `file:///…` form, which `pathToFileURL` produces, is percent-decoded.
  */
 export function parseFileUrl(url: string): { directory?: string; shared?: boolean } {
-  const createUrlError = wrongUrl(url)
+  const createUrlError = createUrlErrorFactory(url)
   // A question mark before a slash is part of the path.
   const [, path = '', query] = /^file:(.*?)(?:\?([^/\\?]*))?$/s.exec(url)!
   if (query !== undefined && query !== 'shared')
@@ -17,8 +17,8 @@ export function parseFileUrl(url: string): { directory?: string; shared?: boolea
   if (path.startsWith('//') && !path.startsWith('///'))
     throw createUrlError('file: takes no host; write file:/dir or file:///dir')
   // Before a drive letter, the third slash is not part of the path.
-  const start = WINDOWS && /^\/{3}[a-z]:/i.test(path) ? 3 : 2
-  const directory = path.startsWith('///') ? decoded(path.slice(start), createUrlError) : path
+  const start = IS_WINDOWS && /^\/{3}[a-z]:/i.test(path) ? 3 : 2
+  const directory = path.startsWith('///') ? decodeUrlPart(path.slice(start), createUrlError) : path
   return {
     ...(directory === '' ? {} : { directory }),
     ...(query === undefined ? {} : { shared: true }),

@@ -13,18 +13,18 @@ import type {
   MongoClientOptions,
   TopologyDescriptionChangedEvent,
 } from 'mongodb'
-import { mongoClient } from '../shared/load-driver.ts'
+import { loadMongoDriver } from '../shared/load-driver.ts'
 import type { Backend, Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
-import { closed } from '../shared/errors.ts'
-import type { Sign } from '../shared/error-mapping.ts'
-import { failure } from '../shared/error-mapping.ts'
-import { advice, ok } from '../shared/diagnostics.ts'
-import { Reconnecting } from '../shared/connection-manager.ts'
-import { codeOf, messageOf } from '../../util/error-info.ts'
-import { Patience } from '../../runtime/timeout-clock.ts'
+import { closedError } from '../shared/errors.ts'
+import type { ErrorRule } from '../shared/error-mapping.ts'
+import { toBackendError } from '../shared/error-mapping.ts'
+import { warningDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
+import { ConnectionManager } from '../shared/connection-manager.ts'
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
+import { TimeoutQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { nextTurn } from '../../runtime/next-tick.ts'
+import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { withReplyTimeout } from '../cas/queue-document.ts'
 import { CasBackend } from '../cas/backend.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
@@ -93,7 +93,7 @@ const NO_PRIMARY: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary
 const DUPLICATE_KEY = 11_000
 const AUTHENTICATION_FAILED = 18
 /** Matched against the error's class name and server code, followed by its message. */
-const ERROR_RULES: readonly Sign[] = [
+const ERROR_RULES: readonly ErrorRule[] = [
   [/^Mongo(?:Compatibility|Parse|InvalidArgument|Missing\w+)Error /, 'INVALID_CONFIG'],
   // Atlas uses code 8000 for all of its own errors.
   [/^\w+ (?:14031 |8000 .*quota)/, 'STORE_FULL'],
@@ -152,7 +152,7 @@ const getRequiredOptions = (timeoutMs: number): MongoClientOptions => ({
  * Creates a backend with the options of the application's client. It uses a separate client, so
  * that a busy pool cannot delay renewals.
  */
-export async function mongoThrough(mongo: MongoLike): Promise<Backend> {
+export async function createMongoBackendFromClient(mongo: MongoLike): Promise<Backend> {
   // For a Mongoose instance, use its default connection.
   const source = ('connection' in mongo ? mongo.connection : mongo) as
     | MongooseConnection
@@ -214,9 +214,9 @@ function assertDriverVersion(client: Partial<MongoClient>): void {
  *
  * @param timeoutMs - The timeout for connecting, and for each request.
  */
-export function mongoAt(url: string, timeoutMs: number): Backend {
+export function createMongoBackend(url: string, timeoutMs: number): Backend {
   const createClient = async (): Promise<MongoClient> => {
-    const { MongoClient: Client } = await mongoClient()
+    const { MongoClient: Client } = await loadMongoDriver()
     const client = new Client(url, getRequiredOptions(timeoutMs))
     assertDriverVersion(client)
     return client
@@ -239,7 +239,7 @@ class MongoStore implements Store {
    * late request, such as the release before the process exits, must not leave ours open.
    */
   closesWhenIdle = (): boolean => false
-  readonly #connections: Reconnecting<MongoConnection>
+  readonly #connections: ConnectionManager<MongoConnection>
   #inFlight = 0
   #isIndexed = false
   /**
@@ -266,7 +266,7 @@ class MongoStore implements Store {
     timeoutMs: number,
     database?: string,
   ) {
-    this.#connections = new Reconnecting(realRuntime, async (lost, closing) => {
+    this.#connections = new ConnectionManager(realRuntime, async (lost, closing) => {
       const client = await createClient(closing)
       const onPoolCleared = (): void => this.#disconnectListener()
       const onTopologyChange = ({ newDescription }: TopologyDescriptionChangedEvent): void => {
@@ -284,7 +284,7 @@ class MongoStore implements Store {
         lost(toMongoError(this.#topologyError))
         // Close the topology directly. `client.close()` waits for the server, and if that recovers,
         // the driver resumes the change stream, which then leaks on the server for ten minutes.
-        nextTurn(() => (client as unknown as ClientInternals).topology?.close())
+        nextLoopIteration(() => (client as unknown as ClientInternals).topology?.close())
       }
       // The driver closes its connections to a server that has failed.
       client
@@ -333,7 +333,7 @@ class MongoStore implements Store {
     try {
       return await this.#write(request)
     } catch (error) {
-      if (request.deadlineAt === undefined || codeOf(error) !== 'UNKNOWN') throw error
+      if (request.deadlineAt === undefined || getErrorCode(error) !== 'UNKNOWN') throw error
       // A compatible server may lack `$expr` or `$$NOW`. Any other cause fails the next write, too.
       this.checksDeadline = false
       return false
@@ -406,20 +406,20 @@ class MongoStore implements Store {
   diagnose(): Promise<Diagnostic[]> {
     return this.#run(async (_, db) => {
       const { msg, setName } = await this.#hello(db)
-      if (msg === 'isdbgrid') return [ok('cluster', 'sharded; each lock is on one shard')]
+      if (msg === 'isdbgrid') return [okDiagnostic('cluster', 'sharded; each lock is on one shard')]
       return setName === undefined
         ? [
-            advice(
+            warningDiagnostic(
               'failover',
               'this is a single server; its locks are lost if it fails. Use a replica set',
             ),
           ]
-        : [ok('replica set', setName)]
+        : [okDiagnostic('replica set', setName)]
     })
   }
 
   reconnect(): void {
-    this.#connections.renew(
+    this.#connections.reset(
       toMongoError(this.#topologyError ?? new Error('the server did not reply')),
     )
   }
@@ -430,9 +430,9 @@ class MongoStore implements Store {
       await withReplyTimeout(
         this.#stream.close(),
         CLOSE_TIMEOUT_MS,
-        new Patience(realRuntime),
+        new TimeoutQueue(realRuntime),
       ).catch(() => {})
-    this.#connections.close(closed('mongodb'))
+    this.#connections.close(closedError('mongodb'))
   }
 
   /** Keeps a change stream open while there are watchers. */
@@ -506,7 +506,7 @@ class MongoStore implements Store {
     } finally {
       this.#inFlight -= 1
       // One tick later, because a write follows its read at once.
-      if (this.closesWhenIdle()) nextTurn(() => this.#inFlight === 0 && this.reconnect())
+      if (this.closesWhenIdle()) nextLoopIteration(() => this.#inFlight === 0 && this.reconnect())
     }
   }
 }
@@ -569,11 +569,11 @@ function toMongoError(cause: unknown): BackendError {
   const code = getServerCode(cause)
   const name = (cause as Error | undefined)?.name
   // Strip the command from the message, because it contains the queue and its owner tokens.
-  const message = messageOf(cause).replace(/ to execute command \{.*/s, '')
-  return failure('mongodb', cause, {
-    signs: ERROR_RULES,
+  const message = getErrorMessage(cause).replace(/ to execute command \{.*/s, '')
+  return toBackendError('mongodb', cause, {
+    rules: ERROR_RULES,
     code: `${name} ${code ?? ''}`,
     message,
-    isAnswer: code !== undefined,
+    isServerReply: code !== undefined,
   })
 }

@@ -1,5 +1,5 @@
 /** Validates a MongoDB URL before the driver parses it. */
-import { addressesOf, partsOf, wrongUrl } from '../shared/parse-url.ts'
+import { parseHostList, splitServerUrl, createUrlErrorFactory } from '../shared/parse-url.ts'
 
 /**
  * Returns the URL to pass to the driver. Rejects unescaped passwords: in
@@ -8,17 +8,17 @@ import { addressesOf, partsOf, wrongUrl } from '../shared/parse-url.ts'
  *
  * @throws BackendError `INVALID_CONFIG`. The message never contains the password.
  */
-export function mongoUrl(url: string): string {
-  const invalid = wrongUrl(url)
+export function normalizeMongoUrl(url: string): string {
+  const invalid = createUrlErrorFactory(url)
   const [base = '', query = ''] = url.split('?', 2)
   // Cosmos DB URLs legitimately contain `@` in their query string.
   if (!base.includes('@') && query.includes('@'))
     throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
-  const parts = partsOf(base, invalid)
+  const parts = splitServerUrl(base, invalid)
   if (!parts)
     throw invalid('this is not a MongoDB URL; write mongodb://user:password@host:27017/database')
   // The driver would report an invalid port as an unavailable server.
-  addressesOf(parts.hosts, 27_017, invalid)
+  parseHostList(parts.hosts, 27_017, invalid)
   // `maxStalenessSeconds` applies to secondaries. The driver rejects it in combination with the
   // `primary` read preference, which locks use.
   return url.replace(/(?<=[?&])maxStalenessSeconds=[^&]*/i, '')

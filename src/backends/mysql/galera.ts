@@ -1,6 +1,6 @@
 /** Detects Galera settings with which two nodes can grant the same lock. */
 import { BackendError } from '../../errors.ts'
-import { codeOf } from '../../util/error-info.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 
 type Query = (
@@ -70,7 +70,7 @@ async function skipsReplication(query: Query): Promise<boolean> {
     return false
   } catch (thrown) {
     const { cause, message } = thrown as BackendError
-    if (UNSUPPORTED.has(codeOf(cause))) return false
+    if (UNSUPPORTED.has(getErrorCode(cause))) return false
     if (message.includes(NOT_REPLICATED)) return true
     throw thrown
   }

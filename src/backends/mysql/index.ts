@@ -10,19 +10,23 @@ import type { Socket } from 'node:net'
 import { connect } from 'node:net'
 import type { PoolConnection } from 'mysql2'
 import type { Pool, PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
-import { mysqlClient } from '../shared/load-driver.ts'
+import { loadMysqlDriver } from '../shared/load-driver.ts'
 import type { Backend, Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
-import { closed } from '../shared/errors.ts'
-import type { Sign } from '../shared/error-mapping.ts'
-import { failure } from '../shared/error-mapping.ts'
-import { advice, error, ok } from '../shared/diagnostics.ts'
-import { KEEP_ALIVE_MS, Reconnecting, SOCKET } from '../shared/connection-manager.ts'
-import { codeOf } from '../../util/error-info.ts'
+import { closedError } from '../shared/errors.ts'
+import type { ErrorRule } from '../shared/error-mapping.ts'
+import { toBackendError } from '../shared/error-mapping.ts'
+import { warningDiagnostic, errorDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
+import {
+  TCP_KEEP_ALIVE_MS,
+  ConnectionManager,
+  SERVER_SOCKET_OPTIONS,
+} from '../shared/connection-manager.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import { warn } from '../../util/warnings.ts'
-import { Patience } from '../../runtime/timeout-clock.ts'
+import { TimeoutQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { nextTurn } from '../../runtime/next-tick.ts'
+import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { withReplyTimeout } from '../cas/queue-document.ts'
 import { CasBackend } from '../cas/backend.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
@@ -35,7 +39,7 @@ import type { MysqlPool } from './url.ts'
  * The CREATE TABLE statement. It sets the row format, because the default on old servers limits
  * index keys to 767 bytes.
  */
-export const TABLE = `CREATE TABLE IF NOT EXISTS holdfast (
+export const CREATE_TABLE = `CREATE TABLE IF NOT EXISTS holdfast (
   name VARBINARY(1037) PRIMARY KEY,
   version VARCHAR(22) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
   value LONGTEXT CHARACTER SET utf8mb4 NOT NULL,
@@ -117,7 +121,7 @@ const READ_ONLY_MESSAGE =
 const STALE_CONNECTION_ERRORS =
   /^ER_(?:OPTION_PREVENTS_STATEMENT|READ_ONLY_MODE|CANT_EXECUTE_IN_READ_ONLY_TRANSACTION|MUST_CHANGE_PASSWORD) /
 /** Matched against the error's name, SQLSTATE and number (where known), followed by its message. */
-const ERROR_RULES: readonly Sign[] = [
+const ERROR_RULES: readonly ErrorRule[] = [
   // MariaDB reports the same error if it requires TLS.
   [
     /^ER_ACCESS_DENIED_ERROR /,
@@ -213,7 +217,7 @@ interface PoolInternals {
  * Creates a backend with the options of the application's pool. It opens its own connections, so
  * that a busy pool cannot delay renewals.
  */
-export function mysqlThrough(pool: MysqlPool): Backend {
+export function createMysqlBackendFromPool(pool: MysqlPool): Backend {
   // A promise pool wraps a callback pool.
   const { config } = ('pool' in pool ? pool.pool : pool) as Partial<PoolInternals>
   const { connectionConfig: poolOptions } = config ?? {}
@@ -231,7 +235,7 @@ export function mysqlThrough(pool: MysqlPool): Backend {
     insecureAuth,
     disableEval,
   }).filter(([, value]) => value)
-  return mysqlAt(
+  return createMysqlBackend(
     Object.defineProperties(Object.fromEntries(options), createCredentialGetters(poolOptions)),
   )
 }
@@ -253,7 +257,7 @@ function createCredentialGetters(options: PoolOptions): PropertyDescriptorMap {
  *
  * @param timeoutMs - The timeout for connecting, and for each statement.
  */
-export function mysqlAt(options: PoolOptions, timeoutMs = 5000): Backend {
+export function createMysqlBackend(options: PoolOptions, timeoutMs = 5000): Backend {
   return new CasBackend(new MysqlStore(options, timeoutMs), { timeoutMs })
 }
 
@@ -263,8 +267,8 @@ class MysqlStore implements Store {
   maxClockSkewMs?: number
   readonly checksDeadline = true
   readonly #timeoutMs: number
-  readonly #timeouts = new Patience(realRuntime)
-  readonly #connections: Reconnecting<Pool>
+  readonly #timeouts = new TimeoutQueue(realRuntime)
+  readonly #connections: ConnectionManager<Pool>
   #disconnectListener = (): void => {}
   #role: Role = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
   #leftReadOnlyAt = -Infinity
@@ -277,7 +281,7 @@ class MysqlStore implements Store {
   constructor(options: PoolOptions, timeoutMs: number) {
     this.#timeoutMs = timeoutMs
     const onDisconnect = (): void => this.#disconnectListener()
-    this.#connections = new Reconnecting(realRuntime, (_, closing) =>
+    this.#connections = new ConnectionManager(realRuntime, (_, closing) =>
       openPool(options, timeoutMs, closing, onDisconnect),
     )
   }
@@ -341,31 +345,33 @@ class MysqlStore implements Store {
   async diagnose(): Promise<Diagnostic[]> {
     const rows = await this.#query<RowDataPacket[]>(SETTINGS)
     const settings = new Map(rows.map((row) => [row['Variable_name'], String(row['Value'])]))
-    const diagnostics = [ok('version', settings.get('version')!)]
-    if (settings.get('read_only') !== 'OFF') diagnostics.push(error('replica', READ_ONLY_MESSAGE))
+    const diagnostics = [okDiagnostic('version', settings.get('version')!)]
+    if (settings.get('read_only') !== 'OFF')
+      diagnostics.push(errorDiagnostic('replica', READ_ONLY_MESSAGE))
     if (settings.get('innodb_flush_log_at_trx_commit') !== '1')
       diagnostics.push(
-        error(
+        errorDiagnostic(
           'disk',
           'a lock can be granted twice after a crash; set innodb_flush_log_at_trx_commit to 1, its default',
         ),
       )
     diagnostics.push(...(await diagnoseReplication((sql) => this.#query<RowDataPacket[]>(sql))))
-    if (await this.#hasOtherTables()) diagnostics.push(advice('table', SHARED_DATABASE_MESSAGE))
+    if (await this.#hasOtherTables())
+      diagnostics.push(warningDiagnostic('table', SHARED_DATABASE_MESSAGE))
     return diagnostics
   }
 
   reconnect(): void {
-    this.#connections.renew(new BackendError('UNAVAILABLE', 'mysql: the server did not reply'))
+    this.#connections.reset(new BackendError('UNAVAILABLE', 'mysql: the server did not reply'))
   }
 
   async close(): Promise<void> {
     // `end()` rejects if a connection is destroyed below, which is intended.
-    this.#connections.opened?.end().catch(() => {})
+    this.#connections.openConnection?.end().catch(() => {})
     // Give idle connections one tick to close gracefully. Then destroy the rest, because the pool
     // would wait for them even if the server is unresponsive.
-    await new Promise<void>(nextTurn)
-    this.#connections.close(closed('mysql'))
+    await new Promise<void>(nextLoopIteration)
+    this.#connections.close(closedError('mysql'))
   }
 
   /**
@@ -377,7 +383,7 @@ class MysqlStore implements Store {
     const now = realRuntime.monotonicMs()
     if (now - this.#leftReadOnlyAt >= ROLE_TTL_MS) {
       this.#leftReadOnlyAt = now
-      this.#connections.renew(error)
+      this.#connections.reset(error)
     }
     return error
   }
@@ -420,10 +426,10 @@ class MysqlStore implements Store {
     try {
       return await this.#send<T>(sql, values)
     } catch (thrown) {
-      if (codeOf(thrown) !== NO_TABLE) throw toMysqlError(thrown)
+      if (getErrorCode(thrown) !== NO_TABLE) throw toMysqlError(thrown)
     }
     try {
-      const { warningStatus } = await this.#send<ResultSetHeader>(TABLE, [])
+      const { warningStatus } = await this.#send<ResultSetHeader>(CREATE_TABLE, [])
       // No SQL warning means that this client created the table. Warning only then informs the
       // operator once, instead of on every cron run.
       if (warningStatus === 0 && (await this.#hasOtherTables()))
@@ -498,18 +504,23 @@ async function openPool(
   closing: AbortSignal,
   onDisconnect: () => void,
 ): Promise<Pool> {
-  const { createPool } = await mysqlClient()
+  const { createPool } = await loadMysqlDriver()
   const limits = { connectTimeout: timeoutMs, connectionLimit: MAX_CONNECTIONS }
   const { host = 'localhost', port = 3306, socketPath } = options
   const stream = (): Socket => {
     const socket = connect(
-      socketPath === undefined ? { ...SOCKET, host, port } : { path: socketPath },
+      socketPath === undefined ? { ...SERVER_SOCKET_OPTIONS, host, port } : { path: socketPath },
     )
     // The pool does not track a connection until it is open.
     destroyOnAbort(closing, socket)
     return socket
   }
-  const pool = createPool({ keepAliveInitialDelay: KEEP_ALIVE_MS, stream, ...options, ...limits })
+  const pool = createPool({
+    keepAliveInitialDelay: TCP_KEEP_ALIVE_MS,
+    stream,
+    ...options,
+    ...limits,
+  })
   Object.defineProperties(
     (pool.pool as unknown as PoolInternals).config.connectionConfig,
     createCredentialGetters(options),
@@ -537,7 +548,7 @@ function destroyOnAbort(closing: AbortSignal, socket: Partial<Socket> | undefine
 }
 
 function isWriteConflict(thrown: unknown): boolean {
-  return WRITE_CONFLICT_CODES.has(codeOf((thrown as Error).cause))
+  return WRITE_CONFLICT_CODES.has(getErrorCode((thrown as Error).cause))
 }
 
 /** Whether the server sent this error. Socket errors have a negative `errno`. */
@@ -549,14 +560,14 @@ function isServerError(
 
 function formatErrorCode(thrown: unknown): string {
   return isServerError(thrown)
-    ? `${codeOf(thrown) ?? ''} ${thrown.sqlState ?? ''} ${thrown.errno}`
-    : `${codeOf(thrown)} `
+    ? `${getErrorCode(thrown) ?? ''} ${thrown.sqlState ?? ''} ${thrown.errno}`
+    : `${getErrorCode(thrown)} `
 }
 
 function toMysqlError(cause: unknown): BackendError {
-  return failure('mysql', cause, {
-    signs: ERROR_RULES,
+  return toBackendError('mysql', cause, {
+    rules: ERROR_RULES,
     code: formatErrorCode(cause),
-    isAnswer: isServerError(cause),
+    isServerReply: isServerError(cause),
   })
 }

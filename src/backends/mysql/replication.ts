@@ -1,8 +1,8 @@
 /** Detects replication settings with which locks do not reach the other servers. */
 import type { Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
-import { codeOf } from '../../util/error-info.ts'
-import { advice, error } from '../shared/diagnostics.ts'
+import { getErrorCode } from '../../util/error-info.ts'
+import { warningDiagnostic, errorDiagnostic } from '../shared/diagnostics.ts'
 
 type Row = Readonly<Record<string, unknown>>
 type Query = (sql: string) => Promise<readonly Row[]>
@@ -26,7 +26,7 @@ export async function assertLocksAreReplicated(query: Query): Promise<void> {
 }
 
 export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
-  if (await isExcludedFromBinlog(query)) return [error('replication', EXCLUDED_MESSAGE)]
+  if (await isExcludedFromBinlog(query)) return [errorDiagnostic('replication', EXCLUDED_MESSAGE)]
 
   const tryQuery = (sql: string): Promise<readonly Row[]> => queryIfPermitted(query, sql)
   const variables = await tryQuery(SEMI_SYNC)
@@ -37,17 +37,17 @@ export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
   if (getVariable('enabled') === 'ON') {
     const timeoutMs = Number(getVariable('timeout'))
     const message = `semi-synchronous replication becomes asynchronous after ${timeoutMs} ms, and a failover can then lose locks; set its timeout to hours`
-    return timeoutMs < SHORT_TIMEOUT_MS ? [advice('replication', message)] : []
+    return timeoutMs < SHORT_TIMEOUT_MS ? [warningDiagnostic('replication', message)] : []
   }
   const message =
     'replication is asynchronous, so a failover can lose the newest locks; enable semi-synchronous replication'
-  return (await tryQuery(REPLICAS)).length > 0 ? [advice('replication', message)] : []
+  return (await tryQuery(REPLICAS)).length > 0 ? [warningDiagnostic('replication', message)] : []
 }
 
 /** Returns no rows if the statement fails, because it needs privileges that locking does not. */
 function queryIfPermitted(query: Query, sql: string): Promise<readonly Row[]> {
   return query(sql).catch((cause: unknown) => {
-    if (codeOf(cause) === 'UNAVAILABLE') throw cause
+    if (getErrorCode(cause) === 'UNAVAILABLE') throw cause
     return []
   })
 }

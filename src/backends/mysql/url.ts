@@ -1,7 +1,12 @@
 /** Parses MySQL and MariaDB URLs, and declares the pool type without importing mysql2. */
 import { readFileSync } from 'node:fs'
 import { isIP } from 'node:net'
-import { addressesOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
+import {
+  parseHostList,
+  decodeUrlPart,
+  splitServerUrl,
+  createUrlErrorFactory,
+} from '../shared/parse-url.ts'
 
 /** A mysql2 pool, with either the callback or the promise API. */
 export interface MysqlPool {
@@ -29,8 +34,8 @@ const VERIFIED_MODES = /^(?:true|1|strict|verify[-_](?:ca|identity|full))$/i
  * @throws BackendError `INVALID_CONFIG`. The message never contains the password.
  */
 export function parseMysqlUrl(url: string): MysqlLocation {
-  const invalid = wrongUrl(url)
-  const parts = partsOf(url, invalid)
+  const invalid = createUrlErrorFactory(url)
+  const parts = splitServerUrl(url, invalid)
   if (!parts)
     throw invalid('this is not a MySQL URL; write mysql://user:password@host:3306/database')
   const { user, password, hosts, path, query = '' } = parts
@@ -38,12 +43,15 @@ export function parseMysqlUrl(url: string): MysqlLocation {
   // the port and leak into a connection error.
   if (query.includes('@'))
     throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
-  const [address, secondAddress] = addressesOf(hosts || 'localhost', 3306, invalid)
+  const [address, secondAddress] = parseHostList(hosts || 'localhost', 3306, invalid)
   if (secondAddress) throw invalid('there is more than one host; use the URL of the primary')
   if (path.length < 2)
     throw invalid('the database name is missing; write mysql://user:password@host/database')
   const getParameter = (names: string, fallback = ''): string =>
-    decoded(new RegExp(`(?:^|&)(?:${names})=([^&]*)`, 'i').exec(query)?.[1] ?? fallback, invalid)
+    decodeUrlPart(
+      new RegExp(`(?:^|&)(?:${names})=([^&]*)`, 'i').exec(query)?.[1] ?? fallback,
+      invalid,
+    )
   // Prisma, mysql2 and other drivers name this parameter differently.
   const socketPath = getParameter('(?:unix_?)?socket(?:Path)?')
   // Prisma's `sslcert` is the CA certificate, whereas MySQL's `ssl-cert` is the client's.
@@ -68,7 +76,7 @@ export function parseMysqlUrl(url: string): MysqlLocation {
     ...address!,
     user,
     password,
-    database: decoded(path.slice(1), invalid),
+    database: decodeUrlPart(path.slice(1), invalid),
     ...(socketPath ? { socketPath } : {}),
     ...(ssl ? { ssl } : {}),
   }

@@ -4,8 +4,8 @@
  * exhaust a pool, and many commands share one disk flush.
  */
 import type { Command, Op } from '../../contract.ts'
-import { nameOf, unknownCommand } from '../../util/command.ts'
-import { micros } from '../engine/reply-decoder.ts'
+import { getQueueName, throwUnknownCommand } from '../../util/command.ts'
+import { toMicros } from '../engine/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 import { isServerError, isRolledBack, toPostgresError } from './errors.ts'
@@ -69,7 +69,7 @@ export class CommandBatcher {
   submit(commands: readonly Command[]): Promise<unknown>[] {
     this.#submissionCount += 1
     const replies = commands.map((command) =>
-      this.#enqueue(nameOf(command), toCommandJson(command, this.#channel)),
+      this.#enqueue(getQueueName(command), toCommandJson(command, this.#channel)),
     )
     void this.#drain()
     return replies
@@ -161,7 +161,7 @@ export class CommandBatcher {
       const values = [
         encodeBatch(commandsByName),
         names.length === 1,
-        micros(this.#clocks.wallMs()),
+        toMicros(this.#clocks.wallMs()),
       ]
       const [row] = await this.#query('SELECT holdfast.execute_1($1, $2, $3) AS replies', values)
       const replies = JSON.parse(String(row!['replies'])) as (readonly unknown[] | null)[]
@@ -211,9 +211,9 @@ function toCommandJson(command: Command, channel: string): CommandJson {
         owner_token: ownerToken,
         weight,
         capacity,
-        ttl_us: micros(ttlMs),
-        waiter_ttl_us: micros(waiterTtlMs),
-        claim_timeout_us: micros(claimTimeoutMs),
+        ttl_us: toMicros(ttlMs),
+        waiter_ttl_us: toMicros(waiterTtlMs),
+        claim_timeout_us: toMicros(claimTimeoutMs),
         blocking,
         channel,
         metadata,
@@ -224,7 +224,7 @@ function toCommandJson(command: Command, channel: string): CommandJson {
         op,
         owner_token: command.ref.ownerToken,
         fencing_token: command.ref.fencingToken,
-        ttl_us: micros(command.ttlMs),
+        ttl_us: toMicros(command.ttlMs),
       }
     case 'release': {
       const { ref, retainMs, tombstone = false } = command
@@ -232,7 +232,7 @@ function toCommandJson(command: Command, channel: string): CommandJson {
         op,
         owner_token: ref.ownerToken,
         fencing_token: ref.fencingToken,
-        retain_us: micros(retainMs),
+        retain_us: toMicros(retainMs),
         tombstone,
       }
     }
@@ -241,6 +241,6 @@ function toCommandJson(command: Command, channel: string): CommandJson {
     case 'forceRelease':
       return { op, fencing_token: command.fencingToken }
     default:
-      return unknownCommand(command)
+      return throwUnknownCommand(command)
   }
 }

@@ -6,11 +6,11 @@
  */
 import { readFileSync } from 'node:fs'
 import { Socket } from 'node:net'
-import type { PostgresClient } from '../shared/load-driver.ts'
-import { postgresClient } from '../shared/load-driver.ts'
+import type { PostgresDriverModule } from '../shared/load-driver.ts'
+import { loadPostgresDriver } from '../shared/load-driver.ts'
 import { BackendError } from '../../errors.ts'
-import { KEEP_ALIVE_MS, SOCKET } from '../shared/connection-manager.ts'
-import { messageOf } from '../../util/error-info.ts'
+import { TCP_KEEP_ALIVE_MS, SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { findPassword } from './pgpass.ts'
 import type {
@@ -90,7 +90,7 @@ export function createOpener(client: PostgresLike): OpenConnection {
 class PgSocket extends Socket {
   override connect(...[port, host]: never[]): this {
     return typeof port === 'number'
-      ? super.connect({ ...SOCKET, port, host: host! })
+      ? super.connect({ ...SERVER_SOCKET_OPTIONS, port, host: host! })
       : super.connect(port!)
   }
 }
@@ -98,7 +98,7 @@ class PgSocket extends Socket {
 /** Default `pg` options, which the application's options override. */
 const PG_DEFAULTS = {
   keepAlive: true,
-  keepAliveInitialDelayMillis: KEEP_ALIVE_MS,
+  keepAliveInitialDelayMillis: TCP_KEEP_ALIVE_MS,
   connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
 }
 
@@ -112,7 +112,7 @@ const NO_QUERY_TIMEOUTS = {
 /**
  * Connects to the first writable server of the location.
  *
- * @param load - Returns a `PostgresClient`. The signature avoids that type, because it refers to
+ * @param load - Returns a `PostgresDriverModule`. The signature avoids that type, because it refers to
  *   driver typings that users may not have installed.
  */
 export async function openLocation(
@@ -120,10 +120,10 @@ export async function openLocation(
   events: ConnectionEvents,
   closing: AbortSignal,
   timeoutMs: number = CONNECT_TIMEOUT_MS,
-  load: () => Promise<object> = postgresClient,
+  load: () => Promise<object> = loadPostgresDriver,
 ): Promise<Connection> {
   const { addresses, tlsAttempts, tlsFiles, settings } = location
-  const client = (await load()) as PostgresClient
+  const client = (await load()) as PostgresDriverModule
   const common = {
     ...settings,
     // Like psql, default to the OS account. The drivers only read environment variables, which do
@@ -152,14 +152,14 @@ export async function openLocation(
         lastError = error
         attempt.abort()
         // Another TLS setting can only help if the server rejected this one.
-        if (!/SSL|TLS|pg_hba/.test(messageOf(error))) break
+        if (!/SSL|TLS|pg_hba/.test(getErrorMessage(error))) break
       }
     }
   throw lastError
 }
 
 function openWithDriver(
-  { pg, postgres }: PostgresClient,
+  { pg, postgres }: PostgresDriverModule,
   options: ConnectionOptions,
   events: ConnectionEvents,
   closing: AbortSignal,

@@ -1,6 +1,12 @@
 /** Checks a PostgreSQL server for settings that weaken the locking guarantees. */
 import type { Backend, Diagnostic } from '../../contract.ts'
-import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
+import {
+  warningDiagnostic,
+  errorDiagnostic,
+  diagnoseLatency,
+  okDiagnostic,
+  diagnosePermissions,
+} from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
 import type { Notifications } from './notifications.ts'
@@ -23,41 +29,41 @@ export async function diagnose(
   const latencyMs = realRuntime.monotonicMs() - startedAt
   const { version, encoding, fsync, pages, standby, standbys, synchronous, readonly } =
     row as Readonly<Record<string, string>>
-  const diagnostics = [ok('version', version!), latency(latencyMs)]
+  const diagnostics = [okDiagnostic('version', version!), diagnoseLatency(latencyMs)]
   if (standby === 'true' || readonly === 'on')
     return [
       ...diagnostics,
-      error(
+      errorDiagnostic(
         'standby',
         'this server is a standby, or read-only for this user; use the URL of the primary',
       ),
     ]
   if (encoding !== 'UTF8')
     diagnostics.push(
-      error('encoding', `the database encoding is ${encoding}; lock names need UTF8`),
+      errorDiagnostic('encoding', `the database encoding is ${encoding}; lock names need UTF8`),
     )
   // PGlite runs in the same process as all its clients, so durability does not matter.
-  if (version!.includes('PGlite')) return [...diagnostics, await rights(backend)]
+  if (version!.includes('PGlite')) return [...diagnostics, await diagnosePermissions(backend)]
   if (fsync === 'off' || pages === 'off')
     diagnostics.push(
-      error(
+      errorDiagnostic(
         'disk',
         'fsync or full_page_writes is off, so a lock can be granted twice after a crash; set both to on',
       ),
     )
   if (standbys !== '0' && synchronous === '')
     diagnostics.push(
-      advice(
+      warningDiagnostic(
         'failover',
         'no standby is synchronous, so a failover can lose the newest locks; set synchronous_standby_names',
       ),
     )
-  const permissions = await rights(backend)
+  const permissions = await diagnosePermissions(backend)
   const message =
     'the pooler does not deliver notifications, so waiters poll every 50 ms; connect directly to the database'
   const lacksNotifications =
     permissions.check === 'messages' ||
     (notifications.isUnavailable && permissions.severity !== 'error')
-  diagnostics.push(lacksNotifications ? advice('messages', message) : permissions)
+  diagnostics.push(lacksNotifications ? warningDiagnostic('messages', message) : permissions)
   return diagnostics
 }

@@ -1,8 +1,8 @@
 /** Maps errors of PostgreSQL and its drivers to `BackendError`. */
 import type { BackendError } from '../../errors.ts'
-import type { Sign } from '../shared/error-mapping.ts'
-import { failure } from '../shared/error-mapping.ts'
-import { codeOf } from '../../util/error-info.ts'
+import type { ErrorRule } from '../shared/error-mapping.ts'
+import { toBackendError } from '../shared/error-mapping.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 
 /**
  * The message for a commit whose wait for a synchronous standby was cancelled by an operator. The
@@ -17,7 +17,7 @@ const UNSUPPORTED_SERVER = 'holdfast needs PostgreSQL 12 or later, with the lang
  *
  * @see https://www.postgresql.org/docs/current/errcodes-appendix.html
  */
-const ERROR_RULES: readonly Sign[] = [
+const ERROR_RULES: readonly ErrorRule[] = [
   [
     /password must be a .*string/,
     'PERMISSION_DENIED',
@@ -70,17 +70,17 @@ const ERROR_RULES: readonly Sign[] = [
  * Excludes 42501, which means insufficient privilege.
  */
 export function isSchemaMissing(error: unknown): boolean {
-  return /^(?:3F|42(?!501))/.test(codeOf(error) ?? '')
+  return /^(?:3F|42(?!501))/.test(getErrorCode(error) ?? '')
 }
 
 /** Whether the call was rolled back by a serialization failure, deadlock, timeout or cancel. */
 export function isRolledBack(error: unknown): boolean {
-  return /^(40001|40P01|55P03|57014)$/.test(codeOf(error) ?? '')
+  return /^(40001|40P01|55P03|57014)$/.test(getErrorCode(error) ?? '')
 }
 
 /** Whether the server sent this error, so the call was rolled back and the connection works. */
 export function isServerError(error: unknown): boolean {
-  const code = codeOf(error) ?? ''
+  const code = getErrorCode(error) ?? ''
   // Class 57P means that the server is closing the connection, and class 08 that it is broken.
   // Requiring a digit excludes socket errors such as EPIPE.
   return /^(?=.*\d)[0-9A-Z]{5}$/.test(code) && !/^(57P|08)/.test(code)
@@ -91,13 +91,13 @@ export function isServerError(error: unknown): boolean {
  * same address may lead to the new primary.
  */
 export function requiresReconnect(error: unknown): boolean {
-  return !isServerError(error) || codeOf(error) === '25006'
+  return !isServerError(error) || getErrorCode(error) === '25006'
 }
 
 export function toPostgresError(cause: unknown): BackendError {
-  return failure('postgres', cause, {
-    signs: ERROR_RULES,
-    code: codeOf(cause),
-    isAnswer: isServerError(cause),
+  return toBackendError('postgres', cause, {
+    rules: ERROR_RULES,
+    code: getErrorCode(cause),
+    isServerReply: isServerError(cause),
   })
 }

@@ -7,7 +7,7 @@
  */
 import type { BackendEvent } from '../../contract.ts'
 import { Listeners } from '../shared/listeners.ts'
-import type { Reconnecting } from '../shared/connection-manager.ts'
+import type { ConnectionManager } from '../shared/connection-manager.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 
@@ -18,14 +18,14 @@ export class Notifications {
   /** This client's channel. The name needs no quoting in SQL, because drivers quote differently. */
   readonly channel: string
   readonly #runtime: Runtime
-  readonly #connections: Reconnecting<Connection>
+  readonly #connections: ConnectionManager<Connection>
   readonly #listeners = new Listeners()
   /** Set while the current connection is listening or starting to listen. */
   #listening: Promise<void> | undefined
   #probeTimer: Timer | undefined
   #isUnavailable = false
 
-  constructor(runtime: Runtime, connections: Reconnecting<Connection>) {
+  constructor(runtime: Runtime, connections: ConnectionManager<Connection>) {
     this.#runtime = runtime
     this.#connections = connections
     this.channel = `holdfast_${Buffer.from(runtime.token(), 'base64url').toString('hex')}`
@@ -54,17 +54,17 @@ export class Notifications {
     this.#probeTimer?.cancel()
     this.#probeTimer = undefined
     this.#isUnavailable = false
-    if (payload === '') return this.#listeners.tell({ type: 'resync' })
+    if (payload === '') return this.#listeners.emit({ type: 'resync' })
     // Any database user can send notifications, so malformed payloads are ignored.
     const [, fencingToken, name] = /^(\d+) (.*)$/s.exec(payload) ?? []
     if (name !== undefined)
-      this.#listeners.tell({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
+      this.#listeners.emit({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
   }
 
   /** Makes waiters poll after a disconnect. Their next `waiting` result restarts listening. */
   handleDisconnect(): void {
     this.#listening = undefined
-    this.#listeners.tell({ type: 'resync' })
+    this.#listeners.emit({ type: 'resync' })
   }
 
   close(): void {
@@ -88,12 +88,12 @@ export class Notifications {
     // numbers as strings.
     if (connection.pid !== undefined && connection.pid !== Number(row!['pid'])) {
       this.#isUnavailable = true
-      return this.#listeners.tell({ type: 'resync' })
+      return this.#listeners.emit({ type: 'resync' })
     }
     await connection.listen(this.channel)
     this.#probeTimer ??= this.#runtime.after(PROBE_TIMEOUT_MS, () => {
       this.#isUnavailable = true
-      this.#listeners.tell({ type: 'resync' })
+      this.#listeners.emit({ type: 'resync' })
     })
     // The probe also triggers a resync. A grant before LISTEN would otherwise be a lost wakeup.
     await connection.query('SELECT pg_notify($1, $2)', [this.channel, ''])

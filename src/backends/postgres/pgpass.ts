@@ -5,7 +5,7 @@
 import { readFileSync, statSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
-import { WINDOWS } from '../shared/platform.ts'
+import { IS_WINDOWS } from '../shared/platform.ts'
 
 interface Login {
   readonly host: string
@@ -32,13 +32,13 @@ function getPgpassPath(): string {
   const { PGPASSFILE, APPDATA = '' } = process.env
   return (
     PGPASSFILE ||
-    (WINDOWS ? join(APPDATA, 'postgresql', 'pgpass.conf') : join(homedir(), '.pgpass'))
+    (IS_WINDOWS ? join(APPDATA, 'postgresql', 'pgpass.conf') : join(homedir(), '.pgpass'))
   )
 }
 
 /** Like `psql`, ignores a file that the group or other users can access. */
 function readPrivateLines(file: string): readonly string[] {
   const { mode } = statSync(file, { throwIfNoEntry: false }) ?? {}
-  if (mode === undefined || (!WINDOWS && (mode & 0o077) !== 0)) return []
+  if (mode === undefined || (!IS_WINDOWS && (mode & 0o077) !== 0)) return []
   return readFileSync(file, 'utf8').split(/\r?\n/)
 }

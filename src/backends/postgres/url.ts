@@ -4,7 +4,12 @@
  */
 import { resolve } from 'node:path'
 import type { Address } from '../shared/parse-url.ts'
-import { addressesOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
+import {
+  parseHostList,
+  decodeUrlPart,
+  splitServerUrl,
+  createUrlErrorFactory,
+} from '../shared/parse-url.ts'
 
 export interface PostgresLocation {
   /** The servers to try, in order. A host that starts with a slash is a Unix socket directory. */
@@ -71,8 +76,8 @@ export function getTlsAttempts(
 
 /** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
 export function parsePostgresUrl(url: string): PostgresLocation {
-  const invalid = wrongUrl(url)
-  const parts = partsOf(url, invalid)
+  const invalid = createUrlErrorFactory(url)
+  const parts = splitServerUrl(url, invalid)
   if (!parts?.scheme.startsWith('postgres'))
     throw invalid('this is not a PostgreSQL URL; write postgres://user:password@host:5432/database')
   const { user, password, hosts, path, query = '' } = parts
@@ -81,7 +86,7 @@ export function parsePostgresUrl(url: string): PostgresLocation {
   if (query.includes('@'))
     throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
   const pairs = query.split('&').map((pair) => /^([^=]*)=?(.*)$/s.exec(pair)!)
-  const parameters = new Map(pairs.map(([, key, value]) => [key!, decoded(value!, invalid)]))
+  const parameters = new Map(pairs.map(([, key, value]) => [key!, decodeUrlPart(value!, invalid)]))
   for (const name of UNSUPPORTED_PARAMETERS)
     if (parameters.has(name)) throw invalid(`${name} is not supported; remove it from the URL`)
   const getSetting = (key: string): string | undefined =>
@@ -94,8 +99,8 @@ export function parsePostgresUrl(url: string): PostgresLocation {
   const hostList = hosts === '' ? getSetting('host') : parameters.get('host')
   const addresses = hostList
     ? hostList.split(',').map((host, index) => ({ host, port: ports[index] ?? ports[0]! }))
-    : addressesOf(hosts || 'localhost', ports[0]!, invalid).map(({ host, port }) => ({
-        host: decoded(host, invalid),
+    : parseHostList(hosts || 'localhost', ports[0]!, invalid).map(({ host, port }) => ({
+        host: decodeUrlPart(host, invalid),
         port,
       }))
 
@@ -120,7 +125,7 @@ export function parsePostgresUrl(url: string): PostgresLocation {
     settings: {
       user: parameters.get('user') || user,
       password: parameters.get('password') || password,
-      database: parameters.get('dbname') || decoded(path.slice(1), invalid),
+      database: parameters.get('dbname') || decodeUrlPart(path.slice(1), invalid),
       options: parameters.get('options'),
       sslnegotiation: parameters.get('sslnegotiation'),
       application_name: parameters.get('application_name'),

@@ -7,12 +7,12 @@
  * proxy out: it may forward `INFO`, and it may gain a shard while the connection is open.
  */
 import type { Command } from '../../contract.ts'
-import { nameOf, unknownCommand } from '../../util/command.ts'
-import { micros } from '../engine/reply-decoder.ts'
+import { getQueueName, throwUnknownCommand } from '../../util/command.ts'
+import { toMicros } from '../engine/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
-import type { Reconnecting } from '../shared/connection-manager.ts'
+import type { ConnectionManager } from '../shared/connection-manager.ts'
 import type { Connection, RunScript } from './connection.ts'
-import { redisError } from './errors.ts'
+import { toRedisBackendError } from './errors.ts'
 import type { KeyBuilder } from './keys.ts'
 import type { Scripts } from './script.ts'
 
@@ -77,12 +77,12 @@ export class BatchSender {
     const pending = this.#pending
     this.#pending = []
     const single = pending.length === 1 ? pending[0] : undefined
-    if (single) this.#callScript(nameOf(single.command), pending)
+    if (single) this.#callScript(getQueueName(single.command), pending)
     else this.#sender.pipeline(() => this.#callForEachName(pending))
   }
 
   #callForEachName(pending: readonly PendingCommand[]): void {
-    for (const [name, group] of Map.groupBy(pending, ({ command }) => nameOf(command)))
+    for (const [name, group] of Map.groupBy(pending, ({ command }) => getQueueName(command)))
       for (let offset = 0; offset < group.length; offset += MAX_COMMANDS_PER_CALL)
         this.#callScript(name, group.slice(offset, offset + MAX_COMMANDS_PER_CALL))
   }
@@ -123,7 +123,7 @@ export class BatchSender {
       case 'inspect':
         return command.maxWaiters === undefined ? [] : [String(command.maxWaiters)]
       default:
-        return unknownCommand(command)
+        return throwUnknownCommand(command)
     }
   }
 
@@ -148,12 +148,12 @@ export class BatchSender {
       (replies) => {
         for (const [index, { resolve, reject }] of batch.entries()) {
           const reply = (replies as readonly unknown[])[index]
-          if (isErrorReply(reply)) reject(redisError(reply[1]))
+          if (isErrorReply(reply)) reject(toRedisBackendError(reply[1]))
           else resolve(reply)
         }
       },
       (cause: unknown) => {
-        const error = redisError(cause)
+        const error = toRedisBackendError(cause)
         // At `maxmemory`, no command was applied. All but `acquire` can still succeed with the
         // `allowOom` variant of the script.
         const isOutOfMemory = error.code === 'STORE_FULL' && script === this.#scripts.standard
@@ -168,7 +168,7 @@ export class BatchSender {
 }
 
 function formatMicros(ms: number): string {
-  return String(micros(ms))
+  return String(toMicros(ms))
 }
 
 /** Whether a reply reports the failure of a single command within a batch. */
@@ -177,6 +177,6 @@ function isErrorReply(reply: unknown): reply is readonly ['error', unknown] {
 }
 
 /** Returns the `pipeline` method of a sender that uses the connections of `server`. */
-export function createPipeline(server: Reconnecting<Connection>): Sender['pipeline'] {
-  return (send) => (server.opened?.pipeline ? server.opened.pipeline(send) : send())
+export function createPipeline(server: ConnectionManager<Connection>): Sender['pipeline'] {
+  return (send) => (server.openConnection?.pipeline ? server.openConnection.pipeline(send) : send())
 }

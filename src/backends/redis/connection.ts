@@ -8,10 +8,10 @@
  */
 import { createHash } from 'node:crypto'
 import { BackendError } from '../../errors.ts'
-import { KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
-import { messageOf } from '../../util/error-info.ts'
+import { TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { SelectRejectedError, isCommandRejected, redisError } from './errors.ts'
+import { SelectRejectedError, isCommandRejected, toRedisBackendError } from './errors.ts'
 import { Connector } from './socket.ts'
 
 /** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */
@@ -136,7 +136,7 @@ function evalWithFallback(
   const reply = (bySha || bySource)()
   onSent()
   return reply.catch((error: unknown) => {
-    if (!messageOf(error).startsWith('NOSCRIPT')) throw error
+    if (!getErrorMessage(error).startsWith('NOSCRIPT')) throw error
     const retry = bySource()
     onSent()
     return retry
@@ -158,7 +158,10 @@ const withSlotMigrationRetry =
       return await run(script, keys, args)
     } catch (error) {
       // ioredis follows the redirections in a loop, and reports only the last one.
-      if (keys.length === 1 || !/TRYAGAIN|Too many Cluster redirections/.test(messageOf(error)))
+      if (
+        keys.length === 1 ||
+        !/TRYAGAIN|Too many Cluster redirections/.test(getErrorMessage(error))
+      )
         throw error
       return withSlotMigrationRetry(run)(script, keys.slice(0, keys.length > 3 ? 3 : 1), args)
     }
@@ -219,7 +222,7 @@ const IO_REDIS_OVERRIDES: object = {
   commandTimeout: undefined,
   socketTimeout: undefined,
   disconnectTimeout: 0,
-  keepAlive: KEEP_ALIVE_MS,
+  keepAlive: TCP_KEEP_ALIVE_MS,
 }
 /** The equivalent of `IO_REDIS_OVERRIDES` for a cluster client. */
 const IO_REDIS_CLUSTER_OVERRIDES: object = {
@@ -302,10 +305,10 @@ async function openIoRedis(
     await connection.connect()
     if (!connection.isCluster) await selectDatabase(database, (...args) => connection.call(...args))
     connection.on('end', () =>
-      events.lost(redisError(lastError ?? new Error('the connection was lost'))),
+      events.lost(toRedisBackendError(lastError ?? new Error('the connection was lost'))),
     )
   } catch (error) {
-    throw error instanceof BackendError ? error : redisError(lastError ?? error)
+    throw error instanceof BackendError ? error : toRedisBackendError(lastError ?? error)
   }
   const getPrimaries = (): readonly IoRedisLike[] => connection.nodes?.('master') ?? [connection]
   let subscriber: Promise<Connection> | undefined
@@ -325,9 +328,9 @@ async function openIoRedis(
    * in a `node error` event, so add them to its generic error.
    */
   const rethrowWithNodeError = (error: unknown): never => {
-    const isGenericError = nodeError && messageOf(error).includes('Connection is closed')
+    const isGenericError = nodeError && getErrorMessage(error).includes('Connection is closed')
     throw isGenericError
-      ? new Error(`a node that the cluster announces is unreachable: ${messageOf(nodeError)}`)
+      ? new Error(`a node that the cluster announces is unreachable: ${getErrorMessage(nodeError)}`)
       : error
   }
   const runInCluster = withSlotMigrationRetry(createIoRedisRunner(connection))
@@ -408,7 +411,7 @@ function adaptNodeRedis(client: NodeRedisConnection): Client {
       // A cluster reconnects to its nodes by itself.
       let isReady = false
       connection.on('error', (error: Error) => {
-        if (isReady && !connection.isOpen) events.lost(redisError(error))
+        if (isReady && !connection.isOpen) events.lost(toRedisBackendError(error))
       })
       closing.addEventListener('abort', () => connection.isOpen && close())
       // Pending calls keep the process alive. An idle connection must not.
@@ -419,7 +422,7 @@ function adaptNodeRedis(client: NodeRedisConnection): Client {
           await selectDatabase(database, (...args) => connection.sendCommand!(args))
         isReady = true
       } catch (error) {
-        throw redisError(error)
+        throw toRedisBackendError(error)
       }
       // Reuse one listener, because node-redis calls every listener that was added for a channel.
       const onMessage = (payload: string): void => events.message(payload)

@@ -1,11 +1,17 @@
 /** Checks a Redis server's configuration for settings that weaken the locking guarantees. */
 import type { Backend, Diagnostic } from '../../contract.ts'
-import { advice, error, latency, ok, rights } from '../shared/diagnostics.ts'
+import {
+  warningDiagnostic,
+  errorDiagnostic,
+  diagnoseLatency,
+  okDiagnostic,
+  diagnosePermissions,
+} from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import type { Reconnecting } from '../shared/connection-manager.ts'
+import type { ConnectionManager } from '../shared/connection-manager.ts'
 import { findUnsafeSetup } from './compatibility.ts'
 import type { Connection } from './connection.ts'
-import { redisError } from './errors.ts'
+import { toRedisBackendError } from './errors.ts'
 
 /** With more clock skew than this, fencing tokens can decrease after a failover. */
 const MAX_CLOCK_SKEW_MS = 1000
@@ -30,7 +36,7 @@ interface ReplicationConfig {
 }
 
 export async function diagnose(
-  server: Reconnecting<Connection>,
+  server: ConnectionManager<Connection>,
   backend: Backend,
   config: ReplicationConfig,
 ): Promise<Diagnostic[]> {
@@ -39,24 +45,24 @@ export async function diagnose(
     const connection = await server.get()
     diagnostics = [...(await checkSettings(connection, config)), ...(await checkTiming(connection))]
   } catch (cause) {
-    const { code, message } = redisError(cause)
+    const { code, message } = toRedisBackendError(cause)
     // Locks work without INFO, which a user may not be permitted to run. Some proxies close the
     // connection when they receive it.
     if (code === 'UNAVAILABLE' && !(await isReachable(backend)))
-      return [error('reachability', `no reply: ${message}`)]
+      return [errorDiagnostic('reachability', `no reply: ${message}`)]
     diagnostics = [
-      advice(
+      warningDiagnostic(
         'settings',
         `the server settings could not be checked (${message}); ` +
           'if this is a proxy, run doctor against each server behind it',
       ),
     ]
   }
-  const probeResult = await rights(backend)
+  const probeResult = await diagnosePermissions(backend)
   if (probeResult.check !== 'messages') return [...diagnostics, probeResult]
   return [
     ...diagnostics,
-    advice(
+    warningDiagnostic(
       'messages',
       `${probeResult.message}, or the user may lack the channel permission: &holdfast:*`,
     ),
@@ -75,7 +81,7 @@ async function checkSettings(
   const infos = (await connection.sendToPrimaries('INFO')) as string[]
   return infos.flatMap((info) => {
     const unsafeSetup = findUnsafeSetup(info)
-    if (unsafeSetup !== undefined) return [error('setup', unsafeSetup)]
+    if (unsafeSetup !== undefined) return [errorDiagnostic('setup', unsafeSetup)]
     const fields = new Map(info.split('\r\n').map((line) => line.split(':', 2) as [string, string]))
     return [
       checkVersion(fields),
@@ -90,27 +96,31 @@ function checkVersion(fields: InfoFields): Diagnostic {
   const [, untestedServer] =
     Object.entries(UNTESTED_SERVERS).find(([field]) => fields.has(field)) ?? []
   if (untestedServer)
-    return advice('version', `holdfast was not tested with ${untestedServer}; use Redis or Valkey`)
+    return warningDiagnostic(
+      'version',
+      `holdfast was not tested with ${untestedServer}; use Redis or Valkey`,
+    )
   const valkey = fields.get('valkey_version')
-  if (valkey !== undefined) return ok('version', `Valkey ${valkey}`)
+  if (valkey !== undefined) return okDiagnostic('version', `Valkey ${valkey}`)
   const redis = fields.get('redis_version') ?? 'of unknown version'
   return Number.parseInt(redis, 10) < 6
-    ? error('version', `Redis ${redis} is too old; use 6.2 or later`)
-    : ok('version', `Redis ${redis}`)
+    ? errorDiagnostic('version', `Redis ${redis} is too old; use 6.2 or later`)
+    : okDiagnostic('version', `Redis ${redis}`)
 }
 
 /** Returns no diagnostic if INFO lacks the field. */
 function checkEviction(fields: InfoFields): Diagnostic[] {
   const policy = fields.get('maxmemory_policy')
   if (policy === undefined) return []
-  if (policy === 'noeviction') return [ok('eviction', 'locks are not evicted when memory is full')]
+  if (policy === 'noeviction')
+    return [okDiagnostic('eviction', 'locks are not evicted when memory is full')]
   const message =
     `maxmemory-policy is ${policy}, so the server can evict a lock when its memory is full; ` +
     'set it to noeviction'
   return [
     fields.get('maxmemory') === '0'
-      ? advice('eviction', `${message} before a maxmemory is set`)
-      : error('eviction', message),
+      ? warningDiagnostic('eviction', `${message} before a maxmemory is set`)
+      : errorDiagnostic('eviction', message),
   ]
 }
 
@@ -121,7 +131,7 @@ function checkPersistence(fields: InfoFields): Diagnostic[] {
       return []
     case '1':
       return [
-        ok(
+        okDiagnostic(
           'persistence',
           'appendonly is on; with appendfsync everysec, a power failure can lose the locks of ' +
             'the last two seconds',
@@ -129,7 +139,7 @@ function checkPersistence(fields: InfoFields): Diagnostic[] {
       ]
     default:
       return [
-        advice(
+        warningDiagnostic(
           'persistence',
           'appendonly is off: after a restart, a lock that is held can be granted again. ' +
             'Fencing tokens still increase',
@@ -144,33 +154,33 @@ function checkReplication(
 ): Diagnostic {
   const connectedCount = Number(fields.get('connected_slaves') ?? 0)
   if (fields.get('role') === 'slave')
-    return error('replication', 'this server is a replica; connect to the primary')
+    return errorDiagnostic('replication', 'this server is a replica; connect to the primary')
   if (connectedCount < requiredCount)
-    return error(
+    return errorDiagnostic(
       'replication',
       `replicas is ${requiredCount}, but there are only ${connectedCount}: ` +
         'no lock can be granted or renewed',
     )
   if (connectedCount === 0 && hasSentinels)
-    return advice(
+    return warningDiagnostic(
       'replication',
       'no replica is connected at the moment, so the sentinels cannot fail over; check again later',
     )
   if (connectedCount === 0)
-    return ok('replication', 'there are no replicas, so no failover can lose a lock')
+    return okDiagnostic('replication', 'there are no replicas, so no failover can lose a lock')
   if (requiredCount === 0)
-    return advice(
+    return warningDiagnostic(
       'replication',
       'after a failover, a lock that is held can be granted again; set replicas to ' +
         `${connectedCount} to prevent it. Locks are then unavailable while a replica is down`,
     )
   if (requiredCount < connectedCount)
-    return advice(
+    return warningDiagnostic(
       'replication',
       `replicas is ${requiredCount}, but there are ${connectedCount}: ` +
         `after a failover, a lock that is held can be granted again; set it to ${connectedCount}`,
     )
-  return ok('replication', `all ${connectedCount} replicas confirm each lock`)
+  return okDiagnostic('replication', `all ${connectedCount} replicas confirm each lock`)
 }
 
 /** Measures the round-trip time of an open connection, and the clock skew of each primary. */
@@ -179,7 +189,10 @@ async function checkTiming(connection: Connection): Promise<Diagnostic[]> {
   const replies = (await connection.sendToPrimaries('TIME')) as (readonly [string, string])[]
   const roundTripMs = realRuntime.monotonicMs() - sentAt
   const localTimeMs = (sentAtWallMs + realRuntime.wallMs()) / 2
-  return [latency(roundTripMs), ...replies.map((reply) => checkClockSkew(reply, localTimeMs))]
+  return [
+    diagnoseLatency(roundTripMs),
+    ...replies.map((reply) => checkClockSkew(reply, localTimeMs)),
+  ]
 }
 
 function checkClockSkew(
@@ -191,9 +204,9 @@ function checkClockSkew(
     `the server clock is ${Math.abs(skewMs).toFixed(0)} ms ` +
     `${skewMs < 0 ? 'behind' : 'ahead of'} this machine's`
   return Math.abs(skewMs) > MAX_CLOCK_SKEW_MS
-    ? advice(
+    ? warningDiagnostic(
         'clock',
         `${message}; synchronize the clocks, or fencing tokens can decrease after a failover`,
       )
-    : ok('clock', message)
+    : okDiagnostic('clock', message)
 }

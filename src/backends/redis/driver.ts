@@ -6,31 +6,31 @@ import { isIP } from 'node:net'
 import { type ConnectionOptions, checkServerIdentity } from 'node:tls'
 import type { Cluster, Redis } from 'ioredis'
 import type { Address } from '../shared/parse-url.ts'
-import type { RedisClient } from '../shared/load-driver.ts'
-import { nodeRedisClient, redisClient } from '../shared/load-driver.ts'
+import type { RedisDriverModule } from '../shared/load-driver.ts'
+import { loadNodeRedisDriver, loadRedisDriver } from '../shared/load-driver.ts'
 import { BackendError } from '../../errors.ts'
-import { SOCKET } from '../shared/connection-manager.ts'
+import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import type { Client, RedisLike } from './connection.ts'
 import { adaptClient, driverTooOldError } from './connection.ts'
 import type { SentinelOptions } from './sentinel.ts'
 import { SentinelClient } from './sentinel.ts'
-import type { Location } from './url.ts'
+import type { RedisLocation } from './url.ts'
 import { SCHEMES } from './url.ts'
 
-type IoRedis = NonNullable<RedisClient['ioredis']>
-type NodeRedis = NonNullable<RedisClient['redis']>
+type IoRedis = NonNullable<RedisDriverModule['ioredis']>
+type NodeRedis = NonNullable<RedisDriverModule['redis']>
 type NodeRedisSentinelOptions = Parameters<NodeRedis['createSentinel']>[0]
 type AddressMap =
   | Readonly<Record<string, Address>>
   | ((address: string) => Address | null | undefined)
 
 /** A location that needs no sentinels. */
-type DirectLocation = Location & { readonly kind: Exclude<Location['kind'], 'sentinel'> }
+type DirectLocation = RedisLocation & { readonly kind: Exclude<RedisLocation['kind'], 'sentinel'> }
 type TlsOptions = ReturnType<typeof getTlsOptions>
 
 export function createClientForLocation(
-  location: Location,
-  load: () => Promise<RedisClient> = redisClient,
+  location: RedisLocation,
+  load: () => Promise<RedisDriverModule> = loadRedisDriver,
 ): Client {
   const tlsOptions = getTlsOptions(location)
   const directClient = (target: DirectLocation): Client =>
@@ -119,8 +119,12 @@ function getNodeRedisSentinelOptions(client: RedisLike): SentinelOptions | undef
     readOptions(client)
   const createNodeClient = (address: Address, options: typeof nodeClientOptions): Client =>
     createLazyClient(false, async () => {
-      const { createClient } = await nodeRedisClient()
-      const socket = { ...SOCKET, ...options?.socket, ...mapAddress(address, nodeAddressMap) }
+      const { createClient } = await loadNodeRedisDriver()
+      const socket = {
+        ...SERVER_SOCKET_OPTIONS,
+        ...options?.socket,
+        ...mapAddress(address, nodeAddressMap),
+      }
       return createClient({ ...options, socket, RESP: 2 } as never)
     })
   return {
@@ -182,7 +186,7 @@ function createNodeRedisClient(
   if (!('createCluster' in driver)) throw driverTooOldError()
   const { kind, addresses, path, database } = location
   const { tls } = tlsOptions
-  const socketOptions = { ...SOCKET, ...(tls ? { tls: true as const, ...tls } : {}) }
+  const socketOptions = { ...SERVER_SOCKET_OPTIONS, ...(tls ? { tls: true as const, ...tls } : {}) }
   // Every server supports RESP2. It is the default before node-redis 6, where setting it explicitly
   // sends a HELLO that twemproxy rejects.
   const protocol = 'DEFAULT_RESP' in driver ? ({ RESP: 2 } as const) : {}
@@ -206,7 +210,7 @@ function createNodeRedisClient(
   }
 }
 
-function getCredentials({ username, password }: Location): {
+function getCredentials({ username, password }: RedisLocation): {
   readonly username?: string
   readonly password?: string
 } {
@@ -220,7 +224,7 @@ function getCredentials({ username, password }: Location): {
  * Returns the TLS options. Clusters and sentinels report nodes by IP address, but a provider's
  * certificate covers only the host name in the URL, so either name is accepted.
  */
-function getTlsOptions({ kind, tls, skipCertificateCheck, addresses }: Location): {
+function getTlsOptions({ kind, tls, skipCertificateCheck, addresses }: RedisLocation): {
   readonly tls?: ConnectionOptions
 } {
   if (!tls) return {}

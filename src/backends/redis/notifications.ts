@@ -1,8 +1,8 @@
 /** Receives events from the server. Each backend has one pub/sub connection and one channel. */
 import type { RequestRef, BackendEvent } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
-import { closed } from '../shared/errors.ts'
-import type { Reconnecting } from '../shared/connection-manager.ts'
+import { closedError } from '../shared/errors.ts'
+import type { ConnectionManager } from '../shared/connection-manager.ts'
 import { Listeners } from '../shared/listeners.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
@@ -18,7 +18,7 @@ export class Notifications {
   readonly inbox: string
   readonly #keyBuilder: KeyBuilder
   readonly #runtime: Runtime
-  readonly #server: Reconnecting<Connection>
+  readonly #server: ConnectionManager<Connection>
   readonly #listeners = new Listeners()
   /** The owner token of each waiting request, and the time of its last `waiting` reply. */
   readonly #waitingSince = new Map<string, number>()
@@ -36,7 +36,10 @@ export class Notifications {
   constructor(
     keyBuilder: KeyBuilder,
     runtime: Runtime,
-    open: (onMessage: (message: string) => void, onClose: () => void) => Reconnecting<Connection>,
+    open: (
+      onMessage: (message: string) => void,
+      onClose: () => void,
+    ) => ConnectionManager<Connection>,
   ) {
     this.#keyBuilder = keyBuilder
     this.#runtime = runtime
@@ -113,11 +116,11 @@ export class Notifications {
    */
   handleDisconnect(): void {
     this.#resetConnection()
-    this.#listeners.tell({ type: 'resync' })
+    this.#listeners.emit({ type: 'resync' })
   }
 
   #resetConnection(): void {
-    this.#server.renew(
+    this.#server.reset(
       new BackendError('UNAVAILABLE', 'redis: the pub/sub connection is unresponsive'),
     )
   }
@@ -125,18 +128,18 @@ export class Notifications {
   close(): void {
     this.#eventTimeout?.cancel()
     this.#listeners.clear()
-    this.#server.close(closed('redis'))
+    this.#server.close(closedError('redis'))
   }
 
   #handleSubscribeResult(hasFailed: boolean): void {
     this.#hasSubscriptionFailed = hasFailed
-    this.#listeners.tell({ type: 'resync' })
+    this.#listeners.emit({ type: 'resync' })
   }
 
   /** Makes waiters poll. Their next `waiting` reply opens a new subscription. */
   #handleClose(): void {
     this.#subscription = undefined
-    this.#listeners.tell({ type: 'resync' })
+    this.#listeners.emit({ type: 'resync' })
   }
 
   #handleMessage(message: string): void {
@@ -145,6 +148,6 @@ export class Notifications {
     const [, fencingToken, head = ''] = /^(\d+) (.*)$/s.exec(message) ?? []
     const name = this.#keyBuilder.parseName(head)
     if (name !== undefined)
-      this.#listeners.tell({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
+      this.#listeners.emit({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
   }
 }

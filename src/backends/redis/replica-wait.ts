@@ -13,10 +13,10 @@
  * because WAIT also follows the NOSCRIPT error.
  */
 import { BackendError } from '../../errors.ts'
-import type { Reconnecting } from '../shared/connection-manager.ts'
+import type { ConnectionManager } from '../shared/connection-manager.ts'
 import type { OptionalCommand } from './compatibility.ts'
 import type { Connection, Script } from './connection.ts'
-import { redisError } from './errors.ts'
+import { toRedisBackendError } from './errors.ts'
 import type { Sender } from './batch.ts'
 import { createPipeline } from './batch.ts'
 
@@ -24,7 +24,7 @@ export class ReplicaWaitSender implements Sender {
   readonly pipeline: Sender['pipeline']
   /** Set while calls are in flight. Resolves when the last one and its WAIT have completed. */
   blocked: Promise<void> | undefined
-  readonly #server: Reconnecting<Connection>
+  readonly #server: ConnectionManager<Connection>
   readonly #waitCommand: OptionalCommand
   readonly #replicas: number
   readonly #timeoutMs: number
@@ -33,7 +33,7 @@ export class ReplicaWaitSender implements Sender {
 
   /** @param server - A connection that is used for nothing else. */
   constructor(
-    server: Reconnecting<Connection>,
+    server: ConnectionManager<Connection>,
     waitCommand: OptionalCommand,
     replicas: number,
     timeoutMs: number,
@@ -94,7 +94,7 @@ export class ReplicaWaitSender implements Sender {
   #sendWait(connection: Connection): Promise<unknown> {
     return connection.sendToPrimaries('WAIT', String(this.#replicas), String(this.#timeoutMs)).then(
       ([count]) => count,
-      (error: unknown) => redisError(error),
+      (error: unknown) => toRedisBackendError(error),
     )
   }
 

@@ -12,9 +12,9 @@ import { BackendError } from '../../errors.ts'
 import type { Clocks, Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { Address } from '../shared/parse-url.ts'
-import { Reconnecting } from '../shared/connection-manager.ts'
+import { ConnectionManager } from '../shared/connection-manager.ts'
 import type { Client, Connection, ConnectionEvents } from './connection.ts'
-import { redisError } from './errors.ts'
+import { toRedisBackendError } from './errors.ts'
 
 /** Events only trigger a query sooner. Polling bounds the delay if an event is missed. */
 const POLL_INTERVAL_MS = 1000
@@ -193,9 +193,9 @@ class SentinelMonitor {
   readonly #name: string
   readonly #address: Address
   readonly #onReport: () => void
-  readonly #queries: Reconnecting<Connection>
+  readonly #queries: ConnectionManager<Connection>
   /** Separate, because a subscribed RESP2 connection accepts no queries. */
-  readonly #subscription: Reconnecting<Connection>
+  readonly #subscription: ConnectionManager<Connection>
   #polling: AbortController | undefined
 
   constructor(options: SentinelOptions, address: Address, runtime: Runtime, onReport: () => void) {
@@ -207,8 +207,8 @@ class SentinelMonitor {
     const refresh = (): void => void this.query().catch(() => {})
     const open = (lost: ConnectionEvents['lost'], closing: AbortSignal): Promise<Connection> =>
       options.createSentinelClient(address).open({ message: refresh, lost }, closing)
-    this.#queries = new Reconnecting(runtime, open)
-    this.#subscription = new Reconnecting(runtime, async (lost, closing) => {
+    this.#queries = new ConnectionManager(runtime, open)
+    this.#subscription = new ConnectionManager(runtime, async (lost, closing) => {
       const connection = await open(lost, closing)
       // Polling alone follows a failover if this user may not subscribe.
       await Promise.allSettled(FAILOVER_CHANNELS.map((channel) => connection.subscribe(channel)))
@@ -250,7 +250,7 @@ class SentinelMonitor {
       if (!this.report)
         throw new BackendError('INVALID_CONFIG', 'redis: it monitors no primary with this name')
     } catch (cause) {
-      const { code, message } = redisError(cause)
+      const { code, message } = toRedisBackendError(cause)
       throw new BackendError(
         code,
         `sentinel ${formatAddress(this.#address)}: ${message.replace(/^redis: /, '')}`,
@@ -274,8 +274,8 @@ class SentinelMonitor {
   }
 
   #disconnect(error: BackendError): void {
-    this.#queries.renew(error)
-    this.#subscription.renew(error)
+    this.#queries.reset(error)
+    this.#subscription.reset(error)
   }
 }
 

@@ -2,7 +2,7 @@
 import type { Socket } from 'node:net'
 import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
-import { SOCKET } from '../shared/connection-manager.ts'
+import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 
 /** How long a TLS handshake may take before the server is probed without TLS. */
@@ -32,7 +32,11 @@ export class Connector {
   /** Resolves when the connection is open. */
   connect(): Promise<Socket> {
     const { path, host, port, family, tls } = this.#options
-    const options = { ...SOCKET, ...(path ? { path } : { host, port, family }), ...tls } as {
+    const options = {
+      ...SERVER_SOCKET_OPTIONS,
+      ...(path ? { path } : { host, port, family }),
+      ...tls,
+    } as {
       port: number
     }
     const socket = (this.#socket = tls ? connectTls(options) : connect(options))

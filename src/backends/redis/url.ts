@@ -9,10 +9,16 @@
  * All but the last take `?replicas=1`. With TLS, `?sslmode=require` accepts any certificate.
  */
 import type { Address } from '../shared/parse-url.ts'
-import { addressesOf, parametersOf, decoded, partsOf, wrongUrl } from '../shared/parse-url.ts'
+import {
+  parseHostList,
+  parseQueryParameters,
+  decodeUrlPart,
+  splitServerUrl,
+  createUrlErrorFactory,
+} from '../shared/parse-url.ts'
 
 /** A parsed Redis URL. */
-export interface Location {
+export interface RedisLocation {
   readonly kind: 'single' | 'unix' | 'sentinel' | 'cluster'
   readonly tls: boolean
   /** Set by `sslmode=require`: the server certificate is not verified. */
@@ -30,7 +36,7 @@ export interface Location {
 }
 
 /** The upper limit of the `replicas` option. A larger value is almost certainly a mistake. */
-export const REPLICAS_MAX = 99
+export const MAX_REPLICAS = 99
 
 /** The error message for the `replicas` option on a cluster. */
 export const CLUSTER_REPLICAS_MESSAGE: string =
@@ -50,14 +56,14 @@ export const SCHEMES = {
 } as const
 
 /** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
-export function parseRedisUrl(url: string): Location {
-  const urlError = wrongUrl(url)
-  const parts = partsOf(url, urlError)
+export function parseRedisUrl(url: string): RedisLocation {
+  const urlError = createUrlErrorFactory(url)
+  const parts = splitServerUrl(url, urlError)
   const scheme = SCHEMES[(parts?.scheme ?? '') as keyof typeof SCHEMES]
   if (!parts || !scheme) throw urlError('this is not a Redis URL; write redis://host:6379')
   const { user: username, password, hosts, path, query } = parts
   const { kind, tls, port } = scheme
-  const decode = (value: string): string => decoded(value, urlError)
+  const decode = (value: string): string => decodeUrlPart(value, urlError)
   const parseDatabase = (value: string | undefined): number => {
     if (value === undefined || value === '') return 0
     if (!/^\d{1,5}$/.test(value))
@@ -74,7 +80,7 @@ export function parseRedisUrl(url: string): Location {
   }
   // `family=0` is accepted and ignored. ioredis needs it in a URL to reach an IPv6-only host, but
   // Node tries all address families by itself.
-  const parameters = parametersOf(
+  const parameters = parseQueryParameters(
     query,
     { ...schemeParameters, replicas: '1', family: '0' },
     urlError,
@@ -85,7 +91,7 @@ export function parseRedisUrl(url: string): Location {
   const replicas = parameters.get('replicas')
   if (replicas !== undefined && kind === 'cluster') throw urlError(CLUSTER_REPLICAS_MESSAGE)
   if (replicas !== undefined && !/^[1-9]\d?$/.test(replicas))
-    throw urlError(`replicas is a number from 1 to ${REPLICAS_MAX}; leave it out to wait for none`)
+    throw urlError(`replicas is a number from 1 to ${MAX_REPLICAS}; leave it out to wait for none`)
   const common = {
     kind,
     tls,
@@ -104,7 +110,7 @@ export function parseRedisUrl(url: string): Location {
       database: parseDatabase(parameters.get('db')),
     }
   }
-  const addresses = addressesOf(hosts, port, urlError)
+  const addresses = parseHostList(hosts, port, urlError)
   const withAddresses = { ...common, addresses }
   const segments = path.split('/').slice(1).map(decode)
   switch (kind) {

@@ -4,7 +4,7 @@
  * retry.
  */
 import { BackendError } from '../../errors.ts'
-import { messageOf } from '../../util/error-info.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 
 /**
@@ -17,14 +17,14 @@ const RECONNECT_BACKOFF_MS = 50
  * The idle time before TCP keep-alive probes start. A dead peer is detected ten seconds later. The
  * probes also stop firewalls from dropping idle connections, which takes at least four minutes.
  */
-export const KEEP_ALIVE_MS: number = 10_000
+export const TCP_KEEP_ALIVE_MS: number = 10_000
 /**
  * Options for every socket to a server. Node's default of 250 ms per resolved address is too short
  * for a distant server.
  */
-export const SOCKET: object = {
+export const SERVER_SOCKET_OPTIONS: object = {
   keepAlive: true,
-  keepAliveInitialDelay: KEEP_ALIVE_MS,
+  keepAliveInitialDelay: TCP_KEEP_ALIVE_MS,
   autoSelectFamilyAttemptTimeout: 1000,
 }
 
@@ -44,7 +44,7 @@ export type ConnectionFactory<Connection> = (
   closing: AbortSignal,
 ) => Promise<Connection>
 
-export class Reconnecting<Connection> {
+export class ConnectionManager<Connection> {
   readonly #connect: ConnectionFactory<Connection>
   readonly #clocks: Clocks
   readonly #isConnectionFatal: (error: unknown) => boolean
@@ -85,7 +85,7 @@ export class Reconnecting<Connection> {
   }
 
   /** The connection, if it is open. */
-  get opened(): Connection | undefined {
+  get openConnection(): Connection | undefined {
     return this.#openConnection
   }
 
@@ -104,8 +104,8 @@ export class Reconnecting<Connection> {
         this.#connectionPromise = undefined
         this.#openConnection = undefined
         this.#lastError = error
-        if (!this.#hasWorked && PROTOCOL_MISMATCH.test(messageOf(error))) {
-          const message = `${messageOf(error)}; check the port, whether it needs TLS, and whether the server has too many connections`
+        if (!this.#hasWorked && PROTOCOL_MISMATCH.test(getErrorMessage(error))) {
+          const message = `${getErrorMessage(error)}; check the port, whether it needs TLS, and whether the server has too many connections`
           this.#lastError = new BackendError('UNAVAILABLE', message, { cause: error })
         }
         closing.abort()
@@ -121,7 +121,7 @@ export class Reconnecting<Connection> {
           )
         disconnect(
           this.#hasWorked
-            ? new BackendError('UNAVAILABLE', messageOf(error), { cause: error })
+            ? new BackendError('UNAVAILABLE', getErrorMessage(error), { cause: error })
             : error,
         )
       }
@@ -165,7 +165,7 @@ export class Reconnecting<Connection> {
    *
    * @returns Whether the connection was closed.
    */
-  renew(error: BackendError, idleMs = 0): boolean {
+  reset(error: BackendError, idleMs = 0): boolean {
     const isIdle = this.#clocks.monotonicMs() - this.#lastReplyAt >= idleMs
     if (isIdle) this.#disconnect(error)
     return isIdle

@@ -1,9 +1,9 @@
 /** Helpers for the `diagnose` methods of backends with a server. */
 import type { Backend, Command, LockRequest, Diagnostic, CommandResult } from '../../contract.ts'
 import { MAX_CAPACITY } from '../../contract.ts'
-import { codeOf } from '../../util/error-info.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
-import { pause, realRuntime } from '../../runtime/runtime.ts'
+import { sleepFor, realRuntime } from '../../runtime/runtime.ts'
 
 /** Above this round-trip time, short TTLs are at risk of expiring between renewals. */
 const SLOW_ROUND_TRIP_MS = 50
@@ -18,35 +18,35 @@ const CHECK_BY_ERROR_CODE: Readonly<Record<string, string>> = {
 }
 
 /** Creates the diagnostic for a check that passed. */
-export function ok(check: string, message: string): Diagnostic {
+export function okDiagnostic(check: string, message: string): Diagnostic {
   return { severity: 'ok', check, message }
 }
 
 /** Creates the diagnostic for a setting that works, but weakens a guarantee or performance. */
-export function advice(check: string, message: string): Diagnostic {
+export function warningDiagnostic(check: string, message: string): Diagnostic {
   return { severity: 'warning', check, message }
 }
 
 /** Creates the diagnostic for a problem that makes locking fail or unsafe. */
-export function error(check: string, message: string): Diagnostic {
+export function errorDiagnostic(check: string, message: string): Diagnostic {
   return { severity: 'error', check, message }
 }
 
 /** Rates a measured round-trip time. */
-export function latency(roundTripMs: number): Diagnostic {
+export function diagnoseLatency(roundTripMs: number): Diagnostic {
   return roundTripMs > SLOW_ROUND_TRIP_MS
-    ? advice(
+    ? warningDiagnostic(
         'latency',
         `a round trip took ${roundTripMs.toFixed(0)} ms; use a ttl of at least a hundred times that`,
       )
-    : ok('latency', `a round trip took ${roundTripMs.toFixed(1)} ms`)
+    : okDiagnostic('latency', `a round trip took ${roundTripMs.toFixed(1)} ms`)
 }
 
 /**
  * Checks the user's permissions and event delivery, by handing over a lock with a random name from
  * a holder to a waiter.
  */
-export async function rights(
+export async function diagnosePermissions(
   backend: Backend,
   runtime: Runtime = realRuntime,
 ): Promise<Diagnostic> {
@@ -74,19 +74,22 @@ export async function rights(
     await send({ op: 'acquire', request: holder })
     await send({ op: 'acquire', request: waiter })
     await send({ op: 'renew', ref: holder, ttlMs: 1000 })
-    await pause(runtime, 10)
+    await sleepFor(runtime, 10)
     await send({ op: 'release', ref: holder, retainMs: 0 })
-    for (let attempt = 0; attempt < 20 && !wasNotified; attempt += 1) await pause(runtime, 10)
+    for (let attempt = 0; attempt < 20 && !wasNotified; attempt += 1) await sleepFor(runtime, 10)
     await send({ op: 'release', ref: waiter, retainMs: 0 })
     return wasNotified
-      ? ok('permissions', 'this user has all permissions that locks need')
-      : advice(
+      ? okDiagnostic('permissions', 'this user has all permissions that locks need')
+      : warningDiagnostic(
           'messages',
           'no notification arrived, so each waiter polls up to 20 times a second; check whether a proxy drops notifications',
         )
   } catch (cause) {
-    const check = CHECK_BY_ERROR_CODE[codeOf(cause) ?? ''] ?? 'setup'
-    return error(check, `a lock could not be acquired and released: ${(cause as Error).message}`)
+    const check = CHECK_BY_ERROR_CODE[getErrorCode(cause) ?? ''] ?? 'setup'
+    return errorDiagnostic(
+      check,
+      `a lock could not be acquired and released: ${(cause as Error).message}`,
+    )
   } finally {
     unsubscribe()
   }

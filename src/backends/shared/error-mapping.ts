@@ -8,16 +8,16 @@
 import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
 import { parseVersionError } from './errors.ts'
-import { messageOf } from '../../util/error-info.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
 
 /**
  * Maps errors to a code, with optional advice for the user. The pattern is matched against the
  * error's code, a space, and its message. The first matching rule wins.
  */
-export type Sign = readonly [pattern: RegExp, code: BackendErrorCode, advice?: string]
+export type ErrorRule = readonly [pattern: RegExp, code: BackendErrorCode, advice?: string]
 
 /** Permanent TLS and file errors. OpenSSL's messages are cryptic, so the advice is shown first. */
-const PERMANENT_RULES: readonly Sign[] = [
+const PERMANENT_RULES: readonly ErrorRule[] = [
   [
     /wrong version number|packet length too long|does not support SSL/,
     'INVALID_CONFIG',
@@ -55,7 +55,7 @@ const TRANSIENT_MESSAGE =
 const PROGRAMMING_ERROR_NAME = /^(?:Type|Range|Reference)Error$/
 
 interface ErrorDetails {
-  readonly signs: readonly Sign[]
+  readonly rules: readonly ErrorRule[]
   /**
    * The server's or driver's error code. Used for matching, and shown only if there is no message.
    */
@@ -63,30 +63,30 @@ interface ErrorDetails {
   /** @defaultValue the error's own message */
   readonly message?: string
   /** Whether the error is a reply from the server, rather than a network or driver failure. */
-  readonly isAnswer: boolean
+  readonly isServerReply: boolean
 }
 
 /** Whether a connection error message indicates a failure that a retry cannot fix. */
-export function isForGood(message: string): boolean {
+export function isPermanentConnectionError(message: string): boolean {
   return PERMANENT_RULES.some(([pattern]) => pattern.test(message))
 }
 
 /** Converts a driver error to a `BackendError`. A `BackendError` is returned unchanged. */
-export function failure(
+export function toBackendError(
   kind: string,
   cause: unknown,
-  { signs, code = '', message = messageOf(cause), isAnswer }: ErrorDetails,
+  { rules, code = '', message = getErrorMessage(cause), isServerReply }: ErrorDetails,
 ): BackendError {
   if (cause instanceof BackendError) return cause
   const detail = message.replace(/\.$/, '') || String(code)
   const formatMismatch = parseVersionError(kind, detail)
   if (formatMismatch) return formatMismatch
   const isPermanent =
-    (isAnswer && !TRANSIENT_MESSAGE.test(detail)) ||
+    (isServerReply && !TRANSIENT_MESSAGE.test(detail)) ||
     PROGRAMMING_ERROR_NAME.test((cause as Error | undefined)?.name ?? '')
-  const fallbackRule: Sign = [/^/, isPermanent ? 'UNKNOWN' : 'UNAVAILABLE']
+  const fallbackRule: ErrorRule = [/^/, isPermanent ? 'UNKNOWN' : 'UNAVAILABLE']
   const codeAndMessage = `${code} ${detail}`.trim()
-  const rule = [...signs, ...PERMANENT_RULES, fallbackRule].find(([pattern]) =>
+  const rule = [...rules, ...PERMANENT_RULES, fallbackRule].find(([pattern]) =>
     pattern.test(codeAndMessage),
   )!
   const [, errorCode, advice] = rule

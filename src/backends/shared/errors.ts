@@ -2,7 +2,7 @@
 import { BackendError } from '../../errors.ts'
 
 /** Creates the error for a command that is sent after `close()`. */
-export function closed(kind: string): BackendError {
+export function closedError(kind: string): BackendError {
   return new BackendError('CLOSED', `${kind}: this backend was closed; create a new one`)
 }
 
@@ -13,7 +13,11 @@ export function closed(kind: string): BackendError {
  * @param foundFormat - The format of the data.
  * @param ownFormat - The format that this version writes.
  */
-export function wrongFormat(subject: string, foundFormat: number, ownFormat: number): BackendError {
+export function versionError(
+  subject: string,
+  foundFormat: number,
+  ownFormat: number,
+): BackendError {
   // Each version also reads the next format, so the intermediate version understands both.
   const advice = `first install the last version that writes format ${Math.max(foundFormat, ownFormat) - 1}, everywhere`
   const problem = `${subject} has format ${foundFormat}, and this version of holdfast writes format ${ownFormat}`
@@ -29,5 +33,5 @@ export function parseVersionError(kind: string, message: string): BackendError |
   const [, foundFormat, ownFormat] = /HOLDFASTVERSION (\d+) (\d+)/.exec(message) ?? []
   return foundFormat === undefined
     ? undefined
-    : wrongFormat(`${kind}: the queue of this lock`, Number(foundFormat), Number(ownFormat))
+    : versionError(`${kind}: the queue of this lock`, Number(foundFormat), Number(ownFormat))
 }

@@ -6,7 +6,7 @@ import { MAX_CAPACITY } from '../../contract.ts'
  * Inspects several locks in one batch, and omits empty queues. A corrupt or incompatible queue is
  * returned with its `error` set, so that it does not hide the others.
  */
-export async function looks(
+export async function inspectMany(
   backend: Backend,
   names: readonly string[],
   maxWaiters?: number,

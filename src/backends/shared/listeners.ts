@@ -10,7 +10,7 @@ export class Listeners {
     return () => void this.#listeners.delete(listener)
   }
 
-  tell(event: BackendEvent): void {
+  emit(event: BackendEvent): void {
     for (const listener of this.#listeners) listener(event)
   }
 

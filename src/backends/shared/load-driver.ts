@@ -13,21 +13,21 @@ import type pg from 'pg'
 import type postgres from 'postgres'
 import type * as redis from 'redis'
 import { BackendError } from '../../errors.ts'
-import { codeOf, messageOf } from '../../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 
 type OneOf<A, B> =
   | (A & { readonly [Name in keyof B]?: never })
   | (B & { readonly [Name in keyof A]?: never })
-export type RedisClient = OneOf<
+export type RedisDriverModule = OneOf<
   { readonly ioredis: typeof Redis },
   { readonly redis: typeof redis }
 >
-export type PostgresClient = OneOf<
+export type PostgresDriverModule = OneOf<
   { readonly pg: typeof pg },
   { readonly postgres: typeof postgres }
 >
 
-export async function redisClient(): Promise<RedisClient> {
+export async function loadRedisDriver(): Promise<RedisDriverModule> {
   const errors: unknown[] = []
   try {
     return { ioredis: getDefaultExport<unknown>(await import('ioredis')) as typeof Redis }
@@ -42,7 +42,7 @@ export async function redisClient(): Promise<RedisClient> {
   throw createLoadError('redis', ['ioredis', 'redis'], errors)
 }
 
-export async function nodeRedisClient(): Promise<typeof redis> {
+export async function loadNodeRedisDriver(): Promise<typeof redis> {
   try {
     return await import('redis')
   } catch (error) {
@@ -50,7 +50,7 @@ export async function nodeRedisClient(): Promise<typeof redis> {
   }
 }
 
-export async function postgresClient(): Promise<PostgresClient> {
+export async function loadPostgresDriver(): Promise<PostgresDriverModule> {
   const errors: unknown[] = []
   try {
     return { pg: getDefaultExport(await import('pg')) }
@@ -65,7 +65,7 @@ export async function postgresClient(): Promise<PostgresClient> {
   throw createLoadError('postgres', ['pg', 'postgres'], errors)
 }
 
-export async function mysqlClient(): Promise<typeof mysql2> {
+export async function loadMysqlDriver(): Promise<typeof mysql2> {
   try {
     return await import('mysql2/promise')
   } catch (error) {
@@ -73,7 +73,7 @@ export async function mysqlClient(): Promise<typeof mysql2> {
   }
 }
 
-export async function mongoClient(): Promise<typeof mongodb> {
+export async function loadMongoDriver(): Promise<typeof mongodb> {
   try {
     return await import('mongodb')
   } catch (error) {
@@ -98,7 +98,7 @@ function createLoadError(
 ): BackendError {
   const brokenIndex = packages.findIndex((name, index) => !isMissing(name, errors[index]))
   if (brokenIndex !== -1) {
-    const message = `${kind}: the package ${packages[brokenIndex]} failed to load: ${messageOf(errors[brokenIndex])}`
+    const message = `${kind}: the package ${packages[brokenIndex]} failed to load: ${getErrorMessage(errors[brokenIndex])}`
     return new BackendError('INVALID_CONFIG', message, { cause: errors[brokenIndex] })
   }
   const [preferredPackage] = packages
@@ -116,11 +116,11 @@ function createLoadError(
  * Whether the package itself is missing, and not one of its dependencies. Yarn's message differs.
  */
 function isMissing(name: string, error: unknown): boolean {
-  const isNotFound = /^(?:ERR_)?MODULE_NOT_FOUND$/.test(codeOf(error) ?? '')
+  const isNotFound = /^(?:ERR_)?MODULE_NOT_FOUND$/.test(getErrorCode(error) ?? '')
   return (
     isNotFound &&
     new RegExp(`^(?:Cannot find (?:module|package) '|.*tried to access )${name}\\b`).test(
-      messageOf(error),
+      getErrorMessage(error),
     )
   )
 }

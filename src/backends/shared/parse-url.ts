@@ -7,7 +7,7 @@ export interface Address {
 }
 
 /** Creates the error for a malformed URL from a description of the problem. */
-export type Wrong = (problem: string) => Error
+export type UrlErrorFactory = (problem: string) => Error
 
 /** The parts of a URL. Only the user and the password are decoded. */
 export interface UrlParts {
@@ -30,18 +30,18 @@ export interface UrlParts {
  * `redis://:p@ss/word@host`, `ss` would be parsed as the host and `word@host` as the database, so
  * quoting either would leak the password into logs.
  */
-export function wrongUrl(url: string): Wrong {
+export function createUrlErrorFactory(url: string): UrlErrorFactory {
   const scheme = /^[a-z][a-z0-9+.-]*:(?:\/\/)?/.exec(url)?.[0] ?? ''
   return (text) => new BackendError('INVALID_CONFIG', `${scheme}…: ${text}`)
 }
 
 /** Redacts the passwords in a valid URL, both in the credentials and in query parameters. */
-export function withoutPassword(url: string): string {
+export function redactUrlPasswords(url: string): string {
   return url.replace(/\/\/[^@]*:.*@/s, '//…@').replaceAll(/([?&][^=&]*pass[^=&]*=)[^&]*/gi, '$1…')
 }
 
 /** Splits `scheme://credentials@hosts/path?query`. Returns `undefined` for any other form. */
-export function partsOf(url: string, createUrlError: Wrong): UrlParts | undefined {
+export function splitServerUrl(url: string, createUrlError: UrlErrorFactory): UrlParts | undefined {
   if (url.split('@').length > 2)
     throw createUrlError('the URL contains more than one @; write an @ in a password as %40')
   const match = /^([a-z+]+):\/\/(?:([^@?]*)@)?([^/?]*)(\/[^?]*)?(?:\?(.*))?$/s.exec(url)
@@ -50,12 +50,12 @@ export function partsOf(url: string, createUrlError: Wrong): UrlParts | undefine
   const [user, password] = /^([^:]*):?(.*)$/s
     .exec(credentials ?? '')!
     .slice(1)
-    .map((text) => decoded(text, createUrlError))
+    .map((text) => decodeUrlPart(text, createUrlError))
   return { scheme, credentials, user: user!, password: password!, hosts, path, query }
 }
 
 /** Percent-decodes one part of a URL. */
-export function decoded(text: string, createUrlError: Wrong): string {
+export function decodeUrlPart(text: string, createUrlError: UrlErrorFactory): string {
   try {
     return decodeURIComponent(text)
   } catch {
@@ -64,7 +64,11 @@ export function decoded(text: string, createUrlError: Wrong): string {
 }
 
 /** Parses a comma-separated list of `host`, `host:port` and `[::1]:port`. */
-export function addressesOf(hosts: string, defaultPort: number, createUrlError: Wrong): Address[] {
+export function parseHostList(
+  hosts: string,
+  defaultPort: number,
+  createUrlError: UrlErrorFactory,
+): Address[] {
   // A secret that was read from a file often ends with a newline.
   if (/\s/.test(hosts)) throw createUrlError('the URL contains a space or a newline; remove it')
   return hosts.split(',').map((text) => {
@@ -82,10 +86,10 @@ export function addressesOf(hosts: string, defaultPort: number, createUrlError: 
  *
  * @param examples - The supported parameters, each with an example value for the error message.
  */
-export function parametersOf(
+export function parseQueryParameters(
   query: string | undefined,
   examples: Readonly<Record<string, string>>,
-  createUrlError: Wrong,
+  createUrlError: UrlErrorFactory,
 ): ReadonlyMap<string, string> {
   const parameters = new Map<string, string>()
   for (const pair of query?.split('&') ?? []) {
@@ -97,7 +101,7 @@ export function parametersOf(
       )
     }
     if (parameters.has(key)) throw createUrlError(`${key} is given twice; remove one`)
-    parameters.set(key, decoded(value, createUrlError))
+    parameters.set(key, decodeUrlPart(value, createUrlError))
   }
   return parameters
 }

@@ -10,20 +10,20 @@ import { closeSync, fsyncSync, openSync, readFileSync, readlinkSync } from 'node
 import { hostname } from 'node:os'
 import { join } from 'node:path'
 
-export const LINUX: boolean = process.platform === 'linux'
-export const WINDOWS: boolean = process.platform === 'win32'
+export const IS_LINUX: boolean = process.platform === 'linux'
+export const IS_WINDOWS: boolean = process.platform === 'win32'
 
 /**
  * The error code for connecting to a process that has exited. Its Unix socket file remains, whereas
  * its Windows pipe disappears.
  */
-export const NOBODY_LISTENS: string = WINDOWS ? 'ENOENT' : 'ECONNREFUSED'
+export const NO_LISTENER_ERROR_CODE: string = IS_WINDOWS ? 'ENOENT' : 'ECONNREFUSED'
 
 /**
  * Whether a live process also refuses connections when its listen backlog is full (128 on macOS).
  * Linux reports a different error in that case.
  */
-export const REFUSES_WHEN_BUSY: boolean = !LINUX && !WINDOWS
+export const REFUSES_WHEN_BACKLOG_FULL: boolean = !IS_LINUX && !IS_WINDOWS
 
 /**
  * Placeholder for an unavailable boot ID. A reboot can then only be detected by the monotonic clock
@@ -35,9 +35,9 @@ export const NO_BOOT_ID = ''
 const MAX_SOCKET_PATH_BYTES = 103
 
 /** Returns an ID that changes with every boot, or `NO_BOOT_ID` if it is unavailable. */
-export function bootId(): string {
-  if (WINDOWS) return NO_BOOT_ID
-  if (LINUX) return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
+export function readBootId(): string {
+  if (IS_WINDOWS) return NO_BOOT_ID
+  if (IS_LINUX) return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
   const { spawnSync } = process.getBuiltinModule('node:child_process')
   // This can fail in a sandbox, such as that of a coding agent.
   const { status, stdout } = spawnSync('/usr/sbin/sysctl', ['-n', 'kern.bootsessionuuid'], {
@@ -50,9 +50,9 @@ export function bootId(): string {
  * Identifies this process's time namespace. Processes with the same value share a monotonic clock,
  * and can connect to each other.
  */
-export function timeNamespace(): string {
+export function readTimeNamespace(): string {
   // A Windows container has its own pipe namespace, and its own host name.
-  if (WINDOWS) return hostname()
+  if (IS_WINDOWS) return hostname()
   try {
     return readlinkSync('/proc/self/ns/time')
   } catch {
@@ -67,17 +67,17 @@ export function timeNamespace(): string {
  *
  * @returns A path on which `listen` fails, if the path is too long and cannot be shortened.
  */
-export function socketPath(directory: string, directoryFd: number, name: string): string {
-  if (WINDOWS) return `\\\\.\\pipe\\holdfast-${name}`
+export function resolveSocketPath(directory: string, directoryFd: number, name: string): string {
+  if (IS_WINDOWS) return `\\\\.\\pipe\\holdfast-${name}`
   const path = join(directory, name)
   if (Buffer.byteLength(path) <= MAX_SOCKET_PATH_BYTES) return path
-  return LINUX ? `/proc/self/fd/${directoryFd}/${name}` : `/dev/null/${name}`
+  return IS_LINUX ? `/proc/self/fd/${directoryFd}/${name}` : `/dev/null/${name}`
 }
 
 /** Makes the creation of a file durable, so that it survives a machine crash. */
 export function syncNewFile(directory: string, file: number): void {
   // Windows cannot fsync a directory, but NTFS journals a file's creation before its contents.
-  if (WINDOWS) return fsyncSync(file)
+  if (IS_WINDOWS) return fsyncSync(file)
   const fd = openSync(directory, 'r')
   try {
     fsyncSync(fd)

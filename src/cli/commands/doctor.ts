@@ -1,8 +1,8 @@
 /** `holdfast doctor`: runs the backend's diagnostics and prints the results. */
 import { styleText } from 'node:util'
 import type { Diagnostic } from '../../contract.ts'
-import { clean } from '../../util/format.ts'
-import { messageOf } from '../../util/error-info.ts'
+import { stripControlChars } from '../../util/format.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { LOCAL_BACKEND_WARNING, isDefaultBackend, withLocks } from '../open-client.ts'
@@ -15,7 +15,7 @@ const MAX_TABLE_COLUMNS = 120
 
 export const doctor: CliCommand = defineCommand({
   summary: 'check a server and its settings',
-  about: [
+  description: [
     "Check whether a server is safe for locking: its latency, version and clock, settings that weaken the guarantees, and the current user's permissions.",
   ],
   options: COMMON_OPTIONS,
@@ -28,7 +28,11 @@ export const doctor: CliCommand = defineCommand({
     if (isDefaultBackend(url))
       diagnostics.push({ severity: 'warning', check: 'server', message: LOCAL_BACKEND_WARNING })
     const rows = diagnostics.map(({ severity, check, message }) => {
-      return [severity === 'error' ? 'ERROR' : severity, clean(check), clean(message)]
+      return [
+        severity === 'error' ? 'ERROR' : severity,
+        stripControlChars(check),
+        stripControlChars(message),
+      ]
     })
     const width = Math.min(process.stdout.columns || MAX_TABLE_COLUMNS, MAX_TABLE_COLUMNS)
     const failure = diagnostics.find(({ severity }) => severity === 'error')
@@ -44,7 +48,9 @@ export const doctor: CliCommand = defineCommand({
 /** Converts an error that means "backend unavailable" into a diagnostic. Rethrows all others. */
 function diagnoseOutage(error: unknown): readonly Diagnostic[] {
   if (getExitCode(error) !== EXIT_CODE.unavailable) throw error
-  return [{ severity: 'error', check: 'reachability', message: `no reply: ${messageOf(error)}` }]
+  return [
+    { severity: 'error', check: 'reachability', message: `no reply: ${getErrorMessage(error)}` },
+  ]
 }
 
 function formatVerdict(failure: Diagnostic | undefined, hasWarnings: boolean): string {

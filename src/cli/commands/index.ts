@@ -21,7 +21,7 @@ export const COMMANDS: Readonly<Record<string, CliCommand>> = {
 }
 
 /** The options that `holdfast` accepts without a command. */
-export const PROGRAM = {
+export const TOP_LEVEL_OPTIONS = {
   help: { short: 'h', help: 'print this help' },
   version: { short: 'V', help: 'print the version' },
 } as const

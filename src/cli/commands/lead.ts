@@ -1,7 +1,7 @@
 /** `holdfast lead NAME -- command…`: runs a command whenever this process is the leader. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { clean } from '../../util/format.ts'
-import { codeOf } from '../../util/error-info.ts'
+import { stripControlChars } from '../../util/format.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
@@ -19,7 +19,7 @@ const MIN_CAMPAIGN_INTERVAL_MS = 5000
 export const lead: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'run a command on one leader',
-  about: [
+  description: [
     'Run the command while this process is the leader of the election NAME. Candidates that use the same server elect one leader. Without --url or HOLDFAST_URL, each machine elects its own.',
     'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, holdfast campaigns again.',
     ENVIRONMENT_HELP,
@@ -47,7 +47,7 @@ export const lead: CliCommand = defineCommand({
         ).catch((error: unknown) => handleCampaignError(task, error))
         if (signals.terminationSignal) return status
         const cause = 'code' in status ? status.code : status.signal
-        logDebug(`"${clean(task.name)}": the term ended (${cause})`)
+        logDebug(`"${stripControlChars(task.name)}": the term ended (${cause})`)
         signals.resumeWaiting()
         const backoffMs = MIN_CAMPAIGN_INTERVAL_MS - (realRuntime.monotonicMs() - startedAt)
         // The sleep rejects only on a termination signal, which the next statement handles.
@@ -65,13 +65,13 @@ export const lead: CliCommand = defineCommand({
 /** Logs a lost lease, an outage or a force release. Rethrows errors that a retry cannot fix. */
 function handleCampaignError({ name, signals }: Task, error: unknown): ExitStatus {
   const code = getExitCode(error)
-  const isForceReleased = codeOf(error) === 'FORCE_RELEASED'
+  const isForceReleased = getErrorCode(error) === 'FORCE_RELEASED'
   const isTransient =
     isForceReleased || code === EXIT_CODE.leaseLost || code === EXIT_CODE.unavailable
   if (signals.terminationSignal || !isTransient) throw error
   logInfo(
     isForceReleased
-      ? `an operator removed this candidate from "${clean(name)}"; campaigning again from the back of the queue`
+      ? `an operator removed this candidate from "${stripControlChars(name)}"; campaigning again from the back of the queue`
       : (error as Error).message,
   )
   return { code }

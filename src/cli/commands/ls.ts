@@ -1,8 +1,8 @@
 /** `holdfast ls [PREFIX]`: prints a table of the locks that have holders or waiters. */
 import { styleText } from 'node:util'
-import { clean, stopwatch } from '../../util/format.ts'
+import { stripControlChars, formatElapsed } from '../../util/format.ts'
 import type { Participant } from '../../admin/inspect.ts'
-import { isDone, unrenewedMs } from '../../core/owner-info.ts'
+import { isCompletedJob, getOverdueMs } from '../../core/owner-info.ts'
 import type { LockStatus } from '../../locks.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
@@ -14,7 +14,7 @@ import { printResult } from '../output.ts'
 export const ls: CliCommand = defineCommand({
   positional: '[PREFIX]',
   summary: 'list the locks that are held',
-  about: [
+  description: [
     'List each lock with its holders, how long they have held it, and the number of waiters. With PREFIX, list only the names that start with it.',
   ],
   options: { quiet: { short: 'q', help: 'print only the names, one per line' }, ...COMMON_OPTIONS },
@@ -30,9 +30,10 @@ export const ls: CliCommand = defineCommand({
         Number(hasOverdueHolder(b)) - Number(hasOverdueHolder(a)) || (a.name < b.name ? -1 : 1),
     )
     const emptyMessage = prefix
-      ? `no lock with the prefix "${clean(prefix)}" is held\n`
+      ? `no lock with the prefix "${stripControlChars(prefix)}" is held\n`
       : 'nothing is held\n'
-    if (quiet) print(1, [...new Set(queues.map(({ name }) => `${clean(name)}\n`))].join(''))
+    if (quiet)
+      print(1, [...new Set(queues.map(({ name }) => `${stripControlChars(name)}\n`))].join(''))
     else printResult(queues.length > 0 ? formatLockTable(queues) : emptyMessage, queues)
     return { code: 0 }
   },
@@ -40,7 +41,7 @@ export const ls: CliCommand = defineCommand({
 
 /** Whether any holder has missed a renewal. */
 function hasOverdueHolder({ holders }: LockStatus): boolean {
-  return holders.some((holder) => unrenewedMs(holder) !== undefined)
+  return holders.some((holder) => getOverdueMs(holder) !== undefined)
 }
 
 /** Formats the table of `holdfast ls`, followed by one line for each unresponsive holder. */
@@ -53,18 +54,18 @@ export function formatLockTable(queues: readonly LockStatus[]): string {
 
 function createRows(queue: LockStatus): string[][] {
   const { holders, waiterCount, error } = queue
-  const name = clean(queue.name)
-  if (error !== undefined) return [[name, `cannot be read: ${clean(error)}`]]
+  const name = stripControlChars(queue.name)
+  if (error !== undefined) return [[name, `cannot be read: ${stripControlChars(error)}`]]
   const waitersCell = waiterCount > 0 ? String(waiterCount) : ''
   if (holders.length === 0) return [[name, '', '', waitersCell, '']]
   return holders.map((holder, index) => {
-    const leaseCell = stopwatch(holder.remainingMs)
+    const leaseCell = formatElapsed(holder.remainingMs)
     return [
       index === 0 ? name : '',
       [formatProcessName(holder), ...getHolderTags(queue, holder)].join(', '),
-      stopwatch(holder.heldMs ?? holder.ageMs),
+      formatElapsed(holder.heldMs ?? holder.ageMs),
       index === 0 ? waitersCell : '',
-      unrenewedMs(holder) === undefined ? leaseCell : styleText('red', leaseCell),
+      getOverdueMs(holder) === undefined ? leaseCell : styleText('red', leaseCell),
     ]
   })
 }
@@ -77,5 +78,5 @@ function getHolderTags({ kind, capacity }: LockStatus, holder: Participant): str
     semaphore: [`${weight} of ${capacity}`],
     election: ['leader'],
   }[kind]
-  return isDone(holder) ? [...tags, 'done'] : tags
+  return isCompletedJob(holder) ? [...tags, 'done'] : tags
 }

@@ -2,7 +2,7 @@
 import type { QueueKind } from '../../core/options.ts'
 import { QUEUE_KINDS } from '../../core/options.ts'
 import type { LockStatus, Locks } from '../../locks.ts'
-import { clean, seconds } from '../../util/format.ts'
+import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { inspectQueues, warnIfDefaultBackend, withLocks } from '../open-client.ts'
@@ -24,7 +24,7 @@ interface ReleaseTarget {
 export const release: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'request or force a release',
-  about: [
+  description: [
     'Release NAME, either cooperatively with --request, or with --force and --fencing-token.',
     'With --request, notify the holder and wait until it releases the lock. A command under holdfast run receives its --signal and may finish its work. A program is notified through lease.on("release-requested", …).',
     'With --force, remove the holder or waiter with the given fencing token, which holdfast show prints. A removed holder may keep working until its next renewal. Use this only if the holder is dead, or if the protected resource checks fencing tokens.',
@@ -69,23 +69,26 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
   const { locks, name, kinds, queues } = target
   const queue = queues.find(({ holders }) => holders.length > 0)
   if (!queue)
-    return printResult(`${clean(name)} is free; no request was sent\n`, { name, released: true })
+    return printResult(`${stripControlChars(name)} is free; no request was sent\n`, {
+      name,
+      released: true,
+    })
   const activeHolders = queue.holders.filter(({ retained }) => !retained)
   if (activeHolders.length > 0) {
     const recipients = activeHolders.map(formatProcessName).join(', ')
-    logInfo(`requested a release from ${recipients}; waiting up to ${seconds(waitMs)}`)
+    logInfo(`requested a release from ${recipients}; waiting up to ${formatDuration(waitMs)}`)
   }
   // A completed job has no process to notify. Wait for it only if its retention ends in time.
   const canRelease = queue.holders.some((holder) => !holder.retained || holder.remainingMs < waitMs)
   if (canRelease && (await locks.requestRelease(name, { kind: queue.kind, wait: waitMs })))
-    return printResult(`${clean(name)} is released\n`, { name, released: true })
+    return printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
   const current = await inspectQueues(locks, name, kinds)
   const isRetained = current.some(
     ({ kind, holders }) => kind === queue.kind && holders[0]?.retained,
   )
   const reason = isRetained
     ? 'its job is done, and not due yet'
-    : `was not released within ${seconds(waitMs)}`
+    : `was not released within ${formatDuration(waitMs)}`
   throw notReleasedError(name, reason, current)
 }
 
@@ -105,24 +108,24 @@ async function releaseByForce(target: ReleaseTarget, fencingToken: number): Prom
   const holder = findHolder(queues)
   if (!holder)
     return printResult(
-      `${clean(name)} is still held; removed the waiter with fencing token ${fencingToken}\n`,
+      `${stripControlChars(name)} is still held; removed the waiter with fencing token ${fencingToken}\n`,
       { name, released: false },
     )
   // On PostgreSQL, a transaction that ran `postgresCondition` blocks the queue until it ends.
   if (locks.backendKind === 'postgres' && findHolder(await inspectQueues(locks, name, kinds)))
     throw new ExitError(
       EXIT_CODE.lockHeld,
-      `"${clean(name)}" was force-released, but an open transaction of its holder blocks other ` +
+      `"${stripControlChars(name)}" was force-released, but an open transaction of its holder blocks other ` +
         'clients; end the transaction with pg_terminate_backend',
     )
   const caveat = holder.retained
     ? ''
     : '. If its holder is alive, it may keep working until its next renewal'
-  printResult(`${clean(name)} is released${caveat}\n`, { name, released: true })
+  printResult(`${stripControlChars(name)} is released${caveat}\n`, { name, released: true })
 }
 
 function notReleasedError(name: string, reason: string, queues: readonly LockStatus[]): ExitError {
   const details = queues.map((queue) => `\n${formatLockDetails(queue, true).trimEnd()}`).join('')
   const state = details ? `now:${details}` : 'the lock is free'
-  return new ExitError(EXIT_CODE.lockHeld, `"${clean(name)}": ${reason}; ${state}`)
+  return new ExitError(EXIT_CODE.lockHeld, `"${stripControlChars(name)}": ${reason}; ${state}`)
 }

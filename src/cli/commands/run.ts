@@ -1,10 +1,10 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
-import { heldAround } from '../../observability/deadlock-detector.ts'
-import { clean, seconds } from '../../util/format.ts'
+import { findEnclosingHolderError } from '../../observability/deadlock-detector.ts'
+import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { Lease } from '../../core/lease.ts'
-import { isDone } from '../../core/owner-info.ts'
+import { isCompletedJob } from '../../core/owner-info.ts'
 import type { LockStatus } from '../../locks.ts'
-import { isBusy } from '../../util/error-info.ts'
+import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
@@ -17,7 +17,7 @@ import { isInteractive } from '../output.ts'
 export const run: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'hold a lock while a command runs',
-  about: [
+  description: [
     'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, the lock is local to the current user on this machine.',
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
     'With --every, the command is a periodic job. After it exits with 0, further runs are skipped until 90% of DURATION has elapsed since it started. A failed or interrupted run does not count, so schedule the job more often than its period. If the job is running or done, holdfast exits with 0 immediately.',
@@ -100,13 +100,14 @@ export const run: CliCommand = defineCommand({
         acquire,
       )
     } catch (error) {
-      if (!isBusy(error)) throw error
+      if (!isLockBusyError(error)) throw error
       const inspect = (): Promise<LockStatus | undefined> =>
         locks.inspect(name, { kind: permits ? 'semaphore' : 'lock' })
       const selfDeadlock = isJob
-        ? await heldAround(name, async () => (await inspect())?.holders)
+        ? await findEnclosingHolderError(name, async () => (await inspect())?.holders)
         : undefined
-      if (selfDeadlock) throw new ExitError(EXIT_CODE.lockHeld, clean(selfDeadlock.message))
+      if (selfDeadlock)
+        throw new ExitError(EXIT_CODE.lockHeld, stripControlChars(selfDeadlock.message))
       // A skipped run is silent with --quiet, and with -E 0 outside a terminal (as in cron).
       if (task.isQuiet || (conflictCode === 0 && !isInteractive()))
         throw new ExitError(conflictCode, '')
@@ -124,8 +125,8 @@ function formatConflict(
   queue: LockStatus | undefined,
   waitMs: number | undefined,
 ): string {
-  const state = queue?.holders.every(isDone) ? 'done' : 'held'
-  const outcome = waitMs ? `timed out after ${seconds(waitMs)}` : 'did not wait'
+  const state = queue?.holders.every(isCompletedJob) ? 'done' : 'held'
+  const outcome = waitMs ? `timed out after ${formatDuration(waitMs)}` : 'did not wait'
   const details = queue ? `\n${formatLockDetails({ ...queue, waiters: [] }).trimEnd()}` : ''
-  return `"${clean(name)}" is ${state}; ${outcome}${details}`
+  return `"${stripControlChars(name)}" is ${state}; ${outcome}${details}`
 }

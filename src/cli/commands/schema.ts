@@ -7,7 +7,7 @@ import { print } from '../terminal.ts'
 export const schema: CliCommand = defineCommand({
   positional: 'postgres|mysql',
   summary: 'print the SQL for a migration',
-  about: [
+  description: [
     'Print the SQL that creates the schema holdfast in PostgreSQL, or the table holdfast in MySQL and MariaDB. Add it to a migration if the database user of your application lacks the permission to create it.',
   ],
   options: { help: COMMON_OPTIONS.help },
@@ -23,7 +23,7 @@ export const schema: CliCommand = defineCommand({
         print(1, (await import('../../backends/postgres/index.ts')).schema())
         break
       case 'mysql':
-        print(1, `${(await import('../../backends/mysql/index.ts')).TABLE};`)
+        print(1, `${(await import('../../backends/mysql/index.ts')).CREATE_TABLE};`)
         break
       default:
         throw usageError('unknown database; run holdfast schema postgres, or holdfast schema mysql')

@@ -1,5 +1,5 @@
 /** `holdfast show NAME`: prints a lock's holders and waiters, and how to release it. */
-import { clean } from '../../util/format.ts'
+import { stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { inspectQueues, warnIfDefaultBackend, withLocks } from '../open-client.ts'
@@ -9,7 +9,7 @@ import { printResult } from '../output.ts'
 export const show: CliCommand = defineCommand({
   positional: 'NAME',
   summary: 'show holders and waiters',
-  about: [
+  description: [
     'Show the holders and waiters of NAME, and the command that releases it. For a job, show its last successful run until it is due again.',
   ],
   options: COMMON_OPTIONS,
@@ -19,9 +19,9 @@ export const show: CliCommand = defineCommand({
     if (queues.length === 0) warnIfDefaultBackend(url)
     const sections = queues.map((queue) => {
       const capacity = queue.kind === 'semaphore' ? `, ${queue.capacity} permits` : ''
-      return `${clean(name)}: ${queue.kind}${capacity}\n${formatLockDetails(queue)}`
+      return `${stripControlChars(name)}: ${queue.kind}${capacity}\n${formatLockDetails(queue)}`
     })
-    printResult(sections.join('\n') || `${clean(name)} is free\n`, queues)
+    printResult(sections.join('\n') || `${stripControlChars(name)} is free\n`, queues)
     return { code: 0 }
   },
 })

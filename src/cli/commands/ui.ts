@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import type { IncomingMessage } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { codeOf, messageOf } from '../../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { warnIfDefaultBackend, withLocks } from '../open-client.ts'
@@ -20,7 +20,7 @@ const MAX_CONNECTIONS = 200
 
 export const ui: CliCommand = defineCommand({
   summary: 'serve the web dashboard',
-  about: [
+  description: [
     'Serve the dashboard until Ctrl-C, and print its URL. It shows alerts, the holders and waiters of each lock, and the history of the last 24 hours.',
     'The printed URL contains a random secret that grants access. On a shared machine, other users may see that URL, so set HOLDFAST_UI_PASSWORD to require a password instead.',
   ],
@@ -75,7 +75,8 @@ export const ui: CliCommand = defineCommand({
       try {
         await once(server.listen(port, host), 'listening')
       } catch (error) {
-        const reason = codeOf(error) === 'EADDRINUSE' ? `port ${port} is in use` : messageOf(error)
+        const reason =
+          getErrorCode(error) === 'EADDRINUSE' ? `port ${port} is in use` : getErrorMessage(error)
         throw new ExitError(
           port > 65_535 ? EXIT_CODE.usage : EXIT_CODE.unavailable,
           `${reason}; use another --port or --host`,

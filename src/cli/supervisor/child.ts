@@ -7,8 +7,8 @@
 import type { ChildProcess, SpawnOptions } from 'node:child_process'
 import { closeSync, openSync } from 'node:fs'
 import type { Lease } from '../../core/lease.ts'
-import { WINDOWS } from '../../backends/shared/platform.ts'
-import { codeOf, messageOf } from '../../util/error-info.ts'
+import { IS_WINDOWS } from '../../backends/shared/platform.ts'
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
 import type { ExitStatus } from '../exit.ts'
 import { redactSecrets } from '../terminal.ts'
@@ -94,7 +94,7 @@ export class ChildCommand {
    */
   forward(signal: NodeJS.Signals, wasBroadcast: boolean): void {
     // There is no pid if the spawn failed. Signalling pid 0 would hit the supervisor's own group.
-    if (this.#pid === undefined || WINDOWS) return
+    if (this.#pid === undefined || IS_WINDOWS) return
     const backgroundSignal = BACKGROUND_JOB_SIGNALS[signal] ?? signal
     if (wasBroadcast && !(this.#hasExited && backgroundSignal !== signal)) return
     if (this.#hasExited) for (const { pid } of this.tree.remaining) trySignal(pid, backgroundSignal)
@@ -126,10 +126,10 @@ function spawnChecked(
   try {
     return spawn(file, args, options)
   } catch (error) {
-    if (codeOf(error) !== 'ERR_INVALID_ARG_VALUE') throw error
+    if (getErrorCode(error) !== 'ERR_INVALID_ARG_VALUE') throw error
     throw new ExitError(
       EXIT_CODE.notExecutable,
-      `${redactSecrets(file)}: cannot be executed: ${messageOf(error)}`,
+      `${redactSecrets(file)}: cannot be executed: ${getErrorMessage(error)}`,
     )
   }
 }

@@ -8,12 +8,12 @@
  * watchdog that had been through a suspend would treat new deadlines as expired and kill a healthy
  * command.
  */
-import { ElapsedClock } from '../../runtime/lease-clock.ts'
+import { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
-import { machineMs } from '../../runtime/runtime.ts'
+import { readMachineClockMs } from '../../runtime/runtime.ts'
 
 /** Clocks whose readings are comparable between processes on one machine. */
-export const machineClocks: Clocks = { monotonicMs: machineMs, wallMs: () => Date.now() }
+export const machineClocks: Clocks = { monotonicMs: readMachineClockMs, wallMs: () => Date.now() }
 
 /**
  * Returns the clocks by which a backend's leases expire.
@@ -23,7 +23,9 @@ export const machineClocks: Clocks = { monotonicMs: machineMs, wallMs: () => Dat
  * a command whose lease is still valid.
  */
 export function selectClocks(backendKind: string): Clocks {
-  return backendKind === 'file' ? { monotonicMs: machineMs, wallMs: () => 0 } : machineClocks
+  return backendKind === 'file'
+    ? { monotonicMs: readMachineClockMs, wallMs: () => 0 }
+    : machineClocks
 }
 
 /** When to send the termination signal and KILL, on the machine's monotonic clock. */
@@ -42,7 +44,7 @@ interface KillTimerCallbacks {
 const MAX_CHECK_INTERVAL_MS = 1000
 
 export class KillTimer {
-  readonly #clock: ElapsedClock
+  readonly #clock: LeaseClock
   readonly #callbacks: KillTimerCallbacks
   #terminateAt = Infinity
   #killAt = Infinity
@@ -51,14 +53,14 @@ export class KillTimer {
   #pendingCheck: NodeJS.Immediate | undefined
 
   constructor(clocks: Clocks, callbacks: KillTimerCallbacks) {
-    this.#clock = new ElapsedClock(clocks)
+    this.#clock = new LeaseClock(clocks)
     this.#callbacks = callbacks
   }
 
   /** Replaces the deadline, even if the previous one has already passed. */
   set({ terminateAt, killAt }: KillDeadline): void {
-    this.#terminateAt = this.#clock.at(terminateAt)
-    this.#killAt = this.#clock.at(killAt)
+    this.#terminateAt = this.#clock.fromMonotonic(terminateAt)
+    this.#killAt = this.#clock.fromMonotonic(killAt)
     this.#hasSentSignal = false
   }
 

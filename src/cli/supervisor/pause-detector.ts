@@ -8,7 +8,7 @@
  * from its own timer lag.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { ElapsedClock } from '../../runtime/lease-clock.ts'
+import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { logDebug } from '../output.ts'
 import { machineClocks } from './kill-timer.ts'
 
@@ -32,7 +32,7 @@ const RECOVERY_DELAY_MS = 1000
  */
 export function startPauseDetector(): () => Promise<void> {
   // This clock includes time spent in system suspend.
-  const clock = new ElapsedClock(machineClocks)
+  const clock = new LeaseClock(machineClocks)
   let lastTickAt = clock.now()
   let resumedAt = -Infinity
   const tick = (): void => {

@@ -6,7 +6,7 @@
  */
 import { lstatSync, readFileSync, readdirSync, readlinkSync } from 'node:fs'
 import { isatty } from 'node:tty'
-import { LINUX, WINDOWS } from '../../backends/shared/platform.ts'
+import { IS_LINUX, IS_WINDOWS } from '../../backends/shared/platform.ts'
 
 export interface ProcessInfo {
   readonly pid: number
@@ -26,7 +26,7 @@ export const WATCHDOG_TITLE = 'holdfast-watchdog'
  * Whether the command shares the supervisor's terminal and receives its signals directly. Always
  * true on Windows, where the console signals all attached processes.
  */
-export const SHARES_TERMINAL: boolean = WINDOWS || isatty(0)
+export const SHARES_TERMINAL: boolean = IS_WINDOWS || isatty(0)
 
 /** The flag in /proc/PID/stat that marks a kernel thread. */
 const KERNEL_THREAD_FLAG = 0x20_00_00
@@ -37,7 +37,7 @@ const KERNEL_THREAD_FLAG = 0x20_00_00
  */
 export function tryReadProc<T>(read: () => T): T | undefined {
   try {
-    return LINUX ? read() : undefined
+    return IS_LINUX ? read() : undefined
   } catch {
     return undefined
   }
@@ -60,8 +60,8 @@ export function trySignal(pid: number, signal: NodeJS.Signals | 0): boolean {
  * chroot without /proc or a macOS sandbox that forbids `ps`.
  */
 export function listProcesses(): ProcessInfo[] {
-  if (WINDOWS) return listWindowsProcesses()
-  if (!LINUX) return listProcessesWithPs()
+  if (IS_WINDOWS) return listWindowsProcesses()
+  if (!IS_LINUX) return listProcessesWithPs()
   const entries = tryReadProc(() => readdirSync('/proc')) ?? []
   return entries.flatMap((entry) =>
     /^\d/.test(entry) ? (getProcessInfo(Number(entry)) ?? []) : [],
@@ -70,8 +70,8 @@ export function listProcesses(): ProcessInfo[] {
 
 /** Looks up a process by pid. Returns `undefined` if it is not running. */
 export function getProcessInfo(pid: number): ProcessInfo | undefined {
-  if (WINDOWS) return probePid(pid)
-  if (!LINUX) {
+  if (IS_WINDOWS) return probePid(pid)
+  if (!IS_LINUX) {
     const all = listProcessesWithPs()
     return all.length > 0 ? all.find((each) => each.pid === pid) : probePid(pid)
   }
@@ -81,7 +81,7 @@ export function getProcessInfo(pid: number): ProcessInfo | undefined {
 
 /** Returns the start time of a process, including a zombie, or 0 if it is unknown. */
 export function getProcessStartTime(pid: number): number {
-  return (LINUX && readStat(pid)?.startedAt) || 0
+  return (IS_LINUX && readStat(pid)?.startedAt) || 0
 }
 
 /**

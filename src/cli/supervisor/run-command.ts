@@ -6,9 +6,9 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HoldfastEvents } from '../../core/events.ts'
 import type { LeaseHandle, Lease } from '../../core/lease.ts'
-import { clean, seconds, stopwatch } from '../../util/format.ts'
-import { codeOf, messageOf } from '../../util/error-info.ts'
-import { machineMs } from '../../runtime/runtime.ts'
+import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
+import { readMachineClockMs } from '../../runtime/runtime.ts'
 import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
 import type { CliEvent } from '../output.ts'
@@ -53,7 +53,7 @@ export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): P
       ttlMs: remainingMs,
     }
     logDebug(
-      `acquired "${clean(name)}" after ${seconds(waitedMs)}, fencing token ${fencingToken}, supervisor pid ${process.pid}`,
+      `acquired "${stripControlChars(name)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}, supervisor pid ${process.pid}`,
       event,
     )
     await waitOutRecentPause()
@@ -61,10 +61,10 @@ export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): P
   } catch (error) {
     if (signals.abortSignal.aborted && error === signals.abortSignal.reason)
       return { signal: error as NodeJS.Signals }
-    if (codeOf(error) !== 'LEASE_LOST') throw error
+    if (getErrorCode(error) !== 'LEASE_LOST') throw error
     throw new ExitError(
       EXIT_CODE.unavailable,
-      `"${clean(name)}" was lost before the command was started`,
+      `"${stripControlChars(name)}" was lost before the command was started`,
     )
   } finally {
     if (lease) await signals.awaitCleanup(lease.release())
@@ -79,7 +79,7 @@ async function superviseCommand(
 ): Promise<ExitStatus> {
   const { name, signal, signals, ttlMs } = task
   const eventFields = { name, fencingToken: String(lease.fencingToken) }
-  if (task.everyMs !== undefined) lease.entry.beginJob()
+  if (task.everyMs !== undefined) lease.heldLock.beginJob()
   let hasSentSignal = false
   /** The error of the last failed renewal, formatted as a suffix for log messages. */
   let renewErrorSuffix = ''
@@ -91,15 +91,15 @@ async function superviseCommand(
   const killTimer = new KillTimer(selectClocks(task.backend.kind), {
     terminate(killInMs) {
       // Move the watchdog's signal to the kill time, so that the command is signalled only once.
-      const killAt = machineMs() + killInMs
+      const killAt = readMachineClockMs() + killInMs
       watchdog.update({ terminateAt: killAt, killAt })
-      const reason = `"${clean(name)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${seconds(killInMs)}`
+      const reason = `"${stripControlChars(name)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${formatDuration(killInMs)}`
       terminateCommand(reason, { type: 'lock.at_risk', killInMs })
     },
     kill: () => void child.tree.kill(),
   })
   const computeDeadline = (): KillDeadline => {
-    const killAt = machineMs() + lease.remainingMs
+    const killAt = readMachineClockMs() + lease.remainingMs
     return { terminateAt: killAt - graceMs, killAt }
   }
   // Renew if much of the TTL is already used, so that the command has a full grace period.
@@ -116,7 +116,7 @@ async function superviseCommand(
     if (received === 'SIGTSTP') {
       // Renewals pause while this process is stopped, so the watchdog enforces the deadline.
       logInfo(
-        `stopping; "${clean(name)}" is held for ${stopwatch(lease.remainingMs)} more, then the command is terminated`,
+        `stopping; "${stripControlChars(name)}" is held for ${formatElapsed(lease.remainingMs)} more, then the command is terminated`,
       )
       child.forward(received, wasBroadcast)
       return suspendSelf()
@@ -133,13 +133,13 @@ async function superviseCommand(
   const handleSuspended = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:suspended']
     if (event.fencingToken === lease.fencingToken && event.name === name)
-      renewErrorSuffix = ` (${clean(messageOf(event.error))})`
+      renewErrorSuffix = ` (${stripControlChars(getErrorMessage(event.error))})`
   }
   const handleRenew = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:renew']
     if (event.fencingToken !== lease.fencingToken || event.name !== name) return
     renewErrorSuffix = ''
-    logDebug(`renewed "${clean(name)}"`, {
+    logDebug(`renewed "${stripControlChars(name)}"`, {
       type: 'lock.renewed',
       ...eventFields,
       ttlMs: event.remainingMs,
@@ -160,7 +160,7 @@ async function superviseCommand(
       killTimer.schedule()
     }),
     lease.on('release-requested', (by = 'another client') =>
-      terminateCommand(`${by} requested the release of "${clean(name)}"`, {
+      terminateCommand(`${by} requested the release of "${stripControlChars(name)}"`, {
         type: 'lock.release_requested',
         by,
       }),
@@ -182,30 +182,36 @@ async function superviseCommand(
       await child.tree.kill()
       throw new ExitError(
         EXIT_CODE.leaseLost,
-        `${getLossMessage(lease) ?? `the lease on "${clean(name)}" was not renewed in time`}; the command was terminated`,
+        `${getLossMessage(lease) ?? `the lease on "${stripControlChars(name)}" was not renewed in time`}; the command was terminated`,
       )
     }
     killTimer.stop()
     // A signal after the command exited has interrupted its descendants, so the job is incomplete.
     const isSuccess = 'code' in status && status.code === 0 && getSentSignal() === signalBeforeExit
-    if (isSuccess && task.everyMs !== undefined) lease.entry.succeed(task.everyMs)
+    if (isSuccess && task.everyMs !== undefined) lease.heldLock.succeed(task.everyMs)
     else if (task.everyMs !== undefined) {
       const cause = 'code' in status ? `exit code ${status.code}` : status.signal
-      logInfo(`"${clean(name)}" is not done (${cause}), so the next call runs it again`, {
-        type: 'job.failed',
-        ...eventFields,
-        ...status,
-      })
+      logInfo(
+        `"${stripControlChars(name)}" is not done (${cause}), so the next call runs it again`,
+        {
+          type: 'job.failed',
+          ...eventFields,
+          ...status,
+        },
+      )
     }
     const outcome = await signals.awaitCleanup(lease.release())
     // A loss may be discovered only from the reply to the release.
     if (getLossMessage(lease) !== undefined)
-      throw new ExitError(EXIT_CODE.leaseLost, `"${clean(name)}" was lost before the command ended`)
+      throw new ExitError(
+        EXIT_CODE.leaseLost,
+        `"${stripControlChars(name)}" was lost before the command ended`,
+      )
     const event = { type: 'lock.released', ...eventFields, outcome }
     const consequence = 'if the server stays unavailable, the lock is freed when its lease expires'
     if (outcome && outcome !== 'released')
-      logInfo(`"${clean(name)}" is not released yet; ${consequence}`, event)
-    else if (outcome) logDebug(`released "${clean(name)}"`, event)
+      logInfo(`"${stripControlChars(name)}" is not released yet; ${consequence}`, event)
+    else if (outcome) logDebug(`released "${stripControlChars(name)}"`, event)
     return status
   } finally {
     for (const remove of listenerRemovers) remove()
@@ -221,9 +227,9 @@ async function waitForDescendants({ tree }: ChildCommand, name: string): Promise
   const timer = setTimeout(() => {
     const [first, ...others] = tree.remaining
     if (!first) return
-    const summary = `${clean(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
+    const summary = `${stripControlChars(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
     logInfo(
-      `the command exited, but left ${summary} running. "${clean(name)}" stays held while descendants run. ` +
+      `the command exited, but left ${summary} running. "${stripControlChars(name)}" stays held while descendants run. ` +
         'Press Ctrl-C to terminate them, or use --no-wait-children',
     )
   }, DESCENDANT_NOTICE_DELAY_MS)
@@ -237,5 +243,5 @@ async function waitForTreeExit({ tree }: ChildCommand): Promise<void> {
 
 /** Returns why the lease was lost, or `undefined` if it was not. */
 function getLossMessage({ loss }: LeaseHandle): string | undefined {
-  return loss && clean(loss.message).replace(/\.$/, '')
+  return loss && stripControlChars(loss.message).replace(/\.$/, '')
 }

@@ -1,7 +1,7 @@
 /** Handles the signals that the supervisor receives. */
 import { basename } from 'node:path'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { WINDOWS } from '../../backends/shared/platform.ts'
+import { IS_WINDOWS } from '../../backends/shared/platform.ts'
 import { SHARES_TERMINAL, trySignal } from './processes.ts'
 import { SignalProbe } from './signal-probe.ts'
 
@@ -64,7 +64,7 @@ export class SignalHandler {
   /** Enters the running phase, in which signals are passed to `forward`. */
   forwardTo(forward: SignalForwarder): void {
     this.#forward = forward
-    if (!WINDOWS) this.#probe ??= new SignalProbe()
+    if (!IS_WINDOWS) this.#probe ??= new SignalProbe()
   }
 
   /**

@@ -1,6 +1,6 @@
 /** The options that `run` and `lead` share, and the task that is built from them. */
 import { spawn } from 'node:child_process'
-import { WINDOWS } from '../../backends/shared/platform.ts'
+import { IS_WINDOWS } from '../../backends/shared/platform.ts'
 import type { ParsedArgs } from '../args.ts'
 import type { CliClient } from '../open-client.ts'
 import { openClient } from '../open-client.ts'
@@ -63,11 +63,11 @@ export async function openTask(
   return {
     name: positional,
     command,
-    spawn: WINDOWS ? (await import('cross-spawn')).spawn : spawn,
+    spawn: IS_WINDOWS ? (await import('cross-spawn')).spawn : spawn,
     ttlMs: ttl ?? DEFAULT_TTL_MS,
     signal,
     // Listing descendants is too slow on Windows to do it after every command.
-    ignoresDescendants: values['no-wait-children'] || WINDOWS,
+    ignoresDescendants: values['no-wait-children'] || IS_WINDOWS,
     inheritedFds: listInheritedFds(),
     isQuiet: quiet,
     signals: new SignalHandler(),

@@ -4,7 +4,7 @@
  */
 import type { ComponentChildren, JSX } from 'preact'
 import { render } from 'preact'
-import { count, quoted } from '../../util/format.ts'
+import { formatCount, quoteForShell } from '../../util/format.ts'
 import type { Snapshot, Incident } from '../api-types.ts'
 import { parseLockName } from '../api-types.ts'
 import { Detail } from './detail.tsx'
@@ -112,7 +112,7 @@ function Filters({ all, waiting, stuck }: Snapshot): JSX.Element {
       <h2>Locks</h2>
       {Object.entries(FILTERS).map(([value, label], index) => (
         <Chip key={value} values={{ only: value }}>
-          {label} <b>{count(counts[index]!)}</b>
+          {label} <b>{formatCount(counts[index]!)}</b>
         </Chip>
       ))}
       <span class="gap" />
@@ -162,11 +162,11 @@ function IncidentItem({ event }: { readonly event: Incident }): JSX.Element {
             <Name text={parseLockName(key)} />
           </Link>
         )}
-        {others > 0 && ` and ${count(others)} more`}
+        {others > 0 && ` and ${formatCount(others)} more`}
       </span>
       <p>
         {text} {tag === 'lost' && process !== undefined && later}{' '}
-        {times > 1 && `This happened ${count(times)} times since ${formatTime(at)}.`}
+        {times > 1 && `This happened ${formatCount(times)} times since ${formatTime(at)}.`}
       </p>
     </li>
   )
@@ -208,7 +208,7 @@ function Events({ events: all, alerts, watchedSince, at, from, to }: Snapshot): 
       </ol>
       {rest.length > 0 && (
         <details>
-          <summary>{count(rest.length)} more, less important or older</summary>
+          <summary>{formatCount(rest.length)} more, less important or older</summary>
           <ol>
             {rest.map((each) => (
               <IncidentItem key={getKey(each)} event={each} />
@@ -257,7 +257,7 @@ function App(): JSX.Element {
           <p class="empty">
             Take a lock, and it appears here{server.includes(':') && ':'}{' '}
             {server.includes(':') && (
-              <code>{`holdfast run demo --url ${quoted(server)} -- sleep 60`}</code>
+              <code>{`holdfast run demo --url ${quoteForShell(server)} -- sleep 60`}</code>
             )}
           </p>
         ) : (
@@ -266,7 +266,7 @@ function App(): JSX.Element {
             <Timeline {...snapshot} />
             <div class="foot">
               {matching > rows.length && (
-                <p>{`The first ${rows.length} of ${count(matching)} rows.`}</p>
+                <p>{`The first ${rows.length} of ${formatCount(matching)} rows.`}</p>
               )}
               {isPartial && <p>The server has more names than this page reads.</p>}
               <p class="legend">

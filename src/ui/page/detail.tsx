@@ -1,6 +1,6 @@
 /** The detail panel of one lock: advice, holders, waiters and previous holders. */
 import type { JSX } from 'preact'
-import { count, stopwatch } from '../../util/format.ts'
+import { formatCount, formatElapsed } from '../../util/format.ts'
 import type { Detail as Lock, PageParticipant, State } from '../api-types.ts'
 import {
   Icon,
@@ -40,7 +40,7 @@ async function release(
   const at = now()
   showFeedback(fencingToken, () =>
     isRequest
-      ? `Asked ${stopwatch(now() - at)} ago. It may finish its work first.`
+      ? `Asked ${formatElapsed(now() - at)} ago. It may finish its work first.`
       : `Taking ${name} from ${text}…`,
   )
   const params = new URLSearchParams({
@@ -141,18 +141,18 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
     waitedMs,
     until,
     leaseMs,
-    unrenewedMs,
+    getOverdueMs,
     check,
     retained,
   } = participant
   const id = `take-${fencingToken}`
   const remainingMs = until - now()
   // A holder that is not renewing would not receive a release request.
-  const hasMissedRenewal = unrenewedMs !== undefined
+  const hasMissedRenewal = getOverdueMs !== undefined
   const facts = {
     Process: text,
     ...(user && { User: user }),
-    Since: `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${stopwatch(waitedMs)}` : ''}`,
+    Since: `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${formatElapsed(waitedMs)}` : ''}`,
     'Fencing token': fencingToken,
   }
   return (
@@ -160,12 +160,12 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       <h3>
         {retained ? 'Done' : 'Held'}{' '}
         <small>
-          {retained ? 'begun' : 'for'} {stopwatch(now() - since)} {retained && 'ago'}
+          {retained ? 'begun' : 'for'} {formatElapsed(now() - since)} {retained && 'ago'}
         </small>
       </h3>
       <div class={hasMissedRenewal ? 'lease late' : 'lease'}>
         <Meter share={remainingMs / leaseMs} />
-        {remainingMs > 0 ? `${stopwatch(remainingMs)} left` : 'ended'}
+        {remainingMs > 0 ? `${formatElapsed(remainingMs)} left` : 'ended'}
       </div>
       <dl>
         {Object.entries(facts).map(([name, fact]) => (
@@ -281,18 +281,18 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
       {waiting + standby > 0 && (
         <section>
           <h3>
-            {waiting > 0 ? 'Waiting' : 'On standby'} <small>{count(waiting + standby)}</small>
+            {waiting > 0 ? 'Waiting' : 'On standby'} <small>{formatCount(waiting + standby)}</small>
           </h3>
           <ol class="meters">
             {waiters.map(({ fencingToken, text, since }) => (
               <li key={fencingToken}>
                 <ProcessName text={text} />
                 <Meter share={(now() - since) / longest} />
-                {stopwatch(now() - since)}
+                {formatElapsed(now() - since)}
               </li>
             ))}
           </ol>
-          {more > 0 && <p>and {count(more)} more</p>}
+          {more > 0 && <p>and {formatCount(more)} more</p>}
         </section>
       )}
       {pastHolds.length > 0 && (
@@ -315,8 +315,8 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
                   <td>
                     <bdi>{owner}</bdi>
                   </td>
-                  <td>{stopwatch(to - from)}</td>
-                  <td>{stopwatch(waitedMs)}</td>
+                  <td>{formatElapsed(to - from)}</td>
+                  <td>{formatElapsed(waitedMs)}</td>
                   <td class={end === 'lost' ? 'bad' : ''}>{end}</td>
                 </tr>
               ))}

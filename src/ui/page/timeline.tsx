@@ -3,7 +3,7 @@
  * overview above it.
  */
 import type { JSX } from 'preact'
-import { count, stopwatch } from '../../util/format.ts'
+import { formatCount, formatElapsed } from '../../util/format.ts'
 import type { LockRow, Snapshot } from '../api-types.ts'
 import { Icon, Link, Name, getParam, formatTime, now, page, showUntil } from './state.tsx'
 import type { Window } from './track.tsx'
@@ -54,8 +54,8 @@ export function Overview({
       <h2>
         Last 24 hours{' '}
         <small>
-          {waiting === 0 ? 'Nobody is waiting now.' : `${count(waiting)} waiting now.`}{' '}
-          {lost > 0 && `${count(lost)} lost.`}
+          {waiting === 0 ? 'Nobody is waiting now.' : `${formatCount(waiting)} waiting now.`}{' '}
+          {lost > 0 && `${formatCount(lost)} lost.`}
         </small>
       </h2>
       <div
@@ -106,11 +106,11 @@ function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
         {last && <ProcessName text={last.owner} />}
       </small>
     )
-  const time = stopwatch(now() - holder.since)
+  const time = formatElapsed(now() - holder.since)
   if (names !== undefined)
     return (
       <small>
-        {count(held)} held, longest {time}
+        {formatCount(held)} held, longest {time}
       </small>
     )
   const word = {
@@ -129,21 +129,21 @@ function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
 function Line({ row, window }: { readonly row: LockRow; readonly window: Window }): JSX.Element {
   const { key, name, kind, state, names, waiting, standby, next, holder } = row
   const waits = [
-    waiting > 0 && `${count(waiting)} waiting`,
-    standby > 0 && `${count(standby)} on standby`,
+    waiting > 0 && `${formatCount(waiting)} waiting`,
+    standby > 0 && `${formatCount(standby)} on standby`,
   ]
     .filter(Boolean)
     .join(', ')
   const inTime =
-    holder?.unrenewedMs === undefined
-      ? stopwatch(next ? now() - next.since : 0)
-      : `in ${stopwatch(holder.until - now())}`
+    holder?.getOverdueMs === undefined
+      ? formatElapsed(next ? now() - next.since : 0)
+      : `in ${formatElapsed(holder.until - now())}`
   const marks = createMarks(row.bars, window.to, ({ owner, from, to, end }) => {
-    const held = stopwatch((to ?? window.to) - from)
+    const held = formatElapsed((to ?? window.to) - from)
     return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end}` : ''}`
   })
-  if (row.density && holder?.unrenewedMs !== undefined && isNow())
-    marks.push({ class: 'late-bar', from: now() - holder.unrenewedMs, to: window.to })
+  if (row.density && holder?.getOverdueMs !== undefined && isNow())
+    marks.push({ class: 'late-bar', from: now() - holder.getOverdueMs, to: window.to })
   if (row.density && row.lostAt !== undefined) marks.push({ class: 'cross', from: row.lostAt })
   return (
     <li>
@@ -156,7 +156,9 @@ function Line({ row, window }: { readonly row: LockRow; readonly window: Window 
         <span class="who">
           <span>
             <Icon state={state} /> <Name text={name} />{' '}
-            <small>{names === undefined ? kind !== 'lock' && kind : `${count(names)} names`}</small>
+            <small>
+              {names === undefined ? kind !== 'lock' && kind : `${formatCount(names)} names`}
+            </small>
           </span>
           <Holder {...row} />
         </span>

@@ -8,7 +8,7 @@ import { connect } from '../../helpers/connect.ts'
 import { Scene } from './helpers.ts'
 
 const locksOf = (scene: Scene, backend: Backend): Locks =>
-  connect(backend, { runtime: scene.time.runtime(), tellAfterMs: 3_600_000 })
+  connect(backend, { runtime: scene.time.runtime(), slowAcquireAfterMs: 3_600_000 })
 
 /** Until `isOver`, somebody else writes the document just before each write of this store. */
 const overtaken =

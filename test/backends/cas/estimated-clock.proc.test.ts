@@ -1,14 +1,14 @@
 /** An optimistic write uses an estimate of the store's clock. A wrong estimate must not matter. */
 import { MongoClient } from 'mongodb'
 import { describe, expect, test, vi } from 'vitest'
-import { backendFor } from '../../../src/connect.ts'
+import { createBackendForUrl } from '../../../src/connect.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import type { Backend } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { DatabaseServer, MARIADB, SINGLE_MONGODB } from '../../helpers/database.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { startMariadb } from '../../helpers/mariadb.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 
 const TTL_MS = 20_000
 
@@ -54,7 +54,7 @@ async function withClocksShifted<T>(ms: number, work: () => Promise<T>): Promise
 
 /** Uses a name until the backend writes it without reading it first. */
 async function warmUp(backend: Backend, name: string): Promise<void> {
-  const { acquire, release } = verbsOf(backend)
+  const { acquire, release } = bindCommands(backend)
   for (const id of ['warm-1', 'warm-2']) {
     await acquire(createEntry(name, id))
     await release(createEntry(name, id))
@@ -65,10 +65,10 @@ describe.for([
   { kind: 'mysql', url: mariadb?.url },
   { kind: 'mongodb', url: mongodbUrl },
 ])('$kind', ({ url = '' }) => {
-  const open = (): Backend => forTest(backendFor(url))
+  const open = (): Backend => forTest(createBackendForUrl(url))
 
   test.skipIf(!url)('a client whose clocks ran ahead does not expire a live holder', async () => {
-    const [holder, client] = [verbsOf(open()), verbsOf(open())]
+    const [holder, client] = [bindCommands(open()), bindCommands(open())]
     await holder.acquire(createEntry('ahead', 'holder'))
     for (const id of ['1', '2']) await client.acquire(createEntry('ahead', id))
     const result = await withClocksShifted(2 * TTL_MS, () =>
@@ -83,10 +83,10 @@ describe.for([
       const paused = open()
       await warmUp(paused, 'behind')
       const result = await withClocksShifted(-2 * TTL_MS, () =>
-        verbsOf(paused).acquire(createEntry('behind', 'holder')),
+        bindCommands(paused).acquire(createEntry('behind', 'holder')),
       )
       expect(result).toMatchObject({ status: 'held' })
-      expect(await verbsOf(open()).acquire(createEntry('behind', 'other'))).toMatchObject({
+      expect(await bindCommands(open()).acquire(createEntry('behind', 'other'))).toMatchObject({
         status: 'rejected',
       })
     },
@@ -96,14 +96,16 @@ describe.for([
 test.skipIf(!mongodbUrl)(
   'mongodb: locks work on a server that cannot check a deadline',
   async () => {
-    const backend = forTest(backendFor(mongodbUrl))
+    const backend = forTest(createBackendForUrl(mongodbUrl))
     const admin = forTest(new MongoClient(mongodbUrl!)).db('admin')
     await warmUp(backend, 'unsupported')
     const BAD_VALUE = 2
     const data = { errorCode: BAD_VALUE, failCommands: ['update'] }
     await admin.command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
-    expect(await verbsOf(backend).acquire(createEntry('unsupported', 'holder'))).toMatchObject({
-      status: 'held',
-    })
+    expect(await bindCommands(backend).acquire(createEntry('unsupported', 'holder'))).toMatchObject(
+      {
+        status: 'held',
+      },
+    )
   },
 )

@@ -1,6 +1,6 @@
 /** The addresses of MySQL and MongoDB, as providers and other clients write them. */
 import { expect, test } from 'vitest'
-import { mongoUrl } from '../../../src/backends/mongodb/url.ts'
+import { normalizeMongoUrl } from '../../../src/backends/mongodb/url.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 
 const UNCHECKED = { rejectUnauthorized: false }
@@ -27,16 +27,16 @@ test('a certificate that is not there is an error at once', () => {
 
 test('a MongoDB URL with a password that is not encoded is an error at once, which does not show a part of it', () => {
   for (const password of ['p@ss/word', '12?c', '100%'])
-    expect(() => mongoUrl(`mongodb://app:${password}@host/shop`)).toThrow(
+    expect(() => normalizeMongoUrl(`mongodb://app:${password}@host/shop`)).toThrow(
       /^mongodb:\/\/…: .* write/,
     )
   const cosmos =
     'mongodb://app:secret%3D%3D@app.mongo.cosmos.azure.com:10255/?ssl=true&appName=@app@'
-  expect(mongoUrl(cosmos)).toBe(cosmos)
+  expect(normalizeMongoUrl(cosmos)).toBe(cosmos)
 })
 
 test('a MongoDB URL has the ports of its servers, or the path of a socket', () => {
-  expect(() => mongoUrl('mongodb://host:undefined/shop')).toThrow('write host:port')
+  expect(() => normalizeMongoUrl('mongodb://host:undefined/shop')).toThrow('write host:port')
   for (const hosts of ['a:1,b', '[::1]:27017', '%2Ftmp%2Fmongodb-27017.sock'])
-    expect(mongoUrl(`mongodb://${hosts}/shop`)).toBe(`mongodb://${hosts}/shop`)
+    expect(normalizeMongoUrl(`mongodb://${hosts}/shop`)).toBe(`mongodb://${hosts}/shop`)
 })

@@ -144,12 +144,13 @@ function apply(
 /** The fence of the entry at the place that an `evict` names, or 0. */
 function fencingTokenFor(each: Verb, table: LockTable): number {
   return (
-    (each.op === 'forceRelease' && table.queue(each.name)?.places[each.place]?.fencingToken) || 0
+    (each.op === 'forceRelease' && table.getQueue(each.name)?.entries[each.place]?.fencingToken) ||
+    0
   )
 }
 
-function fencingTokensOf(places: readonly QueueEntry[]): number[] {
-  return places.map(({ fencingToken }) => fencingToken)
+function fencingTokensOf(entries: readonly QueueEntry[]): number[] {
+  return entries.map(({ fencingToken }) => fencingToken)
 }
 
 /** The fence of the entry right before this one, or 0. */
@@ -188,7 +189,7 @@ test('the table answers and stands as the plain model does, whatever is asked in
       const model = new Model()
       run(all, (table, now, answer, each, fencingToken) => {
         expect(answer).toEqual(apply(model, each, now, fencingToken))
-        expect(table.view([''], now)).toEqual(model.view('', now))
+        expect(table.list([''], now)).toEqual(model.view('', now))
       })
     }),
     { numRuns: 500 },
@@ -205,12 +206,12 @@ test('what is told is what has changed, as the plain model sees it', () => {
         const done = apply(model, each, now, fencingToken) === true
         // A new name makes the table look at others. The model looks when somebody asks.
         for (const name of ['a', 'b'])
-          if (!table.queue(name)) model.renew({ name, ownerToken: 'nobody' }, 0, now)
+          if (!table.getQueue(name)) model.renew({ name, ownerToken: 'nobody' }, 0, now)
         for (const [index, name] of ['a', 'b'].entries()) {
           const was = before[index]!
           const is = model.standing(name)
-          const told = (places: readonly QueueEntry[]): number[] =>
-            fencingTokensOf(places.filter((place) => place.name === name))
+          const told = (entries: readonly QueueEntry[]): number[] =>
+            fencingTokensOf(entries.filter((place) => place.name === name))
           const holds = done && is.holders.some((fencingToken) => fencingToken === claimed)
           const nobodys = [...model.view(name, now)].flatMap(({ holders }) =>
             holders.filter(({ retained }) => retained),
@@ -229,13 +230,13 @@ test('what is told is what has changed, as the plain model sees it', () => {
             (fencingToken) => ![...is.holders, ...is.waiters].includes(fencingToken),
           )
           if (each.op === 'forceRelease')
-            expect(gone).toEqual(expect.arrayContaining(told(table.sooner)))
+            expect(gone).toEqual(expect.arrayContaining(told(table.needsWakeup)))
           else
-            expect(told(table.sooner)).toEqual(
+            expect(told(table.needsWakeup)).toEqual(
               each.op === 'release' && holds ? is.waiters.slice(0, 1) : [],
             )
         }
-        for (const list of [table.granted, table.shifted, table.sooner]) list.length = 0
+        for (const list of [table.granted, table.shifted, table.needsWakeup]) list.length = 0
       })
     }),
     { numRuns: 500 },
@@ -255,7 +256,7 @@ test('a table that was dumped and loaded goes on like the one it came from', () 
         const fencingToken = fencingTokenFor(each, table)
         const answers = [table, copy].map((one) => apply(one, each, at(nowMs), fencingToken))
         expect(answers[1]).toEqual(answers[0])
-        expect(copy.view([''], at(nowMs))).toEqual(table.view([''], at(nowMs)))
+        expect(copy.list([''], at(nowMs))).toEqual(table.list([''], at(nowMs)))
       }
     }),
   )
@@ -300,10 +301,10 @@ test('removeOwner removes all entries of the owner except retained ones', () => 
   table.acquire(entry('4', { name: 'b' }), at(0), 'dead')
   table.release(entry('4', { name: 'b' }), at(0), 500)
   table.removeOwner('dead', at(10))
-  expect(table.queue('a')?.places.map(({ ownerToken }) => ownerToken)).toEqual(['3'])
+  expect(table.getQueue('a')?.entries.map(({ ownerToken }) => ownerToken)).toEqual(['3'])
   expect(table.getEntry('3')).toMatchObject({ heldAt: 10 })
   expect(table.getEntry('4')?.retained).toBe(true)
-  expect(table.getEntry('4')?.until).toBe(500)
+  expect(table.getEntry('4')?.expiresAt).toBe(500)
   table.pruneAll(at(500))
   expect(table.entryCount).toBe(0)
 })
@@ -360,10 +361,10 @@ test('the date ends no lease, because two could hold then', () => {
 test('the fields of a later version stay: those of an entry, and those of the state', () => {
   const table = LockTable.load({ ...new LockTable().dump(), season: 'spring' } as TableState)
   table.acquire({ ...entry('1'), colour: 'red' } as LockRequest, at(0))
-  const places = [expect.objectContaining({ ownerToken: '1', colour: 'red' })]
+  const entries = [expect.objectContaining({ ownerToken: '1', colour: 'red' })]
   expect(LockTable.load(table.dump()).dump()).toMatchObject({
     season: 'spring',
-    queues: [{ places }],
+    queues: [{ entries }],
   })
 })
 
@@ -405,7 +406,7 @@ test('a tombstone is removed once its acquire can no longer arrive', () => {
   const table = new LockTable()
   table.release(entry('1'), at(0), 0, true)
   table.pruneAll(at(TOMBSTONE_TTL_MS - 1))
-  expect(table.dump().gone).toHaveLength(1)
+  expect(table.dump().tombstones).toHaveLength(1)
   table.pruneAll(at(TOMBSTONE_TTL_MS))
-  expect(table.dump().gone).toEqual([])
+  expect(table.dump().tombstones).toEqual([])
 })

@@ -17,7 +17,7 @@ import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../helpers/connect.ts'
 import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 
 const etcd = forFile(await Etcd.start())
 const proxy = forFile(await startGrpcProxy(etcd))
@@ -105,7 +105,7 @@ test('releasing an unrelated lock does not free a permit of a full semaphore', a
 })
 
 test('an acquire whose pooled lease was revoked takes a new one', async () => {
-  const { acquire, release } = verbsOf(forTest(new EtcdBackend(createClient().client)))
+  const { acquire, release } = bindCommands(forTest(new EtcdBackend(createClient().client)))
   const first = createEntry('revoked')
   await acquire(first)
   const id = await readLeaseId(first)
@@ -143,7 +143,7 @@ test('a holder and a waiter outlive their first leases, and the waiter is served
 })
 
 test('a renewal with a shorter TTL does not shorten the lease', async () => {
-  const { acquire, renew } = verbsOf(forTest(new EtcdBackend(createClient().client)))
+  const { acquire, renew } = bindCommands(forTest(new EtcdBackend(createClient().client)))
   const entry = createEntry('longer')
   await acquire(entry)
   await renew(entry, 3_600_000)
@@ -155,7 +155,7 @@ test('a renewal with a shorter TTL does not shorten the lease', async () => {
 
 test('a renewal that arrives late cannot undo a later keep-alive at a member', async () => {
   const { client } = createClient()
-  const { acquire, renew } = verbsOf(forTest(new EtcdBackend(client)))
+  const { acquire, renew } = bindCommands(forTest(new EtcdBackend(client)))
   const entry = createEntry('late')
   await acquire(entry)
   const callProxy = client.callAll.bind(client)

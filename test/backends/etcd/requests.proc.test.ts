@@ -12,7 +12,7 @@ import { SEED } from '../../helpers/effort.ts'
 import { Etcd, PATIENT, patientLocks } from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { acquireBefore } from '../../helpers/outage.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 
 const cluster = forFile(await Etcd.start())
 const admin = forFile(new EtcdClient({ endpoints: cluster.endpoints }))
@@ -21,7 +21,7 @@ const admin = forFile(new EtcdClient({ endpoints: cluster.endpoints }))
 function opened(port = cluster.members[0]!.port) {
   const client = new EtcdClient({ endpoints: [`http://127.0.0.1:${port}`] })
   const backend = forTest(new EtcdBackend(client))
-  return { client, backend, ...verbsOf(backend) }
+  return { client, backend, ...bindCommands(backend) }
 }
 
 async function wired(): Promise<Proxy> {

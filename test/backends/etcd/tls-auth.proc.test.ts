@@ -11,7 +11,7 @@ import { GRPC, toEtcdBackendError, parseStatus } from '../../../src/backends/etc
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import type { Backend, LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
-import { backendFor } from '../../../src/connect.ts'
+import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { textOf } from '../../docs/pages.ts'
@@ -19,7 +19,7 @@ import { ETCD, versionOf } from '../../helpers/binaries.ts'
 import { certify } from '../../helpers/certificates.ts'
 import { connect } from '../../helpers/connect.ts'
 import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../../helpers/etcd.ts'
-import { hintsOf, verbsOf } from '../../helpers/commands.ts'
+import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
 const TOKEN_S = 2
 const SHORT_TOKENS = ['--auth-token-ttl', String(TOKEN_S)]
@@ -83,7 +83,7 @@ async function joined(backend: Backend, name: string): Promise<LockRequest> {
     blocking: true,
   }
   const entry = { name, ownerToken: realRuntime.token(), ...whole }
-  await verbsOf(backend).acquire(entry)
+  await bindCommands(backend).acquire(entry)
   return entry
 }
 
@@ -209,19 +209,18 @@ describe.concurrent('users', () => {
     onTestFinished,
   }) => {
     const { host } = await withUsers(onTestFinished)
-    const [backend, other] = [0, 1].map(() => backendFor(`etcd://holdfast:secret@${host}`)) as [
-      Backend,
-      Backend,
-    ]
+    const [backend, other] = [0, 1].map(() =>
+      createBackendForUrl(`etcd://holdfast:secret@${host}`),
+    ) as [Backend, Backend]
     for (const each of [backend, other]) onTestFinished(() => each.close())
     // The watch of this waiter keeps the stream open. The stream goes on with the token that it began with.
     await joined(other, 'first')
     await joined(backend, 'first')
     await sleep(3 * TOKEN_S * 1000)
-    const hints = hintsOf(backend)
+    const hints = recordBackendEvents(backend)
     const holder = await joined(other, 'second')
     await joined(backend, 'second')
-    await verbsOf(other).release(holder)
+    await bindCommands(other).release(holder)
     await vi.waitUntil(
       () => hints.some((hint) => hint.type === 'request-changed' && hint.name === 'second'),
       WAIT,

@@ -7,7 +7,7 @@ import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { Etcd } from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { hintsOf, verbsOf } from '../../helpers/commands.ts'
+import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
 const { endpoints } = forFile(await Etcd.start())
 
@@ -28,7 +28,7 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
   }
   const holder = forTest(new EtcdBackend(new EtcdClient({ endpoints })))
   const waiter = forTest(new EtcdBackend(new EtcdClient({ endpoints }, { open })))
-  const hints = hintsOf(waiter)
+  const hints = recordBackendEvents(waiter)
   const entry = {
     name: 'a',
     weight: MAX_CAPACITY,
@@ -37,12 +37,12 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
     waiterTtlMs: 60_000,
     blocking: true,
   }
-  await verbsOf(holder).acquire({ ...entry, ownerToken: 'first' })
-  const { fencingToken } = (await verbsOf(waiter).acquire({
+  await bindCommands(holder).acquire({ ...entry, ownerToken: 'first' })
+  const { fencingToken } = (await bindCommands(waiter).acquire({
     ...entry,
     ownerToken: 'second',
   })) as WaitingResult
   await expect.poll(() => watches).toBe(2)
-  await verbsOf(holder).release({ ...entry, ownerToken: 'first' })
+  await bindCommands(holder).release({ ...entry, ownerToken: 'first' })
   await expect.poll(() => hints).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
 })

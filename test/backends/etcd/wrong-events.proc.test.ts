@@ -10,12 +10,12 @@ import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { Etcd } from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { hintsOf, verbsOf } from '../../helpers/commands.ts'
+import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
 const TTL_MS = 60_000
 const { endpoints } = forFile(await Etcd.start())
 const admin = forFile(new EtcdClient({ endpoints }))
-const other = verbsOf(forFile(new EtcdBackend(new EtcdClient({ endpoints }))))
+const other = bindCommands(forFile(new EtcdBackend(new EtcdClient({ endpoints }))))
 
 function createEntry(name: string, capacity = 1, wait = true): LockRequest {
   return {
@@ -59,13 +59,13 @@ async function joinAndWatch(entry: LockRequest) {
   }
   const client = new EtcdClient({ endpoints }, { open })
   const backend = forTest(new EtcdBackend(client))
-  const hints = hintsOf(backend)
-  await verbsOf(backend).acquire(entry)
+  const hints = recordBackendEvents(backend)
+  await bindCommands(backend).acquire(entry)
   reads = 0
   await expect.poll(() => reads).toBe(1)
   await new Promise(setImmediate)
   return {
-    ...verbsOf(backend),
+    ...bindCommands(backend),
     client,
     hints,
     inject: (...events: Message<'Event'>[]) => inject(...events),

@@ -6,7 +6,7 @@ import type { FileClock } from '../../../src/backends/file/clock.ts'
 import type { FileOptions } from '../../../src/backends/file/index.ts'
 import { connect } from '../../../src/connect.ts'
 import { NO_BOOT_ID } from '../../../src/backends/shared/platform.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 import type { FakeClock } from './helpers/fake-clock.ts'
 import { TTL_MS, entry, held, isFree, newestSegment, nul, place } from './helpers/place.ts'
 
@@ -21,14 +21,14 @@ describe('after a restart of the machine', () => {
     const backend = open()
     const after = await held(backend)
     expect(after.fencingToken).toBeGreaterThan(before.fencingToken)
-    expect((await verbsOf(backend).renew(before, TTL_MS)).status).toBe('not-found')
+    expect((await bindCommands(backend).renew(before, TTL_MS)).status).toBe('not-found')
   })
 
   test('waiters of the old boot are gone, too', async () => {
     const { clock, open } = place()
     const old = open()
     await held(old)
-    expect((await verbsOf(old).acquire(entry({ blocking: true }))).status).toBe('waiting')
+    expect((await bindCommands(old).acquire(entry({ blocking: true }))).status).toBe('waiting')
     clock.reboot()
     expect(await isFree(open())).toBe(true)
   })
@@ -44,7 +44,7 @@ describe('after a restart of the machine', () => {
       const old = open()
       const holder = await held(old)
       clock.advance(2000)
-      await verbsOf(old).release(holder, 8000)
+      await bindCommands(old).release(holder, 8000)
       clock.reboot(offMs)
       const backend = open()
       if (leftMs > 0) {
@@ -73,7 +73,7 @@ describe('after a restart of the machine', () => {
       for (let n = 0; n < 20; n += 1) {
         const holder = await held(old)
         last = holder.fencingToken
-        await verbsOf(old).release(holder)
+        await bindCommands(old).release(holder)
         clock.advance(60_000)
       }
       clock.reboot(-365 * 86_400_000)
@@ -121,9 +121,9 @@ describe.each(STRANGERS)('under %s, while the clock has not gone back', (_, mess
     const holder = await held(backend)
     const refused = { code: 'STORE_MISMATCH', message: expect.stringMatching(message) as string }
     const stranger = open({ clock: clockOf(clock) })
-    await expect(verbsOf(stranger).acquire(entry())).rejects.toMatchObject(refused)
-    expect((await verbsOf(backend).renew(holder, TTL_MS)).status).toBe('held')
-    await verbsOf(backend).release(holder, 5000)
+    await expect(bindCommands(stranger).acquire(entry())).rejects.toMatchObject(refused)
+    expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
+    await bindCommands(backend).release(holder, 5000)
     expect(await isFree(stranger).catch(() => false)).toBe(false)
   })
 
@@ -136,10 +136,10 @@ describe.each(STRANGERS)('under %s, while the clock has not gone back', (_, mess
       expect(holder.fencingToken).toBeGreaterThan(last)
       last = holder.fencingToken
       const other = backend === one ? two : one
-      await expect(verbsOf(other).acquire(entry())).rejects.toMatchObject({
+      await expect(bindCommands(other).acquire(entry())).rejects.toMatchObject({
         code: 'STORE_MISMATCH',
       })
-      await verbsOf(backend).release(holder)
+      await bindCommands(backend).release(holder)
     }
   })
 })
@@ -151,13 +151,13 @@ test.each([STRANGERS[0]!, STRANGERS[2]!])(
     const backend = open()
     const holder = await held(backend)
     const once = await held(backend, { name: 'b' })
-    await verbsOf(backend).release(once, 2 * TTL_MS)
+    await bindCommands(backend).release(once, 2 * TTL_MS)
     clock.advance(TTL_MS)
     const stranger = open({ clock: clockOf(clock) })
     expect((await held(stranger)).fencingToken).toBeGreaterThan(holder.fencingToken)
-    expect((await verbsOf(stranger).acquire(entry({ name: 'b' }))).status).toBe('rejected')
+    expect((await bindCommands(stranger).acquire(entry({ name: 'b' }))).status).toBe('rejected')
     clock.advance(TTL_MS)
-    expect((await verbsOf(stranger).acquire(entry({ name: 'b' }))).status).toBe('held')
+    expect((await bindCommands(stranger).acquire(entry({ name: 'b' }))).status).toBe('held')
   },
 )
 
@@ -168,10 +168,10 @@ test('a process in a sandbox, which hides the boot id, shares the store with tho
   }
   const [outside, inside] = [open(), open(inSandbox)]
   const first = await held(outside)
-  expect((await verbsOf(inside).acquire(entry())).status).toBe('rejected')
-  await verbsOf(outside).release(first)
+  expect((await bindCommands(inside).acquire(entry())).status).toBe('rejected')
+  await bindCommands(outside).release(first)
   await held(inside)
-  expect((await verbsOf(outside).acquire(entry())).status).toBe('rejected')
+  expect((await bindCommands(outside).acquire(entry())).status).toBe('rejected')
 })
 
 test('where neither a socket nor a pipe can be made, the error says so', async () => {
@@ -180,7 +180,7 @@ test('where neither a socket nor a pipe can be made, the error says so', async (
   onTestFinished(() => listen.mockRestore())
   vi.stubEnv('PATH', '')
   onTestFinished(() => void vi.unstubAllEnvs())
-  await expect(verbsOf(open()).acquire(entry())).rejects.toMatchObject({
+  await expect(bindCommands(open()).acquire(entry())).rejects.toMatchObject({
     code: 'PERMISSION_DENIED',
     message: expect.stringContaining('neither a Unix socket nor a named pipe') as string,
   })
@@ -196,20 +196,20 @@ describe('on Windows, which has no boot id', () => {
     const backend = open(onWindows(clock))
     const holder = await held(backend)
     const once = await held(backend, { name: 'b' })
-    await verbsOf(backend).release(once, 8000)
+    await bindCommands(backend).release(once, 8000)
     expect(await isFree(open(onWindows(clock)))).toBe(false)
     clock.reboot(3000)
     const after = open(onWindows(clock))
     expect((await held(after)).fencingToken).toBeGreaterThan(holder.fencingToken)
-    expect((await verbsOf(after).acquire(entry({ name: 'b' }))).status).toBe('rejected')
+    expect((await bindCommands(after).acquire(entry({ name: 'b' }))).status).toBe('rejected')
     clock.advance(5000)
-    expect((await verbsOf(after).acquire(entry({ name: 'b' }))).status).toBe('held')
+    expect((await bindCommands(after).acquire(entry({ name: 'b' }))).status).toBe('held')
   })
 
   test('a store that its subsystem for Linux uses is refused', async () => {
     const { clock, open } = place()
     await held(open())
-    await expect(verbsOf(open(onWindows(clock))).acquire(entry())).rejects.toMatchObject({
+    await expect(bindCommands(open(onWindows(clock))).acquire(entry())).rejects.toMatchObject({
       code: 'STORE_MISMATCH',
     })
   })
@@ -220,10 +220,10 @@ test('fences grow though the wall clock is set back while the store is in use', 
   const backend = open()
   const first = await held(backend)
   clock.shiftWallClock(-86_400_000)
-  await verbsOf(backend).release(first)
+  await bindCommands(backend).release(first)
   const second = await held(backend)
   expect(second.fencingToken).toBeGreaterThan(first.fencingToken)
-  await verbsOf(backend).release(second)
+  await bindCommands(backend).release(second)
   expect((await held(open())).fencingToken).toBeGreaterThan(second.fencingToken)
 })
 
@@ -233,7 +233,7 @@ test('a wall clock that jumps ends no lease', async () => {
   const holder = await held(backend)
   clock.shiftWallClock(86_400_000)
   expect(await isFree(open())).toBe(false)
-  expect((await verbsOf(backend).renew(holder, TTL_MS)).status).toBe('held')
+  expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
 })
 
 test('a daily job runs on each day, though the machine sleeps at night', async () => {

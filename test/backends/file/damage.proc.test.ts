@@ -15,14 +15,14 @@ import { syncBuiltinESMExports } from 'node:module'
 import { dirname, join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { NetworkFsStore } from '../../../src/backends/file/network-fs.ts'
-import { inFiles } from '../../../src/backends/file/index.ts'
+import { createFileBackend } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
 import { FORMAT } from '../../../src/backends/file/log.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { connect } from '../../../src/index.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { NO_SMALL_DISK, SmallDisk } from '../../helpers/small-disk.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 import { temporaryDirectory } from '../../helpers/workers.ts'
 import type { FakeClock } from './helpers/fake-clock.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
@@ -120,7 +120,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     return {
       directory,
       clock,
-      open: () => forTest(inFiles({ directory, clock })),
+      open: () => forTest(createFileBackend({ directory, clock })),
       damage(change) {
         const path = mode.stateFile(directory)
         writeFileSync(path, change(readFileSync(path)))
@@ -157,7 +157,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
       clock.advance(1000)
       expect(await listNames(other)).toEqual([])
       expect((await held(other)).fencingToken).toBeGreaterThan(holder.fencingToken)
-      expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('not-found')
+      expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('not-found')
       expect(await isFree(one)).toBe(false)
       expect(existsSync(join(directory, '.gitignore'))).toBe(true)
     },
@@ -198,7 +198,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     const old = readFileSync(mode.stateFile(directory))
     const holder = await held(one)
     damage((bytes) => change(bytes, old))
-    expect(await verbsOf(one).renew(holder, TTL_MS)).toMatchObject({
+    expect(await bindCommands(one).renew(holder, TTL_MS)).toMatchObject({
       status: 'held',
       fencingToken: holder.fencingToken,
     })
@@ -213,7 +213,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     damage(() => '')
     const next = await held(open())
     expect(next.fencingToken).toBeGreaterThan(holder.fencingToken)
-    expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('not-found')
+    expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('not-found')
   })
 
   test.each<[string, (path: string) => void]>([
@@ -267,7 +267,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
         ),
     )
     for (const path of strays) writeFileSync(path, 'mine')
-    expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('held')
+    expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('held')
     expect(await isFree(open())).toBe(false)
     await held(open(), { name: 'b' })
     expect(await listNames(open())).toEqual(['a', 'b'])
@@ -290,7 +290,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     const backend = open()
     const holder = await held(backend)
     const path = mode.abandonTemporary(directory)
-    expect(await verbsOf(backend).release(holder)).toBe(true)
+    expect(await bindCommands(backend).release(holder)).toBe(true)
     expect(existsSync(path)).toBe(false)
   })
 
@@ -315,17 +315,18 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     disk.fill()
     // The last page of a log has room for some more lines.
     const renewMany = async (): Promise<void> => {
-      for (let round = 0; round < 1000; round += 1) await verbsOf(backend).renew(holder, HOUR_MS)
+      for (let round = 0; round < 1000; round += 1)
+        await bindCommands(backend).renew(holder, HOUR_MS)
     }
     await expect(renewMany()).rejects.toMatchObject({ code: 'STORE_FULL' })
-    await expect(verbsOf(backend).acquire(entry({ name: 'b' }))).rejects.toMatchObject({
+    await expect(bindCommands(backend).acquire(entry({ name: 'b' }))).rejects.toMatchObject({
       code: 'STORE_FULL',
     })
     expect(
       readdirSync(directory, { recursive: true }).filter((name) => name.includes('tmp.')),
     ).toEqual([])
     disk.free()
-    expect(await verbsOf(backend).renew(holder, HOUR_MS)).toMatchObject({
+    expect(await bindCommands(backend).renew(holder, HOUR_MS)).toMatchObject({
       status: 'held',
       fencingToken: holder.fencingToken,
     })
@@ -344,7 +345,7 @@ describe.runIf(process.platform === 'linux').each(Object.entries(MODES))('%s', (
     disk.remount('ro')
     const backend = open()
     for (const name of ['a', 'b'])
-      await expect(verbsOf(backend).acquire(entry({ name }))).rejects.toMatchObject({
+      await expect(bindCommands(backend).acquire(entry({ name }))).rejects.toMatchObject({
         code: 'PERMISSION_DENIED',
       })
     disk.remount('rw')

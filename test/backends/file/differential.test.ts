@@ -14,7 +14,7 @@ import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { News, Subject } from '../../helpers/differential.ts'
 import { agreesWithReference } from '../../helpers/differential.ts'
-import { queuesOf } from '../../helpers/commands.ts'
+import { listAllQueues } from '../../helpers/commands.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
 import { newestSegment } from './helpers/place.ts'
 
@@ -59,7 +59,7 @@ function reading(): Subject {
   for (const [process, backend] of backends.entries())
     backend.subscribe((hint) => void heard.push(text(String(process), hint)))
   const compareNews = async (news: readonly News[]): Promise<void> => {
-    for (const backend of backends) await queuesOf(backend)
+    for (const backend of backends) await listAllQueues(backend)
     // An entry that lingers has no owner.
     const expected = news.flatMap(({ owner, name, fencingToken }) =>
       owner ? [text(owner, { type: 'request-changed', name, fencingToken })] : [],

@@ -1,7 +1,7 @@
 /** The format of one line of the log. `rotation.test.ts` decodes lines of every kind, also torn ones. */
 import { expect, test } from 'vitest'
 import type { LockRequest } from '../../../src/contract.ts'
-import type { LogLine, LogVerb } from '../../../src/backends/file/log-line.ts'
+import type { LogLine, LogOp } from '../../../src/backends/file/log-line.ts'
 import {
   decodeLine,
   decodeChecksummed,
@@ -22,11 +22,11 @@ const entry: LockRequest = {
 }
 
 /** The line as in the file, without the line ends. */
-function written(...ops: LogVerb[]): Buffer {
+function written(...ops: LogOp[]): Buffer {
   return encodeLine({ instance: 'x', now, ops }).subarray(1, -1)
 }
 
-const ops: readonly LogVerb[] = [
+const ops: readonly LogOp[] = [
   { op: 'acquire', request: entry },
   { op: 'acquire', request: { ...entry, metadata: 'me', blocking: false } },
   { op: 'acquire', request: { ...entry, metadata: '' } },

@@ -3,7 +3,7 @@ import fs, { fstatSync, readdirSync, rmSync, statSync, truncateSync } from 'node
 import { syncBuiltinESMExports } from 'node:module'
 import { join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 import type { Place } from './helpers/place.ts'
 import { held, isFree, place, seal } from './helpers/place.ts'
 
@@ -75,7 +75,7 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
       const job = await held(worker)
       await isFree(other)
       await rotate(rotationsBefore)
-      await verbsOf(worker).release(job, DAY_MS)
+      await bindCommands(worker).release(job, DAY_MS)
       await rotate(rotationsAfter)
       disk.losePower(unsyncedNames)
       expect(await isFree(store.open())).toBe(false)
@@ -87,10 +87,10 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
       const worker = store.open()
       const job = await held(worker)
       disk.isFailing = true
-      await expect(verbsOf(worker).release(job, DAY_MS)).rejects.toMatchObject({
+      await expect(bindCommands(worker).release(job, DAY_MS)).rejects.toMatchObject({
         code: 'UNAVAILABLE',
       })
-      await verbsOf(worker).release(job, DAY_MS)
+      await bindCommands(worker).release(job, DAY_MS)
       disk.losePower(unsyncedNames)
       expect(await isFree(store.open())).toBe(false)
     })

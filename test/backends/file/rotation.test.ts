@@ -15,7 +15,7 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import type { LockRequest, HeldResult } from '../../../src/contract.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
-import type { LogVerb } from '../../../src/backends/file/log-line.ts'
+import type { LogOp } from '../../../src/backends/file/log-line.ts'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
 import type { LogEvents } from '../../../src/backends/file/log.ts'
 import { Log } from '../../../src/backends/file/log.ts'
@@ -52,7 +52,7 @@ function place(): Place & Disposable {
   }
 }
 
-const join_ = (name: string, id: string, wanted: Partial<LockRequest> = {}): LogVerb => ({
+const join_ = (name: string, id: string, wanted: Partial<LockRequest> = {}): LogOp => ({
   op: 'acquire',
   request: {
     name,
@@ -85,7 +85,7 @@ test('what stands behind a seal is void, and is said again in the next segment',
   expect(readFileSync(join(here.directory, 'log.1'), 'utf8')).toContain('"ownerToken":"2"')
   two.catchUp()
   expect(stateOf(two)).toEqual(stateOf(one))
-  expect(two.replica.table.queue('a')?.places.map(({ ownerToken }) => ownerToken)).toEqual([
+  expect(two.replica.table.getQueue('a')?.entries.map(({ ownerToken }) => ownerToken)).toEqual([
     '1',
     '2',
   ])
@@ -248,7 +248,7 @@ test('a segment is sealed when it has grown long, and not before', () => {
   expect(readFileSync(join(here.directory, 'log.1')).length).toBeGreaterThan(256 * 1024)
   expect(readFileSync(join(here.directory, 'log.1')).length).toBeLessThan(300 * 1024)
   // With a large state the next segments must be longer. Otherwise the log would consist mostly of states.
-  const many: LogVerb[] = Array.from({ length: 3000 }, (_, n) => join_(`name ${n}`, `id ${n}`))
+  const many: LogOp[] = Array.from({ length: 3000 }, (_, n) => join_(`name ${n}`, `id ${n}`))
   log.commit(many)
   log.commit([{ op: 'seal' }])
   const size = readFileSync(join(here.directory, 'log.3')).length

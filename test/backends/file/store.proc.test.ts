@@ -18,7 +18,7 @@ import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { Lease } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forTest } from '../../helpers/for-test.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 import { NO_SMALL_DISK, SmallDisk } from '../../helpers/small-disk.ts'
 import type { Worker } from '../../helpers/workers.ts'
 import { startWorker, startWorkers, temporaryDirectory } from '../../helpers/workers.ts'
@@ -144,30 +144,37 @@ test('a disk that is full just when a segment ends stops everybody, and loses no
   onTestFinished(async () => void (await Promise.all(opened.map((each) => each.close()))))
   const [one, two, three] = opened
   const holder = entry('holder')
-  const { fencingToken } = (await verbsOf(one!).acquire(holder)) as HeldResult
-  expect((await verbsOf(two!).acquire(entry('waiter'))).status).toBe('waiting')
+  const { fencingToken } = (await bindCommands(one!).acquire(holder)) as HeldResult
+  expect((await bindCommands(two!).acquire(entry('waiter'))).status).toBe('waiting')
   const now = { monotonicMs: 0, wallMs: 0 }
   appendFileSync(join(store, 'log.1'), encodeLine({ instance: 'x', now, ops: [{ op: 'seal' }] }))
   disk.fill()
   for (let round = 0; round < 20; round += 1) {
-    await expect(verbsOf(one!).renew(holder, 60_000)).rejects.toMatchObject({ code: 'STORE_FULL' })
-    await expect(verbsOf(two!).acquire(entry('late'))).rejects.toMatchObject({ code: 'STORE_FULL' })
+    await expect(bindCommands(one!).renew(holder, 60_000)).rejects.toMatchObject({
+      code: 'STORE_FULL',
+    })
+    await expect(bindCommands(two!).acquire(entry('late'))).rejects.toMatchObject({
+      code: 'STORE_FULL',
+    })
   }
-  await expect(verbsOf(three!).acquire(entry('newcomer'))).rejects.toMatchObject({
+  await expect(bindCommands(three!).acquire(entry('newcomer'))).rejects.toMatchObject({
     code: 'STORE_FULL',
   })
   disk.free()
-  expect(await verbsOf(one!).renew(holder, 60_000)).toMatchObject({ status: 'held', fencingToken })
-  expect(await verbsOf(two!).renew(entry('waiter'), 60_000)).toMatchObject({
+  expect(await bindCommands(one!).renew(holder, 60_000)).toMatchObject({
+    status: 'held',
+    fencingToken,
+  })
+  expect(await bindCommands(two!).renew(entry('waiter'), 60_000)).toMatchObject({
     status: 'waiting',
     ahead: 1,
   })
-  expect(await verbsOf(three!).acquire(entry('newcomer'))).toMatchObject({
+  expect(await bindCommands(three!).acquire(entry('newcomer'))).toMatchObject({
     status: 'waiting',
     ahead: 2,
   })
-  expect(await verbsOf(one!).release(holder)).toBe(true)
-  expect(await verbsOf(two!).renew(entry('waiter'), 60_000)).toMatchObject({ status: 'held' })
+  expect(await bindCommands(one!).release(holder)).toBe(true)
+  expect(await bindCommands(two!).renew(entry('waiter'), 60_000)).toMatchObject({ status: 'held' })
   expect(readdirSync(store).filter((name) => name.startsWith('tmp.'))).toEqual([])
 })
 

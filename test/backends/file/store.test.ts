@@ -24,10 +24,10 @@ import { encodeLine, encodeChecksummed } from '../../../src/backends/file/log-li
 import { FORMAT } from '../../../src/backends/file/log.ts'
 import { createInstanceId } from '../../../src/backends/file/peers.ts'
 import { connect } from '../../../src/index.ts'
-import { WINDOWS } from '../../../src/backends/shared/platform.ts'
+import { IS_WINDOWS } from '../../../src/backends/shared/platform.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { forTest } from '../../helpers/for-test.ts'
-import { hintsOf, verbsOf } from '../../helpers/commands.ts'
+import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 import { fakeClock } from './helpers/fake-clock.ts'
 import type { Place } from './helpers/place.ts'
 import { TTL_MS, entry, held, isFree, newestSegment, place, seal } from './helpers/place.ts'
@@ -48,12 +48,12 @@ test('the socket of a process that lives for long never looks forgotten to what 
   const [socket] = readdirSync(join(directory, 's'))
   const touchedAt = (): bigint => statSync(join(directory, 's', socket!), { bigint: true }).mtimeNs
   const before = touchedAt()
-  await verbsOf(backend).renew(holder, TTL_MS)
+  await bindCommands(backend).renew(holder, TTL_MS)
   expect(touchedAt()).toBe(before)
   const later = realRuntime.monotonicMs() + 3_600_000
   vi.spyOn(realRuntime, 'monotonicMs').mockReturnValue(later)
   onTestFinished(() => void vi.restoreAllMocks())
-  await verbsOf(backend).renew(holder, TTL_MS)
+  await bindCommands(backend).renew(holder, TTL_MS)
   expect(touchedAt()).not.toBe(before)
 })
 
@@ -108,17 +108,17 @@ describe('a directory that is taken away', () => {
       const { clock, open, directory } = place()
       const backend = open()
       const holder = await held(backend)
-      const hints = hintsOf(backend)
+      const hints = recordBackendEvents(backend)
       take(directory)
       // The store checks its path far more often than it renews.
       clock.advance(1000)
       const newcomer = open()
       const next = await held(newcomer)
       expect(next.fencingToken).toBeGreaterThan(holder.fencingToken)
-      expect((await verbsOf(backend).renew(holder, TTL_MS)).status).toBe('not-found')
+      expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('not-found')
       expect(hints).toContainEqual({ type: 'resync' })
       expect(await isFree(backend)).toBe(false)
-      expect((await verbsOf(newcomer).renew(next, TTL_MS)).status).toBe('held')
+      expect((await bindCommands(newcomer).renew(next, TTL_MS)).status).toBe('held')
     },
   )
 
@@ -126,20 +126,20 @@ describe('a directory that is taken away', () => {
     ['removed', () => {}],
     [
       'removed and made anew by others',
-      (open: () => Backend) => verbsOf(open()).acquire(entry({ name: 'b' })),
+      (open: () => Backend) => bindCommands(open()).acquire(entry({ name: 'b' })),
     ],
   ])(
     '%s while a seal was not read yet: it goes on in the fresh store, and is known there',
     async (_, others) => {
       const { open, directory } = place()
       const [one, other] = [open(), open()]
-      await verbsOf(one).acquire(entry())
+      await bindCommands(one).acquire(entry())
       seal(directory)
       rmSync(directory, { recursive: true })
       await others(open)
       const holder = entry()
-      expect(await verbsOf(one).acquire(holder)).toMatchObject({ status: 'held' })
-      expect(await verbsOf(other).acquire(entry())).toMatchObject({
+      expect(await bindCommands(one).acquire(holder)).toMatchObject({ status: 'held' })
+      expect(await bindCommands(other).acquire(entry())).toMatchObject({
         status: 'rejected',
         reason: 'busy',
       })
@@ -147,7 +147,7 @@ describe('a directory that is taken away', () => {
     },
   )
 
-  test.skipIf(WINDOWS)(
+  test.skipIf(IS_WINDOWS)(
     'removed while a process opens its socket: it goes on in a fresh store',
     async () => {
       const { open, directory } = place()
@@ -209,7 +209,7 @@ describe('what does not belong into a store', () => {
       const [one, two] = [there.open(), there.open()]
       expect(await connect(there.open()).inspect('a')).toBeUndefined()
       const [first, second] = await Promise.all(
-        [one, two].map((each) => verbsOf(each).acquire(entry())),
+        [one, two].map((each) => bindCommands(each).acquire(entry())),
       )
       expect([first!.status, second!.status].sort()).toEqual(['held', 'rejected'])
       expect(
@@ -224,12 +224,12 @@ describe('what does not belong into a store', () => {
     const there = place()
     otherFormat(there, FORMAT + 1)
     const backend = there.open()
-    await verbsOf(backend).acquire(entry())
+    await bindCommands(backend).acquire(entry())
     rmSync(there.directory, { recursive: true })
     otherFormat(there, FORMAT + 1)
     somebodyLivesAt(there.directory)
     there.clock.advance(1000)
-    await expect(verbsOf(backend).acquire(entry())).rejects.toMatchObject({
+    await expect(bindCommands(backend).acquire(entry())).rejects.toMatchObject({
       code: 'INCOMPATIBLE_VERSION',
     })
   })
@@ -242,7 +242,7 @@ describe('what does not belong into a store', () => {
       somebodyLivesAt(there.directory)
       const backend = there.open()
       for (let round = 0; round < 5; round += 1)
-        await expect(verbsOf(backend).acquire(entry())).rejects.toMatchObject({
+        await expect(bindCommands(backend).acquire(entry())).rejects.toMatchObject({
           code: 'INCOMPATIBLE_VERSION',
           message: expect.stringMatching(
             `format ${FORMAT + 1}, and this version of holdfast writes format ${FORMAT}\\. .*first install the last version that writes format ` +
@@ -296,7 +296,7 @@ describe('what does not belong into a store', () => {
     const { open, directory } = place()
     mkdirSync(join(directory, 's'), { recursive: true, mode: 0o700 })
     writeFileSync(join(directory, 'log.7'), text)
-    await expect(verbsOf(open()).acquire(entry())).rejects.toMatchObject({
+    await expect(bindCommands(open()).acquire(entry())).rejects.toMatchObject({
       code: 'STORE_CORRUPT',
       message: expect.stringContaining('log.7'),
     })
@@ -310,7 +310,9 @@ describe('what does not belong into a store', () => {
     const path = newestSegment(directory)
     const [, header = ''] = readFileSync(path, 'utf8').split('\n')
     truncateSync(path, header.length + 40)
-    await expect(verbsOf(open()).acquire(entry())).rejects.toMatchObject({ code: 'STORE_CORRUPT' })
+    await expect(bindCommands(open()).acquire(entry())).rejects.toMatchObject({
+      code: 'STORE_CORRUPT',
+    })
     clock.reboot(-1000)
     expect((await held(open())).fencingToken).toBeGreaterThan(before.fencingToken)
   })
@@ -326,7 +328,7 @@ describe('what does not belong into a store', () => {
     const old = readFileSync(newestSegment(directory), 'utf8')
     const holder = await held(one)
     writeFileSync(newestSegment(directory), damage(old))
-    expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('held')
+    expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('held')
     expect(await isFree(other)).toBe(false)
     expect(await isFree(open())).toBe(false)
   })
@@ -360,8 +362,8 @@ describe('what does not belong into a store', () => {
     for (let length = 0; length < whole.length - 2; length += 1) {
       appendFileSync(newestSegment(directory), whole.subarray(0, length))
       const [backend, other] = length % 2 === 0 ? [one, two] : [two, one]
-      expect((await verbsOf(backend).renew(holder, TTL_MS)).status).toBe('held')
-      expect((await verbsOf(other).acquire(waiter)).status).toBe('waiting')
+      expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
+      expect((await bindCommands(other).acquire(waiter)).status).toBe('waiting')
     }
     for (const text of [
       '\0'.repeat(100),
@@ -371,11 +373,11 @@ describe('what does not belong into a store', () => {
       '[1] 1',
     ]) {
       appendFileSync(newestSegment(directory), text)
-      expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('held')
+      expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('held')
     }
-    expect(await verbsOf(two).release(holder)).toBe(true)
-    expect((await verbsOf(one).renew(waiter, TTL_MS)).status).toBe('held')
-    expect((await verbsOf(open()).renew(waiter, TTL_MS)).status).toBe('held')
+    expect(await bindCommands(two).release(holder)).toBe(true)
+    expect((await bindCommands(one).renew(waiter, TTL_MS)).status).toBe('held')
+    expect((await bindCommands(open()).renew(waiter, TTL_MS)).status).toBe('held')
   })
 
   test('a line without its last byte counts as soon as others write', async () => {
@@ -388,7 +390,7 @@ describe('what does not belong into a store', () => {
       ops: [{ op: 'release', ref: { name: 'a', ownerToken: holder.ownerToken }, retainMs: 0 }],
     })
     appendFileSync(newestSegment(directory), whole.subarray(0, -1))
-    expect((await verbsOf(one).renew(holder, TTL_MS)).status).toBe('not-found')
+    expect((await bindCommands(one).renew(holder, TTL_MS)).status).toBe('not-found')
     expect(await isFree(open())).toBe(true)
   })
 
@@ -413,7 +415,7 @@ describe('what does not belong into a store', () => {
 describe('where a store cannot be', () => {
   test.runIf(existsSync('/proc/self/fd'))('in a file system without files of its own', async () => {
     await expect(
-      verbsOf(file({ directory: '/proc/holdfast' })).acquire(entry()),
+      bindCommands(file({ directory: '/proc/holdfast' })).acquire(entry()),
     ).rejects.toMatchObject({
       code: expect.stringMatching(/UNAVAILABLE|PERMISSION_DENIED/),
       message: expect.stringContaining('/proc/holdfast'),
@@ -424,7 +426,7 @@ describe('where a store cannot be', () => {
     const { directory } = place()
     writeFileSync(directory, '')
     for (const each of [directory, join(directory, 'x')]) {
-      await expect(verbsOf(file({ directory: each })).acquire(entry())).rejects.toMatchObject({
+      await expect(bindCommands(file({ directory: each })).acquire(entry())).rejects.toMatchObject({
         code: 'INVALID_CONFIG',
         message: expect.stringContaining(each),
       })
@@ -435,7 +437,7 @@ describe('where a store cannot be', () => {
     const { directory } = place()
     symlinkSync(directory, `${directory}.2`)
     symlinkSync(`${directory}.2`, directory)
-    await expect(verbsOf(file({ directory })).acquire(entry())).rejects.toMatchObject({
+    await expect(bindCommands(file({ directory })).acquire(entry())).rejects.toMatchObject({
       code: 'INVALID_CONFIG',
     })
   })
@@ -449,10 +451,10 @@ describe('paths', () => {
     onTestFinished(async () => void (await Promise.all([one.close(), two.close()])))
     const holder = await held(one)
     const waiter = entry({ blocking: true })
-    const hints = hintsOf(two)
-    const { status, fencingToken } = (await verbsOf(two).acquire(waiter)) as WaitingResult
+    const hints = recordBackendEvents(two)
+    const { status, fencingToken } = (await bindCommands(two).acquire(waiter)) as WaitingResult
     expect(status).toBe('waiting')
-    await verbsOf(one).release(holder)
+    await bindCommands(one).release(holder)
     await expect
       .poll(() => hints, { timeout: 10_000 })
       .toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
@@ -476,7 +478,7 @@ describe('paths', () => {
     const holder = await held(open())
     symlinkSync(directory, `${directory}.link`)
     const other = forTest(file({ directory: `${directory}.link`, clock: fakeClock() }))
-    expect((await verbsOf(other).acquire(entry())).status).toBe('rejected')
+    expect((await bindCommands(other).acquire(entry())).status).toBe('rejected')
     expect(holder.fencingToken).toBeGreaterThan(0)
   })
 })
@@ -512,8 +514,8 @@ describe('clocks that somebody has changed', () => {
     clock.shiftWallClock(Date.UTC(9999, 0))
     const fencingTokenOf = async (): Promise<number> => {
       const one = entry({ ttlMs: TTL_MS })
-      const standing = await verbsOf(backend).acquire(one)
-      await verbsOf(backend).release(one)
+      const standing = await bindCommands(backend).acquire(one)
+      await bindCommands(backend).release(one)
       return (standing as HeldResult).fencingToken
     }
     const first = await fencingTokenOf()

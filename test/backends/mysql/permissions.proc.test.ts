@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path'
 import type { Connection, PoolOptions, RowDataPacket } from 'mysql2/promise'
 import { createConnection, createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { TABLE } from '../../../src/backends/mysql/index.ts'
+import { CREATE_TABLE } from '../../../src/backends/mysql/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { blocksOf } from '../../docs/pages.ts'
@@ -52,7 +52,7 @@ describe.skipIf(isMissing)('mysql', () => {
   test('without the right to create the table, the error names the command that prints it, and then the lock works', async () => {
     await expect(open().tryAcquire('a')).rejects.toThrow('`holdfast schema mysql`')
     await admin.query(`USE shop`)
-    await admin.query(TABLE)
+    await admin.query(CREATE_TABLE)
     expect(await open().run('a', () => 'ran')).toBe('ran')
   })
 
@@ -68,7 +68,7 @@ describe.skipIf(isMissing)('mysql', () => {
 
   test('a server that sets another charset for each connection keeps names and labels as they are', async () => {
     await admin.query('USE shop')
-    await admin.query(TABLE)
+    await admin.query(CREATE_TABLE)
     await admin.query("SET GLOBAL init_connect = 'SET NAMES latin1'")
     onTestFinished(async () => void (await admin.query("SET GLOBAL init_connect = ''")))
     for (const name of ['José', '订单', '🔒']) {

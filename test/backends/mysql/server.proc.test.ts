@@ -10,7 +10,7 @@ import { drizzle } from 'drizzle-orm/mysql2'
 import { createConnection, createPool } from 'mysql2/promise'
 import { DataSource } from 'typeorm'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { TABLE } from '../../../src/backends/mysql/index.ts'
+import { CREATE_TABLE } from '../../../src/backends/mysql/index.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { Proxy } from '../../../verify/torture/wire.ts'
@@ -400,7 +400,7 @@ test.skipIf(DatabaseServer.missing(CLUSTER))(
     const lease = await locks.acquire('a', { ttl: '5s' })
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT value AS text FROM shop.holdfast')
     const { table } = JSON.parse(String(row!['text'])) as { readonly table: TableState }
-    expect(table.queues[0]!.places[0]!.keptMs).toBe(6000)
+    expect(table.queues[0]!.places[0]!.leaseMs).toBe(6000)
     expect(lease.remainingMs).toBeLessThanOrEqual(5000)
   },
 )
@@ -417,7 +417,7 @@ describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the le
     for (const sql of [
       'CREATE DATABASE locks',
       'USE locks',
-      TABLE,
+      CREATE_TABLE,
       'CREATE USER app@localhost',
       'GRANT SELECT, INSERT, UPDATE, DELETE ON holdfast TO app@localhost',
     ])

@@ -8,13 +8,13 @@ import { promisify } from 'node:util'
 import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { PostgresClient } from '../../../src/backends/shared/load-driver.ts'
+import type { PostgresDriverModule } from '../../../src/backends/shared/load-driver.ts'
 import type { OpenConnection } from '../../../src/backends/postgres/connection.ts'
 import { openLocation, createOpener } from '../../../src/backends/postgres/connection.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
-import { Command } from '../../cli/helpers/holdfast.ts'
+import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { certify } from '../../helpers/certificates.ts'
 import { DatabaseServer, POSTGRES, standbyOf } from '../../helpers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
@@ -95,7 +95,7 @@ async function ours(open: OpenConnection): Promise<string> {
 }
 
 const at =
-  (url: string, load?: () => Promise<PostgresClient>): OpenConnection =>
+  (url: string, load?: () => Promise<PostgresDriverModule>): OpenConnection =>
   async (events, closing) =>
     openLocation(parsePostgresUrl(url), events, closing, 5000, load)
 /** For a project that has postgres.js, and no `pg`. */
@@ -242,7 +242,7 @@ describe.skipIf(isMissing)('an address', () => {
     writeFileSync(file, `${others}127.0.0.1:${server.port}:*:app:a\\@b\n`, { mode: 0o600 })
     const url = addressOf('postgres://app@127.0.0.1:TLS/postgres?sslmode=require')
     const env = { HOLDFAST_URL: url, PGPASSFILE: file }
-    expect(await new Command(['run', 'quiet', '--', 'true'], { env }).ended).toMatchObject({
+    expect(await new CliProcess(['run', 'quiet', '--', 'true'], { env }).ended).toMatchObject({
       code: 0,
       stderr: '',
     })

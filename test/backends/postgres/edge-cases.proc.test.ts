@@ -12,8 +12,8 @@ import { postgresCondition } from '../../../src/fencing/index.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { Board } from '../../../src/ui/poller.ts'
-import { Command } from '../../cli/helpers/holdfast.ts'
+import { LockPoller } from '../../../src/ui/poller.ts'
+import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import {
   DatabaseServer,
   SYNCED_POSTGRES,
@@ -226,7 +226,7 @@ describe.skipIf(isMissing)('postgres', () => {
       `${lease.fencingToken}`,
     ]
     for (let time = 1; time <= 2; time += 1)
-      expect(await new Command(words).ended).toMatchObject({
+      expect(await new CliProcess(words).ended).toMatchObject({
         code: 75,
         stdout: '',
         stderr: expect.stringContaining(
@@ -262,7 +262,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await lease.release()
     const next = locksAt().acquire('asleep')
     let laterMs = 0
-    const board = new Board(locksAt(), url(), {
+    const board = new LockPoller(locksAt(), url(), {
       ...realRuntime,
       wallMs: () => Date.now() + laterMs,
     })

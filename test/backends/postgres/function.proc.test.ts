@@ -11,7 +11,7 @@ import { DatabaseServer, POSTGRES } from '../../helpers/database.ts'
 import type { Step, Subject } from '../../helpers/differential.ts'
 import { START_MS, agreesWithReference, survivesWrongClocks } from '../../helpers/differential.ts'
 import { forTest } from '../../helpers/for-test.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 
 const isMissing = DatabaseServer.missing(POSTGRES)
 let server: DatabaseServer
@@ -89,7 +89,7 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('as many old names are forgotten as new ones come', async () => {
     const backend = forTest(backendAt())
-    const { acquire, release } = verbsOf(backend)
+    const { acquire, release } = bindCommands(backend)
     const use = async (day: number): Promise<number> => {
       await setClock(START_MS + day * 86_400_000)
       for (let from = 0; from < 4000; from += 100) {
@@ -127,7 +127,7 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('the short path for a free lock keeps the rules: fences grow, leases end, and a late join is refused', async () => {
     const backend = forTest(backendAt())
-    const { acquire, release } = verbsOf(backend)
+    const { acquire, release } = bindCommands(backend)
     const entryOf = (id: string) => ({ name: 'short', ownerToken: id, ...terms })
     await setClock(START_MS)
     for (const [index, id] of ['first', 'second', 'third'].entries()) {
@@ -146,7 +146,7 @@ describe.skipIf(isMissing)('postgres', () => {
   })
 
   test('a try that is refused writes nothing, and neither does whoever waits and has asked before', async () => {
-    const { acquire, renew } = verbsOf(forTest(backendAt()))
+    const { acquire, renew } = bindCommands(forTest(backendAt()))
     const entry = {
       name: 'full',
       ownerToken: 'holds',
@@ -174,12 +174,12 @@ describe.skipIf(isMissing)('postgres', () => {
 
   test('whoever looks at a name that nobody uses leaves nothing in the database', async () => {
     await admin.query('TRUNCATE holdfast.names, holdfast.requests')
-    expect(await verbsOf(forTest(backendAt())).inspect('seen')).toBeNull()
+    expect(await bindCommands(forTest(backendAt())).inspect('seen')).toBeNull()
     expect(await count('names')).toBe(0)
   })
 
   test('whoever holds for days is not forgotten when the clock of the server jumps by days', async () => {
-    const { acquire, renew } = verbsOf(forTest(backendAt()))
+    const { acquire, renew } = bindCommands(forTest(backendAt()))
     const entry = {
       name: 'old',
       ownerToken: 'old',

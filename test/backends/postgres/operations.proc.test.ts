@@ -6,7 +6,7 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { schema } from '../../../src/backends/postgres/index.ts'
 import { connect } from '../../helpers/connect.ts'
-import { Command } from '../../cli/helpers/holdfast.ts'
+import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { sectionOf, textOf } from '../../docs/pages.ts'
 import { DatabaseServer, POSTGRES, pgpool } from '../../helpers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
@@ -71,7 +71,7 @@ describe.skipIf(isMissing)('postgres', () => {
     }
     await arrives(1)
     await lockAt(from)
-    const { stdout } = await new Command(['schema', 'postgres']).ended
+    const { stdout } = await new CliProcess(['schema', 'postgres']).ended
     await run(to, stdout)
     await arrives(2)
     const [refresh] = /ALTER SUBSCRIPTION \S+ REFRESH PUBLICATION/.exec(
@@ -151,7 +151,7 @@ describe.skipIf(isMissing)('postgres', () => {
     ]
     const env = { HOLDFAST_URL: address('postgres') }
     expect(
-      await new Command([...words, address('postgres'), 'preview'], { env }).ended,
+      await new CliProcess([...words, address('postgres'), 'preview'], { env }).ended,
     ).toMatchObject({ code: 0 })
     expect(await lockAt(address('preview'))).toBe('ran')
   })

@@ -11,7 +11,7 @@ import type { Command, LockRequest } from '../../../src/contract.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { RedisServer } from '../../helpers/redis.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { staged, setClock, START_MS, watched } from './staged.ts'
@@ -85,7 +85,7 @@ test('a key with other text in it fails no other name of the same list', async (
 })
 
 test('if the server has evicted the head of a crowd, later ones hold and wait as usual', async () => {
-  const { acquire, renew } = verbsOf(forTest(new RedisBackend(adaptClient(admin))))
+  const { acquire, renew } = bindCommands(forTest(new RedisBackend(adaptClient(admin))))
   for (const id of ['1', '2']) await acquire(entry('evicted', id))
   await admin.del('holdfast:{evicted}')
   expect(await acquire(entry('evicted', '3'))).toMatchObject({ status: 'held' })
@@ -98,7 +98,7 @@ test('a name that is something else on the server is an error of its own, and is
   const backend = forTest(new RedisBackend(adaptClient(admin)))
   await admin.hset('holdfast:{other}', 'field', 'value')
   const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
-  await verbsOf(backend).acquire(mine)
+  await bindCommands(backend).acquire(mine)
   for (const list of [
     [mine, other].map((claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const),
     [mine, other].map((each) => ({ op: 'acquire', request: each }) as const),
@@ -117,7 +117,7 @@ test.each(['holdfast:{other}', 'holdfast:{other}:requests'])(
     const backend = forTest(new RedisBackend(adaptClient(admin)))
     const [mine, other] = [entry('mine', 'id'), entry('other', 'id')]
     for (const each of [mine, other, { ...entry('other', 'second'), blocking: true }])
-      await verbsOf(backend).acquire(each)
+      await bindCommands(backend).acquire(each)
     await admin.set(key, '')
     const renewals = [mine, other].map(
       (claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const,
@@ -131,7 +131,7 @@ test.each(['holdfast:{other}', 'holdfast:{other}:requests'])(
 
 test('when the memory of the server is full, a release beside a renewal is carried out once', async () => {
   const backend = forTest(new RedisBackend(adaptClient(admin)))
-  const { acquire } = verbsOf(backend)
+  const { acquire } = bindCommands(backend)
   const [renewed, released] = [entry('renewed', 'holder'), entry('released', 'holder')]
   for (const each of [renewed, released]) {
     await acquire(each)

@@ -18,7 +18,7 @@ import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { ReplicaGroup, clusterOfOne } from '../../helpers/redis-groups.ts'
 import { RedisServer } from '../../helpers/redis.ts'
-import { ask, hintsOf } from '../../helpers/commands.ts'
+import { executeSingle, recordBackendEvents } from '../../helpers/commands.ts'
 
 const server = forFile(await RedisServer.start())
 
@@ -53,7 +53,7 @@ async function waits(backend: Backend, name: string): Promise<WaitingResult> {
     capacity: MAX_CAPACITY,
     ...times,
   }
-  return (await ask(backend, { op: 'acquire', request: entry })) as WaitingResult
+  return (await executeSingle(backend, { op: 'acquire', request: entry })) as WaitingResult
 }
 
 const buffers = { [RESP_TYPES.BLOB_STRING]: Buffer, [RESP_TYPES.SIMPLE_STRING]: Buffer }
@@ -197,7 +197,7 @@ test('many backends on one client that is connecting do not make Node warn', asy
 test('a client that ends idle connections does not end ours', async () => {
   const client = await node({ socket: { socketTimeout: 300 } })
   const backend = redis(client)
-  const hints = hintsOf(backend)
+  const hints = recordBackendEvents(backend)
   const locks = connect(server.url)
   const lease = await locks.acquire('idle')
   const { fencingToken } = await waits(backend, 'idle')
@@ -221,7 +221,9 @@ test('close() does not wait for a server that is away', async () => {
   const client = await node({ url: away.url })
   await away.kill()
   const backend = redis(client)
-  const outcome = ask(backend, { op: 'inspect', name: 'x' }).catch((error: unknown) => error)
+  const outcome = executeSingle(backend, { op: 'inspect', name: 'x' }).catch(
+    (error: unknown) => error,
+  )
   await backend.close()
   expect(await outcome).toMatchObject({ code: 'CLOSED' })
 })

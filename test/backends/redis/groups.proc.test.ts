@@ -6,7 +6,7 @@ import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
 import { expect, onTestFinished, test } from 'vitest'
 import { redis } from '../../../src/backends/redis/index.ts'
-import { backendFor } from '../../../src/connect.ts'
+import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
@@ -21,8 +21,8 @@ const sentinels = forFile(await SentinelGroup.start())
 const cluster = forFile(await ClusterGroup.start())
 
 if (MATRIX) {
-  conforms('a primary under sentinels', () => inRealTime(() => backendFor(sentinels.url)))
-  conforms('a cluster', () => inRealTime(() => backendFor(cluster.url)))
+  conforms('a primary under sentinels', () => inRealTime(() => createBackendForUrl(sentinels.url)))
+  conforms('a cluster', () => inRealTime(() => createBackendForUrl(cluster.url)))
   conforms('a cluster through node-redis', async () => {
     const client = createCluster({ rootNodes: cluster.servers.map(({ url }) => ({ url })) })
     client.on('error', () => {})

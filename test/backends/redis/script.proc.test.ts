@@ -10,7 +10,7 @@ import type { News, Step, Subject } from '../../helpers/differential.ts'
 import { START_MS, agreesWithReference, survivesWrongClocks } from '../../helpers/differential.ts'
 import { forFile } from '../../helpers/for-test.ts'
 import { RedisServer } from '../../helpers/redis.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 import { setClock, staged } from './staged.ts'
 
 const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
@@ -89,7 +89,7 @@ test('when the clock is set back, a name is remembered until its last fence is p
     await end()
   })
   const entry = { ...whole, name: 'back', ownerToken: 'first' }
-  const { acquire, release, renew } = verbsOf(backends[0])
+  const { acquire, release, renew } = bindCommands(backends[0])
   await setClock(START_MS, START_MS)
   await acquire(entry)
   await setClock(START_MS - 600_000, START_MS)
@@ -114,7 +114,7 @@ test.each(['has expired', 'was force-released'])(
     })
     const paused = { ...whole, name: 'paused', ownerToken: 'first' }
     const next = { ...paused, ownerToken: 'second' }
-    const { forceRelease, acquire, release } = verbsOf(backends[0])
+    const { forceRelease, acquire, release } = bindCommands(backends[0])
     await setClock(START_MS, START_MS)
     const { fencingToken } = (await acquire(paused)) as HeldResult
     if (how === 'was force-released') await forceRelease('paused', fencingToken)
@@ -136,7 +136,7 @@ test('the keys of a crowd live as long as its leases', async () => {
     await backends[0].close()
     await end()
   })
-  const { acquire, renew } = verbsOf(backends[0])
+  const { acquire, renew } = bindCommands(backends[0])
   const permits = ['first', 'second'].map((id) => ({
     ...whole,
     name: 'long',

@@ -11,7 +11,7 @@ import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { ask, clusterOfOne } from '../../helpers/redis-groups.ts'
 import { RedisServer } from '../../helpers/redis.ts'
-import { verbsOf } from '../../helpers/commands.ts'
+import { bindCommands } from '../../helpers/commands.ts'
 import { watched } from './staged.ts'
 
 const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
@@ -30,7 +30,7 @@ test('no script begins with flags: servers before Redis 7.0 would grant a lock, 
     waiterTtlMs: 1000,
     blocking: true,
   }
-  const { acquire, renew, release } = verbsOf(backend)
+  const { acquire, renew, release } = bindCommands(backend)
   await acquire(entry)
   await renew(entry, 1000)
   await release(entry)

@@ -27,7 +27,7 @@ interface Options {
   readonly bin?: string
 }
 
-export class Command {
+export class CliProcess {
   readonly pid: number
   /**
    * Resolves when the process has exited and its output is closed. Surviving descendants keep the
@@ -35,7 +35,7 @@ export class Command {
    */
   readonly ended: Promise<Ended>
   /** Resolves when the process has exited. */
-  readonly gone: Promise<void>
+  readonly exited: Promise<void>
   stdout = ''
   stderr = ''
   readonly #child
@@ -51,7 +51,7 @@ export class Command {
     this.#child.stdin.end(options.input)
     this.#child.stdout.setEncoding('latin1').on('data', (text: string) => (this.stdout += text))
     this.#child.stderr.setEncoding('utf8').on('data', (text: string) => (this.stderr += text))
-    this.gone = new Promise((done) => this.#child.once('exit', () => done()))
+    this.exited = new Promise((done) => this.#child.once('exit', () => done()))
     this.ended = new Promise((done) => {
       this.#child.once('close', (code, signal) =>
         done({ code, signal, stdout: this.stdout, stderr: this.stderr }),
@@ -63,7 +63,7 @@ export class Command {
     this.#child.kill(signal)
   }
 
-  async says(what: RegExp): Promise<void> {
+  async waitForStderr(what: RegExp): Promise<void> {
     await until(
       () => what.test(this.stderr),
       `${String(what)} on stderr, which has: ${this.stderr}`,
@@ -76,10 +76,10 @@ const UNTIL_GO =
   'echo $HOLDFAST_FENCING_TOKEN > $DIR/fence; echo $$ > $DIR/pid; touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
 
 /** A temporary directory and a backend URL, by default a `file:` store in that directory. */
-export class Place {
+export class CliSandbox {
   readonly dir = mkdtempSync(join(tmpdir(), 'holdfast-cli-'))
   readonly url: string
-  readonly #commands: Command[] = []
+  readonly #commands: CliProcess[] = []
 
   /** @param finished - The test's own `onTestFinished`, which concurrent tests must pass. */
   constructor(url?: string, finished: (end: () => Promise<void>) => void = onTestFinished) {
@@ -88,19 +88,19 @@ export class Place {
       for (const command of this.#commands) command.kill('SIGCONT')
       for (const command of this.#commands) command.kill('SIGKILL')
       // The watchdogs kill the child commands.
-      await Promise.all(this.#commands.map((command) => command.gone))
+      await Promise.all(this.#commands.map((command) => command.exited))
       // Retry, because a command in a terminal may still be releasing its lock.
       rmSync(this.dir, { recursive: true, force: true, maxRetries: 10 })
     })
   }
 
   /** Starts `holdfast run` with these arguments. Scripts see the directory as `$DIR`. */
-  run(...words: readonly string[]): Command {
+  run(...words: readonly string[]): CliProcess {
     return this.start(['run', '--url', this.url, ...words])
   }
 
   /** Runs a shell command line under the named lock. */
-  sh(name: string, line: string, ...options: readonly string[]): Command {
+  sh(name: string, line: string, ...options: readonly string[]): CliProcess {
     return this.run(name, ...options, '--', 'sh', '-c', line)
   }
 
@@ -108,9 +108,9 @@ export class Place {
    * Starts a holder that exits with 0 after `go()`. Resolves once it holds the lock and has written
    * the files `fence` and `pid`.
    */
-  async holds(name: string, ...options: readonly string[]): Promise<Command> {
+  async startHolder(name: string, ...options: readonly string[]): Promise<CliProcess> {
     const command = this.sh(name, UNTIL_GO, ...options)
-    await this.has('up')
+    await this.waitForFile('up')
     return command
   }
 
@@ -119,14 +119,18 @@ export class Place {
   }
 
   /** Starts a waiter, and resolves once it is the only waiter in the queue. */
-  async waits(name: string, line = 'true', ...options: readonly string[]): Promise<Command> {
+  async startWaiter(
+    name: string,
+    line = 'true',
+    ...options: readonly string[]
+  ): Promise<CliProcess> {
     const command = this.sh(name, line, ...options)
-    await command.says(/1st of 1/)
+    await command.waitForStderr(/1st of 1/)
     return command
   }
 
-  start(args: readonly string[], options: Options = {}): Command {
-    const command = new Command(args, { ...options, env: { DIR: this.dir, ...options.env } })
+  start(args: readonly string[], options: Options = {}): CliProcess {
+    const command = new CliProcess(args, { ...options, env: { DIR: this.dir, ...options.env } })
     this.#commands.push(command)
     return command
   }
@@ -139,13 +143,13 @@ export class Place {
     return readFileSync(this.path(file), 'utf8')
   }
 
-  async has(file: string): Promise<void> {
+  async waitForFile(file: string): Promise<void> {
     await until(() => existsSync(this.path(file)), `the file ${file}`)
   }
 }
 
 /** Whether a process exists and is not a zombie. */
-export function runs(pid: number): boolean {
+export function isProcessRunning(pid: number): boolean {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'latin1')
     return !/^[ZX]/.test(stat.slice(stat.lastIndexOf(')') + 2))

@@ -9,12 +9,12 @@ import { Etcd } from '../../helpers/etcd.ts'
 import { RedisServer } from '../../helpers/redis.ts'
 
 /** A running server, or a temporary file store. */
-export interface Coordinator {
+export interface BackendServer {
   readonly url: string
   end(): unknown
 }
 
-function fileStore(): Promise<Coordinator> {
+function fileStore(): Promise<BackendServer> {
   const dir = mkdtempSync(join(tmpdir(), 'holdfast-look-'))
   return Promise.resolve({
     url: `file:${dir}`,
@@ -22,12 +22,12 @@ function fileStore(): Promise<Coordinator> {
   })
 }
 
-async function etcdServer(): Promise<Coordinator> {
+async function etcdServer(): Promise<BackendServer> {
   const etcd = await Etcd.start()
   return { url: `etcd://127.0.0.1:${etcd.members[0]!.port}`, end: () => etcd.end() }
 }
 
-async function postgresServer(): Promise<Coordinator> {
+async function postgresServer(): Promise<BackendServer> {
   const server = await DatabaseServer.start(SYNCED_POSTGRES)
   const admin = new pg.Client({
     connectionString: `postgres://test@127.0.0.1:${server.port}/postgres`,
@@ -39,18 +39,18 @@ async function postgresServer(): Promise<Coordinator> {
   return { url: `postgres://127.0.0.1:${server.port}/postgres`, end: () => server.end() }
 }
 
-async function mariadbServer(): Promise<Coordinator> {
+async function mariadbServer(): Promise<BackendServer> {
   const { server, url } = await startMariadb()
   return { url, end: () => server.end() }
 }
 
-async function mongoServer(): Promise<Coordinator> {
+async function mongoServer(): Promise<BackendServer> {
   const server = await DatabaseServer.start(MONGODB)
   return { url: `mongodb://127.0.0.1:${server.port}/shop`, end: () => server.end() }
 }
 
 /** The name and start function of every backend whose server is installed. */
-export const COORDINATORS: readonly (readonly [string, () => Promise<Coordinator>])[] = [
+export const BACKEND_SERVERS: readonly (readonly [string, () => Promise<BackendServer>])[] = [
   ['file', fileStore],
   ['redis', () => RedisServer.start()],
   ['etcd', etcdServer],

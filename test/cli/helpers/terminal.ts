@@ -2,7 +2,7 @@
 import { execFileSync, spawnSync } from 'node:child_process'
 import { join } from 'node:path'
 import { onTestFinished } from 'vitest'
-import type { Place } from './holdfast.ts'
+import type { CliSandbox } from './holdfast.ts'
 import { BIN, until } from './holdfast.ts'
 
 export const hasTmux: boolean = spawnSync('tmux', ['-V']).status === 0
@@ -14,7 +14,7 @@ export class Terminal {
    * Opens a shell in a window `columns` wide. It defines `hf` as `holdfast run` on the test's
    * store.
    */
-  constructor(place: Place, columns: number) {
+  constructor(place: CliSandbox, columns: number) {
     this.#socket = join(place.dir, 'tmux')
     const shell = `PS1='. ' ENV= DIR=${place.dir} sh -i`
     this.#tmux('-f', '/dev/null', 'new-session', '-d', '-x', String(columns), '-y', '24', shell)

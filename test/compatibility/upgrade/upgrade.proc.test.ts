@@ -14,11 +14,11 @@ import fc from 'fast-check'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import type { LogVerb } from '../../../src/backends/file/log-line.ts'
+import type { LogOp } from '../../../src/backends/file/log-line.ts'
 import type { ReplicaState } from '../../../src/backends/file/replica.ts'
 import { Replica } from '../../../src/backends/file/replica.ts'
 import type { Backend, Command } from '../../../src/contract.ts'
-import { wrongFormat } from '../../../src/backends/shared/errors.ts'
+import { versionError } from '../../../src/backends/shared/errors.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import type { BackendFixture } from '../../../src/testing/index.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
@@ -222,7 +222,9 @@ describe.each(servers)('%s', (name, start) => {
         roots.map((root) => load(root, 'connect.ts')),
       )) as (typeof connecting)[]
       const url = server.url()
-      return inRealTime(() => inTurn(versions.map(({ backendFor }) => backendFor(url))))
+      return inRealTime(() =>
+        inTurn(versions.map(({ createBackendForUrl }) => createBackendForUrl(url))),
+      )
     }
     // etcd counts leases in seconds, and ends them late.
     conforms(
@@ -289,7 +291,7 @@ test('file: two versions that are far apart begin a new log at the same moment, 
 })
 
 test('if the format has changed twice, the version to install first is one that reads the newest', () => {
-  expect(wrongFormat('it', 7, 5).message).toContain(
+  expect(versionError('it', 7, 5).message).toContain(
     'install the last version that writes format 6,',
   )
 })
@@ -403,9 +405,9 @@ const ms = fc.constantFrom(0, 10, 30, 100, 300)
 const instance = fc.constantFrom('x', 'y')
 /** The wall clock when the log begins. */
 const BEGAN_AT = 1e12
-type Written<V extends LogVerb['op']> = fc.Arbitrary<Extract<LogVerb, { readonly op: V }>>
+type Written<V extends LogOp['op']> = fc.Arbitrary<Extract<LogOp, { readonly op: V }>>
 /** A new command belongs here as well: older versions skip it, and must still agree on all other answers. */
-const VERBS: { readonly [V in Exclude<LogVerb['op'], 'seal'>]: Written<V> } = {
+const VERBS: { readonly [V in Exclude<LogOp['op'], 'seal'>]: Written<V> } = {
   acquire: fc
     .record({ weight: fc.constantFrom(1, 2), ttlMs: ms, waiterTtlMs: ms, blocking: fc.boolean() })
     .chain((terms) =>
@@ -435,7 +437,7 @@ const VERBS: { readonly [V in Exclude<LogVerb['op'], 'seal'>]: Written<V> } = {
   requirePipes: fc.record({ op: fc.constant('requirePipes') }),
   reserveTokens: fc.record({ op: fc.constant('reserveTokens'), fencingToken: fc.constant(1) }),
 }
-const op = fc.oneof(...Object.values<fc.Arbitrary<LogVerb>>(VERBS))
+const op = fc.oneof(...Object.values<fc.Arbitrary<LogOp>>(VERBS))
 const lines = fc.array(
   fc.record({ instance, passMs: ms, ops: fc.array(op, { minLength: 1, maxLength: 3 }) }),
 )

@@ -4,7 +4,7 @@
  */
 import type { Backend } from '../../../src/contract.ts'
 import type { ReadResult, Store } from '../../../src/backends/cas/store.ts'
-import { decodeText } from '../../../src/backends/cas/codec.ts'
+import { decodeQueue } from '../../../src/backends/cas/codec.ts'
 import type { LockTable } from '../../../src/backends/engine/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Runtime } from '../../../src/runtime/runtime.ts'
@@ -187,7 +187,7 @@ export class DocumentSite implements Site, Far {
 
   /** An entry that has left must not come back, because nobody would renew or release it. */
   #checkNew(name: string, before: string, text: string): void {
-    const places = this.#parse(text).queue(name)?.places ?? []
+    const places = this.#parse(text).getQueue(name)?.entries ?? []
     for (const { ownerToken, fencingToken } of places) {
       if (!this.#left.has(ownerToken) || before.includes(ownerToken)) continue
       this.violations.push({
@@ -199,14 +199,14 @@ export class DocumentSite implements Site, Far {
   }
 
   #parse(text: string): LockTable {
-    return this.#library.LockTable.load(decodeText(text, 0, 'the document')!.table)
+    return this.#library.LockTable.load(decodeQueue(text, 0, 'the document')!.table)
   }
 
   #lookOf(name: string, text: string): Look | undefined {
     const rate = 1 + this.#plan.drift
     const nowMs = this.#clocks.wallMs()
-    return lookInto(this.#parse(text).queue(name), ({ until, keptMs }) => {
-      return this.#world.now() + Math.min(until - nowMs, keptMs) / rate
+    return lookInto(this.#parse(text).getQueue(name), ({ expiresAt, leaseMs }) => {
+      return this.#world.now() + Math.min(expiresAt - nowMs, leaseMs) / rate
     })
   }
 }

@@ -3,11 +3,11 @@
  * of a server may.
  */
 import type { Backend, Command, BackendEvent } from '../../../src/contract.ts'
-import { nameOf } from '../../../src/util/command.ts'
+import { getQueueName } from '../../../src/util/command.ts'
 import type { ClockReading } from '../../../src/backends/engine/lock-table.ts'
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Recorder } from '../../../verify/history.ts'
-import { ask, queuesOf } from '../../helpers/commands.ts'
+import { executeSingle, listAllQueues } from '../../helpers/commands.ts'
 import { Observer, lookAt } from '../observer.ts'
 import type { Library } from '../library.ts'
 import type { FarNode } from '../link.ts'
@@ -40,7 +40,7 @@ export class Coordinator implements Site, FarNode {
   #jumpedMs = 0
   #setBackMs = 0
   /** What the clock of the asking process showed; `undefined`: that of an operator, which is right. */
-  #askerMs: number | undefined
+  #clientWallMs: number | undefined
   /** The hints that the current command causes. */
   readonly #hints: BackendEvent[] = []
   /** The last step of recording. The next one waits for it. */
@@ -54,10 +54,14 @@ export class Coordinator implements Site, FarNode {
     recorder: Recorder,
   ) {
     this.#clocks = clocks
-    const askerMs = (): number => this.#askerMs ?? clocks.wallMs() - this.#jumpedMs
+    const clientWallMs = (): number => this.#clientWallMs ?? clocks.wallMs() - this.#jumpedMs
     class Server extends library.MemoryBackend {
       protected override now(): ClockReading {
-        return { monotonicMs: clocks.wallMs(), wallMs: clocks.wallMs(), askerMs: askerMs() }
+        return {
+          monotonicMs: clocks.wallMs(),
+          wallMs: clocks.wallMs(),
+          clientWallMs: clientWallMs(),
+        }
       }
     }
     this.#start = () => {
@@ -125,12 +129,12 @@ export class Coordinator implements Site, FarNode {
 
   /** Carries out one command, and records its effects: first the queue after it, and then who was told what. */
   #carryOut(command: Command, sentMs?: number): Promise<unknown> {
-    const name = nameOf(command)
-    this.#askerMs = sentMs
-    const outcome = ask(this.backend, command)
+    const name = getQueueName(command)
+    this.#clientWallMs = sentMs
+    const outcome = executeSingle(this.backend, command)
     // Whoever looks changes nothing, and the next one may have another clock.
     if (command.op !== 'inspect') this.#look(name)
-    this.#askerMs = undefined
+    this.#clientWallMs = undefined
     const hints = this.#hints.splice(0)
     this.#write(async () => {
       for (const hint of hints) this.#tell(hint)
@@ -161,7 +165,7 @@ export class Coordinator implements Site, FarNode {
     let count = 0
     // After a clock was set back, a lease begins again when somebody asks. Here, nobody asks any more.
     this.#clocks.shiftWallClock(this.#setBackMs)
-    for (const { holders, waiters } of await queuesOf(this.backend))
+    for (const { holders, waiters } of await listAllQueues(this.backend))
       count += holders.length + waiters.length
     for (const name of this.#names) this.#look(name)
     await this.#lastWrite
@@ -171,7 +175,7 @@ export class Coordinator implements Site, FarNode {
   /** Looks at one queue. A command changes only the queue of its own name. */
   #look(name: string): void {
     this.#names.add(name)
-    const view = ask(this.backend, { op: 'inspect', name })
+    const view = executeSingle(this.backend, { op: 'inspect', name })
     this.#write(async () => {
       if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
       this.#observer.look(name, lookAt(await view, this.#world.now(), this.#rate))

@@ -15,7 +15,7 @@ import { MAX_CAPACITY } from '../../../../src/contract.ts'
 import type { FileOptions } from '../../../../src/backends/file/index.ts'
 import { file } from '../../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../../src/backends/file/log-line.ts'
-import { verbsOf } from '../../../helpers/commands.ts'
+import { bindCommands } from '../../../helpers/commands.ts'
 import type { FakeClock } from './fake-clock.ts'
 import { fakeClock } from './fake-clock.ts'
 
@@ -68,7 +68,7 @@ export async function held(
   overrides: Partial<LockRequest> = {},
 ): Promise<LockRequest & { readonly fencingToken: number }> {
   const request = entry(overrides)
-  const result = await verbsOf(backend).acquire(request)
+  const result = await bindCommands(backend).acquire(request)
   expect(result.status).toBe('held')
   return { ...request, fencingToken: (result as HeldResult).fencingToken }
 }
@@ -76,7 +76,7 @@ export async function held(
 /** Checks whether the lock is free, by acquiring and releasing it. */
 export async function isFree(backend: Backend): Promise<boolean> {
   const request = entry()
-  const { acquire, release } = verbsOf(backend)
+  const { acquire, release } = bindCommands(backend)
   const { status } = await acquire(request)
   if (status === 'held') await release(request)
   return status === 'held'
