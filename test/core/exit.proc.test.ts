@@ -151,7 +151,7 @@ describe.each(COORDINATORS)('%s', (kind, startServer) => {
       await locks.acquire([name + 'a', name + 'b'])
       await locks.semaphore(name + 'c', 2).acquire()
       await locks.election(name + 'd').acquire()
-      await locks.rw(name + 'e').read().acquire()
+      await locks.readWriteLock(name + 'e').readLock().acquire()
       await new Promise((done) => locks.run(name + 'f', () => new Promise(() => done())))
       if (client) await client.close()
       ready()`,
@@ -291,7 +291,7 @@ describe('when the event loop runs empty', () => {
       void locks.once(name + 'report', { every: '1h' }, () => new Promise(() => {}))`)
     expect(await program.ended).toBe(0)
     expect(program.output.stderr.match(/\[HOLDFAST.*/g)).toEqual([
-      expect.stringMatching(/JOB_INTERRUPTED.*report" was cut off/),
+      expect.stringMatching(/JOB_INTERRUPTED.*report" was interrupted/),
     ])
     expect(await listLocks(program)).toEqual(['done'])
   })

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 
 const head = `
-  import { memory } from './src/testing/index.ts'
+  import { memoryBackend } from './src/testing/index.ts'
   import { connect } from './test/helpers/connect.ts'
   import { faulty } from './test/helpers/faults.ts'
   process.on('unhandledRejection', (error) => { console.log('UNHANDLED', error); process.exit(99) })
@@ -44,10 +44,10 @@ test('a lease that is held does not keep a finished process alive', async () => 
 
 test('a process that waits for a dead holder does not end before its turn', async () => {
   const ended = await run(`
-    const shared = memory()
+    const shared = memoryBackend()
     const MAX_CAPACITY = 2 ** 31 - 1
-    const entry = { name: 'lock:a', id: 'dead', weight: MAX_CAPACITY, capacity: MAX_CAPACITY, ttlMs: 800, waiterTtlMs: 800, wait: true }
-    await shared.execute([{ verb: 'acquire', entry }])[0]
+    const request = { name: 'lock:a', ownerToken: 'dead', weight: MAX_CAPACITY, capacity: MAX_CAPACITY, ttlMs: 800, waiterTtlMs: 800, blocking: true }
+    await shared.execute([{ op: 'acquire', request }])[0]
     const lease = await connect(shared).acquire('a')
     console.log(lease.waited, lease.waitedMs > 700)
   `)
@@ -72,19 +72,19 @@ test('a process that faked its timers while it waited ends', async () => {
 test('a process that waits for a silent coordinator stays alive until it knows', async () => {
   const ended = await run(`
     const execute = (commands) => commands.map(() => new Promise(() => {}))
-    const silent = Object.assign(memory(), { execute })
+    const silent = Object.assign(memoryBackend(), { execute })
     const locks = connect(silent, { requestTimeoutMs: 300 })
     console.log(await locks.acquire('a').catch((error) => error.code))
     console.log(await locks.tryAcquire('a').catch((error) => error.code))
     await locks.close()
     console.log('closed')
   `)
-  expect(ended).toMatchObject({ code: 0, stdout: 'UNAVAILABLE\nUNREACHABLE\nclosed\n' })
+  expect(ended).toMatchObject({ code: 0, stdout: 'UNAVAILABLE\nUNAVAILABLE\nclosed\n' })
 })
 
 test('whatever fails while nobody looks, nothing is an unhandled rejection', async () => {
   const ended = await run(`
-    const shared = memory()
+    const shared = memoryBackend()
     for (const preset of ['broken', 'lossy', 'silent', 'chaos', 'deaf']) {
       const locks = connect(faulty(shared, preset), { requestTimeoutMs: 50, ttl: 300, grace: 20 })
       const quietly = (work) => work.catch(() => {})
