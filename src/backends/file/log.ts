@@ -609,7 +609,7 @@ function isRetainingRelease(op: LogOp): boolean {
 }
 
 function hasRetainedEntries({ table }: ReplicaState): boolean {
-  return table.queues.some(({ places }) => places.some(({ retained }) => retained))
+  return table.queues.some(({ entries }) => entries.some(({ retained }) => retained))
 }
 
 function listFileNumbers(directory: string, prefix: string): number[] {

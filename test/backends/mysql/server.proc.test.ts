@@ -400,7 +400,7 @@ test.skipIf(DatabaseServer.missing(CLUSTER))(
     const lease = await locks.acquire('a', { ttl: '5s' })
     const [[row]] = await admin.query<RowDataPacket[]>('SELECT value AS text FROM shop.holdfast')
     const { table } = JSON.parse(String(row!['text'])) as { readonly table: TableState }
-    expect(table.queues[0]!.places[0]!.leaseMs).toBe(6000)
+    expect(table.queues[0]!.entries[0]!.leaseMs).toBe(6000)
     expect(lease.remainingMs).toBeLessThanOrEqual(5000)
   },
 )

@@ -18,8 +18,8 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
   },
   {
     file: 'backends/postgres/batch.ts',
-    find: 'claim_timeout_us: micros(claimTimeoutMs),',
-    replace: 'claim_timeout_us: micros(claimTimeoutMs), extensions: { colour: "red" },',
+    find: 'claim_timeout_us: toMicros(claimTimeoutMs),',
+    replace: 'claim_timeout_us: toMicros(claimTimeoutMs), extensions: { colour: "red" },',
   },
   {
     file: 'backends/postgres/index.ts',
