@@ -12,7 +12,7 @@ import type { Patch } from '../../simulation/mutant.ts'
  * Counts as the last release until there is one. Until then, a format, a rule or a function may still change. If a test here fails because of
  * that, name the commit that changed it.
  */
-const FIRST = '5a3d725a7508'
+const FIRST = 'e104ae896c18'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 
