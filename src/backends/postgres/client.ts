@@ -41,6 +41,10 @@ export interface Pglite {
   unlisten(channel: string): Promise<unknown>
 }
 
+/**
+ * A PostgreSQL client that `connect` accepts: a `Pool` of pg, an instance of postgres.js, or a
+ * PGlite database. Except with PGlite, holdfast copies its options and opens its own connection.
+ */
 export type PostgresLike = PgPool | PostgresJs | Pglite
 
 export type ResultRow = Readonly<Record<string, unknown>>

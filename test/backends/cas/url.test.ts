@@ -36,7 +36,7 @@ test('a MongoDB URL with a password that is not encoded is an error at once, whi
 })
 
 test('a MongoDB URL has the ports of its servers, or the path of a socket', () => {
-  expect(() => normalizeMongoUrl('mongodb://host:undefined/shop')).toThrow('write host:port')
+  expect(() => normalizeMongoUrl('mongodb://host:undefined/shop')).toThrow('use host:port')
   for (const hosts of ['a:1,b', '[::1]:27017', '%2Ftmp%2Fmongodb-27017.sock'])
     expect(normalizeMongoUrl(`mongodb://${hosts}/shop`)).toBe(`mongodb://${hosts}/shop`)
 })
