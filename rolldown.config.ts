@@ -1,10 +1,12 @@
 /**
- * Builds the package into dist: the library and `holdfast`. The worker of `npm run verify` goes into verify/dist. Built, it starts much faster.
+ * Builds the library and the `holdfast` CLI into dist, and the worker of `npm run verify` into
+ * verify/dist, because it starts much faster when built.
  *
- * The library is CommonJS. `import` and `require` load the same files, so a program has only one copy of it. Jest and older TypeScript
- * projects can load nothing else, and CommonJS starts ten milliseconds sooner than ES modules do.
+ * The library is CommonJS. `import` and `require` load the same files, so a program has only one
+ * copy of it. Jest and older TypeScript projects can load nothing else, and CommonJS starts 10 ms
+ * faster than ES modules.
  *
- * People look into `node_modules` when something is wrong. So only the page of the dashboard is made small.
+ * Users read `node_modules` when debugging, so only the dashboard page is minified.
  */
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
@@ -24,7 +26,7 @@ const { output: page } = await build({
   input: 'src/ui/page/app.tsx',
   platform: 'browser',
   write: false,
-  // Preact is the only code of others in the package.
+  // Preact is the only third-party code in the package.
   output: {
     format: 'iife',
     minify: true,
@@ -34,7 +36,7 @@ const { output: page } = await build({
 
 const FILE =
   /readFileSync\(new URL\('(page\/app\.js|[\w./]+\.(?:lua|css))', import\.meta\.url\), 'utf8'\)/g
-/** Puts files into the code that reads them, because a bundler of the user would leave them behind. */
+/** Inlines files into the code that reads them, because a user's bundler would not copy them. */
 const files: Plugin = {
   name: 'files',
   transform: (code, id) =>
@@ -45,7 +47,11 @@ const files: Plugin = {
     }),
 }
 
-/** `require` is what Jest knows, and what an ES module lacks: if esbuild makes one of this package, it still finds the modules of Node. */
+/**
+ * Replaces dynamic imports with `require`, which Jest supports. ES modules lack `require`, so
+ * Node.js built-ins use `getBuiltinModule`, which still works if esbuild converts this package to
+ * ESM.
+ */
 const requires: Plugin = {
   name: 'requires',
   renderChunk: (code) =>
@@ -55,8 +61,9 @@ const requires: Plugin = {
 }
 
 /**
- * Of the declarations that TypeScript has written, users need those that the entries import, directly or not. Private fields are left out, because
- * with them, a class only fits itself, and a monorepo may have two copies of this package.
+ * Keeps only the declaration files that the entry points import, directly or transitively. Strips
+ * private fields, because they make a class nominally typed, and a monorepo may have two copies of
+ * this package.
  */
 const declarations: Plugin = {
   name: 'declarations',
@@ -69,7 +76,7 @@ const declarations: Plugin = {
         needed.add(join(dirname(name), path!))
       this.emitFile({ type: 'asset', fileName: `${name}.d.ts`, source })
     }
-    // The rest of the package is ES modules. This also tells TypeScript how to read the declarations.
+    // The rest of the package is ES modules. This also sets the declarations' module format.
     this.emitFile({ type: 'asset', fileName: 'package.json', source: '{ "type": "commonjs" }\n' })
   },
 }
@@ -79,8 +86,9 @@ mkdirSync('man', { recursive: true })
 writeFileSync('man/holdfast.1', manPage())
 
 /**
- * What `holdfast/file` needs at once, and what it needs on a network drive. These have files of their own, because a bundler of the user takes
- * whole files, and should not find the servers there.
+ * The modules that `holdfast/file` needs at startup, and those it needs on a network drive. They
+ * get separate chunks, because a user's bundler includes whole files and should not pull in the
+ * server backends.
  */
 const light = new Set([join(import.meta.dirname, 'src/file.ts')])
 const onDrives = new Set<string>()
@@ -100,7 +108,7 @@ const findLight: Plugin = {
 const common = { platform: 'node', external: /^(?!\w:)[@\w]/ } as const
 const output = {
   ...{ minify: false, comments: { jsdoc: false }, chunkFileNames: 'shared/[name].js' },
-  // A few files load more quickly than forty.
+  // A few chunks load faster than forty files.
   codeSplitting: { groups: [{ name: 'common', minShareCount: 3 }] },
 }
 
@@ -123,7 +131,7 @@ export default defineConfig([
       },
     },
   },
-  // It starts beside every command, and needs little.
+  // The watchdog starts alongside every command, and has few dependencies.
   {
     ...common,
     input: { watchdog: 'src/cli/supervisor/watchdog.ts' },

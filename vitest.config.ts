@@ -1,19 +1,24 @@
 import { configDefaults, defineConfig } from 'vitest/config'
 import { BaseSequencer } from 'vitest/node'
 
-// A test that starts processes is named *.proc.test.ts. Most of them need dist/, so build first. In `npm test`, only one of them runs at a time.
+// Tests that start processes are named *.proc.test.ts. Most of them need dist/, so build first.
+// `npm test` runs them one at a time.
 //
-// `npm test` runs the projects `unit` and `processes`, and `redis` and `etcd` if those servers are installed. `npm run test:all` runs the
-// project `long`, and `redis` and `etcd` again. tools/test.mjs starts them.
+// `npm test` runs the projects `unit` and `processes`, and `redis` and `etcd` if those servers are
+// installed. `npm run test:all` runs the project `long`, and `redis` and `etcd` again.
+// tools/test.mjs starts them.
 const startsProcesses = 'test/**/*.proc.test.ts'
 
-/** The process tests of `npm test`: they need no server, no root and no system package, and take seconds. */
+/**
+ * The process tests of `npm test`: they need no server, no root and no system package, and take
+ * seconds.
+ */
 const quick = [
   'test/compatibility/package.proc.test.ts',
   'test/core/process-liveness.proc.test.ts',
   'test/backends/file/rotation.proc.test.ts',
 ]
-/** The suite that every backend passes, with a real server. */
+/** The conformance suite, run against real servers. */
 const conformance = ['redis', 'etcd'].map((name) => ({
   name,
   include: [`test/conformance/${name}.proc.test.ts`],
@@ -60,7 +65,7 @@ class LongestFirst extends BaseSequencer {
 
 const common = {
   setupFiles: 'test/helpers/seed.ts',
-  // The default is one second, in which a busy machine may not answer once.
+  // The default is one second, in which a busy machine may not complete a single poll.
   expect: { poll: { timeout: 30_000 } },
 } as const
 
@@ -68,9 +73,10 @@ const processes = {
   ...common,
   pool: 'forks',
   fileParallelism: false,
-  // The conformance suite mostly waits for leases to end, and runs beside another project.
+  // The conformance suite mostly waits for leases to expire, and runs alongside another project.
   maxConcurrency: 12,
-  // Waits inside a test have limits of their own. This limit ends a test that hangs, and never a slow one.
+  // Waits inside tests have their own timeouts. This one should end only hung tests, never slow
+  // ones.
   testTimeout: 300_000,
   hookTimeout: 120_000,
 } as const
@@ -95,9 +101,9 @@ export default defineConfig({
           name: 'unit',
           include: ['test/**/*.test.ts'],
           exclude: [...configDefaults.exclude, startsProcesses],
-          // Files share one process for each worker, because that is faster. So a test must leave nothing behind.
+          // For speed, each worker runs all its files in one process, so tests must not leak state.
           isolate: false,
-          // Some tests only compute, and share the machine with others.
+          // Some tests are CPU-bound, and share the machine with others.
           testTimeout: 600_000,
         },
       },

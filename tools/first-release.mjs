@@ -1,11 +1,12 @@
 /**
- * holdfast is not on npm yet, and some paragraphs of the documents say so. Before each of them, a comment has the text that takes its place on the
- * day of the first release: `<!-- on npm: … -->`. This puts them in place. Run it once, and delete it.
+ * Updates the docs for the first release. Some paragraphs say that holdfast is not on npm yet, and
+ * each is preceded by a comment with its replacement: `<!-- on npm: … -->`. This script applies the
+ * replacements. Run it once, then delete it.
  */
 import { execFileSync } from 'node:child_process'
 import { globSync, readFileSync, writeFileSync } from 'node:fs'
 
-/** The comment, and the paragraph or the block of code behind it. */
+/** Matches the comment and the paragraph or code block that follows it. */
 const PLACES = /<!-- on npm:\s+([^]*?)\s+-->\n(?:(```\w+\n)[^]*?(\n```)|[^]*?)(?=\n\n|\n$)/g
 
 const nameOf = (file) =>
@@ -22,7 +23,7 @@ for (const file of globSync(['*.md', 'docs/**/*.md', 'site/*.md'])) {
   )
   names.set(before, nameOf(file))
 }
-// The third line of a Chinese page names the English text that it was made from.
+// The third line of a Chinese page identifies the English text that it was translated from.
 for (const page of globSync('docs/zh/**/*.md')) {
   const text = readFileSync(page, 'utf8')
   writeFileSync(

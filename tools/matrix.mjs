@@ -1,26 +1,27 @@
 /**
  * Runs all tests on many versions and systems, and prints a table:
  *
- * - all tests, with every Node of tools/nodes
+ * - all tests, on every Node.js version in tools/nodes
  * - the package in the compilers, test runners and bundlers of tools/loaders
- * - each way to install it, in an empty folder
- * - the faults of each kind of server, ten times as often, and those of Redis through each client
- * - the tests of each backend on each server of tools/servers.mjs, from the oldest supported version
- * - attacks on every backend, judged by Porcupine as well
- * - every planted mistake of the simulation
+ * - each installation method, in an empty directory
+ * - the fault tests of each kind of server, ten times as often, and those of Redis with each client
+ * - each backend's tests on each server of tools/servers.mjs, from the oldest supported version
+ * - fault injection on every backend, also checked by Porcupine
+ * - every mutant of the simulation
  * - the last release, this version and the next one in one queue
- * - ten times, the tests that draw random cases
+ * - the randomized tests, ten times
  *
- * Each row draws a seed for its random numbers. If it fails, the last lines say how to repeat it with the same seed.
+ * Each row picks a random seed. If it fails, the last lines show how to rerun it with that seed.
  *
- * It expects a built dist/. Words on the command line choose the rows whose name contains one of them. HOLDFAST_MATRIX=1 tells the tests
- * that they may take longer.
+ * Expects a built dist/. Arguments select the rows whose name contains one of them.
+ * HOLDFAST_MATRIX=1 allows the tests to take longer.
  *
- * A row that was green does not run again until a file of the project or the version of a server changes. Green rows are stored in
- * .matrix.json, under a hash of everything that git would commit now. Delete that file to start anew.
+ * A row that passed is not rerun until a project file or a server version changes. Passed rows are
+ * cached in .matrix.json, keyed by a hash of everything that git would commit now. Delete that file
+ * to clear the cache.
  *
- * Rows use the current servers of tools/servers.mjs unless they name another one. A row whose server
- * cannot be installed is left out, and the table says so.
+ * Rows use the current servers of tools/servers.mjs unless they name another one. A row whose
+ * server cannot be installed is skipped, and the table says so.
  */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { randomInt } from 'node:crypto'
@@ -88,7 +89,10 @@ const faults = [
 const runtimes = ['@oven/bun-linux-x64/bin', '@deno/linux-x64-glibc'].map((folder) =>
   join(root, 'tools/loaders/node_modules', folder),
 )
-/** Compilers, test runners, bundlers, runtimes and systems. Two of them need Debian's wine, qemu-user-static and libstdc++6-arm64-cross. */
+/**
+ * Compilers, test runners, bundlers, runtimes and systems. Two of them need Debian's wine,
+ * qemu-user-static and libstdc++6-arm64-cross.
+ */
 const loaders = {
   name: 'loaders',
   node: () => process.execPath,
@@ -229,8 +233,8 @@ function remember(key) {
 }
 
 /**
- * The hash of the tree that git would commit if everything were added. It uses an index and an object folder of its own, so the repository
- * does not change.
+ * Returns the hash of the tree that git would commit if everything were staged. Uses a separate
+ * index and object directory, so the repository is not modified.
  */
 function treeHash() {
   const scratch = mkdtempSync(join(tmpdir(), 'holdfast-matrix-'))

@@ -1,7 +1,7 @@
 /**
  * Installs the servers that the tests run on.
  *
- *   node tools/servers.mjs                installs the current servers, which tests then use by default
+ *   node tools/servers.mjs                installs the current servers, the default for tests
  *   node tools/servers.mjs postgres-12    installs one server of `SERVERS`, and prints its path
  *
  *   POSTGRES=$(node tools/servers.mjs postgres-12) npx vitest run test/backends/postgres
@@ -16,8 +16,8 @@ import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 
 /**
- * Where servers are installed. It is outside the clone, because `npm ci` empties node_modules. Under
- * root, database servers run as `nobody`, who may be unable to read the clone or root's home.
+ * Where servers are installed. It is outside the clone, because `npm ci` empties node_modules.
+ * Under root, database servers run as `nobody`, who may be unable to read the clone or root's home.
  */
 const CACHE =
   process.env.HOLDFAST_SERVERS ||
@@ -111,7 +111,9 @@ export async function installServer(name) {
   return programPath(name)
 }
 
-/** Installs the current version of each server that no variable overrides. A failure is a warning. */
+/**
+ * Installs the current version of each server that no variable overrides. A failure is a warning.
+ */
 export async function installCurrentServers() {
   const names = Object.entries(ROLES).flatMap(([variable, { current }]) =>
     current === undefined || process.env[variable] ? [] : [current],

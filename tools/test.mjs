@@ -1,8 +1,10 @@
 /**
- * Runs the tests, several files at a time, and ends with the line `N passed, N failed`. Expects a built dist/.
+ * Runs the tests, several files at a time, and ends with the line `N passed, N failed`. Expects a
+ * built dist/.
  *
- *   npm test                         tests that need no server, and the conformance suite of Redis and etcd where they are installed
- *   npm run test:all                 everything that `npm test` leaves out, with real servers
+ *   npm test                         tests that need no server, and the conformance suite of Redis
+ *                                    and etcd where they are installed
+ *   npm run test:all                 everything that `npm test` omits, with real servers
  *   npm run test:all -- --install    the same, after installing Debian's packages (as root) and
  *                                    the current servers (tools/servers.mjs)
  *
@@ -38,7 +40,10 @@ const USEFUL = [
   'tmux',
 ]
 
-/** The long tests mostly wait: for leases that end, and for servers that come back. So more of them run at a time than there are cores. */
+/**
+ * The long tests mostly wait for leases to expire and servers to restart, so they use more workers
+ * than there are cores.
+ */
 const TOGETHER = ['--fileParallelism', '--maxWorkers', '3']
 
 const words = process.argv.slice(2)
@@ -70,7 +75,10 @@ function leftOut() {
   return `left out: the long tests with real servers${why}; npm run test:all runs them`
 }
 
-/** Installs Debian's packages and the model checker. `requirePrograms` reports what is still missing. */
+/**
+ * Installs Debian's packages and the model checker. `requirePrograms` reports what is still
+ * missing.
+ */
 async function installPackages() {
   const env = { ...process.env, DEBIAN_FRONTEND: 'noninteractive' }
   const succeeds = (program, ...args) =>
@@ -102,7 +110,7 @@ or, as root: npm run test:all -- --install`)
   process.exit(1)
 }
 
-/** Runs one vitest. It prints whole lines, so that the output of two runs can be read. */
+/** Runs one vitest process. Output is line-buffered, so that two concurrent runs stay readable. */
 function run(projects) {
   const args = [
     'run',

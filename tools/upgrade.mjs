@@ -1,4 +1,7 @@
-/** Runs this version beside the last release, or beside the commit in the first argument, and beside the next version. Expects a built dist/. */
+/**
+ * Tests this version against the last release (or the commit in the first argument) and against the
+ * next version. Expects a built dist/.
+ */
 import { spawnSync } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 

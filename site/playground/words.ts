@@ -1,4 +1,4 @@
-/** The words of the playground. */
+/** The playground's UI strings. */
 import type { Write } from './world.ts'
 
 export interface Words {

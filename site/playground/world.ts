@@ -15,7 +15,7 @@ import { faulty } from '../../test/helpers/faults.ts'
 /** Shorter than the default of 30 s, so that visitors see a lease expire. */
 const TTL_MS = 6000
 const NAMES = ['Ada', 'Ben', 'Cleo']
-/** A lane remembers 40 bars and 40 writes. */
+/** A lane retains 40 bars and 40 writes. */
 const REMEMBERED = 40
 
 export interface Write {
@@ -34,7 +34,7 @@ export class Lane {
   writes: Write[] = []
   /** The periods during which the holder was paused. */
   frozen: { readonly from: number; to: number }[] = []
-  /** How many orders the row has, and how many came in. */
+  /** The order count stored in the row, and the number of orders received. */
   value = 0
   orders = 0
 
@@ -64,7 +64,7 @@ export class Lane {
   }
 }
 
-/** Redis with one key. */
+/** A simulated Redis with a single key. */
 class Key {
   owner: Worker | undefined
   until = 0
@@ -147,7 +147,7 @@ export class Worker {
   isFrozen = false
   isDead = false
   isCut = false
-  /** A function runs under the lock of holdfast. */
+  /** Whether a callback is running under the holdfast lock. */
   isWorking = false
   /** Callbacks that start the writes that this worker is preparing. */
   readonly #writes = new Set<() => void>()
@@ -168,9 +168,9 @@ export class Worker {
   start(): void {
     const { time, store } = this.#world
     this.isDead = this.isFrozen = this.isCut = this.isWorking = false
-    // A process that was killed writes nothing any more.
+    // A killed process makes no further writes.
     this.#writes.clear()
-    // The token of the simulation needs a `Buffer`.
+    // The simulated runtime's own `token` needs `Buffer`, which browsers lack.
     const runtime = Object.assign(time.runtime({ host: this.name }), {
       token: () => String(Math.random()),
     })
@@ -211,7 +211,7 @@ export class Worker {
     this.#runtime.resume()
   }
 
-  /** As `kill -9` does. */
+  /** Simulates `kill -9`. */
   kill(): void {
     this.#runtime.kill()
     this.isDead = true
@@ -263,7 +263,7 @@ export class Worker {
     if (key.owner === this) key.owner = undefined
   }
 
-  /** Everything that comes before the write. */
+  /** Simulates the work that precedes the write. */
   async #compute(): Promise<void> {
     let write = (): void => {}
     const isReady = new Promise<void>((resolve) => (write = resolve))

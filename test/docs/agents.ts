@@ -4,7 +4,7 @@
  */
 import { sectionOf, textOf } from './pages.ts'
 
-/** @param end the text before which it ends */
+/** @param end - The text at which the excerpt ends, exclusive. */
 function start(text: string, end: string): string {
   const length = text.indexOf(end)
   if (length === -1) throw new Error(`llms.txt needs a page with '${end}'`)

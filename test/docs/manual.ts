@@ -1,9 +1,11 @@
 /**
- * `npm run manual`: writes what docs/cli.md and docs/cli/run.md say about each command, from the table of commands. The build writes the man page.
+ * `npm run manual`: generates the command reference in docs/cli.md and docs/cli/run.md from the
+ * command table. The build generates the man page.
  *
- * It also writes test/public-api.txt: each name that users can import, with its type. So a change of the public API is a line in a diff.
+ * Also generates test/public-api.txt, which lists each public export with its type, so that API
+ * changes are visible in diffs.
  *
- * A test fails if one of them is out of date.
+ * A test fails if any of these files is out of date.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import type { CliCommand, Option } from '../../src/cli/args.ts'
@@ -16,11 +18,11 @@ import { publicApi } from './public-api.ts'
 const PUBLIC_API = 'test/public-api.txt'
 const RUN_PAGE = 'docs/cli/run.md'
 const CLI_PAGE = 'docs/cli.md'
-/** The other part of a page is written by hand. */
+/** The rest of each page is written by hand. */
 const ABOVE = '<!-- npm run manual writes everything above this line -->'
 const BELOW = '<!-- npm run manual writes everything below this line -->'
 
-/** The first part of docs/cli.md says which commands have these. */
+/** Shared options. The first part of docs/cli.md lists the commands that accept them. */
 const SHARED: ReadonlySet<string> = new Set(['url', 'json', 'help'])
 
 type Row = readonly [name: string, option: Option]
@@ -28,7 +30,7 @@ type Row = readonly [name: string, option: Option]
 const ALL: readonly (readonly [string, CliCommand])[] = Object.entries(COMMANDS)
 const RUN = COMMANDS['run']!
 
-/** Each file with its text, as it should be. */
+/** Returns the expected content of each generated file. */
 export function files(): ReadonlyMap<string, string> {
   const [, ofRun] = readFileSync(RUN_PAGE, 'utf8').split(ABOVE)
   const [ofAll] = readFileSync(CLI_PAGE, 'utf8').split(BELOW)
@@ -58,7 +60,10 @@ function partsOf(name: string, command: CliCommand): string[] {
   ]
 }
 
-/** The part of a command that differs from `run`. `inherited` are the options that it shares with `run`. */
+/**
+ * Returns the part of a command that differs from `run`. `inherited` lists the options that it
+ * shares with `run`.
+ */
 function ownPartOf(command: CliCommand): Omit<CliCommand, 'options'> & {
   readonly options: readonly Row[]
   readonly inherited: readonly Row[]
@@ -86,12 +91,12 @@ function optionTable(options: readonly Row[]): string {
 
 const EXIT_TABLE = `| exit code | meaning |\n|---|---|\n${EXIT_CODE_TABLE.map(([code, when]) => `| ${code} | ${cell(when)} |`).join('\n')}`
 
-/** The text for a cell of a Markdown table. */
+/** Formats text for a Markdown table cell. */
 function cell(text: string): string {
   return marked(text).replaceAll('|', String.raw`\|`)
 }
 
-/** Marks everything that a user types as code. */
+/** Formats literal user input as code. */
 function marked(text: string): string {
   return text
     .replaceAll(/(?<![\w`])(--?[a-zA-Z][\w-]*(?: 0\b)?)/g, '`$1`')

@@ -1,4 +1,4 @@
-/** The documents as text: their fenced blocks, headings and links. */
+/** Parses the documents' code blocks, headings and links. */
 import { globSync, readFileSync } from 'node:fs'
 import { dirname, join, normalize } from 'node:path/posix'
 
@@ -83,7 +83,7 @@ export function sectionOf(page: string, title: string): string {
   return lines.slice(start, length === -1 ? undefined : start + 1 + length).join('\n')
 }
 
-/** The anchor of a heading, as GitHub and others make it: lower case, no punctuation, hyphens for spaces. */
+/** Returns a heading's GitHub-style anchor: lower case, no punctuation, hyphens for spaces. */
 export function anchorOf(heading: string): string {
   return heading
     .toLowerCase()

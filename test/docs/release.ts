@@ -32,7 +32,7 @@ function release(name: string, tag: string): void {
       `The tag is ${tag}, but package.json has the version ${manifest.version}. Correct it, and tag the new commit`,
     )
   const repository = { type: 'git', url: `git+https://github.com/${name}.git` }
-  // The site, where GitHub Pages has it.
+  // The site's URL on GitHub Pages.
   const homepage = `https://${name.replace('/', '.github.io/')}/`
   writeFileSync(
     'package.json',

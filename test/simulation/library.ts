@@ -1,4 +1,4 @@
-/** Loads the code under test: from `src/`, or from a copy with a planted mistake. */
+/** Loads the code under test, from `src/` or from a mutated copy. */
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import type * as cas from '../../src/backends/cas/backend.ts'
@@ -20,7 +20,7 @@ export type Library = typeof connect &
   typeof lockTable &
   typeof register
 
-/** The resource is no part of the library. But a mistake can be planted in it, too. */
+/** The guarded resource is not part of the library, but it can be mutated too. */
 export const REGISTER = '../verify/register.ts'
 
 const FILES = [

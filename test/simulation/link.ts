@@ -1,4 +1,4 @@
-/** A backend at the end of a simulated wire. Commands travel to the coordinator and outcomes travel back. */
+/** A backend behind a simulated wire, which carries commands to the server and results back. */
 import type {
   Backend,
   Command,
@@ -16,15 +16,19 @@ import type { Far, Subscriber, Wire } from './wire.ts'
 /** The far end of a link. */
 export interface FarNode extends Far {
   readonly backend: Pick<Backend, 'list' | 'diagnose'>
-  /** Carries out the commands of this process. @param sentMs what its clock showed when it sent them */
+  /**
+   * Executes this process's commands.
+   *
+   * @param sentMs - The time on the process's clock when it sent them.
+   */
   execute(
     process: string,
     commands: readonly Command[],
     sentMs: number,
   ): readonly Promise<unknown>[]
   /**
-   * Sends the hints for this process to `hear`, until the returned function is called. A process gets hints about an entry only if it
-   * made that entry.
+   * Passes this process's events to `hear` until the returned function is called. A process
+   * receives events only for requests that it created.
    */
   listen(process: string, hear: (hint: BackendEvent) => void): () => void
 }
@@ -37,10 +41,13 @@ export class Link implements Backend {
   readonly #sendsLists: boolean
   readonly #wallMs: () => number
   readonly #listeners = new Set<() => void>()
-  /** How to end each request that has no answer yet. */
+  /** Callbacks that fail each in-flight call. */
   readonly #open = new Set<(error: BackendError) => void>()
 
-  /** @param sendsLists a list of commands is one message; otherwise each command is one, and they may overtake each other */
+  /**
+   * @param sendsLists - Whether a batch is one message. Otherwise each command is a separate
+   *   message, and they may be reordered.
+   */
   constructor(
     wire: Wire,
     far: FarNode,
@@ -81,7 +88,7 @@ export class Link implements Backend {
     return this.#far.backend.diagnose()
   }
 
-  /** What is on its way still arrives there. */
+  /** In-flight commands still reach the server. */
   resetConnections(): boolean {
     for (const end of this.#open) end(new BackendError('UNAVAILABLE', 'the connection was closed'))
     return true
@@ -105,7 +112,7 @@ export class Link implements Backend {
   }
 }
 
-/** The kind of message that a command counts as in a plan. */
+/** Classifies a command as one of the plan's message kinds. */
 function kindOf({ op }: Command): MessageKind {
   switch (op) {
     case 'forceRelease':

@@ -1,14 +1,16 @@
 /**
  * Runs simulated schedules from their seeds.
  *
- *   npm run simulate -- --seeds 1..5000        runs these schedules until one fails, and shrinks that one
- *   npm run simulate -- --seeds 42 --trace     runs one schedule, and prints everything that happened
- *   npm run simulate -- --model etcd           another coordinator than the one in memory (see models.ts). Each has seeds of its own
- *   npm run simulate -- --mutants              plants each mistake, or those of a model, and runs until it is caught
- *   npm run simulate -- --mutants --within 400 only mistakes that must be caught within so many seeds
- *   npm run simulate -- --mutant NAME          one mistake, in the smallest schedule that shows it
+ *   npm run simulate -- --seeds 1..5000         runs until a schedule fails, and shrinks it
+ *   npm run simulate -- --seeds 42 --trace      runs one schedule and prints its full trace
+ *   npm run simulate -- --model etcd            uses another model than the in-memory one (see
+ *                                               models.ts). Each model has its own seeds
+ *   npm run simulate -- --mutants               runs each mutant (or a model's) until detected
+ *   npm run simulate -- --mutants --within 400  only mutants to be detected within 400 seeds
+ *   npm run simulate -- --mutant NAME           one mutant, in its smallest failing schedule
  *
- * Exit code 0: no violation, or, with mistakes, each of them was caught. 1: otherwise.
+ * Exits with 0 if there was no violation or, for mutants, if all were detected. Otherwise exits
+ * with 1.
  */
 import { loadLibrary, source } from './library.ts'
 import type { ModelName } from './models.ts'
@@ -30,10 +32,13 @@ const { values } = wordsOf(import.meta.url, {
   },
 })
 
-/** Among a thousand schedules, some faults must make an open register lose an update. Otherwise the simulation does not work. */
+/**
+ * Within this many schedules, faults must cause a lost update in an unguarded register. Otherwise
+ * the simulation is ineffective.
+ */
 const HARMFUL_FROM = 1000
 
-// Every schedule makes many errors, and nobody reads their stack traces.
+// Every schedule creates many errors whose stack traces are never read.
 Error.stackTraceLimit = values.trace ? 10 : 0
 process.exitCode = (await (values.mutants || values.mutant !== undefined ? catchAll() : simulate()))
   ? 0
@@ -69,7 +74,7 @@ async function simulate(): Promise<boolean> {
 }
 
 async function catchAll(): Promise<boolean> {
-  // A mistake can also break promises that nobody awaits. The checkers judge the run all the same.
+  // A mutant can also cause unhandled rejections. The checkers still evaluate the run.
   process.on('unhandledRejection', () => {})
   const only = values.model === undefined ? undefined : modelOf(values.model)
   const wanted = Object.entries(MODELS).flatMap(([model, { mutants }]) =>

@@ -1,4 +1,4 @@
-/** The simulated coordinators. Each has a function that draws its schedules, and a list of mistakes that can be planted. */
+/** The simulated backends. Each has a plan generator and a list of mutants. */
 import { etcdMutants } from './etcd/mutants.ts'
 import { etcdPlanOf } from './etcd/plan.ts'
 import { memoryMutants } from './memory/mutants.ts'

@@ -1,8 +1,8 @@
 /**
- * Plants known mistakes on purpose: a checker that never failed has not been tested.
+ * Injects known bugs, because a checker that has never failed is untested.
  *
- * Each mistake is a textual patch in a copy of the sources. The text that it replaces must be there exactly once, or the run fails. So
- * the patches stay in step with the code.
+ * Each mutant is a textual patch to a copy of the sources. The replaced text must occur exactly
+ * once or the run fails, which keeps the patches in sync with the code.
  */
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -12,10 +12,10 @@ import { REGISTER, loadLibrary } from './library.ts'
 
 export interface Mutant {
   readonly name: string
-  /** The mistake in words. */
+  /** A description of the bug. */
   readonly mistake: string
   readonly patches: readonly Patch[]
-  /** It must be caught within so many seeds. */
+  /** The mutant must be detected within this many seeds. */
   readonly seedsMax: number
 }
 
@@ -25,7 +25,7 @@ export interface Patch {
   readonly replace: string
 }
 
-/** Calls `work` with a copy of the sources that has this mistake in it. */
+/** Calls `work` with a copy of the sources that has this mutant applied. */
 export async function withMutant<T>(
   mutant: Mutant,
   source: string,
@@ -44,7 +44,7 @@ export async function withMutant<T>(
   }
 }
 
-/** The files that the mistake changes, with their new text. */
+/** Returns the files that the mutant changes, with their new content. */
 export function patched(
   { name, patches }: Pick<Mutant, 'name' | 'patches'>,
   root: string,

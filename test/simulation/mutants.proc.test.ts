@@ -1,16 +1,20 @@
-/** Runs the simulation as `npm run simulate` does: a thousand healthy schedules, and every planted mistake must be caught. */
+/**
+ * Runs the simulation as `npm run simulate` does: a thousand schedules must pass, and every mutant
+ * must be detected.
+ */
 import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test, vi } from 'vitest'
 import { LONG } from '../helpers/effort.ts'
 
-// A minute of computing, or some more for every mistake, on a machine that may have other things to do.
+// Needs a minute of CPU time, or somewhat more for all mutants, on a possibly busy machine.
 vi.setConfig({ testTimeout: 1_800_000 })
 
-/** An older Node runs TypeScript only with this flag. */
+/** Older Node.js versions need this flag to run TypeScript. */
 const types = process.features.typescript ? [] : ['--experimental-strip-types']
 
-// The exit code is 1 if a promise was broken, or a mistake survived. The error shows the output.
+// The exit code is 1 if a guarantee was violated or a mutant survived. The error includes the
+// output.
 const simulate = (...args: string[]) =>
   promisify(execFile)(process.execPath, [...types, 'test/simulation/main.ts', ...args])
 

@@ -1,24 +1,26 @@
 /**
- * Records what a coordinator does, as seen from outside. After each command, somebody looks at the queue, and the changes since the last
- * look go into the history. So this works for every coordinator, whatever it does inside.
+ * Records a server's externally visible behaviour. After each command, the queue is inspected and
+ * the changes since the previous snapshot are added to the history. This works for every backend,
+ * regardless of its internals.
  *
- * An entry is in the queue when the queue shows it. It holds when its position says so, or when anybody was told that it holds.
+ * A request is queued if a snapshot shows it. It is a holder if its position implies that, or if
+ * any client was notified of its grant.
  */
 import type { RequestSnapshot, QueueSnapshot } from '../../src/contract.ts'
 import type { Queue, QueueEntry } from '../../src/backends/engine/lock-table.ts'
 import type { Recorder } from '../../verify/history.ts'
 
-/** An entry as it stands in the queue. */
+/** A request as it appears in a queue snapshot. */
 export interface Seen {
   readonly fencingToken: number
   readonly weight: number
   /** The hold that it belongs to. */
   readonly hold: string | undefined
-  /** The entry is nobody's, and lingers until this time on the clock of the history. */
+  /** If set, the request has no owner, and is retained until this time on the history's clock. */
   readonly lingersUntil: number | undefined
 }
 
-/** A queue at one moment. */
+/** A snapshot of a queue. */
 export interface Look {
   readonly capacity: number
   readonly holders: readonly Seen[]
@@ -28,11 +30,11 @@ export interface Look {
 interface Known {
   readonly seen: Seen
   holds: boolean
-  /** The entry may linger until this time, because the clock was set back meanwhile. */
+  /** The request may be retained until this time, because the clock has since jumped back. */
   readonly atMostUntil: number
 }
 
-/** Rounding may add so much to the end of an entry that lingers. */
+/** The most that rounding can add to a retained request's expiry time. */
 const ROUNDING_MS = 1
 
 export class Observer {
@@ -45,12 +47,12 @@ export class Observer {
     this.#recorder = recorder
   }
 
-  /** The entries of a queue at the last look, in their order. */
+  /** Returns the requests in a queue's last snapshot, in order. */
   entries(name: string): Seen[] {
     return [...(this.#queues.get(name)?.values() ?? [])].map(({ seen }) => seen)
   }
 
-  /** Records the changes since the last look. `look` is the queue now. */
+  /** Records the changes between the previous snapshot and `look`, the current one. */
   look(name: string, look: Look | undefined): void {
     const known = this.#queues.get(name) ?? new Map<number, Known>()
     this.#queues.set(name, known)
@@ -65,7 +67,7 @@ export class Observer {
     for (const { fencingToken } of holders) this.#holds(name, fencingToken)
   }
 
-  /** Records that somebody was told that this entry holds, or that it waits. */
+  /** Records that a client was notified that this request is granted, or that it is waiting. */
   told(name: string, fencingToken: number, waits = false): void {
     if (!waits) return this.#holds(name, fencingToken)
     const hold = this.#queues.get(name)?.get(fencingToken)?.seen.hold
@@ -81,9 +83,10 @@ export class Observer {
   }
 
   /**
-   * Records that the coordinator has lost live entries, or will have lost them by `until`. The queue that is left is recorded anew.
+   * Records that the server has lost live requests, or will have lost them by `until`. The
+   * remaining queue is recorded again.
    *
-   * @returns the entries that are gone. The caller knows when they left, and records that
+   * @returns The lost requests. The caller knows when they were removed, and records that.
    */
   forgot(name: string, until: number, look: Look | undefined): Seen[] {
     const before = this.entries(name)
@@ -95,8 +98,8 @@ export class Observer {
   }
 
   /**
-   * The coordinator's clock was set back, or several processes read different ones. Entries that linger now may linger for as much longer, because they
-   * end by that clock alone.
+   * Allows currently retained requests to last `byMs` longer, after the server's clock jumped back
+   * or when processes read different clocks. Their expiry depends on that clock alone.
    */
   mayLinger(name: string, byMs: number): void {
     const queue = this.#queues.get(name) ?? new Map<number, Known>()
@@ -132,7 +135,7 @@ export class Observer {
   }
 }
 
-/** @param rate how fast the coordinator's clock runs, measured by the clock of the history */
+/** @param rate - The rate of the server's clock relative to the history's clock. */
 export function lookAt(
   view: QueueSnapshot | null | undefined,
   now: number,
@@ -158,7 +161,10 @@ export function lookAt(
   }
 }
 
-/** A queue in a document, as its last writer left it. An entry whose time is over stays until a writer removes it. */
+/**
+ * Returns a snapshot of a document's queue as last written. An expired request remains until a
+ * writer removes it.
+ */
 export function lookInto(
   queue: Queue | undefined,
   lingersUntil: (place: QueueEntry) => number,
@@ -177,7 +183,10 @@ export function lookInto(
   }
 }
 
-/** The hold that an entry belongs to. Entries name it in the place for a label. Entries of a diagnosis name none. */
+/**
+ * Returns the hold that a request belongs to, which is stored as its label. Diagnostic requests
+ * have none.
+ */
 export function labelOf(info: string | undefined): string | undefined {
   return info === undefined || info === ''
     ? undefined

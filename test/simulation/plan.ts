@@ -1,9 +1,10 @@
 /**
- * A plan is everything that happens in one schedule, drawn from its seed: who asks for what and when, how the network behaves, and what
- * goes wrong. It is data, so it can be shrunk by leaving parts of it out.
+ * A plan describes one schedule and is generated from its seed: which client requests what and
+ * when, how the network behaves, and which faults occur. It is plain data, so it can be shrunk by
+ * removing parts.
  *
- * Rare faults are frequent here. One message is late by just a lease, a reply is lost when it matters, and clocks always drift as far as
- * they may.
+ * Normally rare faults are frequent here: a message is delayed by exactly one TTL, a reply is lost
+ * at a critical moment, and clocks always drift at the maximum rate.
  */
 import type { EtcdPlan } from './etcd/plan.ts'
 import type { Random } from './random.ts'
@@ -19,41 +20,44 @@ export interface Plan {
   readonly faults: readonly FaultPlan[]
 }
 
-/** The plan of the coordinator that the processes use. */
+/** The plan of the server that the processes use. */
 export type SitePlan = MemoryPlan | EtcdPlan
 
 export interface MemoryPlan {
   readonly kind: 'memory'
   readonly drift: number
-  /** The coordinator is a store of documents, for the register. */
+  /** Whether the server is a document store for the CAS backend. */
   readonly isDocumentStore?: boolean
-  /** How long an answer of that store may take. */
+  /** The timeout for a reply from that store. */
   readonly databaseTimeoutMs?: number
   readonly databaseWatches?: boolean
-  /** Each process reads another clock of the store. They differ by so much at most. */
+  /** The maximum skew between the store's clocks. Each process reads a different one. */
   readonly maxClockSkewMs?: number
 }
 
-/** How much more time a coordinator may take than the network and the leases explain. */
+/** The extra time that a backend may take beyond network latency and lease durations. */
 export interface Allowance {
-  /** From the last fault until the coordinator has recovered. */
+  /** The time from the last fault until the server has recovered. */
   readonly healMs: number
-  /** For each task that is served earlier. */
+  /** The extra time for each task that is served earlier. */
   readonly claimTimeoutMs: number
-  /** Until a waiter hears that it holds. */
+  /** The time until a waiter is notified of its grant. */
   readonly noticeMs: number
-  /** Until an entry is gone after a leave: so many round trips, and so much more time. */
+  /** The round trips until a released request is removed. `leaveMs` is added to them. */
   readonly leaveWays: number
   /** How many round trips a request may take. */
   readonly requestWays?: number
   readonly leaveMs: number
-  /** Until a holder is told that its entry was ended, if the coordinator tells it at all. */
+  /**
+   * The time until a holder is notified that its request was removed, if the server notifies it at
+   * all.
+   */
   readonly goneMs?: number
-  /** How old the facts in the answer to a renewal may be. */
+  /** The maximum staleness of a renewal's result. */
   readonly renewedMs?: number
 }
 
-/** How messages travel. Rates are from 0 to 1, for each message and in each direction. */
+/** The network model. Rates range from 0 to 1, and apply per message and direction. */
 export interface Network {
   readonly delayMs: number
   readonly jitterMs: number
@@ -61,9 +65,12 @@ export interface Network {
   readonly tailMs: number
   readonly lossRate: number
   readonly doubleRate: number
-  /** The share of lost messages that end in silence, and not in an error. */
+  /** The share of lost messages that are dropped silently, without an error. */
   readonly silentRate: number
-  /** Wakes may be lost, reach others, or come late and twice, even after all faults are over. They are only hints. */
+  /**
+   * Wakeups are only hints. They may be lost, misdelivered, delayed or duplicated, even after all
+   * faults have ended.
+   */
   readonly wakeLossRate: number
   readonly wakeLateRate: number
   readonly wakeAstrayRate: number
@@ -71,16 +78,16 @@ export interface Network {
 
 export interface ProcessPlan {
   readonly name: string
-  /** The number of its stream of random numbers. The stream stays the same when other processes are left out. */
+  /** The index of its random stream, which stays the same when other processes are removed. */
   readonly stream: number
   readonly startAtMs: number
   readonly drift: number
   readonly waiterTtlMs: number
   readonly claimTimeoutMs: number
   readonly requestTimeoutMs: number
-  /** Each lane does its tasks one after the other. */
+  /** Each lane runs its tasks sequentially. */
   readonly lanes: readonly (readonly TaskPlan[])[]
-  /** Whether a list of commands is one message on its connection. */
+  /** Whether a batch of commands is sent as one message. */
   readonly sendsLists: boolean
 }
 
@@ -93,25 +100,25 @@ export interface TaskPlan {
   readonly permits: number
   readonly ttlMs: number
   readonly marginMs: number
-  /** 0: a try, which does not wait. */
+  /** 0 means a single attempt without waiting. */
   readonly waitMs: number
   readonly abortAfterMs: number | undefined
   readonly holdMs: number
-  /** How often it reads and writes the register while it holds. */
+  /** How many times the task reads and writes the register while it holds the lock. */
   readonly accesses: number
-  /** The longest time between a read and the write that follows from it. */
+  /** The maximum time between a read and its dependent write. */
   readonly thinkMs: number
   /** Whether it calls `assertHeld()` before each access. */
   readonly careful: boolean
   readonly through: 'run' | 'acquire'
-  /** It renews its lease itself, for this share of its ttl. 0: it does not. */
+  /** The task renews its lease manually, for this fraction of its TTL. 0 disables this. */
   readonly renewsFor: number
-  /** It is a job that succeeds, and is due again after this time. 0: it is none. */
+  /** If nonzero, the task is a job that succeeds and is due again after this time. */
   readonly everyMs: number
   readonly maxHoldMs: number | undefined
 }
 
-/** `watch`: a look or a subscription. `connect`: a new connection. */
+/** `watch`: an `inspect` or a subscription. `connect`: a new connection. */
 export type MessageKind =
   | 'acquire'
   | 'renew'
@@ -122,7 +129,7 @@ export type MessageKind =
   | 'connect'
   | 'enlist'
 
-/** A node is away, or slow. */
+/** A node is unavailable or slow. */
 type AwayFault =
   | {
       readonly kind: 'away'
@@ -171,7 +178,7 @@ export type FaultPlan =
   | AwayFault
   | { readonly kind: 'forget'; readonly node: number; readonly atMs: number }
   | EtcdFault
-  /** Something happens to the `n`-th message of this kind from a process. For a wake: to a process. */
+  /** A fault in the `n`-th message of this kind from a process, or to a process for wakeups. */
   | {
       readonly kind: 'message'
       readonly process: string
@@ -179,9 +186,10 @@ export type FaultPlan =
       readonly op: MessageKind
       readonly n: number
       /**
-       * - `evict-again`: its entry is evicted, and then the message arrives once more.
-       * - `forget`: it is carried out and answered. Right after that its node forgets, or the next fault of `behind` happens.
-       * - `late-and-cut`: its answer is late, and then nothing gets through for a while.
+       * - `evict-again`: the request is force-released, and then the message is delivered again.
+       * - `forget`: the message is executed and acknowledged. Immediately afterwards, its node
+       *   loses its data, or the next fault of `behind` occurs.
+       * - `late-and-cut`: the reply is delayed, and a temporary partition follows.
        */
       readonly does:
         | 'lose-request'
@@ -201,18 +209,21 @@ export type MessageFault = Extract<FaultPlan, { kind: 'message' }>
 /** Faults of etcd members. */
 export type EtcdFault =
   | AwayFault
-  /** The leader steps down, or dies and comes back; after a while there is another. */
+  /** The leader steps down, or crashes and restarts. A new one is elected after a delay. */
   | {
       readonly kind: 'election'
       readonly atMs: number
       readonly gapMs: number
       readonly downMs: number
     }
-  /** The leader stands still. If that takes long enough, there is another when it goes on. */
+  /** The leader pauses. If the pause is long enough, it has been replaced when it resumes. */
   | { readonly kind: 'freeze'; readonly atMs: number; readonly forMs: number }
-  /** All members die, and come back with their disks. */
+  /** All members crash, and restart with their disks intact. */
   | { readonly kind: 'restart'; readonly atMs: number; readonly downMs: number }
-  /** The history is removed. With `resets`, connections are lost, so some watches may not have heard of the last changes. */
+  /**
+   * The history is compacted. With `resets`, connections are lost, so some watches may have missed
+   * the latest changes.
+   */
   | { readonly kind: 'reset'; readonly atMs: number }
 
 export type ProcessFault = Extract<
@@ -224,7 +235,9 @@ export type SiteFault =
   | EtcdFault
 
 export const CAPACITY = 3
-/** The largest drift that is allowed. The rates of two clocks differ by twice this, and by a hair more. */
+/**
+ * The maximum allowed clock drift. Two clocks' rates differ by up to slightly more than twice this.
+ */
 export const DRIFT = 0.01
 
 export interface Setting {
@@ -268,10 +281,10 @@ function taskOf(random: Random, { ttlMs, names, leaning }: Setting): TaskPlan {
     name: random.pick(names),
     permits: random.chance(0.3) ? random.whole(1, CAPACITY) : 1,
     ttlMs,
-    // Above what clocks may drift apart, and far below the default. So a mistake shows sooner.
+    // Above the maximum clock drift but far below the default, so that bugs surface sooner.
     marginMs: random.chance(0.8) ? Math.max(8, ttlMs * 0.03) : ttlMs * 0.3,
     waitMs: waitOf(random, ttlMs),
-    // Often the task gives up at once, while the join is on its way.
+    // The task often cancels immediately, while its `acquire` is in flight.
     abortAfterMs: random.chance(0.15)
       ? random.between(0, random.pick([10, ttlMs * 1.5]))
       : undefined,
@@ -286,7 +299,10 @@ function taskOf(random: Random, { ttlMs, names, leaning }: Setting): TaskPlan {
   }
 }
 
-/** Some tasks hold for longer than their ttl. So it matters which servers still know them. */
+/**
+ * Makes some tasks hold for longer than their TTL, so that it matters which servers still have
+ * their request.
+ */
 export function longer(random: Random, task: TaskPlan): TaskPlan {
   return random.chance(0.4) ? { ...task, holdMs: task.ttlMs * random.between(1, 3) } : task
 }
@@ -303,8 +319,8 @@ function waitOf(random: Random, ttlMs: number): number {
 }
 
 /**
- * Whether a process sleeps at some time. A sleep and a wall clock that is set back in the same second hide each other. That limit is
- * documented, and not tested.
+ * Whether a process is ever suspended. A suspend and a backward wall clock jump in the same second
+ * mask each other. That limitation is documented and not tested.
  */
 export function sleeps(faults: readonly FaultPlan[], process: string): boolean {
   return faults.some((fault) => fault.kind === 'sleep' && fault.process === process)

@@ -1,4 +1,7 @@
-/** Random numbers from a seed. The streams of one seed are independent, so leaving one thing out does not change another. */
+/**
+ * A seeded random number generator. The streams of one seed are independent, so removing one part
+ * of a plan does not change the others.
+ */
 export class Random {
   #state: number
 
@@ -11,7 +14,7 @@ export class Random {
     }
   }
 
-  /** From 0 to below 1 (mulberry32). */
+  /** Returns a number in [0, 1), using mulberry32. */
   next(): number {
     this.#state = (this.#state + 0x6d2b79f5) | 0
     let t = this.#state
@@ -24,7 +27,7 @@ export class Random {
     return low + this.next() * (high - low)
   }
 
-  /** From `low` to `high`, both included. */
+  /** Returns an integer from `low` to `high`, inclusive. */
   whole(low: number, high: number): number {
     return Math.floor(this.between(low, high + 1))
   }
@@ -37,7 +40,7 @@ export class Random {
     return choices[this.whole(0, choices.length - 1)]!
   }
 
-  /** One of the keys, each as often as its number says. */
+  /** Picks a key with a probability proportional to its weight. */
   weighted<K extends string>(weights: Readonly<Record<K, number>>): K {
     const entries = Object.entries(weights) as [K, number][]
     let left = this.next() * entries.reduce((sum, [, weight]) => sum + weight, 0)

@@ -1,4 +1,7 @@
-/** Runs a plan in simulated time, and lets all checkers judge the history. The same plan gives the same history. */
+/**
+ * Runs a plan in simulated time, and runs all checkers on the history. The same plan always
+ * produces the same history.
+ */
 import { TOMBSTONE_TTL_MS } from '../../src/contract.ts'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
@@ -27,18 +30,24 @@ import type { Site } from './site.ts'
 import type { Stage } from './worker.ts'
 import { Worker } from './worker.ts'
 
-/** How often to check whether everything is done. */
+/** The interval between checks for completion. */
 const STEP_MS = 100
 
 export interface Outcome {
   readonly plan: Plan
   readonly events: readonly Event[]
-  /** Broken promises. */
+  /** The violated guarantees. */
   readonly violations: readonly Violation[]
-  /** How often two believed at once, after a fault that broke an assumption. */
+  /**
+   * How many times two clients both assumed that they held the lock, after a fault that broke an
+   * assumption.
+   */
   readonly overlaps: number
   readonly grants: number
-  /** Updates that the open registers lost. They show that the faults have an effect. A guarded register must lose none. */
+  /**
+   * Lost updates in the unguarded registers, which show that the faults have an effect. A guarded
+   * register must have none.
+   */
   readonly openLost: number
   readonly lines: readonly string[]
 }
@@ -53,7 +62,7 @@ export async function run(
   return schedule.outcome()
 }
 
-/** Far more turns than the longest schedule takes. */
+/** Far more ticks than the longest schedule takes. */
 const TURNS_MAX = 2_000_000
 
 class HotLoop extends Error {}
@@ -74,7 +83,10 @@ class Schedule {
   readonly #workers: Worker[] = []
   readonly #lines: string[] = []
   readonly #bounds: CheckOptions
-  /** Workers with tasks left, and workers that have yet to start. A crashed process is followed by another. */
+  /**
+   * The number of workers that have tasks left or have not started yet. A crashed process is
+   * replaced.
+   */
   #busy = 0
   #turns = 0
   #hot = false
@@ -133,7 +145,7 @@ class Schedule {
       this.#hot = true
     } finally {
       unsubscribe('holdfast:renew', renewed)
-      // No process of this schedule may go on during the next one.
+      // No process of this schedule may keep running during the next one.
       for (const { runtime } of this.#workers) runtime.kill()
     }
   }
@@ -156,7 +168,7 @@ class Schedule {
     }
   }
 
-  /** Runs until all tasks are done, or until nobody can be expected to wait any longer. */
+  /** Runs until all tasks are done, or until the longest plausible wait has elapsed. */
   async #work(): Promise<void> {
     const healed = healedAt(this.#plan)
     const limit = healed + this.#bounds.answerMs + 1000
@@ -165,13 +177,14 @@ class Schedule {
   }
 
   async #close(): Promise<void> {
-    // Let the last requests arrive first. A backend that closes gives up its connections, and does not wait for them.
+    // Let in-flight commands arrive first. Closing a backend drops its connections without waiting
+    // for them.
     await this.#time.advance(this.#bounds.releaseMs)
     const alive = this.#workers.filter(({ inbox }) => !inbox.dead)
     await this.#until(Promise.all(alive.map(({ locks }) => locks.close())), 60_000)
     const longest = Math.max(
       ...tasksOf(this.#plan).map(({ ttlMs, everyMs }) => ttlMs + everyMs),
-      // The last timer of a session is for a waiter that has been silent for so long.
+      // A session's last timer is for a waiter that has been unresponsive for this long.
       ...this.#plan.processes.map(
         ({ waiterTtlMs, requestTimeoutMs }) => waiterTtlMs + requestTimeoutMs,
       ),
@@ -187,7 +200,7 @@ class Schedule {
     this.#note('world', { kind: 'end' })
   }
 
-  /** Whether `work` settles in about that time. */
+  /** Returns whether `work` settles within about `ms`. */
   async #until(work: Promise<unknown>, ms: number): Promise<boolean> {
     let settled = false
     void work.finally(() => (settled = true)).catch(() => {})
@@ -234,7 +247,7 @@ class Schedule {
       case 'pause':
       case 'sleep': {
         const asleep = fault.kind === 'sleep'
-        // The process already stands still, and only one thing happens at a time.
+        // The process is already paused, and its faults do not overlap.
         if (now < inbox.standsStillUntil) return
         const until = now + fault.forMs
         inbox.standsStillUntil = until
@@ -300,12 +313,13 @@ class Schedule {
   }
 
   /**
-   * Runs everything that can run now. A tick that a microtask asks for comes after all microtasks. But the backend of etcd sends only in
-   * such a tick. With it, this takes a turn of the event loop, which is slower.
+   * Runs everything that is runnable now. A `nextTick` callback scheduled by a microtask runs after
+   * all microtasks, and the etcd backend sends only from such callbacks. For etcd, this therefore
+   * takes a full event loop iteration, which is slower.
    */
   async #settle(): Promise<void> {
     this.#turns += 1
-    // A hot loop takes no simulated time, so without this limit it would go on for ever.
+    // A busy loop takes no simulated time, so it would never end without this limit.
     if (this.#turns > TURNS_MAX) throw new HotLoop()
     if (this.#plan.site.kind === 'etcd') return new Promise(setImmediate)
     await Promise.resolve()
@@ -323,7 +337,7 @@ class Schedule {
 
 const OVERLAPS = new Set(['exclusion', 'backed'])
 
-/** Whether a violation follows from faults that go beyond the promise. */
+/** Whether a violation is explained by faults that the guarantees do not cover. */
 function excuses({ excuses, fencingTokensUntil }: Site, { checker, events }: Violation): boolean {
   const granted = Math.max(...events.map(({ kind, at }) => (kind === 'granted' ? at : 0)))
   if (checker === 'fence-order') return granted >= fencingTokensUntil
@@ -340,7 +354,7 @@ function tasksOf({ processes }: Plan): TaskPlan[] {
   return processes.flatMap(({ lanes }) => lanes.flat())
 }
 
-/** When the last fault is over, and everything that it delayed has arrived. */
+/** Returns the time when the last fault has ended and all messages that it delayed have arrived. */
 function healedAt({ faultsUntilMs, network, faults, allowance }: Plan): number {
   const late = faults.map((fault) => {
     switch (fault.kind) {
@@ -358,14 +372,17 @@ function healedAt({ faultsUntilMs, network, faults, allowance }: Plan): number {
   return Math.max(faultsUntilMs + allowance.healMs + 3 * network.tailMs + 100, ...late)
 }
 
-/** How much time the checkers allow when all is well, computed from the plan. Clocks run up to 1 % slow. */
+/**
+ * Computes the checkers' time bounds for fault-free operation from the plan. Clocks run up to 1%
+ * slow.
+ */
 function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
   const { processes, network, allowance } = plan
   const tasks = tasksOf(plan)
   const most = (values: readonly number[]): number => Math.max(0, ...values) * 1.05
   const wayMs = 2 * (network.delayMs + network.jitterMs)
-  // At etcd, a join waits for the command before it. After the join, its lease may have to be kept alive, and then the queue is read. At a store of documents,
-  // others may be faster several times.
+  // On etcd, an `acquire` waits for the previous command, may then need a keep-alive for its lease,
+  // and finally reads the queue. On a CAS store, it may hit several write conflicts.
   const requestMs = (allowance.requestWays ?? (plan.site.kind === 'etcd' ? 4 : 2)) * wayMs
   const timeoutMs = most(processes.map(({ requestTimeoutMs }) => requestTimeoutMs))
   const ttlMs = most(tasks.map((task) => task.ttlMs))
@@ -378,9 +395,9 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
     guarded,
     tickMs: 1,
     afterSleepMs: 1050,
-    // Every task before it may take its time, and its process may die.
+    // Every earlier task may use its full time, and its process may crash.
     answerMs: 2 * workMs + tasks.length * (ttlMs + 2 * timeoutMs + allowance.claimTimeoutMs),
-    // If a wake is lost, the waiter learns that it holds when it next renews its place.
+    // If a wakeup is lost, the waiter learns of its grant at its next renewal.
     noticeMs:
       most(processes.map(({ claimTimeoutMs }) => claimTimeoutMs / 3)) +
       timeoutMs +

@@ -1,11 +1,14 @@
-/** Makes a failing plan smaller while it still fails: fewer faults, fewer processes, fewer tasks, a calmer network. */
+/**
+ * Shrinks a plan for as long as it still fails: fewer faults, processes and tasks, and a more
+ * reliable network.
+ */
 import type { Event } from '../../verify/history.ts'
 import type { Library } from './library.ts'
 import type { Plan, ProcessPlan } from './plan.ts'
 import type { Outcome } from './run.ts'
 import { run } from './run.ts'
 
-/** The smallest schedule that is found by then is small enough to read. */
+/** The time limit for shrinking. The smallest schedule found by then is small enough to read. */
 const PATIENCE_MS = 60_000
 
 export async function shrink(plan: Plan, library: Library): Promise<Outcome> {
@@ -61,7 +64,7 @@ function* without<T>(items: readonly T[]): Generator<T[]> {
   for (const index of items.keys()) yield items.filter((_, each) => each !== index)
 }
 
-/** Everything that happened, one line each, in the order of time. */
+/** Formats all events in chronological order, one per line. */
 export function report({ plan, events, lines, violations }: Outcome): string {
   const told = [...events.map(lineOf), ...lines]
   const sorted = told.toSorted((a, b) => Number.parseFloat(a) - Number.parseFloat(b))

@@ -32,9 +32,11 @@ test('every planted mistake fits the sources of today', () => {
 })
 
 /**
- * Runs so many schedules, of which none may break anything. Returns how often each kind of event and each fault happened.
+ * Runs schedules and asserts that none has a violation. Returns the count of each kind of event and
+ * fault.
  *
- * @param goesBeyond faults go beyond the conditions for exclusion. Then this goes on until it has seen exclusion fail
+ * @param goesBeyond - Whether the faults break the assumptions of mutual exclusion. If so, the run
+ *   continues until mutual exclusion has failed.
  */
 async function seenIn(
   schedules: number,
@@ -81,6 +83,6 @@ test.each([
   const [, plan, schedules, goesBeyond, wanted] = row
   const { kinds, overlaps } = await seenIn(schedules, plan, goesBeyond)
   for (const kind of wanted) expect(kinds.get(kind), kind).toBeGreaterThan(5)
-  // Faults that never make exclusion fail prove nothing.
+  // Faults that never break mutual exclusion prove nothing.
   expect(overlaps > 0).toBe(goesBeyond)
 })

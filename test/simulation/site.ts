@@ -1,4 +1,4 @@
-/** The interface of all simulated coordinators: a single one, and etcd members. */
+/** The interface of all simulated servers: a single server or an etcd cluster. */
 import type { Backend } from '../../src/contract.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { Violation } from '../../verify/history.ts'
@@ -11,28 +11,31 @@ export interface Site {
   connect(caller: Caller): Ways
   strike(fault: SiteFault): void
   readonly subscriptions: Subscriptions
-  /** The number of entries now. */
+  /** Returns the current number of requests. */
   entries(): Promise<number>
-  /** Violations that were seen here, and that the history does not show. */
+  /** Violations that were detected here and are not visible in the history. */
   readonly violations: readonly Violation[]
   /** Faults that broke an assumption. */
   readonly excuses: readonly Excuse[]
-  /** From this time on, a fence may be smaller than an earlier one. */
+  /** From this time on, a fencing token may be smaller than an earlier one. */
   readonly fencingTokensUntil: number
 }
 
-/** From `at` on, two may believe at once that they hold, if one of them asked before `until`, and one after `since`. */
+/**
+ * From `at` on, two clients may both assume that they hold the lock, if one requested it before
+ * `until` and one after `since`.
+ */
 export interface Excuse {
   readonly at: number
   readonly until: number
-  /** Default: at any time. */
+  /** Defaults to no lower bound. */
   readonly since?: number
 }
 
 export interface Caller {
   readonly inbox: Inbox
   readonly runtime: SimulatedRuntime
-  /** Random numbers for this process and this use. */
+  /** Returns the random stream for this process and purpose. */
   readonly random: (...use: readonly number[]) => Random
   readonly faults: readonly MessageFault[]
   readonly sendsLists: boolean

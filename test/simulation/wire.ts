@@ -1,9 +1,9 @@
 /**
  * A simulated wire between one process and a server.
  *
- * Requests travel on the clock of the world. So they arrive even if their sender stands still or is dead. Replies wait while the process
- * stands still, and are lost if it is dead. The sender of a lost message gets an error, or hears nothing. Either way it does not know
- * what became of its request.
+ * Requests travel on the global clock, so they arrive even if the sender is paused or dead. Replies
+ * are buffered while the process is paused, and dropped if it is dead. The sender of a lost message
+ * gets an error or no reply. Either way, the outcome of its request is unknown.
  */
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { MessageFault, Network, MessageKind } from './plan.ts'
@@ -12,14 +12,14 @@ import type { Random } from './random.ts'
 /** The far end of a wire. */
 export interface Far {
   readonly label: string
-  /** Set if no request arrives there now. The sender gets an error, or hears nothing. */
+  /** Set while the far end is unreachable. The sender gets an error or no reply. */
   readonly away: 'in silence' | 'with an error' | undefined
-  /** Each request takes so much longer now. */
+  /** The current extra latency of each request. */
   readonly slowMs: number
-  /** Changes when all connections are lost, with everything that is on its way. */
+  /** Changes when all connections are lost, along with their in-flight messages. */
   readonly epoch: number
   evict(name: string, fencingToken: number): Promise<void>
-  /** Loses all data. Some servers do something else instead, which the plan has for the moment right after a message. */
+  /** Loses all data. Some servers inject the plan's next message-triggered fault instead. */
   forget(): Promise<void>
 }
 
@@ -29,22 +29,22 @@ export interface World {
   readonly network: Network
   readonly now: () => number
   readonly faultsUntilMs: number
-  /** Whether faults are over. */
+  /** Whether all faults have ended. */
   readonly healed: () => boolean
-  /** A wake that goes astray may reach any of these. */
+  /** A misdelivered wakeup may reach any of these subscribers. */
   readonly subscribers: Set<Subscriber>
   readonly trace: ((line: string) => void) | undefined
 }
 
 export interface Subscriber {
-  /** A wake that goes astray reaches another subscriber of the same name. */
+  /** A misdelivered wakeup reaches another subscriber of the same name. */
   readonly name: string
   readonly wire: Wire
-  /** Takes a message. Its type is known only to the code that sent it. */
+  /** Receives a message. Its type is known only to the sender. */
   hear(message: unknown): void
 }
 
-/** A process as its wires see it. It takes replies when it can. */
+/** The receiving end of a process. It handles replies when the process is able to run. */
 export class Inbox {
   readonly process: string
   standsStillUntil = 0
@@ -58,7 +58,7 @@ export class Inbox {
     this.#now = now
   }
 
-  /** Hands something to the process: now, or when the process goes on. */
+  /** Runs a callback in the process now, or when the process resumes. */
   deliver(what: () => void): void {
     if (this.dead) return
     if (this.#now() < this.standsStillUntil) this.#runtime.after(0, what)
@@ -71,7 +71,7 @@ export interface Fate {
   readonly requestMs: number
   readonly replyMs: number
   readonly againMs: number | undefined
-  /** The entry is evicted so long after it was put in. */
+  /** The lock request is force-released this long after it was queued. */
   readonly evictAfterMs: number | undefined
   readonly forgets: boolean
   readonly lose: 'request' | 'reply' | undefined
@@ -87,11 +87,11 @@ const CALM = {
 } as const
 
 export interface WireOptions {
-  /** After so long, silence turns into an error, as on real connections. Default: never. */
+  /** After this long without a reply, a call fails, as on real connections. Default: never. */
   readonly silenceMs?: number
   /**
-   * No request arrives twice. Instead, it breaks its connection, which its sender notices, and arrives later than that. So it is with TCP.
-   * Default: it arrives twice, and nobody notices.
+   * Models TCP, where no request is duplicated. Instead, the connection breaks, the sender notices,
+   * and the request arrives afterwards. By default, the request arrives twice, undetected.
    */
   readonly isTcp?: boolean
 }
@@ -99,7 +99,7 @@ export interface WireOptions {
 export class Wire {
   readonly inbox: Inbox
   readonly world: World
-  /** Requests and replies do not get through until these times. */
+  /** Requests and replies are blocked until these times. */
   cutUntil: { requests: number; replies: number } = { requests: 0, replies: 0 }
 
   readonly #random: Random
@@ -131,7 +131,8 @@ export class Wire {
     const { epoch } = far
     const arrive = (): Promise<T> => {
       const answer = act()
-      // This only writes the trace. The sender hears of an error below, and nobody hears of a second answer.
+      // This only writes the trace. Errors are reported to the sender below, and a duplicate reply
+      // is discarded.
       answer.then(
         (value) => this.world.trace && this.trace(`${op} ${count} at ${far.label}: ${show(value)}`),
         () => {},
@@ -181,8 +182,8 @@ export class Wire {
   }
 
   /**
-   * Sends `to`, at the other end of this wire, a message that it did not ask for. The message may be lost, come late or twice, and reach
-   * others.
+   * Pushes an unsolicited message to `to`, at the other end of this wire. The message may be lost,
+   * delayed, duplicated or misdelivered.
    */
   tell(to: Subscriber, message: unknown, text: string): void {
     const { network, subscribers } = this.world
@@ -212,7 +213,10 @@ export class Wire {
     }
   }
 
-  /** Draws the same number of random numbers for every message, so that one fault less does not change the rest. */
+  /**
+   * Consumes the same number of random values for every message, so that removing a fault does not
+   * change the rest of the schedule.
+   */
   fate(op: MessageKind): Fate {
     const { network } = this.world
     const random = this.#random
@@ -251,7 +255,7 @@ export class Wire {
     this.cutUntil.replies = Math.max(this.cutUntil.replies, until)
   }
 
-  /** The fault that the plan has for this message, which is the next one of its kind. */
+  /** Returns the planned fault for the next message of this kind. */
   messageFault(op: MessageKind): MessageFault | undefined {
     const n = (this.#counts.get(op) ?? 0) + 1
     this.#counts.set(op, n)

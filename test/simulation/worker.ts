@@ -1,6 +1,6 @@
 /**
- * One simulated process. It has real locks over simulated connections, and user code that works through its tasks. Everything that
- * happens to its leases is recorded.
+ * One simulated process: a real client on simulated connections, and user code that runs its tasks.
+ * All lease events are recorded.
  */
 import type { LeaseHandle, Lease } from '../../src/core/lease.ts'
 import type { AcquireOptions } from '../../src/core/options.ts'
@@ -20,9 +20,12 @@ export interface Stage {
   readonly library: Library
   readonly recorder: Recorder
   readonly now: () => number
-  /** The worker of each lease, by queue and fence. The event of a renewal does not name the worker. */
+  /**
+   * The worker of each lease, by queue and fencing token. Renewal events do not identify the
+   * worker.
+   */
   readonly leases: Map<string, Worker>
-  /** For each name, a register that checks fences, and one that accepts everything. */
+  /** For each name, a register that checks fencing tokens, and one that accepts every access. */
   readonly registers: ReadonlyMap<string, readonly [guarded: Register, open: Register]>
   /** Timers of the network itself. */
   readonly wires: SimulatedRuntime
@@ -36,7 +39,7 @@ export class Worker {
   readonly wires: readonly Wire[]
   /** Settles when all tasks are done; never if the process dies. */
   readonly done: Promise<unknown>
-  /** All tasks are done. */
+  /** Whether all tasks are done. */
   idle = false
 
   readonly #stage: Stage
@@ -66,7 +69,7 @@ export class Worker {
     )
   }
 
-  /** Records that a renewal was answered. */
+  /** Records an acknowledged renewal. */
   renewed(key: string, remainingMs: number): void {
     this.#note({ kind: 'deadline', hold: this.#holds.get(key)!, until: this.#until(remainingMs) })
   }
@@ -87,7 +90,7 @@ export class Worker {
       await this.#hold(task, hold)
     } catch (error) {
       const { code, name: kind } = error as { code?: string; name: string }
-      // A lease that was lost has been granted before. Its loss is recorded where it was noticed.
+      // A lost lease was granted earlier, and its loss is recorded where it was detected.
       if (code !== 'LEASE_LOST') this.#note({ kind: 'gave-up', hold, code: code ?? kind })
     }
   }
@@ -139,7 +142,10 @@ export class Worker {
     }
   }
 
-  /** Holds the lease for a while, and uses the registers. Sometimes it goes on after a loss, as careless code does. */
+  /**
+   * Holds the lease for a while and accesses the registers. Sometimes continues after a loss, as
+   * careless code does.
+   */
   async #use(task: TaskPlan, hold: string, lease: Lease): Promise<void> {
     const name = queueOf(task)
     const mode: Mode =
@@ -175,7 +181,7 @@ export class Worker {
       if (step < task.accesses && mode !== 'semaphore') await this.#access(task, hold, lease)
     }
     lease.signal.removeEventListener('abort', lost)
-    // The last look before the release: a lease that is lost by now must be recorded as lost.
+    // A final check before the release: a lease that is lost by now must be recorded as lost.
     if (lease.signal.aborted) lost()
     if (task.everyMs > 0) (lease as LeaseHandle).heldLock.succeed(task.everyMs)
   }
@@ -191,7 +197,10 @@ export class Worker {
     }
   }
 
-  /** Reads, thinks, and writes if it may. Its requests take their time, and arrive even if the worker has died. */
+  /**
+   * Reads, waits, and writes if allowed. The requests have latency, and arrive even if the worker
+   * has crashed.
+   */
   async #access(task: TaskPlan, hold: string, lease: Lease): Promise<void> {
     const [guarded, open] = this.#stage.registers.get(task.name)!
     const visitor = (): Parameters<Register['read']>[0] => ({

@@ -1,15 +1,18 @@
 /**
- * The next two versions, as CONTRIBUTING.md wants them. The next one stores one more field, and reads a new format. The one after it writes
- * that format.
+ * Patches that simulate the next two versions, following CONTRIBUTING.md. The first stores an
+ * additional field and reads a new format. The second writes that format.
  */
 import type { Patch } from '../../simulation/mutant.ts'
 
-/** All functions, with another main one. It reads both formats. */
+/** Defines all SQL functions, with a renamed main function that reads both formats. */
 const functions = (own: string, writes: number): string =>
   `\${defineFunctions(clock).replaceAll('execute_1', '${own}').replace('format <> 1', 'format > 2')` +
   `.replace('head = queue.head WHERE', 'head = queue.head, format = ${writes} WHERE')}`
 
-/** @param older the functions of earlier versions, newest first. This one calls them if its role may not add or call its own */
+/**
+ * @param older - The functions of earlier versions, newest first. This version falls back to them
+ *   if its role lacks permission to create or call its own.
+ */
 const postgres = (own: string, older: readonly string[], writes: number): Patch[] => [
   {
     file: 'backends/postgres/batch.ts',
@@ -34,9 +37,9 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
         throw why
         return`,
   },
-  // The role may not call a function.
+  // The role may lack permission to call a function.
   { file: 'backends/postgres/errors.ts', find: '42(?!501)', replace: '42' },
-  // The functions of the last version stay, for a roll-back.
+  // Keep the previous version's functions, to allow a rollback.
   {
     file: 'backends/postgres/schema.ts',
     find: '${defineFunctions(clock)}`',
@@ -62,7 +65,10 @@ const field: readonly Patch[] = [
   },
 ]
 
-/** A new command that does not change who holds. Only `file:` shows the commands of one version to the other. */
+/**
+ * A new command that does not change the holders. Only `file:` exposes one version's commands to
+ * another.
+ */
 const command: Patch = {
   file: 'backends/file/index.ts',
   find: 'const ops = batch.map(({ op }) => op)',

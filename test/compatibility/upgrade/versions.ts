@@ -1,4 +1,7 @@
-/** Versions of holdfast that the present one must work beside: an older one from git, and later ones, which are planted. All run from source. */
+/**
+ * The versions that the current one must interoperate with: an older one from git, and later ones
+ * simulated by patches. All run from source.
+ */
 import { execFileSync } from 'node:child_process'
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -9,8 +12,9 @@ import { patched } from '../../simulation/mutant.ts'
 import type { Patch } from '../../simulation/mutant.ts'
 
 /**
- * Counts as the last release until there is one. Until then, a format, a rule or a function may still change. If a test here fails because of
- * that, name the commit that changed it.
+ * The commit that stands in for the last release until one exists. Until then, formats, rules and
+ * functions may still change. If such a change fails a test here, set this to the commit that made
+ * it.
  */
 const FIRST = 'e104ae896c18'
 
@@ -20,7 +24,7 @@ function git(...words: string[]): Buffer {
   return execFileSync('git', words, { cwd: root, maxBuffer: 2 ** 28 })
 }
 
-/** The folder of the last release, or of the commit that `npm run test:upgrade` names. */
+/** Returns the directory of the last release, or of the commit passed to `npm run test:upgrade`. */
 export function before(): string {
   const chosen = process.env['HOLDFAST_BEFORE']
   try {
@@ -38,7 +42,7 @@ export function before(): string {
   }
 }
 
-/** The folder of the present version with these changes. */
+/** Returns a directory with the current version and these patches applied. */
 export function planted(name: string, patches: readonly Patch[]): string {
   const folder = newFolder()
   const source = join(folder, 'src')
@@ -48,7 +52,7 @@ export function planted(name: string, patches: readonly Patch[]): string {
   return folder
 }
 
-/** A folder in which `test/helpers/worker.ts` runs the version in `src/`. */
+/** Creates a directory in which `test/helpers/worker.ts` runs the version in its `src/`. */
 function newFolder(): string {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-version-'))
   afterAll(() => rmSync(folder, { recursive: true }))

@@ -1,4 +1,4 @@
-/** Mistakes of the register. They are planted on purpose, and the checkers must catch them. */
+/** Mutants of the CAS backend: deliberate bugs that the checkers must detect. */
 import type { Mutant } from '../mutant.ts'
 
 const file = 'backends/cas/queue-document.ts'

@@ -1,10 +1,13 @@
-/** Draws a schedule of a document store from its seed: that of a single coordinator, with reads and writes as messages. */
+/**
+ * Generates a CAS store's plan from a seed: a single-server plan whose messages are reads and
+ * writes.
+ */
 import { singlePlanOf, withJumps } from '../memory/plan.ts'
 import type { FaultPlan, Plan } from '../plan.ts'
 
 const TIMEOUT_MS = 60
 const MAX_CLOCK_SKEW_MS = 100
-/** A read is a `join` to the wire, and a write is a `renew`. */
+/** The wire classifies a read as `join` and a write as `renew`. */
 const VERBS = { leave: 'renew' } as const
 
 export function registerPlanOf(seed: number): Plan {

@@ -1,6 +1,6 @@
 /**
- * A simulated store for the register. It knows documents with versions, and nothing about locks. The observer reads the queue out of each
- * document that is written.
+ * A simulated store for the CAS backend. It holds versioned documents and has no lock logic. The
+ * observer parses the queue from each written document.
  */
 import type { Backend } from '../../../src/contract.ts'
 import type { ReadResult, Store } from '../../../src/backends/cas/store.ts'
@@ -29,7 +29,7 @@ export class DocumentSite implements Site, Far {
   readonly fencingTokensUntil: number = Infinity
   readonly #documents = new Map<string, { readonly version: string; readonly value: string }>()
   readonly #watchers = new Set<Subscriber>()
-  /** The owner tokens of entries whose `leave` was answered. */
+  /** The owner tokens of requests whose `release` was acknowledged. */
   readonly #left = new Set<string>()
   readonly #plan: MemoryPlan
   readonly #library: Library
@@ -54,7 +54,7 @@ export class DocumentSite implements Site, Far {
     this.#world = world
     this.#recorder = recorder
     this.#observer = new Observer('store', recorder)
-    // An operator's machine has a clock of its own, which does not jump.
+    // An operator's machine has its own clock, which does not jump.
     const runtime: Runtime = {
       wallMs: () => clocks.wallMs() - this.#jumpedMs,
       monotonicMs: () => clocks.monotonicMs(),
@@ -102,7 +102,7 @@ export class DocumentSite implements Site, Far {
         if (command.op === 'release')
           outcomes[index]!.then(
             () => this.#left.add(command.ref.ownerToken),
-            // The core hears of this error, and asks again.
+            // The core receives this error and retries.
             () => {},
           )
       return outcomes
@@ -135,7 +135,8 @@ export class DocumentSite implements Site, Far {
   async entries(): Promise<number> {
     let count = 0
     for (const [name, { value: text }] of this.#documents) {
-      // After a clock was set back, a lease begins again when somebody asks. Here, nobody asks any more.
+      // After a backward clock jump, the next command restarts a lease. No more commands arrive at
+      // this point.
       const nowMs = this.#clocks.wallMs() + this.#setBackMs
       const view = this.#parse(text).inspect(name, { monotonicMs: nowMs, wallMs: nowMs })
       count += (view?.holders.length ?? 0) + (view?.waiters.length ?? 0)
@@ -144,7 +145,7 @@ export class DocumentSite implements Site, Far {
     return count
   }
 
-  /** @param aheadMs by how much the clock of a router is ahead */
+  /** @param aheadMs - How far a router's clock is ahead. */
   #near(aheadMs: number): Store {
     const { maxClockSkewMs = 0 } = this.#plan
     const find = (name: string): ReadResult => {
@@ -171,7 +172,7 @@ export class DocumentSite implements Site, Far {
         const before = find(name)
         if (before.version !== expectedVersion || before.nowMs > deadlineAt) return false
         this.#checkNew(name, before.value, value)
-        // While the clocks disagree, a queue loses some time.
+        // While the clocks disagree, a queue's time falls behind.
         if (this.#setBackMs > 0) this.#observer.mayLinger(name, 2 * this.#world.now())
         this.#documents.set(name, { version, value })
         this.#observer.look(name, this.#lookOf(name, value))
@@ -185,7 +186,7 @@ export class DocumentSite implements Site, Far {
     }
   }
 
-  /** An entry that has left must not come back, because nobody would renew or release it. */
+  /** Checks that no released request reappears, because no client would renew or release it. */
   #checkNew(name: string, before: string, text: string): void {
     const places = this.#parse(text).getQueue(name)?.entries ?? []
     for (const { ownerToken, fencingToken } of places) {

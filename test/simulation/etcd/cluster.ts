@@ -1,9 +1,11 @@
 /**
- * A simulated etcd cluster, in place of a single coordinator. It has members, which answer while there is a leader, leases, which end by
- * the leader's clock, and watches. Its leader may change, or stand still and come back.
+ * A simulated etcd cluster, used instead of a single server. Members reply while there is a leader,
+ * leases expire on the leader's clock, and watches deliver changes. The leader may change, or pause
+ * and resume.
  *
- * The real backend and its client speak to it, over simulated connections (`connection.ts`). Consensus is taken for granted: a request is
- * carried out once, at one instant, and every member knows of it. The observer records the keys.
+ * The real backend and its client use it over simulated connections (`connection.ts`). Consensus is
+ * assumed: each call is applied once, atomically, and is visible to every member. The observer
+ * records the keys.
  */
 import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
 import { GRPC } from '../../../src/backends/etcd/errors.ts'
@@ -36,12 +38,15 @@ import { Leases } from './leases.ts'
 import { Member } from './member.ts'
 import type { EtcdPlan } from './plan.ts'
 
-/** A member tells its watches of a change up to so long after the cluster has agreed on it. */
+/** The maximum delay between committing a change and a member notifying its watches. */
 const APPLIED_MS = 3
-/** A leader that stood still believes for so long that it still leads. Then it ends the leases that it takes for expired. */
+/**
+ * How long a resumed leader still acts as the leader. It then revokes the leases that it considers
+ * expired.
+ */
 const BELIEVES_MS = [1, 30] as const
 
-/** The answer to a call, or the error of the member. */
+/** The reply to a call, or the member's error. */
 export interface Served {
   readonly answer?: unknown
   readonly error?: Refusal
@@ -84,15 +89,15 @@ export class Cluster implements Site {
   readonly #streams = new Map<MemberSide, Member>()
   /** How many watches each stream has created. A proxy uses this as the next ID. */
   readonly #watchCounts = new WeakMap<MemberSide, number>()
-  /** The entry that a key stands for. A key that changes gets another one. */
+  /** The request that each key represents. A modified key maps to a new one. */
   readonly #entries = new WeakMap<Message<'KeyValue'>, KnownEntry>()
   readonly #inboxes = new Map<string, Inbox>()
   #leader: Member | undefined
-  /** Something is happening to the leader. Other faults of the leader are skipped until it is over. */
+  /** Whether a leader fault is in progress. Other leader faults are skipped until it ends. */
   #inTrouble = false
   #led!: () => void
   #untilLed: Promise<void> = new Promise((resolve) => (this.#led = resolve))
-  /** Entries that are deleted now are recorded as forgotten. */
+  /** While set, deleted requests are recorded as data loss. */
   #forgets = false
   #expiryAt = Infinity
   #expiry: Timer | undefined
@@ -193,7 +198,7 @@ export class Cluster implements Site {
     }
   }
 
-  /** Carries out a call as soon as there is a leader. */
+  /** Executes a call as soon as there is a leader. */
   async serve(member: Member, path: string, message: object): Promise<Served> {
     const leader = await this.#leaderFor(member)
     try {
@@ -204,7 +209,7 @@ export class Cluster implements Site {
     }
   }
 
-  /** A stream was opened. A member without a leader ends it. */
+  /** Registers a new stream. A member without a leader ends it. */
   opened(side: MemberSide, member: Member): void {
     this.#streams.set(side, member)
     if (!this.#leader) this.#endStream(side)
@@ -271,7 +276,7 @@ export class Cluster implements Site {
         if (this.#plan.isProxied) throw new Refusal(GRPC.canceled, 'context canceled')
         const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
         const ttl = this.#leases.renew(id, leader)
-        // The lease has ended, though it is not removed yet.
+        // The lease has expired, but has not been removed yet.
         if (ttl === 0) this.#revoke(id)
         return { id, ttl, header: this.#header() }
       }
@@ -308,7 +313,9 @@ export class Cluster implements Site {
       this.#tell(watcher, { events: [...own, ...this.#forgeDeletes(watcher, revision)] })
   }
 
-  /** Sometimes returns a deletion event for a key that still exists, to corrupt a client's cache. */
+  /**
+   * Sometimes returns a deletion event for a key that still exists, to corrupt a client's cache.
+   */
   #forgeDeletes({ range }: Watcher, modRevision: number): Message<'Event'>[] {
     const { falseDeleteRate } = this.#plan
     if (!falseDeleteRate || !this.#random.chance(falseDeleteRate)) return []
@@ -318,7 +325,7 @@ export class Cluster implements Site {
       : [{ type: EVENT_TYPE.delete, kv: { ...this.#random.pick(kvs), modRevision } }]
   }
 
-  /** A member tells a watch what it has applied, in order. */
+  /** Sends a watch the changes that its member has applied, in order. */
   #tell({ side, member, id }: Watcher, said: Partial<Message<'WatchResponse'>>): void {
     const response: Message<'WatchResponse'> = {
       header: this.#header(),
@@ -352,7 +359,7 @@ export class Cluster implements Site {
     return true
   }
 
-  /** Ends a lease that is alive. Its holders believe that they hold until they are told. */
+  /** Revokes an unexpired lease. Its holders assume that they hold until they are notified. */
   #revokeEarly(id: bigint): void {
     const names = this.#namesOf(this.#keys.of(id))
     const now = this.#world.now()
@@ -365,7 +372,7 @@ export class Cluster implements Site {
         this.#observer.left(name, seen)
   }
 
-  /** The leader checks at regular times whether a lease has ended. */
+  /** Schedules the leader's periodic check for expired leases. */
   #watchExpiry(): void {
     const leader = this.#leader
     if (!leader || leader.frozen || this.#leases.size === 0) return
@@ -398,7 +405,7 @@ export class Cluster implements Site {
     this.#resume()
   }
 
-  /** A leader answers again, so the calls that wait for one go on. */
+  /** Resumes the calls that were waiting for a leader. */
   #resume(): void {
     const led = this.#led
     this.#untilLed = new Promise((resolve) => (this.#led = resolve))
@@ -435,7 +442,8 @@ export class Cluster implements Site {
       this.#inTrouble = false
       old.thaw()
       if (this.#leader === old) return this.#resume()
-      // For a moment the old leader does not know that another one leads. The new leader carries out what the old one proposes then.
+      // The old leader is briefly unaware that it was replaced. The new leader applies whatever it
+      // proposes in that window.
       this.#wait(this.#random.between(...BELIEVES_MS), () => {
         for (const id of remembered()) if (this.#leases.has(id)) this.#revokeEarly(id)
       })
@@ -454,7 +462,9 @@ export class Cluster implements Site {
     })
   }
 
-  /** Nobody leads any more. After a while, members end the streams that need a leader. */
+  /**
+   * Leaves the cluster without a leader. After a delay, members end the streams that require one.
+   */
   #depose(): void {
     this.#leader = undefined
     this.#wait(this.#plan.electionMs, () => {
@@ -475,7 +485,7 @@ export class Cluster implements Site {
     member.run(() => side.end())
   }
 
-  /** Causes the next of the faults that the plan has for the moment right after a message. */
+  /** Injects the next of the plan's message-triggered faults. */
   #strikeNext(): void {
     const { behind } = this.#plan
     const fault = behind[this.#faultsUsed % behind.length]
@@ -537,7 +547,7 @@ export class Cluster implements Site {
     return [...new Set(kvs.flatMap(({ key }) => parseLockName(key) ?? []))]
   }
 
-  /** Calls `what` after so long, or when all faults are over. */
+  /** Calls `what` after `ms`, or when all faults have ended. */
   #later(ms: number, what: () => void): void {
     const now = this.#world.now()
     this.#wait(Math.max(0, Math.min(ms, this.#world.faultsUntilMs - now)), what)

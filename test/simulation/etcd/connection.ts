@@ -1,8 +1,9 @@
 /**
- * A simulated connection of one process to one etcd member. It takes the place of `src/backends/etcd/connection.ts`. It carries calls and
- * streams, and all of them end with it.
+ * A simulated connection from one process to one etcd member, replacing
+ * `src/backends/etcd/connection.ts`. Its calls and streams all end when it closes.
  *
- * Messages of all streams arrive in the order in which they were sent. A lost message ends the connection, or makes it silent.
+ * Messages arrive in FIFO order across all streams. A lost message closes the connection or makes
+ * it unresponsive.
  */
 import type { EtcdError } from '../../../src/backends/etcd/errors.ts'
 import { GRPC } from '../../../src/backends/etcd/errors.ts'
@@ -46,10 +47,10 @@ export class SimulatedConnection implements Connection {
   /** The messages of all streams, in each direction. */
   readonly #there: Lane
   readonly #back: Lane
-  /** The open calls and streams, and the client. Each of them is told when the connection ends. */
+  /** Callbacks of the open calls, the streams and the client, notified when the connection ends. */
   readonly #open = new Set<(error: Error) => void>()
   #ended: Error | undefined
-  /** Nothing gets through any more, and neither end is told. */
+  /** Whether all messages are dropped, without either end being notified. */
   #silent = false
 
   private constructor(cluster: Cluster, member: Member, error: typeof EtcdError, wire: Wire) {
@@ -154,7 +155,7 @@ export class SimulatedConnection implements Connection {
     }
   }
 
-  /** The connection is lost. Its process learns of that when it can. */
+  /** Resets the connection. The process is notified as soon as it is able to run. */
   reset(): void {
     this.#wire.inbox.deliver(() => this.#end(new Error('the connection was reset')))
   }
@@ -167,7 +168,10 @@ export class SimulatedConnection implements Connection {
     this.#member.connections.delete(this)
   }
 
-  /** The error that the client reports: the refusal of a member, or "unavailable" if the outcome is unknown. */
+  /**
+   * Returns the error that the client reports: the member's rejection, or "unavailable" if the
+   * outcome is unknown.
+   */
   #said(error: Error): EtcdError {
     return new this.#error(error instanceof Refusal ? error.grpc : GRPC.unavailable, error.message)
   }
@@ -181,7 +185,10 @@ export class SimulatedConnection implements Connection {
   }
 }
 
-/** One direction of a connection. Messages arrive in the order in which they were sent, and wait while nothing gets through. */
+/**
+ * One direction of a connection. Messages arrive in FIFO order, and are buffered during a
+ * partition.
+ */
 class Lane {
   readonly #wire: Wire
   readonly #way: 'requests' | 'replies'
@@ -202,7 +209,7 @@ class Lane {
   }
 }
 
-/** The kind of a call in a plan, by its effect on an entry. A call that only reads is a `read`. */
+/** Classifies a call for the plan by its effect on a lock request. Read-only calls are `read`. */
 function verbOf(method: Method, message: object): MessageKind {
   if (method === 'LeaseKeepAlive') return 'renew'
   if (method !== 'Txn') return 'read'

@@ -1,6 +1,7 @@
 /**
- * The keys of an etcd cluster with their revisions, as all members agree on them. It carries out transactions and range requests, and
- * tells what has happened since a revision. A field that the backend leaves out of a request has its default.
+ * The replicated key-value state of an etcd cluster, with revisions. Executes transactions and
+ * range requests, and reports the changes since a revision. Fields that the backend omits take
+ * their defaults.
  */
 import { GRPC } from '../../../src/backends/etcd/errors.ts'
 import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
@@ -23,8 +24,8 @@ const NO_KEY: Message<'KeyValue'> = {
 }
 
 /**
- * The steps of a transaction that will be carried out. All conditions are checked before anything is written, even those of nested
- * transactions.
+ * The steps that a transaction will execute. All conditions, including those of nested
+ * transactions, are evaluated before any write.
  */
 interface Path {
   readonly succeeded: boolean
@@ -37,9 +38,9 @@ export interface Change {
   readonly events: readonly Message<'Event'>[]
 }
 
-/** The error that a member answers with. */
+/** An error reply from a member. */
 export class Refusal extends Error {
-  /** The status code of gRPC. */
+  /** The gRPC status code. */
   readonly grpc: number
 
   constructor(grpc: number, message: string) {
@@ -50,7 +51,7 @@ export class Refusal extends Error {
 
 export interface KeyRange {
   readonly key: Buffer
-  /** The end of the range, which is not part of it. Empty: the range is the one key. */
+  /** The exclusive end of the range. If empty, the range is the single key. */
   readonly rangeEnd?: Buffer
 }
 
@@ -59,7 +60,7 @@ export class Keys {
 
   readonly #changed: (change: Change) => void
   readonly #hasLease: (id: bigint) => boolean
-  /** Not sorted. They are sorted by their bytes when somebody asks for them. */
+  /** Unsorted. Keys are sorted bytewise when read. */
   readonly #keys = new Map<string, Message<'KeyValue'>>()
 
   constructor(hasLease: (id: bigint) => boolean, changed: (change: Change) => void) {
@@ -75,7 +76,7 @@ export class Keys {
     return this.#keys.size
   }
 
-  /** @throws Refusal, and then nothing was changed */
+  /** @throws Refusal, in which case nothing was changed. */
   transact(transaction: MessageInit<'TxnRequest'>): MessageInit<'TxnResponse'> {
     const path = this.#pathOf(transaction)
     this.#check(path)
@@ -211,7 +212,7 @@ export class Keys {
   }
 }
 
-/** One character for each byte, so that texts sort as their bytes do. */
+/** Maps each byte to one character, so that the strings sort bytewise. */
 function textOf(key: Buffer): string {
   return key.toString('latin1')
 }
@@ -237,7 +238,7 @@ function meets(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): bool
   }
 }
 
-/** Below 0: the key has less than the condition says. */
+/** Returns a negative number if the key's field is less than the condition's operand. */
 function orderOf(condition: MessageInit<'Compare'>, kv: Message<'KeyValue'>): number {
   const {
     version = 0,

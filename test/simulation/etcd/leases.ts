@@ -1,8 +1,9 @@
 /**
- * The leases of a cluster, as its leader keeps them. They end by the leader's clock, which nobody else knows.
+ * The leader's lease table. Leases expire on the leader's clock, which is private to it.
  *
- * A new leader gives each lease its whole ttl again, and adds the time that an election may have taken. The old leader remembers when the
- * leases ended by its own clock. If it stood still during the election, it acts on that when it goes on.
+ * A new leader resets each lease to its full TTL, plus the possible duration of an election. The
+ * old leader retains the expiry times on its own clock. If it was paused during the election, it
+ * acts on them when it resumes.
  */
 import type { Member } from './member.ts'
 
@@ -15,7 +16,7 @@ interface Lease {
 export class Leases {
   readonly #electionMs: number
   readonly #leases = new Map<bigint, Lease>()
-  /** Real ids are random numbers. For the model, a counter is as good. */
+  /** Real IDs are random, but a counter is sufficient for the model. */
   #last = 0x1000n
 
   constructor(electionMs: number) {
@@ -30,7 +31,11 @@ export class Leases {
     return this.#leases.has(id)
   }
 
-  /** etcd silently raises a shorter ttl to its own minimum. @returns the id, and how long it lasts in seconds */
+  /**
+   * Grants a lease. Like etcd, silently raises a shorter TTL to the minimum.
+   *
+   * @returns The ID, and the TTL in seconds.
+   */
   grant(seconds: number, leader: Member): { readonly id: bigint; readonly ttl: number } {
     const ttl = Math.max(seconds, Math.ceil((1.5 * this.#electionMs) / 1000))
     const id = (this.#last += 1n)
@@ -38,7 +43,7 @@ export class Leases {
     return { id, ttl }
   }
 
-  /** @returns how long it lasts, in seconds; 0: it is gone, or over */
+  /** @returns The TTL in seconds, or 0 if the lease is missing or expired. */
   renew(id: bigint, leader: Member): number {
     const lease = this.#leases.get(id)
     if (!lease || lease.endsAt <= leader.now()) return 0
@@ -46,7 +51,10 @@ export class Leases {
     return lease.ms / 1000
   }
 
-  /** As etcd tells it: cut to whole seconds, and -1 if the lease is gone. */
+  /**
+   * Returns the remaining TTL as etcd does: truncated to whole seconds, or -1 if the lease is
+   * missing.
+   */
   secondsLeft(id: bigint, leader: Member): number {
     const lease = this.#leases.get(id)
     return lease ? Math.trunc((lease.endsAt - leader.now()) / 1000) : -1
@@ -56,7 +64,7 @@ export class Leases {
     return this.#leases.delete(id)
   }
 
-  /** When the first lease ends, on the leader's clock. */
+  /** Returns the earliest expiry time, on the leader's clock. */
   firstEnd(): number {
     return Math.min(...[...this.#leases.values()].map(({ endsAt }) => endsAt))
   }
@@ -66,8 +74,8 @@ export class Leases {
   }
 
   /**
-   * Remembers when each lease ends by this leader's clock. The returned function lists those that have ended by now, whatever has become
-   * of them.
+   * Snapshots each lease's expiry time on this leader's clock. The returned function lists the
+   * leases that have expired according to the snapshot, regardless of later changes.
    */
   remembered(leader: Member): () => bigint[] {
     const ends = [...this.#leases].map(([id, { endsAt }]) => [id, endsAt] as const)

@@ -1,4 +1,7 @@
-/** One member of an etcd cluster: whether it can be reached, its connections, and the clock by which it ends leases while it leads. */
+/**
+ * One member of an etcd cluster: its reachability, its connections, and the clock on which it
+ * expires leases as the leader.
+ */
 import type { SimulatedRuntime } from '../../../src/testing/simulated.ts'
 import type { Far } from '../wire.ts'
 import type { SimulatedConnection } from './connection.ts'
@@ -10,7 +13,7 @@ export class Member implements Far {
   away: Far['away']
   slowMs = 0
   epoch = 0
-  /** When it has applied the last change that it told a watch of. */
+  /** The time at which it applied the last change that it sent to a watch. */
   appliedAt = 0
   readonly #waiting: (() => void)[] = []
   #frozen = false
@@ -27,7 +30,7 @@ export class Member implements Far {
     this.#behind = behind
   }
 
-  /** The member stands still. */
+  /** Whether the member is paused. */
   get frozen(): boolean {
     return this.#frozen
   }
@@ -36,13 +39,13 @@ export class Member implements Far {
     this.#frozen = true
   }
 
-  /** The member goes on, and carries out what it was asked meanwhile. */
+  /** Resumes the member, which executes the calls that it received while paused. */
   thaw(): void {
     this.#frozen = false
     for (const work of this.#waiting.splice(0)) work()
   }
 
-  /** Does `work` now, or when the member goes on. */
+  /** Runs `work` now, or when the member resumes. */
   run(work: () => void): void {
     if (this.#frozen) this.#waiting.push(work)
     else work()
@@ -52,7 +55,7 @@ export class Member implements Far {
     return this.#clock.monotonicMs()
   }
 
-  /** The member is gone, with all its connections. */
+  /** Kills the member and drops all its connections. */
   die(): void {
     this.away = 'with an error'
     this.epoch += 1

@@ -1,4 +1,4 @@
-/** Known mistakes that only etcd with its leases, leaders and watches shows, to be put in on purpose. */
+/** Mutants that only etcd's leases, leaders and watches expose. */
 import type { Mutant } from '../mutant.ts'
 
 const copy = 'backends/etcd/notifications.ts'

@@ -1,12 +1,12 @@
 /**
- * Draws a schedule of etcd from its seed. It has the faults of a single coordinator, and those of a cluster: members are away, die or
- * stand still, leaders change, and all connections are reset.
+ * Generates an etcd plan from a seed. It has the single-server faults plus cluster faults: members
+ * become unavailable, crash or pause, the leader changes, and all connections are reset.
  *
- * Rare faults are frequent here:
+ * Normally rare faults are frequent here:
  *
  * - The leader changes right after a keep-alive.
- * - A leader stands still for just longer than a lease, and goes on while others hold.
- * - A watch is lost when it has something to tell.
+ * - A leader pauses for just over a TTL, and resumes while other clients hold the lock.
+ * - A watch is lost while it has an event to deliver.
  */
 import { faultOf, networkOf } from '../memory/plan.ts'
 import type {
@@ -23,14 +23,17 @@ import { Random } from '../random.ts'
 
 export interface EtcdPlan {
   readonly kind: 'etcd'
-  /** The first member is the leader at first. */
+  /** The first member is the initial leader. */
   readonly members: readonly { readonly drift: number }[]
   readonly electionMs: number
-  /** How often the leader checks whether a lease has ended. */
+  /** The interval between the leader's checks for expired leases. */
   readonly checkEveryMs: number
-  /** A connection that is silent for so long is lost. */
+  /** A connection that is unresponsive for this long is considered lost. */
   readonly silenceMs: number
-  /** Faults that happen right after a message. Each message whose fault is `forget` causes the next one. */
+  /**
+   * Faults that happen right after a message. Each message whose fault is `forget` causes the next
+   * one.
+   */
   readonly behind: readonly EtcdFault[]
   /** Keep-alives are cancelled and watches are renumbered, as by `etcd grpc-proxy`. */
   readonly isProxied?: boolean
@@ -38,14 +41,14 @@ export interface EtcdPlan {
   readonly falseDeleteRate?: number
 }
 
-/** Keeps the random numbers of these plans apart from those of other models. */
+/** Separates the random streams of these plans from those of other models. */
 const FAMILY = 3000
 
 /**
- * How often each fault of a member is drawn.
+ * The relative frequency of each member fault.
  *
- * `frozen`: leaders stand still, and little else happens, so that the consequences show. `cut`: answers are late, and then nothing gets
- * through.
+ * - `frozen`: leaders pause and little else happens, so that the consequences are visible.
+ * - `cut`: replies are delayed, and a partition follows.
  */
 const WEATHER = {
   kept: { election: 3, freeze: 0, restart: 1, reset: 3, away: 4, slow: 2 },
@@ -57,7 +60,7 @@ const WEATHER = {
 
 type Weather = keyof typeof WEATHER
 
-/** How often each fault is drawn that does not concern members. */
+/** The relative frequency of each fault that does not involve members. */
 const OTHERS = {
   message: 14,
   pause: 3,
@@ -68,10 +71,13 @@ const OTHERS = {
   evict: 1,
 } as const
 
-/** The backend takes this time before it checks whether a watch has told everything, and before it opens a lost watch again. */
+/**
+ * The backend's delays before it checks a watch for missed events, and before it reopens a lost
+ * watch.
+ */
 const VERIFIES_MS = 1500
 const OPENS_MS = 1000
-/** After this time a holder has a watch that has caught up, so it hears of its loss at once. */
+/** After this time, a holder's watch has caught up, so it detects a loss immediately. */
 const WATCHED_MS = 25 + 100
 
 export function etcdPlanOf(seed: number): Plan {
@@ -93,7 +99,8 @@ export function etcdPlanOf(seed: number): Plan {
       const claimTimeoutMs = ttlMs * own.pick([0.2, 0.5, 1, 2])
       const fit = (task: TaskPlan): TaskPlan => {
         const varied = longer(own, resting(own, task))
-        // A waiter may come to hold for as long as its place was kept. Some of that time must be left beside its margin.
+        // A promoted waiter's lease may be as short as its waiter TTL, which must exceed its safety
+        // margin.
         const marginMs = Math.min(task.marginMs, claimTimeoutMs / 3)
         return { ...(weather === 'cut' ? hasty(own, varied) : varied), marginMs }
       }
@@ -143,13 +150,14 @@ export function etcdPlanOf(seed: number): Plan {
       falseDeleteRate: !isQuiet && proxy.chance(0.2) ? 0.3 : 0,
     },
     allowance: {
-      // After a change of leaders, all leases begin anew.
+      // A leader change restarts all leases.
       healMs: 3 * electionMs + OPENS_MS + VERIFIES_MS + 1000,
       claimTimeoutMs: 1000 + checkEveryMs + electionMs + ttlMs,
       noticeMs: VERIFIES_MS + OPENS_MS,
       leaveWays: 6,
       leaveMs: 100,
-      // The backend answers a renewal without asking while the lease lasts for longer anyway. etcd counts that in whole seconds.
+      // The backend completes a renewal locally if the lease already lasts longer than requested.
+      // etcd measures that in whole seconds.
       renewedMs: 1000,
       ...(isQuiet ? { goneMs: WATCHED_MS + 4 * wayMs } : {}),
     },
@@ -159,13 +167,13 @@ export function etcdPlanOf(seed: number): Plan {
   }
 }
 
-/** A connection delivers no message twice. Instead, the client asks again when an answer is lost. */
+/** A connection never duplicates a message. Instead, the client retries when a reply is lost. */
 function onceOnly(fault: FaultPlan): FaultPlan {
   if (fault.kind !== 'message' || (fault.does !== 'again' && fault.does !== 'astray')) return fault
   return { ...fault, does: 'lose-reply' }
 }
 
-/** A network that loses nothing, and is hardly ever late. */
+/** Returns a lossless network with almost no latency spikes. */
 function quiet(random: Random): Network {
   return {
     delayMs: random.pick([1, 2, 5]),
@@ -181,21 +189,22 @@ function quiet(random: Random): Network {
   }
 }
 
-/** Some tasks rest for so long that their lease has hardly any time left when it is needed again. */
+/** Makes some tasks idle until their lease has almost expired by the time it is reused. */
 function resting(random: Random, task: TaskPlan): TaskPlan {
   if (!random.chance(0.1)) return task
   const leaseMs = Math.ceil(task.ttlMs / 1000) * 1000
   return { ...task, gapMs: leaseMs * random.between(0.6, 1.05) }
 }
 
-/** Some tasks give up before their join has arrived. */
+/** Makes some tasks cancel while their `acquire` is in flight. */
 function hasty(random: Random, task: TaskPlan): TaskPlan {
   return random.chance(0.2) ? { ...task, abortAfterMs: random.between(0, 10) } : task
 }
 
 /**
- * Late answers and late joins. The effect of a late answer shows only if no other answer follows, so the connection is cut after it. A
- * leave may overtake its own join. The client may then send the join again, two messages later.
+ * Delays replies and `acquire` commands. A late reply matters only if no other reply follows, so
+ * the connection is cut after it. A `release` may overtake its own `acquire`. The client may then
+ * resend the `acquire`, two messages later.
  */
 function lateAndCut(random: Random, { name: process }: ProcessPlan, ttlMs: number): FaultPlan[] {
   const late = (
@@ -232,7 +241,7 @@ function memberFaultOf(
       return { kind: 'election', atMs, gapMs: electionMs * random.between(1, 2), downMs }
     }
     case 'freeze': {
-      // By then, most leases have ended on the clock of the leader that stands still.
+      // By then, most leases have expired on the paused leader's clock.
       const leaseMs = Math.ceil(ttlMs / 1000) * 1000
       return {
         kind: 'freeze',
@@ -251,7 +260,9 @@ function memberFaultOf(
   }
 }
 
-/** A message that is carried out and answered. Right after that, the next fault of `behind` happens. */
+/**
+ * Picks a message that is executed and acknowledged, and then triggers the next fault of `behind`.
+ */
 function behindOf(random: Random, processes: readonly ProcessPlan[]): FaultPlan & MessageFault {
   const op = random.weighted({ renew: 6, acquire: 3, release: 3 } as const)
   return {

@@ -1,6 +1,6 @@
 /**
- * The single coordinator of a schedule, and the observer that records it. It is a memory backend on a clock of its own, which may jump, as that
- * of a server may.
+ * A schedule's single server, and the observer that records it. The server is a memory backend with
+ * its own clock, which may jump like a real server's.
  */
 import type { Backend, Command, BackendEvent } from '../../../src/contract.ts'
 import { getQueueName } from '../../../src/util/command.ts'
@@ -39,11 +39,11 @@ export class Coordinator implements Site, FarNode {
   readonly #clocks: SimulatedRuntime
   #jumpedMs = 0
   #setBackMs = 0
-  /** What the clock of the asking process showed; `undefined`: that of an operator, which is right. */
+  /** The calling process's wall time, or `undefined` for an operator, whose clock is correct. */
   #clientWallMs: number | undefined
-  /** The hints that the current command causes. */
+  /** The events that the current command emits. */
   readonly #hints: BackendEvent[] = []
-  /** The last step of recording. The next one waits for it. */
+  /** The latest recording step. The next one is chained to it. */
   #lastWrite: Promise<void> = Promise.resolve()
 
   constructor(
@@ -97,13 +97,14 @@ export class Coordinator implements Site, FarNode {
     if (seen) void this.evict(name, seen.fencingToken)
   }
 
-  /** Starts again without its data. All connections end, and everybody notices that. */
+  /** Restarts the server without its data. All connections close, and every client notices. */
   async forget(): Promise<void> {
     const now = this.#world.now()
     this.#recorder.note('coordinator', { kind: 'fault', what: 'forgets' })
     this.backend = this.#start()
     this.epoch += 1
-    // Whoever has no place yet does not know that others held. The answer to a join may have been on its way.
+    // A client that is not queued yet is unaware of earlier holders. The reply to an `acquire` may
+    // have been in flight.
     const { delayMs, jitterMs } = this.#world.network
     this.excuses.push({ at: now, until: now, since: now - 2 * (delayMs + jitterMs) })
     for (const name of this.#names)
@@ -127,12 +128,15 @@ export class Coordinator implements Site, FarNode {
     return this.subscriptions.counted(process, () => this.#listeners.delete(hear))
   }
 
-  /** Carries out one command, and records its effects: first the queue after it, and then who was told what. */
+  /**
+   * Executes one command and records its effects: first the resulting queue, then the
+   * notifications.
+   */
   #carryOut(command: Command, sentMs?: number): Promise<unknown> {
     const name = getQueueName(command)
     this.#clientWallMs = sentMs
     const outcome = executeSingle(this.backend, command)
-    // Whoever looks changes nothing, and the next one may have another clock.
+    // `inspect` changes nothing, and the next client may have a different clock.
     if (command.op !== 'inspect') this.#look(name)
     this.#clientWallMs = undefined
     const hints = this.#hints.splice(0)
@@ -148,7 +152,10 @@ export class Coordinator implements Site, FarNode {
     return outcome
   }
 
-  /** Everybody hears everything. A hint may also come from a stranger's coordinator, which draws the same fences. */
+  /**
+   * Broadcasts an event to all listeners. An event may also come from an unrelated server that
+   * issues the same fencing tokens.
+   */
   #tell(hint: BackendEvent): void {
     for (const hear of this.#listeners) hear(hint)
   }
@@ -160,10 +167,11 @@ export class Coordinator implements Site, FarNode {
     await this.#carryOut({ op: 'forceRelease', name, fencingToken })
   }
 
-  /** The number of entries now. */
+  /** Returns the current number of requests. */
   async entries(): Promise<number> {
     let count = 0
-    // After a clock was set back, a lease begins again when somebody asks. Here, nobody asks any more.
+    // After a backward clock jump, the next command restarts a lease. No more commands arrive at
+    // this point.
     this.#clocks.shiftWallClock(this.#setBackMs)
     for (const { holders, waiters } of await listAllQueues(this.backend))
       count += holders.length + waiters.length
@@ -172,7 +180,7 @@ export class Coordinator implements Site, FarNode {
     return count
   }
 
-  /** Looks at one queue. A command changes only the queue of its own name. */
+  /** Records a snapshot of one queue. A command changes only the queue that it names. */
   #look(name: string): void {
     this.#names.add(name)
     const view = executeSingle(this.backend, { op: 'inspect', name })

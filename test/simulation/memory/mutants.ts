@@ -1,4 +1,4 @@
-/** Mistakes of the core and of the queue. They are planted on purpose, and the checkers must catch them. */
+/** Mutants of the core and the queue: deliberate bugs that the checkers must detect. */
 import { REGISTER } from '../library.ts'
 import type { Mutant } from '../mutant.ts'
 

@@ -1,4 +1,4 @@
-/** Draws a schedule of a single coordinator from its seed. */
+/** Generates a single-server plan from a seed. */
 import type { FaultPlan, Network, Plan, ProcessPlan } from '../plan.ts'
 import { DRIFT, processOf, sleeps } from '../plan.ts'
 import { Random } from '../random.ts'
@@ -8,7 +8,8 @@ type Weather = Readonly<
 >
 
 /**
- * How often each fault is drawn. There is a bit of everything, or much of one kind. So mistakes that take two faults of a kind show, too.
+ * The relative frequency of each fault. A profile is either a mix or dominated by one kind, which
+ * exposes bugs that need two faults of the same kind.
  */
 const WEATHER = {
   mixed: { message: 12, pause: 3, sleep: 2, jump: 1, crash: 3, partition: 3, evict: 1 },
@@ -17,10 +18,10 @@ const WEATHER = {
   operators: { message: 6, pause: 5, sleep: 1, jump: 0, crash: 4, partition: 2, evict: 12 },
 } as const
 
-/** Far longer than a lease. After a few of them, the coordinator still knows who has left for good (`TOMBSTONE_TTL_MS`). */
+/** Far longer than a lease. Tombstones still outlast a few of these (`TOMBSTONE_TTL_MS`). */
 const LONG_MS = 90_000
 
-/** In one of so many schedules, the coordinator loses its data. */
+/** The server loses its data in one out of this many schedules. */
 const FORGETS = 6
 
 export function memoryPlanOf(seed: number): Plan {
@@ -33,15 +34,16 @@ export function memoryPlanOf(seed: number): Plan {
 }
 
 /**
- * The faults of a plan, and jumps of the server's clock. Only one clock may be wrong at a time, so no other one jumps then. In a long
- * schedule, clocks that run at different rates differ by more than the margin of a lease.
+ * Returns the plan's faults plus jumps of the server's clock. Only one clock may be wrong at a
+ * time, so no other clock jumps then. In a long schedule, accumulated drift exceeds a lease's
+ * safety margin.
  */
 export function withJumps({ seed, faults, faultsUntilMs, processes }: Plan): readonly FaultPlan[] {
   if (faultsUntilMs > 2000 || faults.some(({ kind }) => kind === 'jump' || kind === 'sleep'))
     return faults
   const random = new Random(seed, 7)
   const ttlMs = processes[0]!.claimTimeoutMs
-  // If it jumps ahead twice within a lease, two may hold.
+  // Two forward jumps within one lease can cause two holders.
   const jumps = [
     random.pick([LONG_MS, ttlMs / 30, ttlMs / 2, ttlMs, 2 * ttlMs]),
     random.pick([-LONG_MS, -ttlMs]),
@@ -51,7 +53,7 @@ export function withJumps({ seed, faults, faultsUntilMs, processes }: Plan): rea
   return [...faults, ...jumps]
 }
 
-/** The same for a coordinator that keeps its data. */
+/** Generates a plan for a single server that never loses its data. */
 export function singlePlanOf(seed: number): Plan {
   const random = new Random(seed)
   const long = random.chance(0.2)
@@ -106,7 +108,7 @@ const WAKE_FAULTS = ['lose-request', 'late-request', 'again', 'astray'] as const
 const CALL_FAULTS = ['lose-request', 'lose-reply', 'late-request', 'late-reply', 'again'] as const
 const JOIN_FAULTS = ['late-request', 'late-reply', 'again', 'evict-again'] as const
 
-/** Draws a fault of a message or of a process. */
+/** Generates a message fault or a process fault. */
 export function faultOf(
   random: Random,
   weather: Weather,
@@ -133,7 +135,7 @@ export function faultOf(
     case 'evict':
       return { kind: 'evict', name: random.pick(names), atMs }
     case 'message': {
-      // Where operators evict, older joins arrive late, or once more.
+      // In schedules with force releases, older `acquire` commands are delayed or duplicated.
       const op = random.weighted({
         acquire: weather.evict > 5 ? 15 : 3,
         renew: 5,
@@ -147,7 +149,8 @@ export function faultOf(
             ? JOIN_FAULTS
             : CALL_FAULTS,
       )
-      // The message is late by about a lease. So it arrives before the lease ends, right after that, or when the next one holds.
+      // Delay the message by about one TTL, so that it arrives before the lease expires, just
+      // after, or once the next client holds the lock.
       return {
         kind: 'message',
         process,
