@@ -136,13 +136,13 @@ function warnOfLocalBackend(): void {
 export class Locks implements AsyncDisposable {
   readonly #context: ClientContext
   readonly #scope: LockScope
-  readonly #isDefaultTarget: boolean
+  readonly #isImplicitLocalBackend: boolean
 
   /** Not part of the public API. Use `connect()`. */
   constructor(scope: LockScope, isDefaultTarget = false) {
     this.#context = scope.context
     this.#scope = scope
-    this.#isDefaultTarget = isDefaultTarget
+    this.#isImplicitLocalBackend = isDefaultTarget
   }
 
   /** The kind of backend, such as `'redis'`, `'file'` or `'memory'`. */
@@ -458,7 +458,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   election(name: string): Election {
-    if (this.#isDefaultTarget) warnOfLocalBackend()
+    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
     return election(this.#scope, name)
   }
 
@@ -489,7 +489,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   elect(name: string, options?: AcquireOptions): AsyncIterableIterator<Lease> {
-    if (this.#isDefaultTarget) warnOfLocalBackend()
+    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
     return elect(this.#scope, name, options)
   }
 
@@ -522,7 +522,7 @@ export class Locks implements AsyncDisposable {
     options: OnceOptions,
     fn: (lease: Lease) => T | Promise<T>,
   ): Promise<OnceResult<T>> {
-    if (this.#isDefaultTarget) warnOfLocalBackend()
+    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
     return once(this.#scope, name, options, fn)
   }
 
@@ -555,7 +555,7 @@ export class Locks implements AsyncDisposable {
     options: OnceOptions,
     fn: (lease: Lease, ...args: A) => T | Promise<T>,
   ): (...args: A) => Promise<T | undefined> {
-    if (this.#isDefaultTarget) warnOfLocalBackend()
+    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
     return wrap(this.#scope, name, options, fn)
   }
 

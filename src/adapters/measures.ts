@@ -82,7 +82,7 @@ function classifyFailure(code: string): NonNullable<Labels['outcome']> {
  *
  * @returns A function that stops recording.
  */
-export function recordMetrics(meters: Meters, options: MeasureOptions = {}): () => void {
+export function startRecordingMetrics(meters: Meters, options: MeasureOptions = {}): () => void {
   checkOptionNames(options, new Set(['group']))
   const { group = createPrefixGrouper() } = options
   checkFunction(group, 'group')

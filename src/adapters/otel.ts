@@ -5,7 +5,7 @@
 import type { Attributes } from '@opentelemetry/api'
 import { metrics } from '@opentelemetry/api'
 import type { Labels, MeasureOptions } from './measures.ts'
-import { recordMetrics, createMeters } from './measures.ts'
+import { startRecordingMetrics, createMeters } from './measures.ts'
 
 export type { MeasureOptions } from './measures.ts'
 /**
@@ -41,7 +41,7 @@ export function instrument(options: MeasureOptions = {}): () => void {
         : meter.createCounter(name, instrumentOptions)
     return (value, labels) => sum.add(value, toAttributes(labels))
   })
-  return (stop = recordMetrics(meters, options))
+  return (stop = startRecordingMetrics(meters, options))
 }
 
 /** Stops the previous `instrument()` call, which would otherwise count every event twice. */

@@ -3,7 +3,7 @@ import type { Registry } from 'prom-client'
 import { Counter, Gauge, Histogram, register as globalRegistry } from 'prom-client'
 import { checkObject } from '../util/validate.ts'
 import type { MeasureOptions } from './measures.ts'
-import { recordMetrics, createMeters } from './measures.ts'
+import { startRecordingMetrics, createMeters } from './measures.ts'
 
 export type { MeasureOptions } from './measures.ts'
 
@@ -60,7 +60,7 @@ export function instrument(options: PrometheusOptions = {}): () => void {
     const sum = type === 'gauge' ? new Gauge(common) : new Counter(common)
     return (value, labels) => sum.inc({ ...labels }, value)
   })
-  const end = recordMetrics(meters, others)
+  const end = startRecordingMetrics(meters, others)
   const stop = (): void => {
     end()
     for (const name of names) register.removeSingleMetric(name)

@@ -69,7 +69,7 @@ export async function withLocks<T>(
 
 /** Closes the client before the process exits. A termination signal cuts the wait short. */
 export async function closeClient(locks: Locks, signals: SignalHandler): Promise<void> {
-  await signals.awaitCleanup(locks.close())
+  await signals.enterCleanupAndAwait(locks.close())
   // The last notifications to waiters are sent in the next event loop tick. Let them flush.
   for (let tick = 0; tick < 2; tick += 1) await new Promise(setImmediate)
 }

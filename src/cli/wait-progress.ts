@@ -13,7 +13,7 @@ const REPEAT_INTERVAL_MS = 60_000
  *
  * @returns A function that stops reporting.
  */
-export function reportWaitProgress(): () => void {
+export function startWaitProgressReporter(): () => void {
   let lastFingerprint = ''
   const handleSlowAcquire = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:slow-acquire']

@@ -248,7 +248,7 @@ export class HeldLock implements Renewable {
 
   interrupt(error: ClosedError): void {
     this.closedError ??= error
-    this.lease.abortSignal(error)
+    this.lease.abortWithReason(error)
   }
 
   releaseBeforeExit(): void {
@@ -261,7 +261,7 @@ export class HeldLock implements Renewable {
     if (!this.running) return
     // While the release is in flight, an unreferenced timer or socket can resume the function.
     this.#loss ??= this.#lossOf('released', 'was released, because the event loop ran empty.')
-    this.lease.abortSignal(this.#loss)
+    this.lease.abortWithReason(this.#loss)
   }
 
   /**

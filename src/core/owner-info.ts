@@ -119,7 +119,7 @@ export function explainMissedRenewal({ renewalTtlMs }: RenewalStatus['owner']): 
  * `undefined` if it has not missed a renewal.
  */
 export function describeOverdueHolder(holder: RenewalStatus): string | undefined {
-  const sinceRenewalMs = getOverdueMs(holder)
+  const sinceRenewalMs = getSinceRenewalMsIfOverdue(holder)
   return sinceRenewalMs === undefined
     ? undefined
     : `has not renewed for ${formatElapsed(sinceRenewalMs)}: ${explainMissedRenewal(holder.owner)}`
@@ -156,7 +156,7 @@ interface RenewalStatus {
  * Renewals are due after a third of the renewal TTL, and count as missed after half of it. A holder
  * whose lease already lasts until its `maxHold` is not expected to renew.
  */
-export function getOverdueMs({
+export function getSinceRenewalMsIfOverdue({
   remainingMs,
   heldMs,
   retained,
@@ -198,7 +198,7 @@ export function formatReleaseCommand(
   wasRequested = false,
 ): string | undefined {
   if (stripControlChars(name) !== name) return undefined
-  const isRenewing = !holder.retained && getOverdueMs(holder) === undefined
+  const isRenewing = !holder.retained && getSinceRenewalMsIfOverdue(holder) === undefined
   // A lock, a semaphore and an election may share a name. The CLI tries the lock first.
   const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
   const actionFlags =

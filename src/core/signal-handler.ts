@@ -83,7 +83,8 @@ class SignalHandler {
 
   readonly #handleSignal = (signal: NodeJS.Signals): void => {
     if (this.#state === 'terminating') return
-    const hasOtherListener = this.#removedFrom.has(signal) || countListeners(signal) > 1
+    const hasOtherListener =
+      this.#removedFrom.has(signal) || countListenersExceptSignalExit(signal) > 1
     // From now on, this signal has the effect that it would have without holdfast.
     if (hasOtherListener) process.off(signal, this.#handleSignal)
     else void this.#terminate(signal)
@@ -110,7 +111,7 @@ class SignalHandler {
  * Counts the listeners of a signal, except those of the package `signal-exit`, which many libraries
  * load. It also acts only if it is the last listener, so neither of us would end the process.
  */
-function countListeners(signal: NodeJS.Signals): number {
+function countListenersExceptSignalExit(signal: NodeJS.Signals): number {
   const version4: unknown = Reflect.get(globalThis, Symbol.for('signal-exit emitter'))
   const version3: unknown = Reflect.get(process, '__signal_exit_emitter__')
   const copies = [version4, version3].map(

@@ -25,16 +25,16 @@ export async function acquireInContext(
 ): Promise<LeaseHandle> {
   const frames = getEnclosingLocks()
   const enclosingLeases = frames
-    .filter((each) => each.context === context)
+    .filter((each) => each.clientContext === context)
     .map(({ lease }) => lease)
-  checkNotLost(enclosingLeases, request)
+  throwIfEnclosingLeaseLost(enclosingLeases, request)
   const innermost = acquired.at(-1) ?? enclosingLeases.find(({ loss }) => !loss)?.parts.at(-1)
   const owner = createOwnerMetadata(request, innermost)
   const { name, kind } = request
   const caller =
     acquired.length === 0 && frames.length === 0
       ? CALLER_WITHOUT_LOCKS
-      : describeCaller(request, acquired, frames)
+      : captureCaller(request, acquired, frames)
   return (
     await acquireTracingChannel.tracePromise(() => acquire(context, request, caller, owner), {
       name,
@@ -46,7 +46,7 @@ export async function acquireInContext(
 /** Avoids an allocation in the common case, in which the caller holds no lock. */
 const CALLER_WITHOUT_LOCKS: Caller = { held: [] }
 
-function describeCaller(
+function captureCaller(
   { name, waitMs }: ResolvedOptions,
   acquired: readonly LeaseHandle[],
   frames: readonly LockFrame[],
@@ -63,7 +63,10 @@ function describeCaller(
  * Reacquiring inside a lost critical section would yield a newer fencing token, with which data
  * that was read under the lost lease could overwrite the writes of an intervening holder.
  */
-function checkNotLost(enclosingLeases: readonly InternalLease[], { queue }: ResolvedOptions): void {
+function throwIfEnclosingLeaseLost(
+  enclosingLeases: readonly InternalLease[],
+  { queue }: ResolvedOptions,
+): void {
   for (const { parts, loss, releaseCalled } of enclosingLeases)
     // Ignore released leases: a timer can outlive its critical section and start the next `run`.
     if (loss && !releaseCalled && parts.some((part) => part.heldLock.ref.name === queue)) throw loss

@@ -13,7 +13,7 @@ import type { ClientContext } from '../core/client-context.ts'
  * fields may be added but never changed.
  */
 export interface LockFrame {
-  readonly context: ClientContext
+  readonly clientContext: ClientContext
   /** The lease that was passed to the critical section. */
   readonly lease: InternalLease
 }
@@ -32,7 +32,7 @@ export function runInLockContext<T>(context: ClientContext, lease: InternalLease
   // Created lazily, because importing the package must not modify the global object.
   const storage = (globals[STORAGE_KEY] ??= new AsyncLocalStorage())
   const outer = storage.getStore()?.filter((frame) => !frame.lease.releaseCalled) ?? []
-  return storage.run([{ context, lease }, ...outer], fn)
+  return storage.run([{ clientContext: context, lease }, ...outer], fn)
 }
 
 /**
@@ -50,5 +50,5 @@ export function getEnclosingLocks(): readonly LockFrame[] {
 
 /** Like `getEnclosingLocks`, but only returns the locks of one client. */
 export function getEnclosingLocksOfClient(context: ClientContext): readonly LockFrame[] {
-  return getEnclosingLocks().filter((frame) => frame.context === context)
+  return getEnclosingLocks().filter((frame) => frame.clientContext === context)
 }

@@ -90,7 +90,7 @@ export function createLockable<O extends AcquireOptions, L extends InternalLease
       const [options, fn] = args.length === 1 ? [{} as O, args[0]] : args
       checkFunction(fn, 'run')
       const lease = await acquireLease(options)
-      return runWithLease(scope.context, lease, fn)
+      return runAndRelease(scope.context, lease, fn)
     },
     acquire: async (options = {} as O) => acquireLease(options),
     tryAcquire: async (options = {} as O) => {
@@ -114,7 +114,7 @@ function checkTryOptions(options: unknown): void {
 }
 
 /** Calls `fn` under a held lease, releases the lease, and throws if it was lost. */
-export async function runWithLease<L extends InternalLease, T>(
+export async function runAndRelease<L extends InternalLease, T>(
   context: ClientContext,
   lease: L,
   fn: (lease: L) => T | Promise<T>,

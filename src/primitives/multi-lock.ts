@@ -143,6 +143,7 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   readonly names: readonly string[]
   readonly fencingTokens: ReadonlyMap<string, bigint>
   readonly waitedMs: number
+  /** Always true for several names, because they are acquired one after the other. */
   readonly waited: boolean
   readonly #parts: readonly LeaseHandle[]
   #signal: AbortSignal | undefined

@@ -2,7 +2,7 @@
 import type { LeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, LockType } from '../core/options.ts'
 import { ACQUIRE_OPTION_NAMES, resolveOptions } from '../core/options.ts'
-import { checkName, parseInteger } from '../util/validate.ts'
+import { checkName, parsePermitCount } from '../util/validate.ts'
 import type { Lockable, LockScope } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireInContext } from './acquire-in-context.ts'
@@ -25,7 +25,7 @@ export interface Semaphore extends Lockable<SemaphoreOptions> {}
 
 export function semaphore(scope: LockScope, name: string, permits: number): Semaphore {
   checkName(name)
-  const capacity = parseInteger(permits, 'permits', 1)
+  const capacity = parsePermitCount(permits, 'permits', 1)
   const singlePermit: LockType = { kind: 'semaphore', mode: 'semaphore', weight: 1, capacity }
   const acquireLease = (options: SemaphoreOptions): Promise<LeaseHandle> => {
     const request = resolveOptions(
@@ -35,7 +35,8 @@ export function semaphore(scope: LockScope, name: string, permits: number): Sema
       scope.defaults,
       SEMAPHORE_OPTION_NAMES,
     )
-    const weight = options.permits === undefined ? 1 : parseInteger(options.permits, 'permits', 1)
+    const weight =
+      options.permits === undefined ? 1 : parsePermitCount(options.permits, 'permits', 1)
     if (weight > capacity)
       throw new ArgumentRangeError(
         `permits is ${weight}, but "${name}" has only ${capacity}; take ${capacity} or fewer`,

@@ -37,7 +37,7 @@ export function detectAlerts(
     const [next] = lock.waiters
     const then = next ? `${next.text} gets ${lock.name}` : `${lock.name} is free`
     const details =
-      `The last renewal was ${formatElapsed(holder.getOverdueMs!)} ago: ${holder.missedRenewalCause}. ` +
+      `The last renewal was ${formatElapsed(holder.sinceRenewalMs!)} ago: ${holder.missedRenewalCause}. ` +
       `Unless that changes, ${then} in ${formatElapsed(holder.until - now)}.` +
       (affected.length > 1 ? ` ${formatCount(affected.length)} locks are affected.` : '')
     const [processes, labels] = [
@@ -132,7 +132,7 @@ function findMissedRenewals(
 ): Iterable<readonly { readonly lock: WatchedLock; readonly holder: PageParticipant }[]> {
   const affected = locks.flatMap((lock) => {
     return lock.holders
-      .filter(({ getOverdueMs }) => getOverdueMs !== undefined)
+      .filter(({ sinceRenewalMs }) => sinceRenewalMs !== undefined)
       .map((holder) => ({ lock, holder }))
   })
   const byWaiting = affected.sort((a, b) => b.lock.waiting - a.lock.waiting)

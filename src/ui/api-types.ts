@@ -49,9 +49,9 @@ export interface PageParticipant {
   readonly waitedMs: number
   /** When the lease expires unless it is renewed. */
   readonly until: number
-  readonly leaseMs: number
+  readonly ttlMs: number
   /** The time since the last renewal. Set only if the holder has missed one. */
-  readonly getOverdueMs?: number
+  readonly sinceRenewalMs?: number
   /** The possible causes of the missed renewal, as display text. */
   readonly missedRenewalCause?: string
   readonly retained: boolean
@@ -158,7 +158,7 @@ export interface Alert {
   readonly summary: string
   readonly details: string
   /** True if the problem is resolved, and the page keeps it visible briefly. */
-  readonly isOver?: boolean
+  readonly isResolved?: boolean
   /** The process that causes the problem. All locks that it affects share this alert. */
   readonly process?: string
 }

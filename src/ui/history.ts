@@ -50,7 +50,7 @@ export class History {
   constructor(now: number, file?: string) {
     this.#file = file
     if (file === undefined) return
-    for (const line of readHistoryFile(file)) {
+    for (const line of readOrCreateHistoryFile(file)) {
       try {
         this.#apply(JSON.parse(line) as HistoryRecord)
       } catch {
@@ -192,7 +192,7 @@ export class History {
       return
     }
     // Log rotation may have replaced the file. This throws unless it is still a history file.
-    if (size > 0) readHistoryFile(file)
+    if (size > 0) readOrCreateHistoryFile(file)
     const text = this.#serializeCompacted()
     // Overwrite in place, so that the file is never empty and a full disk needs no extra space.
     writeFileSync(file, text, { flag: size > 0 ? 'r+' : 'w', mode: 0o600 })
@@ -228,7 +228,7 @@ export function countOccurrences(events: readonly Incident[]): number {
  * Reads a history file, creating it if necessary. Refuses any other file, so that it is never
  * overwritten.
  */
-function readHistoryFile(file: string): string[] {
+function readOrCreateHistoryFile(file: string): string[] {
   let text = FILE_HEADER
   try {
     // Test writability now, so that a bad path fails at startup.

@@ -6,7 +6,7 @@ import {
   toSafeString,
   formatReleaseCommand,
   explainMissedRenewal,
-  getOverdueMs,
+  getSinceRenewalMsIfOverdue,
   formatOwner,
 } from '../core/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
@@ -88,7 +88,7 @@ function toPageParticipant(
   const [held, waited] = [before?.holders.find(isSame), before?.waiters.find(isSame)]
   const requestedAt = (held ?? waited)?.requestedAt ?? at - ageMs
   const since = heldMs === undefined ? requestedAt : (held?.since ?? at - heldMs)
-  const lateMs = getOverdueMs(participant)
+  const sinceRenewalMs = getSinceRenewalMsIfOverdue(participant)
   const showsCommand = heldMs !== undefined && url !== undefined
   const release = showsCommand
     ? formatReleaseCommand({ name: prefix + name, kind }, participant, url)
@@ -105,9 +105,9 @@ function toPageParticipant(
     waitedMs: (heldMs === undefined ? at : since) - requestedAt,
     until: at + remainingMs,
     // Clients other than holdfast do not store their TTL.
-    leaseMs: Number(owner.ttlMs) || remainingMs,
-    ...(lateMs !== undefined && {
-      getOverdueMs: lateMs,
+    ttlMs: Number(owner.ttlMs) || remainingMs,
+    ...(sinceRenewalMs !== undefined && {
+      sinceRenewalMs,
       missedRenewalCause: explainMissedRenewal(owner),
     }),
     retained,

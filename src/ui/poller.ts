@@ -84,7 +84,7 @@ export class LockPoller {
   readonly #runtime: Runtime
   readonly #url: string | undefined
   readonly #history: History
-  #known: ReadonlyMap<string, WatchedLock> = new Map()
+  #activeLocksByKey: ReadonlyMap<string, WatchedLock> = new Map()
   #alerts: Alerts = new Map()
   /** The keys of the locks on open pages, with the time at which a page last requested each. */
   readonly #visibleKeys = new Map<string, number>()
@@ -135,13 +135,15 @@ export class LockPoller {
     const to = Math.min(Math.max(Number(query.to) || latest, 0), latest)
     const recent = this.#history.between(to - MAX_WINDOW_MS, to)
     const defaultWindowMs =
-      to < latest ? MAX_WINDOW_MS : chooseWindowMs([...this.#known.values()], recent, latest)
+      to < latest
+        ? MAX_WINDOW_MS
+        : chooseWindowMs([...this.#activeLocksByKey.values()], recent, latest)
     const from =
       to - Math.min(Math.max(Number(query.minutes) * MINUTE_MS || defaultWindowMs, 1000), DAY_MS)
     const past = this.#history.between(from, to)
     // This includes locks that are no longer held.
-    const all = [...new Set([...this.#known.keys(), ...past.keys()])].map((key) =>
-      this.#getLock(key),
+    const all = [...new Set([...this.#activeLocksByKey.keys(), ...past.keys()])].map((key) =>
+      this.#getLockWithAlertState(key),
     )
     const locks =
       to === latest
@@ -156,9 +158,9 @@ export class LockPoller {
     )
     const shown = rows.slice(0, MAX_ROWS)
     for (const { key } of shown)
-      if (this.#known.has(key)) this.#visibleKeys.set(key, this.#runtime.monotonicMs())
+      if (this.#activeLocksByKey.has(key)) this.#visibleKeys.set(key, this.#runtime.monotonicMs())
     const detail = this.#getDetail(open)
-    const known = [...this.#known.values()]
+    const known = [...this.#activeLocksByKey.values()]
     const isPartial = known.length >= MAX_LOCKS
     const alerts = [...new Set(this.#alerts.values())]
     const { writeError, events } = this.#history
@@ -277,7 +279,7 @@ export class LockPoller {
       ...this.#visibleKeys.keys(),
       ...[...this.#alerts.keys()].slice(0, MAX_ROWS),
     ])
-    const locks = [...keys].flatMap((key) => this.#known.get(key) ?? [])
+    const locks = [...keys].flatMap((key) => this.#activeLocksByKey.get(key) ?? [])
     const statuses = locks.map(async ({ key, kind }) => {
       const status = await this.#locks.inspect(key.slice(kind.length + 1), {
         kind: kind as QueueKind,
@@ -298,9 +300,9 @@ export class LockPoller {
     forceReleases: readonly ForceRelease[],
   ): void {
     const at = this.#runtime.wallMs()
-    this.#recordGap(at)
+    this.#endOutageOrRecordGap(at)
     const context = { at, prefix: this.#locks.prefix, url: this.#url }
-    const before = this.#known
+    const before = this.#activeLocksByKey
     const known = new Map(isFullList ? [] : before)
     for (const [key, status] of statuses) {
       if (status) known.set(key, toWatchedLock(status, context, before.get(key)))
@@ -322,7 +324,7 @@ export class LockPoller {
       }
     }
     this.#repliedAt = at
-    this.#known = known
+    this.#activeLocksByKey = known
     const locks = [...known.values()]
     const alerts = detectAlerts(locks, at, () => this.#history.between(0, at))
     for (const [key, { state, summary, process }] of alerts) {
@@ -368,10 +370,10 @@ export class LockPoller {
     this.#history.add({ event: { at, tag, key, text, ...(process !== undefined && { process }) } })
   }
 
-  #recordGap(at: number): void {
+  #endOutageOrRecordGap(at: number): void {
     if (this.#outage) {
       const { since, text } = this.#outage
-      const isLong = [...this.#known.values()]
+      const isLong = [...this.#activeLocksByKey.values()]
         .flatMap(getActiveHolders)
         .some(({ until }) => until < at)
       const details = isLong ? ' A holder that could not reach it either has lost its lock.' : ''
@@ -409,7 +411,7 @@ export class LockPoller {
       fencingToken,
       process,
       since: from,
-      leaseMs,
+      ttlMs,
       until,
       isExclusive,
       missedRenewalCause,
@@ -424,13 +426,13 @@ export class LockPoller {
     const next = holds.filter((each) => isExclusive || each.isExclusive).map(({ since }) => since)
     const to = Math.max(from, Math.min(seenTo, ...next))
     const isLost = end === 'lost'
-    const renewed = isLost && { renewedAt: Math.max(from, until - leaseMs) }
+    const renewed = isLost && { renewedAt: Math.max(from, until - ttlMs) }
     this.#history.add({ hold: { key, owner, fencingToken, from, to, waitedMs, end, ...renewed } })
     if (isLost)
       this.#recordIncident(
         'lost',
         key,
-        `${owner} did not renew for ${formatDuration(leaseMs)}: ${missedRenewalCause}.`,
+        `${owner} did not renew for ${formatDuration(ttlMs)}: ${missedRenewalCause}.`,
         to,
         process,
       )
@@ -452,7 +454,7 @@ export class LockPoller {
   ): Promise<boolean> {
     if (!isRequest) return this.#locks.forceRelease(name, fencingToken, { kind })
     const key = `${kind} ${name}`
-    const holder = this.#known
+    const holder = this.#activeLocksByKey
       .get(key)
       ?.holders.find((each) => each.fencingToken === String(fencingToken))
     const holderText = holder?.text ?? `the holder of fencing token ${fencingToken}`
@@ -465,39 +467,39 @@ export class LockPoller {
     return this.#locks.requestRelease(name, { kind, fencingToken, wait: '10s' })
   }
 
-  #getLock(key: string): WatchedLock {
+  #getLockWithAlertState(key: string): WatchedLock {
     const kind = key.slice(0, key.indexOf(' '))
     const empty = { holders: [], waiters: [], waiting: 0, standby: 0, seenAt: this.#repliedAt }
     const free: WatchedLock = { key, name: parseLockName(key), kind, state: 'free', ...empty }
-    const lock = this.#known.get(key) ?? free
+    const lock = this.#activeLocksByKey.get(key) ?? free
     return { ...lock, state: this.#alerts.get(key)?.state ?? lock.state }
   }
 
   #getDetail(key: string): Detail | undefined {
     const past = this.#history.of(key)
-    if (!this.#known.has(key) && past.length === 0) return undefined
-    const lock = this.#getLock(key)
+    if (!this.#activeLocksByKey.has(key) && past.length === 0) return undefined
+    const lock = this.#getLockWithAlertState(key)
     const alert = this.#alerts.get(key)
     const process = lock.holders[0]?.process
     return {
       ...lock,
       waiters: lock.waiters.slice(0, MAX_WAITERS),
       ...(alert && { alert }),
-      otherLocks: [...this.#known.values()]
+      otherLocks: [...this.#activeLocksByKey.values()]
         .filter(
           (other) => other.key !== key && other.holders.some((each) => each.process === process),
         )
-        .map(({ key, name }) => ({ key, name, state: this.#getLock(key).state })),
+        .map(({ key, name }) => ({ key, name, state: this.#getLockWithAlertState(key).state })),
       pastHolds: past.slice(0, MAX_PAST_HOLDS),
     }
   }
 }
 
 /** Infers how a hold ended from its state at the previous poll. */
-function inferOutcome({ getOverdueMs, until }: PageParticipant, at: number): HoldOutcome {
-  if (getOverdueMs === undefined) return at < until ? 'released' : 'not seen'
+function inferOutcome({ sinceRenewalMs, until }: PageParticipant, at: number): HoldOutcome {
+  if (sinceRenewalMs === undefined) return at < until ? 'released' : 'not seen'
   // If the hold ended before its lease expired, the holder either recovered or was force-released
-  // from the CLI.
+  // from the CLI. Polling cannot tell which.
   return at > until - REPLY_LATENCY_MS ? 'lost' : 'not seen'
 }
 

@@ -118,8 +118,8 @@ function buildRow(
   const waiters = group.flatMap((lock) => lock.waiters)
   const waits = [
     ...past.map((each): Period => [each.from - each.waitedMs, each.from]),
-    ...holders.filter(isCaller).map((each): Period => [each.requestedAt, each.since]),
-    ...waiters.filter(isCaller).map((each): Period => [each.since, now]),
+    ...holders.filter(isNotCandidate).map((each): Period => [each.requestedAt, each.since]),
+    ...waiters.filter(isNotCandidate).map((each): Period => [each.since, now]),
   ].filter(([since, until]) => until - since > 1000 && until > from && since < to)
   const holds: Omit<Bar, 'lane' | 'isBusy'>[] = [
     ...past.map(({ owner, from, to, end, renewedAt }) => ({
@@ -129,17 +129,17 @@ function buildRow(
       end,
       ...(renewedAt && { renewedAt }),
     })),
-    ...holders.map(({ text, since, getOverdueMs }) => {
+    ...holders.map(({ text, since, sinceRenewalMs }) => {
       return {
         owner: text,
         from: since,
-        ...(getOverdueMs !== undefined && { renewedAt: now - getOverdueMs }),
+        ...(sinceRenewalMs !== undefined && { renewedAt: now - sinceRenewalMs }),
       }
     }),
   ]
   const isDense = group.length > 1 || holds.length > MAX_BARS
   const holder =
-    holders.find(({ getOverdueMs }) => getOverdueMs !== undefined) ?? findOldest(holders)
+    holders.find(({ sinceRenewalMs }) => sinceRenewalMs !== undefined) ?? findOldest(holders)
   const next = findOldest(waiters)
   const last = past.reduce<PastHold | undefined>(
     (one, other) => (one && one.to > other.to ? one : other),
@@ -171,7 +171,7 @@ function buildRow(
 }
 
 /** Excludes election candidates, whose standby does not count as waiting. */
-function isCaller({ isCandidate }: PageParticipant): boolean {
+function isNotCandidate({ isCandidate }: PageParticipant): boolean {
   return !isCandidate
 }
 

@@ -78,7 +78,7 @@ export function checkFunction(fn: unknown, methodName: string): void {
 }
 
 /** Returns `value` if it is an integer from `min` to `MAX_CAPACITY - 1`, and otherwise throws. */
-export function parseInteger(value: unknown, argumentName: string, min: number): number {
+export function parsePermitCount(value: unknown, argumentName: string, min: number): number {
   if (typeof value !== 'number' || !Number.isInteger(value))
     throw new ArgumentTypeError(`${argumentName} is ${describeValue(value)}; pass an integer`)
   if (value < min || value >= MAX_CAPACITY)

@@ -20,7 +20,7 @@ function setUp() {
     time.block(ms)
   }
   const check = (): string[] => {
-    killTimer.check()
+    killTimer.fireIfDue()
     return told.splice(0)
   }
   return { time, machine, killTimer, holdsFor, sleep, check }
@@ -30,13 +30,13 @@ test('the command is asked once, and then killed for as long as nobody says othe
   const { time, killTimer, holdsFor, check } = setUp()
   holdsFor(30_000)
   time.block(24_900)
-  expect([check(), killTimer.isExpired]).toEqual([[], false])
+  expect([check(), killTimer.isTerminationDue]).toEqual([[], false])
   time.block(100)
-  expect([check(), check(), killTimer.isExpired]).toEqual([['ask 5000'], [], true])
+  expect([check(), check(), killTimer.isTerminationDue]).toEqual([['ask 5000'], [], true])
   time.block(5000)
   expect([check(), check()]).toEqual([['kill'], ['kill']])
   holdsFor(30_000)
-  expect([check(), killTimer.isExpired]).toEqual([[], false])
+  expect([check(), killTimer.isTerminationDue]).toEqual([[], false])
 })
 
 test('sleeps and steps of the wall clock from before a deadline was heard do not count', () => {
@@ -62,7 +62,7 @@ test('those from after it count: the lease may have ended in them', () => {
     holdsFor(30_000)
     sleep(ms)
     // The clock decides, also before anything was done. So a renewal that comes now is too late.
-    expect(killTimer.isExpired).toBe(due.length > 0)
+    expect(killTimer.isTerminationDue).toBe(due.length > 0)
     expect(check()).toEqual(due)
   }
 })
@@ -76,7 +76,7 @@ test('a deadline that passes while it is looked at is not slept over', () => {
     const killTimer = new KillTimer(clocks, { terminate() {}, kill: () => void (isKilled = true) })
     killTimer.set({ terminateAt: 1000, killAt: 1000 })
     at = 1000 - early
-    for (let pause = killTimer.check(); !isKilled; pause = killTimer.check())
+    for (let pause = killTimer.fireIfDue(); !isKilled; pause = killTimer.fireIfDue())
       at += Math.max(1, pause)
     expect(at).toBeLessThan(1002)
   }

@@ -178,7 +178,7 @@ test('a signal that comes twice at once, as from timeout or npm, was sent once: 
   send()
   expect(killed).not.toHaveBeenCalled()
   now = 1000
-  const never = signals.awaitCleanup(new Promise(() => {}))
+  const never = signals.enterCleanupAndAwait(new Promise(() => {}))
   send()
   expect(await never).toBe(undefined)
 })

@@ -3,7 +3,7 @@ import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe } from 'vitest'
-import { openLocation } from '../../src/backends/postgres/connection.ts'
+import { connectToFirstWritableServer } from '../../src/backends/postgres/connection.ts'
 import {
   PostgresBackend,
   createPostgresBackend,
@@ -40,7 +40,9 @@ describe.skipIf(isMissing)('postgres', () => {
     inRealTime(() => {
       const location = parsePostgresUrl(url())
       return new PostgresBackend((...way) =>
-        openLocation(location, ...way, 5000, async () => ({ postgres: postgresJs })),
+        connectToFirstWritableServer(location, ...way, 5000, async () => ({
+          postgres: postgresJs,
+        })),
       )
     }),
   )

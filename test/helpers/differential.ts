@@ -252,7 +252,7 @@ class Pair {
   #collectNews(): void {
     for (const table of this.#tables.values()) {
       for (const { name, fencingToken, owner } of [
-        ...table.needsWakeup.splice(0),
+        ...table.entriesToWake.splice(0),
         ...table.granted.splice(0),
       ])
         this.#news.push({ name, fencingToken, owner })

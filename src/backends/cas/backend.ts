@@ -9,7 +9,7 @@ import type {
 } from '../../contract.ts'
 import { closedError } from '../shared/errors.ts'
 import { getQueueName } from '../../util/command.ts'
-import { diagnoseLatency, diagnosePermissions } from '../shared/diagnostics.ts'
+import { diagnoseLatency, diagnoseWithTrialLock } from '../shared/diagnostics.ts'
 import { Listeners } from '../shared/listeners.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
@@ -84,7 +84,7 @@ export class CasBackend implements Backend {
     return [
       ...((await this.#store.diagnose?.()) ?? []),
       diagnoseLatency(latencyMs),
-      await diagnosePermissions(this, this.#runtime),
+      await diagnoseWithTrialLock(this, this.#runtime),
     ]
   }
 

@@ -14,7 +14,7 @@ import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { sleepFor } from '../../runtime/runtime.ts'
 import { TimeoutQueue } from '../../runtime/timeout-clock.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
-import { readRequestedBackoff, requestBackoff } from './starvation.ts'
+import { readRequestedBackoff, writeStarvationMarker } from './starvation.ts'
 import type { WriteRequest, Store } from './store.ts'
 import { MAX_CLOCK_SKEW_MS } from './store.ts'
 import type { StoredQueue } from './codec.ts'
@@ -122,7 +122,7 @@ export class QueueDocument {
   #isSoleWriter = false
   #wroteAt = -Infinity
   /** The start of the current run of back-to-back writes. */
-  #busySince = 0
+  #writeStreakStartedAt = 0
   /** Whether the last write that skipped its read is still in flight or has failed. */
   #mustRead = false
   /** The number of consecutive write conflicts. */
@@ -166,7 +166,7 @@ export class QueueDocument {
     // Yield, so that the other commands of the same batch are included in the first round.
     await Promise.resolve()
     while (!this.#isClosed && (this.#pending.length > 0 || this.#needsRefresh)) {
-      await this.#backOffIfNeeded()
+      await this.#backOffAndHandleStarvation()
       await this.#runRound()
     }
     this.#isRunning = false
@@ -199,7 +199,7 @@ export class QueueDocument {
   }
 
   async #applyBatch(batch: readonly PendingCommand[]): Promise<void> {
-    const copy = this.#loadFromCache(batch) ?? (await this.#read())
+    const copy = this.#beginWriteFromCache(batch) ?? (await this.#read())
     const results = batch.map(({ command }) => {
       const result = this.#applyCommand(command, copy)
       return UNCONFIRMED_RELEASES.has(command) || result
@@ -239,7 +239,7 @@ export class QueueDocument {
     if (command.op === 'inspect') return table.inspect(this.#name, now, command.maxWaiters)
     const skewMs = Math.min(this.#options.store.maxClockSkewMs ?? 0, MAX_CLOCK_SKEW_MS)
     return reduceReportedTtl(
-      table.apply(extendTtls(command, skewMs), now),
+      table.apply(padTtlsForClockSkew(command, skewMs), now),
       skewMs + (isFresh ? 0 : CLOCK_TOLERANCE_MS),
     )
   }
@@ -275,7 +275,7 @@ export class QueueDocument {
    * its clock is not ahead of the estimate, which would date the lease too early. An estimate that
    * is too late only lengthens a lease, as long as it expires nothing.
    */
-  #loadFromCache(batch: readonly PendingCommand[]): WorkingCopy | undefined {
+  #beginWriteFromCache(batch: readonly PendingCommand[]): WorkingCopy | undefined {
     const { runtime, store } = this.#options
     const cached = this.#cached
     if (!store.checksDeadline || !cached?.stored || this.#mustRead || batch.length === 0)
@@ -321,7 +321,7 @@ export class QueueDocument {
     this.#mustRead = false
     const wroteAt = runtime.monotonicMs()
     this.#cached = { stored, version, tableJson }
-    if (wroteAt - this.#wroteAt >= ACQUIRE_BACKOFF_MS) this.#busySince = wroteAt
+    if (wroteAt - this.#wroteAt >= ACQUIRE_BACKOFF_MS) this.#writeStreakStartedAt = wroteAt
     this.#wroteAt = wroteAt
     return true
   }
@@ -344,16 +344,16 @@ export class QueueDocument {
    * continuously while another is starving: a client with low latency could otherwise invalidate
    * every read of a distant one before its write arrives.
    */
-  async #backOffIfNeeded(): Promise<void> {
+  async #backOffAndHandleStarvation(): Promise<void> {
     const { store, runtime } = this.#options
     if (this.#conflictCount % STALE_READ_CONFLICTS === STARVATION_CONFLICTS) {
-      // Long enough for this client's backoff, followed by one read and one write.
+      // Other clients are asked to pause long enough for this one to back off, read and write once.
       const requestedBackoffMs = Math.min(
         2 * ACQUIRE_BACKOFF_MS + 4 * this.#roundTripMs,
         MAX_BACKOFF_MS,
       )
       // If the store is failing, the next round reports the error.
-      requestBackoff(store, this.#name, runtime.token(), requestedBackoffMs).catch(() => {})
+      writeStarvationMarker(store, this.#name, runtime.token(), requestedBackoffMs).catch(() => {})
     }
     const isUrgent = this.#pending.some(({ command }) => command.op !== 'acquire')
     if (isUrgent && this.#conflictCount < STALE_READ_CONFLICTS) return
@@ -373,10 +373,10 @@ export class QueueDocument {
     }
     if (
       now - this.#wroteAt >= ACQUIRE_BACKOFF_MS ||
-      now - this.#busySince <= STARVATION_CHECK_INTERVAL_MS
+      now - this.#writeStreakStartedAt <= STARVATION_CHECK_INTERVAL_MS
     )
       return
-    this.#busySince = now
+    this.#writeStreakStartedAt = now
     const requestedBackoffMs = await this.#awaitReply(
       readRequestedBackoff(store, this.#name),
     ).catch(() => ACQUIRE_BACKOFF_MS)
@@ -408,7 +408,8 @@ export class QueueDocument {
 
   /**
    * The number of waiters ahead of this client's first waiter, or of all waiters if it has none. A
-   * queue is never reordered, so the cached document and the latest summary are sufficient.
+   * queue is never reordered, so this needs no read: it counts the cached requests, starting at
+   * the next waiter in the most recently polled summary of holders.
    */
   get #waitersAhead(): number {
     const entries = this.#cached?.stored?.table.queues[0]?.entries ?? []
@@ -559,7 +560,7 @@ function encodeSummary(entries: readonly QueueEntry[]): string {
  * Extends a command's TTLs by the clock skew, so that a client whose clock is ahead cannot expire
  * the lease before its owner expects it.
  */
-function extendTtls(command: QueueCommand, ms: number): QueueCommand {
+function padTtlsForClockSkew(command: QueueCommand, ms: number): QueueCommand {
   if (command.op === 'renew') return { ...command, ttlMs: command.ttlMs + ms }
   if (command.op !== 'acquire') return command
   const { request } = command

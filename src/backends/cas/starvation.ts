@@ -25,7 +25,7 @@ export async function readRequestedBackoff(store: Store, name: string): Promise<
 }
 
 /** Writes the marker. A write conflict is harmless: another client has just written one. */
-export async function requestBackoff(
+export async function writeStarvationMarker(
   store: Store,
   name: string,
   version: string,

@@ -160,7 +160,7 @@ export class LockTable {
    * Entries whose owners should poll now: force-released entries, and first waiters that may be
    * granted the lock before their `retryAfterMs`. The caller drains this list.
    */
-  readonly needsWakeup: QueueEntry[] = []
+  readonly entriesToWake: QueueEntry[] = []
 
   /** Whether an entry's position or owner may have changed. The caller resets this flag. */
   hasChanged = true
@@ -210,7 +210,7 @@ export class LockTable {
     if (this.#findTombstone(request, now)) return this.#createNotFoundResult(request, now)
     if (queue && queue.capacity !== request.capacity)
       return createRejectedResult('capacity-mismatch', queue, now)
-    if (queue && !request.blocking && !hasRoom(queue, request.weight))
+    if (queue && !request.blocking && !canGrantImmediately(queue, request.weight))
       return createRejectedResult('busy', queue, now)
     if (!queue) this.#sweep(now)
     const target = queue ?? this.#createQueue(request.name, request.capacity)
@@ -242,9 +242,9 @@ export class LockTable {
       queue.earliestExpiryAt = 0
       // The retention may end before the first waiter's next scheduled poll, so wake that waiter.
       const first = queue.entries[queue.holderCount]
-      if (first) this.needsWakeup.push(first)
+      if (first) this.entriesToWake.push(first)
     } else {
-      this.#remove(queue, entry, now)
+      this.#removeAndPromote(queue, entry, now)
     }
     return true
   }
@@ -255,9 +255,9 @@ export class LockTable {
     if (!queue || !entry) return false
     if (!entry.retained) {
       this.#addTombstone(entry.ownerToken, now, true)
-      this.needsWakeup.push(entry)
+      this.entriesToWake.push(entry)
     }
-    this.#remove(queue, entry, now)
+    this.#removeAndPromote(queue, entry, now)
     return true
   }
 
@@ -439,7 +439,7 @@ export class LockTable {
     }
   }
 
-  #remove(queue: Queue, entry: QueueEntry, now: ClockReading): void {
+  #removeAndPromote(queue: Queue, entry: QueueEntry, now: ClockReading): void {
     this.#detach(queue, entry)
     this.#grant(queue, now)
     if (queue.entries.length === 0) this.#queues.delete(queue.name)
@@ -587,7 +587,7 @@ function extendLease(entry: QueueEntry, ttlMs: number, now: ClockReading): void 
   }
 }
 
-function hasRoom(queue: Queue, weight: number): boolean {
+function canGrantImmediately(queue: Queue, weight: number): boolean {
   return queue.holderCount === queue.entries.length && queue.heldWeight + weight <= queue.capacity
 }
 

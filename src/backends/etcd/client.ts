@@ -199,7 +199,7 @@ export class EtcdClient {
       this.#login = undefined
       // The credentials have worked before, so assume a password rotation and treat it as
       // transient.
-      if (error instanceof EtcdError && this.#connections.hasWorked)
+      if (error instanceof EtcdError && this.#connections.hasRequestSucceeded)
         throw new EtcdError(GRPC.unavailable, error.message)
       throw error
     }

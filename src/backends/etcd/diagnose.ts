@@ -5,7 +5,7 @@ import {
   errorDiagnostic,
   diagnoseLatency,
   okDiagnostic,
-  diagnosePermissions,
+  diagnoseWithTrialLock,
 } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './client.ts'
@@ -41,7 +41,7 @@ export async function diagnose(
         )
       : okDiagnostic('leader', 'this member has a leader'),
     ...errors.map((alarm) => errorDiagnostic('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
-    await diagnosePermissions(backend),
+    await diagnoseWithTrialLock(backend),
   ]
 }
 

@@ -81,7 +81,7 @@ export class Notifications {
   }
 
   /** Watches a new holder after a delay. Most locks are released sooner, and never need a watch. */
-  watchHolder(request: WatchedRequest): void {
+  scheduleHolderWatch(request: WatchedRequest): void {
     request.lastState = 'held'
     request.watchTimer = this.#runtime.after(HOLDER_WATCH_DELAY_MS, () => this.watch(request))
   }

@@ -79,7 +79,7 @@ export class Queues {
    * Reads the holders and the waiter's own request. If the waiter is behind the first
    * `FRONT_READ_LIMIT` requests, it is appended directly after them.
    */
-  async readFront(name: string, key: Buffer): Promise<EtcdQueue> {
+  async readFrontAndOwnRequest(name: string, key: Buffer): Promise<EtcdQueue> {
     const [front, ownRequest] = await Promise.all([
       this.read(name, FRONT_READ_LIMIT),
       this.readRequest(key),
@@ -151,7 +151,7 @@ export class Queues {
     const [tombstone] = second!.responseRange!.kvs
     return tombstone
       ? toNotFoundResult(tombstone)
-      : this.#decodeQueue(first!.responseRange!, response.header!)
+      : this.#decodeQueueAndDeleteExpired(first!.responseRange!, response.header!)
   }
 
   /**
@@ -250,11 +250,11 @@ export class Queues {
     const { responses, header } = (await this.#readBatcher.send({
       success: [{ requestRange: range }],
     }))!
-    return this.#decodeQueue(responses[0]!.responseRange!, header!)
+    return this.#decodeQueueAndDeleteExpired(responses[0]!.responseRange!, header!)
   }
 
   /** Decodes a range response. Expired retained requests are deleted from etcd and left out. */
-  async #decodeQueue(
+  async #decodeQueueAndDeleteExpired(
     { kvs }: Message<'RangeResponse'>,
     { revision }: Message<'ResponseHeader'>,
   ): Promise<EtcdQueue> {

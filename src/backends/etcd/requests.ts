@@ -112,9 +112,9 @@ export class LocalRequests {
     const { clock, leases, notifications, queues, runtime } = this.#dependencies
     const startedAt = clock.now()
     const local = await this.#findOrAdopt(ref)
-    if (!local?.lease) return this.#reportNotFound(ref, local)
+    if (!local?.lease) return this.#forgetAndReadNotFoundResult(ref, local)
     if (local.lastState === 'deleted') {
-      const notFound = await this.#confirmLoss(ref, local)
+      const notFound = await this.#confirmLossOrResync(ref, local)
       if (notFound) return notFound
     }
     const cached =
@@ -132,19 +132,21 @@ export class LocalRequests {
           )
     // A holder only reads its own key, because it holds the lock for as long as that key exists.
     const read = (): Promise<EtcdQueue> =>
-      local.isHolder ? queues.readRequest(local.key) : queues.readFront(ref.name, local.key)
+      local.isHolder
+        ? queues.readRequest(local.key)
+        : queues.readFrontAndOwnRequest(ref.name, local.key)
     const [keepAlive, { requests }] = await Promise.all([leases.keepAlive(local.lease), read()])
     const stored = findOwnedRequest(ref, requests)
     if (stored && stored.lease !== local.lease.id) {
       local.lease = await leases.adopt(stored)
       return this.renew(ref, ttlMs)
     }
-    if (!stored || keepAlive === 'expired') return this.#reportNotFound(ref, local)
+    if (!stored || keepAlive === 'expired') return this.#forgetAndReadNotFoundResult(ref, local)
     const ahead = requests.indexOf(stored)
     const holders = selectHolders(requests)
     if (keepAlive === 'unsupported' && ahead >= holders.length) {
       const lease = await leases.grant(stored.record.leaseTtlMs)
-      if (!(await this.#moveKey(local, stored, lease))) return this.renew(ref, ttlMs)
+      if (!(await this.#attachKeyToLease(local, stored, lease))) return this.renew(ref, ttlMs)
     }
     const remainingMs = Math.min(stored.record.leaseTtlMs, local.lease.validUntil - startedAt)
     const waiting = this.#toWaitingResult(stored.fencingToken, ahead, requests, remainingMs)
@@ -164,7 +166,8 @@ export class LocalRequests {
     if (isPromotion || needsNewLease || local.lease.ttlMs < ttlMs) {
       // A promoted waiter is about to start its work, and needs a lease with the full TTL.
       try {
-        if (!(await this.#extendLease(local, stored, ttlMs))) return await this.renew(ref, ttlMs)
+        if (!(await this.#moveHolderToNewLease(local, stored, ttlMs)))
+          return await this.renew(ref, ttlMs)
       } catch (error) {
         // The waiter keeps its position until the store has space again.
         if (isStoreFull(error) && isPromotion) return waiting
@@ -276,7 +279,7 @@ export class LocalRequests {
       const { fencingToken, ahead } = outcome
       Object.assign(local, { fencingToken, isHolder })
       const ttlMs = Math.min(leaseTtlMs, lease.validUntil - startedAt)
-      if (isHolder) notifications.watchHolder(local)
+      if (isHolder) notifications.scheduleHolderWatch(local)
       else notifications.watch(local)
       return isHolder
         ? toHeldResult(local, fencingToken, ttlMs)
@@ -331,7 +334,10 @@ export class LocalRequests {
    *
    * @returns `undefined` if the key still exists
    */
-  async #confirmLoss(ref: RequestRef, local: LocalRequest): Promise<NotFoundResult | undefined> {
+  async #confirmLossOrResync(
+    ref: RequestRef,
+    local: LocalRequest,
+  ): Promise<NotFoundResult | undefined> {
     const { notifications, queues } = this.#dependencies
     // In parallel, so that a holder learns of a real loss after one round trip.
     const [{ requests }, notFound] = await Promise.all([
@@ -359,7 +365,7 @@ export class LocalRequests {
     ttlMs: number,
   ): Promise<boolean> {
     try {
-      if (!(await this.#extendLease(local, cached, ttlMs, [compareFirstInQueue(local)])))
+      if (!(await this.#moveHolderToNewLease(local, cached, ttlMs, [compareFirstInQueue(local)])))
         return false
     } catch (error) {
       // The slow path handles a full store, and keeps the waiter's lease alive.
@@ -375,7 +381,7 @@ export class LocalRequests {
    *
    * @returns `false` if the key has changed since it was read, or a condition is false
    */
-  async #extendLease(
+  async #moveHolderToNewLease(
     local: LocalRequest,
     stored: StoredRequest,
     ttlMs: number,
@@ -387,7 +393,7 @@ export class LocalRequests {
     const leaseTtlMs = isPromotion ? ttlMs : Math.max(ttlMs, stored.record.leaseTtlMs)
     const lease = await (isPromotion ? leases.take(leaseTtlMs) : leases.grant(leaseTtlMs))
     const heldAt = stored.record.heldAt ?? runtime.wallMs()
-    return this.#moveKey(local, stored, lease, { heldAt, leaseTtlMs }, conditions)
+    return this.#attachKeyToLease(local, stored, lease, { heldAt, leaseTtlMs }, conditions)
   }
 
   /**
@@ -395,7 +401,7 @@ export class LocalRequests {
    *
    * @returns `false` if the key has changed since it was read, or a condition is false
    */
-  async #moveKey(
+  async #attachKeyToLease(
     local: LocalRequest,
     stored: StoredRequest,
     lease: EtcdLease,
@@ -425,7 +431,7 @@ export class LocalRequests {
     return existed
   }
 
-  #reportNotFound(
+  #forgetAndReadNotFoundResult(
     { ownerToken }: RequestRef,
     local: LocalRequest | undefined,
   ): Promise<NotFoundResult> {

@@ -41,7 +41,7 @@ import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
 import { versionError } from '../shared/errors.ts'
 import type { ClockReading } from '../engine/lock-table.ts'
-import { NO_BOOT_ID, syncNewFile } from '../shared/platform.ts'
+import { NO_BOOT_ID, syncDirectoryEntry } from '../shared/platform.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
 import type { FileModes } from './directory.ts'
@@ -156,7 +156,7 @@ export class Log {
       if (!written) continue
       const results = this.#replay(written)
       if (results) {
-        this.#assertLinked()
+        this.#assertStoreNotRemoved()
         if (ops.some(isRetainingRelease)) this.#syncToDisk()
         return results
       }
@@ -177,7 +177,7 @@ export class Log {
   /** Applies the lines that other processes have appended. */
   catchUp(): void {
     this.#replay()
-    this.#assertLinked()
+    this.#assertStoreNotRemoved()
   }
 
   /** Ensures that a newly assigned fencing token is never reissued, even after a system crash. */
@@ -190,7 +190,7 @@ export class Log {
       this.#modes.file,
     )
     try {
-      syncNewFile(this.#directory, fd)
+      syncDirectoryEntry(this.#directory, fd)
     } finally {
       closeSync(fd)
     }
@@ -222,7 +222,7 @@ export class Log {
   #syncToDisk(): void {
     fdatasyncSync(this.#segment.fd)
     // The process that created the segment may not have synced its name.
-    syncNewFile(this.#directory, this.#segment.fd)
+    syncDirectoryEntry(this.#directory, this.#segment.fd)
   }
 
   /**
@@ -323,7 +323,7 @@ export class Log {
         closeSync(segment.fd)
         continue
       }
-      const state = this.#readInitialState(segment)
+      const state = this.#readInitialStateOrReplaceSegment(segment)
       if (!state) continue
       this.#replica = new Replica(state)
       return segment
@@ -354,7 +354,7 @@ export class Log {
   }
 
   /** Returns a segment's initial state, or `undefined` if the segment had to be replaced. */
-  #readInitialState(segment: Segment): ReplicaState | undefined {
+  #readInitialStateOrReplaceSegment(segment: Segment): ReplicaState | undefined {
     const bytes = readWholeFile(segment.fd)
     const lines: Buffer[] = []
     segment.headBytes = forEachLine(bytes, (line) => lines.push(line) < 2)
@@ -387,11 +387,11 @@ export class Log {
     const isBootUnknown = header.boot === NO_BOOT_ID || boot === NO_BOOT_ID
     const isOurBoot = isBootUnknown ? !this.#hasClockGoneBack(segment, state) : header.boot === boot
     if (header.namespace === namespace && isOurBoot) return state
-    const lastTime = this.#assertIdle(segment, header, state)
+    const lastTime = this.#assertNotInUseUnderOtherClock(segment, header, state)
     this.#replaceSegment(segment, lastTime, () => {
       // Check again after sealing. Otherwise a lock that a process with the other clock acquired
       // between the first check and the seal would be dropped.
-      this.#assertIdle(segment, header, state)
+      this.#assertNotInUseUnderOtherClock(segment, header, state)
       return this.#readToEnd(segment, state).rebaseAfterBoot(
         this.#clock.now(),
         this.#readReservedToken(),
@@ -406,7 +406,11 @@ export class Log {
    * @returns The time of the segment's last line.
    * @throws `STORE_MISMATCH` if a process that uses the segment may still be alive.
    */
-  #assertIdle(segment: Segment, header: SegmentHeader, state: ReplicaState): ClockReading {
+  #assertNotInUseUnderOtherClock(
+    segment: Segment,
+    header: SegmentHeader,
+    state: ReplicaState,
+  ): ClockReading {
     const { boot, namespace } = this.#clock.identity
     const last = this.#readToEnd(segment, state)
     const now = this.#clock.now()
@@ -427,7 +431,7 @@ export class Log {
     // clock differs from this one, estimate the elapsed time from the wall clock.
     const elapsedMs = Math.max(0, now.wallMs - last.now.wallMs)
     const estimatedNow = { monotonicMs: last.now.monotonicMs + elapsedMs, wallMs: now.wallMs }
-    if (!last.isInUse(isOurNamespace ? now : estimatedNow)) return last.now
+    if (!last.pruneAndCheckInUse(isOurNamespace ? now : estimatedNow)) return last.now
     throw this.#closeWithError(
       segment,
       'STORE_MISMATCH',
@@ -492,7 +496,7 @@ export class Log {
       if (mustBeDurable) fdatasyncSync(fd)
       this.#link(temporary, number)
       // The name must be on disk before older segments are removed.
-      if (mustBeDurable) syncNewFile(this.#directory, fd)
+      if (mustBeDurable) syncDirectoryEntry(this.#directory, fd)
     } finally {
       closeSync(fd)
       tryUnlink(temporary)
@@ -558,7 +562,7 @@ export class Log {
    * The check costs as much as appending a line, so it is rate-limited. A lock that is granted
    * between two checks is lost at its holder's next command.
    */
-  #assertLinked(): void {
+  #assertStoreNotRemoved(): void {
     const { path, inode } = this.#segment
     const { monotonicMs } = this.#clock.now()
     if (monotonicMs - this.#pathCheckedAt < PATH_CHECK_INTERVAL_MS) return

@@ -143,7 +143,9 @@ export class NetworkFsStore implements Store {
       const next = { name, version, value, expiresAt: now + ttlMs }
       // Start from the wall clock, so that numbers keep increasing if the folder is recreated.
       const number = last ? last.number + 1 : Math.floor(now)
-      const isWritten = await (last ? this.#append(number, next) : this.#createFolder(number, next))
+      const isWritten = await (last
+        ? this.#writeNextVersion(number, next)
+        : this.#createFolder(number, next))
       if (isWritten) this.#cacheVersion(number, next)
       return isWritten
     })
@@ -178,9 +180,9 @@ export class NetworkFsStore implements Store {
   async close(): Promise<void> {}
 
   /** Writes the next version of a queue. Returns `false` on a write conflict. */
-  async #append(number: number, next: Version): Promise<boolean> {
+  async #writeNextVersion(number: number, next: Version): Promise<boolean> {
     const folder = this.#getFolder(next.name)
-    if (!(await this.#link(folder, number, next))) return false
+    if (!(await this.#publishVersion(folder, number, next))) return false
     const entries = await listDirectory(folder)
     const numbers = parseVersionNumbers(entries)
     // If a higher version exists, the outcome is unknown. Either this write succeeded and was
@@ -193,7 +195,7 @@ export class NetworkFsStore implements Store {
     // Keep the previous version for readers that have already listed it.
     const obsolete = [
       ...numbers.filter((each) => each < number - 1).map(String),
-      ...entries.filter(isAbandoned),
+      ...entries.filter(isStaleTempFile),
     ]
     await Promise.all(obsolete.map((each) => tryUnlink(join(folder, each))))
     return true
@@ -207,14 +209,14 @@ export class NetworkFsStore implements Store {
       .catch(() => {
         // Cleanup is best effort: the index may be missing, or another process may be sweeping it.
       })
-    const bucket = await this.#scheduleExpiry(first)
+    const bucket = await this.#addToExpiryIndex(first)
     const temporary = join(bucket, createTemporaryName())
     try {
       await mkdir(temporary)
       await chmod(temporary, this.#modes.directory)
       // Link it like any later version, so that a file system without hard links never grants a
       // lock.
-      await this.#link(temporary, number, first)
+      await this.#publishVersion(temporary, number, first)
       await rename(temporary, folder)
     } catch (error) {
       await rm(temporary, { recursive: true, force: true })
@@ -233,7 +235,7 @@ export class NetworkFsStore implements Store {
   }
 
   /** Adds a name to the expiry index, and recreates the store if its directory was removed. */
-  async #scheduleExpiry({ name, expiresAt }: Version): Promise<string> {
+  async #addToExpiryIndex({ name, expiresAt }: Version): Promise<string> {
     if (this.#isPrepared) {
       try {
         return await this.#expiry.add(hashName(name), expiresAt)
@@ -258,18 +260,18 @@ export class NetworkFsStore implements Store {
     const cached = this.#cache.get(name)
     const empty = { name, version: '', value: '', expiresAt: realRuntime.wallMs() }
     if (cached?.number === number) {
-      await this.#append(number + 1, cached)
+      await this.#writeNextVersion(number + 1, cached)
     } else if (
       damaged.state === 'truncated' &&
       damaged.expiresAt + this.maxClockSkewMs < empty.expiresAt
     ) {
-      await this.#append(number + 1, empty)
+      await this.#writeNextVersion(number + 1, empty)
     } else if (damaged.state === 'erased') {
       await sleepFor(realRuntime, RESTORE_GRACE_MS)
       const newest = await readNewest(folder)
       if (newest?.number !== number || newest.state !== 'erased') return
       const previous = await readVersion(folder, number - 1)
-      await this.#append(number + 1, previous?.state === 'intact' ? previous : empty)
+      await this.#writeNextVersion(number + 1, previous?.state === 'intact' ? previous : empty)
     } else {
       throw new BackendError(
         'STORE_CORRUPT',
@@ -291,7 +293,7 @@ export class NetworkFsStore implements Store {
   }
 
   /** Publishes a version through a hard link. Returns `false` if that version already exists. */
-  async #link(folder: string, number: number, version: Version): Promise<boolean> {
+  async #publishVersion(folder: string, number: number, version: Version): Promise<boolean> {
     const temporary = join(folder, createTemporaryName())
     try {
       await this.#writeFile(temporary, encodeVersion(number, version))
@@ -436,7 +438,7 @@ function createTemporaryName(): string {
   return `tmp.${Math.floor(realRuntime.wallMs())}.${realRuntime.token()}`
 }
 
-function isAbandoned(name: string): boolean {
+function isStaleTempFile(name: string): boolean {
   const createdAt = /^tmp\.(\d+)\./.exec(name)?.[1]
   return (
     createdAt !== undefined && realRuntime.wallMs() - Number(createdAt) > STALE_TEMP_FILE_AGE_MS

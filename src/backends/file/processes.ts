@@ -117,7 +117,7 @@ export function selectWithDescendants(
       ({ pid, session, startedAt = 0 }) =>
         (each.session === session || each.session === pid) && each.startedAt >= startedAt,
     )
-    if (ancestor && mayBeAdopted(each, owner, all)) selected.add(ancestor)
+    if (ancestor && mayBeReparented(each, owner, all)) selected.add(ancestor)
   }
   return exited.filter((child) => selected.has(child))
 }
@@ -127,7 +127,7 @@ export function selectWithDescendants(
  * subreaper among the owner's ancestors. This excludes the later commands of the shell or script
  * that started the owner.
  */
-function mayBeAdopted(stat: ProcessStat, owner: ProcessId, all: ProcessTable): boolean {
+function mayBeReparented(stat: ProcessStat, owner: ProcessId, all: ProcessTable): boolean {
   const parent = all.get(stat.parent)
   // A zombie has exited during the scan.
   if (!parent || parent.isZombie || parent.pid === 1 || parent.session !== stat.session) return true

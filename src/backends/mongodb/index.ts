@@ -241,7 +241,7 @@ class MongoStore implements Store {
   closesWhenIdle = (): boolean => false
   readonly #connections: ConnectionManager<MongoConnection>
   #inFlight = 0
-  #isIndexed = false
+  #hasRequestedTtlIndex = false
   /**
    * An upper bound on the server's clock minus this client's monotonic clock, as of the last read.
    * Writes that skip their read use it for up to a minute.
@@ -251,7 +251,7 @@ class MongoStore implements Store {
   readonly #watchers = new Map<(summary?: string) => void, string>()
   /** The most recent change stream that became active. */
   #stream: { close(): Promise<void> } | undefined
-  #isFollowing = false
+  #isChangeStreamLoopRunning = false
 
   #disconnectListener = (): void => {}
   /**
@@ -312,7 +312,7 @@ class MongoStore implements Store {
     return this.#run(async (documents, db) => {
       const [document, { localTime }] = await Promise.all([
         documents.findOne({ _id: name }),
-        this.#hello(db),
+        this.#sendHelloAndUpdateClockOffset(db),
       ])
       return {
         version: document?.version ?? '',
@@ -365,8 +365,8 @@ class MongoStore implements Store {
         )
         return matchedCount === 1
       }
-      if (!this.#isIndexed) {
-        this.#isIndexed = true
+      if (!this.#hasRequestedTtlIndex) {
+        this.#hasRequestedTtlIndex = true
         // Without the index, old documents stay, which costs only space.
         documents.createIndex({ expiresAt: 1 }, { expireAfterSeconds: DAY_S }).catch(() => {})
       }
@@ -382,7 +382,7 @@ class MongoStore implements Store {
 
   list(prefix: string, after: string): Promise<string[]> {
     return this.#run(async (documents, db) => {
-      const { localTime } = await this.#hello(db)
+      const { localTime } = await this.#sendHelloAndUpdateClockOffset(db)
       const start = `^${prefix.replaceAll(/[^\w]/gu, String.raw`\$&`)}`
       const filter = { _id: { $gt: after, $regex: start }, expiresAt: { $gt: localTime } }
       const found = await documents
@@ -398,14 +398,14 @@ class MongoStore implements Store {
    */
   watch?: NonNullable<Store['watch']> = (name, onChange) => {
     this.#watchers.set(onChange, name)
-    if (this.#isFollowing) onChange()
+    if (this.#isChangeStreamLoopRunning) onChange()
     else void this.#followChanges()
     return () => void this.#watchers.delete(onChange)
   }
 
   diagnose(): Promise<Diagnostic[]> {
     return this.#run(async (_, db) => {
-      const { msg, setName } = await this.#hello(db)
+      const { msg, setName } = await this.#sendHelloAndUpdateClockOffset(db)
       if (msg === 'isdbgrid') return [okDiagnostic('cluster', 'sharded; each lock is on one shard')]
       return setName === undefined
         ? [
@@ -437,7 +437,7 @@ class MongoStore implements Store {
 
   /** Keeps a change stream open while there are watchers. */
   async #followChanges(): Promise<void> {
-    this.#isFollowing = true
+    this.#isChangeStreamLoopRunning = true
     while (this.watch && this.#watchers.size > 0) {
       try {
         await this.#run((documents) => this.#readStream(documents))
@@ -449,7 +449,7 @@ class MongoStore implements Store {
         this.#notifyWatchers()
       }
     }
-    this.#isFollowing = false
+    this.#isChangeStreamLoopRunning = false
   }
 
   async #readStream(documents: Collection<StoredDocument>): Promise<void> {
@@ -483,7 +483,7 @@ class MongoStore implements Store {
       if (name === (changedName ?? name)) onChange(summary)
   }
 
-  async #hello(db: Db): Promise<Hello> {
+  async #sendHelloAndUpdateClockOffset(db: Db): Promise<Hello> {
     const sentAt = realRuntime.monotonicMs()
     const hello = (await db.command({ hello: 1 })) as unknown as Hello
     this.#clockOffsetMs = hello.localTime.getTime() - sentAt
@@ -501,7 +501,7 @@ class MongoStore implements Store {
       const error = toMongoError(cause)
       // Once a login has worked, a failure is transient: the password may be being rotated.
       const isTransient =
-        this.#connections.hasWorked && getServerCode(cause) === AUTHENTICATION_FAILED
+        this.#connections.hasRequestSucceeded && getServerCode(cause) === AUTHENTICATION_FAILED
       throw isTransient ? new BackendError('UNAVAILABLE', error.message, { cause }) : error
     } finally {
       this.#inFlight -= 1

@@ -54,7 +54,7 @@ export async function assertGaleraIsSafe(query: Query): Promise<void> {
       `mysql: this Galera node has ${option} enabled, so both sides of a network partition can grant the same lock; disable it in wsrep_provider_options, and give a two-node cluster an arbitrator (garbd)`,
     )
   }
-  if (await skipsReplication(query)) {
+  if (await probeForUnreplicatedWrites(query)) {
     throw new BackendError(
       'INVALID_CONFIG',
       'mysql: this Galera node does not replicate writes to this database, so each node can grant the same lock; change binlog_do_db or binlog_ignore_db',
@@ -63,7 +63,7 @@ export async function assertGaleraIsSafe(query: Query): Promise<void> {
 }
 
 /** Returns `false` if the server cannot run the probe. */
-async function skipsReplication(query: Query): Promise<boolean> {
+async function probeForUnreplicatedWrites(query: Query): Promise<boolean> {
   const name = `probe:${realRuntime.token()}`
   try {
     await query(PROBE, [name, name])

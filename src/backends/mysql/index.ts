@@ -85,7 +85,7 @@ const SETTINGS = `SHOW GLOBAL VARIABLES
  */
 const FIND_OTHER_TABLES = `SELECT 1 FROM information_schema.tables
   WHERE table_schema = DATABASE() AND table_name <> 'holdfast' LIMIT 1`
-const SHARED_DATABASE_MESSAGE =
+const MIGRATION_MAY_DROP_TABLE_MESSAGE =
   'the table `holdfast` shares a database with your application. Some migration tools drop ' +
   'unknown tables, and a lock can then be granted twice. Give the locks a database of their ' +
   'own, or exclude the table in your Prisma or Drizzle configuration'
@@ -291,10 +291,10 @@ class MysqlStore implements Store {
   }
 
   async read(name: string): Promise<ReadResult> {
-    if (this.maxClockSkewMs === undefined) await this.#checkTopology()
+    if (this.maxClockSkewMs === undefined) await this.#checkTopologyAndSetClockSkew()
     try {
       const checkedAt = realRuntime.monotonicMs()
-      const [row] = await this.#query<RowDataPacket[]>(READ, [Buffer.from(name)])
+      const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(READ, [Buffer.from(name)])
       const { version, value, now, readOnly, logsStatements, semiSync } = row as ReadRow
       const isReadOnly = !['0', 'OFF'].includes(String(readOnly))
       // With statement-based replication, a replica would evaluate the deadline by its own clock.
@@ -308,7 +308,9 @@ class MysqlStore implements Store {
   }
 
   async readSummary(name: string): Promise<string> {
-    const [row] = await this.#query<RowDataPacket[]>(READ_SUMMARY, [Buffer.from(name)])
+    const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(READ_SUMMARY, [
+      Buffer.from(name),
+    ])
     return String(row?.['summary'] ?? '')
   }
 
@@ -316,15 +318,16 @@ class MysqlStore implements Store {
     const { isReadOnly, isSemiSyncMariadb, trustedUntil } = this.#role
     // An administrator's account is exempt from read_only, and would keep locking on a demoted
     // primary. The write cannot test the variable, because a replica may evaluate it again.
-    if (isReadOnly) throw this.#leaveReadOnlyServer()
+    if (isReadOnly) throw this.#disconnectFromReadOnlyServer()
     // Refusing an optimistic write makes the caller read, which checks the role again.
     if (request.deadlineAt !== undefined && realRuntime.monotonicMs() > trustedUntil) return false
     const [sql, values] = toStatement(request)
     try {
       if (this.#isGalera) await this.#checkGalera()
-      if (realRuntime.random() < 1 / WRITES_PER_CLEANUP) await this.#query(DELETE_EXPIRED)
-      const { affectedRows } = await this.#query<ResultSetHeader>(
-        isSemiSyncMariadb ? failIfKilled(sql) : sql,
+      if (realRuntime.random() < 1 / WRITES_PER_CLEANUP)
+        await this.#queryWithTableCreation(DELETE_EXPIRED)
+      const { affectedRows } = await this.#queryWithTableCreation<ResultSetHeader>(
+        isSemiSyncMariadb ? wrapSqlToFailIfKilled(sql) : sql,
         values,
       )
       return affectedRows === 1
@@ -338,12 +341,16 @@ class MysqlStore implements Store {
     const start = Buffer.from(prefix)
     // The byte 0xff never occurs in UTF-8, so it is an exclusive upper bound for the prefix.
     const end = Buffer.concat([start, Buffer.of(0xff)])
-    const rows = await this.#query<RowDataPacket[]>(LIST, [Buffer.from(after), start, end])
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(LIST, [
+      Buffer.from(after),
+      start,
+      end,
+    ])
     return rows.map((row) => String(row['name']))
   }
 
   async diagnose(): Promise<Diagnostic[]> {
-    const rows = await this.#query<RowDataPacket[]>(SETTINGS)
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(SETTINGS)
     const settings = new Map(rows.map((row) => [row['Variable_name'], String(row['Value'])]))
     const diagnostics = [okDiagnostic('version', settings.get('version')!)]
     if (settings.get('read_only') !== 'OFF')
@@ -355,9 +362,11 @@ class MysqlStore implements Store {
           'a lock can be granted twice after a crash; set innodb_flush_log_at_trx_commit to 1, its default',
         ),
       )
-    diagnostics.push(...(await diagnoseReplication((sql) => this.#query<RowDataPacket[]>(sql))))
+    diagnostics.push(
+      ...(await diagnoseReplication((sql) => this.#queryWithTableCreation<RowDataPacket[]>(sql))),
+    )
     if (await this.#hasOtherTables())
-      diagnostics.push(warningDiagnostic('table', SHARED_DATABASE_MESSAGE))
+      diagnostics.push(warningDiagnostic('table', MIGRATION_MAY_DROP_TABLE_MESSAGE))
     return diagnostics
   }
 
@@ -378,7 +387,7 @@ class MysqlStore implements Store {
    * Replaces the connections, because the address may lead to the new primary by now. Holders renew
    * after each disconnect, so doing this for every failed write would be a busy loop.
    */
-  #leaveReadOnlyServer(): BackendError {
+  #disconnectFromReadOnlyServer(): BackendError {
     const error = new BackendError('UNAVAILABLE', `mysql: ${READ_ONLY_MESSAGE}`)
     const now = realRuntime.monotonicMs()
     if (now - this.#leftReadOnlyAt >= ROLE_TTL_MS) {
@@ -389,15 +398,17 @@ class MysqlStore implements Store {
   }
 
   /** Sets `maxClockSkewMs`, unless the server's replication is unsafe. */
-  async #checkTopology(): Promise<void> {
-    const rows = await this.#query<RowDataPacket[]>(TOPOLOGY).catch((error: BackendError) => {
-      // MySQL 5.7 rejects the statement after an incomplete upgrade.
-      if (error.code !== 'UNKNOWN') throw error
-      return undefined
-    })
+  async #checkTopologyAndSetClockSkew(): Promise<void> {
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(TOPOLOGY).catch(
+      (error: BackendError) => {
+        // MySQL 5.7 rejects the statement after an incomplete upgrade.
+        if (error.code !== 'UNKNOWN') throw error
+        return undefined
+      },
+    )
     // A single server may filter its binary log for backups, and loses no locks by that.
     if (rows && rows.length > 0)
-      await assertLocksAreReplicated((sql) => this.#query<RowDataPacket[]>(sql))
+      await assertLocksAreReplicated((sql) => this.#queryWithTableCreation<RowDataPacket[]>(sql))
     const isMultiPrimary = rows?.some((row) =>
       MULTI_PRIMARY.includes(`${row['Variable_name']}=${row['Value']}`),
     )
@@ -407,7 +418,7 @@ class MysqlStore implements Store {
 
   #checkGalera(): Promise<void> {
     this.#galeraCheck ??= assertGaleraIsSafe((sql, values) =>
-      this.#query<RowDataPacket[]>(sql, values),
+      this.#queryWithTableCreation<RowDataPacket[]>(sql, values),
     ).catch((thrown: unknown) => {
       this.#galeraCheck = undefined
       throw thrown
@@ -416,10 +427,10 @@ class MysqlStore implements Store {
   }
 
   async #hasOtherTables(): Promise<boolean> {
-    return (await this.#query<RowDataPacket[]>(FIND_OTHER_TABLES)).length > 0
+    return (await this.#queryWithTableCreation<RowDataPacket[]>(FIND_OTHER_TABLES)).length > 0
   }
 
-  async #query<T extends RowDataPacket[] | ResultSetHeader>(
+  async #queryWithTableCreation<T extends RowDataPacket[] | ResultSetHeader>(
     sql: string,
     values: unknown[] = [],
   ): Promise<T> {
@@ -433,7 +444,7 @@ class MysqlStore implements Store {
       // No SQL warning means that this client created the table. Warning only then informs the
       // operator once, instead of on every cron run.
       if (warningStatus === 0 && (await this.#hasOtherTables()))
-        warn('SHARED_DATABASE', `mysql: ${SHARED_DATABASE_MESSAGE}`)
+        warn('SHARED_DATABASE', `mysql: ${MIGRATION_MAY_DROP_TABLE_MESSAGE}`)
       return await this.#send<T>(sql, values)
     } catch (thrown) {
       throw toMysqlError(thrown)
@@ -444,7 +455,7 @@ class MysqlStore implements Store {
     return this.#connections.use(async (pool) => {
       // Once a connection has worked, a failure is transient: a password may be being rotated.
       const rethrowAsTransient = (thrown: unknown): never => {
-        throw this.#connections.hasWorked
+        throw this.#connections.hasRequestSucceeded
           ? new BackendError('UNAVAILABLE', toMysqlError(thrown).message, { cause: thrown })
           : thrown
       }
@@ -481,7 +492,7 @@ function toStatement(request: WriteRequest): [sql: string, values: unknown[]] {
  * After `KILL QUERY`, MariaDB stops waiting for a semi-synchronous replica and reports success. In
  * a compound statement, the kill also aborts the next step, so the client gets an error instead.
  */
-function failIfKilled(sql: string): string {
+function wrapSqlToFailIfKilled(sql: string): string {
   return `BEGIN NOT ATOMIC ${sql}; DO 0; END`
 }
 

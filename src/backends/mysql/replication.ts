@@ -12,7 +12,7 @@ const REPLICAS = "SELECT 1 FROM information_schema.processlist WHERE command LIK
 /** A replica outage is likely to outlast a semi-synchronous timeout shorter than this. */
 const SHORT_TIMEOUT_MS = 3_600_000
 
-const EXCLUDED_MESSAGE =
+const BINLOG_EXCLUDES_DATABASE_MESSAGE =
   'the binary log excludes this database, so its locks are not replicated; change binlog_do_db or binlog_ignore_db'
 
 /**
@@ -22,11 +22,12 @@ const EXCLUDED_MESSAGE =
  */
 export async function assertLocksAreReplicated(query: Query): Promise<void> {
   if (await isExcludedFromBinlog(query))
-    throw new BackendError('INVALID_CONFIG', `mysql: ${EXCLUDED_MESSAGE}`)
+    throw new BackendError('INVALID_CONFIG', `mysql: ${BINLOG_EXCLUDES_DATABASE_MESSAGE}`)
 }
 
 export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
-  if (await isExcludedFromBinlog(query)) return [errorDiagnostic('replication', EXCLUDED_MESSAGE)]
+  if (await isExcludedFromBinlog(query))
+    return [errorDiagnostic('replication', BINLOG_EXCLUDES_DATABASE_MESSAGE)]
 
   const tryQuery = (sql: string): Promise<readonly Row[]> => queryIfPermitted(query, sql)
   const variables = await tryQuery(SEMI_SYNC)
@@ -59,11 +60,11 @@ async function isExcludedFromBinlog(query: Query): Promise<boolean> {
     ...(await queryIfPermitted(query, 'SHOW MASTER STATUS')),
     ...(await queryIfPermitted(query, 'SHOW BINARY LOG STATUS')),
   ]
-  return binlog !== undefined && !isLogged(String(current?.['name']), binlog)
+  return binlog !== undefined && !isIncludedInBinlog(String(current?.['name']), binlog)
 }
 
 /** If `binlog_do_db` is set, the server ignores `binlog_ignore_db`. */
-function isLogged(database: string, binlog: Row): boolean {
+function isIncludedInBinlog(database: string, binlog: Row): boolean {
   const parseList = (column: string): string[] => String(binlog[column]).split(',').filter(Boolean)
   const included = parseList('Binlog_Do_DB')
   return included.length > 0

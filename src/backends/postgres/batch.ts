@@ -8,7 +8,7 @@ import { getQueueName, throwUnknownCommand } from '../../util/command.ts'
 import { toMicros } from '../engine/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
-import { isServerError, isRolledBack, toPostgresError } from './errors.ts'
+import { isServerError, isRetryableRollback, toPostgresError } from './errors.ts'
 
 /**
  * The limits of one call. Excess commands go into the next call. The limit per name keeps a renewal
@@ -174,7 +174,7 @@ export class CommandBatcher {
       })
     } catch (error) {
       // After any other server error, retry each name separately, so that only the culprit fails.
-      const shouldRetry = isRolledBack(error)
+      const shouldRetry = isRetryableRollback(error)
         ? batch[0]!.retries < MAX_RETRIES
         : names.length > 1 && isServerError(error)
       if (shouldRetry) return batch

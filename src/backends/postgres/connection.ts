@@ -115,7 +115,7 @@ const NO_QUERY_TIMEOUTS = {
  * @param load - Returns a `PostgresDriverModule`. The signature avoids that type, because it refers to
  *   driver typings that users may not have installed.
  */
-export async function openLocation(
+export async function connectToFirstWritableServer(
   location: PostgresLocation,
   events: ConnectionEvents,
   closing: AbortSignal,
@@ -246,7 +246,7 @@ async function openFromPostgresJs(
     readonly role?: string
   }
   const [, socketDirectory, port] = /^(.*)\/\.s\.PGSQL\.(\d+)$/.exec(String(path)) ?? []
-  return openLocation(
+  return connectToFirstWritableServer(
     {
       addresses: socketDirectory
         ? [{ host: socketDirectory, port: Number(port) }]

@@ -5,7 +5,7 @@ import {
   errorDiagnostic,
   diagnoseLatency,
   okDiagnostic,
-  diagnosePermissions,
+  diagnoseWithTrialLock,
 } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
@@ -43,7 +43,7 @@ export async function diagnose(
       errorDiagnostic('encoding', `the database encoding is ${encoding}; lock names need UTF8`),
     )
   // PGlite runs in the same process as all its clients, so durability does not matter.
-  if (version!.includes('PGlite')) return [...diagnostics, await diagnosePermissions(backend)]
+  if (version!.includes('PGlite')) return [...diagnostics, await diagnoseWithTrialLock(backend)]
   if (fsync === 'off' || pages === 'off')
     diagnostics.push(
       errorDiagnostic(
@@ -58,7 +58,7 @@ export async function diagnose(
         'no standby is synchronous, so a failover can lose the newest locks; set synchronous_standby_names',
       ),
     )
-  const permissions = await diagnosePermissions(backend)
+  const permissions = await diagnoseWithTrialLock(backend)
   const message =
     'the pooler does not deliver notifications, so waiters poll every 50 ms; connect directly to the database'
   const lacksNotifications =

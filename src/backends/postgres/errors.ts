@@ -74,7 +74,7 @@ export function isSchemaMissing(error: unknown): boolean {
 }
 
 /** Whether the call was rolled back by a serialization failure, deadlock, timeout or cancel. */
-export function isRolledBack(error: unknown): boolean {
+export function isRetryableRollback(error: unknown): boolean {
   return /^(40001|40P01|55P03|57014)$/.test(getErrorCode(error) ?? '')
 }
 

@@ -95,7 +95,8 @@ export class Notifications {
       this.#isUnavailable = true
       this.#listeners.emit({ type: 'resync' })
     })
-    // The probe also triggers a resync. A grant before LISTEN would otherwise be a lost wakeup.
+    // This empty NOTIFY tests that notifications arrive. It also makes all waiters poll, because a
+    // grant before LISTEN would otherwise be a lost wakeup.
     await connection.query('SELECT pg_notify($1, $2)', [this.channel, ''])
   }
 }

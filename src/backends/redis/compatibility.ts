@@ -2,7 +2,7 @@
 import { BackendError } from '../../errors.ts'
 import type { Clocks, Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Client, Connection, ConnectionEvents, Script } from './connection.ts'
-import { SelectRejectedError, isCommandRejected } from './errors.ts'
+import { SelectRejectedError, mayBeProxyRejection } from './errors.ts'
 
 /** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
 const READ_INFO: Script = {
@@ -53,7 +53,7 @@ interface RecheckOptions {
  *
  * The check is pipelined in front of a script, so it costs no round trip and needs no timer.
  */
-export function recheckPeriodically(
+export function withPeriodicSafetyCheck(
   connection: Connection,
   { clocks, lost }: RecheckOptions,
 ): Connection {
@@ -79,7 +79,10 @@ export function recheckPeriodically(
  * A single check at connection time could reach an unresponsive node, and stall all other slots.
  * One check suffices, because a demoted cluster node redirects writes.
  */
-export function checkFirstNode(connection: Connection, lost: ConnectionEvents['lost']): Connection {
+export function withFirstNodeSafetyCheck(
+  connection: Connection,
+  lost: ConnectionEvents['lost'],
+): Connection {
   let isChecked = false
   const run: Connection['run'] = (script, keys, args, onSent) => {
     if (isChecked) return connection.run(script, keys, args, onSent)
@@ -156,7 +159,7 @@ export class OptionalCommand {
     try {
       return await request()
     } catch (error) {
-      if (isCommandRejected(error))
+      if (mayBeProxyRejection(error))
         await (this.#pendingProbe ??= this.#runProbes().finally(
           () => (this.#pendingProbe = undefined),
         ))
@@ -182,7 +185,7 @@ export class OptionalCommand {
     const send = async (): Promise<boolean> => {
       const connection = await this.#client.open({ message() {}, lost() {} }, closing.signal)
       await connection.sendToPrimaries('PING')
-      return connection.sendToPrimaries(...this.#probe).then(() => false, isCommandRejected)
+      return connection.sendToPrimaries(...this.#probe).then(() => false, mayBeProxyRejection)
     }
     // An unreachable server is no evidence that the command is unsupported.
     const isRejected = await Promise.race([send().catch(() => false), timeout])

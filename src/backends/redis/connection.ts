@@ -11,7 +11,7 @@ import { BackendError } from '../../errors.ts'
 import { TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { SelectRejectedError, isCommandRejected, toRedisBackendError } from './errors.ts'
+import { SelectRejectedError, mayBeProxyRejection, toRedisBackendError } from './errors.ts'
 import { Connector } from './socket.ts'
 
 /** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */
@@ -279,7 +279,7 @@ async function selectDatabase(
   try {
     await send('SELECT', String(database))
   } catch (cause) {
-    if (!isCommandRejected(cause)) throw cause
+    if (!mayBeProxyRejection(cause)) throw cause
     throw new SelectRejectedError(cause)
   }
 }
@@ -408,9 +408,9 @@ function adaptNodeRedis(client: NodeRedisConnection): Client {
       // node-redis 4 has `disconnect` instead of `destroy`.
       const close = (): unknown =>
         connection.destroy ? connection.destroy() : connection.disconnect!()
-      // A cluster reconnects to its nodes by itself.
       let isReady = false
       connection.on('error', (error: Error) => {
+        // An error of an open client is ignored, because a cluster reconnects to its nodes by itself.
         if (isReady && !connection.isOpen) events.lost(toRedisBackendError(error))
       })
       closing.addEventListener('abort', () => connection.isOpen && close())

@@ -5,7 +5,7 @@ import {
   errorDiagnostic,
   diagnoseLatency,
   okDiagnostic,
-  diagnosePermissions,
+  diagnoseWithTrialLock,
 } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
@@ -58,7 +58,7 @@ export async function diagnose(
       ),
     ]
   }
-  const probeResult = await diagnosePermissions(backend)
+  const probeResult = await diagnoseWithTrialLock(backend)
   if (probeResult.check !== 'messages') return [...diagnostics, probeResult]
   return [
     ...diagnostics,

@@ -18,10 +18,10 @@ export class Notifications {
   readonly inbox: string
   readonly #keyBuilder: KeyBuilder
   readonly #runtime: Runtime
-  readonly #server: ConnectionManager<Connection>
+  readonly #pubSubConnection: ConnectionManager<Connection>
   readonly #listeners = new Listeners()
   /** The owner token of each waiting request, and the time of its last `waiting` reply. */
-  readonly #waitingSince = new Map<string, number>()
+  readonly #lastWaitingReplyAt = new Map<string, number>()
   /** Set while the subscription is active or in flight, and during the backoff after a failure. */
   #subscription: Promise<void> | undefined
   #hasSubscriptionFailed = false
@@ -44,7 +44,7 @@ export class Notifications {
     this.#keyBuilder = keyBuilder
     this.#runtime = runtime
     this.inbox = keyBuilder.getInboxChannel(runtime.token())
-    this.#server = open(
+    this.#pubSubConnection = open(
       (message) => this.#handleMessage(message),
       () => this.#handleClose(),
     )
@@ -66,10 +66,10 @@ export class Notifications {
    * Records that a request is waiting, and subscribes if necessary. Subscribing lazily saves
    * uncontended locks a second connection. A failed subscription is retried after a backoff.
    */
-  handleWaiting({ ownerToken }: RequestRef): void {
-    this.#waitingSince.set(ownerToken, this.#runtime.monotonicMs())
+  trackWaiterAndSubscribe({ ownerToken }: RequestRef): void {
+    this.#lastWaitingReplyAt.set(ownerToken, this.#runtime.monotonicMs())
     if (this.#subscription) return
-    const subscription = this.#server
+    const subscription = this.#pubSubConnection
       .use((connection) => connection.subscribe(this.inbox))
       .then(
         () => this.#handleSubscribeResult(false),
@@ -89,9 +89,9 @@ export class Notifications {
    * The server publishes an event whenever it promotes a waiter. If that event never arrives, the
    * connection is presumed dead (for example, dropped by a load balancer) and is replaced.
    */
-  handleHeld({ ownerToken }: RequestRef): void {
-    const waitingSince = this.#waitingSince.get(ownerToken)
-    this.#waitingSince.delete(ownerToken)
+  untrackAndCheckSubscription({ ownerToken }: RequestRef): void {
+    const waitingSince = this.#lastWaitingReplyAt.get(ownerToken)
+    this.#lastWaitingReplyAt.delete(ownerToken)
     // The event may have overtaken the last `waiting` reply.
     if (
       waitingSince === undefined ||
@@ -107,7 +107,7 @@ export class Notifications {
   }
 
   untrack({ ownerToken }: RequestRef): void {
-    this.#waitingSince.delete(ownerToken)
+    this.#lastWaitingReplyAt.delete(ownerToken)
   }
 
   /**
@@ -120,7 +120,7 @@ export class Notifications {
   }
 
   #resetConnection(): void {
-    this.#server.reset(
+    this.#pubSubConnection.reset(
       new BackendError('UNAVAILABLE', 'redis: the pub/sub connection is unresponsive'),
     )
   }
@@ -128,7 +128,7 @@ export class Notifications {
   close(): void {
     this.#eventTimeout?.cancel()
     this.#listeners.clear()
-    this.#server.close(closedError('redis'))
+    this.#pubSubConnection.close(closedError('redis'))
   }
 
   #handleSubscribeResult(hasFailed: boolean): void {

@@ -24,7 +24,7 @@ export class ReplicaWaitSender implements Sender {
   readonly pipeline: Sender['pipeline']
   /** Set while calls are in flight. Resolves when the last one and its WAIT have completed. */
   blocked: Promise<void> | undefined
-  readonly #server: ConnectionManager<Connection>
+  readonly #dedicatedConnection: ConnectionManager<Connection>
   readonly #waitCommand: OptionalCommand
   readonly #replicas: number
   readonly #timeoutMs: number
@@ -38,7 +38,7 @@ export class ReplicaWaitSender implements Sender {
     replicas: number,
     timeoutMs: number,
   ) {
-    this.#server = server
+    this.#dedicatedConnection = server
     this.pipeline = createPipeline(server)
     this.#waitCommand = waitCommand
     this.#replicas = replicas
@@ -55,7 +55,7 @@ export class ReplicaWaitSender implements Sender {
     args: readonly string[],
   ): Promise<unknown> {
     let waitResult: Promise<unknown> | undefined
-    const scriptReply = this.#server.use((connection) =>
+    const scriptReply = this.#dedicatedConnection.use((connection) =>
       connection.run(script, keys, args, () => {
         waitResult = this.#scheduleWait(connection)
       }),

@@ -142,7 +142,9 @@ export class SentinelClient implements Client {
     const confirmed = recent.filter(({ isDown }) => !isDown)
     // A majority overrules reports that are outdated, or that name a server which is down.
     const candidates = [confirmed, recent].find(({ length }) => length >= this.#majority) ?? all
-    const reports = candidates.filter((report) => !this.#isForeign(report, candidates))
+    const reports = candidates.filter(
+      (report) => !this.#isFromEarlierDeployment(report, candidates),
+    )
     const countVotes = ({ address }: Report): number =>
       reports.filter((other) => isSameAddress(other.address, address)).length
     const [best] = reports.toSorted(
@@ -158,7 +160,7 @@ export class SentinelClient implements Client {
    * Whether a majority agrees on another primary, and does not know the reported server as its
    * replica. Then the report is no result of a failover, but a leftover of an earlier deployment.
    */
-  #isForeign({ address }: Report, reports: readonly Report[]): boolean {
+  #isFromEarlierDeployment({ address }: Report, reports: readonly Report[]): boolean {
     const others = reports.filter((report) => !isSameAddress(report.address, address))
     const majority = [
       ...Map.groupBy(others, (report) => formatAddress(report.address)).values(),

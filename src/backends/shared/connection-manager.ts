@@ -50,7 +50,7 @@ export class ConnectionManager<Connection> {
   readonly #isConnectionFatal: (error: unknown) => boolean
   #connectionPromise: Promise<Connection> | undefined
   #openConnection: Connection | undefined
-  #hasWorked = false
+  #hasRequestSucceeded = false
   #lastReplyAt = -Infinity
   /** Until this time, requests fail immediately with the last connection error. */
   #backoffUntil = -Infinity
@@ -80,8 +80,8 @@ export class ConnectionManager<Connection> {
    * Whether any request has succeeded. If so, the URL is valid, and later connection errors count
    * as transient: the password or the certificate may be in rotation.
    */
-  get hasWorked(): boolean {
-    return this.#hasWorked
+  get hasRequestSucceeded(): boolean {
+    return this.#hasRequestSucceeded
   }
 
   /** The connection, if it is open. */
@@ -104,7 +104,7 @@ export class ConnectionManager<Connection> {
         this.#connectionPromise = undefined
         this.#openConnection = undefined
         this.#lastError = error
-        if (!this.#hasWorked && PROTOCOL_MISMATCH.test(getErrorMessage(error))) {
+        if (!this.#hasRequestSucceeded && PROTOCOL_MISMATCH.test(getErrorMessage(error))) {
           const message = `${getErrorMessage(error)}; check the port, whether it needs TLS, and whether the server has too many connections`
           this.#lastError = new BackendError('UNAVAILABLE', message, { cause: error })
         }
@@ -120,7 +120,7 @@ export class ConnectionManager<Connection> {
             this.#clocks.monotonicMs() + RECONNECT_BACKOFF_MS,
           )
         disconnect(
-          this.#hasWorked
+          this.#hasRequestSucceeded
             ? new BackendError('UNAVAILABLE', getErrorMessage(error), { cause: error })
             : error,
         )
@@ -147,7 +147,7 @@ export class ConnectionManager<Connection> {
         this.#inFlight.add(abortRequest)
         send(connection).then(resolve, reject)
       })
-      this.#hasWorked = true
+      this.#hasRequestSucceeded = true
       this.#lastReplyAt = this.#clocks.monotonicMs()
       return reply
     } catch (error) {

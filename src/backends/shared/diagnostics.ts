@@ -46,7 +46,7 @@ export function diagnoseLatency(roundTripMs: number): Diagnostic {
  * Checks the user's permissions and event delivery, by handing over a lock with a random name from
  * a holder to a waiter.
  */
-export async function diagnosePermissions(
+export async function diagnoseWithTrialLock(
   backend: Backend,
   runtime: Runtime = realRuntime,
 ): Promise<Diagnostic> {

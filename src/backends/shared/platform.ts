@@ -75,7 +75,7 @@ export function resolveSocketPath(directory: string, directoryFd: number, name: 
 }
 
 /** Makes the creation of a file durable, so that it survives a machine crash. */
-export function syncNewFile(directory: string, file: number): void {
+export function syncDirectoryEntry(directory: string, file: number): void {
   // Windows cannot fsync a directory, but NTFS journals a file's creation before its contents.
   if (IS_WINDOWS) return fsyncSync(file)
   const fd = openSync(directory, 'r')

@@ -23,7 +23,7 @@ export const doctor: CliCommand = defineCommand({
   async execute({ values: { url } }) {
     const { backendKind, diagnostics } = await withLocks(url, async (locks) => ({
       backendKind: locks.backendKind,
-      diagnostics: [...(await locks.diagnose().catch(diagnoseOutage))],
+      diagnostics: [...(await locks.diagnose().catch(toOutageDiagnosticsOrThrow))],
     }))
     if (isDefaultBackend(url))
       diagnostics.push({ severity: 'warning', check: 'server', message: LOCAL_BACKEND_WARNING })
@@ -46,7 +46,7 @@ export const doctor: CliCommand = defineCommand({
 })
 
 /** Converts an error that means "backend unavailable" into a diagnostic. Rethrows all others. */
-function diagnoseOutage(error: unknown): readonly Diagnostic[] {
+function toOutageDiagnosticsOrThrow(error: unknown): readonly Diagnostic[] {
   if (getExitCode(error) !== EXIT_CODE.unavailable) throw error
   return [
     { severity: 'error', check: 'reachability', message: `no reply: ${getErrorMessage(error)}` },

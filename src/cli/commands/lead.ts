@@ -44,7 +44,7 @@ export const lead: CliCommand = defineCommand({
         const startedAt = realRuntime.monotonicMs()
         const status = await runUnderLock(task, () =>
           election.acquire({ wait: Infinity, signal: signals.abortSignal }),
-        ).catch((error: unknown) => handleCampaignError(task, error))
+        ).catch((error: unknown) => logTransientErrorOrThrow(task, error))
         if (signals.terminationSignal) return status
         const cause = 'code' in status ? status.code : status.signal
         logDebug(`"${stripControlChars(task.name)}": the term ended (${cause})`)
@@ -63,7 +63,7 @@ export const lead: CliCommand = defineCommand({
 })
 
 /** Logs a lost lease, an outage or a force release. Rethrows errors that a retry cannot fix. */
-function handleCampaignError({ name, signals }: Task, error: unknown): ExitStatus {
+function logTransientErrorOrThrow({ name, signals }: Task, error: unknown): ExitStatus {
   const code = getExitCode(error)
   const isForceReleased = getErrorCode(error) === 'FORCE_RELEASED'
   const isTransient =

@@ -2,7 +2,7 @@
 import { styleText } from 'node:util'
 import { stripControlChars, formatElapsed } from '../../util/format.ts'
 import type { Participant } from '../../admin/inspect.ts'
-import { isCompletedJob, getOverdueMs } from '../../core/owner-info.ts'
+import { isCompletedJob, getSinceRenewalMsIfOverdue } from '../../core/owner-info.ts'
 import type { LockStatus } from '../../locks.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
@@ -41,7 +41,7 @@ export const ls: CliCommand = defineCommand({
 
 /** Whether any holder has missed a renewal. */
 function hasOverdueHolder({ holders }: LockStatus): boolean {
-  return holders.some((holder) => getOverdueMs(holder) !== undefined)
+  return holders.some((holder) => getSinceRenewalMsIfOverdue(holder) !== undefined)
 }
 
 /** Formats the table of `holdfast ls`, followed by one line for each unresponsive holder. */
@@ -65,7 +65,7 @@ function createRows(queue: LockStatus): string[][] {
       [formatProcessName(holder), ...getHolderTags(queue, holder)].join(', '),
       formatElapsed(holder.heldMs ?? holder.ageMs),
       index === 0 ? waitersCell : '',
-      getOverdueMs(holder) === undefined ? leaseCell : styleText('red', leaseCell),
+      getSinceRenewalMsIfOverdue(holder) === undefined ? leaseCell : styleText('red', leaseCell),
     ]
   })
 }

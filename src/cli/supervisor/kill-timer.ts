@@ -68,7 +68,7 @@ export class KillTimer {
    * Whether the termination deadline has passed. Reads the clock, because this process may have
    * been paused before its timer could fire.
    */
-  get isExpired(): boolean {
+  get isTerminationDue(): boolean {
     return this.#clock.now() >= this.#terminateAt
   }
 
@@ -83,12 +83,12 @@ export class KillTimer {
     this.#pendingCheck ??= setImmediate(() => {
       this.#pendingCheck = undefined
       clearTimeout(this.#timer)
-      this.#timer = setTimeout(() => this.schedule(), Math.max(1, this.check()))
+      this.#timer = setTimeout(() => this.schedule(), Math.max(1, this.fireIfDue()))
     })
   }
 
   /** Fires the callback that is due, if any, and returns the delay in ms until the next check. */
-  check(): number {
+  fireIfDue(): number {
     const now = this.#clock.now()
     if (now >= this.#killAt) {
       this.#callbacks.kill()

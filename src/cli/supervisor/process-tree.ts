@@ -54,16 +54,16 @@ export class ProcessTree {
 
   /** Whether any process in the tree is still running. */
   get isAlive(): boolean {
-    return this.#scan().length > 0
+    return this.#refreshMembers().length > 0
   }
 
   /** The running processes that keep the lock held after the command exits. Excludes daemons. */
   get remaining(): readonly ProcessInfo[] {
-    return this.#scan().filter((each) => this.#keepsLock(each))
+    return this.#refreshMembers().filter((each) => this.#keepsLock(each))
   }
 
   /** Resolves when only daemons are left in the tree. */
-  async waitForRemaining(): Promise<void> {
+  async waitForNonDaemons(): Promise<void> {
     // A process may daemonize at any time, so `#keepsLock` is re-evaluated on every poll.
     for (let { remaining } = this; remaining.length > 0; { remaining } = this)
       await waitForExit(remaining, MAX_WAIT_POLL_MS, (each) => this.#keepsLock(each))
@@ -88,7 +88,7 @@ export class ProcessTree {
    * that here.
    */
   signal(signal: NodeJS.Signals): void {
-    for (const { pid } of this.#scan()) if (!isWatchdog(pid)) trySignal(pid, signal)
+    for (const { pid } of this.#refreshMembers()) if (!isWatchdog(pid)) trySignal(pid, signal)
   }
 
   /** Kills the tree, and resolves when every process is gone. Concurrent calls share one run. */
@@ -97,7 +97,11 @@ export class ProcessTree {
   }
 
   async #kill(): Promise<void> {
-    for (let processes = this.#stopAll(); processes.length > 0; processes = this.#stopAll()) {
+    for (
+      let processes = this.#sendSigstopToAll();
+      processes.length > 0;
+      processes = this.#sendSigstopToAll()
+    ) {
       for (const { pid } of processes) if (!isWatchdog(pid)) trySignal(pid, 'SIGKILL')
       await waitForExit(processes, MAX_KILL_POLL_MS)
     }
@@ -107,10 +111,10 @@ export class ProcessTree {
    * Sends STOP to the whole tree before it is killed. Survivors could otherwise fork children that
    * are orphaned before the next scan.
    */
-  #stopAll(): readonly ProcessInfo[] {
+  #sendSigstopToAll(): readonly ProcessInfo[] {
     const stoppedPids = new Set<number>()
     for (;;) {
-      const processes = this.#scan()
+      const processes = this.#refreshMembers()
       const unstopped = processes.filter(({ pid }) => !stoppedPids.has(pid))
       if (unstopped.length === 0) return processes
       for (const { pid } of unstopped) {
@@ -120,7 +124,7 @@ export class ProcessTree {
     }
   }
 
-  #scan(): readonly ProcessInfo[] {
+  #refreshMembers(): readonly ProcessInfo[] {
     const allProcesses = listProcesses()
     // Without a process list, only the command and its process group can be found.
     if (allProcesses.length === 0)

@@ -13,7 +13,7 @@ import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
 import type { CliEvent } from '../output.ts'
 import { logDebug, logInfo } from '../output.ts'
-import { reportWaitProgress } from '../wait-progress.ts'
+import { startWaitProgressReporter } from '../wait-progress.ts'
 import { ChildCommand } from './child.ts'
 import type { KillDeadline } from './kill-timer.ts'
 import { KillTimer, selectClocks } from './kill-timer.ts'
@@ -37,7 +37,7 @@ const DESCENDANT_NOTICE_DELAY_MS = 2000
  */
 export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): Promise<ExitStatus> {
   const { name, backend, signals, isQuiet } = task
-  const stopProgress = isQuiet ? () => {} : reportWaitProgress()
+  const stopProgress = isQuiet ? () => {} : startWaitProgressReporter()
   const waitOutRecentPause = startPauseDetector()
   const watchdog = new WatchdogClient(backend)
   let lease: LeaseHandle | undefined
@@ -67,7 +67,7 @@ export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): P
       `"${stripControlChars(name)}" was lost before the command was started`,
     )
   } finally {
-    if (lease) await signals.awaitCleanup(lease.release())
+    if (lease) await signals.enterCleanupAndAwait(lease.release())
     watchdog.update({ isDone: true })
   }
 }
@@ -122,8 +122,8 @@ async function superviseCommand(
       return suspendSelf()
     }
     // Do not resume the command after the deadline, because the lock no longer protects it.
-    killTimer.check()
-    if (received !== 'SIGCONT' || !killTimer.isExpired) child.forward(received, wasBroadcast)
+    killTimer.fireIfDue()
+    if (received !== 'SIGCONT' || !killTimer.isTerminationDue) child.forward(received, wasBroadcast)
   })
   const child = new ChildCommand(task, lease, watchdog.lifeline, (identity) =>
     watchdog.update({ child: identity }),
@@ -146,7 +146,7 @@ async function superviseCommand(
     })
     // Ignore a renewal after the deadline. The watchdog may have signalled the command while this
     // process was paused, and an interrupted command that exits with 0 must not count as a success.
-    if (killTimer.isExpired) return
+    if (killTimer.isTerminationDue) return
     killTimer.set(computeDeadline())
     watchdog.update(computeDeadline())
   }
@@ -172,13 +172,13 @@ async function superviseCommand(
     const getSentSignal = (): NodeJS.Signals | undefined =>
       signals.terminationSignal ?? (hasSentSignal ? signal : undefined)
     const signalBeforeExit = getSentSignal()
-    if (!task.ignoresDescendants && !killTimer.isExpired) {
+    if (!task.ignoresDescendants && !killTimer.isTerminationDue) {
       if (signalBeforeExit) child.signalOtherGroups(signalBeforeExit)
       await waitForDescendants(child, name)
     }
-    if (killTimer.isExpired) {
+    if (killTimer.isTerminationDue) {
       // Descendants get the same grace period as the command. The kill timer then kills the rest.
-      await signals.awaitCleanup(waitForTreeExit(child))
+      await signals.enterCleanupAndAwait(waitForTreeExit(child))
       await child.tree.kill()
       throw new ExitError(
         EXIT_CODE.leaseLost,
@@ -200,7 +200,7 @@ async function superviseCommand(
         },
       )
     }
-    const outcome = await signals.awaitCleanup(lease.release())
+    const outcome = await signals.enterCleanupAndAwait(lease.release())
     // A loss may be discovered only from the reply to the release.
     if (getLossMessage(lease) !== undefined)
       throw new ExitError(
@@ -233,7 +233,7 @@ async function waitForDescendants({ tree }: ChildCommand, name: string): Promise
         'Press Ctrl-C to terminate them, or use --no-wait-children',
     )
   }, DESCENDANT_NOTICE_DELAY_MS)
-  await tree.waitForRemaining()
+  await tree.waitForNonDaemons()
   clearTimeout(timer)
 }
 

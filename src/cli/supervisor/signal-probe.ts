@@ -31,7 +31,7 @@ export class SignalProbe {
    *
    * @param isCancelled - Returns true once the result is no longer needed.
    */
-  async wasBroadcast(signal: NodeJS.Signals, isCancelled: () => boolean): Promise<boolean> {
+  async consumeBroadcast(signal: NodeJS.Signals, isCancelled: () => boolean): Promise<boolean> {
     const receivedAt = realRuntime.monotonicMs()
     while (realRuntime.monotonicMs() - receivedAt < BROADCAST_WINDOW_MS && !isCancelled()) {
       if (receivedAt - (this.#killedAtBySignal.get(signal) ?? -Infinity) < BROADCAST_WINDOW_MS)

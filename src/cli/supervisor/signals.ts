@@ -71,7 +71,7 @@ export class SignalHandler {
    * Enters the cleanup phase and awaits `cleanup`. Resolves to `undefined` shortly after a
    * termination signal, which does not override the command's exit code.
    */
-  awaitCleanup<T>(cleanup: Promise<T>): Promise<T | undefined> {
+  enterCleanupAndAwait<T>(cleanup: Promise<T>): Promise<T | undefined> {
     this.#forward = undefined
     this.#isCleaningUp = true
     return Promise.race([cleanup, this.#cleanupAbandoned])
@@ -88,7 +88,7 @@ export class SignalHandler {
       return this.#forward(signal, signal === 'SIGTSTP' && SHARES_TERMINAL)
     if (signal === 'SIGTSTP') return suspendSelf()
     if (isRepeated) return
-    if (this.#forward) return void this.#forwardOnce(signal, this.#forward)
+    if (this.#forward) return void this.#probeAndForward(signal, this.#forward)
     if (!isTermination) return
     if (this.#isCleaningUp) return void setTimeout(this.#abandonCleanup, CLEANUP_GRACE_MS)
     if (!this.abortSignal.aborted) return this.#abortController.abort(signal)
@@ -101,9 +101,9 @@ export class SignalHandler {
    * Forwards a signal, noting whether its sender also delivered it to the command. Many programs
    * treat a duplicate as a request to skip graceful shutdown.
    */
-  async #forwardOnce(signal: NodeJS.Signals, forward: SignalForwarder): Promise<void> {
+  async #probeAndForward(signal: NodeJS.Signals, forward: SignalForwarder): Promise<void> {
     const isCancelled = (): boolean => this.#forward !== forward
-    const wasBroadcast = await this.#probe?.wasBroadcast(signal, isCancelled)
+    const wasBroadcast = await this.#probe?.consumeBroadcast(signal, isCancelled)
     if (!isCancelled()) forward(signal, wasBroadcast ?? true)
   }
 }

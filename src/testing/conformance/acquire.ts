@@ -15,8 +15,8 @@ export const acquireTests: TestCases = {
   'a non-blocking acquire of a held lock is rejected with the metadata of the holder': async (
     harness,
   ) => {
-    await harness.expectHeld({ metadata: '{"host":"first"}' })
-    const { reason, holderMetadata, retryAfterMs } = await harness.expectRejected()
+    await harness.acquireExpectingHeld({ metadata: '{"host":"first"}' })
+    const { reason, holderMetadata, retryAfterMs } = await harness.acquireExpectingRejected()
     assert.deepEqual(
       { reason, holderMetadata },
       { reason: 'busy', holderMetadata: '{"host":"first"}' },
@@ -24,13 +24,13 @@ export const acquireTests: TestCases = {
     assertWithin(retryAfterMs, 0, harness.ttlMs, 'retryAfterMs')
   },
   'a rejected acquire leaves no request in the queue': async (harness) => {
-    const holder = await harness.expectHeld()
-    await harness.expectRejected()
-    await harness.expectRejected()
+    const holder = await harness.acquireExpectingHeld()
+    await harness.acquireExpectingRejected()
+    await harness.acquireExpectingRejected()
     assert.deepEqual((await harness.inspect())?.waiters, [])
     await harness.release(holder)
     assert.equal(await harness.inspect(), null)
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
   },
   'acquire is idempotent for a holder': async (harness) => {
     const { request, result } = await harness.acquire()
@@ -38,25 +38,25 @@ export const acquireTests: TestCases = {
     assert.equal(assertHeld(again).fencingToken, assertHeld(result).fencingToken)
     assert.equal(await harness.release(request), true)
     // A single release undoes both acquires.
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
   },
   'acquire is idempotent for a waiter, which keeps its position': async (harness) => {
-    const holder = await harness.expectHeld()
-    const first = await harness.expectWaiting()
-    const second = await harness.expectWaiting()
+    const holder = await harness.acquireExpectingHeld()
+    const first = await harness.acquireExpectingWaiting()
+    const second = await harness.acquireExpectingWaiting()
     const again = assertWaiting(await harness.execute({ op: 'acquire', request: first }))
     assert.deepEqual([again.fencingToken, again.ahead], [first.fencingToken, 1])
     assert.equal((await harness.inspect())?.waiters.length, 2)
     await harness.release(holder)
-    await harness.expectStatus(first, 'held')
-    await harness.expectStatus(second, 'waiting')
+    await harness.renewExpectingStatus(first, 'held')
+    await harness.renewExpectingStatus(second, 'waiting')
   },
   'a repeated acquire does not restore an expired request with its old fencing token': async (
     harness,
   ) => {
-    const expired = await harness.expectHeld({ ttlMs: harness.ttlMs / 2 })
+    const expired = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
     await harness.advance(0.75)
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     const again = await harness.execute({ op: 'acquire', request: expired })
     assert.notEqual(again.status, 'held', 'the expired request must not displace the new holder')
     if (again.status === 'waiting')
@@ -64,12 +64,12 @@ export const acquireTests: TestCases = {
         again.fencingToken > holder.fencingToken,
         'the request must be queued behind the holder, with a new fencing token',
       )
-    await harness.expectStatus(holder, 'held')
+    await harness.renewExpectingStatus(holder, 'held')
   },
   'a non-blocking acquire does not overtake waiters': async (harness) => {
-    await harness.expectHeld({ ...PERMITS, weight: 3 })
-    await harness.expectWaiting({ ...PERMITS, weight: 2 })
-    await harness.expectRejected({ ...PERMITS, weight: 1 })
+    await harness.acquireExpectingHeld({ ...PERMITS, weight: 3 })
+    await harness.acquireExpectingWaiting({ ...PERMITS, weight: 2 })
+    await harness.acquireExpectingRejected({ ...PERMITS, weight: 1 })
   },
   'concurrent acquires yield one holder and distinct fencing tokens': async (harness) => {
     const acquisitions = await Promise.all(Array.from({ length: 10 }, () => harness.acquire()))
@@ -86,65 +86,71 @@ export const acquireTests: TestCases = {
     assert.ok(acquisitions.filter(({ result }) => result.status === 'held').length <= 1)
   },
   'a waiter reports the number of requests ahead of it, which never increases': async (harness) => {
-    const holder = await harness.expectHeld({ capacity: 2, weight: 2 })
-    const first = await harness.expectWaiting({ capacity: 2, weight: 1 })
-    const second = await harness.expectWaiting({ capacity: 2, weight: 2 })
-    const third = await harness.expectWaiting({ capacity: 2, weight: 1 })
+    const holder = await harness.acquireExpectingHeld({ capacity: 2, weight: 2 })
+    const first = await harness.acquireExpectingWaiting({ capacity: 2, weight: 1 })
+    const second = await harness.acquireExpectingWaiting({ capacity: 2, weight: 2 })
+    const third = await harness.acquireExpectingWaiting({ capacity: 2, weight: 1 })
     const ahead = async (): Promise<number> => assertWaiting(await harness.renew(third)).ahead
     const seen = [await ahead()]
-    await harness.expectWaiting({ capacity: 2, weight: 1 })
+    await harness.acquireExpectingWaiting({ capacity: 2, weight: 1 })
     seen.push(await ahead())
     await harness.release(holder)
     seen.push(await ahead())
-    await harness.expectHeld({ name: `${harness.name}:other` })
+    await harness.acquireExpectingHeld({ name: `${harness.name}:other` })
     await harness.release(second)
-    await harness.expectStatus(third, 'held')
+    await harness.renewExpectingStatus(third, 'held')
     assert.deepEqual(seen, [3, 3, 2])
-    await harness.expectStatus(first, 'held')
+    await harness.renewExpectingStatus(first, 'held')
   },
   'a request is granted only when its weight and all weights ahead of it fit the capacity': async (
     harness,
   ) => {
-    const two = await harness.expectHeld({ ...PERMITS, weight: 2 })
-    const one = await harness.expectHeld({ ...PERMITS, weight: 1 })
-    const heavy = await harness.expectWaiting({ ...PERMITS, weight: 2 })
-    const light = await harness.expectWaiting({ ...PERMITS, weight: 1 })
+    const two = await harness.acquireExpectingHeld({ ...PERMITS, weight: 2 })
+    const one = await harness.acquireExpectingHeld({ ...PERMITS, weight: 1 })
+    const heavy = await harness.acquireExpectingWaiting({ ...PERMITS, weight: 2 })
+    const light = await harness.acquireExpectingWaiting({ ...PERMITS, weight: 1 })
     await harness.release(one)
-    await harness.expectStatus(heavy, 'held')
-    await harness.expectStatus(light, 'waiting')
+    await harness.renewExpectingStatus(heavy, 'held')
+    await harness.renewExpectingStatus(light, 'waiting')
     await harness.release(two)
-    await harness.expectStatus(light, 'held')
-    await harness.expectStatus(heavy, 'held')
+    await harness.renewExpectingStatus(light, 'held')
+    await harness.renewExpectingStatus(heavy, 'held')
   },
   'readers share the lock, and a non-blocking writer is rejected': async (harness) => {
-    const first = await harness.expectHeld(READER)
-    const second = await harness.expectHeld(READER)
-    await harness.expectRejected()
+    const first = await harness.acquireExpectingHeld(READER)
+    const second = await harness.acquireExpectingHeld(READER)
+    await harness.acquireExpectingRejected()
     await harness.release(first)
-    await harness.expectRejected()
+    await harness.acquireExpectingRejected()
     await harness.release(second)
-    await harness.expectHeld()
-    await harness.expectRejected(READER)
+    await harness.acquireExpectingHeld()
+    await harness.acquireExpectingRejected(READER)
   },
   'a waiting writer blocks later readers, and is granted after the earlier ones release': async (
     harness,
   ) => {
-    const readers = [await harness.expectHeld(READER), await harness.expectHeld(READER)] as const
-    const writer = await harness.expectWaiting()
-    const late = [await harness.expectWaiting(READER), await harness.expectWaiting(READER)] as const
+    const readers = [
+      await harness.acquireExpectingHeld(READER),
+      await harness.acquireExpectingHeld(READER),
+    ] as const
+    const writer = await harness.acquireExpectingWaiting()
+    const late = [
+      await harness.acquireExpectingWaiting(READER),
+      await harness.acquireExpectingWaiting(READER),
+    ] as const
     await harness.release(readers[0])
-    await harness.expectStatus(writer, 'waiting')
+    await harness.renewExpectingStatus(writer, 'waiting')
     await harness.release(readers[1])
-    await harness.expectStatus(writer, 'held')
-    await harness.expectStatus(late[0], 'waiting')
+    await harness.renewExpectingStatus(writer, 'held')
+    await harness.renewExpectingStatus(late[0], 'waiting')
     await harness.release(writer)
-    for (const each of late) await harness.expectStatus(each, 'held')
+    for (const each of late) await harness.renewExpectingStatus(each, 'held')
   },
   'a request with a different capacity is rejected with the capacity of the queue': async (
     harness,
   ) => {
-    await harness.expectHeld({ capacity: 3, weight: 1 })
-    const { reason, capacity } = await harness.expectRejected({
+    await harness.acquireExpectingHeld({ capacity: 3, weight: 1 })
+    const { reason, capacity } = await harness.acquireExpectingRejected({
       capacity: 5,
       weight: 1,
       blocking: true,
@@ -152,16 +158,16 @@ export const acquireTests: TestCases = {
     assert.deepEqual({ reason, capacity }, { reason: 'capacity-mismatch', capacity: 3 })
   },
   'released and expired requests do not cause a capacity mismatch': async (harness) => {
-    const first = await harness.expectHeld({ capacity: 3, weight: 1 })
+    const first = await harness.acquireExpectingHeld({ capacity: 3, weight: 1 })
     await harness.release(first)
-    await harness.expectHeld({ capacity: 5, weight: 1, ttlMs: harness.ttlMs / 2 })
+    await harness.acquireExpectingHeld({ capacity: 5, weight: 1, ttlMs: harness.ttlMs / 2 })
     await harness.advance(0.75)
-    await harness.expectHeld({ capacity: 2, weight: 1 })
+    await harness.acquireExpectingHeld({ capacity: 2, weight: 1 })
   },
   'fencing tokens increase with every holder, and stay below 2^53': async (harness) => {
     let last = 0
     for (let n = 0; n < 5; n += 1) {
-      const holder = await harness.expectHeld({
+      const holder = await harness.acquireExpectingHeld({
         ttlMs: n === 3 ? harness.ttlMs / 4 : harness.ttlMs,
       })
       assert.ok(holder.fencingToken > last, `${holder.fencingToken} must be larger than ${last}`)
@@ -172,27 +178,27 @@ export const acquireTests: TestCases = {
     }
   },
   'fencing tokens keep increasing after all backends have closed': async (harness) => {
-    const before = await harness.expectHeld()
+    const before = await harness.acquireExpectingHeld()
     await harness.release(before)
     await harness.settle(harness.backend.close())
-    const after = await harness.expectHeld({ on: await harness.createBackend() })
+    const after = await harness.acquireExpectingHeld({ on: await harness.createBackend() })
     assert.ok(after.fencingToken > before.fencingToken)
   },
   'an owner token is valid only for the name that it acquired': async (harness) => {
     // One name is a prefix of the other.
-    const other = await harness.expectHeld({ name: `${harness.name}:2` })
-    const one = await harness.expectHeld()
+    const other = await harness.acquireExpectingHeld({ name: `${harness.name}:2` })
+    const one = await harness.acquireExpectingHeld()
     const mixed = { ...one, name: other.name }
-    await harness.expectStatus(mixed, 'not-found')
+    await harness.renewExpectingStatus(mixed, 'not-found')
     assert.equal(await harness.release(mixed), false)
-    await harness.expectStatus(one, 'held')
+    await harness.renewExpectingStatus(one, 'held')
     await harness.release(one)
-    await harness.expectStatus(other, 'held')
+    await harness.renewExpectingStatus(other, 'held')
   },
   'waiters are granted in FIFO order': async (harness) => {
     const longTtls = { ttlMs: 60 * harness.ttlMs, waiterTtlMs: 60 * harness.ttlMs }
-    const queue = [await harness.expectHeld(longTtls)]
-    for (let n = 0; n < 5; n += 1) queue.push(await harness.expectWaiting(longTtls))
+    const queue = [await harness.acquireExpectingHeld(longTtls)]
+    for (let n = 0; n < 5; n += 1) queue.push(await harness.acquireExpectingWaiting(longTtls))
     const acquisitions = await Promise.all(
       Array.from({ length: 100 }, () => harness.acquire(longTtls)),
     )
@@ -202,14 +208,14 @@ export const acquireTests: TestCases = {
     }))
     queue.push(...together.sort((a, b) => a.fencingToken - b.fencingToken))
     for (const [position, request] of queue.entries()) {
-      await harness.expectStatus(request, 'held')
+      await harness.renewExpectingStatus(request, 'held')
       const next = queue[position + 1]
       if (next) {
         assert.ok(
           next.fencingToken > request.fencingToken,
           'fencing tokens must increase in queue order',
         )
-        await harness.expectStatus(next, 'waiting')
+        await harness.renewExpectingStatus(next, 'waiting')
       }
       assert.equal(await harness.release(request), true)
     }

@@ -6,10 +6,10 @@ import { toRef } from './harness.ts'
 
 export const batchTests: TestCases = {
   'each command of a batch has its own result, in the order of the batch': async (harness) => {
-    const holder = await harness.expectHeld()
-    const waiter = await harness.expectWaiting()
-    const other = await harness.expectHeld({ name: `${harness.name}:other` })
-    const released = await harness.expectHeld({ name: `${harness.name}:gone` })
+    const holder = await harness.acquireExpectingHeld()
+    const waiter = await harness.acquireExpectingWaiting()
+    const other = await harness.acquireExpectingHeld({ name: `${harness.name}:other` })
+    const released = await harness.acquireExpectingHeld({ name: `${harness.name}:gone` })
     await harness.release(released)
     await harness.advance(0.7)
     const refs = [
@@ -37,12 +37,12 @@ export const batchTests: TestCases = {
     )
     assert.deepEqual(await harness.executeBatch([]), [])
     await harness.advance(0.7)
-    await harness.expectStatus(holder, 'held')
-    await harness.expectStatus(waiter, 'waiting')
-    await harness.expectStatus(other, 'held')
+    await harness.renewExpectingStatus(holder, 'held')
+    await harness.renewExpectingStatus(waiter, 'waiting')
+    await harness.renewExpectingStatus(other, 'held')
   },
   'commands for one name are applied in the order of the batch': async (harness) => {
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     const [next, last] = [harness.createRequest({ blocking: false }), harness.createRequest()]
     const results = await harness.executeBatch<Command>([
       { op: 'release', ref: toRef(holder), retainMs: 0 },
@@ -54,7 +54,7 @@ export const batchTests: TestCases = {
       typeof each === 'object' && each && 'status' in each ? each.status : each,
     )
     assert.deepEqual(statuses.slice(0, 3), [true, 'held', 'waiting'])
-    await harness.expectStatus(
+    await harness.renewExpectingStatus(
       { ...next, fencingToken: (results[1] as { fencingToken: number }).fencingToken },
       'held',
     )

@@ -7,32 +7,37 @@ import type { TestCases } from './harness.ts'
 
 export const eventTests: TestCases = {
   'a waiter is notified of its grant when the holder releases': async (harness) => {
-    const holder = await harness.expectHeld()
-    await harness.expectWakeup([await harness.expectWaiting()], () => harness.release(holder))
+    const holder = await harness.acquireExpectingHeld()
+    await harness.expectWakeup([await harness.acquireExpectingWaiting()], () =>
+      harness.release(holder),
+    )
   },
   'a waiter is notified of a release by another backend on the same server': async (harness) => {
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     const on = await harness.createBackend()
     await harness.expectWakeup(
-      [await harness.expectWaiting({ on })],
+      [await harness.acquireExpectingWaiting({ on })],
       () => harness.release(holder),
       on,
     )
   },
   'a waiter is notified when a heavier waiter ahead of it cancels': async (harness) => {
-    await harness.expectHeld({ capacity: 3, weight: 2 })
-    const heavy = await harness.expectWaiting({ capacity: 3, weight: 2 })
-    await harness.expectWakeup([await harness.expectWaiting({ capacity: 3, weight: 1 })], () =>
-      harness.release(heavy),
+    await harness.acquireExpectingHeld({ capacity: 3, weight: 2 })
+    const heavy = await harness.acquireExpectingWaiting({ capacity: 3, weight: 2 })
+    await harness.expectWakeup(
+      [await harness.acquireExpectingWaiting({ capacity: 3, weight: 1 })],
+      () => harness.release(heavy),
     )
   },
   'a waiter is notified when the holder is force-released': async (harness) => {
-    const holder = await harness.expectHeld()
-    await harness.expectWakeup([await harness.expectWaiting()], () => harness.forceRelease(holder))
+    const holder = await harness.acquireExpectingHeld()
+    await harness.expectWakeup([await harness.acquireExpectingWaiting()], () =>
+      harness.forceRelease(holder),
+    )
   },
   'an unsubscribed listener receives no events': async (harness) => {
-    const holder = await harness.expectHeld()
-    const waiter = await harness.expectWaiting()
+    const holder = await harness.acquireExpectingHeld()
+    const waiter = await harness.acquireExpectingWaiting()
     const ended = harness.recordEvents()
     ended.stop()
     ended.stop()

@@ -109,19 +109,19 @@ export class Harness {
   }
 
   /** Acquires, and asserts that the request is granted immediately. */
-  async expectHeld(overrides: RequestOverrides = {}): Promise<AcceptedRequest> {
+  async acquireExpectingHeld(overrides: RequestOverrides = {}): Promise<AcceptedRequest> {
     const { request, result } = await this.acquire(overrides)
     return { ...request, fencingToken: assertHeld(result).fencingToken }
   }
 
   /** Acquires, and asserts that the request is queued. */
-  async expectWaiting(overrides: RequestOverrides = {}): Promise<AcceptedRequest> {
+  async acquireExpectingWaiting(overrides: RequestOverrides = {}): Promise<AcceptedRequest> {
     const { request, result } = await this.acquire(overrides)
     return { ...request, fencingToken: assertWaiting(result).fencingToken }
   }
 
   /** Acquires without blocking, and asserts that the request is rejected. */
-  async expectRejected(overrides: RequestOverrides = {}): Promise<RejectedResult> {
+  async acquireExpectingRejected(overrides: RequestOverrides = {}): Promise<RejectedResult> {
     const { result } = await this.acquire({ blocking: false, ...overrides })
     assert.equal(result.status, 'rejected', 'the request must be rejected')
     return result
@@ -143,7 +143,10 @@ export class Harness {
   }
 
   /** Renews the request, and asserts its status and that its fencing token is unchanged. */
-  async expectStatus(request: AcceptedRequest, status: RenewResult['status']): Promise<void> {
+  async renewExpectingStatus(
+    request: AcceptedRequest,
+    status: RenewResult['status'],
+  ): Promise<void> {
     const renewal = await this.renew(request)
     assert.equal(renewal.status, status, `the request must be ${status}`)
     if (renewal.status !== 'not-found')
@@ -207,7 +210,7 @@ export class Harness {
     await this.eventually('each waiter must be notified of its grant', () =>
       waiters.every(isNotified),
     )
-    for (const each of waiters) await this.expectStatus(each, 'held')
+    for (const each of waiters) await this.renewExpectingStatus(each, 'held')
   }
 
   /** Polls `check`, and fails with `message` if it is still false after one TTL. */

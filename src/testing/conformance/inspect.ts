@@ -19,10 +19,13 @@ const SPECIAL_NAMES = [
 
 export const inspectTests: TestCases = {
   'inspect returns holders and waiters in queue order, with their metadata': async (harness) => {
-    const first = await harness.expectHeld({ ...READER, metadata: '{"host":"a \\"b\\" ü"}' })
-    const second = await harness.expectHeld(READER)
-    const writer = await harness.expectWaiting({ metadata: 'plain text' })
-    const last = await harness.expectWaiting(READER)
+    const first = await harness.acquireExpectingHeld({
+      ...READER,
+      metadata: '{"host":"a \\"b\\" ü"}',
+    })
+    const second = await harness.acquireExpectingHeld(READER)
+    const writer = await harness.acquireExpectingWaiting({ metadata: 'plain text' })
+    const last = await harness.acquireExpectingWaiting(READER)
     const snapshot = await harness.inspect()
     assert.ok(snapshot)
     assert.equal(snapshot.capacity, writer.capacity)
@@ -39,7 +42,7 @@ export const inspectTests: TestCases = {
     assert.ok(snapshot.waiters.every(({ heldMs }) => heldMs === undefined))
   },
   'inspect returns the age and the remaining TTL of a request': async (harness) => {
-    await harness.expectHeld({ ttlMs: 2 * harness.ttlMs })
+    await harness.acquireExpectingHeld({ ttlMs: 2 * harness.ttlMs })
     await harness.advance(0.5)
     const [holder] = (await harness.inspect())?.holders ?? []
     assert.ok(holder)
@@ -49,7 +52,7 @@ export const inspectTests: TestCases = {
     assert.equal(holder.retained, false)
   },
   'list never exposes owner tokens': async (harness) => {
-    const holder = await harness.expectHeld({ metadata: 'holder' })
+    const holder = await harness.acquireExpectingHeld({ metadata: 'holder' })
     const { request } = await harness.acquire({ metadata: 'other' })
     const text = JSON.stringify(await harness.list(harness.name))
     assert.ok(text.includes('holder'))
@@ -59,7 +62,7 @@ export const inspectTests: TestCases = {
     // The first two rounds let the backend switch to its uncontended fast path. One of the later
     // rounds crosses a second boundary.
     for (const ttls of [0, 0, 0.6, 0.6, 0.6, 0.6]) {
-      const holder = await harness.expectHeld()
+      const holder = await harness.acquireExpectingHeld()
       await harness.advance(ttls)
       if (ttls > 0) assert.equal((await harness.list(harness.name)).length, 1)
       await harness.release(holder)
@@ -68,7 +71,8 @@ export const inspectTests: TestCases = {
   },
   'list returns only the names that start with the literal prefix': async (harness) => {
     const names = ['%', '*', 'a', 'ab'].map((end) => `${harness.name}:${end}`)
-    for (const name of names) await harness.expectHeld({ name, ttlMs: 10 * harness.ttlMs })
+    for (const name of names)
+      await harness.acquireExpectingHeld({ name, ttlMs: 10 * harness.ttlMs })
     const shown = async (prefix: string): Promise<string[]> =>
       (await harness.list(harness.name + prefix)).map(({ name }) => name).sort()
     assert.deepEqual(await shown(':'), names)
@@ -81,16 +85,17 @@ export const inspectTests: TestCases = {
     const names = ['lock:shop:a', 'semaphore:shop:a', 'semaphore:shop:b', 'semaphore:bank:a'].map(
       (end) => `${harness.name}:${end}`,
     )
-    for (const name of names) await harness.expectHeld({ name, ttlMs: 10 * harness.ttlMs })
+    for (const name of names)
+      await harness.acquireExpectingHeld({ name, ttlMs: 10 * harness.ttlMs })
     const snapshots = await harness.list(
       ...['lock', 'semaphore', 'election'].map((kind) => `${harness.name}:${kind}:shop:`),
     )
     assert.deepEqual(snapshots.map(({ name }) => name).sort(), names.slice(0, 3))
   },
   'a truncated snapshot has the first waiters and the number of omitted ones': async (harness) => {
-    const { fencingToken } = await harness.expectHeld()
-    const { fencingToken: next } = await harness.expectWaiting()
-    for (let more = 0; more < 2; more += 1) await harness.expectWaiting()
+    const { fencingToken } = await harness.acquireExpectingHeld()
+    const { fencingToken: next } = await harness.acquireExpectingWaiting()
+    for (let more = 0; more < 2; more += 1) await harness.acquireExpectingWaiting()
     const shown = (snapshot: QueueSnapshot | null | undefined): unknown =>
       snapshot && [
         snapshot.holders.map((each) => each.fencingToken),
@@ -105,10 +110,10 @@ export const inspectTests: TestCases = {
     assert.equal((await inspect(3))?.omittedWaiters, undefined)
   },
   'inspect omits expired requests and marks retained ones': async (harness) => {
-    await harness.expectHeld({ ttlMs: harness.ttlMs / 2 })
+    await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
     await harness.advance(0.75)
     assert.equal(await harness.inspect(), null)
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     await harness.release(holder, harness.ttlMs)
     const snapshot = await harness.inspect()
     assert.deepEqual(
@@ -121,10 +126,10 @@ export const inspectTests: TestCases = {
     names.push(harness.name.padEnd(512, 'x'))
     const holders = []
     for (const name of names)
-      holders.push(await harness.expectHeld({ name, ttlMs: 10 * harness.ttlMs }))
+      holders.push(await harness.acquireExpectingHeld({ name, ttlMs: 10 * harness.ttlMs }))
     for (const holder of holders) {
-      await harness.expectStatus(holder, 'held')
-      await harness.expectRejected({ name: holder.name })
+      await harness.renewExpectingStatus(holder, 'held')
+      await harness.acquireExpectingRejected({ name: holder.name })
       assert.equal((await harness.inspect(holder.name))?.holders.length, 1)
     }
     for (const holder of holders) assert.equal(await harness.release(holder), true)
@@ -133,8 +138,11 @@ export const inspectTests: TestCases = {
   'forceRelease removes a holder, a waiter or a retained request, and renew reports it': async (
     harness,
   ) => {
-    const holder = await harness.expectHeld()
-    const [first, second] = [await harness.expectWaiting(), await harness.expectWaiting()]
+    const holder = await harness.acquireExpectingHeld()
+    const [first, second] = [
+      await harness.acquireExpectingWaiting(),
+      await harness.acquireExpectingWaiting(),
+    ]
     for (const each of [first, holder]) {
       assert.equal(await harness.forceRelease(each), true)
       assert.deepEqual(await harness.renew(each), { status: 'not-found', forceReleased: true })
@@ -144,15 +152,15 @@ export const inspectTests: TestCases = {
         'a second forceRelease must find nothing',
       )
     }
-    await harness.expectStatus(second, 'held')
+    await harness.renewExpectingStatus(second, 'held')
     await harness.release(second, 10 * harness.ttlMs)
     assert.equal(await harness.forceRelease(second), true)
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
     assert.deepEqual(await harness.renew(harness.createRequest()), { status: 'not-found' })
   },
   'a force-released request cannot be acquired again, and acquire reports why': async (harness) => {
-    const holder = await harness.expectHeld()
-    const waiter = await harness.expectWaiting()
+    const holder = await harness.acquireExpectingHeld()
+    const waiter = await harness.acquireExpectingWaiting()
     for (const each of [waiter, holder]) {
       await harness.forceRelease(each)
       assert.deepEqual(await harness.execute({ op: 'acquire', request: each }), {
@@ -160,7 +168,7 @@ export const inspectTests: TestCases = {
         forceReleased: true,
       })
     }
-    await harness.release(await harness.expectHeld())
+    await harness.release(await harness.acquireExpectingHeld())
     for (const each of [waiter, holder])
       assert.deepEqual(await harness.execute({ op: 'acquire', request: each }), {
         status: 'not-found',
@@ -168,16 +176,16 @@ export const inspectTests: TestCases = {
       })
   },
   'forceRelease with a different fencing token or name removes nothing': async (harness) => {
-    const holder = await harness.expectHeld()
-    const other = await harness.expectHeld({ name: `${harness.name}:2` })
+    const holder = await harness.acquireExpectingHeld()
+    const other = await harness.acquireExpectingHeld({ name: `${harness.name}:2` })
     for (const [name, fencingToken] of [
       [harness.name, holder.fencingToken + 1],
       [harness.name, holder.fencingToken - 1],
       [`${harness.name}:3`, holder.fencingToken],
     ] as const)
       assert.equal(await harness.forceRelease({ name, fencingToken }), false)
-    await harness.expectStatus(holder, 'held')
-    await harness.expectStatus(other, 'held')
+    await harness.renewExpectingStatus(holder, 'held')
+    await harness.renewExpectingStatus(other, 'held')
   },
   'diagnose reports no error for a healthy server': async (harness) => {
     const diagnostics = await harness.settle(harness.backend.diagnose())
@@ -186,7 +194,7 @@ export const inspectTests: TestCases = {
       assert.ok(severity !== 'error' && check && message, message)
   },
   'a closed backend rejects with CLOSED, and close is idempotent': async (harness) => {
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     await harness.settle(harness.backend.close())
     await assert.doesNotReject(harness.settle(harness.backend.close()))
     await assert.rejects(harness.acquire(), { code: 'CLOSED' })
@@ -197,12 +205,12 @@ export const inspectTests: TestCases = {
   },
   'backends on the same server share its queues': async (harness) => {
     const on = await harness.createBackend()
-    const holder = await harness.expectHeld({ on })
-    await harness.expectRejected()
+    const holder = await harness.acquireExpectingHeld({ on })
+    await harness.acquireExpectingRejected()
     await harness.release(holder)
-    const forceReleased = await harness.expectHeld()
+    const forceReleased = await harness.acquireExpectingHeld()
     assert.equal(await harness.forceRelease(forceReleased, on), true)
-    await harness.expectHeld({ on })
+    await harness.acquireExpectingHeld({ on })
     assert.equal(
       await harness.release(forceReleased),
       false,
@@ -211,9 +219,9 @@ export const inspectTests: TestCases = {
   },
   'closing a backend does not release its requests': async (harness) => {
     const on = await harness.createBackend()
-    const holder = await harness.expectHeld({ on })
+    const holder = await harness.acquireExpectingHeld({ on })
     await harness.settle(on.close())
-    await harness.expectRejected()
-    await harness.expectStatus(holder, 'held')
+    await harness.acquireExpectingRejected()
+    await harness.renewExpectingStatus(holder, 'held')
   },
 }

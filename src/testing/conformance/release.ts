@@ -7,11 +7,11 @@ export const releaseTests: TestCases = {
   'a released, expired, retained or unknown request cannot be renewed or released': async (
     harness,
   ) => {
-    const released = await harness.expectHeld()
+    const released = await harness.acquireExpectingHeld()
     assert.equal(await harness.release(released), true)
-    const expired = await harness.expectHeld({ ttlMs: harness.ttlMs / 2 })
+    const expired = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
     await harness.advance(0.75)
-    const retained = await harness.expectHeld({ ttlMs: 4 * harness.ttlMs })
+    const retained = await harness.acquireExpectingHeld({ ttlMs: 4 * harness.ttlMs })
     await harness.release(retained, harness.ttlMs)
     for (const [label, request] of Object.entries({
       released,
@@ -22,73 +22,73 @@ export const releaseTests: TestCases = {
       assert.equal((await harness.renew(request, 10 * harness.ttlMs)).status, 'not-found', label)
       assert.equal(await harness.release(request), false, label)
     }
-    await harness.expectRejected(READER)
+    await harness.acquireExpectingRejected(READER)
     await harness.advance(1.3)
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
   },
   'release with a different owner token has no effect': async (harness) => {
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     assert.equal(await harness.release(harness.createRequest()), false)
-    await harness.expectStatus(holder, 'held')
-    await harness.expectRejected()
+    await harness.renewExpectingStatus(holder, 'held')
+    await harness.acquireExpectingRejected()
   },
   'releasing a waiter advances those behind it and affects no other request': async (harness) => {
-    const holder = await harness.expectHeld()
-    const first = await harness.expectWaiting()
-    const second = await harness.expectWaiting()
+    const holder = await harness.acquireExpectingHeld()
+    const first = await harness.acquireExpectingWaiting()
+    const second = await harness.acquireExpectingWaiting()
     assert.equal(
       await harness.release(first, 10 * harness.ttlMs),
       true,
       'a waiter must be released, ignoring retainMs',
     )
     assert.equal(assertWaiting(await harness.renew(second)).ahead, 1)
-    await harness.expectStatus(holder, 'held')
+    await harness.renewExpectingStatus(holder, 'held')
     await harness.release(holder)
-    await harness.expectStatus(second, 'held')
+    await harness.renewExpectingStatus(second, 'held')
   },
   'releasing a heavy waiter promotes a lighter one behind it': async (harness) => {
-    await harness.expectHeld({ capacity: 3, weight: 2 })
-    const heavy = await harness.expectWaiting({ capacity: 3, weight: 2 })
-    const light = await harness.expectWaiting({ capacity: 3, weight: 1 })
+    await harness.acquireExpectingHeld({ capacity: 3, weight: 2 })
+    const heavy = await harness.acquireExpectingWaiting({ capacity: 3, weight: 2 })
+    const light = await harness.acquireExpectingWaiting({ capacity: 3, weight: 1 })
     await harness.release(heavy)
-    await harness.expectStatus(light, 'held')
+    await harness.renewExpectingStatus(light, 'held')
   },
   'a retained request blocks others for exactly retainMs': async (harness) => {
-    const holder = await harness.expectHeld({ ttlMs: 4 * harness.ttlMs })
+    const holder = await harness.acquireExpectingHeld({ ttlMs: 4 * harness.ttlMs })
     assert.equal(await harness.release(holder, harness.ttlMs), true)
     await harness.advance(0.7)
-    await harness.expectRejected()
+    await harness.acquireExpectingRejected()
     await harness.advance(0.6)
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
   },
   'retainMs may exceed the TTL': async (harness) => {
-    const holder = await harness.expectHeld({ ttlMs: harness.ttlMs / 2 })
+    const holder = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
     await harness.release(holder, 1.5 * harness.ttlMs)
     await harness.advance(1.2)
-    await harness.expectRejected()
+    await harness.acquireExpectingRejected()
     await harness.advance(0.6)
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
   },
   'the first waiter is promoted when the retention ends': async (harness) => {
-    const holder = await harness.expectHeld()
-    const waiter = await harness.expectWaiting({ waiterTtlMs: 10 * harness.ttlMs })
+    const holder = await harness.acquireExpectingHeld()
+    const waiter = await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
     await harness.release(holder, harness.ttlMs / 2)
-    await harness.expectStatus(waiter, 'waiting')
+    await harness.renewExpectingStatus(waiter, 'waiting')
     await harness.advance(0.75)
-    await harness.expectStatus(waiter, 'held')
+    await harness.renewExpectingStatus(waiter, 'held')
   },
   'a tombstone blocks a later acquire, even if the request never existed': async (harness) => {
-    const [released, late] = [await harness.expectHeld(), harness.createRequest()]
+    const [released, late] = [await harness.acquireExpectingHeld(), harness.createRequest()]
     assert.equal(await harness.release(released, 0, true), true)
     assert.equal(await harness.release(late, 0, true), false)
     for (const request of [released, late])
       assert.deepEqual(await harness.execute({ op: 'acquire', request }), {
         status: 'not-found',
       })
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     assert.deepEqual(await harness.execute({ op: 'acquire', request: late }), {
       status: 'not-found',
     })
-    await harness.expectStatus(holder, 'held')
+    await harness.renewExpectingStatus(holder, 'held')
   },
 }

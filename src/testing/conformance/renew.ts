@@ -5,41 +5,41 @@ import { assertHeld, assertWaiting, assertWithin } from './harness.ts'
 
 export const renewTests: TestCases = {
   'a holder that is not renewed expires after its TTL, and not before': async (harness) => {
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     await harness.advance(0.7)
-    await harness.expectRejected()
+    await harness.acquireExpectingRejected()
     await harness.advance(0.6)
-    await harness.expectHeld()
-    await harness.expectStatus(holder, 'not-found')
+    await harness.acquireExpectingHeld()
+    await harness.renewExpectingStatus(holder, 'not-found')
   },
   'a renewed holder keeps the lock': async (harness) => {
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     for (let n = 0; n < 3; n += 1) {
       await harness.advance(0.6)
-      await harness.expectStatus(holder, 'held')
+      await harness.renewExpectingStatus(holder, 'held')
     }
-    await harness.expectRejected()
+    await harness.acquireExpectingRejected()
   },
   'a request lives for the TTL that its result reports': async (harness) => {
     const { result } = await harness.acquire({ ttlMs: 2 * harness.ttlMs })
     await harness.advance((0.8 * assertHeld(result).ttlMs) / harness.ttlMs)
-    await harness.expectRejected()
+    await harness.acquireExpectingRejected()
   },
   'a renewal never shortens a lease': async (harness) => {
-    const holder = await harness.expectHeld({ ttlMs: 2 * harness.ttlMs })
+    const holder = await harness.acquireExpectingHeld({ ttlMs: 2 * harness.ttlMs })
     await harness.renew(holder, harness.ttlMs / 4)
     await harness.advance(1)
-    await harness.expectRejected()
-    await harness.expectStatus(holder, 'held')
+    await harness.acquireExpectingRejected()
+    await harness.renewExpectingStatus(holder, 'held')
   },
   'a renewal can extend a lease beyond its original TTL': async (harness) => {
-    const holder = await harness.expectHeld({ ttlMs: harness.ttlMs / 2 })
+    const holder = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
     assert.equal((await harness.renew(holder, 2 * harness.ttlMs)).status, 'held')
     await harness.advance(1.2)
-    await harness.expectRejected()
+    await harness.acquireExpectingRejected()
   },
   'renewals are not cumulative': async (harness) => {
-    const holder = await harness.expectHeld()
+    const holder = await harness.acquireExpectingHeld()
     for (let n = 0; n < 3; n += 1)
       assertWithin(
         assertHeld(await harness.renew(holder)).ttlMs,
@@ -48,51 +48,51 @@ export const renewTests: TestCases = {
         'the remaining TTL',
       )
     await harness.advance(1.3)
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
   },
   'each renewal keeps the position of a waiter for another waiterTtlMs': async (harness) => {
-    await harness.expectHeld({ ttlMs: 10 * harness.ttlMs })
-    const waiter = await harness.expectWaiting()
-    await harness.expectWaiting({ waiterTtlMs: 10 * harness.ttlMs })
+    await harness.acquireExpectingHeld({ ttlMs: 10 * harness.ttlMs })
+    const waiter = await harness.acquireExpectingWaiting()
+    await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
     for (let n = 0; n < 3; n += 1) {
       await harness.advance(0.6)
       assert.equal(assertWaiting(await harness.renew(waiter)).ahead, 1)
     }
   },
   'a waiter expires after waiterTtlMs, even if it requests a longer TTL': async (harness) => {
-    await harness.expectHeld({ ttlMs: 10 * harness.ttlMs })
-    const waiter = await harness.expectWaiting({
+    await harness.acquireExpectingHeld({ ttlMs: 10 * harness.ttlMs })
+    const waiter = await harness.acquireExpectingWaiting({
       ttlMs: 10 * harness.ttlMs,
       waiterTtlMs: harness.ttlMs / 2,
     })
     const { ttlMs } = assertWaiting(await harness.renew(waiter, 20 * harness.ttlMs))
     assertWithin(ttlMs, 0, harness.ttlMs / 2, 'the TTL of a waiter')
     await harness.advance(0.75)
-    await harness.expectStatus(waiter, 'not-found')
+    await harness.renewExpectingStatus(waiter, 'not-found')
   },
   'a waiter lives for waiterTtlMs, even if it requests a shorter TTL': async (harness) => {
-    await harness.expectHeld({ ttlMs: 10 * harness.ttlMs })
-    const waiter = await harness.expectWaiting({
+    await harness.acquireExpectingHeld({ ttlMs: 10 * harness.ttlMs })
+    const waiter = await harness.acquireExpectingWaiting({
       ttlMs: harness.ttlMs / 4,
       waiterTtlMs: 1.5 * harness.ttlMs,
     })
     await harness.advance(1)
-    await harness.expectStatus(waiter, 'waiting')
+    await harness.renewExpectingStatus(waiter, 'waiting')
     await harness.advance(1)
-    await harness.expectStatus(waiter, 'waiting')
+    await harness.renewExpectingStatus(waiter, 'waiting')
   },
   'a waiter that is not renewed expires, and those behind it advance': async (harness) => {
-    const holder = await harness.expectHeld({ ttlMs: 10 * harness.ttlMs })
-    const dead = await harness.expectWaiting({ waiterTtlMs: harness.ttlMs / 2 })
-    const behind = await harness.expectWaiting({ waiterTtlMs: 10 * harness.ttlMs })
+    const holder = await harness.acquireExpectingHeld({ ttlMs: 10 * harness.ttlMs })
+    const dead = await harness.acquireExpectingWaiting({ waiterTtlMs: harness.ttlMs / 2 })
+    const behind = await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
     await harness.advance(0.75)
     assert.equal(assertWaiting(await harness.renew(behind)).ahead, 1)
     await harness.release(holder)
-    await harness.expectStatus(behind, 'held')
-    await harness.expectStatus(dead, 'not-found')
+    await harness.renewExpectingStatus(behind, 'held')
+    await harness.renewExpectingStatus(dead, 'not-found')
   },
   'the first waiter is granted after retryAfterMs if the holder expires': async (harness) => {
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
     const { request, result } = await harness.acquire({ waiterTtlMs: 10 * harness.ttlMs })
     const { retryAfterMs } = assertWaiting(result)
     assertWithin(retryAfterMs, 0, harness.ttlMs, 'retryAfterMs')
@@ -100,8 +100,8 @@ export const renewTests: TestCases = {
     assertHeld(await harness.renew(request))
   },
   'a promoted waiter can be renewed for its full TTL': async (harness) => {
-    const holder = await harness.expectHeld()
-    const waiter = await harness.expectWaiting({ ttlMs: 3 * harness.ttlMs })
+    const holder = await harness.acquireExpectingHeld()
+    const waiter = await harness.acquireExpectingWaiting({ ttlMs: 3 * harness.ttlMs })
     await harness.release(holder)
     assertWithin(
       assertHeld(await harness.renew(waiter)).ttlMs,
@@ -110,13 +110,13 @@ export const renewTests: TestCases = {
       'the remaining TTL',
     )
     await harness.advance(2)
-    await harness.expectRejected()
+    await harness.acquireExpectingRejected()
   },
   'a promoted waiter that is never renewed expires like a waiter': async (harness) => {
-    const holder = await harness.expectHeld()
-    await harness.expectWaiting({ ttlMs: 10 * harness.ttlMs })
+    const holder = await harness.acquireExpectingHeld()
+    await harness.acquireExpectingWaiting({ ttlMs: 10 * harness.ttlMs })
     await harness.release(holder)
     await harness.advance(1.3)
-    await harness.expectHeld()
+    await harness.acquireExpectingHeld()
   },
 }

@@ -13,13 +13,13 @@ import {
   Link,
   Name,
   getQuery,
-  setParams,
+  navigateWithParams,
   getParam,
   formatTime,
   close,
   now,
   page,
-  showUntil,
+  setTimelineEnd,
 } from './state.tsx'
 import { stabilizeLayout } from './steady.ts'
 import { Overview, Timeline } from './timeline.tsx'
@@ -54,7 +54,7 @@ const LEGEND = {
 let httpError = ''
 let snapshot: Snapshot | undefined
 
-async function fetchSnapshot(): Promise<void> {
+async function refreshAndDraw(): Promise<void> {
   const sentQuery = getQuery().toString()
   try {
     const response = await fetch(page.resolveUrl(`data?${sentQuery}`))
@@ -99,7 +99,12 @@ interface ChipProps {
 function Chip({ values, children }: ChipProps): JSX.Element {
   const isOn = Object.entries(values).every(([name, value]) => getParam(name) === value)
   return (
-    <button type="button" class="chip" aria-pressed={isOn} onClick={() => setParams(values)}>
+    <button
+      type="button"
+      class="chip"
+      aria-pressed={isOn}
+      onClick={() => navigateWithParams(values)}
+    >
       {children}
     </button>
   )
@@ -129,10 +134,10 @@ function Filters({ all, waiting, stuck }: Snapshot): JSX.Element {
 function Alerts({ alerts, title }: Snapshot): JSX.Element {
   return (
     <ul class="alerts">
-      {alerts.map(({ state, key, name, summary, details, isOver }) => (
-        <li key={`${state} ${key}`} class={isOver ? 'quiet' : ''}>
+      {alerts.map(({ state, key, name, summary, details, isResolved }) => (
+        <li key={`${state} ${key}`} class={isResolved ? 'quiet' : ''}>
           <Link open={key} class={state}>
-            <Icon state={isOver ? 'over' : state} />
+            <Icon state={isResolved ? 'over' : state} />
             <span>
               {title.split('. Now ').at(-1) !== `${name} ${summary.slice(0, -1)}` && (
                 <>
@@ -242,7 +247,7 @@ function App(): JSX.Element {
           aria-label="Find a lock, a host or a user"
           placeholder="Find a lock, a host or a user  /"
           value={getParam('text')}
-          onInput={(event) => setParams({ text: event.currentTarget.value })}
+          onInput={(event) => navigateWithParams({ text: event.currentTarget.value })}
         />
       </header>
       <main>
@@ -319,18 +324,18 @@ function move(by: number): void {
  * Pans the timeline by half a window. Starts from the URL, because the snapshot for the previous
  * keypress may still be in flight.
  */
-function shift(by: number): void {
+function panTimeline(by: number): void {
   const { from, to } = snapshot!
-  showUntil((Number(getParam('to')) || now()) + (by * (to - from)) / 2)
+  setTimelineEnd((Number(getParam('to')) || now()) + (by * (to - from)) / 2)
 }
 
 const KEYS: Readonly<Record<string, () => void>> = {
   '/': () => root.querySelector('input')?.focus(),
   j: () => move(1),
   k: () => move(-1),
-  w: () => setParams({ only: getParam('only') === 'waiting' ? '' : 'waiting' }),
-  ArrowLeft: () => shift(-1),
-  ArrowRight: () => shift(1),
+  w: () => navigateWithParams({ only: getParam('only') === 'waiting' ? '' : 'waiting' }),
+  ArrowLeft: () => panTimeline(-1),
+  ArrowRight: () => panTimeline(1),
   Escape: close,
 }
 
@@ -345,14 +350,14 @@ document.addEventListener('keydown', (event) => {
 })
 page.changed = (shouldRefetch) => {
   draw()
-  if (shouldRefetch) void fetchSnapshot()
+  if (shouldRefetch) void refreshAndDraw()
 }
 window.addEventListener('popstate', () => page.changed(true))
 setInterval(() => {
   if (document.hidden && Date.now() - page.repliedAt < HIDDEN_POLL_INTERVAL_MS) return
   if (!document.hidden) draw()
-  void fetchSnapshot()
+  void refreshAndDraw()
 }, POLL_INTERVAL_MS)
-document.addEventListener('visibilitychange', () => void fetchSnapshot())
+document.addEventListener('visibilitychange', () => void refreshAndDraw())
 draw()
-void fetchSnapshot()
+void refreshAndDraw()

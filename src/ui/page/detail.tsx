@@ -140,15 +140,15 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
     since,
     waitedMs,
     until,
-    leaseMs,
-    getOverdueMs,
+    ttlMs,
+    sinceRenewalMs,
     check,
     retained,
   } = participant
   const id = `take-${fencingToken}`
   const remainingMs = until - now()
   // A holder that is not renewing would not receive a release request.
-  const hasMissedRenewal = getOverdueMs !== undefined
+  const hasMissedRenewal = sinceRenewalMs !== undefined
   const facts = {
     Process: text,
     ...(user && { User: user }),
@@ -164,7 +164,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
         </small>
       </h3>
       <div class={hasMissedRenewal ? 'lease late' : 'lease'}>
-        <Meter share={remainingMs / leaseMs} />
+        <Meter share={remainingMs / ttlMs} />
         {remainingMs > 0 ? `${formatElapsed(remainingMs)} left` : 'ended'}
       </div>
       <dl>

@@ -45,7 +45,7 @@ function buildQueryString(changes: Readonly<Record<string, string>>): string {
   return `?${params.toString()}`
 }
 
-export function setParams(changes: Readonly<Record<string, string>>): void {
+export function navigateWithParams(changes: Readonly<Record<string, string>>): void {
   if ('open' in changes) {
     history.pushState(null, '', buildQueryString(changes))
     // The feedback belonged to the previously open lock.
@@ -57,8 +57,8 @@ export function setParams(changes: Readonly<Record<string, string>>): void {
 /**
  * Moves the timeline's window to end at `end`. If that is not in the past, it follows the clock.
  */
-export function showUntil(end: number): void {
-  setParams({ to: end >= now() ? '' : String(Math.round(end)) })
+export function setTimelineEnd(end: number): void {
+  navigateWithParams({ to: end >= now() ? '' : String(Math.round(end)) })
 }
 
 /** Shows the result of an action next to the holder whose fencing token is `to`. */
@@ -73,7 +73,7 @@ export const getFeedback = (to: string): string =>
 /** Closes the detail panel, and returns the focus to its row. */
 export function close(): void {
   const row = document.querySelector<HTMLElement>('.row[aria-current]')
-  setParams({ open: '' })
+  navigateWithParams({ open: '' })
   row?.focus()
 }
 
@@ -99,7 +99,7 @@ export function Link({ open, ...rest }: LinkProps): JSX.Element {
       onClick={(event) => {
         if (event.ctrlKey || event.metaKey || event.shiftKey) return
         event.preventDefault()
-        setParams(changes)
+        navigateWithParams(changes)
       }}
     />
   )

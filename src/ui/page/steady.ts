@@ -65,7 +65,7 @@ function addResolvedAlerts({ alerts, rows, outage }: Snapshot, now: number): rea
     ...alerts,
     ...resolved.map(({ alert }): Alert => ({
       ...alert,
-      isOver: true,
+      isResolved: true,
       details: alert.state === 'stuck' ? 'Then it renewed, or lost the lock.' : 'That is over.',
     })),
   ]

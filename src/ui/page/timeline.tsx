@@ -5,7 +5,7 @@
 import type { JSX } from 'preact'
 import { formatCount, formatElapsed } from '../../util/format.ts'
 import type { LockRow, Snapshot } from '../api-types.ts'
-import { Icon, Link, Name, getParam, formatTime, now, page, showUntil } from './state.tsx'
+import { Icon, Link, Name, getParam, formatTime, now, page, setTimelineEnd } from './state.tsx'
 import type { Window } from './track.tsx'
 import { Area, Ticks, Track, ProcessName, createMarks, percent } from './track.tsx'
 
@@ -63,7 +63,7 @@ export function Overview({
         onClick={({ currentTarget, clientX }) => {
           const box = currentTarget.getBoundingClientRect()
           const middle = day.from + ((clientX - box.left) / box.width) * (day.to - day.from)
-          showUntil(middle + ((Number(getParam('minutes')) || 15) * 60_000) / 2)
+          setTimelineEnd(middle + ((Number(getParam('minutes')) || 15) * 60_000) / 2)
         }}
       >
         <Area class="waits" counts={overview.waiting} />
@@ -95,14 +95,14 @@ const OUTCOME_LABELS = {
 }
 
 /** Whether the window ends at the present. If not, a lock's current state does not apply to it. */
-const isNow = (): boolean => getParam('to') === ''
+const isLiveWindow = (): boolean => getParam('to') === ''
 
 /** A one-line summary of a row's holder. */
 function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
   if (!holder)
     return (
       <small>
-        {[isNow() && 'free', last && OUTCOME_LABELS[last.end]].filter(Boolean).join(', ')}{' '}
+        {[isLiveWindow() && 'free', last && OUTCOME_LABELS[last.end]].filter(Boolean).join(', ')}{' '}
         {last && <ProcessName text={last.owner} />}
       </small>
     )
@@ -135,15 +135,15 @@ function Line({ row, window }: { readonly row: LockRow; readonly window: Window 
     .filter(Boolean)
     .join(', ')
   const inTime =
-    holder?.getOverdueMs === undefined
+    holder?.sinceRenewalMs === undefined
       ? formatElapsed(next ? now() - next.since : 0)
       : `in ${formatElapsed(holder.until - now())}`
   const marks = createMarks(row.bars, window.to, ({ owner, from, to, end }) => {
     const held = formatElapsed((to ?? window.to) - from)
     return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end}` : ''}`
   })
-  if (row.density && holder?.getOverdueMs !== undefined && isNow())
-    marks.push({ class: 'late-bar', from: now() - holder.getOverdueMs, to: window.to })
+  if (row.density && holder?.sinceRenewalMs !== undefined && isLiveWindow())
+    marks.push({ class: 'late-bar', from: now() - holder.sinceRenewalMs, to: window.to })
   if (row.density && row.lostAt !== undefined) marks.push({ class: 'cross', from: row.lostAt })
   return (
     <li>
@@ -165,7 +165,7 @@ function Line({ row, window }: { readonly row: LockRow; readonly window: Window 
         <Track {...row} marks={marks} window={window} />
         <span class="next">
           {waits === '' ? (
-            <small>{isNow() && 'nobody is waiting'}</small>
+            <small>{isLiveWindow() && 'nobody is waiting'}</small>
           ) : (
             <>
               <b class={waiting === 0 ? 'quiet' : ''}>{waits}</b>

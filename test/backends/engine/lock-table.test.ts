@@ -230,13 +230,13 @@ test('what is told is what has changed, as the plain model sees it', () => {
             (fencingToken) => ![...is.holders, ...is.waiters].includes(fencingToken),
           )
           if (each.op === 'forceRelease')
-            expect(gone).toEqual(expect.arrayContaining(told(table.needsWakeup)))
+            expect(gone).toEqual(expect.arrayContaining(told(table.entriesToWake)))
           else
-            expect(told(table.needsWakeup)).toEqual(
+            expect(told(table.entriesToWake)).toEqual(
               each.op === 'release' && holds ? is.waiters.slice(0, 1) : [],
             )
         }
-        for (const list of [table.granted, table.shifted, table.needsWakeup]) list.length = 0
+        for (const list of [table.granted, table.shifted, table.entriesToWake]) list.length = 0
       })
     }),
     { numRuns: 500 },

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { LockRequest } from '../../../src/contract.ts'
 import type { FileClock } from '../../../src/backends/file/clock.ts'
 import { memoryBackend } from '../../../src/backends/memory/index.ts'
-import { getOverdueMs } from '../../../src/core/owner-info.ts'
+import { getSinceRenewalMsIfOverdue } from '../../../src/core/owner-info.ts'
 import type { ConnectOptions, Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { SimulatedTime } from '../../../src/testing/simulated.ts'
@@ -67,7 +67,7 @@ test('others see within seconds that a holder does not answer, and never while i
   const [holder, other] = [start(), start()]
   await holder.locks.acquire('job')
   const silentMs = async (): Promise<number | undefined> =>
-    getOverdueMs((await other.locks.inspect('job'))!.holders[0]!)
+    getSinceRenewalMsIfOverdue((await other.locks.inspect('job'))!.holders[0]!)
   for (let second = 0; second < 60; second += 1) {
     await time.advance(1000)
     expect(await silentMs()).toBeUndefined()

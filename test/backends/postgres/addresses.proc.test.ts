@@ -10,7 +10,10 @@ import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { PostgresDriverModule } from '../../../src/backends/shared/load-driver.ts'
 import type { OpenConnection } from '../../../src/backends/postgres/connection.ts'
-import { openLocation, createOpener } from '../../../src/backends/postgres/connection.ts'
+import {
+  connectToFirstWritableServer,
+  createOpener,
+} from '../../../src/backends/postgres/connection.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { connect } from '../../../src/index.ts'
 import { findServer } from '../../../tools/servers.mjs'
@@ -97,7 +100,7 @@ async function ours(open: OpenConnection): Promise<string> {
 const at =
   (url: string, load?: () => Promise<PostgresDriverModule>): OpenConnection =>
   async (events, closing) =>
-    openLocation(parsePostgresUrl(url), events, closing, 5000, load)
+    connectToFirstWritableServer(parsePostgresUrl(url), events, closing, 5000, load)
 /** For a project that has postgres.js, and no `pg`. */
 const throughPostgresJs = (url: string): OpenConnection =>
   at(url, async () => ({ postgres: postgresJs }))

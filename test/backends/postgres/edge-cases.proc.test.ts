@@ -4,7 +4,7 @@ import pg from 'pg'
 import postgres3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { Proxy } from '../../../verify/torture/wire.ts'
-import { openLocation } from '../../../src/backends/postgres/connection.ts'
+import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../../../src/contract.ts'
@@ -148,7 +148,7 @@ describe.skipIf(isMissing)('postgres', () => {
   test('if notifications are dropped, diagnose gives the advice for PostgreSQL', async () => {
     const location = parsePostgresUrl(url())
     const backend = new PostgresBackend((events, closing) =>
-      openLocation(location, { ...events, onNotification: () => {} }, closing),
+      connectToFirstWritableServer(location, { ...events, onNotification: () => {} }, closing),
     )
     expect(await forTest(connect(backend)).diagnose()).toContainEqual({
       severity: 'warning',
@@ -360,7 +360,7 @@ describe.skipIf(isMissing)('postgres', () => {
     onTestFinished(async () => void (await admin.query('DROP FUNCTION fail_once CASCADE')))
     const location = parsePostgresUrl(url())
     const backend = new PostgresBackend((...rest) =>
-      openLocation(location, ...rest, 5000, async () => ({ postgres: postgres3 })),
+      connectToFirstWritableServer(location, ...rest, 5000, async () => ({ postgres: postgres3 })),
     )
     expect(await forTest(connect(backend)).tryAcquire('rolled back')).toMatchObject({
       state: 'held',

@@ -3,7 +3,7 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
-import { openLocation } from '../../../src/backends/postgres/connection.ts'
+import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
 import { buildInstallStatement, schema } from '../../../src/backends/postgres/schema.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -35,7 +35,10 @@ const url = (): string => `postgres://test@127.0.0.1:${server.port}/postgres`
 let processNow = START_MS
 const runtime = { ...realRuntime, wallMs: () => processNow }
 const backendAt = (): PostgresBackend =>
-  new PostgresBackend((...way) => openLocation(parsePostgresUrl(url()), ...way), runtime)
+  new PostgresBackend(
+    (...way) => connectToFirstWritableServer(parsePostgresUrl(url()), ...way),
+    runtime,
+  )
 
 async function setClock(serverMs: number, processMs: number = serverMs): Promise<void> {
   processNow = processMs
