@@ -106,7 +106,7 @@ export default defineConfig({
       // the page.
       md.renderer.rules.code_block = (tokens, index, ...rest) => {
         tokens[index]!.info = 'text'
-        return md.renderer.rules.fencingToken!(tokens, index, ...rest)
+        return md.renderer.rules.fence!(tokens, index, ...rest)
       }
       // Stop Vue from interpolating `{{id}}` in inline code.
       md.renderer.rules.code_inline = (tokens, index, ...rest) => {

@@ -191,7 +191,7 @@ test('the end of a job counts when the replica has it, and a warning says if it 
   await job('never')
   await expect
     .poll(() => heard)
-    .toEqual([expect.stringMatching(/^the work under "never" is done.* 0 of 1 replicas/)])
+    .toEqual([expect.stringMatching(/^the work under "never" has completed.* 0 of 1 replicas/)])
   const next = forTest(connect((await group.failOver()).url))
   expect(await next.once('late', { every: '1h' }, () => {})).toEqual({ ran: false })
 })
