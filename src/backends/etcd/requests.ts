@@ -368,7 +368,8 @@ export class LocalRequests {
       if (!(await this.#moveHolderToNewLease(local, cached, ttlMs, [compareFirstInQueue(local)])))
         return false
     } catch (error) {
-      // The slow path handles a full store, and keeps the waiter's lease alive.
+      // etcd is out of space. The caller falls back to reading the queue, which keeps the waiter's
+      // lease alive until there is space again.
       if (isStoreFull(error)) return false
       throw error
     }

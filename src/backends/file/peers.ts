@@ -94,7 +94,7 @@ export class Peers {
   #lacksSocket = false
   /** The pipe's descriptor. `undefined` if not opened yet, `-1` if this instance will have none. */
   #pipeFd: number | undefined
-  #hasLifeline = false
+  #isLivenessHandleShared = false
   #touchedAt = 0
   #isWatching = false
   #isClosed = false
@@ -168,7 +168,7 @@ export class Peers {
   #openPipe(): void {
     // A child that has already inherited the socket would not have the pipe, so do not open one.
     // Peers that cannot use sockets then rely on the TTL.
-    this.#pipeFd = this.#hasLifeline
+    this.#pipeFd = this.#isLivenessHandleShared
       ? -1
       : (openPipe(this.#getPipePath(this.#instance), this.#mode) ?? -1)
     if (this.#pipeFd >= 0 || !this.#lacksSocket) return
@@ -185,12 +185,12 @@ export class Peers {
    * socket or pipe, for a child process to inherit. Windows cannot pass on a pipe, so there it is
    * the name of a second pipe on which another process can listen.
    */
-  lifeline(): number | string {
+  openLivenessHandle(): number | string {
     // A pid does not reveal which processes inherited a descriptor, so sandboxed waiters need a
     // pipe.
     this.listen(!IS_WINDOWS)
-    this.#hasLifeline = true
-    if (IS_WINDOWS) return this.#getSocketPath(getLifelineName(this.#instance))
+    this.#isLivenessHandleShared = true
+    if (IS_WINDOWS) return this.#getSocketPath(getWatchdogPipeName(this.#instance))
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) return this.#pipeFd
     const { _handle: handle } = this.#server as Server & {
       readonly _handle?: { readonly fd: number }
@@ -227,7 +227,7 @@ export class Peers {
     if (instance === this.#instance) return 'alive'
     const liveness = await this.#probeSocket(instance)
     return IS_WINDOWS && liveness === 'dead'
-      ? this.#probeSocket(instance, getLifelineName(instance))
+      ? this.#probeSocket(instance, getWatchdogPipeName(instance))
       : liveness
   }
 
@@ -350,7 +350,7 @@ export class Peers {
       if (peer.socket !== socket) return
       peer.socket = undefined
       if (isDead && IS_WINDOWS && name === instance)
-        this.#connect(instance, peer, getLifelineName(instance))
+        this.#connect(instance, peer, getWatchdogPipeName(instance))
       else if (isDead) {
         this.#peers.delete(instance)
         this.#events.onDeath(instance)
@@ -450,7 +450,7 @@ function parsePid(instance: string): number {
 }
 
 /** Returns the pipe name on which the watchdog of an instance's commands listens on Windows. */
-function getLifelineName(instance: string): string {
+function getWatchdogPipeName(instance: string): string {
   return `${instance}~`
 }
 

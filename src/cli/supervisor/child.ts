@@ -44,14 +44,14 @@ export class ChildCommand {
   /**
    * Spawns the command.
    *
-   * @param lifeline - The `file:` backend's liveness descriptor. The command inherits it, so that
+   * @param lockLivenessHandle - From `file:`. The command inherits it, so that
    *   the lock stays held even if both the supervisor and the watchdog are killed.
    * @param onSpawn - Called synchronously with the command's pid and start time.
    */
   constructor(
     { command, inheritedFds, spawn }: Pick<Task, 'command' | 'inheritedFds' | 'spawn'>,
     lease: Lease,
-    lifeline: number | string | undefined,
+    lockLivenessHandle: number | string | undefined,
     onSpawn: (identity: ProcessIdentity) => void,
   ) {
     const [name = '', ...args] = command
@@ -64,7 +64,8 @@ export class ChildCommand {
         HOLDFAST_FENCING_TOKEN: String(lease.fencingToken),
       },
       stdio: Array.from({ length: Math.max(MARKER_FD + 1, ...inheritedFds) + 1 }, (_, fd) => {
-        if (fd === MARKER_FD + 1) return typeof lifeline === 'number' ? lifeline : 'ignore'
+        if (fd === MARKER_FD + 1)
+          return typeof lockLivenessHandle === 'number' ? lockLivenessHandle : 'ignore'
         if (fd === MARKER_FD) return markerFd ?? 'ignore'
         return fd < 3 || inheritedFds.includes(fd) ? fd : 'ignore'
       }),

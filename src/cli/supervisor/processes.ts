@@ -85,11 +85,11 @@ export function getProcessStartTime(pid: number): number {
 }
 
 /**
- * The descriptor that marks the command and its descendants, which inherit it as with flock(1). The
- * next number is reserved for the lifeline.
+ * A file descriptor that the command and its descendants inherit, so that they can be identified.
  *
- * Scripts use descriptors up to 9, and shells allocate free ones from 10. A Node program closes
- * descriptors up to 15 in the children that it spawns, as it does with that of flock(1).
+ * 15 avoids the descriptors of scripts (up to 9) and shells (from 10 upward). It is also the
+ * highest that a Node program closes in the children that it spawns, so it is inherited as far as
+ * the lock descriptor of flock(1) would be. 16 is reserved for the liveness handle of `file:`.
  */
 export const MARKER_FD = 15
 

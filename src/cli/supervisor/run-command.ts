@@ -125,7 +125,7 @@ async function superviseCommand(
     killTimer.fireIfDue()
     if (received !== 'SIGCONT' || !killTimer.isTerminationDue) child.forward(received, wasBroadcast)
   })
-  const child = new ChildCommand(task, lease, watchdog.lifeline, (identity) =>
+  const child = new ChildCommand(task, lease, watchdog.lockLivenessHandle, (identity) =>
     watchdog.update({ child: identity }),
   )
   killTimer.schedule()

@@ -54,7 +54,7 @@ export class WatchdogClient {
    * the lock stays held until both have exited. On Windows, the name of the pipe that the watchdog
    * listens on.
    */
-  lifeline: number | string | undefined
+  lockLivenessHandle: number | string | undefined
 
   constructor(backend: Backend) {
     this.#backend = backend
@@ -66,13 +66,13 @@ export class WatchdogClient {
    */
   async start(state: WatchdogState): Promise<void> {
     this.#state = state
-    const lifeline = (this.#backend as Partial<FileBackend>).lifeline?.()
-    this.lifeline = lifeline
+    const lockLivenessHandle = (this.#backend as Partial<FileBackend>).openLivenessHandle?.()
+    this.lockLivenessHandle = lockLivenessHandle
     this.#spawn()
-    if (typeof lifeline !== 'string') return
+    if (typeof lockLivenessHandle !== 'string') return
     for (
       let attempts = 0;
-      attempts < MAX_CONNECT_ATTEMPTS && !(await isListening(lifeline));
+      attempts < MAX_CONNECT_ATTEMPTS && !(await isListening(lockLivenessHandle));
       attempts += 1
     )
       await sleep(CONNECT_RETRY_MS)
@@ -86,9 +86,9 @@ export class WatchdogClient {
 
   #spawn(): void {
     if (this.#state.isDone) return
-    const { lifeline } = this
+    const { lockLivenessHandle } = this
     const startedAt = realRuntime.monotonicMs()
-    const pipe = typeof lifeline === 'string' ? lifeline : ''
+    const pipe = typeof lockLivenessHandle === 'string' ? lockLivenessHandle : ''
     watchdogSource ??= readFileSync(new URL('./watchdog.js', import.meta.url), 'utf8')
     // Pass the supervisor's pid up front. The watchdog can then find the command by its marker
     // descriptor, even if the supervisor is killed before it reports the command's pid.
@@ -102,7 +102,12 @@ export class WatchdogClient {
         env: {},
         detached: true,
         windowsHide: true,
-        stdio: ['pipe', 'ignore', 'ignore', typeof lifeline === 'number' ? lifeline : 'ignore'],
+        stdio: [
+          'pipe',
+          'ignore',
+          'ignore',
+          typeof lockLivenessHandle === 'number' ? lockLivenessHandle : 'ignore',
+        ],
       },
     )
     this.#process = watchdog

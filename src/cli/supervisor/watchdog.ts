@@ -20,7 +20,7 @@ import type { WatchdogState } from './watchdog-client.ts'
 import { WATCHDOG_TITLE } from './processes.ts'
 import { ProcessTree } from './process-tree.ts'
 
-const LIFELINE_FD = 3
+const LOCK_LIVENESS_FD = 3
 /**
  * How long after the supervisor's deadline the watchdog sends the termination signal, capped at a
  * quarter of the grace period. The delay avoids a duplicate signal when the supervisor is merely
@@ -78,7 +78,7 @@ async function handleSupervisorDeath(): Promise<void> {
 function exitWatchdog(): never {
   try {
     // Close the liveness socket now, so that waiters need not wait for process teardown.
-    closeSync(LIFELINE_FD)
+    closeSync(LOCK_LIVENESS_FD)
   } catch {
     // Only the `file:` backend passes this descriptor.
   }

@@ -72,10 +72,10 @@ async function release(
 }
 
 /** The result of a button's action, in a live region for screen readers. */
-function Feedback({ to }: { readonly to: string }): JSX.Element {
+function Feedback({ feedbackKey }: { readonly feedbackKey: string }): JSX.Element {
   return (
     <p class="answer" role="status">
-      {getFeedback(to)}
+      {getFeedback(feedbackKey)}
     </p>
   )
 }
@@ -83,20 +83,20 @@ function Feedback({ to }: { readonly to: string }): JSX.Element {
 interface CommandProps {
   readonly description: string
   readonly text: string | undefined
-  readonly to: string
+  readonly feedbackKey: string
 }
 
-function Command({ description, text, to }: CommandProps): JSX.Element | null {
+function Command({ description, text, feedbackKey }: CommandProps): JSX.Element | null {
   if (text === undefined) return null
   const copy = async ({ currentTarget }: Event): Promise<void> => {
     getSelection()?.selectAllChildren((currentTarget as HTMLElement).previousElementSibling!)
     try {
       await navigator.clipboard.writeText(text)
-      showFeedback(to, 'Copied.')
+      showFeedback(feedbackKey, 'Copied.')
     } catch {
       // Browsers allow clipboard access only on localhost or over HTTPS.
       showFeedback(
-        to,
+        feedbackKey,
         'The browser does not allow copying. The command is selected, so press Ctrl+C.',
       )
     }
@@ -178,7 +178,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
         ))}
       </dl>
       {hasMissedRenewal && (
-        <Command description="See whether it still runs:" text={check} to={fencingToken} />
+        <Command description="See whether it still runs:" text={check} feedbackKey={fencingToken} />
       )}
       {allowsRelease ? (
         <p class="acts">
@@ -201,10 +201,10 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
             retained ? RERUN_JOB_HELP : hasMissedRenewal ? FORCE_RELEASE_HELP : REQUEST_RELEASE_HELP
           }
           text={participant.release}
-          to={fencingToken}
+          feedbackKey={fencingToken}
         />
       )}
-      <Feedback to={fencingToken} />
+      <Feedback feedbackKey={fencingToken} />
       <dialog id={id} aria-labelledby={`${id}-title`}>
         <h2 id={`${id}-title`}>Take {lock.name} away?</h2>
         <p>
@@ -251,7 +251,7 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
         </p>
       )}
       {holders.every(({ fencingToken }) => fencingToken !== page.feedback.to) && (
-        <Feedback to={page.feedback.to} />
+        <Feedback feedbackKey={page.feedback.to} />
       )}
       {holders.map((participant) => (
         <Holder

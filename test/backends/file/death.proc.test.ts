@@ -195,7 +195,7 @@ test('a holder that accepts no connection, and whose backlog is full, is not dea
   await entered(other)
 })
 
-test('a child that inherits the lifeline keeps the place of its dead parent until it has ended, too', async () => {
+test('a child that inherits the liveness handle keeps the place of its dead parent until it has ended, too', async () => {
   const { store, holder: parent, other } = await two()
   const child = await parent.do(
     async ({ holdfast, kept, load }, [directory, module]) => {
@@ -204,7 +204,7 @@ test('a child that inherits the lifeline keeps the place of its dead parent unti
       kept.set('lease', await holdfast.connect(backend, { ttl: '10m' }).acquire('a'))
       const { spawn } = process.getBuiltinModule('node:child_process')
       return spawn('sleep', ['600'], {
-        stdio: ['ignore', 'ignore', 'ignore', Number(backend.lifeline())],
+        stdio: ['ignore', 'ignore', 'ignore', Number(backend.openLivenessHandle())],
       }).pid!
     },
     [store, FILE],

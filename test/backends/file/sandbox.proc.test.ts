@@ -132,7 +132,7 @@ describe.skipIf(!sandbox('codex') || !sandbox('claude')).each(['codex', 'claude'
       ['a pipe', true],
       ['a socket, because mkfifo is missing', false],
     ])(
-      'waits for a command that has inherited the lifeline of a dead holder: %s',
+      'waits for a command that has inherited the liveness handle of a dead holder: %s',
       async (_, hasMkfifo) => {
         const { store, holder, inside } = await start()
         const child = await holder.do(
@@ -143,7 +143,7 @@ describe.skipIf(!sandbox('codex') || !sandbox('claude')).each(['codex', 'claude'
             if (!hasMkfifo) process.env['PATH'] = '/missing'
             const { spawn } = process.getBuiltinModule('node:child_process')
             return spawn('/bin/sleep', ['600'], {
-              stdio: ['ignore', 'ignore', 'ignore', Number(backend.lifeline())],
+              stdio: ['ignore', 'ignore', 'ignore', Number(backend.openLivenessHandle())],
             }).pid!
           },
           { directory: store, module: pathToFileURL('src/backends/file/index.ts').href, hasMkfifo },
