@@ -75,7 +75,10 @@ class SignalHandler {
     for (const signal of SIGNALS) process.off(signal, this.#handleSignal)
   }
 
-  /** An earlier listener that was added with `once` is already gone when ours is called. */
+  /**
+   * Records listener removals for one tick. An application's signal listener that was added with
+   * `once` is already gone when ours is called, but must still count as a listener.
+   */
   readonly #handleRemoval = (event: unknown): void => {
     this.#removedFrom.add(event)
     nextTick(() => this.#removedFrom.delete(event))
@@ -97,7 +100,8 @@ class SignalHandler {
     // Without a listener, a second signal ends even a process whose event loop is blocked.
     this.#removeListeners()
     if (process.pid === 1) for (const each of SIGNALS) process.on(each, raise)
-    // A function of one client may keep the process alive while a lease of another is still in use.
+    // Drain all clients before any releases its locks: a critical section that is still running
+    // under one client keeps the process alive, so the leases of another may still be in use.
     await Promise.allSettled([...this.#clients].map((client) => client.drain()))
     await Promise.allSettled([...this.#clients].map((client) => client.terminate()))
     raise(signal)

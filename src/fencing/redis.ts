@@ -126,8 +126,8 @@ end
  * Creates a script that checks the token and then runs `body`, which sees only its own `KEYS` and
  * `ARGV`.
  *
- * The token key comes last, because a sharding proxy routes a script by its first key, and the
- * script must run where the data is.
+ * The key that stores the accepted fencing tokens is last in `KEYS`, because a sharding proxy
+ * routes a script by its first key, and the script must run where the data is.
  */
 function createGuardedScript(body: string): Script {
   return createScript(`${CHECK_TOKEN_LUA}

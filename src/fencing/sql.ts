@@ -282,8 +282,8 @@ function thenMaybeAsync<A, B>(
 }
 
 /**
- * Throws if the token is stale. The row was read after the upsert, but the rule still applies: a
- * token that it has accepted passes again.
+ * Throws if the fencing token is stale, by the rule in `token-rule.ts`. `rows` holds the stored
+ * tokens after the upsert. That gives the same verdict, because an accepted token passes again.
  */
 function assertAccepted({ name, fencingToken, mode }: ValidatedHolder, rows: SqlRows): void {
   const row =

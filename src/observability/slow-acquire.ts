@@ -132,8 +132,8 @@ async function createReport(
 }
 
 /**
- * Says when the holder's lease expires. The only warning is usually emitted before a crashed holder
- * has missed its first renewal.
+ * Says when the holder's lease expires. `SLOW_ACQUIRE` is emitted once per lock name, usually
+ * before a crashed holder has missed its first renewal.
  */
 function formatExpiryLine({ backend }: ClientContext, [holder]: readonly Participant[]): string {
   if (!holder || holder.retained || backend.isLocal || describeOverdueHolder(holder)) return ''

@@ -148,8 +148,9 @@ export async function runAndRelease<L extends InternalLease, T>(
   try {
     value = await awaitWithGracePeriod(context, lease, work)
   } catch (error) {
-    // Release an abandoned function's lease only when the function ends. With a long TTL, the
-    // margin exceeds `grace`, so it may still stop before the lock expires on the server.
+    // If `fn` is still running `grace` after the loss, release its lease only when it ends. With a
+    // long TTL, the `margin` option exceeds `grace`, so `fn` may still stop before the lock expires
+    // on the server.
     isAbandoned = isRunning
     if (!isAbandoned) await releaseAndEndRun()
     const { loss } = lease

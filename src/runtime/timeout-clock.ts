@@ -22,7 +22,10 @@ export class TimeoutQueue extends TimerQueue {
   }
 }
 
-/** A clock that stops while its timer is long overdue, which excludes stalls and process pauses. */
+/**
+ * A clock that excludes event loop stalls and process pauses. It stops while the timer of the
+ * `TimerQueue` that uses it is long overdue.
+ */
 class TimeoutClock {
   readonly #runtime: Runtime
   #stalledMs = 0

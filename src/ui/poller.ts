@@ -38,7 +38,7 @@ const REPLY_LATENCY_MS = 1000
 const MAX_CACHE_AGE_MS = 900
 /** How long a page request waits for a poll before it is served from the cache. */
 const POLL_WAIT_MS = 300
-/** The delay between full listings, as a multiple of the time that a listing takes. */
+/** The delay between listings of all locks, as a multiple of the time that one listing takes. */
 const LIST_DELAY_FACTOR = 20
 /**
  * The maximum delay between full listings. A crashed holder is detectable for half its TTL, 15 s by
@@ -50,7 +50,7 @@ const MAX_WAITERS = 20
 const MAX_PAST_HOLDS = 12
 const MAX_ALERTS = 12
 const OVERVIEW_BUCKETS = 144
-/** How long the headline mentions a problem after it is resolved. */
+/** How long the page's headline still mentions a lost lock or a past server outage. */
 const RECENT_MS = 600_000
 /**
  * The alerts that are also logged as incidents. A stuck holder is logged once it loses the lock.

@@ -5,7 +5,7 @@ import type { Alerts } from './alerts.ts'
 
 /** The minimum number of locks with a common prefix or cause that are folded into one row. */
 const MIN_GROUP_SIZE = 5
-/** A row with more holds in the window shows a density chart instead of bars. */
+/** A row with more holds than this in the visible time range shows a density chart, not bars. */
 const MAX_BARS = 120
 const MAX_LANES = 3
 const BUCKET_COUNT = 120

@@ -23,7 +23,10 @@ import { EMPTY_TABLE_JSON, FORMAT, decodeQueue, encodeQueue, extractTableJson } 
 /** The poll interval of the first waiter. It grows with each waiter ahead in the queue. */
 const POLL_INTERVAL_MS = 20
 const DELAY_PER_WAITER_MS = 5
-/** Polling slows down to this fraction of the time since the holders last changed. */
+/**
+ * Polling slows down while a queue is idle: the interval is at least this fraction of the time
+ * since the holders or the first waiter last changed.
+ */
 const IDLE_POLL_FRACTION = 1 / 50
 const MAX_POLL_INTERVAL_MS = 500
 /** The poll interval after a store error. */
@@ -452,8 +455,8 @@ export class QueueDocument {
   }
 
   /**
-   * Checks the summary, and reads the whole document only if one of this client's waiters is now a
-   * holder or first in line. Reading a long queue is expensive.
+   * Checks the document's summary (its holders and first waiter), and reads the whole document only
+   * if one of this client's waiters is now among them. Reading a long queue is expensive.
    *
    * @param pushedSummary - The summary, if a watch has delivered it.
    */

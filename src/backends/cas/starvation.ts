@@ -24,7 +24,10 @@ export async function readRequestedBackoff(store: Store, name: string): Promise<
   return marker && marker.endsAt > nowMs ? marker.backoffMs : 0
 }
 
-/** Writes the marker. A write conflict is harmless: another client has just written one. */
+/**
+ * Writes a document that asks other clients of this lock to back off for `backoffMs`. A write
+ * conflict is harmless: another client has just written one.
+ */
 export async function writeStarvationMarker(
   store: Store,
   name: string,

@@ -85,8 +85,8 @@ export class Queues {
       this.readRequest(key),
     ])
     if (front.requests.some((stored) => stored.key.equals(key))) return front
-    // Read everything if more holders may follow, or if the front is short. Dropping an expired
-    // retained request can shorten the front even of a long queue.
+    // Read the whole queue if more holders may follow, or if the limited read returned fewer than
+    // `FRONT_READ_LIMIT` requests. Even a long queue can, as expired retained requests are dropped.
     if (
       front.requests.length < FRONT_READ_LIMIT ||
       selectHolders(front.requests).length === FRONT_READ_LIMIT

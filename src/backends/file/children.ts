@@ -13,9 +13,12 @@ import { nextTick } from '../../runtime/next-tick.ts'
 import type { ProcessId } from './processes.ts'
 import { identifyProcess, identifySelf, selectWithDescendants } from './processes.ts'
 
-/** Published before the process is created, so it has no pid yet. */
+/** Node's diagnostics channel for new children. It publishes before the child has a pid. */
 const CREATED = 'child_process'
-/** Pruning reads all of `/proc`, so it runs once for this many exits, or after the delay. */
+/**
+ * Pruning exited children reads all of `/proc`, so it runs once for this many exits, or after
+ * `PRUNE_DELAY_MS`.
+ */
 const PRUNE_BATCH = 16
 const PRUNE_DELAY_MS = 100
 

@@ -16,7 +16,10 @@ import type { FileModes } from './directory.ts'
 const DAY_MS = 86_400_000
 /** How long a folder is kept after its last entry has expired. */
 export const RETENTION_MS: number = 30 * DAY_MS
-/** Each new name adds one marker and checks up to this many, so the backlog shrinks. */
+/**
+ * Creating a lock's folder adds one marker file to the index and checks up to this many markers
+ * that are due, so the backlog shrinks.
+ */
 const SWEEP_BATCH = 3
 
 export class ExpiryIndex {

@@ -328,7 +328,7 @@ export class NetworkFsStore implements Store {
   }
 }
 
-/** Removes a folder whose retention has passed. Returns whether it is gone. */
+/** Removes a lock's folder if its queue expired `RETENTION_MS` ago. Returns whether it is gone. */
 async function removeIfUnused(folder: string): Promise<boolean> {
   const newest = await readNewest(folder)
   if (newest?.state === 'garbage') return false

@@ -52,7 +52,7 @@ const NEVER_SUBREAPER = /\/(?:(?:a|ba|da|fi|k|tc|z)?sh|busybox|nu|make|xargs|nod
 
 type Identity = Omit<ProcessRecord, 'children'>
 
-/** `null`: not read yet. */
+/** The cached result of `identifySelf`, or `null` before its first call. */
 let cachedSelf: Identity | undefined | null = null
 
 /** Identifies this process. Returns `undefined` on systems where pids cannot prove an exit. */

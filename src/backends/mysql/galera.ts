@@ -29,7 +29,10 @@ const PROBE = `BEGIN NOT ATOMIC
     SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${NOT_REPLICATED}';
   END IF;
 END`
-/** The server lacks compound statements (Percona), or the function (MariaDB before 10.4). */
+/**
+ * Errors that mean the server cannot run the replication probe: it lacks compound statements
+ * (Percona), or `WSREP_LAST_WRITTEN_GTID()` (MariaDB before 10.4).
+ */
 const UNSUPPORTED: ReadonlySet<unknown> = new Set([
   'ER_PARSE_ERROR',
   'ER_SP_DOES_NOT_EXIST',

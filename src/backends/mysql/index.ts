@@ -274,7 +274,8 @@ class MysqlStore implements Store {
   #leftReadOnlyAt = -Infinity
   #isGalera = false
   /**
-   * The pending or passed check. It writes, so it runs before the first write, not the first read.
+   * The pending or passed check that this Galera node replicates locks and needs a quorum. The
+   * check writes, so it runs before the first write, not the first read.
    */
   #galeraCheck: Promise<void> | undefined
 

@@ -11,7 +11,7 @@ import type { ConnectionManager } from '../shared/connection-manager.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 
-/** Notifications are considered unavailable if the probe takes longer than this. */
+/** Notifications count as unavailable if the client's test NOTIFY to itself takes longer. */
 const PROBE_TIMEOUT_MS = 1000
 
 export class Notifications {

@@ -21,7 +21,7 @@ export interface PostgresLocation {
   readonly settings: PgSettings
 }
 
-/** Other options, as `pg` names them. */
+/** The credentials, database and startup options of a connection, as `pg` names them. */
 export interface PgSettings {
   readonly user?: string | undefined
   readonly password?: string | undefined

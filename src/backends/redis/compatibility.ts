@@ -38,7 +38,10 @@ export async function assertSafeServer(connection: Connection, routingKey: strin
   if (reason !== undefined) throw new BackendError('INVALID_CONFIG', `redis: ${reason}`)
 }
 
-/** How long a passed check is trusted. It bounds the overlap after a demotion. */
+/**
+ * How long a passed `assertSafeServer` check is trusted. It bounds how long a primary that was
+ * demoted to a writable replica can keep granting locks.
+ */
 const CHECK_TTL_MS = 1000
 
 interface RecheckOptions {
@@ -108,7 +111,10 @@ async function resolveAfter(check: Promise<void>, reply: Promise<unknown>): Prom
   return result
 }
 
-/** A single closed connection can be a coincidence, so the probe must fail this often in a row. */
+/**
+ * How often in a row a command must be rejected on a new connection to count as unsupported. Some
+ * proxies reject a command by closing the connection, and a single close can be a coincidence.
+ */
 const PROBE_ATTEMPTS = 3
 const PROBE_TIMEOUT_MS = 2000
 

@@ -26,7 +26,7 @@ export class Notifications {
   #subscription: Promise<void> | undefined
   #hasSubscriptionFailed = false
   #lastEventAt = -Infinity
-  /** Runs while an expected event has not arrived. See `handleHeld`. */
+  /** Runs while a waiter's grant event has not arrived. See `untrackAndCheckSubscription`. */
   #eventTimeout: Timer | undefined
 
   /**

@@ -341,7 +341,7 @@ function whenFulfilled(promises: readonly Promise<void>[], count: number): Promi
       remaining -= 1
       if (remaining === 0) resolve()
     }
-    // The caller handles the errors.
+    // Rejections are ignored here, because the caller also awaits these promises.
     for (const promise of promises) promise.then(countDown, () => {})
   })
 }

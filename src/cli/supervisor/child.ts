@@ -55,7 +55,8 @@ export class ChildCommand {
     onSpawn: (identity: ProcessIdentity) => void,
   ) {
     const [name = '', ...args] = command
-    // Without /proc there is no marker, and descendants are found by pid and process group.
+    // Descendants are recognized by this descriptor, which they inherit. Without /proc it cannot
+    // be opened, and they are found by pid and process group.
     const markerFd = tryReadProc(() => openSync(getMarkerPath(process.pid), 'r'))
     const child = spawnChecked(spawn, name, args, {
       env: {

@@ -90,7 +90,8 @@ async function superviseCommand(
   }
   const killTimer = new KillTimer(selectClocks(task.backend.kind), {
     terminate(killInMs) {
-      // Move the watchdog's signal to the kill time, so that the command is signalled only once.
+      // The watchdog process would send the termination signal too. Postpone that to the kill time,
+      // so that the command is signalled only once.
       const killAt = readMachineClockMs() + killInMs
       watchdog.update({ terminateAt: killAt, killAt })
       const reason = `"${stripControlChars(name)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${formatDuration(killInMs)}`

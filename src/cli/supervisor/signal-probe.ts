@@ -19,7 +19,7 @@ const BROADCAST_WINDOW_MS = 1000
 const POLL_INTERVAL_MS = 10
 
 export class SignalProbe {
-  /** When each signal last killed the probe. */
+  /** When each signal last killed the probe, an idle `cat` process beside the command. */
   readonly #killedAtBySignal = new Map<NodeJS.Signals, number>()
 
   constructor() {

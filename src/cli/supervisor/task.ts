@@ -8,8 +8,8 @@ import { listInheritedFds } from './processes.ts'
 import { SignalHandler } from './signals.ts'
 
 /**
- * The TTL from which the grace period is derived without `--ttl`, even on a backend whose default
- * lease is longer.
+ * The TTL from which the grace period (the time between the termination signal and KILL) is derived
+ * without `--ttl`, even on a backend whose default lease is longer.
  */
 const DEFAULT_TTL_MS = 30_000
 

@@ -12,7 +12,8 @@
  * the watchdog listens on its own named pipe, which clients probe once the supervisor's is gone.
  *
  * EOF cannot race with the command's spawn. A forked child holds a copy of the pipe's write end
- * until it calls exec, so at EOF any command already exists and has its marker descriptor.
+ * until it calls exec, so at EOF any command already exists and has its marker descriptor
+ * (`MARKER_FD`, an inherited file descriptor that identifies the processes of one supervisor).
  */
 import { closeSync, createReadStream } from 'node:fs'
 import { KillTimer, selectClocks } from './kill-timer.ts'

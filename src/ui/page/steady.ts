@@ -5,7 +5,7 @@
 import type { Alert, Snapshot } from '../api-types.ts'
 import { isStuck } from '../api-types.ts'
 
-/** The layout is unfrozen after the pointer has been idle for this long. */
+/** Rows and alerts keep their order while hovered, until the pointer is idle for this long. */
 const POINTER_IDLE_MS = 30_000
 /** How long a resolved alert stays visible, so that a flapping one can be read and clicked. */
 const RESOLVED_VISIBLE_MS = 30_000
