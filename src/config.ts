@@ -104,7 +104,7 @@ const SLOW_ACQUIRE_INTERVAL_MS = 60_000
  * alive but busy, and some tools block their event loop for up to two minutes. The renewal interval
  * is still derived from the default TTL.
  */
-const LOCAL_TTL_MS = 600_000
+const LOCAL_BACKEND_TTL_MS = 600_000
 
 const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'prefix',
@@ -138,11 +138,11 @@ export function createLocks(
   const { grace = '5s', handleSignals = false } = options
   const { isLocal = false } = backend
   const {
-    waiterTtlMs = isLocal ? LOCAL_TTL_MS : WAITER_TTL_MS,
+    waiterTtlMs = isLocal ? LOCAL_BACKEND_TTL_MS : WAITER_TTL_MS,
     claimTimeoutMs = Math.min(CLAIM_TIMEOUT_MS, waiterTtlMs),
   } = limits
   const defaultTtls = isLocal
-    ? { ttlMs: LOCAL_TTL_MS, renewalTtlMs: DEFAULT_TTL_MS }
+    ? { ttlMs: LOCAL_BACKEND_TTL_MS, renewalTtlMs: DEFAULT_TTL_MS }
     : { ttlMs: DEFAULT_TTL_MS, renewalTtlMs: undefined }
   const defaults = {
     prefix,

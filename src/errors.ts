@@ -3,7 +3,7 @@
  * returns `undefined` for a busy lock, and `release` reports a lost lease in its result.
  */
 import { brandErrors } from './util/brand-errors.ts'
-import { describeExpiry, formatDuration } from './util/format.ts'
+import { formatCrashedHolderHint, formatDuration } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
 /**
@@ -74,7 +74,7 @@ export class WaitTimeoutError extends HoldfastError {
     expiresInMs?: number,
   ) {
     const expiry =
-      expiresInMs === undefined ? '' : ` ${describeExpiry(formatDuration(expiresInMs))}`
+      expiresInMs === undefined ? '' : ` ${formatCrashedHolderHint(formatDuration(expiresInMs))}`
     const position = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     super(

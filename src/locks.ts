@@ -19,14 +19,14 @@ import {
 import type { ClientContext } from './core/client-context.ts'
 import type { OwnerInfo } from './core/owner-info.ts'
 import type { Election } from './primitives/election.ts'
-import { elect, election } from './primitives/election.ts'
-import type { Lockable, LockScope, TryOptions } from './primitives/lockable.ts'
+import { elect, createElection } from './primitives/election.ts'
+import type { Lockable, LockClientDependencies, TryOptions } from './primitives/lockable.ts'
 import type { ReadWriteLock } from './primitives/mutex.ts'
-import { createLock, readWriteLock } from './primitives/mutex.ts'
+import { createLock, createReadWriteLock } from './primitives/mutex.ts'
 import type { OnceOptions, OnceResult } from './primitives/once.ts'
 import { once } from './primitives/once.ts'
 import type { Semaphore } from './primitives/semaphore.ts'
-import { semaphore } from './primitives/semaphore.ts'
+import { createSemaphore } from './primitives/semaphore.ts'
 import type { MultiLease } from './primitives/multi-lock.ts'
 import { createMultiLock } from './primitives/multi-lock.ts'
 import { wrap } from './primitives/wrap.ts'
@@ -135,11 +135,11 @@ function warnOfLocalBackend(): void {
  */
 export class Locks implements AsyncDisposable {
   readonly #context: ClientContext
-  readonly #scope: LockScope
+  readonly #scope: LockClientDependencies
   readonly #isImplicitLocalBackend: boolean
 
   /** Not part of the public API. Use `connect()`. */
-  constructor(scope: LockScope, isDefaultTarget = false) {
+  constructor(scope: LockClientDependencies, isDefaultTarget = false) {
     this.#context = scope.context
     this.#scope = scope
     this.#isImplicitLocalBackend = isDefaultTarget
@@ -289,7 +289,7 @@ export class Locks implements AsyncDisposable {
   async run<T>(names: LockNames, ...rest: RunArguments<T, never>): Promise<T> {
     // For `run(fn)`, report the missing name instead of a missing function.
     if (typeof names === 'function') checkName(names)
-    return this.#getLockable(names).run(
+    return this.#createLockable(names).run(
       ...(rest as [AcquireOptions, (lease: BaseLease) => T | Promise<T>]),
     )
   }
@@ -350,7 +350,7 @@ export class Locks implements AsyncDisposable {
    */
   acquire(name: string, options?: AcquireOptions): Promise<Lease>
   acquire(names: LockNames, options?: AcquireOptions): Promise<BaseLease> {
-    return this.#getLockable(names).acquire(options)
+    return this.#createLockable(names).acquire(options)
   }
 
   /**
@@ -395,7 +395,7 @@ export class Locks implements AsyncDisposable {
    */
   tryAcquire(name: string, options?: TryOptions): Promise<Lease | undefined>
   tryAcquire(names: LockNames, options?: TryOptions): Promise<BaseLease | undefined> {
-    return this.#getLockable(names).tryAcquire(options)
+    return this.#createLockable(names).tryAcquire(options)
   }
 
   /**
@@ -416,7 +416,7 @@ export class Locks implements AsyncDisposable {
    */
   readWriteLock(name: string): ReadWriteLock {
     checkName(name)
-    return readWriteLock(this.#scope, name)
+    return createReadWriteLock(this.#scope, name)
   }
 
   /**
@@ -436,7 +436,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   semaphore(name: string, permits: number): Semaphore {
-    return semaphore(this.#scope, name, permits)
+    return createSemaphore(this.#scope, name, permits)
   }
 
   /**
@@ -459,7 +459,7 @@ export class Locks implements AsyncDisposable {
    */
   election(name: string): Election {
     if (this.#isImplicitLocalBackend) warnOfLocalBackend()
-    return election(this.#scope, name)
+    return createElection(this.#scope, name)
   }
 
   /**
@@ -779,7 +779,7 @@ export class Locks implements AsyncDisposable {
     await this.close()
   }
 
-  #getLockable(names: LockNames): Lockable<AcquireOptions, BaseLease> {
+  #createLockable(names: LockNames): Lockable<AcquireOptions, BaseLease> {
     return (
       Array.isArray(names)
         ? createMultiLock(this.#scope, names)

@@ -9,8 +9,7 @@ import { AGAIN_MS, TTL_MS, holdfast, hostsOf } from './contestant.ts'
 import { peers } from './peers.ts'
 import { verrou } from './redis.ts'
 
-const createPostgresBackendAt = (place: Place): string =>
-  `postgres://test@${hostsOf(place)}/postgres`
+const getPostgresUrl = (place: Place): string => `postgres://test@${hostsOf(place)}/postgres`
 const createMysqlBackend = (place: Place): string => `mysql://test@${hostsOf(place)}/shop`
 const mongodbAt = (place: Place): string => `mongodb://${hostsOf(place)}/shop`
 
@@ -89,7 +88,7 @@ function connections<C>(
 
 const advisoryLock = connections<pg.Client>(
   async (place) => {
-    const client = new pg.Client({ connectionString: createPostgresBackendAt(place) })
+    const client = new pg.Client({ connectionString: getPostgresUrl(place) })
     await client.connect()
     return client
   },
@@ -156,7 +155,7 @@ const TABLE = 'CREATE TABLE IF NOT EXISTS simple (name VARCHAR(100) PRIMARY KEY,
 
 const rowInPostgres = rows(
   async (place) => {
-    const pool = new pg.Pool({ connectionString: createPostgresBackendAt(place) })
+    const pool = new pg.Pool({ connectionString: getPostgresUrl(place) })
     await pool.query(TABLE)
     const ask = async (text: string, id: string): Promise<number> =>
       (await pool.query(text, [id.split(' ')[0], id])).rowCount ?? 0
@@ -226,10 +225,10 @@ export const ETCD: Readonly<Record<string, Open>> = {
   etcd3,
 }
 export const POSTGRES: Readonly<Record<string, Open>> = {
-  'postgres:': holdfast(createPostgresBackendAt),
+  'postgres:': holdfast(getPostgresUrl),
   '`INSERT`, `DELETE`': rowInPostgres,
   '`pg_advisory_lock`': advisoryLock,
-  verrou: verrouIn('pg', createPostgresBackendAt),
+  verrou: verrouIn('pg', getPostgresUrl),
 }
 export const MYSQL: Readonly<Record<string, Open>> = {
   'mysql:': holdfast(createMysqlBackend),

@@ -4,7 +4,7 @@ import { dirname, join, relative } from 'node:path'
 import type { DefaultTheme, HeadConfig } from 'vitepress'
 import { defineConfig } from 'vitepress'
 import { agentIndex } from '../../test/docs/agents.ts'
-import { ICON } from '../../src/ui/icon.ts'
+import { LOGO_DATA_URL } from '../../src/ui/icon.ts'
 import { anchorOf } from '../../test/docs/pages.ts'
 import { chinese } from './chinese.ts'
 
@@ -61,7 +61,7 @@ export default defineConfig({
   title: 'holdfast',
   description: 'A distributed lock for Node.js',
   head: [
-    ['link', { rel: 'icon', href: ICON }],
+    ['link', { rel: 'icon', href: LOGO_DATA_URL }],
     ...(repository
       ? [
           [

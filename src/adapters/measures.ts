@@ -17,7 +17,7 @@ export interface Labels {
   readonly reason?: string
 }
 
-interface Metric {
+interface MetricDefinition {
   /** The metric's name in OpenTelemetry's dotted notation. */
   readonly name: string
   /** The instrument type. Histograms are in seconds. */
@@ -41,14 +41,16 @@ const METRICS = {
   ],
 } as const
 
-type Meter = (value: number, labels: Labels) => void
-type Meters = Readonly<Record<keyof typeof METRICS, Meter>>
+type MetricRecorder = (value: number, labels: Labels) => void
+type MetricRecorders = Readonly<Record<keyof typeof METRICS, MetricRecorder>>
 
-export function createMeters(createMeter: (metric: Metric) => Meter): Meters {
+export function createMetricRecorders(
+  createMeter: (metric: MetricDefinition) => MetricRecorder,
+): MetricRecorders {
   const meters = Object.entries(METRICS).map(([key, [name, type, unit, description]]) => {
     return [key, createMeter({ name: `holdfast.${name}`, type, unit, description })]
   })
-  return Object.fromEntries(meters) as Meters
+  return Object.fromEntries(meters) as MetricRecorders
 }
 
 /** Options for `instrument()` in `holdfast/otel` and `holdfast/prometheus`. */
@@ -82,7 +84,10 @@ function classifyFailure(code: string): NonNullable<Labels['outcome']> {
  *
  * @returns A function that stops recording.
  */
-export function startRecordingMetrics(meters: Meters, options: MeasureOptions = {}): () => void {
+export function startRecordingMetrics(
+  meters: MetricRecorders,
+  options: MeasureOptions = {},
+): () => void {
   checkOptionNames(options, new Set(['group']))
   const { group = createPrefixGrouper() } = options
   checkFunction(group, 'group')

@@ -5,7 +5,7 @@
 import type { Attributes } from '@opentelemetry/api'
 import { metrics } from '@opentelemetry/api'
 import type { Labels, MeasureOptions } from './measures.ts'
-import { startRecordingMetrics, createMeters } from './measures.ts'
+import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
 
 export type { MeasureOptions } from './measures.ts'
 /**
@@ -28,9 +28,9 @@ export type { MeasureOptions } from './measures.ts'
  * ```
  */
 export function instrument(options: MeasureOptions = {}): () => void {
-  stop()
+  stopPreviousRecording()
   const meter = metrics.getMeter('holdfast')
-  const meters = createMeters(({ name, type, ...instrumentOptions }) => {
+  const meters = createMetricRecorders(({ name, type, ...instrumentOptions }) => {
     if (type === 'histogram') {
       const histogram = meter.createHistogram(name, instrumentOptions)
       return (value, labels) => histogram.record(value, toAttributes(labels))
@@ -41,11 +41,11 @@ export function instrument(options: MeasureOptions = {}): () => void {
         : meter.createCounter(name, instrumentOptions)
     return (value, labels) => sum.add(value, toAttributes(labels))
   })
-  return (stop = startRecordingMetrics(meters, options))
+  return (stopPreviousRecording = startRecordingMetrics(meters, options))
 }
 
 /** Stops the previous `instrument()` call, which would otherwise count every event twice. */
-let stop = (): void => {}
+let stopPreviousRecording = (): void => {}
 
 function toAttributes({ group, kind, outcome, error, reason }: Labels): Attributes {
   return {

@@ -1,9 +1,9 @@
 /** Prometheus metrics, through `prom-client`. */
 import type { Registry } from 'prom-client'
 import { Counter, Gauge, Histogram, register as globalRegistry } from 'prom-client'
-import { checkObject } from '../util/validate.ts'
+import { checkOptionsObject } from '../util/validate.ts'
 import type { MeasureOptions } from './measures.ts'
-import { startRecordingMetrics, createMeters } from './measures.ts'
+import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
 
 export type { MeasureOptions } from './measures.ts'
 
@@ -21,7 +21,7 @@ export interface PrometheusOptions extends MeasureOptions {
 const BUCKETS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 5, 15, 60, 300, 1800]
 /** Every metric declares all labels; `prom-client` omits those that a sample does not set. */
 const LABELS = ['group', 'kind', 'outcome', 'error', 'reason'] as const
-const SUFFIXES = { histogram: '_seconds', gauge: '', counter: '_total' } as const
+const NAME_SUFFIX_BY_TYPE = { histogram: '_seconds', gauge: '', counter: '_total' } as const
 
 /**
  * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
@@ -43,12 +43,12 @@ const SUFFIXES = { histogram: '_seconds', gauge: '', counter: '_total' } as cons
  * ```
  */
 export function instrument(options: PrometheusOptions = {}): () => void {
-  checkObject(options)
+  checkOptionsObject(options)
   const { register = globalRegistry, ...others } = options
   stopByRegistry.get(register)?.()
   const names: string[] = []
-  const meters = createMeters(({ name: dotted, type, description: help }) => {
-    const name = dotted.replaceAll('.', '_') + SUFFIXES[type]
+  const meters = createMetricRecorders(({ name: dotted, type, description: help }) => {
+    const name = dotted.replaceAll('.', '_') + NAME_SUFFIX_BY_TYPE[type]
     const common = { name, help, labelNames: LABELS, registers: [register] }
     names.push(name)
     // After a hot reload of this module, the metric is already registered.

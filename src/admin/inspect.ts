@@ -5,7 +5,7 @@ import { withToJson } from '../util/json.ts'
 import type { ClientContext } from '../core/client-context.ts'
 import { isPermanentError } from '../core/client-context.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
-import { decodeOwnerInfo, toSafeMs } from '../core/owner-info.ts'
+import { decodeOwnerInfo, sanitizeDurationMs } from '../core/owner-info.ts'
 
 const POLL_INTERVAL_MS = 1000
 
@@ -44,7 +44,7 @@ export function toParticipant(request: RequestSnapshot, capacity: number): Parti
     owner,
     weight: request.weight,
     exclusive: request.weight === capacity,
-    ageMs: request.ageMs + toSafeMs(owner.waitedMs),
+    ageMs: request.ageMs + sanitizeDurationMs(owner.waitedMs),
     heldMs: request.heldMs,
     remainingMs: request.remainingMs,
     retained: request.retained,
@@ -74,7 +74,7 @@ export async function inspectQueue(
  * Polls the holders of a queue once a second, until `signal` aborts or the client is closed. After
  * the first reply, transient errors are ignored.
  */
-export async function* observe(
+export async function* pollQueueSnapshots(
   context: ClientContext,
   name: string,
   queue: string,

@@ -7,12 +7,12 @@
  */
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
-import { inspectQueue, observe } from './inspect.ts'
+import { inspectQueue, pollQueueSnapshots } from './inspect.ts'
 import type { ClientContext } from '../core/client-context.ts'
 import { HOLDER_POLL_INTERVAL_MS } from '../core/client-context.ts'
 import { decodeOwnerInfo, formatOwner } from '../core/owner-info.ts'
 
-export const getReleaseRequestQueue = (queue: string): string => `release-request:${queue}`
+export const getReleaseRequestQueueName = (queue: string): string => `release-request:${queue}`
 
 /**
  * Returns the release requests that target a holder. Each is identified by its own fencing token,
@@ -30,7 +30,7 @@ export function findReleaseRequests(
   })
 }
 
-export interface ReleaseRequest {
+export interface ReleaseRequestParams {
   readonly name: string
   readonly queue: string
   /** The maximum time to wait for the holders to release. */
@@ -48,7 +48,7 @@ export interface ReleaseRequest {
  */
 export async function requestRelease(
   context: ClientContext,
-  { name, queue, waitMs, fencingToken, label }: ReleaseRequest,
+  { name, queue, waitMs, fencingToken, label }: ReleaseRequestParams,
 ): Promise<boolean> {
   const isTargeted = (holder: RequestSnapshot): boolean =>
     fencingToken === undefined || BigInt(holder.fencingToken) === fencingToken
@@ -59,7 +59,7 @@ export async function requestRelease(
   if (fencingTokens.length === 0) return fencingToken === undefined
   const { dispatcher, options, timeouts, runtime } = context
   const ttlMs = waitMs + options.requestTimeoutMs
-  const ref = { name: getReleaseRequestQueue(queue), ownerToken: runtime.token() }
+  const ref = { name: getReleaseRequestQueueName(queue), ownerToken: runtime.token() }
   // Release requests are shared holders of the companion queue, so they never block each other.
   const sharedRequest = {
     weight: 1,
@@ -77,10 +77,10 @@ export async function requestRelease(
     ),
   }
   const timeout = new AbortController()
-  const timer = timeouts.after(waitMs, () => timeout.abort())
+  const timer = timeouts.scheduleAfter(waitMs, () => timeout.abort())
   try {
     await context.send(name, () => dispatcher.send({ op: 'acquire', request }))
-    for await (const snapshot of observe(context, name, queue, timeout.signal)) {
+    for await (const snapshot of pollQueueSnapshots(context, name, queue, timeout.signal)) {
       const remaining =
         snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
       // A retained holder has no owner that could release it, so stop waiting.

@@ -13,14 +13,14 @@ import { usageError } from './exit.ts'
 import { redactSecrets } from './terminal.ts'
 
 /** A boolean flag, or an option that takes a value. */
-export interface Option {
+export interface OptionSpec {
   readonly short?: string
-  /** The value's placeholder in the help text. It also selects the parser: see `ValueTypes`. */
+  /** The value's placeholder in the help text. It also selects the parser. */
   readonly value?: string
   readonly help: string
 }
 
-export type Options = Readonly<Record<string, Option>>
+export type OptionSpecs = Readonly<Record<string, OptionSpec>>
 
 /** Formats an option's name as it appears on the command line, for example `--wait`. */
 export function formatFlag(name: string): string {
@@ -34,7 +34,7 @@ export interface Permits {
 }
 
 /** The parsed type for each placeholder. Values with any other placeholder remain strings. */
-interface ValueTypes {
+interface ValueTypeByPlaceholder {
   /** In milliseconds. */
   readonly DURATION: number
   readonly N: number
@@ -44,22 +44,22 @@ interface ValueTypes {
 }
 
 /** Parsed options by name. An omitted flag is `false`, and an omitted value is `undefined`. */
-type OptionValues<O extends Options> = {
+type OptionValues<O extends OptionSpecs> = {
   readonly [K in keyof O]: O[K] extends { readonly value: infer V }
-    ? (V extends keyof ValueTypes ? ValueTypes[V] : string) | undefined
+    ? (V extends keyof ValueTypeByPlaceholder ? ValueTypeByPlaceholder[V] : string) | undefined
     : boolean
 }
 
 /** The parsed arguments of a CLI command. */
-export interface ParsedArgs<O extends Options> {
+export interface ParsedArgs<O extends OptionSpecs> {
   readonly values: OptionValues<O>
   /** The positional argument, or `''` if there is none. */
   readonly positional: string
   /** The child command and its arguments, which follow `--`. */
-  readonly command: readonly string[]
+  readonly childCommand: readonly string[]
 }
 
-export interface CliCommand<O extends Options = Options> {
+export interface CliCommand<O extends OptionSpecs = OptionSpecs> {
   /** The placeholder of the only positional argument: `NAME`, or `[PREFIX]` if it is optional. */
   readonly positional?: string
   /** One line for the list of commands. */
@@ -75,7 +75,7 @@ export interface CliCommand<O extends Options = Options> {
 }
 
 /** Declares a CLI command, and infers the option types that its `execute` receives. */
-export function defineCommand<const O extends Options>(command: CliCommand<O>): CliCommand {
+export function defineCommand<const O extends OptionSpecs>(command: CliCommand<O>): CliCommand {
   return command
 }
 
@@ -97,7 +97,7 @@ export const COMMON_OPTIONS = {
  *
  * @throws ExitError with code 64 if an option is unknown or has an invalid value.
  */
-export function parseOptions<O extends Options>(
+export function parseOptions<O extends OptionSpecs>(
   options: O,
   args: readonly string[],
 ): { readonly values: OptionValues<O>; readonly positionals: readonly string[] } {
@@ -135,14 +135,14 @@ function isParseArgsError(error: unknown): error is Error {
   )
 }
 
-function parseValue(name: string, { value: placeholder }: Option, rawValue: unknown): unknown {
+function parseValue(name: string, { value: placeholder }: OptionSpec, rawValue: unknown): unknown {
   if (placeholder === undefined) return rawValue === true
   const flag = formatFlag(name)
   // `--host "$HOST"` with an unset variable must not select the default, or every interface.
   if (rawValue === '')
     throw usageError(`${flag} is empty; is its variable set? Omit the option to use the default`)
   if (typeof rawValue !== 'string' || !Object.hasOwn(PARSERS, placeholder)) return rawValue
-  return PARSERS[placeholder as keyof ValueTypes](rawValue, flag)
+  return PARSERS[placeholder as keyof ValueTypeByPlaceholder](rawValue, flag)
 }
 
 function invalidValueError(flag: string, value: string, expected: string): Error {
@@ -150,7 +150,10 @@ function invalidValueError(flag: string, value: string, expected: string): Error
 }
 
 const PARSERS: {
-  readonly [K in keyof ValueTypes]: (value: string, flag: string) => ValueTypes[K]
+  readonly [K in keyof ValueTypeByPlaceholder]: (
+    value: string,
+    flag: string,
+  ) => ValueTypeByPlaceholder[K]
 } = {
   // A number without a unit means seconds, as in flock(1), timeout(1) and sleep(1).
   DURATION: (value, flag) =>

@@ -14,7 +14,7 @@ import { formatColumns } from './terminal.ts'
 import { getUrlOption } from './output.ts'
 
 /** Formats the host, pid and label of a holder or waiter. */
-export function formatProcessName({ owner }: Participant): string {
+export function formatParticipantOwner({ owner }: Participant): string {
   return formatOwner(owner) ?? 'an unknown process'
 }
 
@@ -24,7 +24,7 @@ interface LockIdentity {
 }
 
 /** Builds the `holdfast release` command for a holder, targeting the backend that is in use. */
-function suggestRelease(
+function suggestReleaseCommand(
   lock: LockIdentity,
   holder: Participant,
   isAlreadyRequested = false,
@@ -41,7 +41,7 @@ export function describeUnresponsiveHolders(lock: LockStatus): string[] {
     const problem = describeOverdueHolder(holder)
     if (problem === undefined) return []
     const hints = formatForceReleaseHints({ ...lock, holders: [holder] })
-    return [`${formatProcessName(holder)} ${problem}`, ...hints].join('. ')
+    return [`${formatParticipantOwner(holder)} ${problem}`, ...hints].join('. ')
   })
 }
 
@@ -50,7 +50,9 @@ export function formatForceReleaseHints(
   lock: LockIdentity & { readonly holders: readonly Participant[] },
 ): string[] {
   return lock.holders
-    .flatMap((holder) => (describeOverdueHolder(holder) && suggestRelease(lock, holder)) ?? [])
+    .flatMap(
+      (holder) => (describeOverdueHolder(holder) && suggestReleaseCommand(lock, holder)) ?? [],
+    )
     .map((command) => `To force-release the lock: ${command}`)
 }
 
@@ -65,13 +67,13 @@ export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false):
   const omittedWaiters = waiterCount - waiters.length
   const omittedSummary = `${omittedWaiters}${waiters.length > 0 ? ' more' : ''} waiting`
   const commands = new Set(
-    holders.map((holder) => suggestRelease(lock, holder, isAlreadyRequested) ?? ''),
+    holders.map((holder) => suggestReleaseCommand(lock, holder, isAlreadyRequested) ?? ''),
   )
   const rows = [
     ...holders.flatMap(createHolderRows),
     ...waiters.map((waiter, index) => [
       formatOrdinal(index + 1),
-      `${formatProcessName(waiter)} for ${formatElapsed(waiter.ageMs)}, fencing token ${waiter.fencingToken}`,
+      `${formatParticipantOwner(waiter)} for ${formatElapsed(waiter.ageMs)}, fencing token ${waiter.fencingToken}`,
     ]),
     ['queue', omittedWaiters > 0 ? omittedSummary : ''],
     ...[...commands].map((command) => ['release', command]),
@@ -87,13 +89,13 @@ function createHolderRows(holder: Participant): string[][] {
   const token = `fencing token ${holder.fencingToken}`
   if (isCompletedJob(holder))
     return [
-      ['done by', formatProcessName(holder)],
+      ['done by', formatParticipantOwner(holder)],
       ['started', `${startTime} (${elapsed} ago), ${token}`],
       ['next run', `in ${remaining} at the earliest`],
       ['', describeOverdueHolder(holder) ?? ''],
     ]
   return [
-    [holder.exclusive ? 'held by' : 'shared by', formatProcessName(holder)],
+    [holder.exclusive ? 'held by' : 'shared by', formatParticipantOwner(holder)],
     ['since', `${startTime} (${elapsed}), ${token}, lease ${remaining}`],
     [
       '',

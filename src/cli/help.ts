@@ -1,10 +1,10 @@
 /** Formats the output of `--help` and `-h`. */
-import type { CliCommand, Options } from './args.ts'
+import type { CliCommand, OptionSpecs } from './args.ts'
 import { formatFlag } from './args.ts'
 import { EXIT_CODE_TABLE } from './exit.ts'
 import { formatColumns, wrapText } from './terminal.ts'
 
-const HELP_COLUMNS = 79
+const HELP_WIDTH = 79
 /** `-h` lists only this many options, so commands declare the most important ones first. */
 const SHORT_HELP_OPTION_COUNT = 6
 
@@ -17,7 +17,7 @@ export function formatSynopsis(command: CliCommand, options = '[options]'): stri
 /** Formats `holdfast --help`: the list of commands, and the top-level options. */
 export function formatProgramHelp(
   commands: Readonly<Record<string, CliCommand>>,
-  options: Options,
+  options: OptionSpecs,
 ): string {
   const rows = Object.entries(commands).map(([name, command]) => {
     return [`holdfast ${name} ${formatSynopsis(command, '')}`, command.summary]
@@ -34,22 +34,22 @@ export function formatProgramHelp(
  */
 export function formatCommandHelp(name: string, command: CliCommand, isFull: boolean): string {
   const paragraphs = (isFull ? command.description : command.description.slice(0, 1)).map(
-    (paragraph) => `${wrapText(paragraph, HELP_COLUMNS).join('\n')}\n`,
+    (paragraph) => `${wrapText(paragraph, HELP_WIDTH).join('\n')}\n`,
   )
-  const sections = isFull ? formatFullSections(command) : formatShortSections(name, command)
+  const sections = isFull ? formatFullHelpSections(command) : formatShortHelpSections(name, command)
   return [`usage: ${name} ${formatSynopsis(command)}\n`, ...paragraphs, ...sections].join('\n')
 }
 
-function formatFullSections({ options, examples }: CliCommand): string[] {
+function formatFullHelpSections({ options, examples }: CliCommand): string[] {
   const exitCodeRows = EXIT_CODE_TABLE.map(([code, meaning]) => [String(code), meaning])
   return [
     formatOptions(options),
     `examples:\n${examples.map(({ text, line }) => `  # ${text}\n  ${line}\n`).join('')}`,
-    `exit codes of all commands:\n${formatColumns(exitCodeRows, '  ', HELP_COLUMNS)}`,
+    `exit codes of all commands:\n${formatColumns(exitCodeRows, '  ', HELP_WIDTH)}`,
   ]
 }
 
-function formatShortSections(name: string, { options, examples }: CliCommand): string[] {
+function formatShortHelpSections(name: string, { options, examples }: CliCommand): string[] {
   return [
     formatOptions(Object.fromEntries(Object.entries(options).slice(0, SHORT_HELP_OPTION_COUNT))),
     `example:\n  ${examples[0]!.line}\n`,
@@ -58,10 +58,10 @@ function formatShortSections(name: string, { options, examples }: CliCommand): s
 }
 
 /** Formats one row per option. Long names line up whether or not there is a short name. */
-function formatOptions(options: Options): string {
+function formatOptions(options: OptionSpecs): string {
   const rows = Object.entries(options).map(([name, { short, value, help }]) => {
     const shortFlag = short ? `-${short}, ` : '    '
     return [`${shortFlag}${formatFlag(name)}${value ? ` ${value}` : ''}`, help]
   })
-  return formatColumns(rows, '  ', HELP_COLUMNS)
+  return formatColumns(rows, '  ', HELP_WIDTH)
 }

@@ -21,7 +21,7 @@ export interface CliClient {
   readonly locks: Locks
 }
 
-const MEMORY_BACKEND_MESSAGE =
+const MEMORY_BACKEND_UNSUPPORTED_MESSAGE =
   'memory: locks are not visible to other processes. For locks on this machine, omit --url and ' +
   'HOLDFAST_URL; for several machines, use a server URL such as redis://host'
 
@@ -39,7 +39,7 @@ export async function openClient(
   const { createBackendForUrl, connectWithTimeouts } = await import('../connect.ts')
   const backend = createBackendForUrl(url)
   if (backend.kind === 'memory')
-    throw new ExitError(EXIT_CODE.invalidConfig, MEMORY_BACKEND_MESSAGE)
+    throw new ExitError(EXIT_CODE.invalidConfig, MEMORY_BACKEND_UNSUPPORTED_MESSAGE)
   const locks = connectWithTimeouts(
     isInteractive()
       ? { slowAcquireAfterMs: PROGRESS_DELAY_MS, slowAcquireIntervalMs: PROGRESS_INTERVAL_MS }
@@ -51,13 +51,13 @@ export async function openClient(
 }
 
 /** Opens a client, calls `callback` with it, and closes it. */
-export async function withLocks<T>(
+export async function withLockClient<T>(
   url: string | undefined,
   callback: (locks: Locks) => Promise<T>,
 ): Promise<T> {
   const { backend, locks } = await openClient(url)
   // Only the `file:` backend reports a missing directory.
-  const missingPath = (backend as Partial<FileBackend>).missingDirectory
+  const missingPath = (backend as Partial<FileBackend>).directoryPathIfMissing
   if (missingPath !== undefined && !isDefaultBackend(url))
     logInfo(`${stripControlChars(missingPath)} does not exist; the first lock creates it`)
   try {

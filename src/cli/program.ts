@@ -49,7 +49,7 @@ export async function runCommand(
   configureOutput(values)
   const childCommand = separatorIndex < 0 ? [] : args.slice(separatorIndex + 1)
   validatePositionals(name, command, positionals, childCommand)
-  return command.execute({ values, positional: positionals[0] ?? '', command: childCommand })
+  return command.execute({ values, positional: positionals[0] ?? '', childCommand })
 }
 
 /** @throws ExitError with code 64 if an argument is missing or unexpected. */

@@ -5,7 +5,7 @@ import { formatForceReleaseHints } from './format-lock.ts'
 import { endProgressLine, isInteractive, logInfo, updateProgressLine } from './output.ts'
 
 /** Without a terminal, the progress message is repeated this often even if nothing has changed. */
-const REPEAT_INTERVAL_MS = 60_000
+const PROGRESS_REPEAT_INTERVAL_MS = 60_000
 
 /**
  * Starts reporting the progress of a slow acquisition. A message is logged whenever the queue
@@ -19,7 +19,7 @@ export function startWaitProgressReporter(): () => void {
     const event = payload as HoldfastEvents['holdfast:slow-acquire']
     const { position, holders, waitedMs, message } = event
     const [statusLine = '', ...hints] = [...message.split('\n'), ...formatForceReleaseHints(event)]
-    const intervalIndex = isInteractive() ? '' : Math.floor(waitedMs / REPEAT_INTERVAL_MS)
+    const intervalIndex = isInteractive() ? '' : Math.floor(waitedMs / PROGRESS_REPEAT_INTERVAL_MS)
     const holderTokens = holders.map(({ fencingToken }) => fencingToken)
     const fingerprint = [intervalIndex, position, hints.length, ...holderTokens].join()
     const messages = isInteractive() ? hints : [[statusLine, ...hints].join('\n')]

@@ -21,9 +21,9 @@ import type { Renewable } from './lease-renewer.ts'
 import type { ResolvedOptions } from './options.ts'
 import type { ClientContext } from './client-context.ts'
 import { isPermanentError, retryAt } from './client-context.ts'
-import { describeExpiry, formatDuration } from '../util/format.ts'
+import { formatCrashedHolderHint, formatDuration } from '../util/format.ts'
 import type { AcquireRetry } from './acquire-retry.ts'
-import { describeOwner } from './owner-info.ts'
+import { formatOwnerFromMetadata } from './owner-info.ts'
 
 /** Ask who holds the lock this long before the caller gives up. */
 const FIND_HOLDER_MS = 500
@@ -72,7 +72,7 @@ export class AcquireAttempt implements Renewable {
 
   /** @param info describes the owner to people who look at the queue */
   constructor(session: ClientContext, request: ResolvedOptions, info: string, wait: AcquireRetry) {
-    const { queue: name, weight, capacity, ttlMs, renewalTtlMs, waitMs } = request
+    const { queueName: name, weight, capacity, ttlMs, renewalTtlMs, waitMs } = request
     this.#session = session
     this.#request = request
     this.#wait = wait
@@ -110,7 +110,7 @@ export class AcquireAttempt implements Renewable {
     this.#session.register(this)
     this.#request.signal?.addEventListener('abort', this.#giveUp, { once: true })
     this.#unheard = renewer.unheard
-    this.#timeout = timeouts.after(withinMs, () => this.#late())
+    this.#timeout = timeouts.scheduleAfter(withinMs, () => this.#late())
     this.#joining = dispatcher.send(this.#join, withinMs).then(
       (standing) => {
         this.#joining = undefined
@@ -151,7 +151,7 @@ export class AcquireAttempt implements Renewable {
           ? new CapacityMismatchError(name, capacity, answer.capacity ?? capacity)
           : new LockHeldError(
               name,
-              describeOwner(answer.holderMetadata),
+              formatOwnerFromMetadata(answer.holderMetadata),
               this.#adviseOnHolder(answer.retryAfterMs),
             ),
       )
@@ -202,7 +202,7 @@ export class AcquireAttempt implements Renewable {
     // A local backend frees the lock of a process that has ended.
     return this.#session.backend.isLocal
       ? advice
-      : `${advice} ${describeExpiry(formatDuration(expiresInMs))}`
+      : `${advice} ${formatCrashedHolderHint(formatDuration(expiresInMs))}`
   }
 
   /** It does not hold yet. */
@@ -231,9 +231,9 @@ export class AcquireAttempt implements Renewable {
     const limit = this.#wait.startedAt + waitMs
     const giveUp = (): void => this.#fail(this.#wait.tooLong())
     if (waitMs < Infinity)
-      this.#timeout = timeouts.at(limit - Math.min(FIND_HOLDER_MS, waitMs / 2), () => {
+      this.#timeout = timeouts.scheduleAt(limit - Math.min(FIND_HOLDER_MS, waitMs / 2), () => {
         this.#wait.findHolder()
-        this.#timeout = timeouts.at(limit, giveUp)
+        this.#timeout = timeouts.scheduleAt(limit, giveUp)
       })
     if (renewer.unheard > this.#unheard) this.hear()
     emit('holdfast:queued', () => ({ name, kind, fencingToken: BigInt(fencingToken), ahead }))
@@ -272,7 +272,7 @@ export class AcquireAttempt implements Renewable {
   #late(): void {
     const { dispatcher, timeouts } = this.#session
     const moreMs = this.#wait.prolong(dispatcher.answeredAt(this.ref.name))
-    if (moreMs > 0) this.#timeout = timeouts.after(moreMs, () => this.#late())
+    if (moreMs > 0) this.#timeout = timeouts.scheduleAfter(moreMs, () => this.#late())
     else this.#silent(undefined)
   }
 

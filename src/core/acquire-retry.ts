@@ -14,7 +14,7 @@ import { RETRY_FIRST_MS, RETRY_LONGEST_MS, isPermanentError } from './client-con
 import { formatDuration } from '../util/format.ts'
 import type { Caller } from '../observability/slow-acquire.ts'
 import { watchSlowAcquire } from '../observability/slow-acquire.ts'
-import { describeOwner } from './owner-info.ts'
+import { formatOwnerFromMetadata } from './owner-info.ts'
 
 /**
  * How long a waiter pauses before it queues again when the server has lost its entry. The previous
@@ -206,7 +206,7 @@ export class AcquireRetry {
 
   /** `wait` is nearly over. Ask who holds the lock, because the error should say that. */
   findHolder(): void {
-    const { name, queue } = this.#request
+    const { name, queueName } = this.#request
     const seen = (view: QueueSnapshot | undefined): void => {
       const holder = view?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
       const { backend, timeouts } = this.#session
@@ -215,9 +215,9 @@ export class AcquireRetry {
         holder && !holder.retained && !backend.isLocal
           ? timeouts.now() + holder.remainingMs
           : undefined
-      this.#holder = { description: describeOwner(holder?.metadata), expiresAt }
+      this.#holder = { description: formatOwnerFromMetadata(holder?.metadata), expiresAt }
     }
-    inspectQueue(this.#session, name, queue).then(seen, () => {})
+    inspectQueue(this.#session, name, queueName).then(seen, () => {})
   }
 
   /** The error when `wait` is over: somebody else held the lock, or the server has stopped answering. */

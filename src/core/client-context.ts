@@ -12,13 +12,13 @@ import { TimerQueue } from '../runtime/timer-queue.ts'
 import { Dispatcher } from './dispatcher.ts'
 import { LeaseClock } from '../runtime/lease-clock.ts'
 import { nextLoopIteration } from '../runtime/next-tick.ts'
-import { TimeoutQueue } from '../runtime/timeout-clock.ts'
+import { StallAwareTimerQueue } from '../runtime/timeout-clock.ts'
 import { warnSync } from '../util/warnings.ts'
 import { formatDuration } from '../util/format.ts'
 import { LeaseRenewer } from './lease-renewer.ts'
 import type { ResolvedOptions } from './options.ts'
 import type { OwnerMetadata } from './owner-info.ts'
-import { INHERITED_LOCK, encodeOwnerInfo } from './owner-info.ts'
+import { PARENT_PROCESS_LOCK, encodeOwnerInfo } from './owner-info.ts'
 
 export interface ClientContextOptions {
   /** How long one request may take. */
@@ -90,7 +90,7 @@ export class ClientContext {
   /** The ends of leases, by `clock`. */
   readonly leaseTimers: TimerQueue
   /** How long callers wait, by a separate clock. */
-  readonly timeouts: TimeoutQueue
+  readonly timeouts: StallAwareTimerQueue
   readonly dispatcher: Dispatcher
   readonly renewer: LeaseRenewer
   readonly options: ClientContextOptions
@@ -124,7 +124,7 @@ export class ClientContext {
     const clocks = { monotonicMs: () => runtime.monotonicMs(), wallMs: () => 0 }
     this.clock = new LeaseClock(backend.isLocal ? clocks : runtime)
     this.leaseTimers = new TimerQueue(runtime, this.clock)
-    this.timeouts = new TimeoutQueue(runtime)
+    this.timeouts = new StallAwareTimerQueue(runtime)
     this.dispatcher = new Dispatcher(backend, this.timeouts, options.requestTimeoutMs)
     this.renewer = new LeaseRenewer(
       this.#open,
@@ -156,7 +156,7 @@ export class ClientContext {
       label,
       ttlMs,
       renewalTtlMs,
-      parentLock: INHERITED_LOCK,
+      parentLock: PARENT_PROCESS_LOCK,
       ...more,
     })
     if (!more) this.#usualInfo = { label, ttlMs, renewalTtlMs, text }
@@ -176,7 +176,7 @@ export class ClientContext {
       this.#removeExitListener ??= this.runtime.onBeforeExit?.(() => this.#releaseBeforeExit())
     if (this.#isCheckDue) return
     this.#isCheckDue = true
-    this.leaseTimers.after(HOLDER_POLL_INTERVAL_MS, () => this.#check())
+    this.leaseTimers.scheduleAfter(HOLDER_POLL_INTERVAL_MS, () => this.#check())
   }
 
   /** Runs `cleanUp` as the last step of `close`. */
@@ -189,7 +189,7 @@ export class ClientContext {
     const held = [...this.#open].filter(isMonitored)
     this.#isCheckDue = held.length > 0
     if (!this.#isCheckDue) return this.#stopWatchingExit()
-    this.leaseTimers.after(HOLDER_POLL_INTERVAL_MS, () => this.#check())
+    this.leaseTimers.scheduleAfter(HOLDER_POLL_INTERVAL_MS, () => this.#check())
     // Probe the least recently confirmed locks. A lock that was confirmed after a data loss says
     // nothing about the locks that were confirmed before it.
     held.sort((one, other) => one.confirmedAt - other.confirmedAt)
@@ -336,7 +336,7 @@ export class ClientContext {
         alarm.cancel()
         resolve()
       }
-      const alarm = this.timeouts.after(ms, end)
+      const alarm = this.timeouts.scheduleAfter(ms, end)
       waker?.(end)
     })
   }
@@ -480,7 +480,7 @@ export class ClientContext {
     const alive = this.runtime.stayAlive()
     try {
       return await new Promise<T>((resolve, reject) => {
-        limit = this.timeouts.after(requestTimeoutMs, () => {
+        limit = this.timeouts.scheduleAfter(requestTimeoutMs, () => {
           const text = `the server (${this.backend.kind}) did not respond within ${formatDuration(requestTimeoutMs)}`
           reject(new UnavailableError(lock, text))
         })

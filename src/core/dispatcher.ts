@@ -10,7 +10,7 @@ import type { Backend, Command, CommandResult } from '../contract.ts'
 import { BackendError } from '../errors.ts'
 import { getQueueName } from '../util/command.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
-import type { TimeoutQueue } from '../runtime/timeout-clock.ts'
+import type { StallAwareTimerQueue } from '../runtime/timeout-clock.ts'
 
 /**
  * A batch of this length is sent at once, without waiting for the end of the turn. So the server can start while this process makes the
@@ -35,7 +35,7 @@ interface AskedCommand {
 
 export class Dispatcher {
   readonly #backend: Backend
-  readonly #timeouts: TimeoutQueue
+  readonly #timeouts: StallAwareTimerQueue
   readonly #requestTimeoutMs: number
   #unsent: AskedCommand[] = []
   readonly #sendAll = (): void => {
@@ -53,7 +53,7 @@ export class Dispatcher {
   #tookMs = Infinity
   readonly #answeredAt = new Map<string, number>()
 
-  constructor(backend: Backend, timeouts: TimeoutQueue, requestTimeoutMs: number) {
+  constructor(backend: Backend, timeouts: StallAwareTimerQueue, requestTimeoutMs: number) {
     this.#backend = backend
     this.#timeouts = timeouts
     this.#requestTimeoutMs = requestTimeoutMs
@@ -157,9 +157,9 @@ export class Dispatcher {
       if (this.#backend.resetConnections!(silentMs)) {
         this.#connection += 1
         this.#tookMs = Infinity
-      } else limit = this.#timeouts.after(SILENCE_MIN_MS, check)
+      } else limit = this.#timeouts.scheduleAfter(SILENCE_MIN_MS, check)
     }
-    let limit = this.#timeouts.at(sentAt + silentMs, check)
+    let limit = this.#timeouts.scheduleAt(sentAt + silentMs, check)
     return { cancel: () => limit.cancel() }
   }
 

@@ -19,7 +19,7 @@
  */
 import type { RequestRef, Command, HeldResult, QueueSnapshot, RenewResult } from '../contract.ts'
 import { getErrorMessage } from '../util/error-info.ts'
-import { findReleaseRequests, getReleaseRequestQueue } from '../admin/request-release.ts'
+import { findReleaseRequests, getReleaseRequestQueueName } from '../admin/request-release.ts'
 import type { Duration } from '../util/duration.ts'
 import type { ClosedError, LossReason } from '../errors.ts'
 import { LeaseLostError, UnavailableError } from '../errors.ts'
@@ -29,7 +29,7 @@ import type { Renewable } from './lease-renewer.ts'
 import { LeaseHandle } from './lease.ts'
 import type { ReleaseOutcome } from './release-outcome.ts'
 import type { ResolvedOptions } from './options.ts'
-import { checkTtl, getMarginMs, getTtlForUsableMs, getUsableMs } from './options.ts'
+import { checkTtl, getMarginMs, getTtlForValidityMs, getValidityMs } from './options.ts'
 import { parseFiniteDuration } from '../util/validate.ts'
 import type { ClientContext } from './client-context.ts'
 import { retryAt, unconfirmed } from './client-context.ts'
@@ -137,7 +137,7 @@ export class HeldLock implements Renewable {
     const { ttlMs, marginMs } = this.#request
     return Math.max(
       ttlMs,
-      Math.floor(getTtlForUsableMs(this.#goodUntil - this.#session.clock.now(), marginMs)),
+      Math.floor(getTtlForValidityMs(this.#goodUntil - this.#session.clock.now(), marginMs)),
     )
   }
 
@@ -248,7 +248,7 @@ export class HeldLock implements Renewable {
 
   interrupt(error: ClosedError): void {
     this.closedError ??= error
-    this.lease.abortWithReason(error)
+    this.lease.abortLeaseSignal(error)
   }
 
   releaseBeforeExit(): void {
@@ -261,7 +261,7 @@ export class HeldLock implements Renewable {
     if (!this.running) return
     // While the release is in flight, an unreferenced timer or socket can resume the function.
     this.#loss ??= this.#lossOf('released', 'was released, because the event loop ran empty.')
-    this.lease.abortWithReason(this.#loss)
+    this.lease.abortLeaseSignal(this.#loss)
   }
 
   /**
@@ -274,7 +274,7 @@ export class HeldLock implements Renewable {
     this.#session.unregister(this)
     this.#goodUntil = Math.min(
       this.#goodUntil,
-      this.#session.clock.now() + getUsableMs(renewalTtlMs, marginMs),
+      this.#session.clock.now() + getValidityMs(renewalTtlMs, marginMs),
     )
     void this.#session.release(this.#leaving(renewalTtlMs), this.#longestTtlMs)
   }
@@ -341,12 +341,12 @@ export class HeldLock implements Renewable {
       })
     const asks = this.#asks
     if (!asks) return
-    look(getReleaseRequestQueue(name), (view) => {
+    look(getReleaseRequestQueueName(name), (view) => {
       for (const [ask, by] of findReleaseRequests(view, fencingToken)) {
         const isNews = !asks.has(ask)
         asks.add(ask)
         // Whoever hears of the first one may release at once.
-        if (isNews && this.#isHeld) this.lease.notify('release-requested', by)
+        if (isNews && this.#isHeld) this.lease.dispatchEvent('release-requested', by)
       }
     })
   }
@@ -357,7 +357,7 @@ export class HeldLock implements Renewable {
     if (this.#releasing) return this.#releasing
     this.#releasing = this.#giveBack(now)
     // This comes last, because a listener may release as well, and gets the same answer.
-    if (this.#state === 'released') this.lease.notify('released')
+    if (this.#state === 'released') this.lease.dispatchEvent('released')
     return this.#releasing
   }
 
@@ -381,7 +381,7 @@ export class HeldLock implements Renewable {
   /** How often to renew a lease of `ttlMs`: after a third of the time for which the holder may rely on it. */
   #intervalOf(ttlMs: number): number {
     const { marginMs, renewalTtlMs = Infinity } = this.#request
-    return getUsableMs(Math.min(ttlMs, renewalTtlMs), marginMs) / 3
+    return getValidityMs(Math.min(ttlMs, renewalTtlMs), marginMs) / 3
   }
 
   /** When to renew. Never, if the lease is certain to last until its `maxHold`. */
@@ -451,7 +451,7 @@ export class HeldLock implements Renewable {
   #lose(loss: LeaseLostError): void {
     this.#end('lost')
     this.#noteLoss(loss)
-    this.lease.notify('lost')
+    this.lease.dispatchEvent('lost')
   }
 
   #noteLoss(loss: LeaseLostError): void {
@@ -493,7 +493,7 @@ export class HeldLock implements Renewable {
 
   #become(state: LeaseState): void {
     this.#state = state
-    this.lease.notify(state)
+    this.lease.dispatchEvent(state)
   }
 
   async #ask(command: Command<'renew'>): Promise<RenewResult> {
@@ -527,5 +527,5 @@ function validity(
   keptMs: number,
   marginMs: number | undefined,
 ): number {
-  return sentAt + getUsableMs(Math.min(askedMs, keptMs), marginMs)
+  return sentAt + getValidityMs(Math.min(askedMs, keptMs), marginMs)
 }

@@ -114,7 +114,7 @@ export class LeaseRenewer {
     if (at >= this.#nextAt) return
     this.#next?.cancel()
     this.#nextAt = at
-    this.#next = this.#agenda.at(at, () => {
+    this.#next = this.#agenda.scheduleAt(at, () => {
       this.#nextAt = Infinity
       this.#round()
     })
@@ -154,7 +154,7 @@ export class LeaseRenewer {
     const pending = new Set(entries)
     // The timeout is at most half of the time that the first of them has left. So there is time for a retry.
     const timeoutMs = Math.min(this.#requestTimeoutMs, (firstEnd - sentAt) / 2)
-    const limit = this.#agenda.at(sentAt + timeoutMs, () => {
+    const limit = this.#agenda.scheduleAt(sentAt + timeoutMs, () => {
       const error = new UnavailableError(
         undefined,
         `a renewal timed out after ${formatDuration(timeoutMs)}`,

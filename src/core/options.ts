@@ -6,7 +6,7 @@ import { ArgumentRangeError } from '../errors.ts'
 import {
   checkOptionNames,
   checkName,
-  checkSignal,
+  checkAbortSignal,
   checkOptionalString,
   parseFiniteDuration,
   parsePositiveDuration,
@@ -86,20 +86,25 @@ export type QueueKind = (typeof QUEUE_KINDS)[number]
  */
 export type Mode = 'exclusive' | 'shared' | 'semaphore' | 'leader'
 
-export const EXCLUSIVE: LockType = {
+export const EXCLUSIVE_LOCK_TYPE: LockType = {
   kind: 'lock',
   mode: 'exclusive',
   weight: MAX_CAPACITY,
   capacity: MAX_CAPACITY,
 }
-export const SHARED: LockType = { kind: 'lock', mode: 'shared', weight: 1, capacity: MAX_CAPACITY }
+export const SHARED_LOCK_TYPE: LockType = {
+  kind: 'lock',
+  mode: 'shared',
+  weight: 1,
+  capacity: MAX_CAPACITY,
+}
 
 /** The validated options of one acquisition, with defaults applied. */
 export interface ResolvedOptions extends LockType {
   /** The lock name, as passed by the application. */
   readonly name: string
   /** The backend's name for the queue, which includes the kind and the prefix. */
-  readonly queue: string
+  readonly queueName: string
   readonly ttlMs: number
   /**
    * The TTL from which the renewal interval is derived, if not `ttlMs`. Frequent renewals of a long
@@ -132,7 +137,7 @@ export interface OptionDefaults {
  * The minimum of TTL minus margin. The first renewal is sent after a third of it, which leaves the
  * rest for the reply and a retry.
  */
-const MIN_USABLE_MS = 100
+const MIN_VALIDITY_MS = 100
 export const ACQUIRE_OPTION_NAMES: readonly string[] = [
   'ttl',
   'margin',
@@ -141,7 +146,7 @@ export const ACQUIRE_OPTION_NAMES: readonly string[] = [
   'wait',
   'signal',
 ]
-const DEFAULT_OPTION_NAMES: ReadonlySet<string> = new Set(ACQUIRE_OPTION_NAMES)
+const ACQUIRE_OPTION_NAME_SET: ReadonlySet<string> = new Set(ACQUIRE_OPTION_NAMES)
 
 /**
  * Validates the name and the options, and applies the defaults.
@@ -153,11 +158,11 @@ export function resolveOptions(
   lockType: LockType,
   options: AcquireOptions,
   defaults: OptionDefaults,
-  optionNames: ReadonlySet<string> = DEFAULT_OPTION_NAMES,
+  optionNames: ReadonlySet<string> = ACQUIRE_OPTION_NAME_SET,
 ): ResolvedOptions {
   checkName(name)
   checkOptionNames(options, optionNames)
-  checkSignal(options.signal)
+  checkAbortSignal(options.signal)
   checkOptionalString(options.label, 'label')
   const ttlMs = options.ttl === undefined ? defaults.ttlMs : parseFiniteDuration(options.ttl, 'ttl')
   const marginMs =
@@ -167,7 +172,7 @@ export function resolveOptions(
   return {
     ...lockType,
     name,
-    queue: formatQueueName(lockType.kind, defaults.prefix, name),
+    queueName: formatQueueName(lockType.kind, defaults.prefix, name),
     ttlMs,
     // Add the margin, because a renewal must complete before the margin begins.
     renewalTtlMs:
@@ -189,12 +194,12 @@ export function formatQueueName(kind: QueueKind, prefix: string, name: string): 
 }
 
 /** Returns how long a holder may rely on a lease: its TTL minus the margin. */
-export function getUsableMs(ttlMs: number, marginMs: number | undefined): number {
+export function getValidityMs(ttlMs: number, marginMs: number | undefined): number {
   return ttlMs - getMarginMs(ttlMs, marginMs)
 }
 
 /** Returns the TTL that leaves `usableMs` after subtracting the margin. */
-export function getTtlForUsableMs(usableMs: number, marginMs: number | undefined): number {
+export function getTtlForValidityMs(usableMs: number, marginMs: number | undefined): number {
   return marginMs === undefined ? Math.max(usableMs / 0.9, usableMs + 100) : usableMs + marginMs
 }
 
@@ -208,9 +213,9 @@ export function getMarginMs(ttlMs: number, marginMs: number | undefined): number
 /** Throws an `ArgumentRangeError` if the TTL is 0, or too short for its margin. */
 export function checkTtl(ttlMs: number, marginMs: number | undefined): void {
   if (ttlMs === 0) throw new ArgumentRangeError('ttl is 0; use a duration above 0, such as 30s')
-  const minTtlMs = getMarginMs(ttlMs, marginMs) + MIN_USABLE_MS
+  const minTtlMs = getMarginMs(ttlMs, marginMs) + MIN_VALIDITY_MS
   if (ttlMs < minTtlMs) {
-    const problem = `ttl is ${ttlMs} ms, but must be at least ${MIN_USABLE_MS} ms longer than its margin, so that there is time to renew`
+    const problem = `ttl is ${ttlMs} ms, but must be at least ${MIN_VALIDITY_MS} ms longer than its margin, so that there is time to renew`
     throw new ArgumentRangeError(`${problem}; use ${minTtlMs} ms or more, or a smaller margin`)
   }
 }

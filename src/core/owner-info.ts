@@ -52,7 +52,7 @@ export interface ParentLock {
 
 const { HOLDFAST_NAME: name, HOLDFAST_FENCING_TOKEN: fencingToken } = process.env
 /** The lock held by the `holdfast run` command that started this process, if any. */
-export const INHERITED_LOCK: ParentLock | undefined =
+export const PARENT_PROCESS_LOCK: ParentLock | undefined =
   name === undefined || fencingToken === undefined ? undefined : { name, fencingToken }
 
 export function encodeOwnerInfo(owner: {
@@ -63,10 +63,10 @@ export function encodeOwnerInfo(owner: {
 
 /** Parses request metadata. Another version may have written it, so no field can be trusted. */
 export function decodeOwnerInfo(metadata: string = '{}'): Partial<OwnerMetadata> {
-  return Object.defineProperty(parseMetadata(metadata), 'toString', TO_STRING_DESCRIPTOR)
+  return Object.defineProperty(parseMetadata(metadata), 'toString', OWNER_TO_STRING_DESCRIPTOR)
 }
 
-const TO_STRING_DESCRIPTOR = {
+const OWNER_TO_STRING_DESCRIPTOR = {
   value(this: Partial<OwnerInfo>): string {
     return formatOwner(this) ?? 'an unknown client'
   },
@@ -83,7 +83,7 @@ function parseMetadata(metadata: string): Partial<OwnerMetadata> {
 }
 
 /** Formats request metadata for messages. Returns `undefined` if it identifies no owner. */
-export function describeOwner(metadata: string | undefined): string | undefined {
+export function formatOwnerFromMetadata(metadata: string | undefined): string | undefined {
   return formatOwner(decodeOwnerInfo(metadata))
 }
 
@@ -110,7 +110,7 @@ export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
  * Returns the possible reasons why a holder has stopped renewing. `renewalTtlMs` is only set with a
  * local backend, which would have detected a crash.
  */
-export function explainMissedRenewal({ renewalTtlMs }: RenewalStatus['owner']): string {
+export function explainMissedRenewal({ renewalTtlMs }: HolderRenewalInfo['owner']): string {
   return renewalTtlMs === undefined ? 'dead, frozen or cut off' : 'busy or stopped'
 }
 
@@ -118,7 +118,7 @@ export function explainMissedRenewal({ renewalTtlMs }: RenewalStatus['owner']): 
  * Describes an overdue holder, as in `has not renewed for 2:10: busy or stopped`. Returns
  * `undefined` if it has not missed a renewal.
  */
-export function describeOverdueHolder(holder: RenewalStatus): string | undefined {
+export function describeOverdueHolder(holder: HolderRenewalInfo): string | undefined {
   const sinceRenewalMs = getSinceRenewalMsIfOverdue(holder)
   return sinceRenewalMs === undefined
     ? undefined
@@ -126,7 +126,7 @@ export function describeOverdueHolder(holder: RenewalStatus): string | undefined
 }
 
 /** Converts an untrusted metadata value to milliseconds, or to 0 if it is invalid. */
-export function toSafeMs(value: unknown): number {
+export function sanitizeDurationMs(value: unknown): number {
   return typeof value === 'number' && value > 0 && value < Number.MAX_SAFE_INTEGER ? value : 0
 }
 
@@ -138,7 +138,7 @@ export function toSafeString(value: unknown): string {
 }
 
 /** The fields of a holder that show whether it is renewing its lease. */
-interface RenewalStatus {
+interface HolderRenewalInfo {
   readonly remainingMs: number
   readonly heldMs: number | undefined
   readonly retained: boolean
@@ -161,7 +161,7 @@ export function getSinceRenewalMsIfOverdue({
   heldMs,
   retained,
   owner,
-}: RenewalStatus): number | undefined {
+}: HolderRenewalInfo): number | undefined {
   const [ttlMs, maxHoldMs] = [Number(owner.ttlMs), Number(owner.maxHoldMs ?? Infinity)]
   // Cap at `heldMs`, because the backend may have shortened the lease of a crashed holder.
   const sinceRenewalMs = Math.min(ttlMs - remainingMs, heldMs ?? Infinity)
@@ -179,7 +179,7 @@ export function getSinceRenewalMsIfOverdue({
 export function isCompletedJob({
   retained,
   remainingMs,
-}: Pick<RenewalStatus, 'retained' | 'remainingMs'>): boolean {
+}: Pick<HolderRenewalInfo, 'retained' | 'remainingMs'>): boolean {
   return retained && remainingMs > OPEN_TRANSACTION_RECHECK_MS
 }
 
@@ -193,7 +193,7 @@ export function isCompletedJob({
  */
 export function formatReleaseCommand(
   { name, kind }: { readonly name: string; readonly kind: string },
-  holder: RenewalStatus & { readonly fencingToken: bigint },
+  holder: HolderRenewalInfo & { readonly fencingToken: bigint },
   url: string | undefined,
   wasRequested = false,
 ): string | undefined {

@@ -14,7 +14,7 @@ const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGUSR2'] as const
  */
 const DUPLICATE_WINDOW_MS = 100
 /** Keeps the event loop alive until other listeners have received the signal that was raised. */
-const DELIVERY_MS = 100
+const SIGNAL_DELIVERY_WAIT_MS = 100
 
 /** The two phases in which a client shuts down. Other copies of this package implement it, too. */
 interface Terminable {
@@ -25,7 +25,7 @@ interface Terminable {
 }
 
 /** All copies of this package share one handler, so that none ends the process too early. */
-const SHARED = Symbol.for('holdfast:signal-handler')
+const GLOBAL_HANDLER_KEY = Symbol.for('holdfast:signal-handler')
 
 /**
  * Closes `client` on a signal for which the application has no listener, and ends the process when
@@ -34,14 +34,14 @@ const SHARED = Symbol.for('holdfast:signal-handler')
  * @returns a function that cancels the registration
  */
 export function closeOnSignal(client: Terminable): () => Promise<void> {
-  const shared = globalThis as { [SHARED]?: Pick<SignalHandler, 'register'> }
-  return (shared[SHARED] ??= new SignalHandler()).register(client)
+  const shared = globalThis as { [GLOBAL_HANDLER_KEY]?: Pick<SignalHandler, 'register'> }
+  return (shared[GLOBAL_HANDLER_KEY] ??= new SignalHandler()).register(client)
 }
 
 class SignalHandler {
   readonly #clients = new Set<Terminable>()
   /** The events that have lost a listener in the current tick. */
-  readonly #removedFrom = new Set<unknown>()
+  readonly #eventsWithRemovedListener = new Set<unknown>()
   #state: 'idle' | 'listening' | 'terminating' = 'idle'
   #removeExitListener = (): void => {}
 
@@ -61,7 +61,7 @@ class SignalHandler {
   #listen(): void {
     this.#state = 'listening'
     for (const signal of SIGNALS) process.on(signal, this.#handleSignal)
-    process.on('removeListener', this.#handleRemoval)
+    process.on('removeListener', this.#handleListenerRemoved)
     // After synchronous work, the process could exit without having polled for a pending signal.
     this.#removeExitListener = onBeforeExit(() => {
       this.#removeExitListener()
@@ -71,7 +71,7 @@ class SignalHandler {
 
   #removeListeners(): void {
     this.#removeExitListener()
-    process.off('removeListener', this.#handleRemoval)
+    process.off('removeListener', this.#handleListenerRemoved)
     for (const signal of SIGNALS) process.off(signal, this.#handleSignal)
   }
 
@@ -79,33 +79,33 @@ class SignalHandler {
    * Records listener removals for one tick. An application's signal listener that was added with
    * `once` is already gone when ours is called, but must still count as a listener.
    */
-  readonly #handleRemoval = (event: unknown): void => {
-    this.#removedFrom.add(event)
-    nextTick(() => this.#removedFrom.delete(event))
+  readonly #handleListenerRemoved = (event: unknown): void => {
+    this.#eventsWithRemovedListener.add(event)
+    nextTick(() => this.#eventsWithRemovedListener.delete(event))
   }
 
   readonly #handleSignal = (signal: NodeJS.Signals): void => {
     if (this.#state === 'terminating') return
     const hasOtherListener =
-      this.#removedFrom.has(signal) || countListenersExceptSignalExit(signal) > 1
+      this.#eventsWithRemovedListener.has(signal) || countListenersExceptSignalExit(signal) > 1
     // From now on, this signal has the effect that it would have without holdfast.
     if (hasOtherListener) process.off(signal, this.#handleSignal)
-    else void this.#terminate(signal)
+    else void this.#closeClientsAndExit(signal)
   }
 
-  async #terminate(signal: NodeJS.Signals): Promise<void> {
+  async #closeClientsAndExit(signal: NodeJS.Signals): Promise<void> {
     this.#state = 'terminating'
-    process.on('uncaughtException', reportUnlessClosed)
+    process.on('uncaughtException', logUnlessClosedError)
     await sleepFor(realRuntime, DUPLICATE_WINDOW_MS)
     // Without a listener, a second signal ends even a process whose event loop is blocked.
     this.#removeListeners()
-    if (process.pid === 1) for (const each of SIGNALS) process.on(each, raise)
+    if (process.pid === 1) for (const each of SIGNALS) process.on(each, raiseSignal)
     // Drain all clients before any releases its locks: a critical section that is still running
     // under one client keeps the process alive, so the leases of another may still be in use.
     await Promise.allSettled([...this.#clients].map((client) => client.drain()))
     await Promise.allSettled([...this.#clients].map((client) => client.terminate()))
-    raise(signal)
-    await sleepFor(realRuntime, DELIVERY_MS)
+    raiseSignal(signal)
+    await sleepFor(realRuntime, SIGNAL_DELIVERY_WAIT_MS)
     // A listener that was added since the first signal must not keep a closed process alive.
     exitAsIfKilled(signal)
   }
@@ -128,13 +128,13 @@ function countListenersExceptSignalExit(signal: NodeJS.Signals): number {
  * Closing rejects waiters and aborts functions. In a script, those errors are uncaught, and would
  * end the process before the other locks are released.
  */
-function reportUnlessClosed(error: unknown): void {
+function logUnlessClosedError(error: unknown): void {
   const { cause } = Object(error) as Partial<Error>
   if (getErrorCode(error) !== 'CLOSED' && getErrorCode(cause) !== 'CLOSED')
     process.stderr.write(`${inspect(error)}\n`)
 }
 
-function raise(signal: NodeJS.Signals): void {
+function raiseSignal(signal: NodeJS.Signals): void {
   // The first process of a container ignores signals without a listener, and Windows has none.
   if (process.pid === 1 || process.platform === 'win32') exitAsIfKilled(signal)
   process.kill(process.pid, signal)

@@ -143,7 +143,7 @@ const COMMAND_SCRIPT = createGuardedScript(`return redis.call(ARGV[1], KEYS[1], 
 
 /** Runs Redis commands that are fenced by a token. Create one with {@link redisGuard}. */
 export class RedisGuard {
-  readonly #run: RunScript
+  readonly #runScript: RunScript
   readonly #tokenTtlMs: number
 
   constructor(client: RedisLike, options: RedisGuardOptions) {
@@ -153,7 +153,7 @@ export class RedisGuard {
       tokenTtl === undefined
         ? 0
         : Math.ceil(parsePositiveDuration(tokenTtl, 'tokenTtl', parseFiniteDuration))
-    this.#run = createScriptRunner(client)
+    this.#runScript = createScriptRunner(client)
   }
 
   /**
@@ -180,7 +180,7 @@ export class RedisGuard {
    * ```
    */
   async check(holder: Holder): Promise<void> {
-    await this.#send(CHECK_ONLY_SCRIPT, holder, [], [])
+    await this.#runGuardedScript(CHECK_ONLY_SCRIPT, holder, [], [])
   }
 
   /**
@@ -280,8 +280,13 @@ export class RedisGuard {
     key: string,
     ...args: readonly RedisValue[]
   ): Promise<Reply> {
-    checkString(command, 'a command')
-    return (await this.#send(COMMAND_SCRIPT, holder, [key], [command, ...args])) as Reply
+    checkNonEmptyString(command, 'a command')
+    return (await this.#runGuardedScript(
+      COMMAND_SCRIPT,
+      holder,
+      [key],
+      [command, ...args],
+    )) as Reply
   }
 
   /**
@@ -311,17 +316,22 @@ export class RedisGuard {
    * ```
    */
   script<Reply = unknown>(lua: string): GuardedScript<Reply> {
-    checkString(lua, 'a script')
+    checkNonEmptyString(lua, 'a script')
     if (lua.trimStart().startsWith('#!'))
       throw new ArgumentTypeError('the script begins with #!; leave that line out')
     const script = createGuardedScript(lua)
     return async (holder, input = {}) => {
-      checkOptionNames(input, INPUT_NAMES)
-      return (await this.#send(script, holder, input.keys ?? [], input.args ?? [])) as Reply
+      checkOptionNames(input, SCRIPT_INPUT_FIELDS)
+      return (await this.#runGuardedScript(
+        script,
+        holder,
+        input.keys ?? [],
+        input.args ?? [],
+      )) as Reply
     }
   }
 
-  async #send(
+  async #runGuardedScript(
     script: Script,
     holder: Holder,
     keys: readonly string[],
@@ -330,7 +340,7 @@ export class RedisGuard {
     const { name, fencingToken, mode } = validateHolder(holder)
     if (!Array.isArray(keys) || !Array.isArray(args))
       throw new ArgumentTypeError('keys and args must be arrays')
-    for (const key of keys) checkString(key, 'a key')
+    for (const key of keys) checkNonEmptyString(key, 'a key')
     const scriptArgs = [
       String(fencingToken),
       mode,
@@ -338,7 +348,7 @@ export class RedisGuard {
       ...args.map(encodeValue),
     ]
     try {
-      return await this.#run(script, [...keys, getTokenKey(name)], scriptArgs)
+      return await this.#runScript(script, [...keys, getFencingTokenKey(name)], scriptArgs)
     } catch (error) {
       const latestToken = /^STALETOKEN (\d+)/.exec(getErrorMessage(error))?.[1]
       throw latestToken
@@ -353,13 +363,13 @@ export class RedisGuard {
  * with every key whose hash tag is `name`. A name that contains braces keeps its own hash tag, and
  * gets a different prefix so that `a` and `{a}` do not collide.
  */
-function getTokenKey(name: string): string {
+function getFencingTokenKey(name: string): string {
   return /[{}]/.test(name) ? `holdfast:fencing::${name}` : `holdfast:fencing:{${name}}`
 }
 
-const INPUT_NAMES: ReadonlySet<string> = new Set(['keys', 'args'])
+const SCRIPT_INPUT_FIELDS: ReadonlySet<string> = new Set(['keys', 'args'])
 
-function checkString(value: unknown, description: string): void {
+function checkNonEmptyString(value: unknown, description: string): void {
   if (typeof value !== 'string' || value === '')
     throw new ArgumentTypeError(`${description} is ${describeValue(value)}; pass a string`)
 }

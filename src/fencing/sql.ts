@@ -68,11 +68,11 @@ interface DialectSyntax {
   /** The table that stores the fencing tokens. */
   readonly table: string
   /** Returns a single, idempotent statement that creates the table with these columns. */
-  readonly createTable: (columns: string) => string
+  readonly formatCreateTable: (columns: string) => string
   /** Returns the placeholder for a parameter, such as `$1` or `?`. */
   readonly placeholder: (index: number) => string
   /** The column type of the lock name. */
-  readonly nameType: string
+  readonly nameColumnType: string
   /**
    * Whether names are sent hex-encoded, which is independent of the connection's charset. Otherwise
    * `José` would be two rows for a latin1 and a utf8mb4 connection, and a stale holder on one of
@@ -80,38 +80,39 @@ interface DialectSyntax {
    */
   readonly isNameHexEncoded: boolean
   /** Returns the upsert clause that sets the columns of an existing row to these expressions. */
-  readonly onConflict: (x: string, s: string) => string
+  readonly formatUpsertClause: (x: string, s: string) => string
   /** Returns the expression for the value that the INSERT proposed for a column. */
-  readonly proposed: (column: 'x' | 's') => string
+  readonly formatInsertedValue: (column: 'x' | 's') => string
   /** Whether the INSERT returns the row. Otherwise a second statement reads it. */
   readonly hasReturning: boolean
 }
 
-const DEFAULT_SCHEMA_TABLE = {
+const DEFAULT_TABLE_SYNTAX = {
   table: 'holdfast_fencing_tokens',
-  createTable: (columns: string) => `CREATE TABLE IF NOT EXISTS holdfast_fencing_tokens ${columns}`,
+  formatCreateTable: (columns: string) =>
+    `CREATE TABLE IF NOT EXISTS holdfast_fencing_tokens ${columns}`,
 }
 
-const ON_CONFLICT_DIALECT = {
-  ...DEFAULT_SCHEMA_TABLE,
-  nameType: 'TEXT',
+const POSTGRES_SQLITE_SYNTAX = {
+  ...DEFAULT_TABLE_SYNTAX,
+  nameColumnType: 'TEXT',
   isNameHexEncoded: false,
-  onConflict: (x: string, s: string) =>
+  formatUpsertClause: (x: string, s: string) =>
     `ON CONFLICT (name) DO UPDATE SET x = ${x}, s = ${s} RETURNING x, s`,
-  proposed: (column: 'x' | 's') => `excluded.${column}`,
+  formatInsertedValue: (column: 'x' | 's') => `excluded.${column}`,
   hasReturning: true,
 }
 
 const DIALECTS: Readonly<Record<SqlDialect, DialectSyntax>> = {
   postgres: {
-    ...ON_CONFLICT_DIALECT,
+    ...POSTGRES_SQLITE_SYNTAX,
     // Use holdfast's own schema. Some migration tools drop unknown tables from the application's
     // schemas, after which the guard would accept a stale holder.
     table: 'holdfast.fencing_tokens',
     // If the table exists, this also works for a role that may not create schemas. The advisory
     // lock, shared with `backends/postgres/schema.ts`, serializes processes that start
     // concurrently.
-    createTable: (columns) => `DO $$ BEGIN
+    formatCreateTable: (columns) => `DO $$ BEGIN
   PERFORM pg_advisory_xact_lock(4739001623);
   IF to_regclass('holdfast.fencing_tokens') IS NULL THEN
     CREATE SCHEMA IF NOT EXISTS holdfast;
@@ -120,15 +121,15 @@ const DIALECTS: Readonly<Record<SqlDialect, DialectSyntax>> = {
 END $$`,
     placeholder: (index) => `$${index}`,
   },
-  sqlite: { ...ON_CONFLICT_DIALECT, placeholder: () => '?' },
+  sqlite: { ...POSTGRES_SQLITE_SYNTAX, placeholder: () => '?' },
   mysql: {
-    ...DEFAULT_SCHEMA_TABLE,
+    ...DEFAULT_TABLE_SYNTAX,
     placeholder: () => '?',
     // This type compares names byte by byte. Many collations treat `a` and `A` as equal.
-    nameType: 'VARBINARY(512)',
+    nameColumnType: 'VARBINARY(512)',
     isNameHexEncoded: true,
-    onConflict: (x, s) => `ON DUPLICATE KEY UPDATE x = ${x}, s = ${s}`,
-    proposed: (column) => `VALUES(${column})`,
+    formatUpsertClause: (x, s) => `ON DUPLICATE KEY UPDATE x = ${x}, s = ${s}`,
+    formatInsertedValue: (column) => `VALUES(${column})`,
     hasReturning: false,
   },
 }
@@ -153,28 +154,28 @@ export class SqlGuard {
       )
     const {
       table,
-      createTable,
-      nameType,
+      formatCreateTable,
+      nameColumnType,
       isNameHexEncoded,
       placeholder,
-      onConflict,
-      proposed,
+      formatUpsertClause,
+      formatInsertedValue,
       hasReturning,
     } = DIALECTS[dialect]
     // One statement serves both modes. A shared access proposes 0 for `x`, which never raises it.
     // `s` can be raised unconditionally, because a token above `s` is also above `x` and cannot be
     // stale.
     const x =
-      `CASE WHEN ${table}.s <= ${proposed('s')} AND ${table}.x < ${proposed('x')} THEN ` +
-      `${proposed('x')} ELSE ${table}.x END`
-    const s = `CASE WHEN ${table}.s < ${proposed('s')} THEN ${proposed('s')} ELSE ${table}.s END`
+      `CASE WHEN ${table}.s <= ${formatInsertedValue('s')} AND ${table}.x < ${formatInsertedValue('x')} THEN ` +
+      `${formatInsertedValue('x')} ELSE ${table}.x END`
+    const s = `CASE WHEN ${table}.s < ${formatInsertedValue('s')} THEN ${formatInsertedValue('s')} ELSE ${table}.s END`
     const name = isNameHexEncoded ? `UNHEX(${placeholder(1)})` : placeholder(1)
-    this.schema = createTable(
-      `(name ${nameType} PRIMARY KEY, x BIGINT NOT NULL, s BIGINT NOT NULL)`,
+    this.schema = formatCreateTable(
+      `(name ${nameColumnType} PRIMARY KEY, x BIGINT NOT NULL, s BIGINT NOT NULL)`,
     )
     this.#upsertSql =
       `INSERT INTO ${table} (name, x, s) VALUES (${name}, ${placeholder(2)}, ` +
-      `${placeholder(3)}) ${onConflict(x, s)}`
+      `${placeholder(3)}) ${formatUpsertClause(x, s)}`
     // A locking read sees the current row, not the row as it was when the transaction began.
     this.#selectSql = hasReturning
       ? undefined
@@ -264,9 +265,9 @@ export class SqlGuard {
     ])
     const selectSql = this.#selectSql
     if (selectSql === undefined)
-      return thenMaybeAsync(upserted, (rows) => assertAccepted(validated, rows))
+      return thenMaybeAsync(upserted, (rows) => assertTokenNotStale(validated, rows))
     return thenMaybeAsync(upserted, () =>
-      thenMaybeAsync(query(selectSql, [name]), (rows) => assertAccepted(validated, rows)),
+      thenMaybeAsync(query(selectSql, [name]), (rows) => assertTokenNotStale(validated, rows)),
     )
   }
 }
@@ -285,7 +286,7 @@ function thenMaybeAsync<A, B>(
  * Throws if the fencing token is stale, by the rule in `token-rule.ts`. `rows` holds the stored
  * tokens after the upsert. That gives the same verdict, because an accepted token passes again.
  */
-function assertAccepted({ name, fencingToken, mode }: ValidatedHolder, rows: SqlRows): void {
+function assertTokenNotStale({ name, fencingToken, mode }: ValidatedHolder, rows: SqlRows): void {
   const row =
     Array.isArray(rows) && rows.length === 1 ? (rows[0] as Partial<Record<'x' | 's', unknown>>) : {}
   const maxExclusive = parseToken(row.x)

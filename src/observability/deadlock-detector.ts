@@ -15,7 +15,7 @@ import type { ResolvedOptions } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
 import type { ClientContext } from '../core/client-context.ts'
 import type { ParentLock } from '../core/owner-info.ts'
-import { INHERITED_LOCK, decodeOwnerInfo } from '../core/owner-info.ts'
+import { PARENT_PROCESS_LOCK, decodeOwnerInfo } from '../core/owner-info.ts'
 
 /** Bounds the search: the number of locks, and the number of waiters per lock. */
 const SEARCH_LIMIT = 100
@@ -26,12 +26,12 @@ interface BlockedLock extends ParentLock {
    * - `caller`: the caller's enclosing code holds it.
    * - `other`: its holder waits for `rootLockName`, or is an ancestor of this process.
    */
-  readonly holder: 'caller' | 'other'
+  readonly holderKind: 'caller' | 'other'
   /** The caller's enclosing lock from which the search reached this one. */
   readonly rootLockName: string
 }
 
-interface Deadlock {
+interface DeadlockWarning {
   readonly code: string
   readonly message: string
 }
@@ -47,14 +47,14 @@ export async function findDeadlock(
   request: ResolvedOptions,
   held: readonly LeaseHandle[],
   holders: readonly Participant[],
-): Promise<Deadlock | undefined> {
+): Promise<DeadlockWarning | undefined> {
   const { name, kind } = request
-  const blocked = await findBlockedLocks(context, request, held)
+  const blocked = await findLocksBlockedByCaller(context, request, held)
   const blockedHolders = holders.flatMap(
     ({ fencingToken }) =>
       blocked.get(formatLockKey({ name, fencingToken: String(fencingToken) })) ?? [],
   )
-  const isHeldByCaller = blockedHolders.some(({ holder }) => holder === 'caller')
+  const isHeldByCaller = blockedHolders.some(({ holderKind }) => holderKind === 'caller')
   if (isHeldByCaller) {
     const advice =
       kind === 'semaphore'
@@ -63,7 +63,7 @@ export async function findDeadlock(
     const message = `"${name}" is held by the code that encloses this call. If that code awaits the result, it deadlocks. ${advice}`
     return { code: 'SELF_DEADLOCK', message }
   }
-  const ancestor = holders.find(isHeldByAncestor)
+  const ancestor = holders.find(isHeldByAncestorProcess)
   if (ancestor) {
     const message = `"${name}" is held by ${String(ancestor.owner)}, which has started this program. If it waits for this program to end, both wait forever.`
     return {
@@ -91,12 +91,12 @@ export async function findDeadlock(
  * program that skips `once('report')` and exits with 0, the job counts as done without ever
  * running.
  */
-export async function findEnclosingHolderError(
+export async function findJobSelfConflictError(
   name: string,
   readHolders: () => Promise<readonly Participant[] | undefined>,
 ): Promise<LockHeldError | undefined> {
   const enclosingLocks = [
-    INHERITED_LOCK,
+    PARENT_PROCESS_LOCK,
     ...getEnclosingLocks().flatMap(({ lease }) => lease.parts),
   ]
   const fencingTokens = enclosingLocks.flatMap((each) =>
@@ -107,7 +107,7 @@ export async function findEnclosingHolderError(
   const holder = holders?.find(
     (each) =>
       !each.retained &&
-      (fencingTokens.includes(String(each.fencingToken)) || isHeldByAncestor(each)),
+      (fencingTokens.includes(String(each.fencingToken)) || isHeldByAncestorProcess(each)),
   )
   return (
     holder &&
@@ -120,7 +120,7 @@ export async function findEnclosingHolderError(
 }
 
 /** Whether a holder is an ancestor process that already held the lock when this one started. */
-function isHeldByAncestor({ owner, heldMs = 0 }: Participant): boolean {
+function isHeldByAncestorProcess({ owner, heldMs = 0 }: Participant): boolean {
   const predatesProcess = heldMs > process.uptime() * 1000
   return (
     predatesProcess &&
@@ -133,16 +133,16 @@ function isHeldByAncestor({ owner, heldMs = 0 }: Participant): boolean {
  * Walks the wait-for graph from the caller's enclosing locks, and returns all locks whose holders
  * depend on the caller. Each lock leads to the parent locks of its holder and its waiters.
  */
-async function findBlockedLocks(
+async function findLocksBlockedByCaller(
   context: ClientContext,
-  { name, queue, kind }: ResolvedOptions,
+  { name, queueName, kind }: ResolvedOptions,
   held: readonly LeaseHandle[],
 ): Promise<ReadonlyMap<string, BlockedLock>> {
-  const prefix = queue.slice(kind.length + 1, queue.length - name.length)
+  const prefix = queueName.slice(kind.length + 1, queueName.length - name.length)
   const blocked = new Map<string, BlockedLock>()
   const add = (
     lock: ParentLock | undefined,
-    holder: BlockedLock['holder'],
+    holder: BlockedLock['holderKind'],
     rootLockName = lock?.name,
   ): void => {
     if (
@@ -155,13 +155,13 @@ async function findBlockedLocks(
     blocked.set(formatLockKey(lock), {
       name: lock.name,
       fencingToken: lock.fencingToken,
-      holder,
+      holderKind: holder,
       rootLockName,
     })
   }
   for (const each of held)
     add({ name: each.name, fencingToken: String(each.fencingToken) }, 'caller')
-  add(INHERITED_LOCK, 'other')
+  add(PARENT_PROCESS_LOCK, 'other')
   // Iterating over a `Map` also visits the entries that are added during the loop.
   for (const lock of blocked.values()) {
     for (const each of QUEUE_KINDS) {
@@ -175,7 +175,7 @@ async function findBlockedLocks(
         ({ fencingToken }) => String(fencingToken) === lock.fencingToken,
       )
       if (!snapshot || !holder) continue
-      add(decodeOwnerInfo(holder.metadata).parentLock, lock.holder, lock.rootLockName)
+      add(decodeOwnerInfo(holder.metadata).parentLock, lock.holderKind, lock.rootLockName)
       // The waiters of a semaphore may get their permits from another holder.
       if (each !== 'semaphore')
         for (const { metadata } of snapshot.waiters)

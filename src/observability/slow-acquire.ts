@@ -13,14 +13,19 @@ import type { Participant } from '../admin/inspect.ts'
 import { toParticipant, inspectQueue } from '../admin/inspect.ts'
 import type { ResolvedOptions } from '../core/options.ts'
 import type { ClientContext } from '../core/client-context.ts'
-import { stripControlChars, describeExpiry, formatOrdinal, formatElapsed } from '../util/format.ts'
+import {
+  stripControlChars,
+  formatCrashedHolderHint,
+  formatOrdinal,
+  formatElapsed,
+} from '../util/format.ts'
 import type { AcquireRetry } from '../core/acquire-retry.ts'
-import { INHERITED_LOCK, isCompletedJob, describeOverdueHolder } from '../core/owner-info.ts'
+import { PARENT_PROCESS_LOCK, isCompletedJob, describeOverdueHolder } from '../core/owner-info.ts'
 
 /** The code that is acquiring a lock. */
 export interface Caller {
   /** The leases of the caller and its enclosing code. */
-  readonly held: readonly LeaseHandle[]
+  readonly heldLeases: readonly LeaseHandle[]
   /** The stack trace of the call. Only captured for a possible self-deadlock. */
   readonly stack?: string | undefined
 }
@@ -31,7 +36,7 @@ type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'name' | 'kind' 
  * The lock names and outages that have already caused a warning. Keyed by runtime, because each
  * simulated process has its own.
  */
-const warnedByRuntime = new WeakMap<Runtime, Set<string>>()
+const warnedSubjectsByRuntime = new WeakMap<Runtime, Set<string>>()
 /** With this many contended names, waiting is evidently normal for the application. */
 const MAX_WARNINGS = 100
 /** Skip the report this close to the deadline, because the timeout error says the same. */
@@ -46,8 +51,8 @@ export function watchSlowAcquire(
 ): TimerHandle {
   const { slowAcquireAfterMs, slowAcquireIntervalMs } = context.options
   const { name, kind } = request
-  const warned = warnedByRuntime.get(context.runtime) ?? new Set()
-  warnedByRuntime.set(context.runtime, warned)
+  const warned = warnedSubjectsByRuntime.get(context.runtime) ?? new Set()
+  warnedSubjectsByRuntime.set(context.runtime, warned)
   let isStopped = false
   const markWarned = (subject: string): boolean => {
     const isNew = !warned.has(subject) && warned.size < MAX_WARNINGS
@@ -62,10 +67,11 @@ export function watchSlowAcquire(
     const isExpectedWait = subject === name && kind === 'election'
     const shouldWarn = !hasSubscribers && !isExpectedWait && markWarned(subject)
     // Skip the `inspect` if its result is not needed, or each of many waiters would send one.
-    if (!hasSubscribers && !shouldWarn && !INHERITED_LOCK && caller.held.length === 0) return
-    const report = await createReport(context, request, wait)
+    if (!hasSubscribers && !shouldWarn && !PARENT_PROCESS_LOCK && caller.heldLeases.length === 0)
+      return
+    const report = await fetchWaitReport(context, request, wait)
     const deadlock = report?.holders.length
-      ? await findDeadlock(context, request, caller.held, report.holders)
+      ? await findDeadlock(context, request, caller.heldLeases, report.holders)
       : undefined
     if (!report || isStopped) return void (shouldWarn && warned.delete(subject))
     const message = deadlock ? `${report.message}\n${deadlock.message}` : report.message
@@ -87,12 +93,12 @@ export function watchSlowAcquire(
     // Errors can be ignored: if the server is unavailable, the next report says so.
     await reportWait().catch(() => warned.delete(name))
     if (!isStopped)
-      timer = context.timeouts.after(
+      timer = context.timeouts.scheduleAfter(
         Math.min(10 * wait.waitedMs, slowAcquireIntervalMs),
         () => void reportAndReschedule(),
       )
   }
-  let timer = context.timeouts.at(
+  let timer = context.timeouts.scheduleAt(
     wait.startedAt + slowAcquireAfterMs,
     () => void reportAndReschedule(),
   )
@@ -105,16 +111,16 @@ export function watchSlowAcquire(
 }
 
 /** Describes the wait. Returns `undefined` if the lock was granted and the reply is in flight. */
-async function createReport(
+async function fetchWaitReport(
   context: ClientContext,
-  { name, queue }: ResolvedOptions,
+  { name, queueName }: ResolvedOptions,
   wait: AcquireRetry,
 ): Promise<WaitReport | undefined> {
   const heading = `waiting for ${stripControlChars(name)}`
   const { outageMessage } = wait
   if (outageMessage !== undefined)
     return { message: `${heading}, ${formatElapsed(wait.waitedMs)}: ${outageMessage}`, holders: [] }
-  const snapshot = await inspectQueue(context, name, queue)
+  const snapshot = await inspectQueue(context, name, queueName)
   if (!snapshot || snapshot.holders.some(({ fencingToken }) => fencingToken === wait.fencingToken))
     return undefined
   const holders = snapshot.holders.map((each) => toParticipant(each, snapshot.capacity))
@@ -137,7 +143,7 @@ async function createReport(
  */
 function formatExpiryLine({ backend }: ClientContext, [holder]: readonly Participant[]): string {
   if (!holder || holder.retained || backend.isLocal || describeOverdueHolder(holder)) return ''
-  return `\n${describeExpiry(formatElapsed(holder.remainingMs))}`
+  return `\n${formatCrashedHolderHint(formatElapsed(holder.remainingMs))}`
 }
 
 function formatHolders([holder, ...others]: readonly Participant[]): string {

@@ -18,7 +18,7 @@ import type { OwnerInfo } from '../core/owner-info.ts'
  *
  * @param acquired - The leases that a multi-lock has acquired so far.
  */
-export async function acquireInContext(
+export async function acquireWithEnclosingLocks(
   context: ClientContext,
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[] = [],
@@ -34,7 +34,7 @@ export async function acquireInContext(
   const caller =
     acquired.length === 0 && frames.length === 0
       ? CALLER_WITHOUT_LOCKS
-      : captureCaller(request, acquired, frames)
+      : captureHeldLocks(request, acquired, frames)
   return (
     await acquireTracingChannel.tracePromise(() => acquire(context, request, caller, owner), {
       name,
@@ -44,9 +44,9 @@ export async function acquireInContext(
 }
 
 /** Avoids an allocation in the common case, in which the caller holds no lock. */
-const CALLER_WITHOUT_LOCKS: Caller = { held: [] }
+const CALLER_WITHOUT_LOCKS: Caller = { heldLeases: [] }
 
-function captureCaller(
+function captureHeldLocks(
   { name, waitMs }: ResolvedOptions,
   acquired: readonly LeaseHandle[],
   frames: readonly LockFrame[],
@@ -54,7 +54,7 @@ function captureCaller(
   const held = [...acquired, ...frames.flatMap(({ lease }) => lease.parts)]
   // A stack trace costs half an acquisition, so only capture it for a possible self-deadlock.
   const maySelfDeadlock = waitMs > 0 && held.some((each) => each.name === name)
-  return { held, stack: maySelfDeadlock ? new Error('the call').stack : undefined }
+  return { heldLeases: held, stack: maySelfDeadlock ? new Error('the call').stack : undefined }
 }
 
 /**
@@ -65,11 +65,12 @@ function captureCaller(
  */
 function throwIfEnclosingLeaseLost(
   enclosingLeases: readonly InternalLease[],
-  { queue }: ResolvedOptions,
+  { queueName }: ResolvedOptions,
 ): void {
   for (const { parts, loss, releaseCalled } of enclosingLeases)
     // Ignore released leases: a timer can outlive its critical section and start the next `run`.
-    if (loss && !releaseCalled && parts.some((part) => part.heldLock.ref.name === queue)) throw loss
+    if (loss && !releaseCalled && parts.some((part) => part.heldLock.ref.name === queueName))
+      throw loss
 }
 
 /** Returns the owner metadata that is specific to this request, if any. */

@@ -4,18 +4,18 @@ import { ClosedError, ForceReleasedError } from '../errors.ts'
 import { warn } from '../util/warnings.ts'
 import { withToJson } from '../util/json.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
-import { inspectQueue, observe } from '../admin/inspect.ts'
+import { inspectQueue, pollQueueSnapshots } from '../admin/inspect.ts'
 import type { AcquireOptions, ResolvedOptions, LockType } from '../core/options.ts'
-import { checkOptionNames, checkName, checkSignal } from '../util/validate.ts'
+import { checkOptionNames, checkName, checkAbortSignal } from '../util/validate.ts'
 import { formatQueueName, resolveOptions } from '../core/options.ts'
 import type { ClientContext } from '../core/client-context.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 import { decodeOwnerInfo } from '../core/owner-info.ts'
-import type { Lockable, LockScope } from './lockable.ts'
+import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLock } from './mutex.ts'
-import { acquireInContext } from './acquire-in-context.ts'
+import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 
-const LEADER: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
+const LEADER_LOCK_TYPE: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
 const OBSERVE_OPTION_NAMES = new Set(['signal'])
 
 /** The leader of an election, as seen by an observer. */
@@ -60,14 +60,14 @@ export interface Election extends Lockable {
   observe(options?: ObserveOptions): AsyncIterableIterator<Leader | undefined>
 }
 
-export function election(scope: LockScope, name: string): Election {
+export function createElection(scope: LockClientDependencies, name: string): Election {
   checkName(name)
   const { context, defaults } = scope
   const queue = formatQueueName('election', defaults.prefix, name)
 
   async function* watchLeader(signal: AbortSignal | undefined): AsyncGenerator<Leader | undefined> {
     let lastToken: bigint | null | undefined = null
-    for await (const snapshot of observe(context, name, queue, signal)) {
+    for await (const snapshot of pollQueueSnapshots(context, name, queue, signal)) {
       const current = findLeader(snapshot)
       if (current?.fencingToken === lastToken) continue
       lastToken = current?.fencingToken
@@ -79,22 +79,22 @@ export function election(scope: LockScope, name: string): Election {
     leader: async () => findLeader(await inspectQueue(context, name, queue)),
     observe: (options = {}) => {
       checkOptionNames(options, OBSERVE_OPTION_NAMES)
-      checkSignal(options.signal)
+      checkAbortSignal(options.signal)
       return watchLeader(options.signal)
     },
-    ...createLock(scope, name, LEADER),
+    ...createLock(scope, name, LEADER_LOCK_TYPE),
   }
 }
 
 /** Implements `Locks.elect`: yields a lease for each term that this process wins. */
 export function elect(
-  scope: LockScope,
+  scope: LockClientDependencies,
   name: string,
   options: AcquireOptions = {},
 ): AsyncGenerator<Lease> {
-  const request = resolveOptions(name, LEADER, options, scope.defaults)
+  const request = resolveOptions(name, LEADER_LOCK_TYPE, options, scope.defaults)
   // Ignore the client's default `wait`, which would end the loop while another candidate leads.
-  return runTerms(
+  return campaignRepeatedly(
     scope,
     options.wait === undefined
       ? { ...request, waitMs: Infinity, hasExplicitTimeout: true }
@@ -102,7 +102,10 @@ export function elect(
   )
 }
 
-async function* runTerms({ context }: LockScope, request: ResolvedOptions): AsyncGenerator<Lease> {
+async function* campaignRepeatedly(
+  { context }: LockClientDependencies,
+  request: ResolvedOptions,
+): AsyncGenerator<Lease> {
   if (context.closed) throw new ClosedError(request.name)
   let wasForceReleased = false
   while (!request.signal?.aborted && !context.closed) {
@@ -134,7 +137,7 @@ async function campaign(
   request: ResolvedOptions,
 ): Promise<LeaseHandle | 'force-released' | undefined> {
   try {
-    return await acquireInContext(context, request)
+    return await acquireWithEnclosingLocks(context, request)
   } catch (error) {
     if (error instanceof ForceReleasedError) return 'force-released'
     if (

@@ -19,8 +19,10 @@ export interface LockFrame {
 }
 
 /** All copies of this package in a process share the storage, and so see each other's locks. */
-const STORAGE_KEY = Symbol.for('holdfast:layers')
-const globals = globalThis as { [STORAGE_KEY]?: AsyncLocalStorage<readonly LockFrame[]> }
+const ASYNC_LOCAL_STORAGE_KEY = Symbol.for('holdfast:layers')
+const globals = globalThis as {
+  [ASYNC_LOCAL_STORAGE_KEY]?: AsyncLocalStorage<readonly LockFrame[]>
+}
 
 /**
  * Calls `fn` with `lease` as its innermost enclosing lock.
@@ -30,7 +32,7 @@ const globals = globalThis as { [STORAGE_KEY]?: AsyncLocalStorage<readonly LockF
  */
 export function runInLockContext<T>(context: ClientContext, lease: InternalLease, fn: () => T): T {
   // Created lazily, because importing the package must not modify the global object.
-  const storage = (globals[STORAGE_KEY] ??= new AsyncLocalStorage())
+  const storage = (globals[ASYNC_LOCAL_STORAGE_KEY] ??= new AsyncLocalStorage())
   const outer = storage.getStore()?.filter((frame) => !frame.lease.releaseCalled) ?? []
   return storage.run([{ clientContext: context, lease }, ...outer], fn)
 }
@@ -43,8 +45,9 @@ export function runInLockContext<T>(context: ClientContext, lease: InternalLease
  */
 export function getEnclosingLocks(): readonly LockFrame[] {
   return (
-    globals[STORAGE_KEY]?.getStore()?.filter(({ lease }) => !lease.releaseCalled || lease.loss) ??
-    []
+    globals[ASYNC_LOCAL_STORAGE_KEY]
+      ?.getStore()
+      ?.filter(({ lease }) => !lease.releaseCalled || lease.loss) ?? []
   )
 }
 

@@ -4,12 +4,12 @@ import { ArgumentTypeError, LockHeldError } from '../errors.ts'
 import { warn } from '../util/warnings.ts'
 import type { BaseLease, InternalLease, Lease } from '../core/lease.ts'
 import type { AcquireOptions, OptionDefaults } from '../core/options.ts'
-import { checkFunction, checkObject } from '../util/validate.ts'
+import { checkFunction, checkOptionsObject } from '../util/validate.ts'
 import type { ClientContext } from '../core/client-context.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 
 /** What a primitive needs from its client: the shared context and the option defaults. */
-export interface LockScope {
+export interface LockClientDependencies {
   readonly context: ClientContext
   readonly defaults: OptionDefaults
 }
@@ -80,7 +80,7 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
 
 /** Builds a `Lockable` from a function that acquires its lease. */
 export function createLockable<O extends AcquireOptions, L extends InternalLease>(
-  scope: LockScope,
+  scope: LockClientDependencies,
   acquireLease: (options: O) => Promise<L>,
 ): Lockable<O, L> {
   return {
@@ -108,7 +108,7 @@ export function createLockable<O extends AcquireOptions, L extends InternalLease
 
 /** Validates the options before they are spread, which would turn `null` into an object. */
 function checkTryOptions(options: unknown): void {
-  checkObject(options)
+  checkOptionsObject(options)
   if ('wait' in options)
     throw new ArgumentTypeError("tryAcquire has no option 'wait': it never waits")
 }
@@ -146,7 +146,7 @@ export async function runAndRelease<L extends InternalLease, T>(
   }
   let value: T
   try {
-    value = await awaitWithGracePeriod(context, lease, work)
+    value = await runWithLossGracePeriod(context, lease, work)
   } catch (error) {
     // If `fn` is still running `grace` after the loss, release its lease only when it ends. With a
     // long TTL, the `margin` option exceeds `grace`, so `fn` may still stop before the lock expires
@@ -187,7 +187,7 @@ export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSigna
 }
 
 /** Awaits `work`, but rejects with the loss if it is still running `grace` after a lease loss. */
-async function awaitWithGracePeriod<T>(
+async function runWithLossGracePeriod<T>(
   context: ClientContext,
   lease: InternalLease,
   work: () => Promise<T>,
@@ -197,7 +197,7 @@ async function awaitWithGracePeriod<T>(
     const startGracePeriod = (): void => {
       const { loss } = lease
       if (!loss) return
-      const graceTimer = context.timeouts.after(context.options.graceMs, () => reject(loss))
+      const graceTimer = context.timeouts.scheduleAfter(context.options.graceMs, () => reject(loss))
       cleanups.push(context.runtime.stayAlive(), () => graceTimer.cancel())
     }
     for (const each of lease.parts)

@@ -17,12 +17,12 @@ import {
 import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease.ts'
 import { BaseLeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, ResolvedOptions } from '../core/options.ts'
-import { EXCLUSIVE, resolveOptions } from '../core/options.ts'
+import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/options.ts'
 import type { ReleaseOutcome } from '../core/release-outcome.ts'
 import type { ClientContext } from '../core/client-context.ts'
-import type { Lockable, LockScope } from './lockable.ts'
+import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'
-import { acquireInContext } from './acquire-in-context.ts'
+import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 
 /** Exclusive locks on several names, which are held, lost and released together. */
 export interface MultiLease extends BaseLease {
@@ -33,7 +33,7 @@ export interface MultiLease extends BaseLease {
 }
 
 export function createMultiLock(
-  scope: LockScope,
+  scope: LockClientDependencies,
   names: readonly string[],
 ): Lockable<AcquireOptions, MultiLease> {
   return createLockable<AcquireOptions, MultiLeaseHandle>(scope, (options) =>
@@ -42,7 +42,7 @@ export function createMultiLock(
 }
 
 async function acquireAll(
-  scope: LockScope,
+  scope: LockClientDependencies,
   names: readonly string[],
   options: AcquireOptions,
 ): Promise<MultiLeaseHandle> {
@@ -51,8 +51,10 @@ async function acquireAll(
   if (new Set(names).size < names.length)
     throw new ArgumentTypeError('a name is given twice; pass each name once')
   const { timeouts } = scope.context
-  const requests = names.map((name) => resolveOptions(name, EXCLUSIVE, options, scope.defaults))
-  requests.sort((a, b) => (a.queue < b.queue ? -1 : 1))
+  const requests = names.map((name) =>
+    resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, scope.defaults),
+  )
+  requests.sort((a, b) => (a.queueName < b.queueName ? -1 : 1))
   const startedAt = timeouts.now()
   for (;;) {
     const leases = await acquireInOrder(scope, requests, startedAt)
@@ -62,7 +64,7 @@ async function acquireAll(
 
 /** Acquires all locks in order. Returns `undefined` if one was lost while waiting for another. */
 async function acquireInOrder(
-  scope: LockScope,
+  scope: LockClientDependencies,
   requests: readonly ResolvedOptions[],
   startedAt: number,
 ): Promise<LeaseHandle[] | undefined> {
@@ -82,7 +84,7 @@ async function acquireInOrder(
       if (request.waitMs > 0 && waitMs <= 0)
         throw new WaitTimeoutError(request.name, context.timeouts.now() - startedAt, undefined)
       // `maxHold` starts when the last lock is granted.
-      const lease = await acquireInContext(
+      const lease = await acquireWithEnclosingLocks(
         context,
         { ...request, maxHoldMs: Infinity, waitMs, signal: cancellation.signal },
         leases,
@@ -145,12 +147,12 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   readonly waitedMs: number
   /** Always true for several names, because they are acquired one after the other. */
   readonly waited: boolean
-  readonly #parts: readonly LeaseHandle[]
+  readonly #leases: readonly LeaseHandle[]
   #signal: AbortSignal | undefined
 
   constructor(parts: readonly LeaseHandle[], waitedMs: number) {
     super()
-    this.#parts = parts
+    this.#leases = parts
     this.waitedMs = waitedMs
     // Another client may have held and released a later name while the first was being acquired.
     this.waited = parts.length > 1 || parts.some((lease) => lease.waited)
@@ -159,39 +161,39 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   }
 
   get parts(): readonly LeaseHandle[] {
-    return this.#parts
+    return this.#leases
   }
 
   get loss(): LeaseLostError | undefined {
-    return this.#parts.find(({ loss }) => loss)?.loss
+    return this.#leases.find(({ loss }) => loss)?.loss
   }
 
   get releaseCalled(): boolean {
-    return this.#parts.every(({ releaseCalled }) => releaseCalled)
+    return this.#leases.every(({ releaseCalled }) => releaseCalled)
   }
 
   get signal(): AbortSignal {
     // The first read determines the async context of the abort listeners.
-    const signals = this.#parts.map(({ signal }) => signal)
+    const signals = this.#leases.map(({ signal }) => signal)
     this.#signal ??= AbortSignal.any(signals)
     // A lease may have expired by the clock before its timer has aborted the combined signal.
     return signals.find(({ aborted }) => aborted) ?? this.#signal
   }
 
   get remainingMs(): number {
-    return Math.min(...this.#parts.map(({ remainingMs }) => remainingMs))
+    return Math.min(...this.#leases.map(({ remainingMs }) => remainingMs))
   }
 
   assertHeld(): void {
-    for (const lease of this.#parts) lease.assertHeld()
+    for (const lease of this.#leases) lease.assertHeld()
   }
 
   async renew(ttl?: Duration): Promise<void> {
-    await Promise.all(this.#parts.map((lease) => lease.renew(ttl)))
+    await Promise.all(this.#leases.map((lease) => lease.renew(ttl)))
   }
 
   async release(): Promise<ReleaseOutcome> {
-    const outcomes = await Promise.all(this.#parts.map((lease) => lease.release()))
+    const outcomes = await Promise.all(this.#leases.map((lease) => lease.release()))
     if (outcomes.includes('lost')) return 'lost'
     return outcomes.includes('unconfirmed') ? 'unconfirmed' : 'released'
   }

@@ -1,19 +1,22 @@
 /** Mutexes and read-write locks. */
 import type { LeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, LockType } from '../core/options.ts'
-import { EXCLUSIVE, SHARED, resolveOptions } from '../core/options.ts'
-import type { LockScope, Lockable } from './lockable.ts'
+import { EXCLUSIVE_LOCK_TYPE, SHARED_LOCK_TYPE, resolveOptions } from '../core/options.ts'
+import type { LockClientDependencies, Lockable } from './lockable.ts'
 import { createLockable } from './lockable.ts'
-import { acquireInContext } from './acquire-in-context.ts'
+import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 
 /** Creates a lock on one name, which is a mutex unless `lockType` says otherwise. */
 export function createLock(
-  scope: LockScope,
+  scope: LockClientDependencies,
   name: string,
-  lockType: LockType = EXCLUSIVE,
+  lockType: LockType = EXCLUSIVE_LOCK_TYPE,
 ): Lockable<AcquireOptions, LeaseHandle> {
   const acquireLease = (options: AcquireOptions): Promise<LeaseHandle> =>
-    acquireInContext(scope.context, resolveOptions(name, lockType, options, scope.defaults))
+    acquireWithEnclosingLocks(
+      scope.context,
+      resolveOptions(name, lockType, options, scope.defaults),
+    )
   return createLockable(scope, acquireLease)
 }
 
@@ -28,9 +31,9 @@ export interface ReadWriteLock {
   writeLock(): Lockable
 }
 
-export function readWriteLock(scope: LockScope, name: string): ReadWriteLock {
+export function createReadWriteLock(scope: LockClientDependencies, name: string): ReadWriteLock {
   return {
-    readLock: () => createLock(scope, name, SHARED),
+    readLock: () => createLock(scope, name, SHARED_LOCK_TYPE),
     writeLock: () => createLock(scope, name),
   }
 }

@@ -3,9 +3,9 @@ import type { LeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, LockType } from '../core/options.ts'
 import { ACQUIRE_OPTION_NAMES, resolveOptions } from '../core/options.ts'
 import { checkName, parsePermitCount } from '../util/validate.ts'
-import type { Lockable, LockScope } from './lockable.ts'
+import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'
-import { acquireInContext } from './acquire-in-context.ts'
+import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 import { ArgumentRangeError } from '../errors.ts'
 
 /** Options for acquiring permits from a semaphore. */
@@ -23,7 +23,11 @@ const SEMAPHORE_OPTION_NAMES = new Set(['permits', ...ACQUIRE_OPTION_NAMES])
 /** A counting semaphore. All clients that use its name must agree on the number of permits. */
 export interface Semaphore extends Lockable<SemaphoreOptions> {}
 
-export function semaphore(scope: LockScope, name: string, permits: number): Semaphore {
+export function createSemaphore(
+  scope: LockClientDependencies,
+  name: string,
+  permits: number,
+): Semaphore {
   checkName(name)
   const capacity = parsePermitCount(permits, 'permits', 1)
   const singlePermit: LockType = { kind: 'semaphore', mode: 'semaphore', weight: 1, capacity }
@@ -41,7 +45,7 @@ export function semaphore(scope: LockScope, name: string, permits: number): Sema
       throw new ArgumentRangeError(
         `permits is ${weight}, but "${name}" has only ${capacity}; take ${capacity} or fewer`,
       )
-    return acquireInContext(scope.context, { ...request, weight })
+    return acquireWithEnclosingLocks(scope.context, { ...request, weight })
   }
   return createLockable<SemaphoreOptions, LeaseHandle>(scope, acquireLease)
 }

@@ -3,13 +3,13 @@ import { LeaseLostError } from '../errors.ts'
 import { warn, warnSync } from '../util/warnings.ts'
 import type { Lease } from '../core/lease.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
-import type { LockScope } from './lockable.ts'
+import type { LockClientDependencies } from './lockable.ts'
 import { isCausedByAbort } from './lockable.ts'
 import type { OnceOptions } from './once.ts'
 import { resolveJob, once } from './once.ts'
 
 export function wrap<A extends unknown[], T>(
-  scope: LockScope,
+  scope: LockClientDependencies,
   name: string,
   options: OnceOptions,
   fn: (lease: Lease, ...args: A) => T | Promise<T>,

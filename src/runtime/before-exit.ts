@@ -21,7 +21,7 @@ export function onBeforeExit(listener: () => void): () => void {
 /** Defers to the application's own `beforeExit` listeners, whose work may still need a lock. */
 function handleBeforeExit(): void {
   const resourceCount = process.getActiveResourcesInfo().length
-  afterPendingPromises(() => {
+  runAfterMicrotasks(() => {
     const hasNewWork = process.getActiveResourcesInfo().length > resourceCount
     // The new resource may be an idle stream, such as stdout, which would not trigger another
     // `beforeExit`. One more event loop iteration does.
@@ -31,6 +31,6 @@ function handleBeforeExit(): void {
 }
 
 /** Calls `fn` after the microtask queue has drained, by scheduling a tick from a microtask. */
-function afterPendingPromises(fn: () => void): void {
+function runAfterMicrotasks(fn: () => void): void {
   void Promise.resolve().then(() => nextTick(fn))
 }

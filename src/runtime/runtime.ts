@@ -118,9 +118,9 @@ let stayAliveTimer: NodeJS.Timeout | undefined
  * The async context in which timers run. Without it, renewals would inherit the context of the
  * caller that acquired the lock, and tracing libraries would add every renewal to that trace.
  */
-const timerContext = new AsyncResource('holdfast')
+const timerAsyncResource = new AsyncResource('holdfast')
 // The resource remains usable after this, and Jest no longer reports it as an open handle.
-timerContext.emitDestroy()
+timerAsyncResource.emitDestroy()
 
 /** The default runtime, backed by the operating system's clocks and Node's timers. */
 export const realRuntime: Runtime = {
@@ -132,7 +132,7 @@ export const realRuntime: Runtime = {
   wallMs: () => Date.now(),
   after(ms, callback, keepsAlive = false) {
     // In a test environment such as jsdom, a timer is a number.
-    const timer: Partial<NodeJS.Timeout> = timerContext.runInAsyncScope(() =>
+    const timer: Partial<NodeJS.Timeout> = timerAsyncResource.runInAsyncScope(() =>
       setTimeout(callback, Math.min(Math.max(ms, 0), MAX_TIMER_MS)),
     )
     if (!keepsAlive) timer.unref?.()
@@ -164,7 +164,7 @@ export const realRuntime: Runtime = {
 /** Captured at load time, because fake timers replace it with a function that starts at 0. */
 const { hrtime } = process
 /** A lower bound for the time between boot and the start of any process. */
-const MIN_BOOT_MS = 10
+const MIN_MACHINE_UPTIME_MS = 10
 /**
  * The C library and `clock_gettime` clock ID of the clock behind Node's `process.hrtime`. On macOS,
  * that is `CLOCK_MONOTONIC_RAW`, which keeps running during suspend, and not `CLOCK_MONOTONIC`.
@@ -174,7 +174,7 @@ const LIBC_CLOCKS: Partial<Record<NodeJS.Platform, readonly [library: string, cl
   darwin: ['/usr/lib/libSystem.B.dylib', 4],
 }
 
-let readMachineMs: (() => number) | undefined
+let cachedMachineClockReader: (() => number) | undefined
 
 /**
  * Reads the system-wide monotonic clock, in milliseconds since boot. All processes on the machine
@@ -187,8 +187,8 @@ let readMachineMs: (() => number) | undefined
  * @throws Error if the JavaScript runtime cannot read this clock.
  */
 export function readMachineClockMs(): number {
-  readMachineMs ??= createMachineClockReader()
-  return readMachineMs()
+  cachedMachineClockReader ??= createMachineClockReader()
+  return cachedMachineClockReader()
 }
 
 function createMachineClockReader(): () => number {
@@ -199,7 +199,7 @@ function createMachineClockReader(): () => number {
   // In Bun and Deno, `process.hrtime` starts at 0 with the process. Read it before
   // `process.uptime`, so that a pause between the two calls cannot hide this.
   const hrtimeMs = readHrtimeMs()
-  const startsWithProcess = hrtimeMs - process.uptime() * 1e3 <= MIN_BOOT_MS
+  const startsWithProcess = hrtimeMs - process.uptime() * 1e3 <= MIN_MACHINE_UPTIME_MS
   // Jest, Vitest and Sinon attach a `clock` property to the functions they fake. A fake clock that
   // was advanced before this module loaded would make the leases of other processes look expired.
   const isFake = 'clock' in hrtime
@@ -209,7 +209,7 @@ function createMachineClockReader(): () => number {
 /**
  * The FFI of Bun and Deno. Each reads its own keys of a function signature, and ignores the rest.
  */
-interface ForeignFunctions {
+interface FfiModule {
   dlopen(
     library: string,
     functions: object,
@@ -217,8 +217,8 @@ interface ForeignFunctions {
 }
 
 function createLibcClockReader(): () => number {
-  const { Deno: deno } = globalThis as { readonly Deno?: ForeignFunctions }
-  const ffi = deno ?? (process.getBuiltinModule('bun:ffi') as ForeignFunctions | undefined)
+  const { Deno: deno } = globalThis as { readonly Deno?: FfiModule }
+  const ffi = deno ?? (process.getBuiltinModule('bun:ffi') as FfiModule | undefined)
   const signature = {
     args: ['i32', 'ptr'],
     returns: 'i32',

@@ -16,7 +16,7 @@ import type { Runtime } from './runtime.ts'
 const STALL_THRESHOLD_MS = 1000
 
 /** A timer queue whose deadlines exclude the time during which the process was stalled. */
-export class TimeoutQueue extends TimerQueue {
+export class StallAwareTimerQueue extends TimerQueue {
   constructor(runtime: Runtime) {
     super(runtime, new TimeoutClock(runtime))
   }
@@ -28,27 +28,27 @@ export class TimeoutQueue extends TimerQueue {
  */
 class TimeoutClock {
   readonly #runtime: Runtime
-  #stalledMs = 0
-  #timerAt = Infinity
+  #totalStalledMs = 0
+  #timerDueAt = Infinity
 
   constructor(runtime: Runtime) {
     this.#runtime = runtime
   }
 
   now(): number {
-    const now = this.#runtime.monotonicMs() - this.#stalledMs
-    return now - this.#timerAt > STALL_THRESHOLD_MS ? this.#timerAt : now
+    const now = this.#runtime.monotonicMs() - this.#totalStalledMs
+    return now - this.#timerDueAt > STALL_THRESHOLD_MS ? this.#timerDueAt : now
   }
 
   onTimerSet(at: number): void {
-    this.#timerAt = at
+    this.#timerDueAt = at
   }
 
   /** Records that the timer has fired, and returns how late it was, in milliseconds. */
   onTimerFired(): number {
-    const lateMs = this.#runtime.monotonicMs() - this.#stalledMs - this.#timerAt
-    if (lateMs > STALL_THRESHOLD_MS) this.#stalledMs += lateMs
-    this.#timerAt = Infinity
+    const lateMs = this.#runtime.monotonicMs() - this.#totalStalledMs - this.#timerDueAt
+    if (lateMs > STALL_THRESHOLD_MS) this.#totalStalledMs += lateMs
+    this.#timerDueAt = Infinity
     return lateMs
   }
 }

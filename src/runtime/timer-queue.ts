@@ -31,18 +31,18 @@ export interface TimerHandle {
 }
 
 interface ScheduledCallback {
-  readonly at: number
+  readonly dueAt: number
   readonly callback: () => void
-  /** The index in `#items`, for removal in constant time. */
+  /** The index in `#scheduledCallbacks`, for removal in constant time. */
   index: number
 }
 
 export class TimerQueue {
   readonly #runtime: Runtime
   readonly #clock: TimerQueueClock
-  readonly #items: ScheduledCallback[] = []
+  readonly #scheduledCallbacks: ScheduledCallback[] = []
   #timer: Timer | undefined
-  #timerAt = Infinity
+  #timerDueAt = Infinity
   #isInStallGrace = false
 
   constructor(runtime: Runtime, clock: TimerQueueClock) {
@@ -55,62 +55,64 @@ export class TimerQueue {
     return this.#clock.now()
   }
 
-  after(ms: number, callback: () => void): TimerHandle {
-    return this.at(this.now() + ms, callback)
+  scheduleAfter(ms: number, callback: () => void): TimerHandle {
+    return this.scheduleAt(this.now() + ms, callback)
   }
 
   /** Calls `callback` once, as soon as the clock has reached `at`. */
-  at(at: number, callback: () => void): TimerHandle {
-    const item = { at, callback, index: this.#items.length }
-    this.#items.push(item)
+  scheduleAt(at: number, callback: () => void): TimerHandle {
+    const item = { dueAt: at, callback, index: this.#scheduledCallbacks.length }
+    this.#scheduledCallbacks.push(item)
     this.#arm(at)
     return { cancel: () => void this.#remove(item) }
   }
 
   /** Removes an item, and returns whether it was still pending. */
   #remove(item: ScheduledCallback): boolean {
-    if (this.#items[item.index] !== item) return false
+    if (this.#scheduledCallbacks[item.index] !== item) return false
     // Fill the gap with the last item.
-    const last = this.#items.pop()!
+    const last = this.#scheduledCallbacks.pop()!
     if (last !== item) {
       last.index = item.index
-      this.#items[item.index] = last
+      this.#scheduledCallbacks[item.index] = last
     }
     return true
   }
 
   #arm(at: number): void {
-    if (at >= this.#timerAt) return
+    if (at >= this.#timerDueAt) return
     const now = this.#clock.now()
     this.#timer?.cancel()
     // Never in the past, because `TimeoutClock` would go back to that time.
-    this.#timerAt = Math.min(Math.max(at, now), now + MAX_SLEEP_MS)
-    this.#clock.onTimerSet?.(this.#timerAt)
-    this.#timer = this.#runtime.after(this.#timerAt - now, () => this.#onTimer())
+    this.#timerDueAt = Math.min(Math.max(at, now), now + MAX_SLEEP_MS)
+    this.#clock.onTimerSet?.(this.#timerDueAt)
+    this.#timer = this.#runtime.after(this.#timerDueAt - now, () => this.#onTimer())
   }
 
   /** Restarts the timer, which a wall clock jump or a system suspend has made late. */
   #rearm(): void {
-    const at = this.#timerAt
+    const at = this.#timerDueAt
     if (!this.#timer) return
-    this.#timerAt = Infinity
+    this.#timerDueAt = Infinity
     this.#arm(at)
   }
 
   #onTimer(): void {
     this.#timer = undefined
-    this.#timerAt = Infinity
+    this.#timerDueAt = Infinity
     const hasStalled =
       (this.#clock.onTimerFired?.() ?? 0) > STALL_THRESHOLD_MS && !this.#isInStallGrace
     this.#isInStallGrace = hasStalled
     const now = this.#clock.now()
     if (hasStalled) return this.#arm(now + STALL_GRACE_MS)
-    const due = this.#items.filter(({ at }) => at <= now).sort((one, other) => one.at - other.at)
+    const due = this.#scheduledCallbacks
+      .filter(({ dueAt }) => dueAt <= now)
+      .sort((one, other) => one.dueAt - other.dueAt)
     // A deadline that a callback adds for the current instant waits for the next timer. Otherwise,
     // a chain of such callbacks would block the event loop.
     for (const item of due) if (this.#remove(item)) item.callback()
     let nextAt = Infinity
-    for (const { at } of this.#items) nextAt = Math.min(nextAt, at)
+    for (const { dueAt } of this.#scheduledCallbacks) nextAt = Math.min(nextAt, dueAt)
     this.#arm(nextAt)
   }
 }

@@ -4,7 +4,7 @@
  * Tests are plain async functions, so they work with any test runner. Each uses unique lock names,
  * so tests can share a server.
  */
-import { checkFunction, checkObject } from '../util/validate.ts'
+import { checkFunction, checkOptionsObject } from '../util/validate.ts'
 import { inspectTests } from './conformance/inspect.ts'
 import { acquireTests } from './conformance/acquire.ts'
 import { batchTests } from './conformance/batches.ts'
@@ -59,7 +59,7 @@ export function conformance(
   options: ConformanceOptions = {},
 ): ConformanceTest[] {
   checkFunction(createFixture, 'conformance')
-  checkObject(options)
+  checkOptionsObject(options)
   const { ttlMs = 1000 } = options
   const testCases = {
     ...acquireTests,
@@ -71,14 +71,14 @@ export function conformance(
   }
   return Object.entries(testCases).map(([name, test]) => ({
     name,
-    run: () => run(test, createFixture, ttlMs),
+    run: () => runTestWithRetries(test, createFixture, ttlMs),
   }))
 }
 
 /** The maximum number of runs of a test that keeps failing on an overloaded machine. */
 const MAX_ATTEMPTS = 4
 
-async function run(
+async function runTestWithRetries(
   test: TestCases[string],
   createFixture: () => Promise<BackendFixture>,
   ttlMs: number,
@@ -91,11 +91,11 @@ async function run(
   } catch (error) {
     const wasOverloaded = harness.lagMs > ttlMs / 5
     // A teardown error would mask the test's failure.
-    await harness.end().catch(() => {})
+    await harness.teardown().catch(() => {})
     // On an overloaded machine, leases can expire mid-test through no fault of the backend.
     if (wasOverloaded && attemptsLeft > 1)
-      return run(test, createFixture, 2 * ttlMs, attemptsLeft - 1)
+      return runTestWithRetries(test, createFixture, 2 * ttlMs, attemptsLeft - 1)
     throw error
   }
-  await harness.end()
+  await harness.teardown()
 }

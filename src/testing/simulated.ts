@@ -69,7 +69,7 @@ export function simulatedTime(): SimulatedTime {
 }
 
 /** The resolution of simulation time. A power of two, so that floating-point sums are exact. */
-const STEP_MS = 2 ** -10
+const TIME_RESOLUTION_MS = 2 ** -10
 /** 1 January 2026. */
 const START_WALL_MS = 1_767_225_600_000
 const HOUR_MS = 3_600_000
@@ -122,7 +122,7 @@ export class SimulatedTime {
   async advance(ms: number): Promise<void> {
     const until = this.now + ms
     await this.flush()
-    while (this.#fireNext(until)) await this.flush()
+    while (this.#fireNextTimer(until)) await this.flush()
     this.now = Math.max(this.now, until)
   }
 
@@ -133,7 +133,7 @@ export class SimulatedTime {
    */
   async step(): Promise<boolean> {
     await this.flush()
-    const fired = this.#fireNext(Infinity)
+    const fired = this.#fireNextTimer(Infinity)
     await this.flush()
     return fired
   }
@@ -152,7 +152,7 @@ export class SimulatedTime {
     void Promise.allSettled([work]).then(() => (settled = true))
     await this.flush()
     while (!settled) {
-      if (!this.#fireNext(until))
+      if (!this.#fireNextTimer(until))
         throw new Error(`after ${withinMs} simulated ms it has not settled`)
       await this.flush()
     }
@@ -169,23 +169,23 @@ export class SimulatedTime {
     this.now += ms
   }
 
-  #fireNext(until: number): boolean {
+  #fireNextTimer(until: number): boolean {
     let first: SimulatedProcess | undefined
     let firstAt = Infinity
     for (const process of this.#processes) {
-      const at = process.nextAt()
+      const at = process.getNextTimerDueAt()
       if (at < firstAt) [first, firstAt] = [process, at]
     }
     if (!first || firstAt > until) return false
     this.now = Math.max(this.now, firstAt)
-    first.fireNext()
+    first.fireNextTimer()
     return true
   }
 }
 
 interface PendingTimer {
   /** When the timer is due, on the process's monotonic clock. */
-  readonly at: number
+  readonly dueAt: number
   readonly fire: () => void
 }
 
@@ -194,14 +194,14 @@ class SimulatedProcess implements SimulatedRuntime {
   readonly random: () => number
 
   readonly #simulation: SimulatedTime
-  readonly #rate: number
+  readonly #clockRate: number
   readonly #timers = new Set<PendingTimer>()
   #tokenCount = 0
   #isPaused = false
   #isDead = false
-  /** The simulation time at which the monotonic clock read `#monotonicMs`. */
-  #anchorAt: number
-  #monotonicMs: number
+  /** The simulation time at which the monotonic clock read `#baselineMonotonicMs`. */
+  #baselineSimulationMs: number
+  #baselineMonotonicMs: number
   /** The wall clock minus the monotonic clock. */
   #wallOffsetMs: number
 
@@ -213,32 +213,32 @@ class SimulatedProcess implements SimulatedRuntime {
     drift: number,
   ) {
     this.#simulation = simulation
-    this.#rate = 1 + drift
-    this.#anchorAt = simulation.now
+    this.#clockRate = 1 + drift
+    this.#baselineSimulationMs = simulation.now
     // Each monotonic clock has a different origin, which exposes code that compares readings from
     // different processes.
-    this.#monotonicMs = 10_000 * number
-    this.#wallOffsetMs = START_WALL_MS + simulation.now - this.#monotonicMs
+    this.#baselineMonotonicMs = 10_000 * number
+    this.#wallOffsetMs = START_WALL_MS + simulation.now - this.#baselineMonotonicMs
     this.random = random
     this.identity = { host, pid: 1000 + number, user: 'simulated' }
   }
 
   monotonicMs(): number {
-    return this.#monotonicAt(this.#simulation.now)
+    return this.#toMonotonicMs(this.#simulation.now)
   }
 
   wallMs(): number {
-    // While the machine is suspended, `#anchorAt` is in the future.
+    // While the machine is suspended, `#baselineSimulationMs` is in the future.
     const suspendedMs = Math.max(0, this.#remainingSuspendMs())
-    return Math.floor(this.monotonicMs() + this.#wallOffsetMs - suspendedMs * this.#rate)
+    return Math.floor(this.monotonicMs() + this.#wallOffsetMs - suspendedMs * this.#clockRate)
   }
 
   after(ms: number, fire: () => void): Timer {
     // Like a real timer, this fires in the async context that set it, and after a nonzero delay.
-    const at = this.monotonicMs() + Math.max(ms, STEP_MS * this.#rate)
+    const at = this.monotonicMs() + Math.max(ms, TIME_RESOLUTION_MS * this.#clockRate)
     // `AsyncLocalStorage.bind` would take 9 µs per timer, a hundred times as long.
     const context = new AsyncResource('holdfast.timer')
-    const timer = { at, fire: () => context.runInAsyncScope(fire) }
+    const timer = { dueAt: at, fire: () => context.runInAsyncScope(fire) }
     if (!this.#isDead) this.#timers.add(timer)
     return { cancel: () => void this.#timers.delete(timer) }
   }
@@ -262,10 +262,10 @@ class SimulatedProcess implements SimulatedRuntime {
   }
 
   suspend(ms: number): void {
-    const from = Math.max(this.#anchorAt, this.#simulation.now)
-    this.#monotonicMs = this.#monotonicAt(from)
-    this.#anchorAt = from + ms
-    this.#wallOffsetMs += ms * this.#rate
+    const from = Math.max(this.#baselineSimulationMs, this.#simulation.now)
+    this.#baselineMonotonicMs = this.#toMonotonicMs(from)
+    this.#baselineSimulationMs = from + ms
+    this.#wallOffsetMs += ms * this.#clockRate
   }
 
   pause(): void {
@@ -282,17 +282,21 @@ class SimulatedProcess implements SimulatedRuntime {
   }
 
   /** The simulation time at which the next timer is due, or `Infinity` if none can fire. */
-  nextAt(): number {
+  getNextTimerDueAt(): number {
     if (this.#isPaused) return Infinity
     const next = this.#earliestTimer()
     if (!next) return Infinity
-    const due = this.#anchorAt + (next.at - this.#monotonicMs) / this.#rate
+    const due =
+      this.#baselineSimulationMs + (next.dueAt - this.#baselineMonotonicMs) / this.#clockRate
     // Round up, with an extra step for floating-point error, so that a timer never fires early.
-    const at = Math.max(this.#anchorAt, Math.ceil(due / STEP_MS) * STEP_MS)
-    return this.#monotonicAt(at) < next.at ? at + STEP_MS : at
+    const at = Math.max(
+      this.#baselineSimulationMs,
+      Math.ceil(due / TIME_RESOLUTION_MS) * TIME_RESOLUTION_MS,
+    )
+    return this.#toMonotonicMs(at) < next.dueAt ? at + TIME_RESOLUTION_MS : at
   }
 
-  fireNext(): void {
+  fireNextTimer(): void {
     const next = this.#earliestTimer()!
     this.#timers.delete(next)
     next.fire()
@@ -301,16 +305,19 @@ class SimulatedProcess implements SimulatedRuntime {
   /** Returns the earliest timer. Ties are broken in creation order. */
   #earliestTimer(): PendingTimer | undefined {
     let next: PendingTimer | undefined
-    for (const timer of this.#timers) if (!next || timer.at < next.at) next = timer
+    for (const timer of this.#timers) if (!next || timer.dueAt < next.dueAt) next = timer
     return next
   }
 
-  #monotonicAt(simulationMs: number): number {
-    return this.#monotonicMs + Math.max(0, simulationMs - this.#anchorAt) * this.#rate
+  #toMonotonicMs(simulationMs: number): number {
+    return (
+      this.#baselineMonotonicMs +
+      Math.max(0, simulationMs - this.#baselineSimulationMs) * this.#clockRate
+    )
   }
 
   #remainingSuspendMs(): number {
-    return this.#anchorAt - this.#simulation.now
+    return this.#baselineSimulationMs - this.#simulation.now
   }
 }
 

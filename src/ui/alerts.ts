@@ -6,11 +6,11 @@ import { isStuck } from './api-types.ts'
 /** A longer wait raises an alert, unless such waits are typical for the lock. */
 const LONG_WAIT_MS = 60_000
 /** Typical durations are the median of a lock's most recent 3 to 20 holds. */
-const MIN_SAMPLES = 3
-const MAX_SAMPLES = 20
+const MIN_MEDIAN_SAMPLES = 3
+const MAX_MEDIAN_SAMPLES = 20
 
 /** Alerts by lock key. Locks with a common cause share one alert. */
-export type Alerts = ReadonlyMap<string, Alert>
+export type AlertsByLockKey = ReadonlyMap<string, Alert>
 
 type PastHoldsByLock = ReadonlyMap<string, readonly PastHold[]>
 
@@ -23,7 +23,7 @@ export function detectAlerts(
   locks: readonly WatchedLock[],
   now: number,
   getPastHolds: () => PastHoldsByLock,
-): Alerts {
+): AlertsByLockKey {
   const alerts = new Map<string, Alert>()
   /** Keeps only the first alert for each lock, so checks must run in order of severity. */
   const raise = (all: readonly WatchedLock[], description: Omit<Alert, 'key'>): void => {
@@ -32,7 +32,7 @@ export function detectAlerts(
   }
   const formatAge = ({ since }: PageParticipant): string => formatElapsed(now - since)
 
-  for (const affected of findMissedRenewals(locks)) {
+  for (const affected of groupMissedRenewalsByHost(locks)) {
     const { holder, lock } = affected[0]!
     const [next] = lock.waiters
     const then = next ? `${next.text} gets ${lock.name}` : `${lock.name} is free`
@@ -73,15 +73,15 @@ export function detectAlerts(
       details: '',
     })
   }
-  for (const affected of findLongWaits(locks, now, getPastHolds)) {
-    const [{ lock, first, since, medianHoldMs }] = affected as [LongWait]
+  for (const affected of groupLongWaitsByHolder(locks, now, getPastHolds)) {
+    const [{ lock, firstWaiter, contendedSince, medianHoldMs }] = affected as [LongWait]
     const [holder] = lock.holders
     const callers = affected.reduce((sum, each) => sum + each.lock.waiting, 0)
-    const waitersText = callers === 1 ? first.text : formatCount(callers, 'caller')
+    const waitersText = callers === 1 ? firstWaiter.text : formatCount(callers, 'caller')
     const details = [
-      since < first.since
-        ? `Callers have been waiting for ${formatElapsed(now - since)}, and some have given up.`
-        : `${callers > 1 ? 'The first' : 'It'} has waited for ${formatAge(first)}.`,
+      contendedSince < firstWaiter.since
+        ? `Callers have been waiting for ${formatElapsed(now - contendedSince)}, and some have given up.`
+        : `${callers > 1 ? 'The first' : 'It'} has waited for ${formatAge(firstWaiter)}.`,
       holder
         ? `${holder.text} has held ${affected.length > 1 ? lock.name : 'it'} for ${formatAge(holder)}.`
         : 'Nobody holds it.',
@@ -127,7 +127,7 @@ export function detectAlerts(
 }
 
 /** Groups the holders that missed a renewal by host, most contended lock first. */
-function findMissedRenewals(
+function groupMissedRenewalsByHost(
   locks: readonly WatchedLock[],
 ): Iterable<readonly { readonly lock: WatchedLock; readonly holder: PageParticipant }[]> {
   const affected = locks.flatMap((lock) => {
@@ -146,43 +146,43 @@ function getHost({ process }: PageParticipant): string {
 interface LongWait {
   readonly lock: WatchedLock
   /** The waiter at the head of the queue. */
-  readonly first: PageParticipant
+  readonly firstWaiter: PageParticipant
   /** When the contention began. Earlier waiters may have timed out since. */
-  readonly since: number
+  readonly contendedSince: number
   /** The lock's median hold time. */
   readonly medianHoldMs: number | undefined
 }
 
 /** Groups locks with unusually long waits by the holding process, longest wait first. */
-function findLongWaits(
+function groupLongWaitsByHolder(
   locks: readonly WatchedLock[],
   now: number,
   getPastHolds: () => PastHoldsByLock,
 ): Iterable<readonly LongWait[]> {
   const long = locks.flatMap((lock) => {
     const first = lock.waiters.find(({ isCandidate }) => !isCandidate)
-    const { contendedSince: since = now } = lock
+    const { contendedSince = now } = lock
     // A completed job retains its lock by design.
-    return first && now - since >= LONG_WAIT_MS && lock.state !== 'over'
-      ? [{ lock, first, since }]
+    return first && now - contendedSince >= LONG_WAIT_MS && lock.state !== 'over'
+      ? [{ lock, firstWaiter: first, contendedSince }]
       : []
   })
   if (long.length === 0) return []
   const all = getPastHolds()
-  const affected = long.flatMap(({ lock, first, since }) => {
-    const past = (all.get(lock.key) ?? []).slice(-MAX_SAMPLES)
+  const affected = long.flatMap((wait) => {
+    const past = (all.get(wait.lock.key) ?? []).slice(-MAX_MEDIAN_SAMPLES)
     const [waitMs = 0, medianHoldMs] = [
-      median(past.map((each) => each.waitedMs)),
-      median(past.map(({ from, to }) => to - from)),
+      medianIfEnoughSamples(past.map((each) => each.waitedMs)),
+      medianIfEnoughSamples(past.map(({ from, to }) => to - from)),
     ]
-    return now - since > 2 * waitMs ? [{ lock, first, since, medianHoldMs }] : []
+    return now - wait.contendedSince > 2 * waitMs ? [{ ...wait, medianHoldMs }] : []
   })
-  const byWait = affected.sort((a, b) => a.since - b.since)
+  const byWait = affected.sort((a, b) => a.contendedSince - b.contendedSince)
   return Map.groupBy(byWait, ({ lock }) => lock.holders[0]?.process ?? lock.key).values()
 }
 
-function median(numbers: readonly number[]): number | undefined {
-  if (numbers.length < MIN_SAMPLES) return undefined
+function medianIfEnoughSamples(numbers: readonly number[]): number | undefined {
+  if (numbers.length < MIN_MEDIAN_SAMPLES) return undefined
   return numbers.toSorted((a, b) => a - b)[Math.floor(numbers.length / 2)]
 }
 

@@ -13,7 +13,7 @@ import { escapeControlChars } from '../util/format.ts'
  * - `blocked`: the holder is waiting for another lock.
  * - `over`: a job has completed and is not due again yet.
  */
-export const STATES = [
+export const STATES_BY_SEVERITY = [
   'stuck',
   'deadlock',
   'unreadable',
@@ -23,11 +23,11 @@ export const STATES = [
   'over',
   'free',
 ] as const
-export type State = (typeof STATES)[number]
+export type State = (typeof STATES_BY_SEVERITY)[number]
 
 /** Whether waiters make no progress in this state until a lease expires or an operator acts. */
 export function isStuck(state: State): boolean {
-  return STATES.indexOf(state) < STATES.indexOf('slow')
+  return STATES_BY_SEVERITY.indexOf(state) < STATES_BY_SEVERITY.indexOf('slow')
 }
 
 /** A holder or a waiter. */
@@ -191,7 +191,7 @@ export interface Incident {
 }
 
 /** The contents of the detail panel for one lock. */
-export interface Detail extends WatchedLock {
+export interface LockDetail extends WatchedLock {
   readonly alert?: Alert
   /** Other locks held by the same process. */
   readonly otherLocks: readonly Pick<WatchedLock, 'key' | 'name' | 'state'>[]
@@ -199,7 +199,7 @@ export interface Detail extends WatchedLock {
   readonly pastHolds: readonly PastHold[]
 }
 
-export interface Snapshot {
+export interface DashboardSnapshot {
   readonly at: number
   /** The lock server's URL, or the backend kind if the URL is unknown. */
   readonly server: string
@@ -231,7 +231,7 @@ export interface Snapshot {
   /** The peak number of waiters per time bucket over the last 24 hours. */
   readonly overview: { readonly from: number; readonly waiting: readonly number[] }
   readonly events: readonly Incident[]
-  readonly detail?: Detail
+  readonly detail?: LockDetail
   readonly allowsRelease: boolean
 }
 

@@ -36,7 +36,7 @@ type HistoryRecord =
 
 export class History {
   #holds: PastHold[] = []
-  #events: Incident[] = []
+  #incidents: Incident[] = []
   /** The peak number of waiters for each polled minute, keyed by minutes since the Unix epoch. */
   readonly #peakWaitersByMinute = new Map<number, number>()
   readonly #file: string | undefined
@@ -61,7 +61,7 @@ export class History {
   }
 
   /** The first and the last minute in which the locks were polled. */
-  get watched(): { readonly since: number; readonly until: number } | undefined {
+  get polledPeriod(): { readonly since: number; readonly until: number } | undefined {
     const minutes = [...this.#peakWaitersByMinute.keys()]
     return minutes.length > 0
       ? { since: Math.min(...minutes) * MINUTE_MS, until: Math.max(...minutes) * MINUTE_MS }
@@ -69,11 +69,11 @@ export class History {
   }
 
   get events(): readonly Incident[] {
-    return this.#events
+    return this.#incidents
   }
 
   /** Returns the holds that overlap a period, by lock key, in the order in which they ended. */
-  between(from: number, to: number): ReadonlyMap<string, readonly PastHold[]> {
+  getHoldsBetween(from: number, to: number): ReadonlyMap<string, readonly PastHold[]> {
     return Map.groupBy(
       this.#holds.filter((each) => each.to >= from && each.from <= to),
       ({ key }) => key,
@@ -81,12 +81,12 @@ export class History {
   }
 
   /** Returns the holds of one lock, most recent first. */
-  of(key: string): readonly PastHold[] {
+  getHoldsForLock(key: string): readonly PastHold[] {
     return this.#holds.filter((each) => each.key === key).toReversed()
   }
 
   /** Divides a period into equal buckets, and returns the peak number of waiters in each. */
-  waiting(from: number, to: number, bucketCount: number): readonly number[] {
+  getPeakWaiterCounts(from: number, to: number, bucketCount: number): readonly number[] {
     const peaks = Array.from({ length: bucketCount }, () => 0)
     for (const [minute, waiting] of this.#peakWaitersByMinute) {
       const bucket = Math.floor(((minute * MINUTE_MS - from) / (to - from)) * bucketCount)
@@ -101,7 +101,7 @@ export class History {
   }
 
   /** Records a poll and its number of waiters, then flushes pending lines to the file. */
-  read(now: number, waiting: number): void {
+  recordPollAndFlush(now: number, waiting: number): void {
     const minute = Math.floor(now / MINUTE_MS)
     const before = this.#peakWaitersByMinute.get(minute)
     if (before === undefined) this.#prune(now)
@@ -128,7 +128,7 @@ export class History {
       this.#addIncident(line.event)
     } else if ('back' in line) {
       const { back, at: recoveredAt } = line
-      this.#events = this.#events.map((each) =>
+      this.#incidents = this.#incidents.map((each) =>
         each.process === back ? { recoveredAt, ...each } : each,
       )
     } else {
@@ -142,16 +142,16 @@ export class History {
    */
   #addIncident(event: Incident): void {
     const { at, tag, key, process, last = at, times = 1, others = 0 } = event
-    const index = this.#events.findLastIndex((each) => {
+    const index = this.#incidents.findLastIndex((each) => {
       // Losses of one lock by different processes are separate incidents.
       const isSame =
         (tag !== 'lost' && each.key === key) || (process !== undefined && each.process === process)
       return each.tag === tag && isSame && at - (each.last ?? each.at) < MERGE_WINDOW_MS
     })
-    const before = this.#events[index]
+    const before = this.#incidents[index]
     if (before) {
       const isOther = before.key !== key
-      this.#events[index] = {
+      this.#incidents[index] = {
         ...event,
         key: before.key,
         // Keep the message consistent with `key`: it may contain a label specific to that lock.
@@ -163,22 +163,22 @@ export class History {
       }
       return
     }
-    this.#events.push(event)
-    if (this.#events.length <= MAX_INCIDENTS) return
-    const other = this.#events.findIndex(({ tag }) => tag !== 'lost')
-    const [dropped] = this.#events.splice(Math.max(other, 0), 1)
+    this.#incidents.push(event)
+    if (this.#incidents.length <= MAX_INCIDENTS) return
+    const other = this.#incidents.findIndex(({ tag }) => tag !== 'lost')
+    const [dropped] = this.#incidents.splice(Math.max(other, 0), 1)
     // A loss was dropped from the list. Add it to the oldest entry to preserve the total.
     if (other === -1)
-      this.#events[0] = {
-        ...this.#events[0]!,
-        others: (this.#events[0]!.others ?? 0) + countOccurrences([dropped!]),
+      this.#incidents[0] = {
+        ...this.#incidents[0]!,
+        others: (this.#incidents[0]!.others ?? 0) + countOccurrences([dropped!]),
       }
   }
 
   #prune(now: number): void {
     const oldest = now - DAY_MS
     this.#holds = this.#holds.filter(({ to }) => to >= oldest)
-    this.#events = this.#events.filter(({ at, last = at }) => last >= oldest)
+    this.#incidents = this.#incidents.filter(({ at, last = at }) => last >= oldest)
     for (const minute of this.#peakWaitersByMinute.keys())
       if (minute * MINUTE_MS < oldest) this.#peakWaitersByMinute.delete(minute)
   }
@@ -203,7 +203,7 @@ export class History {
   /** Serializes all incidents and waiter counts, and the newest holds up to half the size limit. */
   #serializeCompacted(): string {
     const others: HistoryRecord[] = [
-      ...this.#events.map((event) => ({ event })),
+      ...this.#incidents.map((event) => ({ event })),
       ...[...this.#peakWaitersByMinute].map(([minute, waiting]) => ({ minute, waiting })),
     ]
     const lines = [FILE_HEADER, ...others.map((line) => `${JSON.stringify(line)}\n`)]

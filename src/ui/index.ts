@@ -9,7 +9,7 @@ import { ArgumentTypeError } from '../errors.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { ASSETS } from './assets.ts'
 import { LockPoller } from './poller.ts'
-import { ICON } from './icon.ts'
+import { LOGO_DATA_URL } from './icon.ts'
 
 /** Options for {@link ui}. */
 export interface UiOptions {
@@ -65,7 +65,7 @@ const renderPage = (base: string): string => `<!doctype html>
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <title>Locks</title>
-<link rel="icon" href="${ICON}">
+<link rel="icon" href="${LOGO_DATA_URL}">
 <link rel="stylesheet" href="${base}style.css">
 </head>
 <body><div id="app"><noscript>This page needs JavaScript. <code>holdfast ls</code> shows the same.</noscript></div><script src="${base}app.js"></script></body>
@@ -116,15 +116,19 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
     const { pathname, searchParams } = new URL(request.url)
     const file = pathname.slice(pathname.lastIndexOf('/') + 1)
     if (file === 'release')
-      return allowRelease ? release(poller, request) : respond(403, 'This dashboard is read-only.')
+      return allowRelease
+        ? handleReleaseRequest(poller, request)
+        : createResponse(403, 'This dashboard is read-only.')
     if (request.method !== 'GET' && request.method !== 'HEAD')
-      return respond(405, 'Only GET is allowed.')
+      return createResponse(405, 'Only GET is allowed.')
     const [type, read] = ASSETS.get(file) ?? []
-    if (read) return respond(200, read(), type)
+    if (read) return createResponse(200, read(), type)
     if (file === 'data')
-      return respondJson(await poller.snapshot(Object.fromEntries(searchParams), allowRelease))
+      return createJsonResponse(
+        await poller.snapshot(Object.fromEntries(searchParams), allowRelease),
+      )
     // The page uses relative links, so it works at any path, with or without a trailing slash.
-    return respond(200, renderPage(file === '' ? '' : `./${file}/`), 'text/html')
+    return createResponse(200, renderPage(file === '' ? '' : `./${file}/`), 'text/html')
   }
   const serve = async (
     request: Request | NodeRequest,
@@ -162,15 +166,15 @@ function toFetchRequest({
   })
 }
 
-function respond(status: number, text: string, type = 'text/plain'): Response {
+function createResponse(status: number, text: string, type = 'text/plain'): Response {
   return new Response(text, {
     status,
     headers: { ...HEADERS, 'content-type': `${type}; charset=utf-8` },
   })
 }
 
-function respondJson(value: unknown): Response {
-  return respond(200, JSON.stringify(value), 'application/json')
+function createJsonResponse(value: unknown): Response {
+  return createResponse(200, JSON.stringify(value), 'application/json')
 }
 
 /**
@@ -179,7 +183,10 @@ function respondJson(value: unknown): Response {
  *
  * Parameters are in the query string, because many frameworks consume the body first.
  */
-async function release(poller: LockPoller, { method, headers, url }: Request): Promise<Response> {
+async function handleReleaseRequest(
+  poller: LockPoller,
+  { method, headers, url }: Request,
+): Promise<Response> {
   const { host: ownHost, searchParams } = new URL(url)
   const origin = headers.get('origin')
   const host = headers.get('host') ?? ownHost
@@ -189,11 +196,11 @@ async function release(poller: LockPoller, { method, headers, url }: Request): P
     ? site === 'same-origin'
     : !origin || (URL.canParse(origin) && new URL(origin).host === host)
   if (method !== 'POST' || !isSameOrigin || !headers.has('x-holdfast'))
-    return respond(403, 'Only the dashboard itself can release a lock.')
+    return createResponse(403, 'Only the dashboard itself can release a lock.')
   try {
     const { name, kind, fencingToken, request } = Object.fromEntries(searchParams)
-    return respondJson({
-      released: await poller.release(
+    return createJsonResponse({
+      released: await poller.requestOrForceRelease(
         name!,
         BigInt(fencingToken!),
         kind as QueueKind,
@@ -201,6 +208,6 @@ async function release(poller: LockPoller, { method, headers, url }: Request): P
       ),
     })
   } catch (error) {
-    return respond(400, getErrorMessage(error))
+    return createResponse(400, getErrorMessage(error))
   }
 }

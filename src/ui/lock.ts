@@ -17,7 +17,7 @@ import type { WatchedLock, PageParticipant, State } from './api-types.ts'
  * gap, it is unknown how a hold ended or whether contention lasted. Listing very many locks can
  * take this long.
  */
-export const MAX_GAP_MS = 30_000
+export const MAX_POLL_GAP_MS = 30_000
 
 export interface PollContext {
   /** When the lock was read. */
@@ -47,7 +47,7 @@ export function toWatchedLock(
   const [first] = standby > 0 ? [] : waiters
   const isSameHold =
     before !== undefined &&
-    at - before.seenAt < MAX_GAP_MS &&
+    at - before.seenAt < MAX_POLL_GAP_MS &&
     holders.every(({ fencingToken }) =>
       before.holders.some((each) => each.fencingToken === fencingToken),
     )

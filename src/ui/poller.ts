@@ -13,21 +13,21 @@ import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import type {
-  Detail,
+  LockDetail,
   HoldOutcome,
   PastHold,
   PageParticipant,
-  Snapshot,
+  DashboardSnapshot,
   State,
   Incident,
   WatchedLock,
 } from './api-types.ts'
 import { isStuck, parseLockName } from './api-types.ts'
-import type { Alerts } from './alerts.ts'
+import type { AlertsByLockKey } from './alerts.ts'
 import { detectAlerts, formatHeadline, countWaiters } from './alerts.ts'
 import { DAY_MS, History, MINUTE_MS, countOccurrences } from './history.ts'
-import { MAX_GAP_MS, toWatchedLock } from './lock.ts'
-import { MAX_WINDOW_MS, buildRows, chooseWindowMs } from './rows.ts'
+import { MAX_POLL_GAP_MS, toWatchedLock } from './lock.ts'
+import { MAX_AUTO_WINDOW_MS, buildRows, chooseWindowMs } from './rows.ts'
 
 /** The maximum number of locks that are read, and therefore searchable. */
 const MAX_LOCKS = 10_000
@@ -46,12 +46,12 @@ const LIST_DELAY_FACTOR = 20
  */
 const MAX_LIST_DELAY_MS = 5000
 const MAX_ROWS = 60
-const MAX_WAITERS = 20
+const MAX_WAITERS_SHOWN = 20
 const MAX_PAST_HOLDS = 12
 const MAX_ALERTS = 12
 const OVERVIEW_BUCKETS = 144
 /** How long the page's headline still mentions a lost lock or a past server outage. */
-const RECENT_MS = 600_000
+const RECENT_INCIDENT_WINDOW_MS = 600_000
 /**
  * The alerts that are also logged as incidents. A stuck holder is logged once it loses the lock.
  */
@@ -60,7 +60,7 @@ const INCIDENT_TAGS: { readonly [S in State]?: Incident['tag'] } = {
   deadlock: 'deadlock',
 }
 /** The time after an outage within which every holder has renewed or dropped its lease. */
-const RECOVERY_MS = 5000
+const POST_OUTAGE_GRACE_MS = 5000
 
 /** The query parameters of the page's URL. */
 export interface PageQuery {
@@ -80,16 +80,16 @@ export interface PageQuery {
 type Statuses = ReadonlyMap<string, LockStatus | undefined>
 
 export class LockPoller {
-  readonly #locks: Locks
+  readonly #client: Locks
   readonly #runtime: Runtime
   readonly #url: string | undefined
   readonly #history: History
   #activeLocksByKey: ReadonlyMap<string, WatchedLock> = new Map()
-  #alerts: Alerts = new Map()
+  #alerts: AlertsByLockKey = new Map()
   /** The keys of the locks on open pages, with the time at which a page last requested each. */
   readonly #visibleKeys = new Map<string, number>()
   #nextListAt = 0
-  #lastListMs = 0
+  #lastListDurationMs = 0
   #polledAt = -Infinity
   /** When the server last replied. */
   #repliedAt: number
@@ -110,16 +110,16 @@ export class LockPoller {
     runtime: Runtime = realRuntime,
     history: boolean | string = false,
   ) {
-    this.#locks = locks
+    this.#client = locks
     this.#url = url
     this.#runtime = runtime
     this.#startedAt = runtime.wallMs()
     this.#history = new History(this.#startedAt, typeof history === 'string' ? history : undefined)
-    this.#repliedAt = this.#history.watched?.until ?? -Infinity
+    this.#repliedAt = this.#history.polledPeriod?.until ?? -Infinity
     if (history !== false) this.#pollContinuously()
   }
 
-  async snapshot(query: PageQuery, allowsRelease: boolean): Promise<Snapshot> {
+  async snapshot(query: PageQuery, allowsRelease: boolean): Promise<DashboardSnapshot> {
     const { text = '', open = '' } = query
     if (open !== '') this.#visibleKeys.set(open, this.#runtime.monotonicMs())
     if (this.#runtime.monotonicMs() - this.#polledAt > MAX_CACHE_AGE_MS) {
@@ -133,14 +133,14 @@ export class LockPoller {
     // The timeline stops at the start of an outage, because nothing later is known.
     const latest = this.#outage?.since ?? at
     const to = Math.min(Math.max(Number(query.to) || latest, 0), latest)
-    const recent = this.#history.between(to - MAX_WINDOW_MS, to)
+    const recent = this.#history.getHoldsBetween(to - MAX_AUTO_WINDOW_MS, to)
     const defaultWindowMs =
       to < latest
-        ? MAX_WINDOW_MS
+        ? MAX_AUTO_WINDOW_MS
         : chooseWindowMs([...this.#activeLocksByKey.values()], recent, latest)
     const from =
       to - Math.min(Math.max(Number(query.minutes) * MINUTE_MS || defaultWindowMs, 1000), DAY_MS)
-    const past = this.#history.between(from, to)
+    const past = this.#history.getHoldsBetween(from, to)
     // This includes locks that are no longer held.
     const all = [...new Set([...this.#activeLocksByKey.keys(), ...past.keys()])].map((key) =>
       this.#getLockWithAlertState(key),
@@ -149,10 +149,10 @@ export class LockPoller {
       to === latest
         ? all
         : all
-            .map((lock) => before(lock, to))
+            .map((lock) => rewindLock(lock, to))
             .filter(({ key, state }) => state === 'held' || past.has(key))
     const rows = buildRows(
-      locks.filter((lock) => matches(lock, past.get(lock.key) ?? [], query)),
+      locks.filter((lock) => matchesQuery(lock, past.get(lock.key) ?? [], query)),
       past,
       { from, to, now: at, search: text, alerts: this.#alerts },
     )
@@ -166,12 +166,12 @@ export class LockPoller {
     const { writeError, events } = this.#history
     return {
       at,
-      server: this.#url ?? this.#locks.backendKind,
+      server: this.#url ?? this.#client.backendKind,
       ...(this.#outage && { outage: this.#outage }),
       ...(writeError !== undefined && { historyError: writeError }),
       title: this.#outage
         ? 'The server does not answer'
-        : formatHeadline(alerts, known, this.#summarizeRecent(at), isPartial),
+        : formatHeadline(alerts, known, this.#summarizeRecentIncidents(at), isPartial),
       // Alerts from before an outage may be stale and misleading.
       alerts: this.#outage ? [] : alerts.slice(0, MAX_ALERTS),
       rows: shown,
@@ -184,13 +184,13 @@ export class LockPoller {
       lost: countOccurrences(events.filter(({ tag }) => tag === 'lost')),
       from,
       to,
-      watchedSince: Math.max(this.#history.watched?.since ?? this.#startedAt, at - DAY_MS),
+      watchedSince: Math.max(this.#history.polledPeriod?.since ?? this.#startedAt, at - DAY_MS),
       overview: {
         from: at - DAY_MS,
-        waiting: this.#history.waiting(at - DAY_MS, at, OVERVIEW_BUCKETS),
+        waiting: this.#history.getPeakWaiterCounts(at - DAY_MS, at, OVERVIEW_BUCKETS),
       },
       events: events
-        .filter((each) => hasText([each.key, each.text], text))
+        .filter((each) => anyContainsText([each.key, each.text], text))
         .sort((a, b) => (b.last ?? b.at) - (a.last ?? a.at)),
       ...(detail && { detail }),
       allowsRelease,
@@ -201,8 +201,10 @@ export class LockPoller {
    * Summarizes recent losses and outages, so that an operator who was just paged does not see only
    * "All is well".
    */
-  #summarizeRecent(now: number): string {
-    const events = this.#history.events.filter(({ at, last = at }) => now - last < RECENT_MS)
+  #summarizeRecentIncidents(now: number): string {
+    const events = this.#history.events.filter(
+      ({ at, last = at }) => now - last < RECENT_INCIDENT_WINDOW_MS,
+    )
     const losses = events.filter(({ tag }) => tag === 'lost')
     const lost =
       new Set(losses.map(({ key }) => key)).size +
@@ -229,7 +231,7 @@ export class LockPoller {
    */
   #poll(): Promise<boolean> {
     let isClosed = false
-    this.#inFlightPoll ??= this.#read()
+    this.#inFlightPoll ??= this.#fetchAndApplyPoll()
       .catch((error: unknown) => {
         isClosed = getErrorCode(error) === 'CLOSED'
         // The page keeps the last known state, and shows its age.
@@ -243,7 +245,7 @@ export class LockPoller {
     return this.#inFlightPoll.then(() => isClosed)
   }
 
-  async #read(): Promise<void> {
+  async #fetchAndApplyPoll(): Promise<void> {
     const since = this.#runtime.monotonicMs()
     const isFullList = since >= this.#nextListAt
     const statuses = isFullList ? await this.#list() : await this.#inspectVisible()
@@ -254,16 +256,19 @@ export class LockPoller {
       this.#nextListAt =
         since +
         elapsedMs +
-        Math.min(LIST_DELAY_FACTOR * Math.min(elapsedMs, this.#lastListMs), MAX_LIST_DELAY_MS)
-      this.#lastListMs = elapsedMs
+        Math.min(
+          LIST_DELAY_FACTOR * Math.min(elapsedMs, this.#lastListDurationMs),
+          MAX_LIST_DELAY_MS,
+        )
+      this.#lastListDurationMs = elapsedMs
     }
     // Read force releases after the holders, so that they explain any holder that has vanished.
-    this.#applyPoll(statuses, isFullList, await this.#locks.recentForceReleases())
+    this.#applyPoll(statuses, isFullList, await this.#client.recentForceReleases())
   }
 
   async #list(): Promise<Statuses> {
     const statuses = new Map<string, LockStatus>()
-    for await (const status of this.#locks.list()) {
+    for await (const status of this.#client.list()) {
       if (statuses.size === MAX_LOCKS) break
       statuses.set(`${status.kind} ${status.name}`, status)
     }
@@ -281,7 +286,7 @@ export class LockPoller {
     ])
     const locks = [...keys].flatMap((key) => this.#activeLocksByKey.get(key) ?? [])
     const statuses = locks.map(async ({ key, kind }) => {
-      const status = await this.#locks.inspect(key.slice(kind.length + 1), {
+      const status = await this.#client.inspect(key.slice(kind.length + 1), {
         kind: kind as QueueKind,
       })
       return [key, status] as const
@@ -301,7 +306,7 @@ export class LockPoller {
   ): void {
     const at = this.#runtime.wallMs()
     this.#endOutageOrRecordGap(at)
-    const context = { at, prefix: this.#locks.prefix, url: this.#url }
+    const context = { at, prefix: this.#client.prefix, url: this.#url }
     const before = this.#activeLocksByKey
     const known = new Map(isFullList ? [] : before)
     for (const [key, status] of statuses) {
@@ -312,10 +317,10 @@ export class LockPoller {
       const [was, is] = [before.get(key), known.get(key)]
       const [held, holds] = [getActiveHolders(was), getActiveHolders(is)]
       // Skip the first poll, and the first after a gap, where every leader would appear new.
-      if (at - this.#repliedAt < MAX_GAP_MS && key.startsWith('election '))
-        for (const { text } of without(holds, held))
+      if (at - this.#repliedAt < MAX_POLL_GAP_MS && key.startsWith('election '))
+        for (const { text } of excludeParticipants(holds, held))
           this.#recordIncident('new leader', key, `${text} leads.`, at)
-      for (const each of without(held, holds)) {
+      for (const each of excludeParticipants(held, holds)) {
         const forced = forceReleases.find(
           ({ kind, name, fencingToken }) =>
             String(fencingToken) === each.fencingToken && `${kind} ${name}` === key,
@@ -326,7 +331,7 @@ export class LockPoller {
     this.#repliedAt = at
     this.#activeLocksByKey = known
     const locks = [...known.values()]
-    const alerts = detectAlerts(locks, at, () => this.#history.between(0, at))
+    const alerts = detectAlerts(locks, at, () => this.#history.getHoldsBetween(0, at))
     for (const [key, { state, summary, process }] of alerts) {
       const tag = INCIDENT_TAGS[state]
       if (!tag || this.#alerts.get(key)?.state === state) continue
@@ -338,7 +343,7 @@ export class LockPoller {
     }
     this.#alerts = alerts
     this.#recordRecoveries(locks)
-    this.#history.read(at, countWaiters(locks))
+    this.#history.recordPollAndFlush(at, countWaiters(locks))
   }
 
   /**
@@ -419,7 +424,8 @@ export class LockPoller {
     // An election candidate's time on standby does not count as waiting.
     const waitedMs = holder.isCandidate ? 0 : holder.waitedMs
     // Just after an outage, a holder that drops a lost lease looks like a normal release.
-    const isSeen = seenAt >= this.#availableSince + RECOVERY_MS && at - seenAt < MAX_GAP_MS
+    const isSeen =
+      seenAt >= this.#availableSince + POST_OUTAGE_GRACE_MS && at - seenAt < MAX_POLL_GAP_MS
     const end = forced ? 'taken away' : isSeen ? inferOutcome(holder, at) : 'not seen'
     const seenTo = { released: at, 'taken away': at, lost: until, 'not seen': seenAt }[end]
     // Polling sees the end up to a second late. Clamp it so that exclusive holds never overlap.
@@ -446,13 +452,13 @@ export class LockPoller {
   }
 
   /** Requests or forces a release on behalf of an operator who uses the page. */
-  async release(
+  async requestOrForceRelease(
     name: string,
     fencingToken: bigint,
     kind: QueueKind,
     isRequest: boolean,
   ): Promise<boolean> {
-    if (!isRequest) return this.#locks.forceRelease(name, fencingToken, { kind })
+    if (!isRequest) return this.#client.forceRelease(name, fencingToken, { kind })
     const key = `${kind} ${name}`
     const holder = this.#activeLocksByKey
       .get(key)
@@ -464,7 +470,7 @@ export class LockPoller {
       `An operator asked ${holderText} on this page to release it.`,
       this.#runtime.wallMs(),
     )
-    return this.#locks.requestRelease(name, { kind, fencingToken, wait: '10s' })
+    return this.#client.requestRelease(name, { kind, fencingToken, wait: '10s' })
   }
 
   #getLockWithAlertState(key: string): WatchedLock {
@@ -475,15 +481,15 @@ export class LockPoller {
     return { ...lock, state: this.#alerts.get(key)?.state ?? lock.state }
   }
 
-  #getDetail(key: string): Detail | undefined {
-    const past = this.#history.of(key)
+  #getDetail(key: string): LockDetail | undefined {
+    const past = this.#history.getHoldsForLock(key)
     if (!this.#activeLocksByKey.has(key) && past.length === 0) return undefined
     const lock = this.#getLockWithAlertState(key)
     const alert = this.#alerts.get(key)
     const process = lock.holders[0]?.process
     return {
       ...lock,
-      waiters: lock.waiters.slice(0, MAX_WAITERS),
+      waiters: lock.waiters.slice(0, MAX_WAITERS_SHOWN),
       ...(alert && { alert }),
       otherLocks: [...this.#activeLocksByKey.values()]
         .filter(
@@ -504,7 +510,7 @@ function inferOutcome({ sinceRenewalMs, until }: PageParticipant, at: number): H
 }
 
 /** Reconstructs a lock's state at a past time from its current holders. Ended holds are omitted. */
-function before(lock: WatchedLock, at: number): WatchedLock {
+function rewindLock(lock: WatchedLock, at: number): WatchedLock {
   const holders = lock.holders.filter(({ since }) => since < at)
   return {
     ...lock,
@@ -521,7 +527,7 @@ function getActiveHolders(lock: WatchedLock | undefined): readonly PageParticipa
   return lock?.holders.filter(({ retained }) => !retained) ?? []
 }
 
-function without(
+function excludeParticipants(
   these: readonly PageParticipant[],
   others: readonly PageParticipant[],
 ): readonly PageParticipant[] {
@@ -530,7 +536,7 @@ function without(
   )
 }
 
-function matches(
+function matchesQuery(
   lock: WatchedLock,
   past: readonly PastHold[],
   { only = '', text = '' }: PageQuery,
@@ -538,9 +544,9 @@ function matches(
   const { name, kind, state, holders, waiters, waiting } = lock
   if ((only === 'waiting' && waiting === 0) || (only === 'stuck' && !isStuck(state))) return false
   const participants = [...holders, ...waiters].flatMap((each) => [each.text, each.user])
-  return hasText([name, kind, ...participants, ...past.map(({ owner }) => owner)], text)
+  return anyContainsText([name, kind, ...participants, ...past.map(({ owner }) => owner)], text)
 }
 
-function hasText(texts: readonly string[], search: string): boolean {
+function anyContainsText(texts: readonly string[], search: string): boolean {
   return texts.some((text) => text.toLowerCase().includes(search.toLowerCase()))
 }

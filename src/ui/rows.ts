@@ -1,7 +1,7 @@
 /** Builds the timeline's rows from the current locks and their history. */
 import type { Bar, WatchedLock, PastHold, PageParticipant, LockRow } from './api-types.ts'
-import { STATES, parseLockName } from './api-types.ts'
-import type { Alerts } from './alerts.ts'
+import { STATES_BY_SEVERITY, parseLockName } from './api-types.ts'
+import type { AlertsByLockKey } from './alerts.ts'
 
 /** The minimum number of locks with a common prefix or cause that are folded into one row. */
 const MIN_GROUP_SIZE = 5
@@ -15,13 +15,13 @@ const BUCKET_COUNT = 120
  */
 const LANE_OVERLAP_MS = 1500
 
-export interface TimelineView {
+export interface RowBuildContext {
   readonly from: number
   readonly to: number
   readonly now: number
   /** The search string. A group whose prefix equals it is expanded into individual rows. */
   readonly search: string
-  readonly alerts: Alerts
+  readonly alerts: AlertsByLockKey
 }
 
 /**
@@ -32,7 +32,7 @@ export interface TimelineView {
 export function buildRows(
   locks: readonly WatchedLock[],
   past: ReadonlyMap<string, readonly PastHold[]>,
-  view: TimelineView,
+  view: RowBuildContext,
 ): LockRow[] {
   const groups = Map.groupBy(locks, (lock) => {
     const groupKey = getGroupKey(lock, past.get(lock.key)?.at(-1), view.alerts)
@@ -51,7 +51,7 @@ export function buildRows(
   const getSortRank = (row: LockRow): number =>
     row.lostAt === undefined
       ? getStateRank(row)
-      : Math.min(getStateRank(row), STATES.indexOf('held') - 0.5)
+      : Math.min(getStateRank(row), STATES_BY_SEVERITY.indexOf('held') - 0.5)
   return rows.sort(
     (a, b) =>
       getSortRank(a) - getSortRank(b) ||
@@ -68,16 +68,17 @@ export function buildRows(
 function getGroupKey(
   lock: WatchedLock,
   last: PastHold | undefined,
-  alerts: Alerts,
+  alerts: AlertsByLockKey,
 ): string | undefined {
-  if (STATES.indexOf(lock.state) < STATES.indexOf('held')) return alerts.get(lock.key)?.process
+  if (STATES_BY_SEVERITY.indexOf(lock.state) < STATES_BY_SEVERITY.indexOf('held'))
+    return alerts.get(lock.key)?.process
   if (lock.state === 'free' && last?.end === 'lost') return last.owner
   return /^.+[:/]|^\D+(?=\d+$)/.exec(lock.name)?.[0]
 }
 
 /** The maximum length of the automatically chosen time window. */
-export const MAX_WINDOW_MS = 900_000
-const MIN_WINDOW_MS = 20_000
+export const MAX_AUTO_WINDOW_MS = 900_000
+const MIN_AUTO_WINDOW_MS = 20_000
 
 /**
  * Chooses a window length that fits all holds and waits. It grows in steps, so that a short history
@@ -95,14 +96,14 @@ export function chooseWindowMs(
     ...[...past.values()].flat().map(({ from }) => from),
   ]
   const first = starts.reduce((earliest, each) => Math.min(earliest, each), now)
-  let windowMs = MIN_WINDOW_MS
+  let windowMs = MIN_AUTO_WINDOW_MS
   while (windowMs < (now - first) * 1.05) windowMs *= 1.2
-  return Math.min(windowMs, MAX_WINDOW_MS)
+  return Math.min(windowMs, MAX_AUTO_WINDOW_MS)
 }
 
 /** Returns a sort rank: by severity, and within one state, locks with waiters first. */
 function getStateRank({ state, waiting }: Pick<WatchedLock, 'state' | 'waiting'>): number {
-  return STATES.indexOf(state) + (waiting > 0 ? 0 : 0.5)
+  return STATES_BY_SEVERITY.indexOf(state) + (waiting > 0 ? 0 : 0.5)
 }
 
 type Period = readonly [from: number, to: number]
@@ -110,7 +111,7 @@ type Period = readonly [from: number, to: number]
 function buildRow(
   group: readonly WatchedLock[],
   ended: ReadonlyMap<string, readonly PastHold[]>,
-  { from, to, now }: TimelineView,
+  { from, to, now }: RowBuildContext,
 ): LockRow {
   const [{ key, name, kind }] = group as [WatchedLock]
   const past = group.flatMap((lock) => ended.get(lock.key) ?? [])
@@ -150,7 +151,7 @@ function buildRow(
     key,
     name,
     kind,
-    state: STATES.find((state) => group.some((lock) => lock.state === state))!,
+    state: STATES_BY_SEVERITY.find((state) => group.some((lock) => lock.state === state))!,
     held: group.filter((lock) => lock.holders.some(({ retained }) => !retained)).length,
     waiting: group.reduce((sum, lock) => sum + lock.waiting, 0),
     standby: group.reduce((sum, lock) => sum + lock.standby, 0),

@@ -54,7 +54,7 @@ export function formatDuration(ms: number): string {
 }
 
 /** Explains how long a holder that exited without releasing would still block the lock. */
-export function describeExpiry(remaining: string): string {
+export function formatCrashedHolderHint(remaining: string): string {
   return `If that process has crashed or exited without close(), its lease expires in ${remaining}.`
 }
 

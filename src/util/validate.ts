@@ -10,7 +10,7 @@ const MAX_NAME_BYTES = 512
 const MAX_DURATION_MS = 366 * 86_400_000
 
 /** Throws unless `options` is an object. Call it before reading any option. */
-export function checkObject(options: unknown): asserts options is object {
+export function checkOptionsObject(options: unknown): asserts options is object {
   if (typeof options !== 'object' || options === null || Array.isArray(options))
     throw new ArgumentTypeError(
       `options are ${describeValue(options)}; pass an object, such as { wait: '10s' }`,
@@ -46,7 +46,7 @@ export function checkOptionNames(
   options: unknown,
   optionNames: ReadonlySet<string>,
 ): asserts options is object {
-  checkObject(options)
+  checkOptionsObject(options)
   for (const key of Object.keys(options)) {
     if (!optionNames.has(key))
       throw new ArgumentTypeError(
@@ -55,7 +55,7 @@ export function checkOptionNames(
   }
 }
 
-export function checkSignal(signal: unknown): void {
+export function checkAbortSignal(signal: unknown): void {
   // Not `instanceof`: a test environment such as jsdom has its own class.
   if (signal !== undefined && typeof (signal as AbortSignal | null)?.aborted !== 'boolean')
     throw new ArgumentTypeError(`signal is ${describeValue(signal)}; pass an AbortSignal`)

@@ -168,11 +168,11 @@ test('text: its width in columns, and places as people say them', () => {
 })
 
 test('ps tells the same as /proc', () => {
-  const { pid, parent, group } = getProcessInfo(process.pid)!
+  const { pid, parentPid, processGroupId } = getProcessInfo(process.pid)!
   expect(listProcessesWithPs().find((each) => each.pid === process.pid)).toMatchObject({
     pid,
-    parent,
-    group,
+    parentPid,
+    processGroupId,
   })
 })
 

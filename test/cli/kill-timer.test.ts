@@ -13,7 +13,7 @@ function setUp() {
   })
   const holdsFor = (ms: number): void => {
     const killAt = machine.monotonicMs() + ms
-    killTimer.set({ terminateAt: killAt - 5000, killAt })
+    killTimer.setDeadline({ terminateAt: killAt - 5000, killAt })
   }
   const sleep = (ms: number): void => {
     machine.suspend(ms)
@@ -74,7 +74,7 @@ test('a deadline that passes while it is looked at is not slept over', () => {
     let isKilled = false
     const clocks = { monotonicMs: () => (at += 0.003), wallMs: () => at }
     const killTimer = new KillTimer(clocks, { terminate() {}, kill: () => void (isKilled = true) })
-    killTimer.set({ terminateAt: 1000, killAt: 1000 })
+    killTimer.setDeadline({ terminateAt: 1000, killAt: 1000 })
     at = 1000 - early
     for (let pause = killTimer.fireIfDue(); !isKilled; pause = killTimer.fireIfDue())
       at += Math.max(1, pause)

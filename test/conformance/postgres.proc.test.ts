@@ -7,7 +7,7 @@ import { connectToFirstWritableServer } from '../../src/backends/postgres/connec
 import {
   PostgresBackend,
   createPostgresBackend,
-  createPostgresBackendAt,
+  createPostgresBackendForLocation,
 } from '../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { eventTests } from '../../src/testing/conformance/events.ts'
@@ -31,7 +31,7 @@ afterAll(async () => {
 const url = ({ port }: DatabaseServer = server): string =>
   `postgres://test@127.0.0.1:${port}/postgres`
 const at = (address: string): BackendFixture =>
-  inRealTime(() => createPostgresBackendAt(parsePostgresUrl(address)))
+  inRealTime(() => createPostgresBackendForLocation(parsePostgresUrl(address)))
 
 describe.skipIf(isMissing)('postgres', () => {
   conforms('at an address', () => at(url()))
@@ -68,7 +68,7 @@ describe.skipIf(hasNoPooler)('postgres', () => {
   // It delivers no notifications.
   conforms(
     'through PgBouncer',
-    () => inRealTime(() => createPostgresBackendAt(parsePostgresUrl(url(bouncer)))),
+    () => inRealTime(() => createPostgresBackendForLocation(parsePostgresUrl(url(bouncer)))),
     {
       skip: Object.keys(eventTests),
     },

@@ -60,8 +60,8 @@ test('after data loss, a waiter is granted the lock only after the previous hold
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
   // The waiter notices the loss at once, and the holder only at its next periodic check.
-  const withPollingInterval: Backend = { ...forgetful, subscribe: () => () => {} }
-  const lease = await connect(withPollingInterval, { runtime: time.runtime() }).acquire('job')
+  const withoutEvents: Backend = { ...forgetful, subscribe: () => () => {} }
+  const lease = await connect(withoutEvents, { runtime: time.runtime() }).acquire('job')
   const next = connect(forgetful, { runtime: time.runtime() }).acquire('job')
   const stateAtGrant = next.then(() => lease.state)
   await time.advance(500)

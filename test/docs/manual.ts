@@ -8,7 +8,7 @@
  * A test fails if any of these files is out of date.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
-import type { CliCommand, Option } from '../../src/cli/args.ts'
+import type { CliCommand, OptionSpec } from '../../src/cli/args.ts'
 import { formatFlag } from '../../src/cli/args.ts'
 import { EXIT_CODE_TABLE } from '../../src/cli/exit.ts'
 import { formatSynopsis } from '../../src/cli/help.ts'
@@ -25,7 +25,7 @@ const BELOW = '<!-- npm run manual writes everything below this line -->'
 /** Shared options. The first part of docs/cli.md lists the commands that accept them. */
 const SHARED: ReadonlySet<string> = new Set(['url', 'json', 'help'])
 
-type Row = readonly [name: string, option: Option]
+type Row = readonly [name: string, option: OptionSpec]
 
 const ALL: readonly (readonly [string, CliCommand])[] = Object.entries(COMMANDS)
 const RUN = COMMANDS['run']!

@@ -217,10 +217,10 @@ class Pair {
 
   #expect(command: QueueCommand, process: number, at: ClockReading): unknown {
     const table = this.#tables.get(getQueueName(command))!
-    const before = table.granted.length
+    const before = table.newlyGrantedEntries.length
     const outcome = table.apply(command, at, String(process))
     // An immediate grant is reported by the `acquire` result, not by an event.
-    if (command.op === 'acquire' && !this.#subject.isLog) table.granted.length = before
+    if (command.op === 'acquire' && !this.#subject.isLog) table.newlyGrantedEntries.length = before
     return outcome
   }
 
@@ -253,10 +253,10 @@ class Pair {
     for (const table of this.#tables.values()) {
       for (const { name, fencingToken, owner } of [
         ...table.entriesToWake.splice(0),
-        ...table.granted.splice(0),
+        ...table.newlyGrantedEntries.splice(0),
       ])
         this.#news.push({ name, fencingToken, owner })
-      table.shifted.length = 0
+      table.waitersWithNewPredecessor.length = 0
     }
   }
 

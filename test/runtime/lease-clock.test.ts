@@ -64,7 +64,7 @@ test('appointments are kept in their order, whatever was made and cancelled befo
   const { time, agenda, from } = setUp()
   const kept: number[] = []
   const made = Array.from({ length: 2000 }, (_, n) => (n * 7919) % 2000)
-  const appointments = made.map((ms) => agenda.at(from + ms, () => kept.push(ms)))
+  const appointments = made.map((ms) => agenda.scheduleAt(from + ms, () => kept.push(ms)))
   for (const [n, each] of appointments.entries()) if (n % 10 > 0) each.cancel()
   await time.advance(3000)
   const expected = made.filter((_, n) => n % 10 === 0).sort((a, b) => a - b)
@@ -74,7 +74,7 @@ test('appointments are kept in their order, whatever was made and cancelled befo
 test('an appointment is kept on time after a sleep that no timer has noticed', async () => {
   const { time, runtime, clock, agenda, from } = setUp()
   let keptAt = 0
-  agenda.at(from + 30_000, () => (keptAt = clock.now() - from))
+  agenda.scheduleAt(from + 30_000, () => (keptAt = clock.now() - from))
   await time.advance(100)
   runtime.suspend(60_000)
   await time.advance(61_100)
@@ -85,7 +85,7 @@ test('an appointment is kept on time after a sleep that no timer has noticed', a
 test('an appointment is kept on time after a jump of the wall clock that any reading has noticed', async () => {
   const { time, runtime, clock, agenda, from } = setUp()
   let keptAt = Infinity
-  agenda.at(from + 100, () => (keptAt = time.now))
+  agenda.scheduleAt(from + 100, () => (keptAt = time.now))
   await time.advance(20)
   runtime.shiftWallClock(50)
   clock.now()
@@ -96,12 +96,12 @@ test('an appointment is kept on time after a jump of the wall clock that any rea
 test('an appointment that is made or cancelled while another is kept is heeded', async () => {
   const { time, agenda, from } = setUp()
   const kept: string[] = []
-  const cancelled = agenda.at(from + 20, () => kept.push('cancelled'))
-  agenda.at(from + 10, () => {
+  const cancelled = agenda.scheduleAt(from + 20, () => kept.push('cancelled'))
+  agenda.scheduleAt(from + 10, () => {
     kept.push('first')
     cancelled.cancel()
     cancelled.cancel()
-    agenda.at(from + 15, () => kept.push('second'))
+    agenda.scheduleAt(from + 15, () => kept.push('second'))
   })
   await time.advance(100)
   expect(kept).toEqual(['first', 'second'])

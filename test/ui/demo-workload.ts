@@ -148,7 +148,10 @@ export function dayBefore(file: string, now = Date.now()): void {
         hold: { ...hold, from: at, to, waitedMs: (minute % 5) * 400, end: 'released' },
       })
     }
-    history.read(at, Math.round(crowd + 1.2 + Math.sin(minute / 70) + ((minute * 7) % 5) / 4))
+    history.recordPollAndFlush(
+      at,
+      Math.round(crowd + 1.2 + Math.sin(minute / 70) + ((minute * 7) % 5) / 4),
+    )
   }
   const hold = {
     key: 'lock payout:eu',
@@ -167,5 +170,5 @@ export function dayBefore(file: string, now = Date.now()): void {
       process,
     },
   })
-  history.read(now, 0)
+  history.recordPollAndFlush(now, 0)
 }

@@ -10,7 +10,7 @@ import { connect } from '../helpers/connect.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import type { PageQuery } from '../../src/ui/poller.ts'
 import { LockPoller } from '../../src/ui/poller.ts'
-import type { Bar, LockRow, Snapshot } from '../../src/ui/api-types.ts'
+import type { Bar, LockRow, DashboardSnapshot } from '../../src/ui/api-types.ts'
 import { History } from '../../src/ui/history.ts'
 import { ui } from '../../src/ui/index.ts'
 
@@ -74,7 +74,7 @@ function scene(listMs = 0) {
       for (const hear of hears) hear({ type: 'resync' })
     },
     /** Somebody watches for `ms`. @returns what the page says then */
-    watch: async (seconds: number, query: PageQuery = {}): Promise<Snapshot> => {
+    watch: async (seconds: number, query: PageQuery = {}): Promise<DashboardSnapshot> => {
       for (let second = 1; second < seconds; second += 1) {
         await time.runUntilSettled(board.snapshot(query, false))
         await time.advance(1000)
@@ -84,8 +84,9 @@ function scene(listMs = 0) {
   }
 }
 
-const endsIn = ({ detail }: Snapshot): readonly string[] => detail!.pastHolds.map(({ end }) => end)
-const tagsIn = ({ events }: Snapshot): readonly string[] => events.map(({ tag }) => tag)
+const endsIn = ({ detail }: DashboardSnapshot): readonly string[] =>
+  detail!.pastHolds.map(({ end }) => end)
+const tagsIn = ({ events }: DashboardSnapshot): readonly string[] => events.map(({ tag }) => tag)
 
 test('ten open pages cost what one does, and a long list is asked for seldom', async () => {
   const { time, others, counts, board } = scene(1000)
@@ -346,14 +347,16 @@ test('a night with a million holds stays within its bounds, and each loss is the
       history.add({ event: { at: now, tag: 'lost', key: `lock ${second}`, text: 'lost' } })
     if (second % 3 === 0)
       history.add({ event: { at: now, tag: 'new leader', key: 'election a', text: 'leads' } })
-    if (second % 60 === 0) history.read(now, second % 7)
+    if (second % 60 === 0) history.recordPollAndFlush(now, second % 7)
     if (second % 500 === 0) largest = Math.max(largest, statSync(file).size)
   }
   expect(largest).toBeLessThan(20_000_000)
   const later = new History(start + 86_000_000, file)
   for (const each of [history, later]) {
     expect(each.events.filter(({ tag }) => tag === 'lost')).toHaveLength(86)
-    expect([...each.between(0, Infinity).values()].flat().length).toBeLessThanOrEqual(50_000)
+    expect([...each.getHoldsBetween(0, Infinity).values()].flat().length).toBeLessThanOrEqual(
+      50_000,
+    )
   }
 })
 
@@ -375,8 +378,8 @@ test('a file that holdfast ui did not write stays as it is, and so do those besi
   rmSync(file)
   writeFileSync(`${file}.new`, 'somebody else')
   const history = new History(0, file)
-  history.read(0, 1)
-  expect(new History(0, file).watched).toEqual({ since: 0, until: 0 })
+  history.recordPollAndFlush(0, 1)
+  expect(new History(0, file).polledPeriod).toEqual({ since: 0, until: 0 })
   expect(readdirSync(folder)).toEqual(['app.jsonl', 'app.jsonl.new'])
   expect(readFileSync(`${file}.new`, 'utf8')).toBe('somebody else')
 })
@@ -386,18 +389,18 @@ test('a record that was rotated or removed goes on, and one that belongs to some
   onTestFinished(() => rmSync(folder, { recursive: true }))
   const file = join(folder, 'night.jsonl')
   const history = new History(0, file)
-  const minutes = (): unknown => new History(0, file).watched
+  const minutes = (): unknown => new History(0, file).polledPeriod
   for (const [minute, change] of [
     () => {},
     () => writeFileSync(file, ''),
     () => rmSync(file),
   ].entries()) {
     change()
-    history.read(minute * 60_000, 0)
+    history.recordPollAndFlush(minute * 60_000, 0)
     expect(minutes()).toEqual({ since: 0, until: minute * 60_000 })
   }
   writeFileSync(file, 'somebody else')
-  history.read(180_000, 0)
+  history.recordPollAndFlush(180_000, 0)
   expect(history.writeError).toContain('is not a holdfast history file')
   expect(readFileSync(file, 'utf8')).toBe('somebody else')
 })
@@ -424,13 +427,15 @@ test('a record never has more bytes than promised, whatever the names are', () =
         },
       })
     }
-    history.read(at, 0)
+    history.recordPollAndFlush(at, 0)
     largest = Math.max(largest, statSync(file).size)
   }
   expect(largest).toBeGreaterThan(15_000_000)
   expect(largest).toBeLessThanOrEqual(20_000_000)
   // The newest ones are left.
-  expect([...new History(60_000, file).between(59_000, 60_000).values()].flat()).toHaveLength(2000)
+  expect(
+    [...new History(60_000, file).getHoldsBetween(59_000, 60_000).values()].flat(),
+  ).toHaveLength(2000)
 })
 
 test('many are one: a thousand locks of a dead process, and a leader that changes every second', async () => {
@@ -474,7 +479,7 @@ test('many long waits do not push a loss out of the list', async () => {
   history.add({ event: { at, tag: 'lost', key: 'lock ledger', text: 'lost' } })
   for (let wait = 0; wait < 1000; wait += 1)
     history.add({ event: { at: at + wait, tag: 'long wait', key: `lock ${wait}`, text: 'waited' } })
-  history.read(at, 0)
+  history.recordPollAndFlush(at, 0)
   const { events } = await time.runUntilSettled(
     new LockPoller(locks, undefined, runtime, file).snapshot({}, false),
   )

@@ -44,7 +44,7 @@ export class CasBackend implements Backend {
   #lastReplyAt = -Infinity
   /** The send time of the most recently sent request that has received a reply. */
   #latestRepliedSentAt = -Infinity
-  #checkedAt = -Infinity
+  #connectionsCheckedAt = -Infinity
   #isClosed = false
 
   constructor(store: Store, { timeoutMs = 5000, runtime = realRuntime }: CasBackendOptions = {}) {
@@ -95,8 +95,8 @@ export class CasBackend implements Backend {
    */
   resetConnections(idleMs: number): boolean {
     const now = this.#runtime.monotonicMs()
-    if (now - this.#checkedAt < CONNECTION_CHECK_INTERVAL_MS) return false
-    this.#checkedAt = now
+    if (now - this.#connectionsCheckedAt < CONNECTION_CHECK_INTERVAL_MS) return false
+    this.#connectionsCheckedAt = now
     const oldestSentAt = [...this.#documents.values()].reduce(
       (first, { inFlightSince }) => Math.min(first, inFlightSince),
       Infinity,
@@ -118,10 +118,10 @@ export class CasBackend implements Backend {
 
   async #executeOne(command: Command): Promise<unknown> {
     if (this.#isClosed) throw closedError(this.kind)
-    return this.#getDocument(getQueueName(command)).execute(command)
+    return this.#getOrCreateDocument(getQueueName(command)).execute(command)
   }
 
-  #getDocument(name: string): QueueDocument {
+  #getOrCreateDocument(name: string): QueueDocument {
     const cached = this.#documents.get(name)
     if (cached) return cached
     if (this.#documents.size >= MAX_CACHED_DOCUMENTS)

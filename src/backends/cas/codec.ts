@@ -5,7 +5,7 @@ import type { QueueEntry, TableState } from '../engine/lock-table.ts'
 import { LockTable } from '../engine/lock-table.ts'
 
 /** The version of the stored format. A client rejects documents with an unknown format. */
-export const FORMAT = 1
+export const FORMAT_VERSION = 1
 /**
  * A document in an unknown format is treated as absent this long after it has expired. The margin
  * allows for a correction of the store's clock.
@@ -72,7 +72,7 @@ export function decodeQueue(
   try {
     stored = JSON.parse(json) as Partial<StoredQueue>
     // Other formats may encode their requests differently.
-    if (stored.format === FORMAT) {
+    if (stored.format === FORMAT_VERSION) {
       for (const { entries: requests } of stored.table!.queues) expandDeltas(requests as object[])
       return stored as StoredQueue
     }
@@ -82,7 +82,7 @@ export function decodeQueue(
   if (stored?.endsAt !== undefined && stored.endsAt + UNKNOWN_FORMAT_GRACE_MS < nowMs)
     return undefined
   throw typeof stored?.format === 'number'
-    ? versionError(description, stored.format, FORMAT)
+    ? versionError(description, stored.format, FORMAT_VERSION)
     : new BackendError(
         'STORE_CORRUPT',
         `${description} was not written by holdfast; delete it while the lock is not in use`,

@@ -12,16 +12,22 @@ import type { ClockReading, QueueEntry, QueueCommand, TableState } from '../engi
 import { LockTable } from '../engine/lock-table.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { sleepFor } from '../../runtime/runtime.ts'
-import { TimeoutQueue } from '../../runtime/timeout-clock.ts'
+import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { readRequestedBackoff, writeStarvationMarker } from './starvation.ts'
 import type { WriteRequest, Store } from './store.ts'
 import { MAX_CLOCK_SKEW_MS } from './store.ts'
 import type { StoredQueue } from './codec.ts'
-import { EMPTY_TABLE_JSON, FORMAT, decodeQueue, encodeQueue, extractTableJson } from './codec.ts'
+import {
+  EMPTY_TABLE_JSON,
+  FORMAT_VERSION,
+  decodeQueue,
+  encodeQueue,
+  extractTableJson,
+} from './codec.ts'
 
 /** The poll interval of the first waiter. It grows with each waiter ahead in the queue. */
-const POLL_INTERVAL_MS = 20
+const BASE_POLL_INTERVAL_MS = 20
 const DELAY_PER_WAITER_MS = 5
 /**
  * Polling slows down while a queue is idle: the interval is at least this fraction of the time
@@ -36,7 +42,7 @@ const MAX_WATCH_POSITION = 20
 /** The poll interval while watching, as a fallback for lost notifications. */
 const POLL_WHILE_WATCHING_MS = 3000
 /** The maximum backoff of an `acquire` with no waiters ahead of it. */
-const ACQUIRE_BACKOFF_MS = 100
+const BASE_BACKOFF_CAP_MS = 100
 /** How often a client that writes continuously checks for a starvation marker. */
 const STARVATION_CHECK_INTERVAL_MS = 2000
 /** The upper limit of every backoff. */
@@ -52,9 +58,9 @@ const CLOCK_TOLERANCE_MS = 25
  * After this many consecutive conflicts, renewals and releases back off too, because the reads are
  * probably stale, as on a lagging replica.
  */
-const STALE_READ_CONFLICTS = 20
+const STALE_READ_CONFLICT_THRESHOLD = 20
 /** A client writes a starvation marker after this many conflicts, and then periodically. */
-const STARVATION_CONFLICTS = 6
+const STARVATION_CONFLICT_THRESHOLD = 6
 
 interface PendingCommand {
   readonly command: Command
@@ -81,11 +87,11 @@ interface WorkingCopy extends CachedDocument {
   readonly now: ClockReading
   readonly table: LockTable
   /** Whether this round read the document. If not, it comes from the cache and may be stale. */
-  readonly isFresh: boolean
+  readonly isFromStoreRead: boolean
 }
 
 /** The result of a round: the fields to write, and the state to cache if the write succeeds. */
-type NextDocument = Omit<CachedDocument, 'version'> &
+type SerializedDocument = Omit<CachedDocument, 'version'> &
   Pick<WriteRequest, 'value' | 'summary' | 'ttlMs'>
 
 export interface QueueDocumentOptions {
@@ -107,10 +113,10 @@ export class QueueDocument {
   /** Whether the document may have changed, so it must be read even without a pending command. */
   #needsRefresh = false
   /** The fencing tokens of this client's waiters. */
-  readonly #waiterTokens = new Set<number>()
+  readonly #waiterFencingTokens = new Set<number>()
   #summary = '[]'
   #summaryChangedAt = -Infinity
-  #pollMs = POLL_INTERVAL_MS
+  #basePollIntervalMs = BASE_POLL_INTERVAL_MS
   #pollTimer: Timer | undefined
   #unwatch: (() => void) | undefined
   /** When the last read was sent. */
@@ -127,7 +133,7 @@ export class QueueDocument {
   /** The start of the current run of back-to-back writes. */
   #writeStreakStartedAt = 0
   /** Whether the last write that skipped its read is still in flight or has failed. */
-  #mustRead = false
+  #hasUnconfirmedCachedWrite = false
   /** The number of consecutive write conflicts. */
   #conflictCount = 0
   /** Cuts the current backoff short, because a new command may be urgent. */
@@ -135,12 +141,12 @@ export class QueueDocument {
   /** When the store request that is in flight was sent, or `Infinity` if there is none. */
   inFlightSince: number = Infinity
   /** Timeouts that exclude pauses of this process, which are not the store's fault. */
-  readonly #timeouts: TimeoutQueue
+  readonly #timeouts: StallAwareTimerQueue
 
   constructor(options: QueueDocumentOptions, name: string) {
     this.#options = options
     this.#name = name
-    this.#timeouts = new TimeoutQueue(options.runtime)
+    this.#timeouts = new StallAwareTimerQueue(options.runtime)
   }
 
   /** Whether there are no pending commands or waiters, so the object can be discarded. */
@@ -152,7 +158,7 @@ export class QueueDocument {
     return new Promise((resolve, reject) => {
       this.#pending.push({ command, resolve, reject })
       this.#endBackoff()
-      void this.#run()
+      void this.#drainPendingCommands()
     })
   }
 
@@ -163,7 +169,7 @@ export class QueueDocument {
     this.#updatePolling()
   }
 
-  async #run(): Promise<void> {
+  async #drainPendingCommands(): Promise<void> {
     if (this.#isRunning) return
     this.#isRunning = true
     // Yield, so that the other commands of the same batch are included in the first round.
@@ -184,7 +190,7 @@ export class QueueDocument {
     } catch (error) {
       // The commands may or may not have been applied, so retrying is up to their callers. A failed
       // poll is retried by the poll timer.
-      this.#pollMs = POLL_AFTER_ERROR_MS
+      this.#basePollIntervalMs = POLL_AFTER_ERROR_MS
       const backendError = toStoreError(this.#options.store.kind, error)
       for (const { command, reject } of batch) {
         // For a release, NOT_REPLICATED implies that the request existed.
@@ -207,7 +213,7 @@ export class QueueDocument {
       const result = this.#applyCommand(command, copy)
       return UNCONFIRMED_RELEASES.has(command) || result
     })
-    const next = serializeCopy(copy)
+    const next = serializeWorkingCopy(copy)
     const isReadOnly =
       next.tableJson === copy.tableJson &&
       !batch.some(({ command }, index) => mustBeDurable(command, results[index]))
@@ -217,9 +223,9 @@ export class QueueDocument {
       throw error
     }
     const mustRetry = isReadOnly
-      ? !copy.isFresh
+      ? !copy.isFromStoreRead
       : !(await this.#write(next, copy).catch(markUnconfirmed))
-    this.#conflictCount = mustRetry && copy.isFresh ? this.#conflictCount + 1 : 0
+    this.#conflictCount = mustRetry && copy.isFromStoreRead ? this.#conflictCount + 1 : 0
     if (mustRetry) {
       // Retry in the next round, together with any commands that have arrived since.
       this.#pending.unshift(...batch)
@@ -231,19 +237,19 @@ export class QueueDocument {
         readonly status?: string
         readonly fencingToken?: number
       }
-      if (status === 'waiting') this.#waiterTokens.add(fencingToken!)
-      else if (fencingToken !== undefined) this.#waiterTokens.delete(fencingToken)
+      if (status === 'waiting') this.#waiterFencingTokens.add(fencingToken!)
+      else if (fencingToken !== undefined) this.#waiterFencingTokens.delete(fencingToken)
       resolve(results[index])
     }
     this.#notifyWaiters(copy.table)
   }
 
-  #applyCommand(command: Command, { table, now, isFresh }: WorkingCopy): unknown {
+  #applyCommand(command: Command, { table, now, isFromStoreRead }: WorkingCopy): unknown {
     if (command.op === 'inspect') return table.inspect(this.#name, now, command.maxWaiters)
     const skewMs = Math.min(this.#options.store.maxClockSkewMs ?? 0, MAX_CLOCK_SKEW_MS)
     return reduceReportedTtl(
       table.apply(padTtlsForClockSkew(command, skewMs), now),
-      skewMs + (isFresh ? 0 : CLOCK_TOLERANCE_MS),
+      skewMs + (isFromStoreRead ? 0 : CLOCK_TOLERANCE_MS),
     )
   }
 
@@ -253,7 +259,7 @@ export class QueueDocument {
     // Sample the client's clock before sending, so that a delayed reply cannot age a lease.
     const clientWallMs = runtime.wallMs()
     const { version, value, nowMs } = await this.#awaitReply(store.read(this.#name))
-    this.#mustRead = false
+    this.#hasUnconfirmedCachedWrite = false
     this.#readAt = sentAt
     this.#roundTripMs = runtime.monotonicMs() - sentAt
     this.#clockOffsetMs = nowMs - sentAt
@@ -281,7 +287,12 @@ export class QueueDocument {
   #beginWriteFromCache(batch: readonly PendingCommand[]): WorkingCopy | undefined {
     const { runtime, store } = this.#options
     const cached = this.#cached
-    if (!store.checksDeadline || !cached?.stored || this.#mustRead || batch.length === 0)
+    if (
+      !store.checksDeadline ||
+      !cached?.stored ||
+      this.#hasUnconfirmedCachedWrite ||
+      batch.length === 0
+    )
       return undefined
     const nowMs = runtime.monotonicMs()
     const isLikelyCurrent = batch.every(({ command }) =>
@@ -294,10 +305,10 @@ export class QueueDocument {
     if (
       !isLikelyCurrent ||
       nowMs - this.#readAt > CACHE_TTL_MS ||
-      hasExpiryBy(cached.stored.table, estimateMs)
+      hasAnyExpiredBy(cached.stored.table, estimateMs)
     )
       return undefined
-    this.#mustRead = true
+    this.#hasUnconfirmedCachedWrite = true
     return createWorkingCopy(
       cached,
       { nowMs: estimateMs, clientWallMs: runtime.wallMs(), lagMs: CLOCK_TOLERANCE_MS },
@@ -307,12 +318,12 @@ export class QueueDocument {
 
   /** @returns `false` after a write conflict, or if the estimate of the store's clock was wrong. */
   async #write(
-    { stored, tableJson, ...content }: NextDocument,
+    { stored, tableJson, ...content }: SerializedDocument,
     base: WorkingCopy,
   ): Promise<boolean> {
     const { store, runtime } = this.#options
     const version = runtime.token()
-    const deadlineAt = base.isFresh ? undefined : base.now.wallMs + CLOCK_TOLERANCE_MS
+    const deadlineAt = base.isFromStoreRead ? undefined : base.now.wallMs + CLOCK_TOLERANCE_MS
     const request = {
       ...content,
       name: this.#name,
@@ -321,10 +332,10 @@ export class QueueDocument {
       deadlineAt,
     }
     if (!(await this.#awaitReply(store.compareAndSet(request)))) return false
-    this.#mustRead = false
+    this.#hasUnconfirmedCachedWrite = false
     const wroteAt = runtime.monotonicMs()
     this.#cached = { stored, version, tableJson }
-    if (wroteAt - this.#wroteAt >= ACQUIRE_BACKOFF_MS) this.#writeStreakStartedAt = wroteAt
+    if (wroteAt - this.#wroteAt >= BASE_BACKOFF_CAP_MS) this.#writeStreakStartedAt = wroteAt
     this.#wroteAt = wroteAt
     return true
   }
@@ -349,23 +360,23 @@ export class QueueDocument {
    */
   async #backOffAndHandleStarvation(): Promise<void> {
     const { store, runtime } = this.#options
-    if (this.#conflictCount % STALE_READ_CONFLICTS === STARVATION_CONFLICTS) {
+    if (this.#conflictCount % STALE_READ_CONFLICT_THRESHOLD === STARVATION_CONFLICT_THRESHOLD) {
       // Other clients are asked to pause long enough for this one to back off, read and write once.
       const requestedBackoffMs = Math.min(
-        2 * ACQUIRE_BACKOFF_MS + 4 * this.#roundTripMs,
+        2 * BASE_BACKOFF_CAP_MS + 4 * this.#roundTripMs,
         MAX_BACKOFF_MS,
       )
       // If the store is failing, the next round reports the error.
       writeStarvationMarker(store, this.#name, runtime.token(), requestedBackoffMs).catch(() => {})
     }
     const isUrgent = this.#pending.some(({ command }) => command.op !== 'acquire')
-    if (isUrgent && this.#conflictCount < STALE_READ_CONFLICTS) return
+    if (isUrgent && this.#conflictCount < STALE_READ_CONFLICT_THRESHOLD) return
     const now = runtime.monotonicMs()
     if (this.#conflictCount > 0) {
       // Exponential backoff with full jitter, which adapts the write rate to what the store can
       // accept. A longer queue allows a longer backoff, because the request has to wait anyway.
       const maxBackoffMs = Math.min(
-        ACQUIRE_BACKOFF_MS + (isUrgent ? 0 : DELAY_PER_WAITER_MS * this.#waitersAhead),
+        BASE_BACKOFF_CAP_MS + (isUrgent ? 0 : DELAY_PER_WAITER_MS * this.#waitersAheadCount),
         MAX_BACKOFF_MS,
       )
       const backoffMs =
@@ -375,14 +386,14 @@ export class QueueDocument {
       return timer.cancel()
     }
     if (
-      now - this.#wroteAt >= ACQUIRE_BACKOFF_MS ||
+      now - this.#wroteAt >= BASE_BACKOFF_CAP_MS ||
       now - this.#writeStreakStartedAt <= STARVATION_CHECK_INTERVAL_MS
     )
       return
     this.#writeStreakStartedAt = now
     const requestedBackoffMs = await this.#awaitReply(
       readRequestedBackoff(store, this.#name),
-    ).catch(() => ACQUIRE_BACKOFF_MS)
+    ).catch(() => BASE_BACKOFF_CAP_MS)
     if (requestedBackoffMs > 0) await sleepFor(runtime, requestedBackoffMs)
   }
 
@@ -395,12 +406,12 @@ export class QueueDocument {
     const hasChanged = summary !== this.#summary
     this.#summary = summary
     if (hasChanged) this.#summaryChangedAt = this.#options.runtime.monotonicMs()
-    this.#pollMs = POLL_INTERVAL_MS
-    for (const fencingToken of this.#waiterTokens) {
+    this.#basePollIntervalMs = BASE_POLL_INTERVAL_MS
+    for (const fencingToken of this.#waiterFencingTokens) {
       const ahead =
         entries.findIndex((request) => request.fencingToken === fencingToken) - holderCount
       const isWaiting = ahead >= 0
-      if (!isWaiting) this.#waiterTokens.delete(fencingToken)
+      if (!isWaiting) this.#waiterFencingTokens.delete(fencingToken)
       // The first waiter planned its poll for the end of the lease, but a retention can be shorter.
       const mayBeGrantedSooner =
         hasChanged && ahead === 0 && holders.some(({ retained }) => retained)
@@ -414,15 +425,15 @@ export class QueueDocument {
    * queue is never reordered, so this needs no read: it counts the cached requests, starting at
    * the next waiter in the most recently polled summary of holders.
    */
-  get #waitersAhead(): number {
+  get #waitersAheadCount(): number {
     const entries = this.#cached?.stored?.table.queues[0]?.entries ?? []
     const [next = 0] = (JSON.parse(this.#summary) as number[][]).at(-1) ?? []
-    const first = Math.min(...this.#waiterTokens)
+    const first = Math.min(...this.#waiterFencingTokens)
     return entries.filter(({ fencingToken }) => fencingToken >= next && fencingToken < first).length
   }
 
   get #hasWaiters(): boolean {
-    return !this.#isClosed && this.#waiterTokens.size > 0
+    return !this.#isClosed && this.#waiterFencingTokens.size > 0
   }
 
   /**
@@ -437,7 +448,7 @@ export class QueueDocument {
       this.#unwatch = undefined
       return
     }
-    const ahead = this.#waitersAhead
+    const ahead = this.#waitersAheadCount
     // Each notification costs the store and every watcher, so waiters far from the front poll.
     if (ahead <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.#name, poll)
     const idlePollMs = Math.min(
@@ -445,7 +456,7 @@ export class QueueDocument {
       IDLE_POLL_FRACTION * (runtime.monotonicMs() - this.#summaryChangedAt),
     )
     const pollMs = Math.max(
-      Math.min(MAX_POLL_INTERVAL_MS, this.#pollMs + DELAY_PER_WAITER_MS * ahead),
+      Math.min(MAX_POLL_INTERVAL_MS, this.#basePollIntervalMs + DELAY_PER_WAITER_MS * ahead),
       idlePollMs,
     )
     this.#pollTimer = runtime.after(
@@ -474,10 +485,12 @@ export class QueueDocument {
     if (
       !summary ||
       (hasChanged &&
-        [...this.#waiterTokens].some((fencingToken) => summary.includes(String(fencingToken))))
+        [...this.#waiterFencingTokens].some((fencingToken) =>
+          summary.includes(String(fencingToken)),
+        ))
     ) {
       this.#needsRefresh = true
-      return void this.#run()
+      return void this.#drainPendingCommands()
     }
     if (hasChanged) this.#summaryChangedAt = runtime.monotonicMs()
     this.#summary = summary
@@ -491,16 +504,16 @@ type StoreTime = { readonly nowMs: number } & Required<Pick<ClockReading, 'clien
 function createWorkingCopy(
   cached: CachedDocument,
   { nowMs, clientWallMs, lagMs }: StoreTime,
-  isFresh: boolean,
+  isFromStoreRead: boolean,
 ): WorkingCopy {
   const table = cached.stored ? LockTable.load(cached.stored.table) : new LockTable()
   const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs }
   table.pruneAll(now)
-  return { ...cached, now, table, isFresh }
+  return { ...cached, now, table, isFromStoreRead }
 }
 
 /** Whether a request or a tombstone of the document expires by this time on the store's clock. */
-function hasExpiryBy({ queues, tombstones }: TableState, at: number): boolean {
+function hasAnyExpiredBy({ queues, tombstones }: TableState, at: number): boolean {
   const isExpired = ({ expiresAt }: { readonly expiresAt: number }): boolean => expiresAt <= at
   return tombstones.some(isExpired) || queues.some(({ entries }) => entries.some(isExpired))
 }
@@ -525,7 +538,7 @@ function mustBeDurable(command: Command, result: unknown): boolean {
 }
 
 /** Serializes a working copy for writing. */
-function serializeCopy({ stored: before, now, table }: WorkingCopy): NextDocument {
+function serializeWorkingCopy({ stored: before, now, table }: WorkingCopy): SerializedDocument {
   const state = table.dump()
   // A document contains at most one queue.
   const entries = state.queues[0]?.entries ?? []
@@ -537,7 +550,7 @@ function serializeCopy({ stored: before, now, table }: WorkingCopy): NextDocumen
     (max, request) => Math.max(max, request.expiresAt - now.monotonicMs),
     tokenLeadMs,
   )
-  const stored = { ...before, format: FORMAT, endsAt: now.wallMs + ttlMs, table: state }
+  const stored = { ...before, format: FORMAT_VERSION, endsAt: now.wallMs + ttlMs, table: state }
   const value = encodeQueue(stored)
   return {
     stored,
@@ -588,10 +601,10 @@ function toStoreError(kind: string, cause: unknown): BackendError {
 export function withReplyTimeout<T>(
   work: Promise<T>,
   timeoutMs: number,
-  timeouts: TimeoutQueue,
+  timeouts: StallAwareTimerQueue,
 ): Promise<T> {
   return new Promise((resolve, reject) => {
-    const timer = timeouts.at(timeouts.now() + timeoutMs, () =>
+    const timer = timeouts.scheduleAt(timeouts.now() + timeoutMs, () =>
       reject(new Error(`no reply within ${timeoutMs} ms`)),
     )
     void work.then(resolve, reject).finally(() => timer.cancel())

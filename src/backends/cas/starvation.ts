@@ -8,7 +8,7 @@
 import { LockTable } from '../engine/lock-table.ts'
 import type { Store } from './store.ts'
 import type { StoredQueue } from './codec.ts'
-import { FORMAT, encodeQueue } from './codec.ts'
+import { FORMAT_VERSION, encodeQueue } from './codec.ts'
 
 const MARKER_TTL_MS = 60_000
 
@@ -36,7 +36,7 @@ export async function writeStarvationMarker(
 ): Promise<void> {
   const { version: expectedVersion, nowMs } = await store.read(toMarkerName(name))
   const marker: StarvationMarker = {
-    format: FORMAT,
+    format: FORMAT_VERSION,
     endsAt: nowMs + MARKER_TTL_MS,
     backoffMs,
     table: new LockTable().dump(),

@@ -110,7 +110,7 @@ export interface ClockReading {
  * and numbers above 2^53 (the year 2255) can no longer be incremented. Without the limit, one
  * acquisition under a fake date such as 9999 would give all later holders the same token.
  */
-const LATEST_WALL_MS = Date.UTC(2200, 0)
+const MAX_TOKEN_TIMESTAMP_MS = Date.UTC(2200, 0)
 
 /**
  * A waiter's lease is extended only after this fraction of it has elapsed. Waiters poll every few
@@ -153,9 +153,9 @@ const FORCE_RELEASED = { status: 'not-found', forceReleased: true } as const
 
 export class LockTable {
   /** Entries that were granted the lock. The caller drains this list. */
-  readonly granted: QueueEntry[] = []
+  readonly newlyGrantedEntries: QueueEntry[] = []
   /** Waiters whose predecessor in the queue has changed. The caller drains this list. */
-  readonly shifted: QueueEntry[] = []
+  readonly waitersWithNewPredecessor: QueueEntry[] = []
   /**
    * Entries whose owners should poll now: force-released entries, and first waiters that may be
    * granted the lock before their `retryAfterMs`. The caller drains this list.
@@ -397,7 +397,7 @@ export class LockTable {
     owner: string | undefined,
   ): QueueEntry {
     const { ttlMs, capacity, blocking, ...storedFields } = request
-    const wallMicros = Math.floor(Math.min(now.wallMs, LATEST_WALL_MS) * 1000)
+    const wallMicros = Math.floor(Math.min(now.wallMs, MAX_TOKEN_TIMESTAMP_MS) * 1000)
     const fencingToken = Math.max(this.#lastFencingToken + 1, wallMicros)
     this.#lastFencingToken = fencingToken
     const entry: QueueEntry = {
@@ -415,7 +415,7 @@ export class LockTable {
     queue.entries.push(entry)
     this.#entriesByOwnerToken.set(entry.ownerToken, entry)
     this.hasChanged = true
-    this.#grant(queue, now)
+    this.#promoteWaiters(queue, now)
     if (entry.heldAt !== undefined) startLease(entry, ttlMs, now)
     queue.earliestExpiryAt = Math.min(queue.earliestExpiryAt, entry.expiresAt)
     return entry
@@ -425,7 +425,7 @@ export class LockTable {
    * Promotes waiters in FIFO order while they fit the capacity. A promoted entry gets the claim
    * timeout as its lease, and its full TTL with the next renewal.
    */
-  #grant(queue: Queue, now: ClockReading): void {
+  #promoteWaiters(queue: Queue, now: ClockReading): void {
     for (;;) {
       const next = queue.entries[queue.holderCount]
       if (!next || queue.heldWeight + next.weight > queue.capacity) return
@@ -435,13 +435,13 @@ export class LockTable {
       this.hasChanged = true
       queue.holderCount += 1
       queue.heldWeight += next.weight
-      this.granted.push(next)
+      this.newlyGrantedEntries.push(next)
     }
   }
 
   #removeAndPromote(queue: Queue, entry: QueueEntry, now: ClockReading): void {
     this.#detach(queue, entry)
-    this.#grant(queue, now)
+    this.#promoteWaiters(queue, now)
     if (queue.entries.length === 0) this.#queues.delete(queue.name)
   }
 
@@ -454,7 +454,7 @@ export class LockTable {
     if (this.#entriesByOwnerToken.get(entry.ownerToken) === entry)
       this.#entriesByOwnerToken.delete(entry.ownerToken)
     const next = queue.entries[index]
-    if (next && next.heldAt === undefined) this.shifted.push(next)
+    if (next && next.heldAt === undefined) this.waitersWithNewPredecessor.push(next)
     if (entry.heldAt === undefined) return
     // A force release prunes first, which may have just promoted the entry that is being removed.
     this.#cancelGrantEvent(entry)
@@ -464,8 +464,8 @@ export class LockTable {
 
   /** Withdraws the pending grant notification of an entry that has since been released. */
   #cancelGrantEvent(entry: QueueEntry): void {
-    const granted = this.granted.lastIndexOf(entry)
-    if (granted !== -1) this.granted.splice(granted, 1)
+    const granted = this.newlyGrantedEntries.lastIndexOf(entry)
+    if (granted !== -1) this.newlyGrantedEntries.splice(granted, 1)
   }
 
   #getPrunedQueue(name: string, now: ClockReading): Queue | undefined {
@@ -508,7 +508,7 @@ export class LockTable {
       // keep a dead holder forever.
       if (serverRemainingMs <= 0) entry.clientLeaseStartAt = 0
     }
-    this.#grant(queue, now)
+    this.#promoteWaiters(queue, now)
     queue.earliestExpiryAt = queue.entries.reduce(
       (earliest, entry) => Math.min(earliest, entry.wallUntil === undefined ? entry.expiresAt : 0),
       Infinity,

@@ -72,12 +72,15 @@ function decodeStatus(rawReply: unknown): AcquireResult {
 }
 
 /** The polling interval of a waiter that receives no events, per request ahead of it. */
-const POLL_INTERVAL_MS = 50
+const POLL_MS_PER_POSITION = 50
 
 /** Shortens a waiter's `retryAfterMs` for a client that receives no events and has to poll. */
-export function withPollingInterval<S extends AcquireResult>(result: S): S {
+export function capRetryAfterForPolling<S extends AcquireResult>(result: S): S {
   if (result.status !== 'waiting') return result
-  return { ...result, retryAfterMs: Math.min(result.retryAfterMs, POLL_INTERVAL_MS * result.ahead) }
+  return {
+    ...result,
+    retryAfterMs: Math.min(result.retryAfterMs, POLL_MS_PER_POSITION * result.ahead),
+  }
 }
 
 type InspectReply = readonly [

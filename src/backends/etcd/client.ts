@@ -16,12 +16,12 @@ import { assertOneCluster } from './cluster-id.ts'
 import type {
   Connection,
   WatchListener,
-  OpenConnection,
+  EtcdConnectionFactory,
   TlsOptions,
   WatchStream,
 } from './connection.ts'
 import { openConnection } from './connection.ts'
-import { EtcdError, GRPC, isAuthTokenRejected } from './errors.ts'
+import { EtcdError, GRPC_STATUS, isAuthTokenRejected } from './errors.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
 
 export interface ClientOptions {
@@ -36,26 +36,26 @@ export interface ClientOptions {
 /** Dependencies that a simulation replaces: time, randomness and the network. */
 export interface ClientDependencies {
   readonly runtime?: Runtime
-  readonly open?: OpenConnection
+  readonly connectionFactory?: EtcdConnectionFactory
 }
 
-export interface MemberStream extends WatchStream {
+export interface AuthenticatedWatchStream extends WatchStream {
   /** Ends a stream whose auth token was rejected. The client logs in again for the next stream. */
   endAndReauthenticate(): void
 }
 
-type PendingToken = Promise<string | undefined>
+type AuthTokenPromise = Promise<string | undefined>
 
 export class EtcdClient {
   /** Clocks, timers and randomness, shared with the code that uses this client. */
   readonly runtime: Runtime
-  readonly #openConnection: OpenConnection
+  readonly #openConnection: EtcdConnectionFactory
   readonly #options: ClientOptions
-  readonly #connections: ConnectionManager<Connection>
+  readonly #connectionManager: ConnectionManager<Connection>
   /** The index of the endpoint that the next connection attempt uses. */
   #nextEndpointIndex: number
   /** Resolves with the auth token, or with `undefined` while authentication is disabled. */
-  #login: PendingToken | undefined
+  #authTokenPromise: AuthTokenPromise | undefined
   /**
    * Cluster IDs are compared only once. A reconnect usually means that a member is unresponsive,
    * and another comparison would wait for that member.
@@ -64,13 +64,13 @@ export class EtcdClient {
 
   constructor(options: ClientOptions, dependencies: ClientDependencies = {}) {
     this.#options = options
-    this.#openConnection = dependencies.open ?? openConnection
+    this.#openConnection = dependencies.connectionFactory ?? openConnection
     this.runtime = dependencies.runtime ?? realRuntime
     // Start at a random endpoint, to spread clients across the members.
     this.#nextEndpointIndex = Math.floor(this.runtime.random() * options.endpoints.length)
     const isUnavailable = (error: unknown): boolean =>
-      error instanceof EtcdError && error.grpc === GRPC.unavailable
-    this.#connections = new ConnectionManager(
+      error instanceof EtcdError && error.grpcCode === GRPC_STATUS.unavailable
+    this.#connectionManager = new ConnectionManager(
       this.runtime,
       (onLost, closing) => this.#connect(onLost, closing),
       isUnavailable,
@@ -84,11 +84,11 @@ export class EtcdClient {
    *   been applied. With any other code, it was not applied.
    */
   async call<M extends Method>(method: M, request: RpcRequest<M>): Promise<RpcResponse<M>> {
-    return (await this.callAll(method, [request]))[0]!
+    return (await this.callStreaming(method, [request]))[0]!
   }
 
   /** Makes a streaming gRPC call, and returns one response per request. Throws like `call`. */
-  async callAll<M extends Method>(
+  async callStreaming<M extends Method>(
     method: M,
     requests: readonly RpcRequest<M>[],
   ): Promise<RpcResponse<M>[]> {
@@ -104,12 +104,12 @@ export class EtcdClient {
    * Opens a watch stream to the current member. The stream ends with the connection, and the caller
    * must then open a new one.
    */
-  watch(listener: WatchListener): Promise<MemberStream> {
+  watch(listener: WatchListener): Promise<AuthenticatedWatchStream> {
     return this.#withConnection(async (connection, token, login) => {
       const stream = connection.watch(listener, token)
       const endAndReauthenticate = (): void => {
         stream.end()
-        this.#invalidateLogin(login)
+        this.#invalidateAuthToken(login)
       }
       return { ...stream, endAndReauthenticate }
     })
@@ -117,14 +117,14 @@ export class EtcdClient {
 
   /** Fails over to the next member, unless the current one has replied within `idleMs`. */
   resetConnection(idleMs: number): boolean {
-    return this.#connections.reset(
+    return this.#connectionManager.reset(
       new BackendError('UNAVAILABLE', 'etcd: no reply from the server'),
       idleMs,
     )
   }
 
   close(): void {
-    this.#connections.close(closedError('etcd'))
+    this.#connectionManager.close(closedError('etcd'))
   }
 
   #readTlsOptions(): TlsOptions {
@@ -167,21 +167,25 @@ export class EtcdClient {
     const message = `cannot connect to any member: ${failures.join('; ')}`
     // A member that is down may recover, so the error is permanent only if it is for all members.
     throw failures.every(isPermanentConnectionError)
-      ? new EtcdError(GRPC.unavailable, message)
+      ? new EtcdError(GRPC_STATUS.unavailable, message)
       : new BackendError('UNAVAILABLE', `etcd: ${message}`)
   }
 
   /** Runs `send` with the current connection and auth token, and logs in first if necessary. */
   #withConnection<T>(
-    send: (connection: Connection, token: string | undefined, login: PendingToken) => Promise<T>,
+    send: (
+      connection: Connection,
+      token: string | undefined,
+      login: AuthTokenPromise,
+    ) => Promise<T>,
   ): Promise<T> {
-    return this.#connections.use(async (connection) => {
-      const login = (this.#login ??= this.#logIn(connection))
+    return this.#connectionManager.use(async (connection) => {
+      const login = (this.#authTokenPromise ??= this.#logIn(connection))
       const token = await login
       try {
         return await send(connection, token, login)
       } catch (error) {
-        if (isAuthTokenRejected(error)) this.#invalidateLogin(login)
+        if (isAuthTokenRejected(error)) this.#invalidateAuthToken(login)
         throw error
       }
     })
@@ -196,11 +200,11 @@ export class EtcdClient {
       // Operators typically deploy the credentials first, and enable authentication afterwards.
       if (error instanceof EtcdError && /authentication is not enabled/.test(error.message))
         return undefined
-      this.#login = undefined
+      this.#authTokenPromise = undefined
       // The credentials have worked before, so assume a password rotation and treat it as
       // transient.
-      if (error instanceof EtcdError && this.#connections.hasRequestSucceeded)
-        throw new EtcdError(GRPC.unavailable, error.message)
+      if (error instanceof EtcdError && this.#connectionManager.hasRequestSucceeded)
+        throw new EtcdError(GRPC_STATUS.unavailable, error.message)
       throw error
     }
   }
@@ -209,7 +213,7 @@ export class EtcdClient {
    * Discards a rejected auth token, unless another request has already replaced it. The server
    * rejects many requests at once, and each login costs it about 100 ms.
    */
-  #invalidateLogin(login: PendingToken): void {
-    if (this.#login === login) this.#login = undefined
+  #invalidateAuthToken(login: AuthTokenPromise): void {
+    if (this.#authTokenPromise === login) this.#authTokenPromise = undefined
   }
 }

@@ -15,7 +15,7 @@ export class MixedClustersError extends BackendError {
 }
 
 /** Opens a connection to one endpoint, which ends when `closing` aborts. */
-type Connect = (endpoint: string, closing: AbortSignal) => Promise<Connection>
+type EndpointConnector = (endpoint: string, closing: AbortSignal) => Promise<Connection>
 
 /**
  * Checks that all endpoints belong to one cluster. Each process picks an endpoint at random, so
@@ -25,7 +25,7 @@ type Connect = (endpoint: string, closing: AbortSignal) => Promise<Connection>
  */
 export async function assertOneCluster(
   endpoints: readonly string[],
-  connect: Connect,
+  connect: EndpointConnector,
   runtime: Runtime,
   closing: AbortSignal,
 ): Promise<void> {

@@ -13,7 +13,7 @@ import type {
 import { connect, constants } from 'node:http2'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { EtcdError, GRPC, parseStatus } from './errors.ts'
+import { EtcdError, GRPC_STATUS, grpcStatusToError } from './errors.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
 import { CODEC, FRAME_HEADER_BYTES, encodeFrame, createHeaders } from './rpc.ts'
 
@@ -66,14 +66,19 @@ export interface Connection {
  * @param onLost - Called when an established connection closes.
  * @param closing - Closes the connection, even while it is being opened. In-flight calls fail.
  */
-export type OpenConnection = (
+export type EtcdConnectionFactory = (
   endpoint: string,
   tlsOptions: TlsOptions,
   onLost: (error: Error) => void,
   closing: AbortSignal,
 ) => Promise<Connection>
 
-export const openConnection: OpenConnection = async (endpoint, tlsOptions, onLost, closing) => {
+export const openConnection: EtcdConnectionFactory = async (
+  endpoint,
+  tlsOptions,
+  onLost,
+  closing,
+) => {
   const options = {
     ...SERVER_SOCKET_OPTIONS,
     autoSelectFamilyAttemptTimeout: CONNECT_TIMEOUT_MS / 2,
@@ -116,7 +121,9 @@ class Http2Connection implements Connection {
         ended: (error) => {
           if (error) reject(error)
           else if (responses.length < requests.length)
-            reject(new EtcdError(GRPC.internal, `${method}: the response is missing a message`))
+            reject(
+              new EtcdError(GRPC_STATUS.internal, `${method}: the response is missing a message`),
+            )
           else resolve(responses)
         },
       })
@@ -156,7 +163,7 @@ class Http2Connection implements Connection {
   ): ClientHttp2Stream {
     if (this.#session.closed || this.#session.destroyed)
       throw new EtcdError(
-        GRPC.unavailable,
+        GRPC_STATUS.unavailable,
         `${method}: ${this.endpoint}: the connection was closed`,
       )
     const stream = this.#session.request(createHeaders(method, token))
@@ -186,11 +193,11 @@ class Http2Connection implements Connection {
     const { 'grpc-status': code, 'grpc-message': grpcMessage, ':status': httpStatus } = status
     if (code === '0') return undefined
     if (code !== undefined)
-      return parseStatus(Number(code), decodeURIComponent(String(grpcMessage ?? '')))
+      return grpcStatusToError(Number(code), decodeURIComponent(String(grpcMessage ?? '')))
     const reason =
       streamError?.message ??
       (httpStatus === undefined ? 'no reply' : `HTTP status ${String(httpStatus)}`)
-    return new EtcdError(GRPC.unavailable, `${method}: ${this.endpoint}: ${reason}`)
+    return new EtcdError(GRPC_STATUS.unavailable, `${method}: ${this.endpoint}: ${reason}`)
   }
 }
 

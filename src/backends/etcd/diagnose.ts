@@ -16,7 +16,7 @@ import { MixedClustersError } from './cluster-id.ts'
  * releases can issue smaller fencing tokens after a crash (etcd-io/etcd#17864), and can report a
  * lost lock too late, in a reply or a watch event (#15247, #18089, #20418, #20813).
  */
-const FIRST_SAFE_PATCH: Readonly<Record<number, number>> = { 4: 42, 5: 28, 6: 9 }
+const MIN_SAFE_PATCH_BY_MINOR: Readonly<Record<number, number>> = { 4: 42, 5: 28, 6: 9 }
 
 export async function diagnose(
   client: EtcdClient,
@@ -49,7 +49,7 @@ export function checkVersion(version: string): Diagnostic {
   const [major = 0, minor = 0, patch = 0] = version.split(/[.-]/).map(Number)
   if (major < 3 || (major === 3 && minor < 4))
     return errorDiagnostic('version', `version ${version} is too old; upgrade to 3.4 or later`)
-  const safePatch = FIRST_SAFE_PATCH[minor]
+  const safePatch = MIN_SAFE_PATCH_BY_MINOR[minor]
   return major > 3 || safePatch === undefined || patch >= safePatch
     ? okDiagnostic('version', `version ${version}`)
     : warningDiagnostic(

@@ -4,7 +4,7 @@ import type { ErrorRule } from '../shared/error-mapping.ts'
 import { toBackendError } from '../shared/error-mapping.ts'
 
 /** https://grpc.io/docs/guides/status-codes/ */
-export const GRPC = {
+export const GRPC_STATUS = {
   canceled: 1,
   unknown: 2,
   invalidArgument: 3,
@@ -20,11 +20,11 @@ export const GRPC = {
 /** A failed etcd call. With the code `unavailable`, the call may still have been applied. */
 export class EtcdError extends Error {
   override readonly name = 'EtcdError'
-  readonly grpc: number
+  readonly grpcCode: number
 
   constructor(grpc: number, message: string, options?: ErrorOptions) {
     super(message, options)
-    this.grpc = grpc
+    this.grpcCode = grpc
   }
 }
 
@@ -33,52 +33,60 @@ export class EtcdError extends Error {
  * forwards most errors with their message intact, but with the code `unknown`.
  */
 const CODES_BY_MESSAGE: readonly (readonly [RegExp, number])[] = [
-  [/^context canceled$/, GRPC.canceled],
-  [/context deadline exceeded$/, GRPC.deadlineExceeded],
-  [/^etcdserver: (?:user name is empty|authentication failed)/, GRPC.invalidArgument],
-  [/^etcdserver: requested lease not found/, GRPC.notFound],
-  [/^etcdserver: permission denied/, GRPC.permissionDenied],
-  [/^etcdserver: (?:mvcc: database space exceeded|too many requests)/, GRPC.resourceExhausted],
-  [/^etcdserver: (?:no leader|leader changed|server stopped|request timed out)/, GRPC.unavailable],
-  [/^etcdserver: (?:not capable|unhealthy cluster)/, GRPC.unavailable],
-  [/^etcdserver: invalid auth token/, GRPC.unauthenticated],
+  [/^context canceled$/, GRPC_STATUS.canceled],
+  [/context deadline exceeded$/, GRPC_STATUS.deadlineExceeded],
+  [/^etcdserver: (?:user name is empty|authentication failed)/, GRPC_STATUS.invalidArgument],
+  [/^etcdserver: requested lease not found/, GRPC_STATUS.notFound],
+  [/^etcdserver: permission denied/, GRPC_STATUS.permissionDenied],
+  [
+    /^etcdserver: (?:mvcc: database space exceeded|too many requests)/,
+    GRPC_STATUS.resourceExhausted,
+  ],
+  [
+    /^etcdserver: (?:no leader|leader changed|server stopped|request timed out)/,
+    GRPC_STATUS.unavailable,
+  ],
+  [/^etcdserver: (?:not capable|unhealthy cluster)/, GRPC_STATUS.unavailable],
+  [/^etcdserver: invalid auth token/, GRPC_STATUS.unauthenticated],
 ]
 
 /** Creates the error for a gRPC status, and restores its code if a proxy has dropped it. */
-export function parseStatus(code: number, message: string): EtcdError {
+export function grpcStatusToError(code: number, message: string): EtcdError {
   // A learner, or a leader during a leadership transfer, rejects requests that another member can
   // serve. `unavailable` makes the client fail over.
   if (/rpc not supported for learner|raft proposal dropped/.test(message))
-    return new EtcdError(GRPC.unavailable, message)
+    return new EtcdError(GRPC_STATUS.unavailable, message)
   const known =
-    code === GRPC.unknown ? CODES_BY_MESSAGE.find(([pattern]) => pattern.test(message)) : undefined
+    code === GRPC_STATUS.unknown
+      ? CODES_BY_MESSAGE.find(([pattern]) => pattern.test(message))
+      : undefined
   return new EtcdError(known?.[1] ?? code, message)
 }
 
 const OUTCOME_UNKNOWN_CODES: readonly number[] = [
-  GRPC.canceled,
-  GRPC.deadlineExceeded,
-  GRPC.unavailable,
+  GRPC_STATUS.canceled,
+  GRPC_STATUS.deadlineExceeded,
+  GRPC_STATUS.unavailable,
 ]
 
 /** Whether the failed call may have been applied. */
 function isOutcomeUnknown(error: unknown): boolean {
   if (error instanceof BackendError) return error.code === 'UNAVAILABLE'
-  return error instanceof EtcdError && OUTCOME_UNKNOWN_CODES.includes(error.grpc)
+  return error instanceof EtcdError && OUTCOME_UNKNOWN_CODES.includes(error.grpcCode)
 }
 
 /** Whether etcd has exceeded its space quota and rejects new data. */
 export function isStoreFull(error: unknown): boolean {
   return (
     error instanceof EtcdError &&
-    error.grpc === GRPC.resourceExhausted &&
+    error.grpcCode === GRPC_STATUS.resourceExhausted &&
     !isTransient(error) &&
-    !isTooLarge(error)
+    !isMessageTooLarge(error)
   )
 }
 
 /** Detects an oversized message, which has the same gRPC code as an exceeded space quota. */
-function isTooLarge({ message }: EtcdError): boolean {
+function isMessageTooLarge({ message }: EtcdError): boolean {
   return message.includes('message larger than max')
 }
 
@@ -102,7 +110,7 @@ export function isTransient(error: unknown): boolean {
 export function isAuthTokenRejected(error: unknown): boolean {
   if (!(error instanceof EtcdError)) return false
   return (
-    error.grpc === GRPC.unauthenticated ||
+    error.grpcCode === GRPC_STATUS.unauthenticated ||
     /auth store is old|revision in header is old|user name is empty/.test(error.message)
   )
 }
@@ -127,7 +135,7 @@ export function toEtcdBackendError(cause: unknown): BackendError {
   const isGrpcStatus = cause instanceof EtcdError && !isOutcomeUnknown(cause)
   return toBackendError('etcd', cause, {
     rules: ERROR_RULES,
-    code: isGrpcStatus ? cause.grpc : undefined,
+    code: isGrpcStatus ? cause.grpcCode : undefined,
     isServerReply: isGrpcStatus,
   })
 }

@@ -64,7 +64,7 @@ function toKeySuffix(ownerToken: string): string {
   return Buffer.from(ownerToken).toString('hex', 0, 11)
 }
 
-const VERSION = 1
+const RECORD_FORMAT_VERSION = 1
 
 /** The JSON value of a request key. Timestamps are Unix milliseconds on the writer's clock. */
 export interface RequestRecord {
@@ -88,7 +88,7 @@ export interface StoredRequest extends Pick<Message<'KeyValue'>, 'key' | 'modRev
 }
 
 export function encodeRecord(record: RequestRecord): Buffer {
-  return Buffer.from(JSON.stringify({ holdfast: VERSION, ...record }))
+  return Buffer.from(JSON.stringify({ holdfast: RECORD_FORMAT_VERSION, ...record }))
 }
 
 /**
@@ -108,8 +108,8 @@ export function parseStoredRequest({
 
 function decodeRecord(json: string): RequestRecord {
   const { holdfast, ...record } = JSON.parse(json) as RequestRecord & { readonly holdfast: number }
-  if (holdfast === VERSION) return record
-  throw versionError('etcd: a request for this lock', holdfast, VERSION)
+  if (holdfast === RECORD_FORMAT_VERSION) return record
+  throw versionError('etcd: a request for this lock', holdfast, RECORD_FORMAT_VERSION)
 }
 
 /** Returns the holders: the longest prefix of the queue that fits the first request's capacity. */
@@ -123,7 +123,7 @@ export function selectHolders(requests: readonly StoredRequest[]): readonly Stor
 }
 
 /** Condition: no key in the queue of `name` is older than the request with this fencing token. */
-export function compareFirstInQueue({
+export function createFirstInQueueCondition({
   name,
   fencingToken,
 }: {
@@ -139,7 +139,7 @@ export function compareFirstInQueue({
 }
 
 /** Condition: the key has not changed since it was read. */
-export function compareUnchanged({
+export function createUnchangedCondition({
   key,
   modRevision,
 }: Pick<StoredRequest, 'key' | 'modRevision'>): MessageInit<'Compare'> {

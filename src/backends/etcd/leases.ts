@@ -6,7 +6,7 @@
  */
 import type { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { EtcdClient } from './client.ts'
-import { EtcdError, GRPC } from './errors.ts'
+import { EtcdError, GRPC_STATUS } from './errors.ts'
 import type { StoredRequest } from './keys.ts'
 
 /** A pooled lease with less than this fraction of its TTL left is kept alive before reuse. */
@@ -25,7 +25,7 @@ interface KeepAliveBatch {
 export interface EtcdLease {
   readonly id: bigint
   /** The requested TTL in seconds, or 0 for an adopted lease, which must not be pooled. */
-  readonly requestedSeconds: number
+  readonly requestedTtlSeconds: number
   /** The TTL that etcd granted, which may be longer than requested. */
   readonly ttlMs: number
   /**
@@ -64,7 +64,7 @@ export class EtcdLeases {
    *
    * @throws EtcdError
    */
-  async take(ttlMs: number): Promise<EtcdLease> {
+  async takePooledOrGrant(ttlMs: number): Promise<EtcdLease> {
     const pooled = this.#pool.get(toSeconds(ttlMs))
     for (let lease = pooled?.pop(); lease; lease = pooled?.pop()) {
       const remainingMs = lease.validUntil - this.#clock.now()
@@ -76,17 +76,17 @@ export class EtcdLeases {
     return this.grant(ttlMs)
   }
 
-  /** Creates a lease. Unlike one from `take`, it has its full TTL left. */
+  /** Creates a lease. Unlike one from `takePooledOrGrant`, it has its full TTL left. */
   async grant(ttlMs: number): Promise<EtcdLease> {
     const seconds = toSeconds(ttlMs)
     const sentAt = this.#clock.now()
     const { id, ttl } = await this.#client.call('LeaseGrant', { ttl: seconds })
-    return { id, requestedSeconds: seconds, ttlMs: ttl * 1000, validUntil: sentAt + ttl * 1000 }
+    return { id, requestedTtlSeconds: seconds, ttlMs: ttl * 1000, validUntil: sentAt + ttl * 1000 }
   }
 
-  /** Puts a lease into the pool ahead of a `take`. Errors are ignored, because `take` retries. */
+  /** Adds a lease to the pool. Errors are ignored, because `takePooledOrGrant` retries. */
   prefetch(ttlMs: number): void {
-    this.take(ttlMs).then(
+    this.takePooledOrGrant(ttlMs).then(
       (lease) => this.returnToPool(lease),
       () => {},
     )
@@ -97,7 +97,7 @@ export class EtcdLeases {
     const now = this.#clock.now()
     return {
       id: stored.lease,
-      requestedSeconds: 0,
+      requestedTtlSeconds: 0,
       ttlMs: stored.record.leaseTtlMs,
       validUntil: now + (await this.readRemainingMs(stored)),
     }
@@ -111,9 +111,9 @@ export class EtcdLeases {
 
   /** Pools a lease for reuse. It must have no key, and no in-flight write may attach one. */
   returnToPool(lease: EtcdLease): void {
-    if (lease.requestedSeconds === 0) return
-    const pooled = this.#pool.get(lease.requestedSeconds) ?? []
-    this.#pool.set(lease.requestedSeconds, pooled)
+    if (lease.requestedTtlSeconds === 0) return
+    const pooled = this.#pool.get(lease.requestedTtlSeconds) ?? []
+    this.#pool.set(lease.requestedTtlSeconds, pooled)
     while (pooled[0] && pooled[0].validUntil <= this.#clock.now()) pooled.shift()
     pooled.push(lease)
   }
@@ -129,7 +129,7 @@ export class EtcdLeases {
       await this.#client.call('LeaseRevoke', { id })
       return true
     } catch (error) {
-      if (error instanceof EtcdError && error.grpc === GRPC.notFound) return false
+      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.notFound) return false
       throw error
     }
   }
@@ -149,7 +149,7 @@ export class EtcdLeases {
       const requests: KeepAliveBatch['requests'] = []
       const responses = Promise.resolve().then(() => {
         this.#keepAliveBatches.clear()
-        return this.#client.callAll('LeaseKeepAlive', requests)
+        return this.#client.callStreaming('LeaseKeepAlive', requests)
       })
       batch = { requests, responses }
       this.#keepAliveBatches.set(lease.ttlMs, batch)
@@ -161,7 +161,8 @@ export class EtcdLeases {
       lease.validUntil = Math.max(lease.validUntil, sentAt + ttl * 1000)
       return 'renewed'
     } catch (error) {
-      if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'unsupported'
+      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled)
+        return 'unsupported'
       throw error
     }
   }

@@ -39,9 +39,9 @@ export interface WatchedRequest {
   /** The state that was last derived from the cache. An event is emitted only when it changes. */
   lastState?: WatchedState
   /** The cached request, as it was when it reached the front of the cached queue. */
-  cachedAtFront?: StoredRequest | undefined
+  snapshotAtQueueFront?: StoredRequest | undefined
   /** Starts the watch once the lock has been held for `HOLDER_WATCH_DELAY_MS`. */
-  watchTimer?: Timer
+  watchDelayTimer?: Timer
 }
 
 export class Notifications {
@@ -77,25 +77,25 @@ export class Notifications {
 
   /** Starts to emit events when the request is granted or deleted. */
   watch(request: WatchedRequest): void {
-    if (!this.#isClosed) this.#getOrCreateCache(request.name).add(request)
+    if (!this.#isClosed) this.#getOrCreateCache(request.name).watchRequest(request)
   }
 
   /** Watches a new holder after a delay. Most locks are released sooner, and never need a watch. */
   scheduleHolderWatch(request: WatchedRequest): void {
     request.lastState = 'held'
-    request.watchTimer = this.#runtime.after(HOLDER_WATCH_DELAY_MS, () => this.watch(request))
+    request.watchDelayTimer = this.#runtime.after(HOLDER_WATCH_DELAY_MS, () => this.watch(request))
   }
 
   /** Rebuilds a cached queue that wrongly reported the request as deleted, and watches it again. */
-  resync(request: WatchedRequest): void {
+  rebuildCacheAndRewatch(request: WatchedRequest): void {
     if (this.#isClosed) return
     this.#caches.get(request.name)?.reset()
     this.watch(request)
   }
 
   unwatch(request: WatchedRequest): void {
-    request.watchTimer?.cancel()
-    this.#caches.get(request.name)?.remove(request)
+    request.watchDelayTimer?.cancel()
+    this.#caches.get(request.name)?.unwatchRequest(request)
   }
 
   close(): void {
@@ -153,7 +153,7 @@ export class QueueCache {
 
   constructor(options: QueueCacheOptions) {
     this.#options = options
-    this.#start()
+    this.#startWatch()
   }
 
   /** The cached requests, or `undefined` while they are being loaded. May be slightly stale. */
@@ -167,15 +167,15 @@ export class QueueCache {
     this.#retryTimer?.cancel()
     this.#requests.clear()
     this.#revision = 0
-    this.#start()
+    this.#startWatch()
   }
 
-  add(request: WatchedRequest): void {
+  watchRequest(request: WatchedRequest): void {
     this.#watchedRequests.add(request)
-    this.#notify([request])
+    this.#emitStateChanges([request])
   }
 
-  remove(request: WatchedRequest): void {
+  unwatchRequest(request: WatchedRequest): void {
     if (!this.#watchedRequests.delete(request) || this.#isClosed) return
     this.#idleTimer ??= this.#options.runtime.after(CACHE_IDLE_MS, () => {
       this.#idleTimer = undefined
@@ -190,12 +190,12 @@ export class QueueCache {
     this.#idleTimer?.cancel()
   }
 
-  #start(): void {
+  #startWatch(): void {
     // The error is safe to ignore: without events, the client still polls.
     const scheduleRetry = (): void => {
       if (this.#isClosed) return
       this.#stopWatch()
-      this.#retryTimer = this.#options.runtime.after(WATCH_RETRY_MS, () => this.#start())
+      this.#retryTimer = this.#options.runtime.after(WATCH_RETRY_MS, () => this.#startWatch())
     }
     this.#stopWatch = this.#options.watches.watch(this.#options.range, {
       onCreated: () => void this.#reload().catch(scheduleRetry),
@@ -227,11 +227,11 @@ export class QueueCache {
       else this.#requests.set(key.toString(), parseStoredRequest(kv!))
     }
     this.#revision = Math.max(this.#revision, events.at(-1)?.kv!.modRevision ?? 0)
-    this.#notify(this.#watchedRequests)
+    this.#emitStateChanges(this.#watchedRequests)
   }
 
   /** Emits an event for each of the given requests whose state in the cache has changed. */
-  #notify(watchedRequests: Iterable<WatchedRequest>): void {
+  #emitStateChanges(watchedRequests: Iterable<WatchedRequest>): void {
     const { name, emit } = this.#options
     const requests = [...this.#requests.values()]
     const holders = selectHolders(requests)
@@ -250,10 +250,11 @@ export class QueueCache {
       else if (fencingToken <= lastHolderToken) state = 'held'
       else if (isBehindRetained) state = `behind-retained ${retained.modRevision}`
       const hasChanged = state !== request.lastState
-      if (hasChanged && state === 'held' && stored === requests[0]) request.cachedAtFront = stored
+      if (hasChanged && state === 'held' && stored === requests[0])
+        request.snapshotAtQueueFront = stored
       if (hasChanged && state !== 'waiting') emit({ type: 'request-changed', name, fencingToken })
       request.lastState = state
-      if (isDeleted) this.remove(request)
+      if (isDeleted) this.unwatchRequest(request)
     }
   }
 }

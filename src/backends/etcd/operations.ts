@@ -8,7 +8,7 @@
  */
 import { nextTick } from '../../runtime/next-tick.ts'
 import type { EtcdClient } from './client.ts'
-import { EtcdError, GRPC, isTransient } from './errors.ts'
+import { EtcdError, GRPC_STATUS, isTransient } from './errors.ts'
 import type { Message, MessageInit } from './rpc.ts'
 
 /** Half of etcd's default `--max-txn-ops`, leaving room for each transaction's own operations. */
@@ -62,7 +62,7 @@ export class TransactionBatcher {
       if (others.length === 0)
         return first.resolve(await this.#client.call('Txn', first.transaction))
       const success = batch.map(
-        ({ transaction }) => unwrapRead(transaction) ?? { requestTxn: transaction },
+        ({ transaction }) => extractSingleRangeOp(transaction) ?? { requestTxn: transaction },
       )
       const { responses, header } = await this.#client.call('Txn', { success })
       for (const [index, response] of responses.entries())
@@ -77,7 +77,8 @@ export class TransactionBatcher {
       // one separately.
       if (others.length > 0 && !isTransient(error))
         await Promise.all(batch.map((pending) => this.#sendBatch([pending])))
-      else if (error instanceof EtcdError && error.grpc === GRPC.notFound) first.resolve(undefined)
+      else if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.notFound)
+        first.resolve(undefined)
       else for (const { reject } of batch) reject(error)
     }
   }
@@ -87,7 +88,7 @@ export class TransactionBatcher {
  * Returns the range operation of a transaction that is a single unconditional read. etcd treats
  * every nested transaction as a write, which all members must persist and apply.
  */
-function unwrapRead({
+function extractSingleRangeOp({
   compare,
   success = [],
 }: MessageInit<'TxnRequest'>): (typeof success)[number] | undefined {

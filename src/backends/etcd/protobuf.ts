@@ -10,21 +10,27 @@
  * The default value of each scalar type. `int` is an int64 that fits in 53 bits, such as a revision
  * or a count; `id` is an arbitrary int64.
  */
-const DEFAULTS = { int: 0, id: 0n, bool: false, bytes: Buffer.alloc(0) as Buffer, string: '' }
-type Scalars = typeof DEFAULTS
+const SCALAR_DEFAULTS = {
+  int: 0,
+  id: 0n,
+  bool: false,
+  bytes: Buffer.alloc(0) as Buffer,
+  string: '',
+}
+type Scalars = typeof SCALAR_DEFAULTS
 
 /** A field definition. `type` is a scalar type or the name of a message. */
 type Field = readonly [number: number, type: string, repeated?: 'repeated']
 export type Schema = Readonly<Record<string, Readonly<Record<string, Field>>>>
 
-type SingleValue<S extends Schema, K> = K extends keyof Scalars
+type NonRepeatedValue<S extends Schema, K> = K extends keyof Scalars
   ? Scalars[K]
   : K extends keyof S
     ? DecodedMessage<S, K>
     : never
 type FieldValue<S extends Schema, F extends Field> = F extends readonly [number, string, 'repeated']
-  ? readonly SingleValue<S, F[1]>[]
-  : SingleValue<S, F[1]> | (F[1] extends keyof S ? undefined : never)
+  ? readonly NonRepeatedValue<S, F[1]>[]
+  : NonRepeatedValue<S, F[1]> | (F[1] extends keyof S ? undefined : never)
 
 /** A decoded message. Scalar fields have defaults, so only nested messages can be `undefined`. */
 export type DecodedMessage<S extends Schema, N extends keyof S> = {
@@ -72,7 +78,7 @@ export class Codec<S extends Schema> {
     const fields = Object.entries(this.#schema[name]!)
     const message: Record<string, unknown> = {}
     for (const [field, [, type, repeated]] of fields)
-      message[field] = repeated ? [] : DEFAULTS[type as keyof Scalars]
+      message[field] = repeated ? [] : SCALAR_DEFAULTS[type as keyof Scalars]
     for (const [number, value] of readFields(bytes)) {
       const definition = fields.find(([, item]) => item[0] === number)
       if (!definition) continue

@@ -20,7 +20,7 @@ import {
   getRequestKey,
   getQueueRange,
   parseStoredRequest,
-  compareUnchanged,
+  createUnchangedCondition,
 } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
 import type { EtcdQueue } from './notifications.ts'
@@ -28,7 +28,7 @@ import { TransactionBatcher } from './operations.ts'
 import type { Message, MessageInit } from './rpc.ts'
 import { SORT_TARGET, COMPARE_RESULT, COMPARE_TARGET, SORT_ORDER } from './rpc.ts'
 
-const FORCE_RELEASED = 'force-released'
+const FORCE_RELEASED_TOMBSTONE_VALUE = 'force-released'
 /**
  * The number of requests at the front of the queue that a waiter reads. Reading the whole queue
  * would make the total work quadratic in the number of waiters.
@@ -65,7 +65,7 @@ export class Queues {
     const pendingRead = this.#pendingReads.get(readId)
     if (pendingRead) return pendingRead
     if (this.#pendingReads.size === 0) nextTick(() => this.#pendingReads.clear())
-    const reading = this.#readRange({ ...sortByCreation(getQueueRange(name)), limit })
+    const reading = this.#readRange({ ...toCreationOrderRangeRequest(getQueueRange(name)), limit })
     this.#pendingReads.set(readId, reading)
     return reading
   }
@@ -105,7 +105,7 @@ export class Queues {
    * @returns The fencing token and position on success; the current queue on a conflict;
    *   `not-found` if the owner token has a tombstone; `undefined` if the lease has expired.
    */
-  async add(
+  async tryAppendRequest(
     name: string,
     record: RequestRecord,
     expected: EtcdQueue,
@@ -117,7 +117,7 @@ export class Queues {
     const key = getRequestKey({ name, ownerToken })
     const tombstoneKey = getTombstoneKey(ownerToken)
     const queueRange = getQueueRange(name)
-    const range = sortByCreation(queueRange)
+    const range = toCreationOrderRangeRequest(queueRange)
     const noNewWrites = {
       ...queueRange,
       target: COMPARE_TARGET.mod,
@@ -129,15 +129,15 @@ export class Queues {
     const conditions =
       heldAt === undefined
         ? [
-            compareCreateRevision(key, 0),
-            compareCreateRevision(
+            createRevisionEqualsCondition(key, 0),
+            createRevisionEqualsCondition(
               getRequestKey({ name, ownerToken: last.record.ownerToken }),
               last.fencingToken,
             ),
           ]
         : [noNewWrites]
     const response = await this.#writeBatcher.send({
-      compare: [...conditions, compareCreateRevision(tombstoneKey, 0)],
+      compare: [...conditions, createRevisionEqualsCondition(tombstoneKey, 0)],
       success: [
         { requestPut: { key, value: encodeRecord(record), lease: lease.id } },
         { requestRange: { ...range, countOnly: true } },
@@ -159,7 +159,7 @@ export class Queues {
    *
    * @returns `false` if nothing was written, and the caller must read the request again.
    */
-  async update(
+  async updateRequestIfUnchanged(
     stored: StoredRequest,
     changes: Partial<RequestRecord>,
     lease: EtcdLease,
@@ -171,7 +171,7 @@ export class Queues {
       lease: lease.id,
     }
     const response = await this.#writeBatcher.send({
-      compare: [compareUnchanged(stored), ...conditions],
+      compare: [createUnchangedCondition(stored), ...conditions],
       success: [{ requestPut: put }],
     })
     if (response && !response.succeeded) this.#leases.returnToPool(lease)
@@ -179,7 +179,7 @@ export class Queues {
   }
 
   /** Deletes a key, and returns whether it existed. */
-  async remove(key: Buffer): Promise<boolean> {
+  async deleteRequest(key: Buffer): Promise<boolean> {
     const response = await this.#writeBatcher.send({ success: [{ requestDeleteRange: { key } }] })
     return response!.responses[0]!.responseDeleteRange!.deleted > 0
   }
@@ -203,10 +203,13 @@ export class Queues {
     // The owner reads the tombstone at its next renewal. A retained request has no owner.
     const tombstoneOps =
       record.retainedUntil === undefined
-        ? [await this.#createTombstoneOp(record.ownerToken, FORCE_RELEASED)]
+        ? [await this.#createTombstoneOp(record.ownerToken, FORCE_RELEASED_TOMBSTONE_VALUE)]
         : []
     const success = [{ requestDeleteRange: { key } }, ...tombstoneOps]
-    const response = await this.#writeBatcher.send({ compare: [compareUnchanged(stored)], success })
+    const response = await this.#writeBatcher.send({
+      compare: [createUnchangedCondition(stored)],
+      success,
+    })
     return response?.succeeded || this.forceRelease(name, fencingToken)
   }
 
@@ -261,7 +264,7 @@ export class Queues {
     const decoded = kvs.map(parseStoredRequest)
     const now = this.#client.runtime.wallMs()
     const expired = decoded.filter(({ record }) => (record.retainedUntil ?? Infinity) <= now)
-    await Promise.all(expired.map(({ key }) => this.remove(key)))
+    await Promise.all(expired.map(({ key }) => this.deleteRequest(key)))
     return { requests: decoded.filter((stored) => !expired.includes(stored)), revision }
   }
 
@@ -270,7 +273,7 @@ export class Queues {
     ownerToken: string,
     reason: string,
   ): Promise<{ readonly requestPut: MessageInit<'PutRequest'> }> {
-    const lease = await this.#leases.take(TOMBSTONE_TTL_MS)
+    const lease = await this.#leases.takePooledOrGrant(TOMBSTONE_TTL_MS)
     return {
       requestPut: { key: getTombstoneKey(ownerToken), value: Buffer.from(reason), lease: lease.id },
     }
@@ -278,16 +281,19 @@ export class Queues {
 }
 
 function toNotFoundResult(tombstone: Message<'KeyValue'> | undefined): NotFoundResult {
-  return tombstone?.value.toString() === FORCE_RELEASED
+  return tombstone?.value.toString() === FORCE_RELEASED_TOMBSTONE_VALUE
     ? { status: 'not-found', forceReleased: true }
     : { status: 'not-found' }
 }
 
-function sortByCreation(range: KeyRange): MessageInit<'RangeRequest'> {
+function toCreationOrderRangeRequest(range: KeyRange): MessageInit<'RangeRequest'> {
   return { ...range, sortOrder: SORT_ORDER.ascend, sortTarget: SORT_TARGET.create }
 }
 
 /** Condition: the key was created at this revision. Revision 0 means that it does not exist. */
-function compareCreateRevision(key: Buffer, createRevision: number): MessageInit<'Compare'> {
+function createRevisionEqualsCondition(
+  key: Buffer,
+  createRevision: number,
+): MessageInit<'Compare'> {
   return { key, target: COMPARE_TARGET.create, result: COMPARE_RESULT.equal, createRevision }
 }

@@ -25,7 +25,7 @@ import type { Runtime } from '../../runtime/runtime.ts'
 import { sleepFor } from '../../runtime/runtime.ts'
 import { isStoreFull } from './errors.ts'
 import type { RequestRecord, StoredRequest } from './keys.ts'
-import { compareFirstInQueue, selectHolders, getRequestKey } from './keys.ts'
+import { createFirstInQueueCondition, selectHolders, getRequestKey } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
 import type { WatchedRequest, Notifications, EtcdQueue } from './notifications.ts'
 import type { Queues } from './queues.ts'
@@ -36,10 +36,10 @@ import type { MessageInit } from './rpc.ts'
  * How long the first waiter sleeps before it rechecks a holder whose lease is overdue. etcd expires
  * leases up to 500 ms late.
  */
-const OVERDUE_RECHECK_MS = 100
+const EXPIRED_HOLDER_RECHECK_MS = 100
 
 const NOT_FOUND = { status: 'not-found' } as const
-const CANCELLED = { status: 'rejected', reason: 'busy', retryAfterMs: 0 } as const
+const CANCELLED_ACQUIRE_RESULT = { status: 'rejected', reason: 'busy', retryAfterMs: 0 } as const
 const EMPTY_QUEUE: EtcdQueue = { requests: [], revision: 0 }
 
 /** The in-memory state of a request that this backend owns. */
@@ -54,13 +54,13 @@ interface LocalRequest extends WatchedRequest {
    * The key's mod revision when it was last sent to another lease. While the key has this revision,
    * that transaction may still be in flight, and would undo a keep-alive of the current lease.
    */
-  movedFromRevision?: number
+  modRevisionBeforeLeaseChange?: number
 }
 
 /** Serializes the acquires for one lock. Each starts from the queue that its predecessor read. */
 interface AcquireChain {
-  last: Promise<unknown> | undefined
-  expected: EtcdQueue
+  lastAcquire: Promise<unknown> | undefined
+  lastKnownQueue: EtcdQueue
 }
 
 interface Dependencies {
@@ -97,12 +97,17 @@ export class LocalRequests {
     // prefetch its lease in the meantime.
     if (request.blocking && this.#acquireChains.has(name))
       this.#dependencies.leases.prefetch(request.claimTimeoutMs ?? request.waiterTtlMs)
-    const chain = this.#acquireChains.get(name) ?? { last: undefined, expected: EMPTY_QUEUE }
+    const chain = this.#acquireChains.get(name) ?? {
+      lastAcquire: undefined,
+      lastKnownQueue: EMPTY_QUEUE,
+    }
     this.#acquireChains.set(name, chain)
-    const result = Promise.allSettled([chain.last]).then(() => this.#acquire(local, request, chain))
-    chain.last = result
+    const result = Promise.allSettled([chain.lastAcquire]).then(() =>
+      this.#acquire(local, request, chain),
+    )
+    chain.lastAcquire = result
     const removeIfLast = (): void => {
-      if (chain.last === result) this.#acquireChains.delete(name)
+      if (chain.lastAcquire === result) this.#acquireChains.delete(name)
     }
     result.then(removeIfLast, removeIfLast)
     return result
@@ -111,17 +116,17 @@ export class LocalRequests {
   async renew(ref: RequestRef, ttlMs: number): Promise<RenewResult> {
     const { clock, leases, notifications, queues, runtime } = this.#dependencies
     const startedAt = clock.now()
-    const local = await this.#findOrAdopt(ref)
+    const local = await this.#findOrLoadRequest(ref)
     if (!local?.lease) return this.#forgetAndReadNotFoundResult(ref, local)
     if (local.lastState === 'deleted') {
       const notFound = await this.#confirmLossOrResync(ref, local)
       if (notFound) return notFound
     }
     const cached =
-      local.cachedAtFront && !local.isHolder
-        ? findOwnedRequest(ref, [local.cachedAtFront])
+      local.snapshotAtQueueFront && !local.isHolder
+        ? findOwnedRequest(ref, [local.snapshotAtQueueFront])
         : undefined
-    local.cachedAtFront = undefined
+    local.snapshotAtQueueFront = undefined
     if (cached?.lease === local.lease.id && (await this.#promoteIfFirst(local, cached, ttlMs)))
       return local.isEnded
         ? NOT_FOUND
@@ -157,12 +162,12 @@ export class LocalRequests {
     if (ahead === holders.length) {
       if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
       // The holder's lease has run out, but etcd has not deleted its key yet.
-      await sleepFor(runtime, OVERDUE_RECHECK_MS)
+      await sleepFor(runtime, EXPIRED_HOLDER_RECHECK_MS)
       return this.renew(ref, ttlMs)
     }
     const isPromotion = stored.record.heldAt === undefined
     const needsNewLease =
-      keepAlive === 'unsupported' || local.movedFromRevision === stored.modRevision
+      keepAlive === 'unsupported' || local.modRevisionBeforeLeaseChange === stored.modRevision
     if (isPromotion || needsNewLease || local.lease.ttlMs < ttlMs) {
       // A promoted waiter is about to start its work, and needs a lease with the full TTL.
       try {
@@ -185,9 +190,9 @@ export class LocalRequests {
 
   async release(ref: RequestRef, retainMs: number): Promise<boolean> {
     const { leases, queues, runtime } = this.#dependencies
-    const local = await this.#findOrAdopt(ref)
+    const local = await this.#findOrLoadRequest(ref)
     if (!local) return false
-    if (local.fencingToken === 0) return this.#cancel(local)
+    if (local.fencingToken === 0) return this.#cancelUnacknowledgedAcquire(local)
     if (retainMs > 0) {
       const { requests } = await queues.read(ref.name)
       const stored = requests.find(({ key }) => key.equals(local.key))
@@ -198,15 +203,21 @@ export class LocalRequests {
       }
       if (stored && selectHolders(requests).includes(stored)) {
         // `retainedUntil` ends the retention. The lease only cleans up, so it may last longer.
-        const lease = await leases.take(2 * retainMs)
+        const lease = await leases.takePooledOrGrant(2 * retainMs)
         const retainedUntil = runtime.wallMs() + retainMs
-        if (!(await queues.update(stored, { retainedUntil, leaseTtlMs: retainMs }, lease)))
+        if (
+          !(await queues.updateRequestIfUnchanged(
+            stored,
+            { retainedUntil, leaseTtlMs: retainMs },
+            lease,
+          ))
+        )
           return this.release(ref, retainMs)
         this.#forget(local, local.lease)
         return true
       }
     }
-    const existed = await queues.remove(local.key)
+    const existed = await queues.deleteRequest(local.key)
     this.#forget(local, existed ? local.lease : undefined)
     return existed
   }
@@ -226,7 +237,7 @@ export class LocalRequests {
     // Assume an empty queue without reading it, unless the lock is watched and has a cached queue.
     const cached = notifications.getCachedQueue(request.name)
     // The cache may be wrong. With revision 0, etcd grants the lock only if the queue is empty.
-    let expected = cached ? { requests: cached, revision: 0 } : chain.expected
+    let expected = cached ? { requests: cached, revision: 0 } : chain.lastKnownQueue
     for (let isFreshRead = false; !local.isEnded; isFreshRead = true) {
       const rejection = getRejection(request, expected.requests, runtime.wallMs())
       if (rejection && isFreshRead) {
@@ -237,9 +248,9 @@ export class LocalRequests {
         ? await queues.read(request.name)
         : await this.#tryEnqueue(local, request, expected, startedAt)
       if ('status' in outcome) return outcome
-      expected = chain.expected = outcome
+      expected = chain.lastKnownQueue = outcome
     }
-    return CANCELLED
+    return CANCELLED_ACQUIRE_RESULT
   }
 
   /**
@@ -259,7 +270,7 @@ export class LocalRequests {
     const isHolder = wouldHold(request, expected.requests)
     // A waiter's lease also limits how long it blocks the queue after its promotion.
     const leaseTtlMs = isHolder ? request.ttlMs : (request.claimTimeoutMs ?? request.waiterTtlMs)
-    const lease = await leases.take(leaseTtlMs)
+    const lease = await leases.takePooledOrGrant(leaseTtlMs)
     if (local.isEnded) {
       leases.returnToPool(lease)
       return expected
@@ -268,7 +279,7 @@ export class LocalRequests {
     local.lease = lease
     const enqueuedAt = runtime.wallMs()
     const heldAt = isHolder ? enqueuedAt : undefined
-    const outcome = await queues.add(
+    const outcome = await queues.tryAppendRequest(
       name,
       { ownerToken, weight, capacity, heldAt, leaseTtlMs, enqueuedAt, metadata },
       expected,
@@ -303,13 +314,13 @@ export class LocalRequests {
     const holders = selectHolders(requests)
     const retryAfterMs =
       ahead === holders.length
-        ? getEarliestExpiryMs(holders, this.#dependencies.runtime.wallMs())
+        ? getMsUntilEarliestExpiry(holders, this.#dependencies.runtime.wallMs())
         : ttlMs
     return { status: 'waiting', fencingToken, ahead, ttlMs, retryAfterMs }
   }
 
   /** Finds the local state of a request, or rebuilds it from etcd if another backend queued it. */
-  async #findOrAdopt(ref: RequestRef): Promise<LocalRequest | undefined> {
+  async #findOrLoadRequest(ref: RequestRef): Promise<LocalRequest | undefined> {
     const { leases, queues } = this.#dependencies
     const key = getRequestKey(ref)
     const known = this.#requestsByKey.get(key.toString())
@@ -349,7 +360,7 @@ export class LocalRequests {
       return notFound
     }
     local.lastState = local.isHolder ? 'held' : 'waiting'
-    if (!local.isEnded) notifications.resync(local)
+    if (!local.isEnded) notifications.rebuildCacheAndRewatch(local)
     return undefined
   }
 
@@ -364,9 +375,9 @@ export class LocalRequests {
     cached: StoredRequest,
     ttlMs: number,
   ): Promise<boolean> {
+    const conditions = [createFirstInQueueCondition(local)]
     try {
-      if (!(await this.#moveHolderToNewLease(local, cached, ttlMs, [compareFirstInQueue(local)])))
-        return false
+      if (!(await this.#moveHolderToNewLease(local, cached, ttlMs, conditions))) return false
     } catch (error) {
       // etcd is out of space. The caller falls back to reading the queue, which keeps the waiter's
       // lease alive until there is space again.
@@ -392,7 +403,9 @@ export class LocalRequests {
     const isPromotion = stored.record.heldAt === undefined
     // A renewal must never shorten a holder's lease, so it cannot use a pooled or a shorter one.
     const leaseTtlMs = isPromotion ? ttlMs : Math.max(ttlMs, stored.record.leaseTtlMs)
-    const lease = await (isPromotion ? leases.take(leaseTtlMs) : leases.grant(leaseTtlMs))
+    const lease = await (isPromotion
+      ? leases.takePooledOrGrant(leaseTtlMs)
+      : leases.grant(leaseTtlMs))
     const heldAt = stored.record.heldAt ?? runtime.wallMs()
     return this.#attachKeyToLease(local, stored, lease, { heldAt, leaseTtlMs }, conditions)
   }
@@ -410,8 +423,8 @@ export class LocalRequests {
     conditions?: readonly MessageInit<'Compare'>[],
   ): Promise<boolean> {
     const { leases, queues } = this.#dependencies
-    local.movedFromRevision = stored.modRevision
-    if (!(await queues.update(stored, changes, lease, conditions))) return false
+    local.modRevisionBeforeLeaseChange = stored.modRevision
+    if (!(await queues.updateRequestIfUnchanged(stored, changes, lease, conditions))) return false
     // The request was released in the meantime, so its old lease may already have been reused.
     if (local.isEnded) return true
     // A concurrent renewal may have moved the key again, and that lease is still in use.
@@ -424,7 +437,7 @@ export class LocalRequests {
    * Cancels a request whose acquire got no reply. Revoking the lease deletes the key if it exists,
    * and makes etcd reject the write if it is still in flight.
    */
-  async #cancel(local: LocalRequest): Promise<boolean> {
+  async #cancelUnacknowledgedAcquire(local: LocalRequest): Promise<boolean> {
     local.isEnded = true
     const existed =
       local.lease !== undefined && (await this.#dependencies.leases.revoke(local.lease))
@@ -479,7 +492,7 @@ function getRejection(
   const { capacity } = last.record
   const isSameCapacity = capacity === request.capacity
   if (isSameCapacity && (request.blocking || wouldHold(request, requests))) return undefined
-  const retryAfterMs = getEarliestExpiryMs(selectHolders(requests), wallMs)
+  const retryAfterMs = getMsUntilEarliestExpiry(selectHolders(requests), wallMs)
   const rejection = {
     status: 'rejected',
     reason: isSameCapacity ? 'busy' : 'capacity-mismatch',
@@ -500,7 +513,7 @@ function findOwnedRequest(
 }
 
 /** Returns an upper bound for the time until the earliest holder expires, unless it renews. */
-function getEarliestExpiryMs(holders: readonly StoredRequest[], wallMs: number): number {
+function getMsUntilEarliestExpiry(holders: readonly StoredRequest[], wallMs: number): number {
   const remainingMs = holders.map(({ record: { leaseTtlMs, retainedUntil } }) =>
     retainedUntil === undefined ? leaseTtlMs : retainedUntil - wallMs,
   )

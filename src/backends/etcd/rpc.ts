@@ -8,7 +8,7 @@ import type { DeepPartial, DecodedMessage } from './protobuf.ts'
 import { Codec } from './protobuf.ts'
 
 /** The gRPC service of each method. Method `X` takes an `XRequest` and returns an `XResponse`. */
-export const SERVICES = {
+export const SERVICE_BY_METHOD = {
   Range: 'KV',
   Put: 'KV',
   DeleteRange: 'KV',
@@ -23,7 +23,7 @@ export const SERVICES = {
   Authenticate: 'Auth',
 } as const
 
-const MESSAGES = {
+const MESSAGE_SCHEMAS = {
   ResponseHeader: { clusterId: [1, 'id'], memberId: [2, 'id'], revision: [3, 'int'] },
   KeyValue: {
     key: [1, 'bytes'],
@@ -145,21 +145,24 @@ export const COMPARE_RESULT = { equal: 0, greater: 1, less: 2, notEqual: 3 } as 
 export const COMPARE_TARGET = { version: 0, create: 1, mod: 2, value: 3, lease: 4 } as const
 export const EVENT_TYPE = { put: 0, delete: 1 } as const
 
-export const CODEC: Codec<typeof MESSAGES> = new Codec(MESSAGES)
+export const CODEC: Codec<typeof MESSAGE_SCHEMAS> = new Codec(MESSAGE_SCHEMAS)
 
 /** A decoded etcd message. */
-export type Message<N extends keyof typeof MESSAGES> = DecodedMessage<typeof MESSAGES, N>
+export type Message<N extends keyof typeof MESSAGE_SCHEMAS> = DecodedMessage<
+  typeof MESSAGE_SCHEMAS,
+  N
+>
 /** An etcd message to send, in which every field is optional. */
-export type MessageInit<N extends keyof typeof MESSAGES> = DeepPartial<Message<N>>
+export type MessageInit<N extends keyof typeof MESSAGE_SCHEMAS> = DeepPartial<Message<N>>
 
-export type Method = keyof typeof SERVICES
+export type Method = keyof typeof SERVICE_BY_METHOD
 export type RpcRequest<M extends Method> = MessageInit<`${M}Request`>
 export type RpcResponse<M extends Method> = Message<`${M}Response`>
 
 export function createHeaders(method: Method, token: string | undefined): Record<string, string> {
   return {
     ':method': 'POST',
-    ':path': `/etcdserverpb.${SERVICES[method]}/${method}`,
+    ':path': `/etcdserverpb.${SERVICE_BY_METHOD[method]}/${method}`,
     te: 'trailers',
     'content-type': 'application/grpc',
     ...(token === undefined ? {} : { token }),

@@ -18,7 +18,7 @@ import type { ClientOptions } from './client.ts'
 
 const DEFAULT_PORT = 2379
 const PARAMETER_EXAMPLES = { ca: 'ca.crt', cert: 'me.crt', key: 'me.key' }
-const FILE_PARAMETERS: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
+const TLS_FILE_PARAMETERS: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
 
 /** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
 export function parseEtcdUrl(url: string): ClientOptions {
@@ -32,7 +32,7 @@ export function parseEtcdUrl(url: string): ClientOptions {
     return `${isTls ? 'https' : 'http'}://${host.includes(':') ? `[${host}]` : host}:${port}`
   })
   const parameters = parseQueryParameters(query, PARAMETER_EXAMPLES, createUrlError)
-  if (!isTls && [...FILE_PARAMETERS].some((file) => parameters.has(file)))
+  if (!isTls && [...TLS_FILE_PARAMETERS].some((file) => parameters.has(file)))
     throw createUrlError('certificates require TLS; use etcds://')
   if (parameters.has('cert') !== parameters.has('key'))
     throw createUrlError('cert and key must be set together: ?cert=…&key=…')
@@ -54,7 +54,7 @@ function createTlsOptionsReader(
   parameters: ReadonlyMap<string, string>,
   createUrlError: UrlErrorFactory,
 ): () => TlsOptions {
-  const files = [...FILE_PARAMETERS].flatMap((name) =>
+  const files = [...TLS_FILE_PARAMETERS].flatMap((name) =>
     parameters.has(name) ? [[name, resolve(parameters.get(name)!)] as const] : [],
   )
   const read = (): TlsOptions =>

@@ -8,8 +8,8 @@
  * so only one create request is in flight until the server has echoed a requested ID.
  */
 import type { Timer } from '../../runtime/runtime.ts'
-import type { EtcdClient, MemberStream } from './client.ts'
-import { EtcdError, GRPC, isTransient } from './errors.ts'
+import type { EtcdClient, AuthenticatedWatchStream } from './client.ts'
+import { EtcdError, GRPC_STATUS, isTransient } from './errors.ts'
 import type { KeyRange } from './keys.ts'
 import type { Message } from './rpc.ts'
 
@@ -33,29 +33,29 @@ interface Watcher {
    * The stream on which the watch was rejected. Its auth token may have expired, so the watch is
    * retried once on a new stream.
    */
-  rejectedOn?: MemberStream
+  rejectedOnStream?: AuthenticatedWatchStream
 }
 
 /** The watches of one stream. Local IDs start at 1 and increase; those of a proxy start at 0. */
-interface Routes {
+interface StreamWatchIds {
   /** Local IDs whose create request has not been sent yet. */
-  readonly unsent: Set<number>
+  readonly unsentCreateIds: Set<number>
   /** Local IDs whose create request is in flight, in the order of sending. */
-  readonly inFlight: number[]
+  readonly inFlightCreateIds: number[]
   /** Server IDs by local ID. */
-  readonly serverIds: Map<number, number>
+  readonly serverIdByLocalId: Map<number, number>
   /** Local IDs by server ID. */
-  readonly localIds: Map<number, number>
-  canPipeline: boolean
+  readonly localIdByServerId: Map<number, number>
+  canPipelineCreates: boolean
 }
 
-function createRoutes(unsent: Iterable<number> = []): Routes {
+function createStreamWatchIds(unsent: Iterable<number> = []): StreamWatchIds {
   return {
-    unsent: new Set(unsent),
-    inFlight: [],
-    serverIds: new Map(),
-    localIds: new Map(),
-    canPipeline: false,
+    unsentCreateIds: new Set(unsent),
+    inFlightCreateIds: [],
+    serverIdByLocalId: new Map(),
+    localIdByServerId: new Map(),
+    canPipelineCreates: false,
   }
 }
 
@@ -63,8 +63,8 @@ export class Watches {
   readonly #client: EtcdClient
   readonly #watchers = new Map<number, Watcher>()
   #lastId = 0
-  #routes = createRoutes()
-  #stream: MemberStream | undefined
+  #streamWatchIds = createStreamWatchIds()
+  #stream: AuthenticatedWatchStream | undefined
   #isOpening = false
   #backoffMs = MIN_BACKOFF_MS
   #reopenTimer: Timer | undefined
@@ -82,12 +82,12 @@ export class Watches {
   watch(range: KeyRange, handlers: WatchHandlers): () => void {
     const id = (this.#lastId += 1)
     this.#watchers.set(id, { range, handlers })
-    this.#routes.unsent.add(id)
+    this.#streamWatchIds.unsentCreateIds.add(id)
     if (this.#stream) this.#sendCreates()
     else void this.#openStream()
     return () => {
       if (!this.#watchers.delete(id)) return
-      this.#routes.unsent.delete(id)
+      this.#streamWatchIds.unsentCreateIds.delete(id)
       if (this.#watchers.size === 0) this.#closeStream()
       else this.#cancel(id)
     }
@@ -113,7 +113,7 @@ export class Watches {
       const stream = await this.#client.watch((response) => this.#handleResponse(response))
       if (this.#isClosed || this.#watchers.size === 0) return stream.end()
       this.#stream = stream
-      this.#routes = createRoutes(this.#watchers.keys())
+      this.#streamWatchIds = createStreamWatchIds(this.#watchers.keys())
       this.#sendCreates()
       void stream.ended.then(() => this.#handleStreamEnd(stream))
     } catch (error) {
@@ -125,41 +125,41 @@ export class Watches {
   }
 
   #sendCreates(): void {
-    const { unsent, inFlight, canPipeline } = this.#routes
-    for (const id of unsent) {
-      if (inFlight.length > 0 && !canPipeline) return
-      unsent.delete(id)
-      inFlight.push(id)
+    const { unsentCreateIds, inFlightCreateIds, canPipelineCreates } = this.#streamWatchIds
+    for (const id of unsentCreateIds) {
+      if (inFlightCreateIds.length > 0 && !canPipelineCreates) return
+      unsentCreateIds.delete(id)
+      inFlightCreateIds.push(id)
       this.#stream?.send({ createRequest: { ...this.#watchers.get(id)?.range, watchId: id } })
     }
   }
 
   /** Cancels a watch at the server. If its create request is in flight, `#handleCreated` does. */
   #cancel(id: number): void {
-    const { serverIds, localIds } = this.#routes
-    const watchId = serverIds.get(id)
+    const { serverIdByLocalId, localIdByServerId } = this.#streamWatchIds
+    const watchId = serverIdByLocalId.get(id)
     if (watchId === undefined) return
-    serverIds.delete(id)
-    localIds.delete(watchId)
+    serverIdByLocalId.delete(id)
+    localIdByServerId.delete(watchId)
     this.#stream?.send({ cancelRequest: { watchId } })
   }
 
   /** Matches a create reply with the oldest request in flight, and returns its local ID. */
   #handleCreated({ watchId, canceled }: Message<'WatchResponse'>): number | undefined {
-    const routes = this.#routes
-    const id = routes.inFlight.shift()
+    const routes = this.#streamWatchIds
+    const id = routes.inFlightCreateIds.shift()
     // A rejected watch has no server ID.
     if (id !== undefined && !canceled) {
-      routes.canPipeline = watchId === id
-      routes.serverIds.set(id, watchId)
-      routes.localIds.set(watchId, id)
+      routes.canPipelineCreates = watchId === id
+      routes.serverIdByLocalId.set(id, watchId)
+      routes.localIdByServerId.set(watchId, id)
       if (!this.#watchers.has(id)) this.#cancel(id)
     }
     this.#sendCreates()
     return id
   }
 
-  #handleStreamEnd(stream: MemberStream): void {
+  #handleStreamEnd(stream: AuthenticatedWatchStream): void {
     if (this.#stream !== stream) return
     this.#stream = undefined
     this.#scheduleReopen()
@@ -176,22 +176,27 @@ export class Watches {
 
   #handleResponse(response: Message<'WatchResponse'>): void {
     const { created, canceled, cancelReason, events } = response
-    const id = created ? this.#handleCreated(response) : this.#routes.localIds.get(response.watchId)
+    const id = created
+      ? this.#handleCreated(response)
+      : this.#streamWatchIds.localIdByServerId.get(response.watchId)
     if (id === undefined) return
     const watcher = this.#watchers.get(id)
     if (!watcher) return
     if (canceled) {
       const stream = this.#stream!
-      if (watcher.rejectedOn && watcher.rejectedOn !== stream)
+      if (watcher.rejectedOnStream && watcher.rejectedOnStream !== stream)
         return this.#failWatch(
           id,
-          new EtcdError(GRPC.permissionDenied, cancelReason || 'the server rejected the watch'),
+          new EtcdError(
+            GRPC_STATUS.permissionDenied,
+            cancelReason || 'the server rejected the watch',
+          ),
         )
-      watcher.rejectedOn = stream
+      watcher.rejectedOnStream = stream
       stream.endAndReauthenticate()
       return this.#handleStreamEnd(stream)
     }
-    delete watcher.rejectedOn
+    delete watcher.rejectedOnStream
     if (created) {
       this.#backoffMs = MIN_BACKOFF_MS
       watcher.handlers.onCreated()
@@ -202,7 +207,7 @@ export class Watches {
   #failWatch(id: number, error: EtcdError): void {
     const watcher = this.#watchers.get(id)
     this.#watchers.delete(id)
-    this.#routes.unsent.delete(id)
+    this.#streamWatchIds.unsentCreateIds.delete(id)
     if (this.#watchers.size === 0) this.#closeStream()
     watcher?.handlers.onRejected(error)
   }

@@ -10,22 +10,22 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextTick } from '../../runtime/next-tick.ts'
-import type { ProcessId } from './processes.ts'
-import { identifyProcess, identifySelf, selectWithDescendants } from './processes.ts'
+import type { ProcessIdentity } from './processes.ts'
+import { identifyProcess, identifySelf, selectChildrenWithLiveDescendants } from './processes.ts'
 
 /** Node's diagnostics channel for new children. It publishes before the child has a pid. */
-const CREATED = 'child_process'
+const CHILD_CREATED_CHANNEL = 'child_process'
 /**
  * Pruning exited children reads all of `/proc`, so it runs once for this many exits, or after
  * `PRUNE_DELAY_MS`.
  */
-const PRUNE_BATCH = 16
+const EXITS_PER_PRUNE = 16
 const PRUNE_DELAY_MS = 100
 
 /** The value is `undefined` while a child is being spawned, or if it cannot be identified. */
-const children = new Map<ChildProcess, ProcessId | undefined>()
+const children = new Map<ChildProcess, ProcessIdentity | undefined>()
 /** The exited children that may have running descendants. */
-let exited: readonly ProcessId[] = []
+let exitedChildren: readonly ProcessIdentity[] = []
 let pruneTimer: Timer | undefined
 const observers = new Set<() => void>()
 
@@ -46,25 +46,25 @@ export function observeChildren(onChange: () => void): () => void {
 
 /** Whether a child or one of its descendants may be running. */
 export function hasChildren(): boolean {
-  return children.size > 0 || exited.length > 0
+  return children.size > 0 || exitedChildren.length > 0
 }
 
 /** Lists the running and remembered children. Returns `undefined` if any is not identified. */
-export function listChildren(): ProcessId[] | undefined {
-  const ids = [...exited, ...children.values()]
+export function listChildren(): ProcessIdentity[] | undefined {
+  const ids = [...exitedChildren, ...children.values()]
   return ids.every((id) => id !== undefined) ? ids : undefined
 }
 
 function startTracking(): void {
-  subscribe(CREATED, handleCreated)
-  for (const child of findEarlierChildren()) track(child)
+  subscribe(CHILD_CREATED_CHANNEL, handleCreated)
+  for (const child of findPreexistingChildren()) track(child)
 }
 
 function stopTracking(): void {
-  unsubscribe(CREATED, handleCreated)
+  unsubscribe(CHILD_CREATED_CHANNEL, handleCreated)
   for (const child of children.keys()) child.off('exit', handleExit)
   children.clear()
-  exited = []
+  exitedChildren = []
   cancelPrune()
 }
 
@@ -72,7 +72,7 @@ function stopTracking(): void {
  * Finds the children that were spawned before the subscription, except `unref()`ed ones. The public
  * API reports only whether any exist, so the deprecated one (DEP0161) is called if so.
  */
-function findEarlierChildren(): ChildProcess[] {
+function findPreexistingChildren(): ChildProcess[] {
   if (!process.getActiveResourcesInfo?.().includes('ProcessWrap')) return []
   const { ChildProcess } = process.getBuiltinModule('node:child_process')
   const handles = (process as { _getActiveHandles?(): unknown[] })._getActiveHandles?.() ?? []
@@ -107,18 +107,18 @@ function handleExit(this: ChildProcess): void {
   children.delete(this)
   // On systems where pids cannot prove an exit, a remembered child could never be forgotten.
   if (id && identifySelf()) {
-    exited = [...exited, id]
-    if (exited.length % PRUNE_BATCH === 0) return prune()
-    pruneTimer ??= realRuntime.after(PRUNE_DELAY_MS, prune)
+    exitedChildren = [...exitedChildren, id]
+    if (exitedChildren.length % EXITS_PER_PRUNE === 0) return pruneExitedChildren()
+    pruneTimer ??= realRuntime.after(PRUNE_DELAY_MS, pruneExitedChildren)
   }
   notify()
 }
 
 /** Forgets the exited children that have no descendants. */
-function prune(): void {
+function pruneExitedChildren(): void {
   cancelPrune()
   const self = identifySelf()
-  if (self) exited = selectWithDescendants(self.owner, exited)
+  if (self) exitedChildren = selectChildrenWithLiveDescendants(self.owner, exitedChildren)
   notify()
 }
 

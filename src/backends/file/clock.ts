@@ -38,7 +38,7 @@ export function createMachineClock(): FileClock {
       // Do not use performance.now() plus an offset. A process that was paused while measuring the
       // offset would lag permanently, and its leases would expire earlier than it expects.
       const monotonicMs = readMachineClockMs()
-      return { monotonicMs, wallMs: wallClock.refine(monotonicMs, readWallMs()) }
+      return { monotonicMs, wallMs: wallClock.calibrateAndReadMs(monotonicMs, readWallMs()) }
     },
     get identity() {
       identity ??= { boot: readBootId(), namespace: readTimeNamespace() }
@@ -78,7 +78,7 @@ export class PreciseWallClock {
   }
 
   /** Returns the precise wall time. The two arguments must be read in immediate succession. */
-  refine(monotonicMs: number, wallMs: number): number {
+  calibrateAndReadMs(monotonicMs: number, wallMs: number): number {
     const preciseMs = Math.min(Math.max(monotonicMs + this.#offsetMs, wallMs), wallMs + 0.999)
     this.#offsetMs = preciseMs - monotonicMs
     return Math.floor(preciseMs * 1000) / 1000

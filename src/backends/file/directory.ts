@@ -114,10 +114,10 @@ export function prepareDirectory(
   const modes = isShared ? SHARED_MODES : PRIVATE_MODES
   try {
     ensureDirectory(directory, modes, isShared)
-    assertSameStoreKind(directory, subdirectory)
+    assertNoLocalNetworkMismatch(directory, subdirectory)
     ensureDirectory(join(directory, subdirectory), modes, isShared)
     // Another process may have created the other subdirectory concurrently.
-    assertSameStoreKind(directory, subdirectory)
+    assertNoLocalNetworkMismatch(directory, subdirectory)
     const gitignorePath = join(directory, '.gitignore')
     if (!existsSync(gitignorePath)) writeFileSync(gitignorePath, GITIGNORE, { mode: modes.file })
   } catch (error) {
@@ -134,7 +134,7 @@ export function prepareDirectory(
  * Throws if the directory is used both as a local store and as a network store. For example, a
  * host's local disk can appear as a network file system inside a container.
  */
-function assertSameStoreKind(directory: string, subdirectory: 's' | 'names'): void {
+function assertNoLocalNetworkMismatch(directory: string, subdirectory: 's' | 'names'): void {
   if (
     isNetworkFs(directory) === (subdirectory === 'names') &&
     !existsSync(join(directory, subdirectory === 's' ? 'names' : 's'))

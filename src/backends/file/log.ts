@@ -60,14 +60,14 @@ import { Replica } from './replica.ts'
  * The version of the line and state format. It must also change when the rules of the lock table
  * change, because each process replays the log with its own rules.
  */
-export const FORMAT = 1
+export const LOG_FORMAT_VERSION = 1
 /**
  * A segment is sealed once it has grown by this much, or by four times the size of its initial
  * state if that is more. This bounds the time needed to open a store.
  */
-const SEGMENT_BYTES = 256 * 1024
+const ROTATION_THRESHOLD_BYTES = 256 * 1024
 /** How far ahead fencing tokens are reserved, in wall-clock microseconds: one disk sync an hour. */
-const RESERVE_AHEAD_MICROS = 3600e6
+const TOKEN_RESERVATION_WINDOW_MICROS = 3600e6
 /** The name of a reservation file is this prefix and the highest reserved fencing token. */
 const RESERVATION_PREFIX = 'fencing-token.'
 /** How often to check that the segment's path still refers to the open file. */
@@ -89,16 +89,16 @@ interface Segment {
   readonly path: string
   readonly inode: number
   /** The length of the header and the initial state. */
-  headBytes: number
+  preambleLength: number
   /** How far the file has been read and applied. */
   offset: number
   /** The last bytes before `offset`, used to detect that the file was truncated or overwritten. */
-  readonly tail: Buffer
+  readonly lastReadBytes: Buffer
 }
 
 /** A line that this process has appended, and its encoding without newlines. */
 interface WrittenLine {
-  readonly line: LogLine
+  readonly record: LogLine
   readonly bytes: Buffer
 }
 
@@ -112,10 +112,10 @@ export interface LogEvents {
 export class Log {
   readonly #directory: string
   readonly #modes: FileModes
-  readonly #instance: string
+  readonly #instanceId: string
   readonly #clock: FileClock
   readonly #events: LogEvents
-  readonly #abandonedSegment: number | undefined
+  readonly #abandonedSegmentNumber: number | undefined
   #buffer: Buffer = Buffer.allocUnsafe(64 * 1024)
   #segment: Segment
   #replica: Replica = new Replica()
@@ -136,10 +136,10 @@ export class Log {
   ) {
     this.#directory = directory
     this.#modes = modes
-    this.#instance = instance
+    this.#instanceId = instance
     this.#clock = clock
     this.#events = events
-    this.#abandonedSegment = abandonedSegment
+    this.#abandonedSegmentNumber = abandonedSegment
     this.#directoryInode = getInode(directory)
     this.#segment = this.#openCurrentSegment()
   }
@@ -183,7 +183,7 @@ export class Log {
   /** Ensures that a newly assigned fencing token is never reissued, even after a system crash. */
   reserveTokens(fencingToken: number): void {
     if (fencingToken <= this.#replica.reservedToken) return
-    const upTo = fencingToken + RESERVE_AHEAD_MICROS
+    const upTo = fencingToken + TOKEN_RESERVATION_WINDOW_MICROS
     const fd = openSync(
       join(this.#directory, `${RESERVATION_PREFIX}${upTo}`),
       'a',
@@ -206,8 +206,8 @@ export class Log {
    * first, the segment has ended anyway.
    */
   rotateIfNeeded(): void {
-    const { offset, headBytes } = this.#segment
-    if (offset > headBytes + Math.max(SEGMENT_BYTES, 4 * headBytes))
+    const { offset, preambleLength } = this.#segment
+    if (offset > preambleLength + Math.max(ROTATION_THRESHOLD_BYTES, 4 * preambleLength))
       this.#replay(this.#append([{ op: 'seal' }]))
   }
 
@@ -229,12 +229,12 @@ export class Log {
    * Appends a line. Returns `undefined` if a short write tore it, so that all readers ignore it.
    */
   #append(ops: readonly LogOp[]): WrittenLine | undefined {
-    const line: LogLine = { instance: this.#instance, now: this.#clock.now(), ops }
+    const line: LogLine = { instance: this.#instanceId, now: this.#clock.now(), ops }
     const bytes = encodeLine(line)
     const written = writeSync(this.#segment.fd, bytes)
     // A line that lacks only its final newline becomes valid as soon as the next line is appended.
     if (written === bytes.length - 1) writeSync(this.#segment.fd, '\n')
-    return written >= bytes.length - 1 ? { line, bytes: bytes.subarray(1, -1) } : undefined
+    return written >= bytes.length - 1 ? { record: line, bytes: bytes.subarray(1, -1) } : undefined
   }
 
   /** Applies all new lines. Returns the results of `ownLine`, unless a seal preceded it. */
@@ -247,12 +247,12 @@ export class Log {
         if (ownLine) return undefined
       }
       const segment = this.#segment
-      const { fd, offset, tail } = segment
+      const { fd, offset, lastReadBytes } = segment
       const length = readSync(fd, this.#buffer, 0, this.#buffer.length, offset - TAIL_BYTES)
       // The last line read has disappeared: the file was truncated, perhaps to free disk space, or
       // restored from an old copy. Seal it and continue from the in-memory state, unless another
       // process has already created the next segment.
-      if (length < TAIL_BYTES || tail.compare(this.#buffer, 0, TAIL_BYTES) !== 0) {
+      if (length < TAIL_BYTES || lastReadBytes.compare(this.#buffer, 0, TAIL_BYTES) !== 0) {
         this.#append([{ op: 'seal' }])
         this.#advanceSegment()
         if (ownLine) return undefined
@@ -261,7 +261,7 @@ export class Log {
       const consumedBytes = forEachLine(this.#buffer.subarray(TAIL_BYTES, length), (bytes) => {
         const isOwnLine =
           ownLine !== undefined && results === undefined && bytes.equals(ownLine.bytes)
-        const line = isOwnLine ? ownLine.line : decodeLine(bytes)
+        const line = isOwnLine ? ownLine.record : decodeLine(bytes)
         // An invalid checksum means a torn line from a killed writer. All readers ignore it.
         if (!line) return true
         const lineResults = this.#replica.apply(line)
@@ -270,7 +270,7 @@ export class Log {
         return !this.#replica.isSealed
       })
       segment.offset += consumedBytes
-      this.#buffer.copy(tail, 0, consumedBytes, consumedBytes + TAIL_BYTES)
+      this.#buffer.copy(lastReadBytes, 0, consumedBytes, consumedBytes + TAIL_BYTES)
       if (this.#replica.isSealed) {
         this.#advanceSegment()
         // If there are no results, `ownLine` follows the seal and has no effect.
@@ -294,7 +294,7 @@ export class Log {
     const { number, fd } = this.#segment
     // The directory was replaced. The new one has a different log and lacks this instance's socket.
     if (getInode(this.#directory) !== this.#directoryInode) throw this.#createRemovedError()
-    if (fstatSync(fd).nlink > 0 && this.#findHighestSegment() === number)
+    if (fstatSync(fd).nlink > 0 && this.#findHighestSegmentNumber() === number)
       this.#createSegment(number + 1, this.#replica.dump())
     this.#segment = this.#openCurrentSegment()
     closeSync(fd)
@@ -311,7 +311,7 @@ export class Log {
    */
   #openCurrentSegment(): Segment {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
-      const number = this.#findHighestSegment()
+      const number = this.#findHighestSegmentNumber()
       if (number === 0) {
         this.#createSegment(1, this.#createInitialState())
         continue
@@ -319,7 +319,7 @@ export class Log {
       const segment = this.#openSegment(number)
       // Another process removed the segment after it was listed.
       if (!segment) continue
-      if (this.#findHighestSegment() !== number) {
+      if (this.#findHighestSegmentNumber() !== number) {
         closeSync(segment.fd)
         continue
       }
@@ -343,9 +343,9 @@ export class Log {
         fd,
         path,
         inode: fstatSync(fd).ino,
-        headBytes: 0,
+        preambleLength: 0,
         offset: 0,
-        tail: Buffer.alloc(TAIL_BYTES),
+        lastReadBytes: Buffer.alloc(TAIL_BYTES),
       }
     } catch (error) {
       if (getErrorCode(error) === 'ENOENT') return undefined
@@ -357,16 +357,16 @@ export class Log {
   #readInitialStateOrReplaceSegment(segment: Segment): ReplicaState | undefined {
     const bytes = readWholeFile(segment.fd)
     const lines: Buffer[] = []
-    segment.headBytes = forEachLine(bytes, (line) => lines.push(line) < 2)
-    segment.offset = segment.headBytes
-    bytes.copy(segment.tail, 0, Math.max(0, segment.headBytes - TAIL_BYTES))
-    const header = parseJsonLine(lines[0]) as SegmentHeader | undefined
-    const state = parseJsonLine(lines[1]) as ReplicaState | undefined
+    segment.preambleLength = forEachLine(bytes, (line) => lines.push(line) < 2)
+    segment.offset = segment.preambleLength
+    bytes.copy(segment.lastReadBytes, 0, Math.max(0, segment.preambleLength - TAIL_BYTES))
+    const header = parseChecksummedJsonLine(lines[0]) as SegmentHeader | undefined
+    const state = parseChecksummedJsonLine(lines[1]) as ReplicaState | undefined
     const { boot, namespace } = this.#clock.identity
-    if (header && header.format !== FORMAT) {
+    if (header && header.format !== LOG_FORMAT_VERSION) {
       closeSync(segment.fd)
-      if (segment.number !== this.#abandonedSegment)
-        throw versionError(`the lock store ${this.#directory}`, header.format, FORMAT)
+      if (segment.number !== this.#abandonedSegmentNumber)
+        throw versionError(`the lock store ${this.#directory}`, header.format, LOG_FORMAT_VERSION)
       this.#createSegment(segment.number + 1, this.#createInitialState())
       return undefined
     }
@@ -375,7 +375,7 @@ export class Log {
       // repaired.
       const isCrashDamage = header ? header.boot !== boot : bytes.every((byte) => byte === 0)
       if (!isCrashDamage) {
-        throw this.#closeWithError(
+        throw this.#closeSegmentWithError(
           segment,
           'STORE_CORRUPT',
           `has a corrupt log file ${segment.path}; stop all processes that use the store, then remove its directory`,
@@ -392,7 +392,7 @@ export class Log {
       // Check again after sealing. Otherwise a lock that a process with the other clock acquired
       // between the first check and the seal would be dropped.
       this.#assertNotInUseUnderOtherClock(segment, header, state)
-      return this.#readToEnd(segment, state).rebaseAfterBoot(
+      return this.#replayIntoNewReplica(segment, state).rebaseAfterBoot(
         this.#clock.now(),
         this.#readReservedToken(),
       )
@@ -412,7 +412,7 @@ export class Log {
     state: ReplicaState,
   ): ClockReading {
     const { boot, namespace } = this.#clock.identity
-    const last = this.#readToEnd(segment, state)
+    const last = this.#replayIntoNewReplica(segment, state)
     const now = this.#clock.now()
     const isOurNamespace = header.namespace === namespace
     // Only a monotonic clock that has gone backwards proves a reboot. A different boot ID does not,
@@ -421,7 +421,7 @@ export class Log {
     // Windows and WSL can share a directory, and cannot connect to each other's sockets either.
     if (header.boot === boot || header.boot === NO_BOOT_ID || boot === NO_BOOT_ID) {
       if (last.table.entryCount === 0) return last.now
-      throw this.#closeWithError(
+      throw this.#closeSegmentWithError(
         segment,
         'STORE_MISMATCH',
         'is in use by processes with a different clock (a container with its own time namespace, or another operating system); use a separate directory for each',
@@ -432,7 +432,7 @@ export class Log {
     const elapsedMs = Math.max(0, now.wallMs - last.now.wallMs)
     const estimatedNow = { monotonicMs: last.now.monotonicMs + elapsedMs, wallMs: now.wallMs }
     if (!last.pruneAndCheckInUse(isOurNamespace ? now : estimatedNow)) return last.now
-    throw this.#closeWithError(
+    throw this.#closeSegmentWithError(
       segment,
       'STORE_MISMATCH',
       'is in use by processes with a different boot id, probably in a container; use a separate directory for each',
@@ -444,14 +444,14 @@ export class Log {
    * segment, because other processes may still be appending.
    */
   #hasClockGoneBack(segment: Segment, state: ReplicaState): boolean {
-    const last = this.#readToEnd(segment, state)
+    const last = this.#replayIntoNewReplica(segment, state)
     return last.now.monotonicMs > this.#clock.now().monotonicMs
   }
 
   /** Replays a whole segment into a new replica, without modifying the file. */
-  #readToEnd(segment: Segment, state: ReplicaState): Replica {
+  #replayIntoNewReplica(segment: Segment, state: ReplicaState): Replica {
     const replica = new Replica(state)
-    forEachLine(readWholeFile(segment.fd).subarray(segment.headBytes), (bytes) => {
+    forEachLine(readWholeFile(segment.fd).subarray(segment.preambleLength), (bytes) => {
       const line = decodeLine(bytes)
       if (line) replica.apply(line)
       return !replica.isSealed
@@ -467,9 +467,9 @@ export class Log {
    */
   #replaceSegment(segment: Segment, now: ClockReading, createState: () => ReplicaState): void {
     // If a process is unexpectedly still appending, the seal shows it that the segment has ended.
-    const seal = encodeLine({ instance: this.#instance, now, ops: [{ op: 'seal' }] })
+    const seal = encodeLine({ instance: this.#instanceId, now, ops: [{ op: 'seal' }] })
     if (writeSync(segment.fd, seal) < seal.length) {
-      throw this.#closeWithError(
+      throw this.#closeSegmentWithError(
         segment,
         'STORE_FULL',
         'cannot be written because the disk is full; free some space',
@@ -486,15 +486,15 @@ export class Log {
 
   /** Creates a segment unless it exists, and removes obsolete files. */
   #createSegment(number: number, state: ReplicaState): void {
-    const temporary = join(this.#directory, `tmp.${this.#instance}.${number}`)
-    const header: SegmentHeader = { format: FORMAT, ...this.#clock.identity }
+    const temporary = join(this.#directory, `tmp.${this.#instanceId}.${number}`)
+    const header: SegmentHeader = { format: LOG_FORMAT_VERSION, ...this.#clock.identity }
     const mustBeDurable = hasRetainedEntries(state)
     const fd = this.#createFile(temporary)
     try {
       for (const part of [header, state]) writeAll(fd, encodeChecksummed(JSON.stringify(part)))
       // If the name reached the disk first, a crash could leave an empty current segment.
       if (mustBeDurable) fdatasyncSync(fd)
-      this.#link(temporary, number)
+      this.#publishSegment(temporary, number)
       // The name must be on disk before older segments are removed.
       if (mustBeDurable) syncDirectoryEntry(this.#directory, fd)
     } finally {
@@ -508,13 +508,13 @@ export class Log {
   }
 
   /** Publishes a temporary file as a segment, unless another process has created that segment. */
-  #link(temporary: string, number: number): void {
+  #publishSegment(temporary: string, number: number): void {
     try {
       linkSync(temporary, this.#getSegmentPath(number))
     } catch (error) {
       // The winner of the race removes stale temporary files next. If its clock is ahead, that
       // includes this one.
-      const isSwept = getErrorCode(error) === 'ENOENT' && this.#findHighestSegment() >= number
+      const isSwept = getErrorCode(error) === 'ENOENT' && this.#findHighestSegmentNumber() >= number
       if (getErrorCode(error) !== 'EEXIST' && !isSwept) throw error
     }
   }
@@ -543,7 +543,7 @@ export class Log {
     return fd
   }
 
-  #findHighestSegment(): number {
+  #findHighestSegmentNumber(): number {
     return Math.max(0, ...listFileNumbers(this.#directory, 'log.'))
   }
 
@@ -584,7 +584,7 @@ export class Log {
   }
 
   /** Closes an unusable segment, and returns the error to throw. */
-  #closeWithError(segment: Segment, code: BackendErrorCode, message: string): BackendError {
+  #closeSegmentWithError(segment: Segment, code: BackendErrorCode, message: string): BackendError {
     closeSync(segment.fd)
     return new BackendError(code, `the lock store ${this.#directory} ${message}`)
   }
@@ -626,7 +626,7 @@ function getInode(path: string): number | undefined {
   return statSync(path, { throwIfNoEntry: false })?.ino
 }
 
-function parseJsonLine(line: Buffer | undefined): unknown {
+function parseChecksummedJsonLine(line: Buffer | undefined): unknown {
   const json = line && decodeChecksummed(line)
   return json === undefined ? undefined : JSON.parse(json)
 }

@@ -52,10 +52,10 @@ export class ExpiryIndex {
     const oldest = Math.min(...days)
     if ((oldest + 1) * DAY_MS + RETENTION_MS > now) return
     const bucket = join(this.#directory, String(oldest))
-    const names = await readFirstEntries(bucket)
+    const names = await listSweepBatch(bucket)
     for (const name of names) {
       // A folder that cannot be checked is postponed, so that it does not block the others.
-      if (isHash(name) && !(await removeIfUnused(name).catch(() => false)))
+      if (isLockNameHash(name) && !(await removeIfUnused(name).catch(() => false)))
         await this.add(name, now)
       await rm(join(bucket, name), { recursive: true, force: true })
     }
@@ -70,11 +70,11 @@ export class ExpiryIndex {
 }
 
 /** Whether a file name is the hash of a lock name, and so names a lock's folder. */
-export function isHash(name: string): boolean {
+export function isLockNameHash(name: string): boolean {
   return /^[\da-f]{64}$/.test(name)
 }
 
-async function readFirstEntries(directory: string): Promise<string[]> {
+async function listSweepBatch(directory: string): Promise<string[]> {
   const names: string[] = []
   for await (const { name } of await opendir(directory, { bufferSize: SWEEP_BATCH }))
     if (names.push(name) === SWEEP_BATCH) break

@@ -5,7 +5,7 @@
  */
 import { decodeChecksummed, forEachLine, encodeChecksummed } from './log-line.ts'
 
-export interface Version {
+export interface QueueVersion {
   readonly name: string
   /** All entries have expired by this time, unless a later version exists. */
   readonly expiresAt: number
@@ -15,9 +15,9 @@ export interface Version {
 }
 
 export type VersionFile = { readonly number: number } & (
-  | ({ readonly state: 'intact' } & Version)
+  | ({ readonly state: 'intact' } & QueueVersion)
   /** Only the header is intact. */
-  | ({ readonly state: 'truncated' } & Pick<Version, 'name' | 'expiresAt'>)
+  | ({ readonly state: 'truncated' } & Pick<QueueVersion, 'name' | 'expiresAt'>)
   /** Empty or zeroed, as after a crash, or overwritten with another version. */
   | { readonly state: 'erased' }
   | { readonly state: 'garbage' }
@@ -25,7 +25,7 @@ export type VersionFile = { readonly number: number } & (
 
 export function encodeVersion(
   number: number,
-  { name, expiresAt, version, value }: Version,
+  { name, expiresAt, version, value }: QueueVersion,
 ): Buffer {
   const lines = [
     { number, name, expiresAt },
@@ -46,14 +46,14 @@ export function decodeVersion(number: number, bytes: Buffer): VersionFile {
   if (headerJson === undefined)
     return { number, state: bytes.every((byte) => byte === 0) ? 'erased' : 'garbage' }
   const header = JSON.parse(headerJson) as { readonly number: number } & Pick<
-    Version,
+    QueueVersion,
     'name' | 'expiresAt'
   >
   if (header.number !== number) return { number, state: 'erased' }
   if (bodyJson === undefined) return { ...header, state: 'truncated' }
   return {
     ...header,
-    ...(JSON.parse(bodyJson) as Pick<Version, 'version' | 'value'>),
+    ...(JSON.parse(bodyJson) as Pick<QueueVersion, 'version' | 'value'>),
     state: 'intact',
   }
 }

@@ -36,8 +36,8 @@ import { okDiagnostic } from '../shared/diagnostics.ts'
 import { IS_WINDOWS } from '../shared/platform.ts'
 import type { FileModes } from './directory.ts'
 import { prepareDirectory } from './directory.ts'
-import { ExpiryIndex, RETENTION_MS, isHash } from './network-fs-expiry.ts'
-import type { Version, VersionFile } from './network-fs-version.ts'
+import { ExpiryIndex, RETENTION_MS, isLockNameHash } from './network-fs-expiry.ts'
+import type { QueueVersion, VersionFile } from './network-fs-version.ts'
 import { decodeVersion, encodeVersion } from './network-fs-version.ts'
 import { toFileError } from './errors.ts'
 
@@ -92,28 +92,28 @@ export class NetworkFsStore implements Store {
   readonly checksDeadline = true
   readonly #directory: string
   readonly #namesDirectory: string
-  readonly #prepare: () => FileModes
+  readonly #prepareDirectory: () => FileModes
   readonly #modes: FileModes
-  readonly #expiry: ExpiryIndex
+  readonly #expiryIndex: ExpiryIndex
   /** The last intact version of each recently used name, least recently used first. */
-  readonly #cache = new Map<string, Version & { readonly number: number }>()
+  readonly #cache = new Map<string, QueueVersion & { readonly number: number }>()
   #isPrepared = true
 
   /** @param prepare - Creates and checks the directory. Called again if it disappears. */
   constructor(directory: string, prepare: () => FileModes) {
     this.#directory = directory
     this.#namesDirectory = join(directory, 'names')
-    this.#prepare = prepare
+    this.#prepareDirectory = prepare
     this.#modes = prepare()
-    this.#expiry = new ExpiryIndex(this.#namesDirectory, this.#modes)
+    this.#expiryIndex = new ExpiryIndex(this.#namesDirectory, this.#modes)
   }
 
   read(name: string): Promise<ReadResult> {
     return this.#withErrorMapping(async () => {
-      let newest = await readNewest(this.#getFolder(name))
+      let newest = await readNewestVersion(this.#getLockFolderPath(name))
       if (newest && newest.state !== 'intact') {
         await this.#repair(name, newest)
-        newest = await readNewest(this.#getFolder(name))
+        newest = await readNewestVersion(this.#getLockFolderPath(name))
         if (newest && newest.state !== 'intact')
           throw new Error(`the queue of '${name}' was corrupted again right after its repair`)
       }
@@ -135,7 +135,7 @@ export class NetworkFsStore implements Store {
     deadlineAt = Infinity,
   }: WriteRequest): Promise<boolean> {
     return this.#withErrorMapping(async () => {
-      const last = await readNewest(this.#getFolder(name))
+      const last = await readNewestVersion(this.#getLockFolderPath(name))
       // The caller reads again, which repairs the damage or reports it.
       if (last && last.state !== 'intact') return false
       const now = realRuntime.wallMs()
@@ -145,7 +145,7 @@ export class NetworkFsStore implements Store {
       const number = last ? last.number + 1 : Math.floor(now)
       const isWritten = await (last
         ? this.#writeNextVersion(number, next)
-        : this.#createFolder(number, next))
+        : this.#createFolderWithFirstVersion(number, next))
       if (isWritten) this.#cacheVersion(number, next)
       return isWritten
     })
@@ -153,9 +153,9 @@ export class NetworkFsStore implements Store {
 
   list(prefix: string, after: string): Promise<readonly string[]> {
     return this.#withErrorMapping(async () => {
-      const hashes = (await listDirectory(this.#namesDirectory)).filter(isHash)
+      const hashes = (await listDirectory(this.#namesDirectory)).filter(isLockNameHash)
       const all = await Promise.all(
-        hashes.map((hash) => readNewest(join(this.#namesDirectory, hash))),
+        hashes.map((hash) => readNewestVersion(join(this.#namesDirectory, hash))),
       )
       const names = all.flatMap((each) =>
         each?.state === 'intact' || each?.state === 'truncated' ? each.name : [],
@@ -180,8 +180,8 @@ export class NetworkFsStore implements Store {
   async close(): Promise<void> {}
 
   /** Writes the next version of a queue. Returns `false` on a write conflict. */
-  async #writeNextVersion(number: number, next: Version): Promise<boolean> {
-    const folder = this.#getFolder(next.name)
+  async #writeNextVersion(number: number, next: QueueVersion): Promise<boolean> {
+    const folder = this.#getLockFolderPath(next.name)
     if (!(await this.#publishVersion(folder, number, next))) return false
     const entries = await listDirectory(folder)
     const numbers = parseVersionNumbers(entries)
@@ -202,9 +202,9 @@ export class NetworkFsStore implements Store {
   }
 
   /** Creates a lock's folder with its first version. Returns `false` if the folder is in use. */
-  async #createFolder(number: number, first: Version): Promise<boolean> {
-    const folder = this.#getFolder(first.name)
-    await this.#expiry
+  async #createFolderWithFirstVersion(number: number, first: QueueVersion): Promise<boolean> {
+    const folder = this.#getLockFolderPath(first.name)
+    await this.#expiryIndex
       .sweep((hash) => removeIfUnused(join(this.#namesDirectory, hash)))
       .catch(() => {
         // Cleanup is best effort: the index may be missing, or another process may be sweeping it.
@@ -224,10 +224,11 @@ export class NetworkFsStore implements Store {
       if (parseVersionNumbers(await listDirectory(folder)).length > 0) return false
       // Windows never renames onto a directory, and has no distinct error for that.
       const isTargetOccupied =
-        isNotEmpty(error) || (IS_WINDOWS && (await stat(folder).catch(() => {})) !== undefined)
+        isDirectoryNotEmptyError(error) ||
+        (IS_WINDOWS && (await stat(folder).catch(() => {})) !== undefined)
       if (!isTargetOccupied) throw error
       // Stray files in a folder whose versions were deleted would block the rename for ever.
-      await removeFolder(folder, [])
+      await removeVersionsAndFolder(folder, [])
       return false
     }
     await syncDirectory(this.#namesDirectory)
@@ -235,18 +236,18 @@ export class NetworkFsStore implements Store {
   }
 
   /** Adds a name to the expiry index, and recreates the store if its directory was removed. */
-  async #addToExpiryIndex({ name, expiresAt }: Version): Promise<string> {
+  async #addToExpiryIndex({ name, expiresAt }: QueueVersion): Promise<string> {
     if (this.#isPrepared) {
       try {
-        return await this.#expiry.add(hashName(name), expiresAt)
+        return await this.#expiryIndex.add(hashName(name), expiresAt)
       } catch (error) {
-        if (!isMissing(error)) throw error
+        if (!isMissingFileError(error)) throw error
         this.#isPrepared = false
       }
     }
-    this.#prepare()
+    this.#prepareDirectory()
     this.#isPrepared = true
-    return this.#expiry.add(hashName(name), expiresAt)
+    return this.#expiryIndex.add(hashName(name), expiresAt)
   }
 
   /**
@@ -255,7 +256,7 @@ export class NetworkFsStore implements Store {
    * @throws BackendError `STORE_CORRUPT` if the version may describe a lease that is still running
    */
   async #repair(name: string, damaged: VersionFile): Promise<void> {
-    const folder = this.#getFolder(name)
+    const folder = this.#getLockFolderPath(name)
     const { number } = damaged
     const cached = this.#cache.get(name)
     const empty = { name, version: '', value: '', expiresAt: realRuntime.wallMs() }
@@ -268,7 +269,7 @@ export class NetworkFsStore implements Store {
       await this.#writeNextVersion(number + 1, empty)
     } else if (damaged.state === 'erased') {
       await sleepFor(realRuntime, RESTORE_GRACE_MS)
-      const newest = await readNewest(folder)
+      const newest = await readNewestVersion(folder)
       if (newest?.number !== number || newest.state !== 'erased') return
       const previous = await readVersion(folder, number - 1)
       await this.#writeNextVersion(number + 1, previous?.state === 'intact' ? previous : empty)
@@ -280,7 +281,7 @@ export class NetworkFsStore implements Store {
     }
   }
 
-  #cacheVersion(number: number, version: Version): void {
+  #cacheVersion(number: number, version: QueueVersion): void {
     this.#cache.delete(version.name)
     this.#cache.set(version.name, { ...version, number })
     const [oldest] = this.#cache.keys()
@@ -293,7 +294,7 @@ export class NetworkFsStore implements Store {
   }
 
   /** Publishes a version through a hard link. Returns `false` if that version already exists. */
-  async #publishVersion(folder: string, number: number, version: Version): Promise<boolean> {
+  async #publishVersion(folder: string, number: number, version: QueueVersion): Promise<boolean> {
     const temporary = join(folder, createTemporaryName())
     try {
       await this.#writeFile(temporary, encodeVersion(number, version))
@@ -315,7 +316,7 @@ export class NetworkFsStore implements Store {
     }
   }
 
-  #getFolder(name: string): string {
+  #getLockFolderPath(name: string): string {
     return join(this.#namesDirectory, hashName(name))
   }
 
@@ -330,7 +331,7 @@ export class NetworkFsStore implements Store {
 
 /** Removes a lock's folder if its queue expired `RETENTION_MS` ago. Returns whether it is gone. */
 async function removeIfUnused(folder: string): Promise<boolean> {
-  const newest = await readNewest(folder)
+  const newest = await readNewestVersion(folder)
   if (newest?.state === 'garbage') return false
   if (newest) {
     const expiresAt =
@@ -342,7 +343,7 @@ async function removeIfUnused(folder: string): Promise<boolean> {
   const expired = parseVersionNumbers(await listDirectory(folder)).filter(
     (each) => each <= (newest?.number ?? -1),
   )
-  return removeFolder(folder, expired)
+  return removeVersionsAndFolder(folder, expired)
 }
 
 /**
@@ -351,7 +352,10 @@ async function removeIfUnused(folder: string): Promise<boolean> {
  *
  * @returns whether the folder is gone
  */
-async function removeFolder(folder: string, numbers: readonly number[]): Promise<boolean> {
+async function removeVersionsAndFolder(
+  folder: string,
+  numbers: readonly number[],
+): Promise<boolean> {
   // Oldest first, so that an older version never becomes the newest.
   for (const number of numbers.toSorted((a, b) => a - b))
     await rm(join(folder, String(number)), { force: true })
@@ -361,13 +365,14 @@ async function removeFolder(folder: string, numbers: readonly number[]): Promise
     await rmdir(folder)
     return true
   } catch (error) {
-    if (isMissing(error) || isNotEmpty(error)) return isMissing(error)
+    if (isMissingFileError(error) || isDirectoryNotEmptyError(error))
+      return isMissingFileError(error)
     throw error
   }
 }
 
 /** Reads the current version of a queue, which is the one with the highest number. */
-async function readNewest(folder: string): Promise<VersionFile | undefined> {
+async function readNewestVersion(folder: string): Promise<VersionFile | undefined> {
   for (let attempt = 0; attempt < MAX_READ_ATTEMPTS; attempt += 1) {
     const numbers = parseVersionNumbers(await listDirectory(folder))
     if (numbers.length === 0) return undefined
@@ -384,7 +389,7 @@ async function readVersion(folder: string, number: number): Promise<VersionFile 
   try {
     return decodeVersion(number, await readFile(join(folder, String(number))))
   } catch (error) {
-    if (isMissing(error)) return undefined
+    if (isMissingFileError(error)) return undefined
     throw error
   }
 }
@@ -413,12 +418,12 @@ async function listDirectory(directory: string): Promise<string[]> {
   }
 }
 
-function isMissing(error: unknown): boolean {
+function isMissingFileError(error: unknown): boolean {
   return getErrorCode(error) === 'ENOENT' || getErrorCode(error) === 'ESTALE'
 }
 
 /** POSIX allows both codes for a directory that is not empty. */
-function isNotEmpty(error: unknown): boolean {
+function isDirectoryNotEmptyError(error: unknown): boolean {
   return getErrorCode(error) === 'ENOTEMPTY' || getErrorCode(error) === 'EEXIST'
 }
 

@@ -32,7 +32,7 @@ import { connect, createServer } from 'node:net'
 import { basename, dirname, join } from 'node:path'
 import { BackendError } from '../../errors.ts'
 import {
-  NO_LISTENER_ERROR_CODE,
+  DEAD_SOCKET_ERROR_CODE,
   REFUSES_WHEN_BACKLOG_FULL,
   IS_WINDOWS,
   resolveSocketPath,
@@ -40,10 +40,10 @@ import {
 import { getErrorCode } from '../../util/error-info.ts'
 import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { isPipeOpen, openPipe } from './pipe.ts'
+import { hasPipeReader, openPipe } from './pipe.ts'
 
 /** If a store has more sockets than this, a process that opens it removes those of dead peers. */
-const CLEANUP_THRESHOLD = 16
+const CLEANUP_SOCKET_THRESHOLD = 16
 const CLEANUP_MIN_AGE_MS = 60_000
 const TOUCH_INTERVAL_MS = 3_600_000
 /** The bounds of the exponential backoff for reconnecting to a peer that is not proven dead. */
@@ -51,7 +51,7 @@ const MIN_BACKOFF_MS = 2
 const MAX_BACKOFF_MS = 200
 const PIPE_SUFFIX = '.pipe'
 /** The content of wakeups is irrelevant, so all sockets read into the same small buffer. */
-const INPUT_BUFFER = Buffer.alloc(64)
+const WAKEUP_READ_BUFFER = Buffer.alloc(64)
 
 /** The number of digits in the longest pid on any supported system. */
 const PID_DIGITS = 7
@@ -81,10 +81,10 @@ interface Peer {
 }
 
 export class Peers {
-  readonly #instance: string
-  readonly #directory: string
-  readonly #directoryFd: number
-  readonly #mode: number
+  readonly #instanceId: string
+  readonly #socketDirectory: string
+  readonly #socketDirectoryFd: number
+  readonly #fileMode: number
   readonly #events: PeerEvents
   readonly #peers = new Map<string, Peer>()
   readonly #incoming = new Set<Socket>()
@@ -100,10 +100,10 @@ export class Peers {
   #isClosed = false
 
   constructor(storeDirectory: string, instance: string, mode: number, events: PeerEvents) {
-    this.#instance = instance
-    this.#directory = join(storeDirectory, 's')
-    this.#directoryFd = openSync(this.#directory, constants.O_RDONLY)
-    this.#mode = mode
+    this.#instanceId = instance
+    this.#socketDirectory = join(storeDirectory, 's')
+    this.#socketDirectoryFd = openSync(this.#socketDirectory, constants.O_RDONLY)
+    this.#fileMode = mode
     this.#events = events
   }
 
@@ -114,7 +114,7 @@ export class Peers {
    * @param needsPipes - Whether any user of the store is unable to probe sockets.
    */
   listen(needsPipes: boolean): void {
-    if (this.#server || this.#lacksSocket) this.#touch()
+    if (this.#server || this.#lacksSocket) this.#refreshFileTimestamps()
     else this.#openSocket()
     if ((needsPipes || this.#lacksSocket) && this.#pipeFd === undefined) this.#openPipe()
   }
@@ -132,9 +132,9 @@ export class Peers {
     // Without `exclusive`, a cluster's primary process would own the socket and outlive this
     // worker.
     if (IS_WINDOWS) {
-      const isShared = this.#mode !== 0o600
+      const isShared = this.#fileMode !== 0o600
       server.listen({
-        path: this.#getSocketPath(this.#instance),
+        path: this.#getSocketPath(this.#instanceId),
         exclusive: true,
         readableAll: isShared,
         writableAll: isShared,
@@ -144,17 +144,17 @@ export class Peers {
       // - Until it listens, a socket refuses connections, which peers would take as proof of death.
       // - Node unlinks the bound name when a thread or program ends, and a missing file cannot
       //   prove a death.
-      const path = this.#getSocketPath(`${this.#instance}~`)
+      const path = this.#getSocketPath(`${this.#instanceId}~`)
       try {
         server.listen({ path, backlog: 4096, exclusive: true })
         // A sandbox may allow bind but deny listen. Peers would then consider this instance dead.
         if (!server.listening) throw new Error('not allowed to listen')
-        chmodSync(path, this.#mode)
-        renameSync(path, this.#getSocketPath(this.#instance))
+        chmodSync(path, this.#fileMode)
+        renameSync(path, this.#getSocketPath(this.#instanceId))
       } catch (error) {
         // An open socket would keep this process alive forever.
         server.close()
-        if (!existsSync(this.#directory))
+        if (!existsSync(this.#socketDirectory))
           throw new BackendError('STORE_NOT_FOUND', 'the directory was removed', { cause: error })
         this.#lacksSocket = true
         return
@@ -170,12 +170,12 @@ export class Peers {
     // Peers that cannot use sockets then rely on the TTL.
     this.#pipeFd = this.#isLivenessHandleShared
       ? -1
-      : (openPipe(this.#getPipePath(this.#instance), this.#mode) ?? -1)
+      : (openPipe(this.#getPipePath(this.#instanceId), this.#fileMode) ?? -1)
     if (this.#pipeFd >= 0 || !this.#lacksSocket) return
     this.#pipeFd = undefined
     throw new BackendError(
       'PERMISSION_DENIED',
-      `the lock store ${dirname(this.#directory)}: neither a Unix socket nor a named pipe can be created there; ` +
+      `the lock store ${dirname(this.#socketDirectory)}: neither a Unix socket nor a named pipe can be created there; ` +
         'use a directory on another file system: file:/some/dir',
     )
   }
@@ -190,7 +190,7 @@ export class Peers {
     // pipe.
     this.listen(!IS_WINDOWS)
     this.#isLivenessHandleShared = true
-    if (IS_WINDOWS) return this.#getSocketPath(getWatchdogPipeName(this.#instance))
+    if (IS_WINDOWS) return this.#getSocketPath(getWatchdogPipeName(this.#instanceId))
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) return this.#pipeFd
     const { _handle: handle } = this.#server as Server & {
       readonly _handle?: { readonly fd: number }
@@ -199,7 +199,7 @@ export class Peers {
   }
 
   wake(instance: string): void {
-    if (this.#isClosed || instance === this.#instance) return
+    if (this.#isClosed || instance === this.#instanceId) return
     const socket = this.#incomingByInstance.get(instance) ?? this.#ensureConnected(instance).socket
     // Coalesce wakeups: if a byte is still unsent, the peer will read the log when it arrives.
     if (socket?.writableLength === 0) socket.write('.')
@@ -215,16 +215,16 @@ export class Peers {
     this.#isWatching = instances.size > 0
     for (const [instance, peer] of this.#peers) {
       peer.isWatched = instances.has(instance)
-      if (!peer.isWatched && this.#peers.size > 2 * instances.size + CLEANUP_THRESHOLD)
+      if (!peer.isWatched && this.#peers.size > 2 * instances.size + CLEANUP_SOCKET_THRESHOLD)
         this.#disconnect(instance, peer)
     }
     for (const instance of instances)
-      if (instance !== this.#instance) this.#ensureConnected(instance).isWatched = true
+      if (instance !== this.#instanceId) this.#ensureConnected(instance).isWatched = true
   }
 
   /** Checks whether any process has the instance's socket open, by connecting to it. */
   async probe(instance: string): Promise<Liveness> {
-    if (instance === this.#instance) return 'alive'
+    if (instance === this.#instanceId) return 'alive'
     const liveness = await this.#probeSocket(instance)
     return IS_WINDOWS && liveness === 'dead'
       ? this.#probeSocket(instance, getWatchdogPipeName(instance))
@@ -249,7 +249,7 @@ export class Peers {
   async listPids(): Promise<readonly number[]> {
     const [directory, prefix] = IS_WINDOWS
       ? [dirname(this.#getSocketPath('')), basename(this.#getSocketPath(''))]
-      : [this.#directory, '']
+      : [this.#socketDirectory, '']
     const names = readdirSync(directory).filter((name) => name.startsWith(prefix))
     const instances = names.map((name) => parseInstanceId(name.slice(prefix.length)))
     const livenesses = await Promise.all(instances.map((instance) => this.probe(instance)))
@@ -272,10 +272,10 @@ export class Peers {
     for (const socket of this.#incoming) socket.destroy()
     // Remove the files first: a socket file that refuses connections would signal a crash. Retained
     // entries have no owner and are unaffected.
-    this.#removeFiles(this.#instance)
+    this.#removeFiles(this.#instanceId)
     this.#server?.close()
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) closeSync(this.#pipeFd)
-    closeSync(this.#directoryFd)
+    closeSync(this.#socketDirectoryFd)
   }
 
   /**
@@ -284,12 +284,15 @@ export class Peers {
    * but only by their bound name, and this one was renamed. Without the file, a crash would not be
    * detected until the TTL expires.
    */
-  #touch(): void {
+  #refreshFileTimestamps(): void {
     const now = realRuntime.monotonicMs()
     if (now - this.#touchedAt < TOUCH_INTERVAL_MS) return
     this.#touchedAt = now
     const seconds = realRuntime.wallMs() / 1000
-    for (const path of [this.#getSocketPath(this.#instance), this.#getPipePath(this.#instance)]) {
+    for (const path of [
+      this.#getSocketPath(this.#instanceId),
+      this.#getPipePath(this.#instanceId),
+    ]) {
       try {
         utimesSync(path, seconds, seconds)
       } catch {
@@ -304,7 +307,7 @@ export class Peers {
     let instance: string | undefined
     socket.on('data', (bytes) => {
       if (instance === undefined) {
-        instance = bytes.toString('latin1', 0, this.#instance.length)
+        instance = bytes.toString('latin1', 0, this.#instanceId.length)
         this.#incomingByInstance.set(instance, socket)
       }
       this.#events.onWakeup()
@@ -334,14 +337,14 @@ export class Peers {
 
   /** @param name - The socket's name, if it is not the instance ID. */
   #connect(instance: string, peer: Peer, name: string = instance): void {
-    const onread = { buffer: INPUT_BUFFER, callback: () => (this.#events.onWakeup(), true) }
+    const onread = { buffer: WAKEUP_READ_BUFFER, callback: () => (this.#events.onWakeup(), true) }
     const socket = connect({ path: this.#getSocketPath(name), onread })
     let isDead = false
     let connectedAt: number | undefined
     peer.socket = socket
     socket.unref()
     socket.once('connect', () => (connectedAt = realRuntime.monotonicMs()))
-    socket.write(this.#instance)
+    socket.write(this.#instanceId)
     socket.on(
       'error',
       (error) => (isDead ||= this.#classifyConnectError(error, instance) === 'dead'),
@@ -390,12 +393,12 @@ export class Peers {
   }
 
   #cleanUpDeadPeers(): void {
-    const names = readdirSync(this.#directory)
-    if (names.length <= CLEANUP_THRESHOLD) return
+    const names = readdirSync(this.#socketDirectory)
+    if (names.length <= CLEANUP_SOCKET_THRESHOLD) return
     for (const name of names) {
       // Skip new sockets: one that is bound but not yet listening would look dead.
       const modifiedAt =
-        statSync(join(this.#directory, name), { throwIfNoEntry: false })?.mtimeMs ?? Infinity
+        statSync(join(this.#socketDirectory, name), { throwIfNoEntry: false })?.mtimeMs ?? Infinity
       if (realRuntime.wallMs() - modifiedAt < CLEANUP_MIN_AGE_MS) continue
       const instance = parseInstanceId(name)
       void this.probe(instance).then((liveness) => {
@@ -409,7 +412,7 @@ export class Peers {
    * sandbox may have denied the connection.
    */
   #classifyConnectError(error: Error, instance: string): Liveness {
-    const isOpen = IS_WINDOWS ? undefined : isPipeOpen(this.#getPipePath(instance))
+    const isOpen = IS_WINDOWS ? undefined : hasPipeReader(this.#getPipePath(instance))
     if (isOpen === true) return 'alive'
     return isOpen === false ||
       provesDeath(error, instance) ||
@@ -424,19 +427,20 @@ export class Peers {
    * The file is checked last, because the process may close and exit between the two checks.
    */
   #hasExitedWithoutClosing(instance: string): boolean {
-    return this.#events.hasExited(instance) && existsSync(join(this.#directory, instance))
+    return this.#events.hasExited(instance) && existsSync(join(this.#socketDirectory, instance))
   }
 
   #getSocketPath(instance: string): string {
-    return resolveSocketPath(this.#directory, this.#directoryFd, instance)
+    return resolveSocketPath(this.#socketDirectory, this.#socketDirectoryFd, instance)
   }
 
   #getPipePath(instance: string): string {
-    return join(this.#directory, instance + PIPE_SUFFIX)
+    return join(this.#socketDirectory, instance + PIPE_SUFFIX)
   }
 
   #removeFiles(instance: string): void {
-    for (const name of [instance, instance + PIPE_SUFFIX]) removeFile(join(this.#directory, name))
+    for (const name of [instance, instance + PIPE_SUFFIX])
+      removeFile(join(this.#socketDirectory, name))
   }
 }
 
@@ -463,7 +467,7 @@ function getWatchdogPipeName(instance: string): string {
  */
 function provesDeath(error: Error, instance: string): boolean {
   return (
-    getErrorCode(error) === NO_LISTENER_ERROR_CODE &&
+    getErrorCode(error) === DEAD_SOCKET_ERROR_CODE &&
     !(REFUSES_WHEN_BACKLOG_FULL && isRunning(parsePid(instance)))
   )
 }

@@ -26,7 +26,7 @@ export function openPipe(path: string, mode: number): number | undefined {
 }
 
 /** Whether any process has the pipe open. Returns `undefined` if the pipe does not exist. */
-export function isPipeOpen(path: string): boolean | undefined {
+export function hasPipeReader(path: string): boolean | undefined {
   try {
     closeSync(openSync(path, O_WRONLY | O_NONBLOCK))
     return true

@@ -9,7 +9,7 @@ import { readFileSync, readdirSync, readlinkSync } from 'node:fs'
 import { getErrorCode } from '../../util/error-info.ts'
 import { IS_LINUX } from '../shared/platform.ts'
 
-export interface ProcessId {
+export interface ProcessIdentity {
   readonly pid: number
   /** Clock ticks since boot, which detect a reused pid. Linux only. */
   readonly startedAt?: number
@@ -23,16 +23,16 @@ export interface ProcessId {
 export interface ProcessRecord {
   /** The pid namespace in which the pids are valid. */
   readonly namespace: string
-  readonly owner: ProcessId
+  readonly owner: ProcessIdentity
   /**
    * The running children, and the exited ones that may have running descendants. `undefined`: some
    * child is not identified.
    */
-  readonly children: readonly ProcessId[] | undefined
+  readonly children: readonly ProcessIdentity[] | undefined
 }
 
-interface ProcessStat extends Required<ProcessId> {
-  readonly parent: number
+interface ProcessStat extends Required<ProcessIdentity> {
+  readonly parentPid: number
   /** The process has exited, but its parent has not reaped it. */
   readonly isZombie: boolean
   readonly isKernelThread: boolean
@@ -48,15 +48,16 @@ const PF_KTHREAD = 0x200000
  * Executables that do not adopt orphans. Linux does not show whether a process is a subreaper, so
  * any other program may be one.
  */
-const NEVER_SUBREAPER = /\/(?:(?:a|ba|da|fi|k|tc|z)?sh|busybox|nu|make|xargs|node|bun|deno)$/
+const NON_SUBREAPER_EXECUTABLES =
+  /\/(?:(?:a|ba|da|fi|k|tc|z)?sh|busybox|nu|make|xargs|node|bun|deno)$/
 
-type Identity = Omit<ProcessRecord, 'children'>
+type OwnerProcessIdentity = Omit<ProcessRecord, 'children'>
 
 /** The cached result of `identifySelf`, or `null` before its first call. */
-let cachedSelf: Identity | undefined | null = null
+let cachedSelf: OwnerProcessIdentity | undefined | null = null
 
 /** Identifies this process. Returns `undefined` on systems where pids cannot prove an exit. */
-export function identifySelf(): Identity | undefined {
+export function identifySelf(): OwnerProcessIdentity | undefined {
   if (cachedSelf !== null) return cachedSelf
   const namespace = readPidNamespace()
   const owner = identifyProcess(process.pid)
@@ -65,7 +66,7 @@ export function identifySelf(): Identity | undefined {
 }
 
 /** Identifies this process or one of its children. */
-export function identifyProcess(pid: number): ProcessId | undefined {
+export function identifyProcess(pid: number): ProcessIdentity | undefined {
   if (!IS_LINUX) return { pid }
   const stat = readStat(pid)
   return stat && { pid, startedAt: stat.startedAt, group: stat.group, session: stat.session }
@@ -80,13 +81,13 @@ export function hasOwnerExited({ namespace, owner }: ProcessRecord): boolean {
 export function haveChildrenExited({ namespace, owner, children }: ProcessRecord): boolean {
   if (!children || namespace !== identifySelf()?.namespace || !children.every(hasExited))
     return false
-  return selectWithDescendants(owner, children).length === 0
+  return selectChildrenWithLiveDescendants(owner, children).length === 0
 }
 
-function hasExited({ pid, startedAt }: ProcessId): boolean {
+function hasExited({ pid, startedAt }: ProcessIdentity): boolean {
   const stat = IS_LINUX ? readStat(pid) : undefined
   // A missing entry in /proc proves nothing: `hidepid` hides the processes of other users.
-  return stat ? stat.isZombie || stat.startedAt !== startedAt : isAbsent(pid)
+  return stat ? stat.isZombie || stat.startedAt !== startedAt : isPidOrGroupAbsent(pid)
 }
 
 /**
@@ -97,15 +98,16 @@ function hasExited({ pid, startedAt }: ProcessId): boolean {
  * On Linux, a descendant is an adopted process in the session of a child that is no older than the
  * child. A daemon that has started its own session is not found.
  */
-export function selectWithDescendants(
-  owner: ProcessId,
-  exited: readonly ProcessId[],
-): readonly ProcessId[] {
+export function selectChildrenWithLiveDescendants(
+  owner: ProcessIdentity,
+  exited: readonly ProcessIdentity[],
+): readonly ProcessIdentity[] {
   if (exited.length === 0) return exited
   // Without /proc, only the groups that one of these processes has led are known.
   if (!IS_LINUX)
     return exited.filter(
-      ({ pid }, index) => !isAbsent(-pid) || (index === 0 && !isAbsent(-owner.pid)),
+      ({ pid }, index) =>
+        !isPidOrGroupAbsent(-pid) || (index === 0 && !isPidOrGroupAbsent(-owner.pid)),
     )
   const all = scanProcesses()
   if (!all) return exited
@@ -127,23 +129,23 @@ export function selectWithDescendants(
  * subreaper among the owner's ancestors. This excludes the later commands of the shell or script
  * that started the owner.
  */
-function mayBeReparented(stat: ProcessStat, owner: ProcessId, all: ProcessTable): boolean {
-  const parent = all.get(stat.parent)
+function mayBeReparented(stat: ProcessStat, owner: ProcessIdentity, all: ProcessTable): boolean {
+  const parent = all.get(stat.parentPid)
   // A zombie has exited during the scan.
   if (!parent || parent.isZombie || parent.pid === 1 || parent.session !== stat.session) return true
   const mayBeAncestor =
     parent.pid !== owner.pid && parent.startedAt <= (owner.startedAt ?? Infinity)
-  return mayBeAncestor && !NEVER_SUBREAPER.test(readExecutable(parent.pid))
+  return mayBeAncestor && !NON_SUBREAPER_EXECUTABLES.test(readExecutablePath(parent.pid))
 }
 
 /** Whether a group of this child exists although `/proc` shows no member, as with `hidepid`. */
-function hasHiddenGroup({ pid, group = pid }: ProcessId, all: ProcessTable): boolean {
+function hasHiddenGroup({ pid, group = pid }: ProcessIdentity, all: ProcessTable): boolean {
   const isVisible = (id: number): boolean => [...all.values()].some((each) => each.group === id)
   // kill(2) gives 0 and -1 other meanings, so the groups 0 and 1 cannot be probed.
-  return [group, pid].some((id) => id > 1 && !isAbsent(-id) && !isVisible(id))
+  return [group, pid].some((id) => id > 1 && !isPidOrGroupAbsent(-id) && !isVisible(id))
 }
 
-function readExecutable(pid: number): string {
+function readExecutablePath(pid: number): string {
   try {
     return readlinkSync(`/proc/${pid}/exe`)
   } catch {
@@ -173,7 +175,7 @@ function scanProcesses(): ProcessTable | undefined {
 }
 
 /** Whether no process has this pid or, if it is negative, this group. Signal 0 is not delivered. */
-function isAbsent(pid: number): boolean {
+function isPidOrGroupAbsent(pid: number): boolean {
   try {
     process.kill(pid, 0)
     return false
@@ -212,7 +214,7 @@ function readStat(pid: number): ProcessStat | undefined {
   const isKernelThread = (field(9) & PF_KTHREAD) !== 0
   return {
     pid,
-    parent: field(4),
+    parentPid: field(4),
     group: field(5),
     session: field(6),
     startedAt: field(22),

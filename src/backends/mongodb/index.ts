@@ -22,7 +22,7 @@ import { toBackendError } from '../shared/error-mapping.ts'
 import { warningDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
-import { TimeoutQueue } from '../../runtime/timeout-clock.ts'
+import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { withReplyTimeout } from '../cas/queue-document.ts'
@@ -54,21 +54,21 @@ interface StoredDocument {
 }
 
 /** The fields of the `hello` reply that this backend uses. */
-interface Hello {
+interface HelloReply {
   readonly localTime: Date
   /** `'isdbgrid'` if the server is a mongos router of a sharded cluster. */
   readonly msg?: string
   readonly setName?: string
 }
 
-const DAY_S = 86_400
+const TTL_INDEX_DELAY_SECONDS = 86_400
 const TIMEOUT_MS = 5000
 const CLOSE_TIMEOUT_MS = 1000
 const PAGE_SIZE = 100
 /** Matches updates that change the summary. Waiters do not need any other update. */
-const SUMMARY_CHANGED = { 'updateDescription.updatedFields.summary': { $exists: true } }
+const SUMMARY_CHANGED_FILTER = { 'updateDescription.updatedFields.summary': { $exists: true } }
 const CHANGE_PIPELINE = [
-  { $match: { $or: [{ operationType: { $ne: 'update' } }, SUMMARY_CHANGED] } },
+  { $match: { $or: [{ operationType: { $ne: 'update' } }, SUMMARY_CHANGED_FILTER] } },
   {
     $project: {
       documentKey: 1,
@@ -88,7 +88,7 @@ interface SummaryChange {
 const STREAM_RETRY_MS = 1000
 
 /** The driver's topology types that have no writable server. */
-const NO_PRIMARY: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
+const NO_PRIMARY_TOPOLOGY_TYPES: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
 
 const DUPLICATE_KEY = 11_000
 const AUTHENTICATION_FAILED = 18
@@ -184,7 +184,7 @@ export async function createMongoBackendFromClient(mongo: MongoLike): Promise<Ba
       // Let the process exit once the application closes its client, even if it never closes the
       // locks.
       const stop = (): void => {
-        store.closesWhenIdle = () =>
+        store.shouldCloseWhenIdle = () =>
           (appClient as unknown as ClientInternals).topology === undefined
         store.reconnect()
       }
@@ -227,7 +227,7 @@ export function createMongoBackend(url: string, timeoutMs: number): Backend {
 /** The database and the collection of a connected client. */
 interface MongoConnection {
   readonly db: Db
-  readonly documents: Collection<StoredDocument>
+  readonly collection: Collection<StoredDocument>
 }
 
 class MongoStore implements Store {
@@ -238,9 +238,9 @@ class MongoStore implements Store {
    * An open client keeps the process alive. So after the application has closed its own client, a
    * late request, such as the release before the process exits, must not leave ours open.
    */
-  closesWhenIdle = (): boolean => false
+  shouldCloseWhenIdle = (): boolean => false
   readonly #connections: ConnectionManager<MongoConnection>
-  #inFlight = 0
+  #inFlightCount = 0
   #hasRequestedTtlIndex = false
   /**
    * An upper bound on the server's clock minus this client's monotonic clock, as of the last read.
@@ -274,7 +274,7 @@ class MongoStore implements Store {
         const errors = [...servers.values()].map(({ error }) => error)
         const isUnreachable = errors.every(Boolean)
         if (!isUnreachable) {
-          this.#topologyError = NO_PRIMARY.has(type)
+          this.#topologyError = NO_PRIMARY_TOPOLOGY_TYPES.has(type)
             ? new Error('there is no primary; has the replica set been initiated?')
             : undefined
           return
@@ -309,7 +309,7 @@ class MongoStore implements Store {
   }
 
   read(name: string): Promise<ReadResult> {
-    return this.#run(async (documents, db) => {
+    return this.#withConnection(async (documents, db) => {
       const [document, { localTime }] = await Promise.all([
         documents.findOne({ _id: name }),
         this.#sendHelloAndUpdateClockOffset(db),
@@ -323,7 +323,7 @@ class MongoStore implements Store {
   }
 
   readSummary(name: string): Promise<string> {
-    return this.#run(
+    return this.#withConnection(
       async (documents) =>
         (await documents.findOne({ _id: name }, { projection: { summary: 1 } }))?.summary ?? '',
     )
@@ -349,7 +349,7 @@ class MongoStore implements Store {
     ttlMs,
     deadlineAt,
   }: WriteRequest): Promise<boolean> {
-    return this.#run(async (documents) => {
+    return this.#withConnection(async (documents) => {
       const document = {
         version,
         value,
@@ -368,20 +368,22 @@ class MongoStore implements Store {
       if (!this.#hasRequestedTtlIndex) {
         this.#hasRequestedTtlIndex = true
         // Without the index, old documents stay, which costs only space.
-        documents.createIndex({ expiresAt: 1 }, { expireAfterSeconds: DAY_S }).catch(() => {})
+        documents
+          .createIndex({ expiresAt: 1 }, { expireAfterSeconds: TTL_INDEX_DELAY_SECONDS })
+          .catch(() => {})
       }
       try {
         await documents.insertOne({ _id, ...document })
         return true
       } catch (error) {
-        if (getServerCode(error) === DUPLICATE_KEY) return false
+        if (getServerErrorCode(error) === DUPLICATE_KEY) return false
         throw error
       }
     })
   }
 
   list(prefix: string, after: string): Promise<string[]> {
-    return this.#run(async (documents, db) => {
+    return this.#withConnection(async (documents, db) => {
       const { localTime } = await this.#sendHelloAndUpdateClockOffset(db)
       const start = `^${prefix.replaceAll(/[^\w]/gu, String.raw`\$&`)}`
       const filter = { _id: { $gt: after, $regex: start }, expiresAt: { $gt: localTime } }
@@ -404,7 +406,7 @@ class MongoStore implements Store {
   }
 
   diagnose(): Promise<Diagnostic[]> {
-    return this.#run(async (_, db) => {
+    return this.#withConnection(async (_, db) => {
       const { msg, setName } = await this.#sendHelloAndUpdateClockOffset(db)
       if (msg === 'isdbgrid') return [okDiagnostic('cluster', 'sharded; each lock is on one shard')]
       return setName === undefined
@@ -430,7 +432,7 @@ class MongoStore implements Store {
       await withReplyTimeout(
         this.#stream.close(),
         CLOSE_TIMEOUT_MS,
-        new TimeoutQueue(realRuntime),
+        new StallAwareTimerQueue(realRuntime),
       ).catch(() => {})
     this.#connections.close(closedError('mongodb'))
   }
@@ -440,7 +442,7 @@ class MongoStore implements Store {
     this.#isChangeStreamLoopRunning = true
     while (this.watch && this.#watchers.size > 0) {
       try {
-        await this.#run((documents) => this.#readStream(documents))
+        await this.#withConnection((documents) => this.#readStream(documents))
       } catch (error) {
         // If the very first stream is rejected, as on a standalone server, fall back to polling.
         // All other errors are treated as transient.
@@ -483,30 +485,31 @@ class MongoStore implements Store {
       if (name === (changedName ?? name)) onChange(summary)
   }
 
-  async #sendHelloAndUpdateClockOffset(db: Db): Promise<Hello> {
+  async #sendHelloAndUpdateClockOffset(db: Db): Promise<HelloReply> {
     const sentAt = realRuntime.monotonicMs()
-    const hello = (await db.command({ hello: 1 })) as unknown as Hello
+    const hello = (await db.command({ hello: 1 })) as unknown as HelloReply
     this.#clockOffsetMs = hello.localTime.getTime() - sentAt
     if (hello.msg === 'isdbgrid') this.maxClockSkewMs = MAX_CLOCK_SKEW_MS
     return hello
   }
 
-  async #run<T>(
+  async #withConnection<T>(
     operation: (documents: Collection<StoredDocument>, db: Db) => Promise<T>,
   ): Promise<T> {
-    this.#inFlight += 1
+    this.#inFlightCount += 1
     try {
-      return await this.#connections.use(({ documents, db }) => operation(documents, db))
+      return await this.#connections.use(({ collection, db }) => operation(collection, db))
     } catch (cause) {
       const error = toMongoError(cause)
       // Once a login has worked, a failure is transient: the password may be being rotated.
       const isTransient =
-        this.#connections.hasRequestSucceeded && getServerCode(cause) === AUTHENTICATION_FAILED
+        this.#connections.hasRequestSucceeded && getServerErrorCode(cause) === AUTHENTICATION_FAILED
       throw isTransient ? new BackendError('UNAVAILABLE', error.message, { cause }) : error
     } finally {
-      this.#inFlight -= 1
+      this.#inFlightCount -= 1
       // One tick later, because a write follows its read at once.
-      if (this.closesWhenIdle()) nextLoopIteration(() => this.#inFlight === 0 && this.reconnect())
+      if (this.shouldCloseWhenIdle())
+        nextLoopIteration(() => this.#inFlightCount === 0 && this.reconnect())
     }
   }
 }
@@ -529,7 +532,7 @@ function openCollection(
     writeConcern,
     readPreference: 'primary',
   })
-  return { db, documents: db.collection('holdfast') }
+  return { db, collection: db.collection('holdfast') }
 }
 
 /** @throws BackendError `INVALID_CONFIG` for FerretDB 1, whose updates are not atomic. */
@@ -560,13 +563,13 @@ function createUnreachableError(
   return isHostFromUrl ? error : new Error(message, { cause: error })
 }
 
-function getServerCode(thrown: unknown): number | undefined {
+function getServerErrorCode(thrown: unknown): number | undefined {
   const { code } = Object(thrown) as { readonly code?: unknown }
   return typeof code === 'number' ? code : undefined
 }
 
 function toMongoError(cause: unknown): BackendError {
-  const code = getServerCode(cause)
+  const code = getServerErrorCode(cause)
   const name = (cause as Error | undefined)?.name
   // Strip the command from the message, because it contains the queue and its owner tokens.
   const message = getErrorMessage(cause).replace(/ to execute command \{.*/s, '')

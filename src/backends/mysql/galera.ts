@@ -3,37 +3,38 @@ import { BackendError } from '../../errors.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 
-type Query = (
+type QueryFunction = (
   sql: string,
   values?: unknown[],
 ) => Promise<readonly Readonly<Record<string, unknown>>[]>
 
 /** `SHOW VARIABLES` may truncate this value. */
-const PROVIDER_OPTIONS = 'SELECT @@GLOBAL.wsrep_provider_options AS options'
+const PROVIDER_OPTIONS_SQL = 'SELECT @@GLOBAL.wsrep_provider_options AS options'
 /** Galera reports a boolean as the operator has spelled it. */
-const IGNORED_QUORUM = /\b(pc\.ignore_(?:sb|quorum))\s*=\s*(?:true|yes|on|y|1)\s*(?:;|$)/i
+const IGNORE_QUORUM_OPTION_PATTERN =
+  /\b(pc\.ignore_(?:sb|quorum))\s*=\s*(?:true|yes|on|y|1)\s*(?:;|$)/i
 
-const NOT_REPLICATED = 'holdfast: not replicated'
+const NOT_REPLICATED_MESSAGE = 'holdfast: not replicated'
 /**
  * Inserts and deletes a row, and fails if the cluster assigned no transaction ID to either write.
  * Binary log filters apply even if the log is off, but `SHOW MASTER STATUS` omits them then.
  *
  * The ID belongs to the session. A proxy cannot split a single statement across sessions.
  */
-const PROBE = `BEGIN NOT ATOMIC
+const REPLICATION_PROBE_SQL = `BEGIN NOT ATOMIC
   DECLARE previous_id BLOB DEFAULT WSREP_LAST_WRITTEN_GTID();
   INSERT INTO holdfast (name, version, value, summary, expires_at)
     VALUES (?, '', '', '', '2000-01-01');
   DELETE FROM holdfast WHERE name = ?;
   IF WSREP_LAST_WRITTEN_GTID() = previous_id THEN
-    SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${NOT_REPLICATED}';
+    SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${NOT_REPLICATED_MESSAGE}';
   END IF;
 END`
 /**
  * Errors that mean the server cannot run the replication probe: it lacks compound statements
  * (Percona), or `WSREP_LAST_WRITTEN_GTID()` (MariaDB before 10.4).
  */
-const UNSUPPORTED: ReadonlySet<unknown> = new Set([
+const PROBE_UNSUPPORTED_ERROR_CODES: ReadonlySet<unknown> = new Set([
   'ER_PARSE_ERROR',
   'ER_SP_DOES_NOT_EXIST',
   'ER_PROCACCESS_DENIED_ERROR',
@@ -44,13 +45,13 @@ const UNSUPPORTED: ReadonlySet<unknown> = new Set([
  *
  * @throws BackendError `INVALID_CONFIG` if the node is unsafe
  */
-export async function assertGaleraIsSafe(query: Query): Promise<void> {
-  const [row] = await query(PROVIDER_OPTIONS)
+export async function assertGaleraIsSafe(query: QueryFunction): Promise<void> {
+  const [row] = await query(PROVIDER_OPTIONS_SQL)
   const options = row?.['options']
   // With `wsrep_provider = none`, the server is not part of a cluster.
   if (typeof options !== 'string' || options === '') return
 
-  const [, option] = IGNORED_QUORUM.exec(options) ?? []
+  const [, option] = IGNORE_QUORUM_OPTION_PATTERN.exec(options) ?? []
   if (option !== undefined) {
     throw new BackendError(
       'INVALID_CONFIG',
@@ -66,15 +67,15 @@ export async function assertGaleraIsSafe(query: Query): Promise<void> {
 }
 
 /** Returns `false` if the server cannot run the probe. */
-async function probeForUnreplicatedWrites(query: Query): Promise<boolean> {
+async function probeForUnreplicatedWrites(query: QueryFunction): Promise<boolean> {
   const name = `probe:${realRuntime.token()}`
   try {
-    await query(PROBE, [name, name])
+    await query(REPLICATION_PROBE_SQL, [name, name])
     return false
   } catch (thrown) {
     const { cause, message } = thrown as BackendError
-    if (UNSUPPORTED.has(getErrorCode(cause))) return false
-    if (message.includes(NOT_REPLICATED)) return true
+    if (PROBE_UNSUPPORTED_ERROR_CODES.has(getErrorCode(cause))) return false
+    if (message.includes(NOT_REPLICATED_MESSAGE)) return true
     throw thrown
   }
 }

@@ -24,7 +24,7 @@ import {
 } from '../shared/connection-manager.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { warn } from '../../util/warnings.ts'
-import { TimeoutQueue } from '../../runtime/timeout-clock.ts'
+import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { withReplyTimeout } from '../cas/queue-document.ts'
@@ -50,25 +50,25 @@ export const CREATE_TABLE = `CREATE TABLE IF NOT EXISTS holdfast (
 
 // The server's time. It uses UTC, because local time jumps when daylight saving time changes, which
 // would expire leases an hour early.
-const NOW_MS = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000"
+const NOW_MS_SQL = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000"
 // FOR UPDATE stops proxies from routing the read to a lagging replica. With autocommit, the row
 // lock is released immediately.
-const READ = `SELECT version, value, ${NOW_MS} AS now, @@read_only AS readOnly,
+const READ_QUEUE_SQL = `SELECT version, value, ${NOW_MS_SQL} AS now, @@read_only AS readOnly,
   @@log_bin AND @@binlog_format = 'STATEMENT' AS logsStatements
   /*M!100303 , @@rpl_semi_sync_master_enabled AS semiSync */
   FROM (SELECT 1) AS one LEFT JOIN holdfast ON name = ? FOR UPDATE`
 // May be served by a lagging replica, which only delays a waiter.
 const READ_SUMMARY = 'SELECT summary FROM holdfast WHERE name = ?'
-const EXPIRES_AT = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
+const EXPIRES_AT_SQL = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
 const INSERT = `INSERT INTO holdfast (version, value, summary, expires_at, name)
-  VALUES (?, ?, ?, ${EXPIRES_AT}, ?)`
-const UPDATE = `UPDATE holdfast SET version = ?, value = ?, summary = ?, expires_at = ${EXPIRES_AT}
+  VALUES (?, ?, ?, ${EXPIRES_AT_SQL}, ?)`
+const UPDATE = `UPDATE holdfast SET version = ?, value = ?, summary = ?, expires_at = ${EXPIRES_AT_SQL}
   WHERE name = ? AND version = ?`
 // A replica must not evaluate the deadline again by its own clock. UUID() is nondeterministic, so
 // `binlog_format = MIXED` logs the changed row instead of the statement.
-const UPDATE_BY_DEADLINE = `${UPDATE} AND ${NOW_MS} <= ? AND UUID() IS NOT NULL`
+const UPDATE_BEFORE_DEADLINE_SQL = `${UPDATE} AND ${NOW_MS_SQL} <= ? AND UUID() IS NOT NULL`
 // `expires_at` is truncated to seconds, so a lease may last until the end of that second.
-const LIST = `SELECT name FROM holdfast WHERE name > ? AND name >= ? AND name < ?
+const LIST_NAMES_SQL = `SELECT name FROM holdfast WHERE name > ? AND name >= ? AND name < ?
   AND expires_at >= UTC_TIMESTAMP() ORDER BY name LIMIT 100`
 const DELETE_EXPIRED =
   'DELETE FROM holdfast WHERE expires_at < UTC_TIMESTAMP() - INTERVAL 1 DAY LIMIT 1000'
@@ -77,7 +77,7 @@ const DELETE_EXPIRED =
  * short-lived process would never reach a counter's threshold.
  */
 const WRITES_PER_CLEANUP = 500
-const SETTINGS = `SHOW GLOBAL VARIABLES
+const SHOW_SETTINGS_SQL = `SHOW GLOBAL VARIABLES
   WHERE Variable_name IN ('version', 'read_only', 'innodb_flush_log_at_trx_commit')`
 /**
  * Returns a row if the database has other tables. Migration tools such as `drizzle-kit push` drop
@@ -93,17 +93,17 @@ const MIGRATION_MAY_DROP_TABLE_MESSAGE =
  * Returns a row for each kind of synchronous replication that is in use. The statement omits
  * `GLOBAL`, because `wsrep_on` has only session scope in Percona XtraDB Cluster.
  */
-const TOPOLOGY = `SHOW VARIABLES WHERE Variable_name = 'group_replication_single_primary_mode'
+const SHOW_TOPOLOGY_SQL = `SHOW VARIABLES WHERE Variable_name = 'group_replication_single_primary_mode'
   OR Value = 'ON' AND Variable_name IN
     ('wsrep_on', 'rpl_semi_sync_master_enabled', 'rpl_semi_sync_source_enabled')`
-/** The rows of `TOPOLOGY` that indicate a multi-primary cluster. */
-const MULTI_PRIMARY = ['wsrep_on=ON', 'group_replication_single_primary_mode=OFF']
+/** The rows of `SHOW_TOPOLOGY_SQL` that indicate a multi-primary cluster. */
+const MULTI_PRIMARY_SETTINGS = ['wsrep_on=ON', 'group_replication_single_primary_mode=OFF']
 
 /** Overrides settings that would leave writes uncommitted or silently truncate long values. */
 const INIT_SESSION = "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES'"
 const MAX_CONNECTIONS = 4
 /** How long the role reported by a read is trusted. Bounds the overlap during a switchover. */
-const ROLE_TTL_MS = 1000
+const REPLICATION_ROLE_TTL_MS = 1000
 
 /** Errors that mean a write conflict: the server has rolled back the statement. */
 const WRITE_CONFLICT_CODES: ReadonlySet<unknown> = new Set([
@@ -113,7 +113,7 @@ const WRITE_CONFLICT_CODES: ReadonlySet<unknown> = new Set([
   // MariaDB with `innodb_snapshot_isolation`, its default since 11.6.
   'ER_CHECKREAD',
 ])
-const NO_TABLE = 'ER_NO_SUCH_TABLE'
+const NO_TABLE_ERROR_CODE = 'ER_NO_SUCH_TABLE'
 
 const READ_ONLY_MESSAGE =
   'this server is a replica, or read-only. If this persists, use the URL of the primary'
@@ -201,7 +201,7 @@ interface ReadRow {
 }
 
 /** The server's replication role, as reported by the last read. */
-interface Role {
+interface ReplicationRole {
   readonly isReadOnly: boolean
   readonly isSemiSyncMariadb: boolean
   /** Until when a write may skip its read. */
@@ -267,11 +267,11 @@ class MysqlStore implements Store {
   maxClockSkewMs?: number
   readonly checksDeadline = true
   readonly #timeoutMs: number
-  readonly #timeouts = new TimeoutQueue(realRuntime)
+  readonly #timeouts = new StallAwareTimerQueue(realRuntime)
   readonly #connections: ConnectionManager<Pool>
   #disconnectListener = (): void => {}
-  #role: Role = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
-  #leftReadOnlyAt = -Infinity
+  #role: ReplicationRole = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
+  #lastReadOnlyDisconnectAt = -Infinity
   #isGalera = false
   /**
    * The pending or passed check that this Galera node replicates locks and needs a quorum. The
@@ -295,11 +295,13 @@ class MysqlStore implements Store {
     if (this.maxClockSkewMs === undefined) await this.#checkTopologyAndSetClockSkew()
     try {
       const checkedAt = realRuntime.monotonicMs()
-      const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(READ, [Buffer.from(name)])
+      const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(READ_QUEUE_SQL, [
+        Buffer.from(name),
+      ])
       const { version, value, now, readOnly, logsStatements, semiSync } = row as ReadRow
       const isReadOnly = !['0', 'OFF'].includes(String(readOnly))
       // With statement-based replication, a replica would evaluate the deadline by its own clock.
-      const trustedUntil = logsStatements === 1 ? -Infinity : checkedAt + ROLE_TTL_MS
+      const trustedUntil = logsStatements === 1 ? -Infinity : checkedAt + REPLICATION_ROLE_TTL_MS
       this.#role = { isReadOnly, isSemiSyncMariadb: semiSync === 1, trustedUntil }
       return { version: version ?? '', value: value ?? '', nowMs: Number(now) }
     } catch (thrown) {
@@ -322,7 +324,7 @@ class MysqlStore implements Store {
     if (isReadOnly) throw this.#disconnectFromReadOnlyServer()
     // Refusing an optimistic write makes the caller read, which checks the role again.
     if (request.deadlineAt !== undefined && realRuntime.monotonicMs() > trustedUntil) return false
-    const [sql, values] = toStatement(request)
+    const [sql, values] = toWriteStatement(request)
     try {
       if (this.#isGalera) await this.#checkGalera()
       if (realRuntime.random() < 1 / WRITES_PER_CLEANUP)
@@ -342,7 +344,7 @@ class MysqlStore implements Store {
     const start = Buffer.from(prefix)
     // The byte 0xff never occurs in UTF-8, so it is an exclusive upper bound for the prefix.
     const end = Buffer.concat([start, Buffer.of(0xff)])
-    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(LIST, [
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(LIST_NAMES_SQL, [
       Buffer.from(after),
       start,
       end,
@@ -351,7 +353,7 @@ class MysqlStore implements Store {
   }
 
   async diagnose(): Promise<Diagnostic[]> {
-    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(SETTINGS)
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(SHOW_SETTINGS_SQL)
     const settings = new Map(rows.map((row) => [row['Variable_name'], String(row['Value'])]))
     const diagnostics = [okDiagnostic('version', settings.get('version')!)]
     if (settings.get('read_only') !== 'OFF')
@@ -377,7 +379,7 @@ class MysqlStore implements Store {
 
   async close(): Promise<void> {
     // `end()` rejects if a connection is destroyed below, which is intended.
-    this.#connections.openConnection?.end().catch(() => {})
+    this.#connections.currentConnection?.end().catch(() => {})
     // Give idle connections one tick to close gracefully. Then destroy the rest, because the pool
     // would wait for them even if the server is unresponsive.
     await new Promise<void>(nextLoopIteration)
@@ -391,8 +393,8 @@ class MysqlStore implements Store {
   #disconnectFromReadOnlyServer(): BackendError {
     const error = new BackendError('UNAVAILABLE', `mysql: ${READ_ONLY_MESSAGE}`)
     const now = realRuntime.monotonicMs()
-    if (now - this.#leftReadOnlyAt >= ROLE_TTL_MS) {
-      this.#leftReadOnlyAt = now
+    if (now - this.#lastReadOnlyDisconnectAt >= REPLICATION_ROLE_TTL_MS) {
+      this.#lastReadOnlyDisconnectAt = now
       this.#connections.reset(error)
     }
     return error
@@ -400,7 +402,7 @@ class MysqlStore implements Store {
 
   /** Sets `maxClockSkewMs`, unless the server's replication is unsafe. */
   async #checkTopologyAndSetClockSkew(): Promise<void> {
-    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(TOPOLOGY).catch(
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(SHOW_TOPOLOGY_SQL).catch(
       (error: BackendError) => {
         // MySQL 5.7 rejects the statement after an incomplete upgrade.
         if (error.code !== 'UNKNOWN') throw error
@@ -411,7 +413,7 @@ class MysqlStore implements Store {
     if (rows && rows.length > 0)
       await assertLocksAreReplicated((sql) => this.#queryWithTableCreation<RowDataPacket[]>(sql))
     const isMultiPrimary = rows?.some((row) =>
-      MULTI_PRIMARY.includes(`${row['Variable_name']}=${row['Value']}`),
+      MULTI_PRIMARY_SETTINGS.includes(`${row['Variable_name']}=${row['Value']}`),
     )
     this.#isGalera = rows?.some((row) => row['Variable_name'] === 'wsrep_on') ?? false
     this.maxClockSkewMs = (isMultiPrimary ?? true) ? MAX_CLOCK_SKEW_MS : 0
@@ -438,7 +440,7 @@ class MysqlStore implements Store {
     try {
       return await this.#send<T>(sql, values)
     } catch (thrown) {
-      if (getErrorCode(thrown) !== NO_TABLE) throw toMysqlError(thrown)
+      if (getErrorCode(thrown) !== NO_TABLE_ERROR_CODE) throw toMysqlError(thrown)
     }
     try {
       const { warningStatus } = await this.#send<ResultSetHeader>(CREATE_TABLE, [])
@@ -481,12 +483,12 @@ class MysqlStore implements Store {
   }
 }
 
-function toStatement(request: WriteRequest): [sql: string, values: unknown[]] {
+function toWriteStatement(request: WriteRequest): [sql: string, values: unknown[]] {
   const { name, expectedVersion, version, value, summary, ttlMs, deadlineAt } = request
   const values = [version, value, summary, Math.ceil(ttlMs / 1000), Buffer.from(name)]
   if (expectedVersion === '') return [INSERT, values]
   if (deadlineAt === undefined) return [UPDATE, [...values, expectedVersion]]
-  return [UPDATE_BY_DEADLINE, [...values, expectedVersion, deadlineAt]]
+  return [UPDATE_BEFORE_DEADLINE_SQL, [...values, expectedVersion, deadlineAt]]
 }
 
 /**

@@ -7,10 +7,11 @@ import { warningDiagnostic, errorDiagnostic } from '../shared/diagnostics.ts'
 type Row = Readonly<Record<string, unknown>>
 type Query = (sql: string) => Promise<readonly Row[]>
 
-const SEMI_SYNC = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
-const REPLICAS = "SELECT 1 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'"
+const SEMI_SYNC_VARIABLES_SQL = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
+const CONNECTED_REPLICAS_SQL =
+  "SELECT 1 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'"
 /** A replica outage is likely to outlast a semi-synchronous timeout shorter than this. */
-const SHORT_TIMEOUT_MS = 3_600_000
+const MIN_SEMI_SYNC_TIMEOUT_MS = 3_600_000
 
 const BINLOG_EXCLUDES_DATABASE_MESSAGE =
   'the binary log excludes this database, so its locks are not replicated; change binlog_do_db or binlog_ignore_db'
@@ -30,7 +31,7 @@ export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
     return [errorDiagnostic('replication', BINLOG_EXCLUDES_DATABASE_MESSAGE)]
 
   const tryQuery = (sql: string): Promise<readonly Row[]> => queryIfPermitted(query, sql)
-  const variables = await tryQuery(SEMI_SYNC)
+  const variables = await tryQuery(SEMI_SYNC_VARIABLES_SQL)
   const getVariable = (suffix: string): unknown =>
     variables.find((row) =>
       new RegExp(`_(?:master|source)_${suffix}$`).test(String(row['Variable_name'])),
@@ -38,11 +39,13 @@ export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
   if (getVariable('enabled') === 'ON') {
     const timeoutMs = Number(getVariable('timeout'))
     const message = `semi-synchronous replication becomes asynchronous after ${timeoutMs} ms, and a failover can then lose locks; set its timeout to hours`
-    return timeoutMs < SHORT_TIMEOUT_MS ? [warningDiagnostic('replication', message)] : []
+    return timeoutMs < MIN_SEMI_SYNC_TIMEOUT_MS ? [warningDiagnostic('replication', message)] : []
   }
   const message =
     'replication is asynchronous, so a failover can lose the newest locks; enable semi-synchronous replication'
-  return (await tryQuery(REPLICAS)).length > 0 ? [warningDiagnostic('replication', message)] : []
+  return (await tryQuery(CONNECTED_REPLICAS_SQL)).length > 0
+    ? [warningDiagnostic('replication', message)]
+    : []
 }
 
 /** Returns no rows if the statement fails, because it needs privileges that locking does not. */

@@ -71,7 +71,8 @@ export function parseMysqlUrl(url: string): MysqlLocation {
       'ssl must be true, required (the certificate is not checked), false, or options in JSON',
     )
   if (typeof ssl === 'object')
-    for (const [option, path] of files) Object.defineProperty(ssl, option, createFileGetter(path))
+    for (const [option, path] of files)
+      Object.defineProperty(ssl, option, createFileContentProperty(path))
   return {
     ...address!,
     user,
@@ -103,7 +104,7 @@ function parseTlsMode(value: string, host: string): object | string | undefined 
 }
 
 /** Returns a getter that rereads a file for each connection, because certificates are rotated. */
-function createFileGetter(path: string): PropertyDescriptor {
+function createFileContentProperty(path: string): PropertyDescriptor {
   let content = readFileSync(path, 'utf8')
   const get = (): string => {
     try {

@@ -8,7 +8,7 @@ import { getQueueName, throwUnknownCommand } from '../../util/command.ts'
 import { toMicros } from '../engine/reply-decoder.ts'
 import type { Clocks } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
-import { isServerError, isRetryableRollback, toPostgresError } from './errors.ts'
+import { isServerError, isRetryableRollback, toPostgresBackendError } from './errors.ts'
 
 /**
  * The limits of one call. Excess commands go into the next call. The limit per name keeps a renewal
@@ -32,13 +32,13 @@ interface PendingCommand {
   readonly command: CommandJson
   readonly resolve: (reply: unknown) => void
   readonly reject: (error: unknown) => void
-  retries: number
+  retryCount: number
 }
 
 interface PendingRenewal {
   readonly ttlUs: number | undefined
   /** The most recent `submit()` call that included this renewal. */
-  readonly submission: number
+  readonly submissionNumber: number
   readonly reply: Promise<unknown>
 }
 
@@ -51,7 +51,7 @@ export class CommandBatcher {
    * Unsent renewals that a later one may share, by lock name and owner token. Any other command for
    * the name clears its entry, so that commands are not reordered.
    */
-  readonly #renewals = new Map<string, Map<unknown, PendingRenewal>>()
+  readonly #unsentRenewalsByName = new Map<string, Map<unknown, PendingRenewal>>()
   #submissionCount = 0
   #isSending = false
 
@@ -77,22 +77,22 @@ export class CommandBatcher {
 
   #enqueue(name: string, command: CommandJson): Promise<unknown> {
     const { op, owner_token: ownerToken, ttl_us: ttlUs } = command
-    if (op !== 'renew') this.#renewals.delete(name)
-    const renewals = this.#renewals.get(name) ?? new Map<unknown, PendingRenewal>()
+    if (op !== 'renew') this.#unsentRenewalsByName.delete(name)
+    const renewals = this.#unsentRenewalsByName.get(name) ?? new Map<unknown, PendingRenewal>()
     const last = op === 'renew' ? renewals.get(ownerToken) : undefined
     // Coalesce renewals of the same request, or a slow server would get another one after each
     // timeout. Renewals within one submission stay separate: if the holder renews between two
     // renewals of a waiter, their replies differ.
     const reply =
-      last && last.ttlUs === ttlUs && last.submission !== this.#submissionCount
+      last && last.ttlUs === ttlUs && last.submissionNumber !== this.#submissionCount
         ? last.reply
         : new Promise((resolve, reject) => {
-            this.#pending.push({ name, command, resolve, reject, retries: 0 })
+            this.#pending.push({ name, command, resolve, reject, retryCount: 0 })
           })
     if (op === 'renew')
-      this.#renewals.set(
+      this.#unsentRenewalsByName.set(
         name,
-        renewals.set(ownerToken, { ttlUs, submission: this.#submissionCount, reply }),
+        renewals.set(ownerToken, { ttlUs, submissionNumber: this.#submissionCount, reply }),
       )
     return reply
   }
@@ -103,7 +103,7 @@ export class CommandBatcher {
     while (this.#pending.length > 0) {
       const batch = this.#takeBatch()
       const toRetry = await this.#sendBatch(batch)
-      for (const pending of toRetry) pending.retries += 1
+      for (const pending of toRetry) pending.retryCount += 1
       // Retry after the commands for other names, but keep the order within each name.
       const names = new Set(toRetry.map(({ name }) => name))
       const isRetriedName = ({ name }: PendingCommand): boolean => names.has(name)
@@ -121,7 +121,7 @@ export class CommandBatcher {
     const [first] = this.#pending as [PendingCommand]
     /** Names whose row was locked, or that may have made a call fail. Each gets its own call. */
     const isolatedNames = new Set(
-      this.#pending.filter(({ retries }) => retries > 0).map(({ name }) => name),
+      this.#pending.filter(({ retryCount }) => retryCount > 0).map(({ name }) => name),
     )
     const counts = new Map<string, number>()
     const batch: PendingCommand[] = []
@@ -138,9 +138,9 @@ export class CommandBatcher {
     }
     this.#pending = rest
     for (const { name, command } of batch) {
-      const renewals = this.#renewals.get(name)
+      const renewals = this.#unsentRenewalsByName.get(name)
       renewals?.delete(command.owner_token)
-      if (renewals?.size === 0) this.#renewals.delete(name)
+      if (renewals?.size === 0) this.#unsentRenewalsByName.delete(name)
     }
     return batch
   }
@@ -175,10 +175,10 @@ export class CommandBatcher {
     } catch (error) {
       // After any other server error, retry each name separately, so that only the culprit fails.
       const shouldRetry = isRetryableRollback(error)
-        ? batch[0]!.retries < MAX_RETRIES
+        ? batch[0]!.retryCount < MAX_RETRIES
         : names.length > 1 && isServerError(error)
       if (shouldRetry) return batch
-      for (const { reject } of batch) reject(toPostgresError(error))
+      for (const { reject } of batch) reject(toPostgresBackendError(error))
       return []
     }
   }

@@ -16,17 +16,17 @@ const HEADER_BYTES = 5
 export class CommitMonitor {
   #buffered: Buffer = Buffer.alloc(0)
   /** Resolves when the last completed statement has committed, or with the commit's error. */
-  #commit: Promise<Error | undefined> = Promise.resolve(undefined)
+  #commitOutcome: Promise<Error | undefined> = Promise.resolve(undefined)
   #resolveCommit: (error: Error | undefined) => void = () => {}
 
   /** Consumes bytes from the server. It must see them before the driver does. */
-  read(chunk: Buffer): void {
+  handleServerData(chunk: Buffer): void {
     let bytes = this.#buffered.length === 0 ? chunk : Buffer.concat([this.#buffered, chunk])
     while (bytes.length >= HEADER_BYTES) {
       const end = 1 + bytes.readUInt32BE(1)
       if (bytes.length < end) break
       if (bytes[0] === COMMAND_COMPLETE)
-        this.#commit = new Promise((resolve) => (this.#resolveCommit = resolve))
+        this.#commitOutcome = new Promise((resolve) => (this.#resolveCommit = resolve))
       else if (bytes[0] === ERROR_RESPONSE)
         this.#resolveCommit(parseError(bytes.toString('utf8', HEADER_BYTES, end)))
       else if (bytes[0] === READY_FOR_QUERY) this.#resolveCommit(undefined)
@@ -41,7 +41,7 @@ export class CommitMonitor {
    * @throws Error with the SQLSTATE as its `code`, if the commit failed
    */
   async waitForCommit(): Promise<void> {
-    const error = await this.#commit
+    const error = await this.#commitOutcome
     if (error) throw error
   }
 }

@@ -22,14 +22,17 @@ import type {
   PostgresJs,
   PostgresLike,
 } from './client.ts'
-import { UNCONFIRMED_COMMIT } from './errors.ts'
+import { UNCONFIRMED_COMMIT_MESSAGE } from './errors.ts'
 import { openPostgresJs } from './postgres-js.ts'
-import { createSerializer } from './serialize.ts'
+import { createSerialExecutor } from './serialize.ts'
 import type { PgSettings, PostgresLocation } from './url.ts'
 import { getTlsAttempts } from './url.ts'
 
 /** Opens a connection. Aborting `closing` closes it, even while it is still connecting. */
-export type OpenConnection = (events: ConnectionEvents, closing: AbortSignal) => Promise<Connection>
+export type ConnectionOpener = (
+  events: ConnectionEvents,
+  closing: AbortSignal,
+) => Promise<Connection>
 
 /** The connect timeout, unless the driver's options specify one. */
 const CONNECT_TIMEOUT_MS = 5000
@@ -56,11 +59,11 @@ interface PgClient {
  *
  * @throws BackendError `INVALID_CONFIG` if the client is not supported.
  */
-export function createOpener(client: PostgresLike): OpenConnection {
+export function createOpener(client: PostgresLike): ConnectionOpener {
   if ('exec' in client && 'listen' in client)
     return (events, closing) => openPglite(client, events, closing)
   if ('unsafe' in client && 'options' in client)
-    return (events, closing) => openFromPostgresJs(client, events, closing)
+    return (events, closing) => openFromPostgresJsOptions(client, events, closing)
   if ('Client' in client && 'options' in client) {
     // A pool exposes its client class, although the type declarations omit it.
     const { Client, options } = client as unknown as {
@@ -196,7 +199,7 @@ async function openPg(
     client.end().catch(() => {})
   })
   // `pg` prints a warning if a query starts while another is in flight.
-  const serialize = createSerializer()
+  const serialize = createSerialExecutor()
   let isConfirmed = true
   client.on('notice', ({ routine }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'))
   client.on('notification', ({ channel, payload = '' }) => events.onNotification(channel, payload))
@@ -211,14 +214,14 @@ async function openPg(
       serialize(async () => {
         isConfirmed = true
         const { rows } = await client.query(sql, values)
-        if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT)
+        if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT_MESSAGE)
         return rows
       }),
     listen: (channel) => serialize(() => client.query(`LISTEN ${channel}`)),
   }
 }
 
-async function openFromPostgresJs(
+async function openFromPostgresJsOptions(
   { options }: PostgresJs,
   events: ConnectionEvents,
   closing: AbortSignal,

@@ -11,7 +11,7 @@ import { realRuntime } from '../../runtime/runtime.ts'
 import type { ResultRow } from './client.ts'
 import type { Notifications } from './notifications.ts'
 
-const SETTINGS = `SELECT split_part(version(), ' on ', 1) AS version,
+const SERVER_SETTINGS_SQL = `SELECT split_part(version(), ' on ', 1) AS version,
   current_setting('server_encoding') AS encoding,
   current_setting('fsync') AS fsync, current_setting('full_page_writes') AS pages,
   pg_is_in_recovery()::text AS standby,
@@ -25,7 +25,7 @@ export async function diagnose(
   notifications: Notifications,
 ): Promise<readonly Diagnostic[]> {
   const startedAt = realRuntime.monotonicMs()
-  const [row = {}] = await query(SETTINGS)
+  const [row = {}] = await query(SERVER_SETTINGS_SQL)
   const latencyMs = realRuntime.monotonicMs() - startedAt
   const { version, encoding, fsync, pages, standby, standbys, synchronous, readonly } =
     row as Readonly<Record<string, string>>

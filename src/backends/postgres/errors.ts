@@ -8,9 +8,11 @@ import { getErrorCode } from '../../util/error-info.ts'
  * The message for a commit whose wait for a synchronous standby was cancelled by an operator. The
  * standby may lack the commit, so the command's outcome is treated as unknown.
  */
-export const UNCONFIRMED_COMMIT = 'postgres: no synchronous standby has confirmed this commit'
+export const UNCONFIRMED_COMMIT_MESSAGE =
+  'postgres: no synchronous standby has confirmed this commit'
 
-const UNSUPPORTED_SERVER = 'holdfast needs PostgreSQL 12 or later, with the language plpgsql'
+const UNSUPPORTED_SERVER_MESSAGE =
+  'holdfast needs PostgreSQL 12 or later, with the language plpgsql'
 
 /**
  * Matches SQLSTATE codes and messages. Poolers report all their errors as 08P01.
@@ -58,7 +60,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
   ],
   [/^(?:22021|22P05)/, 'INVALID_CONFIG', 'the database encoding must be UTF8'],
   // The server cannot create or run the functions of holdfast.
-  [/^(?:0A|42)/, 'INVALID_CONFIG', UNSUPPORTED_SERVER],
+  [/^(?:0A|42)/, 'INVALID_CONFIG', UNSUPPORTED_SERVER_MESSAGE],
   [/^53100/, 'STORE_FULL'],
   // Connection failure, transaction rollback, insufficient resources, unavailable database lock,
   // operator intervention, I/O error and internal error.
@@ -94,7 +96,7 @@ export function requiresReconnect(error: unknown): boolean {
   return !isServerError(error) || getErrorCode(error) === '25006'
 }
 
-export function toPostgresError(cause: unknown): BackendError {
+export function toPostgresBackendError(cause: unknown): BackendError {
   return toBackendError('postgres', cause, {
     rules: ERROR_RULES,
     code: getErrorCode(cause),

@@ -21,7 +21,7 @@ export class Notifications {
   readonly #connections: ConnectionManager<Connection>
   readonly #listeners = new Listeners()
   /** Set while the current connection is listening or starting to listen. */
-  #listening: Promise<void> | undefined
+  #listenPromise: Promise<void> | undefined
   #probeTimer: Timer | undefined
   #isUnavailable = false
 
@@ -48,7 +48,7 @@ export class Notifications {
     this.#startListening().catch(() => {})
   }
 
-  handle(channel: string, payload: string): void {
+  handleNotification(channel: string, payload: string): void {
     // A pooled server connection may still be listening on another client's channel.
     if (channel !== this.channel) return
     this.#probeTimer?.cancel()
@@ -63,7 +63,7 @@ export class Notifications {
 
   /** Makes waiters poll after a disconnect. Their next `waiting` result restarts listening. */
   handleDisconnect(): void {
-    this.#listening = undefined
+    this.#listenPromise = undefined
     this.#listeners.emit({ type: 'resync' })
   }
 
@@ -73,16 +73,16 @@ export class Notifications {
   }
 
   #startListening(): Promise<void> {
-    if (this.#listening) return this.#listening
-    const listening = this.#connections.use((connection) => this.#listen(connection))
-    this.#listening = listening
+    if (this.#listenPromise) return this.#listenPromise
+    const listening = this.#connections.use((connection) => this.#listenAndProbe(connection))
+    this.#listenPromise = listening
     listening.catch(() => {
-      if (this.#listening === listening) this.#listening = undefined
+      if (this.#listenPromise === listening) this.#listenPromise = undefined
     })
     return listening
   }
 
-  async #listen(connection: Connection): Promise<void> {
+  async #listenAndProbe(connection: Connection): Promise<void> {
     const [row] = await connection.query('SELECT pg_backend_pid() AS pid')
     // A process ID that differs from the one in the handshake reveals a pooler. Some drivers return
     // numbers as strings.

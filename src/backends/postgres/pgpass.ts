@@ -7,7 +7,7 @@ import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { IS_WINDOWS } from '../shared/platform.ts'
 
-interface Login {
+interface PgpassLookupKey {
   readonly host: string
   readonly port: number
   readonly user: string
@@ -15,13 +15,20 @@ interface Login {
 }
 
 /** Splits a line at colons. A backslash escapes a colon or backslash within a field. */
-const FIELDS = /(?:^|:)((?:\\.|[^:\\])*)/g
+const FIELD_PATTERN = /(?:^|:)((?:\\.|[^:\\])*)/g
 
-export function findPassword({ host, port, user, database = user }: Login): string | undefined {
+export function findPassword({
+  host,
+  port,
+  user,
+  database = user,
+}: PgpassLookupKey): string | undefined {
   const wanted = [host.startsWith('/') ? 'localhost' : host, String(port), database, user]
-  for (const line of readPrivateLines(getPgpassPath())) {
+  for (const line of readLinesIfOwnerOnly(getPgpassPath())) {
     if (line.startsWith('#')) continue
-    const fields = [...line.matchAll(FIELDS)].map(([, field]) => field!.replaceAll(/\\(.)/g, '$1'))
+    const fields = [...line.matchAll(FIELD_PATTERN)].map(([, field]) =>
+      field!.replaceAll(/\\(.)/g, '$1'),
+    )
     if (wanted.every((value, index) => fields[index] === '*' || fields[index] === value))
       return fields[4]
   }
@@ -37,7 +44,7 @@ function getPgpassPath(): string {
 }
 
 /** Like `psql`, ignores a file that the group or other users can access. */
-function readPrivateLines(file: string): readonly string[] {
+function readLinesIfOwnerOnly(file: string): readonly string[] {
   const { mode } = statSync(file, { throwIfNoEntry: false }) ?? {}
   if (mode === undefined || (!IS_WINDOWS && (mode & 0o077) !== 0)) return []
   return readFileSync(file, 'utf8').split(/\r?\n/)

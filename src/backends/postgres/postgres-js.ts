@@ -13,8 +13,8 @@ import { BackendError } from '../../errors.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { Connection, ConnectionOptions, ConnectionEvents, ResultRow } from './client.ts'
 import { CommitMonitor } from './commit-monitor.ts'
-import { UNCONFIRMED_COMMIT } from './errors.ts'
-import { createSerializer } from './serialize.ts'
+import { UNCONFIRMED_COMMIT_MESSAGE } from './errors.ts'
+import { createSerialExecutor } from './serialize.ts'
 
 const SSL_REQUEST = Buffer.from('0000000804d2162f', 'hex')
 
@@ -49,7 +49,7 @@ export async function openPostgresJs(
     },
     socket: async () =>
       (socket = await connectSocket(rawSocket, target)).on('data', (chunk: Buffer) =>
-        commits.read(chunk),
+        commits.handleServerData(chunk),
       ),
     onnotice: ({ routine }: { routine?: string }) =>
       (isConfirmed &&= routine !== 'SyncRepWaitForLSN'),
@@ -65,13 +65,13 @@ export async function openPostgresJs(
     socket.destroy()
     sql.end({ timeout: 0 }).catch(() => {})
   })
-  const serialize = createSerializer()
+  const serialize = createSerialExecutor()
   const query = (text: string, values: readonly unknown[] = []): Promise<readonly ResultRow[]> =>
     serialize(async () => {
       isConfirmed = true
       const rows = await sql.unsafe(text, [...values] as never[])
       await commits.waitForCommit()
-      if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT)
+      if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT_MESSAGE)
       return rows
     })
   const connectTimer = realRuntime.after(connectionTimeoutMillis, () =>

@@ -1,5 +1,5 @@
 /** Returns a function that runs each task after the previous one has settled. */
-export function createSerializer(): <T>(task: () => Promise<T>) => Promise<T> {
+export function createSerialExecutor(): <T>(task: () => Promise<T>) => Promise<T> {
   let last: Promise<unknown> = Promise.resolve()
   return (task) => {
     const result = last.then(task)

@@ -14,15 +14,15 @@ import type { ConnectionManager } from '../shared/connection-manager.ts'
 import type { Connection, RunScript } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
 import type { KeyBuilder } from './keys.ts'
-import type { Scripts } from './script.ts'
+import type { ScriptVariants } from './script.ts'
 
 /** The maximum number of commands per script call. A running script blocks the server. */
 const MAX_COMMANDS_PER_CALL = 500
 
 /** Sends calls of the script over the current connection. */
-export interface Sender {
+export interface ScriptSender {
   /** Set while the connection is blocked by WAIT. Resolves when it is usable again. */
-  readonly blocked?: Promise<void> | undefined
+  readonly pendingReplicaWait?: Promise<void> | undefined
   readonly run: RunScript
   /** Calls `send`, and writes all scripts that it runs to the socket together. */
   pipeline(send: () => void): void
@@ -36,20 +36,20 @@ interface PendingCommand {
 
 /** Groups commands by lock name, and sends each group as a call of the script. */
 export class BatchSender {
-  readonly #sender: Sender
-  readonly #scripts: Scripts
+  readonly #sender: ScriptSender
+  readonly #scripts: ScriptVariants
   readonly #keyBuilder: KeyBuilder
-  readonly #inbox: string
+  readonly #inboxChannel: string
   readonly #clocks: Clocks
   /** The most recent metadata and its encoding. A program nearly always sends the same. */
-  #cachedOwner: { readonly metadata: string | undefined; readonly json: string } | undefined
+  #cachedOwnerJson: { readonly metadata: string | undefined; readonly json: string } | undefined
   /** Commands that are held back while the connection is blocked. */
   #pending: PendingCommand[] = []
 
   /** @param inbox - The channel on which the server publishes events about our requests. */
   constructor(
-    sender: Sender,
-    scripts: Scripts,
+    sender: ScriptSender,
+    scripts: ScriptVariants,
     keyBuilder: KeyBuilder,
     inbox: string,
     clocks: Clocks,
@@ -57,7 +57,7 @@ export class BatchSender {
     this.#sender = sender
     this.#scripts = scripts
     this.#keyBuilder = keyBuilder
-    this.#inbox = inbox
+    this.#inboxChannel = inbox
     this.#clocks = clocks
   }
 
@@ -72,8 +72,8 @@ export class BatchSender {
   }
 
   #flush(): void {
-    const { blocked } = this.#sender
-    if (blocked) return void blocked.then(() => this.#flush())
+    const { pendingReplicaWait } = this.#sender
+    if (pendingReplicaWait) return void pendingReplicaWait.then(() => this.#flush())
     const pending = this.#pending
     this.#pending = []
     const single = pending.length === 1 ? pending[0] : undefined
@@ -129,9 +129,12 @@ export class BatchSender {
 
   /** Returns the JSON that the script stores as a request's `ownerJson`. */
   #encodeOwner(metadata: string | undefined): string {
-    if (!this.#cachedOwner || this.#cachedOwner.metadata !== metadata)
-      this.#cachedOwner = { metadata, json: JSON.stringify({ metadata, inbox: this.#inbox }) }
-    return this.#cachedOwner.json
+    if (!this.#cachedOwnerJson || this.#cachedOwnerJson.metadata !== metadata)
+      this.#cachedOwnerJson = {
+        metadata,
+        json: JSON.stringify({ metadata, inbox: this.#inboxChannel }),
+      }
+    return this.#cachedOwnerJson.json
   }
 
   #callScript(
@@ -148,7 +151,7 @@ export class BatchSender {
       (replies) => {
         for (const [index, { resolve, reject }] of batch.entries()) {
           const reply = (replies as readonly unknown[])[index]
-          if (isErrorReply(reply)) reject(toRedisBackendError(reply[1]))
+          if (isFailedBatchEntry(reply)) reject(toRedisBackendError(reply[1]))
           else resolve(reply)
         }
       },
@@ -172,11 +175,14 @@ function formatMicros(ms: number): string {
 }
 
 /** Whether a reply reports the failure of a single command within a batch. */
-function isErrorReply(reply: unknown): reply is readonly ['error', unknown] {
+function isFailedBatchEntry(reply: unknown): reply is readonly ['error', unknown] {
   return Array.isArray(reply) && reply[0] === 'error'
 }
 
 /** Returns the `pipeline` method of a sender that uses the connections of `server`. */
-export function createPipeline(server: ConnectionManager<Connection>): Sender['pipeline'] {
-  return (send) => (server.openConnection?.pipeline ? server.openConnection.pipeline(send) : send())
+export function createPipelineFunction(
+  server: ConnectionManager<Connection>,
+): ScriptSender['pipeline'] {
+  return (send) =>
+    server.currentConnection?.pipeline ? server.currentConnection.pipeline(send) : send()
 }

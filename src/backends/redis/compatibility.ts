@@ -1,16 +1,16 @@
 /** Detects servers and proxies that speak the Redis protocol but lack something that locks need. */
 import { BackendError } from '../../errors.ts'
 import type { Clocks, Runtime, Timer } from '../../runtime/runtime.ts'
-import type { Client, Connection, ConnectionEvents, Script } from './connection.ts'
+import type { RedisConnectionFactory, Connection, ConnectionEvents, Script } from './connection.ts'
 import { SelectRejectedError, mayBeProxyRejection } from './errors.ts'
 
 /** Reads `INFO` from a script, because some proxies close the connection on the command itself. */
-const READ_INFO: Script = {
+const READ_INFO_SCRIPT: Script = {
   source: `return { redis.call('INFO', 'server'), redis.call('INFO', 'replication') }`,
 }
 
 /** Returns why locks are unsafe on the server that produced this `INFO` output, if they are. */
-export function findUnsafeSetup(info: string): string | undefined {
+export function getUnsafeServerReason(info: string): string | undefined {
   if (/^garnet_version:/m.test(info))
     return 'this server is Garnet, whose scripts can grant a lock twice; use Redis or Valkey'
   if (/^role:active-replica\b/m.test(info))
@@ -33,8 +33,8 @@ export function findUnsafeSetup(info: string): string | undefined {
  */
 export async function assertSafeServer(connection: Connection, routingKey: string): Promise<void> {
   // Locks work without the permission for INFO. Any other failure recurs with the first command.
-  const sections = await connection.run(READ_INFO, [routingKey], []).catch(() => [])
-  const reason = findUnsafeSetup([sections].flat().join('\n'))
+  const sections = await connection.run(READ_INFO_SCRIPT, [routingKey], []).catch(() => [])
+  const reason = getUnsafeServerReason([sections].flat().join('\n'))
   if (reason !== undefined) throw new BackendError('INVALID_CONFIG', `redis: ${reason}`)
 }
 
@@ -42,12 +42,12 @@ export async function assertSafeServer(connection: Connection, routingKey: strin
  * How long a passed `assertSafeServer` check is trusted. It bounds how long a primary that was
  * demoted to a writable replica can keep granting locks.
  */
-const CHECK_TTL_MS = 1000
+const SAFETY_CHECK_TTL_MS = 1000
 
-interface RecheckOptions {
+interface PeriodicSafetyCheckOptions {
   readonly clocks: Clocks
   /** Closes the connection. */
-  readonly lost: ConnectionEvents['lost']
+  readonly onLost: ConnectionEvents['lost']
 }
 
 /**
@@ -58,21 +58,21 @@ interface RecheckOptions {
  */
 export function withPeriodicSafetyCheck(
   connection: Connection,
-  { clocks, lost }: RecheckOptions,
+  { clocks, onLost }: PeriodicSafetyCheckOptions,
 ): Connection {
-  let nextCheckAt = clocks.monotonicMs() + CHECK_TTL_MS
+  let nextCheckAt = clocks.monotonicMs() + SAFETY_CHECK_TTL_MS
   let pendingCheck: Promise<void> | undefined
   const run: Connection['run'] = (script, keys, args, onSent) => {
     const now = clocks.monotonicMs()
     if (now >= nextCheckAt) {
-      nextCheckAt = now + CHECK_TTL_MS
-      const check = checkOrClose(connection, keys, lost).then(() => {
+      nextCheckAt = now + SAFETY_CHECK_TTL_MS
+      const check = assertSafeOrDisconnect(connection, keys, onLost).then(() => {
         if (pendingCheck === check) pendingCheck = undefined
       })
       pendingCheck = check
     }
     const reply = connection.run(script, keys, args, onSent)
-    return pendingCheck ? resolveAfter(pendingCheck, reply) : reply
+    return pendingCheck ? awaitCheckAndReply(pendingCheck, reply) : reply
   }
   return { ...connection, run }
 }
@@ -89,13 +89,13 @@ export function withFirstNodeSafetyCheck(
   let isChecked = false
   const run: Connection['run'] = (script, keys, args, onSent) => {
     if (isChecked) return connection.run(script, keys, args, onSent)
-    const check = checkOrClose(connection, keys, lost).then(() => void (isChecked = true))
-    return resolveAfter(check, connection.run(script, keys, args, onSent))
+    const check = assertSafeOrDisconnect(connection, keys, lost).then(() => void (isChecked = true))
+    return awaitCheckAndReply(check, connection.run(script, keys, args, onSent))
   }
   return { ...connection, run }
 }
 
-function checkOrClose(
+function assertSafeOrDisconnect(
   connection: Connection,
   [key = '']: readonly string[],
   lost: ConnectionEvents['lost'],
@@ -106,7 +106,7 @@ function checkOrClose(
   })
 }
 
-async function resolveAfter(check: Promise<void>, reply: Promise<unknown>): Promise<unknown> {
+async function awaitCheckAndReply(check: Promise<void>, reply: Promise<unknown>): Promise<unknown> {
   const [, result] = await Promise.all([check, reply])
   return result
 }
@@ -120,7 +120,7 @@ const PROBE_TIMEOUT_MS = 2000
 
 /** Opens a connection. A rejected SELECT is reported only if it recurs on new connections. */
 export async function openConnection(
-  client: Client,
+  client: RedisConnectionFactory,
   events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
@@ -135,11 +135,11 @@ export async function openConnection(
 }
 
 /** A command that some proxies do not forward. It is probed only after a request has failed. */
-export class OptionalCommand {
-  readonly #client: Client
+export class CommandSupportGuard {
+  readonly #client: RedisConnectionFactory
   readonly #runtime: Runtime
-  readonly #probe: readonly string[]
-  readonly #advice: string
+  readonly #probeCommand: readonly string[]
+  readonly #unsupportedAdvice: string
   #pendingProbe: Promise<void> | undefined
   #unsupportedError: BackendError | undefined
 
@@ -147,11 +147,16 @@ export class OptionalCommand {
    * @param probe - A form of the command that has no effect and does not block.
    * @param advice - What the missing command means, and what to do about it.
    */
-  constructor(client: Client, runtime: Runtime, probe: readonly string[], advice: string) {
+  constructor(
+    client: RedisConnectionFactory,
+    runtime: Runtime,
+    probe: readonly string[],
+    advice: string,
+  ) {
     this.#client = client
     this.#runtime = runtime
-    this.#probe = probe
-    this.#advice = advice
+    this.#probeCommand = probe
+    this.#unsupportedAdvice = advice
   }
 
   /**
@@ -160,7 +165,7 @@ export class OptionalCommand {
    * @throws BackendError `INVALID_CONFIG` if the server does not support the command, and
    *   otherwise the request's own error
    */
-  async use<T>(request: () => Promise<T>): Promise<T> {
+  async runWithSupportCheck<T>(request: () => Promise<T>): Promise<T> {
     if (this.#unsupportedError) throw this.#unsupportedError
     try {
       return await request()
@@ -177,7 +182,8 @@ export class OptionalCommand {
     for (let attempt = 0; attempt < PROBE_ATTEMPTS; attempt += 1)
       if (!(await this.#isProbeRejected())) return
     const message =
-      `redis: this server or proxy does not support ${this.#probe[0]}, ` + this.#advice
+      `redis: this server or proxy does not support ${this.#probeCommand[0]}, ` +
+      this.#unsupportedAdvice
     this.#unsupportedError = new BackendError('INVALID_CONFIG', message)
   }
 
@@ -191,7 +197,9 @@ export class OptionalCommand {
     const send = async (): Promise<boolean> => {
       const connection = await this.#client.open({ message() {}, lost() {} }, closing.signal)
       await connection.sendToPrimaries('PING')
-      return connection.sendToPrimaries(...this.#probe).then(() => false, mayBeProxyRejection)
+      return connection
+        .sendToPrimaries(...this.#probeCommand)
+        .then(() => false, mayBeProxyRejection)
     }
     // An unreachable server is no evidence that the command is unsupported.
     const isRejected = await Promise.race([send().catch(() => false), timeout])

@@ -79,7 +79,7 @@ export interface Connection {
   subscribe(channel: string): Promise<unknown>
 }
 
-export interface Client {
+export interface RedisConnectionFactory {
   /** Whether this is a Redis Cluster, where locks may be stored on different nodes. */
   readonly isCluster: boolean
   /** @param closing - Closes the connection when it aborts, even while it is still opening. */
@@ -92,7 +92,7 @@ export interface Client {
  * @throws BackendError `INVALID_CONFIG` for any other value, including a pool, a pipeline or a
  *   callback-based client.
  */
-export function adaptClient(client: RedisLike): Client {
+export function adaptClient(client: RedisLike): RedisConnectionFactory {
   return isIoRedis(client) ? adaptIoRedis(client) : adaptNodeRedis(client as NodeRedisConnection)
 }
 
@@ -237,7 +237,7 @@ const IO_REDIS_CLUSTER_OVERRIDES: object = {
   retryDelayOnTryAgain: 10,
 }
 
-function adaptIoRedis(client: IoRedisConnection): Client {
+function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
   const { options = {}, isCluster = false } = client
   return {
     isCluster,
@@ -388,7 +388,7 @@ const createNodeRedisRunner =
     )
   }
 
-function adaptNodeRedis(client: NodeRedisConnection): Client {
+function adaptNodeRedis(client: NodeRedisConnection): RedisConnectionFactory {
   return {
     isCluster: client.nodeClient !== undefined,
     async open(events, closing) {

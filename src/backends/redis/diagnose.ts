@@ -9,7 +9,7 @@ import {
 } from '../shared/diagnostics.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
-import { findUnsafeSetup } from './compatibility.ts'
+import { getUnsafeServerReason } from './compatibility.ts'
 import type { Connection } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
 
@@ -42,7 +42,7 @@ export async function diagnose(
 ): Promise<Diagnostic[]> {
   let diagnostics: Diagnostic[]
   try {
-    const connection = await server.get()
+    const connection = await server.getOrConnect()
     diagnostics = [...(await checkSettings(connection, config)), ...(await checkTiming(connection))]
   } catch (cause) {
     const { code, message } = toRedisBackendError(cause)
@@ -80,7 +80,7 @@ async function checkSettings(
 ): Promise<Diagnostic[]> {
   const infos = (await connection.sendToPrimaries('INFO')) as string[]
   return infos.flatMap((info) => {
-    const unsafeSetup = findUnsafeSetup(info)
+    const unsafeSetup = getUnsafeServerReason(info)
     if (unsafeSetup !== undefined) return [errorDiagnostic('setup', unsafeSetup)]
     const fields = new Map(info.split('\r\n').map((line) => line.split(':', 2) as [string, string]))
     return [

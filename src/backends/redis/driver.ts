@@ -10,11 +10,11 @@ import type { RedisDriverModule } from '../shared/load-driver.ts'
 import { loadNodeRedisDriver, loadRedisDriver } from '../shared/load-driver.ts'
 import { BackendError } from '../../errors.ts'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
-import type { Client, RedisLike } from './connection.ts'
+import type { RedisConnectionFactory, RedisLike } from './connection.ts'
 import { adaptClient, driverTooOldError } from './connection.ts'
 import type { SentinelOptions } from './sentinel.ts'
 import { SentinelClient } from './sentinel.ts'
-import type { RedisLocation } from './url.ts'
+import type { ParsedRedisUrl } from './url.ts'
 import { SCHEMES } from './url.ts'
 
 type IoRedis = NonNullable<RedisDriverModule['ioredis']>
@@ -25,15 +25,17 @@ type AddressMap =
   | ((address: string) => Address | null | undefined)
 
 /** A location that needs no sentinels. */
-type DirectLocation = RedisLocation & { readonly kind: Exclude<RedisLocation['kind'], 'sentinel'> }
+type DirectLocation = ParsedRedisUrl & {
+  readonly kind: Exclude<ParsedRedisUrl['kind'], 'sentinel'>
+}
 type TlsOptions = ReturnType<typeof getTlsOptions>
 
 export function createClientForLocation(
-  location: RedisLocation,
+  location: ParsedRedisUrl,
   load: () => Promise<RedisDriverModule> = loadRedisDriver,
-): Client {
+): RedisConnectionFactory {
   const tlsOptions = getTlsOptions(location)
-  const directClient = (target: DirectLocation): Client =>
+  const directClient = (target: DirectLocation): RedisConnectionFactory =>
     createLazyClient(target.kind === 'cluster', async () => {
       const { ioredis, redis } = await load()
       return redis
@@ -58,7 +60,7 @@ export function createClientForLocation(
  *
  * @throws BackendError `INVALID_CONFIG` if `client` is not a supported client.
  */
-export function createClientFromTemplate(client: RedisLike): Client {
+export function createClientFromTemplate(client: RedisLike): RedisConnectionFactory {
   // Validates the client, also in Sentinel mode.
   const directClient = adaptClient(client)
   const options = getIoRedisSentinelOptions(client) ?? getNodeRedisSentinelOptions(client)
@@ -66,7 +68,10 @@ export function createClientFromTemplate(client: RedisLike): Client {
 }
 
 /** Defers loading the client library until a connection is opened. */
-function createLazyClient(isCluster: boolean, create: () => Promise<RedisLike>): Client {
+function createLazyClient(
+  isCluster: boolean,
+  create: () => Promise<RedisLike>,
+): RedisConnectionFactory {
   return {
     isCluster,
     async open(events, closing) {
@@ -83,7 +88,7 @@ function getIoRedisSentinelOptions(client: RedisLike): SentinelOptions | undefin
   // In ioredis, a custom connector takes precedence over `sentinels`.
   if (!options?.sentinels || options.Connector) return undefined
   const { natMap } = options
-  const createNodeClient = (overrides: object): Client =>
+  const createNodeClient = (overrides: object): RedisConnectionFactory =>
     adaptClient(
       redis.duplicate({ sentinels: undefined, path: '', lazyConnect: true, ...overrides }),
     )
@@ -116,8 +121,11 @@ function getIoRedisSentinelOptions(client: RedisLike): SentinelOptions | undefin
 function getNodeRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined {
   if (!('getMasterNode' in client)) return undefined
   const { name, sentinelRootNodes, sentinelClientOptions, nodeClientOptions, nodeAddressMap } =
-    readOptions(client)
-  const createNodeClient = (address: Address, options: typeof nodeClientOptions): Client =>
+    extractPrivateSentinelOptions(client)
+  const createNodeClient = (
+    address: Address,
+    options: typeof nodeClientOptions,
+  ): RedisConnectionFactory =>
     createLazyClient(false, async () => {
       const { createClient } = await loadNodeRedisDriver()
       const socket = {
@@ -139,7 +147,7 @@ function getNodeRedisSentinelOptions(client: RedisLike): SentinelOptions | undef
  * Reads the options of a client from `createSentinel`. They are private, but `duplicate` passes
  * them to the constructor of its receiver's prototype, so a substitute constructor can record them.
  */
-function readOptions(client: RedisLike): NodeRedisSentinelOptions {
+function extractPrivateSentinelOptions(client: RedisLike): NodeRedisSentinelOptions {
   let recorded: NodeRedisSentinelOptions | undefined
   function record(options: NodeRedisSentinelOptions): void {
     recorded = options
@@ -210,7 +218,7 @@ function createNodeRedisClient(
   }
 }
 
-function getCredentials({ username, password }: RedisLocation): {
+function getCredentials({ username, password }: ParsedRedisUrl): {
   readonly username?: string
   readonly password?: string
 } {
@@ -224,7 +232,7 @@ function getCredentials({ username, password }: RedisLocation): {
  * Returns the TLS options. Clusters and sentinels report nodes by IP address, but a provider's
  * certificate covers only the host name in the URL, so either name is accepted.
  */
-function getTlsOptions({ kind, tls, skipCertificateCheck, addresses }: RedisLocation): {
+function getTlsOptions({ kind, tls, skipCertificateCheck, addresses }: ParsedRedisUrl): {
   readonly tls?: ConnectionOptions
 } {
   if (!tls) return {}

@@ -15,19 +15,19 @@ const RESUBSCRIBE_BACKOFF_MS = 1000
 
 export class Notifications {
   /** The channel for events about our requests. Each `acquire` passes it to the server. */
-  readonly inbox: string
+  readonly inboxChannel: string
   readonly #keyBuilder: KeyBuilder
   readonly #runtime: Runtime
   readonly #pubSubConnection: ConnectionManager<Connection>
   readonly #listeners = new Listeners()
   /** The owner token of each waiting request, and the time of its last `waiting` reply. */
-  readonly #lastWaitingReplyAt = new Map<string, number>()
+  readonly #waitingReplyTimeByOwner = new Map<string, number>()
   /** Set while the subscription is active or in flight, and during the backoff after a failure. */
   #subscription: Promise<void> | undefined
   #hasSubscriptionFailed = false
   #lastEventAt = -Infinity
   /** Runs while a waiter's grant event has not arrived. See `untrackAndCheckSubscription`. */
-  #eventTimeout: Timer | undefined
+  #missedEventTimer: Timer | undefined
 
   /**
    * @param open - Creates the pub/sub connection. It must call `onMessage` for each message, and
@@ -43,10 +43,10 @@ export class Notifications {
   ) {
     this.#keyBuilder = keyBuilder
     this.#runtime = runtime
-    this.inbox = keyBuilder.getInboxChannel(runtime.token())
+    this.inboxChannel = keyBuilder.getInboxChannel(runtime.token())
     this.#pubSubConnection = open(
       (message) => this.#handleMessage(message),
-      () => this.#handleClose(),
+      () => this.#handlePubSubClose(),
     )
   }
 
@@ -67,10 +67,10 @@ export class Notifications {
    * uncontended locks a second connection. A failed subscription is retried after a backoff.
    */
   trackWaiterAndSubscribe({ ownerToken }: RequestRef): void {
-    this.#lastWaitingReplyAt.set(ownerToken, this.#runtime.monotonicMs())
+    this.#waitingReplyTimeByOwner.set(ownerToken, this.#runtime.monotonicMs())
     if (this.#subscription) return
     const subscription = this.#pubSubConnection
-      .use((connection) => connection.subscribe(this.inbox))
+      .use((connection) => connection.subscribe(this.inboxChannel))
       .then(
         () => this.#handleSubscribeResult(false),
         () => {
@@ -90,31 +90,31 @@ export class Notifications {
    * connection is presumed dead (for example, dropped by a load balancer) and is replaced.
    */
   untrackAndCheckSubscription({ ownerToken }: RequestRef): void {
-    const waitingSince = this.#lastWaitingReplyAt.get(ownerToken)
-    this.#lastWaitingReplyAt.delete(ownerToken)
+    const waitingSince = this.#waitingReplyTimeByOwner.get(ownerToken)
+    this.#waitingReplyTimeByOwner.delete(ownerToken)
     // The event may have overtaken the last `waiting` reply.
     if (
       waitingSince === undefined ||
-      this.#eventTimeout ||
+      this.#missedEventTimer ||
       this.#lastEventAt > waitingSince - EVENT_TIMEOUT_MS
     )
       return
     const previousEventAt = this.#lastEventAt
-    this.#eventTimeout = this.#runtime.after(EVENT_TIMEOUT_MS, () => {
-      this.#eventTimeout = undefined
+    this.#missedEventTimer = this.#runtime.after(EVENT_TIMEOUT_MS, () => {
+      this.#missedEventTimer = undefined
       if (this.#lastEventAt === previousEventAt) this.#resetConnection()
     })
   }
 
-  untrack({ ownerToken }: RequestRef): void {
-    this.#lastWaitingReplyAt.delete(ownerToken)
+  untrackWaiter({ ownerToken }: RequestRef): void {
+    this.#waitingReplyTimeByOwner.delete(ownerToken)
   }
 
   /**
    * Handles the loss of a command connection. The server may restart without its data, so `resync`
    * makes holders renew immediately.
    */
-  handleDisconnect(): void {
+  handleCommandConnectionLoss(): void {
     this.#resetConnection()
     this.#listeners.emit({ type: 'resync' })
   }
@@ -126,7 +126,7 @@ export class Notifications {
   }
 
   close(): void {
-    this.#eventTimeout?.cancel()
+    this.#missedEventTimer?.cancel()
     this.#listeners.clear()
     this.#pubSubConnection.close(closedError('redis'))
   }
@@ -137,7 +137,7 @@ export class Notifications {
   }
 
   /** Makes waiters poll. Their next `waiting` reply opens a new subscription. */
-  #handleClose(): void {
+  #handlePubSubClose(): void {
     this.#subscription = undefined
     this.#listeners.emit({ type: 'resync' })
   }

@@ -3,7 +3,7 @@
  *
  * WAIT covers only the writes of its own connection, and blocks that connection. So it follows the
  * script on a dedicated connection. Pipelined calls share one WAIT, and `BatchSender` collects
- * further commands until it returns (see `blocked`).
+ * further commands until it returns (see `pendingReplicaWait`).
  *
  * A lease that is not replicated may not survive a failover, so `held` and `waiting` replies become
  * errors if too few replicas acknowledge them. So do the replies to a release with `retainMs`.
@@ -14,19 +14,19 @@
  */
 import { BackendError } from '../../errors.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
-import type { OptionalCommand } from './compatibility.ts'
+import type { CommandSupportGuard } from './compatibility.ts'
 import type { Connection, Script } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
-import type { Sender } from './batch.ts'
-import { createPipeline } from './batch.ts'
+import type { ScriptSender } from './batch.ts'
+import { createPipelineFunction } from './batch.ts'
 
-export class ReplicaWaitSender implements Sender {
-  readonly pipeline: Sender['pipeline']
+export class ReplicaWaitSender implements ScriptSender {
+  readonly pipeline: ScriptSender['pipeline']
   /** Set while calls are in flight. Resolves when the last one and its WAIT have completed. */
-  blocked: Promise<void> | undefined
+  pendingReplicaWait: Promise<void> | undefined
   readonly #dedicatedConnection: ConnectionManager<Connection>
-  readonly #waitCommand: OptionalCommand
-  readonly #replicas: number
+  readonly #waitSupportGuard: CommandSupportGuard
+  readonly #requiredReplicaCount: number
   readonly #timeoutMs: number
   /** The WAIT that is scheduled on a connection but not sent yet. */
   readonly #unsentWaits = new Map<Connection, Promise<unknown>>()
@@ -34,19 +34,19 @@ export class ReplicaWaitSender implements Sender {
   /** @param server - A connection that is used for nothing else. */
   constructor(
     server: ConnectionManager<Connection>,
-    waitCommand: OptionalCommand,
+    waitCommand: CommandSupportGuard,
     replicas: number,
     timeoutMs: number,
   ) {
     this.#dedicatedConnection = server
-    this.pipeline = createPipeline(server)
-    this.#waitCommand = waitCommand
-    this.#replicas = replicas
+    this.pipeline = createPipelineFunction(server)
+    this.#waitSupportGuard = waitCommand
+    this.#requiredReplicaCount = replicas
     this.#timeoutMs = timeoutMs
   }
 
   run(script: Script, keys: readonly string[], args: readonly string[]): Promise<unknown> {
-    return this.#waitCommand.use(() => this.#runAndWait(script, keys, args))
+    return this.#waitSupportGuard.runWithSupportCheck(() => this.#runAndWait(script, keys, args))
   }
 
   async #runAndWait(
@@ -60,19 +60,19 @@ export class ReplicaWaitSender implements Sender {
         waitResult = this.#scheduleWait(connection)
       }),
     )
-    const completion: Promise<void> = Promise.allSettled([this.blocked, scriptReply])
+    const completion: Promise<void> = Promise.allSettled([this.pendingReplicaWait, scriptReply])
       .then(() => waitResult)
       .then(() => {
-        if (this.blocked === completion) this.blocked = undefined
+        if (this.pendingReplicaWait === completion) this.pendingReplicaWait = undefined
       })
-    this.blocked = completion
+    this.pendingReplicaWait = completion
     const replies = (await scriptReply) as unknown[]
-    if (!replies.some(needsReplicas)) return replies
+    if (!replies.some(replyRequiresReplication)) return replies
     const ackCount = await waitResult
     if (ackCount instanceof Error) throw ackCount
-    if (Number(ackCount) >= this.#replicas) return replies
+    if (Number(ackCount) >= this.#requiredReplicaCount) return replies
     return replies.map((reply) =>
-      needsReplicas(reply)
+      replyRequiresReplication(reply)
         ? ['error', this.#createReplicationError(Number(ackCount), reply)]
         : reply,
     )
@@ -92,15 +92,17 @@ export class ReplicaWaitSender implements Sender {
 
   /** Resolves with the number of replicas that acknowledged, or with the error. Never rejects. */
   #sendWait(connection: Connection): Promise<unknown> {
-    return connection.sendToPrimaries('WAIT', String(this.#replicas), String(this.#timeoutMs)).then(
-      ([count]) => count,
-      (error: unknown) => toRedisBackendError(error),
-    )
+    return connection
+      .sendToPrimaries('WAIT', String(this.#requiredReplicaCount), String(this.#timeoutMs))
+      .then(
+        ([count]) => count,
+        (error: unknown) => toRedisBackendError(error),
+      )
   }
 
   #createReplicationError(count: number, reply: unknown): BackendError {
     const message =
-      `only ${count} of ${this.#replicas} replicas acknowledged the write within ` +
+      `only ${count} of ${this.#requiredReplicaCount} replicas acknowledged the write within ` +
       `${this.#timeoutMs} ms; check the replicas. After a failover, wait until the old ` +
       'primary has rejoined as a replica'
     // A release that found no request may be a retry, so it is unknown whether the request existed.
@@ -108,7 +110,7 @@ export class ReplicaWaitSender implements Sender {
   }
 }
 
-function needsReplicas(reply: unknown): boolean {
+function replyRequiresReplication(reply: unknown): boolean {
   return (
     typeof reply === 'number' ||
     (Array.isArray(reply) && (reply[0] === 'held' || reply[0] === 'waiting'))

@@ -7,9 +7,9 @@ import { createScript } from './connection.ts'
 const fileContents = readFileSync(new URL('queue.lua', import.meta.url), 'utf8')
 
 /** The source of `queue.lua`, without comment lines and blank lines. */
-export const QUEUE_SOURCE: string = fileContents.replaceAll(/^\s*(?:--.*)?\n/gm, '')
+export const QUEUE_LUA_SOURCE: string = fileContents.replaceAll(/^\s*(?:--.*)?\n/gm, '')
 
-export interface Scripts {
+export interface ScriptVariants {
   readonly standard: Script
   /** The variant for renewals, releases and other commands that must work at `maxmemory`. */
   readonly allowOom: Script
@@ -23,10 +23,10 @@ export interface Scripts {
  * needed because some servers reject a key that is not in KEYS. On those, the script continues, and
  * fails only if memory is full.
  */
-const NO_OP_WRITE = `redis.pcall('DEL', KEYS[1] .. ':none')`
+const OOM_BYPASS_LUA = `redis.pcall('DEL', KEYS[1] .. ':none')`
 
-export function createScripts(source: string): Scripts {
-  return { standard: createScript(source), allowOom: createScript(`${NO_OP_WRITE}\n${source}`) }
+export function createScriptVariants(source: string): ScriptVariants {
+  return { standard: createScript(source), allowOom: createScript(`${OOM_BYPASS_LUA}\n${source}`) }
 }
 
-export const SCRIPTS: Scripts = createScripts(QUEUE_SOURCE)
+export const SCRIPTS: ScriptVariants = createScriptVariants(QUEUE_LUA_SOURCE)

@@ -13,7 +13,7 @@ import type { Clocks, Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { Address } from '../shared/parse-url.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
-import type { Client, Connection, ConnectionEvents } from './connection.ts'
+import type { RedisConnectionFactory, Connection, ConnectionEvents } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
 
 /** Events only trigger a query sooner. Polling bounds the delay if an event is missed. */
@@ -21,7 +21,7 @@ const POLL_INTERVAL_MS = 1000
 /** After this time without a reply, the connections to a sentinel are replaced. */
 const QUERY_TIMEOUT_MS = 3000
 /** After a majority has named a primary, how long a new connection waits for the others. */
-const GRACE_MS = 500
+const SLOW_SENTINEL_WAIT_MS = 500
 /**
  * After this time, the last report of an unavailable sentinel is ignored, provided that a majority
  * has newer ones. Epochs restart at 0 when an operator recreates the sentinels. Without a majority,
@@ -39,13 +39,13 @@ export interface SentinelOptions {
   readonly name: string
   readonly sentinels: readonly Address[]
   /** Creates a client for one sentinel. */
-  createSentinelClient(address: Address): Client
+  createSentinelClient(address: Address): RedisConnectionFactory
   /** Creates a client for one server, from the address that the sentinels report. */
-  createPrimaryClient(address: Address): Client
+  createPrimaryClient(address: Address): RedisConnectionFactory
 }
 
 /** What one sentinel has reported about the primary. */
-interface Report {
+interface PrimaryReport {
   readonly address: Address
   /** Sentinel's `config-epoch`, which increases with each failover. */
   readonly epoch: number
@@ -65,7 +65,7 @@ interface TrackedConnection {
 }
 
 /** Opens connections to the current primary. Each one is reported as lost after a failover. */
-export class SentinelClient implements Client {
+export class SentinelClient implements RedisConnectionFactory {
   readonly isCluster = false
   readonly #options: SentinelOptions
   readonly #runtime: Runtime
@@ -105,7 +105,7 @@ export class SentinelClient implements Client {
     return connection
   }
 
-  get #majority(): number {
+  get #majoritySize(): number {
     return Math.floor(this.#monitors.length / 2) + 1
   }
 
@@ -120,9 +120,12 @@ export class SentinelClient implements Client {
     }
     // The fastest sentinel may be stale, whereas a majority includes one that knows the last
     // failover.
-    await Promise.race([whenFulfilled(queries, this.#majority), Promise.allSettled(expected)])
+    await Promise.race([
+      waitForFulfilledCount(queries, this.#majoritySize),
+      Promise.allSettled(expected),
+    ])
     await new Promise<void>((resolve) => {
-      const timer = this.#runtime.after(GRACE_MS, resolve)
+      const timer = this.#runtime.after(SLOW_SENTINEL_WAIT_MS, resolve)
       void Promise.allSettled(expected).then(() => {
         timer.cancel()
         resolve()
@@ -141,11 +144,11 @@ export class SentinelClient implements Client {
     )
     const confirmed = recent.filter(({ isDown }) => !isDown)
     // A majority overrules reports that are outdated, or that name a server which is down.
-    const candidates = [confirmed, recent].find(({ length }) => length >= this.#majority) ?? all
+    const candidates = [confirmed, recent].find(({ length }) => length >= this.#majoritySize) ?? all
     const reports = candidates.filter(
       (report) => !this.#isFromEarlierDeployment(report, candidates),
     )
-    const countVotes = ({ address }: Report): number =>
+    const countVotes = ({ address }: PrimaryReport): number =>
       reports.filter((other) => isSameAddress(other.address, address)).length
     const [best] = reports.toSorted(
       (a, b) =>
@@ -160,11 +163,11 @@ export class SentinelClient implements Client {
    * Whether a majority agrees on another primary, and does not know the reported server as its
    * replica. Then the report is no result of a failover, but a leftover of an earlier deployment.
    */
-  #isFromEarlierDeployment({ address }: Report, reports: readonly Report[]): boolean {
+  #isFromEarlierDeployment({ address }: PrimaryReport, reports: readonly PrimaryReport[]): boolean {
     const others = reports.filter((report) => !isSameAddress(report.address, address))
     const majority = [
       ...Map.groupBy(others, (report) => formatAddress(report.address)).values(),
-    ].find(({ length }) => length >= this.#majority)
+    ].find(({ length }) => length >= this.#majoritySize)
     return (
       majority?.every(({ replicas }) =>
         replicas?.every((replica) => !isSameAddress(replica, address)),
@@ -188,29 +191,29 @@ export class SentinelClient implements Client {
 /** Keeps the report of one sentinel up to date. Its sockets and timers keep no process alive. */
 class SentinelMonitor {
   /** The last reply. Undefined if the sentinel has never replied, or does not know the primary. */
-  report: Report | undefined
+  report: PrimaryReport | undefined
   /** False from a timeout until the next reply. */
   isResponsive = true
   readonly #runtime: Runtime
-  readonly #name: string
+  readonly #primaryName: string
   readonly #address: Address
   readonly #onReport: () => void
-  readonly #queries: ConnectionManager<Connection>
+  readonly #queryConnection: ConnectionManager<Connection>
   /** Separate, because a subscribed RESP2 connection accepts no queries. */
-  readonly #subscription: ConnectionManager<Connection>
-  #polling: AbortController | undefined
+  readonly #subscriberConnection: ConnectionManager<Connection>
+  #pollAbortController: AbortController | undefined
 
   constructor(options: SentinelOptions, address: Address, runtime: Runtime, onReport: () => void) {
     this.#runtime = runtime
-    this.#name = options.name
+    this.#primaryName = options.name
     this.#address = address
     this.#onReport = onReport
     // If this query fails, the next poll repeats it.
     const refresh = (): void => void this.query().catch(() => {})
     const open = (lost: ConnectionEvents['lost'], closing: AbortSignal): Promise<Connection> =>
       options.createSentinelClient(address).open({ message: refresh, lost }, closing)
-    this.#queries = new ConnectionManager(runtime, open)
-    this.#subscription = new ConnectionManager(runtime, async (lost, closing) => {
+    this.#queryConnection = new ConnectionManager(runtime, open)
+    this.#subscriberConnection = new ConnectionManager(runtime, async (lost, closing) => {
       const connection = await open(lost, closing)
       // Polling alone follows a failover if this user may not subscribe.
       await Promise.allSettled(FAILOVER_CHANNELS.map((channel) => connection.subscribe(channel)))
@@ -223,15 +226,15 @@ class SentinelMonitor {
 
   /** Starts to poll and to listen for failovers. Idempotent. */
   start(): void {
-    if (this.#polling) return
-    this.#polling = new AbortController()
-    void this.#poll(this.#polling.signal)
+    if (this.#pollAbortController) return
+    this.#pollAbortController = new AbortController()
+    void this.#poll(this.#pollAbortController.signal)
   }
 
   /** Stops polling and closes both connections. The last report is kept. */
   stop(): void {
-    this.#polling?.abort()
-    this.#polling = undefined
+    this.#pollAbortController?.abort()
+    this.#pollAbortController = undefined
     this.#disconnect(new BackendError('UNAVAILABLE', 'redis: the connection was closed'))
   }
 
@@ -244,8 +247,8 @@ class SentinelMonitor {
       )
     })
     try {
-      this.report = await this.#queries.use((connection) =>
-        readReport(connection, this.#name, this.#runtime),
+      this.report = await this.#queryConnection.use((connection) =>
+        readReport(connection, this.#primaryName, this.#runtime),
       )
       this.isResponsive = true
       this.#onReport()
@@ -266,7 +269,7 @@ class SentinelMonitor {
   async #poll(stopped: AbortSignal): Promise<void> {
     try {
       await this.query()
-      if (!stopped.aborted) this.#subscription.get().catch(() => {})
+      if (!stopped.aborted) this.#subscriberConnection.getOrConnect().catch(() => {})
     } catch {
       // The next poll retries the query and the subscription. The other sentinels still report.
     }
@@ -276,8 +279,8 @@ class SentinelMonitor {
   }
 
   #disconnect(error: BackendError): void {
-    this.#queries.reset(error)
-    this.#subscription.reset(error)
+    this.#queryConnection.reset(error)
+    this.#subscriberConnection.reset(error)
   }
 }
 
@@ -289,7 +292,7 @@ async function readReport(
   connection: Connection,
   name: string,
   clocks: Clocks,
-): Promise<Report | undefined> {
+): Promise<PrimaryReport | undefined> {
   const [replicas, state, address] = await Promise.allSettled([
     connection.sendToPrimaries('SENTINEL', 'REPLICAS', name),
     connection.sendToPrimaries('SENTINEL', 'MASTER', name),
@@ -334,7 +337,7 @@ function discoveryError(name: string, errors: readonly BackendError[]): BackendE
 }
 
 /** Resolves when `count` of the promises are fulfilled. It stays pending if too many reject. */
-function whenFulfilled(promises: readonly Promise<void>[], count: number): Promise<void> {
+function waitForFulfilledCount(promises: readonly Promise<void>[], count: number): Promise<void> {
   let remaining = count
   return new Promise((resolve) => {
     const countDown = (): void => {

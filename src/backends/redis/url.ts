@@ -18,7 +18,7 @@ import {
 } from '../shared/parse-url.ts'
 
 /** A parsed Redis URL. */
-export interface RedisLocation {
+export interface ParsedRedisUrl {
   readonly kind: 'single' | 'unix' | 'sentinel' | 'cluster'
   readonly tls: boolean
   /** Set by `sslmode=require`: the server certificate is not verified. */
@@ -39,7 +39,7 @@ export interface RedisLocation {
 export const MAX_REPLICAS = 99
 
 /** The error message for the `replicas` option on a cluster. */
-export const CLUSTER_REPLICAS_MESSAGE: string =
+export const CLUSTER_REPLICAS_UNSUPPORTED_MESSAGE: string =
   'replicas does not work with a cluster; use a primary with replicas and sentinels'
 
 /** The supported URL schemes, with their topology, TLS setting and default port. */
@@ -56,7 +56,7 @@ export const SCHEMES = {
 } as const
 
 /** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
-export function parseRedisUrl(url: string): RedisLocation {
+export function parseRedisUrl(url: string): ParsedRedisUrl {
   const urlError = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, urlError)
   const scheme = SCHEMES[(parts?.scheme ?? '') as keyof typeof SCHEMES]
@@ -89,7 +89,8 @@ export function parseRedisUrl(url: string): RedisLocation {
   if (!/^(?:require|verify-full)$/.test(sslmode))
     throw urlError('sslmode must be verify-full, or require to accept any certificate')
   const replicas = parameters.get('replicas')
-  if (replicas !== undefined && kind === 'cluster') throw urlError(CLUSTER_REPLICAS_MESSAGE)
+  if (replicas !== undefined && kind === 'cluster')
+    throw urlError(CLUSTER_REPLICAS_UNSUPPORTED_MESSAGE)
   if (replicas !== undefined && !/^[1-9]\d?$/.test(replicas))
     throw urlError(`replicas is a number from 1 to ${MAX_REPLICAS}; leave it out to wait for none`)
   const common = {

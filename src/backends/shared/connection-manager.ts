@@ -29,7 +29,7 @@ export const SERVER_SOCKET_OPTIONS: object = {
 }
 
 /** Errors that suggest a protocol mismatch: the port accepts connections, but then drops them. */
-const PROTOCOL_MISMATCH =
+const PROTOCOL_MISMATCH_PATTERN =
   /ECONNRESET|EPIPE|no (?:answer|reply|response)|is closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
 
 /**
@@ -47,9 +47,9 @@ export type ConnectionFactory<Connection> = (
 export class ConnectionManager<Connection> {
   readonly #connect: ConnectionFactory<Connection>
   readonly #clocks: Clocks
-  readonly #isConnectionFatal: (error: unknown) => boolean
+  readonly #isFatalConnectionError: (error: unknown) => boolean
   #connectionPromise: Promise<Connection> | undefined
-  #openConnection: Connection | undefined
+  #currentConnection: Connection | undefined
   #hasRequestSucceeded = false
   #lastReplyAt = -Infinity
   /** Until this time, requests fail immediately with the last connection error. */
@@ -73,7 +73,7 @@ export class ConnectionManager<Connection> {
   ) {
     this.#clocks = clocks
     this.#connect = connect
-    this.#isConnectionFatal = isConnectionFatal
+    this.#isFatalConnectionError = isConnectionFatal
   }
 
   /**
@@ -85,8 +85,8 @@ export class ConnectionManager<Connection> {
   }
 
   /** The connection, if it is open. */
-  get openConnection(): Connection | undefined {
-    return this.#openConnection
+  get currentConnection(): Connection | undefined {
+    return this.#currentConnection
   }
 
   /**
@@ -94,7 +94,7 @@ export class ConnectionManager<Connection> {
    *
    * @throws BackendError
    */
-  get(): Promise<Connection> {
+  getOrConnect(): Promise<Connection> {
     if (this.#connectionPromise) return this.#connectionPromise
     if (this.#clocks.monotonicMs() < this.#backoffUntil) return Promise.reject(this.#lastError)
     return (this.#connectionPromise = new Promise((resolve, reject) => {
@@ -102,9 +102,9 @@ export class ConnectionManager<Connection> {
       const disconnect = (this.#disconnect = (error) => {
         if (closing.signal.aborted) return
         this.#connectionPromise = undefined
-        this.#openConnection = undefined
+        this.#currentConnection = undefined
         this.#lastError = error
-        if (!this.#hasRequestSucceeded && PROTOCOL_MISMATCH.test(getErrorMessage(error))) {
+        if (!this.#hasRequestSucceeded && PROTOCOL_MISMATCH_PATTERN.test(getErrorMessage(error))) {
           const message = `${getErrorMessage(error)}; check the port, whether it needs TLS, and whether the server has too many connections`
           this.#lastError = new BackendError('UNAVAILABLE', message, { cause: error })
         }
@@ -114,7 +114,7 @@ export class ConnectionManager<Connection> {
       })
       const onLost = (error: BackendError): void => {
         // Back off only after a failed attempt. An established connection is replaced immediately.
-        if (!this.#openConnection && !closing.signal.aborted)
+        if (!this.#currentConnection && !closing.signal.aborted)
           this.#backoffUntil = Math.max(
             this.#backoffUntil,
             this.#clocks.monotonicMs() + RECONNECT_BACKOFF_MS,
@@ -126,7 +126,7 @@ export class ConnectionManager<Connection> {
         )
       }
       this.#connect(onLost, closing.signal).then((connection) => {
-        if (!closing.signal.aborted) this.#openConnection = connection
+        if (!closing.signal.aborted) this.#currentConnection = connection
         resolve(connection)
       }, onLost)
     }))
@@ -137,7 +137,7 @@ export class ConnectionManager<Connection> {
    * requests. If the connection ends before the reply, this rejects with the reason.
    */
   async use<T>(send: (connection: Connection) => Promise<T>): Promise<T> {
-    const connection = this.#openConnection ?? (await this.get())
+    const connection = this.#currentConnection ?? (await this.getOrConnect())
     let abortRequest = (): void => {}
     try {
       const reply = await new Promise<T>((resolve, reject) => {
@@ -151,8 +151,8 @@ export class ConnectionManager<Connection> {
       this.#lastReplyAt = this.#clocks.monotonicMs()
       return reply
     } catch (error) {
-      if (connection !== this.#openConnection) throw this.#lastError
-      if (this.#isConnectionFatal(error)) this.#disconnect(error)
+      if (connection !== this.#currentConnection) throw this.#lastError
+      if (this.#isFatalConnectionError(error)) this.#disconnect(error)
       throw error
     } finally {
       this.#inFlight.delete(abortRequest)

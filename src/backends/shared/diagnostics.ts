@@ -12,7 +12,7 @@ const SLOW_ROUND_TRIP_MS = 50
  * The check to which a failed trial lock is attributed, by error code. `doctor` derives its exit
  * code from the check's name.
  */
-const CHECK_BY_ERROR_CODE: Readonly<Record<string, string>> = {
+const CHECK_NAME_BY_ERROR_CODE: Readonly<Record<string, string>> = {
   PERMISSION_DENIED: 'permissions',
   UNAVAILABLE: 'reachability',
 }
@@ -85,7 +85,7 @@ export async function diagnoseWithTrialLock(
           'no notification arrived, so each waiter polls up to 20 times a second; check whether a proxy drops notifications',
         )
   } catch (cause) {
-    const check = CHECK_BY_ERROR_CODE[getErrorCode(cause) ?? ''] ?? 'setup'
+    const check = CHECK_NAME_BY_ERROR_CODE[getErrorCode(cause) ?? ''] ?? 'setup'
     return errorDiagnostic(
       check,
       `a lock could not be acquired and released: ${(cause as Error).message}`,

@@ -48,13 +48,13 @@ const PERMANENT_RULES: readonly ErrorRule[] = [
 ]
 
 /** Messages with which servers and proxies report a transient failure. */
-const TRANSIENT_MESSAGE =
+const TRANSIENT_MESSAGE_PATTERN =
   /too many (?:connections|clients|requests|sessions)|max(?:imum)? (?:number|clients)|time(?:d )?out|try again|retry|temporar|unavailable|shut(?:ting )?down|start(?:ing )?up|in progress|interrupted|busy|overload|not (?:yet )?(?:ready|available|serving|prepared)|connection (?:was )?(?:refused|reset|lost|closed)/i
 
 /** Names of errors that indicate a bug, or an object that is not a real driver client. */
-const PROGRAMMING_ERROR_NAME = /^(?:Type|Range|Reference)Error$/
+const PROGRAMMING_ERROR_NAME_PATTERN = /^(?:Type|Range|Reference)Error$/
 
-interface ErrorDetails {
+interface ErrorMappingOptions {
   readonly rules: readonly ErrorRule[]
   /**
    * The server's or driver's error code. Used for matching, and shown only if there is no message.
@@ -75,15 +75,15 @@ export function isPermanentConnectionError(message: string): boolean {
 export function toBackendError(
   kind: string,
   cause: unknown,
-  { rules, code = '', message = getErrorMessage(cause), isServerReply }: ErrorDetails,
+  { rules, code = '', message = getErrorMessage(cause), isServerReply }: ErrorMappingOptions,
 ): BackendError {
   if (cause instanceof BackendError) return cause
   const detail = message.replace(/\.$/, '') || String(code)
   const formatMismatch = parseVersionError(kind, detail)
   if (formatMismatch) return formatMismatch
   const isPermanent =
-    (isServerReply && !TRANSIENT_MESSAGE.test(detail)) ||
-    PROGRAMMING_ERROR_NAME.test((cause as Error | undefined)?.name ?? '')
+    (isServerReply && !TRANSIENT_MESSAGE_PATTERN.test(detail)) ||
+    PROGRAMMING_ERROR_NAME_PATTERN.test((cause as Error | undefined)?.name ?? '')
   const fallbackRule: ErrorRule = [/^/, isPermanent ? 'UNKNOWN' : 'UNAVAILABLE']
   const codeAndMessage = `${code} ${detail}`.trim()
   const rule = [...rules, ...PERMANENT_RULES, fallbackRule].find(([pattern]) =>

@@ -96,7 +96,9 @@ function createLoadError(
   packages: readonly string[],
   errors: readonly unknown[],
 ): BackendError {
-  const brokenIndex = packages.findIndex((name, index) => !isMissing(name, errors[index]))
+  const brokenIndex = packages.findIndex(
+    (name, index) => !isPackageMissingError(name, errors[index]),
+  )
   if (brokenIndex !== -1) {
     const message = `${kind}: the package ${packages[brokenIndex]} failed to load: ${getErrorMessage(errors[brokenIndex])}`
     return new BackendError('INVALID_CONFIG', message, { cause: errors[brokenIndex] })
@@ -115,7 +117,7 @@ function createLoadError(
 /**
  * Whether the package itself is missing, and not one of its dependencies. Yarn's message differs.
  */
-function isMissing(name: string, error: unknown): boolean {
+function isPackageMissingError(name: string, error: unknown): boolean {
   const isNotFound = /^(?:ERR_)?MODULE_NOT_FOUND$/.test(getErrorCode(error) ?? '')
   return (
     isNotFound &&

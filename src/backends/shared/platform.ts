@@ -17,7 +17,7 @@ export const IS_WINDOWS: boolean = process.platform === 'win32'
  * The error code for connecting to a process that has exited. Its Unix socket file remains, whereas
  * its Windows pipe disappears.
  */
-export const NO_LISTENER_ERROR_CODE: string = IS_WINDOWS ? 'ENOENT' : 'ECONNREFUSED'
+export const DEAD_SOCKET_ERROR_CODE: string = IS_WINDOWS ? 'ENOENT' : 'ECONNREFUSED'
 
 /**
  * Whether a live process also refuses connections when its listen backlog is full (128 on macOS).

@@ -5,13 +5,13 @@ import { stripControlChars } from '../../util/format.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
-import { LOCAL_BACKEND_WARNING, isDefaultBackend, withLocks } from '../open-client.ts'
+import { LOCAL_BACKEND_WARNING, isDefaultBackend, withLockClient } from '../open-client.ts'
 import { EXIT_CODE, getExitCode } from '../exit.ts'
 import { formatColumns } from '../terminal.ts'
 import { printResult } from '../output.ts'
 
 /** The table wraps here even on a wider terminal, because longer lines are hard to read. */
-const MAX_TABLE_COLUMNS = 120
+const MAX_TABLE_WIDTH = 120
 
 export const doctor: CliCommand = defineCommand({
   summary: 'check a server and its settings',
@@ -21,7 +21,7 @@ export const doctor: CliCommand = defineCommand({
   options: COMMON_OPTIONS,
   examples: [{ text: 'check a Redis server', line: 'holdfast doctor --url redis://127.0.0.1' }],
   async execute({ values: { url } }) {
-    const { backendKind, diagnostics } = await withLocks(url, async (locks) => ({
+    const { backendKind, diagnostics } = await withLockClient(url, async (locks) => ({
       backendKind: locks.backendKind,
       diagnostics: [...(await locks.diagnose().catch(toOutageDiagnosticsOrThrow))],
     }))
@@ -34,7 +34,7 @@ export const doctor: CliCommand = defineCommand({
         stripControlChars(message),
       ]
     })
-    const width = Math.min(process.stdout.columns || MAX_TABLE_COLUMNS, MAX_TABLE_COLUMNS)
+    const width = Math.min(process.stdout.columns || MAX_TABLE_WIDTH, MAX_TABLE_WIDTH)
     const failure = diagnostics.find(({ severity }) => severity === 'error')
     const hasWarnings = diagnostics.some(({ severity }) => severity === 'warning')
     printResult(

@@ -10,7 +10,7 @@ import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, getExitCode } from '../exit.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
 import type { Task } from '../supervisor/task.ts'
-import { ENVIRONMENT_HELP, TASK_OPTIONS, openTask } from '../supervisor/task.ts'
+import { CHILD_ENV_HELP_TEXT, TASK_OPTIONS, createTaskAndOpenClient } from '../supervisor/task.ts'
 import { logDebug, logInfo } from '../output.ts'
 
 /** The minimum time between two campaigns. Limits the restart rate of a crashing command. */
@@ -22,7 +22,7 @@ export const lead: CliCommand = defineCommand({
   description: [
     'Run the command while this process is the leader of the election NAME. Candidates that use the same server elect one leader. Without --url or HOLDFAST_URL, each machine elects its own.',
     'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, holdfast campaigns again.',
-    ENVIRONMENT_HELP,
+    CHILD_ENV_HELP_TEXT,
     DURATION_HELP,
   ],
   options: { ...TASK_OPTIONS, ...COMMON_OPTIONS },
@@ -36,42 +36,42 @@ export const lead: CliCommand = defineCommand({
   async execute(args) {
     const { url } = args.values
     warnIfDefaultBackend(url, true)
-    const task = await openTask(url, args)
-    const { locks, signals } = task
-    const election = locks.election(task.name)
+    const task = await createTaskAndOpenClient(url, args)
+    const { locks, signalHandler } = task
+    const election = locks.election(task.lockName)
     try {
       for (;;) {
         const startedAt = realRuntime.monotonicMs()
         const status = await runUnderLock(task, () =>
-          election.acquire({ wait: Infinity, signal: signals.abortSignal }),
+          election.acquire({ wait: Infinity, signal: signalHandler.abortSignal }),
         ).catch((error: unknown) => logTransientErrorOrThrow(task, error))
-        if (signals.terminationSignal) return status
+        if (signalHandler.terminationSignal) return status
         const cause = 'code' in status ? status.code : status.signal
-        logDebug(`"${stripControlChars(task.name)}": the term ended (${cause})`)
-        signals.resumeWaiting()
+        logDebug(`"${stripControlChars(task.lockName)}": the term ended (${cause})`)
+        signalHandler.enterLockWaitPhase()
         const backoffMs = MIN_CAMPAIGN_INTERVAL_MS - (realRuntime.monotonicMs() - startedAt)
         // The sleep rejects only on a termination signal, which the next statement handles.
-        await sleep(Math.max(0, backoffMs), undefined, { signal: signals.abortSignal }).catch(
+        await sleep(Math.max(0, backoffMs), undefined, { signal: signalHandler.abortSignal }).catch(
           () => {},
         )
-        if (signals.terminationSignal) return { signal: signals.terminationSignal }
+        if (signalHandler.terminationSignal) return { signal: signalHandler.terminationSignal }
       }
     } finally {
-      await closeClient(locks, signals)
+      await closeClient(locks, signalHandler)
     }
   },
 })
 
 /** Logs a lost lease, an outage or a force release. Rethrows errors that a retry cannot fix. */
-function logTransientErrorOrThrow({ name, signals }: Task, error: unknown): ExitStatus {
+function logTransientErrorOrThrow({ lockName, signalHandler }: Task, error: unknown): ExitStatus {
   const code = getExitCode(error)
   const isForceReleased = getErrorCode(error) === 'FORCE_RELEASED'
   const isTransient =
     isForceReleased || code === EXIT_CODE.leaseLost || code === EXIT_CODE.unavailable
-  if (signals.terminationSignal || !isTransient) throw error
+  if (signalHandler.terminationSignal || !isTransient) throw error
   logInfo(
     isForceReleased
-      ? `an operator removed this candidate from "${stripControlChars(name)}"; campaigning again from the back of the queue`
+      ? `an operator removed this candidate from "${stripControlChars(lockName)}"; campaigning again from the back of the queue`
       : (error as Error).message,
   )
   return { code }

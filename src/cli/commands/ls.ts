@@ -6,8 +6,8 @@ import { isCompletedJob, getSinceRenewalMsIfOverdue } from '../../core/owner-inf
 import type { LockStatus } from '../../locks.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
-import { warnIfDefaultBackend, withLocks } from '../open-client.ts'
-import { describeUnresponsiveHolders, formatProcessName } from '../format-lock.ts'
+import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
+import { describeUnresponsiveHolders, formatParticipantOwner } from '../format-lock.ts'
 import { formatColumns, print } from '../terminal.ts'
 import { printResult } from '../output.ts'
 
@@ -23,7 +23,7 @@ export const ls: CliCommand = defineCommand({
     { text: 'in a script', line: 'if [ -z "$(holdfast ls -q migrate)" ]; then echo idle; fi' },
   ],
   async execute({ values: { url, quiet }, positional: prefix }) {
-    const queues = await withLocks(url, (locks) => Array.fromAsync(locks.list(prefix)))
+    const queues = await withLockClient(url, (locks) => Array.fromAsync(locks.list(prefix)))
     if (queues.length === 0) warnIfDefaultBackend(url)
     queues.sort(
       (a, b) =>
@@ -62,7 +62,7 @@ function createRows(queue: LockStatus): string[][] {
     const leaseCell = formatElapsed(holder.remainingMs)
     return [
       index === 0 ? name : '',
-      [formatProcessName(holder), ...getHolderTags(queue, holder)].join(', '),
+      [formatParticipantOwner(holder), ...getHolderTags(queue, holder)].join(', '),
       formatElapsed(holder.heldMs ?? holder.ageMs),
       index === 0 ? waitersCell : '',
       getSinceRenewalMsIfOverdue(holder) === undefined ? leaseCell : styleText('red', leaseCell),

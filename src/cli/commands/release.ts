@@ -5,9 +5,9 @@ import type { LockStatus, Locks } from '../../locks.ts'
 import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
-import { inspectQueues, warnIfDefaultBackend, withLocks } from '../open-client.ts'
+import { inspectQueues, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
-import { formatLockDetails, formatProcessName } from '../format-lock.ts'
+import { formatLockDetails, formatParticipantOwner } from '../format-lock.ts'
 import { logInfo, printResult } from '../output.ts'
 
 /** How long `--request` waits for the holder to release, unless `--wait` is set. */
@@ -54,7 +54,7 @@ export const release: CliCommand = defineCommand({
     if (force && fencingToken === undefined)
       throw usageError('--force requires --fencing-token N; holdfast show NAME prints the token')
     const kinds = kind ? [kind] : QUEUE_KINDS
-    return withLocks(url, async (locks) => {
+    return withLockClient(url, async (locks) => {
       const queues = await inspectQueues(locks, name, kinds)
       if (queues.length === 0) warnIfDefaultBackend(url)
       const target = { locks, name, kinds, queues }
@@ -75,7 +75,7 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
     })
   const activeHolders = queue.holders.filter(({ retained }) => !retained)
   if (activeHolders.length > 0) {
-    const recipients = activeHolders.map(formatProcessName).join(', ')
+    const recipients = activeHolders.map(formatParticipantOwner).join(', ')
     logInfo(`requested a release from ${recipients}; waiting up to ${formatDuration(waitMs)}`)
   }
   // A completed job has no process to notify. Wait for it only if its retention ends in time.

@@ -1,5 +1,5 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
-import { findEnclosingHolderError } from '../../observability/deadlock-detector.ts'
+import { findJobSelfConflictError } from '../../observability/deadlock-detector.ts'
 import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { Lease } from '../../core/lease.ts'
 import { isCompletedJob } from '../../core/owner-info.ts'
@@ -10,7 +10,7 @@ import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
-import { ENVIRONMENT_HELP, TASK_OPTIONS, openTask } from '../supervisor/task.ts'
+import { CHILD_ENV_HELP_TEXT, TASK_OPTIONS, createTaskAndOpenClient } from '../supervisor/task.ts'
 import { formatLockDetails } from '../format-lock.ts'
 import { isInteractive } from '../output.ts'
 
@@ -21,7 +21,7 @@ export const run: CliCommand = defineCommand({
     'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, the lock is local to the current user on this machine.',
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
     'With --every, the command is a periodic job. After it exits with 0, further runs are skipped until 90% of DURATION has elapsed since it started. A failed or interrupted run does not count, so schedule the job more often than its period. If the job is running or done, holdfast exits with 0 immediately.',
-    ENVIRONMENT_HELP,
+    CHILD_ENV_HELP_TEXT,
     DURATION_HELP,
   ],
   options: {
@@ -80,31 +80,33 @@ export const run: CliCommand = defineCommand({
     // Jobs usually span several machines, so a missing URL is probably a mistake.
     if (isJob) warnIfDefaultBackend(url)
 
-    const task = await openTask(url, args)
-    const { name, locks, signals } = task
+    const task = await createTaskAndOpenClient(url, args)
+    const { lockName, locks, signalHandler } = task
     const acquire = async (): Promise<Lease> => {
       const options = {
-        signal: signals.abortSignal,
+        signal: signalHandler.abortSignal,
         ...(waitMs === undefined ? {} : { wait: waitMs }),
       }
       if (permits)
         return locks
-          .semaphore(name, permits.capacity)
+          .semaphore(lockName, permits.capacity)
           .acquire({ ...options, permits: permits.count })
-      return (shared ? locks.readWriteLock(name).readLock() : locks.mutex(name)).acquire(options)
+      return (shared ? locks.readWriteLock(lockName).readLock() : locks.mutex(lockName)).acquire(
+        options,
+      )
     }
     try {
       // A non-blocking attempt prints no progress messages, even if it is slow.
       return await runUnderLock(
-        { ...task, everyMs, isQuiet: task.isQuiet || waitMs === 0 },
+        { ...task, jobPeriodMs: everyMs, isQuiet: task.isQuiet || waitMs === 0 },
         acquire,
       )
     } catch (error) {
       if (!isLockBusyError(error)) throw error
       const inspect = (): Promise<LockStatus | undefined> =>
-        locks.inspect(name, { kind: permits ? 'semaphore' : 'lock' })
+        locks.inspect(lockName, { kind: permits ? 'semaphore' : 'lock' })
       const selfDeadlock = isJob
-        ? await findEnclosingHolderError(name, async () => (await inspect())?.holders)
+        ? await findJobSelfConflictError(lockName, async () => (await inspect())?.holders)
         : undefined
       if (selfDeadlock)
         throw new ExitError(EXIT_CODE.lockHeld, stripControlChars(selfDeadlock.message))
@@ -113,9 +115,9 @@ export const run: CliCommand = defineCommand({
         throw new ExitError(conflictCode, '')
       // The holder's details are optional, so a failed lookup must not change the exit code.
       const queue = await inspect().catch(() => undefined)
-      throw new ExitError(conflictCode, formatConflict(name, queue, waitMs))
+      throw new ExitError(conflictCode, formatConflict(lockName, queue, waitMs))
     } finally {
-      await closeClient(locks, signals)
+      await closeClient(locks, signalHandler)
     }
   },
 })

@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
-import { warnIfDefaultBackend, withLocks } from '../open-client.ts'
+import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
 import { printResult } from '../output.ts'
 
@@ -14,7 +14,7 @@ import { printResult } from '../output.ts'
  * DNS rebinding, in which a malicious site points its own name at this machine to read the
  * dashboard.
  */
-const LITERAL_HOST_PATTERN = /^(?:localhost|[\d.]+|\[[\da-f:.]+\])(?::\d+)?$/i
+const LOCALHOST_OR_IP_PATTERN = /^(?:localhost|[\d.]+|\[[\da-f:.]+\])(?::\d+)?$/i
 /** Leaves room for many browsers, each of which opens up to six connections. */
 const MAX_CONNECTIONS = 200
 
@@ -53,7 +53,7 @@ export const ui: CliCommand = defineCommand({
     // Other local users and other sites in the browser can reach the port. Without a password, a
     // random path keeps them out.
     const basePath = password ? '/' : `/${randomBytes(16).toString('base64url')}/`
-    return withLocks(url, async (locks) => {
+    return withLockClient(url, async (locks) => {
       // Operators paste commands from the page into shells where HOLDFAST_URL may differ, so the
       // commands always include the URL.
       const handle = dashboard(locks, {
@@ -65,7 +65,7 @@ export const ui: CliCommand = defineCommand({
         const isAuthorized = password
           ? secretsEqual(parseBasicAuthPassword(request), password)
           : secretsEqual(request.url!.slice(0, basePath.length), basePath) &&
-            LITERAL_HOST_PATTERN.test(request.headers.host ?? '')
+            LOCALHOST_OR_IP_PATTERN.test(request.headers.host ?? '')
         if (isAuthorized) void handle(request, response)
         else if (password)
           response.writeHead(401, { 'www-authenticate': 'Basic realm="holdfast"' }).end()

@@ -13,10 +13,10 @@ import { EXIT_CODE, ExitError } from '../exit.ts'
 import type { ExitStatus } from '../exit.ts'
 import { redactSecrets } from '../terminal.ts'
 import {
-  MARKER_FD,
-  SHARES_TERMINAL,
+  DESCENDANT_MARKER_FD,
+  CHILD_SHARES_TERMINAL,
   tryReadProc,
-  getMarkerPath,
+  getDescendantMarkerPath,
   trySignal,
   getProcessStartTime,
 } from './processes.ts'
@@ -28,7 +28,7 @@ import { ProcessTree } from './process-tree.ts'
  * Substitute signals for processes that outlive the command, because a shell's background jobs
  * ignore INT and QUIT.
  */
-const BACKGROUND_JOB_SIGNALS: Partial<Record<NodeJS.Signals, NodeJS.Signals>> = {
+const BACKGROUND_SIGNAL_SUBSTITUTES: Partial<Record<NodeJS.Signals, NodeJS.Signals>> = {
   SIGINT: 'SIGTERM',
   SIGQUIT: 'SIGTERM',
   SIGTSTP: 'SIGSTOP',
@@ -57,20 +57,23 @@ export class ChildCommand {
     const [name = '', ...args] = command
     // Descendants are recognized by this descriptor, which they inherit. Without /proc it cannot
     // be opened, and they are found by pid and process group.
-    const markerFd = tryReadProc(() => openSync(getMarkerPath(process.pid), 'r'))
-    const child = spawnChecked(spawn, name, args, {
+    const markerFd = tryReadProc(() => openSync(getDescendantMarkerPath(process.pid), 'r'))
+    const child = spawnOrThrowExitError(spawn, name, args, {
       env: {
         ...process.env,
         HOLDFAST_NAME: lease.name,
         HOLDFAST_FENCING_TOKEN: String(lease.fencingToken),
       },
-      stdio: Array.from({ length: Math.max(MARKER_FD + 1, ...inheritedFds) + 1 }, (_, fd) => {
-        if (fd === MARKER_FD + 1)
-          return typeof lockLivenessHandle === 'number' ? lockLivenessHandle : 'ignore'
-        if (fd === MARKER_FD) return markerFd ?? 'ignore'
-        return fd < 3 || inheritedFds.includes(fd) ? fd : 'ignore'
-      }),
-      detached: !SHARES_TERMINAL,
+      stdio: Array.from(
+        { length: Math.max(DESCENDANT_MARKER_FD + 1, ...inheritedFds) + 1 },
+        (_, fd) => {
+          if (fd === DESCENDANT_MARKER_FD + 1)
+            return typeof lockLivenessHandle === 'number' ? lockLivenessHandle : 'ignore'
+          if (fd === DESCENDANT_MARKER_FD) return markerFd ?? 'ignore'
+          return fd < 3 || inheritedFds.includes(fd) ? fd : 'ignore'
+        },
+      ),
+      detached: !CHILD_SHARES_TERMINAL,
     })
     if (markerFd !== undefined) closeSync(markerFd)
     this.#pid = child.pid
@@ -94,16 +97,18 @@ export class ChildCommand {
    *
    * @param wasBroadcast - Whether the sender also delivered the signal to the command.
    */
-  forward(signal: NodeJS.Signals, wasBroadcast: boolean): void {
+  forwardSignal(signal: NodeJS.Signals, wasBroadcast: boolean): void {
     // There is no pid if the spawn failed. Signalling pid 0 would hit the supervisor's own group.
     if (this.#pid === undefined || IS_WINDOWS) return
-    const backgroundSignal = BACKGROUND_JOB_SIGNALS[signal] ?? signal
+    const backgroundSignal = BACKGROUND_SIGNAL_SUBSTITUTES[signal] ?? signal
     if (wasBroadcast && !(this.#hasExited && backgroundSignal !== signal)) return
-    if (this.#hasExited) for (const { pid } of this.tree.remaining) trySignal(pid, backgroundSignal)
+    if (this.#hasExited)
+      for (const { pid } of this.tree.liveNonDaemons) trySignal(pid, backgroundSignal)
     // The kernel ignores TSTP in an orphaned process group, so send STOP instead.
-    else if (!SHARES_TERMINAL) trySignal(-this.#pid, signal === 'SIGTSTP' ? 'SIGSTOP' : signal)
+    else if (!CHILD_SHARES_TERMINAL)
+      trySignal(-this.#pid, signal === 'SIGTSTP' ? 'SIGSTOP' : signal)
     // Signalling the shared group would also hit the supervisor and the rest of its pipeline.
-    else this.tree.signal(signal)
+    else this.tree.sendSignal(signal)
   }
 
   /**
@@ -112,14 +117,15 @@ export class ChildCommand {
    * timeout(1), and hold the lock indefinitely.
    */
   signalOtherGroups(signal: NodeJS.Signals): void {
-    if (SHARES_TERMINAL) return
-    for (const { pid, group } of this.tree.remaining)
-      if (group !== this.#pid) trySignal(pid, BACKGROUND_JOB_SIGNALS[signal] ?? signal)
+    if (CHILD_SHARES_TERMINAL) return
+    for (const { pid, processGroupId } of this.tree.liveNonDaemons)
+      if (processGroupId !== this.#pid)
+        trySignal(pid, BACKGROUND_SIGNAL_SUBSTITUTES[signal] ?? signal)
   }
 }
 
 /** @throws ExitError with code 126 if an argument cannot be quoted safely for `cmd.exe`. */
-function spawnChecked(
+function spawnOrThrowExitError(
   spawn: Task['spawn'],
   file: string,
   args: string[],

@@ -58,7 +58,7 @@ export class KillTimer {
   }
 
   /** Replaces the deadline, even if the previous one has already passed. */
-  set({ terminateAt, killAt }: KillDeadline): void {
+  setDeadline({ terminateAt, killAt }: KillDeadline): void {
     this.#terminateAt = this.#clock.fromMonotonic(terminateAt)
     this.#killAt = this.#clock.fromMonotonic(killAt)
     this.#hasSentSignal = false

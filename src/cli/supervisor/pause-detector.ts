@@ -22,7 +22,7 @@ const PAUSE_THRESHOLD_MS = 250
  * How long to wait after a pause. A watchdog needs tens of milliseconds to kill a process tree, and
  * several times that on a machine that is catching up.
  */
-const RECOVERY_DELAY_MS = 1000
+const POST_PAUSE_DELAY_MS = 1000
 
 /**
  * Starts detecting pauses.
@@ -45,7 +45,7 @@ export function startPauseDetector(): () => Promise<void> {
     clearInterval(timer)
     // Check once more: the grant may have been handled before an overdue timer.
     tick()
-    const delayMs = resumedAt + RECOVERY_DELAY_MS - clock.now()
+    const delayMs = resumedAt + POST_PAUSE_DELAY_MS - clock.now()
     if (delayMs <= 0) return
     logDebug("the machine was paused; waiting 1 s for the previous holder's command to be killed")
     await sleep(delayMs)

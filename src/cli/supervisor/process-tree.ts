@@ -14,7 +14,7 @@
  */
 import type { ProcessInfo } from './processes.ts'
 import {
-  hasMarkerFd,
+  hasDescendantMarkerFd,
   isWatchdog,
   probePid,
   getProcessInfo,
@@ -38,7 +38,7 @@ export class ProcessTree {
   /** The start time of every process that has been seen in the tree, by pid. */
   readonly #startTimeByPid = new Map<number, number>()
   /** The session of this process. In a terminal, the command shares it. */
-  readonly #session = getProcessInfo(process.pid)?.session
+  readonly #ownSessionId = getProcessInfo(process.pid)?.sessionId
   #rootPid = 0
   #killInFlight: Promise<void> | undefined
 
@@ -58,15 +58,15 @@ export class ProcessTree {
   }
 
   /** The running processes that keep the lock held after the command exits. Excludes daemons. */
-  get remaining(): readonly ProcessInfo[] {
-    return this.#refreshMembers().filter((each) => this.#keepsLock(each))
+  get liveNonDaemons(): readonly ProcessInfo[] {
+    return this.#refreshMembers().filter((each) => this.#isNonDaemon(each))
   }
 
   /** Resolves when only daemons are left in the tree. */
   async waitForNonDaemons(): Promise<void> {
-    // A process may daemonize at any time, so `#keepsLock` is re-evaluated on every poll.
-    for (let { remaining } = this; remaining.length > 0; { remaining } = this)
-      await waitForExit(remaining, MAX_WAIT_POLL_MS, (each) => this.#keepsLock(each))
+    // A process may daemonize at any time, so `#isNonDaemon` is re-evaluated on every poll.
+    for (let { liveNonDaemons } = this; liveNonDaemons.length > 0; { liveNonDaemons } = this)
+      await waitForExit(liveNonDaemons, MAX_WAIT_POLL_MS, (each) => this.#isNonDaemon(each))
   }
 
   /**
@@ -74,11 +74,11 @@ export class ProcessTree {
    * daemon has closed the inherited descriptor. It must also have left the session, because Python,
    * Node and Java close descriptors in every child that they spawn.
    */
-  #keepsLock({ pid, session }: ProcessInfo): boolean {
+  #isNonDaemon({ pid, sessionId }: ProcessInfo): boolean {
     return (
-      session === this.#rootPid ||
-      session === this.#session ||
-      hasMarkerFd(pid, this.#supervisorPid)
+      sessionId === this.#rootPid ||
+      sessionId === this.#ownSessionId ||
+      hasDescendantMarkerFd(pid, this.#supervisorPid)
     )
   }
 
@@ -87,7 +87,7 @@ export class ProcessTree {
    * closes that race by stopping all processes first, but a shell with job control would notice
    * that here.
    */
-  signal(signal: NodeJS.Signals): void {
+  sendSignal(signal: NodeJS.Signals): void {
     for (const { pid } of this.#refreshMembers()) if (!isWatchdog(pid)) trySignal(pid, signal)
   }
 
@@ -138,12 +138,12 @@ export class ProcessTree {
       // Drop a pid that was reused. The kernel does not reuse the id of a live session or group.
       if (this.#startTimeByPid.has(pid) && this.#startTimeByPid.get(pid) !== startedAt)
         this.#startTimeByPid.delete(pid)
-      if (hasMarkerFd(pid, this.#supervisorPid)) this.#startTimeByPid.set(pid, startedAt)
+      if (hasDescendantMarkerFd(pid, this.#supervisorPid)) this.#startTimeByPid.set(pid, startedAt)
     }
     for (let previousSize = -1; previousSize !== this.#startTimeByPid.size;) {
       previousSize = this.#startTimeByPid.size
-      for (const { pid, startedAt, parent, session, group } of processes)
-        if ([parent, session, group].some((each) => this.#startTimeByPid.has(each)))
+      for (const { pid, startedAt, parentPid, sessionId, processGroupId } of processes)
+        if ([parentPid, sessionId, processGroupId].some((each) => this.#startTimeByPid.has(each)))
           this.#startTimeByPid.set(pid, startedAt)
     }
     return processes.filter(({ pid }) => this.#startTimeByPid.has(pid))

@@ -12,9 +12,9 @@ export interface ProcessInfo {
   readonly pid: number
   /** The executable name, possibly truncated by the kernel. */
   readonly name: string
-  readonly parent: number
-  readonly group: number
-  readonly session: number
+  readonly parentPid: number
+  readonly processGroupId: number
+  readonly sessionId: number
   /** The start time in clock ticks since boot, or 0 if unknown. Guards against pid reuse. */
   readonly startedAt: number
 }
@@ -26,7 +26,7 @@ export const WATCHDOG_TITLE = 'holdfast-watchdog'
  * Whether the command shares the supervisor's terminal and receives its signals directly. Always
  * true on Windows, where the console signals all attached processes.
  */
-export const SHARES_TERMINAL: boolean = IS_WINDOWS || isatty(0)
+export const CHILD_SHARES_TERMINAL: boolean = IS_WINDOWS || isatty(0)
 
 /** The flag in /proc/PID/stat that marks a kernel thread. */
 const KERNEL_THREAD_FLAG = 0x20_00_00
@@ -75,13 +75,13 @@ export function getProcessInfo(pid: number): ProcessInfo | undefined {
     const all = listProcessesWithPs()
     return all.length > 0 ? all.find((each) => each.pid === pid) : probePid(pid)
   }
-  const found = readStat(pid)
+  const found = readProcStat(pid)
   return found && !found.isDead ? found : undefined
 }
 
 /** Returns the start time of a process, including a zombie, or 0 if it is unknown. */
 export function getProcessStartTime(pid: number): number {
-  return (IS_LINUX && readStat(pid)?.startedAt) || 0
+  return (IS_LINUX && readProcStat(pid)?.startedAt) || 0
 }
 
 /**
@@ -91,7 +91,7 @@ export function getProcessStartTime(pid: number): number {
  * highest that a Node program closes in the children that it spawns, so it is inherited as far as
  * the lock descriptor of flock(1) would be. 16 is reserved for the liveness handle of `file:`.
  */
-export const MARKER_FD = 15
+export const DESCENDANT_MARKER_FD = 15
 
 /**
  * Lists the descriptors above 2 that this process inherited, such as a shell's `3>log` or make's
@@ -124,7 +124,8 @@ export function listInheritedFds(): number[] {
       openFds.some(
         (other) => other.fd > firstEventQueueFd && other.target === target && other.mode !== mode,
       ))
-  const isReserved = (fd: number): boolean => fd < 3 || fd === MARKER_FD || fd === MARKER_FD + 1
+  const isReserved = (fd: number): boolean =>
+    fd < 3 || fd === DESCENDANT_MARKER_FD || fd === DESCENDANT_MARKER_FD + 1
   return openFds.filter((each) => !isReserved(each.fd) && !isOpenedByNode(each)).map(({ fd }) => fd)
 }
 
@@ -132,16 +133,16 @@ export function listInheritedFds(): number[] {
  * Returns the file that the marker descriptor refers to, which is unique to a supervisor. It must
  * not be a directory, through which a command could escape a chroot.
  */
-export function getMarkerPath(supervisorPid: number): string {
+export function getDescendantMarkerPath(supervisorPid: number): string {
   return `/proc/${supervisorPid}/stat`
 }
 
 /** Whether a process still has the given supervisor's marker descriptor. Daemons close it. */
-export function hasMarkerFd(pid: number, supervisorPid: number): boolean {
+export function hasDescendantMarkerFd(pid: number, supervisorPid: number): boolean {
   // The kernel may append " (deleted)" after the supervisor has exited.
   return (
-    tryReadProc(() => readlinkSync(`/proc/${pid}/fd/${MARKER_FD}`))?.split(' ')[0] ===
-    getMarkerPath(supervisorPid)
+    tryReadProc(() => readlinkSync(`/proc/${pid}/fd/${DESCENDANT_MARKER_FD}`))?.split(' ')[0] ===
+    getDescendantMarkerPath(supervisorPid)
   )
 }
 
@@ -154,7 +155,7 @@ export function isWatchdog(pid: number): boolean {
 }
 
 /** Parses `pid (name) state parent group session …`. The name may contain any character. */
-function readStat(pid: number): (ProcessInfo & { readonly isDead: boolean }) | undefined {
+function readProcStat(pid: number): (ProcessInfo & { readonly isDead: boolean }) | undefined {
   const statLine = tryReadProc(() => readFileSync(`/proc/${pid}/stat`, 'latin1'))
   if (statLine === undefined) return undefined
   const nameEnd = statLine.lastIndexOf(')')
@@ -164,7 +165,15 @@ function readStat(pid: number): (ProcessInfo & { readonly isDead: boolean }) | u
   if ((flags & KERNEL_THREAD_FLAG) !== 0) return undefined
   // The main thread can be a zombie while other threads are still running.
   const isDead = (state === 'Z' || state === 'X') && Number(numbers[16]) <= 1
-  return { pid, name, parent, group, session, startedAt: Number(numbers[18]), isDead }
+  return {
+    pid,
+    name,
+    parentPid: parent,
+    processGroupId: group,
+    sessionId: session,
+    startedAt: Number(numbers[18]),
+    isDead,
+  }
 }
 
 /** Lists processes with `ps`, as on macOS. Exported for tests. */
@@ -179,9 +188,9 @@ export function listProcessesWithPs(): ProcessInfo[] {
     return {
       pid: Number(pid),
       name: name.join(' '),
-      parent: Number(parent),
-      group: Number(group),
-      session: Number(group),
+      parentPid: Number(parent),
+      processGroupId: Number(group),
+      sessionId: Number(group),
       startedAt: 0,
     }
   })
@@ -217,7 +226,7 @@ function listWindowsProcesses(): ProcessInfo[] {
     const selfStartTime = startTimeByPid.get(process.pid) ?? 0
     if (found.length > 0)
       return found.map(([parent = 0, pid = 0, startTime = 0]) =>
-        createMinimalInfo(
+        createMinimalProcessInfo(
           pid,
           startTime < (startTimeByPid.get(parent) ?? selfStartTime) ? 0 : parent,
         ),
@@ -232,10 +241,10 @@ function listWindowsProcesses(): ProcessInfo[] {
  */
 export function probePid(pid: number): ProcessInfo | undefined {
   return trySignal(pid, 0)
-    ? { ...createMinimalInfo(pid, 0), name: 'a process', session: Math.abs(pid) }
+    ? { ...createMinimalProcessInfo(pid, 0), name: 'a process', sessionId: Math.abs(pid) }
     : undefined
 }
 
-function createMinimalInfo(pid: number, parent: number): ProcessInfo {
-  return { pid, name: '', parent, group: pid, session: pid, startedAt: 0 }
+function createMinimalProcessInfo(pid: number, parent: number): ProcessInfo {
+  return { pid, name: '', parentPid: parent, processGroupId: pid, sessionId: pid, startedAt: 0 }
 }

@@ -23,7 +23,7 @@ import { startPauseDetector } from './pause-detector.ts'
 import type { Task } from './task.ts'
 
 /** How often to check whether the processes of a terminated command have exited. */
-const POLL_INTERVAL_MS = 20
+const TREE_EXIT_POLL_MS = 20
 /** The delay before reporting processes that outlive the command. Most exit sooner. */
 const DESCENDANT_NOTICE_DELAY_MS = 2000
 
@@ -36,7 +36,7 @@ const DESCENDANT_NOTICE_DELAY_MS = 2000
  * @throws Any error from `acquire`.
  */
 export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): Promise<ExitStatus> {
-  const { name, backend, signals, isQuiet } = task
+  const { lockName, backend, signalHandler, isQuiet } = task
   const stopProgress = isQuiet ? () => {} : startWaitProgressReporter()
   const waitOutRecentPause = startPauseDetector()
   const watchdog = new WatchdogClient(backend)
@@ -46,28 +46,28 @@ export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): P
     const { fencingToken, mode, waitedMs, remainingMs } = lease
     const event = {
       type: 'lock.acquired',
-      name,
+      name: lockName,
       fencingToken: String(fencingToken),
       mode,
       waitedMs,
       ttlMs: remainingMs,
     }
     logDebug(
-      `acquired "${stripControlChars(name)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}, supervisor pid ${process.pid}`,
+      `acquired "${stripControlChars(lockName)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}, supervisor pid ${process.pid}`,
       event,
     )
     await waitOutRecentPause()
     return await superviseCommand(task, lease, watchdog)
   } catch (error) {
-    if (signals.abortSignal.aborted && error === signals.abortSignal.reason)
+    if (signalHandler.abortSignal.aborted && error === signalHandler.abortSignal.reason)
       return { signal: error as NodeJS.Signals }
     if (getErrorCode(error) !== 'LEASE_LOST') throw error
     throw new ExitError(
       EXIT_CODE.unavailable,
-      `"${stripControlChars(name)}" was lost before the command was started`,
+      `"${stripControlChars(lockName)}" was lost before the command was started`,
     )
   } finally {
-    if (lease) await signals.enterCleanupAndAwait(lease.release())
+    if (lease) await signalHandler.enterCleanupAndAwait(lease.release())
     watchdog.update({ isDone: true })
   }
 }
@@ -77,16 +77,16 @@ async function superviseCommand(
   lease: LeaseHandle,
   watchdog: WatchdogClient,
 ): Promise<ExitStatus> {
-  const { name, signal, signals, ttlMs } = task
-  const eventFields = { name, fencingToken: String(lease.fencingToken) }
-  if (task.everyMs !== undefined) lease.heldLock.beginJob()
+  const { lockName, stopSignal, signalHandler, ttlMs } = task
+  const eventFields = { name: lockName, fencingToken: String(lease.fencingToken) }
+  if (task.jobPeriodMs !== undefined) lease.heldLock.beginJob()
   let hasSentSignal = false
   /** The error of the last failed renewal, formatted as a suffix for log messages. */
   let renewErrorSuffix = ''
   const terminateCommand = (reason: string, event: CliEvent): void => {
     hasSentSignal = true
-    logInfo(`${reason}; sending ${signal} to the command`, { ...eventFields, ...event })
-    child.tree.signal(signal)
+    logInfo(`${reason}; sending ${stopSignal} to the command`, { ...eventFields, ...event })
+    child.tree.sendSignal(stopSignal)
   }
   const killTimer = new KillTimer(selectClocks(task.backend.kind), {
     terminate(killInMs) {
@@ -94,7 +94,7 @@ async function superviseCommand(
       // so that the command is signalled only once.
       const killAt = readMachineClockMs() + killInMs
       watchdog.update({ terminateAt: killAt, killAt })
-      const reason = `"${stripControlChars(name)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${formatDuration(killInMs)}`
+      const reason = `"${stripControlChars(lockName)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${formatDuration(killInMs)}`
       terminateCommand(reason, { type: 'lock.at_risk', killInMs })
     },
     kill: () => void child.tree.kill(),
@@ -107,24 +107,25 @@ async function superviseCommand(
   if (lease.remainingMs < (7 / 12) * ttlMs) await lease.renew()
   /** The time between the termination signal and KILL. A server may grant less than the TTL. */
   const graceMs = Math.min(ttlMs / 4, lease.remainingMs / 3)
-  await watchdog.start({ ...computeDeadline(), signal })
+  await watchdog.start({ ...computeDeadline(), signal: stopSignal })
   lease.assertHeld()
-  signals.abortSignal.throwIfAborted()
-  killTimer.set(computeDeadline())
+  signalHandler.abortSignal.throwIfAborted()
+  killTimer.setDeadline(computeDeadline())
   // This spawns the signal probe, and would block forever if Ctrl-Z stopped the probe before exec.
   // It must therefore precede the command, which may stop its process group immediately.
-  signals.forwardTo((received, wasBroadcast) => {
+  signalHandler.startForwardingSignals((received, wasBroadcast) => {
     if (received === 'SIGTSTP') {
       // Renewals pause while this process is stopped, so the watchdog enforces the deadline.
       logInfo(
-        `stopping; "${stripControlChars(name)}" is held for ${formatElapsed(lease.remainingMs)} more, then the command is terminated`,
+        `stopping; "${stripControlChars(lockName)}" is held for ${formatElapsed(lease.remainingMs)} more, then the command is terminated`,
       )
-      child.forward(received, wasBroadcast)
+      child.forwardSignal(received, wasBroadcast)
       return suspendSelf()
     }
     // Do not resume the command after the deadline, because the lock no longer protects it.
     killTimer.fireIfDue()
-    if (received !== 'SIGCONT' || !killTimer.isTerminationDue) child.forward(received, wasBroadcast)
+    if (received !== 'SIGCONT' || !killTimer.isTerminationDue)
+      child.forwardSignal(received, wasBroadcast)
   })
   const child = new ChildCommand(task, lease, watchdog.lockLivenessHandle, (identity) =>
     watchdog.update({ child: identity }),
@@ -133,14 +134,14 @@ async function superviseCommand(
 
   const handleSuspended = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:suspended']
-    if (event.fencingToken === lease.fencingToken && event.name === name)
+    if (event.fencingToken === lease.fencingToken && event.name === lockName)
       renewErrorSuffix = ` (${stripControlChars(getErrorMessage(event.error))})`
   }
   const handleRenew = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:renew']
-    if (event.fencingToken !== lease.fencingToken || event.name !== name) return
+    if (event.fencingToken !== lease.fencingToken || event.name !== lockName) return
     renewErrorSuffix = ''
-    logDebug(`renewed "${stripControlChars(name)}"`, {
+    logDebug(`renewed "${stripControlChars(lockName)}"`, {
       type: 'lock.renewed',
       ...eventFields,
       ttlMs: event.remainingMs,
@@ -148,7 +149,7 @@ async function superviseCommand(
     // Ignore a renewal after the deadline. The watchdog may have signalled the command while this
     // process was paused, and an interrupted command that exits with 0 must not count as a success.
     if (killTimer.isTerminationDue) return
-    killTimer.set(computeDeadline())
+    killTimer.setDeadline(computeDeadline())
     watchdog.update(computeDeadline())
   }
   subscribe('holdfast:suspended', handleSuspended)
@@ -157,11 +158,11 @@ async function superviseCommand(
     () => unsubscribe('holdfast:suspended', handleSuspended),
     () => unsubscribe('holdfast:renew', handleRenew),
     lease.on('lost', () => {
-      killTimer.set({ terminateAt: 0, killAt: 0 })
+      killTimer.setDeadline({ terminateAt: 0, killAt: 0 })
       killTimer.schedule()
     }),
     lease.on('release-requested', (by = 'another client') =>
-      terminateCommand(`${by} requested the release of "${stripControlChars(name)}"`, {
+      terminateCommand(`${by} requested the release of "${stripControlChars(lockName)}"`, {
         type: 'lock.release_requested',
         by,
       }),
@@ -171,29 +172,29 @@ async function superviseCommand(
   try {
     const status = await child.exited
     const getSentSignal = (): NodeJS.Signals | undefined =>
-      signals.terminationSignal ?? (hasSentSignal ? signal : undefined)
+      signalHandler.terminationSignal ?? (hasSentSignal ? stopSignal : undefined)
     const signalBeforeExit = getSentSignal()
     if (!task.ignoresDescendants && !killTimer.isTerminationDue) {
       if (signalBeforeExit) child.signalOtherGroups(signalBeforeExit)
-      await waitForDescendants(child, name)
+      await waitForDescendants(child, lockName)
     }
     if (killTimer.isTerminationDue) {
       // Descendants get the same grace period as the command. The kill timer then kills the rest.
-      await signals.enterCleanupAndAwait(waitForTreeExit(child))
+      await signalHandler.enterCleanupAndAwait(waitForTreeExit(child))
       await child.tree.kill()
       throw new ExitError(
         EXIT_CODE.leaseLost,
-        `${getLossMessage(lease) ?? `the lease on "${stripControlChars(name)}" was not renewed in time`}; the command was terminated`,
+        `${getLeaseLossMessage(lease) ?? `the lease on "${stripControlChars(lockName)}" was not renewed in time`}; the command was terminated`,
       )
     }
     killTimer.stop()
     // A signal after the command exited has interrupted its descendants, so the job is incomplete.
     const isSuccess = 'code' in status && status.code === 0 && getSentSignal() === signalBeforeExit
-    if (isSuccess && task.everyMs !== undefined) lease.heldLock.succeed(task.everyMs)
-    else if (task.everyMs !== undefined) {
+    if (isSuccess && task.jobPeriodMs !== undefined) lease.heldLock.succeed(task.jobPeriodMs)
+    else if (task.jobPeriodMs !== undefined) {
       const cause = 'code' in status ? `exit code ${status.code}` : status.signal
       logInfo(
-        `"${stripControlChars(name)}" is not done (${cause}), so the next call runs it again`,
+        `"${stripControlChars(lockName)}" is not done (${cause}), so the next call runs it again`,
         {
           type: 'job.failed',
           ...eventFields,
@@ -201,18 +202,18 @@ async function superviseCommand(
         },
       )
     }
-    const outcome = await signals.enterCleanupAndAwait(lease.release())
+    const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
     // A loss may be discovered only from the reply to the release.
-    if (getLossMessage(lease) !== undefined)
+    if (getLeaseLossMessage(lease) !== undefined)
       throw new ExitError(
         EXIT_CODE.leaseLost,
-        `"${stripControlChars(name)}" was lost before the command ended`,
+        `"${stripControlChars(lockName)}" was lost before the command ended`,
       )
     const event = { type: 'lock.released', ...eventFields, outcome }
     const consequence = 'if the server stays unavailable, the lock is freed when its lease expires'
     if (outcome && outcome !== 'released')
-      logInfo(`"${stripControlChars(name)}" is not released yet; ${consequence}`, event)
-    else if (outcome) logDebug(`released "${stripControlChars(name)}"`, event)
+      logInfo(`"${stripControlChars(lockName)}" is not released yet; ${consequence}`, event)
+    else if (outcome) logDebug(`released "${stripControlChars(lockName)}"`, event)
     return status
   } finally {
     for (const remove of listenerRemovers) remove()
@@ -226,7 +227,7 @@ async function superviseCommand(
  */
 async function waitForDescendants({ tree }: ChildCommand, name: string): Promise<void> {
   const timer = setTimeout(() => {
-    const [first, ...others] = tree.remaining
+    const [first, ...others] = tree.liveNonDaemons
     if (!first) return
     const summary = `${stripControlChars(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
     logInfo(
@@ -239,10 +240,10 @@ async function waitForDescendants({ tree }: ChildCommand, name: string): Promise
 }
 
 async function waitForTreeExit({ tree }: ChildCommand): Promise<void> {
-  while (tree.isAlive) await sleep(POLL_INTERVAL_MS)
+  while (tree.isAlive) await sleep(TREE_EXIT_POLL_MS)
 }
 
 /** Returns why the lease was lost, or `undefined` if it was not. */
-function getLossMessage({ loss }: LeaseHandle): string | undefined {
+function getLeaseLossMessage({ loss }: LeaseHandle): string | undefined {
   return loss && stripControlChars(loss.message).replace(/\.$/, '')
 }

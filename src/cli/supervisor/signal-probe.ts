@@ -8,7 +8,7 @@
 import { spawn } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { realRuntime } from '../../runtime/runtime.ts'
-import { SHARES_TERMINAL } from './processes.ts'
+import { CHILD_SHARES_TERMINAL } from './processes.ts'
 
 /**
  * How long to wait for the probe to die. A broadcast reaches all processes within milliseconds. The
@@ -20,7 +20,7 @@ const POLL_INTERVAL_MS = 10
 
 export class SignalProbe {
   /** When each signal last killed the probe, an idle `cat` process beside the command. */
-  readonly #killedAtBySignal = new Map<NodeJS.Signals, number>()
+  readonly #probeKilledAtBySignal = new Map<NodeJS.Signals, number>()
 
   constructor() {
     this.#spawn()
@@ -34,8 +34,8 @@ export class SignalProbe {
   async consumeBroadcast(signal: NodeJS.Signals, isCancelled: () => boolean): Promise<boolean> {
     const receivedAt = realRuntime.monotonicMs()
     while (realRuntime.monotonicMs() - receivedAt < BROADCAST_WINDOW_MS && !isCancelled()) {
-      if (receivedAt - (this.#killedAtBySignal.get(signal) ?? -Infinity) < BROADCAST_WINDOW_MS)
-        return this.#killedAtBySignal.delete(signal)
+      if (receivedAt - (this.#probeKilledAtBySignal.get(signal) ?? -Infinity) < BROADCAST_WINDOW_MS)
+        return this.#probeKilledAtBySignal.delete(signal)
       await sleep(POLL_INTERVAL_MS)
     }
     return false
@@ -47,14 +47,14 @@ export class SignalProbe {
       cwd: '/',
       env: { PATH: process.env['PATH'] },
       stdio: ['pipe', 'ignore', 'ignore'],
-      detached: !SHARES_TERMINAL,
+      detached: !CHILD_SHARES_TERMINAL,
     })
     probe.unref()
     // A container may lack `cat`. Signals are then forwarded unless the command exits first.
     probe.on('error', () => {})
     probe.once('exit', (_, signal) => {
       if (signal === null) return
-      this.#killedAtBySignal.set(signal, realRuntime.monotonicMs())
+      this.#probeKilledAtBySignal.set(signal, realRuntime.monotonicMs())
       this.#spawn()
     })
   }

@@ -2,11 +2,11 @@
 import { basename } from 'node:path'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
-import { SHARES_TERMINAL, trySignal } from './processes.ts'
+import { CHILD_SHARES_TERMINAL, trySignal } from './processes.ts'
 import { SignalProbe } from './signal-probe.ts'
 
 const TERMINATION_SIGNALS: readonly NodeJS.Signals[] = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT']
-const OTHER_SIGNALS = ['SIGUSR1', 'SIGUSR2', 'SIGCONT', 'SIGTSTP'] as const
+const NON_TERMINATION_SIGNALS = ['SIGUSR1', 'SIGUSR2', 'SIGCONT', 'SIGTSTP'] as const
 /** Stop and continue signals. They are idempotent, and must be forwarded without delay. */
 const JOB_CONTROL_SIGNALS: readonly NodeJS.Signals[] = ['SIGCONT', 'SIGTSTP']
 
@@ -37,16 +37,16 @@ export class SignalHandler {
   readonly #abortController = new AbortController()
   readonly #listener = (signal: NodeJS.Signals): void => this.#handleSignal(signal)
   #abandonCleanup = (): void => {}
-  readonly #cleanupAbandoned = new Promise<undefined>(
+  readonly #cleanupAbandonedPromise = new Promise<undefined>(
     (resolve) => (this.#abandonCleanup = () => resolve(undefined)),
   )
   readonly #receivedAtBySignal = new Map<NodeJS.Signals, number>()
   #isCleaningUp = false
-  #forward: SignalForwarder | undefined
+  #signalForwarder: SignalForwarder | undefined
   #probe: SignalProbe | undefined
 
   constructor() {
-    for (const signal of [...TERMINATION_SIGNALS, ...OTHER_SIGNALS])
+    for (const signal of [...TERMINATION_SIGNALS, ...NON_TERMINATION_SIGNALS])
       process.on(signal, signal === 'SIGHUP' && isUnderNohup() ? () => {} : this.#listener)
   }
 
@@ -56,14 +56,14 @@ export class SignalHandler {
   }
 
   /** Returns to the waiting phase, in which a termination signal aborts the acquisition. */
-  resumeWaiting(): void {
-    this.#forward = undefined
+  enterLockWaitPhase(): void {
+    this.#signalForwarder = undefined
     this.#isCleaningUp = false
   }
 
   /** Enters the running phase, in which signals are passed to `forward`. */
-  forwardTo(forward: SignalForwarder): void {
-    this.#forward = forward
+  startForwardingSignals(forward: SignalForwarder): void {
+    this.#signalForwarder = forward
     if (!IS_WINDOWS) this.#probe ??= new SignalProbe()
   }
 
@@ -72,9 +72,9 @@ export class SignalHandler {
    * termination signal, which does not override the command's exit code.
    */
   enterCleanupAndAwait<T>(cleanup: Promise<T>): Promise<T | undefined> {
-    this.#forward = undefined
+    this.#signalForwarder = undefined
     this.#isCleaningUp = true
-    return Promise.race([cleanup, this.#cleanupAbandoned])
+    return Promise.race([cleanup, this.#cleanupAbandonedPromise])
   }
 
   #handleSignal(signal: NodeJS.Signals): void {
@@ -84,11 +84,11 @@ export class SignalHandler {
     const isTermination = TERMINATION_SIGNALS.includes(signal)
     if (isTermination) this.terminationSignal ??= signal
     // A terminal delivers Ctrl-Z to the command directly.
-    if (this.#forward && JOB_CONTROL_SIGNALS.includes(signal))
-      return this.#forward(signal, signal === 'SIGTSTP' && SHARES_TERMINAL)
+    if (this.#signalForwarder && JOB_CONTROL_SIGNALS.includes(signal))
+      return this.#signalForwarder(signal, signal === 'SIGTSTP' && CHILD_SHARES_TERMINAL)
     if (signal === 'SIGTSTP') return suspendSelf()
     if (isRepeated) return
-    if (this.#forward) return void this.#probeAndForward(signal, this.#forward)
+    if (this.#signalForwarder) return void this.#probeAndForward(signal, this.#signalForwarder)
     if (!isTermination) return
     if (this.#isCleaningUp) return void setTimeout(this.#abandonCleanup, CLEANUP_GRACE_MS)
     if (!this.abortSignal.aborted) return this.#abortController.abort(signal)
@@ -102,7 +102,7 @@ export class SignalHandler {
    * treat a duplicate as a request to skip graceful shutdown.
    */
   async #probeAndForward(signal: NodeJS.Signals, forward: SignalForwarder): Promise<void> {
-    const isCancelled = (): boolean => this.#forward !== forward
+    const isCancelled = (): boolean => this.#signalForwarder !== forward
     const wasBroadcast = await this.#probe?.consumeBroadcast(signal, isCancelled)
     if (!isCancelled()) forward(signal, wasBroadcast ?? true)
   }

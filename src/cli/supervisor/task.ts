@@ -11,7 +11,7 @@ import { SignalHandler } from './signals.ts'
  * The TTL from which the grace period (the time between the termination signal and KILL) is derived
  * without `--ttl`, even on a backend whose default lease is longer.
  */
-const DEFAULT_TTL_MS = 30_000
+const GRACE_BASIS_TTL_MS = 30_000
 
 export const TASK_OPTIONS = {
   ttl: {
@@ -28,26 +28,26 @@ export const TASK_OPTIONS = {
   verbose: { short: 'v', help: 'log each acquire, renewal and release' },
 } as const
 
-export const ENVIRONMENT_HELP =
+export const CHILD_ENV_HELP_TEXT =
   'The command receives the environment variables HOLDFAST_NAME and HOLDFAST_FENCING_TOKEN. holdfast itself writes only to stderr.'
 
 /** A command to run under a lock, with its lock client and settings. */
 export interface Task extends CliClient {
-  readonly name: string
+  readonly lockName: string
   readonly command: readonly string[]
   /** Spawns the command. On Windows, Node's `spawn` cannot run batch files such as `npx.cmd`. */
   readonly spawn: typeof spawn
-  /** The lease TTL. The grace period between `signal` and KILL is at most a quarter of it. */
+  /** The lease TTL. The grace period between `stopSignal` and KILL is at most a quarter of it. */
   readonly ttlMs: number
-  readonly signal: NodeJS.Signals
+  readonly stopSignal: NodeJS.Signals
   /** Whether to release the lock when the command exits, even if descendants are running. */
   readonly ignoresDescendants: boolean
   /** Descriptors to pass to the command in addition to stdin, stdout and stderr. */
   readonly inheritedFds: readonly number[]
   readonly isQuiet: boolean
-  readonly signals: SignalHandler
+  readonly signalHandler: SignalHandler
   /** The period of the job, if the command runs with `--every`. */
-  readonly everyMs?: number | undefined
+  readonly jobPeriodMs?: number | undefined
 }
 
 /**
@@ -55,22 +55,22 @@ export interface Task extends CliClient {
  *
  * @param url - The value of `--url`.
  */
-export async function openTask(
+export async function createTaskAndOpenClient(
   url: string | undefined,
-  { values, positional, command }: ParsedArgs<typeof TASK_OPTIONS>,
+  { values, positional, childCommand }: ParsedArgs<typeof TASK_OPTIONS>,
 ): Promise<Task> {
   const { ttl, signal = 'SIGTERM', label, quiet } = values
   return {
-    name: positional,
-    command,
+    lockName: positional,
+    command: childCommand,
     spawn: IS_WINDOWS ? (await import('cross-spawn')).spawn : spawn,
-    ttlMs: ttl ?? DEFAULT_TTL_MS,
-    signal,
+    ttlMs: ttl ?? GRACE_BASIS_TTL_MS,
+    stopSignal: signal,
     // Listing descendants is too slow on Windows to do it after every command.
     ignoresDescendants: values['no-wait-children'] || IS_WINDOWS,
     inheritedFds: listInheritedFds(),
     isQuiet: quiet,
-    signals: new SignalHandler(),
+    signalHandler: new SignalHandler(),
     ...(await openClient(url, {
       ...(ttl === undefined ? {} : { ttl }),
       ...(label === undefined ? {} : { label }),

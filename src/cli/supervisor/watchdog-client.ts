@@ -31,11 +31,11 @@ export interface WatchdogState extends KillDeadline {
 let watchdogSource: string | undefined
 
 /**
- * A watchdog that dies within this time counts as an early death. After `MAX_EARLY_DEATHS` in a
+ * A watchdog that dies within this time counts as an early death. After several in a
  * row, each restart is delayed by the same time.
  */
-const EARLY_DEATH_MS = 1000
-const MAX_EARLY_DEATHS = 3
+const EARLY_DEATH_THRESHOLD_MS = 1000
+const EARLY_DEATHS_BEFORE_BACKOFF = 3
 /**
  * Polling for a new watchdog's pipe on Windows. After the last attempt, the command starts without
  * confirmation that a watchdog is running.
@@ -47,7 +47,7 @@ const MAX_CONNECT_ATTEMPTS = 500
 export class WatchdogClient {
   readonly #backend: Backend
   #state: WatchdogState = { terminateAt: Infinity, killAt: Infinity, signal: 'SIGTERM' }
-  #process: ChildProcess | undefined
+  #watchdogProcess: ChildProcess | undefined
   #earlyDeathCount = 0
   /**
    * The `file:` backend's liveness descriptor. The watchdog and the command keep it open, so that
@@ -72,7 +72,7 @@ export class WatchdogClient {
     if (typeof lockLivenessHandle !== 'string') return
     for (
       let attempts = 0;
-      attempts < MAX_CONNECT_ATTEMPTS && !(await isListening(lockLivenessHandle));
+      attempts < MAX_CONNECT_ATTEMPTS && !(await isPipeListening(lockLivenessHandle));
       attempts += 1
     )
       await sleep(CONNECT_RETRY_MS)
@@ -81,7 +81,7 @@ export class WatchdogClient {
   /** Writes the updated state to the pipe. If the watchdog dies, its replacement gets the state. */
   update(state: Partial<WatchdogState>): void {
     this.#state = { ...this.#state, ...state }
-    this.#process?.stdin?.write(`${JSON.stringify(this.#state)}\n`)
+    this.#watchdogProcess?.stdin?.write(`${JSON.stringify(this.#state)}\n`)
   }
 
   #spawn(): void {
@@ -110,26 +110,28 @@ export class WatchdogClient {
         ],
       },
     )
-    this.#process = watchdog
+    this.#watchdogProcess = watchdog
     watchdog.unref()
     // A broken pipe means that the watchdog has died, which the `exit` listener handles.
     watchdog.stdin!.on('error', () => {})
     this.update({})
     const handleExit = (reason: string): void => {
-      if (this.#state.isDone || this.#process !== watchdog) return
-      this.#process = undefined
+      if (this.#state.isDone || this.#watchdogProcess !== watchdog) return
+      this.#watchdogProcess = undefined
       logDebug(`the watchdog exited (${reason}); restarting it`)
       this.#earlyDeathCount =
-        realRuntime.monotonicMs() - startedAt < EARLY_DEATH_MS ? this.#earlyDeathCount + 1 : 0
-      if (this.#earlyDeathCount < MAX_EARLY_DEATHS) this.#spawn()
-      else setTimeout(() => this.#spawn(), EARLY_DEATH_MS).unref()
+        realRuntime.monotonicMs() - startedAt < EARLY_DEATH_THRESHOLD_MS
+          ? this.#earlyDeathCount + 1
+          : 0
+      if (this.#earlyDeathCount < EARLY_DEATHS_BEFORE_BACKOFF) this.#spawn()
+      else setTimeout(() => this.#spawn(), EARLY_DEATH_THRESHOLD_MS).unref()
     }
     watchdog.once('error', (error) => handleExit(error.message))
     watchdog.once('exit', (code, signal) => handleExit(signal ?? `exit code ${code}`))
   }
 }
 
-function isListening(pipe: string): Promise<boolean> {
+function isPipeListening(pipe: string): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect(pipe, () => {
       socket.destroy()

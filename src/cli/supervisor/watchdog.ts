@@ -13,7 +13,7 @@
  *
  * EOF cannot race with the command's spawn. A forked child holds a copy of the pipe's write end
  * until it calls exec, so at EOF any command already exists and has its marker descriptor
- * (`MARKER_FD`, an inherited file descriptor that identifies the processes of one supervisor).
+ * (`DESCENDANT_MARKER_FD`, which is inherited and identifies the processes of one supervisor).
  */
 import { closeSync, createReadStream } from 'node:fs'
 import { KillTimer, selectClocks } from './kill-timer.ts'
@@ -35,11 +35,11 @@ const [supervisorPid, backendKind = '', pipe] = process.argv.slice(-3)
 process.title = WATCHDOG_TITLE
 if (pipe) process.getBuiltinModule('node:net').createServer().listen(pipe)
 let partialLine = ''
-let signal: NodeJS.Signals = 'SIGTERM'
-const tree = new ProcessTree(Number(supervisorPid))
+let stopSignal: NodeJS.Signals = 'SIGTERM'
+const processTree = new ProcessTree(Number(supervisorPid))
 const killTimer = new KillTimer(selectClocks(backendKind), {
-  terminate: () => tree.signal(signal),
-  kill: () => void tree.kill(),
+  terminate: () => processTree.sendSignal(stopSignal),
+  kill: () => void processTree.kill(),
 })
 
 // Ignore signals that a service manager broadcasts. The watchdog must outlive the command.
@@ -48,23 +48,25 @@ for (const each of ['SIGTERM', 'SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR
 // Some sandboxes prevent Node from detecting the type of stdin. Node then substitutes an empty
 // stream, whose EOF would look like the supervisor's death, so read the descriptor directly.
 const isStdinStub = process.stdin.constructor.name === 'Readable'
-const input: NodeJS.ReadableStream = isStdinStub ? createReadStream('', { fd: 0 }) : process.stdin
-input.setEncoding('utf8')
-input.on('data', (chunk: string) => {
+const supervisorInput: NodeJS.ReadableStream = isStdinStub
+  ? createReadStream('', { fd: 0 })
+  : process.stdin
+supervisorInput.setEncoding('utf8')
+supervisorInput.on('data', (chunk: string) => {
   partialLine += chunk
   const lines = partialLine.split('\n')
   partialLine = lines.pop() ?? ''
   for (const line of lines) applyState(JSON.parse(line) as WatchdogState)
   killTimer.schedule()
 })
-input.on('end', () => void handleSupervisorDeath())
-input.on('error', () => void handleSupervisorDeath())
+supervisorInput.on('end', () => void handleSupervisorDeath())
+supervisorInput.on('error', () => void handleSupervisorDeath())
 
 function applyState({ terminateAt, killAt, child, isDone, ...state }: WatchdogState): void {
   if (isDone) exitWatchdog()
-  if (child) tree.addRoot(child)
-  signal = state.signal
-  killTimer.set({
+  if (child) processTree.addRoot(child)
+  stopSignal = state.signal
+  killTimer.setDeadline({
     terminateAt: terminateAt + Math.min(SIGNAL_DELAY_MS, (killAt - terminateAt) / 4),
     killAt,
   })
@@ -72,7 +74,7 @@ function applyState({ terminateAt, killAt, child, isDone, ...state }: WatchdogSt
 
 async function handleSupervisorDeath(): Promise<void> {
   killTimer.stop()
-  await tree.kill()
+  await processTree.kill()
   exitWatchdog()
 }
 

@@ -1,16 +1,16 @@
 /** Conformance tests for `acquire`: which requests are granted, queued or rejected. */
 import assert from 'node:assert/strict'
 import type { TestCases } from './harness.ts'
-import { assertHeld, assertWaiting, READER, assertWithin } from './harness.ts'
+import { assertHeld, assertWaiting, READ_LOCK_OVERRIDES, assertDurationInRange } from './harness.ts'
 
-const PERMITS = { capacity: 4 } as const
+const SEMAPHORE_OVERRIDES = { capacity: 4 } as const
 
 export const acquireTests: TestCases = {
   'acquire grants a free lock immediately': async (harness) => {
     const { result } = await harness.acquire()
     const { fencingToken, ttlMs } = assertHeld(result)
     assert.ok(fencingToken > 0, 'the fencing token must be positive')
-    assertWithin(ttlMs, 0, harness.ttlMs, 'the remaining TTL')
+    assertDurationInRange(ttlMs, 0, harness.ttlMs, 'the remaining TTL')
   },
   'a non-blocking acquire of a held lock is rejected with the metadata of the holder': async (
     harness,
@@ -21,7 +21,7 @@ export const acquireTests: TestCases = {
       { reason, holderMetadata },
       { reason: 'busy', holderMetadata: '{"host":"first"}' },
     )
-    assertWithin(retryAfterMs, 0, harness.ttlMs, 'retryAfterMs')
+    assertDurationInRange(retryAfterMs, 0, harness.ttlMs, 'retryAfterMs')
   },
   'a rejected acquire leaves no request in the queue': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
@@ -55,7 +55,7 @@ export const acquireTests: TestCases = {
     harness,
   ) => {
     const expired = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
-    await harness.advance(0.75)
+    await harness.advanceByTtls(0.75)
     const holder = await harness.acquireExpectingHeld()
     const again = await harness.execute({ op: 'acquire', request: expired })
     assert.notEqual(again.status, 'held', 'the expired request must not displace the new holder')
@@ -67,9 +67,9 @@ export const acquireTests: TestCases = {
     await harness.renewExpectingStatus(holder, 'held')
   },
   'a non-blocking acquire does not overtake waiters': async (harness) => {
-    await harness.acquireExpectingHeld({ ...PERMITS, weight: 3 })
-    await harness.acquireExpectingWaiting({ ...PERMITS, weight: 2 })
-    await harness.acquireExpectingRejected({ ...PERMITS, weight: 1 })
+    await harness.acquireExpectingHeld({ ...SEMAPHORE_OVERRIDES, weight: 3 })
+    await harness.acquireExpectingWaiting({ ...SEMAPHORE_OVERRIDES, weight: 2 })
+    await harness.acquireExpectingRejected({ ...SEMAPHORE_OVERRIDES, weight: 1 })
   },
   'concurrent acquires yield one holder and distinct fencing tokens': async (harness) => {
     const acquisitions = await Promise.all(Array.from({ length: 10 }, () => harness.acquire()))
@@ -96,7 +96,7 @@ export const acquireTests: TestCases = {
     seen.push(await ahead())
     await harness.release(holder)
     seen.push(await ahead())
-    await harness.acquireExpectingHeld({ name: `${harness.name}:other` })
+    await harness.acquireExpectingHeld({ name: `${harness.lockName}:other` })
     await harness.release(second)
     await harness.renewExpectingStatus(third, 'held')
     assert.deepEqual(seen, [3, 3, 2])
@@ -105,10 +105,10 @@ export const acquireTests: TestCases = {
   'a request is granted only when its weight and all weights ahead of it fit the capacity': async (
     harness,
   ) => {
-    const two = await harness.acquireExpectingHeld({ ...PERMITS, weight: 2 })
-    const one = await harness.acquireExpectingHeld({ ...PERMITS, weight: 1 })
-    const heavy = await harness.acquireExpectingWaiting({ ...PERMITS, weight: 2 })
-    const light = await harness.acquireExpectingWaiting({ ...PERMITS, weight: 1 })
+    const two = await harness.acquireExpectingHeld({ ...SEMAPHORE_OVERRIDES, weight: 2 })
+    const one = await harness.acquireExpectingHeld({ ...SEMAPHORE_OVERRIDES, weight: 1 })
+    const heavy = await harness.acquireExpectingWaiting({ ...SEMAPHORE_OVERRIDES, weight: 2 })
+    const light = await harness.acquireExpectingWaiting({ ...SEMAPHORE_OVERRIDES, weight: 1 })
     await harness.release(one)
     await harness.renewExpectingStatus(heavy, 'held')
     await harness.renewExpectingStatus(light, 'waiting')
@@ -117,26 +117,26 @@ export const acquireTests: TestCases = {
     await harness.renewExpectingStatus(heavy, 'held')
   },
   'readers share the lock, and a non-blocking writer is rejected': async (harness) => {
-    const first = await harness.acquireExpectingHeld(READER)
-    const second = await harness.acquireExpectingHeld(READER)
+    const first = await harness.acquireExpectingHeld(READ_LOCK_OVERRIDES)
+    const second = await harness.acquireExpectingHeld(READ_LOCK_OVERRIDES)
     await harness.acquireExpectingRejected()
     await harness.release(first)
     await harness.acquireExpectingRejected()
     await harness.release(second)
     await harness.acquireExpectingHeld()
-    await harness.acquireExpectingRejected(READER)
+    await harness.acquireExpectingRejected(READ_LOCK_OVERRIDES)
   },
   'a waiting writer blocks later readers, and is granted after the earlier ones release': async (
     harness,
   ) => {
     const readers = [
-      await harness.acquireExpectingHeld(READER),
-      await harness.acquireExpectingHeld(READER),
+      await harness.acquireExpectingHeld(READ_LOCK_OVERRIDES),
+      await harness.acquireExpectingHeld(READ_LOCK_OVERRIDES),
     ] as const
     const writer = await harness.acquireExpectingWaiting()
     const late = [
-      await harness.acquireExpectingWaiting(READER),
-      await harness.acquireExpectingWaiting(READER),
+      await harness.acquireExpectingWaiting(READ_LOCK_OVERRIDES),
+      await harness.acquireExpectingWaiting(READ_LOCK_OVERRIDES),
     ] as const
     await harness.release(readers[0])
     await harness.renewExpectingStatus(writer, 'waiting')
@@ -161,7 +161,7 @@ export const acquireTests: TestCases = {
     const first = await harness.acquireExpectingHeld({ capacity: 3, weight: 1 })
     await harness.release(first)
     await harness.acquireExpectingHeld({ capacity: 5, weight: 1, ttlMs: harness.ttlMs / 2 })
-    await harness.advance(0.75)
+    await harness.advanceByTtls(0.75)
     await harness.acquireExpectingHeld({ capacity: 2, weight: 1 })
   },
   'fencing tokens increase with every holder, and stay below 2^53': async (harness) => {
@@ -173,20 +173,20 @@ export const acquireTests: TestCases = {
       assert.ok(holder.fencingToken > last, `${holder.fencingToken} must be larger than ${last}`)
       assert.ok(holder.fencingToken < 2 ** 53, `${holder.fencingToken} must be below 2^53`)
       last = holder.fencingToken
-      if (n === 3) await harness.advance(0.5)
+      if (n === 3) await harness.advanceByTtls(0.5)
       else await harness.release(holder)
     }
   },
   'fencing tokens keep increasing after all backends have closed': async (harness) => {
     const before = await harness.acquireExpectingHeld()
     await harness.release(before)
-    await harness.settle(harness.backend.close())
+    await harness.runUntilSettled(harness.backend.close())
     const after = await harness.acquireExpectingHeld({ on: await harness.createBackend() })
     assert.ok(after.fencingToken > before.fencingToken)
   },
   'an owner token is valid only for the name that it acquired': async (harness) => {
     // One name is a prefix of the other.
-    const other = await harness.acquireExpectingHeld({ name: `${harness.name}:2` })
+    const other = await harness.acquireExpectingHeld({ name: `${harness.lockName}:2` })
     const one = await harness.acquireExpectingHeld()
     const mixed = { ...one, name: other.name }
     await harness.renewExpectingStatus(mixed, 'not-found')

@@ -2,16 +2,16 @@
 import assert from 'node:assert/strict'
 import type { Command } from '../../contract.ts'
 import type { TestCases } from './harness.ts'
-import { toRef } from './harness.ts'
+import { toRequestRef } from './harness.ts'
 
 export const batchTests: TestCases = {
   'each command of a batch has its own result, in the order of the batch': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
     const waiter = await harness.acquireExpectingWaiting()
-    const other = await harness.acquireExpectingHeld({ name: `${harness.name}:other` })
-    const released = await harness.acquireExpectingHeld({ name: `${harness.name}:gone` })
+    const other = await harness.acquireExpectingHeld({ name: `${harness.lockName}:other` })
+    const released = await harness.acquireExpectingHeld({ name: `${harness.lockName}:gone` })
     await harness.release(released)
-    await harness.advance(0.7)
+    await harness.advanceByTtls(0.7)
     const refs = [
       waiter,
       released,
@@ -19,7 +19,7 @@ export const batchTests: TestCases = {
       harness.createRequest(),
       holder,
       { ...holder, name: other.name },
-    ].map(toRef)
+    ].map(toRequestRef)
     const { ttlMs } = harness
     const renewals = await harness.executeBatch(
       refs.map((ref) => ({ op: 'renew', ref, ttlMs }) as const),
@@ -36,7 +36,7 @@ export const batchTests: TestCases = {
       ],
     )
     assert.deepEqual(await harness.executeBatch([]), [])
-    await harness.advance(0.7)
+    await harness.advanceByTtls(0.7)
     await harness.renewExpectingStatus(holder, 'held')
     await harness.renewExpectingStatus(waiter, 'waiting')
     await harness.renewExpectingStatus(other, 'held')
@@ -45,10 +45,10 @@ export const batchTests: TestCases = {
     const holder = await harness.acquireExpectingHeld()
     const [next, last] = [harness.createRequest({ blocking: false }), harness.createRequest()]
     const results = await harness.executeBatch<Command>([
-      { op: 'release', ref: toRef(holder), retainMs: 0 },
+      { op: 'release', ref: toRequestRef(holder), retainMs: 0 },
       { op: 'acquire', request: next },
       { op: 'acquire', request: last },
-      { op: 'inspect', name: harness.name },
+      { op: 'inspect', name: harness.lockName },
     ])
     const statuses = results.map((each) =>
       typeof each === 'object' && each && 'status' in each ? each.status : each,
@@ -64,11 +64,11 @@ export const batchTests: TestCases = {
     const commands: Command[] = [
       { op: 'acquire', request },
       { op: 'acquire', request: harness.createRequest({ blocking: false }) },
-      { op: 'renew', ref: toRef(request), ttlMs: harness.ttlMs },
-      { op: 'renew', ref: toRef(harness.createRequest()), ttlMs: harness.ttlMs },
-      { op: 'inspect', name: harness.name },
-      { op: 'inspect', name: `${harness.name}:unused` },
-      { op: 'release', ref: toRef(request), retainMs: 0 },
+      { op: 'renew', ref: toRequestRef(request), ttlMs: harness.ttlMs },
+      { op: 'renew', ref: toRequestRef(harness.createRequest()), ttlMs: harness.ttlMs },
+      { op: 'inspect', name: harness.lockName },
+      { op: 'inspect', name: `${harness.lockName}:unused` },
+      { op: 'release', ref: toRequestRef(request), retainMs: 0 },
     ]
     for (const command of commands) {
       const result = await harness.execute(JSON.parse(JSON.stringify(command)) as Command)

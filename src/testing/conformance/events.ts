@@ -8,14 +8,14 @@ import type { TestCases } from './harness.ts'
 export const eventTests: TestCases = {
   'a waiter is notified of its grant when the holder releases': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
-    await harness.expectWakeup([await harness.acquireExpectingWaiting()], () =>
+    await harness.expectNotifiedAndGranted([await harness.acquireExpectingWaiting()], () =>
       harness.release(holder),
     )
   },
   'a waiter is notified of a release by another backend on the same server': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
     const on = await harness.createBackend()
-    await harness.expectWakeup(
+    await harness.expectNotifiedAndGranted(
       [await harness.acquireExpectingWaiting({ on })],
       () => harness.release(holder),
       on,
@@ -24,14 +24,14 @@ export const eventTests: TestCases = {
   'a waiter is notified when a heavier waiter ahead of it cancels': async (harness) => {
     await harness.acquireExpectingHeld({ capacity: 3, weight: 2 })
     const heavy = await harness.acquireExpectingWaiting({ capacity: 3, weight: 2 })
-    await harness.expectWakeup(
+    await harness.expectNotifiedAndGranted(
       [await harness.acquireExpectingWaiting({ capacity: 3, weight: 1 })],
       () => harness.release(heavy),
     )
   },
   'a waiter is notified when the holder is force-released': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
-    await harness.expectWakeup([await harness.acquireExpectingWaiting()], () =>
+    await harness.expectNotifiedAndGranted([await harness.acquireExpectingWaiting()], () =>
       harness.forceRelease(holder),
     )
   },
@@ -41,7 +41,7 @@ export const eventTests: TestCases = {
     const ended = harness.recordEvents()
     ended.stop()
     ended.stop()
-    await harness.expectWakeup([waiter], () => harness.release(holder))
+    await harness.expectNotifiedAndGranted([waiter], () => harness.release(holder))
     assert.deepEqual(ended.events, [])
   },
 }

@@ -48,7 +48,7 @@ export interface AcceptedRequest extends LockRequest {
 /** Overrides for a request. `on` selects the backend that sends it. */
 export type RequestOverrides = Partial<LockRequest> & { readonly on?: Backend }
 
-export const READER: Pick<LockRequest, 'weight' | 'capacity'> = {
+export const READ_LOCK_OVERRIDES: Pick<LockRequest, 'weight' | 'capacity'> = {
   weight: 1,
   capacity: MAX_CAPACITY,
 }
@@ -57,12 +57,12 @@ export class Harness {
   readonly backend: Backend
   readonly ttlMs: number
   /** The test's unique lock name, and the prefix of any other name that the test uses. */
-  readonly name: string = `suite:${realRuntime.token()}`
+  readonly lockName: string = `suite:${realRuntime.token()}`
 
   readonly #fixture: BackendFixture
   readonly #backends: Backend[] = []
   readonly #startedAt = realRuntime.monotonicMs()
-  #plannedMs = 0
+  #totalAdvancedMs = 0
 
   constructor(fixture: BackendFixture, backend: Backend, ttlMs: number) {
     this.#fixture = fixture
@@ -88,16 +88,16 @@ export class Harness {
       waiterTtlMs: this.ttlMs,
       blocking: true,
     }
-    return { name: this.name, ownerToken: realRuntime.token(), ...defaults, ...overrides }
+    return { name: this.lockName, ownerToken: realRuntime.token(), ...defaults, ...overrides }
   }
 
   execute<C extends Command>(command: C, on: Backend = this.backend): Promise<CommandResult<C>> {
-    return this.settle(on.execute([command])[0]!)
+    return this.runUntilSettled(on.execute([command])[0]!)
   }
 
   /** Executes `commands` as one batch. */
   executeBatch<C extends Command>(commands: readonly C[]): Promise<readonly CommandResult<C>[]> {
-    return this.settle(Promise.all(this.backend.execute(commands)))
+    return this.runUntilSettled(Promise.all(this.backend.execute(commands)))
   }
 
   async acquire({ on, ...overrides }: RequestOverrides = {}): Promise<{
@@ -128,11 +128,11 @@ export class Harness {
   }
 
   renew(request: LockRequest, ttlMs: number = request.ttlMs): Promise<RenewResult> {
-    return this.execute({ op: 'renew', ref: toRef(request), ttlMs })
+    return this.execute({ op: 'renew', ref: toRequestRef(request), ttlMs })
   }
 
   release(request: LockRequest, retainMs = 0, tombstone = false): Promise<boolean> {
-    return this.execute({ op: 'release', ref: toRef(request), retainMs, tombstone })
+    return this.execute({ op: 'release', ref: toRequestRef(request), retainMs, tombstone })
   }
 
   forceRelease(
@@ -157,12 +157,12 @@ export class Harness {
       )
   }
 
-  inspect(name: string = this.name): Promise<QueueSnapshot | null> {
+  inspect(name: string = this.lockName): Promise<QueueSnapshot | null> {
     return this.execute({ op: 'inspect', name })
   }
 
   list(...prefixes: readonly string[]): Promise<QueueSnapshot[]> {
-    return this.settle(
+    return this.runUntilSettled(
       (async () => {
         const snapshots: QueueSnapshot[] = []
         for await (const page of this.backend.list(prefixes, 1)) snapshots.push(...page)
@@ -172,18 +172,18 @@ export class Harness {
   }
 
   /** Advances the server's time by a multiple of `ttlMs`. */
-  advance(ttls: number): Promise<void> {
-    this.#plannedMs += ttls * this.ttlMs
+  advanceByTtls(ttls: number): Promise<void> {
+    this.#totalAdvancedMs += ttls * this.ttlMs
     return this.#fixture.advance(ttls * this.ttlMs)
   }
 
   /** Real elapsed time minus intended waiting time. Negative under simulated time. */
   get lagMs(): number {
-    return realRuntime.monotonicMs() - this.#startedAt - this.#plannedMs
+    return realRuntime.monotonicMs() - this.#startedAt - this.#totalAdvancedMs
   }
 
   /** Awaits `work`, advancing simulated time if the fixture requires it. */
-  settle<T>(work: Promise<T>): Promise<T> {
+  runUntilSettled<T>(work: Promise<T>): Promise<T> {
     return this.#fixture.runUntilSettled?.(work) ?? work
   }
 
@@ -195,18 +195,18 @@ export class Harness {
   }
 
   /** Runs `act`, and asserts that each of `waiters` is then notified and granted. */
-  async expectWakeup(
+  async expectNotifiedAndGranted(
     waiters: readonly AcceptedRequest[],
     act: () => Promise<unknown>,
     on?: Backend,
   ): Promise<void> {
     const { events } = this.recordEvents(on)
     // A backend may subscribe lazily for its first waiter, and then emits `resync`. Discard it.
-    await this.advance(0.2)
+    await this.advanceByTtls(0.2)
     events.length = 0
     await act()
     const isNotified = (waiter: AcceptedRequest): boolean =>
-      events.some((event) => concernsRequest(waiter, event))
+      events.some((event) => isEventForRequest(waiter, event))
     await this.eventually('each waiter must be notified of its grant', () =>
       waiters.every(isNotified),
     )
@@ -217,13 +217,13 @@ export class Harness {
   async eventually(message: string, check: () => boolean): Promise<void> {
     for (let step = 0; step < 100; step += 1) {
       if (check()) return
-      await this.advance(0.01)
+      await this.advanceByTtls(0.01)
     }
     assert.ok(check(), message)
   }
 
-  async end(): Promise<void> {
-    for (const each of this.#backends.toReversed()) await this.settle(each.close())
+  async teardown(): Promise<void> {
+    for (const each of this.#backends.toReversed()) await this.runUntilSettled(each.close())
     await this.#fixture.teardown?.()
   }
 }
@@ -234,14 +234,14 @@ export interface EventRecorder {
 }
 
 /** Whether `event` would make the request's owner check its status. */
-function concernsRequest({ name, fencingToken }: AcceptedRequest, event: BackendEvent): boolean {
+function isEventForRequest({ name, fencingToken }: AcceptedRequest, event: BackendEvent): boolean {
   return (
     event.type === 'resync' ||
     (event.type === 'request-changed' && event.name === name && event.fencingToken === fencingToken)
   )
 }
 
-export function toRef({ name, ownerToken }: LockRequest): RequestRef {
+export function toRequestRef({ name, ownerToken }: LockRequest): RequestRef {
   return { name, ownerToken }
 }
 
@@ -256,7 +256,12 @@ export function assertWaiting(result: AcquireResult): WaitingResult {
 }
 
 /** Asserts that `aboveMs < ms <= maxMs`. */
-export function assertWithin(ms: number, aboveMs: number, maxMs: number, message: string): void {
+export function assertDurationInRange(
+  ms: number,
+  aboveMs: number,
+  maxMs: number,
+  message: string,
+): void {
   assert.ok(
     ms > aboveMs && ms <= maxMs,
     `${message} is ${ms} ms; it must be above ${aboveMs} and at most ${maxMs}`,

@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict'
 import type { QueueSnapshot } from '../../contract.ts'
 import type { TestCases } from './harness.ts'
-import { READER, assertWithin } from './harness.ts'
+import { READ_LOCK_OVERRIDES, assertDurationInRange } from './harness.ts'
 
 /** Names with characters that are special in paths, glob patterns, SQL and shell scripts. */
-const SPECIAL_NAMES = [
+const NAMES_WITH_SPECIAL_CHARS = [
   '../../etc/passwd',
   '/',
   '.',
@@ -20,12 +20,12 @@ const SPECIAL_NAMES = [
 export const inspectTests: TestCases = {
   'inspect returns holders and waiters in queue order, with their metadata': async (harness) => {
     const first = await harness.acquireExpectingHeld({
-      ...READER,
+      ...READ_LOCK_OVERRIDES,
       metadata: '{"host":"a \\"b\\" ü"}',
     })
-    const second = await harness.acquireExpectingHeld(READER)
+    const second = await harness.acquireExpectingHeld(READ_LOCK_OVERRIDES)
     const writer = await harness.acquireExpectingWaiting({ metadata: 'plain text' })
-    const last = await harness.acquireExpectingWaiting(READER)
+    const last = await harness.acquireExpectingWaiting(READ_LOCK_OVERRIDES)
     const snapshot = await harness.inspect()
     assert.ok(snapshot)
     assert.equal(snapshot.capacity, writer.capacity)
@@ -43,18 +43,23 @@ export const inspectTests: TestCases = {
   },
   'inspect returns the age and the remaining TTL of a request': async (harness) => {
     await harness.acquireExpectingHeld({ ttlMs: 2 * harness.ttlMs })
-    await harness.advance(0.5)
+    await harness.advanceByTtls(0.5)
     const [holder] = (await harness.inspect())?.holders ?? []
     assert.ok(holder)
-    assertWithin(holder.ageMs, 0.4 * harness.ttlMs, harness.ttlMs, 'ageMs')
-    assertWithin(holder.heldMs ?? 0, 0.4 * harness.ttlMs, harness.ttlMs, 'heldMs')
-    assertWithin(holder.remainingMs, harness.ttlMs, 1.6 * harness.ttlMs, 'the remaining TTL')
+    assertDurationInRange(holder.ageMs, 0.4 * harness.ttlMs, harness.ttlMs, 'ageMs')
+    assertDurationInRange(holder.heldMs ?? 0, 0.4 * harness.ttlMs, harness.ttlMs, 'heldMs')
+    assertDurationInRange(
+      holder.remainingMs,
+      harness.ttlMs,
+      1.6 * harness.ttlMs,
+      'the remaining TTL',
+    )
     assert.equal(holder.retained, false)
   },
   'list never exposes owner tokens': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ metadata: 'holder' })
     const { request } = await harness.acquire({ metadata: 'other' })
-    const text = JSON.stringify(await harness.list(harness.name))
+    const text = JSON.stringify(await harness.list(harness.lockName))
     assert.ok(text.includes('holder'))
     assert.ok(!text.includes(holder.ownerToken) && !text.includes(request.ownerToken))
   },
@@ -63,18 +68,18 @@ export const inspectTests: TestCases = {
     // rounds crosses a second boundary.
     for (const ttls of [0, 0, 0.6, 0.6, 0.6, 0.6]) {
       const holder = await harness.acquireExpectingHeld()
-      await harness.advance(ttls)
-      if (ttls > 0) assert.equal((await harness.list(harness.name)).length, 1)
+      await harness.advanceByTtls(ttls)
+      if (ttls > 0) assert.equal((await harness.list(harness.lockName)).length, 1)
       await harness.release(holder)
-      await harness.advance(ttls)
+      await harness.advanceByTtls(ttls)
     }
   },
   'list returns only the names that start with the literal prefix': async (harness) => {
-    const names = ['%', '*', 'a', 'ab'].map((end) => `${harness.name}:${end}`)
+    const names = ['%', '*', 'a', 'ab'].map((end) => `${harness.lockName}:${end}`)
     for (const name of names)
       await harness.acquireExpectingHeld({ name, ttlMs: 10 * harness.ttlMs })
     const shown = async (prefix: string): Promise<string[]> =>
-      (await harness.list(harness.name + prefix)).map(({ name }) => name).sort()
+      (await harness.list(harness.lockName + prefix)).map(({ name }) => name).sort()
     assert.deepEqual(await shown(':'), names)
     assert.deepEqual(await shown(':a'), names.slice(2))
     assert.deepEqual(await shown(':%'), names.slice(0, 1), '% must not be a wildcard')
@@ -83,12 +88,12 @@ export const inspectTests: TestCases = {
   },
   'list accepts several prefixes': async (harness) => {
     const names = ['lock:shop:a', 'semaphore:shop:a', 'semaphore:shop:b', 'semaphore:bank:a'].map(
-      (end) => `${harness.name}:${end}`,
+      (end) => `${harness.lockName}:${end}`,
     )
     for (const name of names)
       await harness.acquireExpectingHeld({ name, ttlMs: 10 * harness.ttlMs })
     const snapshots = await harness.list(
-      ...['lock', 'semaphore', 'election'].map((kind) => `${harness.name}:${kind}:shop:`),
+      ...['lock', 'semaphore', 'election'].map((kind) => `${harness.lockName}:${kind}:shop:`),
     )
     assert.deepEqual(snapshots.map(({ name }) => name).sort(), names.slice(0, 3))
   },
@@ -103,15 +108,15 @@ export const inspectTests: TestCases = {
         snapshot.omittedWaiters,
       ]
     const inspect = (waiters: number): Promise<QueueSnapshot | null> =>
-      harness.execute({ op: 'inspect', name: harness.name, maxWaiters: waiters })
+      harness.execute({ op: 'inspect', name: harness.lockName, maxWaiters: waiters })
     assert.deepEqual(shown(await inspect(0)), [[fencingToken], [], 3])
     assert.deepEqual(shown(await inspect(1)), [[fencingToken], [next], 2])
-    assert.deepEqual(shown((await harness.list(harness.name))[0]), [[fencingToken], [next], 2])
+    assert.deepEqual(shown((await harness.list(harness.lockName))[0]), [[fencingToken], [next], 2])
     assert.equal((await inspect(3))?.omittedWaiters, undefined)
   },
   'inspect omits expired requests and marks retained ones': async (harness) => {
     await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
-    await harness.advance(0.75)
+    await harness.advanceByTtls(0.75)
     assert.equal(await harness.inspect(), null)
     const holder = await harness.acquireExpectingHeld()
     await harness.release(holder, harness.ttlMs)
@@ -122,8 +127,10 @@ export const inspectTests: TestCases = {
     )
   },
   'a name may have 512 bytes and any character except control characters': async (harness) => {
-    const names = [...SPECIAL_NAMES, 'é'.repeat(200)].map((end) => `${harness.name}:${end}`)
-    names.push(harness.name.padEnd(512, 'x'))
+    const names = [...NAMES_WITH_SPECIAL_CHARS, 'é'.repeat(200)].map(
+      (end) => `${harness.lockName}:${end}`,
+    )
+    names.push(harness.lockName.padEnd(512, 'x'))
     const holders = []
     for (const name of names)
       holders.push(await harness.acquireExpectingHeld({ name, ttlMs: 10 * harness.ttlMs }))
@@ -133,7 +140,7 @@ export const inspectTests: TestCases = {
       assert.equal((await harness.inspect(holder.name))?.holders.length, 1)
     }
     for (const holder of holders) assert.equal(await harness.release(holder), true)
-    assert.deepEqual(await harness.list(harness.name), [])
+    assert.deepEqual(await harness.list(harness.lockName), [])
   },
   'forceRelease removes a holder, a waiter or a retained request, and renew reports it': async (
     harness,
@@ -177,26 +184,26 @@ export const inspectTests: TestCases = {
   },
   'forceRelease with a different fencing token or name removes nothing': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
-    const other = await harness.acquireExpectingHeld({ name: `${harness.name}:2` })
+    const other = await harness.acquireExpectingHeld({ name: `${harness.lockName}:2` })
     for (const [name, fencingToken] of [
-      [harness.name, holder.fencingToken + 1],
-      [harness.name, holder.fencingToken - 1],
-      [`${harness.name}:3`, holder.fencingToken],
+      [harness.lockName, holder.fencingToken + 1],
+      [harness.lockName, holder.fencingToken - 1],
+      [`${harness.lockName}:3`, holder.fencingToken],
     ] as const)
       assert.equal(await harness.forceRelease({ name, fencingToken }), false)
     await harness.renewExpectingStatus(holder, 'held')
     await harness.renewExpectingStatus(other, 'held')
   },
   'diagnose reports no error for a healthy server': async (harness) => {
-    const diagnostics = await harness.settle(harness.backend.diagnose())
+    const diagnostics = await harness.runUntilSettled(harness.backend.diagnose())
     assert.ok(diagnostics.length > 0)
     for (const { severity, check, message } of diagnostics)
       assert.ok(severity !== 'error' && check && message, message)
   },
   'a closed backend rejects with CLOSED, and close is idempotent': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
-    await harness.settle(harness.backend.close())
-    await assert.doesNotReject(harness.settle(harness.backend.close()))
+    await harness.runUntilSettled(harness.backend.close())
+    await assert.doesNotReject(harness.runUntilSettled(harness.backend.close()))
     await assert.rejects(harness.acquire(), { code: 'CLOSED' })
     await assert.rejects(harness.renew(holder), { code: 'CLOSED' })
     await assert.rejects(harness.release(holder), { code: 'CLOSED' })
@@ -220,7 +227,7 @@ export const inspectTests: TestCases = {
   'closing a backend does not release its requests': async (harness) => {
     const on = await harness.createBackend()
     const holder = await harness.acquireExpectingHeld({ on })
-    await harness.settle(on.close())
+    await harness.runUntilSettled(on.close())
     await harness.acquireExpectingRejected()
     await harness.renewExpectingStatus(holder, 'held')
   },

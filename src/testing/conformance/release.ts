@@ -1,7 +1,7 @@
 /** Conformance tests for `release`, including retention and tombstones. */
 import assert from 'node:assert/strict'
 import type { TestCases } from './harness.ts'
-import { assertWaiting, READER } from './harness.ts'
+import { assertWaiting, READ_LOCK_OVERRIDES } from './harness.ts'
 
 export const releaseTests: TestCases = {
   'a released, expired, retained or unknown request cannot be renewed or released': async (
@@ -10,7 +10,7 @@ export const releaseTests: TestCases = {
     const released = await harness.acquireExpectingHeld()
     assert.equal(await harness.release(released), true)
     const expired = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
-    await harness.advance(0.75)
+    await harness.advanceByTtls(0.75)
     const retained = await harness.acquireExpectingHeld({ ttlMs: 4 * harness.ttlMs })
     await harness.release(retained, harness.ttlMs)
     for (const [label, request] of Object.entries({
@@ -22,8 +22,8 @@ export const releaseTests: TestCases = {
       assert.equal((await harness.renew(request, 10 * harness.ttlMs)).status, 'not-found', label)
       assert.equal(await harness.release(request), false, label)
     }
-    await harness.acquireExpectingRejected(READER)
-    await harness.advance(1.3)
+    await harness.acquireExpectingRejected(READ_LOCK_OVERRIDES)
+    await harness.advanceByTtls(1.3)
     await harness.acquireExpectingHeld()
   },
   'release with a different owner token has no effect': async (harness) => {
@@ -56,17 +56,17 @@ export const releaseTests: TestCases = {
   'a retained request blocks others for exactly retainMs': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ ttlMs: 4 * harness.ttlMs })
     assert.equal(await harness.release(holder, harness.ttlMs), true)
-    await harness.advance(0.7)
+    await harness.advanceByTtls(0.7)
     await harness.acquireExpectingRejected()
-    await harness.advance(0.6)
+    await harness.advanceByTtls(0.6)
     await harness.acquireExpectingHeld()
   },
   'retainMs may exceed the TTL': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
     await harness.release(holder, 1.5 * harness.ttlMs)
-    await harness.advance(1.2)
+    await harness.advanceByTtls(1.2)
     await harness.acquireExpectingRejected()
-    await harness.advance(0.6)
+    await harness.advanceByTtls(0.6)
     await harness.acquireExpectingHeld()
   },
   'the first waiter is promoted when the retention ends': async (harness) => {
@@ -74,7 +74,7 @@ export const releaseTests: TestCases = {
     const waiter = await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
     await harness.release(holder, harness.ttlMs / 2)
     await harness.renewExpectingStatus(waiter, 'waiting')
-    await harness.advance(0.75)
+    await harness.advanceByTtls(0.75)
     await harness.renewExpectingStatus(waiter, 'held')
   },
   'a tombstone blocks a later acquire, even if the request never existed': async (harness) => {

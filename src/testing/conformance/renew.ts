@@ -1,53 +1,53 @@
 /** Conformance tests for `renew` and for expiry. */
 import assert from 'node:assert/strict'
 import type { TestCases } from './harness.ts'
-import { assertHeld, assertWaiting, assertWithin } from './harness.ts'
+import { assertHeld, assertWaiting, assertDurationInRange } from './harness.ts'
 
 export const renewTests: TestCases = {
   'a holder that is not renewed expires after its TTL, and not before': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
-    await harness.advance(0.7)
+    await harness.advanceByTtls(0.7)
     await harness.acquireExpectingRejected()
-    await harness.advance(0.6)
+    await harness.advanceByTtls(0.6)
     await harness.acquireExpectingHeld()
     await harness.renewExpectingStatus(holder, 'not-found')
   },
   'a renewed holder keeps the lock': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
     for (let n = 0; n < 3; n += 1) {
-      await harness.advance(0.6)
+      await harness.advanceByTtls(0.6)
       await harness.renewExpectingStatus(holder, 'held')
     }
     await harness.acquireExpectingRejected()
   },
   'a request lives for the TTL that its result reports': async (harness) => {
     const { result } = await harness.acquire({ ttlMs: 2 * harness.ttlMs })
-    await harness.advance((0.8 * assertHeld(result).ttlMs) / harness.ttlMs)
+    await harness.advanceByTtls((0.8 * assertHeld(result).ttlMs) / harness.ttlMs)
     await harness.acquireExpectingRejected()
   },
   'a renewal never shortens a lease': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ ttlMs: 2 * harness.ttlMs })
     await harness.renew(holder, harness.ttlMs / 4)
-    await harness.advance(1)
+    await harness.advanceByTtls(1)
     await harness.acquireExpectingRejected()
     await harness.renewExpectingStatus(holder, 'held')
   },
   'a renewal can extend a lease beyond its original TTL': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ ttlMs: harness.ttlMs / 2 })
     assert.equal((await harness.renew(holder, 2 * harness.ttlMs)).status, 'held')
-    await harness.advance(1.2)
+    await harness.advanceByTtls(1.2)
     await harness.acquireExpectingRejected()
   },
   'renewals are not cumulative': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
     for (let n = 0; n < 3; n += 1)
-      assertWithin(
+      assertDurationInRange(
         assertHeld(await harness.renew(holder)).ttlMs,
         0,
         harness.ttlMs,
         'the remaining TTL',
       )
-    await harness.advance(1.3)
+    await harness.advanceByTtls(1.3)
     await harness.acquireExpectingHeld()
   },
   'each renewal keeps the position of a waiter for another waiterTtlMs': async (harness) => {
@@ -55,7 +55,7 @@ export const renewTests: TestCases = {
     const waiter = await harness.acquireExpectingWaiting()
     await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
     for (let n = 0; n < 3; n += 1) {
-      await harness.advance(0.6)
+      await harness.advanceByTtls(0.6)
       assert.equal(assertWaiting(await harness.renew(waiter)).ahead, 1)
     }
   },
@@ -66,8 +66,8 @@ export const renewTests: TestCases = {
       waiterTtlMs: harness.ttlMs / 2,
     })
     const { ttlMs } = assertWaiting(await harness.renew(waiter, 20 * harness.ttlMs))
-    assertWithin(ttlMs, 0, harness.ttlMs / 2, 'the TTL of a waiter')
-    await harness.advance(0.75)
+    assertDurationInRange(ttlMs, 0, harness.ttlMs / 2, 'the TTL of a waiter')
+    await harness.advanceByTtls(0.75)
     await harness.renewExpectingStatus(waiter, 'not-found')
   },
   'a waiter lives for waiterTtlMs, even if it requests a shorter TTL': async (harness) => {
@@ -76,16 +76,16 @@ export const renewTests: TestCases = {
       ttlMs: harness.ttlMs / 4,
       waiterTtlMs: 1.5 * harness.ttlMs,
     })
-    await harness.advance(1)
+    await harness.advanceByTtls(1)
     await harness.renewExpectingStatus(waiter, 'waiting')
-    await harness.advance(1)
+    await harness.advanceByTtls(1)
     await harness.renewExpectingStatus(waiter, 'waiting')
   },
   'a waiter that is not renewed expires, and those behind it advance': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ ttlMs: 10 * harness.ttlMs })
     const dead = await harness.acquireExpectingWaiting({ waiterTtlMs: harness.ttlMs / 2 })
     const behind = await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
-    await harness.advance(0.75)
+    await harness.advanceByTtls(0.75)
     assert.equal(assertWaiting(await harness.renew(behind)).ahead, 1)
     await harness.release(holder)
     await harness.renewExpectingStatus(behind, 'held')
@@ -95,28 +95,28 @@ export const renewTests: TestCases = {
     await harness.acquireExpectingHeld()
     const { request, result } = await harness.acquire({ waiterTtlMs: 10 * harness.ttlMs })
     const { retryAfterMs } = assertWaiting(result)
-    assertWithin(retryAfterMs, 0, harness.ttlMs, 'retryAfterMs')
-    await harness.advance(retryAfterMs / harness.ttlMs + 0.05)
+    assertDurationInRange(retryAfterMs, 0, harness.ttlMs, 'retryAfterMs')
+    await harness.advanceByTtls(retryAfterMs / harness.ttlMs + 0.05)
     assertHeld(await harness.renew(request))
   },
   'a promoted waiter can be renewed for its full TTL': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
     const waiter = await harness.acquireExpectingWaiting({ ttlMs: 3 * harness.ttlMs })
     await harness.release(holder)
-    assertWithin(
+    assertDurationInRange(
       assertHeld(await harness.renew(waiter)).ttlMs,
       harness.ttlMs,
       3 * harness.ttlMs,
       'the remaining TTL',
     )
-    await harness.advance(2)
+    await harness.advanceByTtls(2)
     await harness.acquireExpectingRejected()
   },
   'a promoted waiter that is never renewed expires like a waiter': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
     await harness.acquireExpectingWaiting({ ttlMs: 10 * harness.ttlMs })
     await harness.release(holder)
-    await harness.advance(1.3)
+    await harness.advanceByTtls(1.3)
     await harness.acquireExpectingHeld()
   },
 }

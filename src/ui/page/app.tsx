@@ -5,19 +5,19 @@
 import type { ComponentChildren, JSX } from 'preact'
 import { render } from 'preact'
 import { formatCount, quoteForShell } from '../../util/format.ts'
-import type { Snapshot, Incident } from '../api-types.ts'
+import type { DashboardSnapshot, Incident } from '../api-types.ts'
 import { parseLockName } from '../api-types.ts'
 import { Detail } from './detail.tsx'
 import {
-  Icon,
-  Link,
-  Name,
+  StateIcon,
+  LockLink,
+  LockName,
   getQuery,
   navigateWithParams,
   getParam,
   formatTime,
-  close,
-  now,
+  closeDetailPanel,
+  serverNow,
   page,
   setTimelineEnd,
 } from './state.tsx'
@@ -39,7 +39,7 @@ const EVENTS_SHOWN = 8
 const DAY_MS = 86_400_000
 /** The values of the `only` and `minutes` query parameters, with their labels. */
 const FILTERS = { '': 'All', waiting: 'Waiting', stuck: 'Stuck' }
-const SPANS = { '60': '1 h', '360': '6 h', '1440': '24 h' }
+const WINDOW_LABELS_BY_MINUTES = { '60': '1 h', '360': '6 h', '1440': '24 h' }
 
 /** The timeline's legend, by CSS class. */
 const LEGEND = {
@@ -52,14 +52,14 @@ const LEGEND = {
 
 /** The last HTTP error from the dashboard's server, or `''`. */
 let httpError = ''
-let snapshot: Snapshot | undefined
+let snapshot: DashboardSnapshot | undefined
 
 async function refreshAndDraw(): Promise<void> {
   const sentQuery = getQuery().toString()
   try {
     const response = await fetch(page.resolveUrl(`data?${sentQuery}`))
     httpError = response.ok ? '' : `${response.status} ${await response.text()}`
-    const reply = response.ok ? ((await response.json()) as Snapshot) : undefined
+    const reply = response.ok ? ((await response.json()) as DashboardSnapshot) : undefined
     // The query changed while this request was in flight, and a newer request has been sent.
     if (sentQuery !== getQuery().toString()) return
     if (reply) {
@@ -75,7 +75,7 @@ async function refreshAndDraw(): Promise<void> {
 
 const isDisconnected = (): boolean => Date.now() - page.repliedAt > STALE_AFTER_MS
 
-function Status({ outage, historyError }: Snapshot): JSX.Element {
+function WarningBanner({ outage, historyError }: DashboardSnapshot): JSX.Element {
   const formatStale = (since: number, reason: string): string =>
     `No news since ${formatTime(since)}: ${reason}. What you see may be out of date.`
   const banner = isDisconnected()
@@ -91,39 +91,39 @@ function Status({ outage, historyError }: Snapshot): JSX.Element {
 }
 
 interface ChipProps {
-  readonly values: Readonly<Record<string, string>>
+  readonly queryParams: Readonly<Record<string, string>>
   readonly children: ComponentChildren
 }
 
 /** A button that sets query parameters. It appears pressed while the URL has those values. */
-function Chip({ values, children }: ChipProps): JSX.Element {
-  const isOn = Object.entries(values).every(([name, value]) => getParam(name) === value)
+function Chip({ queryParams, children }: ChipProps): JSX.Element {
+  const isOn = Object.entries(queryParams).every(([name, value]) => getParam(name) === value)
   return (
     <button
       type="button"
       class="chip"
       aria-pressed={isOn}
-      onClick={() => navigateWithParams(values)}
+      onClick={() => navigateWithParams(queryParams)}
     >
       {children}
     </button>
   )
 }
 
-function Filters({ all, waiting, stuck }: Snapshot): JSX.Element {
+function Filters({ all, waiting, stuck }: DashboardSnapshot): JSX.Element {
   const counts = [all, waiting, stuck]
   return (
     <div class="filters">
       <h2>Locks</h2>
       {Object.entries(FILTERS).map(([value, label], index) => (
-        <Chip key={value} values={{ only: value }}>
+        <Chip key={value} queryParams={{ only: value }}>
           {label} <b>{formatCount(counts[index]!)}</b>
         </Chip>
       ))}
       <span class="gap" />
-      <Chip values={{ to: '', minutes: '' }}>Latest</Chip>
-      {Object.entries(SPANS).map(([minutes, label]) => (
-        <Chip key={minutes} values={{ minutes }}>
+      <Chip queryParams={{ to: '', minutes: '' }}>Latest</Chip>
+      {Object.entries(WINDOW_LABELS_BY_MINUTES).map(([minutes, label]) => (
+        <Chip key={minutes} queryParams={{ minutes }}>
           {label}
         </Chip>
       ))}
@@ -131,22 +131,22 @@ function Filters({ all, waiting, stuck }: Snapshot): JSX.Element {
   )
 }
 
-function Alerts({ alerts, title }: Snapshot): JSX.Element {
+function Alerts({ alerts, title }: DashboardSnapshot): JSX.Element {
   return (
     <ul class="alerts">
       {alerts.map(({ state, key, name, summary, details, isResolved }) => (
         <li key={`${state} ${key}`} class={isResolved ? 'quiet' : ''}>
-          <Link open={key} class={state}>
-            <Icon state={isResolved ? 'over' : state} />
+          <LockLink lockKey={key} class={state}>
+            <StateIcon state={isResolved ? 'over' : state} />
             <span>
               {title.split('. Now ').at(-1) !== `${name} ${summary.slice(0, -1)}` && (
                 <>
-                  <Name text={name} /> <b>{summary}</b>{' '}
+                  <LockName text={name} /> <b>{summary}</b>{' '}
                 </>
               )}
               {details}
             </span>
-          </Link>
+          </LockLink>
         </li>
       ))}
     </ul>
@@ -163,9 +163,9 @@ function IncidentItem({ event }: { readonly event: Incident }): JSX.Element {
       <b class={SEVERE_TAGS.includes(tag) ? 'bad' : tag === 'long wait' ? 'late' : ''}>{tag}</b>
       <span>
         {key !== '' && (
-          <Link open={key}>
-            <Name text={parseLockName(key)} />
-          </Link>
+          <LockLink lockKey={key}>
+            <LockName text={parseLockName(key)} />
+          </LockLink>
         )}
         {others > 0 && ` and ${formatCount(others)} more`}
       </span>
@@ -181,7 +181,14 @@ const SEVERE_TAGS: readonly Incident['tag'][] = ['lost', 'no answer', 'deadlock'
 /** Incidents that may be harmless. They are the first to be collapsed. */
 const MINOR_TAGS: readonly Incident['tag'][] = ['new leader', 'long wait', 'not watched']
 
-function Events({ events: all, alerts, watchedSince, at, from, to }: Snapshot): JSX.Element {
+function IncidentLog({
+  events: all,
+  alerts,
+  watchedSince,
+  at,
+  from,
+  to,
+}: DashboardSnapshot): JSX.Element {
   const isNow = getParam('to') === ''
   const events = isNow ? all : all.filter((each) => each.at <= to && (each.last ?? each.at) >= from)
   const byWeight = events.toSorted(
@@ -252,10 +259,10 @@ function App(): JSX.Element {
       </header>
       <main>
         <h1>{title}</h1>
-        <Status {...snapshot} />
+        <WarningBanner {...snapshot} />
         {isNow && <Alerts {...snapshot} />}
         <div class="past">
-          <Events {...snapshot} />
+          <IncidentLog {...snapshot} />
           <Overview {...snapshot} />
         </div>
         {all === 0 && isNow ? (
@@ -314,7 +321,7 @@ function draw(): void {
 }
 
 /** Moves the focus by the given number of timeline rows. */
-function move(by: number): void {
+function moveRowFocus(by: number): void {
   const rows = [...root.querySelectorAll<HTMLElement>('.row')]
   const at = rows.indexOf(document.activeElement as HTMLElement)
   rows[Math.min(Math.max(at + by, 0), rows.length - 1)]?.focus()
@@ -326,24 +333,24 @@ function move(by: number): void {
  */
 function panTimeline(by: number): void {
   const { from, to } = snapshot!
-  setTimelineEnd((Number(getParam('to')) || now()) + (by * (to - from)) / 2)
+  setTimelineEnd((Number(getParam('to')) || serverNow()) + (by * (to - from)) / 2)
 }
 
-const KEYS: Readonly<Record<string, () => void>> = {
+const KEYBOARD_SHORTCUTS: Readonly<Record<string, () => void>> = {
   '/': () => root.querySelector('input')?.focus(),
-  j: () => move(1),
-  k: () => move(-1),
+  j: () => moveRowFocus(1),
+  k: () => moveRowFocus(-1),
   w: () => navigateWithParams({ only: getParam('only') === 'waiting' ? '' : 'waiting' }),
   ArrowLeft: () => panTimeline(-1),
   ArrowRight: () => panTimeline(1),
-  Escape: close,
+  Escape: closeDetailPanel,
 }
 
 document.addEventListener('keydown', (event) => {
   const isTyping =
     event.target instanceof HTMLInputElement || document.querySelector('dialog[open]') !== null
   if (isTyping || event.ctrlKey || event.metaKey || event.altKey) return
-  const act = KEYS[event.key]
+  const act = KEYBOARD_SHORTCUTS[event.key]
   if (!act) return
   event.preventDefault()
   act()

@@ -1,14 +1,14 @@
 /** The detail panel of one lock: advice, holders, waiters and previous holders. */
 import type { JSX } from 'preact'
 import { formatCount, formatElapsed } from '../../util/format.ts'
-import type { Detail as Lock, PageParticipant, State } from '../api-types.ts'
+import type { LockDetail as Lock, PageParticipant, State } from '../api-types.ts'
 import {
-  Icon,
-  Link,
-  Name,
+  StateIcon,
+  LockLink,
+  LockName,
   formatTime,
-  close,
-  now,
+  closeDetailPanel,
+  serverNow,
   page,
   getFeedback,
   showFeedback,
@@ -32,15 +32,15 @@ const RERUN_JOB_HELP = 'Let others run it again now:'
 const FORCE_RELEASE_HELP =
   'Take the lock away. If the process still runs, it may write until its next renewal:'
 
-async function release(
+async function submitRelease(
   { key, name, kind }: Lock,
   { text, fencingToken }: PageParticipant,
   isRequest: boolean,
 ): Promise<void> {
-  const at = now()
+  const at = serverNow()
   showFeedback(fencingToken, () =>
     isRequest
-      ? `Asked ${formatElapsed(now() - at)} ago. It may finish its work first.`
+      ? `Asked ${formatElapsed(serverNow() - at)} ago. It may finish its work first.`
       : `Taking ${name} from ${text}…`,
   )
   const params = new URLSearchParams({
@@ -80,13 +80,17 @@ function Feedback({ feedbackKey }: { readonly feedbackKey: string }): JSX.Elemen
   )
 }
 
-interface CommandProps {
+interface CopyableCommandProps {
   readonly description: string
   readonly text: string | undefined
   readonly feedbackKey: string
 }
 
-function Command({ description, text, feedbackKey }: CommandProps): JSX.Element | null {
+function CopyableCommand({
+  description,
+  text,
+  feedbackKey,
+}: CopyableCommandProps): JSX.Element | null {
   if (text === undefined) return null
   const copy = async ({ currentTarget }: Event): Promise<void> => {
     getSelection()?.selectAllChildren((currentTarget as HTMLElement).previousElementSibling!)
@@ -146,7 +150,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
     retained,
   } = participant
   const id = `take-${fencingToken}`
-  const remainingMs = until - now()
+  const remainingMs = until - serverNow()
   // A holder that is not renewing would not receive a release request.
   const hasMissedRenewal = sinceRenewalMs !== undefined
   const facts = {
@@ -160,7 +164,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       <h3>
         {retained ? 'Done' : 'Held'}{' '}
         <small>
-          {retained ? 'begun' : 'for'} {formatElapsed(now() - since)} {retained && 'ago'}
+          {retained ? 'begun' : 'for'} {formatElapsed(serverNow() - since)} {retained && 'ago'}
         </small>
       </h3>
       <div class={hasMissedRenewal ? 'lease late' : 'lease'}>
@@ -178,12 +182,16 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
         ))}
       </dl>
       {hasMissedRenewal && (
-        <Command description="See whether it still runs:" text={check} feedbackKey={fencingToken} />
+        <CopyableCommand
+          description="See whether it still runs:"
+          text={check}
+          feedbackKey={fencingToken}
+        />
       )}
       {allowsRelease ? (
         <p class="acts">
           {!hasMissedRenewal && !retained && (
-            <button type="button" onClick={() => void release(lock, participant, true)}>
+            <button type="button" onClick={() => void submitRelease(lock, participant, true)}>
               Ask to release
             </button>
           )}
@@ -196,7 +204,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
           </button>
         </p>
       ) : (
-        <Command
+        <CopyableCommand
           description={
             retained ? RERUN_JOB_HELP : hasMissedRenewal ? FORCE_RELEASE_HELP : REQUEST_RELEASE_HELP
           }
@@ -213,7 +221,11 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
         </p>
         <form method="dialog" class="acts">
           <button type="submit">Keep it</button>
-          <button type="submit" class="bad" onClick={() => void release(lock, participant, false)}>
+          <button
+            type="submit"
+            class="bad"
+            onClick={() => void submitRelease(lock, participant, false)}
+          >
             Take it away
           </button>
         </form>
@@ -228,19 +240,19 @@ interface DetailProps extends Omit<HolderProps, 'participant'> {
 }
 
 /** Focuses the panel when it opens, so that keyboard navigation continues there. */
-const focus = (details: HTMLElement | null): void => details?.focus({ preventScroll: true })
+const focusPanel = (details: HTMLElement | null): void => details?.focus({ preventScroll: true })
 
 export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Element {
   const { name, state, alert, holders, waiters, waiting, standby, otherLocks, pastHolds } = lock
   const more = waiting + standby - waiters.length
-  const longest = Math.max(1, ...waiters.map(({ since }) => now() - since))
+  const longest = Math.max(1, ...waiters.map(({ since }) => serverNow() - since))
   return (
-    <aside aria-label={name} tabIndex={-1} ref={focus}>
+    <aside aria-label={name} tabIndex={-1} ref={focusPanel}>
       <div class="head">
         <h2>
-          <Name text={name} />
+          <LockName text={name} />
         </h2>
-        <button type="button" class="chip" onClick={close}>
+        <button type="button" class="chip" onClick={closeDetailPanel}>
           Close
         </button>
       </div>
@@ -269,10 +281,10 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
           <ul>
             {otherLocks.slice(0, 10).map((each) => (
               <li key={each.key}>
-                <Icon state={each.state} />{' '}
-                <Link open={each.key}>
-                  <Name text={each.name} />
-                </Link>
+                <StateIcon state={each.state} />{' '}
+                <LockLink lockKey={each.key}>
+                  <LockName text={each.name} />
+                </LockLink>
               </li>
             ))}
           </ul>
@@ -287,8 +299,8 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
             {waiters.map(({ fencingToken, text, since }) => (
               <li key={fencingToken}>
                 <ProcessName text={text} />
-                <Meter share={(now() - since) / longest} />
-                {formatElapsed(now() - since)}
+                <Meter share={(serverNow() - since) / longest} />
+                {formatElapsed(serverNow() - since)}
               </li>
             ))}
           </ol>

@@ -3,7 +3,7 @@ import type { JSX } from 'preact'
 import type { State } from '../api-types.ts'
 import { parseLockName } from '../api-types.ts'
 
-const script = (document.currentScript as HTMLScriptElement).src
+const scriptUrl = (document.currentScript as HTMLScriptElement).src
 
 export const page = {
   /** The server's clock minus the browser's clock. */
@@ -20,14 +20,14 @@ export const page = {
   changed: (_shouldRefetch: boolean): void => {},
   /** Resolves a URL relative to this script. Strips credentials, which `fetch` would reject. */
   resolveUrl: (file: string): string => {
-    const url = new URL(file, script)
+    const url = new URL(file, scriptUrl)
     url.username = url.password = ''
     return url.href
   },
 }
 
 /** Returns the current time on the server's clock. */
-export const now = (): number => page.stoppedAt ?? Date.now() + page.clockOffsetMs
+export const serverNow = (): number => page.stoppedAt ?? Date.now() + page.clockOffsetMs
 
 /**
  * The search, the time window and the open lock are kept in the URL, so that links can be shared
@@ -58,7 +58,7 @@ export function navigateWithParams(changes: Readonly<Record<string, string>>): v
  * Moves the timeline's window to end at `end`. If that is not in the past, it follows the clock.
  */
 export function setTimelineEnd(end: number): void {
-  navigateWithParams({ to: end >= now() ? '' : String(Math.round(end)) })
+  navigateWithParams({ to: end >= serverNow() ? '' : String(Math.round(end)) })
 }
 
 /** Shows the result of an action next to the holder whose fencing token is `to`. */
@@ -71,7 +71,7 @@ export const getFeedback = (to: string): string =>
   page.feedback.to === to ? page.feedback.text() : ''
 
 /** Closes the detail panel, and returns the focus to its row. */
-export function close(): void {
+export function closeDetailPanel(): void {
   const row = document.querySelector<HTMLElement>('.row[aria-current]')
   navigateWithParams({ open: '' })
   row?.focus()
@@ -82,16 +82,16 @@ export const formatTime = (at: number): string =>
   new Date(at - page.clockOffsetMs).toTimeString().slice(0, 8)
 
 interface LinkProps extends JSX.HTMLAttributes<HTMLAnchorElement> {
-  readonly open: string
+  readonly lockKey: string
 }
 
 /** A link that opens a lock's detail panel, or expands a group row. */
-export function Link({ open, ...rest }: LinkProps): JSX.Element {
+export function LockLink({ lockKey, ...rest }: LinkProps): JSX.Element {
   // A group's key is `lock* order:`, not `lock order:*`, because `order:*` is a valid lock name.
-  const isFold = /^\w+\* /.test(open)
+  const isFold = /^\w+\* /.test(lockKey)
   const changes = isFold
-    ? { text: parseLockName(open) }
-    : { open: getParam('open') === open ? '' : open }
+    ? { text: parseLockName(lockKey) }
+    : { open: getParam('open') === lockKey ? '' : lockKey }
   return (
     <a
       {...rest}
@@ -106,7 +106,7 @@ export function Link({ open, ...rest }: LinkProps): JSX.Element {
 }
 
 /** A lock name with its prefix dimmed. */
-export function Name({ text }: { readonly text: string }): JSX.Element {
+export function LockName({ text }: { readonly text: string }): JSX.Element {
   const [first = ''] = /^.+[:/](?=.)/.exec(text) ?? []
   return (
     <bdi class="name">
@@ -119,7 +119,7 @@ export function Name({ text }: { readonly text: string }): JSX.Element {
 /** SVG paths for the states: a triangle for problems, an hourglass, a ring and a dot. */
 const [TRIANGLE, DOT] = ['M6 .9 11.6 11H.4Z', 'M6 2a4 4 0 1 0 0 8 4 4 0 0 0 0-8Z']
 const RING = 'M6 1a5 5 0 1 0 0 10A5 5 0 0 0 6 1Zm0 2a3 3 0 1 1 0 6 3 3 0 0 1 0-6Z'
-const SHAPES: Readonly<Partial<Record<State, string>>> = {
+const ICON_PATHS_BY_STATE: Readonly<Partial<Record<State, string>>> = {
   slow: 'M2 1h8v1.6L7 6l3 3.4V11H2V9.4L5 6 2 2.6Z',
   blocked: RING,
   held: DOT,
@@ -127,10 +127,10 @@ const SHAPES: Readonly<Partial<Record<State, string>>> = {
   free: `${DOT}m0 1.2a2.8 2.8 0 1 1 0 5.6 2.8 2.8 0 0 1 0-5.6Z`,
 }
 
-export function Icon({ state }: { readonly state: State }): JSX.Element {
+export function StateIcon({ state }: { readonly state: State }): JSX.Element {
   return (
     <svg class={`icon ${state}`} viewBox="0 0 12 12" role="img" aria-label={state}>
-      <path d={SHAPES[state] ?? TRIANGLE} />
+      <path d={ICON_PATHS_BY_STATE[state] ?? TRIANGLE} />
     </svg>
   )
 }

@@ -2,7 +2,7 @@
  * Prevents layout shift under the pointer. Otherwise an alert that appears just before a click
  * would make the operator open the wrong lock.
  */
-import type { Alert, Snapshot } from '../api-types.ts'
+import type { Alert, DashboardSnapshot } from '../api-types.ts'
 import { isStuck } from '../api-types.ts'
 
 /** Rows and alerts keep their order while hovered, until the pointer is idle for this long. */
@@ -10,37 +10,38 @@ const POINTER_IDLE_MS = 30_000
 /** How long a resolved alert stays visible, so that a flapping one can be read and clicked. */
 const RESOLVED_VISIBLE_MS = 30_000
 
-let movedAt = -Infinity
-document.addEventListener('pointermove', () => (movedAt = Date.now()))
+let pointerMovedAt = -Infinity
+document.addEventListener('pointermove', () => (pointerMovedAt = Date.now()))
 
 /** The last snapshot from before the layout was frozen. */
-let frozen: Snapshot | undefined
-const seen = new Map<string, { readonly alert: Alert; readonly at: number }>()
+let frozenSnapshot: DashboardSnapshot | undefined
+const recentAlertsByKey = new Map<string, { readonly alert: Alert; readonly at: number }>()
 
 /**
  * Identifies an alert by its host, so that it stays the same as more locks or processes of that
  * host are affected.
  */
-const getKey = ({ state, key, process = key }: Alert): string =>
+const getAlertKey = ({ state, key, process = key }: Alert): string =>
   `${state} ${process.replace(/ pid \d+$/, '')}`
 
 /**
  * Returns `fresh`, but keeps the row order and the lists above the rows fixed while the pointer is
  * over the rows or alerts. The headline always updates.
  */
-export function stabilizeLayout(fresh: Snapshot): Snapshot {
+export function stabilizeLayout(fresh: DashboardSnapshot): DashboardSnapshot {
   const now = Date.now()
   const alerts = addResolvedAlerts(fresh, now)
   const isHovering =
-    now - movedAt < POINTER_IDLE_MS && document.querySelector('.rows:hover, .alerts:hover') !== null
-  if (!isHovering || !frozen) return (frozen = { ...fresh, alerts })
-  const positionByKey = new Map(frozen.rows.map(({ key }, position) => [key, position]))
+    now - pointerMovedAt < POINTER_IDLE_MS &&
+    document.querySelector('.rows:hover, .alerts:hover') !== null
+  if (!isHovering || !frozenSnapshot) return (frozenSnapshot = { ...fresh, alerts })
+  const positionByKey = new Map(frozenSnapshot.rows.map(({ key }, position) => [key, position]))
   return {
     ...fresh,
-    alerts: frozen.alerts.map(
-      (each) => alerts.find((other) => getKey(other) === getKey(each)) ?? each,
+    alerts: frozenSnapshot.alerts.map(
+      (each) => alerts.find((other) => getAlertKey(other) === getAlertKey(each)) ?? each,
     ),
-    events: frozen.events,
+    events: frozenSnapshot.events,
     rows: fresh.rows.toSorted(
       (a, b) =>
         (positionByKey.get(a.key) ?? positionByKey.size) -
@@ -49,16 +50,20 @@ export function stabilizeLayout(fresh: Snapshot): Snapshot {
   }
 }
 
-function addResolvedAlerts({ alerts, rows, outage }: Snapshot, now: number): readonly Alert[] {
+function addResolvedAlerts(
+  { alerts, rows, outage }: DashboardSnapshot,
+  now: number,
+): readonly Alert[] {
   // During an outage, it is unknown which alerts are resolved.
-  if (outage) seen.clear()
-  for (const alert of alerts) seen.set(getKey(alert), { alert, at: now })
-  for (const [key, { at }] of seen) if (now - at > RESOLVED_VISIBLE_MS) seen.delete(key)
+  if (outage) recentAlertsByKey.clear()
+  for (const alert of alerts) recentAlertsByKey.set(getAlertKey(alert), { alert, at: now })
+  for (const [key, { at }] of recentAlertsByKey)
+    if (now - at > RESOLVED_VISIBLE_MS) recentAlertsByKey.delete(key)
   // An alert that was superseded by a more severe one is not resolved.
   const superseded = new Set(
     [...alerts, ...rows.filter(({ state }) => isStuck(state))].map(({ key }) => key),
   )
-  const resolved = [...seen.values()].filter(
+  const resolved = [...recentAlertsByKey.values()].filter(
     ({ at, alert }) => at < now && !superseded.has(alert.key),
   )
   return [

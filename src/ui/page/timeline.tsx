@@ -4,10 +4,19 @@
  */
 import type { JSX } from 'preact'
 import { formatCount, formatElapsed } from '../../util/format.ts'
-import type { LockRow, Snapshot } from '../api-types.ts'
-import { Icon, Link, Name, getParam, formatTime, now, page, setTimelineEnd } from './state.tsx'
-import type { Window } from './track.tsx'
-import { Area, Ticks, Track, ProcessName, createMarks, percent } from './track.tsx'
+import type { LockRow, DashboardSnapshot } from '../api-types.ts'
+import {
+  StateIcon,
+  LockLink,
+  LockName,
+  getParam,
+  formatTime,
+  serverNow,
+  page,
+  setTimelineEnd,
+} from './state.tsx'
+import type { TimeWindow } from './track.tsx'
+import { AreaChart, Ticks, Track, ProcessName, createMarks, toWindowPercent } from './track.tsx'
 
 const formatHourMinute = (at: number): string => formatTime(at).slice(0, 5)
 
@@ -17,7 +26,7 @@ const TICK_MINUTES = [1 / 12, 1 / 6, 1 / 4, 1 / 2, 1, 2, 5, 10, 15, 30, 60, 120,
 const MAX_TICKS = 8
 
 /** The time axis, with ticks at round times in the browser's time zone. */
-function TimeAxis({ from, to }: Window): JSX.Element {
+function TimeAxis({ from, to }: TimeWindow): JSX.Element {
   const step = TICK_MINUTES.map((minutes) => minutes * 60_000).find(
     (each) => (to - from) / each <= MAX_TICKS,
   )!
@@ -29,8 +38,8 @@ function TimeAxis({ from, to }: Window): JSX.Element {
       from={from}
       to={to}
       step={step}
-      first={first}
-      text={step < 60_000 ? formatTime : formatHourMinute}
+      firstTickAt={first}
+      formatLabel={step < 60_000 ? formatTime : formatHourMinute}
     />
   )
 }
@@ -45,7 +54,7 @@ export function Overview({
   waiting,
   lost,
   watchedSince,
-}: Snapshot): JSX.Element | null {
+}: DashboardSnapshot): JSX.Element | null {
   const day = { from: overview.from, to: at }
   // Less than an hour of history would be a sliver. The event log already shows when it begins.
   if (at - watchedSince < HOUR_MS) return null
@@ -66,18 +75,18 @@ export function Overview({
           setTimelineEnd(middle + ((Number(getParam('minutes')) || 15) * 60_000) / 2)
         }}
       >
-        <Area class="waits" counts={overview.waiting} />
-        <i class="unseen" style={{ width: `${percent(watchedSince, day)}%` }} />
+        <AreaChart class="waits" counts={overview.waiting} />
+        <i class="unseen" style={{ width: `${toWindowPercent(watchedSince, day)}%` }} />
         {events
           .filter(({ tag }) => tag === 'lost')
           .map((each, index) => (
-            <i key={index} class="cross" style={{ left: `${percent(each.at, day)}%` }} />
+            <i key={index} class="cross" style={{ left: `${toWindowPercent(each.at, day)}%` }} />
           ))}
         <i
           class="window"
           style={{
-            right: `${100 - percent(to, day)}%`,
-            width: `${percent(to, day) - percent(from, day)}%`,
+            right: `${100 - toWindowPercent(to, day)}%`,
+            width: `${toWindowPercent(to, day) - toWindowPercent(from, day)}%`,
           }}
         />
       </div>
@@ -98,7 +107,7 @@ const OUTCOME_LABELS = {
 const isLiveWindow = (): boolean => getParam('to') === ''
 
 /** A one-line summary of a row's holder. */
-function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
+function HolderSummary({ holder, names, held, state, last }: LockRow): JSX.Element {
   if (!holder)
     return (
       <small>
@@ -106,7 +115,7 @@ function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
         {last && <ProcessName text={last.owner} />}
       </small>
     )
-  const time = formatElapsed(now() - holder.since)
+  const time = formatElapsed(serverNow() - holder.since)
   if (names !== undefined)
     return (
       <small>
@@ -126,7 +135,13 @@ function Holder({ holder, names, held, state, last }: LockRow): JSX.Element {
   )
 }
 
-function Line({ row, window }: { readonly row: LockRow; readonly window: Window }): JSX.Element {
+function TimelineRow({
+  row,
+  window,
+}: {
+  readonly row: LockRow
+  readonly window: TimeWindow
+}): JSX.Element {
   const { key, name, kind, state, names, waiting, standby, next, holder } = row
   const waits = [
     waiting > 0 && `${formatCount(waiting)} waiting`,
@@ -136,31 +151,31 @@ function Line({ row, window }: { readonly row: LockRow; readonly window: Window 
     .join(', ')
   const inTime =
     holder?.sinceRenewalMs === undefined
-      ? formatElapsed(next ? now() - next.since : 0)
-      : `in ${formatElapsed(holder.until - now())}`
+      ? formatElapsed(next ? serverNow() - next.since : 0)
+      : `in ${formatElapsed(holder.until - serverNow())}`
   const marks = createMarks(row.bars, window.to, ({ owner, from, to, end }) => {
     const held = formatElapsed((to ?? window.to) - from)
     return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end}` : ''}`
   })
   if (row.density && holder?.sinceRenewalMs !== undefined && isLiveWindow())
-    marks.push({ class: 'late-bar', from: now() - holder.sinceRenewalMs, to: window.to })
+    marks.push({ class: 'late-bar', from: serverNow() - holder.sinceRenewalMs, to: window.to })
   if (row.density && row.lostAt !== undefined) marks.push({ class: 'cross', from: row.lostAt })
   return (
     <li>
-      <Link
-        open={key}
+      <LockLink
+        lockKey={key}
         title={name}
         class={`row ${state}`}
         aria-current={getParam('open') === key ? 'true' : undefined}
       >
         <span class="who">
           <span>
-            <Icon state={state} /> <Name text={name} />{' '}
+            <StateIcon state={state} /> <LockName text={name} />{' '}
             <small>
               {names === undefined ? kind !== 'lock' && kind : `${formatCount(names)} names`}
             </small>
           </span>
-          <Holder {...row} />
+          <HolderSummary {...row} />
         </span>
         <Track {...row} marks={marks} window={window} />
         <span class="next">
@@ -177,12 +192,12 @@ function Line({ row, window }: { readonly row: LockRow; readonly window: Window 
             </>
           )}
         </span>
-      </Link>
+      </LockLink>
     </li>
   )
 }
 
-export function Timeline({ rows, from, to }: Snapshot): JSX.Element {
+export function Timeline({ rows, from, to }: DashboardSnapshot): JSX.Element {
   const window = { from, to }
   if (rows.length === 0) return <p class="empty">No lock matches.</p>
   return (
@@ -190,7 +205,7 @@ export function Timeline({ rows, from, to }: Snapshot): JSX.Element {
       <TimeAxis {...window} />
       <ul class="rows">
         {rows.map((row) => (
-          <Line key={row.key} row={row} window={window} />
+          <TimelineRow key={row.key} row={row} window={window} />
         ))}
       </ul>
     </div>

@@ -2,9 +2,9 @@
 import type { JSX } from 'preact'
 import type { Bar } from '../api-types.ts'
 
-const TICKS = 6
+const DEFAULT_TICK_COUNT = 6
 
-export interface Window {
+export interface TimeWindow {
   readonly from: number
   readonly to: number
 }
@@ -21,32 +21,32 @@ export interface Mark {
   readonly text?: string
 }
 
-export const percent = (at: number, { from, to }: Window): number =>
+export const toWindowPercent = (at: number, { from, to }: TimeWindow): number =>
   Math.min(100, Math.max(0, ((at - from) / (to - from)) * 100))
 
-interface TicksProps extends Window {
+interface TicksProps extends TimeWindow {
   /** Formats a tick's label. */
-  readonly text: (at: number) => string
+  readonly formatLabel: (at: number) => string
   readonly step?: number
-  readonly first?: number
+  readonly firstTickAt?: number
 }
 
 export function Ticks({
   from,
   to,
-  text,
-  step = (to - from) / TICKS,
-  first = from + step / 2,
+  formatLabel,
+  step = (to - from) / DEFAULT_TICK_COUNT,
+  firstTickAt = from + step / 2,
 }: TicksProps): JSX.Element {
   const at = Array.from(
-    { length: Math.floor((to - first) / step) + 1 },
-    (_, index) => first + index * step,
+    { length: Math.floor((to - firstTickAt) / step) + 1 },
+    (_, index) => firstTickAt + index * step,
   )
   return (
     <div class="ticks" aria-hidden="true">
       {at.map((each) => (
-        <span key={each} style={`left:${percent(each, { from, to })}%`}>
-          {text(each)}
+        <span key={each} style={`left:${toWindowPercent(each, { from, to })}%`}>
+          {formatLabel(each)}
         </span>
       ))}
     </div>
@@ -54,7 +54,7 @@ export function Ticks({
 }
 
 /** A step area chart of `counts`. */
-export function Area({
+export function AreaChart({
   counts,
   most = Math.max(...counts, 1),
   ...rest
@@ -120,18 +120,18 @@ interface TrackProps {
   readonly marks: readonly Mark[]
   readonly density?: readonly number[] | undefined
   readonly queue?: readonly number[] | undefined
-  readonly window: Window
+  readonly window: TimeWindow
 }
 
 export function Track({ marks, density, queue, window }: TrackProps): JSX.Element {
   return (
     <span class={marks.some(({ lane = 0 }) => lane > 0) ? 'track lanes' : 'track'}>
-      {density && <Area class={queue ? 'density' : 'density calm'} counts={density} />}
+      {density && <AreaChart class={queue ? 'density' : 'density calm'} counts={density} />}
       {marks
         .filter(({ from, to = from }) => to > window.from && from <= window.to)
         .map(({ from, to = from, lane = 0, text, ...rest }, index) => {
-          const left = percent(from, window)
-          const width = percent(to, window) - left
+          const left = toWindowPercent(from, window)
+          const width = toWindowPercent(to, window) - left
           const style = `left:${left}%;${width > 0 ? `width:${width}%;` : ''}${lane > 0 ? `top:${lane * 6}px` : ''}`
           return (
             <i key={index} {...rest} style={style}>
@@ -139,7 +139,7 @@ export function Track({ marks, density, queue, window }: TrackProps): JSX.Elemen
             </i>
           )
         })}
-      {queue && <Area class="waits" counts={queue} most={Math.max(5, ...queue)} />}
+      {queue && <AreaChart class="waits" counts={queue} most={Math.max(5, ...queue)} />}
     </span>
   )
 }

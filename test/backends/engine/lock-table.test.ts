@@ -220,12 +220,12 @@ test('what is told is what has changed, as the plain model sees it', () => {
           const come = is.holders.filter(
             (fencingToken) => !was.holders.includes(fencingToken) && !left.has(fencingToken),
           )
-          expect(told(table.granted)).toEqual(come)
+          expect(told(table.newlyGrantedEntries)).toEqual(come)
           const stood = is.waiters.filter((fencingToken) => was.waiters.includes(fencingToken))
           const moved = stood.filter(
             (fencingToken) => neighbourOf(was, fencingToken) !== neighbourOf(is, fencingToken),
           )
-          expect(told(table.shifted)).toEqual(expect.arrayContaining(moved))
+          expect(told(table.waitersWithNewPredecessor)).toEqual(expect.arrayContaining(moved))
           const gone = [...was.holders, ...was.waiters].filter(
             (fencingToken) => ![...is.holders, ...is.waiters].includes(fencingToken),
           )
@@ -236,7 +236,12 @@ test('what is told is what has changed, as the plain model sees it', () => {
               each.op === 'release' && holds ? is.waiters.slice(0, 1) : [],
             )
         }
-        for (const list of [table.granted, table.shifted, table.entriesToWake]) list.length = 0
+        for (const list of [
+          table.newlyGrantedEntries,
+          table.waitersWithNewPredecessor,
+          table.entriesToWake,
+        ])
+          list.length = 0
       })
     }),
     { numRuns: 500 },

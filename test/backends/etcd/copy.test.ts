@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { WatchedRequest, EtcdQueue } from '../../../src/backends/etcd/notifications.ts'
 import { QueueCache } from '../../../src/backends/etcd/notifications.ts'
-import { EtcdError, GRPC } from '../../../src/backends/etcd/errors.ts'
+import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
 import {
   encodeRecord,
   getRequestKey,
@@ -88,7 +88,7 @@ function made() {
 
 test('who comes or leaves while the queue is read is missed by neither', async () => {
   const { copy, told, watch, answer, member } = made()
-  copy.add(member('b', 12))
+  copy.watchRequest(member('b', 12))
   watch().onCreated()
   watch().onEvents([put('b', 12)])
   watch().onEvents([gone('a', 13)])
@@ -98,7 +98,7 @@ test('who comes or leaves while the queue is read is missed by neither', async (
 
 test('an event that is older than the read changes nothing', async () => {
   const { copy, told, watch, answer, member } = made()
-  copy.add(member('b', 12))
+  copy.watchRequest(member('b', 12))
   watch().onCreated()
   await answer(14, { c: 11, b: 12 })
   watch().onEvents([put('a', 9), gone('a', 13)])
@@ -111,7 +111,7 @@ test('an entry that the copy has not heard of yet is not taken for gone', async 
   const { copy, told, watch, answer, member } = made()
   watch().onCreated()
   await answer(10, { a: 9 })
-  copy.add(member('b', 12))
+  copy.watchRequest(member('b', 12))
   watch().onEvents([put('x', 11)])
   expect(told).toEqual([])
   watch().onEvents([put('b', 12)])
@@ -121,7 +121,7 @@ test('an entry that the copy has not heard of yet is not taken for gone', async 
 
 test('when the stream was opened again the queue is read again, because nobody told what happened meanwhile', async () => {
   const { copy, told, watch, answer, member } = made()
-  copy.add(member('b', 12))
+  copy.watchRequest(member('b', 12))
   watch().onCreated()
   await answer(12, { a: 9, b: 12 })
   expect(told).toEqual([])
@@ -132,11 +132,11 @@ test('when the stream was opened again the queue is read again, because nobody t
 
 test('after a refused watch the queue is read anew, and who is gone hears of it', async () => {
   const { copy, told, watch, answer, member, time } = made()
-  copy.add(member('a', 9))
+  copy.watchRequest(member('a', 9))
   watch().onCreated()
   await answer(10, { a: 9 })
   expect(told.splice(0)).toEqual([9])
-  watch().onRejected(new EtcdError(GRPC.permissionDenied, 'refused'))
+  watch().onRejected(new EtcdError(GRPC_STATUS.permissionDenied, 'refused'))
   await time.advance(1000)
   watch().onCreated()
   await answer(20, { b: 12 })
@@ -146,8 +146,8 @@ test('after a refused watch the queue is read anew, and who is gone hears of it'
 test('a copy is given up a moment after nobody uses it', async () => {
   const { copy, member, isIdle, time } = made()
   const a = member('a', 9)
-  copy.add(a)
-  copy.remove(a)
+  copy.watchRequest(a)
+  copy.unwatchRequest(a)
   await time.advance(900)
   expect(isIdle()).toBe(false)
   await time.advance(200)

@@ -1,12 +1,12 @@
 /** Locks through `etcd grpc-proxy`, which differs from a member in watches, leases and errors. */
 import { expect, test, vi } from 'vitest'
-import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
+import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import {
   EtcdError,
-  GRPC,
+  GRPC_STATUS,
   toEtcdBackendError,
-  parseStatus,
+  grpcStatusToError,
 } from '../../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getRequestKey, getPrefixRange } from '../../../src/backends/etcd/keys.ts'
@@ -26,7 +26,7 @@ const admin = forFile(new EtcdClient({ endpoints: etcd.endpoints }))
 /** Creates a client of the proxy that records the responses on its watch streams. */
 function createClient() {
   const responses: Message<'WatchResponse'>[] = []
-  const open: OpenConnection = async (...options) => {
+  const open: EtcdConnectionFactory = async (...options) => {
     const connection = await openConnection(...options)
     return {
       endpoint: connection.endpoint,
@@ -39,7 +39,12 @@ function createClient() {
     }
   }
   return {
-    client: forTest(new EtcdClient({ endpoints: [`http://127.0.0.1:${proxy.port}`] }, { open })),
+    client: forTest(
+      new EtcdClient(
+        { endpoints: [`http://127.0.0.1:${proxy.port}`] },
+        { connectionFactory: open },
+      ),
+    ),
     responses,
   }
 }
@@ -122,7 +127,9 @@ test.each([
   ['etcdserver: permission denied', 'PERMISSION_DENIED'],
   ['etcdserver: something new', 'UNKNOWN'],
 ])('"%s" without its gRPC code is reported as %s', (message, code) => {
-  expect(toEtcdBackendError(parseStatus(GRPC.unknown, message))).toMatchObject({ code })
+  expect(toEtcdBackendError(grpcStatusToError(GRPC_STATUS.unknown, message))).toMatchObject({
+    code,
+  })
 })
 
 test('a holder and a waiter outlive their first leases, and the waiter is served', async () => {
@@ -158,16 +165,16 @@ test('a renewal that arrives late cannot undo a later keep-alive at a member', a
   const { acquire, renew } = bindCommands(forTest(new EtcdBackend(client)))
   const entry = createEntry('late')
   await acquire(entry)
-  const callProxy = client.callAll.bind(client)
+  const callProxy = client.callStreaming.bind(client)
   let late: MessageInit<'TxnRequest'> = {}
-  const calls = vi.spyOn(client, 'callAll').mockImplementation(async (method, requests) => {
+  const calls = vi.spyOn(client, 'callStreaming').mockImplementation(async (method, requests) => {
     const request = requests[0] as MessageInit<'TxnRequest'>
     if (!request.compare) return callProxy(method, requests)
     late = request
-    throw new EtcdError(GRPC.unavailable, 'the connection was closed')
+    throw new EtcdError(GRPC_STATUS.unavailable, 'the connection was closed')
   })
   await expect(renew(entry, 60_000)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
-  calls.mockImplementation((method, requests) => admin.callAll(method, requests))
+  calls.mockImplementation((method, requests) => admin.callStreaming(method, requests))
   expect(await renew(entry, 60_000)).toMatchObject({ status: 'held' })
   expect(await admin.call('Txn', late)).toMatchObject({ succeeded: false })
 })

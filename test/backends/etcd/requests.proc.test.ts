@@ -98,7 +98,7 @@ test('many waiters are renewed with a few calls, and etcd saves none of them', a
     return /^etcd_server_proposals_committed_total (\d+)$/m.exec(metrics)![1]
   }
   const before = await saved()
-  const calls = vi.spyOn(client, 'callAll')
+  const calls = vi.spyOn(client, 'callStreaming')
   const renewals = entries
     .slice(1)
     .map((claim) => ({ op: 'renew', ref: claim, ttlMs: 60_000 }) as const)
@@ -118,7 +118,7 @@ test('the keep-alive of a short lease waits behind one other at most', async () 
     ttlMs: 2000,
   }))
   await Promise.all(entries.map((entry) => acquire(entry)))
-  const calls = vi.spyOn(client, 'callAll')
+  const calls = vi.spyOn(client, 'callStreaming')
   await Promise.all(
     backend.execute(entries.map((claim) => ({ op: 'renew', ref: claim, ttlMs: 2000 }) as const)),
   )

@@ -7,7 +7,11 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import type { TestContext } from 'vitest'
 import { describe, expect, test, vi } from 'vitest'
-import { GRPC, toEtcdBackendError, parseStatus } from '../../../src/backends/etcd/errors.ts'
+import {
+  GRPC_STATUS,
+  toEtcdBackendError,
+  grpcStatusToError,
+} from '../../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import type { Backend, LockRequest } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
@@ -425,7 +429,7 @@ test.for(['without', 'with'])(
 )
 
 test('a write that is dropped during a leader transfer is retried', () => {
-  expect(toEtcdBackendError(parseStatus(GRPC.unknown, 'raft proposal dropped')).code).toBe(
-    'UNAVAILABLE',
-  )
+  expect(
+    toEtcdBackendError(grpcStatusToError(GRPC_STATUS.unknown, 'raft proposal dropped')).code,
+  ).toBe('UNAVAILABLE')
 })

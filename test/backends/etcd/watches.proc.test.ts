@@ -2,7 +2,7 @@
 import { expect, test } from 'vitest'
 import type { WaitingResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
-import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
+import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { Etcd } from '../../helpers/etcd.ts'
@@ -13,7 +13,7 @@ const { endpoints } = forFile(await Etcd.start())
 
 test('a connection ends in the turn in which a watch opens, and the waiter is told over the next one', async () => {
   let watches = 0
-  const open: OpenConnection = async (endpoint, security, lost, closing) => {
+  const open: EtcdConnectionFactory = async (endpoint, security, lost, closing) => {
     const connection = await openConnection(endpoint, security, lost, closing)
     return {
       endpoint,
@@ -27,7 +27,9 @@ test('a connection ends in the turn in which a watch opens, and the waiter is to
     }
   }
   const holder = forTest(new EtcdBackend(new EtcdClient({ endpoints })))
-  const waiter = forTest(new EtcdBackend(new EtcdClient({ endpoints }, { open })))
+  const waiter = forTest(
+    new EtcdBackend(new EtcdClient({ endpoints }, { connectionFactory: open })),
+  )
   const hints = recordBackendEvents(waiter)
   const entry = {
     name: 'a',

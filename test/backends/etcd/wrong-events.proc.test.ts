@@ -1,6 +1,6 @@
 /** Wrong watch events corrupt the cached queue. That may cost a round trip, but never a lock. */
 import { expect, test, vi } from 'vitest'
-import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
+import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { getRequestKey } from '../../../src/backends/etcd/keys.ts'
@@ -42,7 +42,7 @@ async function forgeEvent(
 async function joinAndWatch(entry: LockRequest) {
   let inject: (...events: Message<'Event'>[]) => void = () => {}
   let reads = 0
-  const open: OpenConnection = async (...options) => {
+  const open: EtcdConnectionFactory = async (...options) => {
     const connection = await openConnection(...options)
     return {
       endpoint: connection.endpoint,
@@ -57,7 +57,7 @@ async function joinAndWatch(entry: LockRequest) {
         }),
     }
   }
-  const client = new EtcdClient({ endpoints }, { open })
+  const client = new EtcdClient({ endpoints }, { connectionFactory: open })
   const backend = forTest(new EtcdBackend(client))
   const hints = recordBackendEvents(backend)
   await bindCommands(backend).acquire(entry)
@@ -135,7 +135,7 @@ test('with a correct cache, a mutex is handed over in one transaction', async ()
   const { renew, client, hints } = await joinAndWatch(waiter)
   await other.release(holder)
   await expect.poll(() => hints).toHaveLength(1)
-  const calls = vi.spyOn(client, 'callAll')
+  const calls = vi.spyOn(client, 'callStreaming')
   expect(await renew(waiter, TTL_MS)).toMatchObject({ status: 'held' })
   expect(calls.mock.calls.map(([method]) => method)).toEqual(['LeaseGrant', 'Txn'])
 })

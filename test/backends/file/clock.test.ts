@@ -12,7 +12,7 @@ function readAll(wall: PreciseWallClock, fromMs: number, count: number, aheadMs:
   let last = 0
   for (let n = 0; n < count; n += 1) {
     const monotonicMs = fromMs + n * 0.0107
-    last = wall.refine(monotonicMs, Math.floor(monotonicMs + aheadMs)) - monotonicMs
+    last = wall.calibrateAndReadMs(monotonicMs, Math.floor(monotonicMs + aheadMs)) - monotonicMs
   }
   return last
 }

@@ -17,7 +17,7 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { NetworkFsStore } from '../../../src/backends/file/network-fs.ts'
 import { createFileBackend } from '../../../src/backends/file/index.ts'
 import { encodeChecksummed } from '../../../src/backends/file/log-line.ts'
-import { FORMAT } from '../../../src/backends/file/log.ts'
+import { LOG_FORMAT_VERSION } from '../../../src/backends/file/log.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { connect } from '../../../src/index.ts'
 import { forTest } from '../../helpers/for-test.ts'
@@ -55,7 +55,7 @@ const MODES: Record<string, Mode> = {
     async writeNewerFormat(directory) {
       writeFileSync(
         join(directory, 'log.9'),
-        encodeChecksummed(JSON.stringify({ format: FORMAT + 2 })),
+        encodeChecksummed(JSON.stringify({ format: LOG_FORMAT_VERSION + 2 })),
       )
     },
   },

@@ -21,7 +21,7 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { Backend, HeldResult, WaitingResult } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine, encodeChecksummed } from '../../../src/backends/file/log-line.ts'
-import { FORMAT } from '../../../src/backends/file/log.ts'
+import { LOG_FORMAT_VERSION } from '../../../src/backends/file/log.ts'
 import { createInstanceId } from '../../../src/backends/file/peers.ts'
 import { connect } from '../../../src/index.ts'
 import { IS_WINDOWS } from '../../../src/backends/shared/platform.ts'
@@ -201,7 +201,7 @@ describe('what does not belong into a store', () => {
     onTestFinished(() => void socket.close())
   }
 
-  test.each([FORMAT + 1, FORMAT - 1])(
+  test.each([LOG_FORMAT_VERSION + 1, LOG_FORMAT_VERSION - 1])(
     'a store of format %i that no process uses is begun anew',
     async (format) => {
       const there = place()
@@ -222,11 +222,11 @@ describe('what does not belong into a store', () => {
 
   test('whoever has begun a store anew does not do so again with a later one that is in use', async () => {
     const there = place()
-    otherFormat(there, FORMAT + 1)
+    otherFormat(there, LOG_FORMAT_VERSION + 1)
     const backend = there.open()
     await bindCommands(backend).acquire(entry())
     rmSync(there.directory, { recursive: true })
-    otherFormat(there, FORMAT + 1)
+    otherFormat(there, LOG_FORMAT_VERSION + 1)
     somebodyLivesAt(there.directory)
     there.clock.advance(1000)
     await expect(bindCommands(backend).acquire(entry())).rejects.toMatchObject({
@@ -238,15 +238,15 @@ describe('what does not belong into a store', () => {
     'one that a process uses is refused, with its pid',
     async () => {
       const there = place()
-      otherFormat(there, FORMAT + 1)
+      otherFormat(there, LOG_FORMAT_VERSION + 1)
       somebodyLivesAt(there.directory)
       const backend = there.open()
       for (let round = 0; round < 5; round += 1)
         await expect(bindCommands(backend).acquire(entry())).rejects.toMatchObject({
           code: 'INCOMPATIBLE_VERSION',
           message: expect.stringMatching(
-            `format ${FORMAT + 1}, and this version of holdfast writes format ${FORMAT}\\. .*first install the last version that writes format ` +
-              `${FORMAT}, everywhere .*, or stop the processes that use it: pid ${process.pid}\\. If`,
+            `format ${LOG_FORMAT_VERSION + 1}, and this version of holdfast writes format ${LOG_FORMAT_VERSION}\\. .*first install the last version that writes format ` +
+              `${LOG_FORMAT_VERSION}, everywhere .*, or stop the processes that use it: pid ${process.pid}\\. If`,
           ),
         })
       expect(readdirSync(there.directory).filter((name) => name.startsWith('log.'))).toEqual([
@@ -271,7 +271,7 @@ describe('what does not belong into a store', () => {
       seal(directory)
       writeFileSync(
         join(directory, 'log.2'),
-        encodeChecksummed(JSON.stringify({ format: FORMAT + 1 })),
+        encodeChecksummed(JSON.stringify({ format: LOG_FORMAT_VERSION + 1 })),
       )
       expect(await suspended).toBe('suspended')
       await new Promise((resolve) => void lease.on('lost', () => resolve(undefined)))
@@ -286,11 +286,13 @@ describe('what does not belong into a store', () => {
     ['garbage', 'this is no log\n'],
     [
       'a header with a broken checksum',
-      encodeChecksummed(`{"format":${FORMAT}}`).toString().replace('format', 'formaT'),
+      encodeChecksummed(`{"format":${LOG_FORMAT_VERSION}}`).toString().replace('format', 'formaT'),
     ],
     [
       'a header without a state',
-      encodeChecksummed(JSON.stringify({ format: FORMAT, ...fakeClock().identity })).toString(),
+      encodeChecksummed(
+        JSON.stringify({ format: LOG_FORMAT_VERSION, ...fakeClock().identity }),
+      ).toString(),
     ],
   ])('a segment that begins with %s is damaged, and stays as it is', async (_, text) => {
     const { open, directory } = place()

@@ -9,7 +9,7 @@ import pg from 'pg'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { PostgresDriverModule } from '../../../src/backends/shared/load-driver.ts'
-import type { OpenConnection } from '../../../src/backends/postgres/connection.ts'
+import type { ConnectionOpener } from '../../../src/backends/postgres/connection.ts'
 import {
   connectToFirstWritableServer,
   createOpener,
@@ -84,7 +84,7 @@ const PROBE = `SELECT concat_ws(' ', current_user, current_database(), current_s
   CASE WHEN ssl THEN 'encrypted' ELSE 'plain' END) AS seen FROM pg_stat_ssl WHERE pid = pg_backend_pid()`
 
 /** Returns the user, the database, the search path and the encryption of a new connection, or `refused`. */
-async function ours(open: OpenConnection): Promise<string> {
+async function ours(open: ConnectionOpener): Promise<string> {
   const closing = new AbortController()
   try {
     const connection = await open({ onNotification: () => {}, onLost: () => {} }, closing.signal)
@@ -98,11 +98,11 @@ async function ours(open: OpenConnection): Promise<string> {
 }
 
 const at =
-  (url: string, load?: () => Promise<PostgresDriverModule>): OpenConnection =>
+  (url: string, load?: () => Promise<PostgresDriverModule>): ConnectionOpener =>
   async (events, closing) =>
     connectToFirstWritableServer(parsePostgresUrl(url), events, closing, 5000, load)
 /** For a project that has postgres.js, and no `pg`. */
-const throughPostgresJs = (url: string): OpenConnection =>
+const throughPostgresJs = (url: string): ConnectionOpener =>
   at(url, async () => ({ postgres: postgresJs }))
 
 /** Asks the same through psql. */

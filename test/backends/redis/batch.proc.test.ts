@@ -1,11 +1,11 @@
 /** How commands are sent: which commands share a call of the script, and in which order. */
 import { Redis } from 'ioredis'
 import { expect, onTestFinished, test } from 'vitest'
-import type { Client, RunScript } from '../../../src/backends/redis/connection.ts'
+import type { RedisConnectionFactory, RunScript } from '../../../src/backends/redis/connection.ts'
 import { adaptClient, createScriptRunner } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend } from '../../../src/backends/redis/index.ts'
 import { KeyBuilder } from '../../../src/backends/redis/keys.ts'
-import type { Sender } from '../../../src/backends/redis/batch.ts'
+import type { ScriptSender } from '../../../src/backends/redis/batch.ts'
 import { BatchSender } from '../../../src/backends/redis/batch.ts'
 import type { Command, LockRequest } from '../../../src/contract.ts'
 import { connect } from '../../helpers/connect.ts'
@@ -41,7 +41,7 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
     calls += 1
     keyCounts.add(keys.length)
   })
-  const client: Client = {
+  const client: RedisConnectionFactory = {
     ...watchedClient,
     async open(...args) {
       const connection = await watchedClient.open(...args)
@@ -157,7 +157,7 @@ function latch(): { readonly opened: Promise<void>; readonly open: () => void } 
 
 /** Requests to the server, and a record of the names in each call. */
 function observed(
-  sender: Partial<Sender>,
+  sender: Partial<ScriptSender>,
   before: (names: readonly string[]) => Promise<void> = async () => {},
 ) {
   const run = createScriptRunner(admin)
@@ -207,12 +207,14 @@ test('there is one call for each name, so a slow shard delays only its own names
 test('while replicas are waited for, commands gather, and later ones do not overtake them', async () => {
   await setClock(admin, START_MS)
   const over = latch()
-  const sender: { blocked?: Promise<void> | undefined } = { blocked: over.opened }
+  const sender: { pendingReplicaWait?: Promise<void> | undefined } = {
+    pendingReplicaWait: over.opened,
+  }
   const { calls, join } = observed(sender)
   const answers = [...join('a'), ...join('b')]
   expect(calls).toEqual([])
   over.open()
-  sender.blocked = undefined
+  sender.pendingReplicaWait = undefined
   answers.push(...join('c'))
   await Promise.all(answers)
   expect(calls).toEqual([['a'], ['b'], ['c']])

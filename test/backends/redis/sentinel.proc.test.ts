@@ -8,7 +8,7 @@ import { Redis } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'
 import * as nodeRedis from 'redis'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import type { Client } from '../../../src/backends/redis/connection.ts'
+import type { RedisConnectionFactory } from '../../../src/backends/redis/connection.ts'
 import {
   createClientForLocation,
   createClientFromTemplate,
@@ -52,7 +52,9 @@ function ioRedisOptions(sentinels: readonly Listening[], username?: string): obj
 }
 
 /** Every way to reach a primary through sentinels. */
-const WAYS = Object.entries<(sentinels: readonly Listening[], username?: string) => Client>({
+const WAYS = Object.entries<
+  (sentinels: readonly Listening[], username?: string) => RedisConnectionFactory
+>({
   'a URL through ioredis': (...args) => createClientForLocation(parseRedisUrl(urlOf(...args))),
   'a URL through node-redis': (...args) =>
     createClientForLocation(parseRedisUrl(urlOf(...args)), async () => ({ redis: nodeRedis })),
@@ -70,7 +72,7 @@ const WAYS = Object.entries<(sentinels: readonly Listening[], username?: string)
 })
 
 /** The TTLs are so long that only a lost connection makes a holder or a waiter renew. */
-function locksOn(client: Client, replicas = 0): Locks {
+function locksOn(client: RedisConnectionFactory, replicas = 0): Locks {
   return forTest(
     connect(new RedisBackend(client, { replicas }), {
       ttl: '1h',
@@ -80,8 +82,8 @@ function locksOn(client: Client, replicas = 0): Locks {
   )
 }
 
-function createClient(sentinels: readonly Listening[], runtime: Runtime): Client {
-  const direct = ({ port }: Address): Client =>
+function createClient(sentinels: readonly Listening[], runtime: Runtime): RedisConnectionFactory {
+  const direct = ({ port }: Address): RedisConnectionFactory =>
     createClientForLocation(parseRedisUrl(`redis://127.0.0.1:${port}`))
   const options = {
     name: 'main',

@@ -1,14 +1,14 @@
 /** A variant of `queue.lua` whose clocks the test sets, and which appends events to a list. */
 import type { Redis } from 'ioredis'
-import type { Client, RunScript } from '../../../src/backends/redis/connection.ts'
-import type { Scripts } from '../../../src/backends/redis/script.ts'
-import { QUEUE_SOURCE, createScripts } from '../../../src/backends/redis/script.ts'
+import type { RedisConnectionFactory, RunScript } from '../../../src/backends/redis/connection.ts'
+import type { ScriptVariants } from '../../../src/backends/redis/script.ts'
+import { QUEUE_LUA_SOURCE, createScriptVariants } from '../../../src/backends/redis/script.ts'
 
 /** 1 January 2026. */
 export const START_MS = 1_767_225_600_000
 
-export const staged: Scripts = createScripts(
-  QUEUE_SOURCE.replace("redis.call('TIME')", "{ 0, redis.call('GET', 'test:now') }")
+export const staged: ScriptVariants = createScriptVariants(
+  QUEUE_LUA_SOURCE.replace("redis.call('TIME')", "{ 0, redis.call('GET', 'test:now') }")
     .replace('ARGV[1] + 0', "redis.call('GET', 'test:process') + 0")
     .replace(
       "call('PUBLISH', cjson.decode(request.ownerJson).inbox,",
@@ -18,9 +18,9 @@ export const staged: Scripts = createScripts(
 
 /** Wraps a client so that `onScript` is called before each script that it runs. */
 export function watched(
-  client: Client,
+  client: RedisConnectionFactory,
   onScript: (...call: Parameters<RunScript>) => void,
-): Client {
+): RedisConnectionFactory {
   return {
     ...client,
     async open(...args) {

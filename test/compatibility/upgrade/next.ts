@@ -6,7 +6,7 @@ import type { Patch } from '../../simulation/mutant.ts'
 
 /** Defines all SQL functions, with a renamed main function that reads both formats. */
 const functions = (own: string, writes: number): string =>
-  `\${defineFunctions(clock).replaceAll('execute_1', '${own}').replace('format <> 1', 'format > 2')` +
+  `\${buildFunctionsSql(clock).replaceAll('execute_1', '${own}').replace('format <> 1', 'format > 2')` +
   `.replace('head = queue.head WHERE', 'head = queue.head, format = ${writes} WHERE')}`
 
 /**
@@ -26,9 +26,9 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
   },
   {
     file: 'backends/postgres/index.ts',
-    find: 'await connection.query(ON_PRIMARY + buildInstallStatement())\n        return',
+    find: 'await connection.query(NO_LOAD_BALANCE_COMMENT + buildInstallStatement())\n        return',
     replace: `let why: unknown
-        try { await connection.query(ON_PRIMARY + buildInstallStatement()) } catch (denied) { why = denied }
+        try { await connection.query(NO_LOAD_BALANCE_COMMENT + buildInstallStatement()) } catch (denied) { why = denied }
         for (const name of ${JSON.stringify([own, ...older])})
           try { return await connection.query(sql.replace('${own}', name), values) } catch (other) {
             if (!isSchemaMissing(other)) throw other
@@ -42,8 +42,8 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
   // Keep the previous version's functions, to allow a rollback.
   {
     file: 'backends/postgres/schema.ts',
-    find: '${defineFunctions(clock)}`',
-    replace: `\${defineFunctions(clock)}${functions('execute_2', 1)}${own === 'execute_2' ? '' : functions(own, writes)}\``,
+    find: '${buildFunctionsSql(clock)}`',
+    replace: `\${buildFunctionsSql(clock)}${functions('execute_2', 1)}${own === 'execute_2' ? '' : functions(own, writes)}\``,
   },
 ]
 
@@ -55,8 +55,8 @@ const field: readonly Patch[] = [
   },
   {
     file: 'backends/redis/batch.ts',
-    find: 'inbox: this.#inbox })',
-    replace: 'inbox: this.#inbox, colour: "red" })',
+    find: 'inbox: this.#inboxChannel })',
+    replace: 'inbox: this.#inboxChannel, colour: "red" })',
   },
   {
     file: 'backends/etcd/queues.ts',
@@ -83,26 +83,38 @@ const reads: readonly Patch[] = [
   },
   {
     file: 'backends/cas/codec.ts',
-    find: 'stored.format === FORMAT',
-    replace: 'stored.format! <= FORMAT + 1',
+    find: 'stored.format === FORMAT_VERSION',
+    replace: 'stored.format! <= FORMAT_VERSION + 1',
   },
   {
     file: 'backends/etcd/keys.ts',
-    find: 'holdfast === VERSION',
-    replace: 'holdfast <= VERSION + 1',
+    find: 'holdfast === RECORD_FORMAT_VERSION',
+    replace: 'holdfast <= RECORD_FORMAT_VERSION + 1',
   },
   {
     file: 'backends/file/log.ts',
-    find: 'header.format !== FORMAT',
-    replace: 'header.format > FORMAT + 1',
+    find: 'header.format !== LOG_FORMAT_VERSION',
+    replace: 'header.format > LOG_FORMAT_VERSION + 1',
   },
 ]
 
 const writes: readonly Patch[] = [
   { file: 'backends/redis/queue.lua', find: 'local FORMAT = ', replace: 'local FORMAT = 1 + ' },
-  { file: 'backends/cas/codec.ts', find: 'const FORMAT = ', replace: 'const FORMAT = 1 + ' },
-  { file: 'backends/etcd/keys.ts', find: 'const VERSION = ', replace: 'const VERSION = 1 + ' },
-  { file: 'backends/file/log.ts', find: 'const FORMAT = ', replace: 'const FORMAT = 1 + ' },
+  {
+    file: 'backends/cas/codec.ts',
+    find: 'const FORMAT_VERSION = ',
+    replace: 'const FORMAT_VERSION = 1 + ',
+  },
+  {
+    file: 'backends/etcd/keys.ts',
+    find: 'const RECORD_FORMAT_VERSION = ',
+    replace: 'const RECORD_FORMAT_VERSION = 1 + ',
+  },
+  {
+    file: 'backends/file/log.ts',
+    find: 'const LOG_FORMAT_VERSION = ',
+    replace: 'const LOG_FORMAT_VERSION = 1 + ',
+  },
 ]
 
 export const NEXT: readonly Patch[] = [

@@ -7,8 +7,8 @@
  * assumed: each call is applied once, atomically, and is visible to every member. The observer
  * records the keys.
  */
-import type { OpenConnection } from '../../../src/backends/etcd/connection.ts'
-import { GRPC } from '../../../src/backends/etcd/errors.ts'
+import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
+import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
 import type { StoredRequest } from '../../../src/backends/etcd/keys.ts'
 import {
   selectHolders,
@@ -136,7 +136,7 @@ export class Cluster implements Site {
       const own = faults.filter(({ node }) => node === undefined || node === index)
       return new Wire(inbox, this.#world, random(3, index), own, { silenceMs })
     })
-    const open: OpenConnection = (endpoint, _, lost, closing) => {
+    const open: EtcdConnectionFactory = (endpoint, _, lost, closing) => {
       const index = this.#members.findIndex((member) => member.endpoint === endpoint)
       const [member, { EtcdError }] = [this.#members[index]!, this.#library]
       return SimulatedConnection.open(
@@ -150,7 +150,7 @@ export class Cluster implements Site {
       )
     }
     const endpoints = this.#members.map(({ endpoint }) => endpoint)
-    const client = new this.#library.EtcdClient({ endpoints }, { runtime, open })
+    const client = new this.#library.EtcdClient({ endpoints }, { runtime, connectionFactory: open })
     return { backend: new this.#library.EtcdBackend(client), wires }
   }
 
@@ -273,7 +273,7 @@ export class Cluster implements Site {
         return { ...granted, error: '', header: this.#header() }
       }
       case 'LeaseKeepAlive': {
-        if (this.#plan.isProxied) throw new Refusal(GRPC.canceled, 'context canceled')
+        if (this.#plan.isProxied) throw new Refusal(GRPC_STATUS.canceled, 'context canceled')
         const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>
         const ttl = this.#leases.renew(id, leader)
         // The lease has expired, but has not been removed yet.
@@ -282,7 +282,7 @@ export class Cluster implements Site {
       }
       case 'LeaseRevoke':
         if (!this.#revoke((message as MessageInit<'LeaseKeepAliveRequest'>).id ?? 0n))
-          throw new Refusal(GRPC.notFound, 'etcdserver: requested lease not found')
+          throw new Refusal(GRPC_STATUS.notFound, 'etcdserver: requested lease not found')
         return { header: this.#header() }
       case 'LeaseTimeToLive': {
         const { id = 0n } = message as MessageInit<'LeaseKeepAliveRequest'>

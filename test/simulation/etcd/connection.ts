@@ -6,7 +6,7 @@
  * it unresponsive.
  */
 import type { EtcdError } from '../../../src/backends/etcd/errors.ts'
-import { GRPC } from '../../../src/backends/etcd/errors.ts'
+import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
 import type {
   Connection,
   WatchListener,
@@ -173,7 +173,10 @@ export class SimulatedConnection implements Connection {
    * outcome is unknown.
    */
   #said(error: Error): EtcdError {
-    return new this.#error(error instanceof Refusal ? error.grpc : GRPC.unavailable, error.message)
+    return new this.#error(
+      error instanceof Refusal ? error.grpc : GRPC_STATUS.unavailable,
+      error.message,
+    )
   }
 
   /** Whether a message of a stream is lost. If so, the connection is lost, too. */

@@ -3,7 +3,7 @@
  * range requests, and reports the changes since a revision. Fields that the backend omits take
  * their defaults.
  */
-import { GRPC } from '../../../src/backends/etcd/errors.ts'
+import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
 import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
 import {
   SORT_TARGET,
@@ -159,10 +159,13 @@ export class Keys {
     for (const put of putsOf(path)) {
       const text = textOf(put.key!)
       if (written.has(text))
-        throw new Refusal(GRPC.invalidArgument, 'etcdserver: duplicate key given in txn request')
+        throw new Refusal(
+          GRPC_STATUS.invalidArgument,
+          'etcdserver: duplicate key given in txn request',
+        )
       written.add(text)
       if (put.lease !== undefined && put.lease !== 0n && !this.#hasLease(put.lease))
-        throw new Refusal(GRPC.notFound, 'etcdserver: requested lease not found')
+        throw new Refusal(GRPC_STATUS.notFound, 'etcdserver: requested lease not found')
     }
   }
 

@@ -49,9 +49,9 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: entries,
-        find: 'await (isPromotion ? leases.take(leaseTtlMs) : leases.grant(leaseTtlMs))',
+        find: 'await (isPromotion\n      ? leases.takePooledOrGrant(leaseTtlMs)\n      : leases.grant(leaseTtlMs))',
         replace:
-          'await leases.take(1)\n    lease.validUntil = this.#dependencies.clock.now() + leaseTtlMs',
+          'await leases.takePooledOrGrant(1)\n    lease.validUntil = this.#dependencies.clock.now() + leaseTtlMs',
       },
     ],
     seedsMax: 600,
@@ -72,14 +72,18 @@ export const etcdMutants: readonly Mutant[] = [
     name: 'late-write',
     mistake: 'a change of an entry that arrives late undoes a newer one',
     patches: [
-      { file: queues, find: '[compareUnchanged(stored), ...conditions]', replace: 'conditions' },
+      {
+        file: queues,
+        find: '[createUnchangedCondition(stored), ...conditions]',
+        replace: 'conditions',
+      },
     ],
     seedsMax: 600,
   },
   {
     name: 'promotion-trusts-cache',
     mistake: 'a waiter is promoted because it is first in the cached queue',
-    patches: [{ file: entries, find: '[compareFirstInQueue(local)]', replace: '[]' }],
+    patches: [{ file: entries, find: '[createFirstInQueueCondition(local)]', replace: '[]' }],
     seedsMax: 600,
   },
   {
@@ -88,9 +92,9 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: leases,
-        find: "if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'unsupported'",
+        find: "if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled)\n        return 'unsupported'",
         replace:
-          "lease.validUntil = sentAt + lease.ttlMs\n      if (error instanceof EtcdError && error.grpc === GRPC.canceled) return 'renewed'",
+          "lease.validUntil = sentAt + lease.ttlMs\n      if (error instanceof EtcdError && error.grpcCode === GRPC_STATUS.canceled) return 'renewed'",
       },
     ],
     seedsMax: 600,

@@ -65,7 +65,7 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: entry,
-        find: 'return sentAt + getUsableMs(Math.min(askedMs, keptMs), marginMs)',
+        find: 'return sentAt + getValidityMs(Math.min(askedMs, keptMs), marginMs)',
         replace: 'return sentAt + Math.min(askedMs, keptMs)',
       },
     ],
