@@ -37,10 +37,11 @@ import type { MysqlPool } from './url.ts'
 
 /**
  * The CREATE TABLE statement. It sets the row format, because the default on old servers limits
- * index keys to 767 bytes.
+ * index keys to 767 bytes. The longest queue name is `release-request:election:` followed by a
+ * prefix and a lock name of 512 bytes each.
  */
 export const CREATE_TABLE = `CREATE TABLE IF NOT EXISTS holdfast (
-  name VARBINARY(1037) PRIMARY KEY,
+  name VARBINARY(1049) PRIMARY KEY,
   version VARCHAR(22) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
   value LONGTEXT CHARACTER SET utf8mb4 NOT NULL,
   summary MEDIUMTEXT CHARACTER SET ascii NOT NULL,
