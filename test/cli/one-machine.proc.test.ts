@@ -5,7 +5,7 @@ import { Host } from '../recipes/helpers/host.ts'
 import { BIN, CliSandbox } from './helpers/holdfast.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
-const ADVICE = 'only this machine takes part'
+const ADVICE = 'locks only cover this machine'
 const CLI_WARNING = 'locks are local to this machine'
 /** Gives a program a home directory of its own, and so a store. */
 const ANOTHER_HOST = resolve('test/recipes/helpers/another-host.cjs')

@@ -202,7 +202,7 @@ describe('the command', () => {
       const { code, stderr } = await place.sh('x', inner, '--every', '1h').ended
       expect({ code, stderr }).toMatchObject({
         code: 75,
-        stderr: expect.stringMatching(/Take the lock only once/) as string,
+        stderr: expect.stringMatching(/Acquire the lock only once/) as string,
       })
       expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
     },
@@ -225,7 +225,7 @@ describe('the command', () => {
       place.sh(mine, `${meet(mine, other)}; ${nested(other)} true`),
     )
     await one.waitForStderr(
-      /^"x" is held by .* pid \d+ .*, which has started this program.* Take the lock only once/m,
+      /^"x" is held by .* pid \d+ .*, which has started this program.* Acquire the lock only once/m,
     )
     await two.waitForStderr(/^"a" is held by .*, which has started this program/m)
     for (const each of others)
