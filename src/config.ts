@@ -93,7 +93,10 @@ export interface InternalTimeouts {
 }
 
 export const REQUEST_TIMEOUT_MS = 5000
-/** Waiters keep their FIFO order through an outage that is shorter than this. */
+/**
+ * How long a waiter stays queued without a renewal. Waiters therefore keep their FIFO order through
+ * an outage that is shorter than this.
+ */
 const WAITER_TTL_MS = 120_000
 const CLAIM_TIMEOUT_MS = 6000
 const DEFAULT_TTL_MS = 30_000
@@ -173,7 +176,8 @@ export function createLocks(
  */
 export function isConnectOptions(value: unknown): value is ConnectOptions {
   if (typeof value !== 'object' || value === null) return false
-  // Not compared with `Object.prototype`, which differs between realms, as in Jest.
+  // Recognize a plain object by the length of its prototype chain. Comparing with
+  // `Object.prototype` would fail for an object from another realm, as in Jest.
   const prototype: unknown = Object.getPrototypeOf(value)
   const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null
   return (

@@ -276,7 +276,8 @@ export class BackendError extends HoldfastError {
  * - `STORE_NOT_FOUND`: the directory of the locks keeps being removed.
  * - `STORE_CORRUPT`: other software has overwritten lock data.
  * - `INCOMPATIBLE_VERSION`: the data was written by an incompatible version of holdfast.
- * - `STORE_MISMATCH`: the data is shared with processes that use a different clock or mode.
+ * - `STORE_MISMATCH`: the lock directory is shared with processes that use a different clock, or
+ *   that disagree on whether it is on a network file system.
  * - `CLOSED`: the backend was closed.
  *
  * `UNKNOWN` is a server error that the backend does not recognize. It fails a new request, but is
@@ -363,7 +364,8 @@ const ERROR_CLASSES = {
  * ```
  */
 export function isHoldfastError(error: unknown): error is AnyHoldfastError {
-  // Not `instanceof HoldfastError`: other subclasses reuse codes without the matching fields.
+  // `instanceof HoldfastError` would also match the `ExecutionError` of `redlock-compat`, which
+  // reuses error codes without having the fields that TypeScript would infer from them.
   return Object.values(ERROR_CLASSES).some((errorClass) => error instanceof errorClass)
 }
 

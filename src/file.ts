@@ -1,4 +1,7 @@
-/** holdfast with only the `file:` backend. In a bundled tool, it is less than half the size. */
+/**
+ * The `holdfast/file` entry point, which includes only the `file:` backend. It adds less than half
+ * as much to a bundle as the main entry point.
+ */
 import { createFileBackend } from './backends/file/index.ts'
 import { parseFileUrl } from './backends/file/url.ts'
 import type { Locks } from './locks.ts'

@@ -41,7 +41,7 @@ type RunArguments<T, L> =
   | [fn: (lease: L) => T | Promise<T>]
   | [options: AcquireOptions, fn: (lease: L) => T | Promise<T>]
 
-/** Selects one of the queues of a name. */
+/** Selects whether a name refers to a lock, a semaphore or an election. */
 export interface QueueOptions {
   /**
    * The kind of primitive. A lock, a semaphore and an election with the same name are independent.
@@ -108,7 +108,7 @@ let hasWarnedOfLocalBackend = false
 
 /**
  * Warns once per process that the default backend covers only one host or container. Elections and
- * scheduled jobs usually span several, and each replica would become a leader.
+ * scheduled jobs usually span several hosts, each of which would elect its own leader.
  */
 function warnOfLocalBackend(): void {
   if (hasWarnedOfLocalBackend) return
@@ -287,7 +287,8 @@ export class Locks implements AsyncDisposable {
   run<T>(name: string, options: AcquireOptions, fn: (lease: Lease) => T | Promise<T>): Promise<T>
   // The single-name overloads are last, because TypeScript reports errors against the last one.
   async run<T>(names: LockNames, ...rest: RunArguments<T, never>): Promise<T> {
-    // For `run(fn)`, report the missing name instead of a missing function.
+    // If the caller wrote `run(fn)`, throw an error about the missing lock name, and not a
+    // misleading one about a missing function.
     if (typeof names === 'function') checkName(names)
     return this.#createLockable(names).run(
       ...(rest as [AcquireOptions, (lease: BaseLease) => T | Promise<T>]),

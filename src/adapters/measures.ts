@@ -124,7 +124,10 @@ export function startRecordingMetrics(
     },
     'holdfast:release': handleLeaseEnd,
   }
-  /** Pending acquisitions. Those that began before recording started must not be subtracted. */
+  /**
+   * The pending acquisitions that the `waiting` gauge has counted. Only these decrement it when
+   * they end, because one that began before recording started would make the gauge negative.
+   */
   const waiting = new Set<LockEventFields>()
   const acquisitionTracer = {
     start(call: LockEventFields) {
@@ -145,8 +148,8 @@ export function startRecordingMetrics(
 }
 
 /**
- * Calls the user's `group` function. A throw in a channel subscriber would be an uncaught
- * exception.
+ * Calls the user's `group` function, and returns `'other'` if it throws. This runs in a
+ * `diagnostics_channel` subscriber, where an error would become an uncaught exception.
  */
 function resolveGroup(group: (name: string) => string, name: string): string {
   try {

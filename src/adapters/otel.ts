@@ -44,7 +44,10 @@ export function instrument(options: MeasureOptions = {}): () => void {
   return (stopPreviousRecording = startRecordingMetrics(meters, options))
 }
 
-/** Stops the previous `instrument()` call, which would otherwise count every event twice. */
+/**
+ * Stops the recording that the previous `instrument()` call started. Without this, a second call
+ * would count every event twice.
+ */
 let stopPreviousRecording = (): void => {}
 
 function toAttributes({ group, kind, outcome, error, reason }: Labels): Attributes {

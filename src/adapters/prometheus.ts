@@ -51,7 +51,8 @@ export function instrument(options: PrometheusOptions = {}): () => void {
     const name = dotted.replaceAll('.', '_') + NAME_SUFFIX_BY_TYPE[type]
     const common = { name, help, labelNames: LABELS, registers: [register] }
     names.push(name)
-    // After a hot reload of this module, the metric is already registered.
+    // Remove any metric with this name, because registering a name twice throws. One is left over
+    // after a hot reload of this module.
     register.removeSingleMetric(name)
     if (type === 'histogram') {
       const histogram = new Histogram({ ...common, buckets: BUCKETS })
@@ -69,5 +70,8 @@ export function instrument(options: PrometheusOptions = {}): () => void {
   return stop
 }
 
-/** Stops the previous `instrument()` call per registry, which would count every event twice. */
+/**
+ * For each registry, the function that stops its recording. A second `instrument()` call with the
+ * same registry runs it first, so that events are not counted twice.
+ */
 const stopByRegistry = new WeakMap<Registry, () => void>()

@@ -1,6 +1,7 @@
 /**
- * Force-releases a request, and records who did it. The audit records are retained requests in a
- * dedicated queue, so backends need no extra command for them.
+ * Force-releases a holder or waiter, and records who did it. Each audit record is stored as a lock
+ * request in a dedicated queue and retained (kept after its release) for a minute, so backends need
+ * no extra command for auditing.
  */
 import { MAX_CAPACITY } from '../contract.ts'
 import { inspectQueue } from './inspect.ts'
@@ -31,14 +32,16 @@ export function forceRelease(
     { label: undefined, ttlMs: AUDIT_RETENTION_MS, renewalTtlMs: undefined },
     { forceReleaseTarget: `${fencingToken} ${queue}` },
   )
-  // The three commands are sent in one batch, the audit record first. The force release proceeds
-  // even if the record fails, or waits for an unavailable replica.
+  // Send three commands in one batch: the `acquire` that writes the audit record, the `release`
+  // that retains it, and `forceRelease`. Only the last is awaited, so the force release proceeds
+  // even if the audit write fails or waits for an unavailable replica.
   context
     .send(name, () =>
       dispatcher.send({ op: 'acquire', request: { ...ref, ...sharedRequest, metadata } }),
     )
     .catch(() => {})
-  // Retain the record, so that it outlives this process.
+  // Release the audit record with `retainMs`, which keeps it in its queue for that long even if
+  // this process exits.
   void context.release({ op: 'release', ref, retainMs: AUDIT_RETENTION_MS }, AUDIT_RETENTION_MS)
   return context.send(name, () =>
     dispatcher.send({ op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) }),

@@ -19,20 +19,22 @@ export interface Participant {
   /** The process that made the request. */
   readonly owner: Partial<OwnerInfo>
   /**
-   * Its share of the capacity: 1 for a reader, the number of permits, or all of it if exclusive.
+   * The participant's share of the lock's capacity: 1 for a reader, the number of permits for a
+   * semaphore, or the whole capacity for an exclusive lock.
    */
   readonly weight: number
-  /** Whether it takes the whole capacity. */
+  /** Whether the participant takes the lock's whole capacity, which excludes all other holders. */
   readonly exclusive: boolean
   /** The time since the caller began to wait, including earlier attempts. */
   readonly ageMs: number
   /** The time since the grant, or `undefined` for a waiter. */
   readonly heldMs: number | undefined
-  /** The time until it expires on the server, unless it is renewed. */
+  /** The time until the participant's lease expires on the server, unless it is renewed. */
   readonly remainingMs: number
   /**
-   * Whether it has no owner, but blocks others for `remainingMs`. That is the case for a job that
-   * is complete for this period, and for a holder that is given time to stop after `maxHold`.
+   * Whether the participant has been released, but still blocks others for `remainingMs`. This
+   * keeps a completed job from running again in the same period, and gives a holder that has
+   * exceeded `maxHold` time to stop.
    */
   readonly retained: boolean
 }

@@ -1,9 +1,9 @@
 /**
  * Cooperative release: asks the holders of a lock to release it when their work allows.
  *
- * Release requests are stored in a companion queue, which holders with a listener poll, so backends
- * need no extra command. Each one lists the fencing tokens that it targets, so that later holders
- * ignore it.
+ * Release requests are stored in a second queue, `release-request:<queue>`, so backends need no
+ * extra command. Holders that listen for release requests poll that queue. Each release request
+ * lists the fencing tokens that it targets, so that later holders ignore it.
  */
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
@@ -60,7 +60,8 @@ export async function requestRelease(
   const { dispatcher, options, timeouts, runtime } = context
   const ttlMs = waitMs + options.requestTimeoutMs
   const ref = { name: getReleaseRequestQueueName(queue), ownerToken: runtime.token() }
-  // Release requests are shared holders of the companion queue, so they never block each other.
+  // A release request is stored as a shared lock on the `release-request:` queue, so concurrent
+  // release requests never block each other.
   const sharedRequest = {
     weight: 1,
     capacity: MAX_CAPACITY,
@@ -89,7 +90,8 @@ export async function requestRelease(
     return false
   } finally {
     timer.cancel()
-    // Retain the request for two polling intervals, so that holders see it even after a short wait.
+    // Keep the release request stored for two more polling intervals. Holders find it by polling,
+    // and could otherwise miss it if `waitMs` is short.
     void context.release({ op: 'release', ref, retainMs: 2 * HOLDER_POLL_INTERVAL_MS }, ttlMs)
   }
 }

@@ -33,7 +33,10 @@ export interface Permits {
   readonly capacity: number
 }
 
-/** The parsed type for each placeholder. Values with any other placeholder remain strings. */
+/**
+ * Maps an option's help-text placeholder, such as `DURATION` in `--wait DURATION`, to the type of
+ * its parsed value. Values with any other placeholder remain strings.
+ */
 interface ValueTypeByPlaceholder {
   /** In milliseconds. */
   readonly DURATION: number
@@ -122,7 +125,8 @@ export function parseOptions<O extends OptionSpecs>(
     return { values: Object.fromEntries(values) as OptionValues<O>, positionals }
   } catch (error) {
     if (!isParseArgsError(error)) throw error
-    // Keep only Node's first sentence. The rest suggests `--`, which has another meaning here.
+    // Keep only the first sentence of Node's `parseArgs` error. The rest suggests putting the
+    // argument after `--`, which in holdfast starts the child command.
     const message = redactSecrets(error.message.split(/\.(?:\s|$)/, 1).join())
     const unknownFlag = /^Unknown option '(--[^'=]+)/.exec(message)?.[1] ?? ''
     throw usageError(`${message}${didYouMean(unknownFlag, names.map(formatFlag))}`)
@@ -138,7 +142,8 @@ function isParseArgsError(error: unknown): error is Error {
 function parseValue(name: string, { value: placeholder }: OptionSpec, rawValue: unknown): unknown {
   if (placeholder === undefined) return rawValue === true
   const flag = formatFlag(name)
-  // `--host "$HOST"` with an unset variable must not select the default, or every interface.
+  // Reject an empty value, which usually comes from an unset shell variable. `--host "$HOST"` must
+  // not silently fall back to the default, or listen on every interface.
   if (rawValue === '')
     throw usageError(`${flag} is empty; is its variable set? Omit the option to use the default`)
   if (typeof rawValue !== 'string' || !Object.hasOwn(PARSERS, placeholder)) return rawValue

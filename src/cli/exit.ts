@@ -2,7 +2,7 @@
 import { constants } from 'node:os'
 import { getErrorCode } from '../util/error-info.ts'
 
-/** 64 to 78 follow sysexits(3). 126 and 127 follow the shell. */
+/** The CLI's exit codes. 64 to 78 follow sysexits(3), and 126 and 127 follow the shell. */
 export const EXIT_CODE = {
   usage: 64,
   unavailable: 69,
@@ -89,7 +89,8 @@ export async function exitWith(status: ExitStatus): Promise<never> {
   if (RERAISED_SIGNALS.includes(signal)) {
     process.removeAllListeners(signal)
     process.kill(process.pid, signal)
-    // PID 1 of a container survives the signal, and falls back to an exit code.
+    // Wait for the signal to end this process. As PID 1 of a container, the process survives the
+    // signal, and exits with code 128 + n instead.
     await new Promise((resolve) => setTimeout(resolve, 200))
   }
   process.exit(128 + constants.signals[signal])

@@ -29,7 +29,8 @@ function suggestReleaseCommand(
   holder: Participant,
   isAlreadyRequested = false,
 ): string | undefined {
-  // In a terminal the next command inherits HOLDFAST_URL. The reader of a mail or log does not.
+  // Include HOLDFAST_URL in the suggested command only if stderr is not a terminal. A user at the
+  // terminal already has the variable set, but the reader of a cron mail or a log may not.
   const url = getUrlOption() ?? (isatty(2) ? undefined : process.env['HOLDFAST_URL'])
   const safeUrl = url === undefined ? undefined : redactUrlPasswords(url)
   return formatReleaseCommand(lock, holder, safeUrl, isAlreadyRequested)

@@ -35,7 +35,7 @@ export async function openClient(
   url: string | undefined,
   options: ConnectOptions = {},
 ): Promise<CliClient> {
-  // Loaded lazily, so that `--help` starts quickly.
+  // Load the lock library lazily, so that `--help` starts quickly.
   const { createBackendForUrl, connectWithTimeouts } = await import('../connect.ts')
   const backend = createBackendForUrl(url)
   if (backend.kind === 'memory')

@@ -37,7 +37,8 @@ export function getUrlOption(): string | undefined {
 /** Logs a message to stderr. `--quiet` suppresses all text messages except errors. */
 export function logInfo(message: string, event: CliEvent = { type: 'note' }): void {
   endProgressLine()
-  // Write to descriptor 2 directly: `process.stderr` would make the child's stderr non-blocking.
+  // Write to descriptor 2 directly. Using `process.stderr` would make that descriptor non-blocking
+  // for the child command too, which shares it.
   if (options.json)
     print(2, `${JSON.stringify({ ...event, message, at: new Date().toISOString() })}\n`)
   else if (!options.quiet || event.type === 'error') print(2, `holdfast: ${message}\n`)

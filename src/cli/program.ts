@@ -13,9 +13,11 @@ import { configureOutput, logInfo } from './output.ts'
 export async function runProgram(
   main: (args: readonly string[]) => Promise<ExitStatus>,
 ): Promise<void> {
-  // Exiting without notifying the watchdog makes the watchdog kill the child command.
+  // Exiting immediately on an uncaught exception is safe: the watchdog process detects that this
+  // process is gone, and kills any child command.
   process.on('uncaughtException', (error) => process.exit(reportError(error)))
-  // Node's default handler prints a stack trace into holdfast, which does not help a CLI user.
+  // Log process warnings as plain messages. Node's default handler prints a stack trace of
+  // holdfast's internals, which does not help a CLI user.
   process
     .removeAllListeners('warning')
     .on('warning', ({ message }) => logInfo(stripControlChars(message)))

@@ -45,7 +45,8 @@ export async function acquire(
       }
       if (typeof outcome === 'object') {
         if (!outcome.loss) return outcome
-        // The process was paused or the client closed after the grant, so discard this lease.
+        // The lease was lost between the grant and now, because the process was paused or the
+        // client was closed. Release it instead of returning it to the caller.
         void outcome.release()
       }
       if (outcome === 'gone') await retry.awaitGracePeriod()

@@ -43,14 +43,18 @@ export interface HoldfastEvents {
   /** The lock is busy, and the request was queued behind `ahead` others. */
   'holdfast:queued': LockEventFields & { readonly fencingToken: bigint; readonly ahead: number }
   /**
-   * A caller has waited for 5 s. Repeats up to once a minute. `message` names the holder or the
-   * outage, and may span several lines. Without a subscriber, the first one per name is a warning.
+   * A caller has waited 5 s for a lock. The event repeats up to once a minute. `message` names the
+   * holder or the outage, and may span several lines. If this channel has no subscriber, the first
+   * slow wait for each lock name is reported as a warning instead.
    */
   'holdfast:slow-acquire': LockEventFields & {
     readonly waitedMs: number
     readonly message: string
     readonly holders: readonly Participant[]
-    /** The caller's position among `waiters`. Both are absent if the server is unavailable. */
+    /**
+     * The caller's position in the queue of waiters. This field and `waiters` are absent if the
+     * server is unavailable.
+     */
     readonly position?: number
     readonly waiters?: number
   }

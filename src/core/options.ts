@@ -76,7 +76,10 @@ export interface LockType {
   readonly capacity: number
 }
 
-/** A mutex and a read-write lock share a queue per name. Semaphores and elections do not. */
+/**
+ * The kinds of queue, each with its own namespace. A mutex and a read-write lock with the same name
+ * share a `'lock'` queue, while a semaphore or an election with that name has a separate one.
+ */
 export const QUEUE_KINDS = ['lock', 'semaphore', 'election'] as const
 /** The namespace of a name. `'lock'` covers both mutexes and read-write locks. */
 export type QueueKind = (typeof QUEUE_KINDS)[number]
@@ -107,8 +110,8 @@ export interface ResolvedOptions extends LockType {
   readonly queueName: string
   readonly ttlMs: number
   /**
-   * The TTL from which the renewal interval is derived, if not `ttlMs`. Frequent renewals of a long
-   * lease let operators see early that its holder is unresponsive.
+   * If set, the lease is renewed as often as if it had this TTL instead of the longer `ttlMs`.
+   * Frequent renewals of a long lease let operators see early that its holder is unresponsive.
    */
   readonly renewalTtlMs: number | undefined
   readonly marginMs: number | undefined
@@ -127,15 +130,18 @@ export interface OptionDefaults {
   readonly prefix: string
   readonly ttlMs: number
   readonly renewalTtlMs?: number | undefined
-  /** If not set, a busy lock is awaited indefinitely, but an unavailable server is not. */
+  /**
+   * The default for the `wait` option. If not set, a caller waits indefinitely for a busy lock, but
+   * only for a limited time for an unavailable server.
+   */
   readonly waitMs: number | undefined
   readonly marginMs: number | undefined
   readonly label: string | undefined
 }
 
 /**
- * The minimum of TTL minus margin. The first renewal is sent after a third of it, which leaves the
- * rest for the reply and a retry.
+ * The shortest allowed validity of a lease, which is its TTL minus the safety margin. The first
+ * renewal is sent after a third of the validity, which leaves the rest for the reply and a retry.
  */
 const MIN_VALIDITY_MS = 100
 export const ACQUIRE_OPTION_NAMES: readonly string[] = [
@@ -174,7 +180,8 @@ export function resolveOptions(
     name,
     queueName: formatQueueName(lockType.kind, defaults.prefix, name),
     ttlMs,
-    // Add the margin, because a renewal must complete before the margin begins.
+    // The client treats a lease as lost `marginMs` before it expires. Add a custom margin to the
+    // TTL that sets the renewal interval, so that the margin cannot use up the time to renew.
     renewalTtlMs:
       options.ttl === undefined && defaults.renewalTtlMs !== undefined
         ? defaults.renewalTtlMs + (marginMs ?? 0)
@@ -205,8 +212,8 @@ export function getTtlForValidityMs(usableMs: number, marginMs: number | undefin
 
 /** Returns how long before the server-side expiry the client treats a lease as lost. */
 export function getMarginMs(ttlMs: number, marginMs: number | undefined): number {
-  // A tenth of the TTL amply covers clock drift and latency. A busy event loop needs 100 ms to
-  // report the loss.
+  // The default margin is a tenth of the TTL, which amply covers clock drift and latency. It is at
+  // least 100 ms, so that a busy event loop can report a lost lease before the server expires it.
   return marginMs ?? Math.max(ttlMs / 10, 100)
 }
 

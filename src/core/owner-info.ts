@@ -22,7 +22,10 @@ export interface OwnerInfo {
   readonly label?: string
   /** The TTL of the lease, in milliseconds. */
   readonly ttlMs?: number
-  /** The `maxHold` option, in milliseconds. Renewals stop once the lease lasts until then. */
+  /**
+   * The `maxHold` option, in milliseconds. The holder stops renewing once its lease covers this
+   * maximum hold time.
+   */
   readonly maxHoldMs?: number
   /** The milliseconds that the caller had already waited, if it had to queue again. */
   readonly waitedMs?: number
@@ -34,11 +37,17 @@ export interface OwnerInfo {
 
 /** The stored metadata of a request: the public fields, and those of the internal protocol. */
 export interface OwnerMetadata extends OwnerInfo {
-  /** For a release request, the fencing tokens of the targeted holders, separated by spaces. */
+  /**
+   * Set if this entry asks holders to release their lock (`requestRelease`): the fencing tokens of
+   * those holders, separated by spaces.
+   */
   readonly releaseTargets?: string
-  /** For the audit record of a force release, its target, as in `4711 lock:deploy`. */
+  /**
+   * Set if this entry is the audit record of a force release: the fencing token and queue name of
+   * the removed request, as in `4711 lock:deploy`.
+   */
   readonly forceReleaseTarget?: string
-  /** The TTL from which the renewal interval is derived, if not `ttlMs`. */
+  /** If set, the holder renews as often as if its lease had this TTL instead of `ttlMs`. */
   readonly renewalTtlMs?: number
 }
 
@@ -107,8 +116,9 @@ export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
 }
 
 /**
- * Returns the possible reasons why a holder has stopped renewing. `renewalTtlMs` is only set with a
- * local backend, which would have detected a crash.
+ * Returns the possible reasons why a holder has stopped renewing. A holder with `renewalTtlMs` in
+ * its metadata cannot have crashed: that field is only set with a local backend, which detects
+ * process exit.
  */
 export function explainMissedRenewal({ renewalTtlMs }: HolderRenewalInfo['owner']): string {
   return renewalTtlMs === undefined ? 'dead, frozen or cut off' : 'busy or stopped'
@@ -142,7 +152,7 @@ interface HolderRenewalInfo {
   readonly remainingMs: number
   readonly heldMs: number | undefined
   readonly retained: boolean
-  /** Untrusted, because another client wrote it. */
+  /** The holder's decoded metadata. Its fields are untrusted, because another client wrote them. */
   readonly owner: {
     readonly ttlMs?: unknown
     readonly renewalTtlMs?: unknown
@@ -153,8 +163,9 @@ interface HolderRenewalInfo {
 /**
  * Returns the time since a holder's last renewal if it has missed one, and otherwise `undefined`.
  *
- * Renewals are due after a third of the renewal TTL, and count as missed after half of it. A holder
- * whose lease already lasts until its `maxHold` is not expected to renew.
+ * Renewals are due after a third of the holder's `renewalTtlMs` (by default its TTL), and count as
+ * missed after half of it. A holder whose lease already lasts until its `maxHold` is not expected
+ * to renew.
  */
 export function getSinceRenewalMsIfOverdue({
   remainingMs,
@@ -163,7 +174,8 @@ export function getSinceRenewalMsIfOverdue({
   owner,
 }: HolderRenewalInfo): number | undefined {
   const [ttlMs, maxHoldMs] = [Number(owner.ttlMs), Number(owner.maxHoldMs ?? Infinity)]
-  // Cap at `heldMs`, because the backend may have shortened the lease of a crashed holder.
+  // Estimate the time since the last renewal as the elapsed part of the TTL. That is too high if
+  // the backend has shortened the lease of a crashed holder, so cap it at `heldMs`.
   const sinceRenewalMs = Math.min(ttlMs - remainingMs, heldMs ?? Infinity)
   const isOverdue =
     !retained &&
@@ -173,8 +185,9 @@ export function getSinceRenewalMsIfOverdue({
 }
 
 /**
- * Whether a holder is a completed job that is retained until its next period. A very short
- * retention instead means an open transaction, whose process may be paused.
+ * Whether a holder is a completed periodic job, whose released lock stays blocked (retained) until
+ * the job is due again. A retention of at most `OPEN_TRANSACTION_RECHECK_MS` does not count: the
+ * backend uses it to block a lock while a transaction that the lease guarded is still open.
  */
 export function isCompletedJob({
   retained,
@@ -199,7 +212,8 @@ export function formatReleaseCommand(
 ): string | undefined {
   if (stripControlChars(name) !== name) return undefined
   const isRenewing = !holder.retained && getSinceRenewalMsIfOverdue(holder) === undefined
-  // A lock, a semaphore and an election may share a name. The CLI tries the lock first.
+  // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
+  // other two need `--kind`.
   const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`
   const actionFlags =
     isRenewing && !wasRequested

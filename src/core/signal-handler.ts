@@ -6,25 +6,34 @@ import { onBeforeExit } from '../runtime/before-exit.ts'
 import { sleepFor, realRuntime } from '../runtime/runtime.ts'
 import { nextTick, nextLoopIteration } from '../runtime/next-tick.ts'
 
-/** Ctrl-C, a service manager, and nodemon. */
+/** The signals that start a graceful shutdown, as sent by Ctrl-C, a service manager and nodemon. */
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGUSR2'] as const
 /**
  * A signal that is repeated within this time counts once. Under `npm run`, one Ctrl-C arrives from
  * the terminal, and again from npm.
  */
 const DUPLICATE_WINDOW_MS = 100
-/** Keeps the event loop alive until other listeners have received the signal that was raised. */
+/**
+ * How long the process stays alive after it has closed its clients and raised the shutdown signal
+ * again, so that other listeners can receive that signal before the forced exit.
+ */
 const SIGNAL_DELIVERY_WAIT_MS = 100
 
-/** The two phases in which a client shuts down. Other copies of this package implement it, too. */
+/**
+ * A lock client that shuts down in two phases, `drain` and then `terminate`. Clients from other
+ * copies of this package in the same process implement this interface, too.
+ */
 interface Terminable {
   /** Refuses new calls, aborts the signals of all leases, and waits for running functions. */
   drain(): Promise<void>
-  /** Releases what is still held. The process ends right afterwards. */
+  /** Releases the locks that the client still holds. The process ends right afterwards. */
   terminate(): Promise<void>
 }
 
-/** All copies of this package share one handler, so that none ends the process too early. */
+/**
+ * The `globalThis` key of the signal handler. All copies of this package share one handler, so that
+ * none ends the process while the clients of another are still closing.
+ */
 const GLOBAL_HANDLER_KEY = Symbol.for('holdfast:signal-handler')
 
 /**
@@ -40,7 +49,7 @@ export function closeOnSignal(client: Terminable): () => Promise<void> {
 
 class SignalHandler {
   readonly #clients = new Set<Terminable>()
-  /** The events that have lost a listener in the current tick. */
+  /** The names of the `process` events, such as `SIGTERM`, that lost a listener in this tick. */
   readonly #eventsWithRemovedListener = new Set<unknown>()
   #state: 'idle' | 'listening' | 'terminating' = 'idle'
   #removeExitListener = (): void => {}
@@ -49,7 +58,8 @@ class SignalHandler {
     this.#clients.add(client)
     if (this.#state === 'idle') this.#listen()
     return async () => {
-      // Node drops a pending signal when its listener is removed. Two ticks include a poll for it.
+      // Node drops a pending signal when its listener is removed. Wait two event loop iterations
+      // before unregistering, so that the loop polls for I/O and delivers any such signal first.
       await new Promise<void>((resolve) => nextLoopIteration(() => nextLoopIteration(resolve)))
       this.#clients.delete(client)
       if (this.#clients.size > 0 || this.#state !== 'listening') return
@@ -62,7 +72,8 @@ class SignalHandler {
     this.#state = 'listening'
     for (const signal of SIGNALS) process.on(signal, this.#handleSignal)
     process.on('removeListener', this.#handleListenerRemoved)
-    // After synchronous work, the process could exit without having polled for a pending signal.
+    // A signal that arrives during synchronous work is only delivered when the event loop next
+    // polls for I/O. Run one more iteration before exit, so that such a signal is not lost.
     this.#removeExitListener = onBeforeExit(() => {
       this.#removeExitListener()
       nextLoopIteration(() => {})
@@ -88,7 +99,8 @@ class SignalHandler {
     if (this.#state === 'terminating') return
     const hasOtherListener =
       this.#eventsWithRemovedListener.has(signal) || countListenersExceptSignalExit(signal) > 1
-    // From now on, this signal has the effect that it would have without holdfast.
+    // If the application has its own listener, it is responsible for the shutdown. Remove ours, so
+    // that this signal has the effect from now on that it would have without holdfast.
     if (hasOtherListener) process.off(signal, this.#handleSignal)
     else void this.#closeClientsAndExit(signal)
   }
@@ -97,23 +109,26 @@ class SignalHandler {
     this.#state = 'terminating'
     process.on('uncaughtException', logUnlessClosedError)
     await sleepFor(realRuntime, DUPLICATE_WINDOW_MS)
-    // Without a listener, a second signal ends even a process whose event loop is blocked.
+    // Remove our listeners to restore the default action, so that a second signal ends the process
+    // even if its event loop is blocked.
     this.#removeListeners()
     if (process.pid === 1) for (const each of SIGNALS) process.on(each, raiseSignal)
-    // Drain all clients before any releases its locks: a critical section that is still running
-    // under one client keeps the process alive, so the leases of another may still be in use.
+    // Wait for the critical sections of all clients before any client releases its remaining locks.
+    // Code that is still running under one client may be using the leases of another.
     await Promise.allSettled([...this.#clients].map((client) => client.drain()))
     await Promise.allSettled([...this.#clients].map((client) => client.terminate()))
     raiseSignal(signal)
     await sleepFor(realRuntime, SIGNAL_DELIVERY_WAIT_MS)
-    // A listener that was added since the first signal must not keep a closed process alive.
+    // If the process is still alive, a listener that was added during the shutdown has caught the
+    // raised signal. Exit anyway, because all clients are closed.
     exitAsIfKilled(signal)
   }
 }
 
 /**
  * Counts the listeners of a signal, except those of the package `signal-exit`, which many libraries
- * load. It also acts only if it is the last listener, so neither of us would end the process.
+ * load. Like holdfast, `signal-exit` only ends the process if there is no other listener. If each
+ * counted the other's listener, neither would end it.
  */
 function countListenersExceptSignalExit(signal: NodeJS.Signals): number {
   const version4: unknown = Reflect.get(globalThis, Symbol.for('signal-exit emitter'))
@@ -125,8 +140,9 @@ function countListenersExceptSignalExit(signal: NodeJS.Signals): number {
 }
 
 /**
- * Closing rejects waiters and aborts functions. In a script, those errors are uncaught, and would
- * end the process before the other locks are released.
+ * Handles uncaught exceptions during shutdown: ignores `CLOSED` errors, and logs all others.
+ * Closing a client rejects its waiters and aborts its critical sections. If a script does not catch
+ * those errors, they would end the process before the remaining locks are released.
  */
 function logUnlessClosedError(error: unknown): void {
   const { cause } = Object(error) as Partial<Error>
@@ -135,7 +151,8 @@ function logUnlessClosedError(error: unknown): void {
 }
 
 function raiseSignal(signal: NodeJS.Signals): void {
-  // The first process of a container ignores signals without a listener, and Windows has none.
+  // Exit directly where raising the signal would not work: PID 1 of a container ignores signals for
+  // which it has no listener, and Windows has no POSIX signals.
   if (process.pid === 1 || process.platform === 'win32') exitAsIfKilled(signal)
   process.kill(process.pid, signal)
 }

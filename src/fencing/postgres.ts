@@ -1,9 +1,10 @@
 /**
  * Fencing for data in the PostgreSQL database that also stores the lock.
  *
- * The check takes a row lock on the lock's row until the transaction ends, and removing a lease
- * needs that row exclusively. So no other client can acquire the lock before the commit, even if
- * the lease has expired in the meantime. No clock is involved.
+ * The application runs the statement from `postgresCondition` in its transaction. That statement
+ * checks the lease, and holds a row lock on the lock's row until the transaction ends. Removing a
+ * lease needs that row exclusively, so no other client can acquire the lock before the commit, even
+ * if the lease has expired in the meantime. No clock is involved.
  */
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'

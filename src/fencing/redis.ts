@@ -1,8 +1,8 @@
 /**
  * Fencing for data in Redis. One script checks the fencing token and runs the command, atomically.
  *
- * The accepted tokens of each lock are stored in a hash next to the data, with the fields `x` and
- * `s` of `token-rule.ts`.
+ * For each lock, a hash next to the data stores the greatest accepted exclusive token in the field
+ * `x`, and the greatest accepted token of any mode in `s`. See `token-rule.ts` for the rule.
  */
 import type { RedisLike, RunScript, Script } from '../backends/redis/connection.ts'
 import { createScriptRunner, createScript } from '../backends/redis/connection.ts'
@@ -97,8 +97,9 @@ export function redisGuard(client: RedisLike, options: RedisGuardOptions = {}): 
 
 const OPTION_NAMES: ReadonlySet<string> = new Set(['tokenTtl'])
 
-// Implements `token-rule.ts`. Returns nil if the token is accepted, and an error reply otherwise.
-// A `ttlMs` of 0 means no expiry. Tokens are below 2^53, so Lua's numbers represent them exactly.
+// A Lua function that checks and records a fencing token, by the rule in `token-rule.ts`. It
+// returns nil if the token is accepted, and an error reply otherwise. With a `ttlMs` of 0, the
+// recorded tokens never expire. Tokens are below 2^53, so Lua's numbers represent them exactly.
 const CHECK_TOKEN_LUA = `
 local function checkToken(key, token, mode, ttlMs)
   local stored = redis.call('HMGET', key, 'x', 's')

@@ -2,9 +2,10 @@
  * Fencing for data in an SQL database. The check is a statement in the caller's transaction, so it
  * commits or rolls back together with the caller's changes.
  *
- * The statement upserts the lock's row even if the token is stale, and returns the stored tokens
- * (`x` and `s` of `token-rule.ts`), which show whether it was accepted. The row stays locked until
- * the transaction ends, so no other holder can pass the check before the commit.
+ * The statement upserts the lock's row even if the token is stale. It returns the greatest
+ * exclusive token (`x`) and the greatest token of any mode (`s`), which show whether the caller's
+ * token was accepted. The row stays locked until the transaction ends, so no other holder can pass
+ * the check before the commit.
  */
 import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
 import { checkFunction } from '../util/validate.ts'
@@ -109,9 +110,9 @@ const DIALECTS: Readonly<Record<SqlDialect, DialectSyntax>> = {
     // Use holdfast's own schema. Some migration tools drop unknown tables from the application's
     // schemas, after which the guard would accept a stale holder.
     table: 'holdfast.fencing_tokens',
-    // If the table exists, this also works for a role that may not create schemas. The advisory
-    // lock, shared with `backends/postgres/schema.ts`, serializes processes that start
-    // concurrently.
+    // Check for the table first, so that a role that may not create schemas can run this statement
+    // once the table exists. The advisory lock, shared with `backends/postgres/schema.ts`,
+    // serializes processes that start concurrently.
     formatCreateTable: (columns) => `DO $$ BEGIN
   PERFORM pg_advisory_xact_lock(4739001623);
   IF to_regclass('holdfast.fencing_tokens') IS NULL THEN
@@ -125,7 +126,8 @@ END $$`,
   mysql: {
     ...DEFAULT_TABLE_SYNTAX,
     placeholder: () => '?',
-    // This type compares names byte by byte. Many collations treat `a` and `A` as equal.
+    // `VARBINARY` compares lock names byte by byte. With a text type, many collations would treat
+    // `a` and `A` as the same lock.
     nameColumnType: 'VARBINARY(512)',
     isNameHexEncoded: true,
     formatUpsertClause: (x, s) => `ON DUPLICATE KEY UPDATE x = ${x}, s = ${s}`,
@@ -162,9 +164,9 @@ export class SqlGuard {
       formatInsertedValue,
       hasReturning,
     } = DIALECTS[dialect]
-    // One statement serves both modes. A shared access proposes 0 for `x`, which never raises it.
-    // `s` can be raised unconditionally, because a token above `s` is also above `x` and cannot be
-    // stale.
+    // One upsert serves exclusive and shared holders. A shared holder passes 0 for `x` (the
+    // greatest exclusive token), which leaves it unchanged. `s` (the greatest token of any mode) is
+    // raised without a staleness check, because a token above `s` is also above `x`.
     const x =
       `CASE WHEN ${table}.s <= ${formatInsertedValue('s')} AND ${table}.x < ${formatInsertedValue('x')} THEN ` +
       `${formatInsertedValue('x')} ELSE ${table}.x END`
@@ -176,7 +178,8 @@ export class SqlGuard {
     this.#upsertSql =
       `INSERT INTO ${table} (name, x, s) VALUES (${name}, ${placeholder(2)}, ` +
       `${placeholder(3)}) ${formatUpsertClause(x, s)}`
-    // A locking read sees the current row, not the row as it was when the transaction began.
+    // `FOR UPDATE` reads the current tokens. A plain SELECT could return older ones from the
+    // transaction's snapshot, and let a stale holder pass.
     this.#selectSql = hasReturning
       ? undefined
       : `SELECT x, s FROM ${table} WHERE name = ${name} FOR UPDATE`
@@ -284,7 +287,8 @@ function thenMaybeAsync<A, B>(
 
 /**
  * Throws if the fencing token is stale, by the rule in `token-rule.ts`. `rows` holds the stored
- * tokens after the upsert. That gives the same verdict, because an accepted token passes again.
+ * tokens after the upsert. Comparing with those is as good as comparing with the previous ones: a
+ * stale token changes nothing, and an accepted token is not below the values that it stored.
  */
 function assertTokenNotStale({ name, fencingToken, mode }: ValidatedHolder, rows: SqlRows): void {
   const row =

@@ -54,7 +54,10 @@ export interface ValidatedHolder {
   readonly mode: 'exclusive' | 'shared'
 }
 
-/** The exclusive upper bound of tokens. Lua and some drivers represent them as doubles. */
+/**
+ * Fencing tokens must be below this limit, because Lua and some SQL drivers represent them as
+ * doubles, which cannot distinguish all larger integers.
+ */
 const FENCING_TOKEN_LIMIT = 2n ** 53n
 
 /**

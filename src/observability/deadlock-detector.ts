@@ -17,17 +17,20 @@ import type { ClientContext } from '../core/client-context.ts'
 import type { ParentLock } from '../core/owner-info.ts'
 import { PARENT_PROCESS_LOCK, decodeOwnerInfo } from '../core/owner-info.ts'
 
-/** Bounds the search: the number of locks, and the number of waiters per lock. */
+/**
+ * Bounds the deadlock search: the most locks that it visits, and waiters that it reads per lock.
+ */
 const SEARCH_LIMIT = 100
 
-/** A lock whose holder cannot proceed until the caller does. */
+/** A lock whose holder cannot proceed until the waiter being checked for deadlock does. */
 interface BlockedLock extends ParentLock {
   /**
-   * - `caller`: the caller's enclosing code holds it.
-   * - `other`: its holder waits for `rootLockName`, or is an ancestor of this process.
+   * Who holds this lock, relative to the caller whose wait is being checked for deadlock.
+   * - `caller`: the caller's enclosing code.
+   * - `other`: a client that waits for the caller's lock `rootLockName`, or an ancestor process.
    */
   readonly holderKind: 'caller' | 'other'
-  /** The caller's enclosing lock from which the search reached this one. */
+  /** The lock, held around the waiting call, from which the deadlock search reached this lock. */
   readonly rootLockName: string
 }
 
@@ -102,7 +105,8 @@ export async function findJobSelfConflictError(
   const fencingTokens = enclosingLocks.flatMap((each) =>
     each?.name === name ? String(each.fencingToken) : [],
   )
-  // If the holders cannot be read, skip the job as usual.
+  // If the lock's holders cannot be read, report no conflict, so that the job is skipped like any
+  // job whose lock is busy.
   const holders = await readHolders().catch(() => undefined)
   const holder = holders?.find(
     (each) =>
@@ -131,7 +135,8 @@ function isHeldByAncestorProcess({ owner, heldMs = 0 }: Participant): boolean {
 
 /**
  * Walks the wait-for graph from the caller's enclosing locks, and returns all locks whose holders
- * depend on the caller. Each lock leads to the parent locks of its holder and its waiters.
+ * depend on the caller. From each lock, the search continues to the locks that its holder and its
+ * waiters already held when they requested it (`parentLock` in their metadata).
  */
 async function findLocksBlockedByCaller(
   context: ClientContext,
@@ -176,7 +181,8 @@ async function findLocksBlockedByCaller(
       )
       if (!snapshot || !holder) continue
       add(decodeOwnerInfo(holder.metadata).parentLock, lock.holderKind, lock.rootLockName)
-      // The waiters of a semaphore may get their permits from another holder.
+      // Do not count the waiters of a semaphore as blocked by this holder, because they may get
+      // their permits from another one.
       if (each !== 'semaphore')
         for (const { metadata } of snapshot.waiters)
           add(decodeOwnerInfo(metadata).parentLock, 'other', lock.rootLockName)

@@ -37,9 +37,15 @@ type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'name' | 'kind' 
  * simulated process has its own.
  */
 const warnedSubjectsByRuntime = new WeakMap<Runtime, Set<string>>()
-/** With this many contended names, waiting is evidently normal for the application. */
+/**
+ * The limit on distinct slow-acquire warnings per process. With this many contended lock names,
+ * waiting is evidently normal for the application.
+ */
 const MAX_WARNINGS = 100
-/** Skip the report this close to the deadline, because the timeout error says the same. */
+/**
+ * A slow wait is not reported this close to its deadline, because the imminent timeout error gives
+ * the same information.
+ */
 const DEADLINE_MARGIN_MS = 1000
 
 /** Starts the periodic reports for one waiter. Cancel the returned timer when the wait ends. */
@@ -63,10 +69,11 @@ export function watchSlowAcquire(
     if (wait.deadline - context.timeouts.now() < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
     const subject = wait.outageMessage ?? name
-    // It is normal for an election candidate to wait for days.
+    // Do not warn about a waiting election candidate, for which it is normal to wait for days.
     const isExpectedWait = subject === name && kind === 'election'
     const shouldWarn = !hasSubscribers && !isExpectedWait && markWarned(subject)
-    // Skip the `inspect` if its result is not needed, or each of many waiters would send one.
+    // With no event to emit, no warning due and no held lock that could deadlock, do not query the
+    // server. Otherwise each of many waiters would send a needless `inspect`.
     if (!hasSubscribers && !shouldWarn && !PARENT_PROCESS_LOCK && caller.heldLeases.length === 0)
       return
     const report = await fetchWaitReport(context, request, wait)
@@ -90,7 +97,8 @@ export function watchSlowAcquire(
       warn('SLOW_ACQUIRE', message + formatExpiryLine(context, report.holders))
   }
   const reportAndReschedule = async (): Promise<void> => {
-    // Errors can be ignored: if the server is unavailable, the next report says so.
+    // A failed slow-acquire report can be ignored: it is only diagnostic, and if the server is
+    // unavailable, the next report says so.
     await reportWait().catch(() => warned.delete(name))
     if (!isStopped)
       timer = context.timeouts.scheduleAfter(
@@ -124,7 +132,8 @@ async function fetchWaitReport(
   if (!snapshot || snapshot.holders.some(({ fencingToken }) => fencingToken === wait.fencingToken))
     return undefined
   const holders = snapshot.holders.map((each) => toParticipant(each, snapshot.capacity))
-  // Count at least the caller, whose request may have just expired.
+  // Report at least one waiter: the caller is still waiting, even if its request has just expired
+  // and is missing from the snapshot.
   const waiters = Math.max(1, snapshot.waiters.length + (snapshot.omittedWaiters ?? 0))
   const position = Math.min(Math.max(wait.ahead - holders.length, 0) + 1, waiters)
   const overdueLines = holders.flatMap((each) => {
@@ -138,8 +147,9 @@ async function fetchWaitReport(
 }
 
 /**
- * Says when the holder's lease expires. `SLOW_ACQUIRE` is emitted once per lock name, usually
- * before a crashed holder has missed its first renewal.
+ * Returns a line for the `SLOW_ACQUIRE` warning that says when the holder's lease expires if it has
+ * crashed. The warning is emitted only once per lock name, usually before a missed renewal could
+ * reveal the crash, so the line is added for holders that look healthy.
  */
 function formatExpiryLine({ backend }: ClientContext, [holder]: readonly Participant[]): string {
   if (!holder || holder.retained || backend.isLocal || describeOverdueHolder(holder)) return ''

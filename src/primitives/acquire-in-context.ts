@@ -52,7 +52,8 @@ function captureHeldLocks(
   frames: readonly LockFrame[],
 ): Caller {
   const held = [...acquired, ...frames.flatMap(({ lease }) => lease.parts)]
-  // A stack trace costs half an acquisition, so only capture it for a possible self-deadlock.
+  // Capturing a stack trace takes half as long as acquiring a lock, so only do it if the caller
+  // already holds this lock and may need a self-deadlock warning.
   const maySelfDeadlock = waitMs > 0 && held.some((each) => each.name === name)
   return { heldLeases: held, stack: maySelfDeadlock ? new Error('the call').stack : undefined }
 }
@@ -68,7 +69,8 @@ function throwIfEnclosingLeaseLost(
   { queueName }: ResolvedOptions,
 ): void {
   for (const { parts, loss, releaseCalled } of enclosingLeases)
-    // Ignore released leases: a timer can outlive its critical section and start the next `run`.
+    // Ignore a lost lease that was already released. A timer that was set in its critical section
+    // still inherits the lease, and must be able to acquire the lock again.
     if (loss && !releaseCalled && parts.some((part) => part.heldLock.ref.name === queueName))
       throw loss
 }

@@ -151,7 +151,8 @@ async function campaign(
 
 function findLeader(snapshot: QueueSnapshot | undefined): Leader | undefined {
   const first = snapshot?.holders[0]
-  // A leader that is retained after its `maxHold` is only being given time to stop.
+  // A leader that exceeded `maxHold` stays in the queue briefly (`retained`), so that it can stop
+  // before the next term starts. Its own term is over, so report no leader.
   if (!first || first.retained) return undefined
   return withToJson({
     fencingToken: BigInt(first.fencingToken),

@@ -18,7 +18,10 @@ export interface LockFrame {
   readonly lease: InternalLease
 }
 
-/** All copies of this package in a process share the storage, and so see each other's locks. */
+/**
+ * The global key of the `AsyncLocalStorage` that tracks enclosing locks. All copies of this package
+ * in a process share it, and so see each other's locks.
+ */
 const ASYNC_LOCAL_STORAGE_KEY = Symbol.for('holdfast:layers')
 const globals = globalThis as {
   [ASYNC_LOCAL_STORAGE_KEY]?: AsyncLocalStorage<readonly LockFrame[]>
@@ -31,7 +34,8 @@ const globals = globalThis as {
  * each scheduled by a timer in the previous one, would keep all earlier leases in memory.
  */
 export function runInLockContext<T>(context: ClientContext, lease: InternalLease, fn: () => T): T {
-  // Created lazily, because importing the package must not modify the global object.
+  // Create the global `AsyncLocalStorage` on first use, because importing the package must not
+  // modify the global object.
   const storage = (globals[ASYNC_LOCAL_STORAGE_KEY] ??= new AsyncLocalStorage())
   const outer = storage.getStore()?.filter((frame) => !frame.lease.releaseCalled) ?? []
   return storage.run([{ clientContext: context, lease }, ...outer], fn)
@@ -40,8 +44,9 @@ export function runInLockContext<T>(context: ClientContext, lease: InternalLease
 /**
  * Returns the enclosing critical sections whose lease is held or lost, innermost first.
  *
- * A lost lease stays visible after its function has ended. If one of two concurrent writes throws
- * because of the loss, the other must still find the lease, or it would continue unchecked.
+ * A lost lease is included even after its critical section has ended. If the section starts two
+ * concurrent writes and one throws because of the loss, the other must still get the lease from
+ * `locks.current()`, or it would continue without noticing the loss.
  */
 export function getEnclosingLocks(): readonly LockFrame[] {
   return (

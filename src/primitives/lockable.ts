@@ -128,11 +128,12 @@ export async function runAndRelease<L extends InternalLease, T>(
   let isAbandoned = false
   const work = async (): Promise<T> => {
     try {
-      // `close` may have ended the lease since the grant.
+      // Do not start `fn` if the lease has ended since the grant, for example through `close()`.
       lease.assertHeld()
       return await runInLockContext(context, lease, () => fn(lease))
     } catch (error) {
-      // `run` has already rejected with the loss, so this error would otherwise go unreported.
+      // If `fn` outlived the grace period after a lease loss, `run` has already rejected with
+      // `LeaseLostError`. Emit the error of `fn` as a warning, or it would go unreported.
       if (isAbandoned && !isCausedByAbort(error, lease.signal))
         warn(
           'LEASE_LOST',
@@ -148,15 +149,17 @@ export async function runAndRelease<L extends InternalLease, T>(
   try {
     value = await runWithLossGracePeriod(context, lease, work)
   } catch (error) {
-    // If `fn` is still running `grace` after the loss, release its lease only when it ends. With a
-    // long TTL, the `margin` option exceeds `grace`, so `fn` may still stop before the lock expires
-    // on the server.
+    // If `fn` is still running `grace` after the lease was lost, reject now, but release only when
+    // `fn` ends. The client declares the loss `margin` before the server-side expiry, and with a
+    // long TTL that exceeds `grace`, so the lock may still be keeping other clients out.
     isAbandoned = isRunning
     if (!isAbandoned) await releaseAndEndRun()
     const { loss } = lease
-    // Node's APIs reject with an `AbortError` whose cause is the reason of the signal.
+    // Node's APIs wrap the abort reason of `lease.signal` in an `AbortError`. Unwrap it, so that
+    // the caller gets the `LeaseLostError`.
     if (loss && (error as Partial<Error> | undefined)?.cause === loss) throw loss
-    // Rethrow the function's error, which is more specific, but attach the loss to it.
+    // If `fn` threw its own error and the lease was also lost, rethrow that more specific error,
+    // with the `LeaseLostError` attached as `leaseLost`.
     if (loss && error !== loss) {
       if (Object.isExtensible(error))
         Object.defineProperty(error, 'leaseLost', { value: loss, configurable: true })
@@ -165,7 +168,8 @@ export async function runAndRelease<L extends InternalLease, T>(
     }
     throw error
   }
-  // The reply to the release may be the first sign of a loss.
+  // Release before checking for a lost lease, because the server's reply to the release may be the
+  // first sign of the loss.
   await releaseAndEndRun()
   if (lease.loss) throw lease.loss
   return value
@@ -176,7 +180,7 @@ export async function runAndRelease<L extends InternalLease, T>(
  * or directly caused by one of them.
  */
 export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSignal): boolean {
-  // axios throws `CanceledError`.
+  // axios reports an aborted request as `CanceledError` instead of `AbortError`.
   const isAbortError = (error: Partial<Error>): boolean =>
     error.name === 'AbortError' ||
     error.name === 'CanceledError' ||

@@ -79,11 +79,12 @@ async function acquireInOrder(
   try {
     for (const request of requests) {
       const waitMs = request.waitMs === 0 ? 0 : startedAt + request.waitMs - context.timeouts.now()
-      // With no time left, the next request would be non-blocking, and fail with `LOCK_HELD`
-      // instead of `WAIT_TIMEOUT`.
+      // If `wait` has run out, throw `WAIT_TIMEOUT` here. Requesting the next lock with no time
+      // left would be a non-blocking attempt, which fails with `LOCK_HELD` instead.
       if (request.waitMs > 0 && waitMs <= 0)
         throw new WaitTimeoutError(request.name, context.timeouts.now() - startedAt, undefined)
-      // `maxHold` starts when the last lock is granted.
+      // Acquire each lock without `maxHold`. That limit is applied to all of them once the last one
+      // is granted, so that waiting for later locks does not count as holding time.
       const lease = await acquireWithEnclosingLocks(
         context,
         { ...request, maxHoldMs: Infinity, waitMs, signal: cancellation.signal },
@@ -107,7 +108,8 @@ async function acquireInOrder(
     // immediately, because the server may be unresponsive.
     if (error instanceof LockHeldError) await released
     const lost = leases.find(({ loss }) => loss && loss === error)
-    // The caller never received these leases, so report a waiter's error instead of a lease loss.
+    // If an earlier lock was lost while waiting for a later one, do not throw `LeaseLostError`,
+    // because the caller never received a lease. Fail as a waiter would, or start over.
     if (!lost) throw error
     if (lost.loss?.reason === 'closed') throw lost.loss.cause
     if (lost.loss?.reason === 'force-released') throw new ForceReleasedError(lost.name)
@@ -145,7 +147,10 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   readonly names: readonly string[]
   readonly fencingTokens: ReadonlyMap<string, bigint>
   readonly waitedMs: number
-  /** Always true for several names, because they are acquired one after the other. */
+  /**
+   * Whether the caller may have waited for another holder. Always true for several names, because
+   * they are acquired one after the other.
+   */
   readonly waited: boolean
   readonly #leases: readonly LeaseHandle[]
   #signal: AbortSignal | undefined
@@ -154,7 +159,8 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
     super()
     this.#leases = parts
     this.waitedMs = waitedMs
-    // Another client may have held and released a later name while the first was being acquired.
+    // With several names, always report `waited`: another client may have held and released a later
+    // name while the first was being acquired, so data read before the call may be stale.
     this.waited = parts.length > 1 || parts.some((lease) => lease.waited)
     this.names = parts.map(({ name }) => name)
     this.fencingTokens = new Map(parts.map(({ name, fencingToken }) => [name, fencingToken]))
@@ -173,7 +179,8 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
   }
 
   get signal(): AbortSignal {
-    // The first read determines the async context of the abort listeners.
+    // Create the combined signal on first access, because a lease's abort listeners run in the
+    // async context that first read its `signal`.
     const signals = this.#leases.map(({ signal }) => signal)
     this.#signal ??= AbortSignal.any(signals)
     // A lease may have expired by the clock before its timer has aborted the combined signal.

@@ -9,7 +9,7 @@ export function readAncestorPids(): number[] {
   return pids
 }
 
-/** Returns 0 if the parent is unknown. */
+/** Reads the PID of a process's parent from `/proc`. Returns 0 if it is unknown. */
 function readParentPid(pid: number): number {
   try {
     return Number(/^PPid:\s*(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, 'utf8'))?.[1] ?? 0)

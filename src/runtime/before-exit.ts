@@ -9,7 +9,8 @@ const listeners = new Set<() => void>()
  * @returns a function that removes the listener
  */
 export function onBeforeExit(listener: () => void): () => void {
-  // Prepended, so that it can see what the other listeners start.
+  // Run before the application's `beforeExit` listeners, so that `handleBeforeExit` can detect
+  // whether they start new work.
   if (listeners.size === 0) process.prependListener('beforeExit', handleBeforeExit)
   listeners.add(listener)
   return () => {
@@ -18,13 +19,17 @@ export function onBeforeExit(listener: () => void): () => void {
   }
 }
 
-/** Defers to the application's own `beforeExit` listeners, whose work may still need a lock. */
+/**
+ * Notifies the lock clients that the process is about to exit, unless the application's own
+ * `beforeExit` listeners have started new work, which may still need a lock.
+ */
 function handleBeforeExit(): void {
   const resourceCount = process.getActiveResourcesInfo().length
   runAfterMicrotasks(() => {
     const hasNewWork = process.getActiveResourcesInfo().length > resourceCount
-    // The new resource may be an idle stream, such as stdout, which would not trigger another
-    // `beforeExit`. One more event loop iteration does.
+    // If another `beforeExit` listener created a resource, wait for the next `beforeExit`. Schedule
+    // an empty event loop iteration to ensure that one is emitted, because the resource may be an
+    // idle stream, such as stdout, which does not keep the loop running.
     if (hasNewWork) nextLoopIteration(() => {})
     else for (const listener of listeners) listener()
   })

@@ -12,9 +12,9 @@
 import type { Clocks } from './runtime.ts'
 
 /**
- * Smaller differences between the two clocks are not jumps: the wall clock has millisecond
- * resolution, and NTP slews it by up to a few hundred ppm. Missing a jump this small is harmless,
- * because the minimum lease margin is much larger.
+ * The wall clock must move by more than this against the monotonic clock to count as a jump: it has
+ * millisecond resolution, and NTP slews it by up to a few hundred ppm. Missing a jump this small is
+ * harmless, because the minimum lease margin is much larger.
  */
 const JUMP_TOLERANCE_MS = 10
 

@@ -107,7 +107,8 @@ const MAX_TIMER_MS: number = 2 ** 31 - 1
 const TOKEN_BYTES = 16
 
 /**
- * Captured at load time, because a fake timer can neither keep the process alive nor let it exit.
+ * The real `setInterval`, for the timer that keeps the process alive. Captured at load time,
+ * because a test's fake timer can neither keep the process alive nor let it exit.
  */
 const realTimers = { setInterval }
 /** The number of active `stayAlive` calls. They share one timer, because creating one is slow. */
@@ -119,19 +120,21 @@ let stayAliveTimer: NodeJS.Timeout | undefined
  * caller that acquired the lock, and tracing libraries would add every renewal to that trace.
  */
 const timerAsyncResource = new AsyncResource('holdfast')
-// The resource remains usable after this, and Jest no longer reports it as an open handle.
+// Mark the async resource as destroyed, so that Jest does not report it as an open handle. Timers
+// can still run in its scope.
 timerAsyncResource.emitDestroy()
 
 /** The default runtime, backed by the operating system's clocks and Node's timers. */
 export const realRuntime: Runtime = {
-  // `performance.now()` would load ten modules, adding 1 ms to the startup of `holdfast run`.
+  // Uses `process.hrtime`, because `performance.now()` would load ten modules, adding 1 ms to the
+  // startup of `holdfast run`.
   monotonicMs() {
     const [seconds, nanoseconds] = process.hrtime()
     return seconds * 1e3 + nanoseconds / 1e6
   },
   wallMs: () => Date.now(),
   after(ms, callback, keepsAlive = false) {
-    // In a test environment such as jsdom, a timer is a number.
+    // In a test environment such as jsdom, `setTimeout` returns a number, which has no `unref`.
     const timer: Partial<NodeJS.Timeout> = timerAsyncResource.runInAsyncScope(() =>
       setTimeout(callback, Math.min(Math.max(ms, 0), MAX_TIMER_MS)),
     )
@@ -150,7 +153,8 @@ export const realRuntime: Runtime = {
       if (stayAliveCount === 0) stayAliveTimer!.unref()
     }
   },
-  // Loaded lazily, because the CLI's help and its watchdog process need no token.
+  // `node:crypto` is loaded on first use, so that the CLI's help and its watchdog process, which
+  // generate no tokens, do not pay for loading it.
   token: () =>
     process.getBuiltinModule('node:crypto').randomBytes(TOKEN_BYTES).toString('base64url'),
   random: () => Math.random(),
@@ -161,7 +165,10 @@ export const realRuntime: Runtime = {
   },
 }
 
-/** Captured at load time, because fake timers replace it with a function that starts at 0. */
+/**
+ * The real `process.hrtime`. Captured at load time, because fake timers replace it with a function
+ * that counts from 0 instead of from boot.
+ */
 const { hrtime } = process
 /** A lower bound for the time between boot and the start of any process. */
 const MIN_MACHINE_UPTIME_MS = 10
@@ -196,8 +203,9 @@ function createMachineClockReader(): () => number {
     const [seconds, nanoseconds] = hrtime()
     return seconds * 1e3 + nanoseconds / 1e6
   }
-  // In Bun and Deno, `process.hrtime` starts at 0 with the process. Read it before
-  // `process.uptime`, so that a pause between the two calls cannot hide this.
+  // In Bun and Deno, `process.hrtime` counts from process start instead of from boot, so it is not
+  // comparable across processes. Detect that by comparing it with `process.uptime`. Read `hrtime`
+  // first, so that a pause between the two calls cannot make it look like time since boot.
   const hrtimeMs = readHrtimeMs()
   const startsWithProcess = hrtimeMs - process.uptime() * 1e3 <= MIN_MACHINE_UPTIME_MS
   // Jest, Vitest and Sinon attach a `clock` property to the functions they fake. A fake clock that
@@ -207,7 +215,8 @@ function createMachineClockReader(): () => number {
 }
 
 /**
- * The FFI of Bun and Deno. Each reads its own keys of a function signature, and ignores the rest.
+ * The foreign function interface of Bun and Deno, used to call `clock_gettime`. One signature
+ * object serves both, because each runtime ignores the keys that the other one uses.
  */
 interface FfiModule {
   dlopen(

@@ -19,7 +19,10 @@ interface TimerQueueClock {
   now(): number
   /** Registers a listener for forward jumps. Only for clocks that can jump. */
   onJump?(listener: () => void): void
-  /** Reports when the timer is due. Only for clocks that exclude stalls. */
+  /**
+   * Tells the clock when the queue's timer is due, so that it can detect a stall when the timer is
+   * overdue. Only for clocks that exclude stalls.
+   */
   onTimerSet?(at: number): void
   /** Reports that the timer has fired, and returns how late it was. Paired with `onTimerSet`. */
   onTimerFired?(): number
@@ -83,7 +86,8 @@ export class TimerQueue {
     if (at >= this.#timerDueAt) return
     const now = this.#clock.now()
     this.#timer?.cancel()
-    // Never in the past, because `TimeoutClock` would go back to that time.
+    // Never set the due time in the past: `TimeoutClock` reads as the due time while the timer is
+    // long overdue, so it would run backwards.
     this.#timerDueAt = Math.min(Math.max(at, now), now + MAX_SLEEP_MS)
     this.#clock.onTimerSet?.(this.#timerDueAt)
     this.#timer = this.#runtime.after(this.#timerDueAt - now, () => this.#onTimer())

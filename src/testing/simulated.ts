@@ -70,7 +70,7 @@ export function simulatedTime(): SimulatedTime {
 
 /** The resolution of simulation time. A power of two, so that floating-point sums are exact. */
 const TIME_RESOLUTION_MS = 2 ** -10
-/** 1 January 2026. */
+/** The wall-clock time at which every simulation starts: 1 January 2026, 00:00 UTC. */
 const START_WALL_MS = 1_767_225_600_000
 const HOUR_MS = 3_600_000
 
@@ -228,7 +228,8 @@ class SimulatedProcess implements SimulatedRuntime {
   }
 
   wallMs(): number {
-    // While the machine is suspended, `#baselineSimulationMs` is in the future.
+    // `suspend()` adds its whole duration to the wall clock offset up front. Subtract the part that
+    // has not elapsed yet, so that the wall clock advances steadily during the suspend.
     const suspendedMs = Math.max(0, this.#remainingSuspendMs())
     return Math.floor(this.monotonicMs() + this.#wallOffsetMs - suspendedMs * this.#clockRate)
   }
@@ -236,7 +237,8 @@ class SimulatedProcess implements SimulatedRuntime {
   after(ms: number, fire: () => void): Timer {
     // Like a real timer, this fires in the async context that set it, and after a nonzero delay.
     const at = this.monotonicMs() + Math.max(ms, TIME_RESOLUTION_MS * this.#clockRate)
-    // `AsyncLocalStorage.bind` would take 9 µs per timer, a hundred times as long.
+    // Capture the caller's async context with an `AsyncResource`. `AsyncLocalStorage.bind` would
+    // take 9 µs per timer, a hundred times as long.
     const context = new AsyncResource('holdfast.timer')
     const timer = { dueAt: at, fire: () => context.runInAsyncScope(fire) }
     if (!this.#isDead) this.#timers.add(timer)

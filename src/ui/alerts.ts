@@ -3,9 +3,15 @@ import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
 import type { Alert, WatchedLock, PastHold, PageParticipant } from './api-types.ts'
 import { isStuck } from './api-types.ts'
 
-/** A longer wait raises an alert, unless such waits are typical for the lock. */
+/**
+ * How long a lock must have had waiters to raise a `slow` alert. No alert is raised while that time
+ * is within twice the lock's median wait.
+ */
 const LONG_WAIT_MS = 60_000
-/** Typical durations are the median of a lock's most recent 3 to 20 holds. */
+/**
+ * A lock's typical wait and hold times are medians over its 20 most recent holds. With fewer than 3
+ * holds, they are unknown.
+ */
 const MIN_MEDIAN_SAMPLES = 3
 const MAX_MEDIAN_SAMPLES = 20
 
@@ -147,7 +153,10 @@ interface LongWait {
   readonly lock: WatchedLock
   /** The waiter at the head of the queue. */
   readonly firstWaiter: PageParticipant
-  /** When the contention began. Earlier waiters may have timed out since. */
+  /**
+   * Since when the lock has continuously had waiters. This can predate the current first waiter,
+   * because earlier waiters may have timed out.
+   */
   readonly contendedSince: number
   /** The lock's median hold time. */
   readonly medianHoldMs: number | undefined
@@ -162,7 +171,8 @@ function groupLongWaitsByHolder(
   const long = locks.flatMap((lock) => {
     const first = lock.waiters.find(({ isCandidate }) => !isCandidate)
     const { contendedSince = now } = lock
-    // A completed job retains its lock by design.
+    // A completed job retains its lock until the job is due again, so a long wait for that lock
+    // raises no alert.
     return first && now - contendedSince >= LONG_WAIT_MS && lock.state !== 'over'
       ? [{ lock, firstWaiter: first, contendedSince }]
       : []
@@ -193,14 +203,18 @@ function medianIfEnoughSamples(numbers: readonly number[]): number | undefined {
 type WaitChain = readonly [WatchedLock, WatchedLock, ...WatchedLock[]]
 
 function findWaitChains(locks: readonly WatchedLock[]): WaitChain[] {
-  /** Waiters that hold another lock, by the fencing token of that parent lock. */
+  /**
+   * Waiters that hold one lock while they wait for another, keyed by the fencing token of the lock
+   * that they hold.
+   */
   const waits = Map.groupBy(
     locks.flatMap((queue) =>
       queue.waiters.flatMap(({ parentLock }) => (parentLock ? { ...parentLock, queue } : [])),
     ),
     ({ fencingToken }) => fencingToken,
   )
-  // `parentLock.name` lacks the client's prefix, so match on the suffix.
+  // Finds the lock that a lock's holder waits for. A waiter reports the lock that it holds
+  // (`parentLock.name`) without its client's name prefix, so match the end of the lock key.
   const findAwaitedLock = ({ key, holders }: WatchedLock): WatchedLock | undefined =>
     holders
       .flatMap(({ fencingToken }) => waits.get(fencingToken) ?? [])

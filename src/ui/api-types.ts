@@ -34,7 +34,10 @@ export function isStuck(state: State): boolean {
 export interface PageParticipant {
   /** The display name, such as `web-2 pid 4121 (nightly report)`. */
   readonly text: string
-  /** The display name without the label. One process may use several labels. */
+  /**
+   * The host and pid, such as `web-2 pid 4121`. Omits the user-supplied label, because one process
+   * may use several labels.
+   */
   readonly process: string
   /** The operating system user, or `''` if unknown. */
   readonly user: string
@@ -64,7 +67,10 @@ export interface PageParticipant {
 }
 
 export interface WatchedLock {
-  /** `lock orders:42`: the kind and the name. */
+  /**
+   * The lock key, which identifies a lock in the dashboard: its kind and name, as in
+   * `lock orders:42`.
+   */
   readonly key: string
   readonly name: string
   readonly kind: string
@@ -145,7 +151,7 @@ export interface LockRow {
   readonly bars: readonly Bar[]
   /** Holds per time bucket. Replaces `bars` if there are too many to draw. */
   readonly density?: readonly number[]
-  /** Waiters per time bucket. Absent if there were none. */
+  /** The row's number of waiters per time bucket. Absent if nothing waited for over a second. */
   readonly queue?: readonly number[]
 }
 
@@ -159,7 +165,7 @@ export interface Alert {
   readonly details: string
   /** True if the problem is resolved, and the page keeps it visible briefly. */
   readonly isResolved?: boolean
-  /** The process that causes the problem. All locks that it affects share this alert. */
+  /** The process or host that causes the problem. All locks that it affects share this alert. */
   readonly process?: string
 }
 
@@ -180,11 +186,11 @@ export interface Incident {
   readonly text: string
   /** The process that caused the incident. All locks that it affects share this entry. */
   readonly process?: string
-  /** When that process next requested a lock, which shows that it is alive. */
+  /** When the process that lost a lock next requested one, which shows that it is still alive. */
   readonly recoveredAt?: number
-  /** How often the incident occurred on this lock. */
+  /** How often the incident occurred on the lock that `key` identifies. Defaults to 1. */
   readonly times?: number
-  /** How often the incident occurred on other locks. */
+  /** The number of occurrences on locks other than `key` that were merged into this entry. */
   readonly others?: number
   /** When the incident last occurred. */
   readonly last?: number
@@ -216,7 +222,9 @@ export interface DashboardSnapshot {
   readonly isPartial: boolean
   /** The number of locks that have holders or waiters now. */
   readonly names: number
-  /** `names`, plus the locks that were held earlier in the time window. */
+  /**
+   * The number of locks that have holders or waiters now, or were held in the timeline's window.
+   */
   readonly all: number
   readonly waiting: number
   /** The number of locks that are stuck now. */

@@ -27,7 +27,10 @@ const MAX_FILE_BYTES = 20_000_000
 /** The header line that identifies a history file. */
 const FILE_HEADER = '{"holdfast":"the last 24 hours of holdfast ui","format":1}\n'
 
-/** One line of the history file. `back` records that a process requested a lock after a loss. */
+/**
+ * One line of the history file. A `back` line names a process that requested a lock again after
+ * losing one, and is therefore still alive.
+ */
 type HistoryRecord =
   | { hold: PastHold }
   | { event: Incident }
@@ -41,7 +44,10 @@ export class History {
   readonly #peakWaitersByMinute = new Map<number, number>()
   readonly #file: string | undefined
   #pendingLines: string[] = []
-  /** The expected file size in bytes. Any other size triggers a full rewrite. */
+  /**
+   * The size of the history file after the last write, or -1 if unknown. If the actual size
+   * differs, the next flush rewrites the file instead of appending to it.
+   */
   #expectedBytes = -1
   /** Why the last write to the file failed, if it did. */
   writeError: string | undefined
@@ -154,7 +160,8 @@ export class History {
       this.#incidents[index] = {
         ...event,
         key: before.key,
-        // Keep the message consistent with `key`: it may contain a label specific to that lock.
+        // When merging an incident from another lock, keep the entry's original message. The entry
+        // still names the original lock, and a message may contain a lock-specific label.
         text: isOther ? before.text : event.text,
         at: before.at,
         last,
@@ -167,7 +174,8 @@ export class History {
     if (this.#incidents.length <= MAX_INCIDENTS) return
     const other = this.#incidents.findIndex(({ tag }) => tag !== 'lost')
     const [dropped] = this.#incidents.splice(Math.max(other, 0), 1)
-    // A loss was dropped from the list. Add it to the oldest entry to preserve the total.
+    // The incident list was full of lost leases, so the oldest was dropped. Add its count to the
+    // oldest remaining entry, so that the total number of lost leases stays correct.
     if (other === -1)
       this.#incidents[0] = {
         ...this.#incidents[0]!,
@@ -191,7 +199,8 @@ export class History {
       this.#expectedBytes = bytes
       return
     }
-    // Log rotation may have replaced the file. This throws unless it is still a history file.
+    // Log rotation may have replaced the history file. Check its header, and throw rather than
+    // overwrite an unrelated file.
     if (size > 0) readOrCreateHistoryFile(file)
     const text = this.#serializeCompacted()
     // Overwrite in place, so that the file is never empty and a full disk needs no extra space.

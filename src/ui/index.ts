@@ -48,7 +48,7 @@ export interface Dashboard {
     request: IncomingMessage | Http2ServerRequest,
     response: ServerResponse | Http2ServerResponse,
   ): Promise<void>
-  // Must remain the last overload, which is the one that Next.js type-checks.
+  // The Fetch API overload must remain last, because Next.js type-checks only the last overload.
   /**
    * Handles a Fetch API request, as passed by Hono, Next.js, SvelteKit and similar frameworks.
    *
@@ -134,7 +134,8 @@ export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
     request: Request | NodeRequest,
     response: ServerResponse,
   ): Promise<Response | void> => {
-    // The argument count cannot select the overload: Next.js passes a context with its `Request`.
+    // Recognize a Fetch API request by its `Headers` object. The argument count cannot distinguish
+    // it from a Node.js request, because Next.js also passes a second argument.
     if (typeof request.headers.get === 'function') return handle(request as Request)
     try {
       const result = await handle(toFetchRequest(request as NodeRequest))
@@ -190,7 +191,8 @@ async function handleReleaseRequest(
   const { host: ownHost, searchParams } = new URL(url)
   const origin = headers.get('origin')
   const host = headers.get('host') ?? ownHost
-  // Prefer `Sec-Fetch-Site`: behind a proxy, `Host` may name the upstream server.
+  // For the same-origin check, prefer `Sec-Fetch-Site` to comparing `Origin` with `Host`: behind a
+  // proxy, `Host` may name the upstream server.
   const site = headers.get('sec-fetch-site')
   const isSameOrigin = site
     ? site === 'same-origin'

@@ -22,9 +22,15 @@ export const MAX_POLL_GAP_MS = 30_000
 export interface PollContext {
   /** When the lock was read. */
   readonly at: number
-  /** The client's name prefix. The CLI does not know it, so commands use the full name. */
+  /**
+   * The client's lock name prefix. Suggested CLI commands prepend it to the lock's name, because
+   * the CLI does not know it.
+   */
   readonly prefix: string
-  /** The server's URL. Without it no commands are shown, as they might target another server. */
+  /**
+   * The lock server's URL. Without it, the page suggests no `holdfast` commands, because they might
+   * target another server.
+   */
   readonly url: string | undefined
 }
 
@@ -104,7 +110,7 @@ function toPageParticipant(
     isCandidate: kind === 'election',
     waitedMs: (heldMs === undefined ? at : since) - requestedAt,
     until: at + remainingMs,
-    // Clients other than holdfast do not store their TTL.
+    // Clients other than holdfast do not store their TTL, so fall back to the remaining lease time.
     ttlMs: Number(owner.ttlMs) || remainingMs,
     ...(sinceRenewalMs !== undefined && {
       sinceRenewalMs,

@@ -32,7 +32,10 @@ import { MAX_AUTO_WINDOW_MS, buildRows, chooseWindowMs } from './rows.ts'
 /** The maximum number of locks that are read, and therefore searchable. */
 const MAX_LOCKS = 10_000
 const POLL_INTERVAL_MS = 1000
-/** The allowance for reply latency, by which a lease may expire earlier than it appears to. */
+/**
+ * How much earlier than its computed expiry a lease may really expire, because of reply latency. An
+ * overdue holder that vanishes within this margin is recorded as having lost the lock.
+ */
 const REPLY_LATENCY_MS = 1000
 /** The maximum age of cached state before a page request triggers a poll. */
 const MAX_CACHE_AGE_MS = 900
@@ -41,8 +44,9 @@ const POLL_WAIT_MS = 300
 /** The delay between listings of all locks, as a multiple of the time that one listing takes. */
 const LIST_DELAY_FACTOR = 20
 /**
- * The maximum delay between full listings. A crashed holder is detectable for half its TTL, 15 s by
- * default; a longer delay could miss it and report "not seen".
+ * The maximum delay between listings of all locks. A crashed holder appears overdue only for the
+ * last half of its TTL, 15 s by default. If no listing falls in that period, the lost lease goes
+ * undetected.
  */
 const MAX_LIST_DELAY_MS = 5000
 const MAX_ROWS = 60
@@ -53,13 +57,17 @@ const OVERVIEW_BUCKETS = 144
 /** How long the page's headline still mentions a lost lock or a past server outage. */
 const RECENT_INCIDENT_WINDOW_MS = 600_000
 /**
- * The alerts that are also logged as incidents. A stuck holder is logged once it loses the lock.
+ * Maps the alert states that are also written to the event log to their incident tags. `stuck` is
+ * absent, because a holder that stops renewing is logged only once it loses the lock.
  */
 const INCIDENT_TAGS: { readonly [S in State]?: Incident['tag'] } = {
   slow: 'long wait',
   deadlock: 'deadlock',
 }
-/** The time after an outage within which every holder has renewed or dropped its lease. */
+/**
+ * How long holders are given after a lock server outage to renew or drop their leases. A hold that
+ * ends in this period gets an unknown outcome, because a loss would look like a release.
+ */
 const POST_OUTAGE_GRACE_MS = 5000
 
 /** The query parameters of the page's URL. */
@@ -141,7 +149,8 @@ export class LockPoller {
     const from =
       to - Math.min(Math.max(Number(query.minutes) * MINUTE_MS || defaultWindowMs, 1000), DAY_MS)
     const past = this.#history.getHoldsBetween(from, to)
-    // This includes locks that are no longer held.
+    // Collect the active locks, plus those that are free now but were held in the timeline's
+    // window.
     const all = [...new Set([...this.#activeLocksByKey.keys(), ...past.keys()])].map((key) =>
       this.#getLockWithAlertState(key),
     )
@@ -234,7 +243,7 @@ export class LockPoller {
     this.#inFlightPoll ??= this.#fetchAndApplyPoll()
       .catch((error: unknown) => {
         isClosed = getErrorCode(error) === 'CLOSED'
-        // The page keeps the last known state, and shows its age.
+        // Record a failed poll as an outage. The page keeps the last known state and shows its age.
         const since = Number.isFinite(this.#repliedAt) ? this.#repliedAt : this.#runtime.wallMs()
         this.#outage = { since: this.#outage?.since ?? since, text: getErrorMessage(error) }
       })
@@ -251,8 +260,8 @@ export class LockPoller {
     const statuses = isFullList ? await this.#list() : await this.#inspectVisible()
     const elapsedMs = this.#runtime.monotonicMs() - since
     if (isFullList) {
-      // Use the faster of the last two listings. The first includes connecting, and one slow
-      // listing should not hide new locks for seconds.
+      // Delay the next listing of all locks in proportion to the faster of the last two. The first
+      // listing includes connecting, and one slow listing should not hide new locks for seconds.
       this.#nextListAt =
         since +
         elapsedMs +
@@ -316,7 +325,8 @@ export class LockPoller {
     for (const key of new Set([...(isFullList ? before.keys() : []), ...statuses.keys()])) {
       const [was, is] = [before.get(key), known.get(key)]
       const [held, holds] = [getActiveHolders(was), getActiveHolders(is)]
-      // Skip the first poll, and the first after a gap, where every leader would appear new.
+      // Log changes of election leader, except on the first poll and after a long gap in polling,
+      // when an existing leader could be mistaken for a new one.
       if (at - this.#repliedAt < MAX_POLL_GAP_MS && key.startsWith('election '))
         for (const { text } of excludeParticipants(holds, held))
           this.#recordIncident('new leader', key, `${text} leads.`, at)
@@ -336,7 +346,8 @@ export class LockPoller {
       const tag = INCIDENT_TAGS[state]
       if (!tag || this.#alerts.get(key)?.state === state) continue
       const logged = this.#history.events.findLast((each) => each.tag === tag && each.key === key)
-      // An outage clears alerts, so do not log the same wait again afterwards.
+      // An alert can clear and return, for example around an outage. To avoid duplicates, log it
+      // again only if the lock's first waiter arrived after the previous log entry.
       const isNew =
         (logged?.last ?? logged?.at ?? 0) < (known.get(key)!.waiters[0]?.requestedAt ?? at)
       if (isNew) this.#recordIncident(tag, key, summary.replace('keeps', 'kept'), at, process)
@@ -347,8 +358,8 @@ export class LockPoller {
   }
 
   /**
-   * Records processes that requested a lock after a loss: they were paused or partitioned, not
-   * dead.
+   * Records which processes have requested a lock again after losing one. Such a process was paused
+   * or partitioned, not dead.
    */
   #recordRecoveries(locks: readonly WatchedLock[]): void {
     const lostAtByProcess = new Map<string | undefined, number>()
@@ -423,12 +434,14 @@ export class LockPoller {
     } = holder
     // An election candidate's time on standby does not count as waiting.
     const waitedMs = holder.isCandidate ? 0 : holder.waitedMs
-    // Just after an outage, a holder that drops a lost lease looks like a normal release.
+    // Infer how the hold ended only if the holder was seen recently, and not just after an outage.
+    // At that point, a holder that drops a lost lease looks like a normal release.
     const isSeen =
       seenAt >= this.#availableSince + POST_OUTAGE_GRACE_MS && at - seenAt < MAX_POLL_GAP_MS
     const end = forced ? 'taken away' : isSeen ? inferOutcome(holder, at) : 'not seen'
     const seenTo = { released: at, 'taken away': at, lost: until, 'not seen': seenAt }[end]
-    // Polling sees the end up to a second late. Clamp it so that exclusive holds never overlap.
+    // Polling detects the end of a hold up to a second late. Clamp the end time to the next
+    // holder's start, so that exclusive holds never overlap.
     const next = holds.filter((each) => isExclusive || each.isExclusive).map(({ since }) => since)
     const to = Math.max(from, Math.min(seenTo, ...next))
     const isLost = end === 'lost'
@@ -522,7 +535,9 @@ function rewindLock(lock: WatchedLock, at: number): WatchedLock {
   }
 }
 
-/** Returns the holders, excluding the retained requests of completed jobs. */
+/**
+ * Returns a lock's holders, except completed jobs that retain the lock until they are due again.
+ */
 function getActiveHolders(lock: WatchedLock | undefined): readonly PageParticipant[] {
   return lock?.holders.filter(({ retained }) => !retained) ?? []
 }

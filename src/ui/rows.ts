@@ -3,15 +3,19 @@ import type { Bar, WatchedLock, PastHold, PageParticipant, LockRow } from './api
 import { STATES_BY_SEVERITY, parseLockName } from './api-types.ts'
 import type { AlertsByLockKey } from './alerts.ts'
 
-/** The minimum number of locks with a common prefix or cause that are folded into one row. */
+/**
+ * The minimum number of locks that are grouped into one timeline row. Locks are grouped by name
+ * prefix, or by the process that causes their problem.
+ */
 const MIN_GROUP_SIZE = 5
 /** A row with more holds than this in the visible time range shows a density chart, not bars. */
 const MAX_BARS = 120
 const MAX_LANES = 3
 const BUCKET_COUNT = 120
 /**
- * The overlap tolerated within one lane. Polling sees the release of a permit up to a second late,
- * so the next hold may appear to start before it.
+ * How far two holds may overlap and still be drawn on the same line (lane) of a timeline row.
+ * Polling sees the release of a permit up to a second late, so the next hold may appear to start
+ * before that release.
  */
 const LANE_OVERLAP_MS = 1500
 
@@ -188,7 +192,7 @@ function buildBars(
   waits: readonly Period[],
   now: number,
 ): Bar[] {
-  /** The time at which each lane becomes free. */
+  /** For each lane (a horizontal line of bars in the row), the time at which its last hold ends. */
   const lanes: number[] = []
   return holds
     .toSorted((a, b) => a.from - b.from)

@@ -8,7 +8,8 @@ export function brandErrors(classes: Readonly<Record<string, Function>>): void {
     const brand = Symbol.for(`holdfast.${name}`)
     Object.defineProperty(errorClass.prototype, brand, { value: true })
     Object.defineProperty(errorClass, Symbol.hasInstance, {
-      // Subclasses inherit this method, and must keep the default behaviour.
+      // Subclasses inherit this `Symbol.hasInstance` method. They use the default prototype check,
+      // or else every instance of the parent class would match the subclass too.
       value(this: Function, thrown: unknown): boolean {
         return this === errorClass
           ? brand in Object(thrown)

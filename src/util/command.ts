@@ -1,4 +1,4 @@
-/** Helpers for code that handles any command of the contract. */
+/** Helpers for code that handles any backend `Command`, as defined in contract.ts. */
 import type { Command } from '../contract.ts'
 import { BackendError } from '../errors.ts'
 

@@ -1,9 +1,15 @@
 /** Formats values for messages and terminal output. */
 
-/** The maximum length of a label, which appears in the error of every rejected client. */
+/**
+ * The maximum length of a holder's `label`. It is limited because the label appears in the error
+ * message of every client that fails to acquire the lock.
+ */
 export const MAX_LABEL_LENGTH = 1000
 
-/** Created on demand, because compiling it takes longer than an uncontended acquisition. */
+/**
+ * Creates the regular expression that matches invisible characters. It is built on demand, because
+ * compiling it takes longer than an uncontended lock acquisition.
+ */
 const createInvisiblePattern = (): RegExp =>
   new RegExp(String.raw`[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]`, 'gu')
 

@@ -56,7 +56,8 @@ export function checkOptionNames(
 }
 
 export function checkAbortSignal(signal: unknown): void {
-  // Not `instanceof`: a test environment such as jsdom has its own class.
+  // Avoid `instanceof AbortSignal`: a test environment such as jsdom has its own `AbortSignal`
+  // class.
   if (signal !== undefined && typeof (signal as AbortSignal | null)?.aborted !== 'boolean')
     throw new ArgumentTypeError(`signal is ${describeValue(signal)}; pass an AbortSignal`)
 }

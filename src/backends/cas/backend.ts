@@ -101,7 +101,9 @@ export class CasBackend implements Backend {
       (first, { inFlightSince }) => Math.min(first, inFlightSince),
       Infinity,
     )
-    // Allow 10% slack, because a store request is sent slightly later than its command.
+    // The store is unresponsive if a request has been in flight for `idleMs` with no reply to any
+    // request. Allow 10% slack, because the caller measures `idleMs` from when it issued a command,
+    // slightly before the store request was sent.
     const isUnresponsive = now - Math.max(oldestSentAt, this.#lastReplyAt) >= 0.9 * idleMs
     const isDead = isUnresponsive || this.#latestRepliedSentAt - oldestSentAt >= idleMs / 2
     if (isDead) this.#store.reconnect?.()

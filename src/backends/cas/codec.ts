@@ -71,7 +71,8 @@ export function decodeQueue(
   let stored: Partial<StoredQueue> | undefined
   try {
     stored = JSON.parse(json) as Partial<StoredQueue>
-    // Other formats may encode their requests differently.
+    // Expand the delta-encoded requests only if the document has the current format version. Other
+    // versions may encode their requests differently.
     if (stored.format === FORMAT_VERSION) {
       for (const { entries: requests } of stored.table!.queues) expandDeltas(requests as object[])
       return stored as StoredQueue
@@ -97,7 +98,10 @@ function expandDeltas(requests: object[]): void {
   }
 }
 
-/** Returns the serialized table without the header, whose expiry time changes on every write. */
+/**
+ * Returns the `table` part of a serialized document, for detecting changes to the queue. The fields
+ * before it are left out, because `endsAt` can change even if the queue does not.
+ */
 export function extractTableJson(json: string): string {
   return json.slice(json.indexOf('"table":'))
 }

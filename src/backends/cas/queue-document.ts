@@ -37,29 +37,40 @@ const IDLE_POLL_FRACTION = 1 / 50
 const MAX_POLL_INTERVAL_MS = 500
 /** The poll interval after a store error. */
 const POLL_AFTER_ERROR_MS = 500
-/** A client watches the document only if at most this many waiters are ahead of its first one. */
+/**
+ * A client watches a lock's document only if at most this many waiters are ahead of the client's
+ * own first waiter. Clients further back in the queue poll instead.
+ */
 const MAX_WATCH_POSITION = 20
 /** The poll interval while watching, as a fallback for lost notifications. */
 const POLL_WHILE_WATCHING_MS = 3000
 /** The maximum backoff of an `acquire` with no waiters ahead of it. */
 const BASE_BACKOFF_CAP_MS = 100
-/** How often a client that writes continuously checks for a starvation marker. */
+/**
+ * How often a client that writes continuously checks for a starvation marker: a document in which a
+ * client that keeps losing write conflicts asks the others to pause.
+ */
 const STARVATION_CHECK_INTERVAL_MS = 2000
 /** The upper limit of every backoff. */
 const MAX_BACKOFF_MS = 1000
 /** How long after its last read a client may write without reading again. */
 const CACHE_TTL_MS = 60_000
 /**
- * How far the store's clock may be ahead of its estimate when a write without a read arrives. It
+ * When a client writes from its cache without reading first, it estimates the store's clock. This
+ * is how far the real clock may be ahead of that estimate before the store rejects the write. It
  * covers network jitter, and is deducted from the TTL that is reported to the caller.
  */
 const CLOCK_TOLERANCE_MS = 25
 /**
- * After this many consecutive conflicts, renewals and releases back off too, because the reads are
- * probably stale, as on a lagging replica.
+ * Normally only `acquire` commands back off after a write conflict. After this many consecutive
+ * conflicts, renewals and releases do too, because the client is probably reading stale versions of
+ * the document, as from a lagging replica.
  */
 const STALE_READ_CONFLICT_THRESHOLD = 20
-/** A client writes a starvation marker after this many conflicts, and then periodically. */
+/**
+ * After this many consecutive write conflicts, and periodically from then on, a client writes a
+ * starvation marker: a document that asks the other clients of the lock to pause.
+ */
 const STARVATION_CONFLICT_THRESHOLD = 6
 
 interface PendingCommand {
@@ -78,19 +89,19 @@ const UNCONFIRMED_RELEASES = new WeakSet<Command>()
 interface CachedDocument {
   readonly stored: StoredQueue | undefined
   readonly version: string
-  /** The serialized lock table, for detecting whether a round has changed anything. */
+  /** The serialized lock table, for detecting whether a batch of commands has changed it. */
   readonly tableJson: string
 }
 
-/** A working copy of the document, to which a round applies its commands. */
+/** A mutable copy of a lock's document, to which commands are applied before it is written back. */
 interface WorkingCopy extends CachedDocument {
   readonly now: ClockReading
   readonly table: LockTable
-  /** Whether this round read the document. If not, it comes from the cache and may be stale. */
+  /** Whether this copy was just read from the store. If not, it is cached and may be stale. */
   readonly isFromStoreRead: boolean
 }
 
-/** The result of a round: the fields to write, and the state to cache if the write succeeds. */
+/** An updated document: the fields to write, and the state to cache if the write succeeds. */
 type SerializedDocument = Omit<CachedDocument, 'version'> &
   Pick<WriteRequest, 'value' | 'summary' | 'ttlMs'>
 
@@ -127,12 +138,18 @@ export class QueueDocument {
   #clockOffsetMs = 0
   /** The document that this client last read or wrote. */
   #cached: CachedDocument | undefined
-  /** Whether the last read showed that no other client had written in the meantime. */
+  /**
+   * Whether the last read returned the cached version of the document, which means that no other
+   * client had written since this client's previous read or write.
+   */
   #isSoleWriter = false
   #wroteAt = -Infinity
   /** The start of the current run of back-to-back writes. */
   #writeStreakStartedAt = 0
-  /** Whether the last write that skipped its read is still in flight or has failed. */
+  /**
+   * Whether the last write from the cache (without a preceding read) is in flight or has failed. If
+   * so, the cache may be stale, and the document must be read before the next write.
+   */
   #hasUnconfirmedCachedWrite = false
   /** The number of consecutive write conflicts. */
   #conflictCount = 0
@@ -172,7 +189,7 @@ export class QueueDocument {
   async #drainPendingCommands(): Promise<void> {
     if (this.#isRunning) return
     this.#isRunning = true
-    // Yield, so that the other commands of the same batch are included in the first round.
+    // Yield for one microtask, so that commands submitted together share one read and one write.
     await Promise.resolve()
     while (!this.#isClosed && (this.#pending.length > 0 || this.#needsRefresh)) {
       await this.#backOffAndHandleStarvation()
@@ -193,7 +210,8 @@ export class QueueDocument {
       this.#basePollIntervalMs = POLL_AFTER_ERROR_MS
       const backendError = toStoreError(this.#options.store.kind, error)
       for (const { command, reject } of batch) {
-        // For a release, NOT_REPLICATED implies that the request existed.
+        // Callers take NOT_REPLICATED on a release to mean that the request existed and was
+        // removed. If this release did not find its request, report UNAVAILABLE instead.
         const isMisleading =
           backendError.code === 'NOT_REPLICATED' &&
           command.op === 'release' &&
@@ -227,7 +245,8 @@ export class QueueDocument {
       : !(await this.#write(next, copy).catch(markUnconfirmed))
     this.#conflictCount = mustRetry && copy.isFromStoreRead ? this.#conflictCount + 1 : 0
     if (mustRetry) {
-      // Retry in the next round, together with any commands that have arrived since.
+      // The write conflicted, or the result came from a cached document that may be stale. Requeue
+      // the commands, to retry them together with any that have arrived since.
       this.#pending.unshift(...batch)
       if (this.#isClosed) this.close()
       return
@@ -256,7 +275,8 @@ export class QueueDocument {
   async #read(): Promise<WorkingCopy> {
     const { store, runtime } = this.#options
     const sentAt = runtime.monotonicMs()
-    // Sample the client's clock before sending, so that a delayed reply cannot age a lease.
+    // Sample the client's wall clock before sending the read. A sample taken after a delayed reply
+    // would make leases look older than they were at the read, and could expire them early.
     const clientWallMs = runtime.wallMs()
     const { version, value, nowMs } = await this.#awaitReply(store.read(this.#name))
     this.#hasUnconfirmedCachedWrite = false
@@ -277,12 +297,13 @@ export class QueueDocument {
   }
 
   /**
-   * Returns the cached document for an optimistic write, if it is likely to be current. An
-   * uncontended command then takes one request instead of two.
+   * Returns a copy of the cached document, if it is likely to be current, so that the client can
+   * write without reading first. An uncontended command then takes one request instead of two.
    *
-   * The write rests on two beliefs, and the store verifies both: the document's version, and that
-   * its clock is not ahead of the estimate, which would date the lease too early. An estimate that
-   * is too late only lengthens a lease, as long as it expires nothing.
+   * Without a read, the client has to estimate the store's clock. The store rejects the write if
+   * the version has changed, or if its clock is too far ahead of the estimate, which would make a
+   * lease end early. An estimate that is ahead of the store's clock only lengthens the new lease.
+   * It could also expire other entries early, so the cache is not used if any appear expired.
    */
   #beginWriteFromCache(batch: readonly PendingCommand[]): WorkingCopy | undefined {
     const { runtime, store } = this.#options
@@ -296,7 +317,8 @@ export class QueueDocument {
       return undefined
     const nowMs = runtime.monotonicMs()
     const isLikelyCurrent = batch.every(({ command }) =>
-      // A retention period must end on time, so it needs a real reading of the store's clock.
+      // A release with `retainMs` keeps the lock blocked for that long. That period must end on
+      // time, so it needs a read of the store's clock instead of an estimate.
       command.op === 'release'
         ? command.retainMs === 0
         : this.#isSoleWriter || command.op === 'renew',
@@ -316,7 +338,12 @@ export class QueueDocument {
     )
   }
 
-  /** @returns `false` after a write conflict, or if the estimate of the store's clock was wrong. */
+  /**
+   * Writes the document with compare-and-swap.
+   *
+   * @returns `false` after a write conflict, or if the write was based on an estimate of the
+   *   store's clock and the store rejected it as past `deadlineAt`.
+   */
   async #write(
     { stored, tableJson, ...content }: SerializedDocument,
     base: WorkingCopy,
@@ -361,12 +388,14 @@ export class QueueDocument {
   async #backOffAndHandleStarvation(): Promise<void> {
     const { store, runtime } = this.#options
     if (this.#conflictCount % STALE_READ_CONFLICT_THRESHOLD === STARVATION_CONFLICT_THRESHOLD) {
-      // Other clients are asked to pause long enough for this one to back off, read and write once.
+      // This client keeps losing write conflicts. Ask the other clients to pause long enough for it
+      // to finish its own backoff, then read and write the document once.
       const requestedBackoffMs = Math.min(
         2 * BASE_BACKOFF_CAP_MS + 4 * this.#roundTripMs,
         MAX_BACKOFF_MS,
       )
-      // If the store is failing, the next round reports the error.
+      // Ignore a failure to write the starvation marker, which affects only fairness. If the store
+      // is down, the next read or write of the lock's document reports the error.
       writeStarvationMarker(store, this.#name, runtime.token(), requestedBackoffMs).catch(() => {})
     }
     const isUrgent = this.#pending.some(({ command }) => command.op !== 'acquire')
@@ -412,7 +441,8 @@ export class QueueDocument {
         entries.findIndex((request) => request.fencingToken === fencingToken) - holderCount
       const isWaiting = ahead >= 0
       if (!isWaiting) this.#waiterFencingTokens.delete(fencingToken)
-      // The first waiter planned its poll for the end of the lease, but a retention can be shorter.
+      // The first waiter has scheduled its next poll for when the holder's lease expires. A holder
+      // that was released with `retainMs` may expire sooner, so wake that waiter now.
       const mayBeGrantedSooner =
         hasChanged && ahead === 0 && holders.some(({ retained }) => retained)
       if (!isWaiting || mayBeGrantedSooner)
@@ -422,8 +452,8 @@ export class QueueDocument {
 
   /**
    * The number of waiters ahead of this client's first waiter, or of all waiters if it has none. A
-   * queue is never reordered, so this needs no read: it counts the cached requests, starting at
-   * the next waiter in the most recently polled summary of holders.
+   * queue is never reordered, so this needs no read: it counts the entries of the cached queue,
+   * starting at the waiter that the latest poll showed at the front.
    */
   get #waitersAheadCount(): number {
     const entries = this.#cached?.stored?.table.queues[0]?.entries ?? []
@@ -449,7 +479,8 @@ export class QueueDocument {
       return
     }
     const ahead = this.#waitersAheadCount
-    // Each notification costs the store and every watcher, so waiters far from the front poll.
+    // Watch the document only if this client has a waiter near the front of the queue, and poll
+    // otherwise. Each change notification adds load on the store and on every watching client.
     if (ahead <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.#name, poll)
     const idlePollMs = Math.min(
       MAX_POLL_INTERVAL_MS,
@@ -476,9 +507,10 @@ export class QueueDocument {
     const readSummary = (): Promise<string> | undefined =>
       store.readSummary &&
       withReplyTimeout(store.readSummary(this.#name), timeoutMs, this.#timeouts)
-    // If this fails, the full read below reports the error.
+    // If the summary cannot be read, fall back to reading the whole document.
     const summary = pushedSummary ?? (await readSummary()?.catch(() => undefined))
-    // The read that is in flight may predate this change.
+    // Commands are being processed, but their read of the document may predate the change that this
+    // poll is checking for. Request another read, to avoid a lost wakeup.
     if (this.#isRunning) return void (this.#needsRefresh = true)
     const hasChanged = summary !== this.#summary
     // An empty summary may mean that the document was deleted, along with this client's requests.
@@ -498,7 +530,10 @@ export class QueueDocument {
   }
 }
 
-/** A reading or an estimate of the store's clock, with the fields that qualify it. */
+/**
+ * The store's time (read or estimated), the client's wall clock at that moment, and how far the
+ * store's time may lag behind the document (`lagMs`).
+ */
 type StoreTime = { readonly nowMs: number } & Required<Pick<ClockReading, 'clientWallMs' | 'lagMs'>>
 
 function createWorkingCopy(
@@ -519,9 +554,9 @@ function hasAnyExpiredBy({ queues, tombstones }: TableState, at: number): boolea
 }
 
 /**
- * Whether the result of a command may be reported only after a write, even if the queue is
- * unchanged. A retry can read the write of its first attempt before the replicas have it. Only a
- * new write waits for them.
+ * Whether a command's result may be reported only after a write, even if the queue is unchanged. A
+ * retried command can find its first attempt already applied, but not yet replicated, so a failover
+ * could still undo it. Reads do not wait for replication; a new write does.
  */
 function mustBeDurable(command: Command, result: unknown): boolean {
   const { status } = Object(result) as Partial<AcquireResult>
@@ -543,8 +578,9 @@ function serializeWorkingCopy({ stored: before, now, table }: WorkingCopy): Seri
   // A document contains at most one queue.
   const entries = state.queues[0]?.entries ?? []
   const holderCount = entries.filter(({ heldAt }) => heldAt !== undefined).length
-  // The last fencing token may come from a clock that was ahead. Keep the document until that time
-  // has passed, so that the next token is still greater.
+  // Fencing tokens are timestamps, and the last one may come from a clock that was ahead. Keep the
+  // document, which records that token, until the store's clock has passed it. Otherwise the next
+  // token could be smaller.
   const tokenLeadMs = Math.max(0, table.lastFencingToken / 1000 - now.wallMs)
   const ttlMs = entries.reduce(
     (max, request) => Math.max(max, request.expiresAt - now.monotonicMs),

@@ -14,7 +14,10 @@ const MARKER_TTL_MS = 60_000
 
 type StarvationMarker = StoredQueue & { readonly backoffMs: number }
 
-/** Truncates the name to fit the key limit. Locks with the same prefix merely share a marker. */
+/**
+ * Returns the key of a lock's starvation marker. The lock name is truncated to fit the store's key
+ * limit. Locks whose truncated names are equal share a marker, which affects only fairness.
+ */
 const toMarkerName = (name: string): string => `starving:${name.slice(0, 200)}`
 
 /** Returns the backoff in milliseconds that a starving client has requested, or 0 if none. */

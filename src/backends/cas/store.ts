@@ -4,7 +4,10 @@
  */
 import type { Diagnostic } from '../../contract.ts'
 
-/** The largest clock skew that is compensated. Healthy hosts differ by less. */
+/**
+ * The upper limit on how much a stored lease is extended to compensate for clock skew (see {@link
+ * Store.maxClockSkewMs}). The clocks of healthy hosts differ by less.
+ */
 export const MAX_CLOCK_SKEW_MS = 1000
 
 /**

@@ -46,7 +46,10 @@ export interface QueueEntry {
   readonly claimTimeoutMs?: number
   readonly orphanGraceMs?: number
   readonly metadata: string | undefined
-  /** The `file:` instance whose death removes this entry. Unset for a retained entry. */
+  /**
+   * The ID of the `file:` backend instance that made this request. If that instance dies, the entry
+   * is removed. Unset for a retained entry (released with `retainMs`), which outlives it.
+   */
   owner: string | undefined
   /**
    * Whether child processes of the owner may still be working under this lock. If so, the entry
@@ -82,7 +85,10 @@ export interface Queue {
    * scan, for example because a retained entry can expire by the wall clock at any time.
    */
   earliestExpiryAt: number
-  /** The time of the last command. If it is in the future, the server's clock was set back. */
+  /**
+   * The server time of the last command on this queue. If the next command has an earlier time, the
+   * server's clock was set back.
+   */
   lastCommandAt: number
   /** Fields written by a later version of holdfast, preserved unchanged. */
   readonly unknownFields: object
@@ -99,8 +105,9 @@ export interface ClockReading {
   /** The wall clock of the client that sent the command. */
   readonly clientWallMs?: number
   /**
-   * How much older this reading may be than the queue, if the two were not read atomically. A lease
-   * that began within that time does not mean that the clock was set back.
+   * How far this clock reading may predate the queue state, if the two were not read atomically. A
+   * lease can then appear to start up to this far in the future, which must not be mistaken for a
+   * clock that was set back.
    */
   readonly lagMs?: number
 }
@@ -240,7 +247,8 @@ export class LockTable {
       this.#cancelGrantEvent(entry)
       this.hasChanged = true
       queue.earliestExpiryAt = 0
-      // The retention may end before the first waiter's next scheduled poll, so wake that waiter.
+      // The released holder keeps blocking the queue for `retainMs`, which may end before the first
+      // waiter's next scheduled poll. Wake that waiter, so that it reschedules the poll.
       const first = queue.entries[queue.holderCount]
       if (first) this.entriesToWake.push(first)
     } else {
@@ -303,8 +311,9 @@ export class LockTable {
   }
 
   /**
-   * Returns snapshots of the queues whose names start with one of the prefixes. Read-only, because
-   * a replica may only be changed through its log.
+   * Returns snapshots of the queues whose names start with one of the prefixes. Does not prune
+   * expired entries: with `file:`, each process rebuilds the table from a shared log, so only
+   * logged commands may change it.
    */
   list(prefixes: readonly string[], now: ClockReading, maxWaiters?: number): QueueSnapshot[] {
     const names = prefixes.flatMap((prefix) =>
@@ -422,8 +431,9 @@ export class LockTable {
   }
 
   /**
-   * Promotes waiters in FIFO order while they fit the capacity. A promoted entry gets the claim
-   * timeout as its lease, and its full TTL with the next renewal.
+   * Promotes waiters to holders in FIFO order while they fit the capacity. A promoted waiter may
+   * have crashed, so it gets only a short lease (`claimTimeoutMs`) until its next renewal, which
+   * grants the full TTL.
    */
   #promoteWaiters(queue: Queue, now: ClockReading): void {
     for (;;) {
@@ -449,14 +459,15 @@ export class LockTable {
     const index = findPosition(queue, entry.fencingToken)
     queue.entries.splice(index, 1)
     this.hasChanged = true
-    // A duplicate `acquire` may have created a second entry with this owner token while this one
-    // was retained. Keep the second entry indexed.
+    // After this entry was released with `retainMs`, a duplicate `acquire` may have created a
+    // second entry with the same owner token. Do not remove that second entry from the index.
     if (this.#entriesByOwnerToken.get(entry.ownerToken) === entry)
       this.#entriesByOwnerToken.delete(entry.ownerToken)
     const next = queue.entries[index]
     if (next && next.heldAt === undefined) this.waitersWithNewPredecessor.push(next)
     if (entry.heldAt === undefined) return
-    // A force release prunes first, which may have just promoted the entry that is being removed.
+    // Drop any pending grant notification for the removed entry. There can be one if the same
+    // command has just promoted the entry, as when a force release first prunes an expired holder.
     this.#cancelGrantEvent(entry)
     queue.holderCount -= 1
     queue.heldWeight -= entry.weight
@@ -500,12 +511,14 @@ export class LockTable {
       if (remainingMs > claimTimeoutMs || remainingMs > serverRemainingMs)
         startLease(entry, Math.min(remainingMs, claimTimeoutMs), now)
       else if (serverRemainingMs > remainingMs + lagMs) {
-        // The clock was set back. Restart the lease at the latest possible current time.
+        // The server's clock was set back. Restart the lease from now, and add `lagMs`, because the
+        // clock reading may be that much out of date.
         startLease(entry, remainingMs, now)
         entry.expiresAt += lagMs
       }
-      // A client's clock can postpone an expiry only once. Otherwise a stopped client clock would
-      // keep a dead holder forever.
+      // If the lease has expired on the server's clock and survived only by the client's clock,
+      // reset its client-side start time, so that this can happen only once. Otherwise a stopped
+      // client clock would keep a dead holder forever.
       if (serverRemainingMs <= 0) entry.clientLeaseStartAt = 0
     }
     this.#promoteWaiters(queue, now)
@@ -520,8 +533,9 @@ export class LockTable {
    * Garbage-collects abandoned queues. Checks two queues for each new one, so that collection keeps
    * up with creation.
    *
-   * The cursors of two replicas may differ, so this only removes queues whose entries have all
-   * expired by the monotonic clock. No later command can observe whether those still exist.
+   * Processes that replay the same `file:` log may check different queues here, but must compute
+   * the same results. This therefore only removes queues whose entries have all expired by the
+   * monotonic clock: no later command can observe whether those still exist.
    */
   #sweep(now: ClockReading): void {
     for (let checked = 0; checked < 2 && this.#queues.size > 0; checked += 1) {
@@ -634,7 +648,8 @@ function getRemainingMs(entry: QueueEntry, now: ClockReading): number {
   // If more time remains than the lease's duration, the server's clock was set back, and the lease
   // restarts.
   const remainingMs = Math.min(getServerRemainingMs(entry, now), entry.leaseMs)
-  // No work runs under a retained entry, so the server's clock alone decides when it expires.
+  // The client's clock can postpone an expiry, to protect a holder that is still working. That does
+  // not apply to a retained (already released) entry, which expires by the server's clock.
   if (
     remainingMs > 0 ||
     retained ||
@@ -642,15 +657,17 @@ function getRemainingMs(entry: QueueEntry, now: ClockReading): number {
     now.clientWallMs === undefined
   )
     return remainingMs
-  // If less time has passed on the client's clock, the server's clock has jumped forward.
+  // The lease has expired on the server's clock, but that clock may have jumped forward. Keep the
+  // lease until it has also elapsed on the client's clock.
   const clientElapsedMs = Math.max(0, now.clientWallMs - clientLeaseStartAt)
   return Math.max(remainingMs, entry.leaseMs - clientElapsedMs)
 }
 
 /**
- * Returns the time until an entry expires by the server's clocks alone. A retained entry expires by
- * whichever clock is ahead: the monotonic clock stops during system suspend, which would make a
- * laptop skip a daily job.
+ * Returns the time until an entry expires by the server's clocks alone. A retained entry (released
+ * with `retainMs`) expires by the monotonic or the wall clock, whichever is first. The monotonic
+ * clock stops during system suspend, so on a laptop it alone could keep the lock of a daily job
+ * blocked past the next run.
  */
 function getServerRemainingMs(entry: QueueEntry, now: ClockReading): number {
   return Math.min(entry.expiresAt - now.monotonicMs, (entry.wallUntil ?? Infinity) - now.wallMs)

@@ -57,8 +57,8 @@ export class EtcdClient {
   /** Resolves with the auth token, or with `undefined` while authentication is disabled. */
   #authTokenPromise: AuthTokenPromise | undefined
   /**
-   * Cluster IDs are compared only once. A reconnect usually means that a member is unresponsive,
-   * and another comparison would wait for that member.
+   * Whether the endpoints have been checked to report the same cluster ID. The check is skipped on
+   * a reconnect, which usually means that a member is unresponsive and would delay the check.
    */
   #hasComparedClusters = false
 
@@ -165,7 +165,8 @@ export class EtcdClient {
       }
     }
     const message = `cannot connect to any member: ${failures.join('; ')}`
-    // A member that is down may recover, so the error is permanent only if it is for all members.
+    // A member that is down may recover, so the failure counts as permanent only if every member
+    // failed with a permanent connection error.
     throw failures.every(isPermanentConnectionError)
       ? new EtcdError(GRPC_STATUS.unavailable, message)
       : new BackendError('UNAVAILABLE', `etcd: ${message}`)
@@ -197,12 +198,13 @@ export class EtcdClient {
     try {
       return (await connection.call('Authenticate', [{ name, password }]))[0]!.token
     } catch (error) {
-      // Operators typically deploy the credentials first, and enable authentication afterwards.
+      // If the server has authentication disabled, continue without a token. Operators typically
+      // deploy the credentials first, and enable authentication afterwards.
       if (error instanceof EtcdError && /authentication is not enabled/.test(error.message))
         return undefined
       this.#authTokenPromise = undefined
-      // The credentials have worked before, so assume a password rotation and treat it as
-      // transient.
+      // If an earlier request has succeeded, the failed login is probably due to a password
+      // rotation in progress, so report it as a transient error.
       if (error instanceof EtcdError && this.#connectionManager.hasRequestSucceeded)
         throw new EtcdError(GRPC_STATUS.unavailable, error.message)
       throw error

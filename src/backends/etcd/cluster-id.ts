@@ -3,7 +3,10 @@ import { BackendError } from '../../errors.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
 
-/** How long to wait for other members after the first reply. Slower members are not compared. */
+/**
+ * How long to wait for the other members' cluster IDs after the first member has reported its own.
+ * Slower members are left out of the check that all belong to one cluster.
+ */
 const SLOW_MEMBER_GRACE_MS = 500
 
 /** The endpoints of one URL have reported different cluster IDs. */

@@ -28,7 +28,10 @@ const CONNECT_TIMEOUT_MS = 1000
 
 /** A bidirectional gRPC stream that multiplexes watches. */
 export interface WatchStream {
-  /** Resolves when the stream ends for any reason, possibly before the caller has received it. */
+  /**
+   * Resolves when the stream ends for any reason. It may already be resolved by the time the code
+   * that opened the stream receives this object.
+   */
   readonly ended: Promise<void>
   send(request: RpcRequest<'Watch'>): void
   /** Cancels the stream. The listener receives no further responses. */

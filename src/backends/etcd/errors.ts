@@ -115,7 +115,10 @@ export function isAuthTokenRejected(error: unknown): boolean {
   )
 }
 
-/** Each pattern is matched against the gRPC code, a space, and the server's message. */
+/**
+ * Rules that map etcd errors to `BackendError` codes. Each pattern is matched against the numeric
+ * gRPC code, a space, and the server's message.
+ */
 const ERROR_RULES: readonly ErrorRule[] = [
   [
     /user name is empty/,

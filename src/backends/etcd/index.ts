@@ -63,7 +63,8 @@ export class EtcdBackend implements Backend {
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
-    // Concurrent etcd calls can be reordered, so the contract's ordering is enforced here.
+    // `Backend.execute` must apply the commands for one lock in batch order. Concurrent etcd calls
+    // can be reordered, so the client enforces that order.
     return executeInOrder(commands, (command) => this.#executeCommand(command)) as Promise<
       CommandResult<C>
     >[]

@@ -122,7 +122,10 @@ export function selectHolders(requests: readonly StoredRequest[]): readonly Stor
   return requests
 }
 
-/** Condition: no key in the queue of `name` is older than the request with this fencing token. */
+/**
+ * Returns an etcd transaction condition that holds if no key in the queue of `name` is older than
+ * the request with this fencing token.
+ */
 export function createFirstInQueueCondition({
   name,
   fencingToken,
@@ -138,7 +141,7 @@ export function createFirstInQueueCondition({
   }
 }
 
-/** Condition: the key has not changed since it was read. */
+/** Returns an etcd transaction condition that holds if the key is unchanged since it was read. */
 export function createUnchangedCondition({
   key,
   modRevision,

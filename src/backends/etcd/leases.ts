@@ -12,8 +12,9 @@ import type { StoredRequest } from './keys.ts'
 /** A pooled lease with less than this fraction of its TTL left is kept alive before reuse. */
 const MIN_REUSE_TTL_FRACTION = 0.9
 /**
- * The maximum number of keep-alives in one call. A batch also holds at most one per second of lease
- * TTL, because etcd processes them serially and may forward each to a distant leader.
+ * The maximum number of keep-alives in one call. Short leases get smaller batches (at most 3 for a
+ * TTL of 3 s), so that they do not expire while they wait: etcd processes keep-alives serially, and
+ * may forward each to a distant leader.
  */
 const MAX_KEEP_ALIVE_BATCH_SIZE = 6
 
@@ -24,7 +25,10 @@ interface KeepAliveBatch {
 
 export interface EtcdLease {
   readonly id: bigint
-  /** The requested TTL in seconds, or 0 for an adopted lease, which must not be pooled. */
+  /**
+   * The requested TTL in seconds. 0 if the lease was found on an existing key (see `adopt`) instead
+   * of being granted here; such a lease must not be pooled.
+   */
   readonly requestedTtlSeconds: number
   /** The TTL that etcd granted, which may be longer than requested. */
   readonly ttlMs: number
@@ -84,7 +88,10 @@ export class EtcdLeases {
     return { id, requestedTtlSeconds: seconds, ttlMs: ttl * 1000, validUntil: sentAt + ttl * 1000 }
   }
 
-  /** Adds a lease to the pool. Errors are ignored, because `takePooledOrGrant` retries. */
+  /**
+   * Puts a lease in the pool ahead of its use. Errors are ignored, because `takePooledOrGrant`
+   * grants a lease on demand if the pool is empty.
+   */
   prefetch(ttlMs: number): void {
     this.takePooledOrGrant(ttlMs).then(
       (lease) => this.returnToPool(lease),
@@ -92,7 +99,10 @@ export class EtcdLeases {
     )
   }
 
-  /** Adopts a lease that another backend attached to a request, or whose write got no reply. */
+  /**
+   * Builds the local state for the lease that a stored request is attached to. Needed if another
+   * backend instance attached that lease, or if the write that attached it got no reply.
+   */
   async adopt(stored: StoredRequest): Promise<EtcdLease> {
     const now = this.#clock.now()
     return {

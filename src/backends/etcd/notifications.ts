@@ -22,7 +22,11 @@ const CACHE_IDLE_MS = 1000
 /** A holder starts to watch its key after this time, to detect an early lease revocation. */
 const HOLDER_WATCH_DELAY_MS = 25
 
-/** A request's state in the cached queue. The number is the retained holder's mod revision. */
+/**
+ * A request's state in the cached queue. `behind-retained N` is the first waiter behind a holder
+ * that was released with `retainMs`. N is that holder's mod revision, so that a change to the
+ * holder also changes the state, and wakes the waiter.
+ */
 type WatchedState = 'waiting' | 'held' | 'deleted' | `behind-retained ${number}`
 
 /** The requests for one lock, in order of creation, as of `revision`. */
@@ -38,7 +42,10 @@ export interface WatchedRequest {
   readonly fencingToken: number
   /** The state that was last derived from the cache. An event is emitted only when it changes. */
   lastState?: WatchedState
-  /** The cached request, as it was when it reached the front of the cached queue. */
+  /**
+   * The request's cached key and value when it became first in the queue. The next renewal uses
+   * them to promote the waiter without reading the queue.
+   */
   snapshotAtQueueFront?: StoredRequest | undefined
   /** Starts the watch once the lock has been held for `HOLDER_WATCH_DELAY_MS`. */
   watchDelayTimer?: Timer
@@ -63,7 +70,10 @@ export class Notifications {
     return this.#listeners.add(listener)
   }
 
-  /** Returns the cached queue of a watched lock, without a revision, because it may be wrong. */
+  /**
+   * Returns the cached queue of a watched lock. The cache may be wrong, so its revision is not
+   * returned: a transaction must not grant the lock because nothing changed since that revision.
+   */
   getCachedQueue(name: string): readonly StoredRequest[] | undefined {
     return this.#caches.get(name)?.queue
   }
@@ -191,7 +201,8 @@ export class QueueCache {
   }
 
   #startWatch(): void {
-    // The error is safe to ignore: without events, the client still polls.
+    // Restarts the watch after etcd rejected it, or after the queue could not be read. The error is
+    // safe to ignore: without watch events, the client still polls.
     const scheduleRetry = (): void => {
       if (this.#isClosed) return
       this.#stopWatch()
@@ -210,7 +221,7 @@ export class QueueCache {
   async #reload(): Promise<void> {
     const buffered: Message<'Event'>[] = (this.#bufferedEvents = [])
     const { requests, revision } = await this.#options.readQueue()
-    // The watch was recreated in the meantime, and a newer read is in flight.
+    // Discard this read if the watch was recreated in the meantime, which started a newer read.
     if (this.#bufferedEvents !== buffered) return
     this.#bufferedEvents = undefined
     this.#requests = new Map(requests.map((stored) => [stored.key.toString(), stored]))
@@ -221,7 +232,7 @@ export class QueueCache {
   #applyEvents(events: readonly Message<'Event'>[]): void {
     for (const { type, kv } of events) {
       const { key, modRevision } = kv!
-      // The read already reflects this event.
+      // Skip events that the cached queue already reflects, such as those from before it was read.
       if (modRevision <= this.#revision) continue
       if (type === EVENT_TYPE.delete) this.#requests.delete(key.toString())
       else this.#requests.set(key.toString(), parseStoredRequest(kv!))
@@ -243,7 +254,8 @@ export class QueueCache {
       const isDeleted = !stored
       // The cache may not have caught up with the request's creation yet.
       if (isDeleted && this.#revision < fencingToken) continue
-      // The first waiter must poll to learn when a retained holder expires.
+      // A holder that was released with `retainMs` stays in the queue until `retainedUntil`. Wake
+      // the first waiter behind it, so that the waiter polls and learns how long to wait.
       const isBehindRetained = retained && requests[holders.length]?.fencingToken === fencingToken
       let state: WatchedState = 'waiting'
       if (isDeleted) state = 'deleted'

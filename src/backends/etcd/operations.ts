@@ -11,7 +11,10 @@ import type { EtcdClient } from './client.ts'
 import { EtcdError, GRPC_STATUS, isTransient } from './errors.ts'
 import type { Message, MessageInit } from './rpc.ts'
 
-/** Half of etcd's default `--max-txn-ops`, leaving room for each transaction's own operations. */
+/**
+ * The maximum number of transactions in a batch: half of etcd's default `--max-txn-ops`, which
+ * leaves room for each transaction's own operations.
+ */
 const MAX_BATCH_SIZE = 64
 /** The maximum number of calls in flight. Further transactions wait for the next batch. */
 const MAX_IN_FLIGHT = 4
@@ -85,8 +88,9 @@ export class TransactionBatcher {
 }
 
 /**
- * Returns the range operation of a transaction that is a single unconditional read. etcd treats
- * every nested transaction as a write, which all members must persist and apply.
+ * Returns the range operation of a transaction that is a single unconditional read, so that a batch
+ * can include it without nesting. etcd treats every nested transaction as a write, which all
+ * members must persist and apply.
  */
 function extractSingleRangeOp({
   compare,

@@ -76,8 +76,8 @@ export class Queues {
   }
 
   /**
-   * Reads the holders and the waiter's own request. If the waiter is behind the first
-   * `FRONT_READ_LIMIT` requests, it is appended directly after them.
+   * Reads the front of a lock's queue, including all holders, and the waiter's own request. If the
+   * waiter is further back than `FRONT_READ_LIMIT`, the result may omit the requests in between.
    */
   async readFrontAndOwnRequest(name: string, key: Buffer): Promise<EtcdQueue> {
     const [front, ownRequest] = await Promise.all([
@@ -85,8 +85,9 @@ export class Queues {
       this.readRequest(key),
     ])
     if (front.requests.some((stored) => stored.key.equals(key))) return front
-    // Read the whole queue if more holders may follow, or if the limited read returned fewer than
-    // `FRONT_READ_LIMIT` requests. Even a long queue can, as expired retained requests are dropped.
+    // Read the whole queue if the limited read returned only holders, because more may follow. Also
+    // do so if it returned fewer than `FRONT_READ_LIMIT` requests: expired retained requests are
+    // filtered out of the result, so a short result does not prove that the queue ends there.
     if (
       front.requests.length < FRONT_READ_LIMIT ||
       selectHolders(front.requests).length === FRONT_READ_LIMIT
@@ -96,11 +97,13 @@ export class Queues {
   }
 
   /**
-   * Appends a request to the queue, provided that `expected` is still accurate enough.
+   * Appends a request to a lock's queue, in a transaction that checks the caller's last known state
+   * of the queue, `expected`.
    *
-   * A request that would hold the lock requires that no key was written since `expected` was read.
-   * A waiter only requires one known predecessor, because all requests for a lock have the same
-   * capacity. It checks the last one, since under contention the first is usually gone by then.
+   * A new holder is appended only if no key of the queue was written since `expected` was read. A
+   * waiter is appended if any request from `expected` still exists: all requests in a queue have
+   * the same capacity, so one is enough to rule out a capacity mismatch. The transaction checks the
+   * last request, since under contention the first is usually gone by then.
    *
    * @returns The fencing token and position on success; the current queue on a conflict;
    *   `not-found` if the owner token has a tombstone; `undefined` if the lease has expired.
@@ -125,7 +128,8 @@ export class Queues {
       modRevision: expected.revision + 1,
     }
     const last = expected.requests.at(-1)!
-    // The key is derived from `name`, so a cached request of another lock fails the comparison.
+    // A waiter requires that its predecessor's key still exists. That key is rebuilt from `name`,
+    // so the comparison fails if a wrong cache supplied a request that belongs to another lock.
     const conditions =
       heldAt === undefined
         ? [
@@ -200,7 +204,8 @@ export class Queues {
     const stored = requests.find((candidate) => candidate.fencingToken === fencingToken)
     if (!stored) return false
     const { key, record } = stored
-    // The owner reads the tombstone at its next renewal. A retained request has no owner.
+    // Leave a tombstone, from which the request's owner learns of the force release at its next
+    // renewal. A retained request was already released, so it has no owner to inform.
     const tombstoneOps =
       record.retainedUntil === undefined
         ? [await this.#createTombstoneOp(record.ownerToken, FORCE_RELEASED_TOMBSTONE_VALUE)]

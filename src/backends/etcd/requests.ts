@@ -44,15 +44,16 @@ const EMPTY_QUEUE: EtcdQueue = { requests: [], revision: 0 }
 
 /** The in-memory state of a request that this backend owns. */
 interface LocalRequest extends WatchedRequest {
-  /** Set when the acquire transaction is sent. */
+  /** The etcd lease of the request's key. Set when the acquire transaction is sent. */
   lease?: EtcdLease | undefined
   /** 0 until the acquire transaction has been acknowledged. */
   fencingToken: number
   isHolder: boolean
   isEnded: boolean
   /**
-   * The key's mod revision when it was last sent to another lease. While the key has this revision,
-   * that transaction may still be in flight, and would undo a keep-alive of the current lease.
+   * The mod revision that the latest transaction to move the key to another lease was conditional
+   * on. While the key still has this revision, that transaction may be in flight and may yet
+   * replace the current lease, so a keep-alive of the current lease is not a safe renewal.
    */
   modRevisionBeforeLeaseChange?: number
 }
@@ -93,8 +94,8 @@ export class LocalRequests {
       isEnded: false,
     }
     this.#requestsByKey.set(key.toString(), local)
-    // Each acquire waits until the previous one for this lock has settled. If it may have to queue,
-    // prefetch its lease in the meantime.
+    // Acquires for the same lock run one at a time. A blocking acquire behind another one will
+    // probably become a waiter, so prefetch a waiter's lease while it awaits its turn.
     if (request.blocking && this.#acquireChains.has(name))
       this.#dependencies.leases.prefetch(request.claimTimeoutMs ?? request.waiterTtlMs)
     const chain = this.#acquireChains.get(name) ?? {
@@ -161,7 +162,8 @@ export class LocalRequests {
         : waiting
     if (ahead === holders.length) {
       if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
-      // The holder's lease has run out, but etcd has not deleted its key yet.
+      // The first holder's lease has run out, but etcd has not deleted its key yet. Check again
+      // shortly, because the lock is about to become free.
       await sleepFor(runtime, EXPIRED_HOLDER_RECHECK_MS)
       return this.renew(ref, ttlMs)
     }
@@ -174,7 +176,8 @@ export class LocalRequests {
         if (!(await this.#moveHolderToNewLease(local, stored, ttlMs)))
           return await this.renew(ref, ttlMs)
       } catch (error) {
-        // The waiter keeps its position until the store has space again.
+        // etcd is out of space and rejected the write that promotes the waiter. Report `waiting`,
+        // so that the waiter keeps its position until there is space again.
         if (isStoreFull(error) && isPromotion) return waiting
         throw error
       }
@@ -202,7 +205,8 @@ export class LocalRequests {
         return true
       }
       if (stored && selectHolders(requests).includes(stored)) {
-        // `retainedUntil` ends the retention. The lease only cleans up, so it may last longer.
+        // The lock stays retained until `retainedUntil`, which readers of the queue enforce. The
+        // lease only garbage-collects the key afterwards, so its TTL can exceed `retainMs`.
         const lease = await leases.takePooledOrGrant(2 * retainMs)
         const retainedUntil = runtime.wallMs() + retainMs
         if (
@@ -231,12 +235,14 @@ export class LocalRequests {
     const startedAt = clock.now()
     // Idempotent retry: the request is already queued.
     if (local.fencingToken !== 0) return this.renew(request, request.ttlMs)
-    // An earlier attempt got no reply, and must not be applied after this one. If it was queued,
-    // its position was never reported, so dropping it is safe.
+    // An earlier acquire attempt got no reply. Revoke its lease, so that its write cannot be
+    // applied after this attempt. If that write has already queued the request, the caller never
+    // learned its position, so deleting the key is safe.
     if (local.lease) await leases.revoke(local.lease)
     // Assume an empty queue without reading it, unless the lock is watched and has a cached queue.
     const cached = notifications.getCachedQueue(request.name)
-    // The cache may be wrong. With revision 0, etcd grants the lock only if the queue is empty.
+    // The cached queue may be wrong, so pair it with revision 0. The acquire transaction then
+    // grants the lock only if the queue in etcd is empty.
     let expected = cached ? { requests: cached, revision: 0 } : chain.lastKnownQueue
     for (let isFreshRead = false; !local.isEnded; isFreshRead = true) {
       const rejection = getRejection(request, expected.requests, runtime.wallMs())
@@ -268,7 +274,8 @@ export class LocalRequests {
     const { leases, notifications, queues, runtime } = this.#dependencies
     const { name, ownerToken, weight, capacity, metadata } = request
     const isHolder = wouldHold(request, expected.requests)
-    // A waiter's lease also limits how long it blocks the queue after its promotion.
+    // A waiter gets a short lease, because a crashed waiter that reaches the front blocks the queue
+    // until its lease expires.
     const leaseTtlMs = isHolder ? request.ttlMs : (request.claimTimeoutMs ?? request.waiterTtlMs)
     const lease = await leases.takePooledOrGrant(leaseTtlMs)
     if (local.isEnded) {
@@ -304,7 +311,10 @@ export class LocalRequests {
     return outcome
   }
 
-  /** Builds a `waiting` result. Only the first waiter needs to poll when the holders expire. */
+  /**
+   * Builds a `waiting` result. For the first waiter, `retryAfterMs` is the time until a holder may
+   * expire. Waiters further back only need to poll within their own TTL.
+   */
   #toWaitingResult(
     fencingToken: number,
     ahead: number,
@@ -350,7 +360,8 @@ export class LocalRequests {
     local: LocalRequest,
   ): Promise<NotFoundResult | undefined> {
     const { notifications, queues } = this.#dependencies
-    // In parallel, so that a holder learns of a real loss after one round trip.
+    // Read the key and its tombstone in parallel, so that a holder that has really lost the lock
+    // learns of it, and of the reason, after one round trip.
     const [{ requests }, notFound] = await Promise.all([
       queues.readRequest(local.key),
       queues.readNotFoundResult(ref.ownerToken),
@@ -425,9 +436,11 @@ export class LocalRequests {
     const { leases, queues } = this.#dependencies
     local.modRevisionBeforeLeaseChange = stored.modRevision
     if (!(await queues.updateRequestIfUnchanged(stored, changes, lease, conditions))) return false
-    // The request was released in the meantime, so its old lease may already have been reused.
+    // If the request was released during the write, do not pool its old lease a second time:
+    // another request may already be using it.
     if (local.isEnded) return true
-    // A concurrent renewal may have moved the key again, and that lease is still in use.
+    // Pool the current lease only if it is the one that this write detached. A concurrent renewal
+    // may have replaced `local.lease` with another lease, which may still be in use.
     if (local.lease?.id === stored.lease) leases.returnToPool(local.lease)
     local.lease = lease
     return true
@@ -488,7 +501,8 @@ function getRejection(
   const last = requests.at(-1)
   if (!first || !last) return undefined
   const holderMetadata = first.record.metadata
-  // The last request is the one whose existence etcd verifies when a waiter is appended.
+  // Take the lock's capacity from the last request. The queue may be stale, and the transaction
+  // that appends a waiter verifies only that this last request still exists.
   const { capacity } = last.record
   const isSameCapacity = capacity === request.capacity
   if (isSameCapacity && (request.blocking || wouldHold(request, requests))) return undefined

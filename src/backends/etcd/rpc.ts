@@ -80,7 +80,7 @@ const MESSAGE_SCHEMAS = {
     lease: [8, 'id'],
     rangeEnd: [64, 'bytes'],
   },
-  /** Exactly one of these fields is set. */
+  /** One operation of a transaction. Exactly one field is set. */
   RequestOp: {
     requestRange: [1, 'RangeRequest'],
     requestPut: [2, 'PutRequest'],
@@ -105,7 +105,7 @@ const MESSAGE_SCHEMAS = {
   LeaseTimeToLiveRequest: { id: [1, 'id'] },
   LeaseTimeToLiveResponse: { header: [1, 'ResponseHeader'], ttl: [3, 'int'] },
 
-  /** Exactly one of these fields is set. */
+  /** A client message on a watch stream. Exactly one field is set. */
   WatchRequest: {
     createRequest: [1, 'WatchCreateRequest'],
     cancelRequest: [2, 'WatchCancelRequest'],
@@ -166,7 +166,8 @@ export function createHeaders(method: Method, token: string | undefined): Record
     te: 'trailers',
     'content-type': 'application/grpc',
     ...(token === undefined ? {} : { token }),
-    // Makes a member without a leader fail the stream, instead of leaving it unresponsive.
+    // The `hasleader` header makes an etcd member that has no leader fail the stream, instead of
+    // leaving it unresponsive.
     ...(method === 'Watch' || method === 'LeaseKeepAlive' ? { hasleader: 'true' } : {}),
   }
 }

@@ -36,7 +36,10 @@ interface Watcher {
   rejectedOnStream?: AuthenticatedWatchStream
 }
 
-/** The watches of one stream. Local IDs start at 1 and increase; those of a proxy start at 0. */
+/**
+ * Maps the client's watch IDs to the server's, for one stream. Local IDs start at 1 and those of
+ * `etcd grpc-proxy` at 0, so a proxy's reply is not mistaken for an echo of the requested ID.
+ */
 interface StreamWatchIds {
   /** Local IDs whose create request has not been sent yet. */
   readonly unsentCreateIds: Set<number>
@@ -134,7 +137,10 @@ export class Watches {
     }
   }
 
-  /** Cancels a watch at the server. If its create request is in flight, `#handleCreated` does. */
+  /**
+   * Cancels a watch at the server. If the watch has no server ID yet because its create request is
+   * in flight, `#handleCreated` cancels it when the reply arrives.
+   */
   #cancel(id: number): void {
     const { serverIdByLocalId, localIdByServerId } = this.#streamWatchIds
     const watchId = serverIdByLocalId.get(id)

@@ -22,7 +22,10 @@ const CHILD_CREATED_CHANNEL = 'child_process'
 const EXITS_PER_PRUNE = 16
 const PRUNE_DELAY_MS = 100
 
-/** The value is `undefined` while a child is being spawned, or if it cannot be identified. */
+/**
+ * The running children and their identities. An identity is `undefined` while the child is being
+ * spawned, or if the child cannot be identified.
+ */
 const children = new Map<ChildProcess, ProcessIdentity | undefined>()
 /** The exited children that may have running descendants. */
 let exitedChildren: readonly ProcessIdentity[] = []
@@ -49,7 +52,10 @@ export function hasChildren(): boolean {
   return children.size > 0 || exitedChildren.length > 0
 }
 
-/** Lists the running and remembered children. Returns `undefined` if any is not identified. */
+/**
+ * Lists the running children, and the exited ones that may have running descendants. Returns
+ * `undefined` if the identity of any child is unknown.
+ */
 export function listChildren(): ProcessIdentity[] | undefined {
   const ids = [...exitedChildren, ...children.values()]
   return ids.every((id) => id !== undefined) ? ids : undefined
@@ -69,8 +75,9 @@ function stopTracking(): void {
 }
 
 /**
- * Finds the children that were spawned before the subscription, except `unref()`ed ones. The public
- * API reports only whether any exist, so the deprecated one (DEP0161) is called if so.
+ * Finds the children that were spawned before tracking started, except `unref()`ed ones. The public
+ * `getActiveResourcesInfo()` only tells whether any exist. If some do, the deprecated
+ * `_getActiveHandles()` (DEP0161) is called to list them.
  */
 function findPreexistingChildren(): ChildProcess[] {
   if (!process.getActiveResourcesInfo?.().includes('ProcessWrap')) return []
@@ -90,7 +97,10 @@ function handleCreated(message: unknown): void {
   })
 }
 
-/** Node reaps a child and sets its exit code in one step, so the pid cannot have been reused. */
+/**
+ * Records a running child's identity, and listens for its exit. Node reaps a child and sets its
+ * exit code in one step, so the pid of a child without an exit status cannot have been reused.
+ */
 function track(child: ChildProcess): void {
   const { pid, exitCode, signalCode } = child
   // A child without a pid has failed to spawn: a missing command, or an invalid argument.
@@ -105,7 +115,8 @@ function track(child: ChildProcess): void {
 function handleExit(this: ChildProcess): void {
   const id = children.get(this)
   children.delete(this)
-  // On systems where pids cannot prove an exit, a remembered child could never be forgotten.
+  // Remember the exited child until its descendants have exited too. Skip this on systems where
+  // pids cannot prove an exit, such as Windows, because the child would stay in the list forever.
   if (id && identifySelf()) {
     exitedChildren = [...exitedChildren, id]
     if (exitedChildren.length % EXITS_PER_PRUNE === 0) return pruneExitedChildren()

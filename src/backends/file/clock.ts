@@ -23,7 +23,8 @@ export interface FileClock {
 }
 
 /**
- * Captured at load time, so that a test's fake date is not written to a store shared with others.
+ * `Date.now`, captured at load time, so that a fake date that a test installs later is not written
+ * to a store that other processes share.
  */
 const { now: readWallMs } = Date
 

@@ -68,8 +68,9 @@ export function getDefaultDirectory(): string {
 /**
  * Returns the home directory from `lookUp`, or throws if there is none.
  *
- * Callers use different sources. `~` means `$HOME`, as in a shell, because the protected files are
- * there. The default store uses the account's home, which cron jobs and shells agree on.
+ * A `~` in a store path uses `$HOME`, as a shell does, so that the store is in the same home as the
+ * files that the locks protect. The default store uses the home directory in the user database,
+ * which is the same for cron jobs and shells.
  */
 function requireHomeDirectory(lookUp: () => string): string {
   try {
@@ -116,7 +117,8 @@ export function prepareDirectory(
     ensureDirectory(directory, modes, isShared)
     assertNoLocalNetworkMismatch(directory, subdirectory)
     ensureDirectory(join(directory, subdirectory), modes, isShared)
-    // Another process may have created the other subdirectory concurrently.
+    // Check again: another process may have concurrently set up the directory as the other kind of
+    // store (local or network).
     assertNoLocalNetworkMismatch(directory, subdirectory)
     const gitignorePath = join(directory, '.gitignore')
     if (!existsSync(gitignorePath)) writeFileSync(gitignorePath, GITIGNORE, { mode: modes.file })

@@ -74,7 +74,10 @@ const RESERVATION_PREFIX = 'fencing-token.'
 const PATH_CHECK_INTERVAL_MS = 10
 /** The length of a line's checksum and final newline. */
 const TAIL_BYTES = 9
-/** Creating a segment takes milliseconds, so an older temporary file was left by a dead process. */
+/**
+ * The age at which a temporary segment file is removed. Creating a segment takes milliseconds, so a
+ * file this old was left by a dead process.
+ */
 const STALE_TEMP_FILE_AGE_MS = 600_000
 /** The retry limit for races with segment rotation. Reaching it indicates a different fault. */
 const MAX_ATTEMPTS = 1000
@@ -105,7 +108,10 @@ interface WrittenLine {
 export interface LogEvents {
   /** Called after each line is applied. `isOwnLine` is true if this log has just written it. */
   onLineApplied(isOwnLine: boolean): void
-  /** Called when segments were skipped: the resulting state is known, but their events are not. */
+  /**
+   * Called when this process fell behind and jumped over whole segments. Its replica is current,
+   * but `onLineApplied` was not called for the skipped lines, so waiters may have missed a grant.
+   */
   onSegmentsSkipped(): void
 }
 
@@ -160,8 +166,9 @@ export class Log {
         if (ops.some(isRetainingRelease)) this.#syncToDisk()
         return results
       }
-      // A line after a seal is ignored, so it is safe to repeat. Without a seal, the line may still
-      // take effect, and repeating it would apply it twice.
+      // The appended line was not replayed. If the segment has changed, the line came after a seal
+      // and is ignored, so it is safe to append it again. Otherwise it may still take effect, and a
+      // retry could apply it twice.
       if (this.#segment === previousSegment)
         throw new BackendError(
           'UNAVAILABLE',
@@ -216,12 +223,12 @@ export class Log {
   }
 
   /**
-   * Makes everything that was read so far durable. After a rotation, the current segment's first
-   * state includes the lines of the previous segment.
+   * Makes all lines read so far durable. Syncing only the current segment is enough, because its
+   * initial state includes the effects of all earlier segments.
    */
   #syncToDisk(): void {
     fdatasyncSync(this.#segment.fd)
-    // The process that created the segment may not have synced its name.
+    // Also sync the segment's directory entry, which the segment's creator may not have done.
     syncDirectoryEntry(this.#directory, this.#segment.fd)
   }
 
@@ -232,7 +239,8 @@ export class Log {
     const line: LogLine = { instance: this.#instanceId, now: this.#clock.now(), ops }
     const bytes = encodeLine(line)
     const written = writeSync(this.#segment.fd, bytes)
-    // A line that lacks only its final newline becomes valid as soon as the next line is appended.
+    // If a short write omitted only the final newline, complete the line and count it as written.
+    // The leading newline of the next line would make it valid anyway.
     if (written === bytes.length - 1) writeSync(this.#segment.fd, '\n')
     return written >= bytes.length - 1 ? { record: line, bytes: bytes.subarray(1, -1) } : undefined
   }
@@ -241,7 +249,8 @@ export class Log {
   #replay(ownLine?: WrittenLine): OpResult[] | undefined {
     let results: OpResult[] | undefined
     for (;;) {
-      // Already sealed: the last attempt to advance failed, for example because the disk was full.
+      // The segment is sealed, but an earlier attempt to move to the next one failed, for example
+      // because the disk was full. Try again.
       if (this.#replica.isSealed) {
         this.#advanceSegment()
         if (ownLine) return undefined
@@ -415,10 +424,11 @@ export class Log {
     const last = this.#replayIntoNewReplica(segment, state)
     const now = this.#clock.now()
     const isOurNamespace = header.namespace === namespace
-    // Only a monotonic clock that has gone backwards proves a reboot. A different boot ID does not,
-    // because a container may have its own.
+    // Only a monotonic clock that has gone backwards proves a reboot, and thus that the segment's
+    // users are dead. A different boot ID does not, because a container may have its own.
     if (isOurNamespace && now.monotonicMs < last.now.monotonicMs) return last.now
-    // Windows and WSL can share a directory, and cannot connect to each other's sockets either.
+    // No reboot is evident, so any queue entry may belong to a live process with another clock: one
+    // in another time namespace, or across Windows and WSL, which can share a directory.
     if (header.boot === boot || header.boot === NO_BOOT_ID || boot === NO_BOOT_ID) {
       if (last.table.entryCount === 0) return last.now
       throw this.#closeSegmentWithError(
@@ -427,8 +437,9 @@ export class Log {
         'is in use by processes with a different clock (a container with its own time namespace, or another operating system); use a separate directory for each',
       )
     }
-    // The holders may still be alive, so their leases can only end by expiry. If their monotonic
-    // clock differs from this one, estimate the elapsed time from the wall clock.
+    // The boot IDs differ, but the holders may be alive in a container, so the segment is in use
+    // until their leases expire. If their monotonic clock differs from this process's, estimate the
+    // elapsed time from the wall clock.
     const elapsedMs = Math.max(0, now.wallMs - last.now.wallMs)
     const estimatedNow = { monotonicMs: last.now.monotonicMs + elapsedMs, wallMs: now.wallMs }
     if (!last.pruneAndCheckInUse(isOurNamespace ? now : estimatedNow)) return last.now
@@ -492,16 +503,19 @@ export class Log {
     const fd = this.#createFile(temporary)
     try {
       for (const part of [header, state]) writeAll(fd, encodeChecksummed(JSON.stringify(part)))
-      // If the name reached the disk first, a crash could leave an empty current segment.
+      // Sync the contents before linking the file into place. If the directory entry reached the
+      // disk first, a crash could leave an empty current segment.
       if (mustBeDurable) fdatasyncSync(fd)
       this.#publishSegment(temporary, number)
-      // The name must be on disk before older segments are removed.
+      // Sync the new segment's directory entry before older segments are removed, or a crash could
+      // lose the retained entries.
       if (mustBeDurable) syncDirectoryEntry(this.#directory, fd)
     } finally {
       closeSync(fd)
       tryUnlink(temporary)
     }
-    // Keep the second-highest segment. As long as a segment exists, so does its successor.
+    // Remove all but the two highest segments, lowest first. A sealed segment that still exists
+    // then always has its successor, so a lagging process does not create that successor again.
     const numbers = listFileNumbers(this.#directory, 'log.').sort((a, b) => a - b)
     for (const lower of numbers.slice(0, -2)) tryUnlink(this.#getSegmentPath(lower))
     this.#removeStaleTempFiles()
@@ -512,8 +526,8 @@ export class Log {
     try {
       linkSync(temporary, this.#getSegmentPath(number))
     } catch (error) {
-      // The winner of the race removes stale temporary files next. If its clock is ahead, that
-      // includes this one.
+      // ENOENT can also mean that another process created the segment first. If its wall clock was
+      // ahead, it then removed this process's temporary file as stale.
       const isSwept = getErrorCode(error) === 'ENOENT' && this.#findHighestSegmentNumber() >= number
       if (getErrorCode(error) !== 'EEXIST' && !isSwept) throw error
     }
@@ -567,7 +581,8 @@ export class Log {
     const { monotonicMs } = this.#clock.now()
     if (monotonicMs - this.#pathCheckedAt < PATH_CHECK_INTERVAL_MS) return
     this.#pathCheckedAt = monotonicMs
-    // Rotation also removes segments, but those contain a seal.
+    // A segment file that is gone may just have been rotated away, in which case the open file
+    // contains a seal. Without a seal, the store itself was removed.
     if (getInode(path) !== inode && !this.#followRotation()) throw this.#createRemovedError()
   }
 

@@ -14,7 +14,7 @@ import { realRuntime } from '../../runtime/runtime.ts'
 import type { FileModes } from './directory.ts'
 
 const DAY_MS = 86_400_000
-/** How long a folder is kept after its last entry has expired. */
+/** How long a lock's folder is kept after the last holder or waiter in its queue has expired. */
 export const RETENTION_MS: number = 30 * DAY_MS
 /**
  * Creating a lock's folder adds one marker file to the index and checks up to this many markers
@@ -42,9 +42,11 @@ export class ExpiryIndex {
   }
 
   /**
-   * Checks a bounded number of the markers that are due.
+   * Checks up to `SWEEP_BATCH` lock folders whose date in the expiry index has passed by
+   * `RETENTION_MS`, and removes the unused ones.
    *
-   * @param removeIfUnused returns `false` if the folder must be checked again after the retention
+   * @param removeIfUnused - Removes a lock's folder if it is unused. Returns `false` if the folder
+   *   remains, which schedules another check after `RETENTION_MS`.
    */
   async sweep(removeIfUnused: (hash: string) => Promise<boolean>): Promise<void> {
     const now = realRuntime.wallMs()

@@ -7,7 +7,7 @@ import { decodeChecksummed, forEachLine, encodeChecksummed } from './log-line.ts
 
 export interface QueueVersion {
   readonly name: string
-  /** All entries have expired by this time, unless a later version exists. */
+  /** The wall-clock time by which all holders and waiters in this version of the queue expire. */
   readonly expiresAt: number
   /** The compare-and-swap version. Empty if the queue does not exist. */
   readonly version: string

@@ -42,8 +42,9 @@ import { decodeVersion, encodeVersion } from './network-fs-version.ts'
 import { toFileError } from './errors.ts'
 
 /**
- * How long a holder gets to restore an erased version. A client reads ten of its queues a second,
- * so one with more locks may miss this, and loses the lock as after any other data loss.
+ * How long a reader that finds a queue's newest file erased (for example by a crash) waits for the
+ * holder to restore the file from its cache. A client reads ten of its queues a second, so a holder
+ * of many locks may be too late, and then loses the lock as after any other data loss.
  */
 const RESTORE_GRACE_MS = 2000
 /** A temporary file that is older than this belongs to a writer that has died. */
@@ -136,12 +137,14 @@ export class NetworkFsStore implements Store {
   }: WriteRequest): Promise<boolean> {
     return this.#withErrorMapping(async () => {
       const last = await readNewestVersion(this.#getLockFolderPath(name))
-      // The caller reads again, which repairs the damage or reports it.
+      // The newest version file is damaged. Report a write conflict, so that the caller reads
+      // again: `read` repairs the damage or throws.
       if (last && last.state !== 'intact') return false
       const now = realRuntime.wallMs()
       if ((last?.version ?? '') !== expectedVersion || now > deadlineAt) return false
       const next = { name, version, value, expiresAt: now + ttlMs }
-      // Start from the wall clock, so that numbers keep increasing if the folder is recreated.
+      // A new folder's first version number is the wall-clock time, so that version numbers keep
+      // increasing if the folder is removed and recreated.
       const number = last ? last.number + 1 : Math.floor(now)
       const isWritten = await (last
         ? this.#writeNextVersion(number, next)
@@ -214,8 +217,8 @@ export class NetworkFsStore implements Store {
     try {
       await mkdir(temporary)
       await chmod(temporary, this.#modes.directory)
-      // Link it like any later version, so that a file system without hard links never grants a
-      // lock.
+      // Publish the first version through a hard link, like all later versions, so that a file
+      // system without hard links fails before it grants a lock.
       await this.#publishVersion(temporary, number, first)
       await rename(temporary, folder)
     } catch (error) {
@@ -299,8 +302,8 @@ export class NetworkFsStore implements Store {
     try {
       await this.#writeFile(temporary, encodeVersion(number, version))
       await link(temporary, join(folder, String(number))).catch(async (cause: unknown) => {
-        // If the file server's reply was lost, the retransmitted call fails although the link
-        // exists.
+        // If the file server's reply to `link` was lost, the retransmitted call fails although the
+        // link was created. A link count of 2 proves that the first call succeeded.
         if ((await stat(temporary)).nlink === 2) return
         if (!NO_HARD_LINK_CODES.has(getErrorCode(cause) ?? '')) throw cause
         const message = `the lock store ${this.#directory} is on a file system without hard links; use another directory: file:/some/dir`
@@ -356,7 +359,8 @@ async function removeVersionsAndFolder(
   folder: string,
   numbers: readonly number[],
 ): Promise<boolean> {
-  // Oldest first, so that an older version never becomes the newest.
+  // Remove the oldest version first, so that a concurrent reader never takes an outdated version
+  // for the current one.
   for (const number of numbers.toSorted((a, b) => a - b))
     await rm(join(folder, String(number)), { force: true })
   const strays = (await listDirectory(folder)).filter((name) => !isVersionName(name))
@@ -376,7 +380,8 @@ async function readNewestVersion(folder: string): Promise<VersionFile | undefine
   for (let attempt = 0; attempt < MAX_READ_ATTEMPTS; attempt += 1) {
     const numbers = parseVersionNumbers(await listDirectory(folder))
     if (numbers.length === 0) return undefined
-    // The file is gone if other processes have written twice since the listing.
+    // The listed version file is already deleted if other processes have written two newer versions
+    // since the listing. In that case, list the folder again.
     const newest = await readVersion(folder, Math.max(...numbers))
     if (newest) return newest
   }
@@ -422,7 +427,7 @@ function isMissingFileError(error: unknown): boolean {
   return getErrorCode(error) === 'ENOENT' || getErrorCode(error) === 'ESTALE'
 }
 
-/** POSIX allows both codes for a directory that is not empty. */
+/** Whether an error means that a directory is not empty. POSIX allows `ENOTEMPTY` and `EEXIST`. */
 function isDirectoryNotEmptyError(error: unknown): boolean {
   return getErrorCode(error) === 'ENOTEMPTY' || getErrorCode(error) === 'EEXIST'
 }

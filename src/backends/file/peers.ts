@@ -152,7 +152,7 @@ export class Peers {
         chmodSync(path, this.#fileMode)
         renameSync(path, this.#getSocketPath(this.#instanceId))
       } catch (error) {
-        // An open socket would keep this process alive forever.
+        // Socket setup has failed. Close the server, which would otherwise keep this process alive.
         server.close()
         if (!existsSync(this.#socketDirectory))
           throw new BackendError('STORE_NOT_FOUND', 'the directory was removed', { cause: error })
@@ -166,8 +166,9 @@ export class Peers {
   }
 
   #openPipe(): void {
-    // A child that has already inherited the socket would not have the pipe, so do not open one.
-    // Peers that cannot use sockets then rely on the TTL.
+    // Do not open a pipe if a child has already inherited the socket: the child would lack the
+    // pipe, so this instance would look dead while the child still runs. Peers that cannot use
+    // sockets then rely on the TTL.
     this.#pipeFd = this.#isLivenessHandleShared
       ? -1
       : (openPipe(this.#getPipePath(this.#instanceId), this.#fileMode) ?? -1)
@@ -186,8 +187,8 @@ export class Peers {
    * the name of a second pipe on which another process can listen.
    */
   openLivenessHandle(): number | string {
-    // A pid does not reveal which processes inherited a descriptor, so sandboxed waiters need a
-    // pipe.
+    // Also open a named pipe for the child to inherit. A sandboxed waiter cannot probe sockets, and
+    // this process's pid does not tell the waiter whether a child is still running.
     this.listen(!IS_WINDOWS)
     this.#isLivenessHandleShared = true
     if (IS_WINDOWS) return this.#getSocketPath(getWatchdogPipeName(this.#instanceId))
@@ -205,7 +206,7 @@ export class Peers {
     if (socket?.writableLength === 0) socket.write('.')
   }
 
-  /** Whether any peer is being watched. */
+  /** Whether this instance is monitoring any peer in order to detect its death. */
   get isWatching(): boolean {
     return this.#isWatching
   }
@@ -270,8 +271,9 @@ export class Peers {
     this.#isClosed = true
     for (const [instance, peer] of this.#peers) this.#disconnect(instance, peer)
     for (const socket of this.#incoming) socket.destroy()
-    // Remove the files first: a socket file that refuses connections would signal a crash. Retained
-    // entries have no owner and are unaffected.
+    // Remove the socket and pipe files before closing them: peers would take a socket file that
+    // refuses connections for a crash. Locks that are retained after release have no owning
+    // instance, so closing does not affect them.
     this.#removeFiles(this.#instanceId)
     this.#server?.close()
     if (this.#pipeFd !== undefined && this.#pipeFd >= 0) closeSync(this.#pipeFd)
@@ -358,7 +360,8 @@ export class Peers {
         this.#peers.delete(instance)
         this.#events.onDeath(instance)
       } else if (peer.isWatched) {
-        // The peer may have released its lock and exited before it could send a wakeup.
+        // Treat the closed connection as a wakeup, because the peer may have released its lock and
+        // exited before it could send one.
         this.#events.onWakeup()
         const wasStable =
           connectedAt !== undefined && realRuntime.monotonicMs() - connectedAt > MAX_BACKOFF_MS
@@ -422,9 +425,10 @@ export class Peers {
   }
 
   /**
-   * Whether the process of an instance has exited without closing it. `close()` removes the socket
-   * file and stops tracking children, so the record of a closed instance may lack a running child.
-   * The file is checked last, because the process may close and exit between the two checks.
+   * Whether an instance's process has exited without calling `close()`, judged by its pid and a
+   * leftover socket file. A closed instance must not count: it stops recording its children in the
+   * log, so an unrecorded child may still be running. `close()` removes the socket file, which is
+   * checked last because the process may close and exit between the two checks.
    */
   #hasExitedWithoutClosing(instance: string): boolean {
     return this.#events.hasExited(instance) && existsSync(join(this.#socketDirectory, instance))
@@ -453,7 +457,10 @@ function parsePid(instance: string): number {
   return Number(instance.slice(-PID_DIGITS))
 }
 
-/** Returns the pipe name on which the watchdog of an instance's commands listens on Windows. */
+/**
+ * Returns the name of an instance's second pipe on Windows. The CLI's watchdog process listens on
+ * it, so that the instance counts as alive for as long as the watchdog runs.
+ */
 function getWatchdogPipeName(instance: string): string {
   return `${instance}~`
 }
@@ -473,7 +480,8 @@ function provesDeath(error: Error, instance: string): boolean {
 }
 
 function isRunning(pid: number): boolean {
-  // A refusal from a thread of this process means that it has ended. Foreign files contain no pid.
+  // If the pid is this process's own, the socket that refused the connection belonged to a thread
+  // that has ended. If the pid is not a number, holdfast did not create the socket file.
   if (pid === process.pid || !Number.isInteger(pid)) return false
   try {
     return process.kill(pid, 0)

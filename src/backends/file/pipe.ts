@@ -14,7 +14,7 @@ const { O_NONBLOCK, O_RDWR, O_WRONLY } = constants
 export function openPipe(path: string, mode: number): number | undefined {
   // Use a temporary name, because a pipe that is not open yet looks like that of a dead process.
   const temporaryPath = `${path}~`
-  // Loaded lazily to reduce startup time, because most programs need no pipe.
+  // Load `node:child_process` lazily to reduce startup time, because most programs need no pipe.
   const { spawnSync } = process.getBuiltinModule('node:child_process')
   const { status } = spawnSync('mkfifo', ['-m', mode.toString(8), temporaryPath], {
     stdio: 'ignore',

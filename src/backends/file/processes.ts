@@ -11,7 +11,7 @@ import { IS_LINUX } from '../shared/platform.ts'
 
 export interface ProcessIdentity {
   readonly pid: number
-  /** Clock ticks since boot, which detect a reused pid. Linux only. */
+  /** The process's start time in clock ticks since boot, to detect a reused pid. Linux only. */
   readonly startedAt?: number
   /** The process group. Linux only. */
   readonly group?: number
@@ -25,8 +25,8 @@ export interface ProcessRecord {
   readonly namespace: string
   readonly owner: ProcessIdentity
   /**
-   * The running children, and the exited ones that may have running descendants. `undefined`: some
-   * child is not identified.
+   * The owner process's running children, and its exited children that may have running
+   * descendants. `undefined` if a child could not be identified, so its exit cannot be proven.
    */
   readonly children: readonly ProcessIdentity[] | undefined
 }
@@ -91,19 +91,22 @@ function hasExited({ pid, startedAt }: ProcessIdentity): boolean {
 }
 
 /**
- * Selects the exited children whose descendants may be running. Ctrl-C ends the shell of `exec` at
- * once, while its command is still cleaning up. If a process may descend from several children,
- * only the first is selected, so the result is no longer than the list of processes.
+ * Selects the exited children whose descendants may still be running. For example, Ctrl-C ends the
+ * shell that `child_process.exec` started at once, while the shell's command is still cleaning up.
+ * If a process may descend from several children, only the first child is selected, so the result
+ * is no longer than the list of processes.
  *
- * On Linux, a descendant is an adopted process in the session of a child that is no older than the
- * child. A daemon that has started its own session is not found.
+ * On Linux, a process counts as a child's descendant if it is in the child's session, is no older
+ * than the child, and may have been reparented. A daemon that has started its own session is not
+ * found.
  */
 export function selectChildrenWithLiveDescendants(
   owner: ProcessIdentity,
   exited: readonly ProcessIdentity[],
 ): readonly ProcessIdentity[] {
   if (exited.length === 0) return exited
-  // Without /proc, only the groups that one of these processes has led are known.
+  // Without /proc, descendants can be found only by probing process groups: the group led by each
+  // child, and the group led by the owner process, which is attributed to the first child.
   if (!IS_LINUX)
     return exited.filter(
       ({ pid }, index) =>
@@ -114,7 +117,8 @@ export function selectChildrenWithLiveDescendants(
   const selected = new Set(exited.filter((child) => hasHiddenGroup(child, all)))
   for (const each of all.values()) {
     if (each.isZombie || each.isKernelThread || each.pid === process.pid) continue
-    // A child can also become the leader of a new session after it was identified.
+    // Match the child's recorded session, and also its pid as a session ID, because the child may
+    // have started a new session after it was recorded.
     const ancestor = exited.find(
       ({ pid, session, startedAt = 0 }) =>
         (each.session === session || each.session === pid) && each.startedAt >= startedAt,
@@ -125,13 +129,13 @@ export function selectChildrenWithLiveDescendants(
 }
 
 /**
- * Whether a process may have lost its original parent. Orphans are adopted by init or by a
- * subreaper among the owner's ancestors. This excludes the later commands of the shell or script
- * that started the owner.
+ * Whether a process may be an orphan that was reparented to init, or to a subreaper among the
+ * ancestors of the lock-owning process. This check keeps later commands of the shell or script that
+ * started the owner from being mistaken for the owner's descendants.
  */
 function mayBeReparented(stat: ProcessStat, owner: ProcessIdentity, all: ProcessTable): boolean {
   const parent = all.get(stat.parentPid)
-  // A zombie has exited during the scan.
+  // A parent that is a zombie exited during the scan of /proc, so its child counts as an orphan.
   if (!parent || parent.isZombie || parent.pid === 1 || parent.session !== stat.session) return true
   const mayBeAncestor =
     parent.pid !== owner.pid && parent.startedAt <= (owner.startedAt ?? Infinity)
@@ -187,11 +191,13 @@ function isPidOrGroupAbsent(pid: number): boolean {
 function readPidNamespace(): string | undefined {
   if (!IS_LINUX) return process.platform === 'darwin' ? 'darwin' : undefined
   try {
-    // Several pids in this line mean that /proc belongs to an outer namespace.
+    // Several pids in the `NSpid` line mean that /proc belongs to an outer pid namespace, so its
+    // pids differ from the ones that this process uses.
     const isOwnProc = /^NSpid:\s+\d+$/m.test(readFileSync('/proc/self/status', 'utf8'))
     return isOwnProc ? readlinkSync('/proc/self/ns/pid') : undefined
   } catch {
-    // Without a namespace, this process neither records nor judges pids.
+    // The pid namespace is unknown, so this process neither records its pids in the log nor uses
+    // pids to decide that a peer has exited.
     return undefined
   }
 }

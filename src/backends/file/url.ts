@@ -16,7 +16,7 @@ export function parseFileUrl(url: string): { directory?: string; shared?: boolea
     throw createUrlError('unknown query parameter; file: takes only ?shared')
   if (path.startsWith('//') && !path.startsWith('///'))
     throw createUrlError('file: takes no host; write file:/dir or file:///dir')
-  // Before a drive letter, the third slash is not part of the path.
+  // In a Windows URL such as `file:///C:/locks`, the third slash is not part of the path.
   const start = IS_WINDOWS && /^\/{3}[a-z]:/i.test(path) ? 3 : 2
   const directory = path.startsWith('///') ? decodeUrlPart(path.slice(start), createUrlError) : path
   return {

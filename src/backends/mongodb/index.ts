@@ -65,7 +65,10 @@ const TTL_INDEX_DELAY_SECONDS = 86_400
 const TIMEOUT_MS = 5000
 const CLOSE_TIMEOUT_MS = 1000
 const PAGE_SIZE = 100
-/** Matches updates that change the summary. Waiters do not need any other update. */
+/**
+ * Matches updates that change `summary`, which describes the holders and the first waiter. Waiters
+ * need no notification of other updates, such as renewals.
+ */
 const SUMMARY_CHANGED_FILTER = { 'updateDescription.updatedFields.summary': { $exists: true } }
 const CHANGE_PIPELINE = [
   { $match: { $or: [{ operationType: { $ne: 'update' } }, SUMMARY_CHANGED_FILTER] } },
@@ -80,7 +83,7 @@ const CHANGE_PIPELINE = [
 
 interface SummaryChange {
   readonly documentKey?: { readonly _id: string }
-  /** Set for inserts. */
+  /** The new document, reduced to its `summary` field. Set if the change is an insert. */
   readonly fullDocument?: Pick<StoredDocument, 'summary'>
   readonly updateDescription?: { readonly updatedFields: Pick<StoredDocument, 'summary'> }
 }
@@ -92,7 +95,10 @@ const NO_PRIMARY_TOPOLOGY_TYPES: ReadonlySet<string> = new Set(['Unknown', 'Repl
 
 const DUPLICATE_KEY = 11_000
 const AUTHENTICATION_FAILED = 18
-/** Matched against the error's class name and server code, followed by its message. */
+/**
+ * Rules that map driver errors to `BackendError` codes. Each pattern is matched against the error's
+ * class name and server code, followed by its message.
+ */
 const ERROR_RULES: readonly ErrorRule[] = [
   [/^Mongo(?:Compatibility|Parse|InvalidArgument|Missing\w+)Error /, 'INVALID_CONFIG'],
   // Atlas uses code 8000 for all of its own errors.
@@ -144,7 +150,7 @@ const getRequiredOptions = (timeoutMs: number): MongoClientOptions => ({
   minPoolSize: 0,
   maxPoolSize: 10,
   readPreference: 'primary',
-  // A change stream's reply can take a second.
+  // Disable the socket timeout, because an idle change stream takes a second to reply.
   socketTimeoutMS: 0,
 })
 
@@ -235,8 +241,9 @@ class MongoStore implements Store {
   maxClockSkewMs = 0
   checksDeadline = true
   /**
-   * An open client keeps the process alive. So after the application has closed its own client, a
-   * late request, such as the release before the process exits, must not leave ours open.
+   * Whether to close the backend's `MongoClient` whenever no request is in flight. True once the
+   * application has closed its own client: a late request, such as a release during shutdown,
+   * reopens the backend's client, which would then keep the process alive.
    */
   shouldCloseWhenIdle = (): boolean => false
   readonly #connections: ConnectionManager<MongoConnection>
@@ -244,7 +251,8 @@ class MongoStore implements Store {
   #hasRequestedTtlIndex = false
   /**
    * An upper bound on the server's clock minus this client's monotonic clock, as of the last read.
-   * Writes that skip their read use it for up to a minute.
+   * Writes use it to compute `expiresAt`. A write from cached state, without a preceding read, may
+   * use a value that is up to a minute old.
    */
   #clockOffsetMs = 0
   /** The watch callbacks, each with the lock name that it watches. */
@@ -286,7 +294,8 @@ class MongoStore implements Store {
         // the driver resumes the change stream, which then leaks on the server for ten minutes.
         nextLoopIteration(() => (client as unknown as ClientInternals).topology?.close())
       }
-      // The driver closes its connections to a server that has failed.
+      // `connectionPoolCleared` signals a disconnect: the driver emits it when it closes its
+      // connections to a server that has failed.
       client
         .on('connectionPoolCleared', onPoolCleared)
         .on('topologyDescriptionChanged', onTopologyChange)
@@ -297,7 +306,8 @@ class MongoStore implements Store {
         void client.close(true).catch(() => {})
       })
       const connection = openCollection(await client.connect(), timeoutMs, database)
-      // The driver would reopen a closed client for the next command.
+      // Fail if the connection was closed while connecting, because the driver would reopen the
+      // closed client for the next command.
       closing.throwIfAborted()
       await assertSafeServer(connection.db)
       return connection
@@ -334,7 +344,9 @@ class MongoStore implements Store {
       return await this.#write(request)
     } catch (error) {
       if (request.deadlineAt === undefined || getErrorCode(error) !== 'UNKNOWN') throw error
-      // A compatible server may lack `$expr` or `$$NOW`. Any other cause fails the next write, too.
+      // A MongoDB-compatible server may lack `$expr` or `$$NOW`, which the write's deadline check
+      // needs. Disable that check and report a conflict, so that the caller reads and retries. If
+      // the error had another cause, the retry reports it.
       this.checksDeadline = false
       return false
     }
@@ -367,7 +379,8 @@ class MongoStore implements Store {
       }
       if (!this.#hasRequestedTtlIndex) {
         this.#hasRequestedTtlIndex = true
-        // Without the index, old documents stay, which costs only space.
+        // Ignore a failure to create the TTL index: expired documents then stay, which costs only
+        // space.
         documents
           .createIndex({ expiresAt: 1 }, { expireAfterSeconds: TTL_INDEX_DELAY_SECONDS })
           .catch(() => {})
@@ -457,13 +470,14 @@ class MongoStore implements Store {
   async #readStream(documents: Collection<StoredDocument>): Promise<void> {
     const stream = documents.watch<StoredDocument, SummaryChange>(CHANGE_PIPELINE)
     stream.once('resumeTokenChanged', () => {
-      // The stream is active, but omits earlier writes, so all watchers must check.
+      // The change stream is now active, but omits writes from before it opened. Notify all
+      // watchers, so that they check their documents for missed changes.
       this.#stream = stream
       this.#notifyWatchers()
     })
     try {
       while (this.#watchers.size > 0) {
-        // Resolves to null after a second without changes.
+        // `tryNext()` resolves to null after a second without changes.
         const change = await stream.tryNext()
         // A closed stream resolves immediately, which would make this a busy loop.
         if (stream.closed) throw new Error('the change stream has ended')
@@ -501,13 +515,15 @@ class MongoStore implements Store {
       return await this.#connections.use(({ collection, db }) => operation(collection, db))
     } catch (cause) {
       const error = toMongoError(cause)
-      // Once a login has worked, a failure is transient: the password may be being rotated.
+      // Once a request has succeeded, treat an authentication failure as transient, because a
+      // password rotation may be in progress.
       const isTransient =
         this.#connections.hasRequestSucceeded && getServerErrorCode(cause) === AUTHENTICATION_FAILED
       throw isTransient ? new BackendError('UNAVAILABLE', error.message, { cause }) : error
     } finally {
       this.#inFlightCount -= 1
-      // One tick later, because a write follows its read at once.
+      // Wait one event loop iteration before closing the idle client, because a compare-and-swap
+      // write starts immediately after its read and needs the same connection.
       if (this.shouldCloseWhenIdle())
         nextLoopIteration(() => this.#inFlightCount === 0 && this.reconnect())
     }
@@ -537,7 +553,8 @@ function openCollection(
 
 /** @throws BackendError `INVALID_CONFIG` for FerretDB 1, whose updates are not atomic. */
 async function assertSafeServer(db: Db): Promise<void> {
-  // The Stable API does not include buildInfo. Any other failure recurs with the first command.
+  // Ignore a failure of `buildInfo`, because servers reject it under the strict Stable API. Any
+  // other cause also fails the first lock command, which reports it.
   const buildInfo = await db.command({ buildInfo: 1 }).catch(() => undefined)
   const version: unknown = buildInfo?.['ferretdbVersion']
   // An embedded FerretDB 1 reports its version as 'unknown'.

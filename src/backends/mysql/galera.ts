@@ -8,18 +8,23 @@ type QueryFunction = (
   values?: unknown[],
 ) => Promise<readonly Readonly<Record<string, unknown>>[]>
 
-/** `SHOW VARIABLES` may truncate this value. */
+/** Reads Galera's provider options with SELECT, because `SHOW VARIABLES` may truncate them. */
 const PROVIDER_OPTIONS_SQL = 'SELECT @@GLOBAL.wsrep_provider_options AS options'
-/** Galera reports a boolean as the operator has spelled it. */
+/**
+ * Matches an enabled `pc.ignore_sb` or `pc.ignore_quorum`, which lets a node write without a
+ * quorum. Galera reports booleans as the operator spelled them, so all spellings are matched.
+ */
 const IGNORE_QUORUM_OPTION_PATTERN =
   /\b(pc\.ignore_(?:sb|quorum))\s*=\s*(?:true|yes|on|y|1)\s*(?:;|$)/i
 
 const NOT_REPLICATED_MESSAGE = 'holdfast: not replicated'
 /**
- * Inserts and deletes a row, and fails if the cluster assigned no transaction ID to either write.
- * Binary log filters apply even if the log is off, but `SHOW MASTER STATUS` omits them then.
+ * Tests whether Galera replicates writes to `holdfast`: inserts and deletes a row, and fails if the
+ * session's last written global transaction ID (GTID) did not change. Reading the settings is not
+ * enough: binary log filters stop replication even if the binary log is off, but
+ * `SHOW MASTER STATUS` does not show them then.
  *
- * The ID belongs to the session. A proxy cannot split a single statement across sessions.
+ * The probe is one compound statement, so that a proxy cannot split it across sessions.
  */
 const REPLICATION_PROBE_SQL = `BEGIN NOT ATOMIC
   DECLARE previous_id BLOB DEFAULT WSREP_LAST_WRITTEN_GTID();
@@ -66,7 +71,10 @@ export async function assertGaleraIsSafe(query: QueryFunction): Promise<void> {
   }
 }
 
-/** Returns `false` if the server cannot run the probe. */
+/**
+ * Whether a test write shows that Galera does not replicate the table `holdfast`. Returns `false`
+ * if the server cannot run the test.
+ */
 async function probeForUnreplicatedWrites(query: QueryFunction): Promise<boolean> {
   const name = `probe:${realRuntime.token()}`
   try {

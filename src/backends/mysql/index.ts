@@ -58,17 +58,20 @@ const READ_QUEUE_SQL = `SELECT version, value, ${NOW_MS_SQL} AS now, @@read_only
   @@log_bin AND @@binlog_format = 'STATEMENT' AS logsStatements
   /*M!100303 , @@rpl_semi_sync_master_enabled AS semiSync */
   FROM (SELECT 1) AS one LEFT JOIN holdfast ON name = ? FOR UPDATE`
-// May be served by a lagging replica, which only delays a waiter.
+// Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
+// result only delays a waiter.
 const READ_SUMMARY = 'SELECT summary FROM holdfast WHERE name = ?'
 const EXPIRES_AT_SQL = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
 const INSERT = `INSERT INTO holdfast (version, value, summary, expires_at, name)
   VALUES (?, ?, ?, ${EXPIRES_AT_SQL}, ?)`
 const UPDATE = `UPDATE holdfast SET version = ?, value = ?, summary = ?, expires_at = ${EXPIRES_AT_SQL}
   WHERE name = ? AND version = ?`
-// A replica must not evaluate the deadline again by its own clock. UUID() is nondeterministic, so
-// `binlog_format = MIXED` logs the changed row instead of the statement.
+// An UPDATE that applies only before a deadline on the server's clock. A replica that replayed the
+// statement would check the deadline by its own clock, and could skip the write. The
+// nondeterministic UUID() makes `binlog_format = MIXED` log the changed row instead.
 const UPDATE_BEFORE_DEADLINE_SQL = `${UPDATE} AND ${NOW_MS_SQL} <= ? AND UUID() IS NOT NULL`
-// `expires_at` is truncated to seconds, so a lease may last until the end of that second.
+// Lists a page of unexpired lock names. It compares `expires_at` with `>=`, because the column is
+// truncated to seconds, so a lease may last until the end of that second.
 const LIST_NAMES_SQL = `SELECT name FROM holdfast WHERE name > ? AND name >= ? AND name < ?
   AND expires_at >= UTC_TIMESTAMP() ORDER BY name LIMIT 100`
 const DELETE_EXPIRED =
@@ -103,7 +106,10 @@ const MULTI_PRIMARY_SETTINGS = ['wsrep_on=ON', 'group_replication_single_primary
 /** Overrides settings that would leave writes uncommitted or silently truncate long values. */
 const INIT_SESSION = "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES'"
 const MAX_CONNECTIONS = 4
-/** How long the role reported by a read is trusted. Bounds the overlap during a switchover. */
+/**
+ * How long writes rely on the `read_only` status that the last read returned. This bounds how long
+ * a client can keep writing to a demoted primary during a switchover.
+ */
 const REPLICATION_ROLE_TTL_MS = 1000
 
 /** Errors that mean a write conflict: the server has rolled back the statement. */
@@ -121,9 +127,12 @@ const READ_ONLY_MESSAGE =
 /** Errors that a new connection may fix, after a failover or a password change. */
 const STALE_CONNECTION_ERRORS =
   /^ER_(?:OPTION_PREVENTS_STATEMENT|READ_ONLY_MODE|CANT_EXECUTE_IN_READ_ONLY_TRANSACTION|MUST_CHANGE_PASSWORD) /
-/** Matched against the error's name, SQLSTATE and number (where known), followed by its message. */
+/**
+ * Rules that map driver errors to `BackendError` codes. Each pattern is matched against the error's
+ * name, SQLSTATE and number (where known), followed by its message.
+ */
 const ERROR_RULES: readonly ErrorRule[] = [
-  // MariaDB reports the same error if it requires TLS.
+  // MariaDB reports "access denied" both for a wrong password and for a missing TLS connection.
   [
     /^ER_ACCESS_DENIED_ERROR /,
     'PERMISSION_DENIED',
@@ -160,7 +169,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
   ],
   [/^ER_BAD_DB_ERROR /, 'INVALID_CONFIG', 'create it first'],
   [/^ER_NO_DB_ERROR /, 'INVALID_CONFIG', 'write mysql://user:password@host/database'],
-  // MySQL, TiDB, PlanetScale and Azure word this differently.
+  // The server requires TLS. MySQL, TiDB, PlanetScale and Azure word this error differently.
   [
     /insecure (?:connections|transport)|SSL connection is required/,
     'INVALID_CONFIG',
@@ -194,10 +203,10 @@ interface ReadRow {
   readonly version: string | null
   readonly value: string | null
   readonly now: string
-  /** A number, or a name since MariaDB 12. */
+  /** The server's `@@read_only`: 0 or 1, or a name such as `OFF` since MariaDB 12. */
   readonly readOnly: number | string
   readonly logsStatements: number
-  /** Only MariaDB returns this column. */
+  /** 1 if semi-synchronous replication is enabled. Only MariaDB returns this column. */
   readonly semiSync?: number
 }
 
@@ -205,7 +214,7 @@ interface ReadRow {
 interface ReplicationRole {
   readonly isReadOnly: boolean
   readonly isSemiSyncMariadb: boolean
-  /** Until when a write may skip its read. */
+  /** The monotonic time until which a write may rely on this role without a new read. */
   readonly trustedUntil: number
 }
 
@@ -264,7 +273,10 @@ export function createMysqlBackend(options: PoolOptions, timeoutMs = 5000): Back
 
 class MysqlStore implements Store {
   readonly kind = 'mysql'
-  /** `undefined` until the server's topology has been checked. */
+  /**
+   * The clock skew to allow for between servers: 0 if there is known to be a single primary.
+   * `undefined` until the first read has checked the server's topology.
+   */
   maxClockSkewMs?: number
   readonly checksDeadline = true
   readonly #timeoutMs: number
@@ -301,7 +313,8 @@ class MysqlStore implements Store {
       ])
       const { version, value, now, readOnly, logsStatements, semiSync } = row as ReadRow
       const isReadOnly = !['0', 'OFF'].includes(String(readOnly))
-      // With statement-based replication, a replica would evaluate the deadline by its own clock.
+      // With statement-based replication, require a read before every write. A write that skips the
+      // read carries a deadline, which a replica would check again by its own clock.
       const trustedUntil = logsStatements === 1 ? -Infinity : checkedAt + REPLICATION_ROLE_TTL_MS
       this.#role = { isReadOnly, isSemiSyncMariadb: semiSync === 1, trustedUntil }
       return { version: version ?? '', value: value ?? '', nowMs: Number(now) }
@@ -320,10 +333,12 @@ class MysqlStore implements Store {
 
   async compareAndSet(request: WriteRequest): Promise<boolean> {
     const { isReadOnly, isSemiSyncMariadb, trustedUntil } = this.#role
-    // An administrator's account is exempt from read_only, and would keep locking on a demoted
-    // primary. The write cannot test the variable, because a replica may evaluate it again.
+    // Enforce `read_only` in the client, because an administrator's account is exempt from it and
+    // would keep locking on a demoted primary. The SQL write cannot test `@@read_only` itself,
+    // because a read-only replica that replays the statement would skip the write.
     if (isReadOnly) throw this.#disconnectFromReadOnlyServer()
-    // Refusing an optimistic write makes the caller read, which checks the role again.
+    // If the last check of `read_only` is too old, report a conflict for a write that skipped its
+    // read. The caller then reads, which checks `read_only` again.
     if (request.deadlineAt !== undefined && realRuntime.monotonicMs() > trustedUntil) return false
     const [sql, values] = toWriteStatement(request)
     try {
@@ -379,7 +394,8 @@ class MysqlStore implements Store {
   }
 
   async close(): Promise<void> {
-    // `end()` rejects if a connection is destroyed below, which is intended.
+    // Ignore errors from the pool's `end()`: it rejects when `close()` destroys a connection that
+    // is still busy, which is intended.
     this.#connections.currentConnection?.end().catch(() => {})
     // Give idle connections one tick to close gracefully. Then destroy the rest, because the pool
     // would wait for them even if the server is unresponsive.
@@ -388,8 +404,9 @@ class MysqlStore implements Store {
   }
 
   /**
-   * Replaces the connections, because the address may lead to the new primary by now. Holders renew
-   * after each disconnect, so doing this for every failed write would be a busy loop.
+   * Drops the connections to a read-only server, because its address may lead to the new primary by
+   * now, and returns the error to throw. Disconnects are rate-limited: holders renew after each
+   * one, so disconnecting after every failed write would be a busy loop.
    */
   #disconnectFromReadOnlyServer(): BackendError {
     const error = new BackendError('UNAVAILABLE', `mysql: ${READ_ONLY_MESSAGE}`)
@@ -401,16 +418,21 @@ class MysqlStore implements Store {
     return error
   }
 
-  /** Sets `maxClockSkewMs`, unless the server's replication is unsafe. */
+  /**
+   * Detects the replication topology, and sets `maxClockSkewMs` to 0 if there is a single primary.
+   * Throws if the server replicates synchronously but its binary log excludes the locks.
+   */
   async #checkTopologyAndSetClockSkew(): Promise<void> {
     const rows = await this.#queryWithTableCreation<RowDataPacket[]>(SHOW_TOPOLOGY_SQL).catch(
       (error: BackendError) => {
-        // MySQL 5.7 rejects the statement after an incomplete upgrade.
+        // MySQL 5.7 rejects `SHOW VARIABLES` after an incomplete upgrade. The topology is then
+        // unknown, so allow for clock skew as in a multi-primary cluster.
         if (error.code !== 'UNKNOWN') throw error
         return undefined
       },
     )
-    // A single server may filter its binary log for backups, and loses no locks by that.
+    // Check binary log filters only if synchronous replication is in use. A standalone server may
+    // filter its binary log for backups without losing any locks.
     if (rows && rows.length > 0)
       await assertLocksAreReplicated((sql) => this.#queryWithTableCreation<RowDataPacket[]>(sql))
     const isMultiPrimary = rows?.some((row) =>
@@ -445,8 +467,9 @@ class MysqlStore implements Store {
     }
     try {
       const { warningStatus } = await this.#send<ResultSetHeader>(CREATE_TABLE, [])
-      // No SQL warning means that this client created the table. Warning only then informs the
-      // operator once, instead of on every cron run.
+      // `CREATE TABLE IF NOT EXISTS` raises no SQL warning only if it created the table. Report the
+      // shared database only in that case, so that the operator is told once, not on every cron
+      // run.
       if (warningStatus === 0 && (await this.#hasOtherTables()))
         warn('SHARED_DATABASE', `mysql: ${MIGRATION_MAY_DROP_TABLE_MESSAGE}`)
       return await this.#send<T>(sql, values)
@@ -457,7 +480,8 @@ class MysqlStore implements Store {
 
   #send<T extends RowDataPacket[] | ResultSetHeader>(sql: string, values: unknown[]): Promise<T> {
     return this.#connections.use(async (pool) => {
-      // Once a connection has worked, a failure is transient: a password may be being rotated.
+      // Once a request has succeeded, treat a failure to connect or a stale connection as
+      // transient, because a password rotation or a failover may be in progress.
       const rethrowAsTransient = (thrown: unknown): never => {
         throw this.#connections.hasRequestSucceeded
           ? new BackendError('UNAVAILABLE', toMysqlError(thrown).message, { cause: thrown })
@@ -467,7 +491,8 @@ class MysqlStore implements Store {
         pool.pool.getConnection(done),
       ).catch(rethrowAsTransient)
       try {
-        // Not mysql2's own timeout, which keeps the process alive even after a disconnect.
+        // Use holdfast's reply timeout, because the timer of mysql2's `timeout` option keeps the
+        // process alive even after a disconnect.
         const pending = fromCallback<T>((done) => connection.query<T>(sql, values, done))
         const reply = await withReplyTimeout(pending, this.#timeoutMs, this.#timeouts)
         connection.release()
@@ -493,8 +518,9 @@ function toWriteStatement(request: WriteRequest): [sql: string, values: unknown[
 }
 
 /**
- * After `KILL QUERY`, MariaDB stops waiting for a semi-synchronous replica and reports success. In
- * a compound statement, the kill also aborts the next step, so the client gets an error instead.
+ * Wraps a write so that it fails if it is killed before it is replicated. After `KILL QUERY`,
+ * MariaDB stops waiting for a semi-synchronous replica and reports success. In a compound
+ * statement, the kill also aborts the next step, so the client gets an error instead.
  */
 function wrapSqlToFailIfKilled(sql: string): string {
   return `BEGIN NOT ATOMIC ${sql}; DO 0; END`
@@ -526,7 +552,8 @@ async function openPool(
     const socket = connect(
       socketPath === undefined ? { ...SERVER_SOCKET_OPTIONS, host, port } : { path: socketPath },
     )
-    // The pool does not track a connection until it is open.
+    // Destroy the socket on close even if it is still connecting. The pool would miss it, because
+    // the pool does not track a connection until it is open.
     destroyOnAbort(closing, socket)
     return socket
   }
@@ -541,7 +568,8 @@ async function openPool(
     createCredentialGetters(options),
   )
   pool.pool.on('connection', (connection) => {
-    // If this fails, the next statement on the connection fails too, and reports the error.
+    // Ignore a failure of the session setup: the next statement on the connection fails too, and
+    // reports the error.
     connection.query(INIT_SESSION, () => {})
     const { stream } = connection as { stream?: Partial<Socket> }
     // An idle connection must not keep the process alive.

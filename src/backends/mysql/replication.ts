@@ -10,7 +10,10 @@ type Query = (sql: string) => Promise<readonly Row[]>
 const SEMI_SYNC_VARIABLES_SQL = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
 const CONNECTED_REPLICAS_SQL =
   "SELECT 1 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'"
-/** A replica outage is likely to outlast a semi-synchronous timeout shorter than this. */
+/**
+ * Diagnostics warn about a semi-synchronous replication timeout below this. A replica outage is
+ * likely to outlast it, and replication then becomes asynchronous, so a failover can lose locks.
+ */
 const MIN_SEMI_SYNC_TIMEOUT_MS = 3_600_000
 
 const BINLOG_EXCLUDES_DATABASE_MESSAGE =
@@ -48,7 +51,10 @@ export async function diagnoseReplication(query: Query): Promise<Diagnostic[]> {
     : []
 }
 
-/** Returns no rows if the statement fails, because it needs privileges that locking does not. */
+/**
+ * Runs a diagnostic statement that may need more privileges than locking does. Returns no rows if
+ * the statement fails, unless the server is unavailable.
+ */
 function queryIfPermitted(query: Query, sql: string): Promise<readonly Row[]> {
   return query(sql).catch((cause: unknown) => {
     if (getErrorCode(cause) === 'UNAVAILABLE') throw cause
@@ -58,7 +64,7 @@ function queryIfPermitted(query: Query, sql: string): Promise<readonly Row[]> {
 
 async function isExcludedFromBinlog(query: Query): Promise<boolean> {
   const [current] = await query('SELECT DATABASE() AS name')
-  // MySQL 8.4 renamed the statement.
+  // Try both names: MySQL 8.4 renamed `SHOW MASTER STATUS` to `SHOW BINARY LOG STATUS`.
   const [binlog] = [
     ...(await queryIfPermitted(query, 'SHOW MASTER STATUS')),
     ...(await queryIfPermitted(query, 'SHOW BINARY LOG STATUS')),

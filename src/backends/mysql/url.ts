@@ -52,7 +52,7 @@ export function parseMysqlUrl(url: string): MysqlLocation {
       new RegExp(`(?:^|&)(?:${names})=([^&]*)`, 'i').exec(query)?.[1] ?? fallback,
       invalid,
     )
-  // Prisma, mysql2 and other drivers name this parameter differently.
+  // Prisma, mysql2 and other drivers use different parameter names for the Unix socket path.
   const socketPath = getParameter('(?:unix_?)?socket(?:Path)?')
   // Prisma's `sslcert` is the CA certificate, whereas MySQL's `ssl-cert` is the client's.
   const paths = {

@@ -48,8 +48,9 @@ export class CommandBatcher {
   readonly #clocks: Clocks
   #pending: PendingCommand[] = []
   /**
-   * Unsent renewals that a later one may share, by lock name and owner token. Any other command for
-   * the name clears its entry, so that commands are not reordered.
+   * Queued renewals that have not been sent yet, by lock name and owner token. A later identical
+   * renewal shares the queued one's reply instead of being sent. Any other command for the lock
+   * clears the lock's entry, so that commands are not reordered.
    */
   readonly #unsentRenewalsByName = new Map<string, Map<unknown, PendingRenewal>>()
   #submissionCount = 0
@@ -80,9 +81,9 @@ export class CommandBatcher {
     if (op !== 'renew') this.#unsentRenewalsByName.delete(name)
     const renewals = this.#unsentRenewalsByName.get(name) ?? new Map<unknown, PendingRenewal>()
     const last = op === 'renew' ? renewals.get(ownerToken) : undefined
-    // Coalesce renewals of the same request, or a slow server would get another one after each
-    // timeout. Renewals within one submission stay separate: if the holder renews between two
-    // renewals of a waiter, their replies differ.
+    // Reuse an identical renewal that is still queued, or a slow server would get a duplicate after
+    // each client timeout. Renewals within one `submit()` call stay separate: if the holder's
+    // renewal runs between two renewals of a waiter, those two get different replies.
     const reply =
       last && last.ttlUs === ttlUs && last.submissionNumber !== this.#submissionCount
         ? last.reply
@@ -119,7 +120,10 @@ export class CommandBatcher {
   /** Removes the commands of the next call from the pending list. */
   #takeBatch(): readonly PendingCommand[] {
     const [first] = this.#pending as [PendingCommand]
-    /** Names whose row was locked, or that may have made a call fail. Each gets its own call. */
+    /**
+     * Lock names with a command that is being retried, because the lock's row was locked or the
+     * command may have made a batch fail. Each of these names is sent in a batch of its own.
+     */
     const isolatedNames = new Set(
       this.#pending.filter(({ retryCount }) => retryCount > 0).map(({ name }) => name),
     )
@@ -173,7 +177,8 @@ export class CommandBatcher {
         return []
       })
     } catch (error) {
-      // After any other server error, retry each name separately, so that only the culprit fails.
+      // Retry a transient rollback up to `MAX_RETRIES` times. After any other server error, retry
+      // each lock name separately, so that only the name that caused the error fails.
       const shouldRetry = isRetryableRollback(error)
         ? batch[0]!.retryCount < MAX_RETRIES
         : names.length > 1 && isServerError(error)

@@ -70,7 +70,8 @@ export function createOpener(client: PostgresLike): ConnectionOpener {
       Client: new (options: object) => PgClient
       options: { password?: unknown }
     }
-    // The pool's password is not enumerable, and may be rotated at run time.
+    // Copy `password` explicitly: it is not enumerable, so spreading the pool's options omits it.
+    // Read it for each connection, because it may be rotated at run time.
     return (events, closing) =>
       openPg(
         new Client({
@@ -134,7 +135,7 @@ export async function connectToFirstWritableServer(
     user: settings.user || process.env['PGUSER'] || realRuntime.identity.user,
     connectionTimeoutMillis: timeoutMs / addresses.length,
   }
-  // Read the files for each connection, because certificates are rotated.
+  // Read the TLS certificate and key files for each connection, because they may be rotated.
   const certificates = Object.fromEntries(
     tlsFiles.map(([option, path]) => [option, readFileSync(path)]),
   )
@@ -154,7 +155,8 @@ export async function connectToFirstWritableServer(
       } catch (error) {
         lastError = error
         attempt.abort()
-        // Another TLS setting can only help if the server rejected this one.
+        // Try the next TLS setting (such as plaintext for `sslmode=prefer`) only after a TLS or
+        // `pg_hba.conf` error. After any other error, skip to the next address.
         if (!/SSL|TLS|pg_hba/.test(getErrorMessage(error))) break
       }
     }
@@ -168,8 +170,9 @@ function openWithDriver(
   closing: AbortSignal,
 ): Promise<Connection> {
   if (postgres) return openPostgresJs(postgres, options, new PgSocket(), events, closing)
-  // Older `pg` versions do not accept a function as `stream`. Clients created from a pool get no
-  // socket, because they may bring their own transport, such as a WebSocket.
+  // Pass a socket instance as `stream`, because older `pg` versions do not accept a factory
+  // function. `createOpener` omits this option when it copies a pool's options, because the pool
+  // may have its own transport, such as a WebSocket.
   const pgOptions: object = {
     ...PG_DEFAULTS,
     stream: new PgSocket(),
@@ -198,15 +201,15 @@ async function openPg(
     isOpen = false
     client.end().catch(() => {})
   })
-  // `pg` prints a warning if a query starts while another is in flight.
+  // Run queries one at a time: `pg` prints a warning if one starts while another is in flight.
   const serialize = createSerialExecutor()
   let isConfirmed = true
   client.on('notice', ({ routine }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'))
   client.on('notification', ({ channel, payload = '' }) => events.onNotification(channel, payload))
   await client.connect()
   isOpen = true
-  // Pending calls keep the process alive, but an idle connection must not. Older `pg` versions have
-  // no `client.unref()`.
+  // Unref the socket, so that an idle connection does not keep the process alive (pending lock
+  // calls do that themselves). Older `pg` versions have no `client.unref()`.
   client.connection?.stream?.unref()
   return {
     ...(client.processID === null ? {} : { pid: client.processID }),
@@ -226,8 +229,8 @@ async function openFromPostgresJsOptions(
   events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
-  // A custom socket may be a tunnel. Connecting directly to the host and port could reach a
-  // different server, which would grant the same lock a second time.
+  // Reject the `socket` option of postgres.js, because it may be a tunnel. Ignoring it and
+  // connecting directly could reach a different server, which would grant the same lock again.
   if (options.socket)
     throw new BackendError(
       'INVALID_CONFIG',

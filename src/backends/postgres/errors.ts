@@ -59,7 +59,8 @@ const ERROR_RULES: readonly ErrorRule[] = [
     'connect to the publisher, or disable the subscription if this server replaces it',
   ],
   [/^(?:22021|22P05)/, 'INVALID_CONFIG', 'the database encoding must be UTF8'],
-  // The server cannot create or run the functions of holdfast.
+  // SQLSTATE classes 0A (feature not supported) and 42 (syntax error or undefined object) mean that
+  // the server cannot create or run holdfast's SQL functions.
   [/^(?:0A|42)/, 'INVALID_CONFIG', UNSUPPORTED_SERVER_MESSAGE],
   [/^53100/, 'STORE_FULL'],
   // Connection failure, transaction rollback, insufficient resources, unavailable database lock,

@@ -11,11 +11,17 @@ import type { ConnectionManager } from '../shared/connection-manager.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 
-/** Notifications count as unavailable if the client's test NOTIFY to itself takes longer. */
+/**
+ * The timeout of the test NOTIFY that the client sends to itself. If it does not arrive in time,
+ * notifications count as unavailable, and waiters poll.
+ */
 const PROBE_TIMEOUT_MS = 1000
 
 export class Notifications {
-  /** This client's channel. The name needs no quoting in SQL, because drivers quote differently. */
+  /**
+   * This client's LISTEN channel. Its name has only lowercase letters, digits and an underscore, so
+   * it means the same whether or not a driver quotes it.
+   */
   readonly channel: string
   readonly #runtime: Runtime
   readonly #connections: ConnectionManager<Connection>
@@ -49,7 +55,8 @@ export class Notifications {
   }
 
   handleNotification(channel: string, payload: string): void {
-    // A pooled server connection may still be listening on another client's channel.
+    // Ignore other channels: behind a pooler, the server connection may still be listening on
+    // another client's channel.
     if (channel !== this.channel) return
     this.#probeTimer?.cancel()
     this.#probeTimer = undefined
@@ -84,8 +91,8 @@ export class Notifications {
 
   async #listenAndProbe(connection: Connection): Promise<void> {
     const [row] = await connection.query('SELECT pg_backend_pid() AS pid')
-    // A process ID that differs from the one in the handshake reveals a pooler. Some drivers return
-    // numbers as strings.
+    // Detect a connection pooler, which drops notifications: behind one, `pg_backend_pid()` differs
+    // from the process ID in the connection handshake. Some drivers return the ID as a string.
     if (connection.pid !== undefined && connection.pid !== Number(row!['pid'])) {
       this.#isUnavailable = true
       return this.#listeners.emit({ type: 'resync' })

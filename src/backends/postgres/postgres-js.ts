@@ -18,7 +18,11 @@ import { createSerialExecutor } from './serialize.ts'
 
 const SSL_REQUEST = Buffer.from('0000000804d2162f', 'hex')
 
-/** @param rawSocket - A socket that is not connected yet. */
+/**
+ * Opens a single PostgreSQL connection with the postgres.js driver.
+ *
+ * @param rawSocket - The socket to use. It must not be connected yet.
+ */
 export async function openPostgresJs(
   createClient: typeof postgres,
   target: ConnectionOptions,

@@ -43,7 +43,10 @@ const SSL_MODES = new Map<unknown, PostgresLocation['tlsAttempts']>([
   ['verify-ca', [VERIFY_CA]],
   ['verify-full', [{}]],
 ])
-/** Ignoring these parameters could select another server, or be less secure than `psql`. */
+/**
+ * URL parameters that holdfast does not implement, and rejects. Ignoring them could select another
+ * server, or be less secure than `psql`.
+ */
 const UNSUPPORTED_PARAMETERS = [
   'hostaddr',
   'service',
@@ -65,8 +68,8 @@ export function getTlsAttempts(
   binding: unknown,
   rootCert?: string,
 ): PostgresLocation['tlsAttempts'] | undefined {
-  // Channel binding authenticates the server. Full certificate verification does so too, and works
-  // with every driver.
+  // Substitute `verify-full` for `channel_binding=require`: both authenticate the server, but only
+  // certificate verification works with every driver.
   if (binding === 'require' || rootCert === 'system') return SSL_MODES.get('verify-full')
   // As in libpq, a root certificate turns on verification of the certificate chain.
   return SSL_MODES.get(mode)?.map((tls) =>
@@ -74,7 +77,11 @@ export function getTlsAttempts(
   )
 }
 
-/** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
+/**
+ * Parses a PostgreSQL URL into server addresses, TLS options and connection settings.
+ *
+ * @throws BackendError `INVALID_CONFIG` for an invalid URL. The message omits the password.
+ */
 export function parsePostgresUrl(url: string): PostgresLocation {
   const invalid = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, invalid)

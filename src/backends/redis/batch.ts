@@ -41,9 +41,12 @@ export class BatchSender {
   readonly #keyBuilder: KeyBuilder
   readonly #inboxChannel: string
   readonly #clocks: Clocks
-  /** The most recent metadata and its encoding. A program nearly always sends the same. */
+  /**
+   * Caches the last request metadata and its JSON encoding, because an application nearly always
+   * sends the same metadata with every `acquire`.
+   */
   #cachedOwnerJson: { readonly metadata: string | undefined; readonly json: string } | undefined
-  /** Commands that are held back while the connection is blocked. */
+  /** Unsent commands. They accumulate while a Redis WAIT command blocks the connection. */
   #pending: PendingCommand[] = []
 
   /** @param inbox - The channel on which the server publishes events about our requests. */

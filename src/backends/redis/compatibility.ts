@@ -18,7 +18,8 @@ export function getUnsafeServerReason(info: string): string | undefined {
       'this server is a KeyDB active replica, so its peer can grant the same lock; ' +
       'use a server with a single primary'
     )
-  // A read-only replica rejects writes by itself, and may become the primary while a caller waits.
+  // Only a writable replica is unsafe. A read-only one is accepted: it rejects writes by itself,
+  // and may be promoted to primary while a caller waits for a lock.
   if (/^slave_read_only:0/m.test(info))
     return (
       'this server is a writable replica, so its primary can grant the same lock; ' +
@@ -28,11 +29,14 @@ export function getUnsafeServerReason(info: string): string | undefined {
 }
 
 /**
+ * Reads `INFO`, and rejects a server that could grant a lock twice, such as a writable replica.
+ *
  * @param routingKey - Selects the shard behind a proxy. The key is not accessed.
  * @throws BackendError `INVALID_CONFIG` if the server is known to be unsafe for locks
  */
 export async function assertSafeServer(connection: Connection, routingKey: string): Promise<void> {
-  // Locks work without the permission for INFO. Any other failure recurs with the first command.
+  // Skip the safety check if INFO fails. Locks do not need the permission to run INFO, and any
+  // other failure will recur and be reported with the first lock command.
   const sections = await connection.run(READ_INFO_SCRIPT, [routingKey], []).catch(() => [])
   const reason = getUnsafeServerReason([sections].flat().join('\n'))
   if (reason !== undefined) throw new BackendError('INVALID_CONFIG', `redis: ${reason}`)
@@ -46,7 +50,7 @@ const SAFETY_CHECK_TTL_MS = 1000
 
 interface PeriodicSafetyCheckOptions {
   readonly clocks: Clocks
-  /** Closes the connection. */
+  /** Called to close the connection when a safety check finds the server unsafe for locks. */
   readonly onLost: ConnectionEvents['lost']
 }
 
@@ -134,7 +138,10 @@ export async function openConnection(
   }
 }
 
-/** A command that some proxies do not forward. It is probed only after a request has failed. */
+/**
+ * Detects that a server or proxy does not support a Redis command (SCAN or WAIT), and reports that
+ * as a configuration error. Support is tested only after a request has failed.
+ */
 export class CommandSupportGuard {
   readonly #client: RedisConnectionFactory
   readonly #runtime: Runtime
@@ -160,7 +167,8 @@ export class CommandSupportGuard {
   }
 
   /**
-   * Runs a request that depends on the command.
+   * Runs a request that needs the guarded Redis command (SCAN or WAIT). If the failure of the
+   * request looks like a rejection by a proxy, tests whether the command is supported.
    *
    * @throws BackendError `INVALID_CONFIG` if the server does not support the command, and
    *   otherwise the request's own error
@@ -187,7 +195,7 @@ export class CommandSupportGuard {
     this.#unsupportedError = new BackendError('INVALID_CONFIG', message)
   }
 
-  /** Whether a new connection replies to `PING`, and then rejects the probe. */
+  /** Whether a new connection replies to `PING`, but rejects the command being tested. */
   async #isProbeRejected(): Promise<boolean> {
     const closing = new AbortController()
     let timer: Timer | undefined

@@ -157,7 +157,8 @@ const withSlotMigrationRetry =
     try {
       return await run(script, keys, args)
     } catch (error) {
-      // ioredis follows the redirections in a loop, and reports only the last one.
+      // During a slot migration, ioredis may report "Too many Cluster redirections" instead of
+      // TRYAGAIN, because it retries in a loop and reports only the last error.
       if (
         keys.length === 1 ||
         !/TRYAGAIN|Too many Cluster redirections/.test(getErrorMessage(error))
@@ -206,14 +207,15 @@ const IO_REDIS_OVERRIDES: object = {
   // With a key prefix, the CLI and other clients would not find the locks.
   keyPrefix: '',
   retryStrategy: null,
-  // The user's handler could close the connection on NOSCRIPT, before the script is resent.
+  // Disable the user's `reconnectOnError` handler. It could close the connection on a NOSCRIPT
+  // error, before holdfast has resent the script with EVAL.
   reconnectOnError: null,
   autoResendUnfulfilledCommands: false,
   enableAutoPipelining: false,
   enableOfflineQueue: true,
   enableReadyCheck: false,
-  // At `maxclients`, the server reports the reason in reply to the first command, and resets the
-  // connection on the second.
+  // Skip CLIENT SETINFO on connect. A server at `maxclients` explains its refusal in reply to the
+  // first command, but a second command causes a connection reset that hides this reply.
   disableClientInfo: true,
   // With RESP3, ioredis 6 mistakes the protected-mode error for a password warning.
   protocol: 2,
@@ -233,7 +235,9 @@ const IO_REDIS_CLUSTER_OVERRIDES: object = {
   enableOfflineQueue: true,
   enableReadyCheck: false,
   retryDelayOnFailover: 0,
-  // The delay between each of the 16 attempts that ioredis makes. See `withSlotMigrationRetry`.
+  // The delay in milliseconds between the 16 attempts that ioredis makes on TRYAGAIN during a slot
+  // migration. It is short, because `withSlotMigrationRetry` can only retry with fewer keys after
+  // all of them have failed.
   retryDelayOnTryAgain: 10,
 }
 
@@ -272,8 +276,8 @@ async function selectDatabase(
   database: number,
   send: (...args: [string, ...string[]]) => Promise<unknown>,
 ): Promise<void> {
-  // A server that rejects a client sends the reason and closes the connection. That reply is only
-  // received if the first command is a single, small one.
+  // Send a lone PING first. A server that refuses a client sends the reason and closes the
+  // connection, and that reason is received only if the first command is a single, small one.
   await send('PING')
   if (database === 0) return
   try {
@@ -291,7 +295,8 @@ async function openIoRedis(
   database = 0,
 ): Promise<Connection> {
   let lastError: unknown
-  // Without a listener, ioredis prints the error.
+  // Record connection errors to report them later. Without an `error` listener, ioredis would print
+  // them to the console.
   connection.on(
     'error',
     (error: Error & { lastNodeError?: Error }) => (lastError = error.lastNodeError ?? error),
@@ -435,7 +440,8 @@ function adaptNodeRedis(client: NodeRedisConnection): RedisConnectionFactory {
           ? withSlotMigrationRetry(createNodeRedisRunner(connection))
           : createNodeRedisRunner(connection),
         async sendToPrimaries(...args) {
-          // WAIT must directly follow its script, so do not yield if there is only one server.
+          // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
+          // directly after the script whose writes it waits for.
           const nodes = connection.nodeClient ? await getPrimaries() : [connection]
           return Promise.all(nodes.map((node) => node.sendCommand!(args)))
         },

@@ -108,7 +108,7 @@ function checkVersion(fields: InfoFields): Diagnostic {
     : okDiagnostic('version', `Redis ${redis}`)
 }
 
-/** Returns no diagnostic if INFO lacks the field. */
+/** Checks whether `maxmemory-policy` can evict locks. Returns nothing if INFO omits the policy. */
 function checkEviction(fields: InfoFields): Diagnostic[] {
   const policy = fields.get('maxmemory_policy')
   if (policy === undefined) return []
@@ -124,7 +124,7 @@ function checkEviction(fields: InfoFields): Diagnostic[] {
   ]
 }
 
-/** Returns no diagnostic if INFO lacks the field. */
+/** Checks whether AOF persistence is enabled. Returns nothing if INFO omits `aof_enabled`. */
 function checkPersistence(fields: InfoFields): Diagnostic[] {
   switch (fields.get('aof_enabled')) {
     case undefined:

@@ -24,7 +24,7 @@ type AddressMap =
   | Readonly<Record<string, Address>>
   | ((address: string) => Address | null | undefined)
 
-/** A location that needs no sentinels. */
+/** A parsed URL of a single server, a Unix socket or a cluster: any kind except Sentinel. */
 type DirectLocation = ParsedRedisUrl & {
   readonly kind: Exclude<ParsedRedisUrl['kind'], 'sentinel'>
 }
@@ -47,7 +47,7 @@ export function createClientForLocation(
   return new SentinelClient({
     name: master,
     sentinels: addresses,
-    // The credentials and the database in the URL are those of the primary.
+    // Connect to sentinels without the URL's credentials and database, which are for the primary.
     createSentinelClient: (address) =>
       directClient({ kind: 'single', tls, addresses: [address], database: 0 }),
     createPrimaryClient: (address) =>
@@ -61,7 +61,8 @@ export function createClientForLocation(
  * @throws BackendError `INVALID_CONFIG` if `client` is not a supported client.
  */
 export function createClientFromTemplate(client: RedisLike): RedisConnectionFactory {
-  // Validates the client, also in Sentinel mode.
+  // `adaptClient` throws for an unsupported client, so call it even in Sentinel mode, where its
+  // result is not used.
   const directClient = adaptClient(client)
   const options = getIoRedisSentinelOptions(client) ?? getNodeRedisSentinelOptions(client)
   return options ? new SentinelClient(options) : directClient
@@ -85,7 +86,8 @@ function createLazyClient(
 function getIoRedisSentinelOptions(client: RedisLike): SentinelOptions | undefined {
   const redis = client as Redis
   const { options } = redis
-  // In ioredis, a custom connector takes precedence over `sentinels`.
+  // ioredis ignores `sentinels` if a custom `Connector` is set, so such a client is not treated as
+  // a Sentinel client.
   if (!options?.sentinels || options.Connector) return undefined
   const { natMap } = options
   const createNodeClient = (overrides: object): RedisConnectionFactory =>
@@ -144,8 +146,9 @@ function getNodeRedisSentinelOptions(client: RedisLike): SentinelOptions | undef
 }
 
 /**
- * Reads the options of a client from `createSentinel`. They are private, but `duplicate` passes
- * them to the constructor of its receiver's prototype, so a substitute constructor can record them.
+ * Reads the private options of a node-redis client from `createSentinel`. Its `duplicate()` method
+ * passes them to the constructor found on the prototype of `this`, so calling it on an object with
+ * a fake constructor captures them.
  */
 function extractPrivateSentinelOptions(client: RedisLike): NodeRedisSentinelOptions {
   let recorded: NodeRedisSentinelOptions | undefined
@@ -189,14 +192,14 @@ function createNodeRedisClient(
   tlsOptions: TlsOptions,
   driver: NodeRedis,
 ): RedisLike {
-  // node-redis 3 would immediately connect to its default address, and crash the process if no
-  // server is there.
+  // Reject node-redis 3 (which lacks `createCluster`) before creating a client. That client would
+  // immediately connect to its default address, and crash the process if no server is there.
   if (!('createCluster' in driver)) throw driverTooOldError()
   const { kind, addresses, path, database } = location
   const { tls } = tlsOptions
   const socketOptions = { ...SERVER_SOCKET_OPTIONS, ...(tls ? { tls: true as const, ...tls } : {}) }
-  // Every server supports RESP2. It is the default before node-redis 6, where setting it explicitly
-  // sends a HELLO that twemproxy rejects.
+  // Use RESP2, which every server supports, but request it only from node-redis 6 on. Older
+  // versions default to it, and with an explicit `RESP: 2` send a HELLO that twemproxy rejects.
   const protocol = 'DEFAULT_RESP' in driver ? ({ RESP: 2 } as const) : {}
   const common = { ...protocol, disableClientInfo: true } as const
   const credentials = { ...getCredentials(location), database }

@@ -8,7 +8,10 @@ import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
 import type { KeyBuilder } from './keys.ts'
 
-/** How long after a poll has revealed a grant its event may still arrive. */
+/**
+ * How long to wait for the pub/sub event of a grant that a waiter has discovered by polling. If no
+ * event arrives in this time, the pub/sub connection is presumed dead and is replaced.
+ */
 const EVENT_TIMEOUT_MS = 1000
 /** The backoff after a failed subscription. */
 const RESUBSCRIBE_BACKOFF_MS = 1000
@@ -92,7 +95,8 @@ export class Notifications {
   untrackAndCheckSubscription({ ownerToken }: RequestRef): void {
     const waitingSince = this.#waitingReplyTimeByOwner.get(ownerToken)
     this.#waitingReplyTimeByOwner.delete(ownerToken)
-    // The event may have overtaken the last `waiting` reply.
+    // Skip the check for a missed grant event if any event arrived after, or shortly before, the
+    // last `waiting` reply. Events use another connection, so the grant event can overtake it.
     if (
       waitingSince === undefined ||
       this.#missedEventTimer ||

@@ -31,7 +31,7 @@ export class ReplicaWaitSender implements ScriptSender {
   /** The WAIT that is scheduled on a connection but not sent yet. */
   readonly #unsentWaits = new Map<Connection, Promise<unknown>>()
 
-  /** @param server - A connection that is used for nothing else. */
+  /** @param server - A dedicated connection, because WAIT blocks all other commands on it. */
   constructor(
     server: ConnectionManager<Connection>,
     waitCommand: CommandSupportGuard,
@@ -105,7 +105,9 @@ export class ReplicaWaitSender implements ScriptSender {
       `only ${count} of ${this.#requiredReplicaCount} replicas acknowledged the write within ` +
       `${this.#timeoutMs} ms; check the replicas. After a failover, wait until the old ` +
       'primary has rejoined as a replica'
-    // A release that found no request may be a retry, so it is unknown whether the request existed.
+    // Reply 0 is a release that found no request. NOT_REPLICATED would tell the client that the
+    // request existed and was removed. That is unknown, because an earlier attempt may or may not
+    // have removed it, so report UNAVAILABLE.
     return new BackendError(reply === 0 ? 'UNAVAILABLE' : 'NOT_REPLICATED', `redis: ${message}`)
   }
 }

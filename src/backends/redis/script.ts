@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs'
 import type { Script } from './connection.ts'
 import { createScript } from './connection.ts'
 
-// The build inlines the file by matching this exact expression, so it must stay on one line.
+// The build inlines `queue.lua` by matching this exact `readFileSync` call, so keep it on one line.
 const fileContents = readFileSync(new URL('queue.lua', import.meta.url), 'utf8')
 
 /** The source of `queue.lua`, without comment lines and blank lines. */

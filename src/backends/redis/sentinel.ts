@@ -16,21 +16,29 @@ import { ConnectionManager } from '../shared/connection-manager.ts'
 import type { RedisConnectionFactory, Connection, ConnectionEvents } from './connection.ts'
 import { toRedisBackendError } from './errors.ts'
 
-/** Events only trigger a query sooner. Polling bounds the delay if an event is missed. */
+/**
+ * How often each sentinel is asked for the primary's address. A failover event triggers an
+ * immediate query, so this interval bounds the delay only if the event is missed.
+ */
 const POLL_INTERVAL_MS = 1000
 /** After this time without a reply, the connections to a sentinel are replaced. */
 const QUERY_TIMEOUT_MS = 3000
-/** After a majority has named a primary, how long a new connection waits for the others. */
+/**
+ * How long a new connection waits for the remaining sentinels, once a majority of them has reported
+ * the primary's address.
+ */
 const SLOW_SENTINEL_WAIT_MS = 500
 /**
- * After this time, the last report of an unavailable sentinel is ignored, provided that a majority
- * has newer ones. Epochs restart at 0 when an operator recreates the sentinels. Without a majority,
- * the report stays, so that a stale sentinel cannot lead clients back to the old primary.
+ * The age at which a sentinel's last report of the primary is ignored, if a majority of sentinels
+ * has fresher reports. Reports must expire because the highest epoch wins, and epochs restart at 0
+ * when an operator recreates the sentinels. Without such a majority, old reports still count, so
+ * that a stale sentinel cannot lead clients back to the old primary.
  */
 const REPORT_TTL_MS = 30_000
 /**
- * The sentinel that leads a failover names the new primary from `+promoted-slave` on. It publishes
- * `+switch-master` only after it has reconfigured the other replicas, at least a second later.
+ * The Sentinel pub/sub channels that announce a failover. The leading sentinel already reports the
+ * new primary at `+promoted-slave`. It publishes `+switch-master` only after it has reconfigured
+ * the other replicas, at least a second later.
  */
 const FAILOVER_CHANNELS = ['+promoted-slave', '+switch-master']
 
@@ -51,7 +59,10 @@ interface PrimaryReport {
   readonly epoch: number
   /** Whether the sentinel is connected to the server that it names. */
   readonly isReachable: boolean
-  /** Whether that server has been unreachable for `down-after-milliseconds`, with no failover. */
+  /**
+   * Whether the reported primary has been unreachable for `down-after-milliseconds`, and no
+   * failover is in progress.
+   */
   readonly isDown: boolean
   /** The servers that a failover could promote. Undefined if this user may not list them. */
   readonly replicas: readonly Address[] | undefined
@@ -60,7 +71,7 @@ interface PrimaryReport {
 
 interface TrackedConnection {
   readonly events: ConnectionEvents
-  /** Undefined until the primary is chosen. */
+  /** The address of the primary that this connection leads to. Undefined until it is chosen. */
   address?: Address
 }
 
@@ -70,7 +81,10 @@ export class SentinelClient implements RedisConnectionFactory {
   readonly #options: SentinelOptions
   readonly #runtime: Runtime
   readonly #monitors: readonly SentinelMonitor[]
-  /** The connections that are open or opening. The monitors run only while there is one. */
+  /**
+   * The connections to the primary that are open or opening. The sentinels are monitored only while
+   * this set is not empty.
+   */
   readonly #connections = new Set<TrackedConnection>()
 
   constructor(options: SentinelOptions, runtime: Runtime = realRuntime) {
@@ -118,8 +132,8 @@ export class SentinelClient implements RedisConnectionFactory {
     } catch (error) {
       throw discoveryError(this.#options.name, (error as AggregateError).errors as BackendError[])
     }
-    // The fastest sentinel may be stale, whereas a majority includes one that knows the last
-    // failover.
+    // Wait for a majority of the sentinels. The first to reply may still report the old primary,
+    // whereas a majority includes one that knows of the last failover.
     await Promise.race([
       waitForFulfilledCount(queries, this.#majoritySize),
       Promise.allSettled(expected),
@@ -134,8 +148,9 @@ export class SentinelClient implements RedisConnectionFactory {
   }
 
   /**
-   * The highest epoch wins, as it does among the sentinels. Reports with equal epochs differ only
-   * if a sentinel is misconfigured. The majority decides then, and reachability breaks a tie.
+   * Chooses the primary from the sentinels' reports. The highest `config-epoch` wins, as it does
+   * among the sentinels. Reports with equal epochs differ only if a sentinel is misconfigured. In
+   * that case the most reported address wins, and reachability breaks a tie.
    */
   #choosePrimary(): Address | undefined {
     const all = this.#monitors.flatMap(({ report }) => report ?? [])
@@ -143,7 +158,8 @@ export class SentinelClient implements RedisConnectionFactory {
       ({ receivedAt }) => receivedAt > this.#runtime.monotonicMs() - REPORT_TTL_MS,
     )
     const confirmed = recent.filter(({ isDown }) => !isDown)
-    // A majority overrules reports that are outdated, or that name a server which is down.
+    // Ignore sentinel reports that are outdated or name a server that is down, but only if the
+    // remaining reports come from a majority of the sentinels.
     const candidates = [confirmed, recent].find(({ length }) => length >= this.#majoritySize) ?? all
     const reports = candidates.filter(
       (report) => !this.#isFromEarlierDeployment(report, candidates),
@@ -160,8 +176,9 @@ export class SentinelClient implements RedisConnectionFactory {
   }
 
   /**
-   * Whether a majority agrees on another primary, and does not know the reported server as its
-   * replica. Then the report is no result of a failover, but a leftover of an earlier deployment.
+   * Whether a sentinel's report is left over from an earlier deployment. That is assumed if a
+   * majority of sentinels agrees on another primary and does not list the reported server as its
+   * replica, so that no failover can have promoted that server.
    */
   #isFromEarlierDeployment({ address }: PrimaryReport, reports: readonly PrimaryReport[]): boolean {
     const others = reports.filter((report) => !isSameAddress(report.address, address))
@@ -192,14 +209,17 @@ export class SentinelClient implements RedisConnectionFactory {
 class SentinelMonitor {
   /** The last reply. Undefined if the sentinel has never replied, or does not know the primary. */
   report: PrimaryReport | undefined
-  /** False from a timeout until the next reply. */
+  /** Whether the sentinel answers queries. False from a query timeout until its next reply. */
   isResponsive = true
   readonly #runtime: Runtime
   readonly #primaryName: string
   readonly #address: Address
   readonly #onReport: () => void
   readonly #queryConnection: ConnectionManager<Connection>
-  /** Separate, because a subscribed RESP2 connection accepts no queries. */
+  /**
+   * The connection that receives failover events. It is separate from the query connection, because
+   * a subscribed RESP2 connection accepts no queries.
+   */
   readonly #subscriberConnection: ConnectionManager<Connection>
   #pollAbortController: AbortController | undefined
 
@@ -215,10 +235,11 @@ class SentinelMonitor {
     this.#queryConnection = new ConnectionManager(runtime, open)
     this.#subscriberConnection = new ConnectionManager(runtime, async (lost, closing) => {
       const connection = await open(lost, closing)
-      // Polling alone follows a failover if this user may not subscribe.
+      // Ignore a failed subscription, as when the Redis user lacks permission. Polling the sentinel
+      // still detects a failover.
       await Promise.allSettled(FAILOVER_CHANNELS.map((channel) => connection.subscribe(channel)))
       closing.throwIfAborted()
-      // Covers a failover that happened before the subscription was active.
+      // Query the sentinel now, in case a failover happened before the subscription was active.
       refresh()
       return connection
     })
@@ -285,8 +306,11 @@ class SentinelMonitor {
 }
 
 /**
- * During a failover, SENTINEL MASTER pairs the new epoch with the old address, so the address comes
- * from a second command. In this order, a failover between the two cannot produce that pair either.
+ * Asks a sentinel for the primary's address, epoch, state and replicas.
+ *
+ * During a failover, SENTINEL MASTER returns the new epoch with the old address, which would make
+ * the old primary look current. The address therefore comes from GET-MASTER-ADDR-BY-NAME. That
+ * command is sent last, so that the address is never older than the epoch.
  */
 async function readReport(
   connection: Connection,
@@ -308,7 +332,8 @@ async function readReport(
     address: { host: reply[0], port: Number(reply[1]) },
     epoch: Number(field('config-epoch')),
     isReachable: !/disconnected|s_down/.test(field('flags')),
-    // During a failover, the flags still describe the old primary.
+    // During a failover, `s_down` still describes the old primary, so it must not mark the newly
+    // reported address as down.
     isDown: /s_down/.test(field('flags')) && !/failover_in_progress/.test(field('flags')),
     replicas:
       replicas.status === 'fulfilled'
@@ -318,7 +343,11 @@ async function readReport(
   }
 }
 
-/** @param fields - A flat list of keys and values. */
+/**
+ * Returns the value of `key` in a Sentinel reply, or an empty string if it is absent.
+ *
+ * @param fields - The reply: a flat list of alternating keys and values.
+ */
 function getField(fields: readonly string[], key: string): string {
   return fields.find((_, index) => index % 2 === 1 && fields[index - 1] === key) ?? ''
 }
@@ -327,7 +356,10 @@ function parseAddress(fields: readonly string[]): Address {
   return { host: getField(fields, 'ip'), port: Number(getField(fields, 'port')) }
 }
 
-/** The error is permanent only if every sentinel's is: an unavailable one may know the primary. */
+/**
+ * Combines the errors of all sentinels when none has named the primary. The result is transient if
+ * any sentinel was unavailable, because that sentinel may know the primary.
+ */
 function discoveryError(name: string, errors: readonly BackendError[]): BackendError {
   const cause = errors.find(({ code }) => code === 'UNAVAILABLE') ?? errors[0]
   const reasons = errors.map(({ message }) => message).join('; ')

@@ -43,13 +43,14 @@ export class Connector {
     // Pending calls keep the process alive. An idle connection must not.
     socket.unref()
     if (tls) {
-      // A plaintext Redis never replies to a TLS handshake, because it waits for a newline.
+      // A Redis server without TLS never replies to a TLS handshake, because it waits for a
+      // newline. If the handshake stalls, send a plaintext PING on a second socket to detect this.
       const timer = realRuntime.after(PLAINTEXT_PROBE_DELAY_MS, () => {
         const probe = connect(options).unref()
         probe.once('data', () =>
           socket.destroy(new Error('it does not support SSL; write redis:// instead of rediss://')),
         )
-        // Errors of the probe can be ignored: the handshake continues and reports its own.
+        // Ignore errors of the plaintext PING: the TLS handshake continues, and reports its own.
         probe.on('error', () => {}).end('PING\r\n')
       })
       for (const end of ['secureConnect', 'close']) socket.once(end, () => timer.cancel())

@@ -55,7 +55,11 @@ export const SCHEMES = {
   'rediss+cluster': { kind: 'cluster', tls: true, port: 6379 },
 } as const
 
-/** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
+/**
+ * Parses a Redis URL for a single server, a Unix socket, Sentinel or Cluster.
+ *
+ * @throws BackendError `INVALID_CONFIG` for an invalid URL. The message omits the password.
+ */
 export function parseRedisUrl(url: string): ParsedRedisUrl {
   const urlError = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, urlError)

@@ -19,8 +19,8 @@ const RECONNECT_BACKOFF_MS = 50
  */
 export const TCP_KEEP_ALIVE_MS: number = 10_000
 /**
- * Options for every socket to a server. Node's default of 250 ms per resolved address is too short
- * for a distant server.
+ * Options for every socket to a server. They enable TCP keep-alive, and raise the connect timeout
+ * for each resolved IP address, because Node's default of 250 ms is too short for a distant server.
  */
 export const SERVER_SOCKET_OPTIONS: object = {
   keepAlive: true,
@@ -57,8 +57,8 @@ export class ConnectionManager<Connection> {
   #lastError: unknown
   #disconnect: (error: unknown) => void = () => {}
   /**
-   * A function that rejects each in-flight request. The no-op keeps the set from becoming empty,
-   * which would make V8 reallocate its hash table.
+   * One callback per in-flight request, which rejects it on a disconnect. A permanent no-op entry
+   * keeps the set from becoming empty, which would make V8 reallocate its hash table.
    */
   readonly #inFlight = new Set([() => {}])
 
@@ -141,8 +141,8 @@ export class ConnectionManager<Connection> {
     let abortRequest = (): void => {}
     try {
       const reply = await new Promise<T>((resolve, reject) => {
-        // Some drivers never settle a request after a disconnect. Nor does a user-supplied client,
-        // which holdfast does not close.
+        // Reject the request explicitly on a disconnect. Some drivers would leave it pending
+        // forever, and so could a user-supplied client, which holdfast does not close.
         abortRequest = () => reject(this.#lastError)
         this.#inFlight.add(abortRequest)
         send(connection).then(resolve, reject)

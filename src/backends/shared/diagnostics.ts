@@ -9,8 +9,8 @@ import { sleepFor, realRuntime } from '../../runtime/runtime.ts'
 const SLOW_ROUND_TRIP_MS = 50
 
 /**
- * The check to which a failed trial lock is attributed, by error code. `doctor` derives its exit
- * code from the check's name.
+ * Maps the error code of a failed test acquisition to the check name under which it is reported.
+ * The `holdfast doctor` command derives its exit code from that name.
  */
 const CHECK_NAME_BY_ERROR_CODE: Readonly<Record<string, string>> = {
   PERMISSION_DENIED: 'permissions',

@@ -60,7 +60,11 @@ interface ErrorMappingOptions {
    * The server's or driver's error code. Used for matching, and shown only if there is no message.
    */
   readonly code?: string | number | undefined
-  /** @defaultValue the error's own message */
+  /**
+   * The error text to match against the rules and to show to the user.
+   *
+   * @defaultValue the error's own message
+   */
   readonly message?: string
   /** Whether the error is a reply from the server, rather than a network or driver failure. */
   readonly isServerReply: boolean

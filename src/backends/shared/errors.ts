@@ -18,7 +18,8 @@ export function versionError(
   foundFormat: number,
   ownFormat: number,
 ): BackendError {
-  // Each version also reads the next format, so the intermediate version understands both.
+  // Each holdfast version also reads the storage format after the one it writes. Advise upgrading
+  // through the version that writes the format just before the newer of the two.
   const advice = `first install the last version that writes format ${Math.max(foundFormat, ownFormat) - 1}, everywhere`
   const problem = `${subject} has format ${foundFormat}, and this version of holdfast writes format ${ownFormat}`
   const message = `${problem}. The two versions are more than one step apart: ${advice} (docs/upgrading.md)`

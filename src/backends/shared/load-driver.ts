@@ -104,7 +104,7 @@ function createLoadError(
     return new BackendError('INVALID_CONFIG', message, { cause: errors[brokenIndex] })
   }
   const [preferredPackage] = packages
-  // Yarn's Plug'n'Play mode ignores packages that npm has installed.
+  // Suggest `yarn add` under Yarn Plug'n'Play, which ignores packages that npm has installed.
   const command = process.versions['pnp']
     ? `yarn add ${preferredPackage}`
     : `npm install ${preferredPackage}, or npm install -g ${preferredPackage} if holdfast was installed with -g`
@@ -115,7 +115,8 @@ function createLoadError(
 }
 
 /**
- * Whether the package itself is missing, and not one of its dependencies. Yarn's message differs.
+ * Whether an import failed because the package `name` itself is missing, and not one of its
+ * dependencies. Recognizes the error messages of both Node and Yarn Plug'n'Play.
  */
 function isPackageMissingError(name: string, error: unknown): boolean {
   const isNotFound = /^(?:ERR_)?MODULE_NOT_FOUND$/.test(getErrorCode(error) ?? '')

@@ -14,7 +14,7 @@ export interface UrlParts {
   readonly scheme: string
   /** The user and the password, as written in the URL. */
   readonly credentials: string | undefined
-  /** Empty if there is none. */
+  /** The percent-decoded user name, or `''` if the URL has none. */
   readonly user: string
   readonly password: string
   readonly hosts: string
@@ -69,7 +69,7 @@ export function parseHostList(
   defaultPort: number,
   createUrlError: UrlErrorFactory,
 ): Address[] {
-  // A secret that was read from a file often ends with a newline.
+  // Report whitespace explicitly: a URL read from a secret file often ends with a newline.
   if (/\s/.test(hosts)) throw createUrlError('the URL contains a space or a newline; remove it')
   return hosts.split(',').map((text) => {
     const match = /^(\[[\da-f:.]+\]|[^:[\]]+)(?::(\d{1,5}))?$/i.exec(text)

@@ -31,7 +31,10 @@ export const REFUSES_WHEN_BACKLOG_FULL: boolean = !IS_LINUX && !IS_WINDOWS
  */
 export const NO_BOOT_ID = ''
 
-/** `sun_path` holds 108 bytes on Linux and 104 elsewhere, including the terminating NUL. */
+/**
+ * The longest Unix socket path that works on every platform. The kernel's `sun_path` field holds
+ * 108 bytes on Linux and 104 elsewhere, including the terminating NUL.
+ */
 const MAX_SOCKET_PATH_BYTES = 103
 
 /** Returns an ID that changes with every boot, or `NO_BOOT_ID` if it is unavailable. */
@@ -39,7 +42,7 @@ export function readBootId(): string {
   if (IS_WINDOWS) return NO_BOOT_ID
   if (IS_LINUX) return readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim()
   const { spawnSync } = process.getBuiltinModule('node:child_process')
-  // This can fail in a sandbox, such as that of a coding agent.
+  // `sysctl` can fail in a sandbox, such as that of a coding agent. The boot ID is then unknown.
   const { status, stdout } = spawnSync('/usr/sbin/sysctl', ['-n', 'kern.bootsessionuuid'], {
     encoding: 'utf8',
   })
@@ -51,7 +54,8 @@ export function readBootId(): string {
  * and can connect to each other.
  */
 export function readTimeNamespace(): string {
-  // A Windows container has its own pipe namespace, and its own host name.
+  // On Windows, the host name tells containers apart. Each container has its own named pipes, so
+  // its processes cannot connect to those of another.
   if (IS_WINDOWS) return hostname()
   try {
     return readlinkSync('/proc/self/ns/time')

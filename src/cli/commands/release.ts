@@ -78,7 +78,8 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
     const recipients = activeHolders.map(formatParticipantOwner).join(', ')
     logInfo(`requested a release from ${recipients}; waiting up to ${formatDuration(waitMs)}`)
   }
-  // A completed job has no process to notify. Wait for it only if its retention ends in time.
+  // A completed job keeps its lock until its next run is due, and has no process that could answer
+  // a release request. Wait for such a lock only if it expires within `waitMs`.
   const canRelease = queue.holders.some((holder) => !holder.retained || holder.remainingMs < waitMs)
   if (canRelease && (await locks.requestRelease(name, { kind: queue.kind, wait: waitMs })))
     return printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
@@ -111,7 +112,8 @@ async function releaseByForce(target: ReleaseTarget, fencingToken: number): Prom
       `${stripControlChars(name)} is still held; removed the waiter with fencing token ${fencingToken}\n`,
       { name, released: false },
     )
-  // On PostgreSQL, a transaction that ran `postgresCondition` blocks the queue until it ends.
+  // On PostgreSQL, a force-released holder still blocks other clients while it has an open
+  // transaction that checked its lease with `postgresCondition`. Report that as a failure.
   if (locks.backendKind === 'postgres' && findHolder(await inspectQueues(locks, name, kinds)))
     throw new ExitError(
       EXIT_CODE.lockHeld,

@@ -77,7 +77,8 @@ export const run: CliCommand = defineCommand({
       throw usageError(`${modeFlags.join(' and ')} are mutually exclusive; use only one`)
     if (!Number.isInteger(conflictCode) || conflictCode > 255)
       throw usageError(`--conflict-exit-code is ${conflictCode}; use a number from 0 to 255`)
-    // Jobs usually span several machines, so a missing URL is probably a mistake.
+    // A periodic job (`--every`) is usually scheduled on several machines, so warn if no URL is set
+    // and the lock is local to this machine.
     if (isJob) warnIfDefaultBackend(url)
 
     const task = await createTaskAndOpenClient(url, args)

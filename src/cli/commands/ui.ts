@@ -15,7 +15,7 @@ import { printResult } from '../output.ts'
  * dashboard.
  */
 const LOCALHOST_OR_IP_PATTERN = /^(?:localhost|[\d.]+|\[[\da-f:.]+\])(?::\d+)?$/i
-/** Leaves room for many browsers, each of which opens up to six connections. */
+/** The dashboard's connection limit. Allows for many browsers with up to six connections each. */
 const MAX_CONNECTIONS = 200
 
 export const ui: CliCommand = defineCommand({
@@ -44,7 +44,7 @@ export const ui: CliCommand = defineCommand({
       'history-file': history = true,
     } = values
     warnIfDefaultBackend(url)
-    // Loaded lazily, because no other command needs these modules.
+    // Load the dashboard and the HTTP server lazily, because no other command needs them.
     const { ui: dashboard } = await import('../../ui/index.ts')
     const { createServer } = process.getBuiltinModule('node:http')
     const { randomBytes } = process.getBuiltinModule('node:crypto')
@@ -54,8 +54,8 @@ export const ui: CliCommand = defineCommand({
     // random path keeps them out.
     const basePath = password ? '/' : `/${randomBytes(16).toString('base64url')}/`
     return withLockClient(url, async (locks) => {
-      // Operators paste commands from the page into shells where HOLDFAST_URL may differ, so the
-      // commands always include the URL.
+      // Pass the backend URL, so that the `holdfast` commands that the dashboard suggests include
+      // it. Operators paste them into shells where HOLDFAST_URL may differ.
       const handle = dashboard(locks, {
         allowRelease,
         history,

@@ -25,8 +25,8 @@ import type { ProcessIdentity } from './process-tree.ts'
 import { ProcessTree } from './process-tree.ts'
 
 /**
- * Substitute signals for processes that outlive the command, because a shell's background jobs
- * ignore INT and QUIT.
+ * The signal to send instead of each forwarded signal to descendants that outlive the command. They
+ * are often a shell's background jobs, which ignore INT and QUIT.
  */
 const BACKGROUND_SIGNAL_SUBSTITUTES: Partial<Record<NodeJS.Signals, NodeJS.Signals>> = {
   SIGINT: 'SIGTERM',
@@ -44,8 +44,9 @@ export class ChildCommand {
   /**
    * Spawns the command.
    *
-   * @param lockLivenessHandle - From `file:`. The command inherits it, so that
-   *   the lock stays held even if both the supervisor and the watchdog are killed.
+   * @param lockLivenessHandle - With the `file:` backend, the socket by which other clients tell
+   *   that the holder is alive. The command inherits it, so that the lock stays held even if both
+   *   the supervisor and the watchdog are killed.
    * @param onSpawn - Called synchronously with the command's pid and start time.
    */
   constructor(
@@ -55,8 +56,9 @@ export class ChildCommand {
     onSpawn: (identity: ProcessIdentity) => void,
   ) {
     const [name = '', ...args] = command
-    // Descendants are recognized by this descriptor, which they inherit. Without /proc it cannot
-    // be opened, and they are found by pid and process group.
+    // Open a marker file descriptor that the command and its descendants inherit, and by which they
+    // are identified. Without /proc it cannot be opened, and they are found by pid and process
+    // group.
     const markerFd = tryReadProc(() => openSync(getDescendantMarkerPath(process.pid), 'r'))
     const child = spawnOrThrowExitError(spawn, name, args, {
       env: {

@@ -36,11 +36,17 @@ export interface KillDeadline {
 
 interface KillTimerCallbacks {
   terminate(killInMs: number): void
-  /** Called repeatedly after the deadline, because the command may be spawned that late. */
+  /**
+   * Kills the command. Called repeatedly once the kill deadline has passed, because the command may
+   * not have been spawned yet at the first call.
+   */
   kill(): void
 }
 
-/** Caps each timer, because a system suspend delays a timer by the length of the suspend. */
+/**
+ * The maximum time between two checks of the deadline. Timers stop during system suspend, so a
+ * single long timer could fire long after the deadline.
+ */
 const MAX_CHECK_INTERVAL_MS = 1000
 
 export class KillTimer {

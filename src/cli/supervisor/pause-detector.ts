@@ -14,13 +14,15 @@ import { machineClocks } from './kill-timer.ts'
 
 const TICK_MS = 100
 /**
- * Timer lag above this counts as a pause; ordinary lag is far lower. Together with one tick, this
- * equals the margin of a 3.5 s TTL. Longer TTLs have a larger margin.
+ * Timer lag above this counts as a machine-wide pause; ordinary lag is far lower. Any pause longer
+ * than 350 ms (this plus `TICK_MS`) is detected. With a TTL of 3.5 s or more, shorter pauses fit in
+ * the tenth of the TTL that a watchdog has to kill its command before the lease expires.
  */
 const PAUSE_THRESHOLD_MS = 250
 /**
- * How long to wait after a pause. A watchdog needs tens of milliseconds to kill a process tree, and
- * several times that on a machine that is catching up.
+ * How long to delay the command after a machine-wide pause, so that the previous holder's watchdog
+ * can kill its own command first. That takes tens of milliseconds, and several times as long on a
+ * machine that is catching up.
  */
 const POST_PAUSE_DELAY_MS = 1000
 
@@ -43,7 +45,8 @@ export function startPauseDetector(): () => Promise<void> {
   const timer = setInterval(tick, TICK_MS).unref()
   return async () => {
     clearInterval(timer)
-    // Check once more: the grant may have been handled before an overdue timer.
+    // Check for a pause once more. After a pause, the lock may have been acquired before the
+    // overdue interval timer could fire and detect it.
     tick()
     const delayMs = resumedAt + POST_PAUSE_DELAY_MS - clock.now()
     if (delayMs <= 0) return

@@ -70,9 +70,10 @@ export class ProcessTree {
   }
 
   /**
-   * Whether a process keeps the lock held, which is true unless it is a daemon. As with flock(1), a
-   * daemon has closed the inherited descriptor. It must also have left the session, because Python,
-   * Node and Java close descriptors in every child that they spawn.
+   * Whether a descendant keeps the lock held, which is true unless it is a daemon. A daemon has
+   * closed the descriptor that all descendants inherit (`DESCENDANT_MARKER_FD`), as with flock(1).
+   * It must also have left the command's session, because Python, Node and Java close descriptors
+   * in every child that they spawn.
    */
   #isNonDaemon({ pid, sessionId }: ProcessInfo): boolean {
     return (
@@ -84,8 +85,8 @@ export class ProcessTree {
 
   /**
    * Sends a signal to every process in the tree. May miss a process that is being forked. `kill`
-   * closes that race by stopping all processes first, but a shell with job control would notice
-   * that here.
+   * closes that race by sending STOP to all processes first. This method does not, because a shell
+   * with job control would see its jobs as suspended.
    */
   sendSignal(signal: NodeJS.Signals): void {
     for (const { pid } of this.#refreshMembers()) if (!isWatchdog(pid)) trySignal(pid, signal)
@@ -135,7 +136,9 @@ export class ProcessTree {
       ({ pid }) => pid !== process.pid && pid !== this.#supervisorPid,
     )
     for (const { pid, startedAt } of processes) {
-      // Drop a pid that was reused. The kernel does not reuse the id of a live session or group.
+      // Forget a tracked pid whose start time has changed: an unrelated process has reused it. Pids
+      // of exited members stay tracked, because the kernel does not reuse a pid while it is the id
+      // of a live session or process group.
       if (this.#startTimeByPid.has(pid) && this.#startTimeByPid.get(pid) !== startedAt)
         this.#startTimeByPid.delete(pid)
       if (hasDescendantMarkerFd(pid, this.#supervisorPid)) this.#startTimeByPid.set(pid, startedAt)

@@ -85,11 +85,13 @@ export function getProcessStartTime(pid: number): number {
 }
 
 /**
- * A file descriptor that the command and its descendants inherit, so that they can be identified.
+ * The number of a file descriptor that the command and its descendants inherit, so that they can be
+ * identified.
  *
- * 15 avoids the descriptors of scripts (up to 9) and shells (from 10 upward). It is also the
- * highest that a Node program closes in the children that it spawns, so it is inherited as far as
- * the lock descriptor of flock(1) would be. 16 is reserved for the liveness handle of `file:`.
+ * 15 avoids the descriptors that scripts use (up to 9) and those that shells allocate first (from
+ * 10 upward). It is also the highest that a Node program closes in the children that it spawns, so
+ * the same processes inherit it as would inherit the lock descriptor of flock(1). 16 is reserved
+ * for the socket by which clients of the `file:` backend tell that the holder is alive.
  */
 export const DESCENDANT_MARKER_FD = 15
 
@@ -104,8 +106,8 @@ export const DESCENDANT_MARKER_FD = 15
 export function listInheritedFds(): number[] {
   const openFds = (tryReadProc(() => readdirSync('/proc/self/fd')) ?? []).flatMap((entry) => {
     const path = `/proc/self/fd/${entry}`
-    // The link's mode distinguishes the read end of a pipe from the write end. The descriptor that
-    // listed the directory is already closed, and is skipped.
+    // The mode of a /proc/self/fd symlink tells the read end of a pipe from the write end. The
+    // listing includes the descriptor that `readdirSync` used, which is closed by now and skipped.
     return (
       tryReadProc(() => ({
         fd: Number(entry),
@@ -130,16 +132,21 @@ export function listInheritedFds(): number[] {
 }
 
 /**
- * Returns the file that the marker descriptor refers to, which is unique to a supervisor. It must
- * not be a directory, through which a command could escape a chroot.
+ * Returns the file that is opened as `DESCENDANT_MARKER_FD` to identify a command's descendants.
+ * The path is unique to a supervisor. It must not be a directory, because a command could use an
+ * open directory to escape a chroot.
  */
 export function getDescendantMarkerPath(supervisorPid: number): string {
   return `/proc/${supervisorPid}/stat`
 }
 
-/** Whether a process still has the given supervisor's marker descriptor. Daemons close it. */
+/**
+ * Whether a process still has `DESCENDANT_MARKER_FD` open, the inherited descriptor that identifies
+ * it as a descendant of the given supervisor. Daemons close it.
+ */
 export function hasDescendantMarkerFd(pid: number, supervisorPid: number): boolean {
-  // The kernel may append " (deleted)" after the supervisor has exited.
+  // Ignore the " (deleted)" that the kernel may append to the link target once the supervisor has
+  // exited.
   return (
     tryReadProc(() => readlinkSync(`/proc/${pid}/fd/${DESCENDANT_MARKER_FD}`))?.split(' ')[0] ===
     getDescendantMarkerPath(supervisorPid)

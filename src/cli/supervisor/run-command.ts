@@ -111,8 +111,9 @@ async function superviseCommand(
   lease.assertHeld()
   signalHandler.abortSignal.throwIfAborted()
   killTimer.setDeadline(computeDeadline())
-  // This spawns the signal probe, and would block forever if Ctrl-Z stopped the probe before exec.
-  // It must therefore precede the command, which may stop its process group immediately.
+  // Start forwarding signals before spawning the command, which may stop its process group at once.
+  // This call spawns a helper process (`SignalProbe`), and would block forever if the helper were
+  // stopped, as by Ctrl-Z, between fork and exec.
   signalHandler.startForwardingSignals((received, wasBroadcast) => {
     if (received === 'SIGTSTP') {
       // Renewals pause while this process is stopped, so the watchdog enforces the deadline.
@@ -146,8 +147,9 @@ async function superviseCommand(
       ...eventFields,
       ttlMs: event.remainingMs,
     })
-    // Ignore a renewal after the deadline. The watchdog may have signalled the command while this
-    // process was paused, and an interrupted command that exits with 0 must not count as a success.
+    // Ignore a renewal that arrives after the termination deadline. The watchdog may have signalled
+    // the command while this process was paused, and an interrupted command that exits with 0 must
+    // not count as a success.
     if (killTimer.isTerminationDue) return
     killTimer.setDeadline(computeDeadline())
     watchdog.update(computeDeadline())
@@ -203,7 +205,7 @@ async function superviseCommand(
       )
     }
     const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
-    // A loss may be discovered only from the reply to the release.
+    // Check for a lost lease again, because the reply to the release may be the first sign of it.
     if (getLeaseLossMessage(lease) !== undefined)
       throw new ExitError(
         EXIT_CODE.leaseLost,

@@ -11,9 +11,10 @@ import { realRuntime } from '../../runtime/runtime.ts'
 import { CHILD_SHARES_TERMINAL } from './processes.ts'
 
 /**
- * How long to wait for the probe to die. A broadcast reaches all processes within milliseconds. The
- * window is longer because a script may signal only the supervisor and the command; most commands
- * exit within it, and then need no second signal.
+ * How long to wait for a signal that the supervisor received to also kill the probe (an idle helper
+ * process), before the signal is forwarded to the command. A signal to the whole group arrives
+ * within milliseconds. The wait is longer because a script may signal only the supervisor and the
+ * command; most commands exit within this time, and so are not signalled twice.
  */
 const BROADCAST_WINDOW_MS = 1000
 const POLL_INTERVAL_MS = 10
@@ -27,7 +28,8 @@ export class SignalProbe {
   }
 
   /**
-   * Resolves to whether a signal that just arrived also killed the probe.
+   * Resolves to whether a signal that the supervisor just received also killed the probe, an idle
+   * helper process. If so, the signal was broadcast and has reached the command too.
    *
    * @param isCancelled - Returns true once the result is no longer needed.
    */
@@ -50,7 +52,8 @@ export class SignalProbe {
       detached: !CHILD_SHARES_TERMINAL,
     })
     probe.unref()
-    // A container may lack `cat`. Signals are then forwarded unless the command exits first.
+    // Ignore a failure to spawn the probe, as in a container without `cat`. Broadcasts then go
+    // undetected, so every signal is forwarded unless the command exits first.
     probe.on('error', () => {})
     probe.once('exit', (_, signal) => {
       if (signal === null) return

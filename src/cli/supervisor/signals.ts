@@ -92,7 +92,8 @@ export class SignalHandler {
     if (!isTermination) return
     if (this.#isCleaningUp) return void setTimeout(this.#abandonCleanup, CLEANUP_GRACE_MS)
     if (!this.abortSignal.aborted) return this.#abortController.abort(signal)
-    // A second signal means that the user will not wait for an unresponsive server. Die by it.
+    // A second termination signal means that the user will not wait for an unresponsive server.
+    // Remove the listener and re-raise the signal, so that it ends this process.
     process.removeListener(signal, this.#listener)
     trySignal(process.pid, signal)
   }

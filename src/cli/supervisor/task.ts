@@ -66,7 +66,7 @@ export async function createTaskAndOpenClient(
     spawn: IS_WINDOWS ? (await import('cross-spawn')).spawn : spawn,
     ttlMs: ttl ?? GRACE_BASIS_TTL_MS,
     stopSignal: signal,
-    // Listing descendants is too slow on Windows to do it after every command.
+    // On Windows, never wait for the command's descendants, because listing processes is too slow.
     ignoresDescendants: values['no-wait-children'] || IS_WINDOWS,
     inheritedFds: listInheritedFds(),
     isQuiet: quiet,

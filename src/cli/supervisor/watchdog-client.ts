@@ -37,8 +37,8 @@ let watchdogSource: string | undefined
 const EARLY_DEATH_THRESHOLD_MS = 1000
 const EARLY_DEATHS_BEFORE_BACKOFF = 3
 /**
- * Polling for a new watchdog's pipe on Windows. After the last attempt, the command starts without
- * confirmation that a watchdog is running.
+ * The interval between attempts to connect to a new watchdog's named pipe on Windows. After
+ * `MAX_CONNECT_ATTEMPTS`, the command starts without confirmation that a watchdog is running.
  */
 const CONNECT_RETRY_MS = 10
 const MAX_CONNECT_ATTEMPTS = 500
@@ -50,9 +50,9 @@ export class WatchdogClient {
   #watchdogProcess: ChildProcess | undefined
   #earlyDeathCount = 0
   /**
-   * The `file:` backend's liveness descriptor. The watchdog and the command keep it open, so that
-   * the lock stays held until both have exited. On Windows, the name of the pipe that the watchdog
-   * listens on.
+   * The descriptor of the socket by which other clients of the `file:` backend tell that the holder
+   * is alive. The watchdog and the command keep it open, so that the lock stays held until both
+   * have exited. On Windows, the name of the pipe that the watchdog listens on instead.
    */
   lockLivenessHandle: number | string | undefined
 
@@ -61,8 +61,9 @@ export class WatchdogClient {
   }
 
   /**
-   * Spawns the watchdog. Its pipe buffers messages, so there is no need to wait for it to start,
-   * except on Windows, where other clients cannot detect it until it listens.
+   * Spawns the watchdog. Its stdin buffers messages, so there is no need to wait for it to start.
+   * The exception is the `file:` backend on Windows, where this waits until the watchdog listens on
+   * the named pipe by which other clients tell that the holder is alive.
    */
   async start(state: WatchdogState): Promise<void> {
     this.#state = state
@@ -90,8 +91,9 @@ export class WatchdogClient {
     const startedAt = realRuntime.monotonicMs()
     const pipe = typeof lockLivenessHandle === 'string' ? lockLivenessHandle : ''
     watchdogSource ??= readFileSync(new URL('./watchdog.js', import.meta.url), 'utf8')
-    // Pass the supervisor's pid up front. The watchdog can then find the command by its marker
-    // descriptor, even if the supervisor is killed before it reports the command's pid.
+    // Pass the supervisor's pid as an argument. With it, the watchdog can find the command by an
+    // inherited descriptor (`DESCENDANT_MARKER_FD`), even if the supervisor is killed before it
+    // reports the command's pid.
     const watchdog = spawn(
       process.execPath,
       ['-e', watchdogSource, String(process.pid), this.#backend.kind, pipe],

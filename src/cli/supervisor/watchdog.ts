@@ -80,7 +80,8 @@ async function handleSupervisorDeath(): Promise<void> {
 
 function exitWatchdog(): never {
   try {
-    // Close the liveness socket now, so that waiters need not wait for process teardown.
+    // Close the socket by which `file:` clients tell that the holder is alive, so that waiters need
+    // not wait for this process to finish exiting.
     closeSync(LOCK_LIVENESS_FD)
   } catch {
     // Only the `file:` backend passes this descriptor.

@@ -185,7 +185,7 @@ export const acquireTests: TestCases = {
     assert.ok(after.fencingToken > before.fencingToken)
   },
   'an owner token is valid only for the name that it acquired': async (harness) => {
-    // One name is a prefix of the other.
+    // One lock name is a prefix of the other, to catch a backend that matches names by prefix.
     const other = await harness.acquireExpectingHeld({ name: `${harness.lockName}:2` })
     const one = await harness.acquireExpectingHeld()
     const mixed = { ...one, name: other.name }

@@ -79,7 +79,8 @@ export class Harness {
 
   /** Creates a request with a new owner token. It is exclusive and blocking by default. */
   createRequest(overrides: Partial<LockRequest> = {}): LockRequest {
-    // The contract requires `waiterTtlMs <= ttlMs`.
+    // Raise `ttlMs` if the test overrides `waiterTtlMs`, because the backend contract requires
+    // `waiterTtlMs <= ttlMs`.
     const ttlMs = Math.max(this.ttlMs, overrides.waiterTtlMs ?? 0)
     const defaults = {
       weight: MAX_CAPACITY,
@@ -177,7 +178,10 @@ export class Harness {
     return this.#fixture.advance(ttls * this.ttlMs)
   }
 
-  /** Real elapsed time minus intended waiting time. Negative under simulated time. */
+  /**
+   * The test's real duration minus the time that it waited on purpose. A high value indicates an
+   * overloaded machine. Negative under simulated time.
+   */
   get lagMs(): number {
     return realRuntime.monotonicMs() - this.#startedAt - this.#totalAdvancedMs
   }
@@ -201,7 +205,8 @@ export class Harness {
     on?: Backend,
   ): Promise<void> {
     const { events } = this.recordEvents(on)
-    // A backend may subscribe lazily for its first waiter, and then emits `resync`. Discard it.
+    // A backend may subscribe to events only when it has a waiter, and then emits `resync`. Wait
+    // for that event and discard it, or it would be mistaken for the notification of a grant.
     await this.advanceByTtls(0.2)
     events.length = 0
     await act()

@@ -64,8 +64,9 @@ export const inspectTests: TestCases = {
     assert.ok(!text.includes(holder.ownerToken) && !text.includes(request.ownerToken))
   },
   'list includes a lease that is close to expiry, whenever it started': async (harness) => {
-    // The first two rounds let the backend switch to its uncontended fast path. One of the later
-    // rounds crosses a second boundary.
+    // The first two acquire-release rounds let the backend switch to its uncontended fast path. The
+    // others hold the lock for 0.6 TTL at staggered times, so that one lease spans the start of a
+    // new second on the server's clock, and must still be listed.
     for (const ttls of [0, 0, 0.6, 0.6, 0.6, 0.6]) {
       const holder = await harness.acquireExpectingHeld()
       await harness.advanceByTtls(ttls)

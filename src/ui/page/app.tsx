@@ -28,8 +28,8 @@ const root = document.getElementById('app')!
 const LOGO = document.querySelector<HTMLLinkElement>('link[rel=icon]')!.href
 const POLL_INTERVAL_MS = 1000
 /**
- * The polling interval of a hidden tab. Its title is still visible, and after 30 s without a poll
- * the server would report the end of a hold as "not seen".
+ * The polling interval of a hidden browser tab. It keeps polling because its title shows the
+ * current status, and because after 30 s without a poll the dashboard cannot tell how a hold ended.
  */
 const HIDDEN_POLL_INTERVAL_MS = 20_000
 /** The page is marked as stale after this long without a reply. */
@@ -60,7 +60,8 @@ async function refreshAndDraw(): Promise<void> {
     const response = await fetch(page.resolveUrl(`data?${sentQuery}`))
     httpError = response.ok ? '' : `${response.status} ${await response.text()}`
     const reply = response.ok ? ((await response.json()) as DashboardSnapshot) : undefined
-    // The query changed while this request was in flight, and a newer request has been sent.
+    // Discard a stale response: the URL's query changed while this request was in flight, and a
+    // newer request has been sent.
     if (sentQuery !== getQuery().toString()) return
     if (reply) {
       snapshot = stabilizeLayout(reply)
@@ -178,7 +179,7 @@ function IncidentItem({ event }: { readonly event: Incident }): JSX.Element {
 }
 
 const SEVERE_TAGS: readonly Incident['tag'][] = ['lost', 'no answer', 'deadlock']
-/** Incidents that may be harmless. They are the first to be collapsed. */
+/** The kinds of incident that may be harmless. A long event log collapses these first. */
 const MINOR_TAGS: readonly Incident['tag'][] = ['new leader', 'long wait', 'not watched']
 
 function IncidentLog({
@@ -235,11 +236,13 @@ function IncidentLog({
 function App(): JSX.Element {
   if (!snapshot) return <p role="status">{httpError || 'Asking the server…'}</p>
   const { server, matching, rows, isPartial, all, stuck, outage } = snapshot
-  // Close the panel immediately, without waiting for the next snapshot.
+  // Show the detail panel only if the URL still selects its lock, so that the panel closes without
+  // waiting for the next snapshot.
   const detail = snapshot.detail?.key === getParam('open') ? snapshot.detail : undefined
   const latest = formatTime(page.repliedAt + page.clockOffsetMs)
   const headline = isDisconnected() ? `No news since ${latest}` : snapshot.title
-  // When a past window is selected, the headline names it. The tab's title stays current.
+  // When the timeline shows a past time range, the page's heading shows that range. The browser
+  // tab's title still shows the current status.
   const isNow = getParam('to') === ''
   const title = isNow ? headline : `From ${formatTime(snapshot.from)} to ${formatTime(snapshot.to)}`
   document.title = `${stuck > 0 ? `(${stuck}) ` : ''}${headline} · ${server}`
@@ -328,8 +331,8 @@ function moveRowFocus(by: number): void {
 }
 
 /**
- * Pans the timeline by half a window. Starts from the URL, because the snapshot for the previous
- * keypress may still be in flight.
+ * Pans the timeline by half its visible range. Reads the current position from the URL, because the
+ * snapshot requested by the previous keypress may still be in flight.
  */
 function panTimeline(by: number): void {
   const { from, to } = snapshot!

@@ -15,7 +15,7 @@ import {
 } from './state.tsx'
 import { ProcessName } from './track.tsx'
 
-/** Advice for each state. */
+/** The advice that the detail panel gives the operator for each lock state. */
 const ADVICE: Readonly<Record<State, string>> = {
   stuck: '',
   deadlock: 'Ask one of the holders to release.',
@@ -151,7 +151,8 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
   } = participant
   const id = `take-${fencingToken}`
   const remainingMs = until - serverNow()
-  // A holder that is not renewing would not receive a release request.
+  // A holder that is not renewing would not receive a release request, so the panel offers only a
+  // force release for it.
   const hasMissedRenewal = sinceRenewalMs !== undefined
   const facts = {
     Process: text,

@@ -9,7 +9,10 @@ export const page = {
   /** The server's clock minus the browser's clock. */
   clockOffsetMs: 0,
   repliedAt: Date.now(),
-  /** When updates stopped. Displayed durations freeze at this time, as nothing later is known. */
+  /**
+   * When the page's data stopped updating, because the dashboard or the lock server is unreachable.
+   * Displayed durations freeze at this time.
+   */
   stoppedAt: undefined as number | undefined,
   /**
    * The result message of the last action, and the fencing token of the holder that it belongs to.
@@ -48,14 +51,16 @@ function buildQueryString(changes: Readonly<Record<string, string>>): string {
 export function navigateWithParams(changes: Readonly<Record<string, string>>): void {
   if ('open' in changes) {
     history.pushState(null, '', buildQueryString(changes))
-    // The feedback belonged to the previously open lock.
+    // Clear the last action's result message, such as "Copied.": it belongs to the lock that was
+    // previously open in the detail panel.
     page.feedback = { to: '', text: () => '' }
   } else history.replaceState(null, '', buildQueryString(changes))
   page.changed(true)
 }
 
 /**
- * Moves the timeline's window to end at `end`. If that is not in the past, it follows the clock.
+ * Moves the timeline's window to end at the timestamp `end`. If `end` is now or later, the timeline
+ * returns to the live view.
  */
 export function setTimelineEnd(end: number): void {
   navigateWithParams({ to: end >= serverNow() ? '' : String(Math.round(end)) })
@@ -87,7 +92,8 @@ interface LinkProps extends JSX.HTMLAttributes<HTMLAnchorElement> {
 
 /** A link that opens a lock's detail panel, or expands a group row. */
 export function LockLink({ lockKey, ...rest }: LinkProps): JSX.Element {
-  // A group's key is `lock* order:`, not `lock order:*`, because `order:*` is a valid lock name.
+  // Recognize a row that groups several locks by the `*` after the kind in its key, as in
+  // `lock* order:`. The key `lock order:*` would be ambiguous: `order:*` is a valid lock name.
   const isFold = /^\w+\* /.test(lockKey)
   const changes = isFold
     ? { text: parseLockName(lockKey) }

@@ -13,7 +13,10 @@ const RESOLVED_VISIBLE_MS = 30_000
 let pointerMovedAt = -Infinity
 document.addEventListener('pointermove', () => (pointerMovedAt = Date.now()))
 
-/** The last snapshot from before the layout was frozen. */
+/**
+ * The last snapshot from before the pointer moved over the rows or alerts. Its order is kept while
+ * the pointer hovers there.
+ */
 let frozenSnapshot: DashboardSnapshot | undefined
 const recentAlertsByKey = new Map<string, { readonly alert: Alert; readonly at: number }>()
 
@@ -54,7 +57,8 @@ function addResolvedAlerts(
   { alerts, rows, outage }: DashboardSnapshot,
   now: number,
 ): readonly Alert[] {
-  // During an outage, it is unknown which alerts are resolved.
+  // During a lock server outage, snapshots contain no alerts. Forget the earlier alerts, which
+  // would otherwise be shown as resolved.
   if (outage) recentAlertsByKey.clear()
   for (const alert of alerts) recentAlertsByKey.set(getAlertKey(alert), { alert, at: now })
   for (const [key, { at }] of recentAlertsByKey)

@@ -56,7 +56,8 @@ export function Overview({
   watchedSince,
 }: DashboardSnapshot): JSX.Element | null {
   const day = { from: overview.from, to: at }
-  // Less than an hour of history would be a sliver. The event log already shows when it begins.
+  // Hide the 24-hour overview until there is an hour of history, as less would be too narrow to
+  // read. The event log already shows when the history begins.
   if (at - watchedSince < HOUR_MS) return null
   return (
     <section class="night">
@@ -103,7 +104,10 @@ const OUTCOME_LABELS = {
   'not seen': 'last seen with',
 }
 
-/** Whether the window ends at the present. If not, a lock's current state does not apply to it. */
+/**
+ * Whether the timeline ends at the present. If it shows a past time range, rows omit labels that
+ * describe the current state, such as "free".
+ */
 const isLiveWindow = (): boolean => getParam('to') === ''
 
 /** A one-line summary of a row's holder. */
