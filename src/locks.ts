@@ -135,13 +135,13 @@ function warnOfLocalBackend(): void {
  */
 export class Locks implements AsyncDisposable {
   readonly #context: ClientContext
-  readonly #scope: LockClientDependencies
+  readonly #dependencies: LockClientDependencies
   readonly #isImplicitLocalBackend: boolean
 
   /** Not part of the public API. Use `connect()`. */
   constructor(scope: LockClientDependencies, isDefaultTarget = false) {
     this.#context = scope.context
-    this.#scope = scope
+    this.#dependencies = scope
     this.#isImplicitLocalBackend = isDefaultTarget
   }
 
@@ -152,7 +152,7 @@ export class Locks implements AsyncDisposable {
 
   /** The `prefix` option of `connect()`, which is prepended to every lock name. */
   get prefix(): string {
-    return this.#scope.defaults.prefix
+    return this.#dependencies.defaults.prefix
   }
 
   /**
@@ -173,7 +173,7 @@ export class Locks implements AsyncDisposable {
    */
   mutex(name: string): Lockable {
     checkName(name)
-    return createLock(this.#scope, name)
+    return createLock(this.#dependencies, name)
   }
 
   /**
@@ -417,7 +417,7 @@ export class Locks implements AsyncDisposable {
    */
   readWriteLock(name: string): ReadWriteLock {
     checkName(name)
-    return createReadWriteLock(this.#scope, name)
+    return createReadWriteLock(this.#dependencies, name)
   }
 
   /**
@@ -437,7 +437,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   semaphore(name: string, permits: number): Semaphore {
-    return createSemaphore(this.#scope, name, permits)
+    return createSemaphore(this.#dependencies, name, permits)
   }
 
   /**
@@ -460,7 +460,7 @@ export class Locks implements AsyncDisposable {
    */
   election(name: string): Election {
     if (this.#isImplicitLocalBackend) warnOfLocalBackend()
-    return createElection(this.#scope, name)
+    return createElection(this.#dependencies, name)
   }
 
   /**
@@ -491,7 +491,7 @@ export class Locks implements AsyncDisposable {
    */
   elect(name: string, options?: AcquireOptions): AsyncIterableIterator<Lease> {
     if (this.#isImplicitLocalBackend) warnOfLocalBackend()
-    return elect(this.#scope, name, options)
+    return elect(this.#dependencies, name, options)
   }
 
   /**
@@ -524,7 +524,7 @@ export class Locks implements AsyncDisposable {
     fn: (lease: Lease) => T | Promise<T>,
   ): Promise<OnceResult<T>> {
     if (this.#isImplicitLocalBackend) warnOfLocalBackend()
-    return once(this.#scope, name, options, fn)
+    return once(this.#dependencies, name, options, fn)
   }
 
   /**
@@ -557,7 +557,7 @@ export class Locks implements AsyncDisposable {
     fn: (lease: Lease, ...args: A) => T | Promise<T>,
   ): (...args: A) => Promise<T | undefined> {
     if (this.#isImplicitLocalBackend) warnOfLocalBackend()
-    return wrap(this.#scope, name, options, fn)
+    return wrap(this.#dependencies, name, options, fn)
   }
 
   /**
@@ -660,7 +660,7 @@ export class Locks implements AsyncDisposable {
     checkOptionNames(options, REQUEST_RELEASE_OPTION_NAMES)
     const { fencingToken, wait = '30s', ...rest } = options
     if (fencingToken !== undefined) checkFencingToken(fencingToken)
-    const { label } = this.#scope.defaults
+    const { label } = this.#dependencies.defaults
     return requestRelease(this.#context, {
       name,
       queue: this.#resolveQueueName(name, rest),
@@ -783,14 +783,14 @@ export class Locks implements AsyncDisposable {
   #createLockable(names: LockNames): Lockable<AcquireOptions, BaseLease> {
     return (
       Array.isArray(names)
-        ? createMultiLock(this.#scope, names)
-        : createLock(this.#scope, names as string)
+        ? createMultiLock(this.#dependencies, names)
+        : createLock(this.#dependencies, names as string)
     ) as Lockable<AcquireOptions, BaseLease>
   }
 
   async *#list(prefix: string): AsyncGenerator<LockStatus> {
     const prefixes = QUEUE_KINDS.map((kind) =>
-      formatQueueName(kind, this.#scope.defaults.prefix, prefix),
+      formatQueueName(kind, this.#dependencies.defaults.prefix, prefix),
     )
     const pages = this.#context.backend.list(prefixes, MAX_LISTED_WAITERS)[Symbol.asyncIterator]()
     for (;;) {
@@ -810,12 +810,12 @@ export class Locks implements AsyncDisposable {
       throw new ArgumentTypeError(
         `unknown kind ${describeValue(kind)}; there are ${QUEUE_KINDS.join(', ')}`,
       )
-    return formatQueueName(kind, this.#scope.defaults.prefix, name)
+    return formatQueueName(kind, this.#dependencies.defaults.prefix, name)
   }
 
   #parseQueueName(queue: string): { readonly name: string; readonly kind: QueueKind } {
     const colon = queue.indexOf(':')
-    const name = queue.slice(colon + 1 + this.#scope.defaults.prefix.length)
+    const name = queue.slice(colon + 1 + this.#dependencies.defaults.prefix.length)
     return { name, kind: queue.slice(0, colon) as QueueKind }
   }
 

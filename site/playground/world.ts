@@ -9,7 +9,7 @@ import { decodeOwnerInfo } from '../../src/core/owner-info.ts'
 import { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
-import type { Bar } from '../../src/ui/api-types.ts'
+import type { TimelineBar } from '../../src/ui/api-types.ts'
 import { faulty } from '../../test/helpers/faults.ts'
 
 /** Shorter than the default of 30 s, so that visitors see a lease expire. */
@@ -30,7 +30,7 @@ export interface Write {
 
 /** The history of one lock and its row: holds and writes. */
 export class Lane {
-  bars: Bar[] = []
+  bars: TimelineBar[] = []
   writes: Write[] = []
   /** The periods during which the holder was paused. */
   frozen: { readonly from: number; to: number }[] = []
@@ -46,7 +46,7 @@ export class Lane {
       this.bars[this.bars.length - 1] = { ...last, to: at, end: isLost ? 'lost' : 'released' }
     }
     if (owner !== undefined)
-      this.bars = [...this.bars.slice(-REMEMBERED), { owner, from: at, lane: 0, isBusy: true }]
+      this.bars = [...this.bars.slice(-REMEMBERED), { owner, from: at, lane: 0, hadWaiters: true }]
   }
 
   stoodStill(from: number, to: number): void {

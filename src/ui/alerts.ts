@@ -32,8 +32,8 @@ export function detectAlerts(
 ): AlertsByLockKey {
   const alerts = new Map<string, Alert>()
   /** Keeps only the first alert for each lock, so checks must run in order of severity. */
-  const raise = (all: readonly WatchedLock[], description: Omit<Alert, 'key'>): void => {
-    const alert = { key: all[0]!.key, ...description }
+  const raise = (all: readonly WatchedLock[], description: Omit<Alert, 'lockKey'>): void => {
+    const alert = { lockKey: all[0]!.key, ...description }
     for (const { key } of all) if (!alerts.has(key)) alerts.set(key, alert)
   }
   const formatAge = ({ since }: PageParticipant): string => formatElapsed(now - since)
@@ -41,25 +41,25 @@ export function detectAlerts(
   for (const affected of groupMissedRenewalsByHost(locks)) {
     const { holder, lock } = affected[0]!
     const [next] = lock.waiters
-    const then = next ? `${next.text} gets ${lock.name}` : `${lock.name} is free`
+    const then = next ? `${next.displayName} gets ${lock.name}` : `${lock.name} is free`
     const details =
       `The last renewal was ${formatElapsed(holder.sinceRenewalMs!)} ago: ${holder.missedRenewalCause}. ` +
-      `Unless that changes, ${then} in ${formatElapsed(holder.until - now)}.` +
+      `Unless that changes, ${then} in ${formatElapsed(holder.expiresAt - now)}.` +
       (affected.length > 1 ? ` ${formatCount(affected.length)} locks are affected.` : '')
     const [processes, labels] = [
-      new Set(affected.map((each) => each.holder.process)).size,
-      new Set(affected.map((each) => each.holder.text)).size,
+      new Set(affected.map((each) => each.holder.hostAndPid)).size,
+      new Set(affected.map((each) => each.holder.displayName)).size,
     ]
     const host = getHost(holder)
     const description =
       processes === 1
         ? {
-            name: labels === 1 ? holder.text : holder.process,
+            subject: labels === 1 ? holder.displayName : holder.hostAndPid,
             summary: 'has stopped renewing.',
-            process: holder.process,
+            process: holder.hostAndPid,
           }
         : {
-            name: `${processes} processes of ${host}`,
+            subject: `${processes} processes of ${host}`,
             summary: 'have stopped renewing.',
             process: host,
           }
@@ -74,7 +74,7 @@ export function detectAlerts(
     if (chain.at(-1) !== chain[0]) continue
     raise(chain, {
       state: 'deadlock',
-      name,
+      subject: name,
       summary: `and ${next.name} wait for each other.`,
       details: '',
     })
@@ -82,14 +82,14 @@ export function detectAlerts(
   for (const affected of groupLongWaitsByHolder(locks, now, getPastHolds)) {
     const [{ lock, firstWaiter, contendedSince, medianHoldMs }] = affected as [LongWait]
     const [holder] = lock.holders
-    const callers = affected.reduce((sum, each) => sum + each.lock.waiting, 0)
-    const waitersText = callers === 1 ? firstWaiter.text : formatCount(callers, 'caller')
+    const callers = affected.reduce((sum, each) => sum + each.lock.waiterCount, 0)
+    const waitersText = callers === 1 ? firstWaiter.displayName : formatCount(callers, 'caller')
     const details = [
       contendedSince < firstWaiter.since
         ? `Callers have been waiting for ${formatElapsed(now - contendedSince)}, and some have given up.`
         : `${callers > 1 ? 'The first' : 'It'} has waited for ${formatAge(firstWaiter)}.`,
       holder
-        ? `${holder.text} has held ${affected.length > 1 ? lock.name : 'it'} for ${formatAge(holder)}.`
+        ? `${holder.displayName} has held ${affected.length > 1 ? lock.name : 'it'} for ${formatAge(holder)}.`
         : 'Nobody holds it.',
       medianHoldMs !== undefined &&
         `A hold usually takes ${medianHoldMs < 60_000 ? formatDuration(medianHoldMs) : formatElapsed(medianHoldMs)}.`,
@@ -97,26 +97,26 @@ export function detectAlerts(
     const description =
       affected.length > 1
         ? {
-            name: holder!.text,
+            subject: holder!.displayName,
             summary: `keeps ${waitersText} of ${formatCount(affected.length)} locks waiting.`,
           }
-        : { name: lock.name, summary: `keeps ${waitersText} waiting.` }
+        : { subject: lock.name, summary: `keeps ${waitersText} waiting.` }
     raise(
       affected.map((each) => each.lock),
       {
         state: 'slow',
         ...description,
         details: details.filter(Boolean).join(' '),
-        ...(holder && { process: holder.process }),
+        ...(holder && { process: holder.hostAndPid }),
       },
     )
   }
   for (const [lock, next] of chains) {
     const [holder] = next.holders
-    const details = holder ? `${holder.text} has held that for ${formatAge(holder)}.` : ''
+    const details = holder ? `${holder.displayName} has held that for ${formatAge(holder)}.` : ''
     raise([lock], {
       state: 'blocked',
-      name: lock.name,
+      subject: lock.name,
       summary: `waits for ${next.name}.`,
       details,
     })
@@ -125,7 +125,7 @@ export function detectAlerts(
     if (lock.error !== undefined)
       raise([lock], {
         state: 'unreadable',
-        name: lock.name,
+        subject: lock.name,
         summary: 'cannot be read.',
         details: lock.error,
       })
@@ -141,12 +141,12 @@ function groupMissedRenewalsByHost(
       .filter(({ sinceRenewalMs }) => sinceRenewalMs !== undefined)
       .map((holder) => ({ lock, holder }))
   })
-  const byWaiting = affected.sort((a, b) => b.lock.waiting - a.lock.waiting)
+  const byWaiting = affected.sort((a, b) => b.lock.waiterCount - a.lock.waiterCount)
   return Map.groupBy(byWaiting, ({ holder }) => getHost(holder)).values()
 }
 
-function getHost({ process }: PageParticipant): string {
-  return process.replace(/ pid \d+$/, '')
+function getHost({ hostAndPid }: PageParticipant): string {
+  return hostAndPid.replace(/ pid \d+$/, '')
 }
 
 interface LongWait {
@@ -188,7 +188,7 @@ function groupLongWaitsByHolder(
     return now - wait.contendedSince > 2 * waitMs ? [{ ...wait, medianHoldMs }] : []
   })
   const byWait = affected.sort((a, b) => a.contendedSince - b.contendedSince)
-  return Map.groupBy(byWait, ({ lock }) => lock.holders[0]?.process ?? lock.key).values()
+  return Map.groupBy(byWait, ({ lock }) => lock.holders[0]?.hostAndPid ?? lock.key).values()
 }
 
 function medianIfEnoughSamples(numbers: readonly number[]): number | undefined {
@@ -246,7 +246,7 @@ export function formatHeadline(
   // A holder that waits for another lock is normal, and does not belong in the headline.
   const problems = alerts.filter(({ state }) => state !== 'blocked')
   const [first, second, ...others] = problems.map(
-    ({ name, summary }) => `${name} ${summary.slice(0, -1)}`,
+    ({ subject, summary }) => `${subject} ${summary.slice(0, -1)}`,
   )
   const before = recently && `Recently, ${recently}. Now `
   if (first !== undefined) {
@@ -274,5 +274,5 @@ export function formatHeadline(
 }
 
 export function countWaiters(locks: readonly WatchedLock[]): number {
-  return locks.reduce((sum, { waiting }) => sum + waiting, 0)
+  return locks.reduce((sum, { waiterCount }) => sum + waiterCount, 0)
 }

@@ -23,22 +23,22 @@ export const STATES_BY_SEVERITY = [
   'over',
   'free',
 ] as const
-export type State = (typeof STATES_BY_SEVERITY)[number]
+export type LockDisplayState = (typeof STATES_BY_SEVERITY)[number]
 
 /** Whether waiters make no progress in this state until a lease expires or an operator acts. */
-export function isStuck(state: State): boolean {
+export function isStuck(state: LockDisplayState): boolean {
   return STATES_BY_SEVERITY.indexOf(state) < STATES_BY_SEVERITY.indexOf('slow')
 }
 
 /** A holder or a waiter. */
 export interface PageParticipant {
   /** The display name, such as `web-2 pid 4121 (nightly report)`. */
-  readonly text: string
+  readonly displayName: string
   /**
    * The host and pid, such as `web-2 pid 4121`. Omits the user-supplied label, because one process
    * may use several labels.
    */
-  readonly process: string
+  readonly hostAndPid: string
   /** The operating system user, or `''` if unknown. */
   readonly user: string
   readonly fencingToken: string
@@ -51,7 +51,7 @@ export interface PageParticipant {
   /** The time spent waiting: so far for a waiter, or until the grant for a holder. */
   readonly waitedMs: number
   /** When the lease expires unless it is renewed. */
-  readonly until: number
+  readonly expiresAt: number
   readonly ttlMs: number
   /** The time since the last renewal. Set only if the holder has missed one. */
   readonly sinceRenewalMs?: number
@@ -61,9 +61,9 @@ export interface PageParticipant {
   /** The lock that this participant holds while it waits. */
   readonly parentLock?: { readonly name: string; readonly fencingToken: string }
   /** The shell command that requests a release, or forces it if the holder is not renewing. */
-  readonly release?: string
+  readonly releaseCommand?: string
   /** The shell command that checks whether the participant's process is still running. */
-  readonly check?: string
+  readonly livenessCommand?: string
 }
 
 export interface WatchedLock {
@@ -74,14 +74,14 @@ export interface WatchedLock {
   readonly key: string
   readonly name: string
   readonly kind: string
-  readonly state: State
+  readonly state: LockDisplayState
   readonly holders: readonly PageParticipant[]
   /** The first waiters or election candidates. The list may be truncated. */
   readonly waiters: readonly PageParticipant[]
   /** The number of waiters, excluding election candidates. */
-  readonly waiting: number
+  readonly waiterCount: number
   /** The number of election candidates. */
-  readonly standby: number
+  readonly candidateCount: number
   /** When this state was read from the backend. */
   readonly seenAt: number
   /** Since when the current holders have continuously had waiters, including any that timed out. */
@@ -115,14 +115,14 @@ export interface PastHold {
 }
 
 /** A hold in the timeline. `to` is absent while the lock is still held. */
-export interface Bar {
+export interface TimelineBar {
   readonly owner: string
   readonly from: number
   readonly to?: number
   /** The vertical position. Overlapping holds are drawn in separate lanes. */
   readonly lane: number
   /** Whether the lock had waiters during this hold. */
-  readonly isBusy: boolean
+  readonly hadWaiters: boolean
   readonly end?: HoldOutcome
   /** The time of the last renewal. Set only if the holder stopped renewing. */
   readonly renewedAt?: number
@@ -133,34 +133,34 @@ export interface LockRow {
   readonly key: string
   readonly name: string
   readonly kind: string
-  readonly state: State
+  readonly state: LockDisplayState
   /** The number of locks in the row. Set only for a group. */
-  readonly names?: number
+  readonly groupedLockCount?: number
   /** The number of locks in the row that are held. */
-  readonly held: number
+  readonly heldLockCount: number
   /** A holder that has missed a renewal, or else the oldest holder. */
   readonly holder?: PageParticipant
-  readonly waiting: number
-  readonly standby: number
+  readonly waiterCount: number
+  readonly candidateCount: number
   /** The waiter that has waited longest. */
-  readonly next?: PageParticipant
+  readonly oldestWaiter?: PageParticipant
   /** The most recent completed hold in the time window. */
-  readonly last?: PastHold
+  readonly lastHold?: PastHold
   /** When a lease was last lost in the time window. */
   readonly lostAt?: number
-  readonly bars: readonly Bar[]
+  readonly bars: readonly TimelineBar[]
   /** Holds per time bucket. Replaces `bars` if there are too many to draw. */
-  readonly density?: readonly number[]
+  readonly holdsPerBucket?: readonly number[]
   /** The row's number of waiters per time bucket. Absent if nothing waited for over a second. */
-  readonly queue?: readonly number[]
+  readonly waitersPerBucket?: readonly number[]
 }
 
-/** A current problem, displayed as the sentence `name summary`, followed by `details`. */
+/** A current problem, displayed as the sentence `subject summary`, followed by `details`. */
 export interface Alert {
-  readonly state: State
+  readonly state: LockDisplayState
   /** The key of the affected lock. */
-  readonly key: string
-  readonly name: string
+  readonly lockKey: string
+  readonly subject: string
   readonly summary: string
   readonly details: string
   /** True if the problem is resolved, and the page keeps it visible briefly. */
@@ -215,30 +215,30 @@ export interface DashboardSnapshot {
   readonly historyError?: string
   readonly title: string
   readonly alerts: readonly Alert[]
-  /** The rows that match the query, truncated. `matching` is their total number. */
+  /** The rows that match the query, truncated. `matchingRowCount` is their total. */
   readonly rows: readonly LockRow[]
-  readonly matching: number
+  readonly matchingRowCount: number
   /** Whether the server has more locks than the dashboard reads. */
   readonly isPartial: boolean
   /** The number of locks that have holders or waiters now. */
-  readonly names: number
+  readonly activeLockCount: number
   /**
    * The number of locks that have holders or waiters now, or were held in the timeline's window.
    */
-  readonly all: number
-  readonly waiting: number
+  readonly lockCountInWindow: number
+  readonly waiterCount: number
   /** The number of locks that are stuck now. */
-  readonly stuck: number
+  readonly stuckLockCount: number
   /** The number of leases lost in the last 24 hours. */
-  readonly lost: number
+  readonly lostLeaseCount: number
   /** The start of the timeline's window, which ends at `to`. */
   readonly from: number
   readonly to: number
   /** When the recorded history begins. */
   readonly watchedSince: number
   /** The peak number of waiters per time bucket over the last 24 hours. */
-  readonly overview: { readonly from: number; readonly waiting: readonly number[] }
-  readonly events: readonly Incident[]
+  readonly peakWaiterHistory: { readonly from: number; readonly waiterCount: readonly number[] }
+  readonly incidents: readonly Incident[]
   readonly detail?: LockDetail
   readonly allowsRelease: boolean
 }

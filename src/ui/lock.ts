@@ -10,7 +10,7 @@ import {
   formatOwner,
 } from '../core/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
-import type { WatchedLock, PageParticipant, State } from './api-types.ts'
+import type { WatchedLock, PageParticipant, LockDisplayState } from './api-types.ts'
 
 /**
  * The longest interval between polls that still counts as continuous observation. After a longer
@@ -64,8 +64,8 @@ export function toWatchedLock(
     state: getState(status),
     holders,
     waiters,
-    waiting: status.waiterCount - standby,
-    standby,
+    waiterCount: status.waiterCount - standby,
+    candidateCount: standby,
     seenAt: at,
     ...(first && {
       contendedSince: Math.min(first.since, (isSameHold && before.contendedSince) || Infinity),
@@ -74,7 +74,7 @@ export function toWatchedLock(
   }
 }
 
-function getState({ holders, error }: LockStatus): State {
+function getState({ holders, error }: LockStatus): LockDisplayState {
   if (error !== undefined) return 'unreadable'
   if (holders.length === 0) return 'free'
   return holders.every(isCompletedJob) ? 'over' : 'held'
@@ -100,8 +100,8 @@ function toPageParticipant(
     ? formatReleaseCommand({ name: prefix + name, kind }, participant, url)
     : undefined
   return {
-    text,
-    process,
+    displayName: text,
+    hostAndPid: process,
     user: toSafeString(owner.user),
     fencingToken: String(fencingToken),
     requestedAt,
@@ -109,7 +109,7 @@ function toPageParticipant(
     isExclusive: exclusive,
     isCandidate: kind === 'election',
     waitedMs: (heldMs === undefined ? at : since) - requestedAt,
-    until: at + remainingMs,
+    expiresAt: at + remainingMs,
     // Clients other than holdfast do not store their TTL, so fall back to the remaining lease time.
     ttlMs: Number(owner.ttlMs) || remainingMs,
     ...(sinceRenewalMs !== undefined && {
@@ -118,9 +118,9 @@ function toPageParticipant(
     }),
     retained,
     ...(owner.parentLock && { parentLock: owner.parentLock }),
-    ...(release && { release }),
+    ...(release && { releaseCommand: release }),
     ...(/^\w[\w.-]* pid \d+$/.test(process) && {
-      check: `ssh ${process.replace(' pid ', ' ps -fp ')}`,
+      livenessCommand: `ssh ${process.replace(' pid ', ' ps -fp ')}`,
     }),
   }
 }

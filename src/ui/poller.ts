@@ -18,7 +18,7 @@ import type {
   PastHold,
   PageParticipant,
   DashboardSnapshot,
-  State,
+  LockDisplayState,
   Incident,
   WatchedLock,
 } from './api-types.ts'
@@ -60,7 +60,7 @@ const RECENT_INCIDENT_WINDOW_MS = 600_000
  * Maps the alert states that are also written to the event log to their incident tags. `stuck` is
  * absent, because a holder that stops renewing is logged only once it loses the lock.
  */
-const INCIDENT_TAGS: { readonly [S in State]?: Incident['tag'] } = {
+const INCIDENT_TAGS: { readonly [S in LockDisplayState]?: Incident['tag'] } = {
   slow: 'long wait',
   deadlock: 'deadlock',
 }
@@ -85,7 +85,7 @@ export interface PageQuery {
 }
 
 /** Polled statuses by lock key. `undefined` means that the lock has no holders or waiters. */
-type Statuses = ReadonlyMap<string, LockStatus | undefined>
+type LockStatusByKey = ReadonlyMap<string, LockStatus | undefined>
 
 export class LockPoller {
   readonly #client: Locks
@@ -184,21 +184,21 @@ export class LockPoller {
       // Alerts from before an outage may be stale and misleading.
       alerts: this.#outage ? [] : alerts.slice(0, MAX_ALERTS),
       rows: shown,
-      matching: rows.length,
+      matchingRowCount: rows.length,
       isPartial,
-      names: known.length,
-      all: all.length,
-      waiting: countWaiters(known),
-      stuck: [...this.#alerts.values()].filter(({ state }) => isStuck(state)).length,
-      lost: countOccurrences(events.filter(({ tag }) => tag === 'lost')),
+      activeLockCount: known.length,
+      lockCountInWindow: all.length,
+      waiterCount: countWaiters(known),
+      stuckLockCount: [...this.#alerts.values()].filter(({ state }) => isStuck(state)).length,
+      lostLeaseCount: countOccurrences(events.filter(({ tag }) => tag === 'lost')),
       from,
       to,
       watchedSince: Math.max(this.#history.polledPeriod?.since ?? this.#startedAt, at - DAY_MS),
-      overview: {
+      peakWaiterHistory: {
         from: at - DAY_MS,
-        waiting: this.#history.getPeakWaiterCounts(at - DAY_MS, at, OVERVIEW_BUCKETS),
+        waiterCount: this.#history.getPeakWaiterCounts(at - DAY_MS, at, OVERVIEW_BUCKETS),
       },
-      events: events
+      incidents: events
         .filter((each) => anyContainsText([each.key, each.text], text))
         .sort((a, b) => (b.last ?? b.at) - (a.last ?? a.at)),
       ...(detail && { detail }),
@@ -275,7 +275,7 @@ export class LockPoller {
     this.#applyPoll(statuses, isFullList, await this.#client.recentForceReleases())
   }
 
-  async #list(): Promise<Statuses> {
+  async #list(): Promise<LockStatusByKey> {
     const statuses = new Map<string, LockStatus>()
     for await (const status of this.#client.list()) {
       if (statuses.size === MAX_LOCKS) break
@@ -285,7 +285,7 @@ export class LockPoller {
   }
 
   /** Inspects the locks that are on an open page or have an alert. */
-  async #inspectVisible(): Promise<Statuses> {
+  async #inspectVisible(): Promise<LockStatusByKey> {
     const oldest = this.#runtime.monotonicMs() - 5 * MAX_CACHE_AGE_MS
     for (const [key, requestedAt] of this.#visibleKeys)
       if (requestedAt < oldest) this.#visibleKeys.delete(key)
@@ -309,7 +309,7 @@ export class LockPoller {
    * @param isFullList - Whether `statuses` covers all locks. If not, the others are left unchanged.
    */
   #applyPoll(
-    statuses: Statuses,
+    statuses: LockStatusByKey,
     isFullList: boolean,
     forceReleases: readonly ForceRelease[],
   ): void {
@@ -328,8 +328,8 @@ export class LockPoller {
       // Log changes of election leader, except on the first poll and after a long gap in polling,
       // when an existing leader could be mistaken for a new one.
       if (at - this.#repliedAt < MAX_POLL_GAP_MS && key.startsWith('election '))
-        for (const { text } of excludeParticipants(holds, held))
-          this.#recordIncident('new leader', key, `${text} leads.`, at)
+        for (const { displayName } of excludeParticipants(holds, held))
+          this.#recordIncident('new leader', key, `${displayName} leads.`, at)
       for (const each of excludeParticipants(held, holds)) {
         const forced = forceReleases.find(
           ({ kind, name, fencingToken }) =>
@@ -366,13 +366,13 @@ export class LockPoller {
     for (const { tag, process, recoveredAt, at, last = at } of this.#history.events)
       if (tag === 'lost' && recoveredAt === undefined) lostAtByProcess.set(process, last)
     if (lostAtByProcess.size === 0) return
-    for (const { process, requestedAt } of locks.flatMap(({ holders, waiters }) => [
+    for (const { hostAndPid, requestedAt } of locks.flatMap(({ holders, waiters }) => [
       ...holders,
       ...waiters,
     ])) {
-      if (requestedAt <= (lostAtByProcess.get(process) ?? Infinity)) continue
-      lostAtByProcess.delete(process)
-      this.#history.add({ back: process, at: requestedAt })
+      if (requestedAt <= (lostAtByProcess.get(hostAndPid) ?? Infinity)) continue
+      lostAtByProcess.delete(hostAndPid)
+      this.#history.add({ back: hostAndPid, at: requestedAt })
     }
   }
 
@@ -391,7 +391,7 @@ export class LockPoller {
       const { since, text } = this.#outage
       const isLong = [...this.#activeLocksByKey.values()]
         .flatMap(getActiveHolders)
-        .some(({ until }) => until < at)
+        .some(({ expiresAt }) => expiresAt < at)
       const details = isLong ? ' A holder that could not reach it either has lost its lock.' : ''
       this.#recordIncident(
         'no answer',
@@ -423,12 +423,12 @@ export class LockPoller {
     forced?: ForceRelease,
   ): void {
     const {
-      text: owner,
+      displayName: owner,
       fencingToken,
-      process,
+      hostAndPid,
       since: from,
       ttlMs,
-      until,
+      expiresAt,
       isExclusive,
       missedRenewalCause,
     } = holder
@@ -439,13 +439,13 @@ export class LockPoller {
     const isSeen =
       seenAt >= this.#availableSince + POST_OUTAGE_GRACE_MS && at - seenAt < MAX_POLL_GAP_MS
     const end = forced ? 'taken away' : isSeen ? inferOutcome(holder, at) : 'not seen'
-    const seenTo = { released: at, 'taken away': at, lost: until, 'not seen': seenAt }[end]
+    const seenTo = { released: at, 'taken away': at, lost: expiresAt, 'not seen': seenAt }[end]
     // Polling detects the end of a hold up to a second late. Clamp the end time to the next
     // holder's start, so that exclusive holds never overlap.
     const next = holds.filter((each) => isExclusive || each.isExclusive).map(({ since }) => since)
     const to = Math.max(from, Math.min(seenTo, ...next))
     const isLost = end === 'lost'
-    const renewed = isLost && { renewedAt: Math.max(from, until - ttlMs) }
+    const renewed = isLost && { renewedAt: Math.max(from, expiresAt - ttlMs) }
     this.#history.add({ hold: { key, owner, fencingToken, from, to, waitedMs, end, ...renewed } })
     if (isLost)
       this.#recordIncident(
@@ -453,7 +453,7 @@ export class LockPoller {
         key,
         `${owner} did not renew for ${formatDuration(ttlMs)}: ${missedRenewalCause}.`,
         to,
-        process,
+        hostAndPid,
       )
     if (forced)
       this.#recordIncident(
@@ -476,7 +476,7 @@ export class LockPoller {
     const holder = this.#activeLocksByKey
       .get(key)
       ?.holders.find((each) => each.fencingToken === String(fencingToken))
-    const holderText = holder?.text ?? `the holder of fencing token ${fencingToken}`
+    const holderText = holder?.displayName ?? `the holder of fencing token ${fencingToken}`
     this.#recordIncident(
       'asked',
       key,
@@ -488,7 +488,13 @@ export class LockPoller {
 
   #getLockWithAlertState(key: string): WatchedLock {
     const kind = key.slice(0, key.indexOf(' '))
-    const empty = { holders: [], waiters: [], waiting: 0, standby: 0, seenAt: this.#repliedAt }
+    const empty = {
+      holders: [],
+      waiters: [],
+      waiterCount: 0,
+      candidateCount: 0,
+      seenAt: this.#repliedAt,
+    }
     const free: WatchedLock = { key, name: parseLockName(key), kind, state: 'free', ...empty }
     const lock = this.#activeLocksByKey.get(key) ?? free
     return { ...lock, state: this.#alerts.get(key)?.state ?? lock.state }
@@ -499,14 +505,14 @@ export class LockPoller {
     if (!this.#activeLocksByKey.has(key) && past.length === 0) return undefined
     const lock = this.#getLockWithAlertState(key)
     const alert = this.#alerts.get(key)
-    const process = lock.holders[0]?.process
+    const process = lock.holders[0]?.hostAndPid
     return {
       ...lock,
       waiters: lock.waiters.slice(0, MAX_WAITERS_SHOWN),
       ...(alert && { alert }),
       otherLocks: [...this.#activeLocksByKey.values()]
         .filter(
-          (other) => other.key !== key && other.holders.some((each) => each.process === process),
+          (other) => other.key !== key && other.holders.some((each) => each.hostAndPid === process),
         )
         .map(({ key, name }) => ({ key, name, state: this.#getLockWithAlertState(key).state })),
       pastHolds: past.slice(0, MAX_PAST_HOLDS),
@@ -515,11 +521,11 @@ export class LockPoller {
 }
 
 /** Infers how a hold ended from its state at the previous poll. */
-function inferOutcome({ sinceRenewalMs, until }: PageParticipant, at: number): HoldOutcome {
-  if (sinceRenewalMs === undefined) return at < until ? 'released' : 'not seen'
+function inferOutcome({ sinceRenewalMs, expiresAt }: PageParticipant, at: number): HoldOutcome {
+  if (sinceRenewalMs === undefined) return at < expiresAt ? 'released' : 'not seen'
   // If the hold ended before its lease expired, the holder either recovered or was force-released
   // from the CLI. Polling cannot tell which.
-  return at > until - REPLY_LATENCY_MS ? 'lost' : 'not seen'
+  return at > expiresAt - REPLY_LATENCY_MS ? 'lost' : 'not seen'
 }
 
 /** Reconstructs a lock's state at a past time from its current holders. Ended holds are omitted. */
@@ -529,8 +535,8 @@ function rewindLock(lock: WatchedLock, at: number): WatchedLock {
     ...lock,
     holders,
     waiters: [],
-    waiting: 0,
-    standby: 0,
+    waiterCount: 0,
+    candidateCount: 0,
     state: holders.length > 0 ? 'held' : 'free',
   }
 }
@@ -556,9 +562,10 @@ function matchesQuery(
   past: readonly PastHold[],
   { only = '', text = '' }: PageQuery,
 ): boolean {
-  const { name, kind, state, holders, waiters, waiting } = lock
-  if ((only === 'waiting' && waiting === 0) || (only === 'stuck' && !isStuck(state))) return false
-  const participants = [...holders, ...waiters].flatMap((each) => [each.text, each.user])
+  const { name, kind, state, holders, waiters, waiterCount } = lock
+  if ((only === 'waiting' && waiterCount === 0) || (only === 'stuck' && !isStuck(state)))
+    return false
+  const participants = [...holders, ...waiters].flatMap((each) => [each.displayName, each.user])
   return anyContainsText([name, kind, ...participants, ...past.map(({ owner }) => owner)], text)
 }
 

@@ -1,5 +1,5 @@
 /** Builds the timeline's rows from the current locks and their history. */
-import type { Bar, WatchedLock, PastHold, PageParticipant, LockRow } from './api-types.ts'
+import type { TimelineBar, WatchedLock, PastHold, PageParticipant, LockRow } from './api-types.ts'
 import { STATES_BY_SEVERITY, parseLockName } from './api-types.ts'
 import type { AlertsByLockKey } from './alerts.ts'
 
@@ -48,7 +48,7 @@ export function buildRows(
     if (group.length < MIN_GROUP_SIZE) return group.map((lock) => buildRow([lock], past, view))
     const groupKey = parseLockName(key)
     const name = group[0]!.name.startsWith(groupKey) ? `${groupKey}*` : groupKey
-    return { ...buildRow(group, past, view), key, name, names: group.length }
+    return { ...buildRow(group, past, view), key, name, groupedLockCount: group.length }
   })
   const heldSince = ({ holder }: LockRow): number => holder?.since ?? Infinity
   // A lock that was lost in the window sorts before healthy held locks.
@@ -59,7 +59,7 @@ export function buildRows(
   return rows.sort(
     (a, b) =>
       getSortRank(a) - getSortRank(b) ||
-      b.waiting - a.waiting ||
+      b.waiterCount - a.waiterCount ||
       heldSince(a) - heldSince(b) ||
       (a.name < b.name ? -1 : 1),
   )
@@ -106,8 +106,8 @@ export function chooseWindowMs(
 }
 
 /** Returns a sort rank: by severity, and within one state, locks with waiters first. */
-function getStateRank({ state, waiting }: Pick<WatchedLock, 'state' | 'waiting'>): number {
-  return STATES_BY_SEVERITY.indexOf(state) + (waiting > 0 ? 0 : 0.5)
+function getStateRank({ state, waiterCount }: Pick<WatchedLock, 'state' | 'waiterCount'>): number {
+  return STATES_BY_SEVERITY.indexOf(state) + (waiterCount > 0 ? 0 : 0.5)
 }
 
 type Period = readonly [from: number, to: number]
@@ -126,7 +126,7 @@ function buildRow(
     ...holders.filter(isNotCandidate).map((each): Period => [each.requestedAt, each.since]),
     ...waiters.filter(isNotCandidate).map((each): Period => [each.since, now]),
   ].filter(([since, until]) => until - since > 1000 && until > from && since < to)
-  const holds: Omit<Bar, 'lane' | 'isBusy'>[] = [
+  const holds: Omit<TimelineBar, 'lane' | 'hadWaiters'>[] = [
     ...past.map(({ owner, from, to, end, renewedAt }) => ({
       owner,
       from,
@@ -134,9 +134,9 @@ function buildRow(
       end,
       ...(renewedAt && { renewedAt }),
     })),
-    ...holders.map(({ text, since, sinceRenewalMs }) => {
+    ...holders.map(({ displayName, since, sinceRenewalMs }) => {
       return {
-        owner: text,
+        owner: displayName,
         from: since,
         ...(sinceRenewalMs !== undefined && { renewedAt: now - sinceRenewalMs }),
       }
@@ -156,22 +156,22 @@ function buildRow(
     name,
     kind,
     state: STATES_BY_SEVERITY.find((state) => group.some((lock) => lock.state === state))!,
-    held: group.filter((lock) => lock.holders.some(({ retained }) => !retained)).length,
-    waiting: group.reduce((sum, lock) => sum + lock.waiting, 0),
-    standby: group.reduce((sum, lock) => sum + lock.standby, 0),
+    heldLockCount: group.filter((lock) => lock.holders.some(({ retained }) => !retained)).length,
+    waiterCount: group.reduce((sum, lock) => sum + lock.waiterCount, 0),
+    candidateCount: group.reduce((sum, lock) => sum + lock.candidateCount, 0),
     ...(holder && { holder }),
-    ...(next && { next }),
-    ...(last && { last }),
+    ...(next && { oldestWaiter: next }),
+    ...(last && { lastHold: last }),
     ...(lost && { lostAt: lost.to }),
     bars: isDense ? [] : buildBars(holds, waits, now),
     ...(isDense && {
-      density: countPerBucket(
+      holdsPerBucket: countPerBucket(
         holds.map((each): Period => [each.from, each.to ?? now]),
         from,
         to,
       ),
     }),
-    ...(waits.length > 0 && { queue: countPerBucket(waits, from, to) }),
+    ...(waits.length > 0 && { waitersPerBucket: countPerBucket(waits, from, to) }),
   }
 }
 
@@ -188,10 +188,10 @@ function findOldest(participants: readonly PageParticipant[]): PageParticipant |
 }
 
 function buildBars(
-  holds: readonly Omit<Bar, 'lane' | 'isBusy'>[],
+  holds: readonly Omit<TimelineBar, 'lane' | 'hadWaiters'>[],
   waits: readonly Period[],
   now: number,
-): Bar[] {
+): TimelineBar[] {
   /** For each lane (a horizontal line of bars in the row), the time at which its last hold ends. */
   const lanes: number[] = []
   return holds
@@ -204,7 +204,7 @@ function buildBars(
       return {
         ...hold,
         lane,
-        isBusy: waits.some(([since, end]) => since < until && end > hold.from),
+        hadWaiters: waits.some(([since, end]) => since < until && end > hold.from),
       }
     })
 }

@@ -10,7 +10,7 @@ import { connect } from '../helpers/connect.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import type { PageQuery } from '../../src/ui/poller.ts'
 import { LockPoller } from '../../src/ui/poller.ts'
-import type { Bar, LockRow, DashboardSnapshot } from '../../src/ui/api-types.ts'
+import type { TimelineBar, LockRow, DashboardSnapshot } from '../../src/ui/api-types.ts'
 import { History } from '../../src/ui/history.ts'
 import { ui } from '../../src/ui/index.ts'
 
@@ -86,7 +86,8 @@ function scene(listMs = 0) {
 
 const endsIn = ({ detail }: DashboardSnapshot): readonly string[] =>
   detail!.pastHolds.map(({ end }) => end)
-const tagsIn = ({ events }: DashboardSnapshot): readonly string[] => events.map(({ tag }) => tag)
+const tagsIn = ({ incidents }: DashboardSnapshot): readonly string[] =>
+  incidents.map(({ tag }) => tag)
 
 test('ten open pages cost what one does, and a long list is asked for seldom', async () => {
   const { time, others, counts, board } = scene(1000)
@@ -118,15 +119,15 @@ test('it says who holds, who waits, and what was before', async () => {
   void others.acquire('deploy:a').then((lease) => lease.release())
   await time.advance(1000)
   const open = { open: 'lock deploy:a' }
-  const { title, rows, names, waiting, detail } = await time.runUntilSettled(
+  const { title, rows, activeLockCount, waiterCount, detail } = await time.runUntilSettled(
     board.snapshot(open, false),
   )
-  expect({ names, waiting, title }).toEqual({
+  expect({ names: activeLockCount, waiting: waiterCount, title }).toEqual({
     names: 2,
     waiting: 2,
     title: 'All is well: 2 locks are held, and 2 callers are waiting',
   })
-  expect(rows.map(({ name, state, waiting }) => [name, state, waiting])).toEqual([
+  expect(rows.map(({ name, state, waiterCount }) => [name, state, waiterCount])).toEqual([
     ['deploy:a', 'held', 1],
     ['deploy:b', 'held', 1],
   ])
@@ -134,12 +135,12 @@ test('it says who holds, who waits, and what was before', async () => {
     holders: [
       {
         fencingToken: String(one.fencingToken),
-        text: expect.stringContaining('(seven)') as string,
+        displayName: expect.stringContaining('(seven)') as string,
         retained: false,
-        release: "holdfast release deploy:a --request --url 'redis://a b'",
+        releaseCommand: "holdfast release deploy:a --request --url 'redis://a b'",
       },
     ],
-    waiting: 1,
+    waiterCount: 1,
     otherLocks: [{ name: 'deploy:b' }],
     pastHolds: [],
   })
@@ -150,7 +151,7 @@ test('it says who holds, who waits, and what was before', async () => {
   )
   const eight = expect.stringContaining('(eight)') as string
   expect(later.rows).toMatchObject([
-    { name: 'deploy:b', holder: { text: eight }, bars: [{}, { owner: eight }] },
+    { name: 'deploy:b', holder: { displayName: eight }, bars: [{}, { owner: eight }] },
   ])
   expect(later.detail?.pastHolds).toMatchObject([{ key: 'lock deploy:b', end: 'released' }])
 })
@@ -162,7 +163,7 @@ test('names that look alike share a row, unless one of them has a problem or is 
   const rows = async (text = ''): Promise<readonly unknown[]> => {
     await time.advance(1000)
     return (await time.runUntilSettled(board.snapshot({ text }, false))).rows.map(
-      ({ name, names }) => [name, names],
+      ({ name, groupedLockCount }) => [name, groupedLockCount],
     )
   }
   expect(await rows()).toEqual([
@@ -178,7 +179,7 @@ test('a lock with a star in its name is no group of locks', async () => {
   const { rows } = await time.runUntilSettled(board.snapshot({ text: 'order:' }, false))
   const { rows: folded } = await time.runUntilSettled(board.snapshot({}, false))
   expect(rows.map(({ key }) => key)).toContain('lock order:*')
-  expect(folded).toMatchObject([{ key: 'lock* order:', name: 'order:*', names: 6 }])
+  expect(folded).toMatchObject([{ key: 'lock* order:', name: 'order:*', groupedLockCount: 6 }])
 })
 
 test('invisible letters of a name are shown in sentences, too', async () => {
@@ -189,8 +190,8 @@ test('invisible letters of a name are shown in sentences, too', async () => {
   await time.advance(61_000)
   const { title, alerts, rows } = await time.runUntilSettled(board.snapshot({}, false))
   expect(title).toMatch(/^pay⟨202e⟩roll keeps .* waiting$/)
-  for (const each of [alerts[0], rows[0]])
-    expect(each).toMatchObject({ key: `lock ${name}`, name: 'pay⟨202e⟩roll' })
+  expect(alerts[0]).toMatchObject({ lockKey: `lock ${name}`, subject: 'pay⟨202e⟩roll' })
+  expect(rows[0]).toMatchObject({ key: `lock ${name}`, name: 'pay⟨202e⟩roll' })
 })
 
 test('it says who waits for whom, if a holder waits itself', async () => {
@@ -205,7 +206,7 @@ test('it says who waits for whom, if a holder waits itself', async () => {
   await time.advance(1000)
   const sentences = async (): Promise<readonly string[]> =>
     (await time.runUntilSettled(board.snapshot({}, false))).alerts.map(
-      ({ name, summary }) => `${name} ${summary}`,
+      ({ subject, summary }) => `${subject} ${summary}`,
     )
   expect(await sentences()).toEqual(['a waits for b.', 'b waits for c.'])
   // Two holders, each of which waits for the lock of the other.
@@ -238,7 +239,7 @@ test('it says who waits for whom, if the program has a prefix and the page has n
     time.runtime(),
   )
   const { alerts } = await time.runUntilSettled(own.snapshot({}, false))
-  expect(alerts).toMatchObject([{ name: 'shop:outer', summary: 'waits for shop:inner.' }])
+  expect(alerts).toMatchObject([{ subject: 'shop:outer', summary: 'waits for shop:inner.' }])
 })
 
 test('it names the frozen holder among thousands of healthy ones, and remembers the loss', async () => {
@@ -264,19 +265,19 @@ test('it names the frozen holder among thousands of healthy ones, and remembers 
   await look()
   dying.kill()
   await time.advance(16_000)
-  const { title, stuck, alerts } = await look()
+  const { title, stuckLockCount, alerts } = await look()
   expect(title).toMatch(/^host-\d+ pid \d+ \(month end\) has stopped renewing$/)
-  expect(stuck).toBe(1)
+  expect(stuckLockCount).toBe(1)
   expect(alerts).toMatchObject([
-    { key: 'lock ledger', details: expect.stringContaining('gets ledger in') as string },
+    { lockKey: 'lock ledger', details: expect.stringContaining('gets ledger in') as string },
   ])
   for (let second = 0; second < 20; second += 1) {
     await time.advance(1000)
     await look()
   }
   await waiting
-  const { events, title: after } = await look()
-  expect(events).toMatchObject([{ tag: 'lost', key: 'lock ledger' }])
+  const { incidents, title: after } = await look()
+  expect(incidents).toMatchObject([{ tag: 'lost', key: 'lock ledger' }])
   expect(after).toMatch(/^Recently, one lock was lost. Now 3,001 locks are held/)
 })
 
@@ -287,10 +288,10 @@ test('a holder that stops at its maxHold is not frozen, and a release that nobod
   await time.advance(100)
   await time.runUntilSettled(board.snapshot({}, false))
   await time.advance(20_000)
-  expect((await time.runUntilSettled(board.snapshot({}, false))).stuck).toBe(0)
+  expect((await time.runUntilSettled(board.snapshot({}, false))).stuckLockCount).toBe(0)
   await lease.release()
   await time.advance(20_000)
-  expect((await time.runUntilSettled(board.snapshot({}, false))).events).toEqual([])
+  expect((await time.runUntilSettled(board.snapshot({}, false))).incidents).toEqual([])
 })
 
 test('with a file, it reads without a page, and knows the night after a restart', async () => {
@@ -446,16 +447,18 @@ test('many are one: a thousand locks of a dead process, and a leader that change
   dying.kill()
   const dead = await watch(20)
   expect(dead.alerts).toHaveLength(1)
-  expect(dead.stuck).toBe(1000)
-  expect(dead.rows).toMatchObject([{ names: 1000, state: 'stuck' }])
+  expect(dead.stuckLockCount).toBe(1000)
+  expect(dead.rows).toMatchObject([{ groupedLockCount: 1000, state: 'stuck' }])
   // A click on the row searches for the process, and shows its locks.
   const [{ name: process }] = dead.rows as [LockRow]
   expect((await watch(1, { text: process })).rows.length).toBeGreaterThan(50)
   const after = await watch(20)
-  expect(after.lost).toBe(1000)
-  expect(after.events).toMatchObject([{ tag: 'lost', others: 999 }])
+  expect(after.lostLeaseCount).toBe(1000)
+  expect(after.incidents).toMatchObject([{ tag: 'lost', others: 999 }])
   // They are still one row when nobody holds them any more, and a search for the process finds them.
-  expect(after.rows).toMatchObject([{ names: 1000, state: 'free', last: { end: 'lost' } }])
+  expect(after.rows).toMatchObject([
+    { groupedLockCount: 1000, state: 'free', lastHold: { end: 'lost' } },
+  ])
   expect((await watch(1, { text: after.rows[0]!.name })).rows.length).toBeGreaterThan(50)
   const candidates = [program(), program()]
   for (let term = 0; term < 20; term += 1) {
@@ -465,7 +468,10 @@ test('many are one: a thousand locks of a dead process, and a leader that change
     await watch(2)
     await lease.release()
   }
-  expect((await watch(2)).events).toMatchObject([{ tag: 'new leader', times: 20 }, { tag: 'lost' }])
+  expect((await watch(2)).incidents).toMatchObject([
+    { tag: 'new leader', times: 20 },
+    { tag: 'lost' },
+  ])
 })
 
 test('many long waits do not push a loss out of the list', async () => {
@@ -480,11 +486,11 @@ test('many long waits do not push a loss out of the list', async () => {
   for (let wait = 0; wait < 1000; wait += 1)
     history.add({ event: { at: at + wait, tag: 'long wait', key: `lock ${wait}`, text: 'waited' } })
   history.recordPollAndFlush(at, 0)
-  const { events } = await time.runUntilSettled(
+  const { incidents } = await time.runUntilSettled(
     new LockPoller(locks, undefined, runtime, file).snapshot({}, false),
   )
-  expect(events.at(-1)).toMatchObject({ tag: 'lost', key: 'lock ledger' })
-  expect(events.length).toBeLessThan(500)
+  expect(incidents.at(-1)).toMatchObject({ tag: 'lost', key: 'lock ledger' })
+  expect(incidents.length).toBeLessThan(500)
 })
 
 const JOB = { open: 'lock job' }
@@ -515,7 +521,7 @@ test('each end of a hold has the word for what was seen', async () => {
   const took = await watch(3, JOB)
   expect(endsIn(took)).toEqual(['taken away', 'lost', 'released'])
   const byWhom = expect.stringMatching(/^bastion-1 .* took it from /) as string
-  expect(took.events[0]).toMatchObject({ tag: 'taken away', key: 'lock job', text: byWhom })
+  expect(took.incidents[0]).toMatchObject({ tag: 'taken away', key: 'lock job', text: byWhom })
 
   // It is released while the page cannot reach the server.
   await time.runUntilSettled(unseen.locks.acquire('job'))
@@ -532,7 +538,7 @@ test('each end of a hold has the word for what was seen', async () => {
   store.isAway = true
   await watch(5, JOB)
   store.isAway = false
-  expect((await watch(3, JOB)).events[0]).toMatchObject({
+  expect((await watch(3, JOB)).incidents[0]).toMatchObject({
     tag: 'no answer',
     text: expect.stringMatching(/\w\.$/) as string,
   })
@@ -607,17 +613,17 @@ test('a process with two labels has one name, and what it has lost shows since w
   await watch(3)
   kill()
   expect((await watch(20)).title).toMatch(/^shop-1 pid \d+ has stopped renewing$/)
-  const { events, rows, all } = await watch(20)
+  const { incidents, rows, lockCountInWindow } = await watch(20)
   // It also says which other locks are affected, and names the first one with its own label.
   const text = expect.stringMatching(/^shop-1 pid \d+ \(cron\) did not renew for 30 s/) as string
-  expect(events).toMatchObject([{ key: 'lock cron', others: 1, text }])
+  expect(incidents).toMatchObject([{ key: 'lock cron', others: 1, text }])
   for (const { bars } of rows) {
-    const [{ from, to, renewedAt }] = bars as [Bar]
+    const [{ from, to, renewedAt }] = bars as [TimelineBar]
     expect(renewedAt).toBeGreaterThanOrEqual(from)
     expect(renewedAt).toBeLessThan(to!)
   }
   // The number above the rows counts them all.
-  expect(all).toBe(2)
+  expect(lockCountInWindow).toBe(2)
 })
 
 test('two processes that lose the same lock, one after the other, are two events', async () => {
@@ -629,11 +635,11 @@ test('two processes that lose the same lock, one after the other, are two events
     kill()
     await watch(40)
   }
-  const { events, title } = await watch(1)
+  const { incidents, title } = await watch(1)
   expect(title).toMatch(/^Recently, one lock was lost\. /)
   const lostBy = (host: string): unknown =>
     expect.stringMatching(new RegExp(`^${host} .* did not renew`))
-  expect(events).toMatchObject([{ text: lostBy('shop-2') }, { text: lostBy('shop-1') }])
+  expect(incidents).toMatchObject([{ text: lostBy('shop-2') }, { text: lostBy('shop-1') }])
 })
 
 test('after the server has lost its data, a long wait is not told again', async () => {
@@ -644,8 +650,8 @@ test('after the server has lost its data, a long wait is not told again', async 
   expect(tagsIn(await watch(70))).toEqual(['long wait'])
   loseData()
   await holder.locks.acquire('job')
-  const { events } = await watch(80)
-  expect(events.map(({ tag, times = 1 }) => [tag, times])).toEqual([['long wait', 1]])
+  const { incidents } = await watch(80)
+  expect(incidents.map(({ tag, times = 1 }) => [tag, times])).toEqual([['long wait', 1]])
 })
 
 test('it says since when it watches, and when it did not', async () => {
@@ -655,7 +661,7 @@ test('it says since when it watches, and when it did not', async () => {
   await time.advance(3_600_000)
   const later = await watch(1)
   expect(later.watchedSince).toBe(start)
-  expect(later.events).toMatchObject([
+  expect(later.incidents).toMatchObject([
     { tag: 'not watched', text: 'For 1h 0m, this page did not look.' },
   ])
 })
@@ -668,7 +674,7 @@ test('one caller that waits for over a minute is a finding, unless that is usual
   void standby.locks.election('leader').acquire()
   const stop = new AbortController()
   void caller.locks.acquire('job', { signal: stop.signal }).catch(() => {})
-  expect(await watch(50)).toMatchObject({ alerts: [], waiting: 1 })
+  expect(await watch(50)).toMatchObject({ alerts: [], waiterCount: 1 })
   const late = await watch(20)
   expect(late.title).toMatch(/^job keeps .* waiting$/)
   expect(late.alerts).toHaveLength(1)
@@ -693,8 +699,8 @@ test('one caller that waits for over a minute is a finding, unless that is usual
   }
   expect(titles[0]).toMatch(/^batch keeps .* waiting$/)
   expect(titles[4]).toContain('one caller is waiting')
-  const { events } = await watch(1, { text: 'batch' })
-  expect(events).toMatchObject([
+  const { incidents } = await watch(1, { text: 'batch' })
+  expect(incidents).toMatchObject([
     { tag: 'long wait', text: expect.stringMatching(/^kept .* waiting/) as string },
   ])
 })
@@ -708,7 +714,7 @@ test('callers that give up and ask again are kept waiting, too', async () => {
     while (isOpen) await caller.locks.acquire('page', { wait: '10s' }).catch(() => {})
   }
   void ask()
-  expect(await watch(50)).toMatchObject({ alerts: [], waiting: 1 })
+  expect(await watch(50)).toMatchObject({ alerts: [], waiterCount: 1 })
   const { title, alerts } = await watch(20)
   expect(title).toMatch(/^page keeps .* waiting$/)
   expect(alerts[0]!.details).toMatch(
@@ -740,7 +746,7 @@ test('the commands to copy name the whole lock', async () => {
   )
   expect(detail).toMatchObject({
     name: 'order:45',
-    holders: [{ release: 'holdfast release shop:order:45 --request --url redis://host' }],
+    holders: [{ releaseCommand: 'holdfast release shop:order:45 --request --url redis://host' }],
   })
   // Without an address, the command would ask another server, and say that the lock is free.
   const unnamed = await new LockPoller(locks, undefined).snapshot({ open: 'lock order:45' }, false)
@@ -824,6 +830,6 @@ test('a window in the past has the locks of that time, and a lost one comes firs
   const { rows } = await time.runUntilSettled(own.snapshot({ to: String(at) }, false))
   expect(rows.map(({ name }) => name)).toEqual(['z', 'a'])
   // Somebody else holds it now.
-  expect(rows[0]).toMatchObject({ state: 'free', last: { end: 'lost' } })
+  expect(rows[0]).toMatchObject({ state: 'free', lastHold: { end: 'lost' } })
   expect(rows[0]).not.toHaveProperty('holder')
 })

@@ -125,7 +125,7 @@ export class QueueDocument {
   #needsRefresh = false
   /** The fencing tokens of this client's waiters. */
   readonly #waiterFencingTokens = new Set<number>()
-  #summary = '[]'
+  #queueFrontSummaryJson = '[]'
   #summaryChangedAt = -Infinity
   #basePollIntervalMs = BASE_POLL_INTERVAL_MS
   #pollTimer: Timer | undefined
@@ -158,12 +158,12 @@ export class QueueDocument {
   /** When the store request that is in flight was sent, or `Infinity` if there is none. */
   inFlightSince: number = Infinity
   /** Timeouts that exclude pauses of this process, which are not the store's fault. */
-  readonly #timeouts: StallAwareTimerQueue
+  readonly #timeoutTimers: StallAwareTimerQueue
 
   constructor(options: QueueDocumentOptions, name: string) {
     this.#options = options
     this.#name = name
-    this.#timeouts = new StallAwareTimerQueue(options.runtime)
+    this.#timeoutTimers = new StallAwareTimerQueue(options.runtime)
   }
 
   /** Whether there are no pending commands or waiters, so the object can be discarded. */
@@ -371,7 +371,7 @@ export class QueueDocument {
     const { onReply, runtime, timeoutMs } = this.#options
     const sentAt = (this.inFlightSince = runtime.monotonicMs())
     try {
-      const reply = await withReplyTimeout(request, timeoutMs, this.#timeouts)
+      const reply = await withReplyTimeout(request, timeoutMs, this.#timeoutTimers)
       onReply(sentAt)
       return reply
     } finally {
@@ -432,8 +432,8 @@ export class QueueDocument {
     const { entries = [], holderCount = 0 } = table.getQueue(name) ?? {}
     const holders = entries.slice(0, holderCount)
     const summary = encodeSummary(entries.slice(0, holderCount + 1))
-    const hasChanged = summary !== this.#summary
-    this.#summary = summary
+    const hasChanged = summary !== this.#queueFrontSummaryJson
+    this.#queueFrontSummaryJson = summary
     if (hasChanged) this.#summaryChangedAt = this.#options.runtime.monotonicMs()
     this.#basePollIntervalMs = BASE_POLL_INTERVAL_MS
     for (const fencingToken of this.#waiterFencingTokens) {
@@ -457,7 +457,7 @@ export class QueueDocument {
    */
   get #waitersAheadCount(): number {
     const entries = this.#cached?.stored?.table.queues[0]?.entries ?? []
-    const [next = 0] = (JSON.parse(this.#summary) as number[][]).at(-1) ?? []
+    const [next = 0] = (JSON.parse(this.#queueFrontSummaryJson) as number[][]).at(-1) ?? []
     const first = Math.min(...this.#waiterFencingTokens)
     return entries.filter(({ fencingToken }) => fencingToken >= next && fencingToken < first).length
   }
@@ -506,13 +506,13 @@ export class QueueDocument {
     const { store, runtime, timeoutMs } = this.#options
     const readSummary = (): Promise<string> | undefined =>
       store.readSummary &&
-      withReplyTimeout(store.readSummary(this.#name), timeoutMs, this.#timeouts)
+      withReplyTimeout(store.readSummary(this.#name), timeoutMs, this.#timeoutTimers)
     // If the summary cannot be read, fall back to reading the whole document.
     const summary = pushedSummary ?? (await readSummary()?.catch(() => undefined))
     // Commands are being processed, but their read of the document may predate the change that this
     // poll is checking for. Request another read, to avoid a lost wakeup.
     if (this.#isRunning) return void (this.#needsRefresh = true)
-    const hasChanged = summary !== this.#summary
+    const hasChanged = summary !== this.#queueFrontSummaryJson
     // An empty summary may mean that the document was deleted, along with this client's requests.
     if (
       !summary ||
@@ -525,7 +525,7 @@ export class QueueDocument {
       return void this.#drainPendingCommands()
     }
     if (hasChanged) this.#summaryChangedAt = runtime.monotonicMs()
-    this.#summary = summary
+    this.#queueFrontSummaryJson = summary
     this.#updatePolling()
   }
 }

@@ -64,7 +64,7 @@ interface AcquireChain {
   lastKnownQueue: EtcdQueue
 }
 
-interface Dependencies {
+interface LocalRequestsDependencies {
   readonly queues: Queues
   readonly leases: EtcdLeases
   readonly notifications: Notifications
@@ -73,13 +73,13 @@ interface Dependencies {
 }
 
 export class LocalRequests {
-  readonly #dependencies: Dependencies
+  readonly #dependencies: LocalRequestsDependencies
   /** The requests that this backend owns, by etcd key. */
   readonly #requestsByKey = new Map<string, LocalRequest>()
   /** The acquires in flight, by lock name. */
   readonly #acquireChains = new Map<string, AcquireChain>()
 
-  constructor(dependencies: Dependencies) {
+  constructor(dependencies: LocalRequestsDependencies) {
     this.#dependencies = dependencies
   }
 

@@ -117,10 +117,10 @@ export interface LogEvents {
 
 export class Log {
   readonly #directory: string
-  readonly #modes: FileModes
+  readonly #fileModes: FileModes
   readonly #instanceId: string
   readonly #clock: FileClock
-  readonly #events: LogEvents
+  readonly #callbacks: LogEvents
   readonly #abandonedSegmentNumber: number | undefined
   #buffer: Buffer = Buffer.allocUnsafe(64 * 1024)
   #segment: Segment
@@ -141,10 +141,10 @@ export class Log {
     abandonedSegment?: number,
   ) {
     this.#directory = directory
-    this.#modes = modes
+    this.#fileModes = modes
     this.#instanceId = instance
     this.#clock = clock
-    this.#events = events
+    this.#callbacks = events
     this.#abandonedSegmentNumber = abandonedSegment
     this.#directoryInode = getInode(directory)
     this.#segment = this.#openCurrentSegment()
@@ -194,7 +194,7 @@ export class Log {
     const fd = openSync(
       join(this.#directory, `${RESERVATION_PREFIX}${upTo}`),
       'a',
-      this.#modes.file,
+      this.#fileModes.file,
     )
     try {
       syncDirectoryEntry(this.#directory, fd)
@@ -275,7 +275,7 @@ export class Log {
         if (!line) return true
         const lineResults = this.#replica.apply(line)
         if (isOwnLine) results = lineResults
-        this.#events.onLineApplied(isOwnLine)
+        this.#callbacks.onLineApplied(isOwnLine)
         return !this.#replica.isSealed
       })
       segment.offset += consumedBytes
@@ -307,7 +307,7 @@ export class Log {
       this.#createSegment(number + 1, this.#replica.dump())
     this.#segment = this.#openCurrentSegment()
     closeSync(fd)
-    if (this.#segment.number !== number + 1) this.#events.onSegmentsSkipped()
+    if (this.#segment.number !== number + 1) this.#callbacks.onSegmentsSkipped()
   }
 
   /**
@@ -549,11 +549,11 @@ export class Log {
     const fd = openSync(
       path,
       constants.O_RDWR | constants.O_CREAT | constants.O_EXCL,
-      this.#modes.file,
+      this.#fileModes.file,
     )
     // The umask restricts the mode passed to open, but a group sharing the store needs write
     // access.
-    fchmodSync(fd, this.#modes.file)
+    fchmodSync(fd, this.#fileModes.file)
     return fd
   }
 
@@ -583,11 +583,12 @@ export class Log {
     this.#pathCheckedAt = monotonicMs
     // A segment file that is gone may just have been rotated away, in which case the open file
     // contains a seal. Without a seal, the store itself was removed.
-    if (getInode(path) !== inode && !this.#followRotation()) throw this.#createRemovedError()
+    if (getInode(path) !== inode && !this.#replayAndDetectRotation())
+      throw this.#createRemovedError()
   }
 
   /** Applies new lines, and returns whether they led to another segment. */
-  #followRotation(): boolean {
+  #replayAndDetectRotation(): boolean {
     const previousSegment = this.#segment
     this.#replay()
     return this.#segment !== previousSegment

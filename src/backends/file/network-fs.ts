@@ -94,10 +94,10 @@ export class NetworkFsStore implements Store {
   readonly #directory: string
   readonly #namesDirectory: string
   readonly #prepareDirectory: () => FileModes
-  readonly #modes: FileModes
+  readonly #fileModes: FileModes
   readonly #expiryIndex: ExpiryIndex
   /** The last intact version of each recently used name, least recently used first. */
-  readonly #cache = new Map<string, QueueVersion & { readonly number: number }>()
+  readonly #newestVersionCache = new Map<string, QueueVersion & { readonly number: number }>()
   #isPrepared = true
 
   /** @param prepare - Creates and checks the directory. Called again if it disappears. */
@@ -105,8 +105,8 @@ export class NetworkFsStore implements Store {
     this.#directory = directory
     this.#namesDirectory = join(directory, 'names')
     this.#prepareDirectory = prepare
-    this.#modes = prepare()
-    this.#expiryIndex = new ExpiryIndex(this.#namesDirectory, this.#modes)
+    this.#fileModes = prepare()
+    this.#expiryIndex = new ExpiryIndex(this.#namesDirectory, this.#fileModes)
   }
 
   read(name: string): Promise<ReadResult> {
@@ -216,7 +216,7 @@ export class NetworkFsStore implements Store {
     const temporary = join(bucket, createTemporaryName())
     try {
       await mkdir(temporary)
-      await chmod(temporary, this.#modes.directory)
+      await chmod(temporary, this.#fileModes.directory)
       // Publish the first version through a hard link, like all later versions, so that a file
       // system without hard links fails before it grants a lock.
       await this.#publishVersion(temporary, number, first)
@@ -261,7 +261,7 @@ export class NetworkFsStore implements Store {
   async #repair(name: string, damaged: VersionFile): Promise<void> {
     const folder = this.#getLockFolderPath(name)
     const { number } = damaged
-    const cached = this.#cache.get(name)
+    const cached = this.#newestVersionCache.get(name)
     const empty = { name, version: '', value: '', expiresAt: realRuntime.wallMs() }
     if (cached?.number === number) {
       await this.#writeNextVersion(number + 1, cached)
@@ -285,15 +285,16 @@ export class NetworkFsStore implements Store {
   }
 
   #cacheVersion(number: number, version: QueueVersion): void {
-    this.#cache.delete(version.name)
-    this.#cache.set(version.name, { ...version, number })
-    const [oldest] = this.#cache.keys()
-    if (oldest !== undefined && this.#cache.size > MAX_CACHED_VERSIONS) this.#cache.delete(oldest)
+    this.#newestVersionCache.delete(version.name)
+    this.#newestVersionCache.set(version.name, { ...version, number })
+    const [oldest] = this.#newestVersionCache.keys()
+    if (oldest !== undefined && this.#newestVersionCache.size > MAX_CACHED_VERSIONS)
+      this.#newestVersionCache.delete(oldest)
   }
 
   async #writeFile(path: string, bytes: Buffer): Promise<void> {
     await writeFile(path, bytes, { flush: true })
-    await chmod(path, this.#modes.file)
+    await chmod(path, this.#fileModes.file)
   }
 
   /** Publishes a version through a hard link. Returns `false` if that version already exists. */

@@ -85,9 +85,9 @@ export class Peers {
   readonly #socketDirectory: string
   readonly #socketDirectoryFd: number
   readonly #fileMode: number
-  readonly #events: PeerEvents
+  readonly #callbacks: PeerEvents
   readonly #peers = new Map<string, Peer>()
-  readonly #incoming = new Set<Socket>()
+  readonly #incomingSockets = new Set<Socket>()
   /** The incoming connections that have sent their instance ID. */
   readonly #incomingByInstance = new Map<string, Socket>()
   #server: Server | undefined
@@ -104,7 +104,7 @@ export class Peers {
     this.#socketDirectory = join(storeDirectory, 's')
     this.#socketDirectoryFd = openSync(this.#socketDirectory, constants.O_RDONLY)
     this.#fileMode = mode
-    this.#events = events
+    this.#callbacks = events
   }
 
   /**
@@ -270,7 +270,7 @@ export class Peers {
     if (this.#isClosed) return
     this.#isClosed = true
     for (const [instance, peer] of this.#peers) this.#disconnect(instance, peer)
-    for (const socket of this.#incoming) socket.destroy()
+    for (const socket of this.#incomingSockets) socket.destroy()
     // Remove the socket and pipe files before closing them: peers would take a socket file that
     // refuses connections for a crash. Locks that are retained after release have no owning
     // instance, so closing does not affect them.
@@ -305,18 +305,18 @@ export class Peers {
 
   #accept(socket: Socket): void {
     socket.unref()
-    this.#incoming.add(socket)
+    this.#incomingSockets.add(socket)
     let instance: string | undefined
     socket.on('data', (bytes) => {
       if (instance === undefined) {
         instance = bytes.toString('latin1', 0, this.#instanceId.length)
         this.#incomingByInstance.set(instance, socket)
       }
-      this.#events.onWakeup()
+      this.#callbacks.onWakeup()
     })
     socket.on('error', () => {})
     socket.on('close', () => {
-      this.#incoming.delete(socket)
+      this.#incomingSockets.delete(socket)
       if (instance !== undefined && this.#incomingByInstance.get(instance) === socket)
         this.#incomingByInstance.delete(instance)
     })
@@ -339,7 +339,10 @@ export class Peers {
 
   /** @param name - The socket's name, if it is not the instance ID. */
   #connect(instance: string, peer: Peer, name: string = instance): void {
-    const onread = { buffer: WAKEUP_READ_BUFFER, callback: () => (this.#events.onWakeup(), true) }
+    const onread = {
+      buffer: WAKEUP_READ_BUFFER,
+      callback: () => (this.#callbacks.onWakeup(), true),
+    }
     const socket = connect({ path: this.#getSocketPath(name), onread })
     let isDead = false
     let connectedAt: number | undefined
@@ -358,11 +361,11 @@ export class Peers {
         this.#connect(instance, peer, getWatchdogPipeName(instance))
       else if (isDead) {
         this.#peers.delete(instance)
-        this.#events.onDeath(instance)
+        this.#callbacks.onDeath(instance)
       } else if (peer.isWatched) {
         // Treat the closed connection as a wakeup, because the peer may have released its lock and
         // exited before it could send one.
-        this.#events.onWakeup()
+        this.#callbacks.onWakeup()
         const wasStable =
           connectedAt !== undefined && realRuntime.monotonicMs() - connectedAt > MAX_BACKOFF_MS
         this.#scheduleReconnect(instance, peer, wasStable)
@@ -405,7 +408,7 @@ export class Peers {
       if (realRuntime.wallMs() - modifiedAt < CLEANUP_MIN_AGE_MS) continue
       const instance = parseInstanceId(name)
       void this.probe(instance).then((liveness) => {
-        if (liveness === 'dead' && !this.#isClosed) this.#events.onDeath(instance)
+        if (liveness === 'dead' && !this.#isClosed) this.#callbacks.onDeath(instance)
       })
     }
   }
@@ -431,7 +434,7 @@ export class Peers {
    * checked last because the process may close and exit between the two checks.
    */
   #hasExitedWithoutClosing(instance: string): boolean {
-    return this.#events.hasExited(instance) && existsSync(join(this.#socketDirectory, instance))
+    return this.#callbacks.hasExited(instance) && existsSync(join(this.#socketDirectory, instance))
   }
 
   #getSocketPath(instance: string): string {

@@ -280,7 +280,7 @@ class MysqlStore implements Store {
   maxClockSkewMs?: number
   readonly checksDeadline = true
   readonly #timeoutMs: number
-  readonly #timeouts = new StallAwareTimerQueue(realRuntime)
+  readonly #timeoutTimers = new StallAwareTimerQueue(realRuntime)
   readonly #connections: ConnectionManager<Pool>
   #disconnectListener = (): void => {}
   #role: ReplicationRole = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
@@ -494,7 +494,7 @@ class MysqlStore implements Store {
         // Use holdfast's reply timeout, because the timer of mysql2's `timeout` option keeps the
         // process alive even after a disconnect.
         const pending = fromCallback<T>((done) => connection.query<T>(sql, values, done))
-        const reply = await withReplyTimeout(pending, this.#timeoutMs, this.#timeouts)
+        const reply = await withReplyTimeout(pending, this.#timeoutMs, this.#timeoutTimers)
         connection.release()
         return reply
       } catch (thrown) {

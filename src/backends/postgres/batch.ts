@@ -44,8 +44,8 @@ interface PendingRenewal {
 
 export class CommandBatcher {
   readonly #query: Connection['query']
-  readonly #channel: string
-  readonly #clocks: Clocks
+  readonly #notifyChannel: string
+  readonly #localClocks: Clocks
   #pending: PendingCommand[] = []
   /**
    * Queued renewals that have not been sent yet, by lock name and owner token. A later identical
@@ -62,15 +62,15 @@ export class CommandBatcher {
    */
   constructor(query: Connection['query'], channel: string, clocks: Clocks) {
     this.#query = query
-    this.#channel = channel
-    this.#clocks = clocks
+    this.#notifyChannel = channel
+    this.#localClocks = clocks
   }
 
   /** Queues the commands, and returns one promise of the undecoded reply for each. */
   submit(commands: readonly Command[]): Promise<unknown>[] {
     this.#submissionCount += 1
     const replies = commands.map((command) =>
-      this.#enqueue(getQueueName(command), toCommandJson(command, this.#channel)),
+      this.#enqueue(getQueueName(command), toCommandJson(command, this.#notifyChannel)),
     )
     void this.#drain()
     return replies
@@ -165,7 +165,7 @@ export class CommandBatcher {
       const values = [
         encodeBatch(commandsByName),
         names.length === 1,
-        toMicros(this.#clocks.wallMs()),
+        toMicros(this.#localClocks.wallMs()),
       ]
       const [row] = await this.#query('SELECT holdfast.execute_1($1, $2, $3) AS replies', values)
       const replies = JSON.parse(String(row!['replies'])) as (readonly unknown[] | null)[]

@@ -28,7 +28,7 @@ export class CommitMonitor {
       if (bytes[0] === COMMAND_COMPLETE)
         this.#commitOutcome = new Promise((resolve) => (this.#resolveCommit = resolve))
       else if (bytes[0] === ERROR_RESPONSE)
-        this.#resolveCommit(parseError(bytes.toString('utf8', HEADER_BYTES, end)))
+        this.#resolveCommit(parseErrorResponse(bytes.toString('utf8', HEADER_BYTES, end)))
       else if (bytes[0] === READY_FOR_QUERY) this.#resolveCommit(undefined)
       bytes = bytes.subarray(end)
     }
@@ -46,7 +46,7 @@ export class CommitMonitor {
   }
 }
 
-function parseError(body: string): Error {
+function parseErrorResponse(body: string): Error {
   const fields = new Map(body.split('\0').map((field) => [field[0], field.slice(1)]))
   return Object.assign(new Error(fields.get('M')), { code: fields.get('C') })
 }

@@ -40,7 +40,7 @@ export class BatchSender {
   readonly #scripts: ScriptVariants
   readonly #keyBuilder: KeyBuilder
   readonly #inboxChannel: string
-  readonly #clocks: Clocks
+  readonly #localClocks: Clocks
   /**
    * Caches the last request metadata and its JSON encoding, because an application nearly always
    * sends the same metadata with every `acquire`.
@@ -61,7 +61,7 @@ export class BatchSender {
     this.#scripts = scripts
     this.#keyBuilder = keyBuilder
     this.#inboxChannel = inbox
-    this.#clocks = clocks
+    this.#localClocks = clocks
   }
 
   /** Sends the commands, and returns one promise of the script's raw reply for each. */
@@ -145,7 +145,7 @@ export class BatchSender {
     batch: readonly PendingCommand[],
     script = this.#scripts.standard,
   ): void {
-    const args = [formatMicros(this.#clocks.wallMs())]
+    const args = [formatMicros(this.#localClocks.wallMs())]
     for (const { command } of batch) {
       const commandArgs = this.#encodeArguments(command)
       args.push(String(commandArgs.length + 1), command.op, ...commandArgs)

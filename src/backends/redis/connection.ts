@@ -12,7 +12,7 @@ import { TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { SelectRejectedError, mayBeProxyRejection, toRedisBackendError } from './errors.ts'
-import { Connector } from './socket.ts'
+import { SocketConnector } from './socket.ts'
 
 /** A Lua script and its SHA-1 for EVALSHA. Without `sha`, it is always sent with EVAL. */
 export interface Script {
@@ -246,7 +246,10 @@ function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
   return {
     isCluster,
     open(events, closing) {
-      const nodeOptions = { ...IO_REDIS_OVERRIDES, ...(options.Connector ? {} : { Connector }) }
+      const nodeOptions = {
+        ...IO_REDIS_OVERRIDES,
+        ...(options.Connector ? {} : { SocketConnector }),
+      }
       const connection = isCluster
         ? // ioredis 5 drops the password and TLS options unless they are repeated.
           client.duplicate([], {

@@ -95,8 +95,8 @@ export class Notifications {
   untrackAndCheckSubscription({ ownerToken }: RequestRef): void {
     const waitingSince = this.#waitingReplyTimeByOwner.get(ownerToken)
     this.#waitingReplyTimeByOwner.delete(ownerToken)
-    // Skip the check for a missed grant event if any event arrived after, or shortly before, the
-    // last `waiting` reply. Events use another connection, so the grant event can overtake it.
+    // Any event since the last `waiting` reply shows that the subscription works. An event shortly
+    // before it counts too: events use another connection, so they can overtake the reply.
     if (
       waitingSince === undefined ||
       this.#missedEventTimer ||

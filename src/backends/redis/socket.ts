@@ -17,7 +17,7 @@ interface SocketOptions {
 }
 
 /** Implements the `Connector` option of ioredis. */
-export class Connector {
+export class SocketConnector {
   readonly #options: SocketOptions
   #socket: Socket | undefined
 

@@ -46,7 +46,7 @@ export type ConnectionFactory<Connection> = (
 
 export class ConnectionManager<Connection> {
   readonly #connect: ConnectionFactory<Connection>
-  readonly #clocks: Clocks
+  readonly #localClocks: Clocks
   readonly #isFatalConnectionError: (error: unknown) => boolean
   #connectionPromise: Promise<Connection> | undefined
   #currentConnection: Connection | undefined
@@ -71,7 +71,7 @@ export class ConnectionManager<Connection> {
     connect: ConnectionFactory<Connection>,
     isConnectionFatal: (error: unknown) => boolean = () => false,
   ) {
-    this.#clocks = clocks
+    this.#localClocks = clocks
     this.#connect = connect
     this.#isFatalConnectionError = isConnectionFatal
   }
@@ -96,7 +96,7 @@ export class ConnectionManager<Connection> {
    */
   getOrConnect(): Promise<Connection> {
     if (this.#connectionPromise) return this.#connectionPromise
-    if (this.#clocks.monotonicMs() < this.#backoffUntil) return Promise.reject(this.#lastError)
+    if (this.#localClocks.monotonicMs() < this.#backoffUntil) return Promise.reject(this.#lastError)
     return (this.#connectionPromise = new Promise((resolve, reject) => {
       const closing = new AbortController()
       const disconnect = (this.#disconnect = (error) => {
@@ -117,7 +117,7 @@ export class ConnectionManager<Connection> {
         if (!this.#currentConnection && !closing.signal.aborted)
           this.#backoffUntil = Math.max(
             this.#backoffUntil,
-            this.#clocks.monotonicMs() + RECONNECT_BACKOFF_MS,
+            this.#localClocks.monotonicMs() + RECONNECT_BACKOFF_MS,
           )
         disconnect(
           this.#hasRequestSucceeded
@@ -148,7 +148,7 @@ export class ConnectionManager<Connection> {
         send(connection).then(resolve, reject)
       })
       this.#hasRequestSucceeded = true
-      this.#lastReplyAt = this.#clocks.monotonicMs()
+      this.#lastReplyAt = this.#localClocks.monotonicMs()
       return reply
     } catch (error) {
       if (connection !== this.#currentConnection) throw this.#lastError
@@ -166,7 +166,7 @@ export class ConnectionManager<Connection> {
    * @returns Whether the connection was closed.
    */
   reset(error: BackendError, idleMs = 0): boolean {
-    const isIdle = this.#clocks.monotonicMs() - this.#lastReplyAt >= idleMs
+    const isIdle = this.#localClocks.monotonicMs() - this.#lastReplyAt >= idleMs
     if (isIdle) this.#disconnect(error)
     return isIdle
   }

@@ -111,8 +111,12 @@ function Chip({ queryParams, children }: ChipProps): JSX.Element {
   )
 }
 
-function Filters({ all, waiting, stuck }: DashboardSnapshot): JSX.Element {
-  const counts = [all, waiting, stuck]
+function Filters({
+  lockCountInWindow,
+  waiterCount,
+  stuckLockCount,
+}: DashboardSnapshot): JSX.Element {
+  const counts = [lockCountInWindow, waiterCount, stuckLockCount]
   return (
     <div class="filters">
       <h2>Locks</h2>
@@ -135,14 +139,14 @@ function Filters({ all, waiting, stuck }: DashboardSnapshot): JSX.Element {
 function Alerts({ alerts, title }: DashboardSnapshot): JSX.Element {
   return (
     <ul class="alerts">
-      {alerts.map(({ state, key, name, summary, details, isResolved }) => (
+      {alerts.map(({ state, lockKey: key, subject, summary, details, isResolved }) => (
         <li key={`${state} ${key}`} class={isResolved ? 'quiet' : ''}>
           <LockLink lockKey={key} class={state}>
             <StateIcon state={isResolved ? 'over' : state} />
             <span>
-              {title.split('. Now ').at(-1) !== `${name} ${summary.slice(0, -1)}` && (
+              {title.split('. Now ').at(-1) !== `${subject} ${summary.slice(0, -1)}` && (
                 <>
-                  <LockName text={name} /> <b>{summary}</b>{' '}
+                  <LockName text={subject} /> <b>{summary}</b>{' '}
                 </>
               )}
               {details}
@@ -183,7 +187,7 @@ const SEVERE_TAGS: readonly Incident['tag'][] = ['lost', 'no answer', 'deadlock'
 const MINOR_TAGS: readonly Incident['tag'][] = ['new leader', 'long wait', 'not watched']
 
 function IncidentLog({
-  events: all,
+  incidents: all,
   alerts,
   watchedSince,
   at,
@@ -235,7 +239,8 @@ function IncidentLog({
 
 function App(): JSX.Element {
   if (!snapshot) return <p role="status">{httpError || 'Asking the server…'}</p>
-  const { server, matching, rows, isPartial, all, stuck, outage } = snapshot
+  const { server, matchingRowCount, rows, isPartial, lockCountInWindow, stuckLockCount, outage } =
+    snapshot
   // Show the detail panel only if the URL still selects its lock, so that the panel closes without
   // waiting for the next snapshot.
   const detail = snapshot.detail?.key === getParam('open') ? snapshot.detail : undefined
@@ -245,7 +250,7 @@ function App(): JSX.Element {
   // tab's title still shows the current status.
   const isNow = getParam('to') === ''
   const title = isNow ? headline : `From ${formatTime(snapshot.from)} to ${formatTime(snapshot.to)}`
-  document.title = `${stuck > 0 ? `(${stuck}) ` : ''}${headline} · ${server}`
+  document.title = `${stuckLockCount > 0 ? `(${stuckLockCount}) ` : ''}${headline} · ${server}`
   return (
     <div class={detail ? 'with-detail' : ''}>
       <header>
@@ -268,7 +273,7 @@ function App(): JSX.Element {
           <IncidentLog {...snapshot} />
           <Overview {...snapshot} />
         </div>
-        {all === 0 && isNow ? (
+        {lockCountInWindow === 0 && isNow ? (
           <p class="empty">
             Take a lock, and it appears here{server.includes(':') && ':'}{' '}
             {server.includes(':') && (
@@ -280,8 +285,8 @@ function App(): JSX.Element {
             <Filters {...snapshot} />
             <Timeline {...snapshot} />
             <div class="foot">
-              {matching > rows.length && (
-                <p>{`The first ${rows.length} of ${formatCount(matching)} rows.`}</p>
+              {matchingRowCount > rows.length && (
+                <p>{`The first ${rows.length} of ${formatCount(matchingRowCount)} rows.`}</p>
               )}
               {isPartial && <p>The server has more names than this page reads.</p>}
               <p class="legend">

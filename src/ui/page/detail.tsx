@@ -1,7 +1,7 @@
 /** The detail panel of one lock: advice, holders, waiters and previous holders. */
 import type { JSX } from 'preact'
 import { formatCount, formatElapsed } from '../../util/format.ts'
-import type { LockDetail as Lock, PageParticipant, State } from '../api-types.ts'
+import type { LockDetail as Lock, PageParticipant, LockDisplayState } from '../api-types.ts'
 import {
   StateIcon,
   LockLink,
@@ -16,7 +16,7 @@ import {
 import { ProcessName } from './track.tsx'
 
 /** The advice that the detail panel gives the operator for each lock state. */
-const ADVICE: Readonly<Record<State, string>> = {
+const ADVICE: Readonly<Record<LockDisplayState, string>> = {
   stuck: '',
   deadlock: 'Ask one of the holders to release.',
   unreadable: '',
@@ -34,14 +34,14 @@ const FORCE_RELEASE_HELP =
 
 async function submitRelease(
   { key, name, kind }: Lock,
-  { text, fencingToken }: PageParticipant,
+  { displayName, fencingToken }: PageParticipant,
   isRequest: boolean,
 ): Promise<void> {
   const at = serverNow()
   showFeedback(fencingToken, () =>
     isRequest
       ? `Asked ${formatElapsed(serverNow() - at)} ago. It may finish its work first.`
-      : `Taking ${name} from ${text}…`,
+      : `Taking ${name} from ${displayName}…`,
   )
   const params = new URLSearchParams({
     name: key.slice(kind.length + 1),
@@ -60,7 +60,7 @@ async function submitRelease(
     const isReleased = response.ok && ((await response.json()) as { released: boolean }).released
     showFeedback(
       fencingToken,
-      isReleased ? `${text} no longer has ${name}.` : `${name} was not released: ${reason}.`,
+      isReleased ? `${displayName} no longer has ${name}.` : `${name} was not released: ${reason}.`,
     )
   } catch {
     showFeedback(
@@ -138,24 +138,24 @@ interface HolderProps {
 
 function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element {
   const {
-    text,
+    displayName,
     user,
     fencingToken,
     since,
     waitedMs,
-    until,
+    expiresAt,
     ttlMs,
     sinceRenewalMs,
-    check,
+    livenessCommand,
     retained,
   } = participant
   const id = `take-${fencingToken}`
-  const remainingMs = until - serverNow()
+  const remainingMs = expiresAt - serverNow()
   // A holder that is not renewing would not receive a release request, so the panel offers only a
   // force release for it.
   const hasMissedRenewal = sinceRenewalMs !== undefined
   const facts = {
-    Process: text,
+    Process: displayName,
     ...(user && { User: user }),
     Since: `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${formatElapsed(waitedMs)}` : ''}`,
     'Fencing token': fencingToken,
@@ -185,7 +185,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       {hasMissedRenewal && (
         <CopyableCommand
           description="See whether it still runs:"
-          text={check}
+          text={livenessCommand}
           feedbackKey={fencingToken}
         />
       )}
@@ -209,7 +209,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
           description={
             retained ? RERUN_JOB_HELP : hasMissedRenewal ? FORCE_RELEASE_HELP : REQUEST_RELEASE_HELP
           }
-          text={participant.release}
+          text={participant.releaseCommand}
           feedbackKey={fencingToken}
         />
       )}
@@ -217,8 +217,8 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       <dialog id={id} aria-labelledby={`${id}-title`}>
         <h2 id={`${id}-title`}>Take {lock.name} away?</h2>
         <p>
-          {text} holds it. If that process still runs, it may go on writing until its next renewal.
-          Only a resource that checks fencing token {fencingToken} refuses those writes.
+          {displayName} holds it. If that process still runs, it may go on writing until its next
+          renewal. Only a resource that checks fencing token {fencingToken} refuses those writes.
         </p>
         <form method="dialog" class="acts">
           <button type="submit">Keep it</button>
@@ -244,8 +244,18 @@ interface DetailProps extends Omit<HolderProps, 'participant'> {
 const focusPanel = (details: HTMLElement | null): void => details?.focus({ preventScroll: true })
 
 export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Element {
-  const { name, state, alert, holders, waiters, waiting, standby, otherLocks, pastHolds } = lock
-  const more = waiting + standby - waiters.length
+  const {
+    name,
+    state,
+    alert,
+    holders,
+    waiters,
+    waiterCount,
+    candidateCount,
+    otherLocks,
+    pastHolds,
+  } = lock
+  const more = waiterCount + candidateCount - waiters.length
   const longest = Math.max(1, ...waiters.map(({ since }) => serverNow() - since))
   return (
     <aside aria-label={name} tabIndex={-1} ref={focusPanel}>
@@ -259,7 +269,7 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
       </div>
       {!isStale && (
         <p class={`say ${state}`}>
-          {alert && <b>{`${alert.name} ${alert.summary} `}</b>}
+          {alert && <b>{`${alert.subject} ${alert.summary} `}</b>}
           {alert?.details} {ADVICE[state]}
         </p>
       )}
@@ -291,15 +301,16 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
           </ul>
         </section>
       )}
-      {waiting + standby > 0 && (
+      {waiterCount + candidateCount > 0 && (
         <section>
           <h3>
-            {waiting > 0 ? 'Waiting' : 'On standby'} <small>{formatCount(waiting + standby)}</small>
+            {waiterCount > 0 ? 'Waiting' : 'On standby'}{' '}
+            <small>{formatCount(waiterCount + candidateCount)}</small>
           </h3>
           <ol class="meters">
-            {waiters.map(({ fencingToken, text, since }) => (
+            {waiters.map(({ fencingToken, displayName, since }) => (
               <li key={fencingToken}>
-                <ProcessName text={text} />
+                <ProcessName text={displayName} />
                 <Meter share={(serverNow() - since) / longest} />
                 {formatElapsed(serverNow() - since)}
               </li>

@@ -24,7 +24,7 @@ const recentAlertsByKey = new Map<string, { readonly alert: Alert; readonly at: 
  * Identifies an alert by its host, so that it stays the same as more locks or processes of that
  * host are affected.
  */
-const getAlertKey = ({ state, key, process = key }: Alert): string =>
+const getAlertKey = ({ state, lockKey, process = lockKey }: Alert): string =>
   `${state} ${process.replace(/ pid \d+$/, '')}`
 
 /**
@@ -44,7 +44,7 @@ export function stabilizeLayout(fresh: DashboardSnapshot): DashboardSnapshot {
     alerts: frozenSnapshot.alerts.map(
       (each) => alerts.find((other) => getAlertKey(other) === getAlertKey(each)) ?? each,
     ),
-    events: frozenSnapshot.events,
+    incidents: frozenSnapshot.incidents,
     rows: fresh.rows.toSorted(
       (a, b) =>
         (positionByKey.get(a.key) ?? positionByKey.size) -
@@ -64,11 +64,12 @@ function addResolvedAlerts(
   for (const [key, { at }] of recentAlertsByKey)
     if (now - at > RESOLVED_VISIBLE_MS) recentAlertsByKey.delete(key)
   // An alert that was superseded by a more severe one is not resolved.
-  const superseded = new Set(
-    [...alerts, ...rows.filter(({ state }) => isStuck(state))].map(({ key }) => key),
-  )
+  const superseded = new Set([
+    ...alerts.map(({ lockKey }) => lockKey),
+    ...rows.filter(({ state }) => isStuck(state)).map(({ key }) => key),
+  ])
   const resolved = [...recentAlertsByKey.values()].filter(
-    ({ at, alert }) => at < now && !superseded.has(alert.key),
+    ({ at, alert }) => at < now && !superseded.has(alert.lockKey),
   )
   return [
     ...alerts,

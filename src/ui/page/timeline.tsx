@@ -46,16 +46,16 @@ function TimeAxis({ from, to }: TimeWindow): JSX.Element {
 
 /** The 24-hour overview. Clicking it moves the timeline's window. */
 export function Overview({
-  overview,
+  peakWaiterHistory,
   from,
   to,
   at,
-  events,
-  waiting,
-  lost,
+  incidents,
+  waiterCount,
+  lostLeaseCount,
   watchedSince,
 }: DashboardSnapshot): JSX.Element | null {
-  const day = { from: overview.from, to: at }
+  const day = { from: peakWaiterHistory.from, to: at }
   // Hide the 24-hour overview until there is an hour of history, as less would be too narrow to
   // read. The event log already shows when the history begins.
   if (at - watchedSince < HOUR_MS) return null
@@ -64,8 +64,10 @@ export function Overview({
       <h2>
         Last 24 hours{' '}
         <small>
-          {waiting === 0 ? 'Nobody is waiting now.' : `${formatCount(waiting)} waiting now.`}{' '}
-          {lost > 0 && `${formatCount(lost)} lost.`}
+          {waiterCount === 0
+            ? 'Nobody is waiting now.'
+            : `${formatCount(waiterCount)} waiting now.`}{' '}
+          {lostLeaseCount > 0 && `${formatCount(lostLeaseCount)} lost.`}
         </small>
       </h2>
       <div
@@ -76,9 +78,9 @@ export function Overview({
           setTimelineEnd(middle + ((Number(getParam('minutes')) || 15) * 60_000) / 2)
         }}
       >
-        <AreaChart class="waits" counts={overview.waiting} />
+        <AreaChart class="waits" counts={peakWaiterHistory.waiterCount} />
         <i class="unseen" style={{ width: `${toWindowPercent(watchedSince, day)}%` }} />
-        {events
+        {incidents
           .filter(({ tag }) => tag === 'lost')
           .map((each, index) => (
             <i key={index} class="cross" style={{ left: `${toWindowPercent(each.at, day)}%` }} />
@@ -111,19 +113,27 @@ const OUTCOME_LABELS = {
 const isLiveWindow = (): boolean => getParam('to') === ''
 
 /** A one-line summary of a row's holder. */
-function HolderSummary({ holder, names, held, state, last }: LockRow): JSX.Element {
+function HolderSummary({
+  holder,
+  groupedLockCount,
+  heldLockCount,
+  state,
+  lastHold,
+}: LockRow): JSX.Element {
   if (!holder)
     return (
       <small>
-        {[isLiveWindow() && 'free', last && OUTCOME_LABELS[last.end]].filter(Boolean).join(', ')}{' '}
-        {last && <ProcessName text={last.owner} />}
+        {[isLiveWindow() && 'free', lastHold && OUTCOME_LABELS[lastHold.end]]
+          .filter(Boolean)
+          .join(', ')}{' '}
+        {lastHold && <ProcessName text={lastHold.owner} />}
       </small>
     )
   const time = formatElapsed(serverNow() - holder.since)
-  if (names !== undefined)
+  if (groupedLockCount !== undefined)
     return (
       <small>
-        {formatCount(held)} held, longest {time}
+        {formatCount(heldLockCount)} held, longest {time}
       </small>
     )
   const word = {
@@ -134,7 +144,7 @@ function HolderSummary({ holder, names, held, state, last }: LockRow): JSX.Eleme
   }[state as string]
   return (
     <small>
-      <b>{time}</b> {word && <em>{word}</em>} <ProcessName text={holder.text} />
+      <b>{time}</b> {word && <em>{word}</em>} <ProcessName text={holder.displayName} />
     </small>
   )
 }
@@ -146,24 +156,35 @@ function TimelineRow({
   readonly row: LockRow
   readonly window: TimeWindow
 }): JSX.Element {
-  const { key, name, kind, state, names, waiting, standby, next, holder } = row
+  const {
+    key,
+    name,
+    kind,
+    state,
+    groupedLockCount,
+    waiterCount,
+    candidateCount,
+    oldestWaiter,
+    holder,
+  } = row
   const waits = [
-    waiting > 0 && `${formatCount(waiting)} waiting`,
-    standby > 0 && `${formatCount(standby)} on standby`,
+    waiterCount > 0 && `${formatCount(waiterCount)} waiting`,
+    candidateCount > 0 && `${formatCount(candidateCount)} on standby`,
   ]
     .filter(Boolean)
     .join(', ')
   const inTime =
     holder?.sinceRenewalMs === undefined
-      ? formatElapsed(next ? serverNow() - next.since : 0)
-      : `in ${formatElapsed(holder.until - serverNow())}`
+      ? formatElapsed(oldestWaiter ? serverNow() - oldestWaiter.since : 0)
+      : `in ${formatElapsed(holder.expiresAt - serverNow())}`
   const marks = createMarks(row.bars, window.to, ({ owner, from, to, end }) => {
     const held = formatElapsed((to ?? window.to) - from)
     return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end}` : ''}`
   })
-  if (row.density && holder?.sinceRenewalMs !== undefined && isLiveWindow())
+  if (row.holdsPerBucket && holder?.sinceRenewalMs !== undefined && isLiveWindow())
     marks.push({ class: 'late-bar', from: serverNow() - holder.sinceRenewalMs, to: window.to })
-  if (row.density && row.lostAt !== undefined) marks.push({ class: 'cross', from: row.lostAt })
+  if (row.holdsPerBucket && row.lostAt !== undefined)
+    marks.push({ class: 'cross', from: row.lostAt })
   return (
     <li>
       <LockLink
@@ -176,7 +197,9 @@ function TimelineRow({
           <span>
             <StateIcon state={state} /> <LockName text={name} />{' '}
             <small>
-              {names === undefined ? kind !== 'lock' && kind : `${formatCount(names)} names`}
+              {groupedLockCount === undefined
+                ? kind !== 'lock' && kind
+                : `${formatCount(groupedLockCount)} names`}
             </small>
           </span>
           <HolderSummary {...row} />
@@ -187,10 +210,10 @@ function TimelineRow({
             <small>{isLiveWindow() && 'nobody is waiting'}</small>
           ) : (
             <>
-              <b class={waiting === 0 ? 'quiet' : ''}>{waits}</b>
-              {next && (
+              <b class={waiterCount === 0 ? 'quiet' : ''}>{waits}</b>
+              {oldestWaiter && (
                 <small>
-                  {inTime} <ProcessName text={next.text} />
+                  {inTime} <ProcessName text={oldestWaiter.displayName} />
                 </small>
               )}
             </>

@@ -1,6 +1,6 @@
 /** Draws one lock's holds over time. Shared by the dashboard and the playground. */
 import type { JSX } from 'preact'
-import type { Bar } from '../api-types.ts'
+import type { TimelineBar } from '../api-types.ts'
 
 const DEFAULT_TICK_COUNT = 6
 
@@ -10,7 +10,7 @@ export interface TimeWindow {
 }
 
 /** A bar, or a point marker if `to` is absent. */
-export interface Mark {
+export interface TimelineMark {
   readonly class: string
   readonly from: number
   readonly to?: number
@@ -83,17 +83,17 @@ export function AreaChart({
  * the lease was lost.
  */
 export function createMarks(
-  bars: readonly Bar[],
+  bars: readonly TimelineBar[],
   now: number,
-  formatTitle = ({ owner }: Bar): string => owner,
-): Mark[] {
+  formatTitle = ({ owner }: TimelineBar): string => owner,
+): TimelineMark[] {
   return bars.flatMap((bar) => {
-    const { owner, from, to = now, lane, isBusy, end, renewedAt } = bar
+    const { owner, from, to = now, lane, hadWaiters, end, renewedAt } = bar
     const title = formatTitle(bar)
     const isLost = end === 'lost' || end === 'taken away'
     const lost = isLost ? ' lost' : ''
     return [
-      { class: `bar${isBusy ? '' : ' calm'}${lost}`, from, to, title, lane, text: owner },
+      { class: `bar${hadWaiters ? '' : ' calm'}${lost}`, from, to, title, lane, text: owner },
       ...(renewedAt === undefined
         ? []
         : [{ class: `late-bar${lost}`, from: renewedAt, to, title, lane }]),
@@ -117,16 +117,23 @@ export function ProcessName({ text }: { readonly text: string }): JSX.Element {
 }
 
 interface TrackProps {
-  readonly marks: readonly Mark[]
-  readonly density?: readonly number[] | undefined
-  readonly queue?: readonly number[] | undefined
+  readonly marks: readonly TimelineMark[]
+  readonly holdsPerBucket?: readonly number[] | undefined
+  readonly waitersPerBucket?: readonly number[] | undefined
   readonly window: TimeWindow
 }
 
-export function Track({ marks, density, queue, window }: TrackProps): JSX.Element {
+export function Track({
+  marks,
+  holdsPerBucket,
+  waitersPerBucket,
+  window,
+}: TrackProps): JSX.Element {
   return (
     <span class={marks.some(({ lane = 0 }) => lane > 0) ? 'track lanes' : 'track'}>
-      {density && <AreaChart class={queue ? 'density' : 'density calm'} counts={density} />}
+      {holdsPerBucket && (
+        <AreaChart class={waitersPerBucket ? 'density' : 'density calm'} counts={holdsPerBucket} />
+      )}
       {marks
         .filter(({ from, to = from }) => to > window.from && from <= window.to)
         .map(({ from, to = from, lane = 0, text, ...rest }, index) => {
@@ -139,7 +146,13 @@ export function Track({ marks, density, queue, window }: TrackProps): JSX.Elemen
             </i>
           )
         })}
-      {queue && <AreaChart class="waits" counts={queue} most={Math.max(5, ...queue)} />}
+      {waitersPerBucket && (
+        <AreaChart
+          class="waits"
+          counts={waitersPerBucket}
+          most={Math.max(5, ...waitersPerBucket)}
+        />
+      )}
     </span>
   )
 }

@@ -267,8 +267,8 @@ describe.skipIf(isMissing)('postgres', () => {
       wallMs: () => Date.now() + laterMs,
     })
     const stateOf = async (): Promise<unknown> => {
-      const { rows, waiting } = await board.snapshot({ text: 'asleep' }, false)
-      return [rows[0]?.state, waiting]
+      const { rows, waiterCount } = await board.snapshot({ text: 'asleep' }, false)
+      return [rows[0]?.state, waiterCount]
     }
     await expect.poll(stateOf, { timeout: 30_000 }).toEqual(['held', 1])
     laterMs = 70_000

@@ -6,7 +6,11 @@ import { afterEach, describe, expect, onTestFinished, test } from 'vitest'
 import type { RedisLike } from '../../../src/backends/redis/index.ts'
 import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { createClientForLocation } from '../../../src/backends/redis/driver.ts'
-import { RedisBackend, redis, createRedisBackend } from '../../../src/backends/redis/index.ts'
+import {
+  RedisBackend,
+  redis,
+  createRedisBackendFromUrl,
+} from '../../../src/backends/redis/index.ts'
 import { parseRedisUrl } from '../../../src/backends/redis/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -292,9 +296,9 @@ test.for([0, 1])(
 test('a cluster is refused, and why', () => {
   const cluster = new Cluster([{ host: '127.0.0.1', port: 1 }], { lazyConnect: true })
   expect(() => redis(cluster, { replicas: 1 })).toThrow('replicas does not work with a cluster')
-  expect(() => createRedisBackend({ ...parseRedisUrl('redis+cluster://h'), replicas: 1 })).toThrow(
-    'replicas does not work with a cluster',
-  )
+  expect(() =>
+    createRedisBackendFromUrl({ ...parseRedisUrl('redis+cluster://h'), replicas: 1 }),
+  ).toThrow('replicas does not work with a cluster')
 })
 
 test('diagnose() tells how many replicas there are, and how many count', async () => {
