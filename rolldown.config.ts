@@ -60,6 +60,27 @@ const requires: Plugin = {
       .replaceAll(/\brequire\((?="node:)/g, 'process.getBuiltinModule('),
 }
 
+const EXPORT_GETTER =
+  /^Object\.defineProperty\(exports, "([\w$]+)", \{\s+enumerable: true,\s+get: function \(\) \{\s+return ([\w$]+);\s+\}\s+\}\);?\n?/gm
+/**
+ * Exports constants from shared chunks as plain properties. Rolldown emits a six-line getter for
+ * each export in case it is reassigned, which adds 10 kB to `holdfast/file`.
+ */
+const plainExports: Plugin = {
+  name: 'plain-exports',
+  renderChunk(code, { isEntry }) {
+    if (isEntry) return null
+    const properties: string[] = []
+    const rest = code.replaceAll(EXPORT_GETTER, (getter, name: string, local: string) => {
+      if (code.includes(`\nlet ${local}`)) return getter
+      properties.push(name === local ? name : `${name}: ${local}`)
+      return ''
+    })
+    if (properties.length === 0) return null
+    return `${rest}Object.assign(exports, { ${properties.join(', ')} });\n`
+  },
+}
+
 /**
  * Keeps only the declaration files that the entry points import, directly or transitively. Strips
  * private fields, because they make a class nominally typed, and a monorepo may have two copies of
@@ -115,7 +136,7 @@ const output = {
 export default defineConfig([
   {
     ...common,
-    plugins: [files, requires, declarations, findLight],
+    plugins: [files, requires, plainExports, declarations, findLight],
     input: {
       ...Object.fromEntries(entries.map((name) => [name, `src/${name}.ts`])),
       'bin/main': 'src/cli/main.ts',
