@@ -94,7 +94,7 @@ export function warnIfDefaultBackend(url: string | undefined, isService = false)
 }
 
 /** Returns the non-empty queues of a name. A lock, a semaphore and an election can share a name. */
-export async function inspectQueues(
+export async function inspectQueuesByName(
   locks: Locks,
   name: string,
   kinds: readonly QueueKind[] = QUEUE_KINDS,

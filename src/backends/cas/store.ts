@@ -56,7 +56,7 @@ export interface ReadResult {
  * ```
  */
 export interface WriteRequest {
-  /** The document's key: at most 1,037 bytes of UTF-8. */
+  /** The document's key: at most 1,049 bytes of UTF-8 (queue kind, prefix and lock name). */
   readonly name: string
 
   /** The version that the document must still have, or `''` if it must not exist. */
@@ -145,7 +145,7 @@ export interface Store {
   /**
    * Reads a document and the store's clock.
    *
-   * @param name - The document's key: at most 1,037 bytes of UTF-8.
+   * @param name - The document's key: at most 1,049 bytes of UTF-8.
    * @returns The document. Its `version` is `''` if it does not exist.
    */
   read(name: string): Promise<ReadResult>

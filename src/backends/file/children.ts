@@ -62,12 +62,12 @@ export function listChildren(): ProcessIdentity[] | undefined {
 }
 
 function startTracking(): void {
-  subscribe(CHILD_CREATED_CHANNEL, handleCreated)
+  subscribe(CHILD_CREATED_CHANNEL, handleChildCreated)
   for (const child of findPreexistingChildren()) track(child)
 }
 
 function stopTracking(): void {
-  unsubscribe(CHILD_CREATED_CHANNEL, handleCreated)
+  unsubscribe(CHILD_CREATED_CHANNEL, handleChildCreated)
   for (const child of children.keys()) child.off('exit', handleExit)
   children.clear()
   exitedChildren = []
@@ -86,7 +86,7 @@ function findPreexistingChildren(): ChildProcess[] {
   return handles.filter((handle) => handle instanceof ChildProcess)
 }
 
-function handleCreated(message: unknown): void {
+function handleChildCreated(message: unknown): void {
   const { process: child } = message as { readonly process: ChildProcess }
   children.set(child, undefined)
   notify()

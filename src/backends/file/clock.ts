@@ -78,7 +78,10 @@ export class PreciseWallClock {
     this.#offsetMs = offsetMs
   }
 
-  /** Returns the precise wall time. The two arguments must be read in immediate succession. */
+  /**
+   * Returns the wall time in milliseconds with microsecond resolution, and recalibrates its offset
+   * from the monotonic clock. Read `monotonicMs` and `wallMs` back to back.
+   */
   calibrateAndReadMs(monotonicMs: number, wallMs: number): number {
     const preciseMs = Math.min(Math.max(monotonicMs + this.#offsetMs, wallMs), wallMs + 0.999)
     this.#offsetMs = preciseMs - monotonicMs

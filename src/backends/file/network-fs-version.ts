@@ -23,7 +23,7 @@ export type VersionFile = { readonly number: number } & (
   | { readonly state: 'garbage' }
 )
 
-export function encodeVersion(
+export function encodeVersionFile(
   number: number,
   { name, expiresAt, version, value }: QueueVersion,
 ): Buffer {
@@ -39,7 +39,7 @@ export function encodeVersion(
  *
  * @param number - The version number in the file's name.
  */
-export function decodeVersion(number: number, bytes: Buffer): VersionFile {
+export function decodeVersionFile(number: number, bytes: Buffer): VersionFile {
   const lines: (string | undefined)[] = []
   forEachLine(bytes, (line) => lines.push(decodeChecksummed(line)) < 2)
   const [headerJson, bodyJson] = lines

@@ -38,7 +38,7 @@ import type { FileModes } from './directory.ts'
 import { prepareDirectory } from './directory.ts'
 import { ExpiryIndex, RETENTION_MS, isLockNameHash } from './network-fs-expiry.ts'
 import type { QueueVersion, VersionFile } from './network-fs-version.ts'
-import { decodeVersion, encodeVersion } from './network-fs-version.ts'
+import { decodeVersionFile, encodeVersionFile } from './network-fs-version.ts'
 import { toFileError } from './errors.ts'
 
 /**
@@ -301,7 +301,7 @@ export class NetworkFsStore implements Store {
   async #publishVersion(folder: string, number: number, version: QueueVersion): Promise<boolean> {
     const temporary = join(folder, createTemporaryName())
     try {
-      await this.#writeFile(temporary, encodeVersion(number, version))
+      await this.#writeFile(temporary, encodeVersionFile(number, version))
       await link(temporary, join(folder, String(number))).catch(async (cause: unknown) => {
         // If the file server's reply to `link` was lost, the retransmitted call fails although the
         // link was created. A link count of 2 proves that the first call succeeded.
@@ -393,7 +393,7 @@ async function readNewestVersion(folder: string): Promise<VersionFile | undefine
 
 async function readVersion(folder: string, number: number): Promise<VersionFile | undefined> {
   try {
-    return decodeVersion(number, await readFile(join(folder, String(number))))
+    return decodeVersionFile(number, await readFile(join(folder, String(number))))
   } catch (error) {
     if (isMissingFileError(error)) return undefined
     throw error

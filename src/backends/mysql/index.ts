@@ -60,7 +60,7 @@ const READ_QUEUE_SQL = `SELECT version, value, ${NOW_MS_SQL} AS now, @@read_only
   FROM (SELECT 1) AS one LEFT JOIN holdfast ON name = ? FOR UPDATE`
 // Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
 // result only delays a waiter.
-const READ_SUMMARY = 'SELECT summary FROM holdfast WHERE name = ?'
+const READ_SUMMARY_SQL = 'SELECT summary FROM holdfast WHERE name = ?'
 const EXPIRES_AT_SQL = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
 const INSERT = `INSERT INTO holdfast (version, value, summary, expires_at, name)
   VALUES (?, ?, ?, ${EXPIRES_AT_SQL}, ?)`
@@ -325,7 +325,7 @@ class MysqlStore implements Store {
   }
 
   async readSummary(name: string): Promise<string> {
-    const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(READ_SUMMARY, [
+    const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(READ_SUMMARY_SQL, [
       Buffer.from(name),
     ])
     return String(row?.['summary'] ?? '')

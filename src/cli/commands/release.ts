@@ -5,7 +5,7 @@ import type { LockStatus, Locks } from '../../locks.ts'
 import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
-import { inspectQueues, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
+import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { formatLockDetails, formatParticipantOwner } from '../format-lock.ts'
 import { logInfo, printResult } from '../output.ts'
@@ -55,7 +55,7 @@ export const release: CliCommand = defineCommand({
       throw usageError('--force requires --fencing-token N; holdfast show NAME prints the token')
     const kinds = kind ? [kind] : QUEUE_KINDS
     return withLockClient(url, async (locks) => {
-      const queues = await inspectQueues(locks, name, kinds)
+      const queues = await inspectQueuesByName(locks, name, kinds)
       if (queues.length === 0) warnIfDefaultBackend(url)
       const target = { locks, name, kinds, queues }
       if (fencingToken === undefined) await releaseByRequest(target, wait ?? DEFAULT_WAIT_MS)
@@ -83,7 +83,7 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
   const canRelease = queue.holders.some((holder) => !holder.retained || holder.remainingMs < waitMs)
   if (canRelease && (await locks.requestRelease(name, { kind: queue.kind, wait: waitMs })))
     return printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
-  const current = await inspectQueues(locks, name, kinds)
+  const current = await inspectQueuesByName(locks, name, kinds)
   const isRetained = current.some(
     ({ kind, holders }) => kind === queue.kind && holders[0]?.retained,
   )
@@ -100,7 +100,7 @@ async function releaseByForce(target: ReleaseTarget, fencingToken: number): Prom
   )
   if (!results.includes(true)) {
     const reason = `no holder or waiter has fencing token ${fencingToken}, so nothing was changed`
-    throw notReleasedError(name, reason, await inspectQueues(locks, name, kinds))
+    throw notReleasedError(name, reason, await inspectQueuesByName(locks, name, kinds))
   }
   const findHolder = (statuses: readonly LockStatus[]) =>
     statuses
@@ -114,7 +114,7 @@ async function releaseByForce(target: ReleaseTarget, fencingToken: number): Prom
     )
   // On PostgreSQL, a force-released holder still blocks other clients while it has an open
   // transaction that checked its lease with `postgresCondition`. Report that as a failure.
-  if (locks.backendKind === 'postgres' && findHolder(await inspectQueues(locks, name, kinds)))
+  if (locks.backendKind === 'postgres' && findHolder(await inspectQueuesByName(locks, name, kinds)))
     throw new ExitError(
       EXIT_CODE.lockHeld,
       `"${stripControlChars(name)}" was force-released, but an open transaction of its holder blocks other ` +

@@ -2,7 +2,7 @@
 import { stripControlChars } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
-import { inspectQueues, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
+import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { formatLockDetails } from '../format-lock.ts'
 import { printResult } from '../output.ts'
 
@@ -15,7 +15,7 @@ export const show: CliCommand = defineCommand({
   options: COMMON_OPTIONS,
   examples: [{ text: 'find what is blocking the deploy', line: 'holdfast show deploy/api' }],
   async execute({ values: { url }, positional: name }) {
-    const queues = await withLockClient(url, (locks) => inspectQueues(locks, name))
+    const queues = await withLockClient(url, (locks) => inspectQueuesByName(locks, name))
     if (queues.length === 0) warnIfDefaultBackend(url)
     const sections = queues.map((queue) => {
       const capacity = queue.kind === 'semaphore' ? `, ${queue.capacity} permits` : ''

@@ -35,7 +35,7 @@ const HIDDEN_POLL_INTERVAL_MS = 20_000
 /** The page is marked as stale after this long without a reply. */
 const STALE_AFTER_MS = 4000
 /** The number of incidents shown before the list is expanded. */
-const EVENTS_SHOWN = 8
+const COLLAPSED_INCIDENT_COUNT = 8
 const DAY_MS = 86_400_000
 /** The values of the `only` and `minutes` query parameters, with their labels. */
 const FILTERS = { '': 'All', waiting: 'Waiting', stuck: 'Stuck' }
@@ -199,7 +199,7 @@ function IncidentLog({
   const byWeight = events.toSorted(
     (a, b) => Number(MINOR_TAGS.includes(a.tag)) - Number(MINOR_TAGS.includes(b.tag)),
   )
-  const shown = new Set(byWeight.slice(0, EVENTS_SHOWN))
+  const shown = new Set(byWeight.slice(0, COLLAPSED_INCIDENT_COUNT))
   const [first, rest] = [
     events.filter((each) => shown.has(each)),
     events.filter((each) => !shown.has(each)),
