@@ -164,6 +164,8 @@ export interface Retained extends OfRequest {
 /** A snapshot of the queue contained this request. `at` is the start of the `inspect` call. */
 export interface Seen extends OfRequest {
   readonly kind: 'seen'
+  /** When `inspect` returned. The snapshot was taken between `at` and this time. */
+  readonly until: number
 }
 
 /** An operator force-released a request, which voids the guarantees for its holder. */

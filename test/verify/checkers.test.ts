@@ -44,8 +44,8 @@ const queue = (
   kind: 'holds' | 'waits' | 'left',
   fencingToken: number,
 ): Story => s.at(at, 'c', { kind, name: 'n', fencingToken })
-const seen = (s: Story, at: number, hold: string, fencingToken: number): Story =>
-  s.at(at, 'operator', { kind: 'seen', name: 'n', fencingToken, hold })
+const seen = (s: Story, at: number, hold: string, fencingToken: number, until = at): Story =>
+  s.at(at, 'operator', { kind: 'seen', name: 'n', fencingToken, hold, until })
 /** The log of the coordinator has an entry for `a` from 1 on. */
 const logged = (released?: number, until = 100, granted = 1): Story => {
   const s = story().hold('a', 1, released === undefined ? [0, granted] : [0, granted, released], {
@@ -245,6 +245,19 @@ test('after a loss of data, a waiter that holds beside the former holder is no n
   expect(found(twice)).toHaveLength(1)
   const frozen = seen(both(), 3, 'b', 2).at(4, 'a', { kind: 'pause', until: 3000, asleep: false })
   expect(found(frozen)).toHaveLength(1)
+})
+
+test('a snapshot may show an older queue only if it was returned after a loss of data', () => {
+  const restored = (returnedAt: number): Story =>
+    seen(story().hold('b', 2, [0, 5, 20]), 6, 'a', 1, returnedAt).at(8, 'c', {
+      kind: 'forgotten',
+      name: 'n',
+      until: 9,
+    })
+  expect(found(restored(10))).toEqual([])
+  expect(found(restored(7))).toEqual([
+    'fifo-order: "n": b holds with token 2, and 1 is ahead of it',
+  ])
 })
 
 test('after a loss of data, a new queue begins, and its tickets must grow', () => {

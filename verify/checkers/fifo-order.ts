@@ -68,10 +68,10 @@ function overtaken({ events, beliefs, forgettings }: History): Violation[] {
       while (next < holding.length && holding[next]!.from < seen.at) next += 1
       const { hold, until = 0 } = holding[next - 1] ?? {}
       if (!hold || until <= seen.at || seen.fencingToken >= hold.granted!.fencingToken) return []
-      // Data loss can restore an earlier state of the queue.
+      // Data loss can restore an earlier state of the queue, even while `inspect` is in flight.
       if (
         forgettings.some(
-          (each) => each.name === name && each.at <= seen.at && hold.ask!.at <= each.until,
+          (each) => each.name === name && each.at <= seen.until && hold.ask!.at <= each.until,
         )
       )
         return []

@@ -35,7 +35,9 @@ export class Looks {
       const at = machineNow()
       const queues = Promise.all(names.map((name) => locks.inspect(name)))
       // `inspect` fails while the server is down. Skip this poll.
-      for (const queue of await queues.catch(() => []))
+      const snapshots = await queues.catch(() => [])
+      const until = machineNow()
+      for (const queue of snapshots)
         for (const { fencingToken, owner, retained } of [
           ...(queue?.holders ?? []),
           ...(queue?.waiters ?? []),
@@ -45,6 +47,7 @@ export class Looks {
               kind: 'seen',
               process: 'operator',
               at,
+              until,
               name: queue!.name,
               fencingToken: Number(fencingToken),
               hold: owner.label,
