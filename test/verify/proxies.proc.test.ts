@@ -77,9 +77,10 @@ test.for([
     const result = await trial(createArena(name, start), fault, {
       seed: SEED,
       strikes: 2 * TIMES,
+      maxStrikes: 10 * TIMES,
       seconds: 0,
       program,
     })
-    expect(result).toMatchObject({ verdict: 'held', violations: [] })
+    expect(result, result.why).toMatchObject({ verdict: 'held', violations: [] })
   },
 )

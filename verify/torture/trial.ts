@@ -57,6 +57,11 @@ export interface TrialOptions {
   readonly progress?: ((strikes: number) => void) | undefined
   /** Only these checkers are used. Default: all. */
   readonly checkers?: ReadonlySet<string> | undefined
+  /**
+   * Strikes again, up to this many times in total, while the fault has had no effect. For example, a
+   * holder that is paused after its last write makes no stale access. Defaults to `strikes`.
+   */
+  readonly maxStrikes?: number
   /** An additional, independent checker. Returns `undefined` if it is not available. */
   readonly judge?: ((history: History) => Judgement | undefined) | undefined
   /** Called with the whole history if a trial did not hold. */
@@ -165,7 +170,7 @@ interface Recorded {
 async function recorded<P extends Place>(
   arena: Arena<P>,
   fault: Fault<P>,
-  { seed, strikes, seconds, program, signal, progress }: TrialOptions,
+  { seed, strikes, maxStrikes = strikes, seconds, program, signal, progress }: TrialOptions,
 ): Promise<Recorded> {
   const random = randomOf(seed, arena.name, fault.name)
   const prefix = `verify/${seed}/${process.pid}/`
@@ -192,7 +197,11 @@ async function recorded<P extends Place>(
     })
     await workers.goOn()
     const end = machineNow() + seconds * 1000
-    while ((struck < strikes || machineNow() < end) && !signal?.aborted) {
+    const needsStrike = (running: Workers): boolean =>
+      struck < strikes ||
+      machineNow() < end ||
+      (struck < maxStrikes && !(fault.felt ?? wasStruck)(historyOf(running.events())))
+    while (needsStrike(workers) && !signal?.aborted) {
       await fault.strike({ workers, random, place })
       struck += 1
       progress?.(struck)
