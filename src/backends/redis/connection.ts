@@ -248,7 +248,7 @@ function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
     open(events, closing) {
       const nodeOptions = {
         ...IO_REDIS_OVERRIDES,
-        ...(options.Connector ? {} : { SocketConnector }),
+        ...(options.Connector ? {} : { Connector: SocketConnector }),
       }
       const connection = isCluster
         ? // ioredis 5 drops the password and TLS options unless they are repeated.

@@ -174,14 +174,14 @@ describe.skipIf(isMissing)('an address', () => {
     for (const client of ['pg', 'postgres']) {
       const program = `
         import client from '${client}'
-        import { openLocation } from './src/backends/postgres/connection.ts'
+        import { connectToFirstWritableServer } from './src/backends/postgres/connection.ts'
         import { parsePostgresUrl } from './src/backends/postgres/url.ts'
         const place = parsePostgresUrl('${addressOf(text)}')
         const events = { onNotification() {}, onLost() {} }
         const load = async () => ({ ${client}: client })
         // Like a caller who waits.
         const waiting = setInterval(() => {}, 1000)
-        const connection = await openLocation(place, events, new AbortController().signal, 5000, load)
+        const connection = await connectToFirstWritableServer(place, events, new AbortController().signal, 5000, load)
         console.log(await connection.query('SELECT 1 AS one'))
         clearInterval(waiting)`
       const words = [
