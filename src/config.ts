@@ -9,7 +9,10 @@ import {
   parseFiniteDuration,
 } from './util/validate.ts'
 import { checkTtl } from './core/options.ts'
-import { ClientContext } from './core/client-context.ts'
+import type { ClientLimits } from './core/client.ts'
+import { createClient } from './core/client.ts'
+import { watchReleaseRequests } from './admin/request-release.ts'
+import { watchSlowAcquire } from './observability/slow-acquire.ts'
 import { closeOnSignal } from './core/signal-handler.ts'
 import { Locks } from './locks.ts'
 import { ArgumentTypeError } from './errors.ts'
@@ -83,16 +86,19 @@ export interface ConnectOptions {
   readonly replicas?: number | undefined
 }
 
-/** Overrides the internal timeouts of a client, for tests and simulations. */
-export interface InternalTimeouts {
-  readonly requestTimeoutMs?: number | undefined
-  readonly waiterTtlMs?: number | undefined
-  readonly claimTimeoutMs?: number | undefined
-  readonly slowAcquireAfterMs?: number | undefined
-  readonly slowAcquireIntervalMs?: number | undefined
+/** Overrides the internal timeouts and limits of a client, for tests and simulations. */
+export type InternalLimits = {
+  readonly [K in Exclude<keyof ClientLimits, 'graceMs'>]?: number | undefined
 }
 
 export const REQUEST_TIMEOUT_MS = 5000
+/** Enough for 80,000 commands per second to a server that is 50 ms away. */
+const MAX_IN_FLIGHT = 4096
+/**
+ * Throughput is nearly the same for limits from 1 to 32. A higher limit keeps the order strict for
+ * more callers, but makes each hand-over more expensive on stores that rewrite the whole queue.
+ */
+const MAX_WAITERS_PER_NAME = 32
 /**
  * How long a waiter stays queued without a renewal. Waiters therefore keep their FIFO order through
  * an outage that is shorter than this.
@@ -129,12 +135,14 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
 export function createLocks(
   backend: Backend,
   options: ConnectOptions,
-  limits: InternalTimeouts = {},
+  limits: InternalLimits = {},
   isDefaultTarget = false,
 ): Locks {
   const { prefix = '', wait, margin, label, runtime = realRuntime } = options
   const {
     requestTimeoutMs = REQUEST_TIMEOUT_MS,
+    maxInFlight = MAX_IN_FLIGHT,
+    maxWaitersPerName = MAX_WAITERS_PER_NAME,
     slowAcquireAfterMs = SLOW_ACQUIRE_AFTER_MS,
     slowAcquireIntervalMs = SLOW_ACQUIRE_INTERVAL_MS,
   } = limits
@@ -157,16 +165,20 @@ export function createLocks(
     label,
   }
   checkTtl(defaults.ttlMs, defaults.marginMs)
-  const context = new ClientContext(backend, runtime, {
+  const clientLimits = {
     requestTimeoutMs,
+    maxInFlight,
+    maxWaitersPerName,
     waiterTtlMs,
     claimTimeoutMs,
     graceMs: parseFiniteDuration(grace, 'grace'),
     slowAcquireAfterMs,
     slowAcquireIntervalMs,
-  })
-  if (handleSignals) context.afterClose(closeOnSignal(context))
-  return new Locks({ context, defaults }, isDefaultTarget)
+  }
+  const hooks = { watchSlowAcquire, watchReleaseRequests }
+  const client = createClient(backend, runtime, clientLimits, hooks)
+  if (handleSignals) client.shutdown.afterClose(closeOnSignal(client.shutdown))
+  return new Locks({ client, defaults }, isDefaultTarget)
 }
 
 /**

@@ -6,8 +6,8 @@ import type { Duration } from './util/duration.ts'
 import { warn } from './util/warnings.ts'
 import { forceRelease, listForceReleases } from './admin/force-release.ts'
 import type { BaseLease, Lease } from './core/lease.ts'
-import type { Participant } from './admin/inspect.ts'
-import { MAX_LISTED_WAITERS, toParticipant, inspectQueue } from './admin/inspect.ts'
+import type { Participant } from './core/owner-info.ts'
+import { MAX_LISTED_WAITERS, countWaiters, toParticipant, inspectQueue } from './admin/inspect.ts'
 import type { AcquireOptions, QueueKind } from './core/options.ts'
 import { QUEUE_KINDS, formatQueueName } from './core/options.ts'
 import {
@@ -16,7 +16,7 @@ import {
   parseFiniteDuration,
   parsePositiveDuration,
 } from './util/validate.ts'
-import type { ClientContext } from './core/client-context.ts'
+import type { Client } from './core/client.ts'
 import type { OwnerInfo } from './core/owner-info.ts'
 import type { Election } from './primitives/election.ts'
 import { elect, createElection } from './primitives/election.ts'
@@ -84,10 +84,18 @@ export interface LockStatus {
   readonly capacity: number
   /** The holders, in queue order. */
   readonly holders: readonly Participant[]
-  /** The first 100 waiters, in queue order. */
+  /** The first 100 waiters on the server, in queue order. */
   readonly waiters: readonly Participant[]
-  /** The number of waiters, including those that are not in {@link waiters}. */
+  /**
+   * The number of waiters on the server, including those that are not in {@link waiters}, plus the
+   * callers in this client's local queue.
+   */
   readonly waiterCount: number
+  /**
+   * Whether {@link waiterCount} is only a lower bound. A client keeps at most 32 waiters for a name
+   * on the server, and the local queues of other clients cannot be counted.
+   */
+  readonly mayHaveMoreWaiters: boolean
   /** Set if the queue could not be read. Both lists are then empty. */
   readonly error?: string
 }
@@ -102,6 +110,13 @@ export interface ForceRelease {
   readonly fencingToken: bigint
   /** The process that performed the force release. */
   readonly owner: Partial<OwnerInfo>
+}
+
+const clientsByLocks = new WeakMap<Locks, Client>()
+
+/** Returns the services behind a `Locks` object, for the CLI. Not part of the public API. */
+export function getClient(locks: Locks): Client {
+  return clientsByLocks.get(locks) as Client
 }
 
 let hasWarnedOfLocalBackend = false
@@ -134,20 +149,21 @@ function warnOfLocalBackend(): void {
  * ```
  */
 export class Locks implements AsyncDisposable {
-  readonly #context: ClientContext
+  readonly #client: Client
   readonly #dependencies: LockClientDependencies
   readonly #isImplicitLocalBackend: boolean
 
   /** Not part of the public API. Use `connect()`. */
   constructor(scope: LockClientDependencies, isDefaultTarget = false) {
-    this.#context = scope.context
+    this.#client = scope.client
+    clientsByLocks.set(this, scope.client)
     this.#dependencies = scope
     this.#isImplicitLocalBackend = isDefaultTarget
   }
 
   /** The kind of backend, such as `'redis'`, `'file'` or `'memory'`. */
   get backendKind(): string {
-    return this.#context.backend.kind
+    return this.#client.backend.kind
   }
 
   /** The `prefix` option of `connect()`, which is prepended to every lock name. */
@@ -577,7 +593,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   current(): Lease | MultiLease | undefined {
-    const frames = getEnclosingLocksOfClient(this.#context)
+    const frames = getEnclosingLocksOfClient(this.#client)
     const frame = frames.find(({ lease }) => lease.loss) ?? frames[0]
     return frame?.lease as Lease | MultiLease | undefined
   }
@@ -603,7 +619,7 @@ export class Locks implements AsyncDisposable {
    */
   async inspect(name: string, options: QueueOptions = {}): Promise<LockStatus | undefined> {
     const snapshot = await inspectQueue(
-      this.#context,
+      this.#client,
       name,
       this.#resolveQueueName(name, options),
       MAX_LISTED_WAITERS,
@@ -661,7 +677,7 @@ export class Locks implements AsyncDisposable {
     const { fencingToken, wait = '30s', ...rest } = options
     if (fencingToken !== undefined) checkFencingToken(fencingToken)
     const { label } = this.#dependencies.defaults
-    return requestRelease(this.#context, {
+    return requestRelease(this.#client, {
       name,
       queue: this.#resolveQueueName(name, rest),
       waitMs: parsePositiveDuration(wait, 'wait', parseFiniteDuration),
@@ -700,7 +716,7 @@ export class Locks implements AsyncDisposable {
   ): Promise<boolean> {
     const queue = this.#resolveQueueName(name, options)
     checkFencingToken(fencingToken)
-    return forceRelease(this.#context, name, queue, fencingToken)
+    return forceRelease(this.#client, name, queue, fencingToken)
   }
 
   /**
@@ -720,7 +736,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   async recentForceReleases(): Promise<readonly ForceRelease[]> {
-    const records = await listForceReleases(this.#context)
+    const records = await listForceReleases(this.#client)
     return records.map(({ owner, fencingToken, queue }) => ({
       ...this.#parseQueueName(queue),
       fencingToken: BigInt(fencingToken),
@@ -745,7 +761,8 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   async diagnose(): Promise<readonly Diagnostic[]> {
-    return this.#context.sendWithoutRetry(() => this.#context.backend.diagnose())
+    const { shutdown, dispatcher } = this.#client
+    return shutdown.isClosed ? shutdown.rejectClosed() : dispatcher.diagnose()
   }
 
   /**
@@ -769,10 +786,8 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   close(): Promise<void> {
-    const callerLeases = getEnclosingLocksOfClient(this.#context).flatMap(
-      ({ lease }) => lease.parts,
-    )
-    return this.#context.close(callerLeases.map((lease) => lease.heldLock))
+    const callerLeases = getEnclosingLocksOfClient(this.#client).flatMap(({ lease }) => lease.parts)
+    return this.#client.shutdown.close(callerLeases)
   }
 
   /** Calls {@link Locks.close} at the end of an `await using` block. */
@@ -792,10 +807,11 @@ export class Locks implements AsyncDisposable {
     const prefixes = QUEUE_KINDS.map((kind) =>
       formatQueueName(kind, this.#dependencies.defaults.prefix, prefix),
     )
-    const pages = this.#context.backend.list(prefixes, MAX_LISTED_WAITERS)[Symbol.asyncIterator]()
+    const { shutdown, dispatcher } = this.#client
+    const fetchPage = dispatcher.list(prefixes, MAX_LISTED_WAITERS)
     for (;;) {
       // Each page has its own request timeout. After a timeout, no further page is fetched.
-      const { done, value } = await this.#context.sendWithoutRetry(() => pages.next())
+      const { done, value } = await (shutdown.isClosed ? shutdown.rejectClosed() : fetchPage())
       if (done) return
       for (const snapshot of value) yield this.#toLockStatus(snapshot)
     }
@@ -825,7 +841,7 @@ export class Locks implements AsyncDisposable {
       capacity: snapshot.capacity,
       holders: snapshot.holders.map((request) => toParticipant(request, snapshot.capacity)),
       waiters: snapshot.waiters.map((request) => toParticipant(request, snapshot.capacity)),
-      waiterCount: snapshot.waiters.length + (snapshot.omittedWaiters ?? 0),
+      ...countWaiters(this.#client, snapshot),
       ...(snapshot.error === undefined ? {} : { error: snapshot.error }),
     }
   }

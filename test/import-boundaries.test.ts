@@ -19,7 +19,8 @@ const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|connect|index|
 const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^(?:errors$|util\/)/, 'contract|errors|util/.*'],
   [/^backends\/(?:engine|shared)\//, BASE],
-  [/^core\//, `${BASE}|admin/(?:inspect|request-release)|observability/slow-acquire`],
+  [/^runtime\//, 'util/heap'],
+  [/^core\//, BASE],
   [/^admin\//, `${BASE}|core/.*`],
   [/^observability\//, `${BASE}|core/.*|admin/inspect|primitives/lock-context`],
   [/^primitives\//, `${BASE}|${FEATURES}`],
@@ -31,16 +32,6 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^/, 'nothing'],
 ]
 const WITHOUT_NODE = /^(?:contract|errors|util\/|backends\/engine\/|backends\/shared\/(?!platform))/
-
-/**
- * Imports that close a cycle. Without them, the import graph has none, even counting imports of
- * types. This list may only shrink.
- */
-const CYCLE_EXCEPTIONS: readonly string[] = [
-  'core/acquire-retry > observability/slow-acquire',
-  'core/lease > core/held-lock',
-  'core/lease-renewer > core/client-context',
-]
 
 /** Packages of the user, our one dependency, and a module that only Bun has. One file may import each. */
 const PACKAGES: Readonly<Record<string, string>> = {
@@ -83,12 +74,11 @@ function readImports(): (readonly [file: string, target: string])[] {
   })
 }
 
-/** Returns the imports that are part of a cycle, ignoring `exceptions`. Each has the form `a > b`. */
-function findCyclicImports(exceptions: readonly string[]): string[] {
+/** Returns the imports that are part of a cycle, including imports of types. Each has the form `a > b`. */
+function findCyclicImports(): string[] {
   const edges = readImports()
     .filter(([, target]) => target.startsWith('.'))
     .map(([from, target]) => ({ from, to: resolveImport(from, target) }))
-    .filter(({ from, to }) => !exceptions.includes(`${from} > ${to}`))
   const edgesByFile = Map.groupBy(edges, ({ from }) => from)
   const cyclic = edges.filter(({ from, to }) => {
     const reachable = new Set([to])
@@ -100,14 +90,8 @@ function findCyclicImports(exceptions: readonly string[]): string[] {
   return [...new Set(cyclic.map(({ from, to }) => `${from} > ${to}`))]
 }
 
-test('src/ has no import cycles apart from the listed exceptions', () => {
-  expect(findCyclicImports(CYCLE_EXCEPTIONS)).toEqual([])
-})
-
-test('each listed exception is still needed', () => {
-  const isNeeded = (exception: string): boolean =>
-    findCyclicImports(CYCLE_EXCEPTIONS.filter((other) => other !== exception)).length > 0
-  expect(CYCLE_EXCEPTIONS.filter((exception) => !isNeeded(exception))).toEqual([])
+test('src/ has no import cycles', () => {
+  expect(findCyclicImports()).toEqual([])
 })
 
 test('every import in src/ keeps the rules of its folder', () => {

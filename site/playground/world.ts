@@ -4,7 +4,7 @@
  * both.
  */
 import { memoryBackend } from '../../src/backends/memory/index.ts'
-import { ClientContext } from '../../src/core/client-context.ts'
+import { createClient } from '../../src/core/client.ts'
 import { decodeOwnerInfo } from '../../src/core/owner-info.ts'
 import { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
@@ -185,6 +185,8 @@ export class Worker {
     )
     const options = {
       requestTimeoutMs: 2000,
+      maxInFlight: 64,
+      maxWaitersPerName: 32,
       waiterTtlMs: TTL_MS,
       claimTimeoutMs: TTL_MS,
       graceMs: 60_000,
@@ -198,7 +200,8 @@ export class Worker {
       marginMs: undefined,
       label: undefined,
     }
-    const locks = new Locks({ context: new ClientContext(network, runtime, options), defaults })
+    const hooks = { watchSlowAcquire: () => ({ cancel() {} }), watchReleaseRequests() {} }
+    const locks = new Locks({ client: createClient(network, runtime, options, hooks), defaults })
     void this.#repeat(runtime, () => this.#writeUnder(locks))
     void this.#repeat(runtime, () => this.#writeUnderKey())
   }

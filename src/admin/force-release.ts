@@ -5,7 +5,7 @@
  */
 import { MAX_CAPACITY } from '../contract.ts'
 import { inspectQueue } from './inspect.ts'
-import type { ClientContext } from '../core/client-context.ts'
+import type { Client } from '../core/client.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 import { decodeOwnerInfo } from '../core/owner-info.ts'
 
@@ -14,13 +14,14 @@ const AUDIT_RETENTION_MS = 60_000
 
 /** Removes the request with this fencing token, and returns whether it existed. */
 export function forceRelease(
-  context: ClientContext,
+  client: Client,
   name: string,
   queue: string,
   fencingToken: bigint,
 ): Promise<boolean> {
-  const { dispatcher, runtime } = context
-  const ref = { name: AUDIT_QUEUE, ownerToken: runtime.token() }
+  const { dispatcher, releaser, timing, shutdown } = client
+  if (shutdown.isClosed) return shutdown.rejectClosed(name)
+  const ref = { name: AUDIT_QUEUE, ownerToken: timing.runtime.token() }
   const sharedRequest = {
     weight: 1,
     capacity: MAX_CAPACITY,
@@ -28,31 +29,32 @@ export function forceRelease(
     ttlMs: AUDIT_RETENTION_MS,
     waiterTtlMs: AUDIT_RETENTION_MS,
   }
-  const metadata = context.encodeMetadata(
+  const metadata = client.metadataEncoder.encode(
     { label: undefined, ttlMs: AUDIT_RETENTION_MS, renewalTtlMs: undefined },
     { forceReleaseTarget: `${fencingToken} ${queue}` },
   )
   // Send three commands in one batch: the `acquire` that writes the audit record, the `release`
-  // that retains it, and `forceRelease`. Only the last is awaited, so the force release proceeds
-  // even if the audit write fails or waits for an unavailable replica.
-  context
-    .send(name, () =>
-      dispatcher.send({ op: 'acquire', request: { ...ref, ...sharedRequest, metadata } }),
-    )
+  // that retains it, and `forceRelease`. They have the same priority, so they stay in order. Only
+  // the last is awaited, so the force release proceeds even if the audit write fails or waits for
+  // an unavailable replica.
+  const options = { priority: 'urgent', lockName: name } as const
+  dispatcher
+    .send({ op: 'acquire', request: { ...ref, ...sharedRequest, metadata } }, options)
     .catch(() => {})
   // Release the audit record with `retainMs`, which keeps it in its queue for that long even if
   // this process exits.
-  void context.release({ op: 'release', ref, retainMs: AUDIT_RETENTION_MS }, AUDIT_RETENTION_MS)
-  return context.send(name, () =>
-    dispatcher.send({ op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) }),
+  void releaser.release({ op: 'release', ref, retainMs: AUDIT_RETENTION_MS }, AUDIT_RETENTION_MS)
+  return dispatcher.send(
+    { op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) },
+    options,
   )
 }
 
 /** Returns the audit records of the force releases in the last minute. */
 export async function listForceReleases(
-  context: ClientContext,
+  client: Client,
 ): Promise<{ owner: Partial<OwnerInfo>; fencingToken: string; queue: string }[]> {
-  const snapshot = await inspectQueue(context, AUDIT_QUEUE, AUDIT_QUEUE)
+  const snapshot = await inspectQueue(client, AUDIT_QUEUE, AUDIT_QUEUE)
   return (snapshot?.holders ?? []).map(({ metadata }) => {
     const { forceReleaseTarget, ...owner } = decodeOwnerInfo(metadata)
     const [, fencingToken = '', queue = ''] = /^(\d+) (.*)$/.exec(String(forceReleaseTarget)) ?? []

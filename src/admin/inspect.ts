@@ -2,42 +2,15 @@
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { ClosedError } from '../errors.ts'
 import { withToJson } from '../util/json.ts'
-import type { ClientContext } from '../core/client-context.ts'
-import { isPermanentError } from '../core/client-context.ts'
-import type { OwnerInfo } from '../core/owner-info.ts'
+import type { Client } from '../core/client.ts'
+import { isPermanentError } from '../util/backoff.ts'
+import type { Participant } from '../core/owner-info.ts'
 import { decodeOwnerInfo, sanitizeDurationMs } from '../core/owner-info.ts'
 
 const POLL_INTERVAL_MS = 1000
 
 /** The maximum number of waiters per queue that `inspect` and `list` return. */
 export const MAX_LISTED_WAITERS = 100
-
-/** A holder or waiter, as reported for monitoring. Durations are in milliseconds. */
-export interface Participant {
-  /** The fencing token, which also identifies the participant for `forceRelease`. */
-  readonly fencingToken: bigint
-  /** The process that made the request. */
-  readonly owner: Partial<OwnerInfo>
-  /**
-   * The participant's share of the lock's capacity: 1 for a reader, the number of permits for a
-   * semaphore, or the whole capacity for an exclusive lock.
-   */
-  readonly weight: number
-  /** Whether the participant takes the lock's whole capacity, which excludes all other holders. */
-  readonly exclusive: boolean
-  /** The time since the caller began to wait, including earlier attempts. */
-  readonly ageMs: number
-  /** The time since the grant, or `undefined` for a waiter. */
-  readonly heldMs: number | undefined
-  /** The time until the participant's lease expires on the server, unless it is renewed. */
-  readonly remainingMs: number
-  /**
-   * Whether the participant has been released, but still blocks others for `remainingMs`. This
-   * keeps a completed job from running again in the same period, and gives a holder that has
-   * exceeded `maxHold` time to stop.
-   */
-  readonly retained: boolean
-}
 
 export function toParticipant(request: RequestSnapshot, capacity: number): Participant {
   const owner = decodeOwnerInfo(request.metadata)
@@ -54,22 +27,39 @@ export function toParticipant(request: RequestSnapshot, capacity: number): Parti
 }
 
 /**
+ * Counts the waiters for a name, including this client's local waiters. Those of other clients
+ * cannot be counted, but the metadata of their requests shows whether there may be any.
+ */
+export function countWaiters(
+  { localQueues }: Pick<Client, 'localQueues'>,
+  { name, waiters, omittedWaiters = 0 }: QueueSnapshot,
+): { readonly waiterCount: number; readonly mayHaveMoreWaiters: boolean } {
+  const localQueue = localQueues.get(name)
+  const isAnotherClientAtLimit = waiters.some(
+    ({ metadata, fencingToken }) =>
+      decodeOwnerInfo(metadata).isAtWaiterLimit && !localQueue?.isAdmitted(fencingToken),
+  )
+  return {
+    waiterCount: waiters.length + omittedWaiters + (localQueue?.localCount ?? 0),
+    mayHaveMoreWaiters: isAnotherClientAtLimit || omittedWaiters > 0,
+  }
+}
+
+/**
  * Returns a snapshot of a queue, or `undefined` if it is empty.
  *
  * @param maxWaiters - Defaults to 0, because most callers only need the holders, and a queue may
  *   have thousands of waiters.
  */
 export async function inspectQueue(
-  context: ClientContext,
+  client: Client,
   name: string,
   queue: string,
   maxWaiters: number = 0,
 ): Promise<QueueSnapshot | undefined> {
-  return (
-    (await context.send(name, () =>
-      context.dispatcher.send({ op: 'inspect', name: queue, maxWaiters }),
-    )) ?? undefined
-  )
+  if (client.shutdown.isClosed) return client.shutdown.rejectClosed(name)
+  const command = { op: 'inspect', name: queue, maxWaiters } as const
+  return (await client.dispatcher.send(command, { lockName: name })) ?? undefined
 }
 
 /**
@@ -77,26 +67,26 @@ export async function inspectQueue(
  * the first reply, transient errors are ignored.
  */
 export async function* pollQueueSnapshots(
-  context: ClientContext,
+  client: Client,
   name: string,
   queue: string,
   signal: AbortSignal | undefined,
 ): AsyncGenerator<QueueSnapshot | undefined> {
-  if (context.closed) throw new ClosedError(name)
+  if (client.shutdown.isClosed) throw new ClosedError(name)
   let hasReplied = false
   const ignoreTransientError = (error: unknown): undefined => {
     if (!hasReplied || isPermanentError(error, true)) throw error
   }
-  const isStopped = (): boolean => signal?.aborted === true || context.closed
+  const isStopped = (): boolean => signal?.aborted === true || client.shutdown.isClosed
   /** Interrupts the poll or sleep that the loop is awaiting. */
   let interrupt = (): void => {}
   const stop = (): void => interrupt()
   const resource = { handleClose: stop }
   try {
-    context.register(resource)
+    client.shutdown.register(resource)
     signal?.addEventListener('abort', stop)
     while (!isStopped()) {
-      const poll = inspectQueue(context, name, queue).then(
+      const poll = inspectQueue(client, name, queue).then(
         (snapshot) => ({ snapshot }),
         ignoreTransientError,
       )
@@ -109,10 +99,10 @@ export async function* pollQueueSnapshots(
         hasReplied = true
         yield reply.snapshot
       }
-      if (!isStopped()) await context.sleep(POLL_INTERVAL_MS, (wake) => (interrupt = wake))
+      if (!isStopped()) await client.timing.sleep(POLL_INTERVAL_MS, (wake) => (interrupt = wake))
     }
   } finally {
-    context.unregister(resource)
+    client.shutdown.unregister(resource)
     signal?.removeEventListener('abort', stop)
   }
 }

@@ -8,26 +8,48 @@
 import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import { inspectQueue, pollQueueSnapshots } from './inspect.ts'
-import type { ClientContext } from '../core/client-context.ts'
-import { HOLDER_POLL_INTERVAL_MS } from '../core/client-context.ts'
+import type { Client } from '../core/client.ts'
+import type { Call } from '../core/dispatcher.ts'
+import type { LeaseHandle } from '../core/lease.ts'
+import { ClosedError } from '../errors.ts'
 import { decodeOwnerInfo, formatOwner } from '../core/owner-info.ts'
 
-export const getReleaseRequestQueueName = (queue: string): string => `release-request:${queue}`
+const HOLDER_POLL_INTERVAL_MS = 1000
 
-/**
- * Returns the release requests that target a holder. Each is identified by its own fencing token,
- * and comes with a description of the requester, if known.
- */
-export function findReleaseRequests(
-  snapshot: QueueSnapshot | null,
-  fencingToken: number,
-): (readonly [requestId: number, requester: string | undefined])[] {
-  return (snapshot?.holders ?? []).flatMap((request) => {
-    const { releaseTargets, ...owner } = decodeOwnerInfo(request.metadata)
-    return String(releaseTargets).split(' ').includes(String(fencingToken))
-      ? [[request.fencingToken, formatOwner(owner)]]
-      : []
-  })
+const getReleaseRequestQueueName = (queue: string): string => `release-request:${queue}`
+
+/** Polls for release requests that target a lease, and emits each once, until the lease ends. */
+export function watchReleaseRequests({ dispatcher, timing }: Client, lease: LeaseHandle): void {
+  const lock = lease.heldLock
+  const name = getReleaseRequestQueueName(lock.ref.name)
+  const seenRequests = new Set<number>()
+  const emitNewRequests = (snapshot: QueueSnapshot | null): void => {
+    for (const { fencingToken, metadata } of snapshot?.holders ?? []) {
+      const { releaseTargets, ...owner } = decodeOwnerInfo(metadata)
+      const isTargeted = String(releaseTargets).split(' ').includes(String(lock.ref.fencingToken))
+      // The listener for an earlier request may have released the lease.
+      if (!isTargeted || seenRequests.has(fencingToken) || !lock.isActive) continue
+      seenRequests.add(fencingToken)
+      lease.dispatchEvent('release-requested', formatOwner(owner))
+    }
+  }
+  let lastPoll: Call | undefined
+  const poll = (): void => {
+    if (!lock.isActive) return
+    schedulePoll()
+    if (lastPoll?.isQueued) return
+    // A failed poll is ignored, because the renewals report an outage to the holder.
+    lastPoll = dispatcher.submit(
+      { op: 'inspect', name, maxWaiters: 0 },
+      { priority: 'background', onResult: emitNewRequests, onError() {}, onTimeout() {} },
+    )
+  }
+  // Poll at multiples of the interval, so that the polls of all leases share a batch.
+  const schedulePoll = (): void => {
+    const round = Math.floor(timing.clock.now() / HOLDER_POLL_INTERVAL_MS) + 1
+    timing.leaseTimers.scheduleAt(round * HOLDER_POLL_INTERVAL_MS, poll)
+  }
+  schedulePoll()
 }
 
 export interface ReleaseRequestParams {
@@ -47,18 +69,19 @@ export interface ReleaseRequestParams {
  *   given fencing token.
  */
 export async function requestRelease(
-  context: ClientContext,
+  client: Client,
   { name, queue, waitMs, fencingToken, label }: ReleaseRequestParams,
 ): Promise<boolean> {
   const isTargeted = (holder: RequestSnapshot): boolean =>
     fencingToken === undefined || BigInt(holder.fencingToken) === fencingToken
   const fencingTokens =
-    (await inspectQueue(context, name, queue))?.holders
+    (await inspectQueue(client, name, queue))?.holders
       .filter(isTargeted)
       .map((holder) => holder.fencingToken) ?? []
   if (fencingTokens.length === 0) return fencingToken === undefined
-  const { dispatcher, options, timeouts, runtime } = context
-  const ttlMs = waitMs + options.requestTimeoutMs
+  if (client.shutdown.isClosed) throw new ClosedError(name)
+  const { timeouts, runtime } = client.timing
+  const ttlMs = waitMs + client.limits.requestTimeoutMs
   const ref = { name: getReleaseRequestQueueName(queue), ownerToken: runtime.token() }
   // A release request is stored as a shared lock on the `release-request:` queue, so concurrent
   // release requests never block each other.
@@ -72,7 +95,7 @@ export async function requestRelease(
   const request = {
     ...ref,
     ...sharedRequest,
-    metadata: context.encodeMetadata(
+    metadata: client.metadataEncoder.encode(
       { label, ttlMs, renewalTtlMs: undefined },
       { releaseTargets: fencingTokens.join(' ') },
     ),
@@ -80,8 +103,8 @@ export async function requestRelease(
   const timeout = new AbortController()
   const timer = timeouts.scheduleAfter(waitMs, () => timeout.abort())
   try {
-    await context.send(name, () => dispatcher.send({ op: 'acquire', request }))
-    for await (const snapshot of pollQueueSnapshots(context, name, queue, timeout.signal)) {
+    await client.dispatcher.send({ op: 'acquire', request }, { lockName: name })
+    for await (const snapshot of pollQueueSnapshots(client, name, queue, timeout.signal)) {
       const remaining =
         snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
       // A retained holder has no owner that could release it, so stop waiting.
@@ -92,6 +115,9 @@ export async function requestRelease(
     timer.cancel()
     // Keep the release request stored for two more polling intervals. Holders find it by polling,
     // and could otherwise miss it if `waitMs` is short.
-    void context.release({ op: 'release', ref, retainMs: 2 * HOLDER_POLL_INTERVAL_MS }, ttlMs)
+    void client.releaser.release(
+      { op: 'release', ref, retainMs: 2 * HOLDER_POLL_INTERVAL_MS },
+      ttlMs,
+    )
   }
 }

@@ -1,7 +1,7 @@
 /** Formats holders and waiters for operators, with suggested `holdfast release` commands. */
 import { isatty } from 'node:tty'
 import { redactUrlPasswords } from '../backends/shared/parse-url.ts'
-import type { Participant } from '../admin/inspect.ts'
+import type { Participant } from '../core/owner-info.ts'
 import { formatOrdinal, formatElapsed } from '../util/format.ts'
 import {
   isCompletedJob,
@@ -64,7 +64,7 @@ export function formatForceReleaseHints(
  *   commands use `--force`.
  */
 export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false): string {
-  const { holders, waiters, waiterCount } = lock
+  const { holders, waiters, waiterCount, mayHaveMoreWaiters } = lock
   const omittedWaiters = waiterCount - waiters.length
   const omittedSummary = `${omittedWaiters}${waiters.length > 0 ? ' more' : ''} waiting`
   const commands = new Set(
@@ -77,6 +77,10 @@ export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false):
       `${formatParticipantOwner(waiter)} for ${formatElapsed(waiter.ageMs)}, fencing token ${waiter.fencingToken}`,
     ]),
     ['queue', omittedWaiters > 0 ? omittedSummary : ''],
+    [
+      'note',
+      mayHaveMoreWaiters ? 'more callers may be waiting in the local queues of their clients' : '',
+    ],
     ...[...commands].map((command) => ['release', command]),
   ]
   return formatColumns(rows.filter(([, value]) => value !== ''))

@@ -1,314 +1,311 @@
 /**
- * One acquisition attempt: queues a request, and waits until it is granted. `held-lock.ts` has the
- * state diagram.
+ * One attempt to acquire a lock, from sending its request until the grant or the cancellation.
  *
- * `join` sends the `acquire` command, after which the lease renewer keeps the request alive.
- * Results of both go to `answered`. A failed `acquire` goes to `#silent`, a failed renewal to
- * `unanswered`.
+ * | From             | Trigger                                          | To      |
+ * | ---------------- | ------------------------------------------------ | ------- |
+ * | sending          | the request is queued on the server              | waiting |
+ * | sending, waiting | the lock is granted                              | granted |
+ * | sending          | the `acquire` is rejected, fails or times out    | ended   |
+ * | waiting          | the request is no longer on the server           | ended   |
+ * | sending, waiting | the caller times out or aborts; the client closes | ended   |
+ *
+ * While the attempt is waiting, the lease renewer keeps its request alive and polls its status.
  */
-import type { RequestRef, Command, HeldResult, AcquireResult, WaitingResult } from '../contract.ts'
-import type { TimerHandle } from '../runtime/timer-queue.ts'
-import { HeldLock } from './held-lock.ts'
-import type { ClosedError } from '../errors.ts'
+import type {
+  AcquireResult,
+  HeldResult,
+  LockRequest,
+  RequestRef,
+  WaitingResult,
+} from '../contract.ts'
 import {
   CapacityMismatchError,
   ForceReleasedError,
   LockHeldError,
   UnavailableError,
 } from '../errors.ts'
-import { emit } from './events.ts'
-import type { Renewable } from './lease-renewer.ts'
-import type { ResolvedOptions } from './options.ts'
-import type { ClientContext } from './client-context.ts'
-import { isPermanentError, retryAt } from './client-context.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
+import type { Timing } from '../runtime/timing.ts'
+import { isPermanentError } from '../util/backoff.ts'
 import { formatCrashedHolderHint, formatDuration } from '../util/format.ts'
-import type { AcquireRetry } from './acquire-retry.ts'
+import type { Acquisition } from './acquisition.ts'
+import type { Call, Dispatcher } from './dispatcher.ts'
+import type { LeaseDeps } from './lease.ts'
+import { LeaseHandle } from './lease.ts'
+import type { LeaseRenewer, Renewable } from './lease-renewer.ts'
 import { formatOwnerFromMetadata } from './owner-info.ts'
+import type { Releaser } from './releaser.ts'
 
-/** Ask who holds the lock this long before the caller gives up. */
-const FIND_HOLDER_MS = 500
+/** A waiter polls this often per claim timeout, so that it claims a lock even without an event. */
+const POLLS_PER_CLAIM_TIMEOUT = 3
+
+export interface AttemptDeps {
+  readonly timing: Timing
+  readonly dispatcher: Dispatcher
+  readonly renewer: LeaseRenewer
+  readonly releaser: Releaser
+  readonly leaseDeps: LeaseDeps
+  readonly isBackendLocal: boolean
+  readonly requestTimeoutMs: number
+  /** See `LockRequest.waiterTtlMs`. */
+  readonly waiterTtlMs: number
+  /** See `LockRequest.claimTimeoutMs`. */
+  readonly claimTimeoutMs: number
+}
 
 /**
- * The entry, if it holds. Otherwise:
- *
- * - `lapsed`: this process stood still for too long, so its place in the queue is gone, or the grant came too late to be used
- * - `gone`: the server has forgotten the place
- * - `silent`: the server did not answer
+ * - `granted`: the lock is held.
+ * - `expired`: the request or its grant expired, for example while this process was paused.
+ * - `not-found`: the server lost the request before its expiry, which suggests a data loss.
+ * - `no-reply`: the `acquire` failed or timed out. `cancelled` resolves when the server has
+ *   confirmed the cancellation, or the request must have expired.
  */
-type JoinOutcome = HeldLock | 'lapsed' | 'gone' | 'silent'
+export type AttemptOutcome =
+  | { readonly type: 'granted'; readonly lease: LeaseHandle }
+  | { readonly type: 'expired' | 'not-found' }
+  | { readonly type: 'no-reply'; readonly cancelled: Promise<void> }
 
 export class AcquireAttempt implements Renewable {
   readonly ref: RequestRef
-  /** 0 until it has a place. */
-  fencingToken: number = 0
+  readonly priority = 'background'
   readonly ttlMs: number
   readonly intervalMs: number
-  renewAt: number = Infinity
-  /** If no answer comes by then, the caller's patience decides. */
-  endsAt: number = Infinity
-  /** After `silent`: resolves when the server has answered the `leave`, or the entry must have ended. */
-  released: Promise<void> = Promise.resolve()
+  /** When to check whether the caller should give up on an unresponsive server. */
+  deadline: number = Infinity
+  /** Rejects with the error for the caller. */
+  readonly outcome: Promise<AttemptOutcome>
 
-  readonly #session: ClientContext
-  readonly #request: ResolvedOptions
-  readonly #wait: AcquireRetry
-  readonly #join: Command<'acquire'>
-  #state: 'joining' | 'waiting' | 'held' | 'over' = 'joining'
-  /** The server has promised to keep the place until then. */
-  #keptUntil = Infinity
-  /** The join, while it is on its way. Resolves when its answer has been handled. */
-  #joining: Promise<void> | undefined
-  /** `keeper.unheard`, as it was when the join was sent. */
-  #unheard = 0
-  /** A hint came while a renewal was on its way, and the answer to that may be older than the hint. */
-  #askAgain = false
-  /** When the caller gives up, if nothing changes before that. */
+  readonly #deps: AttemptDeps
+  readonly #acquisition: Acquisition
+  readonly #request: LockRequest
+  readonly #call: Call
+  readonly #unroutedEventsAtStart: number
+  #state: 'sending' | 'waiting' | 'granted' | 'ended' = 'sending'
+  /** Whether the dispatcher has yet to report any outcome of the `acquire`. */
+  #isCallPending = true
+  #onLateReply: (() => void) | undefined
+  /** The server keeps the waiter at least until this time on the lease clock. */
+  #queuedUntil = Infinity
   #timeout: TimerHandle | undefined
-  /** Call this to let the process end. */
-  #endKeepAlive = (): void => {}
-  readonly #giveUp = (): void => this.#fail(this.#request.signal!.reason)
-  #resolve!: (outcome: JoinOutcome) => void
+  #resolve!: (outcome: AttemptOutcome) => void
   #reject!: (error: unknown) => void
 
-  /** @param info describes the owner to people who look at the queue */
-  constructor(session: ClientContext, request: ResolvedOptions, info: string, wait: AcquireRetry) {
-    const { queueName: name, weight, capacity, ttlMs, renewalTtlMs, waitMs } = request
-    this.#session = session
-    this.#request = request
-    this.#wait = wait
+  /**
+   * Submits the `acquire` command.
+   *
+   * @param withinMs - How soon the caller needs a reply.
+   */
+  constructor(deps: AttemptDeps, acquisition: Acquisition, metadata: string, withinMs: number) {
+    const { queueName, ttlMs } = acquisition.options
+    this.#deps = deps
+    this.#acquisition = acquisition
+    this.ref = { name: queueName, ownerToken: deps.timing.runtime.token() }
     this.ttlMs = ttlMs
-    this.ref = { name, ownerToken: session.runtime.token() }
-    const { waiterTtlMs, claimTimeoutMs } = session.options
-    this.intervalMs = Math.min(claimTimeoutMs, ttlMs) / 3
-    // Where the coordinator notices that a process has ended, one that does not ask is only busy.
-    const timeouts = session.backend.isLocal
+    this.intervalMs = Math.min(deps.claimTimeoutMs, ttlMs) / POLLS_PER_CLAIM_TIMEOUT
+    this.outcome = new Promise((resolve, reject) => {
+      this.#resolve = resolve
+      this.#reject = reject
+    })
+    this.#request = this.#createRequest(metadata)
+    this.#unroutedEventsAtStart = deps.renewer.unroutedEventCount
+    acquisition.onCancel = (error) => this.#fail(error)
+    if (acquisition.deadline < Infinity)
+      this.#timeout = deps.timing.timeouts.scheduleAt(acquisition.deadline, () =>
+        this.#handleCallerDeadline(),
+      )
+    this.#call = deps.dispatcher.submit(
+      { op: 'acquire', request: this.#request },
+      {
+        priority: 'normal',
+        withinMs,
+        onResult: (result, sentAt) => {
+          this.#isCallPending = false
+          this.handleRenewResult(result, sentAt)
+          this.#finishLateReply()
+        },
+        onError: (error) => {
+          this.#isCallPending = false
+          // The `acquire` may have been executed after the cancellation, so cancel again.
+          if (this.#state === 'ended') this.#cancelRequest()
+          else this.#handleNoReply(error)
+          this.#finishLateReply()
+        },
+        onTimeout: () => {
+          this.#isCallPending = false
+          this.#handleNoReply(undefined)
+          this.#finishLateReply()
+        },
+      },
+    )
+  }
+
+  #createRequest(metadata: string): LockRequest {
+    const { weight, capacity, ttlMs, renewalTtlMs, waitMs } = this.#acquisition.options
+    const { waiterTtlMs, claimTimeoutMs, isBackendLocal } = this.#deps
+    const { name, ownerToken } = this.ref
+    const blocking = waitMs > 0
+    // A local backend detects process exit, so a waiter that does not claim its lock is only busy.
+    const expiry = isBackendLocal
       ? {
           waiterTtlMs: Math.min(waiterTtlMs, ttlMs),
           ...(renewalTtlMs !== undefined && { orphanGraceMs: renewalTtlMs }),
         }
       : { waiterTtlMs, claimTimeoutMs: Math.min(claimTimeoutMs, ttlMs) }
-    const { ownerToken } = this.ref
-    const entry = {
-      ...timeouts,
-      name,
-      ownerToken,
-      weight,
-      capacity,
-      ttlMs,
-      blocking: waitMs > 0,
-      metadata: info,
-    }
-    this.#join = { op: 'acquire', request: entry }
+    return { name, ownerToken, weight, capacity, ttlMs, blocking, metadata, ...expiry }
   }
 
-  /** Take a place in the queue, and wait until it holds. Rejects with the error for the caller. */
-  start(): Promise<JoinOutcome> {
-    const { dispatcher, clock, renewer, timeouts, runtime } = this.#session
-    const sentAt = clock.now()
-    const withinMs = this.#wait.begin()
-    this.#endKeepAlive = runtime.stayAlive()
-    this.#session.register(this)
-    this.#request.signal?.addEventListener('abort', this.#giveUp, { once: true })
-    this.#unheard = renewer.unheard
-    this.#timeout = timeouts.scheduleAfter(withinMs, () => this.#late())
-    this.#joining = dispatcher.send(this.#join, withinMs).then(
-      (standing) => {
-        this.#joining = undefined
-        this.#timeout?.cancel()
-        this.answered(standing, sentAt)
-      },
-      (error: unknown) => {
-        this.#joining = undefined
-        // The join may have been carried out after our `leave`, so leave again.
-        if (this.#state === 'over') this.#leave()
-        else this.#silent(error)
-      },
-    )
-    return new Promise((resolve, reject) => {
-      this.#resolve = resolve
-      this.#reject = reject
-    })
-  }
-
-  answered(answer: AcquireResult, sentAt: number): void {
-    // This renewal was sent before the grant, and may say that we are still waiting.
-    if (this.#state === 'held') return
-    if (this.#state === 'over') {
-      // Leave again. Otherwise: 1. we gave up and left;  2. the join arrived late, and was carried out;  3. an entry without an owner
-      // blocks the queue until its lease ends.
-      if (answer.status === 'held' || answer.status === 'waiting') this.#leave()
+  /** Handles the result of the `acquire`, or of a renewal. */
+  handleRenewResult(result: AcquireResult, sentAt: number): void {
+    // A renewal that was sent before the grant may still report `waiting`.
+    if (this.#state === 'granted') return
+    if (this.#state === 'ended') {
+      // The cancellation may have overtaken the `acquire`, which would leave an orphaned request.
+      if (result.status === 'held' || result.status === 'waiting') this.#cancelRequest()
       return
     }
-    const wasSilent = this.#wait.isSilent
-    this.#wait.answered()
-    if (answer.status === 'held') return this.#hold(answer, sentAt)
-    if (answer.status === 'waiting') return this.#stand(answer, sentAt)
-    this.#end('over')
-    const { name, capacity } = this.#request
-    if (answer.status === 'rejected')
-      this.#reject(
-        answer.reason === 'capacity-mismatch'
-          ? new CapacityMismatchError(name, capacity, answer.capacity ?? capacity)
-          : new LockHeldError(
-              name,
-              formatOwnerFromMetadata(answer.holderMetadata),
-              this.#adviseOnHolder(answer.retryAfterMs),
-            ),
-      )
-    else if (answer.forceReleased) this.#reject(new ForceReleasedError(name))
-    else this.#resolve(wasSilent || this.#session.clock.now() < this.#keptUntil ? 'gone' : 'lapsed')
+    const wasInOutage = this.#acquisition.isInOutage
+    this.#acquisition.recordReply()
+    if (result.status === 'held') return this.#handleGranted(result, sentAt)
+    if (result.status === 'waiting') return this.#handleQueued(result, sentAt)
+    this.#end('ended')
+    const { name, capacity } = this.#acquisition.options
+    if (result.status === 'not-found') {
+      if (result.forceReleased) return this.#reject(new ForceReleasedError(name))
+      const mayBeDataLoss = wasInOutage || this.#deps.timing.clock.now() < this.#queuedUntil
+      return this.#resolve({ type: mayBeDataLoss ? 'not-found' : 'expired' })
+    }
+    if (result.reason === 'capacity-mismatch')
+      return this.#reject(new CapacityMismatchError(name, capacity, result.capacity ?? capacity))
+    // A local backend frees the lock of a crashed holder at once, so its expiry is irrelevant.
+    const advice = this.#deps.isBackendLocal
+      ? undefined
+      : `To wait for it, set wait. ${formatCrashedHolderHint(formatDuration(result.retryAfterMs))}`
+    this.#reject(new LockHeldError(name, formatOwnerFromMetadata(result.holderMetadata), advice))
   }
 
-  unanswered(error: unknown): void {
-    if (!this.#isTrying) return
+  handleRenewError(error: unknown): void {
+    if (!this.#isActive) return
     if (isPermanentError(error, true)) return this.#fail(error)
-    this.renewAt = retryAt(this.#session, this.endsAt)
-    this.#session.renewer.plan(this)
-    // The keeper loses patience early if a lease in the same batch is about to end. That is not the server's fault.
-    this.#wait.unanswered(error instanceof UnavailableError ? undefined : error)
+    this.#deps.renewer.scheduleRetry(this)
+    this.#acquisition.recordFailure(error instanceof UnavailableError ? undefined : error)
   }
 
-  /** The place may still be there: perhaps the server is frozen, and its clock with it, or this process was. So keep asking. */
-  ended(): void {
+  /** The request may still exist, because the server or this process was paused, so keep polling. */
+  handleDeadline(): void {
     try {
-      this.#wait.checkBeforeAttempt()
+      this.#acquisition.checkBeforeAttempt()
     } catch (error) {
       return this.#fail(error)
     }
-    this.endsAt = this.#session.clock.now() + this.#session.options.requestTimeoutMs
-    if (this.renewAt < Infinity) this.renewAt = 0
-    this.#session.renewer.plan(this)
+    const now = this.#deps.timing.clock.now()
+    this.deadline = now + this.#deps.requestTimeoutMs
+    this.#deps.renewer.schedule(this, now)
   }
 
   /**
-   * Ask where we stand, even if it is our turn now. Only the answer gives us the full ttl. Otherwise: 1. a hint says that we hold;  2. the
-   * caller's function blocks this process;  3. the short lease of a waiter ends, and the next one holds as well.
+   * Claims the lock with a renewal, even if the event announces the grant. Until then the request
+   * has only a short lease, which a blocking critical section could outlast.
    */
-  hear(): void {
-    if (this.renewAt === Infinity) this.#askAgain = true
-    else this.#session.renewer.renewNow(this)
+  handleEvent(type: 'request-changed' | 'resync'): void {
+    this.#deps.renewer.renewNow(this, type === 'request-changed' ? 'urgent' : 'background')
   }
 
-  busy(): void {
-    if (this.#state === 'joining') this.#wait.busy()
+  get #isActive(): boolean {
+    return this.#state === 'sending' || this.#state === 'waiting'
   }
 
-  handleClose(error: ClosedError): void {
-    this.#fail(error)
-  }
-
-  #adviseOnHolder(expiresInMs: number): string {
-    const advice = 'To wait for it, set wait.'
-    // A local backend frees the lock of a process that has ended.
-    return this.#session.backend.isLocal
-      ? advice
-      : `${advice} ${formatCrashedHolderHint(formatDuration(expiresInMs))}`
-  }
-
-  /** It does not hold yet. */
-  get #isTrying(): boolean {
-    return this.#state === 'joining' || this.#state === 'waiting'
-  }
-
-  /** We have a place in the queue. From now on we only renew it. */
-  #stand(
-    { fencingToken, ahead, ttlMs: keptMs, retryAfterMs }: WaitingResult,
-    sentAt: number,
-  ): void {
-    const { clock, renewer, options, timeouts } = this.#session
-    const { name, kind, waitMs } = this.#request
-    const isFirst = this.#state === 'joining'
-    this.#state = 'waiting'
-    this.fencingToken = fencingToken
-    this.#wait.stands(fencingToken, ahead)
-    this.#keptUntil = sentAt + Math.min(this.#join.request.waiterTtlMs, keptMs)
-    this.endsAt = this.#keptUntil + options.requestTimeoutMs
-    const pauseMs = this.#askAgain ? 0 : Math.max(retryAfterMs, 0)
-    this.#askAgain = false
-    this.renewAt = Math.min(sentAt + this.intervalMs, clock.now() + pauseMs)
-    renewer.plan(this)
-    if (!isFirst) return
-    const limit = this.#wait.startedAt + waitMs
-    const giveUp = (): void => this.#fail(this.#wait.tooLong())
-    if (waitMs < Infinity)
-      this.#timeout = timeouts.scheduleAt(limit - Math.min(FIND_HOLDER_MS, waitMs / 2), () => {
-        this.#wait.findHolder()
-        this.#timeout = timeouts.scheduleAt(limit, giveUp)
-      })
-    if (renewer.unheard > this.#unheard) this.hear()
-    emit('holdfast:queued', () => ({ name, kind, fencingToken: BigInt(fencingToken), ahead }))
-  }
-
-  /** It is our turn. */
-  #hold(answer: HeldResult, sentAt: number): void {
-    const entry = new HeldLock(this.#session, this.#request, this.#join, answer, sentAt, this.#wait)
-    const now = this.#session.clock.now()
-    // The join has stood behind others for most of the lease. A renewal is faster, and brings a whole one.
-    if (this.#state === 'joining' && this.#request.waitMs > 0 && now - sentAt > this.ttlMs / 2)
-      return this.#stand({ ...answer, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
-    if (entry.endsAt <= now) {
-      // The answer took longer than the lease lasts. Somebody else may hold by now.
-      this.#end('over')
-      this.#leave()
-      return this.#resolve('lapsed')
+  #handleQueued(result: WaitingResult, sentAt: number): void {
+    const { timing, renewer, requestTimeoutMs } = this.#deps
+    const { fencingToken, ahead, ttlMs, retryAfterMs } = result
+    const renewAt = Math.min(sentAt + this.intervalMs, timing.clock.now() + retryAfterMs)
+    this.#queuedUntil = sentAt + Math.min(this.#request.waiterTtlMs, ttlMs)
+    this.deadline = this.#queuedUntil + requestTimeoutMs
+    if (this.#state === 'waiting' && fencingToken === this.#acquisition.fencingToken) {
+      renewer.schedule(this, renewAt)
+    } else {
+      // The token can also change later, if a duplicate `acquire` arrives after a data loss.
+      this.#state = 'waiting'
+      this.#timeout?.cancel()
+      this.#timeout = this.#acquisition.scheduleWaitTimeout((error) => this.#fail(error))
+      renewer.remove(this)
+      renewer.add(this, fencingToken, renewAt)
+      if (renewer.unroutedEventCount > this.#unroutedEventsAtStart) renewer.renewNow(this)
     }
-    this.#end('held')
-    entry.hold()
-    this.#resolve(entry)
+    this.#acquisition.recordPosition(fencingToken, ahead)
   }
 
-  /** Give up. Leave the queue even if we do not know whether we have a place in it. */
+  #handleGranted(result: HeldResult, sentAt: number): void {
+    const { timing, leaseDeps } = this.#deps
+    const { options } = this.#acquisition
+    const now = timing.clock.now()
+    // The `acquire` has used up most of the lease. A renewal is usually faster, and grants a new one.
+    if (this.#state === 'sending' && options.waitMs > 0 && now - sentAt > this.ttlMs / 2) {
+      this.#handleQueued({ ...result, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
+      return this.handleEvent('request-changed')
+    }
+    const grant = { ref: this.ref, result, sentAt, needsTombstone: this.#call.wasInterrupted }
+    const lease = new LeaseHandle(leaseDeps, options, grant, this.#acquisition)
+    if (lease.heldLock.deadline <= now) {
+      this.#end('ended')
+      this.#cancelRequest()
+      return this.#resolve({ type: 'expired' })
+    }
+    this.#end('granted')
+    lease.start()
+    this.#resolve({ type: 'granted', lease })
+  }
+
+  /** Handles the caller's deadline while the `acquire` is pending. */
+  #handleCallerDeadline(): void {
+    this.#acquisition.recordProgress(this.#deps.dispatcher.getProgressAt(this.#call))
+    // Without an explicit `wait`, progress has lifted the deadline.
+    if (this.#acquisition.deadline < Infinity) this.#handleNoReply(undefined)
+  }
+
+  /** The outcome of the `acquire` is unknown. Cancels it; the next attempt has a new owner token. */
+  #handleNoReply(error: unknown): void {
+    if (!this.#isActive) return
+    if (isPermanentError(error)) return this.#fail(error)
+    const progressAt = this.#deps.dispatcher.getProgressAt(this.#call)
+    this.#end('ended')
+    const cancelled = new Promise<void>((resolve) => this.#cancelRequest(resolve))
+    this.#resolve({ type: 'no-reply', cancelled })
+    this.#acquisition.recordFailure(error, progressAt)
+  }
+
   #fail(error: unknown): void {
-    if (!this.#isTrying) return
-    this.#end('over')
-    this.#leave()
+    if (!this.#isActive) return
+    this.#end('ended')
+    this.#cancelRequest()
     this.#reject(error)
   }
 
-  /**
-   * The join has had no answer in time. If the server answers others here who want the same name, it is only busy: etcd takes one join after the
-   * other.
-   */
-  #late(): void {
-    const { dispatcher, timeouts } = this.#session
-    const moreMs = this.#wait.prolong(dispatcher.answeredAt(this.ref.name))
-    if (moreMs > 0) this.#timeout = timeouts.scheduleAfter(moreMs, () => this.#late())
-    else this.#silent(undefined)
-  }
-
-  /** No answer came, so we do not know whether we have a place. Leave it. The next attempt has a new token. */
-  #silent(error: unknown): void {
-    if (!this.#isTrying) return
-    if (isPermanentError(error)) return this.#fail(error)
-    this.#end('over')
-    this.released = new Promise((resolve) => this.#leave(resolve))
-    this.#resolve('silent')
-    this.#wait.unanswered(error)
-  }
-
-  /** Stop waiting for the grant. */
-  #end(state: 'held' | 'over'): void {
+  #end(state: 'granted' | 'ended'): void {
+    if (this.#state === 'waiting') this.#deps.renewer.remove(this)
     this.#state = state
     this.#timeout?.cancel()
-    this.#endKeepAlive()
-    this.#request.signal?.removeEventListener('abort', this.#giveUp)
-    this.#session.unregister(this)
   }
 
-  /** @param left called when the coordinator has answered, or the entry must have expired */
-  #leave(left?: () => void): void {
-    const { ttlMs, waiterTtlMs } = this.#join.request
-    // A join that was not answered has probably made no place. If it has, that place costs the next one a turn.
-    const keptMs = left ? ttlMs : Math.max(ttlMs, waiterTtlMs)
-    const tombstone = this.#session.dispatcher.mayArrive(this.#join)
-    void this.#session.release(
+  /** Removes the request from the server, even if it is unknown whether it is there. */
+  #cancelRequest(onCancelled?: () => void): void {
+    const { dispatcher, releaser } = this.#deps
+    dispatcher.cancel(this.#call)
+    if (!this.#call.wasSent) return onCancelled?.()
+    const { ttlMs, waiterTtlMs } = this.#request
+    // An `acquire` without a reply has probably not been queued, so the caller's next attempt does
+    // not wait for the longer TTL of a waiter.
+    const retryForMs = onCancelled ? ttlMs : Math.max(ttlMs, waiterTtlMs)
+    const tombstone = this.#call.wasInterrupted
+    void releaser.release(
       { op: 'release', ref: this.ref, retainMs: 0, tombstone },
-      keptMs,
-      undefined,
-      left,
+      retryForMs,
+      onCancelled,
     )
-    if (!this.#joining) return
-    this.#session.dispatcher.forget(this.#join)
-    this.#session.waitForJoin(this.#joining)
+    if (this.#isCallPending) this.#onLateReply ??= releaser.expectLateReply()
+  }
+
+  #finishLateReply(): void {
+    this.#onLateReply?.()
+    this.#onLateReply = undefined
   }
 }

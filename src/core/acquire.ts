@@ -5,62 +5,84 @@
  * command stays unknown, the loop starts a new attempt with a new owner token. Within an attempt,
  * the dispatcher may resend the command once with the same token.
  */
+import { LockHeldError } from '../errors.ts'
 import { getErrorCode } from '../util/error-info.ts'
+import type { AttemptDeps } from './acquire-attempt.ts'
 import { AcquireAttempt } from './acquire-attempt.ts'
-import type { HeldLock } from './held-lock.ts'
+import type { AcquisitionDeps, Caller } from './acquisition.ts'
+import { Acquisition } from './acquisition.ts'
 import { emit } from './events.ts'
+import type { LeaseHandle } from './lease.ts'
 import type { ResolvedOptions } from './options.ts'
-import type { ClientContext } from './client-context.ts'
-import { AcquireRetry } from './acquire-retry.ts'
-import type { Caller } from '../observability/slow-acquire.ts'
-import type { OwnerInfo } from './owner-info.ts'
+import type { MetadataEncoder } from './owner-info.ts'
 
-/**
- * Queues a request, and waits until the lock is granted. See `Locks.acquire` for the errors.
- *
- * @param owner - Metadata to add to the default description of this process.
- */
+export interface AcquireDeps {
+  readonly acquisition: AcquisitionDeps
+  readonly attempt: AttemptDeps
+  readonly metadataEncoder: MetadataEncoder
+}
+
+/** Queues a request, and waits until the lock is granted. See `Locks.acquire` for the errors. */
 export async function acquire(
-  context: ClientContext,
-  request: ResolvedOptions,
+  deps: AcquireDeps,
+  options: ResolvedOptions,
   caller: Caller,
-  owner?: Partial<OwnerInfo>,
-): Promise<HeldLock> {
-  const retry = new AcquireRetry(context, request, caller)
+): Promise<LeaseHandle> {
+  const { name, kind, queueName, weight, capacity, waitMs } = options
+  const { shutdown, localQueues } = deps.acquisition
+  const acquisition = new Acquisition(deps.acquisition, options, caller)
   try {
-    if (context.closed) await context.rejectClosed(request.name)
-    // A later attempt is a new request, so its metadata records the time already spent waiting.
-    for (let metadata = owner; ; metadata = { ...owner, waitedMs: Math.round(retry.waitedMs) }) {
-      retry.checkBeforeAttempt()
-      const attempt = new AcquireAttempt(
-        context,
-        request,
-        context.encodeMetadata(request, metadata),
-        retry,
-      )
-      const outcome = await attempt.start()
-      if (outcome === 'silent') {
-        await retry.backOff(attempt.released)
+    if (shutdown.isClosed) await shutdown.rejectClosed(name)
+    options.signal?.throwIfAborted()
+    // A try never waits on the server, so it needs no waiter slot.
+    if (waitMs === 0 && localQueues.get(queueName)?.blocksTry(weight, capacity))
+      throw new LockHeldError(name, undefined)
+    const admission = waitMs > 0 ? acquisition.enterLocalQueue() : undefined
+    if (admission) await admission
+    for (let isFirst = !admission; ; isFirst = false) {
+      acquisition.checkBeforeAttempt()
+      const metadata = encodeMetadata(deps.metadataEncoder, acquisition, isFirst)
+      const withinMs = acquisition.beginAttempt(isFirst)
+      const outcome = await new AcquireAttempt(deps.attempt, acquisition, metadata, withinMs)
+        .outcome
+      if (outcome.type === 'no-reply') {
+        await acquisition.backOff(outcome.cancelled)
         continue
       }
-      if (typeof outcome === 'object') {
-        if (!outcome.loss) return outcome
+      if (outcome.type === 'granted') {
+        if (!outcome.lease.loss) return outcome.lease
         // The lease was lost between the grant and now, because the process was paused or the
         // client was closed. Release it instead of returning it to the caller.
-        void outcome.release()
+        void outcome.lease.release()
       }
-      if (outcome === 'gone') await retry.awaitGracePeriod()
-      retry.waited = true
-      retry.checkAfterExpiry()
+      if (outcome.type === 'not-found') await acquisition.awaitGracePeriod()
+      acquisition.checkAfterExpiry()
     }
   } catch (error) {
-    const { name, kind } = request
     // An `AbortError` has a numeric code, so report its name instead.
-    const code = (): string =>
-      getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED')
-    emit('holdfast:acquire-failed', () => ({ name, kind, waitedMs: retry.waitedMs, code: code() }))
+    emit('holdfast:acquire-failed', () => ({
+      name,
+      kind,
+      waitedMs: acquisition.waitedMs,
+      code: getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED'),
+    }))
     throw error
   } finally {
-    retry.end()
+    acquisition.end()
   }
+}
+
+/** A request that is not sent right away records how long its caller has already waited. */
+function encodeMetadata(
+  encoder: MetadataEncoder,
+  acquisition: Acquisition,
+  isFirst: boolean,
+): string {
+  const { options, caller, isAtWaiterLimit } = acquisition
+  if (isFirst && !isAtWaiterLimit) return encoder.encode(options, caller.metadata)
+  return encoder.encode(options, {
+    ...caller.metadata,
+    ...(!isFirst && { waitedMs: Math.round(acquisition.waitedMs) }),
+    ...(isAtWaiterLimit && { isAtWaiterLimit }),
+  })
 }

@@ -1,185 +1,577 @@
 /**
- * Sends the commands of one event-loop tick to the backend as one batch.
+ * The only way to the backend. Under overload it makes callers wait instead of fail.
  *
- * A firewall can drop an idle connection without causing an error. A command that gets no reply
- * within a fraction of its timeout, or whose connection breaks, is therefore resent once on a new
- * connection. It keeps its owner token, which makes the retry idempotent: with a new token, it
- * could be blocked by its own first attempt.
+ * - **Batching.** The commands of one tick are sent together.
+ * - **Flow control.** An adaptive window limits the commands in flight. The rest is queued by
+ *   {@link Priority}.
+ * - **Timeouts.** One watchdog timer applies the rules in `liveness.ts` to all commands.
+ * - **Resending.** A command whose connection ends is resent once. It keeps its owner token, which
+ *   makes the retry idempotent.
  */
-import type { Backend, Command, CommandResult } from '../contract.ts'
-import { BackendError } from '../errors.ts'
-import { getQueueName } from '../util/command.ts'
+import type {
+  Backend,
+  BackendEvent,
+  Command,
+  CommandResult,
+  Diagnostic,
+  QueueSnapshot,
+} from '../contract.ts'
+import { BackendError, UnavailableError } from '../errors.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
-import type { StallAwareTimerQueue } from '../runtime/timeout-clock.ts'
+import type { Timing } from '../runtime/timing.ts'
+import { formatDuration } from '../util/format.ts'
+import type { HeapNode } from '../util/heap.ts'
+import { Heap } from '../util/heap.ts'
+import { AdaptiveWindow } from './adaptive-window.ts'
+import type { Transmission } from './liveness.ts'
+import { Liveness, MIN_SILENCE_MS } from './liveness.ts'
+import { ReleaseBarrier } from './release-barrier.ts'
 
 /**
- * A batch of this length is sent at once, without waiting for the end of the turn. So the server can start while this process makes the
- * next commands. With 64 names, that is 1.6 times as fast.
+ * A batch of this size is sent without waiting for the end of the tick, so that the server can
+ * start while this process creates more commands. With 64 names, that is 1.6 times as fast.
  */
-const BURST = 32
-/** If this part of a command's time has passed without an answer, the connection is suspect. The rest is for the second try. */
-const PART = 1 / 4
-/** The same for a new connection, which takes several requests to open. Then there is no second try, but the error says why. */
-const PART_OF_NEW = 0.9
-/** Being silent for this long is normal for a busy server or a busy process. */
-const SILENCE_MIN_MS = 250
-/** For how many names the time of the last answer is remembered. */
-const NAMES_MAX = 10_000
+const EAGER_BATCH_SIZE = 32
+/** During a silence, the window is exceeded by at most this factor. See `#probe`. */
+const MAX_PROBE_FACTOR = 8
 
-interface AskedCommand {
-  readonly command: Command
-  readonly withinMs: number
-  readonly resolve: (outcome: never) => void
-  readonly reject: (error: unknown) => void
+/**
+ * Keeping a lock comes before getting one. The first two priorities each have a window of their
+ * own. The other two take turns, and are sent only while the total in flight is below one window.
+ *
+ * - `renewal`: renewals of held locks, earliest deadline first
+ * - `urgent`: releases, claims of granted locks, and data-loss probes
+ * - `background`: routine renewals of waiters, and polls
+ * - `normal`: acquisitions and reads
+ */
+export type Priority = 'renewal' | 'urgent' | 'background' | 'normal'
+
+export interface DispatcherLimits {
+  /** How long a command may go without progress. */
+  readonly requestTimeoutMs: number
+  /** The upper bound of the window. */
+  readonly maxInFlight: number
+}
+
+export interface CallOptions {
+  readonly priority: Priority
+  /** Orders renewals. A reading of the lease clock. */
+  readonly deadline?: number | undefined
+  /** How soon the result is needed. A silent connection is replaced after a part of this time. */
+  readonly withinMs?: number
+  /** A shorter timeout than `requestTimeoutMs`, which applies once the command is in flight. */
+  readonly timeoutMs?: number
+}
+
+export interface CallHandler<R> extends CallOptions {
+  /** @param sentAt - When the command was first sent, on the lease clock. */
+  onResult(result: R, sentAt: number): void
+  onError(error: unknown): void
+  /** If the command was sent, `onResult` or `onError` may still follow. */
+  onTimeout(): void
+}
+
+export interface SendOptions extends Partial<CallOptions> {
+  /** The lock to name in a timeout error. */
+  readonly lockName?: string | undefined
+}
+
+/** A submitted command. */
+export interface Call {
+  /** Whether the backend has received it. If not, `cancel` withdraws it without a trace. */
+  readonly wasSent: boolean
+  /** Whether it is still waiting to be sent. */
+  readonly isQueued: boolean
+  /** Whether a copy on a connection that has ended may still reach the server. */
+  readonly wasInterrupted: boolean
+}
+
+type Work = Command | (() => Promise<unknown>)
+
+class PendingCall implements Call, Transmission {
+  readonly work: Work
+  readonly command: Command | undefined
+  readonly handler: CallHandler<unknown>
+  readonly submittedAt: number
+  progressAt: number
+  transmittedAt = Infinity
+  sequence = 0
+  /** When it was first sent, on the lease clock. */
+  sentAt = Infinity
+  /** Its places in the queue of its priority and in the backlog, if it had to wait. */
+  queueNode: HeapNode<PendingCall> | undefined
+  backlogNode: HeapNode<PendingCall> | undefined
+  hasSlot = false
+  /** Whether it has been answered, has timed out, or was withdrawn. */
+  isSettled = false
+  mayResend = true
+  wasInterrupted = false
+
+  constructor(work: Work, handler: CallHandler<unknown>, submittedAt: number) {
+    this.work = work
+    this.command = typeof work === 'function' ? undefined : work
+    this.handler = handler
+    this.submittedAt = submittedAt
+    this.progressAt = submittedAt
+  }
+
+  get wasSent(): boolean {
+    return this.sentAt < Infinity
+  }
+
+  get isQueued(): boolean {
+    return !this.wasSent && !this.isSettled
+  }
 }
 
 export class Dispatcher {
   readonly #backend: Backend
-  readonly #timeouts: StallAwareTimerQueue
-  readonly #requestTimeoutMs: number
-  #unsent: AskedCommand[] = []
-  readonly #sendAll = (): void => {
-    const unsent = this.#unsent
-    this.#unsent = []
-    if (unsent.length > 0) this.#send(unsent)
+  readonly #timing: Timing
+  readonly #limits: DispatcherLimits
+  readonly #liveness: Liveness
+  readonly #barrier = new ReleaseBarrier<PendingCall>((call) => this.#enqueue(call))
+  readonly #queues: Readonly<Record<Priority, Heap<PendingCall>>> = {
+    renewal: new Heap(),
+    urgent: new Heap(),
+    background: new Heap(),
+    normal: new Heap(),
   }
-  /** The commands whose callers have given up. They are not sent again. */
-  readonly #forgotten = new WeakSet<Command>()
-  /** The commands whose connection ended before an answer came. They are sent once more. */
-  readonly #interrupted = new WeakSet<Command>()
-  /** Counts the connections. */
-  #connection = 0
-  /** How long the last answer took; `Infinity` while a connection is new. */
-  #tookMs = Infinity
-  readonly #answeredAt = new Map<string, number>()
+  /** All calls that wait in a queue or at the barrier, oldest first. */
+  readonly #backlog = new Heap<PendingCall>()
+  /** The calls in flight, including those that have timed out recently. */
+  readonly #inFlight = new Set<PendingCall>()
+  readonly #usedSlots = { renewal: 0, urgent: 0, background: 0, normal: 0, total: 0 }
+  #window: AdaptiveWindow
+  /** Additional slots while the server is silent. See `#probe`. */
+  #probeSlots = 0
+  /** The calls that have a slot, and are sent at the end of this tick. */
+  #batch: PendingCall[] = []
+  #isFlushScheduled = false
+  #nextSequence = 0
+  #isBackgroundsTurn = false
+  #watchdog: TimerHandle | undefined
+  #watchdogAt = Infinity
 
-  constructor(backend: Backend, timeouts: StallAwareTimerQueue, requestTimeoutMs: number) {
+  constructor(backend: Backend, timing: Timing, limits: DispatcherLimits) {
     this.#backend = backend
-    this.#timeouts = timeouts
-    this.#requestTimeoutMs = requestTimeoutMs
+    this.#timing = timing
+    this.#limits = limits
+    this.#liveness = new Liveness(limits.requestTimeoutMs)
+    this.#window = new AdaptiveWindow(limits.maxInFlight)
   }
 
-  /** Carry out one command. @param withinMs how long its caller waits for the outcome */
-  send<C extends Command>(
-    command: C,
-    withinMs: number = this.#requestTimeoutMs,
-  ): Promise<CommandResult<C>> {
+  /** Submits a command, and reports its outcome to `handler`. Does not keep the process alive. */
+  submit<C extends Command>(command: C, handler: CallHandler<CommandResult<C>>): Call {
+    return this.#submit(command, handler)
+  }
+
+  /**
+   * Executes a command.
+   *
+   * @throws `UnavailableError` after `requestTimeoutMs` without progress, or the backend's error.
+   */
+  send<C extends Command>(command: C, options: SendOptions = {}): Promise<CommandResult<C>> {
+    return this.#submitAndWait(command, options)
+  }
+
+  /** Withdraws a command that was not sent yet, and prevents a resend of one that was. */
+  cancel(call: Call): void {
+    const pending = call as PendingCall
+    pending.mayResend = false
+    if (!pending.wasSent) this.#settle(pending)
+  }
+
+  /** Returns the last progress for a call, or `undefined` if it has seen none. */
+  getProgressAt(call: Call): number | undefined {
+    const pending = call as PendingCall
+    if (!pending.wasSent) return this.getProgressSince(pending.submittedAt)
+    const ageMs = this.#timing.timeouts.now() - pending.submittedAt
+    const limitMs = Math.min(ageMs, this.#limits.requestTimeoutMs)
+    const progressAt = this.#liveness.getProgressAt(pending, limitMs)
+    return progressAt > pending.submittedAt ? progressAt : undefined
+  }
+
+  /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
+  getProgressSince(queuedAt: number): number | undefined {
+    const { progressAt, normalSilenceMs } = this.#liveness
+    // A short wait can fall between two replies of a server that is working normally.
+    const isRecent = this.#timing.timeouts.now() - progressAt < normalSilenceMs
+    return progressAt > queuedAt || isRecent ? progressAt : undefined
+  }
+
+  /** Waits for `work`, but only as long as the server makes progress. Never rejects. */
+  async waitWhileProgressing(work: Promise<unknown>): Promise<void> {
+    const { requestTimeoutMs } = this.#limits
+    let wake = (): void => {}
+    let isDone = false
+    const finish = (): void => {
+      isDone = true
+      wake()
+    }
+    work.then(finish, finish)
+    let remainingMs = requestTimeoutMs
+    while (remainingMs > 0) {
+      await this.#timing.sleep(remainingMs, (endSleep) => (wake = endSleep))
+      if (isDone) return
+      remainingMs = this.#liveness.progressAt + requestTimeoutMs - this.#timing.timeouts.now()
+    }
+  }
+
+  /** Subscribes to backend events. Returns a function that unsubscribes. */
+  subscribe(listener: (event: Exclude<BackendEvent, { type: 'contention' }>) => void): () => void {
+    return this.#backend.subscribe(
+      (event) => {
+        if (event.type !== 'contention') listener(event)
+        else if (this.#inFlight.size > 0)
+          this.#liveness.recordContention(event.name, this.#timing.timeouts.now())
+      },
+      (task) =>
+        new Promise((resolve, reject) => {
+          const onTimeout = (): void => reject(this.#createTimeoutError())
+          this.#submit(task, {
+            priority: 'background',
+            onResult: resolve,
+            onError: reject,
+            onTimeout,
+          })
+        }),
+    )
+  }
+
+  /** Returns a function that fetches the next page of a listing. */
+  list(
+    prefixes: readonly string[],
+    maxWaiters: number,
+  ): () => Promise<IteratorResult<readonly QueueSnapshot[]>> {
+    const pages = this.#backend.list(prefixes, maxWaiters)[Symbol.asyncIterator]()
+    return () => this.#runAfterPing(() => pages.next())
+  }
+
+  diagnose(): Promise<readonly Diagnostic[]> {
+    return this.#runAfterPing(() => this.#backend.diagnose())
+  }
+
+  /** Closes the backend. Takes a bounded time, and never rejects. */
+  close(): Promise<void> {
+    return this.waitWhileProgressing(this.#backend.close())
+  }
+
+  /** Runs a task. A task cannot be resent, so a command first replaces a dead connection. */
+  async #runAfterPing<T>(task: () => Promise<T>): Promise<T> {
+    let silentSince = this.#timing.timeouts.now()
+    try {
+      if (this.#backend.resetConnections) await this.send({ op: 'inspect', name: 'diagnose:' })
+      silentSince = this.#timing.timeouts.now()
+    } catch (error) {
+      // After any other error, run the task anyway, because its own error is more specific.
+      if (error instanceof UnavailableError) throw error
+    }
+    return this.#submitAndWait(task, {}, silentSince)
+  }
+
+  #submitAndWait<T>(work: Work, options: SendOptions, submittedAt?: number): Promise<T> {
+    const allowExit = this.#timing.runtime.stayAlive()
     return new Promise((resolve, reject) => {
-      this.#unsent.push({ command, withinMs, resolve, reject })
-      // Not queueMicrotask: the fake timers of a test hold that back.
-      if (this.#unsent.length === 1) void Promise.resolve().then(this.#sendAll)
-      else if (this.#unsent.length === BURST) this.#sendAll()
+      const onError = (error: unknown): void => {
+        allowExit()
+        reject(error)
+      }
+      const handler: CallHandler<T> = {
+        priority: options.priority ?? 'normal',
+        deadline: options.deadline,
+        onResult(result) {
+          allowExit()
+          resolve(result)
+        },
+        onError,
+        onTimeout: () => onError(this.#createTimeoutError(options.lockName)),
+      }
+      this.#submit(work, handler, submittedAt)
     })
   }
 
-  /** The caller of this join has given up, and leaves. From now on, it is not sent again, because it could come after the leave. */
-  forget(join: Command<'acquire'>): void {
-    this.#forgotten.add(join)
+  #createTimeoutError(lockName?: string): UnavailableError {
+    const timeout = formatDuration(this.#limits.requestTimeoutMs)
+    const message = `the server (${this.#backend.kind}) did not respond within ${timeout}`
+    return new UnavailableError(lockName, message)
   }
 
-  /** Whether the first request for this command may still arrive, whatever was answered to the second one. */
-  mayArrive(command: Command): boolean {
-    return this.#interrupted.has(command)
-  }
+  // Admission
 
-  /** When a join or a renewal for `name` was last answered, by the clock of patience. */
-  answeredAt(name: string): number {
-    return this.#answeredAt.get(name) ?? -Infinity
-  }
-
-  /** Carry out a list now. */
-  execute<C extends Command>(
-    commands: readonly C[],
-    withinMs: number,
-  ): readonly Promise<CommandResult<C>>[] {
-    const asked: AskedCommand[] = []
-    const outcomes = commands.map(
-      (command) =>
-        new Promise<CommandResult<C>>((resolve, reject) =>
-          asked.push({ command, withinMs, resolve, reject }),
-        ),
-    )
-    this.#send(asked)
-    return outcomes
-  }
-
-  #send(asked: readonly AskedCommand[]): void {
-    const connection = this.#connection
-    const sentAt = this.#timeouts.now()
-    const limit =
-      this.#backend.resetConnections &&
-      this.#limit(sentAt, Math.min(...asked.map(({ withinMs }) => withinMs)))
-    let open = asked.length
-    const settle = (): void => {
-      open -= 1
-      if (open === 0) limit?.cancel()
+  #submit(
+    work: Work,
+    handler: CallHandler<unknown>,
+    submittedAt = this.#timing.timeouts.now(),
+  ): PendingCall {
+    const call = new PendingCall(work, handler, submittedAt)
+    const isBlocked = call.command !== undefined && this.#barrier.add(call.command, call)
+    if (!isBlocked && this.#canSkipQueue(handler.priority)) {
+      this.#addToBatch(call)
+      if (this.#batch.length === EAGER_BATCH_SIZE) this.#flush()
+      else this.#scheduleFlush()
+      return call
     }
-    for (const [index, outcome] of this.#execute(asked.map(({ command }) => command)).entries()) {
-      const each = asked[index]!
-      outcome.then(
-        (answer) => {
-          settle()
-          const now = this.#timeouts.now()
-          if (connection === this.#connection) this.#tookMs = now - sentAt
-          if (each.command.op === 'acquire' || each.command.op === 'renew')
-            this.#note(getQueueName(each.command), now)
-          each.resolve(answer as never)
-        },
-        (error: unknown) => {
-          settle()
-          this.#failed(each, error, this.#timeouts.now() - sentAt)
-        },
+    call.backlogNode = this.#backlog.push(call, submittedAt)
+    this.#scheduleWatchdog(submittedAt + MIN_SILENCE_MS)
+    if (!isBlocked) this.#enqueue(call)
+    return call
+  }
+
+  #canSkipQueue(priority: Priority): boolean {
+    return this.#backlog.size === 0 && this.#hasFreeSlot(priority)
+  }
+
+  #hasFreeSlot(priority: Priority): boolean {
+    const hasOwnWindow = priority === 'renewal' || priority === 'urgent'
+    const used = hasOwnWindow ? this.#usedSlots[priority] : this.#usedSlots.total
+    return used < this.#window.size + this.#probeSlots
+  }
+
+  #enqueue(call: PendingCall): void {
+    call.queueNode = this.#queues[call.handler.priority].push(call, call.handler.deadline)
+    this.#scheduleFlush()
+  }
+
+  /** Returns the queued call that gets the next free slot. */
+  #selectNext(): PendingCall | undefined {
+    const { renewal, urgent, background, normal } = this.#queues
+    if (renewal.first && this.#hasFreeSlot('renewal')) return renewal.first.value
+    if (urgent.first && this.#hasFreeSlot('urgent')) return urgent.first.value
+    if (!this.#hasFreeSlot('normal')) return undefined
+    const queue =
+      background.first && (this.#isBackgroundsTurn || !normal.first) ? background : normal
+    if (queue.first) this.#isBackgroundsTurn = queue === normal
+    return queue.first?.value
+  }
+
+  #addToBatch(call: PendingCall): void {
+    call.hasSlot = true
+    this.#usedSlots[call.handler.priority] += 1
+    this.#usedSlots.total += 1
+    this.#batch.push(call)
+  }
+
+  #dequeue(call: PendingCall): void {
+    this.#queues[call.handler.priority].remove(call.queueNode)
+    this.#backlog.remove(call.backlogNode)
+  }
+
+  #freeSlot(call: PendingCall): void {
+    if (!call.hasSlot) return
+    call.hasSlot = false
+    this.#usedSlots[call.handler.priority] -= 1
+    this.#usedSlots.total -= 1
+    if (this.#backlog.size > 0) this.#scheduleFlush()
+  }
+
+  /** Gives up everything that a call occupies or blocks. */
+  #settle(call: PendingCall): void {
+    call.isSettled = true
+    if (call.backlogNode) this.#dequeue(call)
+    this.#freeSlot(call)
+    if (call.command?.op === 'release') this.#barrier.handleReleaseSettled(call.command.ref.name)
+  }
+
+  // Transmission
+
+  #scheduleFlush(): void {
+    if (this.#isFlushScheduled) return
+    this.#isFlushScheduled = true
+    // Not `queueMicrotask`, which the fake timers of a test hold back.
+    void Promise.resolve().then(this.#flushAtEndOfTick)
+  }
+
+  readonly #flushAtEndOfTick = (): void => {
+    this.#isFlushScheduled = false
+    while (this.#backlog.size > 0) {
+      const call = this.#selectNext()
+      if (!call) break
+      this.#dequeue(call)
+      call.progressAt = Math.max(call.progressAt, this.#liveness.progressAt)
+      this.#addToBatch(call)
+    }
+    this.#flush()
+  }
+
+  #flush(): void {
+    if (this.#batch.length === 0) return
+    const batch = this.#batch
+    this.#batch = []
+    const now = this.#timing.timeouts.now()
+    const sentAt = this.#timing.clock.now()
+    const calls: PendingCall[] = []
+    const commands: Command[] = []
+    for (const call of batch) {
+      if (call.isSettled) continue
+      // The first copy of a resent command may have been executed, so leases count from then.
+      call.sentAt = Math.min(call.sentAt, sentAt)
+      call.transmittedAt = now
+      call.sequence = this.#nextSequence++
+      this.#inFlight.add(call)
+      this.#scheduleWatchdog(
+        Math.min(now + MIN_SILENCE_MS, call.progressAt + this.#getTimeoutMs(call)),
       )
+      if (typeof call.work === 'function') {
+        this.#observe(call, Promise.resolve().then(call.work))
+      } else {
+        calls.push(call)
+        commands.push(call.work)
+      }
     }
-  }
-
-  #note(name: string, answeredAt: number): void {
-    if (this.#answeredAt.size === NAMES_MAX) this.#answeredAt.clear()
-    this.#answeredAt.set(name, answeredAt)
+    if (commands.length === 0) return
+    const results = this.#execute(commands)
+    calls.forEach((call, index) => this.#observe(call, results[index] as Promise<unknown>))
   }
 
   #execute(commands: readonly Command[]): readonly Promise<unknown>[] {
     try {
       return this.#backend.execute(commands)
     } catch (error) {
-      // A backend must not throw. If it does, the callers must be told, or they would wait forever.
+      // The contract forbids this, but the callers of a faulty custom backend must not hang.
       return commands.map(() => Promise.reject(error))
     }
   }
 
-  /** If no answer comes, the connection is replaced. */
-  #limit(sentAt: number, withinMs: number): TimerHandle {
-    const connection = this.#connection
-    const slowMs = Math.min(2 * this.#tookMs, this.#requestTimeoutMs * PART_OF_NEW)
-    const silentMs = Math.max(withinMs * PART, slowMs, SILENCE_MIN_MS)
-    const check = (): void => {
-      if (connection !== this.#connection) return
-      if (this.#backend.resetConnections!(silentMs)) {
-        this.#connection += 1
-        this.#tookMs = Infinity
-      } else limit = this.#timeouts.scheduleAfter(SILENCE_MIN_MS, check)
-    }
-    let limit = this.#timeouts.scheduleAt(sentAt + silentMs, check)
-    return { cancel: () => limit.cancel() }
+  #observe(call: PendingCall, result: Promise<unknown>): void {
+    result.then(
+      (value) => this.#handleResult(call, value),
+      (error: unknown) => this.#handleError(call, error),
+    )
   }
 
-  #failed(
-    { command, withinMs, resolve, reject }: AskedCommand,
-    error: unknown,
-    tookMs: number,
-  ): void {
-    const isLost =
-      this.#backend.resetConnections &&
+  #handleResult(call: PendingCall, result: unknown): void {
+    this.#inFlight.delete(call)
+    if (call.command) {
+      const latencyMs = this.#liveness.recordReply(call.command, call, this.#timing.timeouts.now())
+      this.#window.recordLatency(latencyMs, this.#backlog.size > 0)
+      this.#probeSlots = 0
+    }
+    this.#settle(call)
+    if (result === false && call.wasInterrupted) {
+      // The first copy may have removed the request, so "not found" proves nothing.
+      const message = `${this.#backend.kind}: the connection ended before the reply`
+      call.handler.onError(new BackendError('UNAVAILABLE', message))
+    } else {
+      call.handler.onResult(result, call.sentAt)
+    }
+  }
+
+  #handleError(call: PendingCall, error: unknown): void {
+    this.#inFlight.delete(call)
+    const isConnectionError =
+      call.command !== undefined &&
+      this.#backend.resetConnections !== undefined &&
       (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
-    const isFirst = !this.#interrupted.has(command)
-    if (isLost) this.#interrupted.add(command)
-    // After half of its time, there is none left for a second try.
-    if (!isLost || !isFirst || tookMs > withinMs / 2 || this.#forgotten.has(command))
-      return reject(error)
-    // The first command may have removed the entry.
-    this.send(command).then(
-      (outcome) => (outcome === false ? reject(error) : resolve(outcome as never)),
-      reject,
-    )
+    if (isConnectionError) call.wasInterrupted = true
+    if (isConnectionError && call.mayResend && !call.isSettled && this.#hasTimeToResend(call)) {
+      call.mayResend = false
+      this.#freeSlot(call)
+      this.#addToBatch(call)
+      this.#scheduleFlush()
+      return
+    }
+    this.#settle(call)
+    call.handler.onError(error)
+  }
+
+  #hasTimeToResend(call: PendingCall): boolean {
+    const withinMs = call.handler.withinMs ?? this.#getTimeoutMs(call)
+    const progressAt = Math.max(this.#liveness.getProgressAt(call, withinMs), call.transmittedAt)
+    return this.#timing.timeouts.now() - progressAt <= withinMs / 2
+  }
+
+  // Watchdog
+
+  #getTimeoutMs(call: PendingCall): number {
+    return call.handler.timeoutMs ?? this.#limits.requestTimeoutMs
+  }
+
+  #scheduleWatchdog(at: number): void {
+    if (at >= this.#watchdogAt) return
+    this.#watchdog?.cancel()
+    this.#watchdogAt = at
+    this.#watchdog = this.#timing.timeouts.scheduleAt(at, () => this.#runWatchdog())
+  }
+
+  /** Visits only the calls in flight and the head of the backlog, so its cost is bounded. */
+  #runWatchdog(): void {
+    const now = this.#timing.timeouts.now()
+    this.#watchdogAt = Infinity
+    if (this.#inFlight.size + this.#backlog.size === 0) return
+    this.#scheduleWatchdog(now + MIN_SILENCE_MS)
+    this.#liveness.applyNameProgress(this.#inFlight, now)
+    this.#resetIfSilent(now)
+    const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
+    this.#probe(now)
+    for (const call of timedOut) call.handler.onTimeout()
+  }
+
+  /** Whether `at` has been reached. If not, makes sure that the watchdog runs then. */
+  #isDue(at: number, now: number): boolean {
+    if (at > now) this.#scheduleWatchdog(at)
+    return at <= now
+  }
+
+  #resetIfSilent(now: number): void {
+    if (!this.#backend.resetConnections) return
+    let idleMs = Infinity
+    for (const call of this.#inFlight) {
+      if (!call.command) continue
+      const delayMs = this.#liveness.getResetDelayMs(
+        call.handler.withinMs ?? this.#getTimeoutMs(call),
+      )
+      if (this.#isDue(this.#liveness.getResetAt(call, delayMs), now))
+        idleMs = Math.min(idleMs, delayMs)
+    }
+    if (idleMs === Infinity || !this.#backend.resetConnections(idleMs)) return
+    this.#liveness.recordReset(now)
+    this.#window = new AdaptiveWindow(this.#limits.maxInFlight)
+  }
+
+  #expireInFlight(now: number): PendingCall[] {
+    const timedOut: PendingCall[] = []
+    for (const call of this.#inFlight) {
+      const timeoutMs = this.#getTimeoutMs(call)
+      if (call.isSettled) {
+        // A call that has timed out is watched for a while, because it can still justify a reset.
+        if (now - call.transmittedAt > 2 * this.#limits.requestTimeoutMs)
+          this.#inFlight.delete(call)
+      } else if (this.#isDue(this.#liveness.getProgressAt(call, timeoutMs) + timeoutMs, now)) {
+        this.#settle(call)
+        timedOut.push(call)
+      } else if (this.#liveness.isOvertaken(call, this.#liveness.normalSilenceMs)) {
+        // A hung shard or a blocked row must not use up the window.
+        this.#freeSlot(call)
+      }
+    }
+    return timedOut
+  }
+
+  #expireBacklog(now: number): PendingCall[] {
+    const timedOut: PendingCall[] = []
+    for (let node = this.#backlog.first; node; node = this.#backlog.first) {
+      const progressAt = Math.max(node.key, this.#liveness.progressAt)
+      if (!this.#isDue(progressAt + this.#limits.requestTimeoutMs, now)) break
+      this.#settle(node.value)
+      timedOut.push(node.value)
+    }
+    return timedOut
+  }
+
+  /**
+   * Lets more commands through during a silence. The window may be full of commands for one hung
+   * shard, and only commands for other shards can tell that apart from an outage.
+   */
+  #probe(now: number): void {
+    const oldest = this.#backlog.first
+    if (!oldest) {
+      this.#probeSlots = 0
+      return
+    }
+    const silenceMs = now - Math.max(oldest.key, this.#liveness.progressAt)
+    const doublings = Math.floor(silenceMs / this.#liveness.normalSilenceMs)
+    if (doublings === 0) return
+    this.#probeSlots = Math.min(2 ** doublings, (MAX_PROBE_FACTOR - 1) * this.#window.size)
+    this.#scheduleFlush()
   }
 }

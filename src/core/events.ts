@@ -6,8 +6,8 @@ import type { Channel, TracingChannel } from 'node:diagnostics_channel'
 import { channel, tracingChannel } from 'node:diagnostics_channel'
 import type { LossReason } from '../errors.ts'
 import { withToJson } from '../util/json.ts'
-import type { ReleaseOutcome } from './release-outcome.ts'
-import type { Participant } from '../admin/inspect.ts'
+import type { ReleaseOutcome } from './held-lock.ts'
+import type { Participant } from './owner-info.ts'
 
 /** The fields of every event. */
 export interface LockEventFields {
@@ -40,8 +40,14 @@ export interface LeaseEventFields extends LockEventFields {
  * ```
  */
 export interface HoldfastEvents {
-  /** The lock is busy, and the request was queued behind `ahead` others. */
-  'holdfast:queued': LockEventFields & { readonly fencingToken: bigint; readonly ahead: number }
+  /**
+   * The caller was queued behind `ahead` others. `fencingToken` is `undefined` if it waits in this
+   * client's local queue, because the client already has 32 waiters for the name on the server.
+   */
+  'holdfast:queued': LockEventFields & {
+    readonly fencingToken: bigint | undefined
+    readonly ahead: number
+  }
   /**
    * A caller has waited 5 s for a lock. The event repeats up to once a minute. `message` names the
    * holder or the outage, and may span several lines. If this channel has no subscriber, the first

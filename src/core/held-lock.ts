@@ -1,40 +1,41 @@
 /**
- * The state of a granted lock, from the grant until it is lost or released:
+ * The client-side state machine of a granted lock.
  *
- *      joining ──► waiting ──► held ◄──► suspended
- *         │           │          │          │
- *         └─────┬─────┘          └────┬─────┘
- *               ▼                     ▼
- *              over            lost or released
+ * | From            | Trigger                                  | To        |
+ * | --------------- | ---------------------------------------- | --------- |
+ * | held            | a renewal fails or is overdue            | suspended |
+ * | suspended       | a renewal succeeds                       | held      |
+ * | held, suspended | the deadline passes                      | lost      |
+ * | held, suspended | the backend no longer grants the request | lost      |
+ * | held, suspended | `markLost()`                             | lost      |
+ * | held, suspended | `release()`                              | released  |
  *
- * `acquire-attempt.ts` implements the left half, and this file the right half.
+ * Invariants:
  *
- * The deadline of a lease is computed locally, from the time before the command was sent, on a
- * clock that errs towards running fast. A timer enforces it, so `signal` aborts without any I/O.
- * After an event-loop stall, application code runs before that timer, so every method checks the
- * deadline too. Getters also consult the clock, but never end the lease, which would call
- * listeners.
+ * 1. The local deadline is always earlier than the server-side expiry. It is measured from when a
+ *    command was sent, minus the safety margin, on a clock that errs towards running fast.
+ * 2. `lost` and `released` are terminal. Late replies are ignored.
+ * 3. Every method checks the deadline first. After an event loop stall, application code can run
+ *    before the expiry timer does.
+ * 4. Getters never change `state` or call the observer.
+ * 5. The observer is called last, because it can re-enter `release()`.
  *
- * Each transition notifies listeners last, because they may release the lease or close the client.
+ * Jobs, release requests, the data-loss check and shutdown use this class from outside.
  */
-import type { RequestRef, Command, HeldResult, QueueSnapshot, RenewResult } from '../contract.ts'
-import { getErrorMessage } from '../util/error-info.ts'
-import { findReleaseRequests, getReleaseRequestQueueName } from '../admin/request-release.ts'
-import type { Duration } from '../util/duration.ts'
-import type { ClosedError, LossReason } from '../errors.ts'
+import type { HeldResult, ReleaseCommand, RenewResult, RequestRef } from '../contract.ts'
+import type { LossReason } from '../errors.ts'
 import { LeaseLostError, UnavailableError } from '../errors.ts'
-import { emit } from './events.ts'
-import { warn } from '../util/warnings.ts'
-import type { Renewable } from './lease-renewer.ts'
-import { LeaseHandle } from './lease.ts'
-import type { ReleaseOutcome } from './release-outcome.ts'
-import type { ResolvedOptions } from './options.ts'
-import { checkTtl, getMarginMs, getTtlForValidityMs, getValidityMs } from './options.ts'
-import { parseFiniteDuration } from '../util/validate.ts'
-import type { ClientContext } from './client-context.ts'
-import { retryAt, unconfirmed } from './client-context.ts'
+import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
-import type { AcquireRetry } from './acquire-retry.ts'
+import type { Dispatcher } from './dispatcher.ts'
+import type { LeaseRenewer, Renewable } from './lease-renewer.ts'
+import type { ResolvedOptions } from './options.ts'
+import { getMarginMs, getTtlForValidityMs, getValidityMs } from './options.ts'
+import type { ReleaseReply, Releaser } from './releaser.ts'
+
+/** Renewing after a third of the lease leaves the rest for retries. */
+const RENEWALS_PER_LEASE = 3
+const NOT_FOUND_DETAIL = 'was not found on the server.'
 
 /**
  * The state of a lease.
@@ -46,486 +47,368 @@ import type { AcquireRetry } from './acquire-retry.ts'
  */
 export type LeaseState = 'held' | 'suspended' | 'lost' | 'released'
 
-/** The events of a lease: each state that it enters, and a request to release it. */
-export type LeaseEvent = LeaseState | 'release-requested'
-
-const GONE = 'was not found on the server.'
-
 /**
- * A job that is done is not done again for this part of its period, because no schedule is exact: the next run may begin a moment earlier in its
- * hour, the night in which summer time begins has 23 hours, and February has 28 days.
+ * The result of releasing a lease.
+ *
+ * - `'released'`: the lease was held until the release, and the server has confirmed it.
+ * - `'lost'`: the lease had already ended, so the work may have overlapped with another holder.
+ * - `'unconfirmed'`: the lease was valid by the local clock, but the server did not confirm the
+ *   release. At the latest, the lock becomes free when its TTL expires.
  */
-const PERIOD_SHARE = 0.9
+export type ReleaseOutcome = 'released' | 'lost' | 'unconfirmed'
 
-/** How many leases this process has had. */
-let count = 0
+type LeaseConfig = Pick<
+  ResolvedOptions,
+  'name' | 'ttlMs' | 'renewalTtlMs' | 'marginMs' | 'maxHoldMs'
+>
+
+/** The services that a held lock uses. All times are readings of `clock`. */
+export interface HeldLockDeps {
+  readonly clock: { now(): number }
+  readonly renewer: Pick<LeaseRenewer, 'add' | 'remove' | 'schedule' | 'scheduleRetry' | 'renewNow'>
+  readonly dispatcher: Pick<Dispatcher, 'send'>
+  readonly releaser: Pick<Releaser, 'release'>
+}
+
+/** Receives the changes of a held lock. Its methods run application code. */
+export interface HeldLockObserver {
+  /** @param renewError - For `suspended`, why the renewal failed. */
+  onStateChange(state: LeaseState, renewError?: unknown): void
+  onRenewed(): void
+  /**
+   * Called when `release()` has completed.
+   *
+   * @param lateLoss - Set if the reply to the release was the first sign of a loss.
+   */
+  onReleaseCompleted(outcome: ReleaseOutcome, heldMs: number, lateLoss?: LeaseLostError): void
+}
+
+/** A successful acquisition. */
+export interface Grant {
+  readonly ref: RequestRef
+  readonly result: HeldResult
+  /** When the command that produced `result` was sent. */
+  readonly sentAt: number
+  /** Whether a duplicate of the `acquire` may still arrive, which the release must block. */
+  readonly needsTombstone: boolean
+}
 
 export class HeldLock implements Renewable {
   readonly ref: Required<RequestRef>
-  /** If the coordinator is also a store: the key of the entry. */
-  readonly key: string | undefined
-  renewAt: number
-  /** When the last request was sent that found the lock on the server. */
-  confirmedAt: number
-  /** What the user gets. */
-  readonly lease: LeaseHandle
-  running: boolean = false
-  /** Set when `close` was called while a function runs under this lease. */
-  closedError: ClosedError | undefined
+  readonly priority = 'renewal'
 
-  readonly #session: ClientContext
-  readonly #join: Command<'acquire'>
-  #request: ResolvedOptions
+  readonly #deps: HeldLockDeps
+  readonly #config: LeaseConfig
+  readonly #grant: Grant
+  readonly #observer: HeldLockObserver
+
   #state: LeaseState = 'held'
-  /** The holder relies on its lease until then. */
-  #goodUntil: number
-  /** `maxHold`, and the period of a job, count from here. */
-  #heldSince: number
-  /** When the job under this lease began, by the wall clock. `undefined`: there is none, or it has succeeded. */
-  #jobSince: number | undefined
-  /** The longest ttl that was asked for. The coordinator keeps the entry no longer than this after the last request. */
-  #longestTtlMs: number
-  /** Others wait at least until then, also after the release. */
-  #keptUntil = 0
-  #loss: LeaseLostError | undefined
-  #doubt: unknown
-  #releasing: Promise<ReleaseOutcome> | undefined
-  #number = 0
-  /** The requests to release it that its user has heard of; `undefined`: nobody listens. */
-  #asks: Set<number> | undefined
+  #lossError: LeaseLostError | undefined
+  /** The lease is safe to rely on until this time (invariant 1). */
+  #validUntil: number
+  #renewedAt: number
+  /** When the application received the lease, and for how long it may hold it from then. */
+  #hold: { readonly since: number; readonly maxMs: number }
+  /** The longest TTL requested so far, which bounds the release retries. */
+  #maxTtlMs: number
+  /** The backend keeps blocking other owners until this time, even after the release. */
+  #retainUntil = -Infinity
+  #lastRenewError: unknown
+  /** Set by `abandon`: creates the error for the coming expiry. */
+  #createAbandonedError: (() => LeaseLostError) | undefined
+  #releasePromise: Promise<ReleaseOutcome> | undefined
 
-  /** @param join the command that made the entry @param sentAt when the request for this answer was sent */
-  constructor(
-    session: ClientContext,
-    request: ResolvedOptions,
-    join: Command<'acquire'>,
-    { fencingToken, ttlMs: keptMs, key }: HeldResult,
-    sentAt: number,
-    wait: AcquireRetry,
-  ) {
-    const { ttlMs, marginMs } = request
-    this.#session = session
-    this.#request = request
-    this.#join = join
-    this.ref = { name: join.request.name, ownerToken: join.request.ownerToken, fencingToken }
-    this.key = key
-    this.#longestTtlMs = ttlMs
-    this.#heldSince = session.clock.now()
-    this.confirmedAt = sentAt
-    this.#goodUntil = validity(sentAt, ttlMs, keptMs, marginMs)
-    this.renewAt = this.#renewal(sentAt, keptMs)
-    this.lease = new LeaseHandle(this, wait)
+  /** Has no side effects. Call `start` if the grant is still valid. */
+  constructor(deps: HeldLockDeps, config: LeaseConfig, grant: Grant, observer: HeldLockObserver) {
+    const { ref, result, sentAt } = grant
+    this.ref = { name: ref.name, ownerToken: ref.ownerToken, fencingToken: result.fencingToken }
+    this.#deps = deps
+    this.#config = config
+    this.#grant = grant
+    this.#observer = observer
+    this.#validUntil = sentAt + this.#getValidityMs(Math.min(config.ttlMs, result.ttlMs))
+    this.#renewedAt = sentAt
+    this.#hold = { since: deps.clock.now(), maxMs: config.maxHoldMs }
+    this.#maxTtlMs = config.ttlMs
   }
 
-  get name(): string {
-    return this.#request.name
-  }
-
-  get request(): ResolvedOptions {
-    return this.#request
-  }
-
-  get fencingToken(): number {
-    return this.ref.fencingToken
-  }
-
-  /**
-   * The TTL to request in a renewal. It covers the rest of a longer lease from `renew(ttl)`,
-   * because a failover may keep the entry but lose that renewal.
-   */
-  get ttlMs(): number {
-    const { ttlMs, marginMs } = this.#request
-    return Math.max(
-      ttlMs,
-      Math.floor(getTtlForValidityMs(this.#goodUntil - this.#session.clock.now(), marginMs)),
-    )
-  }
-
-  get intervalMs(): number {
-    return this.#intervalOf(this.#request.ttlMs)
-  }
-
-  get endsAt(): number {
-    return Math.min(this.#goodUntil, this.#maxHoldUntil)
-  }
-
-  /** As it was when the user was last told. */
+  /** The state as of the last transition. See also {@link lossError}. */
   get state(): LeaseState {
     return this.#state
   }
 
-  get remainingMs(): number {
-    return this.#isHeld ? Math.max(0, this.endsAt - this.#session.clock.now()) : 0
-  }
-
-  /** Why it is lost. If that is so by the clock, the user may not have been told yet. */
-  get loss(): LeaseLostError | undefined {
-    return this.#lossAt(this.#session.clock.now())
-  }
-
-  /** `release` was called, perhaps after a loss. */
-  get releaseCalled(): boolean {
-    return this.#releasing !== undefined
-  }
-
-  /** From now on it is renewed, and hears hints. */
-  hold(): void {
-    this.#number = count += 1
-    this.#session.addHeldLock(this)
-    this.#session.renewer.plan(this)
-    emit('holdfast:acquire', () => ({ ...this.#about(), waitedMs: this.lease.waitedMs }))
-  }
-
-  answered(renewal: RenewResult, sentAt: number, askedMs: number = this.ttlMs): void {
-    this.expireIfDue()
-    // A late answer does not bring back a lease that was lost or released.
-    if (!this.#isHeld) return
-    if (!this.#isOurs(renewal)) {
-      if (renewal.status === 'not-found' && renewal.forceReleased)
-        return this.#lose(this.#lossOf('force-released', 'was force-released by an operator.'))
-      return this.#lose(this.#lossOf('not-found', GONE))
-    }
-    this.confirmedAt = Math.max(this.confirmedAt, sentAt)
-    // A coordinator may keep it for less than was asked.
-    const keptMs = renewal.ttlMs
-    this.#goodUntil = Math.max(
-      this.#goodUntil,
-      validity(sentAt, askedMs, keptMs, this.#request.marginMs),
-    )
-    this.renewAt = this.#renewal(sentAt, Math.min(askedMs, keptMs))
-    this.#session.renewer.plan(this)
-    if (this.#state === 'suspended') this.#become('held')
-    this.#doubt = undefined
-    emit('holdfast:renew', () => ({
-      ...this.#about(),
-      remainingMs: this.endsAt - this.#session.clock.now(),
-    }))
-  }
-
-  unanswered(error: unknown): void {
-    this.expireIfDue()
-    if (!this.#isHeld) return
-    this.renewAt = retryAt(this.#session, this.endsAt)
-    this.#session.renewer.plan(this)
-    // The last tries before the deadline have short timeouts. An earlier error says more than such a timeout, so keep it.
-    if (!(error instanceof UnavailableError)) this.#doubt = error
-    else this.#doubt ??= error
-    if (this.#state !== 'held') return
-    const remainingMs = Math.max(0, this.endsAt - this.#session.clock.now())
-    emit('holdfast:suspended', () => ({ ...this.#about(), remainingMs, error }))
-    this.#become('suspended')
-  }
-
-  ended(): void {
-    this.expireIfDue()
-  }
-
-  /**
-   * A hint says that the lease may have ended. So this sends a renewal for it alone, even if another one is on its way: the answer to that one
-   * may be older than the hint, or wait for the answers of other leases.
-   */
-  hear(news: 'ask' | 'missed'): void {
-    this.expireIfDue()
-    if (!this.#isHeld) return
-    // The lease tells its user about a loss. If no answer comes, the next renewal asks again.
-    if (news === 'ask') this.renew().catch(() => {})
-    else {
-      // The server may have lost its data, and the holder must notice before waiters queue again.
-      // That includes a lease that needs no more renewals.
-      if (this.#lastsUntilMaxHold) this.renewAt = this.endsAt
-      this.#session.renewer.renewNow(this)
-    }
-  }
-
-  handleClose(error: ClosedError): void {
-    this.expireIfDue()
-    if (!this.#isHeld) return
-    // The function is told to end, and keeps the lease until then.
-    if (this.running) return this.interrupt(error)
-    this.#lose(this.#lossOf('closed', 'ended because the client was closed.', error))
-    void this.release()
-  }
-
-  interrupt(error: ClosedError): void {
-    this.closedError ??= error
-    this.lease.abortLeaseSignal(error)
-  }
-
-  releaseBeforeExit(): void {
-    if (this.#jobSince !== undefined)
-      warn(
-        'JOB_INTERRUPTED',
-        `"${this.name}" was interrupted, because the process is exiting; the next call runs it again.`,
-      )
-    void this.release()
-    if (!this.running) return
-    // While the release is in flight, an unreferenced timer or socket can resume the function.
-    this.#loss ??= this.#lossOf('released', 'was released, because the event loop ran empty.')
-    this.lease.abortLeaseSignal(this.#loss)
-  }
-
-  /**
-   * Don't make others wait for the end of a long lease: the entry only stays as long as that of a dead process whose child processes are
-   * still running. Once our socket is closed, others on this machine cannot see when this process ends.
-   */
-  outstay(): void {
-    const { renewalTtlMs, marginMs } = this.#request
-    if (renewalTtlMs === undefined || !this.#isHeld) return
-    this.#session.unregister(this)
-    this.#goodUntil = Math.min(
-      this.#goodUntil,
-      this.#session.clock.now() + getValidityMs(renewalTtlMs, marginMs),
-    )
-    void this.#session.release(this.#leaving(renewalTtlMs), this.#longestTtlMs)
-  }
-
-  async renew(ttl?: Duration): Promise<void> {
-    const ttlMs = ttl === undefined ? this.ttlMs : parseFiniteDuration(ttl, 'ttl')
-    checkTtl(ttlMs, this.#request.marginMs)
-    this.#longestTtlMs = Math.max(this.#longestTtlMs, ttlMs)
-    const sentAt = this.#session.clock.now()
-    this.answered(await this.#ask({ op: 'renew', ref: this.ref, ttlMs }), sentAt, ttlMs)
-  }
-
-  /** The user has the lease from now on. */
-  restartHoldTimer(request: ResolvedOptions): void {
-    this.#request = request
-    this.#heldSince = this.#session.clock.now()
-    this.#session.renewer.plan(this)
-  }
-
-  /** A job begins under this lease, which was granted just now. */
-  beginJob(): void {
-    this.#jobSince = this.#session.runtime.wallMs()
-  }
-
-  /** The job under this lease has succeeded, and is due again after `everyMs`. Call it before the release. */
-  succeed(everyMs: number): void {
-    const { clock, runtime } = this.#session
-    const passedMs = runtime.wallMs() - this.#jobSince!
-    this.#jobSince = undefined
-    // After a loss, the caller gets an error, and that is no success.
-    if (this.expireIfDue()) return
-    if (this.#releasing)
-      return warn(
-        'JOB_COMPLETION_UNCONFIRMED',
-        unconfirmed(this.ref.name, 'the job has released its own lease'),
-      )
-    // On one machine, `clock` stands still while the machine sleeps. The next night comes all the same.
-    const sleptMs = Math.max(0, passedMs - (clock.now() - this.#heldSince))
-    this.#keptUntil = this.#heldSince + PERIOD_SHARE * everyMs - sleptMs
-  }
-
-  /** Tell the user from now on when somebody asks for a release. */
-  watchReleaseRequests(): void {
-    this.#asks ??= new Set()
-  }
-
-  /**
-   * Somebody may have flushed the keys, dropped the tables or removed the directory. Otherwise: 1. A holds.  2. The data is deleted.  3. B holds,
-   * too, until A renews. If there is no answer, the renewals tell the user.
-   */
-  check(probesDataLoss: boolean): void {
-    const { dispatcher, clock, renewer } = this.#session
-    const { name, fencingToken } = this.ref
-    const sentAt = clock.now()
-    const look = (queue: string, seen: (view: QueueSnapshot | null) => void): void => {
-      const heard = (view: QueueSnapshot | null): unknown => this.#isHeld && seen(view)
-      dispatcher.send({ op: 'inspect', name: queue, maxWaiters: 0 }).then(heard, () => {})
-    }
-    if (probesDataLoss)
-      look(name, (view) => {
-        if (view?.holders.some((each) => each.fencingToken === fencingToken))
-          this.confirmedAt = Math.max(this.confirmedAt, sentAt)
-        else renewer.missed()
-      })
-    const asks = this.#asks
-    if (!asks) return
-    look(getReleaseRequestQueueName(name), (view) => {
-      for (const [ask, by] of findReleaseRequests(view, fencingToken)) {
-        const isNews = !asks.has(ask)
-        asks.add(ask)
-        // Whoever hears of the first one may release at once.
-        if (isNews && this.#isHeld) this.lease.dispatchEvent('release-requested', by)
-      }
-    })
-  }
-
-  release(): Promise<ReleaseOutcome> {
-    const now = this.#session.clock.now()
-    this.expireIfDue(now)
-    if (this.#releasing) return this.#releasing
-    this.#releasing = this.#giveBack(now)
-    // This comes last, because a listener may release as well, and gets the same answer.
-    if (this.#state === 'released') this.lease.dispatchEvent('released')
-    return this.#releasing
-  }
-
-  get #isHeld(): boolean {
+  get isActive(): boolean {
     return this.#state === 'held' || this.#state === 'suspended'
   }
 
-  get #maxHoldUntil(): number {
-    return this.#heldSince + this.#request.maxHoldMs
+  /** The time at which the lease is lost unless it is renewed first. */
+  get deadline(): number {
+    return Math.min(this.#validUntil, this.#maxHoldDeadline)
   }
 
-  get #lastsUntilMaxHold(): boolean {
-    return this.#goodUntil >= this.#maxHoldUntil
+  get heldSince(): number {
+    return this.#hold.since
   }
 
-  #leaving(retainMs: number): Command<'release'> {
-    const tombstone = this.#session.dispatcher.mayArrive(this.#join)
-    return { op: 'release', ref: this.ref, retainMs, tombstone }
+  /** When the last successful `acquire` or `renew` was sent. */
+  get renewedAt(): number {
+    return this.#renewedAt
   }
 
-  /** How often to renew a lease of `ttlMs`: after a third of the time for which the holder may rely on it. */
-  #intervalOf(ttlMs: number): number {
-    const { marginMs, renewalTtlMs = Infinity } = this.#request
-    return getValidityMs(Math.min(ttlMs, renewalTtlMs), marginMs) / 3
+  /** Whether `release` was called, possibly after a loss. */
+  get releaseCalled(): boolean {
+    return this.#releasePromise !== undefined
   }
 
-  /** When to renew. Never, if the lease is certain to last until its `maxHold`. */
-  #renewal(sentAt: number, keptMs: number): number {
-    if (this.#lastsUntilMaxHold) return Infinity
-    return sentAt + this.#intervalOf(Math.min(this.#request.ttlMs, keptMs))
+  /** Why the lease was lost. Reflects a passed deadline even before the expiry timer has fired. */
+  get lossError(): LeaseLostError | undefined {
+    // Cached, so that all callers see the same error instance.
+    if (this.isActive && this.#deps.clock.now() >= this.deadline)
+      this.#lossError ??= this.#createExpiryError()
+    return this.#lossError
   }
 
-  /** End the lease if its time is over by the clock, and tell the user. @returns why it is lost */
-  expireIfDue(now: number = this.#session.clock.now()): LeaseLostError | undefined {
-    const loss = this.#lossAt(now)
-    if (!loss || !this.#isHeld) return loss
-    const isMaxHold = loss.reason === 'max-hold'
-    const { marginMs, ttlMs, renewalTtlMs = ttlMs } = this.#request
-    // After `maxHold`, the lease is no longer renewed. Give the holder time to stop after its signal has aborted, then let the next one in.
-    const retainMs = getMarginMs(renewalTtlMs, marginMs)
-    // A listener of the signal may release at once, before the `leave` below.
-    if (isMaxHold) this.#keptUntil = now + retainMs
-    this.#lose(loss)
-    if (isMaxHold) void this.#session.release(this.#leaving(retainMs), this.#longestTtlMs)
-    return loss
+  /** Starts the automatic renewals and the expiry timer. */
+  start(): void {
+    const { sentAt, result } = this.#grant
+    this.#deps.renewer.add(this, result.fencingToken, this.#getRenewAt(sentAt, result.ttlMs))
   }
 
-  #lossAt(now: number): LeaseLostError | undefined {
-    // Whoever asks again gets the same error.
-    if (this.#isHeld && now >= this.endsAt) this.#loss ??= this.#overdue(now)
-    return this.#loss
+  /** Measures the holding time from now, with a new limit. */
+  restartHoldTimer(maxHoldMs: number): void {
+    this.#hold = { since: this.#deps.clock.now(), maxMs: maxHoldMs }
+    this.#deps.renewer.schedule(this)
   }
 
-  #overdue(now: number): LeaseLostError {
-    const { maxHoldMs, ttlMs } = this.#request
-    // The earlier end counts: after a process was stopped, both may be over.
-    if (this.#maxHoldUntil <= this.#goodUntil)
-      return this.#lossOf(
-        'max-hold',
-        `ended: it was held for its maxHold of ${formatDuration(maxHoldMs)}.`,
-      )
-    if (this.closedError) {
-      const text = 'ended: the client was closed, and its function exceeded the grace period.'
-      return this.#lossOf('closed', text, this.closedError)
-    }
-    // Without an error, this process stood still, or the answer was still on its way.
-    const why = this.#doubt === undefined ? '' : ` (${getErrorMessage(this.#doubt)})`
-    const text = `ended ${formatDuration(now - this.#goodUntil)} ago: no renewal succeeded within its ttl of ${formatDuration(ttlMs)}${why}.`
-    return this.#lossOf('expired', text, this.#doubt)
+  // Renewal
+
+  /**
+   * The TTL to request in a renewal. It covers the rest of a longer lease from `renew(ttlMs)`,
+   * because a failover may keep the request but lose that renewal.
+   */
+  get ttlMs(): number {
+    const { ttlMs, marginMs } = this.#config
+    const remainingMs = this.#validUntil - this.#deps.clock.now()
+    return Math.max(ttlMs, Math.floor(getTtlForValidityMs(remainingMs, marginMs)))
+  }
+
+  get intervalMs(): number {
+    return this.#getIntervalMs(this.#config.ttlMs)
   }
 
   /**
-   * Whether the answer says that this lease holds: the owner token is the same, and so is the fence. Otherwise: 1. an operator evicts our
-   * entry;  2. another one holds;  3. our join arrives once more, late or doubled, and draws a new fence;  4. that one holds, and we go on
-   * with the old fence, as if we had held all along.
+   * Renews the lease immediately, in addition to the automatic renewals.
+   *
+   * @throws `LeaseLostError` if the renewal failed and the lease has expired.
+   * @throws `UnavailableError` if the renewal failed.
    */
-  #isOurs(renewal: RenewResult): renewal is HeldResult {
-    return renewal.status === 'held' && renewal.fencingToken === this.ref.fencingToken
+  async renew(ttlMs: number = this.ttlMs): Promise<void> {
+    const { name } = this.#config
+    this.#maxTtlMs = Math.max(this.#maxTtlMs, ttlMs)
+    // Time in the dispatcher's queue counts against this lease, which errs on the safe side.
+    const sentAt = this.#deps.clock.now()
+    const options = { priority: this.priority, deadline: this.deadline, lockName: name } as const
+    let result: RenewResult
+    try {
+      result = await this.#deps.dispatcher.send({ op: 'renew', ref: this.ref, ttlMs }, options)
+    } catch (error) {
+      // A loss matters more to the caller than the error that caused it.
+      const loss = this.expireIfDue()
+      if (loss || error instanceof UnavailableError) throw loss ?? error
+      const message = `"${name}": the server did not respond; the lease expires unless a later renewal succeeds`
+      throw new UnavailableError(name, message, { cause: error })
+    }
+    this.handleRenewResult(result, sentAt, ttlMs)
   }
 
-  #lossOf(reason: LossReason, detail: string, cause?: unknown): LeaseLostError {
-    return new LeaseLostError(
-      this.name,
-      reason,
-      BigInt(this.fencingToken),
-      detail,
-      cause === undefined ? undefined : { cause },
-    )
+  handleRenewResult(result: RenewResult, sentAt: number, requestedTtlMs: number): void {
+    this.expireIfDue()
+    if (!this.isActive) return
+    // Compare the fencing token too. After a force release, a duplicate of the `acquire` can be
+    // queued again under the same owner token, and another owner may have held the lock in between.
+    if (result.status !== 'held' || result.fencingToken !== this.ref.fencingToken) {
+      return this.markLost(
+        result.status === 'not-found' && result.forceReleased
+          ? this.createError('force-released', 'was force-released by an operator.')
+          : this.createError('not-found', NOT_FOUND_DETAIL),
+      )
+    }
+    if (this.#createAbandonedError) return
+    const grantedTtlMs = Math.min(requestedTtlMs, result.ttlMs)
+    // Replies can arrive out of order, so neither time may move backwards.
+    this.#validUntil = Math.max(this.#validUntil, sentAt + this.#getValidityMs(grantedTtlMs))
+    this.#renewedAt = Math.max(this.#renewedAt, sentAt)
+    this.#lastRenewError = undefined
+    this.#deps.renewer.schedule(this, this.#getRenewAt(sentAt, grantedTtlMs))
+    this.#transitionTo('held')
+    this.#observer.onRenewed()
   }
 
-  #lose(loss: LeaseLostError): void {
-    this.#end('lost')
-    this.#noteLoss(loss)
-    this.lease.dispatchEvent('lost')
+  /** The outcome of the renewal is unknown, so the deadline stays as it is until a retry succeeds. */
+  handleRenewError(error: unknown): void {
+    this.expireIfDue()
+    if (!this.isActive) return
+    // Retries close to the deadline have very short timeouts. Do not let such a timeout overwrite
+    // an earlier, more specific error.
+    if (this.#lastRenewError === undefined || !(error instanceof UnavailableError))
+      this.#lastRenewError = error
+    if (this.#createAbandonedError) this.#deps.renewer.schedule(this, Infinity)
+    else this.#deps.renewer.scheduleRetry(this)
+    this.#transitionTo('suspended', error)
   }
 
-  #noteLoss(loss: LeaseLostError): void {
-    this.#loss = loss
-    const { reason } = loss
-    emit('holdfast:lost', () => ({
-      ...this.#about(),
-      heldMs: this.#session.clock.now() - this.#heldSince,
-      reason,
-    }))
+  /** Events are only hints, so this asks the server whether the lease still holds. */
+  handleEvent(type: 'request-changed' | 'resync'): void {
+    this.expireIfDue()
+    if (!this.isActive || this.#createAbandonedError) return
+    // A force release must be noticed even while an earlier renewal is unanswered. A failure can be
+    // ignored, because the next automatic renewal checks again.
+    if (type === 'request-changed') this.renew().catch(() => {})
+    else this.#deps.renewer.renewNow(this)
   }
 
-  async #giveBack(now: number): Promise<ReleaseOutcome> {
-    const heldMs = now - this.#heldSince
-    const isLate = !this.#isHeld
-    if (!isLate) this.#end('released')
-    // Leave even after a loss: the user is done now, so the next one doesn't have to wait until the coordinator ends the lease.
-    const retainMs = Math.max(0, this.#keptUntil - now)
-    const isDone = retainMs > 0 && !isLate
-    const wasThere = await this.#session.release(
-      this.#leaving(retainMs),
-      this.#longestTtlMs,
-      now,
-      undefined,
-      isDone,
-    )
-    // Somebody else may have held at the same time. Note the loss, so that `run` reports it.
-    if (wasThere === false && !isLate) this.#noteLoss(this.#lossOf('not-found', GONE))
-    const isLost = isLate || wasThere === false
-    const outcome = isLost ? 'lost' : wasThere ? 'released' : 'unconfirmed'
-    emit('holdfast:release', () => ({ ...this.#about(), heldMs, outcome }))
+  /** Returns `Infinity` if the lease already lasts until `maxHold`. */
+  #getRenewAt(sentAt: number, grantedTtlMs: number): number {
+    if (this.#validUntil >= this.#maxHoldDeadline) return Infinity
+    return sentAt + this.#getIntervalMs(Math.min(this.#config.ttlMs, grantedTtlMs))
+  }
+
+  #getIntervalMs(ttlMs: number): number {
+    const { renewalTtlMs = Infinity } = this.#config
+    return this.#getValidityMs(Math.min(ttlMs, renewalTtlMs)) / RENEWALS_PER_LEASE
+  }
+
+  // Expiry
+
+  handleDeadline(): void {
+    this.expireIfDue()
+  }
+
+  /** Moves the lock to `lost` if its deadline has passed. Returns the loss, if there is one. */
+  expireIfDue(): LeaseLostError | undefined {
+    const error = this.lossError
+    if (!error || !this.isActive) return error
+    if (error.reason !== 'max-hold') {
+      this.markLost(error)
+      return error
+    }
+    // Give the holder one safety margin to stop before the next owner starts. Set the retention
+    // first, because an abort listener may call `release()` synchronously.
+    const { marginMs, ttlMs, renewalTtlMs = ttlMs } = this.#config
+    const retainMs = getMarginMs(renewalTtlMs, marginMs)
+    this.retainUntil(this.#deps.clock.now() + retainMs)
+    this.markLost(error)
+    void this.#sendRelease(retainMs)
+    return error
+  }
+
+  /** Ends an active lease with the given error. Does not release the lock. */
+  markLost(error: LeaseLostError): void {
+    if (!this.isActive) return
+    this.#lossError = error
+    this.#deps.renewer.remove(this)
+    this.#transitionTo('lost')
+  }
+
+  /**
+   * Stops renewing without releasing, so that the lease expires. A lease with a `renewalTtlMs` is
+   * shortened to that time, so that other owners do not wait for its long TTL.
+   *
+   * @param createError - Creates the error with which the lease is then lost.
+   */
+  abandon(createError: () => LeaseLostError): void {
+    this.expireIfDue()
+    if (!this.isActive) return
+    this.#createAbandonedError = createError
+    const { renewalTtlMs } = this.#config
+    if (renewalTtlMs !== undefined) {
+      const validUntil = this.#deps.clock.now() + this.#getValidityMs(renewalTtlMs)
+      this.#validUntil = Math.min(this.#validUntil, validUntil)
+      void this.#sendRelease(renewalTtlMs)
+    }
+    this.#deps.renewer.schedule(this, Infinity)
+  }
+
+  #createExpiryError(): LeaseLostError {
+    // After a long pause both deadlines may have passed. Report the earlier one.
+    if (this.#maxHoldDeadline <= this.#validUntil) {
+      const maxHold = formatDuration(this.#hold.maxMs)
+      return this.createError('max-hold', `ended: it was held for its maxHold of ${maxHold}.`)
+    }
+    if (this.#createAbandonedError) return this.#createAbandonedError()
+    const cause = this.#lastRenewError
+    const elapsed = formatDuration(this.#deps.clock.now() - this.#validUntil)
+    const reason = cause === undefined ? '' : ` (${getErrorMessage(cause)})`
+    const detail = `ended ${elapsed} ago: no renewal succeeded within its ttl of ${formatDuration(this.#config.ttlMs)}${reason}.`
+    return this.createError('expired', detail, cause)
+  }
+
+  // Release
+
+  /** Keeps other owners out until `time`, even after the lock is released. */
+  retainUntil(time: number): void {
+    this.#retainUntil = Math.max(this.#retainUntil, time)
+  }
+
+  /**
+   * Releases the lock. Idempotent, and never rejects.
+   *
+   * The command is sent even if the lease is already lost locally, so that the next waiter does not
+   * have to wait for the server-side expiry.
+   */
+  release(): Promise<ReleaseOutcome> {
+    this.expireIfDue()
+    if (this.#releasePromise) return this.#releasePromise
+    const wasActive = this.isActive
+    this.#deps.renewer.remove(this)
+    this.#releasePromise = this.#confirmRelease(wasActive)
+    if (wasActive) this.#transitionTo('released')
+    return this.#releasePromise
+  }
+
+  async #confirmRelease(wasActive: boolean): Promise<ReleaseOutcome> {
+    const now = this.#deps.clock.now()
+    const heldMs = now - this.#hold.since
+    const reply = await this.#sendRelease(Math.max(0, this.#retainUntil - now))
+    let outcome: ReleaseOutcome = 'lost'
+    let lateLoss: LeaseLostError | undefined
+    if (wasActive && reply === 'not-found') {
+      // The lease ended unnoticed. Record that, so that `run()` rejects.
+      lateLoss = this.createError('not-found', NOT_FOUND_DETAIL)
+      this.#lossError = lateLoss
+    } else if (wasActive) {
+      outcome = reply === 'removed' ? 'released' : 'unconfirmed'
+    }
+    this.#observer.onReleaseCompleted(outcome, heldMs, lateLoss)
     return outcome
   }
 
-  #end(state: 'lost' | 'released'): void {
+  #sendRelease(retainMs: number): Promise<ReleaseReply> {
+    const tombstone = this.#grant.needsTombstone
+    const command: ReleaseCommand = { op: 'release', ref: this.ref, retainMs, tombstone }
+    return this.#deps.releaser.release(command, this.#maxTtlMs)
+  }
+
+  // Helpers
+
+  /** @param detail - Completes the sentence "the lease on NAME …". */
+  createError(reason: LossReason, detail: string, cause?: unknown): LeaseLostError {
+    const options = cause === undefined ? undefined : { cause }
+    const fencingToken = BigInt(this.ref.fencingToken)
+    return new LeaseLostError(this.#config.name, reason, fencingToken, detail, options)
+  }
+
+  get #maxHoldDeadline(): number {
+    return this.#hold.since + this.#hold.maxMs
+  }
+
+  #getValidityMs(ttlMs: number): number {
+    return getValidityMs(ttlMs, this.#config.marginMs)
+  }
+
+  #transitionTo(state: LeaseState, renewError?: unknown): void {
+    if (state === this.#state) return
     this.#state = state
-    this.#session.unregister(this)
+    this.#observer.onStateChange(state, renewError)
   }
-
-  #become(state: LeaseState): void {
-    this.#state = state
-    this.lease.dispatchEvent(state)
-  }
-
-  async #ask(command: Command<'renew'>): Promise<RenewResult> {
-    try {
-      return await this.#session.withTimeout(this.name, () =>
-        this.#session.dispatcher.send(command),
-      )
-    } catch (error) {
-      this.expireIfDue()
-      if (this.#loss) throw this.#loss
-      if (error instanceof UnavailableError) throw error
-      const text = `"${this.name}": the server did not respond; the lease expires unless a later renewal succeeds`
-      throw new UnavailableError(this.name, text, { cause: error })
-    }
-  }
-
-  #about(): { name: string; kind: string; fencingToken: bigint; leaseId: number } {
-    return {
-      name: this.name,
-      kind: this.#request.kind,
-      fencingToken: BigInt(this.fencingToken),
-      leaseId: this.#number,
-    }
-  }
-}
-
-/** Until when a holder may rely on its lease: the ttl counts from before the request was sent, and the margin is taken off. */
-function validity(
-  sentAt: number,
-  askedMs: number,
-  keptMs: number,
-  marginMs: number | undefined,
-): number {
-  return sentAt + getValidityMs(Math.min(askedMs, keptMs), marginMs)
 }

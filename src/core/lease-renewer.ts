@@ -1,186 +1,247 @@
 /**
- * Renews the requests of one client, both holders and waiters, and routes backend events to them.
+ * Schedules the renewals and deadlines of one client's holders and waiters, and routes backend
+ * events to them. All times are readings of the lease clock.
  *
- * A `held` result extends the deadline, measured from when the renewal was sent. `waiting` keeps a
- * waiter queued, and `not-found` ends the request immediately. An error leaves the deadline
- * unchanged. At the deadline, the lease is lost locally; the server keeps it for the margin before
- * it grants the lock to another client.
- *
- * When one renewal is due, all requests that are halfway through their interval are renewed in the
- * same batch. A thousand leases thus converge on two batches per interval.
+ * Each request has at most one automatic renewal outstanding, so a slow server is not sent
+ * duplicates. The renewals of a few requests converge into one batch, and those of many are spread
+ * over time.
  */
-import type { RequestRef, BackendEvent, RenewResult } from '../contract.ts'
-import type { TimerQueue, TimerHandle } from '../runtime/timer-queue.ts'
-import type { Dispatcher } from './dispatcher.ts'
-import type { LeaseClock } from '../runtime/lease-clock.ts'
+import type { RenewResult, RequestRef } from '../contract.ts'
 import { UnavailableError } from '../errors.ts'
-import type { Resource } from './client-context.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
+import type { Timing } from '../runtime/timing.ts'
+import { withJitter } from '../util/backoff.ts'
 import { formatDuration } from '../util/format.ts'
+import type { HeapNode } from '../util/heap.ts'
+import { Heap } from '../util/heap.ts'
+import type { Call, Dispatcher, Priority } from './dispatcher.ts'
 
-/** An entry that the keeper renews. Points in time are readings of the elapsed clock. */
-export interface Renewable extends Resource {
+/** Renewals that are nearly due join a due one, until the batch has this size. */
+const TARGET_BATCH_SIZE = 64
+/** With more requests than this, the first renewal of each is moved forward by a random time. */
+const JITTER_THRESHOLD = 256
+const MIN_RETRY_DELAY_MS = 10
+/**
+ * The longest delay between failed renewals. If the server restarts without its data, holders thus
+ * notice before waiters queue again (`DATA_LOSS_GRACE_MS` in `acquisition.ts`).
+ */
+const MAX_RETRY_DELAY_MS = 1000
+/** A holder is warned when its renewal has used this share of the remaining time without a reply. */
+const OVERDUE_FRACTION = 2 / 3
+
+/** A holder or waiter whose request must be renewed. */
+export interface Renewable {
   readonly ref: RequestRef
-  readonly fencingToken: number
+  /** The priority of its routine renewals. */
+  readonly priority: Priority
+  /** The TTL to request. */
   readonly ttlMs: number
+  /** The time between routine renewals. */
   readonly intervalMs: number
-  /** When to renew next. The keeper sets it to `Infinity` while a renewal is on its way; the entry sets it again. */
-  renewAt: number
-  /** If no renewal is answered by then, the keeper calls `ended`. */
-  readonly endsAt: number
-  answered(renewal: RenewResult, sentAt: number): void
-  unanswered(error: unknown): void
-  ended(): void
-  /** `ask`: the answer about this entry may be different now, so ask. `missed`: hints were lost, and they may have been about any entry. */
-  hear(news: 'ask' | 'missed'): void
-  /** The server answers, but others are ahead of us with their commands for this name. */
-  busy?(): void
+  /** When `handleDeadline` is called. */
+  readonly deadline: number
+  handleRenewResult(result: RenewResult, sentAt: number, ttlMs: number): void
+  handleRenewError(error: unknown): void
+  /** Must either remove the request from the renewer, or move its deadline and reschedule it. */
+  handleDeadline(): void
+  /** Called when the status of the request may have changed. */
+  handleEvent(type: 'request-changed' | 'resync'): void
 }
 
-function isRenewable(member: Resource): member is Renewable {
-  return 'renewAt' in member
+interface Entry {
+  readonly request: Renewable
+  readonly fencingToken: number
+  renewAt: number
+  node: HeapNode<Entry> | undefined
+  outstanding: OutstandingRenewal | undefined
+  /** Set if an event arrived while a renewal was in flight, whose result may be older. */
+  repeatPriority: Priority | undefined
+}
+
+interface OutstandingRenewal {
+  readonly submittedAt: number
+  /** When to report the renewal as failed, although the server is making progress. */
+  overdueAt: number
+  call?: Call
 }
 
 export class LeaseRenewer {
-  /**
-   * How often a hint was for somebody who could not hear it. A hint can overtake the answer to a join, which says what fence the entry has. So
-   * whoever has to wait asks once more if this has grown since the join was sent.
-   */
-  unheard = 0
   readonly #dispatcher: Dispatcher
-  readonly #clock: LeaseClock
-  readonly #agenda: TimerQueue
+  readonly #timing: Timing
   readonly #requestTimeoutMs: number
-  readonly #members: ReadonlySet<Resource>
-  #next: TimerHandle | undefined
-  #nextAt = Infinity
-  #isRoundDue = false
+  readonly #entries = new Map<Renewable, Entry>()
+  /** The entries by queue name and fencing token. */
+  readonly #index = new Map<string, Map<number, Entry>>()
+  /** The entries by the time at which they next need attention. */
+  readonly #schedule = new Heap<Entry>()
+  #timer: TimerHandle | undefined
+  #timerAt = Infinity
+  #unroutedEventCount = 0
 
-  /** @param members the entries, and others that are not renewed */
-  constructor(
-    members: ReadonlySet<Resource>,
-    dispatcher: Dispatcher,
-    clock: LeaseClock,
-    agenda: TimerQueue,
-    requestTimeoutMs: number,
-  ) {
-    this.#members = members
+  constructor(dispatcher: Dispatcher, timing: Timing, requestTimeoutMs: number) {
     this.#dispatcher = dispatcher
-    this.#clock = clock
-    this.#agenda = agenda
+    this.#timing = timing
     this.#requestTimeoutMs = requestTimeoutMs
   }
 
-  /** Call this when the times of `entry` have changed. */
-  plan(entry: Renewable): void {
-    if (this.#members.has(entry)) this.#wakeAt(Math.min(entry.renewAt, entry.endsAt))
+  /**
+   * How many events matched no request. An event can overtake the reply that tells a waiter its
+   * fencing token. To avoid a lost wakeup, a new waiter polls once if this count has grown.
+   */
+  get unroutedEventCount(): number {
+    return this.#unroutedEventCount
   }
 
-  /** Renew `entry` in this turn of the event loop, with all others that are nearly due. Does nothing while its renewal is on its way. */
-  renewNow(entry: Renewable): void {
-    if (entry.renewAt === Infinity) return
-    entry.renewAt = this.#clock.now()
-    // One round for all: thousands of waiters may hear the same hint.
-    if (this.#isRoundDue) return
-    this.#isRoundDue = true
-    void Promise.resolve().then(() => {
-      this.#isRoundDue = false
-      this.#round()
-    })
-  }
-
-  /** Tell the owner of the entry. */
-  take(hint: BackendEvent): void {
-    if (hint.type === 'resync') return this.missed()
-    // No map by fence and name: each lock would pay for it, and hints only come when somebody waits.
-    for (const each of this.#members) {
-      if (!isRenewable(each) || each.ref.name !== hint.name) continue
-      if (hint.type === 'contention') each.busy?.()
-      else if (each.fencingToken === hint.fencingToken) return each.hear('ask')
+  /** Starts to renew a request, for the first time at `renewAt`. */
+  add(request: Renewable, fencingToken: number, renewAt: number): void {
+    const entry: Entry = {
+      request,
+      fencingToken,
+      renewAt,
+      node: undefined,
+      outstanding: undefined,
+      repeatPriority: undefined,
     }
-    if (hint.type === 'request-changed') this.unheard += 1
+    // Locks that were acquired in one burst would otherwise be renewed in one burst forever.
+    if (this.#entries.size > JITTER_THRESHOLD)
+      entry.renewAt -= (this.#timing.runtime.random() * request.intervalMs) / 2
+    this.#entries.set(request, entry)
+    const { name } = request.ref
+    this.#index.set(name, (this.#index.get(name) ?? new Map()).set(fencingToken, entry))
+    this.#reschedule(entry)
   }
 
-  /** Something may have happened to any entry. */
-  missed(): void {
-    this.unheard += 1
-    for (const entry of this.#entries()) entry.hear('missed')
+  remove(request: Renewable): void {
+    const entry = this.#entries.get(request)
+    if (!entry) return
+    this.#entries.delete(request)
+    this.#schedule.remove(entry.node)
+    if (entry.outstanding?.call) this.#dispatcher.cancel(entry.outstanding.call)
+    const entriesOfName = this.#index.get(request.ref.name)
+    if (entriesOfName?.get(entry.fencingToken) !== entry) return
+    if (entriesOfName.size === 1) this.#index.delete(request.ref.name)
+    else entriesOfName.delete(entry.fencingToken)
   }
 
-  #entries(): readonly Renewable[] {
-    return [...this.#members].filter(isRenewable)
+  /** Rereads the request's deadline, and sets the time of its next renewal if one is given. */
+  schedule(request: Renewable, renewAt?: number): void {
+    const entry = this.#entries.get(request)
+    if (!entry) return
+    entry.renewAt = renewAt ?? entry.renewAt
+    this.#reschedule(entry)
   }
 
-  #wakeAt(at: number): void {
-    if (at >= this.#nextAt) return
-    this.#next?.cancel()
-    this.#nextAt = at
-    this.#next = this.#agenda.scheduleAt(at, () => {
-      this.#nextAt = Infinity
-      this.#round()
-    })
+  /** Schedules a retry after a share of the remaining time, with jitter. */
+  scheduleRetry(request: Renewable): void {
+    const now = this.#timing.clock.now()
+    const delayMs = Math.min(MAX_RETRY_DELAY_MS, (request.deadline - now) / 8)
+    const jitteredMs = withJitter(delayMs, this.#timing.runtime.random())
+    this.schedule(request, now + Math.max(MIN_RETRY_DELAY_MS, jitteredMs))
   }
 
-  #round(): void {
-    const now = this.#clock.now()
-    const ended: Renewable[] = []
-    let due = false
-    for (const entry of this.#entries()) {
-      if (entry.endsAt <= now) ended.push(entry)
-      else if (entry.renewAt <= now) due = true
+  /** Ensures that a renewal is sent after this call, and as soon as `priority` allows. */
+  renewNow(request: Renewable, priority: Priority = request.priority): void {
+    const entry = this.#entries.get(request)
+    if (!entry) return
+    const call = entry.outstanding?.call
+    if (call?.wasSent) {
+      if (entry.repeatPriority !== 'urgent') entry.repeatPriority = priority
+    } else if (!call || priority !== request.priority) {
+      if (call) this.#dispatcher.cancel(call)
+      this.#renew(entry, priority)
     }
-    // An entry that ends may end others, so check that each one is still there.
-    for (const entry of ended) if (this.#members.has(entry)) entry.ended()
-    const going: Renewable[] = []
-    let next = Infinity
-    let firstEnd = Infinity
-    for (const entry of this.#entries()) {
-      const { renewAt, endsAt, intervalMs } = entry
-      next = Math.min(next, endsAt)
-      if (due && renewAt - now <= intervalMs / 2) {
-        entry.renewAt = Infinity
-        going.push(entry)
-        firstEnd = Math.min(firstEnd, endsAt)
+  }
+
+  /** Notifies the request that a `request-changed` event is about. */
+  handleRequestChanged(name: string, fencingToken: number): void {
+    const entry = this.#index.get(name)?.get(fencingToken)
+    if (entry) entry.request.handleEvent('request-changed')
+    else this.#unroutedEventCount += 1
+  }
+
+  /** Notifies all requests, because events or data were lost and any of them may be affected. */
+  resync(): void {
+    this.#unroutedEventCount += 1
+    for (const request of this.#entries.keys()) request.handleEvent('resync')
+  }
+
+  #reschedule(entry: Entry): void {
+    const at = Math.min(entry.outstanding?.overdueAt ?? entry.renewAt, entry.request.deadline)
+    this.#schedule.remove(entry.node)
+    entry.node = this.#schedule.push(entry, at)
+    this.#setTimer(at)
+  }
+
+  #setTimer(at: number): void {
+    if (at >= this.#timerAt) return
+    this.#timer?.cancel()
+    this.#timerAt = at
+    this.#timer = this.#timing.leaseTimers.scheduleAt(at, () => this.#processDueEntries())
+  }
+
+  #processDueEntries(): void {
+    const now = this.#timing.clock.now()
+    let batchSize = 0
+    for (let node = this.#schedule.first; node; node = this.#schedule.first) {
+      const entry = node.value
+      const { request, outstanding } = entry
+      if (node.key > now) {
+        const isNearlyDue = !outstanding && entry.renewAt - now <= request.intervalMs / 2
+        if (batchSize === 0 || batchSize >= TARGET_BATCH_SIZE || !isNearlyDue) break
+      }
+      this.#schedule.remove(node)
+      if (request.deadline <= now) {
+        request.handleDeadline()
+      } else if (outstanding) {
+        outstanding.overdueAt = Infinity
+        request.handleRenewError(createTimeoutError(now - outstanding.submittedAt))
       } else {
-        next = Math.min(next, renewAt)
+        this.#renew(entry, request.priority)
+        batchSize += 1
       }
     }
-    if (going.length > 0) this.#renew(going, firstEnd)
-    this.#wakeAt(next)
+    this.#timerAt = Infinity
+    this.#setTimer(this.#schedule.first?.key ?? Infinity)
   }
 
-  /** @param firstEnd when the first of the entries ends */
-  #renew(entries: readonly Renewable[], firstEnd: number): void {
-    const sentAt = this.#clock.now()
-    const pending = new Set(entries)
-    // The timeout is at most half of the time that the first of them has left. So there is time for a retry.
-    const timeoutMs = Math.min(this.#requestTimeoutMs, (firstEnd - sentAt) / 2)
-    const limit = this.#agenda.scheduleAt(sentAt + timeoutMs, () => {
-      const error = new UnavailableError(
-        undefined,
-        `a renewal timed out after ${formatDuration(timeoutMs)}`,
-      )
-      const silent = [...pending]
-      pending.clear()
-      for (const entry of silent) entry.unanswered(error)
-    })
-    const settle = (entry: Renewable): boolean => {
-      const inTime = pending.delete(entry)
-      if (inTime && pending.size === 0) limit.cancel()
-      return inTime
+  #renew(entry: Entry, priority: Priority): void {
+    const { request } = entry
+    const { ref, ttlMs, deadline } = request
+    const now = this.#timing.clock.now()
+    const isHolder = priority === 'renewal'
+    // Use at most half of the remaining time, which leaves the other half for a retry.
+    const timeoutMs = Math.min(this.#requestTimeoutMs, (deadline - now) / 2)
+    const renewal: OutstandingRenewal = {
+      submittedAt: now,
+      overdueAt: isHolder ? now + OVERDUE_FRACTION * (deadline - now) : Infinity,
     }
-    const commands = entries.map(({ ref, ttlMs }) => ({ op: 'renew', ref, ttlMs }) as const)
-    for (const [index, outcome] of this.#dispatcher.execute(commands, timeoutMs).entries()) {
-      const entry = entries[index]!
-      outcome.then(
-        (renewal) => {
-          settle(entry)
-          // An answer that comes after the timeout is still true.
-          entry.answered(renewal, sentAt)
-        },
-        (error: unknown) => {
-          if (settle(entry)) entry.unanswered(error)
-        },
-      )
+    const fail = (error: unknown): void => {
+      if (entry.outstanding !== renewal) return
+      entry.outstanding = undefined
+      request.handleRenewError(error)
     }
+    entry.outstanding = renewal
+    entry.repeatPriority = undefined
+    this.#reschedule(entry)
+    renewal.call = this.#dispatcher.submit(
+      { op: 'renew', ref, ttlMs },
+      {
+        priority,
+        deadline: isHolder ? deadline : undefined,
+        timeoutMs,
+        onResult: (result, sentAt) => {
+          if (entry.outstanding === renewal) entry.outstanding = undefined
+          // A result that arrives after the timeout is still valid.
+          request.handleRenewResult(result, sentAt, ttlMs)
+          if (entry.repeatPriority) this.renewNow(request, entry.repeatPriority)
+        },
+        onError: fail,
+        onTimeout: () => fail(createTimeoutError(timeoutMs)),
+      },
+    )
   }
+}
+
+function createTimeoutError(elapsedMs: number): UnavailableError {
+  return new UnavailableError(undefined, `a renewal timed out after ${formatDuration(elapsedMs)}`)
 }

@@ -6,6 +6,8 @@ import {
   quoteForShell,
   formatElapsed,
 } from '../util/format.ts'
+import type { Runtime } from '../runtime/runtime.ts'
+import type { ResolvedOptions } from './options.ts'
 
 /**
  * Describes the process that made a request. Every client of the server can read it, so it has no
@@ -35,6 +37,33 @@ export interface OwnerInfo {
   toString(): string
 }
 
+/** A holder or waiter, as reported for monitoring. Durations are in milliseconds. */
+export interface Participant {
+  /** The fencing token, which also identifies the participant for `forceRelease`. */
+  readonly fencingToken: bigint
+  /** The process that made the request. */
+  readonly owner: Partial<OwnerInfo>
+  /**
+   * The participant's share of the lock's capacity: 1 for a reader, the number of permits for a
+   * semaphore, or the whole capacity for an exclusive lock.
+   */
+  readonly weight: number
+  /** Whether the participant takes the lock's whole capacity, which excludes all other holders. */
+  readonly exclusive: boolean
+  /** The time since the caller began to wait, including earlier attempts. */
+  readonly ageMs: number
+  /** The time since the grant, or `undefined` for a waiter. */
+  readonly heldMs: number | undefined
+  /** The time until the participant's lease expires on the server, unless it is renewed. */
+  readonly remainingMs: number
+  /**
+   * Whether the participant has been released, but still blocks others for `remainingMs`. This
+   * keeps a completed job from running again in the same period, and gives a holder that has
+   * exceeded `maxHold` time to stop.
+   */
+  readonly retained: boolean
+}
+
 /** The stored metadata of a request: the public fields, and those of the internal protocol. */
 export interface OwnerMetadata extends OwnerInfo {
   /**
@@ -49,6 +78,11 @@ export interface OwnerMetadata extends OwnerInfo {
   readonly forceReleaseTarget?: string
   /** If set, the holder renews as often as if its lease had this TTL instead of `ttlMs`. */
   readonly renewalTtlMs?: number
+  /**
+   * Set if this request took its client's last waiter slot for the name. While it waits, further
+   * callers may be waiting in that client's local queue.
+   */
+  readonly isAtWaiterLimit?: true
 }
 
 /** A lock that the owner of a request already held. It shows who is waiting for whom. */
@@ -64,10 +98,35 @@ const { HOLDFAST_NAME: name, HOLDFAST_FENCING_TOKEN: fencingToken } = process.en
 export const PARENT_PROCESS_LOCK: ParentLock | undefined =
   name === undefined || fencingToken === undefined ? undefined : { name, fencingToken }
 
-export function encodeOwnerInfo(owner: {
-  readonly [K in keyof OwnerMetadata]?: OwnerMetadata[K] | undefined
-}): string {
-  return JSON.stringify(owner)
+/** The options of a request that are stored in its metadata. */
+type DescribedOptions = Pick<ResolvedOptions, 'label' | 'ttlMs' | 'renewalTtlMs'>
+
+/** Encodes the metadata of one client's requests. */
+export class MetadataEncoder {
+  readonly #runtime: Runtime
+  /** The last common result. Encoding it again would take a tenth of an acquisition. */
+  #cached: (DescribedOptions & { readonly json: string }) | undefined
+
+  constructor(runtime: Runtime) {
+    this.#runtime = runtime
+  }
+
+  encode({ label, ttlMs, renewalTtlMs }: DescribedOptions, extra?: Partial<OwnerMetadata>): string {
+    const cached = this.#cached
+    const isCached =
+      cached?.ttlMs === ttlMs && cached.label === label && cached.renewalTtlMs === renewalTtlMs
+    if (isCached && !extra) return cached.json
+    const json = JSON.stringify({
+      ...this.#runtime.identity,
+      label,
+      ttlMs,
+      renewalTtlMs,
+      parentLock: PARENT_PROCESS_LOCK,
+      ...extra,
+    })
+    if (!extra) this.#cached = { label, ttlMs, renewalTtlMs, json }
+    return json
+  }
 }
 
 /** Parses request metadata. Another version may have written it, so no field can be trusted. */

@@ -56,7 +56,7 @@ export function etcdCondition(lease: Lease): EtcdCondition {
       `etcdCondition needs a lease on one name; this is ${describeValue(lease)}`,
     )
   lease.assertHeld()
-  const { key } = heldLock
+  const key = (lease as LeaseHandle).serverKey
   if (key === undefined || key.startsWith('holdfast.names:'))
     throw new ArgumentTypeError(`"${lease.name}" is not a lock on etcd`)
   return { key, createRevision: lease.fencingToken }

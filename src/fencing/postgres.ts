@@ -62,7 +62,7 @@ export function postgresCondition(lease: Lease): PostgresCondition {
       `"${lease.name}" is a semaphore, which has several holders; use a mutex`,
     )
   lease.assertHeld()
-  const [, name] = /^holdfast\.names:(.*)$/s.exec(heldLock.key ?? '') ?? []
+  const [, name] = /^holdfast\.names:(.*)$/s.exec((lease as LeaseHandle).serverKey ?? '') ?? []
   if (name === undefined)
     throw new ArgumentTypeError(`"${lease.name}" is not a lock on PostgreSQL; use sqlGuard`)
   return { text: 'SELECT holdfast.assert_held($1, $2)', values: [name, String(lease.fencingToken)] }

@@ -9,11 +9,11 @@ import { realRuntime } from '../runtime/runtime.ts'
 import { getEnclosingLocks } from '../primitives/lock-context.ts'
 import { LockHeldError } from '../errors.ts'
 import type { LeaseHandle } from '../core/lease.ts'
-import type { Participant } from '../admin/inspect.ts'
+import type { Participant } from '../core/owner-info.ts'
 import { inspectQueue } from '../admin/inspect.ts'
 import type { ResolvedOptions } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
-import type { ClientContext } from '../core/client-context.ts'
+import type { Client } from '../core/client.ts'
 import type { ParentLock } from '../core/owner-info.ts'
 import { PARENT_PROCESS_LOCK, decodeOwnerInfo } from '../core/owner-info.ts'
 
@@ -46,13 +46,13 @@ interface DeadlockWarning {
  * @param holders - The holders of the lock that the caller is waiting for.
  */
 export async function findDeadlock(
-  context: ClientContext,
+  client: Client,
   request: ResolvedOptions,
   held: readonly LeaseHandle[],
   holders: readonly Participant[],
 ): Promise<DeadlockWarning | undefined> {
   const { name, kind } = request
-  const blocked = await findLocksBlockedByCaller(context, request, held)
+  const blocked = await findLocksBlockedByCaller(client, request, held)
   const blockedHolders = holders.flatMap(
     ({ fencingToken }) =>
       blocked.get(formatLockKey({ name, fencingToken: String(fencingToken) })) ?? [],
@@ -139,7 +139,7 @@ function isHeldByAncestorProcess({ owner, heldMs = 0 }: Participant): boolean {
  * waiters already held when they requested it (`parentLock` in their metadata).
  */
 async function findLocksBlockedByCaller(
-  context: ClientContext,
+  client: Client,
   { name, queueName, kind }: ResolvedOptions,
   held: readonly LeaseHandle[],
 ): Promise<ReadonlyMap<string, BlockedLock>> {
@@ -171,7 +171,7 @@ async function findLocksBlockedByCaller(
   for (const lock of blocked.values()) {
     for (const each of QUEUE_KINDS) {
       const snapshot = await inspectQueue(
-        context,
+        client,
         lock.name,
         `${each}:${prefix}${lock.name}`,
         SEARCH_LIMIT,
@@ -183,9 +183,15 @@ async function findLocksBlockedByCaller(
       add(decodeOwnerInfo(holder.metadata).parentLock, lock.holderKind, lock.rootLockName)
       // Do not count the waiters of a semaphore as blocked by this holder, because they may get
       // their permits from another one.
-      if (each !== 'semaphore')
-        for (const { metadata } of snapshot.waiters)
-          add(decodeOwnerInfo(metadata).parentLock, 'other', lock.rootLockName)
+      if (each === 'semaphore') continue
+      for (const { metadata } of snapshot.waiters)
+        add(decodeOwnerInfo(metadata).parentLock, 'other', lock.rootLockName)
+      let searchedCount = 0
+      for (const { parentLock } of client.localQueues.get(snapshot.name)?.nestedLocalWaiters ??
+        []) {
+        if (searchedCount++ === SEARCH_LIMIT) break
+        add(parentLock, 'other', lock.rootLockName)
+      }
     }
   }
   return blocked

@@ -8,27 +8,17 @@ import { findDeadlock } from './deadlock-detector.ts'
 import type { HoldfastEvents } from '../core/events.ts'
 import { channels, emit } from '../core/events.ts'
 import { warn } from '../util/warnings.ts'
-import type { LeaseHandle } from '../core/lease.ts'
-import type { Participant } from '../admin/inspect.ts'
-import { toParticipant, inspectQueue } from '../admin/inspect.ts'
-import type { ResolvedOptions } from '../core/options.ts'
-import type { ClientContext } from '../core/client-context.ts'
+import type { Participant } from '../core/owner-info.ts'
+import { countWaiters, toParticipant } from '../admin/inspect.ts'
+import type { Client } from '../core/client.ts'
 import {
   stripControlChars,
   formatCrashedHolderHint,
   formatOrdinal,
   formatElapsed,
 } from '../util/format.ts'
-import type { AcquireRetry } from '../core/acquire-retry.ts'
+import type { Acquisition } from '../core/acquisition.ts'
 import { PARENT_PROCESS_LOCK, isCompletedJob, describeOverdueHolder } from '../core/owner-info.ts'
-
-/** The code that is acquiring a lock. */
-export interface Caller {
-  /** The leases of the caller and its enclosing code. */
-  readonly heldLeases: readonly LeaseHandle[]
-  /** The stack trace of the call. Only captured for a possible self-deadlock. */
-  readonly stack?: string | undefined
-}
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'name' | 'kind' | 'waitedMs'>
 
@@ -49,16 +39,12 @@ const MAX_WARNINGS = 100
 const DEADLINE_MARGIN_MS = 1000
 
 /** Starts the periodic reports for one waiter. Cancel the returned timer when the wait ends. */
-export function watchSlowAcquire(
-  context: ClientContext,
-  request: ResolvedOptions,
-  caller: Caller,
-  wait: AcquireRetry,
-): TimerHandle {
-  const { slowAcquireAfterMs, slowAcquireIntervalMs } = context.options
+export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle {
+  const { options: request, caller } = wait
+  const { slowAcquireAfterMs, slowAcquireIntervalMs } = client.limits
   const { name, kind } = request
-  const warned = warnedSubjectsByRuntime.get(context.runtime) ?? new Set()
-  warnedSubjectsByRuntime.set(context.runtime, warned)
+  const warned = warnedSubjectsByRuntime.get(client.timing.runtime) ?? new Set()
+  warnedSubjectsByRuntime.set(client.timing.runtime, warned)
   let isStopped = false
   const markWarned = (subject: string): boolean => {
     const isNew = !warned.has(subject) && warned.size < MAX_WARNINGS
@@ -66,7 +52,7 @@ export function watchSlowAcquire(
     return isNew
   }
   const reportWait = async (): Promise<void> => {
-    if (wait.deadline - context.timeouts.now() < DEADLINE_MARGIN_MS) return
+    if (wait.deadline - client.timing.timeouts.now() < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
     const subject = wait.outageMessage ?? name
     // Do not warn about a waiting election candidate, for which it is normal to wait for days.
@@ -76,9 +62,9 @@ export function watchSlowAcquire(
     // server. Otherwise each of many waiters would send a needless `inspect`.
     if (!hasSubscribers && !shouldWarn && !PARENT_PROCESS_LOCK && caller.heldLeases.length === 0)
       return
-    const report = await fetchWaitReport(context, request, wait)
+    const report = await fetchWaitReport(client, wait)
     const deadlock = report?.holders.length
-      ? await findDeadlock(context, request, caller.heldLeases, report.holders)
+      ? await findDeadlock(client, request, caller.heldLeases, report.holders)
       : undefined
     if (!report || isStopped) return void (shouldWarn && warned.delete(subject))
     const message = deadlock ? `${report.message}\n${deadlock.message}` : report.message
@@ -94,19 +80,19 @@ export function watchSlowAcquire(
     if (deadlock && markWarned(deadlock.message))
       warn(deadlock.code, deadlock.message, caller.stack)
     else if (!deadlock && shouldWarn)
-      warn('SLOW_ACQUIRE', message + formatExpiryLine(context, report.holders))
+      warn('SLOW_ACQUIRE', message + formatExpiryLine(client, report.holders))
   }
   const reportAndReschedule = async (): Promise<void> => {
     // A failed slow-acquire report can be ignored: it is only diagnostic, and if the server is
     // unavailable, the next report says so.
     await reportWait().catch(() => warned.delete(name))
     if (!isStopped)
-      timer = context.timeouts.scheduleAfter(
+      timer = client.timing.timeouts.scheduleAfter(
         Math.min(10 * wait.waitedMs, slowAcquireIntervalMs),
         () => void reportAndReschedule(),
       )
   }
-  let timer = context.timeouts.scheduleAt(
+  let timer = client.timing.timeouts.scheduleAt(
     wait.startedAt + slowAcquireAfterMs,
     () => void reportAndReschedule(),
   )
@@ -119,22 +105,18 @@ export function watchSlowAcquire(
 }
 
 /** Describes the wait. Returns `undefined` if the lock was granted and the reply is in flight. */
-async function fetchWaitReport(
-  context: ClientContext,
-  { name, queueName }: ResolvedOptions,
-  wait: AcquireRetry,
-): Promise<WaitReport | undefined> {
-  const heading = `waiting for ${stripControlChars(name)}`
+async function fetchWaitReport(client: Client, wait: Acquisition): Promise<WaitReport | undefined> {
+  const heading = `waiting for ${stripControlChars(wait.options.name)}`
   const { outageMessage } = wait
   if (outageMessage !== undefined)
     return { message: `${heading}, ${formatElapsed(wait.waitedMs)}: ${outageMessage}`, holders: [] }
-  const snapshot = await inspectQueue(context, name, queueName)
+  const snapshot = await wait.inspect()
   if (!snapshot || snapshot.holders.some(({ fencingToken }) => fencingToken === wait.fencingToken))
     return undefined
   const holders = snapshot.holders.map((each) => toParticipant(each, snapshot.capacity))
   // Report at least one waiter: the caller is still waiting, even if its request has just expired
   // and is missing from the snapshot.
-  const waiters = Math.max(1, snapshot.waiters.length + (snapshot.omittedWaiters ?? 0))
+  const waiters = Math.max(1, countWaiters(client, snapshot).waiterCount)
   const position = Math.min(Math.max(wait.ahead - holders.length, 0) + 1, waiters)
   const overdueLines = holders.flatMap((each) => {
     const overdue = describeOverdueHolder(each)
@@ -151,7 +133,7 @@ async function fetchWaitReport(
  * crashed. The warning is emitted only once per lock name, usually before a missed renewal could
  * reveal the crash, so the line is added for holders that look healthy.
  */
-function formatExpiryLine({ backend }: ClientContext, [holder]: readonly Participant[]): string {
+function formatExpiryLine({ backend }: Client, [holder]: readonly Participant[]): string {
   if (!holder || holder.retained || backend.isLocal || describeOverdueHolder(holder)) return ''
   return `\n${formatCrashedHolderHint(formatElapsed(holder.remainingMs))}`
 }

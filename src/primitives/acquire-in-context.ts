@@ -3,14 +3,13 @@
  * enclosing lease on the same lock was lost. If that lease is still held, the wait is reported as a
  * possible self-deadlock.
  */
-import { acquire } from '../core/acquire.ts'
 import type { LockFrame } from './lock-context.ts'
 import { getEnclosingLocks } from './lock-context.ts'
 import { acquireTracingChannel } from '../core/events.ts'
 import type { LeaseHandle, InternalLease } from '../core/lease.ts'
 import type { ResolvedOptions } from '../core/options.ts'
-import type { ClientContext } from '../core/client-context.ts'
-import type { Caller } from '../observability/slow-acquire.ts'
+import type { Client } from '../core/client.ts'
+import type { Caller } from '../core/acquisition.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 
 /**
@@ -19,28 +18,26 @@ import type { OwnerInfo } from '../core/owner-info.ts'
  * @param acquired - The leases that a multi-lock has acquired so far.
  */
 export async function acquireWithEnclosingLocks(
-  context: ClientContext,
+  client: Client,
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[] = [],
 ): Promise<LeaseHandle> {
   const frames = getEnclosingLocks()
   const enclosingLeases = frames
-    .filter((each) => each.clientContext === context)
+    .filter((each) => each.clientContext === client)
     .map(({ lease }) => lease)
   throwIfEnclosingLeaseLost(enclosingLeases, request)
   const innermost = acquired.at(-1) ?? enclosingLeases.find(({ loss }) => !loss)?.parts.at(-1)
-  const owner = createOwnerMetadata(request, innermost)
+  const metadata = createOwnerMetadata(request, innermost)
   const { name, kind } = request
   const caller =
-    acquired.length === 0 && frames.length === 0
+    acquired.length === 0 && frames.length === 0 && !metadata
       ? CALLER_WITHOUT_LOCKS
-      : captureHeldLocks(request, acquired, frames)
-  return (
-    await acquireTracingChannel.tracePromise(() => acquire(context, request, caller, owner), {
-      name,
-      kind,
-    })
-  ).lease
+      : { ...captureHeldLocks(request, acquired, frames), metadata }
+  return acquireTracingChannel.tracePromise(() => client.acquire(request, caller), {
+    name,
+    kind,
+  })
 }
 
 /** Avoids an allocation in the common case, in which the caller holds no lock. */

@@ -8,7 +8,7 @@ import { inspectQueue, pollQueueSnapshots } from '../admin/inspect.ts'
 import type { AcquireOptions, ResolvedOptions, LockType } from '../core/options.ts'
 import { checkOptionNames, checkName, checkAbortSignal } from '../util/validate.ts'
 import { formatQueueName, resolveOptions } from '../core/options.ts'
-import type { ClientContext } from '../core/client-context.ts'
+import type { Client } from '../core/client.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 import { decodeOwnerInfo } from '../core/owner-info.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
@@ -62,12 +62,12 @@ export interface Election extends Lockable {
 
 export function createElection(scope: LockClientDependencies, name: string): Election {
   checkName(name)
-  const { context, defaults } = scope
+  const { client, defaults } = scope
   const queue = formatQueueName('election', defaults.prefix, name)
 
   async function* watchLeader(signal: AbortSignal | undefined): AsyncGenerator<Leader | undefined> {
     let lastToken: bigint | null | undefined = null
-    for await (const snapshot of pollQueueSnapshots(context, name, queue, signal)) {
+    for await (const snapshot of pollQueueSnapshots(client, name, queue, signal)) {
       const current = findLeader(snapshot)
       if (current?.fencingToken === lastToken) continue
       lastToken = current?.fencingToken
@@ -76,7 +76,7 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
   }
 
   return {
-    leader: async () => findLeader(await inspectQueue(context, name, queue)),
+    leader: async () => findLeader(await inspectQueue(client, name, queue)),
     observe: (options = {}) => {
       checkOptionNames(options, OBSERVE_OPTION_NAMES)
       checkAbortSignal(options.signal)
@@ -103,23 +103,23 @@ export function elect(
 }
 
 async function* campaignRepeatedly(
-  { context }: LockClientDependencies,
+  { client }: LockClientDependencies,
   request: ResolvedOptions,
 ): AsyncGenerator<Lease> {
-  if (context.closed) throw new ClosedError(request.name)
+  if (client.shutdown.isClosed) throw new ClosedError(request.name)
   let wasForceReleased = false
-  while (!request.signal?.aborted && !context.closed) {
+  while (!request.signal?.aborted && !client.shutdown.isClosed) {
     // A force release ends a campaign or term, but not the loop. Otherwise this replica could never
     // become the leader again.
     if (wasForceReleased) {
       const message = `an operator has removed this process from the election "${request.name}". It campaigns again, from the back of the queue.`
       warn('FORCE_RELEASED', `${message} To keep it out, stop the program.`)
     }
-    const current = await campaign(context, request)
+    const current = await campaign(client, request)
     if (!current) return
     if (current !== 'force-released') {
       // Register the loop body as a critical section, so that `close` waits for it.
-      const endRun = context.enterCriticalSection([current.heldLock])
+      const endRun = client.shutdown.enterCriticalSection([current])
       try {
         yield current
       } finally {
@@ -133,11 +133,11 @@ async function* campaignRepeatedly(
 
 /** Waits to be elected. Returns `undefined` if the signal aborted or the client was closed. */
 async function campaign(
-  context: ClientContext,
+  client: Client,
   request: ResolvedOptions,
 ): Promise<LeaseHandle | 'force-released' | undefined> {
   try {
-    return await acquireWithEnclosingLocks(context, request)
+    return await acquireWithEnclosingLocks(client, request)
   } catch (error) {
     if (error instanceof ForceReleasedError) return 'force-released'
     if (

@@ -6,14 +6,14 @@
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import type { InternalLease } from '../core/lease.ts'
-import type { ClientContext } from '../core/client-context.ts'
+import type { Client } from '../core/client.ts'
 
 /**
  * One enclosing critical section. Other copies and versions of this package read these objects, so
  * fields may be added but never changed.
  */
 export interface LockFrame {
-  readonly clientContext: ClientContext
+  readonly clientContext: Client
   /** The lease that was passed to the critical section. */
   readonly lease: InternalLease
 }
@@ -33,12 +33,12 @@ const globals = globalThis as {
  * Released leases are dropped from the context, even lost ones. Otherwise a chain of `run` calls,
  * each scheduled by a timer in the previous one, would keep all earlier leases in memory.
  */
-export function runInLockContext<T>(context: ClientContext, lease: InternalLease, fn: () => T): T {
+export function runInLockContext<T>(client: Client, lease: InternalLease, fn: () => T): T {
   // Create the global `AsyncLocalStorage` on first use, because importing the package must not
   // modify the global object.
   const storage = (globals[ASYNC_LOCAL_STORAGE_KEY] ??= new AsyncLocalStorage())
   const outer = storage.getStore()?.filter((frame) => !frame.lease.releaseCalled) ?? []
-  return storage.run([{ clientContext: context, lease }, ...outer], fn)
+  return storage.run([{ clientContext: client, lease }, ...outer], fn)
 }
 
 /**
@@ -57,6 +57,6 @@ export function getEnclosingLocks(): readonly LockFrame[] {
 }
 
 /** Like `getEnclosingLocks`, but only returns the locks of one client. */
-export function getEnclosingLocksOfClient(context: ClientContext): readonly LockFrame[] {
-  return getEnclosingLocks().filter((frame) => frame.clientContext === context)
+export function getEnclosingLocksOfClient(client: Client): readonly LockFrame[] {
+  return getEnclosingLocks().filter((frame) => frame.clientContext === client)
 }

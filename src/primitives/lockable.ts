@@ -5,12 +5,12 @@ import { warn } from '../util/warnings.ts'
 import type { BaseLease, InternalLease, Lease } from '../core/lease.ts'
 import type { AcquireOptions, OptionDefaults } from '../core/options.ts'
 import { checkFunction, checkOptionsObject } from '../util/validate.ts'
-import type { ClientContext } from '../core/client-context.ts'
+import type { Client } from '../core/client.ts'
 import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 
-/** What a primitive needs from its client: the shared context and the option defaults. */
+/** What a primitive needs from its client: the shared services and the option defaults. */
 export interface LockClientDependencies {
-  readonly context: ClientContext
+  readonly client: Client
   readonly defaults: OptionDefaults
 }
 
@@ -19,7 +19,7 @@ export type TryOptions<O extends AcquireOptions = AcquireOptions> = Omit<O, 'wai
 
 /**
  * A primitive that can be acquired: a mutex, one side of a read-write lock, a semaphore or an
- * election. Waiters are served in FIFO order. None of them is reentrant.
+ * election. Waiters are served in FIFO order, up to 32 per client and name (see `docs/guarantees.md`). None of them is reentrant.
  */
 export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends BaseLease = Lease> {
   /**
@@ -90,7 +90,7 @@ export function createLockable<O extends AcquireOptions, L extends InternalLease
       const [options, fn] = args.length === 1 ? [{} as O, args[0]] : args
       checkFunction(fn, 'run')
       const lease = await acquireLease(options)
-      return runAndRelease(scope.context, lease, fn)
+      return runAndRelease(scope.client, lease, fn)
     },
     acquire: async (options = {} as O) => acquireLease(options),
     tryAcquire: async (options = {} as O) => {
@@ -115,11 +115,11 @@ function checkTryOptions(options: unknown): void {
 
 /** Calls `fn` under a held lease, releases the lease, and throws if it was lost. */
 export async function runAndRelease<L extends InternalLease, T>(
-  context: ClientContext,
+  client: Client,
   lease: L,
   fn: (lease: L) => T | Promise<T>,
 ): Promise<T> {
-  const endRun = context.enterCriticalSection(lease.parts.map((part) => part.heldLock))
+  const endRun = client.shutdown.enterCriticalSection(lease.parts)
   const releaseAndEndRun = async (): Promise<void> => {
     await lease.release()
     endRun()
@@ -130,7 +130,7 @@ export async function runAndRelease<L extends InternalLease, T>(
     try {
       // Do not start `fn` if the lease has ended since the grant, for example through `close()`.
       lease.assertHeld()
-      return await runInLockContext(context, lease, () => fn(lease))
+      return await runInLockContext(client, lease, () => fn(lease))
     } catch (error) {
       // If `fn` outlived the grace period after a lease loss, `run` has already rejected with
       // `LeaseLostError`. Emit the error of `fn` as a warning, or it would go unreported.
@@ -147,7 +147,7 @@ export async function runAndRelease<L extends InternalLease, T>(
   }
   let value: T
   try {
-    value = await runWithLossGracePeriod(context, lease, work)
+    value = await runWithLossGracePeriod(client, lease, work)
   } catch (error) {
     // If `fn` is still running `grace` after the lease was lost, reject now, but release only when
     // `fn` ends. The client declares the loss `margin` before the server-side expiry, and with a
@@ -192,7 +192,7 @@ export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSigna
 
 /** Awaits `work`, but rejects with the loss if it is still running `grace` after a lease loss. */
 async function runWithLossGracePeriod<T>(
-  context: ClientContext,
+  client: Client,
   lease: InternalLease,
   work: () => Promise<T>,
 ): Promise<T> {
@@ -201,8 +201,10 @@ async function runWithLossGracePeriod<T>(
     const startGracePeriod = (): void => {
       const { loss } = lease
       if (!loss) return
-      const graceTimer = context.timeouts.scheduleAfter(context.options.graceMs, () => reject(loss))
-      cleanups.push(context.runtime.stayAlive(), () => graceTimer.cancel())
+      const graceTimer = client.timing.timeouts.scheduleAfter(client.limits.graceMs, () =>
+        reject(loss),
+      )
+      cleanups.push(client.timing.runtime.stayAlive(), () => graceTimer.cancel())
     }
     for (const each of lease.parts)
       cleanups.push(each.addInternalListener('lost', startGracePeriod))

@@ -6,6 +6,7 @@
  * lost, all are released and acquired again within the same deadline. A force release fails the
  * call instead, as it does for a single lock.
  */
+import { onAbort } from '../util/abort.ts'
 import type { Duration } from '../util/duration.ts'
 import type { LeaseLostError } from '../errors.ts'
 import {
@@ -18,8 +19,8 @@ import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease.ts'
 import { BaseLeaseHandle } from '../core/lease.ts'
 import type { AcquireOptions, ResolvedOptions } from '../core/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/options.ts'
-import type { ReleaseOutcome } from '../core/release-outcome.ts'
-import type { ClientContext } from '../core/client-context.ts'
+import type { ReleaseOutcome } from '../core/held-lock.ts'
+import type { Client } from '../core/client.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
@@ -50,7 +51,7 @@ async function acquireAll(
     throw new ArgumentTypeError('the list of names is empty; pass at least one')
   if (new Set(names).size < names.length)
     throw new ArgumentTypeError('a name is given twice; pass each name once')
-  const { timeouts } = scope.context
+  const { timeouts } = scope.client.timing
   const requests = names.map((name) =>
     resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, scope.defaults),
   )
@@ -68,25 +69,30 @@ async function acquireInOrder(
   requests: readonly ResolvedOptions[],
   startedAt: number,
 ): Promise<LeaseHandle[] | undefined> {
-  const { context } = scope
+  const { client } = scope
   const leases: LeaseHandle[] = []
   const cancellation = new AbortController()
   const cleanups: (() => void)[] = []
-  const { signal } = requests[0]!
+  const { signal, maxHoldMs } = requests[0]!
   const abort = (): void => cancellation.abort(signal!.reason)
-  signal?.addEventListener('abort', abort)
+  if (signal) cleanups.push(onAbort(signal, abort))
   if (signal?.aborted) abort()
   try {
     for (const request of requests) {
-      const waitMs = request.waitMs === 0 ? 0 : startedAt + request.waitMs - context.timeouts.now()
+      const waitMs =
+        request.waitMs === 0 ? 0 : startedAt + request.waitMs - client.timing.timeouts.now()
       // If `wait` has run out, throw `WAIT_TIMEOUT` here. Requesting the next lock with no time
       // left would be a non-blocking attempt, which fails with `LOCK_HELD` instead.
       if (request.waitMs > 0 && waitMs <= 0)
-        throw new WaitTimeoutError(request.name, context.timeouts.now() - startedAt, undefined)
+        throw new WaitTimeoutError(
+          request.name,
+          client.timing.timeouts.now() - startedAt,
+          undefined,
+        )
       // Acquire each lock without `maxHold`. That limit is applied to all of them once the last one
       // is granted, so that waiting for later locks does not count as holding time.
       const lease = await acquireWithEnclosingLocks(
-        context,
+        client,
         { ...request, maxHoldMs: Infinity, waitMs, signal: cancellation.signal },
         leases,
       )
@@ -94,13 +100,13 @@ async function acquireInOrder(
       cleanups.push(lease.addInternalListener('lost', () => cancellation.abort(lease.loss)))
     }
     await renewEarlierLeases(
-      context,
+      client,
       leases.slice(0, -1),
       startedAt + (requests[0]!.waitMs || Infinity),
       cancellation.signal,
     )
     for (const lease of leases) lease.assertHeld()
-    for (const [index, lease] of leases.entries()) lease.heldLock.restartHoldTimer(requests[index]!)
+    for (const lease of leases) lease.heldLock.restartHoldTimer(maxHoldMs)
     return leases
   } catch (error) {
     const released = Promise.all(leases.map((lease) => lease.release()))
@@ -116,7 +122,6 @@ async function acquireInOrder(
     return undefined
   } finally {
     for (const cleanUp of cleanups) cleanUp()
-    signal?.removeEventListener('abort', abort)
   }
 }
 
@@ -126,15 +131,15 @@ async function acquireInOrder(
  * any holder during an outage.
  */
 async function renewEarlierLeases(
-  context: ClientContext,
+  client: Client,
   leases: readonly LeaseHandle[],
   deadline: number,
   signal: AbortSignal,
 ): Promise<void> {
   if (leases.length === 0) return
   const renewals = Promise.allSettled(leases.map((lease) => lease.renew()))
-  await context.sleep(
-    Math.min(deadline - context.timeouts.now(), context.options.requestTimeoutMs),
+  await client.timing.sleep(
+    Math.min(deadline - client.timing.timeouts.now(), client.limits.requestTimeoutMs),
     (end) => {
       signal.addEventListener('abort', end)
       void renewals.then(end)

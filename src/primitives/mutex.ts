@@ -13,10 +13,7 @@ export function createLock(
   lockType: LockType = EXCLUSIVE_LOCK_TYPE,
 ): Lockable<AcquireOptions, LeaseHandle> {
   const acquireLease = (options: AcquireOptions): Promise<LeaseHandle> =>
-    acquireWithEnclosingLocks(
-      scope.context,
-      resolveOptions(name, lockType, options, scope.defaults),
-    )
+    acquireWithEnclosingLocks(scope.client, resolveOptions(name, lockType, options, scope.defaults))
   return createLockable(scope, acquireLease)
 }
 

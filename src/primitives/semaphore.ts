@@ -45,7 +45,7 @@ export function createSemaphore(
       throw new ArgumentRangeError(
         `permits is ${weight}, but "${name}" has only ${capacity}; take ${capacity} or fewer`,
       )
-    return acquireWithEnclosingLocks(scope.context, { ...request, weight })
+    return acquireWithEnclosingLocks(scope.client, { ...request, weight })
   }
   return createLockable<SemaphoreOptions, LeaseHandle>(scope, acquireLease)
 }

@@ -30,6 +30,11 @@ export interface Clocks {
 export interface Timer {
   /** Cancels the callback. Has no effect if it has already run or been cancelled. */
   cancel(): void
+  /**
+   * Whether the callback might never run, because the timer belongs to a test's fake clock, or the
+   * global timer functions were replaced after it was set.
+   */
+  mayBeDiscarded?(): boolean
 }
 
 /**
@@ -134,12 +139,19 @@ export const realRuntime: Runtime = {
   },
   wallMs: () => Date.now(),
   after(ms, callback, keepsAlive = false) {
+    const usedSetTimeout = setTimeout
+    // Jest, Vitest and Sinon attach a `clock` property to the functions they fake.
+    const isFake = 'clock' in usedSetTimeout
     // In a test environment such as jsdom, `setTimeout` returns a number, which has no `unref`.
     const timer: Partial<NodeJS.Timeout> = timerAsyncResource.runInAsyncScope(() =>
       setTimeout(callback, Math.min(Math.max(ms, 0), MAX_TIMER_MS)),
     )
     if (!keepsAlive) timer.unref?.()
-    return { cancel: () => clearTimeout(timer as NodeJS.Timeout) }
+    const usedClearTimeout = clearTimeout
+    return {
+      cancel: () => usedClearTimeout(timer as NodeJS.Timeout),
+      mayBeDiscarded: () => isFake || setTimeout !== usedSetTimeout,
+    }
   },
   stayAlive() {
     stayAliveCount += 1

@@ -5,6 +5,7 @@
  * per second, because a system suspend delays timers by its duration and lease expiry must not be
  * delayed.
  */
+import { Heap } from '../util/heap.ts'
 import type { Runtime, Timer } from './runtime.ts'
 
 const MAX_SLEEP_MS = 1000
@@ -33,17 +34,10 @@ export interface TimerHandle {
   cancel(): void
 }
 
-interface ScheduledCallback {
-  readonly dueAt: number
-  readonly callback: () => void
-  /** The index in `#scheduledCallbacks`, for removal in constant time. */
-  index: number
-}
-
 export class TimerQueue {
   readonly #runtime: Runtime
   readonly #clock: TimerQueueClock
-  readonly #scheduledCallbacks: ScheduledCallback[] = []
+  readonly #callbacks = new Heap<() => void>()
   #timer: Timer | undefined
   #timerDueAt = Infinity
   #isInStallGrace = false
@@ -55,6 +49,7 @@ export class TimerQueue {
   }
 
   now(): number {
+    this.#replaceUnreliableTimer()
     return this.#clock.now()
   }
 
@@ -64,22 +59,20 @@ export class TimerQueue {
 
   /** Calls `callback` once, as soon as the clock has reached `at`. */
   scheduleAt(at: number, callback: () => void): TimerHandle {
-    const item = { dueAt: at, callback, index: this.#scheduledCallbacks.length }
-    this.#scheduledCallbacks.push(item)
+    this.#replaceUnreliableTimer()
+    const node = this.#callbacks.push(callback, at)
     this.#arm(at)
-    return { cancel: () => void this.#remove(item) }
+    return { cancel: () => this.#callbacks.remove(node) }
   }
 
-  /** Removes an item, and returns whether it was still pending. */
-  #remove(item: ScheduledCallback): boolean {
-    if (this.#scheduledCallbacks[item.index] !== item) return false
-    // Fill the gap with the last item.
-    const last = this.#scheduledCallbacks.pop()!
-    if (last !== item) {
-      last.index = item.index
-      this.#scheduledCallbacks[item.index] = last
-    }
-    return true
+  /** Sets a new timer if a test's fake clock may have discarded the one that all deadlines share. */
+  #replaceUnreliableTimer(): void {
+    if (!this.#timer?.mayBeDiscarded?.()) return
+    this.#timer.cancel()
+    this.#timer = undefined
+    this.#timerDueAt = Infinity
+    this.#clock.onTimerSet?.(Infinity)
+    this.#arm(this.#callbacks.first?.key ?? Infinity)
   }
 
   #arm(at: number): void {
@@ -109,14 +102,17 @@ export class TimerQueue {
     this.#isInStallGrace = hasStalled
     const now = this.#clock.now()
     if (hasStalled) return this.#arm(now + STALL_GRACE_MS)
-    const due = this.#scheduledCallbacks
-      .filter(({ dueAt }) => dueAt <= now)
-      .sort((one, other) => one.dueAt - other.dueAt)
+    const callbacks = this.#callbacks
     // A deadline that a callback adds for the current instant waits for the next timer. Otherwise,
     // a chain of such callbacks would block the event loop.
-    for (const item of due) if (this.#remove(item)) item.callback()
-    let nextAt = Infinity
-    for (const { dueAt } of this.#scheduledCallbacks) nextAt = Math.min(nextAt, dueAt)
-    this.#arm(nextAt)
+    const endOfRound = callbacks.push(() => {}, now)
+    let node = callbacks.first
+    while (node && node.sequence < endOfRound.sequence) {
+      callbacks.remove(node)
+      node.value()
+      node = callbacks.first
+    }
+    callbacks.remove(endOfRound)
+    this.#arm(callbacks.first?.key ?? Infinity)
   }
 }

@@ -82,6 +82,8 @@ export interface WatchedLock {
   readonly waiterCount: number
   /** The number of election candidates. */
   readonly candidateCount: number
+  /** Set if further callers may be waiting in the local queues of their clients. */
+  readonly mayHaveMoreWaiters?: boolean
   /** When this state was read from the backend. */
   readonly seenAt: number
   /** Since when the current holders have continuously had waiters, including any that timed out. */
@@ -142,6 +144,8 @@ export interface LockRow {
   readonly holder?: PageParticipant
   readonly waiterCount: number
   readonly candidateCount: number
+  /** Set if the counts are only lower bounds. See {@link WatchedLock.mayHaveMoreWaiters}. */
+  readonly mayHaveMoreWaiters?: boolean
   /** The waiter that has waited longest. */
   readonly oldestWaiter?: PageParticipant
   /** The most recent completed hold in the time window. */

@@ -1,5 +1,5 @@
 /** Converts a lock's status into the form that the page displays. */
-import type { Participant } from '../admin/inspect.ts'
+import type { Participant } from '../core/owner-info.ts'
 import { escapeControlChars } from '../util/format.ts'
 import {
   isCompletedJob,
@@ -66,6 +66,7 @@ export function toWatchedLock(
     waiters,
     waiterCount: status.waiterCount - standby,
     candidateCount: standby,
+    ...(status.mayHaveMoreWaiters && { mayHaveMoreWaiters: true }),
     seenAt: at,
     ...(first && {
       contendedSince: Math.min(first.since, (isSameHold && before.contendedSince) || Infinity),

@@ -159,6 +159,7 @@ function buildRow(
     heldLockCount: group.filter((lock) => lock.holders.some(({ retained }) => !retained)).length,
     waiterCount: group.reduce((sum, lock) => sum + lock.waiterCount, 0),
     candidateCount: group.reduce((sum, lock) => sum + lock.candidateCount, 0),
+    ...(group.some((lock) => lock.mayHaveMoreWaiters) && { mayHaveMoreWaiters: true }),
     ...(holder && { holder }),
     ...(next && { oldestWaiter: next }),
     ...(last && { lastHold: last }),

@@ -15,7 +15,7 @@ import { runCommand } from '../../src/cli/program.ts'
 import { COMMANDS, TOP_LEVEL_OPTIONS } from '../../src/cli/commands/index.ts'
 import { getDisplayWidth } from '../../src/cli/terminal.ts'
 import { configureOutput } from '../../src/cli/output.ts'
-import type { Participant } from '../../src/admin/inspect.ts'
+import type { Participant } from '../../src/core/owner-info.ts'
 import { formatOrdinal } from '../../src/util/format.ts'
 import type { LockStatus } from '../../src/locks.ts'
 import { getErrorMessage } from '../../src/util/error-info.ts'
@@ -86,6 +86,7 @@ function view(more: Partial<LockStatus> = {}): LockStatus {
     holders: [entry(1n)],
     waiters: [entry(2n)],
     waiterCount: 3,
+    mayHaveMoreWaiters: false,
     ...more,
   }
 }

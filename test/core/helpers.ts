@@ -2,7 +2,7 @@
 import { onTestFinished, vi } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
-import type { ConnectOptions, InternalTimeouts } from '../../src/config.ts'
+import type { ConnectOptions, InternalLimits } from '../../src/config.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { Plan, Preset, CallKind } from '../helpers/faults.ts'
 import { faulty } from '../helpers/faults.ts'
@@ -11,7 +11,7 @@ import { simulatedTime } from '../../src/testing/simulated.ts'
 import { viewOf } from '../conformance/helpers/view.ts'
 import { connect } from '../helpers/connect.ts'
 
-export interface ProcessOptions extends ConnectOptions, InternalTimeouts {
+export interface ProcessOptions extends ConnectOptions, InternalLimits {
   /** The network faults to inject. */
   readonly plan?: Plan | Preset
   /** Wraps the backend that this process uses. */

@@ -26,7 +26,8 @@ function crowd(renew?: Parameters<typeof handling>[1]['renew']): Crowd {
   const noted: Backend = {
     ...near,
     execute: (commands) => {
-      if (commands[0]!.op === 'renew') sizes.push(commands.length)
+      const renewals = commands.filter(({ op }) => op === 'renew')
+      if (renewals.length > 0) sizes.push(renewals.length)
       return near.execute(commands)
     },
   }

@@ -1,10 +1,10 @@
 /** `connect` with access to the internal timeouts, which tests raise for busy machines. */
 import type { Target } from '../../src/connect.ts'
-import type { ConnectOptions, InternalTimeouts } from '../../src/config.ts'
+import type { ConnectOptions, InternalLimits } from '../../src/config.ts'
 import { connectWithTimeouts } from '../../src/connect.ts'
 import type { Locks } from '../../src/locks.ts'
 
-export type TestOptions = ConnectOptions & InternalTimeouts
+export type TestOptions = ConnectOptions & InternalLimits
 
 export function connect(target: Target, options: TestOptions = {}): Locks {
   const {

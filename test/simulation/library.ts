@@ -7,6 +7,8 @@ import type * as etcdErrors from '../../src/backends/etcd/errors.ts'
 import type * as etcd from '../../src/backends/etcd/index.ts'
 import type * as memory from '../../src/backends/memory/index.ts'
 import type * as connect from '../../src/connect.ts'
+import type * as locks from '../../src/locks.ts'
+import type * as jobRun from '../../src/primitives/job-run.ts'
 import type * as register from '../../verify/register.ts'
 
 export const source: string = fileURLToPath(new URL('../../src', import.meta.url))
@@ -18,6 +20,8 @@ export type Library = typeof connect &
   typeof etcd &
   typeof etcdErrors &
   typeof lockTable &
+  typeof locks &
+  typeof jobRun &
   typeof register
 
 /** The guarded resource is not part of the library, but it can be mutated too. */
@@ -25,6 +29,8 @@ export const REGISTER = '../verify/register.ts'
 
 const FILES = [
   'connect.ts',
+  'locks.ts',
+  'primitives/job-run.ts',
   'backends/memory/index.ts',
   'backends/cas/backend.ts',
   'backends/etcd/index.ts',

@@ -171,7 +171,9 @@ export class Worker {
     if (lease.signal.aborted) lost()
     else lease.signal.addEventListener('abort', lost, { once: true })
 
-    if (task.everyMs > 0) (lease as LeaseHandle).heldLock.beginJob()
+    const { beginJobRun, getClient } = this.#stage.library
+    const job =
+      task.everyMs > 0 ? beginJobRun(getClient(this.locks), lease as LeaseHandle) : undefined
     const steps = task.accesses + 1
     for (let step = 0; step < steps; step += 1) {
       await this.#pause(task.holdMs / steps)
@@ -183,7 +185,7 @@ export class Worker {
     lease.signal.removeEventListener('abort', lost)
     // A final check before the release: a lease that is lost by now must be recorded as lost.
     if (lease.signal.aborted) lost()
-    if (task.everyMs > 0) (lease as LeaseHandle).heldLock.succeed(task.everyMs)
+    job?.succeed(task.everyMs)
   }
 
   #check(hold: string, lease: Lease): boolean {

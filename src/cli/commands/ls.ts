@@ -1,7 +1,7 @@
 /** `holdfast ls [PREFIX]`: prints a table of the locks that have holders or waiters. */
 import { styleText } from 'node:util'
 import { stripControlChars, formatElapsed } from '../../util/format.ts'
-import type { Participant } from '../../admin/inspect.ts'
+import type { Participant } from '../../core/owner-info.ts'
 import { isCompletedJob, getSinceRenewalMsIfOverdue } from '../../core/owner-info.ts'
 import type { LockStatus } from '../../locks.ts'
 import type { CliCommand } from '../args.ts'
@@ -53,10 +53,10 @@ export function formatLockTable(queues: readonly LockStatus[]): string {
 }
 
 function createRows(queue: LockStatus): string[][] {
-  const { holders, waiterCount, error } = queue
+  const { holders, waiterCount, mayHaveMoreWaiters, error } = queue
   const name = stripControlChars(queue.name)
   if (error !== undefined) return [[name, `cannot be read: ${stripControlChars(error)}`]]
-  const waitersCell = waiterCount > 0 ? String(waiterCount) : ''
+  const waitersCell = waiterCount > 0 ? `${waiterCount}${mayHaveMoreWaiters ? '+' : ''}` : ''
   if (holders.length === 0) return [[name, '', '', waitersCell, '']]
   return holders.map((holder, index) => {
     const leaseCell = formatElapsed(holder.remainingMs)

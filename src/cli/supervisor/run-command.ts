@@ -5,6 +5,8 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HoldfastEvents } from '../../core/events.ts'
+import { getClient } from '../../locks.ts'
+import { beginJobRun } from '../../primitives/job-run.ts'
 import type { LeaseHandle, Lease } from '../../core/lease.ts'
 import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
@@ -79,7 +81,8 @@ async function superviseCommand(
 ): Promise<ExitStatus> {
   const { lockName, stopSignal, signalHandler, ttlMs } = task
   const eventFields = { name: lockName, fencingToken: String(lease.fencingToken) }
-  if (task.jobPeriodMs !== undefined) lease.heldLock.beginJob()
+  const jobRun =
+    task.jobPeriodMs === undefined ? undefined : beginJobRun(getClient(task.locks), lease)
   let hasSentSignal = false
   /** The error of the last failed renewal, formatted as a suffix for log messages. */
   let renewErrorSuffix = ''
@@ -192,7 +195,7 @@ async function superviseCommand(
     killTimer.stop()
     // A signal after the command exited has interrupted its descendants, so the job is incomplete.
     const isSuccess = 'code' in status && status.code === 0 && getSentSignal() === signalBeforeExit
-    if (isSuccess && task.jobPeriodMs !== undefined) lease.heldLock.succeed(task.jobPeriodMs)
+    if (isSuccess && task.jobPeriodMs !== undefined) jobRun?.succeed(task.jobPeriodMs)
     else if (task.jobPeriodMs !== undefined) {
       const cause = 'code' in status ? `exit code ${status.code}` : status.signal
       logInfo(

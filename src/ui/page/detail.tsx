@@ -305,7 +305,10 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
         <section>
           <h3>
             {waiterCount > 0 ? 'Waiting' : 'On standby'}{' '}
-            <small>{formatCount(waiterCount + candidateCount)}</small>
+            <small>
+              {formatCount(waiterCount + candidateCount)}
+              {lock.mayHaveMoreWaiters && '+'}
+            </small>
           </h3>
           <ol class="meters">
             {waiters.map(({ fencingToken, displayName, since }) => (
@@ -317,6 +320,9 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
             ))}
           </ol>
           {more > 0 && <p>and {formatCount(more)} more</p>}
+          {lock.mayHaveMoreWaiters && (
+            <p>More callers may be waiting in the local queues of their clients.</p>
+          )}
         </section>
       )}
       {pastHolds.length > 0 && (

@@ -167,9 +167,10 @@ function TimelineRow({
     oldestWaiter,
     holder,
   } = row
+  const plus = row.mayHaveMoreWaiters ? '+' : ''
   const waits = [
-    waiterCount > 0 && `${formatCount(waiterCount)} waiting`,
-    candidateCount > 0 && `${formatCount(candidateCount)} on standby`,
+    waiterCount > 0 && `${formatCount(waiterCount)}${plus} waiting`,
+    candidateCount > 0 && `${formatCount(candidateCount)}${plus} on standby`,
   ]
     .filter(Boolean)
     .join(', ')

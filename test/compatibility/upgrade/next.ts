@@ -50,8 +50,8 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
 const field: readonly Patch[] = [
   {
     file: 'core/acquire-attempt.ts',
-    find: 'metadata: info,',
-    replace: 'metadata: info, colour: "red",',
+    find: 'blocking, metadata,',
+    replace: 'blocking, metadata, colour: "red",',
   },
   {
     file: 'backends/redis/batch.ts',

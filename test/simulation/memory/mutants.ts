@@ -3,8 +3,9 @@ import { REGISTER } from '../library.ts'
 import type { Mutant } from '../mutant.ts'
 
 const attempt = 'core/acquire-attempt.ts'
-const entry = 'core/held-lock.ts'
-const keeper = 'core/lease-renewer.ts'
+const heldLock = 'core/held-lock.ts'
+const renewer = 'core/lease-renewer.ts'
+const dispatcher = 'core/dispatcher.ts'
 const table = 'backends/engine/lock-table.ts'
 
 export const memoryMutants: readonly Mutant[] = [
@@ -13,14 +14,9 @@ export const memoryMutants: readonly Mutant[] = [
     mistake: 'a lease counts from when the answer came',
     patches: [
       {
-        file: keeper,
-        find: 'entry.answered(renewal, sentAt)',
-        replace: 'entry.answered(renewal, this.#clock.now())',
-      },
-      {
-        file: attempt,
-        find: 'this.answered(standing, sentAt)',
-        replace: 'this.answered(standing, clock.now())',
+        file: dispatcher,
+        find: 'call.handler.onResult(result, call.sentAt)',
+        replace: 'call.handler.onResult(result, this.#timing.clock.now())',
       },
     ],
     seedsMax: 1000,
@@ -30,19 +26,14 @@ export const memoryMutants: readonly Mutant[] = [
     mistake: 'a lease ends by the local clock only when somebody asks it',
     patches: [
       {
-        file: keeper,
-        find: 'this.#wakeAt(Math.min(entry.renewAt, entry.endsAt))',
-        replace: 'this.#wakeAt(entry.renewAt)',
+        file: renewer,
+        find: 'Math.min(entry.outstanding?.overdueAt ?? entry.renewAt, entry.request.deadline)',
+        replace: 'entry.outstanding?.overdueAt ?? entry.renewAt',
       },
       {
-        file: keeper,
-        find: 'if (entry.endsAt <= now) ended.push(entry)\n      else if (entry.renewAt <= now) due = true',
-        replace: 'if (entry.renewAt <= now) due = true',
-      },
-      {
-        file: keeper,
-        find: 'next = Math.min(next, endsAt)',
-        replace: 'next = Math.min(next)',
+        file: heldLock,
+        find: '  handleDeadline(): void {\n    this.expireIfDue()',
+        replace: '  handleDeadline(): void {',
       },
     ],
     seedsMax: 400,
@@ -54,7 +45,7 @@ export const memoryMutants: readonly Mutant[] = [
       {
         file: attempt,
         find: 'this.ttlMs = ttlMs',
-        replace: 'this.ttlMs = Math.min(session.options.claimTimeoutMs, ttlMs)',
+        replace: 'this.ttlMs = Math.min(deps.claimTimeoutMs, ttlMs)',
       },
     ],
     seedsMax: 400,
@@ -64,9 +55,9 @@ export const memoryMutants: readonly Mutant[] = [
     mistake: 'there is no margin for clocks that run differently',
     patches: [
       {
-        file: entry,
-        find: 'return sentAt + getValidityMs(Math.min(askedMs, keptMs), marginMs)',
-        replace: 'return sentAt + Math.min(askedMs, keptMs)',
+        file: heldLock,
+        find: 'return getValidityMs(ttlMs, this.#config.marginMs)',
+        replace: 'return ttlMs',
       },
     ],
     seedsMax: 1000,
@@ -77,7 +68,7 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: 'this.#leave()\n    this.#reject(error)',
+        find: 'this.#cancelRequest()\n    this.#reject(error)',
         replace: 'this.#reject(error)',
       },
     ],
@@ -113,8 +104,8 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: "if (this.#state === 'held') return\n",
-        replace: "if (this.#state === 'held') return void this.#leave()\n",
+        find: "if (this.#state === 'granted') return\n",
+        replace: "if (this.#state === 'granted') return this.#cancelRequest()\n",
       },
     ],
     seedsMax: 400,
@@ -142,14 +133,14 @@ export const memoryMutants: readonly Mutant[] = [
     mistake: 'a lease goes on when the answer to a renewal is "lost"',
     patches: [
       {
-        file: entry,
-        find: 'if (!this.#isOurs(renewal)) {',
-        replace: "if (renewal.status === 'waiting') {",
+        file: heldLock,
+        find: "if (result.status !== 'held' || result.fencingToken !== this.ref.fencingToken) {",
+        replace: "if (result.status === 'waiting') {",
       },
       {
-        file: entry,
-        find: 'const keptMs = renewal.ttlMs',
-        replace: 'const keptMs = (renewal as { ttlMs?: number }).ttlMs ?? askedMs',
+        file: heldLock,
+        find: 'Math.min(requestedTtlMs, result.ttlMs)',
+        replace: 'Math.min(requestedTtlMs, result.ttlMs ?? Infinity)',
       },
     ],
     seedsMax: 600,
@@ -166,9 +157,8 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: 'ownerToken: session.runtime.token() }',
-        replace:
-          'ownerToken: ((session as never as Record<string, string>)[`token of ${request.queue}`] ??= session.runtime.token()) }',
+        find: 'ownerToken: deps.timing.runtime.token() }',
+        replace: 'ownerToken: (deps.tokenOfAllAttempts ??= deps.timing.runtime.token()) }',
       },
     ],
     seedsMax: 400,
@@ -179,7 +169,7 @@ export const memoryMutants: readonly Mutant[] = [
     patches: [
       {
         file: attempt,
-        find: "if (answer.status === 'held' || answer.status === 'waiting') this.#leave()\n",
+        find: "if (result.status === 'held' || result.status === 'waiting') this.#cancelRequest()\n",
         replace: '',
       },
     ],
@@ -203,7 +193,7 @@ export const memoryMutants: readonly Mutant[] = [
     mistake: 'after data loss, a waiter is granted the lock before the previous holder has noticed',
     patches: [
       {
-        file: 'core/acquire-retry.ts',
+        file: 'core/acquisition.ts',
         find: 'DATA_LOSS_GRACE_MS = 2000',
         replace: 'DATA_LOSS_GRACE_MS = 0',
       },
@@ -215,10 +205,10 @@ export const memoryMutants: readonly Mutant[] = [
     mistake: 'a late answer revives a lease that was reported lost',
     patches: [
       {
-        file: entry,
-        find: 'if (!this.#isHeld) return\n    if (!this.#isOurs',
+        file: heldLock,
+        find: 'if (!this.isActive) return\n    // Compare the',
         replace:
-          "if (this.#state === 'released') return\n    this.#state = 'held'\n    this.#loss = undefined\n    if (!this.#isOurs",
+          "if (this.#state === 'released') return\n    this.#state = 'held'\n    this.#lossError = undefined\n    // Compare the",
       },
     ],
     seedsMax: 400,

@@ -1,0 +1,396 @@
+/**
+ * The state of one caller across all of its attempts: its deadline, its cancellation, its backoff
+ * during an outage, and the error to report. All times are readings of the timeout clock.
+ */
+import type { QueueSnapshot } from '../contract.ts'
+import { BackendError, ClosedError, UnavailableError, WaitTimeoutError } from '../errors.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
+import type { Timing } from '../runtime/timing.ts'
+import { onAbort } from '../util/abort.ts'
+import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
+import { getErrorMessage } from '../util/error-info.ts'
+import { formatDuration } from '../util/format.ts'
+import type { Dispatcher } from './dispatcher.ts'
+import { emit } from './events.ts'
+import type { LeaseHandle } from './lease.ts'
+import type { LocalQueue, LocalQueues, Outage, Waiter } from './local-queue.ts'
+import type { ResolvedOptions } from './options.ts'
+import type { OwnerMetadata, ParentLock } from './owner-info.ts'
+import { formatOwnerFromMetadata } from './owner-info.ts'
+import type { Closable, Shutdown } from './shutdown.ts'
+
+/**
+ * How long a waiter pauses before it queues again when the server has lost its request. The
+ * previous holder may still be working. It needs up to a second to notice the loss (see
+ * `data-loss-monitor.ts` and `lease-renewer.ts`), and has the rest of this time to stop.
+ */
+const DATA_LOSS_GRACE_MS = 2000
+/** The holder is looked up this long before `wait` ends, so that the error can name it. */
+const HOLDER_LOOKUP_LEAD_MS = 500
+
+/** The code that is acquiring a lock. */
+export interface Caller {
+  /** The leases of the caller and its enclosing code. */
+  readonly heldLeases: readonly LeaseHandle[]
+  /** The stack trace of the call. Only captured for a possible self-deadlock. */
+  readonly stack?: string | undefined
+  /** Metadata to add to the default description of this process. */
+  readonly metadata?: Partial<OwnerMetadata> | undefined
+}
+
+export interface AcquisitionDeps {
+  readonly timing: Timing
+  readonly dispatcher: Dispatcher
+  readonly localQueues: LocalQueues
+  readonly shutdown: Shutdown
+  readonly backend: { readonly kind: string; readonly isLocal: boolean }
+  readonly requestTimeoutMs: number
+  /** Called when a caller first has to wait. The returned handle is cancelled when it is done. */
+  watchSlowAcquire(acquisition: Acquisition): TimerHandle
+}
+
+export class Acquisition implements Waiter, Closable {
+  readonly options: ResolvedOptions
+  readonly caller: Caller
+  readonly startedAt: number
+  /** The fencing token of its request on the server, or 0 if it has not been queued there. */
+  fencingToken = 0
+  /** Whether another holder may have come first. */
+  waited = false
+  /** Ends the current step when the caller aborts or the client is closed. */
+  onCancel: ((error: unknown) => void) | undefined
+
+  readonly #deps: AcquisitionDeps
+  readonly #allowExit: () => void
+  readonly #removeAbortListener: (() => void) | undefined
+  #queue: LocalQueue | undefined
+  #aheadOnServer = 0
+  /** The last sign of progress, or the start of the current attempt if that is later. */
+  #progressAt: number
+  #hasProgress = false
+  #outage: Outage | undefined
+  #retryCount = 0
+  #slowAcquireWatch: TimerHandle | undefined
+
+  /** Keeps the process alive until `end` is called. */
+  constructor(deps: AcquisitionDeps, options: ResolvedOptions, caller: Caller) {
+    const { signal } = options
+    this.#deps = deps
+    this.options = options
+    this.caller = caller
+    this.startedAt = deps.timing.timeouts.now()
+    this.#progressAt = this.startedAt
+    this.#removeAbortListener = signal && onAbort(signal, () => this.onCancel?.(signal.reason))
+    this.#allowExit = deps.timing.runtime.stayAlive()
+    deps.shutdown.register(this)
+  }
+
+  end(): void {
+    this.#slowAcquireWatch?.cancel()
+    this.#removeAbortListener?.()
+    this.#allowExit()
+    this.#deps.shutdown.unregister(this)
+    this.leaveLocalQueue()
+  }
+
+  handleClose(error: ClosedError): void {
+    this.onCancel?.(error)
+  }
+
+  get weight(): number {
+    return this.options.weight
+  }
+
+  get parentLock(): ParentLock | undefined {
+    return this.caller.metadata?.parentLock
+  }
+
+  get ahead(): number {
+    return this.#queue?.countAhead(this) ?? this.#aheadOnServer
+  }
+
+  /** Whether this caller has taken the last waiter slot, so that later ones wait locally. */
+  get isAtWaiterLimit(): boolean {
+    return this.#queue?.isFull === true
+  }
+
+  get waitedMs(): number {
+    return this.#now - this.startedAt
+  }
+
+  /**
+   * When the caller gives up unless the server replies. An explicit `wait` also covers outages.
+   * Otherwise an outage may last for one request timeout, and a try gives up at once.
+   */
+  get deadline(): number {
+    const { waitMs, hasExplicitTimeout } = this.options
+    if (waitMs > 0 && hasExplicitTimeout) return this.startedAt + waitMs
+    if (!this.#outage) return Infinity
+    return this.#outage.since + (waitMs === 0 ? 0 : this.#deps.requestTimeoutMs)
+  }
+
+  /** Describes the current outage, if there is one. */
+  get outageMessage(): string | undefined {
+    const isLocalWaiter = this.#queue?.countAhead(this) !== undefined
+    const outage = isLocalWaiter ? this.#queue?.outage : this.#outage
+    if (!outage) return undefined
+    return getServerError(outage)?.message ?? this.#describeOutage(outage, 'is not responding')
+  }
+
+  get isInOutage(): boolean {
+    return this.#outage !== undefined
+  }
+
+  // Local queue
+
+  /** Takes a waiter slot. Returns a promise if the caller has to wait for one. */
+  enterLocalQueue(): Promise<void> | undefined {
+    const queue = this.#deps.localQueues.getOrCreate(this.options.queueName)
+    this.#queue = queue
+    const admission = queue.add(this)
+    return admission && this.#waitLocally(queue, admission)
+  }
+
+  /** Frees the waiter slot, or the place in the local queue. Idempotent. */
+  leaveLocalQueue(): void {
+    if (!this.#queue) return
+    this.#queue = undefined
+    this.#deps.localQueues.remove(this.options.queueName, this)
+  }
+
+  async #waitLocally(queue: LocalQueue, admission: Promise<void>): Promise<void> {
+    let timeout: TimerHandle | undefined
+    try {
+      await new Promise<void>((resolve, reject) => {
+        this.onCancel = reject
+        timeout = this.scheduleWaitTimeout(reject, () => this.#adoptServerState(queue, true))
+        void admission.then(resolve)
+        this.#recordQueued(undefined)
+      })
+    } finally {
+      timeout?.cancel()
+    }
+    this.#adoptServerState(queue, false)
+  }
+
+  /**
+   * Gives a local waiter the admitted callers' view of the server. Without it, each group of
+   * admitted callers would need its own timeout to notice an outage, one after the other.
+   */
+  #adoptServerState({ hasReply, outage }: LocalQueue, isGivingUp: boolean): void {
+    const progressAt = this.#deps.dispatcher.getProgressSince(this.startedAt)
+    this.#hasProgress = hasReply || progressAt !== undefined
+    if (outage || (isGivingUp && !this.#hasProgress))
+      this.#outage = { since: Math.max(outage?.since ?? 0, this.startedAt), cause: outage?.cause }
+  }
+
+  // Attempts
+
+  /** @throws The reason against another attempt, if there is one. */
+  checkBeforeAttempt(): void {
+    const { signal, name } = this.options
+    signal?.throwIfAborted()
+    if (this.#deps.shutdown.isClosed) throw new ClosedError(name)
+    const outage = this.#outage
+    if (!outage) return
+    // A new request would fail with this error at once.
+    if (isPermanentError(outage.cause)) throw outage.cause
+    if (this.#now >= this.deadline) throw this.#createOutageError(outage)
+  }
+
+  /** Returns how soon the new attempt needs a reply. */
+  beginAttempt(isFirst: boolean): number {
+    if (!isFirst) this.#progressAt = this.#now
+    return Math.min(this.#deps.requestTimeoutMs, this.deadline - this.#progressAt)
+  }
+
+  /** Called when a request or its grant has expired. Throws if there is no time for another. */
+  checkAfterExpiry(): void {
+    const { name, waitMs, ttlMs } = this.options
+    this.waited = true
+    if (this.waitedMs < waitMs) return
+    if (this.#deps.shutdown.isClosed) throw new ClosedError(name)
+    if (waitMs > 0) throw new WaitTimeoutError(name, this.waitedMs, undefined)
+    const message = `"${name}": the server responds too slowly for a ttl of ${formatDuration(ttlMs)}; use a longer one`
+    throw new UnavailableError(name, message)
+  }
+
+  /** Records a reply to one of this caller's commands, which ends an outage. */
+  recordReply(): void {
+    this.#progressAt = this.#now
+    this.#hasProgress = true
+    this.#outage = undefined
+    this.#retryCount = 0
+    if (!this.#queue) return
+    this.#queue.hasReply = true
+    this.#queue.outage = undefined
+  }
+
+  /** Records that the server is working through the commands ahead of this caller's. */
+  recordProgress(at: number | undefined): void {
+    if (at === undefined) return
+    this.#progressAt = Math.max(this.#progressAt, at)
+    this.#hasProgress = true
+    // Progress on other commands says nothing about an error such as `STORE_FULL`.
+    if (this.#outage && !getServerError(this.#outage)) this.#outage = undefined
+  }
+
+  /**
+   * Records a command that failed, or timed out if `cause` is `undefined`.
+   *
+   * @param progressAt - The last progress while the command was pending.
+   */
+  recordFailure(cause: unknown, progressAt: number = -Infinity): void {
+    const since = this.#outage?.since ?? Math.max(this.#progressAt, progressAt)
+    this.#outage = { since, cause: cause ?? this.#outage?.cause }
+    // A caller with a short `wait` can give up while the server is healthy.
+    const isOutageOfQueue = cause !== undefined || this.#now - since >= this.#deps.requestTimeoutMs
+    if (this.#queue && isOutageOfQueue)
+      this.#queue.outage = { ...this.#outage, since: this.#queue.outage?.since ?? since }
+    const { name, kind } = this.options
+    emit('holdfast:unavailable', () => ({
+      name,
+      kind,
+      unavailableMs: this.#now - since,
+      message: `"${name}" has to wait: ${this.outageMessage}`,
+    }))
+    this.#slowAcquireWatch ??= this.#deps.watchSlowAcquire(this)
+  }
+
+  /** Records the caller's place in the server's queue. */
+  recordPosition(fencingToken: number, ahead: number): void {
+    this.#aheadOnServer = ahead
+    if (fencingToken === this.fencingToken) return
+    // A caller that comes from the local queue has been reported already.
+    const isReported = this.waited && this.fencingToken === 0
+    this.fencingToken = fencingToken
+    if (!isReported) this.#recordQueued(fencingToken)
+  }
+
+  #recordQueued(fencingToken: number | undefined): void {
+    const { name, kind } = this.options
+    this.waited = true
+    this.#slowAcquireWatch ??= this.#deps.watchSlowAcquire(this)
+    emit('holdfast:queued', () => ({
+      name,
+      kind,
+      fencingToken: fencingToken === undefined ? undefined : BigInt(fencingToken),
+      ahead: this.ahead,
+    }))
+  }
+
+  /**
+   * Waits before the next attempt, with backoff and until the last one has been cancelled on the
+   * server. Each caller thus has only one command pending, however long an outage lasts.
+   */
+  async backOff(cancelled: Promise<void>): Promise<void> {
+    const { timing } = this.#deps
+    // A server whose memory is full confirms the cancellation at once, and rejects the next attempt.
+    const backoffMs = withJitter(getBackoffMs(this.#retryCount++), timing.runtime.random())
+    const isReady = Promise.all([cancelled, timing.sleep(backoffMs, undefined, false)])
+    await this.#sleep(backoffMs + this.options.ttlMs, isReady)
+  }
+
+  /** Gives the previous holder time to stop after the server has lost the queue. */
+  awaitGracePeriod(): Promise<void> {
+    return this.#sleep(DATA_LOSS_GRACE_MS)
+  }
+
+  /** Sleeps for `ms`, or until `isReady` resolves, the deadline passes or the call is cancelled. */
+  async #sleep(ms: number, isReady?: Promise<unknown>): Promise<void> {
+    const remainingMs = this.deadline - this.#now
+    if (remainingMs <= 0 || this.#deps.shutdown.isClosed || this.options.signal?.aborted) return
+    await this.#deps.timing.sleep(Math.min(ms, remainingMs), (wake) => {
+      this.onCancel = wake
+      void isReady?.then(wake)
+    })
+  }
+
+  // Timeout
+
+  /** Reads the holders. Waiters for one name share a read, because there may be thousands. */
+  inspect(): Promise<QueueSnapshot | null> {
+    const queue = this.#queue
+    if (queue?.pendingSnapshot) return queue.pendingSnapshot
+    const command = { op: 'inspect', name: this.options.queueName, maxWaiters: 0 } as const
+    const snapshot = this.#deps.dispatcher.send(command, { priority: 'background' })
+    if (!queue) return snapshot
+    return (queue.pendingSnapshot = snapshot.finally(() => (queue.pendingSnapshot = undefined)))
+  }
+
+  /** Calls `onTimeout` with the caller's error when `wait` ends while the caller is queued. */
+  scheduleWaitTimeout(
+    onTimeout: (error: unknown) => void,
+    beforeTimeout?: () => void,
+  ): TimerHandle | undefined {
+    const { waitMs } = this.options
+    if (waitMs === Infinity) return undefined
+    const { timeouts } = this.#deps.timing
+    const timeoutAt = this.startedAt + waitMs
+    let snapshot: QueueSnapshot | null = null
+    let snapshotAt = 0
+    const timeOut = (): void => {
+      beforeTimeout?.()
+      onTimeout(this.#createTimeoutError(snapshot, snapshotAt))
+    }
+    let timer = timeouts.scheduleAt(timeoutAt - Math.min(HOLDER_LOOKUP_LEAD_MS, waitMs / 2), () => {
+      this.inspect().then(
+        (result) => {
+          snapshot = result
+          snapshotAt = this.#now
+        },
+        // The error then simply does not name the holder.
+        () => {},
+      )
+      timer = timeouts.scheduleAt(timeoutAt, timeOut)
+    })
+    return { cancel: () => timer.cancel() }
+  }
+
+  #createTimeoutError(snapshot: QueueSnapshot | null, snapshotAt: number): Error {
+    if (this.#outage) return this.#createOutageError(this.#outage)
+    const holder = snapshot?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
+    // A local backend frees the lock of a crashed holder at once, so its expiry is irrelevant.
+    const mayHaveCrashed = holder && !holder.retained && !this.#deps.backend.isLocal
+    const expiresInMs = mayHaveCrashed ? snapshotAt + holder.remainingMs - this.#now : 0
+    return new WaitTimeoutError(
+      this.options.name,
+      this.waitedMs,
+      this.ahead,
+      formatOwnerFromMetadata(holder?.metadata),
+      expiresInMs > 0 ? expiresInMs : undefined,
+    )
+  }
+
+  #createOutageError(outage: Outage): Error {
+    const { name, waitMs, hasExplicitTimeout } = this.options
+    const { cause } = outage
+    const outageMs = this.#now - outage.since
+    // The wait has ended while a command was pending, which is normal for a healthy server.
+    if (this.#hasProgress && cause === undefined && outageMs < this.#deps.requestTimeoutMs)
+      return new WaitTimeoutError(name, this.waitedMs, undefined)
+    const serverError = getServerError(outage)
+    if (serverError) return serverError
+    const isRefused = cause !== undefined && outageMs < 1000
+    const problem = isRefused
+      ? 'cannot be reached'
+      : `did not respond within ${formatDuration(outageMs)}`
+    const advice = waitMs > 0 && !hasExplicitTimeout ? '. To retry during an outage, set wait' : ''
+    const message = `"${name}": ${this.#describeOutage(outage, problem)}${advice}`
+    return new UnavailableError(name, message, cause === undefined ? undefined : { cause })
+  }
+
+  #describeOutage({ cause }: Outage, problem: string): string {
+    const reason = cause === undefined ? '' : `: ${getErrorMessage(cause)}`
+    return `the server (${this.#deps.backend.kind}) ${problem}${reason}`
+  }
+
+  get #now(): number {
+    return this.#deps.timing.timeouts.now()
+  }
+}
+
+/** Returns the cause of an outage if the server itself reported it, such as `STORE_FULL`. */
+function getServerError({ cause }: Outage): BackendError | undefined {
+  return cause instanceof BackendError && cause.code !== 'UNAVAILABLE' ? cause : undefined
+}

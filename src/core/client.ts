@@ -1,0 +1,134 @@
+/** Wires the services of one client together. Each service receives only what it uses. */
+import type { Backend } from '../contract.ts'
+import type { Runtime } from '../runtime/runtime.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
+import { Timing } from '../runtime/timing.ts'
+import type { AcquireDeps } from './acquire.ts'
+import { acquire } from './acquire.ts'
+import type { Acquisition, Caller } from './acquisition.ts'
+import { DataLossMonitor } from './data-loss-monitor.ts'
+import type { DispatcherLimits } from './dispatcher.ts'
+import { Dispatcher } from './dispatcher.ts'
+import type { LeaseDeps, LeaseHandle } from './lease.ts'
+import { LeaseRenewer } from './lease-renewer.ts'
+import { LocalQueues } from './local-queue.ts'
+import type { ResolvedOptions } from './options.ts'
+import { MetadataEncoder } from './owner-info.ts'
+import { Releaser } from './releaser.ts'
+import { Shutdown } from './shutdown.ts'
+
+export interface ClientLimits extends DispatcherLimits {
+  /** How many callers may wait for one name on the server. The rest waits locally. */
+  readonly maxWaitersPerName: number
+  /** See `LockRequest.waiterTtlMs`. */
+  readonly waiterTtlMs: number
+  /** See `LockRequest.claimTimeoutMs`. */
+  readonly claimTimeoutMs: number
+  /** How long a critical section may continue after a loss, or after `close`. */
+  readonly graceMs: number
+  /** When a slow acquisition is first reported. */
+  readonly slowAcquireAfterMs: number
+  /** The longest time between further reports. */
+  readonly slowAcquireIntervalMs: number
+}
+
+/** Features that observe the core. They are passed in, because the core does not import them. */
+export interface ClientHooks {
+  watchSlowAcquire(client: Client, acquisition: Acquisition): TimerHandle
+  watchReleaseRequests(client: Client, lease: LeaseHandle): void
+}
+
+/** The services on which primitives and administrative commands are built. */
+export interface Client {
+  /** Describes the backend. To use it, go through `dispatcher`. */
+  readonly backend: { readonly kind: string; readonly isLocal: boolean }
+  readonly limits: ClientLimits
+  readonly timing: Timing
+  readonly dispatcher: Dispatcher
+  readonly releaser: Releaser
+  readonly localQueues: LocalQueues
+  readonly metadataEncoder: MetadataEncoder
+  readonly shutdown: Shutdown
+  acquire(options: ResolvedOptions, caller: Caller): Promise<LeaseHandle>
+}
+
+export function createClient(
+  backend: Backend,
+  runtime: Runtime,
+  limits: ClientLimits,
+  hooks: ClientHooks,
+): Client {
+  const { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, graceMs } = limits
+  const isBackendLocal = backend.isLocal ?? false
+  const description = { kind: backend.kind, isLocal: isBackendLocal }
+  const timing = new Timing(runtime, isBackendLocal)
+  const dispatcher = new Dispatcher(backend, timing, limits)
+  const releaser = new Releaser(dispatcher, timing)
+  const renewer = new LeaseRenewer(dispatcher, timing, requestTimeoutMs)
+  const dataLossMonitor = new DataLossMonitor(dispatcher, timing, () => renewer.resync())
+  const localQueues = new LocalQueues(limits.maxWaitersPerName)
+  const metadataEncoder = new MetadataEncoder(runtime)
+  const unsubscribe = dispatcher.subscribe((event) => {
+    if (event.type === 'resync') renewer.resync()
+    else renewer.handleRequestChanged(event.name, event.fencingToken)
+  })
+  const shutdown = new Shutdown(timing, releaser, {
+    graceMs,
+    isBackendLocal,
+    async disconnect(isExiting) {
+      unsubscribe()
+      // Closing a local backend would remove the socket that proves the exit of this process.
+      if (!(isExiting && isBackendLocal)) await dispatcher.close()
+    },
+  })
+  const leaseDeps: LeaseDeps = {
+    clock: timing.clock,
+    dispatcher,
+    renewer,
+    releaser,
+    onStart(lease) {
+      shutdown.addLease(lease)
+      dataLossMonitor.add(lease.heldLock)
+    },
+    onEnd(lease) {
+      shutdown.removeLease(lease)
+      dataLossMonitor.remove(lease.heldLock)
+    },
+    watchReleaseRequests: (lease) => hooks.watchReleaseRequests(client, lease),
+  }
+  const acquireDeps: AcquireDeps = {
+    metadataEncoder,
+    acquisition: {
+      timing,
+      dispatcher,
+      localQueues,
+      shutdown,
+      backend: description,
+      requestTimeoutMs,
+      watchSlowAcquire: (acquisition) => hooks.watchSlowAcquire(client, acquisition),
+    },
+    attempt: {
+      timing,
+      dispatcher,
+      renewer,
+      releaser,
+      leaseDeps,
+      isBackendLocal,
+      requestTimeoutMs,
+      waiterTtlMs,
+      claimTimeoutMs,
+    },
+  }
+  const client: Client = {
+    backend: description,
+    limits,
+    timing,
+    dispatcher,
+    releaser,
+    localQueues,
+    metadataEncoder,
+    shutdown,
+    acquire: (options, caller) => acquire(acquireDeps, options, caller),
+  }
+  return client
+}

@@ -1,0 +1,138 @@
+/**
+ * Sends releases, and retries them in the background until the server confirms them or the request
+ * must have expired. Abort signals do not stop a release, because a request without an owner would
+ * block its queue.
+ */
+import type { ReleaseCommand, RequestRef } from '../contract.ts'
+import type { Timing } from '../runtime/timing.ts'
+import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
+import { getErrorCode } from '../util/error-info.ts'
+import type { Dispatcher, SendOptions } from './dispatcher.ts'
+
+/** The outcome of the first attempt. After `unconfirmed`, retries continue in the background. */
+export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
+
+/**
+ * Called when the first attempt of a release has failed. The release counts as pending until the
+ * returned promise resolves.
+ *
+ * @param retries - Resolves when the retries have ended, with whether one of them succeeded.
+ */
+type RetryObserver = (error: unknown, retries: Promise<boolean>) => Promise<void>
+
+const RELEASE_OPTIONS: SendOptions = { priority: 'urgent' }
+
+export class Releaser {
+  readonly #dispatcher: Dispatcher
+  readonly #timing: Timing
+  readonly #retryObservers = new WeakMap<RequestRef, RetryObserver>()
+  #pendingCount = 0
+  #onIdle = (): void => {}
+  #retriesCancellations = true
+  #sendsPlainReleases = true
+
+  constructor(dispatcher: Dispatcher, timing: Timing) {
+    this.#dispatcher = dispatcher
+    this.#timing = timing
+  }
+
+  /**
+   * Removes a holder or waiter. Never rejects.
+   *
+   * @param retryForMs - How long the server keeps the request without a release.
+   * @param onFinished - Called when the release has succeeded, or its retries have ended.
+   */
+  async release(
+    command: ReleaseCommand,
+    retryForMs: number,
+    onFinished?: () => void,
+  ): Promise<ReleaseReply> {
+    if (!this.#sendsPlainReleases && command.retainMs === 0) {
+      onFinished?.()
+      return 'removed'
+    }
+    const retryUntil = this.#timing.clock.now() + retryForMs
+    this.#pendingCount += 1
+    try {
+      const existed = await this.#dispatcher.send(command, RELEASE_OPTIONS)
+      this.#finish(onFinished)
+      return existed ? 'removed' : 'not-found'
+    } catch (error) {
+      const retries = isPermanentError(error, true)
+        ? Promise.resolve(false)
+        : this.#retry(command, retryUntil)
+      const observed = this.#retryObservers.get(command.ref)?.(error, retries) ?? retries
+      void observed.then(() => this.#finish(onFinished))
+      // The request was removed, but a failover could restore it, so the retries still run.
+      return getErrorCode(error) === 'NOT_REPLICATED' ? 'removed' : 'unconfirmed'
+    }
+  }
+
+  /** Calls `observer` if the release of this request has to be retried. */
+  observeRetries(ref: RequestRef, observer: RetryObserver): void {
+    this.#retryObservers.set(ref, observer)
+  }
+
+  /**
+   * Keeps `waitUntilIdle` and the process waiting for the reply to a cancelled `acquire`, which may
+   * need another release. Without this, the following race would leave an orphaned holder:
+   *
+   * 1. The caller cancels, and its release overtakes the `acquire`.
+   * 2. The process exits.
+   * 3. The `acquire` is executed.
+   *
+   * @returns A function to call once, when the reply has been handled or has timed out.
+   */
+  expectLateReply(): () => void {
+    const allowExit = this.#timing.runtime.stayAlive()
+    this.#pendingCount += 1
+    return () => this.#finish(allowExit)
+  }
+
+  /**
+   * Stops retrying the cancellations of waiters, which expire soon. The releases of holders are
+   * still retried, because a restarting server may be back before `close` gives up.
+   */
+  stopRetryingCancellations(): void {
+    this.#retriesCancellations = false
+  }
+
+  /** From now on, only releases with a retention are sent. The rest is left to the process exit. */
+  deferToProcessExit(): void {
+    this.#sendsPlainReleases = false
+  }
+
+  /** Waits until no release is pending, or the server stops making progress. */
+  waitUntilIdle(): Promise<void> {
+    const idle = new Promise<void>((resolve) => {
+      this.#onIdle = resolve
+      if (this.#pendingCount === 0) resolve()
+    })
+    return this.#dispatcher.waitWhileProgressing(idle)
+  }
+
+  #finish(onFinished: (() => void) | undefined): void {
+    this.#pendingCount -= 1
+    if (this.#pendingCount === 0) this.#onIdle()
+    onFinished?.()
+  }
+
+  /** Returns whether a retry succeeded. The backoff does not keep the process alive. */
+  async #retry(command: ReleaseCommand, retryUntil: number): Promise<boolean> {
+    const { clock, runtime } = this.#timing
+    const isHolder = command.ref.fencingToken !== undefined
+    for (let retryCount = 0; ; retryCount += 1) {
+      if (!isHolder && !this.#retriesCancellations) break
+      const backoffMs = getBackoffMs(retryCount)
+      if (clock.now() + backoffMs >= retryUntil) break
+      await this.#timing.sleep(withJitter(backoffMs, runtime.random()), undefined, false)
+      try {
+        await this.#dispatcher.send(command, RELEASE_OPTIONS)
+        return true
+      } catch (error) {
+        if (isPermanentError(error, true)) break
+      }
+    }
+    return false
+  }
+}

@@ -1,0 +1,237 @@
+/**
+ * Ends a client's waiters and leases: on `close()`, on a signal, or when the event loop runs empty.
+ */
+import { ClosedError } from '../errors.ts'
+import { nextLoopIteration } from '../runtime/next-tick.ts'
+import type { Timing } from '../runtime/timing.ts'
+import { formatDuration } from '../util/format.ts'
+import { warnSync } from '../util/warnings.ts'
+import type { LeaseHandle } from './lease.ts'
+import type { Releaser } from './releaser.ts'
+
+/** After this many calls on a closed client, the next rejection waits for an event loop iteration. */
+const REJECTIONS_PER_TICK = 16
+/** The `beforeExit` listener is removed within this time after the last lease has ended. */
+const EXIT_LISTENER_CHECK_MS = 1000
+
+/** A waiter or a polling loop, which ends when the client is closed. */
+export interface Closable {
+  handleClose(error: ClosedError): void
+}
+
+export interface ShutdownOptions {
+  /** How long to wait for running critical sections. */
+  readonly graceMs: number
+  /** A local backend detects the exit of this process, and waits for its child processes. */
+  readonly isBackendLocal: boolean
+  /** Disconnects from the backend. `isExiting` is set if a signal is ending the process. */
+  disconnect(isExiting: boolean): Promise<void>
+}
+
+export class Shutdown {
+  readonly #timing: Timing
+  readonly #releaser: Releaser
+  readonly #options: ShutdownOptions
+  readonly #closables = new Set<Closable>()
+  readonly #leases = new Set<LeaseHandle>()
+  /** The active leases that a critical section runs under, and will release. */
+  readonly #running = new Set<LeaseHandle>()
+  readonly #sectionEndListeners = new Set<() => void>()
+  readonly #delays = new Set<Promise<void>>()
+  readonly #cleanUps: (() => Promise<void>)[] = []
+  #removeExitListener: (() => void) | undefined
+  #isClosed = false
+  #rejectionCount = 0
+  #closing: Promise<void> | undefined
+  /** Set by `drain`. Resolves when the critical sections or their grace period have ended. */
+  #draining: Promise<void> | undefined
+
+  constructor(timing: Timing, releaser: Releaser, options: ShutdownOptions) {
+    this.#timing = timing
+    this.#releaser = releaser
+    this.#options = options
+  }
+
+  get isClosed(): boolean {
+    return this.#isClosed
+  }
+
+  /**
+   * Rejects a call on a closed client. It yields now and then: a loop that retries on any error
+   * would otherwise starve the event loop, and the shutdown would never finish.
+   */
+  async rejectClosed(lockName?: string): Promise<never> {
+    this.#rejectionCount += 1
+    if (this.#rejectionCount % REJECTIONS_PER_TICK === 0) await new Promise<void>(nextLoopIteration)
+    throw new ClosedError(lockName)
+  }
+
+  register(closable: Closable): void {
+    this.#closables.add(closable)
+  }
+
+  unregister(closable: Closable): void {
+    this.#closables.delete(closable)
+  }
+
+  addLease(lease: LeaseHandle): void {
+    this.#leases.add(lease)
+    if (!this.#removeExitListener && !this.#options.isBackendLocal) this.#watchExit()
+  }
+
+  removeLease(lease: LeaseHandle): void {
+    this.#leases.delete(lease)
+    this.#running.delete(lease)
+  }
+
+  /**
+   * Marks leases as used by a critical section, which `close` then waits for.
+   *
+   * @returns A function to call when the section has ended and its leases are released.
+   */
+  enterCriticalSection(leases: readonly LeaseHandle[]): () => void {
+    for (const lease of leases) if (lease.heldLock.isActive) this.#running.add(lease)
+    return this.#notifySectionEnded
+  }
+
+  /** Keeps the connection open until `work` has resolved. */
+  delayDisconnect(work: Promise<void>): void {
+    this.#delays.add(work)
+    void work.then(() => this.#delays.delete(work))
+  }
+
+  /** Runs `cleanUp` as the last step of `close`. */
+  afterClose(cleanUp: () => Promise<void>): void {
+    this.#cleanUps.push(cleanUp)
+  }
+
+  /**
+   * Cancels all waiters, releases all leases, and disconnects. A lease with a running critical
+   * section is renewed until the section ends, for `graceMs` at most, and is then left to expire.
+   *
+   * @param callerLeases - The leases of the code that calls `close`. The returned promise does not
+   *   wait for their critical sections, because those are waiting for it.
+   */
+  close(callerLeases: readonly LeaseHandle[] = []): Promise<void> {
+    if (!this.#isClosed) {
+      this.#stopAcceptingCalls()
+      for (const lease of this.#leases) this.#closeLease(lease)
+    }
+    this.#closing ??= this.#finish()
+    return callerLeases.length === 0
+      ? this.#closing
+      : Promise.race([this.#closing, this.#waitForCriticalSections(callerLeases)])
+  }
+
+  /**
+   * The first phase of a shutdown on a signal. Unlike `close`, it keeps the leases from `acquire`,
+   * because the application has had no chance to finish its work under them.
+   */
+  drain(): Promise<void> {
+    // An aborted function usually ends before its child process does, so a release would be early.
+    if (this.#options.isBackendLocal) this.#releaser.deferToProcessExit()
+    this.#draining ??= this.#waitForCriticalSections([])
+    this.#stopAcceptingCalls()
+    for (const lease of this.#leases) lease.interrupt(new ClosedError())
+    return this.#draining
+  }
+
+  /** The second phase, right before the process ends. */
+  async terminate(): Promise<void> {
+    for (const lease of this.#leases) if (!this.#running.has(lease)) this.#releaseBeforeExit(lease)
+    await this.close()
+  }
+
+  #stopAcceptingCalls(): void {
+    // Set this first: cancellations run application code, which may acquire or close again.
+    this.#isClosed = true
+    this.#releaser.stopRetryingCancellations()
+    for (const closable of this.#closables) closable.handleClose(new ClosedError())
+  }
+
+  #closeLease(lease: LeaseHandle): void {
+    const lock = lease.heldLock
+    const error = new ClosedError()
+    if (lock.expireIfDue()) return
+    if (this.#running.has(lease)) return lease.interrupt(error)
+    lock.markLost(lock.createError('closed', 'ended because the client was closed.', error))
+    void lock.release()
+  }
+
+  async #finish(): Promise<void> {
+    const { isBackendLocal } = this.#options
+    await (this.#draining ?? this.#waitForCriticalSections([]))
+    for (const lease of this.#running) this.#abandon(lease)
+    await this.#releaser.waitUntilIdle()
+    // A local backend is never unreachable, but its disk may be full for hours.
+    if (!isBackendLocal) await Promise.all(this.#delays)
+    this.#stopWatchingExit()
+    await this.#options.disconnect(this.#draining !== undefined)
+    for (const cleanUp of this.#cleanUps) await cleanUp()
+  }
+
+  #abandon({ heldLock: lock, name }: LeaseHandle): void {
+    const { graceMs, isBackendLocal } = this.#options
+    const detail = 'ended: the client was closed, and its function exceeded the grace period.'
+    const isFreedByExit = isBackendLocal && this.#draining !== undefined
+    if (!isFreedByExit) lock.abandon(() => lock.createError('closed', detail, new ClosedError()))
+    // Synchronous, because many programs call `process.exit` as soon as `close` has resolved.
+    warnSync(
+      'GRACE_PERIOD_EXCEEDED',
+      `the function under "${name}" is still running after the grace period of ${formatDuration(graceMs)}, and may be interrupted. ` +
+        'Make it stop when the signal of its lease aborts, or set a longer grace.',
+    )
+  }
+
+  readonly #notifySectionEnded = (): void => {
+    for (const listener of this.#sectionEndListeners) listener()
+  }
+
+  /** Waits for all critical sections except those of `ignored`, for `graceMs` at most. */
+  async #waitForCriticalSections(ignored: readonly LeaseHandle[]): Promise<void> {
+    const isDone = (): boolean =>
+      this.#running.size === ignored.filter((lease) => this.#running.has(lease)).length
+    if (isDone()) return
+    let listener = (): void => {}
+    await this.#timing.sleep(this.#options.graceMs, (wake) => {
+      listener = () => void (isDone() && wake())
+      this.#sectionEndListeners.add(listener)
+    })
+    this.#sectionEndListeners.delete(listener)
+  }
+
+  /**
+   * Releases all locks when the event loop runs empty. The client stays open, because the
+   * application may still get new work.
+   */
+  #watchExit(): void {
+    const { runtime, leaseTimers } = this.#timing
+    const removeListener = runtime.onBeforeExit?.(() => {
+      this.#stopWatchingExit()
+      for (const lease of [...this.#leases]) this.#releaseBeforeExit(lease)
+    })
+    // Check periodically, because adding and removing the listener for each lock would be slow.
+    const check = (): void => {
+      if (this.#leases.size === 0) this.#stopWatchingExit()
+      else timer = leaseTimers.scheduleAfter(EXIT_LISTENER_CHECK_MS, check)
+    }
+    let timer = leaseTimers.scheduleAfter(EXIT_LISTENER_CHECK_MS, check)
+    this.#removeExitListener = () => {
+      removeListener?.()
+      timer.cancel()
+    }
+  }
+
+  #stopWatchingExit(): void {
+    this.#removeExitListener?.()
+    this.#removeExitListener = undefined
+  }
+
+  #releaseBeforeExit(lease: LeaseHandle): void {
+    lease.dispatchEvent('exiting')
+    if (!this.#running.has(lease)) return void lease.release()
+    // While the release is in flight, an unreferenced timer or socket can resume the function.
+    const detail = 'was released, because the event loop ran empty.'
+    lease.releaseAsLost(lease.heldLock.createError('released', detail))
+  }
+}

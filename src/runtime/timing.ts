@@ -1,0 +1,46 @@
+import { LeaseClock } from './lease-clock.ts'
+import type { Runtime } from './runtime.ts'
+import { StallAwareTimerQueue } from './timeout-clock.ts'
+import { TimerQueue } from './timer-queue.ts'
+
+/** The clocks and timers of one client. Readings of its two clocks are not comparable. */
+export class Timing {
+  readonly runtime: Runtime
+  /** The clock for leases, which keeps running while the process is paused. */
+  readonly clock: LeaseClock
+  /** Deadlines on `clock`. */
+  readonly leaseTimers: TimerQueue
+  /** The clock and timers for timeouts, which exclude pauses of the process. */
+  readonly timeouts: StallAwareTimerQueue
+
+  /**
+   * @param isBackendLocal - A local backend is suspended together with its clients, so a system
+   *   suspend must not count against leases.
+   */
+  constructor(runtime: Runtime, isBackendLocal: boolean) {
+    const ignoringSuspend = { monotonicMs: () => runtime.monotonicMs(), wallMs: () => 0 }
+    this.runtime = runtime
+    this.clock = new LeaseClock(isBackendLocal ? ignoringSuspend : runtime)
+    this.leaseTimers = new TimerQueue(runtime, this.clock)
+    this.timeouts = new StallAwareTimerQueue(runtime)
+  }
+
+  /**
+   * Resolves after `ms` on the timeout clock.
+   *
+   * @param onStart - Receives a function that ends the sleep early.
+   * @param keepsAlive - Whether the sleep keeps the process alive.
+   */
+  sleep(ms: number, onStart?: (wake: () => void) => void, keepsAlive = true): Promise<void> {
+    return new Promise((resolve) => {
+      const allowExit = keepsAlive ? this.runtime.stayAlive() : undefined
+      const wake = (): void => {
+        allowExit?.()
+        timer.cancel()
+        resolve()
+      }
+      const timer = this.timeouts.scheduleAfter(ms, wake)
+      onStart?.(wake)
+    })
+  }
+}

@@ -1,0 +1,33 @@
+/** The retry policy for failed commands: which errors are retried, and after what delay. */
+import type { BackendErrorCode } from '../errors.ts'
+import { BackendError } from '../errors.ts'
+
+const INITIAL_BACKOFF_MS = 50
+const MAX_BACKOFF_MS = 2000
+
+/** Returns the exponential backoff, before jitter, after `retryCount` earlier retries. */
+export function getBackoffMs(retryCount: number): number {
+  return Math.min(INITIAL_BACKOFF_MS * 2 ** retryCount, MAX_BACKOFF_MS)
+}
+
+/** Returns between half and all of `ms`, so that clients do not retry in lockstep. */
+export function withJitter(ms: number, random: number): number {
+  return ms * (0.5 + random / 2)
+}
+
+const TRANSIENT_CODES: ReadonlySet<string> = new Set<BackendErrorCode>([
+  'UNAVAILABLE',
+  'NOT_REPLICATED',
+  'STORE_FULL',
+])
+
+/**
+ * Whether the server reported an error that a retry cannot fix.
+ *
+ * @param hasSucceededBefore - Whether an earlier command of this caller succeeded. If so, an
+ *   unrecognized error is assumed to be transient.
+ */
+export function isPermanentError(error: unknown, hasSucceededBefore = false): boolean {
+  if (!(error instanceof BackendError) || TRANSIENT_CODES.has(error.code)) return false
+  return !hasSucceededBefore || error.code !== 'UNKNOWN'
+}
