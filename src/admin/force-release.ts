@@ -43,7 +43,10 @@ export function forceRelease(
     .catch(() => {})
   // Release the audit record with `retainMs`, which keeps it in its queue for that long even if
   // this process exits.
-  void releaser.release({ op: 'release', ref, retainMs: AUDIT_RETENTION_MS }, AUDIT_RETENTION_MS)
+  void releaser.release(
+    { op: 'release', ref, retainMs: AUDIT_RETENTION_MS },
+    timing.clock.now() + AUDIT_RETENTION_MS,
+  )
   return dispatcher.send(
     { op: 'forceRelease', name: queue, fencingToken: Number(fencingToken) },
     options,

@@ -81,9 +81,8 @@ export async function* pollQueueSnapshots(
   /** Interrupts the poll or sleep that the loop is awaiting. */
   let interrupt = (): void => {}
   const stop = (): void => interrupt()
-  const resource = { handleClose: stop }
+  const unregister = client.shutdown.register({ handleClose: stop })
   try {
-    client.shutdown.register(resource)
     signal?.addEventListener('abort', stop)
     while (!isStopped()) {
       const poll = inspectQueue(client, name, queue).then(
@@ -102,7 +101,7 @@ export async function* pollQueueSnapshots(
       if (!isStopped()) await client.timing.sleep(POLL_INTERVAL_MS, (wake) => (interrupt = wake))
     }
   } finally {
-    client.shutdown.unregister(resource)
+    unregister()
     signal?.removeEventListener('abort', stop)
   }
 }

@@ -80,7 +80,7 @@ export async function requestRelease(
       .map((holder) => holder.fencingToken) ?? []
   if (fencingTokens.length === 0) return fencingToken === undefined
   if (client.shutdown.isClosed) throw new ClosedError(name)
-  const { timeouts, runtime } = client.timing
+  const { clock, timeouts, runtime } = client.timing
   const ttlMs = waitMs + client.limits.requestTimeoutMs
   const ref = { name: getReleaseRequestQueueName(queue), ownerToken: runtime.token() }
   // A release request is stored as a shared lock on the `release-request:` queue, so concurrent
@@ -117,7 +117,7 @@ export async function requestRelease(
     // and could otherwise miss it if `waitMs` is short.
     void client.releaser.release(
       { op: 'release', ref, retainMs: 2 * HOLDER_POLL_INTERVAL_MS },
-      ttlMs,
+      clock.now() + ttlMs,
     )
   }
 }

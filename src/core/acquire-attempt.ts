@@ -32,7 +32,7 @@ import type { Acquisition } from './acquisition.ts'
 import type { Call, Dispatcher } from './dispatcher.ts'
 import type { LeaseDeps } from './lease.ts'
 import { LeaseHandle } from './lease.ts'
-import type { LeaseRenewer, Renewable } from './lease-renewer.ts'
+import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 import { formatOwnerFromMetadata } from './owner-info.ts'
 import type { Releaser } from './releaser.ts'
 
@@ -86,6 +86,7 @@ export class AcquireAttempt implements Renewable {
   #onLateReply: (() => void) | undefined
   /** The server keeps the waiter at least until this time on the lease clock. */
   #queuedUntil = Infinity
+  #renewal: RenewalEntry | undefined
   #timeout: TimerHandle | undefined
   #resolve!: (outcome: AttemptOutcome) => void
   #reject!: (error: unknown) => void
@@ -141,16 +142,28 @@ export class AcquireAttempt implements Renewable {
 
   #createRequest(metadata: string): LockRequest {
     const { weight, capacity, ttlMs, renewalTtlMs, waitMs } = this.#acquisition.options
-    const { waiterTtlMs, claimTimeoutMs, isBackendLocal } = this.#deps
+    const { waiterTtlMs, isBackendLocal } = this.#deps
     const { name, ownerToken } = this.ref
     const blocking = waitMs > 0
+    if (!isBackendLocal) {
+      const claimTimeoutMs = Math.min(this.#deps.claimTimeoutMs, ttlMs)
+      return {
+        name,
+        ownerToken,
+        weight,
+        capacity,
+        ttlMs,
+        waiterTtlMs,
+        claimTimeoutMs,
+        blocking,
+        metadata,
+      }
+    }
     // A local backend detects process exit, so a waiter that does not claim its lock is only busy.
-    const expiry = isBackendLocal
-      ? {
-          waiterTtlMs: Math.min(waiterTtlMs, ttlMs),
-          ...(renewalTtlMs !== undefined && { orphanGraceMs: renewalTtlMs }),
-        }
-      : { waiterTtlMs, claimTimeoutMs: Math.min(claimTimeoutMs, ttlMs) }
+    const expiry = {
+      waiterTtlMs: Math.min(waiterTtlMs, ttlMs),
+      ...(renewalTtlMs !== undefined && { orphanGraceMs: renewalTtlMs }),
+    }
     return { name, ownerToken, weight, capacity, ttlMs, blocking, metadata, ...expiry }
   }
 
@@ -186,7 +199,7 @@ export class AcquireAttempt implements Renewable {
   handleRenewError(error: unknown): void {
     if (!this.#isActive) return
     if (isPermanentError(error, true)) return this.#fail(error)
-    this.#deps.renewer.scheduleRetry(this)
+    this.#deps.renewer.scheduleRetry(this.#renewal)
     this.#acquisition.recordFailure(error instanceof UnavailableError ? undefined : error)
   }
 
@@ -199,7 +212,7 @@ export class AcquireAttempt implements Renewable {
     }
     const now = this.#deps.timing.clock.now()
     this.deadline = now + this.#deps.requestTimeoutMs
-    this.#deps.renewer.schedule(this, now)
+    this.#deps.renewer.schedule(this.#renewal, now)
   }
 
   /**
@@ -207,7 +220,7 @@ export class AcquireAttempt implements Renewable {
    * has only a short lease, which a blocking critical section could outlast.
    */
   handleEvent(type: 'request-changed' | 'resync'): void {
-    this.#deps.renewer.renewNow(this, type === 'request-changed' ? 'urgent' : 'background')
+    this.#deps.renewer.renewNow(this.#renewal, type === 'request-changed' ? 'urgent' : 'background')
   }
 
   get #isActive(): boolean {
@@ -221,15 +234,16 @@ export class AcquireAttempt implements Renewable {
     this.#queuedUntil = sentAt + Math.min(this.#request.waiterTtlMs, ttlMs)
     this.deadline = this.#queuedUntil + requestTimeoutMs
     if (this.#state === 'waiting' && fencingToken === this.#acquisition.fencingToken) {
-      renewer.schedule(this, renewAt)
+      renewer.schedule(this.#renewal, renewAt)
     } else {
       // The token can also change later, if a duplicate `acquire` arrives after a data loss.
       this.#state = 'waiting'
       this.#timeout?.cancel()
       this.#timeout = this.#acquisition.scheduleWaitTimeout((error) => this.#fail(error))
-      renewer.remove(this)
-      renewer.add(this, fencingToken, renewAt)
-      if (renewer.unroutedEventCount > this.#unroutedEventsAtStart) renewer.renewNow(this)
+      renewer.remove(this.#renewal)
+      this.#renewal = renewer.add(this, fencingToken, renewAt)
+      if (renewer.unroutedEventCount > this.#unroutedEventsAtStart)
+        renewer.renewNow(this.#renewal, this.priority)
     }
     this.#acquisition.recordPosition(fencingToken, ahead)
   }
@@ -243,7 +257,13 @@ export class AcquireAttempt implements Renewable {
       this.#handleQueued({ ...result, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
       return this.handleEvent('request-changed')
     }
-    const grant = { ref: this.ref, result, sentAt, needsTombstone: this.#call.wasInterrupted }
+    const grant = {
+      ref: this.ref,
+      result,
+      sentAt,
+      receivedAt: now,
+      needsTombstone: this.#call.wasInterrupted,
+    }
     const lease = new LeaseHandle(leaseDeps, options, grant, this.#acquisition)
     if (lease.heldLock.deadline <= now) {
       this.#end('ended')
@@ -281,14 +301,14 @@ export class AcquireAttempt implements Renewable {
   }
 
   #end(state: 'granted' | 'ended'): void {
-    if (this.#state === 'waiting') this.#deps.renewer.remove(this)
+    this.#deps.renewer.remove(this.#renewal)
     this.#state = state
     this.#timeout?.cancel()
   }
 
   /** Removes the request from the server, even if it is unknown whether it is there. */
   #cancelRequest(onCancelled?: () => void): void {
-    const { dispatcher, releaser } = this.#deps
+    const { dispatcher, releaser, timing } = this.#deps
     dispatcher.cancel(this.#call)
     if (!this.#call.wasSent) return onCancelled?.()
     const { ttlMs, waiterTtlMs } = this.#request
@@ -298,7 +318,7 @@ export class AcquireAttempt implements Renewable {
     const tombstone = this.#call.wasInterrupted
     void releaser.release(
       { op: 'release', ref: this.ref, retainMs: 0, tombstone },
-      retryForMs,
+      timing.clock.now() + retryForMs,
       onCancelled,
     )
     if (this.#isCallPending) this.#onLateReply ??= releaser.expectLateReply()

@@ -62,6 +62,7 @@ export class Acquisition implements Waiter, Closable {
 
   readonly #deps: AcquisitionDeps
   readonly #allowExit: () => void
+  readonly #unregister: () => void
   readonly #removeAbortListener: (() => void) | undefined
   #queue: LocalQueue | undefined
   #aheadOnServer = 0
@@ -82,14 +83,14 @@ export class Acquisition implements Waiter, Closable {
     this.#progressAt = this.startedAt
     this.#removeAbortListener = signal && onAbort(signal, () => this.onCancel?.(signal.reason))
     this.#allowExit = deps.timing.runtime.stayAlive()
-    deps.shutdown.register(this)
+    this.#unregister = deps.shutdown.register(this)
   }
 
   end(): void {
     this.#slowAcquireWatch?.cancel()
     this.#removeAbortListener?.()
     this.#allowExit()
-    this.#deps.shutdown.unregister(this)
+    this.#unregister()
     this.leaveLocalQueue()
   }
 
@@ -217,7 +218,6 @@ export class Acquisition implements Waiter, Closable {
 
   /** Records a reply to one of this caller's commands, which ends an outage. */
   recordReply(): void {
-    this.#progressAt = this.#now
     this.#hasProgress = true
     this.#outage = undefined
     this.#retryCount = 0
@@ -259,6 +259,7 @@ export class Acquisition implements Waiter, Closable {
 
   /** Records the caller's place in the server's queue. */
   recordPosition(fencingToken: number, ahead: number): void {
+    this.#progressAt = this.#now
     this.#aheadOnServer = ahead
     if (fencingToken === this.fencingToken) return
     // A caller that comes from the local queue has been reported already.

@@ -87,12 +87,12 @@ export function createClient(
     renewer,
     releaser,
     onStart(lease) {
-      shutdown.addLease(lease)
-      dataLossMonitor.add(lease.heldLock)
-    },
-    onEnd(lease) {
-      shutdown.removeLease(lease)
-      dataLossMonitor.remove(lease.heldLock)
+      const unregister = shutdown.addLease(lease)
+      const stopMonitoring = dataLossMonitor.add(lease.heldLock)
+      return () => {
+        unregister()
+        stopMonitoring()
+      }
     },
     watchReleaseRequests: (lease) => hooks.watchReleaseRequests(client, lease),
   }

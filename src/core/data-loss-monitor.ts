@@ -22,6 +22,12 @@ interface MonitoredLock {
   readonly renewedAt: number
 }
 
+interface Entry {
+  readonly lock: MonitoredLock
+  /** `undefined` once the lock is no longer monitored. */
+  node: HeapNode<Entry> | undefined
+}
+
 export class DataLossMonitor {
   readonly #dispatcher: Dispatcher
   readonly #timing: Timing
@@ -31,8 +37,7 @@ export class DataLossMonitor {
    * says nothing about older ones, so the least recently seen are probed. Keys are updated lazily,
    * to keep renewals cheap.
    */
-  readonly #locks = new Heap<MonitoredLock>()
-  readonly #nodes = new Map<MonitoredLock, HeapNode<MonitoredLock>>()
+  readonly #locks = new Heap<Entry>()
   #probes: Call[] = []
   #isCheckScheduled = false
 
@@ -42,18 +47,20 @@ export class DataLossMonitor {
     this.#onLockMissing = onLockMissing
   }
 
-  add(lock: MonitoredLock): void {
-    this.#insert(lock, lock.renewedAt)
+  /** Returns a function that stops monitoring the lock. */
+  add(lock: MonitoredLock): () => void {
+    const entry: Entry = { lock, node: undefined }
+    this.#setSeenAt(entry, lock.renewedAt)
     this.#scheduleCheck()
+    return () => {
+      this.#locks.remove(entry.node)
+      entry.node = undefined
+    }
   }
 
-  remove(lock: MonitoredLock): void {
-    this.#locks.remove(this.#nodes.get(lock))
-    this.#nodes.delete(lock)
-  }
-
-  #insert(lock: MonitoredLock, seenAt: number): void {
-    this.#nodes.set(lock, this.#locks.push(lock, seenAt))
+  #setSeenAt(entry: Entry, seenAt: number): void {
+    this.#locks.remove(entry.node)
+    entry.node = this.#locks.push(entry, seenAt)
   }
 
   #scheduleCheck(): void {
@@ -67,19 +74,20 @@ export class DataLossMonitor {
     if (this.#locks.size === 0) return
     this.#scheduleCheck()
     if (this.#probes.some(({ isQueued }) => isQueued)) return
-    const selected: HeapNode<MonitoredLock>[] = []
+    const selected: HeapNode<Entry>[] = []
     for (let node = this.#locks.first; node; node = this.#locks.first) {
       if (selected.length === PROBES_PER_CHECK) break
       this.#locks.remove(node)
-      if (node.value.renewedAt > node.key) this.#insert(node.value, node.value.renewedAt)
+      const { renewedAt } = node.value.lock
+      if (renewedAt > node.key) this.#setSeenAt(node.value, renewedAt)
       else selected.push(node)
     }
-    for (const { value, key } of selected) this.#insert(value, key)
+    for (const { value, key } of selected) this.#setSeenAt(value, key)
     this.#probes = selected.map(({ value }) => this.#probe(value))
   }
 
-  #probe(lock: MonitoredLock): Call {
-    const { name, fencingToken } = lock.ref
+  #probe(entry: Entry): Call {
+    const { name, fencingToken } = entry.lock.ref
     // A failed probe is ignored, because the renewals report an outage to the holder.
     const ignore = (): void => {}
     return this.#dispatcher.submit(
@@ -87,12 +95,11 @@ export class DataLossMonitor {
       {
         priority: 'urgent',
         onResult: (snapshot, sentAt) => {
-          const node = this.#nodes.get(lock)
+          const { node } = entry
           if (!node) return
           if (!snapshot?.holders.some((holder) => holder.fencingToken === fencingToken))
             return this.#onLockMissing()
-          this.#locks.remove(node)
-          this.#insert(lock, Math.max(node.key, sentAt))
+          this.#setSeenAt(entry, Math.max(node.key, sentAt))
         },
         onError: ignore,
         onTimeout: ignore,

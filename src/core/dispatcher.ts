@@ -22,6 +22,8 @@ import type { Timing } from '../runtime/timing.ts'
 import { formatDuration } from '../util/format.ts'
 import type { HeapNode } from '../util/heap.ts'
 import { Heap } from '../util/heap.ts'
+import type { ListNode } from '../util/linked-list.ts'
+import { LinkedList } from '../util/linked-list.ts'
 import { AdaptiveWindow } from './adaptive-window.ts'
 import type { Transmission } from './liveness.ts'
 import { Liveness, MIN_SILENCE_MS } from './liveness.ts'
@@ -100,7 +102,8 @@ class PendingCall implements Call, Transmission {
   sentAt = Infinity
   /** Its places in the queue of its priority and in the backlog, if it had to wait. */
   queueNode: HeapNode<PendingCall> | undefined
-  backlogNode: HeapNode<PendingCall> | undefined
+  backlogNode: ListNode<PendingCall> | undefined
+  inFlightNode: ListNode<PendingCall> | undefined
   hasSlot = false
   /** Whether it has been answered, has timed out, or was withdrawn. */
   isSettled = false
@@ -137,9 +140,9 @@ export class Dispatcher {
     normal: new Heap(),
   }
   /** All calls that wait in a queue or at the barrier, oldest first. */
-  readonly #backlog = new Heap<PendingCall>()
+  readonly #backlog = new LinkedList<PendingCall>()
   /** The calls in flight, including those that have timed out recently. */
-  readonly #inFlight = new Set<PendingCall>()
+  readonly #inFlight = new LinkedList<PendingCall>()
   readonly #usedSlots = { renewal: 0, urgent: 0, background: 0, normal: 0, total: 0 }
   #window: AdaptiveWindow
   /** Additional slots while the server is silent. See `#probe`. */
@@ -304,14 +307,14 @@ export class Dispatcher {
     submittedAt = this.#timing.timeouts.now(),
   ): PendingCall {
     const call = new PendingCall(work, handler, submittedAt)
-    const isBlocked = call.command !== undefined && this.#barrier.add(call.command, call)
+    const isBlocked = this.#barrier.add(call)
     if (!isBlocked && this.#canSkipQueue(handler.priority)) {
       this.#addToBatch(call)
       if (this.#batch.length === EAGER_BATCH_SIZE) this.#flush()
       else this.#scheduleFlush()
       return call
     }
-    call.backlogNode = this.#backlog.push(call, submittedAt)
+    call.backlogNode = this.#backlog.push(call)
     this.#scheduleWatchdog(submittedAt + MIN_SILENCE_MS)
     if (!isBlocked) this.#enqueue(call)
     return call
@@ -407,7 +410,7 @@ export class Dispatcher {
       call.sentAt = Math.min(call.sentAt, sentAt)
       call.transmittedAt = now
       call.sequence = this.#nextSequence++
-      this.#inFlight.add(call)
+      call.inFlightNode = this.#inFlight.push(call)
       this.#scheduleWatchdog(
         Math.min(now + MIN_SILENCE_MS, call.progressAt + this.#getTimeoutMs(call)),
       )
@@ -440,7 +443,7 @@ export class Dispatcher {
   }
 
   #handleResult(call: PendingCall, result: unknown): void {
-    this.#inFlight.delete(call)
+    this.#inFlight.remove(call.inFlightNode)
     if (call.command) {
       const latencyMs = this.#liveness.recordReply(call.command, call, this.#timing.timeouts.now())
       this.#window.recordLatency(latencyMs, this.#backlog.size > 0)
@@ -457,7 +460,7 @@ export class Dispatcher {
   }
 
   #handleError(call: PendingCall, error: unknown): void {
-    this.#inFlight.delete(call)
+    this.#inFlight.remove(call.inFlightNode)
     const isConnectionError =
       call.command !== undefined &&
       this.#backend.resetConnections !== undefined &&
@@ -535,7 +538,7 @@ export class Dispatcher {
       if (call.isSettled) {
         // A call that has timed out is watched for a while, because it can still justify a reset.
         if (now - call.transmittedAt > 2 * this.#limits.requestTimeoutMs)
-          this.#inFlight.delete(call)
+          this.#inFlight.remove(call.inFlightNode)
       } else if (this.#isDue(this.#liveness.getProgressAt(call, timeoutMs) + timeoutMs, now)) {
         this.#settle(call)
         timedOut.push(call)
@@ -550,7 +553,7 @@ export class Dispatcher {
   #expireBacklog(now: number): PendingCall[] {
     const timedOut: PendingCall[] = []
     for (let node = this.#backlog.first; node; node = this.#backlog.first) {
-      const progressAt = Math.max(node.key, this.#liveness.progressAt)
+      const progressAt = Math.max(node.value.submittedAt, this.#liveness.progressAt)
       if (!this.#isDue(progressAt + this.#limits.requestTimeoutMs, now)) break
       this.#settle(node.value)
       timedOut.push(node.value)
@@ -568,7 +571,7 @@ export class Dispatcher {
       this.#probeSlots = 0
       return
     }
-    const silenceMs = now - Math.max(oldest.key, this.#liveness.progressAt)
+    const silenceMs = now - Math.max(oldest.value.submittedAt, this.#liveness.progressAt)
     const doublings = Math.floor(silenceMs / this.#liveness.normalSilenceMs)
     if (doublings === 0) return
     this.#probeSlots = Math.min(2 ** doublings, (MAX_PROBE_FACTOR - 1) * this.#window.size)

@@ -28,7 +28,7 @@ import { LeaseLostError, UnavailableError } from '../errors.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
 import type { Dispatcher } from './dispatcher.ts'
-import type { LeaseRenewer, Renewable } from './lease-renewer.ts'
+import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 import type { ResolvedOptions } from './options.ts'
 import { getMarginMs, getTtlForValidityMs, getValidityMs } from './options.ts'
 import type { ReleaseReply, Releaser } from './releaser.ts'
@@ -89,6 +89,8 @@ export interface Grant {
   readonly result: HeldResult
   /** When the command that produced `result` was sent. */
   readonly sentAt: number
+  /** When `result` was received. */
+  readonly receivedAt: number
   /** Whether a duplicate of the `acquire` may still arrive, which the release must block. */
   readonly needsTombstone: boolean
 }
@@ -113,6 +115,7 @@ export class HeldLock implements Renewable {
   #maxTtlMs: number
   /** The backend keeps blocking other owners until this time, even after the release. */
   #retainUntil = -Infinity
+  #renewal: RenewalEntry | undefined
   #lastRenewError: unknown
   /** Set by `abandon`: creates the error for the coming expiry. */
   #createAbandonedError: (() => LeaseLostError) | undefined
@@ -128,7 +131,7 @@ export class HeldLock implements Renewable {
     this.#observer = observer
     this.#validUntil = sentAt + this.#getValidityMs(Math.min(config.ttlMs, result.ttlMs))
     this.#renewedAt = sentAt
-    this.#hold = { since: deps.clock.now(), maxMs: config.maxHoldMs }
+    this.#hold = { since: grant.receivedAt, maxMs: config.maxHoldMs }
     this.#maxTtlMs = config.ttlMs
   }
 
@@ -162,22 +165,23 @@ export class HeldLock implements Renewable {
 
   /** Why the lease was lost. Reflects a passed deadline even before the expiry timer has fired. */
   get lossError(): LeaseLostError | undefined {
-    // Cached, so that all callers see the same error instance.
-    if (this.isActive && this.#deps.clock.now() >= this.deadline)
-      this.#lossError ??= this.#createExpiryError()
-    return this.#lossError
+    return this.isActive ? this.#getLossErrorAt(this.#deps.clock.now()) : this.#lossError
   }
 
   /** Starts the automatic renewals and the expiry timer. */
   start(): void {
     const { sentAt, result } = this.#grant
-    this.#deps.renewer.add(this, result.fencingToken, this.#getRenewAt(sentAt, result.ttlMs))
+    this.#renewal = this.#deps.renewer.add(
+      this,
+      result.fencingToken,
+      this.#getRenewAt(sentAt, result.ttlMs),
+    )
   }
 
   /** Measures the holding time from now, with a new limit. */
   restartHoldTimer(maxHoldMs: number): void {
     this.#hold = { since: this.#deps.clock.now(), maxMs: maxHoldMs }
-    this.#deps.renewer.schedule(this)
+    this.#deps.renewer.schedule(this.#renewal)
   }
 
   // Renewal
@@ -239,7 +243,7 @@ export class HeldLock implements Renewable {
     this.#validUntil = Math.max(this.#validUntil, sentAt + this.#getValidityMs(grantedTtlMs))
     this.#renewedAt = Math.max(this.#renewedAt, sentAt)
     this.#lastRenewError = undefined
-    this.#deps.renewer.schedule(this, this.#getRenewAt(sentAt, grantedTtlMs))
+    this.#deps.renewer.schedule(this.#renewal, this.#getRenewAt(sentAt, grantedTtlMs))
     this.#transitionTo('held')
     this.#observer.onRenewed()
   }
@@ -252,8 +256,8 @@ export class HeldLock implements Renewable {
     // an earlier, more specific error.
     if (this.#lastRenewError === undefined || !(error instanceof UnavailableError))
       this.#lastRenewError = error
-    if (this.#createAbandonedError) this.#deps.renewer.schedule(this, Infinity)
-    else this.#deps.renewer.scheduleRetry(this)
+    if (this.#createAbandonedError) this.#deps.renewer.schedule(this.#renewal, Infinity)
+    else this.#deps.renewer.scheduleRetry(this.#renewal)
     this.#transitionTo('suspended', error)
   }
 
@@ -264,7 +268,7 @@ export class HeldLock implements Renewable {
     // A force release must be noticed even while an earlier renewal is unanswered. A failure can be
     // ignored, because the next automatic renewal checks again.
     if (type === 'request-changed') this.renew().catch(() => {})
-    else this.#deps.renewer.renewNow(this)
+    else this.#deps.renewer.renewNow(this.#renewal, this.priority)
   }
 
   /** Returns `Infinity` if the lease already lasts until `maxHold`. */
@@ -285,8 +289,8 @@ export class HeldLock implements Renewable {
   }
 
   /** Moves the lock to `lost` if its deadline has passed. Returns the loss, if there is one. */
-  expireIfDue(): LeaseLostError | undefined {
-    const error = this.lossError
+  expireIfDue(now: number = this.#deps.clock.now()): LeaseLostError | undefined {
+    const error = this.#getLossErrorAt(now)
     if (!error || !this.isActive) return error
     if (error.reason !== 'max-hold') {
       this.markLost(error)
@@ -296,9 +300,9 @@ export class HeldLock implements Renewable {
     // first, because an abort listener may call `release()` synchronously.
     const { marginMs, ttlMs, renewalTtlMs = ttlMs } = this.#config
     const retainMs = getMarginMs(renewalTtlMs, marginMs)
-    this.retainUntil(this.#deps.clock.now() + retainMs)
+    this.retainUntil(now + retainMs)
     this.markLost(error)
-    void this.#sendRelease(retainMs)
+    void this.#sendRelease(retainMs, now)
     return error
   }
 
@@ -306,7 +310,7 @@ export class HeldLock implements Renewable {
   markLost(error: LeaseLostError): void {
     if (!this.isActive) return
     this.#lossError = error
-    this.#deps.renewer.remove(this)
+    this.#deps.renewer.remove(this.#renewal)
     this.#transitionTo('lost')
   }
 
@@ -322,11 +326,17 @@ export class HeldLock implements Renewable {
     this.#createAbandonedError = createError
     const { renewalTtlMs } = this.#config
     if (renewalTtlMs !== undefined) {
-      const validUntil = this.#deps.clock.now() + this.#getValidityMs(renewalTtlMs)
-      this.#validUntil = Math.min(this.#validUntil, validUntil)
-      void this.#sendRelease(renewalTtlMs)
+      const now = this.#deps.clock.now()
+      this.#validUntil = Math.min(this.#validUntil, now + this.#getValidityMs(renewalTtlMs))
+      void this.#sendRelease(renewalTtlMs, now)
     }
-    this.#deps.renewer.schedule(this, Infinity)
+    this.#deps.renewer.schedule(this.#renewal, Infinity)
+  }
+
+  #getLossErrorAt(now: number): LeaseLostError | undefined {
+    // Cached, so that all callers see the same error instance.
+    if (this.isActive && now >= this.deadline) this.#lossError ??= this.#createExpiryError()
+    return this.#lossError
   }
 
   #createExpiryError(): LeaseLostError {
@@ -357,19 +367,19 @@ export class HeldLock implements Renewable {
    * have to wait for the server-side expiry.
    */
   release(): Promise<ReleaseOutcome> {
-    this.expireIfDue()
+    const now = this.#deps.clock.now()
+    this.expireIfDue(now)
     if (this.#releasePromise) return this.#releasePromise
     const wasActive = this.isActive
-    this.#deps.renewer.remove(this)
-    this.#releasePromise = this.#confirmRelease(wasActive)
+    this.#deps.renewer.remove(this.#renewal)
+    this.#releasePromise = this.#confirmRelease(wasActive, now)
     if (wasActive) this.#transitionTo('released')
     return this.#releasePromise
   }
 
-  async #confirmRelease(wasActive: boolean): Promise<ReleaseOutcome> {
-    const now = this.#deps.clock.now()
+  async #confirmRelease(wasActive: boolean, now: number): Promise<ReleaseOutcome> {
     const heldMs = now - this.#hold.since
-    const reply = await this.#sendRelease(Math.max(0, this.#retainUntil - now))
+    const reply = await this.#sendRelease(Math.max(0, this.#retainUntil - now), now)
     let outcome: ReleaseOutcome = 'lost'
     let lateLoss: LeaseLostError | undefined
     if (wasActive && reply === 'not-found') {
@@ -383,10 +393,10 @@ export class HeldLock implements Renewable {
     return outcome
   }
 
-  #sendRelease(retainMs: number): Promise<ReleaseReply> {
+  #sendRelease(retainMs: number, now: number): Promise<ReleaseReply> {
     const tombstone = this.#grant.needsTombstone
     const command: ReleaseCommand = { op: 'release', ref: this.ref, retainMs, tombstone }
-    return this.#deps.releaser.release(command, this.#maxTtlMs)
+    return this.#deps.releaser.release(command, now + this.#maxTtlMs)
   }
 
   // Helpers

@@ -14,6 +14,8 @@ import { withJitter } from '../util/backoff.ts'
 import { formatDuration } from '../util/format.ts'
 import type { HeapNode } from '../util/heap.ts'
 import { Heap } from '../util/heap.ts'
+import type { ListNode } from '../util/linked-list.ts'
+import { LinkedList } from '../util/linked-list.ts'
 import type { Call, Dispatcher, Priority } from './dispatcher.ts'
 
 /** Renewals that are nearly due join a due one, until the batch has this size. */
@@ -48,11 +50,13 @@ export interface Renewable {
   handleEvent(type: 'request-changed' | 'resync'): void
 }
 
-interface Entry {
+/** The renewal state of one request. Only the renewer reads or changes its fields. */
+export interface RenewalEntry {
   readonly request: Renewable
   readonly fencingToken: number
   renewAt: number
-  node: HeapNode<Entry> | undefined
+  listNode: ListNode<RenewalEntry> | undefined
+  node: HeapNode<RenewalEntry> | undefined
   outstanding: OutstandingRenewal | undefined
   /** Set if an event arrived while a renewal was in flight, whose result may be older. */
   repeatPriority: Priority | undefined
@@ -69,11 +73,11 @@ export class LeaseRenewer {
   readonly #dispatcher: Dispatcher
   readonly #timing: Timing
   readonly #requestTimeoutMs: number
-  readonly #entries = new Map<Renewable, Entry>()
-  /** The entries by queue name and fencing token. */
-  readonly #index = new Map<string, Map<number, Entry>>()
+  readonly #entries = new LinkedList<RenewalEntry>()
+  /** The entries by `getIndexKey`. Built at the first event, so uncontended locks do not pay for it. */
+  #index: Map<string, RenewalEntry> | undefined
   /** The entries by the time at which they next need attention. */
-  readonly #schedule = new Heap<Entry>()
+  readonly #schedule = new Heap<RenewalEntry>()
   #timer: TimerHandle | undefined
   #timerAt = Infinity
   #unroutedEventCount = 0
@@ -93,11 +97,12 @@ export class LeaseRenewer {
   }
 
   /** Starts to renew a request, for the first time at `renewAt`. */
-  add(request: Renewable, fencingToken: number, renewAt: number): void {
-    const entry: Entry = {
+  add(request: Renewable, fencingToken: number, renewAt: number): RenewalEntry {
+    const entry: RenewalEntry = {
       request,
       fencingToken,
       renewAt,
+      listNode: undefined,
       node: undefined,
       outstanding: undefined,
       repeatPriority: undefined,
@@ -105,48 +110,47 @@ export class LeaseRenewer {
     // Locks that were acquired in one burst would otherwise be renewed in one burst forever.
     if (this.#entries.size > JITTER_THRESHOLD)
       entry.renewAt -= (this.#timing.runtime.random() * request.intervalMs) / 2
-    this.#entries.set(request, entry)
-    const { name } = request.ref
-    this.#index.set(name, (this.#index.get(name) ?? new Map()).set(fencingToken, entry))
+    entry.listNode = this.#entries.push(entry)
+    this.#index?.set(getIndexKey(request.ref.name, fencingToken), entry)
     this.#reschedule(entry)
+    return entry
   }
 
-  remove(request: Renewable): void {
-    const entry = this.#entries.get(request)
-    if (!entry) return
-    this.#entries.delete(request)
+  /** Stops renewing a request. This and the following methods ignore an entry that was removed. */
+  remove(entry: RenewalEntry | undefined): void {
+    if (!entry?.listNode?.isLinked) return
+    this.#entries.remove(entry.listNode)
     this.#schedule.remove(entry.node)
     if (entry.outstanding?.call) this.#dispatcher.cancel(entry.outstanding.call)
-    const entriesOfName = this.#index.get(request.ref.name)
-    if (entriesOfName?.get(entry.fencingToken) !== entry) return
-    if (entriesOfName.size === 1) this.#index.delete(request.ref.name)
-    else entriesOfName.delete(entry.fencingToken)
+    if (!this.#index) return
+    const key = getIndexKey(entry.request.ref.name, entry.fencingToken)
+    if (this.#index.get(key) === entry) this.#index.delete(key)
+    if (this.#index.size === 0) this.#index = undefined
   }
 
   /** Rereads the request's deadline, and sets the time of its next renewal if one is given. */
-  schedule(request: Renewable, renewAt?: number): void {
-    const entry = this.#entries.get(request)
-    if (!entry) return
+  schedule(entry: RenewalEntry | undefined, renewAt?: number): void {
+    if (!entry?.listNode?.isLinked) return
     entry.renewAt = renewAt ?? entry.renewAt
     this.#reschedule(entry)
   }
 
   /** Schedules a retry after a share of the remaining time, with jitter. */
-  scheduleRetry(request: Renewable): void {
+  scheduleRetry(entry: RenewalEntry | undefined): void {
+    if (!entry) return
     const now = this.#timing.clock.now()
-    const delayMs = Math.min(MAX_RETRY_DELAY_MS, (request.deadline - now) / 8)
+    const delayMs = Math.min(MAX_RETRY_DELAY_MS, (entry.request.deadline - now) / 8)
     const jitteredMs = withJitter(delayMs, this.#timing.runtime.random())
-    this.schedule(request, now + Math.max(MIN_RETRY_DELAY_MS, jitteredMs))
+    this.schedule(entry, now + Math.max(MIN_RETRY_DELAY_MS, jitteredMs))
   }
 
   /** Ensures that a renewal is sent after this call, and as soon as `priority` allows. */
-  renewNow(request: Renewable, priority: Priority = request.priority): void {
-    const entry = this.#entries.get(request)
-    if (!entry) return
+  renewNow(entry: RenewalEntry | undefined, priority: Priority): void {
+    if (!entry?.listNode?.isLinked) return
     const call = entry.outstanding?.call
     if (call?.wasSent) {
       if (entry.repeatPriority !== 'urgent') entry.repeatPriority = priority
-    } else if (!call || priority !== request.priority) {
+    } else if (!call || priority !== entry.request.priority) {
       if (call) this.#dispatcher.cancel(call)
       this.#renew(entry, priority)
     }
@@ -154,7 +158,13 @@ export class LeaseRenewer {
 
   /** Notifies the request that a `request-changed` event is about. */
   handleRequestChanged(name: string, fencingToken: number): void {
-    const entry = this.#index.get(name)?.get(fencingToken)
+    this.#index ??= new Map(
+      [...this.#entries].map((each) => [
+        getIndexKey(each.request.ref.name, each.fencingToken),
+        each,
+      ]),
+    )
+    const entry = this.#index.get(getIndexKey(name, fencingToken))
     if (entry) entry.request.handleEvent('request-changed')
     else this.#unroutedEventCount += 1
   }
@@ -162,10 +172,10 @@ export class LeaseRenewer {
   /** Notifies all requests, because events or data were lost and any of them may be affected. */
   resync(): void {
     this.#unroutedEventCount += 1
-    for (const request of this.#entries.keys()) request.handleEvent('resync')
+    for (const { request } of this.#entries) request.handleEvent('resync')
   }
 
-  #reschedule(entry: Entry): void {
+  #reschedule(entry: RenewalEntry): void {
     const at = Math.min(entry.outstanding?.overdueAt ?? entry.renewAt, entry.request.deadline)
     this.#schedule.remove(entry.node)
     entry.node = this.#schedule.push(entry, at)
@@ -204,7 +214,7 @@ export class LeaseRenewer {
     this.#setTimer(this.#schedule.first?.key ?? Infinity)
   }
 
-  #renew(entry: Entry, priority: Priority): void {
+  #renew(entry: RenewalEntry, priority: Priority): void {
     const { request } = entry
     const { ref, ttlMs, deadline } = request
     const now = this.#timing.clock.now()
@@ -233,13 +243,17 @@ export class LeaseRenewer {
           if (entry.outstanding === renewal) entry.outstanding = undefined
           // A result that arrives after the timeout is still valid.
           request.handleRenewResult(result, sentAt, ttlMs)
-          if (entry.repeatPriority) this.renewNow(request, entry.repeatPriority)
+          if (entry.repeatPriority) this.renewNow(entry, entry.repeatPriority)
         },
         onError: fail,
         onTimeout: () => fail(createTimeoutError(timeoutMs)),
       },
     )
   }
+}
+
+function getIndexKey(name: string, fencingToken: number): string {
+  return `${fencingToken} ${name}`
 }
 
 function createTimeoutError(elapsedMs: number): UnavailableError {

@@ -121,7 +121,9 @@ export class LocalQueue {
     this.#totalWeight -= waiter.weight
     const index = this.#admitted.indexOf(waiter)
     if (index < 0) return this.#removeLocal(waiter)
-    this.#admitted.splice(index, 1)
+    // The order of the admitted callers is kept by the server.
+    this.#admitted[index] = this.#admitted.at(-1) ?? waiter
+    this.#admitted.pop()
     const next = this.#overflow?.fifo.first?.value
     if (!next) return
     this.#removeLocal(next.waiter)

@@ -176,7 +176,10 @@ export function resolveOptions(
   checkTtl(ttlMs, marginMs)
   const waitMs = options.wait === undefined ? defaults.waitMs : parseDuration(options.wait, 'wait')
   return {
-    ...lockType,
+    kind: lockType.kind,
+    mode: lockType.mode,
+    weight: lockType.weight,
+    capacity: lockType.capacity,
     name,
     queueName: formatQueueName(lockType.kind, defaults.prefix, name),
     ttlMs,

@@ -1,17 +1,16 @@
 import type { Command } from '../contract.ts'
 import { getQueueName } from '../util/command.ts'
+import { LinkedList } from '../util/linked-list.ts'
 
-/** The unanswered releases of one name, and the commands that wait for them, in call order. */
-interface Chain<T> {
-  first: Link<T> | undefined
-  last: Link<T>
-  blockedCount: number
+interface OrderedCall {
+  readonly command: Command | undefined
+  readonly isSettled: boolean
 }
 
-interface Link<T> {
-  readonly item: T
-  readonly isRelease: boolean
-  next: Link<T> | undefined
+/** The unsettled releases of one name, and the commands that wait for them, in call order. */
+interface Chain<T> {
+  readonly calls: LinkedList<T>
+  blockedCount: number
 }
 
 /**
@@ -22,43 +21,47 @@ interface Link<T> {
  * A blocking `acquire` simply queues behind the holder. It is held back only if an earlier command
  * for its name is, so that hand-overs do not pay for an additional round trip.
  */
-export class ReleaseBarrier<T extends { readonly isSettled: boolean }> {
+export class ReleaseBarrier<T extends OrderedCall> {
   readonly #chains = new Map<string, Chain<T>>()
-  readonly #onUnblocked: (item: T) => void
+  readonly #onUnblocked: (call: T) => void
 
-  constructor(onUnblocked: (item: T) => void) {
+  constructor(onUnblocked: (call: T) => void) {
     this.#onUnblocked = onUnblocked
   }
 
-  /** Registers a command. If this returns `true`, it must wait for `onUnblocked`. */
-  add(command: Command, item: T): boolean {
-    const isRelease = command.op === 'release'
-    if (command.op === 'renew' || (!isRelease && this.#chains.size === 0)) return false
-    const name = getQueueName(command)
-    const chain = this.#chains.get(name)
-    const link = { item, isRelease, next: undefined }
-    if (!chain) {
-      if (isRelease) this.#chains.set(name, { first: link, last: link, blockedCount: 0 })
+  /** Registers a call. If this returns `true`, the call must wait for `onUnblocked`. */
+  add(call: T): boolean {
+    const { command } = call
+    if (!command || command.op === 'renew') return false
+    if (command.op === 'release') {
+      const chain = this.#chains.get(command.ref.name) ?? {
+        calls: new LinkedList<T>(),
+        blockedCount: 0,
+      }
+      if (chain.calls.size === 0) this.#chains.set(command.ref.name, chain)
+      chain.calls.push(call)
       return false
     }
-    if (command.op === 'acquire' && command.request.blocking && chain.blockedCount === 0)
-      return false
-    chain.last.next = link
-    chain.last = link
-    if (!isRelease) chain.blockedCount += 1
-    return !isRelease
+    const chain = this.#chains.size > 0 ? this.#chains.get(getQueueName(command)) : undefined
+    const isBlockingAcquire = command.op === 'acquire' && command.request.blocking
+    if (!chain || (isBlockingAcquire && chain.blockedCount === 0)) return false
+    chain.calls.push(call)
+    chain.blockedCount += 1
+    return true
   }
 
-  /** Unblocks the commands that no longer follow an unsettled release. */
+  /** Unblocks the calls that no longer follow an unsettled release. */
   handleReleaseSettled(name: string): void {
     const chain = this.#chains.get(name)
     if (!chain) return
-    for (let link = chain.first; link; link = chain.first) {
-      if (link.isRelease && !link.item.isSettled) return
-      chain.first = link.next
-      if (link.isRelease) continue
+    for (let node = chain.calls.first; node; node = chain.calls.first) {
+      const { command, isSettled } = node.value
+      const isRelease = command?.op === 'release'
+      if (isRelease && !isSettled) return
+      chain.calls.remove(node)
+      if (isRelease) continue
       chain.blockedCount -= 1
-      if (!link.item.isSettled) this.#onUnblocked(link.item)
+      if (!isSettled) this.#onUnblocked(node.value)
     }
     this.#chains.delete(name)
   }

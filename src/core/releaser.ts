@@ -39,19 +39,18 @@ export class Releaser {
   /**
    * Removes a holder or waiter. Never rejects.
    *
-   * @param retryForMs - How long the server keeps the request without a release.
+   * @param retryUntil - When the request must have expired on the server, on the lease clock.
    * @param onFinished - Called when the release has succeeded, or its retries have ended.
    */
   async release(
     command: ReleaseCommand,
-    retryForMs: number,
+    retryUntil: number,
     onFinished?: () => void,
   ): Promise<ReleaseReply> {
     if (!this.#sendsPlainReleases && command.retainMs === 0) {
       onFinished?.()
       return 'removed'
     }
-    const retryUntil = this.#timing.clock.now() + retryForMs
     this.#pendingCount += 1
     try {
       const existed = await this.#dispatcher.send(command, RELEASE_OPTIONS)

@@ -5,6 +5,7 @@ import { ClosedError } from '../errors.ts'
 import { nextLoopIteration } from '../runtime/next-tick.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { formatDuration } from '../util/format.ts'
+import { LinkedList } from '../util/linked-list.ts'
 import { warnSync } from '../util/warnings.ts'
 import type { LeaseHandle } from './lease.ts'
 import type { Releaser } from './releaser.ts'
@@ -32,14 +33,14 @@ export class Shutdown {
   readonly #timing: Timing
   readonly #releaser: Releaser
   readonly #options: ShutdownOptions
-  readonly #closables = new Set<Closable>()
-  readonly #leases = new Set<LeaseHandle>()
-  /** The active leases that a critical section runs under, and will release. */
-  readonly #running = new Set<LeaseHandle>()
+  readonly #closables = new LinkedList<Closable>()
+  readonly #leases = new LinkedList<LeaseHandle>()
   readonly #sectionEndListeners = new Set<() => void>()
   readonly #delays = new Set<Promise<void>>()
   readonly #cleanUps: (() => Promise<void>)[] = []
   #removeExitListener: (() => void) | undefined
+  /** How many of `#leases` are in a critical section. */
+  #runningCount = 0
   #isClosed = false
   #rejectionCount = 0
   #closing: Promise<void> | undefined
@@ -66,22 +67,21 @@ export class Shutdown {
     throw new ClosedError(lockName)
   }
 
-  register(closable: Closable): void {
-    this.#closables.add(closable)
+  /** Returns a function that unregisters. */
+  register(closable: Closable): () => void {
+    const node = this.#closables.push(closable)
+    return () => this.#closables.remove(node)
   }
 
-  unregister(closable: Closable): void {
-    this.#closables.delete(closable)
-  }
-
-  addLease(lease: LeaseHandle): void {
-    this.#leases.add(lease)
+  /** Returns a function to call when the lease has ended. */
+  addLease(lease: LeaseHandle): () => void {
+    const node = this.#leases.push(lease)
     if (!this.#removeExitListener && !this.#options.isBackendLocal) this.#watchExit()
-  }
-
-  removeLease(lease: LeaseHandle): void {
-    this.#leases.delete(lease)
-    this.#running.delete(lease)
+    return () => {
+      this.#leases.remove(node)
+      if (lease.isInCriticalSection) this.#runningCount -= 1
+      lease.isInCriticalSection = false
+    }
   }
 
   /**
@@ -90,7 +90,11 @@ export class Shutdown {
    * @returns A function to call when the section has ended and its leases are released.
    */
   enterCriticalSection(leases: readonly LeaseHandle[]): () => void {
-    for (const lease of leases) if (lease.heldLock.isActive) this.#running.add(lease)
+    for (const lease of leases) {
+      if (!lease.heldLock.isActive) continue
+      lease.isInCriticalSection = true
+      this.#runningCount += 1
+    }
     return this.#notifySectionEnded
   }
 
@@ -138,7 +142,7 @@ export class Shutdown {
 
   /** The second phase, right before the process ends. */
   async terminate(): Promise<void> {
-    for (const lease of this.#leases) if (!this.#running.has(lease)) this.#releaseBeforeExit(lease)
+    for (const lease of this.#leases) if (!lease.isInCriticalSection) this.#releaseBeforeExit(lease)
     await this.close()
   }
 
@@ -153,7 +157,7 @@ export class Shutdown {
     const lock = lease.heldLock
     const error = new ClosedError()
     if (lock.expireIfDue()) return
-    if (this.#running.has(lease)) return lease.interrupt(error)
+    if (lease.isInCriticalSection) return lease.interrupt(error)
     lock.markLost(lock.createError('closed', 'ended because the client was closed.', error))
     void lock.release()
   }
@@ -161,7 +165,7 @@ export class Shutdown {
   async #finish(): Promise<void> {
     const { isBackendLocal } = this.#options
     await (this.#draining ?? this.#waitForCriticalSections([]))
-    for (const lease of this.#running) this.#abandon(lease)
+    for (const lease of this.#leases) if (lease.isInCriticalSection) this.#abandon(lease)
     await this.#releaser.waitUntilIdle()
     // A local backend is never unreachable, but its disk may be full for hours.
     if (!isBackendLocal) await Promise.all(this.#delays)
@@ -184,13 +188,13 @@ export class Shutdown {
   }
 
   readonly #notifySectionEnded = (): void => {
-    for (const listener of this.#sectionEndListeners) listener()
+    if (this.#isClosed) for (const listener of this.#sectionEndListeners) listener()
   }
 
   /** Waits for all critical sections except those of `ignored`, for `graceMs` at most. */
   async #waitForCriticalSections(ignored: readonly LeaseHandle[]): Promise<void> {
     const isDone = (): boolean =>
-      this.#running.size === ignored.filter((lease) => this.#running.has(lease)).length
+      this.#runningCount === ignored.filter((lease) => lease.isInCriticalSection).length
     if (isDone()) return
     let listener = (): void => {}
     await this.#timing.sleep(this.#options.graceMs, (wake) => {
@@ -208,7 +212,7 @@ export class Shutdown {
     const { runtime, leaseTimers } = this.#timing
     const removeListener = runtime.onBeforeExit?.(() => {
       this.#stopWatchingExit()
-      for (const lease of [...this.#leases]) this.#releaseBeforeExit(lease)
+      for (const lease of this.#leases) this.#releaseBeforeExit(lease)
     })
     // Check periodically, because adding and removing the listener for each lock would be slow.
     const check = (): void => {
@@ -229,7 +233,7 @@ export class Shutdown {
 
   #releaseBeforeExit(lease: LeaseHandle): void {
     lease.dispatchEvent('exiting')
-    if (!this.#running.has(lease)) return void lease.release()
+    if (!lease.isInCriticalSection) return void lease.release()
     // While the release is in flight, an unreferenced timer or socket can resume the function.
     const detail = 'was released, because the event loop ran empty.'
     lease.releaseAsLost(lease.heldLock.createError('released', detail))

@@ -17,7 +17,7 @@ import type { OwnerInfo } from '../core/owner-info.ts'
  *
  * @param acquired - The leases that a multi-lock has acquired so far.
  */
-export async function acquireWithEnclosingLocks(
+export function acquireWithEnclosingLocks(
   client: Client,
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[] = [],

@@ -50,8 +50,8 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
 const field: readonly Patch[] = [
   {
     file: 'core/acquire-attempt.ts',
-    find: 'blocking, metadata,',
-    replace: 'blocking, metadata, colour: "red",',
+    find: "{ op: 'acquire', request: this.#request }",
+    replace: "{ op: 'acquire', request: Object.assign(this.#request, { colour: 'red' }) }",
   },
   {
     file: 'backends/redis/batch.ts',
