@@ -110,6 +110,8 @@ export class LeaseRenewer {
     // Locks that were acquired in one burst would otherwise be renewed in one burst forever.
     if (this.#entries.size > JITTER_THRESHOLD)
       entry.renewAt -= (this.#timing.runtime.random() * request.intervalMs) / 2
+    // `#setTimer` does not reach the timer queue while an earlier deadline is pending.
+    this.#timing.leaseTimers.replaceUnreliableTimer()
     entry.listNode = this.#entries.push(entry)
     this.#index?.set(getIndexKey(request.ref.name, fencingToken), entry)
     this.#reschedule(entry)

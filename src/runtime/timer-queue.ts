@@ -49,7 +49,7 @@ export class TimerQueue {
   }
 
   now(): number {
-    this.#replaceUnreliableTimer()
+    this.replaceUnreliableTimer()
     return this.#clock.now()
   }
 
@@ -59,14 +59,14 @@ export class TimerQueue {
 
   /** Calls `callback` once, as soon as the clock has reached `at`. */
   scheduleAt(at: number, callback: () => void): TimerHandle {
-    this.#replaceUnreliableTimer()
+    this.replaceUnreliableTimer()
     const node = this.#callbacks.push(callback, at)
     this.#arm(at)
     return { cancel: () => this.#callbacks.remove(node) }
   }
 
   /** Sets a new timer if a test's fake clock may have discarded the one that all deadlines share. */
-  #replaceUnreliableTimer(): void {
+  replaceUnreliableTimer(): void {
     if (!this.#timer?.mayBeDiscarded?.()) return
     this.#timer.cancel()
     this.#timer = undefined

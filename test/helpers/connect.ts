@@ -13,10 +13,14 @@ export function connect(target: Target, options: TestOptions = {}): Locks {
     claimTimeoutMs,
     slowAcquireAfterMs,
     slowAcquireIntervalMs,
+    maxInFlight,
+    maxWaitersPerName,
     ...rest
   } = options
+  const timeouts = { requestTimeoutMs, waiterTtlMs, claimTimeoutMs }
+  const reports = { slowAcquireAfterMs, slowAcquireIntervalMs }
   return connectWithTimeouts(
-    { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, slowAcquireAfterMs, slowAcquireIntervalMs },
+    { ...timeouts, ...reports, maxInFlight, maxWaitersPerName },
     target,
     rest,
   )
