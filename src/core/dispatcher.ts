@@ -202,8 +202,15 @@ export class Dispatcher {
     return progressAt > queuedAt || isRecent ? progressAt : undefined
   }
 
-  /** Waits for `work`, but only as long as the server makes progress. Never rejects. */
-  async waitWhileProgressing(work: Promise<unknown>): Promise<void> {
+  /**
+   * Waits for `work`, but gives up after a request timeout without progress. Never rejects.
+   *
+   * @param getProgressAt - Returns when `work` last made progress, on the timeout clock.
+   */
+  async waitWhileProgressing(
+    work: Promise<unknown>,
+    getProgressAt = (): number => -Infinity,
+  ): Promise<void> {
     const { requestTimeoutMs } = this.#limits
     let wake = (): void => {}
     let isDone = false
@@ -216,7 +223,7 @@ export class Dispatcher {
     while (remainingMs > 0) {
       await this.#timing.sleep(remainingMs, (endSleep) => (wake = endSleep))
       if (isDone) return
-      remainingMs = this.#liveness.progressAt + requestTimeoutMs - this.#timing.timeouts.now()
+      remainingMs = getProgressAt() + requestTimeoutMs - this.#timing.timeouts.now()
     }
   }
 
@@ -500,9 +507,9 @@ export class Dispatcher {
   #runWatchdog(): void {
     const now = this.#timing.timeouts.now()
     this.#watchdogAt = Infinity
+    this.#liveness.applyNameProgress(this.#inFlight, now)
     if (this.#inFlight.size + this.#backlog.size === 0) return
     this.#scheduleWatchdog(now + MIN_SILENCE_MS)
-    this.#liveness.applyNameProgress(this.#inFlight, now)
     this.#resetIfSilent(now)
     const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
     this.#probe(now)

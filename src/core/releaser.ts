@@ -27,7 +27,7 @@ export class Releaser {
   readonly #timing: Timing
   readonly #retryObservers = new WeakMap<RequestRef, RetryObserver>()
   #pendingCount = 0
-  #onIdle = (): void => {}
+  #onPendingFinished: ((isConfirmed: boolean) => void) | undefined
   #retriesCancellations = true
   #sendsPlainReleases = true
 
@@ -54,7 +54,7 @@ export class Releaser {
     this.#pendingCount += 1
     try {
       const existed = await this.#dispatcher.send(command, RELEASE_OPTIONS)
-      this.#finish(onFinished)
+      this.#finish(onFinished, true)
       return existed ? 'removed' : 'not-found'
     } catch (error) {
       const retries = isPermanentError(error, true)
@@ -101,18 +101,22 @@ export class Releaser {
     this.#sendsPlainReleases = false
   }
 
-  /** Waits until no release is pending, or the server stops making progress. */
-  waitUntilIdle(): Promise<void> {
+  /** Waits until no release is pending, or none has been confirmed for a request timeout. */
+  async waitUntilIdle(): Promise<void> {
+    let confirmedAt = -Infinity
     const idle = new Promise<void>((resolve) => {
-      this.#onIdle = resolve
-      if (this.#pendingCount === 0) resolve()
+      this.#onPendingFinished = (isConfirmed) => {
+        if (isConfirmed) confirmedAt = this.#timing.timeouts.now()
+        if (this.#pendingCount === 0) resolve()
+      }
+      this.#onPendingFinished(false)
     })
-    return this.#dispatcher.waitWhileProgressing(idle)
+    await this.#dispatcher.waitWhileProgressing(idle, () => confirmedAt)
   }
 
-  #finish(onFinished: (() => void) | undefined): void {
+  #finish(onFinished: (() => void) | undefined, isConfirmed = false): void {
     this.#pendingCount -= 1
-    if (this.#pendingCount === 0) this.#onIdle()
+    this.#onPendingFinished?.(isConfirmed)
     onFinished?.()
   }
 

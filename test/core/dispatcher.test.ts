@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import type { Lease } from '../../src/index.ts'
 import { getQueueName } from '../../src/util/command.ts'
-import { outcomeOf } from './helpers.ts'
+import { outcomeOf, warnings } from './helpers.ts'
 import { createSlowServer, tally } from './slow-server.ts'
 
 describe('a burst that takes far longer than the request timeout', () => {
@@ -105,6 +105,19 @@ test('a hung shard fails only its own names, even if they fill the window', asyn
   await time.advance(15_000)
   expect([hung, healthy, held.state]).toEqual([{ UNAVAILABLE: 300 }, { ok: 1000 }, 'held'])
   expect(server.resetCount).toBeLessThanOrEqual(4)
+})
+
+test('close() does not wait for a release on a hung shard while other commands succeed', async () => {
+  warnings()
+  const server = createSlowServer(1)
+  const { time, locks } = server
+  await time.runUntilSettled(locks.acquire('hung', { ttl: '1h' }))
+  tally(1, () => locks.run('endless', { ttl: '1h' }, () => new Promise(() => {})))
+  await time.advance(10)
+  server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 0)
+  const closing = outcomeOf(locks.close())
+  await time.advance(11_000)
+  expect(closing.settled).toBe(true)
 })
 
 test('the window grows for a distant server', async () => {
