@@ -112,6 +112,13 @@ test('ls: a row for each holder, and a line for one that does not answer, with t
   )
 })
 
+test('ls and show mark a waiter count that excludes the local queues of other clients', () => {
+  const crowded = view({ waiterCount: 32, mayHaveMoreWaiters: true })
+  expect(formatLockTable([crowded])).toContain(' 32+ ')
+  expect(formatLockDetails(crowded)).toContain('more callers may be waiting')
+  expect(formatLockDetails(view())).not.toContain('more callers')
+})
+
 test('show: the last success of a job, and when it may run again', () => {
   const times = { heldMs: 3 * 3_600_000, remainingMs: 9 * 3_600_000 }
   const done = view({

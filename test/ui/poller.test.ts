@@ -173,6 +173,14 @@ test('names that look alike share a row, unless one of them has a problem or is 
   expect(await rows('order:')).toHaveLength(8)
 })
 
+test('a row shows when more callers may be waiting locally', async () => {
+  const { time, board, others } = scene()
+  for (let count = 0; count < 50; count += 1) void others.acquire('hot')
+  await time.flush()
+  const { rows } = await time.runUntilSettled(board.snapshot({}, false))
+  expect(rows).toMatchObject([{ waiterCount: 32, mayHaveMoreWaiters: true }])
+})
+
 test('a lock with a star in its name is no group of locks', async () => {
   const { time, board, others } = scene()
   for (const name of ['1', '2', '3', '4', '5', '*']) await others.acquire(`order:${name}`)
