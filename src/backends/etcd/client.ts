@@ -6,6 +6,7 @@
  * decides.
  */
 import { BackendError } from '../../errors.ts'
+import { connectToFirst } from '../shared/connect-to-first.ts'
 import { closedError } from '../shared/errors.ts'
 import { isPermanentConnectionError } from '../shared/error-mapping.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
@@ -22,7 +23,11 @@ import type {
 } from './connection.ts'
 import { openConnection } from './connection.ts'
 import { EtcdError, GRPC_STATUS, isAuthTokenRejected } from './errors.ts'
+import { LoginMonitor } from './login-monitor.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
+
+/** How long a member may take to accept a connection, before the next one is tried as well. */
+const MEMBER_STAGGER_MS = 1000
 
 export interface ClientOptions {
   /** The URLs of one or more members: `http://host:port` or `https://host:port`. */
@@ -52,6 +57,8 @@ export class EtcdClient {
   readonly #openConnection: EtcdConnectionFactory
   readonly #options: ClientOptions
   readonly #connectionManager: ConnectionManager<Connection>
+  /** Set while a login is in flight. */
+  #loginMonitor: LoginMonitor | undefined
   /** The index of the endpoint that the next connection attempt uses. */
   #nextEndpointIndex: number
   /** Resolves with the auth token, or with `undefined` while authentication is disabled. */
@@ -115,8 +122,12 @@ export class EtcdClient {
     })
   }
 
-  /** Fails over to the next member, unless the current one has replied within `idleMs`. */
+  /**
+   * Fails over to the next member, unless the current one has replied within `idleMs`, or is still
+   * working on a login.
+   */
   resetConnection(idleMs: number): boolean {
+    if (this.#loginMonitor?.isMemberResponsive) return false
     return this.#connectionManager.reset(
       new BackendError('UNAVAILABLE', 'etcd: no reply from the server'),
       idleMs,
@@ -150,19 +161,40 @@ export class EtcdClient {
     onLost: (error: BackendError) => void,
     closing: AbortSignal,
   ): Promise<Connection> {
-    const failures: string[] = []
-    const handleClose = (error: Error): void =>
-      onLost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
     const { endpoints } = this.#options
-    for (const _ of endpoints) {
-      const endpoint = endpoints[this.#nextEndpointIndex]!
-      this.#nextEndpointIndex = (this.#nextEndpointIndex + 1) % endpoints.length
-      try {
-        return await this.#openConnection(endpoint, this.#readTlsOptions(), handleClose, closing)
-      } catch (error) {
-        closing.throwIfAborted()
-        failures.push(`${endpoint}: ${getErrorMessage(error)}`)
+    const failures: string[] = []
+    const connect = async (index: number, signal: AbortSignal): Promise<Connection> => {
+      const endpoint = endpoints[index]!
+      const handleClose = (error: Error): void => {
+        if (!signal.aborted) onLost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
       }
+      this.#nextEndpointIndex = (index + 1) % endpoints.length
+      try {
+        const connection = await this.#openConnection(
+          endpoint,
+          this.#readTlsOptions(),
+          handleClose,
+          signal,
+        )
+        this.#nextEndpointIndex = (index + 1) % endpoints.length
+        return connection
+      } catch (error) {
+        failures.push(`${endpoint}: ${getErrorMessage(error)}`)
+        throw error
+      }
+    }
+    try {
+      return await connectToFirst({
+        servers: endpoints.map(
+          (_, offset) => (this.#nextEndpointIndex + offset) % endpoints.length,
+        ),
+        connect,
+        staggerMs: MEMBER_STAGGER_MS,
+        runtime: this.runtime,
+        closing,
+      })
+    } catch {
+      closing.throwIfAborted()
     }
     const message = `cannot connect to any member: ${failures.join('; ')}`
     // A member that is down may recover, so the failure counts as permanent only if every member
@@ -195,6 +227,7 @@ export class EtcdClient {
   async #logIn(connection: Connection): Promise<string | undefined> {
     const { user: name, password = '' } = this.#options
     if (name === undefined) return undefined
+    const monitor = (this.#loginMonitor = new LoginMonitor(connection, this.runtime))
     try {
       return (await connection.call('Authenticate', [{ name, password }]))[0]!.token
     } catch (error) {
@@ -208,6 +241,9 @@ export class EtcdClient {
       if (error instanceof EtcdError && this.#connectionManager.hasRequestSucceeded)
         throw new EtcdError(GRPC_STATUS.unavailable, error.message)
       throw error
+    } finally {
+      monitor.stop()
+      this.#loginMonitor = undefined
     }
   }
 

@@ -8,6 +8,8 @@ import type { Connection } from './connection.ts'
  * Slower members are left out of the check that all belong to one cluster.
  */
 const SLOW_MEMBER_GRACE_MS = 500
+/** The same after a reply without a cluster ID, such as that of a member without a leader. */
+const NO_ID_GRACE_MS = 1000
 
 /** The endpoints of one URL have reported different cluster IDs. */
 export class MixedClustersError extends BackendError {
@@ -38,9 +40,8 @@ export async function assertOneCluster(
   await new Promise<void>((resolve) => {
     const queries = endpoints.map(async (endpoint) => {
       const id = await readClusterId(await connect(endpoint, signal))
-      if (!id) return
-      if (ids.size === 0) runtime.after(SLOW_MEMBER_GRACE_MS, resolve)
-      ids.add(id)
+      if (ids.size === 0) runtime.after(id ? SLOW_MEMBER_GRACE_MS : NO_ID_GRACE_MS, resolve)
+      if (id) ids.add(id)
     })
     // Errors are ignored here: the main connection reports unavailable members.
     void Promise.allSettled(queries).then(() => resolve())
@@ -53,9 +54,12 @@ export async function assertOneCluster(
  * Reads the cluster ID from the header of a watch response. Unlike `Status`, this needs no login
  * (about 100 ms of server CPU time), because even a denied watch returns a header.
  */
-function readClusterId(connection: Connection): Promise<bigint | undefined> {
+export function readClusterId(connection: Connection): Promise<bigint | undefined> {
   return new Promise((resolve) => {
-    const stream = connection.watch(({ header }) => resolve(header?.clusterId))
+    const stream = connection.watch(({ header }) => {
+      resolve(header?.clusterId)
+      stream.end()
+    })
     stream.send({ createRequest: { key: Buffer.from('holdfast/') } })
     void stream.ended.then(() => resolve(undefined))
   })

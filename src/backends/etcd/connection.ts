@@ -12,7 +12,6 @@ import type {
 } from 'node:http2'
 import { connect, constants } from 'node:http2'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
 import { EtcdError, GRPC_STATUS, grpcStatusToError } from './errors.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
 import { CODEC, FRAME_HEADER_BYTES, encodeFrame, createHeaders } from './rpc.ts'
@@ -23,8 +22,8 @@ export type TlsOptions = Pick<
   'ca' | 'cert' | 'key' | 'rejectUnauthorized' | 'servername'
 >
 
-/** A member that does not accept a connection within this time is considered down. */
-const CONNECT_TIMEOUT_MS = 1000
+/** How long each resolved IP address of a member may take to accept a connection. */
+const ADDRESS_TIMEOUT_MS = 500
 
 /** A bidirectional gRPC stream that multiplexes watches. */
 export interface WatchStream {
@@ -84,7 +83,7 @@ export const openConnection: EtcdConnectionFactory = async (
 ) => {
   const options = {
     ...SERVER_SOCKET_OPTIONS,
-    autoSelectFamilyAttemptTimeout: CONNECT_TIMEOUT_MS / 2,
+    autoSelectFamilyAttemptTimeout: ADDRESS_TIMEOUT_MS,
     ...tlsOptions,
   }
   const session = connect(endpoint, options)
@@ -92,13 +91,10 @@ export const openConnection: EtcdConnectionFactory = async (
   let closeReason = new Error('the connection was closed')
   session.on('error', (error) => (closeReason = error))
   closing.addEventListener('abort', () => session.destroy())
-  const connectTimer = realRuntime.after(CONNECT_TIMEOUT_MS, () =>
-    session.destroy(new Error(`no connection within ${CONNECT_TIMEOUT_MS} ms`)),
-  )
   await new Promise<void>((resolve, reject) => {
     session.once('connect', () => resolve())
     session.once('close', () => reject(closeReason))
-  }).finally(() => connectTimer.cancel())
+  })
   session.once('close', () => onLost(closeReason))
   return new Http2Connection(endpoint, session)
 }

@@ -5,7 +5,6 @@ import type { PgSettings } from './url.ts'
 /** The options for one connection attempt to one server, named as in `pg`. */
 export interface ConnectionOptions extends PgSettings, Address {
   readonly ssl: object | false
-  readonly connectionTimeoutMillis: number
 }
 
 /** A `pg` pool. holdfast uses its options to open a separate connection. */

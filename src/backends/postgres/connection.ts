@@ -9,6 +9,8 @@ import { Socket } from 'node:net'
 import type { PostgresDriverModule } from '../shared/load-driver.ts'
 import { loadPostgresDriver } from '../shared/load-driver.ts'
 import { BackendError } from '../../errors.ts'
+import { connectToFirst } from '../shared/connect-to-first.ts'
+import type { Address } from '../shared/parse-url.ts'
 import { TCP_KEEP_ALIVE_MS, SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -34,13 +36,13 @@ export type ConnectionOpener = (
   closing: AbortSignal,
 ) => Promise<Connection>
 
-/** The connect timeout, unless the driver's options specify one. */
-const CONNECT_TIMEOUT_MS = 5000
+/** The default time within which every address of a URL is tried. */
+const ALL_ADDRESSES_TRIED_MS = 5000
 
 /** The part of a `pg` client that is used here. */
 interface PgClient {
   /** Undocumented in `pg`. Gives access to the socket. */
-  readonly connection?: { readonly stream?: { unref(): void } }
+  readonly connection?: { readonly stream?: { unref(): void; destroy?(): void } }
   readonly processID: number | null
   connect(): Promise<unknown>
   query(sql: string, values?: readonly unknown[]): Promise<{ readonly rows: readonly ResultRow[] }>
@@ -103,7 +105,6 @@ class PgSocket extends Socket {
 const PG_DEFAULTS = {
   keepAlive: true,
   keepAliveInitialDelayMillis: TCP_KEEP_ALIVE_MS,
-  connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
 }
 
 /** Disables the application's query timeouts, because the lock client applies its own. */
@@ -116,6 +117,7 @@ const NO_QUERY_TIMEOUTS = {
 /**
  * Connects to the first writable server of the location.
  *
+ * @param timeoutMs - The time within which every address is tried. Slow attempts continue.
  * @param load - Returns a `PostgresDriverModule`. The signature avoids that type, because it refers to
  *   driver typings that users may not have installed.
  */
@@ -123,7 +125,7 @@ export async function connectToFirstWritableServer(
   location: PostgresLocation,
   events: ConnectionEvents,
   closing: AbortSignal,
-  timeoutMs: number = CONNECT_TIMEOUT_MS,
+  timeoutMs: number = ALL_ADDRESSES_TRIED_MS,
   load: () => Promise<object> = loadPostgresDriver,
 ): Promise<Connection> {
   const { addresses, tlsAttempts, tlsFiles, settings } = location
@@ -133,17 +135,17 @@ export async function connectToFirstWritableServer(
     // Like psql, default to the OS account. The drivers only read environment variables, which do
     // not name the user under cron.
     user: settings.user || process.env['PGUSER'] || realRuntime.identity.user,
-    connectionTimeoutMillis: timeoutMs / addresses.length,
   }
   // Read the TLS certificate and key files for each connection, because they may be rotated.
   const certificates = Object.fromEntries(
     tlsFiles.map(([option, path]) => [option, readFileSync(path)]),
   )
-  let lastError: unknown
-  for (const address of addresses)
+  const connect = async (address: Address, signal: AbortSignal): Promise<Connection> => {
+    let lastError: unknown
     for (const tls of address.host.startsWith('/') ? [false as const] : tlsAttempts) {
+      signal.throwIfAborted()
       const attempt = new AbortController()
-      closing.addEventListener('abort', () => attempt.abort())
+      signal.addEventListener('abort', () => attempt.abort())
       try {
         const password =
           settings.password || process.env['PGPASSWORD'] || findPassword({ ...common, ...address })
@@ -160,7 +162,20 @@ export async function connectToFirstWritableServer(
         if (!/SSL|TLS|pg_hba/.test(getErrorMessage(error))) break
       }
     }
-  throw lastError
+    throw lastError
+  }
+  try {
+    const staggerMs = timeoutMs / addresses.length
+    return await connectToFirst({
+      servers: addresses,
+      connect,
+      staggerMs,
+      runtime: realRuntime,
+      closing,
+    })
+  } catch (error) {
+    throw error instanceof AggregateError ? error.errors.at(-1) : error
+  }
 }
 
 function openWithDriver(
@@ -198,18 +213,24 @@ async function openPg(
   )
   // `end()` also closes an unresponsive connection, and rejects its queries.
   closing.addEventListener('abort', () => {
+    const wasOpen = isOpen
     isOpen = false
     client.end().catch(() => {})
+    // During the set-up, `end()` only half-closes the socket, and waits for the server.
+    if (!wasOpen) client.connection?.stream?.destroy?.()
   })
   // Run queries one at a time: `pg` prints a warning if one starts while another is in flight.
   const serialize = createSerialExecutor()
   let isConfirmed = true
   client.on('notice', ({ routine }) => (isConfirmed &&= routine !== 'SyncRepWaitForLSN'))
   client.on('notification', ({ channel, payload = '' }) => events.onNotification(channel, payload))
-  await client.connect()
+  const connecting = client.connect()
+  // Unref the socket, so that a stalled set-up or an idle connection does not keep the process
+  // alive (pending lock calls do that themselves). Older `pg` versions have no `client.unref()`.
+  client.connection?.stream?.unref()
+  await connecting
   isOpen = true
-  // Unref the socket, so that an idle connection does not keep the process alive (pending lock
-  // calls do that themselves). Older `pg` versions have no `client.unref()`.
+  // With TLS, the stream has been replaced.
   client.connection?.stream?.unref()
   return {
     ...(client.processID === null ? {} : { pid: client.processID }),

@@ -10,7 +10,6 @@ import { isIP } from 'node:net'
 import { connect as encrypt } from 'node:tls'
 import type postgres from 'postgres'
 import { BackendError } from '../../errors.ts'
-import { realRuntime } from '../../runtime/runtime.ts'
 import type { Connection, ConnectionOptions, ConnectionEvents, ResultRow } from './client.ts'
 import { CommitMonitor } from './commit-monitor.ts'
 import { UNCONFIRMED_COMMIT_MESSAGE } from './errors.ts'
@@ -30,16 +29,7 @@ export async function openPostgresJs(
   events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
-  const {
-    host,
-    port,
-    user,
-    password,
-    database,
-    options,
-    application_name,
-    connectionTimeoutMillis,
-  } = target
+  const { host, port, user, password, database, options, application_name } = target
   let socket = rawSocket
   let isOpen = false
   let isConfirmed = true
@@ -78,19 +68,12 @@ export async function openPostgresJs(
       if (!isConfirmed) throw new BackendError('UNAVAILABLE', UNCONFIRMED_COMMIT_MESSAGE)
       return rows
     })
-  const connectTimer = realRuntime.after(connectionTimeoutMillis, () =>
-    rawSocket.destroy(new Error('timeout expired')),
-  )
-  try {
-    const { state } = await sql.unsafe('SELECT 1')
-    isOpen = true
-    return {
-      ...(state?.pid ? { pid: state.pid } : {}),
-      query,
-      listen: (channel) => query(`LISTEN ${channel}`),
-    }
-  } finally {
-    connectTimer.cancel()
+  const { state } = await sql.unsafe('SELECT 1')
+  isOpen = true
+  return {
+    ...(state?.pid ? { pid: state.pid } : {}),
+    query,
+    listen: (channel) => query(`LISTEN ${channel}`),
   }
 }
 

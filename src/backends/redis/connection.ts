@@ -8,7 +8,7 @@
  */
 import { createHash } from 'node:crypto'
 import { BackendError } from '../../errors.ts'
-import { TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
+import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { SelectRejectedError, mayBeProxyRejection, toRedisBackendError } from './errors.ts'
@@ -62,6 +62,8 @@ export type RunScript = (
 export interface ConnectionEvents {
   message(payload: string): void
   lost(error: BackendError): void
+  /** Reports why the set-up has not finished yet. The set-up continues. */
+  slow?(error: BackendError): void
 }
 
 /** An open connection. Replies are numbers, strings, or arrays of them. */
@@ -195,6 +197,7 @@ interface IoRedisConnection extends IoRedisLike {
   readonly options?: {
     readonly db?: number
     readonly Connector?: unknown
+    readonly slotsRefreshTimeout?: number
     /** The options for each node. Only on a cluster client. */
     readonly redisOptions?: object
   }
@@ -241,25 +244,48 @@ const IO_REDIS_CLUSTER_OVERRIDES: object = {
   retryDelayOnTryAgain: 10,
 }
 
+/** How long ioredis gives a cluster node to connect and report the slots, by default. */
+const SLOTS_TIMEOUT_MS = 1000
+
 function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
   const { options = {}, isCluster = false } = client
-  return {
-    isCluster,
-    open(events, closing) {
-      const nodeOptions = {
-        ...IO_REDIS_OVERRIDES,
-        ...(options.Connector ? {} : { Connector: SocketConnector }),
-      }
-      const connection = isCluster
-        ? // ioredis 5 drops the password and TLS options unless they are repeated.
-          client.duplicate([], {
-            ...IO_REDIS_CLUSTER_OVERRIDES,
-            redisOptions: { ...options.redisOptions, ...nodeOptions },
-          })
-        : client.duplicate({ ...nodeOptions, db: 0 })
-      return openIoRedis(connection as IoRedisConnection, events, closing, options.db)
-    },
+  const open = (
+    events: ConnectionEvents,
+    closing: AbortSignal,
+    slotsRefreshTimeout?: number,
+  ): Promise<Connection> => {
+    const nodeOptions = {
+      ...IO_REDIS_OVERRIDES,
+      ...(options.Connector ? {} : { Connector: SocketConnector }),
+    }
+    const connection = isCluster
+      ? // ioredis 5 drops the password and TLS options unless they are repeated.
+        client.duplicate([], {
+          ...IO_REDIS_CLUSTER_OVERRIDES,
+          slotsRefreshTimeout,
+          redisOptions: { ...options.redisOptions, ...nodeOptions },
+        })
+      : client.duplicate({ ...nodeOptions, db: 0 })
+    return openIoRedis(connection as IoRedisConnection, events, closing, options.db)
   }
+  /**
+   * A short timeout skips an unresponsive node quickly, but fails if all nodes are slow. So it is
+   * doubled after each timeout.
+   */
+  const openCluster = async (
+    events: ConnectionEvents,
+    closing: AbortSignal,
+  ): Promise<Connection> => {
+    for (let timeoutMs = options.slotsRefreshTimeout ?? SLOTS_TIMEOUT_MS; ; timeoutMs *= 2) {
+      try {
+        return await open(events, closing, timeoutMs)
+      } catch (error) {
+        const isTimeout = /\btimeout\b/.test(getErrorMessage(error))
+        if (!isTimeout || closing.aborted || timeoutMs >= SETUP_TIMEOUT_MS) throw error
+      }
+    }
+  }
+  return { isCluster, open: isCluster ? openCluster : open }
 }
 
 const createIoRedisRunner =
@@ -401,6 +427,7 @@ function adaptNodeRedis(client: NodeRedisConnection): RedisConnectionFactory {
     isCluster: client.nodeClient !== undefined,
     async open(events, closing) {
       const socket = {
+        connectTimeout: SETUP_TIMEOUT_MS,
         ...client.options?.socket,
         socketTimeout: undefined,
         reconnectStrategy: false,

@@ -106,7 +106,7 @@ export class Notifications {
     const previousEventAt = this.#lastEventAt
     this.#missedEventTimer = this.#runtime.after(EVENT_TIMEOUT_MS, () => {
       this.#missedEventTimer = undefined
-      if (this.#lastEventAt === previousEventAt) this.#resetConnection()
+      if (this.#lastEventAt === previousEventAt) this.#pubSubConnection.reset(unresponsiveError())
     })
   }
 
@@ -119,14 +119,8 @@ export class Notifications {
    * makes holders renew immediately.
    */
   handleCommandConnectionLoss(): void {
-    this.#resetConnection()
+    this.#pubSubConnection.disconnect(unresponsiveError())
     this.#listeners.emit({ type: 'resync' })
-  }
-
-  #resetConnection(): void {
-    this.#pubSubConnection.reset(
-      new BackendError('UNAVAILABLE', 'redis: the pub/sub connection is unresponsive'),
-    )
   }
 
   close(): void {
@@ -154,4 +148,8 @@ export class Notifications {
     if (name !== undefined)
       this.#listeners.emit({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
   }
+}
+
+function unresponsiveError(): BackendError {
+  return new BackendError('UNAVAILABLE', 'redis: the pub/sub connection is unresponsive')
 }

@@ -23,6 +23,8 @@ import { toRedisBackendError } from './errors.ts'
 const POLL_INTERVAL_MS = 1000
 /** After this time without a reply, the connections to a sentinel are replaced. */
 const QUERY_TIMEOUT_MS = 3000
+/** The backoff before a new connection repeats a query that no sentinel has answered. */
+const QUERY_BACKOFF_MS = 100
 /**
  * How long a new connection waits for the remaining sentinels, once a majority of them has reported
  * the primary's address.
@@ -104,7 +106,7 @@ export class SentinelClient implements RedisConnectionFactory {
       this.#connections.delete(tracked)
       if (this.#connections.size === 0) for (const monitor of this.#monitors) monitor.stop()
     })
-    await this.#querySentinels()
+    await this.#querySentinelsUntilConnected(events, closing)
     closing.throwIfAborted()
     const primary = this.#choosePrimary()
     if (!primary)
@@ -123,10 +125,32 @@ export class SentinelClient implements RedisConnectionFactory {
     return Math.floor(this.#monitors.length / 2) + 1
   }
 
+  /**
+   * Repeats a failed query while a connection to a sentinel is still being set up. Giving up would
+   * abort that set-up, so one that takes longer than `QUERY_TIMEOUT_MS` could never finish.
+   */
+  async #querySentinelsUntilConnected(
+    events: ConnectionEvents,
+    closing: AbortSignal,
+  ): Promise<void> {
+    for (;;) {
+      try {
+        return await this.#querySentinels()
+      } catch (error) {
+        if (!this.#monitors.some(({ isConnecting }) => isConnecting)) throw error
+        events.slow?.(toRedisBackendError(error))
+      }
+      await new Promise<void>((resolve) => this.#runtime.after(QUERY_BACKOFF_MS, resolve))
+      closing.throwIfAborted()
+    }
+  }
+
   /** Refreshes the reports. Rejects if no sentinel names a primary. */
   async #querySentinels(): Promise<void> {
     const queries = this.#monitors.map((monitor) => monitor.query())
-    const expected = queries.filter((_, index) => this.#monitors[index]?.isResponsive)
+    const responsive = queries.filter((_, index) => this.#monitors[index]?.isResponsive)
+    // If all sentinels have timed out, the cause was probably on the client's side.
+    const expected = responsive.length > 0 ? responsive : queries
     try {
       await Promise.any(queries)
     } catch (error) {
@@ -245,6 +269,11 @@ class SentinelMonitor {
     })
   }
 
+  /** Whether the query connection is being set up. */
+  get isConnecting(): boolean {
+    return this.#queryConnection.isConnecting
+  }
+
   /** Starts to poll and to listen for failovers. Idempotent. */
   start(): void {
     if (this.#pollAbortController) return
@@ -256,16 +285,18 @@ class SentinelMonitor {
   stop(): void {
     this.#pollAbortController?.abort()
     this.#pollAbortController = undefined
-    this.#disconnect(new BackendError('UNAVAILABLE', 'redis: the connection was closed'))
+    const error = new BackendError('UNAVAILABLE', 'redis: the connection was closed')
+    this.#queryConnection.disconnect(error)
+    this.#subscriberConnection.disconnect(error)
   }
 
   /** Updates `report`. Rejects with a `BackendError` if the sentinel names no primary. */
   async query(): Promise<void> {
     const timeout = this.#runtime.after(QUERY_TIMEOUT_MS, () => {
       this.isResponsive = false
-      this.#disconnect(
-        new BackendError('UNAVAILABLE', `redis: no reply within ${QUERY_TIMEOUT_MS} ms`),
-      )
+      const error = new BackendError('UNAVAILABLE', `redis: no reply within ${QUERY_TIMEOUT_MS} ms`)
+      this.#queryConnection.reset(error)
+      this.#subscriberConnection.reset(error)
     })
     try {
       this.report = await this.#queryConnection.use((connection) =>
@@ -297,11 +328,6 @@ class SentinelMonitor {
     this.#runtime.after(POLL_INTERVAL_MS, () => {
       if (!stopped.aborted) void this.#poll(stopped)
     })
-  }
-
-  #disconnect(error: BackendError): void {
-    this.#queryConnection.reset(error)
-    this.#subscriberConnection.reset(error)
   }
 }
 

@@ -2,16 +2,27 @@
  * Manages a backend's connection. It is opened by the first request, and reopened by the next
  * request after it was lost or reset. There is no background reconnect: the client decides when to
  * retry.
+ *
+ * A set-up (DNS, TCP, TLS, handshake) that takes long may be slow or dead, and a client cannot tell
+ * which. So set-ups are hedged: after a reset, the oldest one continues, the next request starts
+ * another, and the first to finish is used.
  */
 import { BackendError } from '../../errors.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
-import type { Clocks } from '../../runtime/runtime.ts'
+import type { Runtime, Timer } from '../../runtime/runtime.ts'
 
 /**
  * The backoff after a failed connection attempt, so that waiters do not flood a server that is
  * down.
  */
 const RECONNECT_BACKOFF_MS = 50
+/**
+ * The time after which a connection set-up is aborted. It allows for several DNS lookups with a
+ * dead first nameserver, which cost 5 s each.
+ */
+export const SETUP_TIMEOUT_MS: number = 30_000
+/** How long requests in flight may still finish on a connection that has been replaced. */
+const DRAIN_MS = 100
 
 /**
  * The idle time before TCP keep-alive probes start. A dead peer is detected ten seconds later. The
@@ -33,45 +44,67 @@ const PROTOCOL_MISMATCH_PATTERN =
   /ECONNRESET|EPIPE|no (?:answer|reply|response)|is closed|to \S+ closed|terminated|disconnected|RESP type|an SSL connection/
 
 /**
- * Opens a connection.
+ * Opens a connection. Two calls may be in progress at the same time.
  *
  * @param onLost - Must be called when the connection is lost.
  * @param closing - Aborts when the connection is no longer needed, possibly before it is open.
  *   In-flight requests must then reject.
+ * @param onSlow - Rejects the requests that wait for the connection. The set-up continues.
  */
 export type ConnectionFactory<Connection> = (
   onLost: (error: BackendError) => void,
   closing: AbortSignal,
+  onSlow: (error: BackendError) => void,
 ) => Promise<Connection>
+
+/** A connection that is being opened. */
+interface Setup {
+  readonly closing: AbortController
+  readonly timeout: Timer
+}
+
+interface OpenConnection<Connection> {
+  readonly connection: Connection
+  readonly closing: AbortController
+  /**
+   * One callback per in-flight request, which rejects it on a disconnect. A permanent no-op entry
+   * keeps the set from becoming empty, which would make V8 reallocate its hash table.
+   */
+  readonly inFlight: Set<(error: unknown) => void>
+}
+
+/** The promise that requests await until a connection is open. */
+interface PendingOpen<Connection> {
+  readonly promise: Promise<OpenConnection<Connection>>
+  resolve(open: OpenConnection<Connection>): void
+  reject(error: unknown): void
+}
 
 export class ConnectionManager<Connection> {
   readonly #connect: ConnectionFactory<Connection>
-  readonly #localClocks: Clocks
+  readonly #runtime: Pick<Runtime, 'monotonicMs' | 'after'>
   readonly #isFatalConnectionError: (error: unknown) => boolean
-  #connectionPromise: Promise<Connection> | undefined
-  #currentConnection: Connection | undefined
+  #current: OpenConnection<Connection> | undefined
+  /** The set-ups in progress, oldest first. There are at most two. */
+  #setups: readonly Setup[] = []
+  /** Set while requests wait for a set-up. */
+  #pendingOpen: PendingOpen<Connection> | undefined
   #hasRequestSucceeded = false
   #lastReplyAt = -Infinity
   /** Until this time, requests fail immediately with the last connection error. */
   #backoffUntil = -Infinity
   #lastError: unknown
-  #disconnect: (error: unknown) => void = () => {}
-  /**
-   * One callback per in-flight request, which rejects it on a disconnect. A permanent no-op entry
-   * keeps the set from becoming empty, which would make V8 reallocate its hash table.
-   */
-  readonly #inFlight = new Set([() => {}])
 
   /**
    * @param isConnectionFatal - Whether an error makes the connection unusable, because it is broken
    *   or now leads to the wrong server.
    */
   constructor(
-    clocks: Clocks,
+    runtime: Pick<Runtime, 'monotonicMs' | 'after'>,
     connect: ConnectionFactory<Connection>,
     isConnectionFatal: (error: unknown) => boolean = () => false,
   ) {
-    this.#localClocks = clocks
+    this.#runtime = runtime
     this.#connect = connect
     this.#isFatalConnectionError = isConnectionFatal
   }
@@ -86,7 +119,12 @@ export class ConnectionManager<Connection> {
 
   /** The connection, if it is open. */
   get currentConnection(): Connection | undefined {
-    return this.#currentConnection
+    return this.#current?.connection
+  }
+
+  /** Whether a set-up is in progress. */
+  get isConnecting(): boolean {
+    return this.#setups.length > 0
   }
 
   /**
@@ -94,42 +132,8 @@ export class ConnectionManager<Connection> {
    *
    * @throws BackendError
    */
-  getOrConnect(): Promise<Connection> {
-    if (this.#connectionPromise) return this.#connectionPromise
-    if (this.#localClocks.monotonicMs() < this.#backoffUntil) return Promise.reject(this.#lastError)
-    return (this.#connectionPromise = new Promise((resolve, reject) => {
-      const closing = new AbortController()
-      const disconnect = (this.#disconnect = (error) => {
-        if (closing.signal.aborted) return
-        this.#connectionPromise = undefined
-        this.#currentConnection = undefined
-        this.#lastError = error
-        if (!this.#hasRequestSucceeded && PROTOCOL_MISMATCH_PATTERN.test(getErrorMessage(error))) {
-          const message = `${getErrorMessage(error)}; check the port, whether it needs TLS, and whether the server has too many connections`
-          this.#lastError = new BackendError('UNAVAILABLE', message, { cause: error })
-        }
-        closing.abort()
-        reject(this.#lastError)
-        for (const abortRequest of this.#inFlight) abortRequest()
-      })
-      const onLost = (error: BackendError): void => {
-        // Back off only after a failed attempt. An established connection is replaced immediately.
-        if (!this.#currentConnection && !closing.signal.aborted)
-          this.#backoffUntil = Math.max(
-            this.#backoffUntil,
-            this.#localClocks.monotonicMs() + RECONNECT_BACKOFF_MS,
-          )
-        disconnect(
-          this.#hasRequestSucceeded
-            ? new BackendError('UNAVAILABLE', getErrorMessage(error), { cause: error })
-            : error,
-        )
-      }
-      this.#connect(onLost, closing.signal).then((connection) => {
-        if (!closing.signal.aborted) this.#currentConnection = connection
-        resolve(connection)
-      }, onLost)
-    }))
+  async getOrConnect(): Promise<Connection> {
+    return (this.#current ?? (await this.#waitForOpen())).connection
   }
 
   /**
@@ -137,44 +141,164 @@ export class ConnectionManager<Connection> {
    * requests. If the connection ends before the reply, this rejects with the reason.
    */
   async use<T>(send: (connection: Connection) => Promise<T>): Promise<T> {
-    const connection = this.#currentConnection ?? (await this.getOrConnect())
-    let abortRequest = (): void => {}
+    const open = this.#current ?? (await this.#waitForOpen())
+    let abortRequest: (error: unknown) => void = () => {}
     try {
       const reply = await new Promise<T>((resolve, reject) => {
         // Reject the request explicitly on a disconnect. Some drivers would leave it pending
         // forever, and so could a user-supplied client, which holdfast does not close.
-        abortRequest = () => reject(this.#lastError)
-        this.#inFlight.add(abortRequest)
-        send(connection).then(resolve, reject)
+        open.closing.signal.throwIfAborted()
+        open.inFlight.add((abortRequest = reject))
+        send(open.connection).then(resolve, reject)
       })
       this.#hasRequestSucceeded = true
-      this.#lastReplyAt = this.#localClocks.monotonicMs()
+      this.recordReply()
       return reply
     } catch (error) {
-      if (connection !== this.#currentConnection) throw this.#lastError
-      if (this.#isFatalConnectionError(error)) this.#disconnect(error)
+      if (open.closing.signal.aborted) throw this.#lastError
+      if (open === this.#current && this.#isFatalConnectionError(error)) this.disconnect(error)
       throw error
     } finally {
-      this.#inFlight.delete(abortRequest)
+      open.inFlight.delete(abortRequest)
     }
   }
 
+  /** Records that the server has replied. `use` does this for every successful request. */
+  recordReply(): void {
+    this.#lastReplyAt = this.#runtime.monotonicMs()
+  }
+
+  hasRepliedWithin(ms: number): boolean {
+    return this.#runtime.monotonicMs() - this.#lastReplyAt < ms
+  }
+
   /**
-   * Closes the connection, unless it received a reply within `idleMs`. In-flight requests reject
-   * with `error`, and the next request reconnects.
+   * Gives up on an unresponsive server, unless it has replied within `idleMs`. Requests reject with
+   * `error`, an open connection is closed, and the next request starts a new set-up. A set-up in
+   * progress continues, because it may only be slow.
    *
-   * @returns Whether the connection was closed.
+   * @returns Whether the requests were rejected.
    */
   reset(error: BackendError, idleMs = 0): boolean {
-    const isIdle = this.#localClocks.monotonicMs() - this.#lastReplyAt >= idleMs
-    if (isIdle) this.#disconnect(error)
-    return isIdle
+    if (this.hasRepliedWithin(idleMs)) return false
+    this.#closeAndRejectRequests(error)
+    return true
+  }
+
+  /**
+   * Like `reset`, but the connection stays in use until its replacement is open. For a connection
+   * to several shards, of which only some may be unresponsive.
+   */
+  replace(error: BackendError, idleMs: number): boolean {
+    if (!this.#current) return this.reset(error)
+    // If the previous replacement has not opened either, the whole server may be unresponsive.
+    if (this.isConnecting && this.reset(error, idleMs)) return true
+    this.#lastError = error
+    this.#startSetup()
+    return true
+  }
+
+  /** Closes the connection and aborts all set-ups. The next request reconnects. */
+  disconnect(error: unknown): void {
+    for (const setup of this.#setups) this.#abortSetup(setup)
+    this.#closeAndRejectRequests(error)
   }
 
   /** Closes the connection permanently. In-flight and future requests reject with `error`. */
   close(error: BackendError): void {
     this.#lastError = error
     this.#backoffUntil = Infinity
-    this.#disconnect(error)
+    this.disconnect(error)
   }
+
+  #waitForOpen(): Promise<OpenConnection<Connection>> {
+    if (this.#pendingOpen) return this.#pendingOpen.promise
+    if (this.#runtime.monotonicMs() < this.#backoffUntil) return Promise.reject(this.#lastError)
+    let settlers!: Omit<PendingOpen<Connection>, 'promise'>
+    const promise = new Promise<OpenConnection<Connection>>((resolve, reject) => {
+      settlers = { resolve, reject }
+    })
+    this.#pendingOpen = { promise, ...settlers }
+    this.#startSetup()
+    return promise
+  }
+
+  #startSetup(): void {
+    const [, previousHedge] = this.#setups
+    if (previousHedge) this.#abortSetup(previousHedge)
+    const closing = new AbortController()
+    const onLost = (error: unknown): void => {
+      if (this.#current?.closing === closing) this.#closeAndRejectRequests(this.#classify(error))
+      else if (this.#setups.includes(setup)) this.#handleSetupFailure(setup, this.#classify(error))
+    }
+    const onSlow = (error: BackendError): void => {
+      if (!this.#current && setup === this.#setups.at(-1)) this.#closeAndRejectRequests(error)
+    }
+    const timeout = this.#runtime.after(SETUP_TIMEOUT_MS, () =>
+      onLost(new BackendError('UNAVAILABLE', `no connection within ${SETUP_TIMEOUT_MS} ms`)),
+    )
+    const setup: Setup = { closing, timeout }
+    this.#setups = [...this.#setups, setup]
+    const connect = async (): Promise<void> =>
+      this.#handleOpen(setup, await this.#connect(onLost, closing.signal, onSlow))
+    connect().catch(onLost)
+  }
+
+  /** Makes a connection error transient once a request has succeeded. */
+  #classify(error: unknown): unknown {
+    return this.#hasRequestSucceeded
+      ? new BackendError('UNAVAILABLE', getErrorMessage(error), { cause: error })
+      : error
+  }
+
+  #handleOpen(winner: Setup, connection: Connection): void {
+    if (winner.closing.signal.aborted) return
+    winner.timeout.cancel()
+    for (const setup of this.#setups) if (setup !== winner) this.#abortSetup(setup)
+    this.#setups = []
+    const replaced = this.#current
+    if (replaced) this.#runtime.after(DRAIN_MS, () => this.#closeConnection(replaced))
+    this.#current = { connection, closing: winner.closing, inFlight: new Set([() => {}]) }
+    this.#pendingOpen?.resolve(this.#current)
+    this.#pendingOpen = undefined
+  }
+
+  #handleSetupFailure(setup: Setup, error: unknown): void {
+    const hasNewerSetup = setup !== this.#setups.at(-1)
+    const isTransient = error instanceof BackendError && error.code === 'UNAVAILABLE'
+    this.#abortSetup(setup)
+    if (this.#current || (hasNewerSetup && isTransient)) return
+    // Back off only after a failed set-up. An established connection is replaced immediately.
+    this.#backoffUntil = this.#runtime.monotonicMs() + RECONNECT_BACKOFF_MS
+    this.#lastError = error
+    this.#closeAndRejectRequests(error)
+  }
+
+  #abortSetup(setup: Setup): void {
+    this.#setups = this.#setups.filter((other) => other !== setup)
+    setup.timeout.cancel()
+    setup.closing.abort()
+  }
+
+  #closeAndRejectRequests(error: unknown): void {
+    const [current, pendingOpen] = [this.#current, this.#pendingOpen]
+    if (!current && !pendingOpen) return
+    this.#current = undefined
+    this.#pendingOpen = undefined
+    this.#lastError = this.#hasRequestSucceeded ? error : addProtocolMismatchAdvice(error)
+    pendingOpen?.reject(this.#lastError)
+    if (current) this.#closeConnection(current)
+  }
+
+  #closeConnection({ closing, inFlight }: OpenConnection<Connection>): void {
+    closing.abort()
+    for (const abortRequest of inFlight) abortRequest(this.#lastError)
+  }
+}
+
+function addProtocolMismatchAdvice(error: unknown): unknown {
+  if (!PROTOCOL_MISMATCH_PATTERN.test(getErrorMessage(error))) return error
+  const advice =
+    'check the port, whether it needs TLS, and whether the server has too many connections'
+  return new BackendError('UNAVAILABLE', `${getErrorMessage(error)}; ${advice}`, { cause: error })
 }

@@ -1,0 +1,97 @@
+import { expect, test } from 'vitest'
+import {
+  ConnectionManager,
+  SETUP_TIMEOUT_MS,
+} from '../../../src/backends/shared/connection-manager.ts'
+import { BackendError } from '../../../src/errors.ts'
+import { simulatedTime } from '../../../src/testing/simulated.ts'
+
+const NO_REPLY = new BackendError('UNAVAILABLE', 'unresponsive')
+
+interface ManualSetup {
+  readonly closing: AbortSignal
+  finish(): void
+  fail(error: BackendError): void
+}
+
+/** Creates a manager whose set-ups the test ends. A connection is the index of its set-up. */
+function createManager() {
+  const time = simulatedTime()
+  const setups: ManualSetup[] = []
+  const manager = new ConnectionManager<number>(
+    time.runtime(),
+    (_, closing) =>
+      new Promise((resolve, fail) => {
+        const index = setups.length
+        setups.push({ closing, finish: () => resolve(index), fail })
+      }),
+  )
+  /** Resolves with the connection that a request was sent on, or with its error. */
+  const request = (): Promise<unknown> =>
+    manager.use(async (index) => index).catch((error: unknown) => error)
+  const requestAndReset = async (): Promise<void> => {
+    const result = request()
+    expect(manager.reset(NO_REPLY)).toBe(true)
+    expect(await result).toBe(NO_REPLY)
+  }
+  const listLiveSetups = (): number[] =>
+    setups.flatMap(({ closing }, index) => (closing.aborted ? [] : [index]))
+  return { time, setups, manager, request, requestAndReset, listLiveSetups }
+}
+
+test.each([
+  ['a slow set-up survives any number of resets', 0],
+  ['a dead set-up is overtaken by the newest one', 5],
+])('%s, and at most two are in progress', async (_, winner) => {
+  const { setups, request, requestAndReset, listLiveSetups } = createManager()
+  for (let count = 0; count < 5; count += 1) await requestAndReset()
+  const result = request()
+  expect(listLiveSetups()).toEqual([0, 5])
+  setups[winner]!.finish()
+  expect(await result).toBe(winner)
+  expect(listLiveSetups()).toEqual([winner])
+})
+
+test('the timeout of an old set-up does not fail the requests that wait for a newer one', async () => {
+  const { time, setups, request, requestAndReset, listLiveSetups } = createManager()
+  await requestAndReset()
+  await time.advance(SETUP_TIMEOUT_MS - 1)
+  const result = request()
+  await time.advance(2)
+  expect(listLiveSetups()).toEqual([1])
+  setups[1]!.finish()
+  expect(await result).toBe(1)
+})
+
+test('a permanent error of a slow set-up is reported', async () => {
+  const { setups, request, requestAndReset } = createManager()
+  await requestAndReset()
+  const result = request()
+  const denied = new BackendError('PERMISSION_DENIED', 'wrong password')
+  setups[0]!.fail(denied)
+  expect(await result).toBe(denied)
+})
+
+test('close aborts all set-ups, and starts no more', async () => {
+  const { manager, request, requestAndReset, listLiveSetups } = createManager()
+  await requestAndReset()
+  const result = request()
+  const closed = new BackendError('CLOSED', 'closed')
+  manager.close(closed)
+  expect([await result, await request()]).toEqual([closed, closed])
+  expect(listLiveSetups()).toEqual([])
+})
+
+test('replace keeps the connection in use until its successor is open, then rejects stalled requests', async () => {
+  const { time, setups, manager, request, listLiveSetups } = createManager()
+  const first = request()
+  setups[0]!.finish()
+  await first
+  const stalled = manager.use(() => new Promise(() => {})).catch((error: unknown) => error)
+  manager.replace(NO_REPLY, 1000)
+  expect(await request()).toBe(0)
+  setups[1]!.finish()
+  expect(await time.runUntilSettled(stalled)).toBe(NO_REPLY)
+  expect(await request()).toBe(1)
+  expect(listLiveSetups()).toEqual([1])
+})
