@@ -55,6 +55,8 @@ export class CommandBatcher {
   readonly #unsentRenewalsByName = new Map<string, Map<unknown, PendingRenewal>>()
   #submissionCount = 0
   #isSending = false
+  /** Whether the last batch was the retry of a single name. */
+  #wasLastBatchIsolated = false
 
   /**
    * @param query - Runs one statement.
@@ -104,6 +106,7 @@ export class CommandBatcher {
     while (this.#pending.length > 0) {
       const batch = this.#takeBatch()
       const toRetry = await this.#sendBatch(batch)
+      if (toRetry.length === 0) continue
       for (const pending of toRetry) pending.retryCount += 1
       // Retry after the commands for other names, but keep the order within each name.
       const names = new Set(toRetry.map(({ name }) => name))
@@ -119,7 +122,6 @@ export class CommandBatcher {
 
   /** Removes the commands of the next call from the pending list. */
   #takeBatch(): readonly PendingCommand[] {
-    const [first] = this.#pending as [PendingCommand]
     /**
      * Lock names with a command that is being retried, because the lock's row was locked or the
      * command may have made a batch fail. Each of these names is sent in a batch of its own.
@@ -127,15 +129,19 @@ export class CommandBatcher {
     const isolatedNames = new Set(
       this.#pending.filter(({ retryCount }) => retryCount > 0).map(({ name }) => name),
     )
+    // A retry may wait for a blocked row. Alternate between retries and the other commands, so that
+    // these wait for one row at most, however many are blocked.
+    const isRegular = ({ name }: PendingCommand): boolean => !isolatedNames.has(name)
+    const [oldest] = this.#pending as [PendingCommand]
+    const first = (this.#wasLastBatchIsolated && this.#pending.find(isRegular)) || oldest
+    this.#wasLastBatchIsolated = !isRegular(first)
     const counts = new Map<string, number>()
     const batch: PendingCommand[] = []
     const rest: PendingCommand[] = []
     for (const pending of this.#pending) {
       const count = counts.get(pending.name) ?? 0
       counts.set(pending.name, count + 1)
-      const isAllowed = isolatedNames.has(first.name)
-        ? pending.name === first.name
-        : !isolatedNames.has(pending.name)
+      const isAllowed = isRegular(first) ? isRegular(pending) : pending.name === first.name
       const fitsBatch = isAllowed && count < MAX_COMMANDS_PER_NAME && batch.length < MAX_BATCH_SIZE
       if (fitsBatch) batch.push(pending)
       else rest.push(pending)
@@ -153,9 +159,7 @@ export class CommandBatcher {
    * Sends one batch, and returns the commands that were definitely not applied and need a retry.
    */
   async #sendBatch(batch: readonly PendingCommand[]): Promise<readonly PendingCommand[]> {
-    const byName = new Map<string, PendingCommand[]>()
-    for (const pending of batch)
-      byName.set(pending.name, [...(byName.get(pending.name) ?? []), pending])
+    const byName = Map.groupBy(batch, ({ name }) => name)
     // All clients sort the names, so that concurrent inserts of new names cannot deadlock.
     const names = [...byName.keys()].sort()
     const commandsByName = names.map(

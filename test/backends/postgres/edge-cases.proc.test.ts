@@ -5,7 +5,10 @@ import postgres3 from 'postgres3'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { Proxy } from '../../../verify/torture/wire.ts'
 import { connectToFirstWritableServer } from '../../../src/backends/postgres/connection.ts'
-import { PostgresBackend } from '../../../src/backends/postgres/index.ts'
+import {
+  PostgresBackend,
+  createPostgresBackendForLocation,
+} from '../../../src/backends/postgres/index.ts'
 import { parsePostgresUrl } from '../../../src/backends/postgres/url.ts'
 import { OPEN_TRANSACTION_RECHECK_MS } from '../../../src/contract.ts'
 import { postgresCondition } from '../../../src/fencing/index.ts'
@@ -347,6 +350,78 @@ describe.skipIf(isMissing)('postgres', () => {
     })
     await awaitNoStandby()
     expect(await locksAt().run('sync', { wait: '1m' }, () => 'ran')).toBe('ran')
+  })
+
+  test.for(['directly', 'through a pooler'])(
+    'a client that connects %s leaves at most two statements waiting for a standby',
+    async (route, { skip }) => {
+      const isPooled = route !== 'directly'
+      if (isPooled && DatabaseServer.missing(pooler(0))) skip()
+      const { port } = isPooled ? forTest(await DatabaseServer.start(pooler(server.port))) : server
+      await locksAt().run('first', () => {})
+      await awaitStandby()
+      const locks = forTest(connect(address(port), { requestTimeoutMs: 500 }))
+      let attempt = 0
+      const tryNewName = (): Promise<unknown> =>
+        locks.tryAcquire(`${route} ${(attempt += 1)}`).catch((error: Error) => error.message)
+      await expect.poll(tryNewName, { timeout: 20_000 }).toMatch('check the synchronous standby')
+      const { rowCount } = await admin.query(
+        "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE '%execute_1%'",
+      )
+      expect(rowCount).toBe(2)
+      await awaitNoStandby()
+      expect(await locks.run(route, { wait: '1m' }, () => 'ran')).toBe('ran')
+    },
+  )
+
+  test('a client leaves at most two statements waiting for a table lock', async () => {
+    await locksAt().run('first', () => {})
+    const client = await admin.connect()
+    onTestFinished(() => client.query('ROLLBACK').then(() => client.release()))
+    await client.query('BEGIN; LOCK holdfast.names')
+    const backend = forTest(createPostgresBackendForLocation(parsePostgresUrl(url())))
+    // Unlike a command, a listing has no lock timeout.
+    const list = (): Promise<unknown> =>
+      backend
+        .list([''])
+        .next()
+        .catch((error: Error) => error.message)
+    const countBlocked = async (): Promise<unknown> =>
+      (await admin.query("SELECT FROM pg_stat_activity WHERE wait_event = 'relation'")).rowCount
+    for (const count of [1, 2]) {
+      const listing = list()
+      await expect.poll(countBlocked).toBe(count)
+      backend.resetConnections(0)
+      await listing
+    }
+    expect(await list()).toMatch('still waiting on the server (relation)')
+  })
+
+  test('a command for a free name overtakes the retries of blocked rows', async () => {
+    const names = Array.from({ length: 10 }, (_, index) => `blocked ${index}`)
+    const locks = locksAt()
+    await Promise.all(names.map((name) => locks.run(name, () => {})))
+    const client = await admin.connect()
+    onTestFinished(() => client.query('ROLLBACK').then(() => client.release()))
+    await client.query("BEGIN; SELECT FROM holdfast.names WHERE name ^@ 'lock:blocked' FOR UPDATE")
+    let statementCount = 0
+    const backend = forTest(
+      new PostgresBackend(async (...args) => {
+        const connection = await connectToFirstWritableServer(parsePostgresUrl(url()), ...args)
+        const query: typeof connection.query = (...statement) => {
+          statementCount += 1
+          return connection.query(...statement)
+        }
+        return { ...connection, query }
+      }),
+    )
+    const forceRelease = (name: string) =>
+      ({ op: 'forceRelease', name: `lock:${name}`, fencingToken: 1 }) as const
+    void Promise.allSettled(backend.execute(names.map(forceRelease)))
+    await expect.poll(() => statementCount).toBeGreaterThan(1)
+    const countBefore = statementCount
+    await backend.execute([forceRelease('free')])[0]
+    expect(statementCount - countBefore).toBeLessThanOrEqual(2)
   })
 
   test('postgres.js 3.4.7 reports no grant whose commit has failed', async () => {

@@ -26,9 +26,9 @@ const postgres = (own: string, older: readonly string[], writes: number): Patch[
   },
   {
     file: 'backends/postgres/index.ts',
-    find: 'await connection.query(NO_LOAD_BALANCE_COMMENT + buildInstallStatement())\n        return',
+    find: 'await connection.query(prefix + buildInstallStatement())\n        return',
     replace: `let why: unknown
-        try { await connection.query(NO_LOAD_BALANCE_COMMENT + buildInstallStatement()) } catch (denied) { why = denied }
+        try { await connection.query(prefix + buildInstallStatement()) } catch (denied) { why = denied }
         for (const name of ${JSON.stringify([own, ...older])})
           try { return await connection.query(sql.replace('${own}', name), values) } catch (other) {
             if (!isSchemaMissing(other)) throw other
