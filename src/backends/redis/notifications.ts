@@ -130,6 +130,8 @@ export class Notifications {
   }
 
   #handleSubscribeResult(hasFailed: boolean): void {
+    // After a repeated failure, the waiters are polling already.
+    if (hasFailed && this.#hasSubscriptionFailed) return
     this.#hasSubscriptionFailed = hasFailed
     this.#listeners.emit({ type: 'resync' })
   }

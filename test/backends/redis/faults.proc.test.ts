@@ -7,7 +7,9 @@ import { connect as connectTo, createServer } from 'node:net'
 import { inspect, promisify } from 'node:util'
 import { Redis } from 'ioredis'
 import { beforeEach, expect, onTestFinished, test } from 'vitest'
+import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
+import { recordBackendEvents } from '../../helpers/commands.ts'
 import { connect } from '../../helpers/connect.ts'
 import { Proxy } from '../../../verify/torture/wire.ts'
 import { forTest } from '../../helpers/for-test.ts'
@@ -339,4 +341,19 @@ test('no key stays: after the last release of a name it is forgotten within two 
     expect(leftMs).toBeGreaterThan(0)
     expect(leftMs).toBeLessThanOrEqual(120_000)
   }
+})
+
+test('a subscription that keeps failing causes only one resync', async () => {
+  await admin.call('ACL', 'SETUSER', 'mute', 'on', '>secret', 'resetchannels', '~*', '+@all')
+  const url = `redis://mute:secret@127.0.0.1:${server.port}`
+  const backend = forTest(createBackendForUrl(url))
+  const events = recordBackendEvents(backend)
+  const locks = forTest(connect(backend))
+  await locks.acquire('x')
+  // The waiter is cancelled when the test closes the client.
+  locks.acquire('x').catch(() => {})
+  const countRejections = async (): Promise<number> =>
+    Number(/cmdstat_subscribe:.*rejected_calls=(\d+)/.exec(await admin.info('commandstats'))?.[1])
+  await expect.poll(countRejections, { timeout: 20_000 }).toBeGreaterThanOrEqual(3)
+  expect(events).toEqual([{ type: 'resync' }])
 })
