@@ -8,6 +8,7 @@
  */
 import { createHash } from 'node:crypto'
 import { BackendError } from '../../errors.ts'
+import { connectToFirst } from '../shared/connect-to-first.ts'
 import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -244,7 +245,7 @@ const IO_REDIS_CLUSTER_OVERRIDES: object = {
   retryDelayOnTryAgain: 10,
 }
 
-/** How long ioredis gives a cluster node to connect and report the slots, by default. */
+/** How long a cluster node may take to connect and report the slots, before the next is asked. */
 const SLOTS_TIMEOUT_MS = 1000
 
 function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
@@ -407,7 +408,10 @@ interface NodeRedisConnection extends NodeRedisLike {
   sendCommand?(args: string[]): Promise<unknown>
   readonly masters?: readonly unknown[]
   /** Undocumented. On a cluster client, `defaults` holds the options for each node. */
-  readonly _options?: { readonly defaults?: object }
+  readonly _options?: {
+    readonly defaults?: { readonly socket?: object }
+    readonly rootNodes?: readonly { readonly socket?: object }[]
+  }
   nodeClient?(node: unknown): NodeRedisConnection | Promise<NodeRedisConnection>
 }
 
@@ -423,64 +427,114 @@ const createNodeRedisRunner =
   }
 
 function adaptNodeRedis(client: NodeRedisConnection): RedisConnectionFactory {
+  if (!client.nodeClient)
+    return { isCluster: false, open: (events, closing) => openNodeRedis(client, events, closing) }
   return {
-    isCluster: client.nodeClient !== undefined,
-    async open(events, closing) {
-      const socket = {
-        connectTimeout: SETUP_TIMEOUT_MS,
-        ...client.options?.socket,
-        socketTimeout: undefined,
-        reconnectStrategy: false,
-      }
-      // Without an offline queue, a cluster client retries a dead node indefinitely and never
-      // discovers its replacement.
-      const defaults = { ...client._options?.defaults, disableOfflineQueue: false }
-      const overrides = { socket, defaults, keyPrefix: '', commandOptions: {}, legacyMode: false }
-      const database = client.options?.database ?? 0
-      const connection = client.duplicate(
-        database === 0 ? overrides : { ...overrides, database: 0 },
-      ) as NodeRedisConnection
-      // node-redis 4 has `disconnect` instead of `destroy`.
-      const close = (): unknown =>
-        connection.destroy ? connection.destroy() : connection.disconnect!()
-      let isReady = false
-      connection.on('error', (error: Error) => {
-        // An error of an open client is ignored, because a cluster reconnects to its nodes by itself.
-        if (isReady && !connection.isOpen) events.lost(toRedisBackendError(error))
-      })
-      closing.addEventListener('abort', () => connection.isOpen && close())
-      // Pending calls keep the process alive. An idle connection must not.
-      connection.unref?.()
-      try {
-        await connection.connect()
-        if (database !== 0)
-          await selectDatabase(database, (...args) => connection.sendCommand!(args))
-        isReady = true
-      } catch (error) {
-        throw toRedisBackendError(error)
-      }
-      // Reuse one listener, because node-redis calls every listener that was added for a channel.
-      const onMessage = (payload: string): void => events.message(payload)
-      const getPrimaries = async (): Promise<NodeRedisConnection[]> =>
-        connection.nodeClient
-          ? Promise.all(connection.masters!.map(async (node) => connection.nodeClient!(node)))
-          : [connection]
-      return {
-        run: connection.nodeClient
-          ? withSlotMigrationRetry(createNodeRedisRunner(connection))
-          : createNodeRedisRunner(connection),
-        async sendToPrimaries(...args) {
-          // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
-          // directly after the script whose writes it waits for.
-          const nodes = connection.nodeClient ? await getPrimaries() : [connection]
-          return Promise.all(nodes.map((node) => node.sendCommand!(args)))
-        },
-        async *scan(pattern) {
-          for (const node of await getPrimaries())
-            yield* scanNode(pattern, (...args) => node.sendCommand!(args))
-        },
-        subscribe: (channel) => connection.subscribe(channel, onMessage),
-      }
+    isCluster: true,
+    open: (events, closing) => openNodeRedisCluster(client, events, closing),
+  }
+}
+
+/**
+ * Opens a cluster client although some nodes are unresponsive. By itself, node-redis waits
+ * indefinitely for the root node that it asks for the slots, and then for every primary.
+ */
+async function openNodeRedisCluster(
+  client: NodeRedisConnection,
+  events: ConnectionEvents,
+  closing: AbortSignal,
+): Promise<Connection> {
+  const { rootNodes = [], defaults } = client._options ?? {}
+  if (rootNodes.length === 0) return openNodeRedis(client, events, closing)
+  const connect = (root: { readonly socket?: object }, signal: AbortSignal): Promise<Connection> =>
+    openNodeRedis(client, events, signal, {
+      minimizeConnections: true,
+      // Closing the client does not close its socket to the root node, so that needs a timeout.
+      rootNodes: [{ ...root, socket: { ...root.socket, socketTimeout: SETUP_TIMEOUT_MS } }],
+      defaults: {
+        ...defaults,
+        socket: { connectTimeout: SETUP_TIMEOUT_MS, ...defaults?.socket },
+        // Without an offline queue, the client retries a dead node indefinitely and never
+        // discovers its replacement.
+        disableOfflineQueue: false,
+      },
+    })
+  const start = Math.floor(realRuntime.random() * rootNodes.length)
+  const servers = [...rootNodes.slice(start), ...rootNodes.slice(0, start)]
+  try {
+    return await connectToFirst({
+      servers,
+      connect,
+      staggerMs: SLOTS_TIMEOUT_MS,
+      runtime: realRuntime,
+      closing,
+    })
+  } catch (error) {
+    throw error instanceof AggregateError ? error.errors.at(-1) : error
+  }
+}
+
+async function openNodeRedis(
+  client: NodeRedisConnection,
+  events: ConnectionEvents,
+  closing: AbortSignal,
+  clusterOverrides: object = {},
+): Promise<Connection> {
+  const socket = {
+    connectTimeout: SETUP_TIMEOUT_MS,
+    ...client.options?.socket,
+    socketTimeout: undefined,
+    reconnectStrategy: false,
+  }
+  const overrides = {
+    socket,
+    keyPrefix: '',
+    commandOptions: {},
+    legacyMode: false,
+    ...clusterOverrides,
+  }
+  const database = client.options?.database ?? 0
+  const connection = client.duplicate(
+    database === 0 ? overrides : { ...overrides, database: 0 },
+  ) as NodeRedisConnection
+  // node-redis 4 has `disconnect` instead of `destroy`.
+  const close = (): unknown =>
+    connection.destroy ? connection.destroy() : connection.disconnect!()
+  let isReady = false
+  connection.on('error', (error: Error) => {
+    // An error of an open client is ignored, because a cluster reconnects to its nodes by itself.
+    if (isReady && !connection.isOpen) events.lost(toRedisBackendError(error))
+  })
+  closing.addEventListener('abort', () => connection.isOpen && close())
+  // Pending calls keep the process alive. An idle connection must not.
+  connection.unref?.()
+  try {
+    await connection.connect()
+    if (database !== 0) await selectDatabase(database, (...args) => connection.sendCommand!(args))
+    isReady = true
+  } catch (error) {
+    throw toRedisBackendError(error)
+  }
+  // Reuse one listener, because node-redis calls every listener that was added for a channel.
+  const onMessage = (payload: string): void => events.message(payload)
+  const getPrimaries = async (): Promise<NodeRedisConnection[]> =>
+    connection.nodeClient
+      ? Promise.all(connection.masters!.map(async (node) => connection.nodeClient!(node)))
+      : [connection]
+  return {
+    run: connection.nodeClient
+      ? withSlotMigrationRetry(createNodeRedisRunner(connection))
+      : createNodeRedisRunner(connection),
+    async sendToPrimaries(...args) {
+      // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
+      // directly after the script whose writes it waits for.
+      const nodes = connection.nodeClient ? await getPrimaries() : [connection]
+      return Promise.all(nodes.map((node) => node.sendCommand!(args)))
     },
+    async *scan(pattern) {
+      for (const node of await getPrimaries())
+        yield* scanNode(pattern, (...args) => node.sendCommand!(args))
+    },
+    subscribe: (channel) => connection.subscribe(channel, onMessage),
   }
 }

@@ -1,7 +1,7 @@
 /** Sentinel and Cluster: one of several servers dies or gives a slot away during the test. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { Redis } from 'ioredis'
+import { Cluster, Redis } from 'ioredis'
 import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
 import { expect, onTestFinished, test } from 'vitest'
@@ -194,6 +194,35 @@ test('a primary of a cluster stands still: only the names that lie on it wait', 
     elsewhere.map((key) => `${key} ran`).toSorted(),
   )
   expect(ended.slice(elsewhere.length).every((each) => each.endsWith(' UNAVAILABLE'))).toBe(true)
+})
+
+test('a reset while one shard hangs neither fails nor renews the locks of other shards', async () => {
+  const group = forTest(await ClusterGroup.start({ downMs: 600_000 }))
+  const rootNodes = group.servers.map(({ url }) => ({ url }))
+  const names = ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']
+  const [healthyKey] = await group.freeze(
+    '{a}',
+    names.map((name) => `{${name}}`),
+  )
+  const backends = [
+    new Cluster([...group.addresses], { lazyConnect: true }),
+    createCluster({ rootNodes }),
+  ].map((client) => forTest(redis(client)))
+  for (const backend of backends) {
+    const inspect = (name: string): Promise<unknown> =>
+      backend.execute([{ op: 'inspect', name }])[0]!
+    const healthyName = healthyKey!.slice(1, -1)
+    const events: unknown[] = []
+    backend.subscribe((event) => events.push(event))
+    await inspect(healthyName)
+    const stalled = inspect('a').catch((error: unknown) => error)
+    const inFlight = inspect(healthyName)
+    expect(backend.resetConnections(60_000)).toBe(true)
+    expect(await inFlight).toBeNull()
+    expect(await stalled).toMatchObject({ code: 'UNAVAILABLE' })
+    expect(await inspect(healthyName)).toBeNull()
+    expect(events).toEqual([])
+  }
 })
 
 test('the primary under sentinels dies: a replica goes on, with larger fences', () =>
