@@ -37,6 +37,13 @@ import type { MessageInit } from './rpc.ts'
  * leases up to 500 ms late.
  */
 const EXPIRED_HOLDER_RECHECK_MS = 100
+/**
+ * The number of renewals that may sleep at the same time. Each occupies a slot of the client's
+ * window, and a crashed process can leave thousands of overdue leases. Further waiters poll.
+ */
+const MAX_SLEEPING_RENEWALS = 4
+/** The polling interval of those waiters. Their watch normally reports the expiry sooner. */
+const OVERDUE_POLL_MS = 500
 
 const NOT_FOUND = { status: 'not-found' } as const
 const CANCELLED_ACQUIRE_RESULT = { status: 'rejected', reason: 'busy', retryAfterMs: 0 } as const
@@ -78,6 +85,7 @@ export class LocalRequests {
   readonly #requestsByKey = new Map<string, LocalRequest>()
   /** The acquires in flight, by lock name. */
   readonly #acquireChains = new Map<string, AcquireChain>()
+  #sleepingRenewalCount = 0
 
   constructor(dependencies: LocalRequestsDependencies) {
     this.#dependencies = dependencies
@@ -115,7 +123,7 @@ export class LocalRequests {
   }
 
   async renew(ref: RequestRef, ttlMs: number): Promise<RenewResult> {
-    const { clock, leases, notifications, queues, runtime } = this.#dependencies
+    const { clock, leases, notifications, queues } = this.#dependencies
     const startedAt = clock.now()
     const local = await this.#findOrLoadRequest(ref)
     if (!local?.lease) return this.#forgetAndReadNotFoundResult(ref, local)
@@ -164,8 +172,7 @@ export class LocalRequests {
       if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
       // The first holder's lease has run out, but etcd has not deleted its key yet. Check again
       // shortly, because the lock is about to become free.
-      await sleepFor(runtime, EXPIRED_HOLDER_RECHECK_MS)
-      return this.renew(ref, ttlMs)
+      return this.#renewAfterHolderExpiry(ref, ttlMs, waiting)
     }
     const isPromotion = stored.record.heldAt === undefined
     const needsNewLease =
@@ -224,6 +231,22 @@ export class LocalRequests {
     const existed = await queues.deleteRequest(local.key)
     this.#forget(local, existed ? local.lease : undefined)
     return existed
+  }
+
+  async #renewAfterHolderExpiry(
+    ref: RequestRef,
+    ttlMs: number,
+    waiting: WaitingResult,
+  ): Promise<RenewResult> {
+    if (this.#sleepingRenewalCount >= MAX_SLEEPING_RENEWALS)
+      return { ...waiting, retryAfterMs: Math.min(waiting.retryAfterMs, OVERDUE_POLL_MS) }
+    this.#sleepingRenewalCount += 1
+    try {
+      await sleepFor(this.#dependencies.runtime, EXPIRED_HOLDER_RECHECK_MS)
+    } finally {
+      this.#sleepingRenewalCount -= 1
+    }
+    return this.renew(ref, ttlMs)
   }
 
   async #acquire(

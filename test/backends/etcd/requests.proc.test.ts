@@ -1,8 +1,9 @@
 /** Entries on a real server, when something unusual happens to their answers, their leases, or the client. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { expect, test, vi } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { EtcdLeases } from '../../../src/backends/etcd/leases.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -275,4 +276,21 @@ test('a caller with a wait outlives a member that comes later, and that is away 
     await set.release()
     await member!.kill()
   }
+})
+
+test('only a few renewals wait for overdue holders, and the others return at once', async () => {
+  const { acquire, renew, release } = opened()
+  const holders = Array.from({ length: 10 }, (_, index) => entryOf(`overdue ${index}`))
+  const waiters = holders.map(({ name }) => entryOf(name))
+  for (const requests of [holders, waiters]) await Promise.all(requests.map(acquire))
+  const overdue = vi.spyOn(EtcdLeases.prototype, 'readRemainingMs').mockResolvedValue(0)
+  onTestFinished(() => overdue.mockRestore())
+  const statuses: string[] = []
+  const renewals = waiters.map(async (waiter) =>
+    statuses.push((await renew(waiter, 60_000)).status),
+  )
+  await expect.poll(() => statuses.length).toBeGreaterThanOrEqual(4)
+  expect(new Set(statuses)).toEqual(new Set(['waiting']))
+  await Promise.all([...renewals, ...holders.map((holder) => release(holder))])
+  await Promise.all(waiters.map((waiter) => release(waiter)))
 })
