@@ -55,7 +55,7 @@ export class EtcdBackend implements Backend {
     const clock = new LeaseClock(runtime)
     const leases = new EtcdLeases(client, clock)
     const queues = new Queues(client, leases)
-    const notifications = new Notifications(client, (name) => queues.read(name))
+    const notifications = new Notifications(client, (name) => queues.readInBackground(name))
     this.#client = client
     this.#queues = queues
     this.#notifications = notifications

@@ -27,11 +27,13 @@ interface PendingTransaction {
 
 export class TransactionBatcher {
   readonly #client: EtcdClient
+  readonly #maxInFlight: number
   #pending: PendingTransaction[] = []
   #inFlightCount = 0
   readonly #flushCallback = (): void => this.#flush()
 
-  constructor(client: EtcdClient) {
+  constructor(client: EtcdClient, maxInFlight: number = MAX_IN_FLIGHT) {
+    this.#maxInFlight = maxInFlight
     this.#client = client
   }
 
@@ -50,7 +52,7 @@ export class TransactionBatcher {
   }
 
   #flush(): void {
-    while (this.#pending.length > 0 && this.#inFlightCount < MAX_IN_FLIGHT) {
+    while (this.#pending.length > 0 && this.#inFlightCount < this.#maxInFlight) {
       this.#inFlightCount += 1
       void this.#sendBatch(this.#pending.splice(0, MAX_BATCH_SIZE)).finally(() => {
         this.#inFlightCount -= 1

@@ -43,6 +43,8 @@ export class Queues {
    * the cluster.
    */
   readonly #readBatcher: TransactionBatcher
+  /** After a reconnect, all watched queues are read at once. Commands must not wait for that. */
+  readonly #backgroundBatcher: TransactionBatcher
   readonly #leases: EtcdLeases
   /** The queue reads started in the current tick, for deduplication. */
   readonly #pendingReads = new Map<string, Promise<EtcdQueue>>()
@@ -51,6 +53,7 @@ export class Queues {
     this.#client = client
     this.#writeBatcher = new TransactionBatcher(client)
     this.#readBatcher = new TransactionBatcher(client)
+    this.#backgroundBatcher = new TransactionBatcher(client, 1)
     this.#leases = leases
   }
 
@@ -68,6 +71,14 @@ export class Queues {
     const reading = this.#readRange({ ...toCreationOrderRangeRequest(getQueueRange(name)), limit })
     this.#pendingReads.set(readId, reading)
     return reading
+  }
+
+  /** Reads a lock's whole queue, without delaying the reads of commands. */
+  readInBackground(name: string): Promise<EtcdQueue> {
+    return this.#readRange(
+      toCreationOrderRangeRequest(getQueueRange(name)),
+      this.#backgroundBatcher,
+    )
   }
 
   /** Reads a single request, as a queue of at most one element. */
@@ -254,8 +265,11 @@ export class Queues {
     }
   }
 
-  async #readRange(range: MessageInit<'RangeRequest'>): Promise<EtcdQueue> {
-    const { responses, header } = (await this.#readBatcher.send({
+  async #readRange(
+    range: MessageInit<'RangeRequest'>,
+    batcher = this.#readBatcher,
+  ): Promise<EtcdQueue> {
+    const { responses, header } = (await batcher.send({
       success: [{ requestRange: range }],
     }))!
     return this.#decodeQueueAndDeleteExpired(responses[0]!.responseRange!, header!)

@@ -4,6 +4,8 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
 import { EtcdLeases } from '../../../src/backends/etcd/leases.ts'
+import { Queues } from '../../../src/backends/etcd/queues.ts'
+import { LeaseClock } from '../../../src/runtime/lease-clock.ts'
 import type { Lease, Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
@@ -293,4 +295,16 @@ test('only a few renewals wait for overdue holders, and the others return at onc
   expect(new Set(statuses)).toEqual(new Set(['waiting']))
   await Promise.all([...renewals, ...holders.map((holder) => release(holder))])
   await Promise.all(waiters.map((waiter) => release(waiter)))
+})
+
+test('the read of a command overtakes the reloading of watched queues', async () => {
+  const { client } = opened()
+  const queues = new Queues(client, new EtcdLeases(client, new LeaseClock(realRuntime)))
+  let reloadedCount = 0
+  const reloads = Array.from({ length: 2000 }, (_, index) =>
+    queues.readInBackground(`watched ${index}`).then(() => (reloadedCount += 1)),
+  )
+  await queues.read('urgent')
+  expect(reloadedCount).toBeLessThan(reloads.length / 2)
+  await Promise.all(reloads)
 })
