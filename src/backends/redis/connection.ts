@@ -75,6 +75,8 @@ export interface Connection {
    * pipelines by itself.
    */
   readonly pipeline?: (send: () => void) => void
+  /** Returns the address of the cluster node that serves a slot, if it is known. */
+  readonly getSlotOwner?: (slot: number) => string | undefined
   /** Sends a keyless command to every primary, and returns one reply for each. */
   sendToPrimaries(...command: string[]): Promise<unknown[]>
   /** Yields the matching keys, one SCAN page at a time. A key may appear more than once. */
@@ -202,6 +204,8 @@ interface IoRedisConnection extends IoRedisLike {
     /** The options for each node. Only on a cluster client. */
     readonly redisOptions?: object
   }
+  /** The node addresses of each slot, the primary first. Only on a cluster client. */
+  readonly slots?: readonly (readonly string[] | undefined)[]
   nodes?(role: 'master'): IoRedisLike[]
 }
 
@@ -373,6 +377,7 @@ async function openIoRedis(
     run: connection.isCluster
       ? (...call) => runInCluster(...call).catch(rethrowWithNodeError)
       : createIoRedisRunner(connection),
+    getSlotOwner: (slot) => connection.slots?.[slot]?.[0],
     pipeline(send) {
       const { stream } = connection
       stream?.cork()
@@ -406,6 +411,7 @@ interface NodeRedisConnection extends NodeRedisLike {
   disconnect?(): unknown
   unref?(): void
   sendCommand?(args: string[]): Promise<unknown>
+  readonly slots?: readonly ({ readonly master: { readonly address: string } } | undefined)[]
   readonly masters?: readonly unknown[]
   /** Undocumented. On a cluster client, `defaults` holds the options for each node. */
   readonly _options?: {
@@ -525,6 +531,7 @@ async function openNodeRedis(
     run: connection.nodeClient
       ? withSlotMigrationRetry(createNodeRedisRunner(connection))
       : createNodeRedisRunner(connection),
+    getSlotOwner: (slot) => connection.slots?.[slot]?.master.address,
     async sendToPrimaries(...args) {
       // Avoid `await` unless this is a cluster: the command may be a WAIT, which must be sent
       // directly after the script whose writes it waits for.

@@ -196,7 +196,7 @@ test('a primary of a cluster stands still: only the names that lie on it wait', 
   expect(ended.slice(elsewhere.length).every((each) => each.endsWith(' UNAVAILABLE'))).toBe(true)
 })
 
-test('a reset while one shard hangs neither fails nor renews the locks of other shards', async () => {
+test('commands for a hung shard fail fast, and a reset does not disturb the other shards', async () => {
   const group = forTest(await ClusterGroup.start({ downMs: 600_000 }))
   const rootNodes = group.servers.map(({ url }) => ({ url }))
   const names = ['a', 'b', 'c', 'd', 'e', 'f', 'g', 'h']
@@ -208,7 +208,7 @@ test('a reset while one shard hangs neither fails nor renews the locks of other 
     new Cluster([...group.addresses], { lazyConnect: true }),
     createCluster({ rootNodes }),
   ].map((client) => forTest(redis(client)))
-  for (const backend of backends) {
+  const check = async (backend: (typeof backends)[number]): Promise<void> => {
     const inspect = (name: string): Promise<unknown> =>
       backend.execute([{ op: 'inspect', name }])[0]!
     const healthyName = healthyKey!.slice(1, -1)
@@ -216,6 +216,13 @@ test('a reset while one shard hangs neither fails nor renews the locks of other 
     backend.subscribe((event) => events.push(event))
     await inspect(healthyName)
     const stalled = inspect('a').catch((error: unknown) => error)
+    let rejection = ''
+    const tryBothShards = async (): Promise<string> => {
+      inspect('a').catch((error: Error) => (rejection = error.message))
+      await inspect(healthyName)
+      return rejection
+    }
+    await expect.poll(tryBothShards, { timeout: 30_000 }).toMatch(/node \S+ is unresponsive/)
     const inFlight = inspect(healthyName)
     expect(backend.resetConnections(60_000)).toBe(true)
     expect(await inFlight).toBeNull()
@@ -223,6 +230,7 @@ test('a reset while one shard hangs neither fails nor renews the locks of other 
     expect(await inspect(healthyName)).toBeNull()
     expect(events).toEqual([])
   }
+  await Promise.all(backends.map(check))
 })
 
 test('the primary under sentinels dies: a replica goes on, with larger fences', () =>

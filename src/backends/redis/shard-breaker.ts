@@ -1,0 +1,96 @@
+/**
+ * A circuit breaker for each shard of a cluster.
+ *
+ * Commands for a hung shard, and their retries, would fill the client's window of commands in
+ * flight, and starve the locks on healthy shards. So they fail immediately instead.
+ */
+import { BackendError } from '../../errors.ts'
+import type { Clocks } from '../../runtime/runtime.ts'
+import type { Connection } from './connection.ts'
+
+/**
+ * A shard is considered hung after this much silence while other shards reply. By then, a silently
+ * dropped connection has normally been replaced.
+ */
+const HUNG_AFTER_MS = 3000
+/** A hung shard may have recovered, so each connection may have this many commands in flight. */
+const MAX_TRIAL_COMMANDS = 8
+/** One command in this interval is sent anyway. If it stalls, the client resets the connection. */
+const PROBE_INTERVAL_MS = 1000
+/** The silence of a shard is forgotten if no command was sent to it for this long. */
+const FORGET_AFTER_MS = 10_000
+
+/** What is known about a shard that has not replied to its last commands. */
+interface Silence {
+  readonly startedAt: number
+  lastSentAt: number
+}
+
+export class ShardBreaker {
+  readonly #clocks: Clocks
+  /** By the address of the shard's primary. Outlives connections. */
+  readonly #silences = new Map<string, Silence>()
+  /**
+   * The latest send time of an answered command. Silence is measured up to this time, so that
+   * neither a full outage nor a stalled event loop counts.
+   */
+  #answeredUpTo = -Infinity
+
+  constructor(clocks: Clocks) {
+    this.#clocks = clocks
+  }
+
+  /** Wraps a cluster connection, so that it rejects scripts for hung shards with `UNAVAILABLE`. */
+  guard(connection: Connection): Connection {
+    const inFlightByAddress = new Map<string, number>()
+    const run: Connection['run'] = async (script, keys, args, onSent) => {
+      const address = connection.getSlotOwner?.(getHashSlot(keys[0] ?? ''))
+      if (address === undefined) return connection.run(script, keys, args, onSent)
+      const now = this.#clocks.monotonicMs()
+      const inFlight = inFlightByAddress.get(address) ?? 0
+      if (inFlight >= MAX_TRIAL_COMMANDS && this.#shouldReject(address, now))
+        throw new BackendError('UNAVAILABLE', `redis: the cluster node ${address} is unresponsive`)
+      inFlightByAddress.set(address, inFlight + 1)
+      this.#recordSend(address, now)
+      try {
+        const reply = await connection.run(script, keys, args, onSent)
+        this.#silences.delete(address)
+        this.#answeredUpTo = Math.max(this.#answeredUpTo, now)
+        return reply
+      } finally {
+        inFlightByAddress.set(address, (inFlightByAddress.get(address) ?? 1) - 1)
+      }
+    }
+    return { ...connection, run }
+  }
+
+  #shouldReject(address: string, now: number): boolean {
+    const silence = this.#silences.get(address)
+    return (
+      silence !== undefined &&
+      this.#answeredUpTo - silence.startedAt >= HUNG_AFTER_MS &&
+      now - silence.lastSentAt < PROBE_INTERVAL_MS
+    )
+  }
+
+  #recordSend(address: string, now: number): void {
+    const silence = this.#silences.get(address)
+    if (silence && now - silence.lastSentAt < FORGET_AFTER_MS) silence.lastSentAt = now
+    else this.#silences.set(address, { startedAt: now, lastSentAt: now })
+  }
+}
+
+/**
+ * Returns the cluster slot of a key with a hash tag: the tag's CRC-16/XMODEM, modulo 16,384.
+ *
+ * @see https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/#hash-tags
+ */
+function getHashSlot(key: string): number {
+  let crc = 0
+  for (const byte of Buffer.from(key.slice(key.indexOf('{') + 1, key.indexOf('}')))) {
+    crc ^= byte << 8
+    for (let bit = 0; bit < 8; bit += 1)
+      crc = (crc & 0x8000 ? (crc << 1) ^ 0x1021 : crc << 1) & 0xffff
+  }
+  return crc % 16_384
+}
