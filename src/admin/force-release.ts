@@ -25,7 +25,8 @@ export function forceRelease(
   const sharedRequest = {
     weight: 1,
     capacity: MAX_CAPACITY,
-    blocking: false,
+    // It never has to wait, but a try would be held back behind the release of an earlier record.
+    blocking: true,
     ttlMs: AUDIT_RETENTION_MS,
     waiterTtlMs: AUDIT_RETENTION_MS,
   }

@@ -138,6 +138,7 @@ export class AcquireAttempt implements Renewable {
         },
       },
     )
+    acquisition.recordSubmitted(this.#call)
   }
 
   #createRequest(metadata: string): LockRequest {
@@ -279,7 +280,10 @@ export class AcquireAttempt implements Renewable {
   #handleCallerDeadline(): void {
     this.#acquisition.recordProgress(this.#deps.dispatcher.getProgressAt(this.#call))
     // Without an explicit `wait`, progress has lifted the deadline.
-    if (this.#acquisition.deadline < Infinity) this.#handleNoReply(undefined)
+    if (this.#acquisition.deadline === Infinity) return
+    const error = this.#acquisition.createBusyError()
+    if (error) this.#fail(error)
+    else this.#handleNoReply(undefined)
   }
 
   /** The outcome of the `acquire` is unknown. Cancels it; the next attempt has a new owner token. */
@@ -296,6 +300,8 @@ export class AcquireAttempt implements Renewable {
   #fail(error: unknown): void {
     if (!this.#isActive) return
     this.#end('ended')
+    // Free the slot at once, so that a try in the same tick does not find local waiters.
+    this.#acquisition.leaveLocalQueue()
     this.#cancelRequest()
     this.#reject(error)
   }

@@ -10,7 +10,7 @@ import { onAbort } from '../util/abort.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
-import type { Dispatcher } from './dispatcher.ts'
+import type { Call, Dispatcher } from './dispatcher.ts'
 import { emit } from './events.ts'
 import type { LeaseHandle } from './lease.ts'
 import type { LocalQueue, LocalQueues, Outage, Waiter } from './local-queue.ts'
@@ -45,6 +45,8 @@ export interface AcquisitionDeps {
   readonly shutdown: Shutdown
   readonly backend: { readonly kind: string; readonly isLocal: boolean }
   readonly requestTimeoutMs: number
+  /** See `LockRequest.waiterTtlMs`. */
+  readonly waiterTtlMs: number
   /** Called when a caller first has to wait. The returned handle is cancelled when it is done. */
   watchSlowAcquire(acquisition: Acquisition): TimerHandle
 }
@@ -65,6 +67,7 @@ export class Acquisition implements Waiter, Closable {
   readonly #unregister: () => void
   readonly #removeAbortListener: (() => void) | undefined
   #queue: LocalQueue | undefined
+  #call: Call | undefined
   #aheadOnServer = 0
   /** The last sign of progress, or the start of the current attempt if that is later. */
   #progressAt: number
@@ -142,6 +145,11 @@ export class Acquisition implements Waiter, Closable {
     return this.#outage !== undefined
   }
 
+  /** Whether the `acquire` command is waiting in the dispatcher's queue. */
+  get isThrottled(): boolean {
+    return this.#call?.isQueued === true
+  }
+
   // Local queue
 
   /** Takes a waiter slot. Returns a promise if the caller has to wait for one. */
@@ -163,26 +171,63 @@ export class Acquisition implements Waiter, Closable {
     let timeout: TimerHandle | undefined
     try {
       await new Promise<void>((resolve, reject) => {
-        this.onCancel = reject
-        timeout = this.scheduleWaitTimeout(reject, () => this.#adoptServerState(queue, true))
+        const fail = (error: unknown): void => {
+          this.leaveLocalQueue()
+          reject(error)
+        }
+        this.onCancel = fail
+        timeout = this.options.hasExplicitTimeout
+          ? this.scheduleWaitTimeout(fail, () => this.#adoptOutage(queue, !queue.hasReply))
+          : this.#watchOutageLocally(queue, fail)
         void admission.then(resolve)
-        this.#recordQueued(undefined)
+        if (queue.countAhead(this) !== undefined) this.#recordQueued(undefined)
       })
     } finally {
       timeout?.cancel()
     }
-    this.#adoptServerState(queue, false)
+    this.#hasProgress = queue.hasReply || this.#getDispatcherProgressAt() !== undefined
+    // The caller's time without a reply started when it called, not when it was admitted.
+    if (queue.repliedAt < this.startedAt) this.#adoptOutage(queue, false)
   }
 
   /**
-   * Gives a local waiter the admitted callers' view of the server. Without it, each group of
-   * admitted callers would need its own timeout to notice an outage, one after the other.
+   * Fails a local waiter without an explicit `wait` when a waiter on the server would fail: after
+   * one request timeout if the server has not replied since the call, and otherwise when its
+   * request would have expired.
    */
-  #adoptServerState({ hasReply, outage }: LocalQueue, isGivingUp: boolean): void {
-    const progressAt = this.#deps.dispatcher.getProgressSince(this.startedAt)
-    this.#hasProgress = hasReply || progressAt !== undefined
-    if (outage || (isGivingUp && !this.#hasProgress))
-      this.#outage = { since: Math.max(outage?.since ?? 0, this.startedAt), cause: outage?.cause }
+  #watchOutageLocally(queue: LocalQueue, fail: (error: unknown) => void): TimerHandle {
+    const { timing, requestTimeoutMs, waiterTtlMs } = this.#deps
+    const check = (): void => {
+      const expiresAt =
+        queue.repliedAt >= this.startedAt ? queue.repliedAt + waiterTtlMs : -Infinity
+      const outage = this.#now >= expiresAt ? this.#adoptOutage(queue, true) : undefined
+      if (outage && this.#now >= this.deadline) return fail(this.#createOutageError(outage))
+      this.#outage = undefined
+      timer = timing.timeouts.scheduleAt(Math.max(expiresAt, this.#now + requestTimeoutMs), check)
+    }
+    let timer = timing.timeouts.scheduleAt(this.startedAt + requestTimeoutMs, check)
+    return { cancel: () => timer.cancel() }
+  }
+
+  /**
+   * Gives a local waiter the outage of the admitted callers, if there is one.
+   *
+   * @param mayBeSilent - Whether the server may be unresponsive before any command has timed out.
+   */
+  #adoptOutage({ outage }: LocalQueue, mayBeSilent: boolean): Outage | undefined {
+    const progressAt = this.#getDispatcherProgressAt()
+    const isSilent =
+      mayBeSilent && this.#now - (progressAt ?? -Infinity) >= this.#deps.requestTimeoutMs
+    if (!outage && !isSilent) return undefined
+    const since = Math.max(outage?.since ?? progressAt ?? 0, this.startedAt)
+    // An error that a poll tolerates could be permanent for a new request, which should find out.
+    const cause = isPermanentError(outage?.cause) ? undefined : outage?.cause
+    this.#outage = { since, cause }
+    return this.#outage
+  }
+
+  #getDispatcherProgressAt(): number | undefined {
+    return this.#deps.dispatcher.getProgressSince(this.startedAt)
   }
 
   // Attempts
@@ -205,6 +250,17 @@ export class Acquisition implements Waiter, Closable {
     return Math.min(this.#deps.requestTimeoutMs, this.deadline - this.#progressAt)
   }
 
+  recordSubmitted(call: Call): void {
+    this.#call = call
+    if (call.isQueued) this.#slowAcquireWatch ??= this.#deps.watchSlowAcquire(this)
+  }
+
+  /** Returns the error for a caller whose `wait` ends while a healthy server is busy. */
+  createBusyError(): WaitTimeoutError | undefined {
+    if (!this.#hasProgress || this.#outage) return undefined
+    return new WaitTimeoutError(this.options.name, this.waitedMs, undefined)
+  }
+
   /** Called when a request or its grant has expired. Throws if there is no time for another. */
   checkAfterExpiry(): void {
     const { name, waitMs, ttlMs } = this.options
@@ -224,6 +280,7 @@ export class Acquisition implements Waiter, Closable {
     if (!this.#queue) return
     this.#queue.hasReply = true
     this.#queue.outage = undefined
+    if (this.#queue.localCount > 0) this.#queue.repliedAt = this.#now
   }
 
   /** Records that the server is working through the commands ahead of this caller's. */
@@ -243,7 +300,7 @@ export class Acquisition implements Waiter, Closable {
   recordFailure(cause: unknown, progressAt: number = -Infinity): void {
     const since = this.#outage?.since ?? Math.max(this.#progressAt, progressAt)
     this.#outage = { since, cause: cause ?? this.#outage?.cause }
-    // A caller with a short `wait` can give up while the server is healthy.
+    // A caller with a short `wait` gives up before the silence amounts to an outage.
     const isOutageOfQueue = cause !== undefined || this.#now - since >= this.#deps.requestTimeoutMs
     if (this.#queue && isOutageOfQueue)
       this.#queue.outage = { ...this.#outage, since: this.#queue.outage?.since ?? since }

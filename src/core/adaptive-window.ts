@@ -5,18 +5,28 @@
  * baseline, and halves per round trip otherwise. A distant server thus gets enough commands to be
  * busy, and the queue at a slow server stays short enough for a renewal to pass in time.
  */
+import type { Op } from '../contract.ts'
 
-const MIN_SIZE = 16
-const INITIAL_SIZE = 64
+const MIN_SIZE = 8
+const INITIAL_SIZE = 32
 /** Latency may exceed twice its baseline by this much before the window shrinks. */
 const TOLERATED_QUEUEING_MS = 100
+/**
+ * A window that has been less than half full for this long starts over, as in RFC 2861. The server
+ * may have become slower, and the next burst would then queue up in front of the renewals.
+ */
+const RESTART_AFTER_MS = 1000
 
 export class AdaptiveWindow {
   readonly #minSize: number
   readonly #maxSize: number
+  /**
+   * The lowest latency of each command, as an estimate of its latency without queueing. They differ
+   * widely, because only some commands wait for the disk or for replicas.
+   */
+  readonly #baselinesMs: Partial<Record<Op, number>> = {}
   #size: number
-  /** The lowest latency seen, as an estimate of the round-trip time without queueing. */
-  #baselineMs = Infinity
+  #usedAt = -Infinity
 
   constructor(maxSize: number) {
     this.#minSize = Math.min(MIN_SIZE, maxSize)
@@ -28,23 +38,30 @@ export class AdaptiveWindow {
     return Math.floor(this.#size)
   }
 
+  /** Call this before each submission and reply, with the number of slots that are in use. */
+  recordUsage(usedSlots: number, now: number): void {
+    if (usedSlots >= this.#size / 2) this.#usedAt = now
+    else if (now - this.#usedAt > RESTART_AFTER_MS) this.#size = Math.min(this.#size, INITIAL_SIZE)
+  }
+
   /**
    * Adapts the window to the latency of a reply.
    *
    * @param isSaturated - Whether commands are waiting for a slot. If not, the reply says nothing
    *   about the right size.
    */
-  recordLatency(latencyMs: number, isSaturated: boolean): void {
-    this.#baselineMs = Math.min(this.#baselineMs, latencyMs)
+  recordLatency(op: Op, latencyMs: number, isSaturated: boolean): void {
+    const baselineMs = Math.min(this.#baselinesMs[op] ?? Infinity, latencyMs)
+    this.#baselinesMs[op] = baselineMs
     if (!isSaturated) return
-    if (latencyMs < 2 * this.#baselineMs + TOLERATED_QUEUEING_MS) {
+    if (latencyMs < 2 * baselineMs + TOLERATED_QUEUEING_MS) {
       this.#size = Math.min(this.#size + 1, this.#maxSize)
     } else if (this.#size > this.#minSize) {
       this.#size -= 0.5
     } else {
       // Shrinking has not helped, so the server itself has become slower or more distant. With the
       // old baseline, the window would stay too small to renew many locks.
-      this.#baselineMs = latencyMs
+      this.#baselinesMs[op] = latencyMs
     }
   }
 }

@@ -105,6 +105,7 @@ export function createClient(
       shutdown,
       backend: description,
       requestTimeoutMs,
+      waiterTtlMs,
       watchSlowAcquire: (acquisition) => hooks.watchSlowAcquire(client, acquisition),
     },
     attempt: {

@@ -40,6 +40,8 @@ export class DataLossMonitor {
   readonly #locks = new Heap<Entry>()
   #probes: Call[] = []
   #isCheckScheduled = false
+  /** The probes of one check report a loss only once, because each report renews all locks. */
+  #hasReportedLoss = false
 
   constructor(dispatcher: Dispatcher, timing: Timing, onLockMissing: () => void) {
     this.#dispatcher = dispatcher
@@ -83,7 +85,14 @@ export class DataLossMonitor {
       else selected.push(node)
     }
     for (const { value, key } of selected) this.#setSeenAt(value, key)
+    this.#hasReportedLoss = false
     this.#probes = selected.map(({ value }) => this.#probe(value))
+  }
+
+  #reportLoss(): void {
+    if (this.#hasReportedLoss) return
+    this.#hasReportedLoss = true
+    this.#onLockMissing()
   }
 
   #probe(entry: Entry): Call {
@@ -98,7 +107,7 @@ export class DataLossMonitor {
           const { node } = entry
           if (!node) return
           if (!snapshot?.holders.some((holder) => holder.fencingToken === fencingToken))
-            return this.#onLockMissing()
+            return this.#reportLoss()
           this.#setSeenAt(entry, Math.max(node.key, sentAt))
         },
         onError: ignore,

@@ -34,16 +34,18 @@ import { ReleaseBarrier } from './release-barrier.ts'
  * start while this process creates more commands. With 64 names, that is 1.6 times as fast.
  */
 const EAGER_BATCH_SIZE = 32
-/** During a silence, the window is exceeded by at most this factor. See `#probe`. */
-const MAX_PROBE_FACTOR = 8
+/** The watchdog pauses for a millisecond per this many calls in flight, which bounds its CPU use. */
+const WATCHED_CALLS_PER_MS = 20
+/** Pings rotate through this many names, so that they reach different shards. */
+const PING_NAME_COUNT = 16
 
 /**
  * Keeping a lock comes before getting one. The first two priorities each have a window of their
  * own. The other two take turns, and are sent only while the total in flight is below one window.
  *
  * - `renewal`: renewals of held locks, earliest deadline first
- * - `urgent`: releases, claims of granted locks, and data-loss probes
- * - `background`: routine renewals of waiters, and polls
+ * - `urgent`: releases, claims of granted locks, and data-loss probes, earliest deadline first
+ * - `background`: routine renewals of waiters, polls, and retried cancellations
  * - `normal`: acquisitions and reads
  */
 export type Priority = 'renewal' | 'urgent' | 'background' | 'normal'
@@ -57,10 +59,10 @@ export interface DispatcherLimits {
 
 export interface CallOptions {
   readonly priority: Priority
-  /** Orders renewals. A reading of the lease clock. */
+  /** Orders the calls of one priority, earliest first. A reading of the lease clock. */
   readonly deadline?: number | undefined
   /** How soon the result is needed. A silent connection is replaced after a part of this time. */
-  readonly withinMs?: number
+  readonly withinMs?: number | undefined
   /** A shorter timeout than `requestTimeoutMs`, which applies once the command is in flight. */
   readonly timeoutMs?: number
 }
@@ -82,7 +84,7 @@ export interface SendOptions extends Partial<CallOptions> {
 export interface Call {
   /** Whether the backend has received it. If not, `cancel` withdraws it without a trace. */
   readonly wasSent: boolean
-  /** Whether it is still waiting to be sent. */
+  /** Whether it is waiting for a slot, or for an earlier release. */
   readonly isQueued: boolean
   /** Whether a copy on a connection that has ended may still reach the server. */
   readonly wasInterrupted: boolean
@@ -123,7 +125,7 @@ class PendingCall implements Call, Transmission {
   }
 
   get isQueued(): boolean {
-    return !this.wasSent && !this.isSettled
+    return this.backlogNode?.isLinked === true
   }
 }
 
@@ -144,9 +146,7 @@ export class Dispatcher {
   /** The calls in flight, including those that have timed out recently. */
   readonly #inFlight = new LinkedList<PendingCall>()
   readonly #usedSlots = { renewal: 0, urgent: 0, background: 0, normal: 0, total: 0 }
-  #window: AdaptiveWindow
-  /** Additional slots while the server is silent. See `#probe`. */
-  #probeSlots = 0
+  readonly #window: AdaptiveWindow
   /** The calls that have a slot, and are sent at the end of this tick. */
   #batch: PendingCall[] = []
   #isFlushScheduled = false
@@ -154,6 +154,8 @@ export class Dispatcher {
   #isBackgroundsTurn = false
   #watchdog: TimerHandle | undefined
   #watchdogAt = Infinity
+  #watchdogPausedUntil = -Infinity
+  #pingedAt = -Infinity
 
   constructor(backend: Backend, timing: Timing, limits: DispatcherLimits) {
     this.#backend = backend
@@ -261,8 +263,13 @@ export class Dispatcher {
     return this.#runAfterPing(() => this.#backend.diagnose())
   }
 
-  /** Closes the backend. Takes a bounded time, and never rejects. */
+  /** Fails the queued calls, and closes the backend. Takes a bounded time, and never rejects. */
   close(): Promise<void> {
+    const error = new BackendError('CLOSED', `${this.#backend.kind}: the client was closed`)
+    for (const call of this.#backlog) {
+      this.#settle(call)
+      call.handler.onError(error)
+    }
     return this.waitWhileProgressing(this.#backend.close())
   }
 
@@ -315,6 +322,7 @@ export class Dispatcher {
   ): PendingCall {
     const call = new PendingCall(work, handler, submittedAt)
     const isBlocked = this.#barrier.add(call)
+    this.#window.recordUsage(this.#usedSlots.total, submittedAt)
     if (!isBlocked && this.#canSkipQueue(handler.priority)) {
       this.#addToBatch(call)
       if (this.#batch.length === EAGER_BATCH_SIZE) this.#flush()
@@ -334,7 +342,7 @@ export class Dispatcher {
   #hasFreeSlot(priority: Priority): boolean {
     const hasOwnWindow = priority === 'renewal' || priority === 'urgent'
     const used = hasOwnWindow ? this.#usedSlots[priority] : this.#usedSlots.total
-    return used < this.#window.size + this.#probeSlots
+    return used < this.#window.size
   }
 
   #enqueue(call: PendingCall): void {
@@ -452,9 +460,10 @@ export class Dispatcher {
   #handleResult(call: PendingCall, result: unknown): void {
     this.#inFlight.remove(call.inFlightNode)
     if (call.command) {
-      const latencyMs = this.#liveness.recordReply(call.command, call, this.#timing.timeouts.now())
-      this.#window.recordLatency(latencyMs, this.#backlog.size > 0)
-      this.#probeSlots = 0
+      const now = this.#timing.timeouts.now()
+      const latencyMs = this.#liveness.recordReply(call.command, call, now)
+      this.#window.recordUsage(this.#usedSlots.total, now)
+      this.#window.recordLatency(call.command.op, latencyMs, this.#backlog.size > 0)
     }
     this.#settle(call)
     if (result === false && call.wasInterrupted) {
@@ -475,8 +484,8 @@ export class Dispatcher {
     if (isConnectionError) call.wasInterrupted = true
     if (isConnectionError && call.mayResend && !call.isSettled && this.#hasTimeToResend(call)) {
       call.mayResend = false
-      this.#freeSlot(call)
-      this.#addToBatch(call)
+      // It keeps its slot, unless it has given that up by stalling.
+      this.#batch.push(call)
       this.#scheduleFlush()
       return
     }
@@ -496,23 +505,26 @@ export class Dispatcher {
     return call.handler.timeoutMs ?? this.#limits.requestTimeoutMs
   }
 
-  #scheduleWatchdog(at: number): void {
+  #scheduleWatchdog(dueAt: number): void {
+    const at = Math.max(dueAt, this.#watchdogPausedUntil)
     if (at >= this.#watchdogAt) return
     this.#watchdog?.cancel()
     this.#watchdogAt = at
     this.#watchdog = this.#timing.timeouts.scheduleAt(at, () => this.#runWatchdog())
   }
 
-  /** Visits only the calls in flight and the head of the backlog, so its cost is bounded. */
+  /** Visits only the calls in flight and the head of the backlog. */
   #runWatchdog(): void {
     const now = this.#timing.timeouts.now()
     this.#watchdogAt = Infinity
-    this.#liveness.applyNameProgress(this.#inFlight, now)
+    const pauseMs = Math.floor(this.#inFlight.size / WATCHED_CALLS_PER_MS)
+    this.#watchdogPausedUntil = now + Math.min(pauseMs, MIN_SILENCE_MS)
+    this.#liveness.applyRecentProgress(this.#inFlight, now)
     if (this.#inFlight.size + this.#backlog.size === 0) return
     this.#scheduleWatchdog(now + MIN_SILENCE_MS)
     this.#resetIfSilent(now)
     const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
-    this.#probe(now)
+    this.#pingIfSilent(now)
     for (const call of timedOut) call.handler.onTimeout()
   }
 
@@ -535,7 +547,6 @@ export class Dispatcher {
     }
     if (idleMs === Infinity || !this.#backend.resetConnections(idleMs)) return
     this.#liveness.recordReset(now)
-    this.#window = new AdaptiveWindow(this.#limits.maxInFlight)
   }
 
   #expireInFlight(now: number): PendingCall[] {
@@ -569,19 +580,26 @@ export class Dispatcher {
   }
 
   /**
-   * Lets more commands through during a silence. The window may be full of commands for one hung
-   * shard, and only commands for other shards can tell that apart from an outage.
+   * Sends a read outside the window if the server is silent while calls are queued. The window may
+   * be full of commands for one hung shard, and only a reply can tell that apart from an outage.
    */
-  #probe(now: number): void {
-    const oldest = this.#backlog.first
-    if (!oldest) {
-      this.#probeSlots = 0
-      return
-    }
-    const silenceMs = now - Math.max(oldest.value.submittedAt, this.#liveness.progressAt)
-    const doublings = Math.floor(silenceMs / this.#liveness.normalSilenceMs)
-    if (doublings === 0) return
-    this.#probeSlots = Math.min(2 ** doublings, (MAX_PROBE_FACTOR - 1) * this.#window.size)
+  #pingIfSilent(now: number): void {
+    const oldest = this.#backlog.first?.value
+    if (!oldest) return
+    const silenceMs = now - Math.max(oldest.submittedAt, this.#liveness.progressAt, this.#pingedAt)
+    if (silenceMs < MIN_SILENCE_MS) return
+    this.#pingedAt = now
+    const name = `diagnose:${this.#nextSequence % PING_NAME_COUNT}`
+    const handler = {
+      priority: 'urgent',
+      // A dead connection must be replaced in time for the most urgent renewal.
+      withinMs: this.#queues.renewal.first?.value.handler.timeoutMs,
+      onResult: () => this.#scheduleWatchdog(now),
+      // The queued calls report a failure to their callers.
+      onError() {},
+      onTimeout() {},
+    } as const
+    this.#batch.push(new PendingCall({ op: 'inspect', name, maxWaiters: 0 }, handler, now))
     this.#scheduleFlush()
   }
 }

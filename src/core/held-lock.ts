@@ -237,7 +237,7 @@ export class HeldLock implements Renewable {
           : this.createError('not-found', NOT_FOUND_DETAIL),
       )
     }
-    if (this.#createAbandonedError) return
+    if (this.#createAbandonedError) return this.#deps.renewer.schedule(this.#renewal, Infinity)
     const grantedTtlMs = Math.min(requestedTtlMs, result.ttlMs)
     // Replies can arrive out of order, so neither time may move backwards.
     this.#validUntil = Math.max(this.#validUntil, sentAt + this.#getValidityMs(grantedTtlMs))

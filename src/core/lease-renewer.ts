@@ -227,6 +227,11 @@ export class LeaseRenewer {
       submittedAt: now,
       overdueAt: isHolder ? now + OVERDUE_FRACTION * (deadline - now) : Infinity,
     }
+    // A claim must arrive within the claim timeout, which is longer than one interval.
+    const queueDeadlines: Partial<Record<Priority, number>> = {
+      renewal: deadline,
+      urgent: now + request.intervalMs,
+    }
     const fail = (error: unknown): void => {
       if (entry.outstanding !== renewal) return
       entry.outstanding = undefined
@@ -239,7 +244,7 @@ export class LeaseRenewer {
       { op: 'renew', ref, ttlMs },
       {
         priority,
-        deadline: isHolder ? deadline : undefined,
+        deadline: queueDeadlines[priority],
         timeoutMs,
         onResult: (result, sentAt) => {
           if (entry.outstanding === renewal) entry.outstanding = undefined

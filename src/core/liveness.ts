@@ -6,7 +6,8 @@
  *
  * - a reply to any other command, unless the command was overtaken: commands that were sent much
  *   later have been answered, which indicates a hung shard, a blocked row or one dead connection
- * - a reply to an earlier command for the same name, which a backend may execute serially
+ * - a reply to a command that was sent earlier, even if it was overtaken: a server may work through
+ *   a long queue of writes while it answers reads at once
  * - for a limited time, contention on its name: a write conflict, after which the backend retries,
  *   or for a blocking `acquire` any reply for that name
  *
@@ -26,6 +27,9 @@ const RESET_FRACTION = 1 / 4
 const NEW_CONNECTION_RESET_FRACTION = 0.9
 /** Contention counts as progress for this long. A distant client might never win a conflict. */
 const MAX_CONTENTION_MS = 60_000
+
+/** A slow reply raises the estimate of a normal silence for this long. */
+const PEAK_LATENCY_TTL_MS = 5000
 
 /** A command in flight. */
 export interface Transmission {
@@ -48,9 +52,13 @@ export class Liveness {
   /** The latency of the last reply, or `Infinity` if there was none since the last reset. */
   #latencyMs = Infinity
   #resetAt = -Infinity
-  /** The earliest command per name that was answered since the last `applyNameProgress`. */
-  readonly #answeredSequences = new Map<string, { sequence: number; at: number }>()
-  /** The last write conflict per name since the last `applyNameProgress`. */
+  /** The highest recent latency, which a fast read must not hide. */
+  #peak = { latencyMs: 0, at: -Infinity }
+  /** The earliest command that was answered since the last `applyRecentProgress`. */
+  readonly #earliestReply = { sequence: Infinity, at: -Infinity }
+  /** The last reply per name since the last `applyRecentProgress`. */
+  readonly #replyTimes = new Map<string, number>()
+  /** The last write conflict per name since the last `applyRecentProgress`. */
   readonly #conflictTimes = new Map<string, number>()
   /** Replies are recorded per name only while a command is slow, to keep the fast path cheap. */
   #hasSlowCommands = false
@@ -64,9 +72,9 @@ export class Liveness {
     return Math.max(this.#repliedAt, this.#contendedAt)
   }
 
-  /** The longest silence that the current latency explains. */
+  /** The longest silence that recent latency explains. */
   get normalSilenceMs(): number {
-    return Math.max(MIN_SILENCE_MS, this.#latencyMs < Infinity ? 2 * this.#latencyMs : 0)
+    return Math.max(MIN_SILENCE_MS, 2 * this.#peak.latencyMs)
   }
 
   /** Records a successful reply, and returns its latency. */
@@ -75,11 +83,13 @@ export class Liveness {
     this.#repliedAt = now
     this.#answeredUpTo = Math.max(this.#answeredUpTo, transmittedAt)
     if (transmittedAt >= this.#resetAt) this.#latencyMs = latencyMs
-    if (this.#hasSlowCommands) {
-      const name = getQueueName(command)
-      const earliest = this.#answeredSequences.get(name)?.sequence ?? sequence
-      this.#answeredSequences.set(name, { sequence: Math.min(earliest, sequence), at: now })
+    if (latencyMs > this.#peak.latencyMs || now - this.#peak.at > PEAK_LATENCY_TTL_MS)
+      this.#peak = { latencyMs, at: now }
+    if (sequence < this.#earliestReply.sequence) {
+      this.#earliestReply.sequence = sequence
+      this.#earliestReply.at = now
     }
+    if (this.#hasSlowCommands) this.#replyTimes.set(getQueueName(command), now)
     return latencyMs
   }
 
@@ -93,26 +103,29 @@ export class Liveness {
     this.#latencyMs = Infinity
   }
 
-  /** Credits the progress that was recorded per name to the commands that it concerns. */
-  applyNameProgress(inFlight: Iterable<Transmission>, now: number): void {
+  /** Credits the progress since the last call to the commands that it concerns. */
+  applyRecentProgress(inFlight: Iterable<Transmission>, now: number): void {
     this.#hasSlowCommands = false
     for (const each of inFlight) {
       const { command, sequence, transmittedAt } = each
-      if (!command) continue
       if (now - transmittedAt >= MIN_SILENCE_MS) this.#hasSlowCommands = true
-      const name = getQueueName(command)
-      const reply = this.#answeredSequences.get(name)
-      const isAcquire = command.op === 'acquire'
-      // A try must not wait for its competitors to finish.
-      const isTry = isAcquire && !command.request.blocking
-      const toleratesContention = !isTry && now - transmittedAt < MAX_CONTENTION_MS
-      if (reply && (reply.sequence < sequence || (isAcquire && toleratesContention)))
-        each.progressAt = Math.max(each.progressAt, reply.at)
-      if (toleratesContention)
-        each.progressAt = Math.max(each.progressAt, this.#conflictTimes.get(name) ?? -Infinity)
+      if (this.#earliestReply.sequence < sequence)
+        each.progressAt = Math.max(each.progressAt, this.#earliestReply.at)
+      if (command && now - transmittedAt < MAX_CONTENTION_MS)
+        each.progressAt = Math.max(each.progressAt, this.#getContendedAt(command))
     }
-    this.#answeredSequences.clear()
+    this.#earliestReply.sequence = Infinity
+    this.#replyTimes.clear()
     this.#conflictTimes.clear()
+  }
+
+  #getContendedAt(command: Command): number {
+    const name = getQueueName(command)
+    const conflictAt = this.#conflictTimes.get(name) ?? -Infinity
+    if (command.op !== 'acquire') return conflictAt
+    // A try must not wait for its competitors to finish.
+    if (!command.request.blocking) return -Infinity
+    return Math.max(conflictAt, this.#replyTimes.get(name) ?? -Infinity)
   }
 
   /** Returns the last progress for a command that is allowed `limitMs` without any. */

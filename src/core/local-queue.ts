@@ -47,6 +47,8 @@ interface Overflow {
 export class LocalQueue {
   /** Whether the server has replied to any admitted caller. */
   hasReply = false
+  /** The last such reply while callers were waiting locally, on the timeout clock. */
+  repliedAt: number = -Infinity
   /** The outage that the admitted callers are in. Local waiters share it. */
   outage: Outage | undefined
   /** An `inspect` in flight, which all waiters share for their reports and errors. */
@@ -103,12 +105,13 @@ export class LocalQueue {
     return Math.max(onServer, this.#admitted.length) + localAhead
   }
 
-  /** Adds a caller. Returns a promise for its admission, or `undefined` if it is admitted now. */
+  /** Adds a caller. Returns a promise for its admission, or `undefined` if it can proceed at once. */
   add(waiter: Waiter): Promise<void> | undefined {
     this.#totalWeight += waiter.weight
     if (!this.isFull) {
       this.#admitted.push(waiter)
-      return undefined
+      // Callers from the local queue resume asynchronously, and a new one must not overtake them.
+      return this.#overflow && Promise.resolve()
     }
     this.#overflow ??= { fifo: new Heap(), nodes: new Map(), nested: new Set() }
     const { fifo, nodes, nested } = this.#overflow

@@ -20,8 +20,6 @@ export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
  */
 type RetryObserver = (error: unknown, retries: Promise<boolean>) => Promise<void>
 
-const RELEASE_OPTIONS: SendOptions = { priority: 'urgent' }
-
 export class Releaser {
   readonly #dispatcher: Dispatcher
   readonly #timing: Timing
@@ -53,7 +51,11 @@ export class Releaser {
     }
     this.#pendingCount += 1
     try {
-      const existed = await this.#dispatcher.send(command, RELEASE_OPTIONS)
+      // The lease is no longer renewed, so a short one must not expire behind longer ones.
+      const existed = await this.#dispatcher.send(command, {
+        priority: 'urgent',
+        deadline: retryUntil,
+      })
       this.#finish(onFinished, true)
       return existed ? 'removed' : 'not-found'
     } catch (error) {
@@ -124,13 +126,17 @@ export class Releaser {
   async #retry(command: ReleaseCommand, retryUntil: number): Promise<boolean> {
     const { clock, runtime } = this.#timing
     const isHolder = command.ref.fencingToken !== undefined
+    // Cancellations pile up while a shard hangs, and must not keep new callers of other names out.
+    const options: SendOptions = isHolder
+      ? { priority: 'urgent', deadline: retryUntil }
+      : { priority: 'background' }
     for (let retryCount = 0; ; retryCount += 1) {
       if (!isHolder && !this.#retriesCancellations) break
       const backoffMs = getBackoffMs(retryCount)
       if (clock.now() + backoffMs >= retryUntil) break
       await this.#timing.sleep(withJitter(backoffMs, runtime.random()), undefined, false)
       try {
-        await this.#dispatcher.send(command, RELEASE_OPTIONS)
+        await this.#dispatcher.send(command, options)
         return true
       } catch (error) {
         if (isPermanentError(error, true)) break

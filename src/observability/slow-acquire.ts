@@ -54,7 +54,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
   const reportWait = async (): Promise<void> => {
     if (wait.deadline - client.timing.timeouts.now() < DEADLINE_MARGIN_MS) return
     const hasSubscribers = channels['holdfast:slow-acquire'].hasSubscribers
-    const subject = wait.outageMessage ?? name
+    const subject = describeServerDelay(client, wait) ?? name
     // Do not warn about a waiting election candidate, for which it is normal to wait for days.
     const isExpectedWait = subject === name && kind === 'election'
     const shouldWarn = !hasSubscribers && !isExpectedWait && markWarned(subject)
@@ -104,12 +104,18 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
   }
 }
 
+/** Describes an outage or overload. Returns `undefined` if the caller is waiting for a holder. */
+function describeServerDelay({ backend }: Client, wait: Acquisition): string | undefined {
+  if (wait.outageMessage !== undefined || !wait.isThrottled) return wait.outageMessage
+  return `the request is queued in this process, because the server (${backend.kind}) is still working on earlier ones`
+}
+
 /** Describes the wait. Returns `undefined` if the lock was granted and the reply is in flight. */
 async function fetchWaitReport(client: Client, wait: Acquisition): Promise<WaitReport | undefined> {
   const heading = `waiting for ${stripControlChars(wait.options.name)}`
-  const { outageMessage } = wait
-  if (outageMessage !== undefined)
-    return { message: `${heading}, ${formatElapsed(wait.waitedMs)}: ${outageMessage}`, holders: [] }
+  const delay = describeServerDelay(client, wait)
+  if (delay !== undefined)
+    return { message: `${heading}, ${formatElapsed(wait.waitedMs)}: ${delay}`, holders: [] }
   const snapshot = await wait.inspect()
   if (!snapshot || snapshot.holders.some(({ fencingToken }) => fencingToken === wait.fencingToken))
     return undefined

@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import type { Lease } from '../../src/index.ts'
 import { getQueueName } from '../../src/util/command.ts'
-import { outcomeOf, warnings } from './helpers.ts'
+import { collect, outcomeOf, warnings } from './helpers.ts'
 import { createSlowServer, tally } from './slow-server.ts'
 
 describe('a burst that takes far longer than the request timeout', () => {
@@ -16,6 +16,47 @@ describe('a burst that takes far longer than the request timeout', () => {
     expect(held.state).toBe('held')
     expect(server.resetCount).toBe(0)
     expect(server.peakInFlight).toBeLessThan(200)
+  })
+
+  test('loses no held lock if the server has become slower since an earlier burst', async () => {
+    const server = createSlowServer(0)
+    const { time, locks } = server
+    const held = await time.runUntilSettled(locks.acquire('held', { ttl: '3s' }))
+    tally(1500, (index) => locks.run(`fast:${index}`, () => {}))
+    await time.advance(5000)
+    server.serviceMs = 10
+    tally(1000, (index) => locks.run(`slow:${index}`, () => {}))
+    await time.advance(10_000)
+    expect(held.state).toBe('held')
+  })
+
+  test('is reported as overload, and not as an outage', async () => {
+    const [unavailable, slow] = [collect('holdfast:unavailable'), collect('holdfast:slow-acquire')]
+    const { time, locks } = createSlowServer(100)
+    tally(200, (index) => locks.acquire(`order:${index}`, { wait: '8s' }))
+    await time.advance(9000)
+    expect(unavailable).toEqual([])
+    expect(slow.at(-1)?.message).toContain('the request is queued in this process')
+  })
+
+  test('of releases does not let a short lease expire behind them', async () => {
+    const { time, locks } = createSlowServer(10)
+    const acquiring = Array.from({ length: 500 }, (_, index) =>
+      locks.acquire(`order:${index}`, { ttl: '10m' }),
+    )
+    const leases = await time.runUntilSettled(Promise.all(acquiring))
+    const short = await time.runUntilSettled(locks.acquire('short', { ttl: '3s' }))
+    for (const lease of leases) void lease.release()
+    expect(await time.runUntilSettled(short.release())).toBe('released')
+  })
+
+  test('of reads ends with CLOSED when the client is closed', async () => {
+    const { time, locks, log } = createSlowServer(10)
+    const counts = tally(1000, (index) => locks.inspect(`order:${index}`))
+    await time.runUntilSettled(locks.close())
+    await time.advance(1000)
+    expect(counts).toEqual({ CLOSED: 1000 })
+    expect(log.length).toBeLessThan(100)
   })
 
   test('ends a wait with WAIT_TIMEOUT, and sends nothing for callers that were still queued', async () => {
@@ -90,7 +131,7 @@ test('when the server makes no progress, all queued callers get UNAVAILABLE afte
   const hurried = tally(100, (index) => server.locks.acquire(`b:${index}`, { wait: '1s' }))
   await server.time.advance(4999)
   expect([patient, hurried]).toEqual([{}, { UNAVAILABLE: 100 }])
-  expect(server.log.length).toBeLessThanOrEqual(8 * 64)
+  expect(server.log.length).toBeLessThan(100)
   await server.time.advance(2)
   expect(patient).toEqual({ UNAVAILABLE: 3000 })
 })
@@ -100,10 +141,10 @@ test('a hung shard fails only its own names, even if they fill the window', asyn
   const { time, locks } = server
   server.getDelayMs = (command) => (getQueueName(command).includes('hung') ? Infinity : 0)
   const held = await time.runUntilSettled(locks.acquire('held', { ttl: '2s' }))
-  const hung = tally(300, (index) => locks.run(`hung:${index}`, () => {}))
+  const hung = tally(700, (index) => locks.run(`hung:${index}`, () => {}))
   const healthy = tally(1000, (index) => locks.run(`healthy:${index}`, () => {}))
   await time.advance(15_000)
-  expect([hung, healthy, held.state]).toEqual([{ UNAVAILABLE: 300 }, { ok: 1000 }, 'held'])
+  expect([hung, healthy, held.state]).toEqual([{ UNAVAILABLE: 700 }, { ok: 1000 }, 'held'])
   expect(server.resetCount).toBeLessThanOrEqual(4)
 })
 
@@ -146,7 +187,7 @@ test('renewals of locks that were acquired together are spread over time', async
   const renewals = log.filter(({ command }) => command.op === 'renew')
   const bySecond = Map.groupBy(renewals, ({ at }) => Math.floor(at / 1000))
   expect(renewals.length).toBeGreaterThanOrEqual(2 * 3000)
-  expect(Math.max(...bySecond.values().map(({ length }) => length))).toBeLessThan(1200)
+  expect(Math.max(...[...bySecond.values()].map(({ length }) => length))).toBeLessThan(1200)
 })
 
 test('a lease whose renewal is stuck in the queue is suspended before it is lost', async () => {
@@ -191,6 +232,6 @@ describe('after a release that is not awaited, and slower than later commands', 
 })
 
 function countStates(leases: readonly Lease[]): Record<string, number> {
-  const groups = Object.entries(Object.groupBy(leases, ({ state }) => state))
+  const groups = [...Map.groupBy(leases, ({ state }) => state)]
   return Object.fromEntries(groups.map(([state, { length }]) => [state, length]))
 }

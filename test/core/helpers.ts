@@ -1,8 +1,10 @@
 /** Helpers for core tests: simulated processes that share an in-memory backend. */
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { onTestFinished, vi } from 'vitest'
 import type { Backend } from '../../src/contract.ts'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { ConnectOptions, InternalLimits } from '../../src/config.ts'
+import type { HoldfastEvents } from '../../src/core/events.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { Plan, Preset, CallKind } from '../helpers/faults.ts'
 import { faulty } from '../helpers/faults.ts'
@@ -78,19 +80,28 @@ export function outcomeOf<T>(work: Promise<T>): { value?: T; error?: unknown; se
   return outcome
 }
 
+/** Collects the events of a channel until the end of the test. */
+export function collect<K extends keyof HoldfastEvents>(channel: K): HoldfastEvents[K][] {
+  const events: HoldfastEvents[K][] = []
+  const listener = (event: unknown): void => void events.push(event as HoldfastEvents[K])
+  subscribe(channel, listener)
+  onTestFinished(() => void unsubscribe(channel, listener))
+  return events
+}
+
 /** Collects process warnings as `CODE: message` until the end of the test. */
 export function warnings(): string[] {
   const collected: string[] = []
   const spy = vi.spyOn(process, 'emitWarning').mockImplementation((text, options) => {
     collected.push(`${(options as unknown as { code: string }).code}: ${text}`)
   })
-  const collect = (warning: Error): void => {
+  const listener = (warning: Error): void => {
     collected.push(`${(warning as Error & { readonly code?: string }).code}: ${warning.message}`)
   }
-  process.on('warning', collect)
+  process.on('warning', listener)
   onTestFinished(() => {
     spy.mockRestore()
-    process.off('warning', collect)
+    process.off('warning', listener)
   })
   return collected
 }

@@ -1,18 +1,10 @@
 /** A client keeps at most 32 waiters per name on the server, and the rest in a local FIFO queue. */
-import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { getEventListeners } from 'node:events'
-import { expect, onTestFinished, test } from 'vitest'
-import type { HoldfastEvents } from '../../src/index.ts'
-import { outcomeOf, warnings, world } from './helpers.ts'
+import { expect, test } from 'vitest'
+import { BackendError } from '../../src/errors.ts'
+import { handling } from '../helpers/commands.ts'
+import { collect, outcomeOf, warnings, world } from './helpers.ts'
 import { createSlowServer, tally } from './slow-server.ts'
-
-function collect<K extends keyof HoldfastEvents>(channel: K): HoldfastEvents[K][] {
-  const events: HoldfastEvents[K][] = []
-  const listener = (event: unknown): void => void events.push(event as HoldfastEvents[K])
-  subscribe(channel, listener)
-  onTestFinished(() => void unsubscribe(channel, listener))
-  return events
-}
 
 test('callers are served in call order, with at most 32 waiting on the server', async () => {
   const { time, locks, other } = world()
@@ -122,6 +114,76 @@ test('local waiters share an outage, instead of each group needing its own timeo
   await server.time.advance(5001)
   expect([patient, hurried]).toEqual([{ UNAVAILABLE: 500 }, { UNAVAILABLE: 10 }])
 })
+
+test('a local waiter without a wait reports an outage, even behind callers that wait forever', async () => {
+  const server = createSlowServer(0)
+  await server.other.acquire('a')
+  tally(32, () => server.locks.acquire('a', { wait: Infinity }))
+  await server.time.advance(100)
+  server.getDelayMs = () => Infinity
+  const counts = tally(1, () => server.locks.acquire('a'))
+  await server.time.advance(5100)
+  expect(counts).toEqual({ UNAVAILABLE: 1 })
+})
+
+test.each(['UNKNOWN', 'UNAVAILABLE'] as const)(
+  'local waiters outlast polls that fail with %s, also if a slot becomes free meanwhile',
+  async (code) => {
+    warnings()
+    let isFailing = false
+    const { time, locks, other } = world({
+      wrap: (backend) =>
+        handling(backend, {
+          renew: (_, next) =>
+            isFailing ? Promise.reject(new BackendError(code, 'failed')) : next(),
+        }),
+    })
+    const holder = await other.locks.acquire('a')
+    const controller = new AbortController()
+    tally(1, () => locks.acquire('a', { signal: controller.signal }))
+    const counts = tally(99, () => locks.run('a', () => {}))
+    await time.advance(3000)
+    isFailing = true
+    await time.advance(8000)
+    controller.abort()
+    await time.flush()
+    isFailing = false
+    await holder.release()
+    await time.advance(5000)
+    expect(counts).toEqual({ ok: 99 })
+  },
+)
+
+test('a try in the same tick sees that the local waiters were aborted', async () => {
+  const { time, locks } = world()
+  const holder = await locks.acquire('a')
+  const controller = new AbortController()
+  tally(40, () => locks.acquire('a', { signal: controller.signal }))
+  await time.flush()
+  controller.abort()
+  void holder.release()
+  expect(await time.runUntilSettled(locks.tryAcquire('a'))).toBeDefined()
+})
+
+test.each([0, 1, 2, 3, 4])(
+  'a caller that arrives %i microtasks after an admission does not overtake it',
+  async (microtasks) => {
+    const { time, locks, other } = world({ maxWaitersPerName: 2 })
+    const holder = await other.locks.acquire('a')
+    const controller = new AbortController()
+    const order: string[] = []
+    tally(2, () => locks.acquire('a', { signal: controller.signal }))
+    tally(1, () => locks.run('a', () => void order.push('earlier')))
+    await time.flush()
+    controller.abort()
+    for (let count = 0; count < microtasks; count += 1) await Promise.resolve()
+    tally(1, () => locks.run('a', () => void order.push('later')))
+    await time.flush()
+    await holder.release()
+    await time.advance(100)
+    expect(order).toEqual(['earlier', 'later'])
+  },
+)
 
 test('callers that reach the server just before their deadline get WAIT_TIMEOUT', async () => {
   const { time, locks, other } = createSlowServer(3)
