@@ -177,7 +177,12 @@ export class LockTable {
   readonly #entriesByOwnerToken = new Map<string, QueueEntry>()
   /** A round-robin cursor over all queues, for `#sweep`. */
   #sweepCursor = this.#queues.values()
-  #tombstones: readonly Tombstone[] = []
+  /** The tombstones by owner token. May include expired ones. */
+  readonly #tombstones = new Map<string, Tombstone>()
+  /** The number of tombstones at which the expired ones are next removed. */
+  #tombstoneLimit = 0
+  /** For each owner that has children, the entries granted since its last `setHasChildren`. */
+  readonly #newHoldersByOwner = new Map<string | undefined, QueueEntry[]>()
   /** Fields written by a later version of holdfast, preserved unchanged. */
   #unknownFields: object = {}
 
@@ -271,8 +276,12 @@ export class LockTable {
 
   /** Records whether child processes of `owner` may be working under the locks it now holds. */
   setHasChildren(owner: string, hasChildren: boolean): void {
-    for (const entry of this.#entriesByOwnerToken.values())
+    // An owner that has children repeats this with each command, so visit only its new holders.
+    const newHolders = hasChildren ? this.#newHoldersByOwner.get(owner) : undefined
+    for (const entry of newHolders ?? this.#entriesByOwnerToken.values())
       if (entry.owner === owner) entry.hasChildren = hasChildren && entry.heldAt !== undefined
+    if (hasChildren) this.#newHoldersByOwner.set(owner, [])
+    else this.#newHoldersByOwner.delete(owner)
   }
 
   /**
@@ -299,7 +308,7 @@ export class LockTable {
   /** Removes all expired entries and tombstones. */
   pruneAll(now: ClockReading): void {
     for (const queue of this.#queues.values()) this.#prune(queue, now)
-    this.#tombstones = this.#tombstones.filter((tombstone) => tombstone.expiresAt > now.monotonicMs)
+    this.#pruneTombstones(now)
   }
 
   getQueue(name: string): Readonly<Queue> | undefined {
@@ -355,14 +364,14 @@ export class LockTable {
       ...this.#unknownFields,
       lastFencingToken: this.#lastFencingToken,
       queues,
-      tombstones: this.#tombstones,
+      tombstones: [...this.#tombstones.values()],
     }
   }
 
   static load({ lastFencingToken, queues, tombstones, ...unknownFields }: TableState): LockTable {
     const table = new LockTable()
     table.#lastFencingToken = lastFencingToken
-    table.#tombstones = tombstones
+    for (const tombstone of tombstones) table.#tombstones.set(tombstone.ownerToken, tombstone)
     table.#unknownFields = unknownFields
     for (const { name, capacity, entries, ...unknownFields } of queues) {
       const queue = table.#createQueue(name, capacity, unknownFields)
@@ -446,6 +455,7 @@ export class LockTable {
       queue.holderCount += 1
       queue.heldWeight += next.weight
       this.newlyGrantedEntries.push(next)
+      this.#newHoldersByOwner.get(next.owner)?.push(next)
     }
   }
 
@@ -551,19 +561,21 @@ export class LockTable {
   }
 
   #findTombstone({ ownerToken }: RequestRef, now: ClockReading): Tombstone | undefined {
-    return this.#tombstones.find(
-      (each) => each.ownerToken === ownerToken && each.expiresAt > now.monotonicMs,
-    )
+    const tombstone = this.#tombstones.get(ownerToken)
+    return tombstone && tombstone.expiresAt > now.monotonicMs ? tombstone : undefined
   }
 
   #addTombstone(ownerToken: string, now: ClockReading, isForceReleased: boolean): void {
-    const others = this.#tombstones.filter(
-      (each) => each.ownerToken !== ownerToken && each.expiresAt > now.monotonicMs,
-    )
-    this.#tombstones = [
-      ...others,
-      { ownerToken, expiresAt: now.monotonicMs + TOMBSTONE_TTL_MS, isForceReleased },
-    ]
+    if (this.#tombstones.size >= this.#tombstoneLimit) this.#pruneTombstones(now)
+    const expiresAt = now.monotonicMs + TOMBSTONE_TTL_MS
+    this.#tombstones.set(ownerToken, { ownerToken, expiresAt, isForceReleased })
+  }
+
+  /** Removes expired tombstones. Runs again when their number has doubled: amortized O(1). */
+  #pruneTombstones(now: ClockReading): void {
+    for (const { ownerToken, expiresAt } of this.#tombstones.values())
+      if (expiresAt <= now.monotonicMs) this.#tombstones.delete(ownerToken)
+    this.#tombstoneLimit = 2 * this.#tombstones.size
   }
 
   /** Finds the entry of a request. Ignores retained entries, which no longer have an owner. */

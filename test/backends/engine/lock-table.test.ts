@@ -415,3 +415,26 @@ test('a tombstone is removed once its acquire can no longer arrive', () => {
   table.pruneAll(at(TOMBSTONE_TTL_MS))
   expect(table.dump().tombstones).toEqual([])
 })
+
+test('expired tombstones do not accumulate in a table that is never pruned', () => {
+  const table = new LockTable()
+  for (let index = 0; index < 1000; index += 1)
+    table.release(entry(`${index}`), at((index * TOMBSTONE_TTL_MS) / 10), 0, true)
+  expect(table.dump().tombstones.length).toBeLessThanOrEqual(20)
+})
+
+test('a repeated setHasChildren marks the locks that were granted since the previous one', () => {
+  const table = new LockTable()
+  table.acquire(entry('other'), at(0), 'other')
+  table.acquire(entry('promoted'), at(0), 'parent')
+  table.setHasChildren('parent', true)
+  expect(table.getEntry('promoted')?.hasChildren).toBe(false)
+  table.release(entry('other'), at(0))
+  table.acquire(entry('new', { name: 'b' }), at(0), 'parent')
+  const readFlags = (): unknown[] =>
+    ['promoted', 'new'].map((ownerToken) => table.getEntry(ownerToken)?.hasChildren)
+  for (const hasChildren of [true, false, true]) {
+    table.setHasChildren('parent', hasChildren)
+    expect(readFlags()).toEqual([hasChildren, hasChildren])
+  }
+})
