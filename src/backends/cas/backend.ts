@@ -6,6 +6,7 @@ import type {
   BackendEvent,
   CommandResult,
   QueueSnapshot,
+  TaskScheduler,
 } from '../../contract.ts'
 import { closedError } from '../shared/errors.ts'
 import { getQueueName } from '../../util/command.ts'
@@ -14,12 +15,17 @@ import { Listeners } from '../shared/listeners.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
+import { Poller } from './poller.ts'
+import type { PooledStore } from './pooled-store.ts'
+import type { QueueDocumentOptions } from './queue-document.ts'
 import { QueueDocument } from './queue-document.ts'
-import type { Store } from './store.ts'
+import { RequestTracker } from './request-tracker.ts'
 
 export interface CasBackendOptions {
   /**
-   * The timeout of one request to the store.
+   * The timeout of one request to the store. A store with a connection pool needs `Infinity`,
+   * because the wait for a connection would count. Its `reconnect` and `close` must then reject
+   * the requests in flight.
    *
    * @defaultValue 5000
    */
@@ -28,30 +34,39 @@ export interface CasBackendOptions {
   readonly runtime?: Runtime
 }
 
-/** Idle documents are evicted from the cache when it reaches this size. */
+/** Unused documents are evicted from the cache once it has reached this size. */
 const MAX_CACHED_DOCUMENTS = 1000
-/** Rate limit for `resetConnections`, which thousands of slow commands may call at once. */
-const CONNECTION_CHECK_INTERVAL_MS = 50
+/** How many cached documents are checked for each new one, so that eviction outpaces creation. */
+const EVICTION_CHECKS = 3
 
 export class CasBackend implements Backend {
   readonly kind: string
-  readonly #store: Store
+  readonly #store: PooledStore
   readonly #runtime: Runtime
-  readonly #timeoutMs: number
+  readonly #requests: RequestTracker
+  readonly #documentOptions: QueueDocumentOptions
   readonly #listeners = new Listeners()
   readonly #documents = new Map<string, QueueDocument>()
-  /** When the store last replied. */
-  #lastReplyAt = -Infinity
-  /** The send time of the most recently sent request that has received a reply. */
-  #latestRepliedSentAt = -Infinity
-  #connectionsCheckedAt = -Infinity
+  /** A round-robin cursor over the cached documents. */
+  #evictionCursor = this.#documents.values()
   #isClosed = false
 
-  constructor(store: Store, { timeoutMs = 5000, runtime = realRuntime }: CasBackendOptions = {}) {
+  constructor(
+    store: PooledStore,
+    { timeoutMs = 5000, runtime = realRuntime }: CasBackendOptions = {},
+  ) {
     this.kind = store.kind
     this.#store = store
     this.#runtime = runtime
-    this.#timeoutMs = timeoutMs
+    const requests = new RequestTracker(runtime, timeoutMs)
+    this.#requests = requests
+    this.#documentOptions = {
+      store,
+      runtime,
+      requests,
+      poller: new Poller({ store, runtime, requests, schedule: this.#listeners.schedule }),
+      emit: (event) => this.#listeners.emit(event),
+    }
     store.onDisconnect?.(() => this.#listeners.emit({ type: 'resync' }))
   }
 
@@ -59,8 +74,8 @@ export class CasBackend implements Backend {
     return commands.map((command) => this.#executeOne(command) as Promise<CommandResult<C>>)
   }
 
-  subscribe(listener: (event: BackendEvent) => void): () => void {
-    return this.#listeners.add(listener)
+  subscribe(listener: (event: BackendEvent) => void, schedule?: TaskScheduler): () => void {
+    return this.#listeners.add(listener, schedule)
   }
 
   async *list(prefixes: readonly string[], maxWaiters?: number): AsyncGenerator<QueueSnapshot[]> {
@@ -88,24 +103,8 @@ export class CasBackend implements Backend {
     ]
   }
 
-  /**
-   * Reconnects if the store has stopped replying, or has replied to requests that were sent much
-   * later than the oldest one in flight. A slow command alone does not indicate a dead connection:
-   * it may be retrying write conflicts, or be queued for a pooled connection.
-   */
   resetConnections(idleMs: number): boolean {
-    const now = this.#runtime.monotonicMs()
-    if (now - this.#connectionsCheckedAt < CONNECTION_CHECK_INTERVAL_MS) return false
-    this.#connectionsCheckedAt = now
-    const oldestSentAt = [...this.#documents.values()].reduce(
-      (first, { inFlightSince }) => Math.min(first, inFlightSince),
-      Infinity,
-    )
-    // The store is unresponsive if a request has been in flight for `idleMs` with no reply to any
-    // request. Allow 10% slack, because the caller measures `idleMs` from when it issued a command,
-    // slightly before the store request was sent.
-    const isUnresponsive = now - Math.max(oldestSentAt, this.#lastReplyAt) >= 0.9 * idleMs
-    const isDead = isUnresponsive || this.#latestRepliedSentAt - oldestSentAt >= idleMs / 2
+    const isDead = this.#requests.isStalled(idleMs) && !this.#store.isStallExpected?.(idleMs)
     if (isDead) this.#store.reconnect?.()
     return isDead
   }
@@ -126,21 +125,17 @@ export class CasBackend implements Backend {
   #getOrCreateDocument(name: string): QueueDocument {
     const cached = this.#documents.get(name)
     if (cached) return cached
-    if (this.#documents.size >= MAX_CACHED_DOCUMENTS)
-      for (const [cachedName, document] of this.#documents)
-        if (document.isIdle) this.#documents.delete(cachedName)
-    const options = {
-      store: this.#store,
-      runtime: this.#runtime,
-      timeoutMs: this.#timeoutMs,
-      emit: (event: BackendEvent) => this.#listeners.emit(event),
-      onReply: (sentAt: number) => {
-        this.#lastReplyAt = this.#runtime.monotonicMs()
-        this.#latestRepliedSentAt = Math.max(this.#latestRepliedSentAt, sentAt)
-      },
-    }
-    const document = new QueueDocument(options, name)
+    if (this.#documents.size >= MAX_CACHED_DOCUMENTS) this.#evictUnusedDocuments()
+    const document = new QueueDocument(this.#documentOptions, name)
     this.#documents.set(name, document)
     return document
+  }
+
+  #evictUnusedDocuments(): void {
+    for (let checked = 0; checked < EVICTION_CHECKS; checked += 1) {
+      const { value: document } = this.#evictionCursor.next()
+      if (!document) this.#evictionCursor = this.#documents.values()
+      else if (document.isEvictable) this.#documents.delete(document.name)
+    }
   }
 }

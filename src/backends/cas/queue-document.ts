@@ -12,8 +12,9 @@ import type { ClockReading, QueueEntry, QueueCommand, TableState } from '../engi
 import { LockTable } from '../engine/lock-table.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { sleepFor } from '../../runtime/runtime.ts'
-import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
+import type { Poller, PollTarget } from './poller.ts'
+import type { RequestTracker } from './request-tracker.ts'
 import { readRequestedBackoff, writeStarvationMarker } from './starvation.ts'
 import type { WriteRequest, Store } from './store.ts'
 import { MAX_CLOCK_SKEW_MS } from './store.ts'
@@ -61,6 +62,11 @@ const CACHE_TTL_MS = 60_000
  * covers network jitter, and is deducted from the TTL that is reported to the caller.
  */
 const CLOCK_TOLERANCE_MS = 25
+/** With this many requests in flight, a new one is likely to queue for a pooled connection. */
+const BACKLOG_THRESHOLD = 4
+/** The limits on the clock tolerance behind a backlog: absolute, and as a fraction of the TTL. */
+const MAX_CLOCK_TOLERANCE_MS = 1000
+const MAX_CLOCK_TOLERANCE_FRACTION = 1 / 10
 /**
  * Normally only `acquire` commands back off after a write conflict. After this many consecutive
  * conflicts, renewals and releases do too, because the client is probably reading stale versions of
@@ -99,6 +105,8 @@ interface WorkingCopy extends CachedDocument {
   readonly table: LockTable
   /** Whether this copy was just read from the store. If not, it is cached and may be stale. */
   readonly isFromStoreRead: boolean
+  /** How far the store's clock may be ahead of `now`, if that is an estimate. Otherwise 0. */
+  readonly toleranceMs: number
 }
 
 /** An updated document: the fields to write, and the state to cache if the write succeeds. */
@@ -108,16 +116,14 @@ type SerializedDocument = Omit<CachedDocument, 'version'> &
 export interface QueueDocumentOptions {
   readonly store: Store
   readonly runtime: Runtime
-  /** The timeout of one request to the store. */
-  readonly timeoutMs: number
+  readonly requests: RequestTracker
+  readonly poller: Poller
   readonly emit: (event: BackendEvent) => void
-  /** Called when the store replies to a request that was sent at `sentAt`. */
-  readonly onReply: (sentAt: number) => void
 }
 
-export class QueueDocument {
+export class QueueDocument implements PollTarget {
+  readonly name: string
   readonly #options: QueueDocumentOptions
-  readonly #name: string
   #pending: PendingCommand[] = []
   #isRunning = false
   #isClosed = false
@@ -147,28 +153,31 @@ export class QueueDocument {
   /** The start of the current run of back-to-back writes. */
   #writeStreakStartedAt = 0
   /**
-   * Whether the last write from the cache (without a preceding read) is in flight or has failed. If
-   * so, the cache may be stale, and the document must be read before the next write.
+   * Whether the document must be read before the next write, because the cache may be stale: a
+   * write from the cache is in flight or has failed, or a poll has shown a change.
    */
-  #hasUnconfirmedCachedWrite = false
+  #isCacheSuspect = false
   /** The number of consecutive write conflicts. */
   #conflictCount = 0
   /** Cuts the current backoff short, because a new command may be urgent. */
   #endBackoff = (): void => {}
-  /** When the store request that is in flight was sent, or `Infinity` if there is none. */
-  inFlightSince: number = Infinity
-  /** Timeouts that exclude pauses of this process, which are not the store's fault. */
-  readonly #timeoutTimers: StallAwareTimerQueue
+  /** When the last lease that this client was granted or has renewed expires. */
+  #heldUntil = -Infinity
 
   constructor(options: QueueDocumentOptions, name: string) {
     this.#options = options
-    this.#name = name
-    this.#timeoutTimers = new StallAwareTimerQueue(options.runtime)
+    this.name = name
   }
 
-  /** Whether there are no pending commands or waiters, so the object can be discarded. */
-  get isIdle(): boolean {
-    return !this.#isRunning && !this.#hasWaiters
+  /**
+   * Whether the object can be discarded. That of a held lock is kept, because its cached document
+   * saves each renewal a read.
+   */
+  get isEvictable(): boolean {
+    if (this.#isRunning || this.#hasWaiters) return false
+    const isEmpty = !this.#cached?.stored?.table.queues.length
+    const keepUntil = Math.min(this.#heldUntil, this.#readAt + CACHE_TTL_MS)
+    return isEmpty || this.#options.runtime.monotonicMs() > keepUntil
   }
 
   execute(command: Command): Promise<unknown> {
@@ -252,10 +261,17 @@ export class QueueDocument {
       return
     }
     for (const [index, { resolve }] of batch.entries()) {
-      const { status, fencingToken } = (results[index] ?? {}) as {
+      const {
+        status,
+        fencingToken,
+        ttlMs = 0,
+      } = (results[index] ?? {}) as {
         readonly status?: string
         readonly fencingToken?: number
+        readonly ttlMs?: number
       }
+      if (status === 'held')
+        this.#heldUntil = Math.max(this.#heldUntil, this.#options.runtime.monotonicMs() + ttlMs)
       if (status === 'waiting') this.#waiterFencingTokens.add(fencingToken!)
       else if (fencingToken !== undefined) this.#waiterFencingTokens.delete(fencingToken)
       resolve(results[index])
@@ -263,30 +279,30 @@ export class QueueDocument {
     this.#notifyWaiters(copy.table)
   }
 
-  #applyCommand(command: Command, { table, now, isFromStoreRead }: WorkingCopy): unknown {
-    if (command.op === 'inspect') return table.inspect(this.#name, now, command.maxWaiters)
+  #applyCommand(command: Command, { table, now, toleranceMs }: WorkingCopy): unknown {
+    if (command.op === 'inspect') return table.inspect(this.name, now, command.maxWaiters)
     const skewMs = Math.min(this.#options.store.maxClockSkewMs ?? 0, MAX_CLOCK_SKEW_MS)
     return reduceReportedTtl(
       table.apply(padTtlsForClockSkew(command, skewMs), now),
-      skewMs + (isFromStoreRead ? 0 : CLOCK_TOLERANCE_MS),
+      skewMs + toleranceMs,
     )
   }
 
   async #read(): Promise<WorkingCopy> {
-    const { store, runtime } = this.#options
+    const { store, runtime, requests } = this.#options
     const sentAt = runtime.monotonicMs()
     // Sample the client's wall clock before sending the read. A sample taken after a delayed reply
     // would make leases look older than they were at the read, and could expire them early.
     const clientWallMs = runtime.wallMs()
-    const { version, value, nowMs } = await this.#awaitReply(store.read(this.#name))
-    this.#hasUnconfirmedCachedWrite = false
+    const { version, value, nowMs } = await requests.track(store.read(this.name))
+    this.#isCacheSuspect = false
     this.#readAt = sentAt
     this.#roundTripMs = runtime.monotonicMs() - sentAt
     this.#clockOffsetMs = nowMs - sentAt
     this.#isSoleWriter = version === this.#cached?.version
     if (this.#conflictCount > 0 && !this.#isSoleWriter)
-      this.#options.emit({ type: 'contention', name: this.#name })
-    const description = `${store.kind}: the document for '${this.#name}'`
+      this.#options.emit({ type: 'contention', name: this.name })
+    const description = `${store.kind}: the document for '${this.name}'`
     const stored = version === '' ? undefined : decodeQueue(value, nowMs, description)
     this.#cached = {
       stored,
@@ -308,12 +324,7 @@ export class QueueDocument {
   #beginWriteFromCache(batch: readonly PendingCommand[]): WorkingCopy | undefined {
     const { runtime, store } = this.#options
     const cached = this.#cached
-    if (
-      !store.checksDeadline ||
-      !cached?.stored ||
-      this.#hasUnconfirmedCachedWrite ||
-      batch.length === 0
-    )
+    if (!store.checksDeadline || !cached?.stored || this.#isCacheSuspect || batch.length === 0)
       return undefined
     const nowMs = runtime.monotonicMs()
     const isLikelyCurrent = batch.every(({ command }) =>
@@ -330,12 +341,34 @@ export class QueueDocument {
       hasAnyExpiredBy(cached.stored.table, estimateMs)
     )
       return undefined
-    this.#hasUnconfirmedCachedWrite = true
+    this.#isCacheSuspect = true
     return createWorkingCopy(
       cached,
-      { nowMs: estimateMs, clientWallMs: runtime.wallMs(), lagMs: CLOCK_TOLERANCE_MS },
+      {
+        nowMs: estimateMs,
+        clientWallMs: runtime.wallMs(),
+        lagMs: this.#getClockToleranceMs(batch, cached.stored.table),
+      },
       false,
     )
+  }
+
+  /**
+   * Returns how far the store's clock may be ahead of the estimate when a write from the cache
+   * arrives. Behind a backlog, the write first waits for a pooled connection. If that made it miss
+   * its deadline, each command would take three requests instead of one, just when the store is
+   * busiest.
+   */
+  #getClockToleranceMs(batch: readonly PendingCommand[], { queues }: TableState): number {
+    if (this.#options.requests.inFlightCount < BACKLOG_THRESHOLD) return CLOCK_TOLERANCE_MS
+    // The tolerance also shortens the lease of a waiter, which may be much shorter than the TTL.
+    if (queues[0]?.entries.some(({ heldAt }) => heldAt === undefined)) return CLOCK_TOLERANCE_MS
+    const shortestTtlMs = batch.reduce(
+      (shortest, { command }) => Math.min(shortest, getShortestTtlMs(command)),
+      Infinity,
+    )
+    const limitMs = Math.min(MAX_CLOCK_TOLERANCE_MS, shortestTtlMs * MAX_CLOCK_TOLERANCE_FRACTION)
+    return Math.max(CLOCK_TOLERANCE_MS, limitMs)
   }
 
   /**
@@ -348,35 +381,23 @@ export class QueueDocument {
     { stored, tableJson, ...content }: SerializedDocument,
     base: WorkingCopy,
   ): Promise<boolean> {
-    const { store, runtime } = this.#options
+    const { store, runtime, requests } = this.#options
     const version = runtime.token()
-    const deadlineAt = base.isFromStoreRead ? undefined : base.now.wallMs + CLOCK_TOLERANCE_MS
+    const deadlineAt = base.isFromStoreRead ? undefined : base.now.wallMs + base.toleranceMs
     const request = {
       ...content,
-      name: this.#name,
+      name: this.name,
       expectedVersion: base.version,
       version,
       deadlineAt,
     }
-    if (!(await this.#awaitReply(store.compareAndSet(request)))) return false
-    this.#hasUnconfirmedCachedWrite = false
+    if (!(await requests.track(store.compareAndSet(request)))) return false
+    this.#isCacheSuspect = false
     const wroteAt = runtime.monotonicMs()
     this.#cached = { stored, version, tableJson }
     if (wroteAt - this.#wroteAt >= BASE_BACKOFF_CAP_MS) this.#writeStreakStartedAt = wroteAt
     this.#wroteAt = wroteAt
     return true
-  }
-
-  async #awaitReply<T>(request: Promise<T>): Promise<T> {
-    const { onReply, runtime, timeoutMs } = this.#options
-    const sentAt = (this.inFlightSince = runtime.monotonicMs())
-    try {
-      const reply = await withReplyTimeout(request, timeoutMs, this.#timeoutTimers)
-      onReply(sentAt)
-      return reply
-    } finally {
-      this.inFlightSince = Infinity
-    }
   }
 
   /**
@@ -386,7 +407,7 @@ export class QueueDocument {
    * every read of a distant one before its write arrives.
    */
   async #backOffAndHandleStarvation(): Promise<void> {
-    const { store, runtime } = this.#options
+    const { store, runtime, requests } = this.#options
     if (this.#conflictCount % STALE_READ_CONFLICT_THRESHOLD === STARVATION_CONFLICT_THRESHOLD) {
       // This client keeps losing write conflicts. Ask the other clients to pause long enough for it
       // to finish its own backoff, then read and write the document once.
@@ -396,7 +417,7 @@ export class QueueDocument {
       )
       // Ignore a failure to write the starvation marker, which affects only fairness. If the store
       // is down, the next read or write of the lock's document reports the error.
-      writeStarvationMarker(store, this.#name, runtime.token(), requestedBackoffMs).catch(() => {})
+      writeStarvationMarker(store, this.name, runtime.token(), requestedBackoffMs).catch(() => {})
     }
     const isUrgent = this.#pending.some(({ command }) => command.op !== 'acquire')
     if (isUrgent && this.#conflictCount < STALE_READ_CONFLICT_THRESHOLD) return
@@ -420,15 +441,15 @@ export class QueueDocument {
     )
       return
     this.#writeStreakStartedAt = now
-    const requestedBackoffMs = await this.#awaitReply(
-      readRequestedBackoff(store, this.#name),
-    ).catch(() => BASE_BACKOFF_CAP_MS)
+    const requestedBackoffMs = await requests
+      .track(readRequestedBackoff(store, this.name))
+      .catch(() => BASE_BACKOFF_CAP_MS)
     if (requestedBackoffMs > 0) await sleepFor(runtime, requestedBackoffMs)
   }
 
   /** Emits an event for each of this client's waiters whose status has changed. */
   #notifyWaiters(table: LockTable): void {
-    const name = this.#name
+    const name = this.name
     const { entries = [], holderCount = 0 } = table.getQueue(name) ?? {}
     const holders = entries.slice(0, holderCount)
     const summary = encodeSummary(entries.slice(0, holderCount + 1))
@@ -470,10 +491,14 @@ export class QueueDocument {
    * Keeps a watch or a poll timer active while this client has waiters, and stops both otherwise.
    */
   #updatePolling(): void {
-    const { store, runtime } = this.#options
-    const poll = (summary?: string): void => void this.#poll(summary)
+    const { store, runtime, poller } = this.#options
+    const poll = (summary?: string): void => {
+      if (summary !== undefined) this.handleSummary(summary)
+      else if (this.#hasWaiters) poller.requestSummary(this)
+    }
     this.#pollTimer?.cancel()
     if (!this.#hasWaiters) {
+      poller.cancel(this)
       this.#unwatch?.()
       this.#unwatch = undefined
       return
@@ -481,7 +506,7 @@ export class QueueDocument {
     const ahead = this.#waitersAheadCount
     // Watch the document only if this client has a waiter near the front of the queue, and poll
     // otherwise. Each change notification adds load on the store and on every watching client.
-    if (ahead <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.#name, poll)
+    if (ahead <= MAX_WATCH_POSITION) this.#unwatch ??= store.watch?.(this.name, poll)
     const idlePollMs = Math.min(
       MAX_POLL_INTERVAL_MS,
       IDLE_POLL_FRACTION * (runtime.monotonicMs() - this.#summaryChangedAt),
@@ -497,35 +522,49 @@ export class QueueDocument {
   }
 
   /**
-   * Checks the document's summary (its holders and first waiter), and reads the whole document only
-   * if one of this client's waiters is now among them. Reading a long queue is expensive.
-   *
-   * @param pushedSummary - The summary, if a watch has delivered it.
+   * Handles a polled or pushed summary (the holders and the first waiter). Has the whole document
+   * read only if one of this client's waiters is now among them, because reading a long queue is
+   * expensive.
    */
-  async #poll(pushedSummary?: string): Promise<void> {
-    const { store, runtime, timeoutMs } = this.#options
-    const readSummary = (): Promise<string> | undefined =>
-      store.readSummary &&
-      withReplyTimeout(store.readSummary(this.#name), timeoutMs, this.#timeoutTimers)
-    // If the summary cannot be read, fall back to reading the whole document.
-    const summary = pushedSummary ?? (await readSummary()?.catch(() => undefined))
-    // Commands are being processed, but their read of the document may predate the change that this
-    // poll is checking for. Request another read, to avoid a lost wakeup.
-    if (this.#isRunning) return void (this.#needsRefresh = true)
+  handleSummary(summary: string): void {
     const hasChanged = summary !== this.#queueFrontSummaryJson
+    // Commands are being processed, but their read of the document may predate this change. Request
+    // another read, to avoid a lost wakeup.
+    if (this.#isRunning) return void (this.#needsRefresh ||= hasChanged)
+    if (!this.#hasWaiters) return
+    const affected = hasChanged
+      ? [...this.#waiterFencingTokens].filter((token) => summary.includes(String(token)))
+      : []
+    const granted = affected.filter((token) => isHolderInSummary(summary, token))
+    if (granted.length > 0) return this.#notifyGrantedWaiters(granted)
     // An empty summary may mean that the document was deleted, along with this client's requests.
-    if (
-      !summary ||
-      (hasChanged &&
-        [...this.#waiterFencingTokens].some((fencingToken) =>
-          summary.includes(String(fencingToken)),
-        ))
-    ) {
-      this.#needsRefresh = true
-      return void this.#drainPendingCommands()
-    }
-    if (hasChanged) this.#summaryChangedAt = runtime.monotonicMs()
+    if (summary === '' || affected.length > 0) return this.#options.poller.requestRefresh(this)
+    if (hasChanged) this.#summaryChangedAt = this.#options.runtime.monotonicMs()
     this.#queueFrontSummaryJson = summary
+    this.#updatePolling()
+  }
+
+  refresh(): Promise<unknown> {
+    if (this.#isClosed) return Promise.reject(closedError(this.#options.store.kind))
+    this.#isCacheSuspect = true
+    return this.execute({ op: 'inspect', name: this.name, maxWaiters: 0 })
+  }
+
+  handlePollFailure(): void {
+    this.#basePollIntervalMs = POLL_AFTER_ERROR_MS
+    this.#updatePolling()
+  }
+
+  /**
+   * Wakes waiters that a summary shows as holders, without reading the document first. That read
+   * would have the low priority of a poll, and could outlast the claim timeout under load.
+   */
+  #notifyGrantedWaiters(fencingTokens: readonly number[]): void {
+    this.#isCacheSuspect = true
+    for (const fencingToken of fencingTokens) {
+      this.#waiterFencingTokens.delete(fencingToken)
+      this.#options.emit({ type: 'request-changed', name: this.name, fencingToken })
+    }
     this.#updatePolling()
   }
 }
@@ -544,7 +583,14 @@ function createWorkingCopy(
   const table = cached.stored ? LockTable.load(cached.stored.table) : new LockTable()
   const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs }
   table.pruneAll(now)
-  return { ...cached, now, table, isFromStoreRead }
+  return { ...cached, now, table, isFromStoreRead, toleranceMs: isFromStoreRead ? 0 : lagMs }
+}
+
+/** Returns the shortest lease that a command can start, or `Infinity` if it starts none. */
+function getShortestTtlMs(command: Command): number {
+  if (command.op === 'renew') return command.ttlMs
+  if (command.op !== 'acquire') return Infinity
+  return Math.min(command.request.ttlMs, command.request.waiterTtlMs)
 }
 
 /** Whether a request or a tombstone of the document expires by this time on the store's clock. */
@@ -608,6 +654,10 @@ function encodeSummary(entries: readonly QueueEntry[]): string {
   )
 }
 
+function isHolderInSummary(summary: string, fencingToken: number): boolean {
+  return summary.includes(`[${fencingToken},true,`)
+}
+
 /**
  * Extends a command's TTLs by the clock skew, so that a client whose clock is ahead cannot expire
  * the lease before its owner expects it.
@@ -631,18 +681,4 @@ function toStoreError(kind: string, cause: unknown): BackendError {
   return cause instanceof BackendError
     ? cause
     : new BackendError('UNAVAILABLE', `${kind}: ${getErrorMessage(cause)}`, { cause })
-}
-
-/** Settles like `work`, but rejects if that takes longer than `timeoutMs`. */
-export function withReplyTimeout<T>(
-  work: Promise<T>,
-  timeoutMs: number,
-  timeouts: StallAwareTimerQueue,
-): Promise<T> {
-  return new Promise((resolve, reject) => {
-    const timer = timeouts.scheduleAt(timeouts.now() + timeoutMs, () =>
-      reject(new Error(`no reply within ${timeoutMs} ms`)),
-    )
-    void work.then(resolve, reject).finally(() => timer.cancel())
-  })
 }
