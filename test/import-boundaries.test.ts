@@ -37,7 +37,7 @@ const WITHOUT_NODE = /^(?:contract|errors|util\/|backends\/engine\/|backends\/sh
 const PACKAGES: Readonly<Record<string, string>> = {
   'adapters/otel': '@opentelemetry/api',
   'adapters/prometheus': 'prom-client',
-  'backends/shared/load-driver': 'ioredis|redis|pg|postgres|mysql2/promise|mongodb',
+  'backends/shared/load-driver': 'ioredis|redis|pg|postgres|mysql2|mongodb',
   'cli/supervisor/task': 'cross-spawn',
   'runtime/runtime': 'bun:ffi',
 }

@@ -6,32 +6,27 @@
  * lock or transaction stays open, and no lock is tied to a connection. The retry loop is in
  * `cas/queue-document.ts`; this file provides the SQL.
  */
-import type { Socket } from 'node:net'
-import { connect } from 'node:net'
-import type { PoolConnection } from 'mysql2'
-import type { Pool, PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
-import { loadMysqlDriver } from '../shared/load-driver.ts'
+import type { PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import type { Backend, Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
 import type { ErrorRule } from '../shared/error-mapping.ts'
 import { toBackendError } from '../shared/error-mapping.ts'
 import { warningDiagnostic, errorDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
-import {
-  TCP_KEEP_ALIVE_MS,
-  ConnectionManager,
-  SERVER_SOCKET_OPTIONS,
-} from '../shared/connection-manager.ts'
+import { ConnectionManager } from '../shared/connection-manager.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { warn } from '../../util/warnings.ts'
-import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
-import { withReplyTimeout } from '../cas/request-tracker.ts'
 import { CasBackend } from '../cas/backend.ts'
-import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
+import type { PooledStore } from '../cas/pooled-store.ts'
+import type { WriteRequest, ReadResult } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
+import { AbandonedThreads } from './abandoned-threads.ts'
+import { BlockedRows } from './blocked-rows.ts'
 import { assertGaleraIsSafe } from './galera.ts'
+import type { Statement } from './pool.ts'
+import { ConnectionPool } from './pool.ts'
 import { assertLocksAreReplicated, diagnoseReplication } from './replication.ts'
 import type { MysqlPool } from './url.ts'
 
@@ -60,7 +55,7 @@ const READ_QUEUE_SQL = `SELECT version, value, ${NOW_MS_SQL} AS now, @@read_only
   FROM (SELECT 1) AS one LEFT JOIN holdfast ON name = ? FOR UPDATE`
 // Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
 // result only delays a waiter.
-const READ_SUMMARY_SQL = 'SELECT summary FROM holdfast WHERE name = ?'
+const READ_SUMMARIES_SQL = 'SELECT name, summary FROM holdfast WHERE name IN (?)'
 const EXPIRES_AT_SQL = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
 const INSERT = `INSERT INTO holdfast (version, value, summary, expires_at, name)
   VALUES (?, ?, ?, ${EXPIRES_AT_SQL}, ?)`
@@ -77,7 +72,7 @@ const LIST_NAMES_SQL = `SELECT name FROM holdfast WHERE name > ? AND name >= ? A
 const DELETE_EXPIRED =
   'DELETE FROM holdfast WHERE expires_at < UTC_TIMESTAMP() - INTERVAL 1 DAY LIMIT 1000'
 /**
- * On average, one in this many writes first deletes old rows. The choice is random, because a
+ * On average, one in this many writes also deletes old rows. The choice is random, because a
  * short-lived process would never reach a counter's threshold.
  */
 const WRITES_PER_CLEANUP = 500
@@ -103,9 +98,6 @@ const SHOW_TOPOLOGY_SQL = `SHOW VARIABLES WHERE Variable_name = 'group_replicati
 /** The rows of `SHOW_TOPOLOGY_SQL` that indicate a multi-primary cluster. */
 const MULTI_PRIMARY_SETTINGS = ['wsrep_on=ON', 'group_replication_single_primary_mode=OFF']
 
-/** Overrides settings that would leave writes uncommitted or silently truncate long values. */
-const INIT_SESSION = "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES'"
-const MAX_CONNECTIONS = 4
 /**
  * How long writes rely on the `read_only` status that the last read returned. This bounds how long
  * a client can keep writing to a demoted primary during a switchover.
@@ -116,7 +108,6 @@ const REPLICATION_ROLE_TTL_MS = 1000
 const WRITE_CONFLICT_CODES: ReadonlySet<unknown> = new Set([
   'ER_DUP_ENTRY',
   'ER_LOCK_DEADLOCK',
-  'ER_LOCK_WAIT_TIMEOUT',
   // MariaDB with `innodb_snapshot_isolation`, its default since 11.6.
   'ER_CHECKREAD',
 ])
@@ -124,6 +115,8 @@ const NO_TABLE_ERROR_CODE = 'ER_NO_SUCH_TABLE'
 
 const READ_ONLY_MESSAGE =
   'this server is a replica, or read-only. If this persists, use the URL of the primary'
+const ABANDONED_THREADS_MESSAGE =
+  'earlier statements of this client are still running on the server; check SHOW PROCESSLIST for a stalled replica or disk'
 /** Errors that a new connection may fix, after a failover or a password change. */
 const STALE_CONNECTION_ERRORS =
   /^ER_(?:OPTION_PREVENTS_STATEMENT|READ_ONLY_MODE|CANT_EXECUTE_IN_READ_ONLY_TRANSACTION|MUST_CHANGE_PASSWORD) /
@@ -188,6 +181,7 @@ const ERROR_RULES: readonly ErrorRule[] = [
   ],
   [/^ER_(?:RECORD_FILE|DISK)_FULL /, 'STORE_FULL'],
   [STALE_CONNECTION_ERRORS, 'UNAVAILABLE', READ_ONLY_MESSAGE],
+  [/^ER_LOCK_WAIT_TIMEOUT /, 'UNAVAILABLE'],
   // A per-user limit was reached, or the server is out of memory, has left its replication group,
   // or has lost its quorum.
   [
@@ -265,13 +259,13 @@ function createCredentialGetters(options: PoolOptions): PropertyDescriptorMap {
 /**
  * Creates a backend from connection options.
  *
- * @param timeoutMs - The timeout for connecting, and for each statement.
+ * @param timeoutMs - How long a statement is retried while another transaction locks its row.
  */
 export function createMysqlBackend(options: PoolOptions, timeoutMs = 5000): Backend {
-  return new CasBackend(new MysqlStore(options, timeoutMs), { timeoutMs })
+  return new CasBackend(new MysqlStore(options, timeoutMs), { timeoutMs: Infinity })
 }
 
-class MysqlStore implements Store {
+class MysqlStore implements PooledStore {
   readonly kind = 'mysql'
   /**
    * The clock skew to allow for between servers: 0 if there is known to be a single primary.
@@ -279,9 +273,12 @@ class MysqlStore implements Store {
    */
   maxClockSkewMs?: number
   readonly checksDeadline = true
-  readonly #timeoutMs: number
-  readonly #timeoutTimers = new StallAwareTimerQueue(realRuntime)
-  readonly #connections: ConnectionManager<Pool>
+  readonly #connections: ConnectionManager<ConnectionPool>
+  readonly #blockedRows: BlockedRows
+  readonly #abandonedThreads = new AbandonedThreads()
+  /** The pool that received the last statement. */
+  #poolInUse: ConnectionPool | undefined
+  #isCleanupRunning = false
   #disconnectListener = (): void => {}
   #role: ReplicationRole = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
   #lastReadOnlyDisconnectAt = -Infinity
@@ -293,10 +290,9 @@ class MysqlStore implements Store {
   #galeraCheck: Promise<void> | undefined
 
   constructor(options: PoolOptions, timeoutMs: number) {
-    this.#timeoutMs = timeoutMs
-    const onDisconnect = (): void => this.#disconnectListener()
-    this.#connections = new ConnectionManager(realRuntime, (_, closing) =>
-      openPool(options, timeoutMs, closing, onDisconnect),
+    this.#blockedRows = new BlockedRows(timeoutMs)
+    this.#connections = new ConnectionManager(realRuntime, (onLost, closing) =>
+      this.#openPool(options, onLost, closing),
     )
   }
 
@@ -308,9 +304,7 @@ class MysqlStore implements Store {
     if (this.maxClockSkewMs === undefined) await this.#checkTopologyAndSetClockSkew()
     try {
       const checkedAt = realRuntime.monotonicMs()
-      const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(READ_QUEUE_SQL, [
-        Buffer.from(name),
-      ])
+      const [row] = await this.#queryRow<RowDataPacket[]>(name, READ_QUEUE_SQL, [Buffer.from(name)])
       const { version, value, now, readOnly, logsStatements, semiSync } = row as ReadRow
       const isReadOnly = !['0', 'OFF'].includes(String(readOnly))
       // With statement-based replication, require a read before every write. A write that skips the
@@ -324,11 +318,11 @@ class MysqlStore implements Store {
     }
   }
 
-  async readSummary(name: string): Promise<string> {
-    const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(READ_SUMMARY_SQL, [
-      Buffer.from(name),
+  async readSummaries(names: readonly string[]): Promise<Map<string, string>> {
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(READ_SUMMARIES_SQL, [
+      names.map((name) => Buffer.from(name)),
     ])
-    return String(row?.['summary'] ?? '')
+    return new Map(rows.map((row) => [String(row['name']), String(row['summary'])]))
   }
 
   async compareAndSet(request: WriteRequest): Promise<boolean> {
@@ -343,9 +337,9 @@ class MysqlStore implements Store {
     const [sql, values] = toWriteStatement(request)
     try {
       if (this.#isGalera) await this.#checkGalera()
-      if (realRuntime.random() < 1 / WRITES_PER_CLEANUP)
-        await this.#queryWithTableCreation(DELETE_EXPIRED)
-      const { affectedRows } = await this.#queryWithTableCreation<ResultSetHeader>(
+      if (realRuntime.random() < 1 / WRITES_PER_CLEANUP) void this.#deleteExpiredRows()
+      const { affectedRows } = await this.#queryRow<ResultSetHeader>(
+        request.name,
         isSemiSyncMariadb ? wrapSqlToFailIfKilled(sql) : sql,
         values,
       )
@@ -389,18 +383,74 @@ class MysqlStore implements Store {
     return diagnostics
   }
 
+  /**
+   * A request may be queued for a connection or be waiting for a locked row. Only a statement that
+   * was sent and is overdue suggests a dead connection.
+   */
+  isStallExpected(idleMs: number): boolean {
+    const pool = this.#connections.currentConnection
+    return pool !== undefined && !pool.hasOverdueStatement(0.9 * idleMs)
+  }
+
   reconnect(): void {
-    this.#connections.reset(new BackendError('UNAVAILABLE', 'mysql: the server did not reply'))
+    const reason = this.#abandonedThreads.isOverLimit
+      ? ABANDONED_THREADS_MESSAGE
+      : 'the server did not reply'
+    this.#connections.reset(new BackendError('UNAVAILABLE', `mysql: ${reason}`))
   }
 
   async close(): Promise<void> {
-    // Ignore errors from the pool's `end()`: it rejects when `close()` destroys a connection that
-    // is still busy, which is intended.
-    this.#connections.currentConnection?.end().catch(() => {})
-    // Give idle connections one tick to close gracefully. Then destroy the rest, because the pool
-    // would wait for them even if the server is unresponsive.
+    this.#connections.currentConnection?.endIdleConnections()
+    // Give idle connections one tick to close gracefully. Then destroy the rest, because the server
+    // may be unresponsive.
     await new Promise<void>(nextLoopIteration)
     this.#connections.close(closedError('mysql'))
+  }
+
+  async #openPool(
+    connectionOptions: PoolOptions,
+    onLost: (error: BackendError) => void,
+    closing: AbortSignal,
+  ): Promise<ConnectionPool> {
+    const pool = await ConnectionPool.open({
+      connectionOptions,
+      closing,
+      // Discard the connection after a client-side error, because a late reply could be mistaken
+      // for the reply to the next statement.
+      isFatalError: (error) => !isServerError(error) || isStaleConnectionError(error),
+      onDisconnect: (remainingCount, error) => {
+        if (remainingCount === 0) onLost(toMysqlError(error))
+        else this.#disconnectListener()
+      },
+      onAbandon: (statements) => {
+        this.#abandonedThreads.add(statements)
+        // These statements may have been waiting for a row lock. If so, their retries would occupy
+        // the next pool too.
+        for (const { statement } of statements)
+          if (statement.name !== undefined) this.#blockedRows.add(statement.name)
+      },
+    }).catch((thrown: unknown) => Promise.reject(toMysqlError(thrown)))
+    await this.#abandonedThreads.waitUntilWithinLimit(pool, closing)
+    closing.addEventListener('abort', () => {
+      // Only the pool in use is reported, not one whose set-up was superseded. Waiting for a
+      // microtask lets the connection manager finish the disconnect first.
+      if (this.#poolInUse === pool) void Promise.resolve().then(this.#disconnectListener)
+    })
+    return pool
+  }
+
+  /** Deletes old rows in the background, because the statement may have to wait for a row lock. */
+  async #deleteExpiredRows(): Promise<void> {
+    if (this.#isCleanupRunning) return
+    this.#isCleanupRunning = true
+    try {
+      await this.#blockedRows.runSerially((expectedWaitMs) =>
+        this.#send({ sql: DELETE_EXPIRED, values: [], expectedWaitMs }),
+      )
+    } catch {
+      // Old rows cost only space, and a later cleanup deletes them.
+    }
+    this.#isCleanupRunning = false
   }
 
   /**
@@ -456,56 +506,53 @@ class MysqlStore implements Store {
     return (await this.#queryWithTableCreation<RowDataPacket[]>(FIND_OTHER_TABLES)).length > 0
   }
 
+  /** Runs a statement that locks the row of `name`. */
+  #queryRow<T extends RowDataPacket[] | ResultSetHeader>(
+    name: string,
+    sql: string,
+    values: unknown[],
+  ): Promise<T> {
+    return this.#blockedRows.run(name, (expectedWaitMs) =>
+      this.#queryWithTableCreation<T>(sql, values, { name, expectedWaitMs }),
+    )
+  }
+
   async #queryWithTableCreation<T extends RowDataPacket[] | ResultSetHeader>(
     sql: string,
     values: unknown[] = [],
+    rowLock?: Pick<Statement, 'name' | 'expectedWaitMs'>,
   ): Promise<T> {
+    const statement = { sql, values, ...rowLock }
     try {
-      return await this.#send<T>(sql, values)
+      return await this.#send<T>(statement)
     } catch (thrown) {
       if (getErrorCode(thrown) !== NO_TABLE_ERROR_CODE) throw toMysqlError(thrown)
     }
     try {
-      const { warningStatus } = await this.#send<ResultSetHeader>(CREATE_TABLE, [])
+      const { warningStatus } = await this.#send<ResultSetHeader>({ sql: CREATE_TABLE, values: [] })
       // `CREATE TABLE IF NOT EXISTS` raises no SQL warning only if it created the table. Report the
       // shared database only in that case, so that the operator is told once, not on every cron
       // run.
       if (warningStatus === 0 && (await this.#hasOtherTables()))
         warn('SHARED_DATABASE', `mysql: ${MIGRATION_MAY_DROP_TABLE_MESSAGE}`)
-      return await this.#send<T>(sql, values)
+      return await this.#send<T>(statement)
     } catch (thrown) {
       throw toMysqlError(thrown)
     }
   }
 
-  #send<T extends RowDataPacket[] | ResultSetHeader>(sql: string, values: unknown[]): Promise<T> {
-    return this.#connections.use(async (pool) => {
-      // Once a request has succeeded, treat a failure to connect or a stale connection as
-      // transient, because a password rotation or a failover may be in progress.
-      const rethrowAsTransient = (thrown: unknown): never => {
-        throw this.#connections.hasRequestSucceeded
-          ? new BackendError('UNAVAILABLE', toMysqlError(thrown).message, { cause: thrown })
-          : thrown
-      }
-      const connection = await fromCallback<PoolConnection>((done) =>
-        pool.pool.getConnection(done),
-      ).catch(rethrowAsTransient)
-      try {
-        // Use holdfast's reply timeout, because the timer of mysql2's `timeout` option keeps the
-        // process alive even after a disconnect.
-        const pending = fromCallback<T>((done) => connection.query<T>(sql, values, done))
-        const reply = await withReplyTimeout(pending, this.#timeoutMs, this.#timeoutTimers)
-        connection.release()
-        return reply
-      } catch (thrown) {
-        // Discard the connection after a client-side error, because a late reply could be mistaken
-        // for the reply to the next statement.
-        const isStaleConnection = STALE_CONNECTION_ERRORS.test(formatErrorCode(thrown))
-        if (isServerError(thrown) && !isStaleConnection) connection.release()
-        else connection.destroy()
-        throw isStaleConnection ? rethrowAsTransient(thrown) : thrown
-      }
-    })
+  async #send<T>(statement: Statement): Promise<T> {
+    try {
+      return await this.#connections.use((pool) => {
+        this.#poolInUse = pool
+        return pool.query<T>(statement)
+      })
+    } catch (thrown) {
+      // Once a request has succeeded, treat a stale connection as transient, because a password
+      // rotation or a failover may be in progress.
+      if (!this.#connections.hasRequestSucceeded || !isStaleConnectionError(thrown)) throw thrown
+      throw new BackendError('UNAVAILABLE', toMysqlError(thrown).message, { cause: thrown })
+    }
   }
 }
 
@@ -526,68 +573,8 @@ function wrapSqlToFailIfKilled(sql: string): string {
   return `BEGIN NOT ATOMIC ${sql}; DO 0; END`
 }
 
-/**
- * Promisifies a callback call. mysql2's promise API captures a stack trace for each call, which
- * costs a tenth of the time of a lock.
- */
-function fromCallback<T>(
-  call: (done: (error: Error | null, reply: T) => void) => void,
-): Promise<T> {
-  return new Promise((resolve, reject) => {
-    call((thrown, reply) => (thrown ? reject(thrown) : resolve(reply)))
-  })
-}
-
-/** @param onDisconnect - Called whenever a connection ends. */
-async function openPool(
-  options: PoolOptions,
-  timeoutMs: number,
-  closing: AbortSignal,
-  onDisconnect: () => void,
-): Promise<Pool> {
-  const { createPool } = await loadMysqlDriver()
-  const limits = { connectTimeout: timeoutMs, connectionLimit: MAX_CONNECTIONS }
-  const { host = 'localhost', port = 3306, socketPath } = options
-  const stream = (): Socket => {
-    const socket = connect(
-      socketPath === undefined ? { ...SERVER_SOCKET_OPTIONS, host, port } : { path: socketPath },
-    )
-    // Destroy the socket on close even if it is still connecting. The pool would miss it, because
-    // the pool does not track a connection until it is open.
-    destroyOnAbort(closing, socket)
-    return socket
-  }
-  const pool = createPool({
-    keepAliveInitialDelay: TCP_KEEP_ALIVE_MS,
-    stream,
-    ...options,
-    ...limits,
-  })
-  Object.defineProperties(
-    (pool.pool as unknown as PoolInternals).config.connectionConfig,
-    createCredentialGetters(options),
-  )
-  pool.pool.on('connection', (connection) => {
-    // Ignore a failure of the session setup: the next statement on the connection fails too, and
-    // reports the error.
-    connection.query(INIT_SESSION, () => {})
-    const { stream } = connection as { stream?: Partial<Socket> }
-    // An idle connection must not keep the process alive.
-    stream?.unref?.()
-    stream?.once?.('close', onDisconnect)
-    destroyOnAbort(closing, stream)
-  })
-  return pool
-}
-
-/**
- * Destroys the socket when `closing` aborts. The listener is removed when the socket closes, or the
- * long-lived signal would retain thousands of dead sockets during an outage.
- */
-function destroyOnAbort(closing: AbortSignal, socket: Partial<Socket> | undefined): void {
-  const destroy = (): void => void socket?.destroy?.()
-  closing.addEventListener('abort', destroy)
-  socket?.once?.('close', () => closing.removeEventListener('abort', destroy))
+function isStaleConnectionError(thrown: unknown): boolean {
+  return STALE_CONNECTION_ERRORS.test(formatErrorCode(thrown))
 }
 
 function isWriteConflict(thrown: unknown): boolean {

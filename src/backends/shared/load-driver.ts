@@ -8,7 +8,7 @@
  */
 import type { Redis } from 'ioredis'
 import type * as mongodb from 'mongodb'
-import type * as mysql2 from 'mysql2/promise'
+import type * as mysql2 from 'mysql2'
 import type pg from 'pg'
 import type postgres from 'postgres'
 import type * as redis from 'redis'
@@ -67,7 +67,7 @@ export async function loadPostgresDriver(): Promise<PostgresDriverModule> {
 
 export async function loadMysqlDriver(): Promise<typeof mysql2> {
   try {
-    return await import('mysql2/promise')
+    return await import('mysql2')
   } catch (error) {
     throw createLoadError('mysql', ['mysql2'], [error])
   }

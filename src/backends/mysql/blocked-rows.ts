@@ -1,0 +1,76 @@
+import { BackendError } from '../../errors.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import { getErrorCode } from '../../util/error-info.ts'
+
+/** How long a row counts as blocked after a lock wait timeout, unless a statement on it succeeds. */
+const BLOCKED_TTL_MS = 30_000
+const MAX_BLOCKED_ROWS = 1000
+/** An upper bound on a lock wait. The limit is one second, but MySQL checks it once a second. */
+const MAX_LOCK_WAIT_MS = 3000
+
+/** Sends a statement that is expected to wait for a row lock for up to `expectedWaitMs`. */
+type Send<T> = (expectedWaitMs: number) => Promise<T>
+
+/**
+ * Isolates the rows that another transaction keeps locked. Their statements run one at a time, so
+ * that together they occupy one connection, and other lock names keep the rest of the pool.
+ */
+export class BlockedRows {
+  readonly #timeoutMs: number
+  /** Until when each row counts as blocked, by lock name, earliest first. */
+  readonly #blockedUntil = new Map<string, number>()
+  /** Resolves when the last statement in the serial queue has finished. */
+  #queueTail: Promise<unknown> = Promise.resolve()
+
+  /** @param timeoutMs - How long a statement is retried while its row stays locked. */
+  constructor(timeoutMs: number) {
+    this.#timeoutMs = timeoutMs
+  }
+
+  add(name: string): void {
+    this.#blockedUntil.delete(name)
+    this.#blockedUntil.set(name, realRuntime.monotonicMs() + BLOCKED_TTL_MS)
+    if (this.#blockedUntil.size <= MAX_BLOCKED_ROWS) return
+    const [oldest = name] = this.#blockedUntil.keys()
+    this.#blockedUntil.delete(oldest)
+  }
+
+  /**
+   * Runs a statement that locks the row of `name`, and retries it after a lock wait timeout.
+   *
+   * @throws BackendError `UNAVAILABLE` if the row stays locked.
+   */
+  async run<T>(name: string, send: Send<T>): Promise<T> {
+    const giveUpAt = realRuntime.monotonicMs() + this.#timeoutMs
+    const sendUnlessLate: Send<T> = async (expectedWaitMs) => {
+      if (realRuntime.monotonicMs() < giveUpAt) return send(expectedWaitMs)
+      throw new BackendError(
+        'UNAVAILABLE',
+        `mysql: another transaction has locked the row of '${name}'; find it in information_schema.innodb_trx, and end it`,
+      )
+    }
+    for (;;) {
+      try {
+        const reply = await (this.#isBlocked(name) ? this.runSerially(sendUnlessLate) : send(0))
+        this.#blockedUntil.delete(name)
+        return reply
+      } catch (error) {
+        if (getErrorCode((error as Error).cause) !== 'ER_LOCK_WAIT_TIMEOUT') throw error
+        this.add(name)
+      }
+    }
+  }
+
+  /** Runs a statement that is likely to wait for a row lock, after all earlier such statements. */
+  runSerially<T>(send: Send<T>): Promise<T> {
+    const result = this.#queueTail.then(() => send(MAX_LOCK_WAIT_MS))
+    // The caller receives the error through `result`.
+    this.#queueTail = result.catch(() => {})
+    return result
+  }
+
+  #isBlocked(name: string): boolean {
+    const blockedUntil = this.#blockedUntil.get(name)
+    return blockedUntil !== undefined && realRuntime.monotonicMs() < blockedUntil
+  }
+}

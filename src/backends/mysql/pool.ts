@@ -1,0 +1,222 @@
+/**
+ * A small connection pool for MySQL. Unlike the pool of mysql2, it gives a statement the first
+ * connection that becomes free, so a slow or refused new connection delays no statement. It also
+ * opens no connection after it was abandoned.
+ */
+import { once } from 'node:events'
+import type { Socket } from 'node:net'
+import { connect } from 'node:net'
+import type { Connection, PoolOptions } from 'mysql2'
+import { realRuntime } from '../../runtime/runtime.ts'
+import { SERVER_SOCKET_OPTIONS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
+import { loadMysqlDriver } from '../shared/load-driver.ts'
+
+export const MAX_CONNECTIONS = 4
+/** The limit for a DNS lookup, the handshakes and the login together. */
+const CONNECT_TIMEOUT_MS = 30_000
+/** The backoff after a failure to open an additional connection. */
+const GROWTH_BACKOFF_MS = 1000
+/**
+ * Overrides settings that would leave writes uncommitted or silently truncate long values. It also
+ * limits the wait for a row lock to one second, the minimum on MySQL.
+ */
+const INIT_SESSION =
+  "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = 1"
+
+export interface Statement {
+  readonly sql: string
+  readonly values: unknown[]
+  /** The name of the lock whose row the statement locks. */
+  readonly name?: string | undefined
+  /** How long the statement is expected to wait for a row lock, in milliseconds. */
+  readonly expectedWaitMs?: number | undefined
+}
+
+/** A statement that has been sent, and has received no reply. */
+export interface RunningStatement {
+  readonly statement: Statement
+  /** The ID of the server thread that runs the statement. */
+  readonly threadId: number
+  readonly sentAt: number
+}
+
+interface QueuedStatement {
+  readonly statement: Statement
+  readonly resolve: (reply: never) => void
+  readonly reject: (error: unknown) => void
+}
+
+export interface ConnectionPoolOptions {
+  readonly connectionOptions: PoolOptions
+  /** Aborts when the pool is abandoned. Its owner must then reject the unfinished statements. */
+  readonly closing: AbortSignal
+  /** Whether a statement's error makes its connection unusable. */
+  readonly isFatalError: (error: unknown) => boolean
+  /** Called when an open connection has ended, with the number of those that remain. */
+  readonly onDisconnect: (remainingCount: number, error: unknown) => void
+  /** Called when the pool is abandoned, with the statements that the server may still be running. */
+  readonly onAbandon: (statements: readonly RunningStatement[]) => void
+}
+
+export class ConnectionPool {
+  readonly #options: ConnectionPoolOptions
+  /** All sockets, including those that are still connecting. */
+  readonly #sockets = new Set<Partial<Socket>>()
+  readonly #idle: Connection[] = []
+  readonly #running = new Map<Connection, RunningStatement>()
+  readonly #queue: QueuedStatement[] = []
+  #connectingCount = 0
+  #growthPausedUntil = -Infinity
+
+  private constructor(options: ConnectionPoolOptions) {
+    this.#options = options
+    options.closing.addEventListener('abort', () => this.#abandon())
+  }
+
+  /** Creates a pool, and opens its first connection. */
+  static async open(options: ConnectionPoolOptions): Promise<ConnectionPool> {
+    const pool = new ConnectionPool(options)
+    await pool.#addConnection()
+    return pool
+  }
+
+  /** Whether statements are queued for a connection. */
+  get hasBacklog(): boolean {
+    return this.#queue.length > 0
+  }
+
+  query<T>(statement: Statement): Promise<T> {
+    return new Promise((resolve, reject) => {
+      this.#queue.push({ statement, resolve, reject })
+      this.#sendQueued()
+    })
+  }
+
+  /** Whether a reply is at least `ms` overdue. Time in the pool's queue does not count. */
+  hasOverdueStatement(ms: number): boolean {
+    const now = realRuntime.monotonicMs()
+    return [...this.#running.values()].some(
+      ({ statement, sentAt }) => now - sentAt >= Math.max(ms, statement.expectedWaitMs ?? 0),
+    )
+  }
+
+  /** Closes the idle connections gracefully, so that the server does not log them as aborted. */
+  endIdleConnections(): void {
+    for (const connection of this.#idle.splice(0)) connection.end(() => {})
+  }
+
+  get #openCount(): number {
+    return this.#idle.length + this.#running.size
+  }
+
+  #sendQueued(): void {
+    if (this.#options.closing.aborted) return
+    for (let next = this.#queue[0]; next; next = this.#queue[0]) {
+      const connection = this.#idle.pop()
+      if (!connection) return this.#grow()
+      this.#queue.shift()
+      this.#send(connection, next)
+    }
+  }
+
+  #send(connection: Connection, { statement, resolve, reject }: QueuedStatement): void {
+    const { threadId } = connection
+    this.#running.set(connection, { statement, threadId, sentAt: realRuntime.monotonicMs() })
+    connection.query(statement.sql, statement.values, (error, reply) => {
+      if (error) reject(error)
+      else resolve(reply as never)
+      if (error && this.#options.isFatalError(error)) return this.#discard(connection, error)
+      if (this.#running.delete(connection)) this.#idle.push(connection)
+      this.#sendQueued()
+    })
+  }
+
+  #grow(): void {
+    const isFull = this.#openCount + this.#connectingCount >= MAX_CONNECTIONS
+    const isEnough = this.#connectingCount >= this.#queue.length
+    if (isFull || isEnough || realRuntime.monotonicMs() < this.#growthPausedUntil) return
+    this.#addConnection().catch(() => {
+      // The open connections serve the queue. Once they have ended too, the first connection of
+      // the next pool reports the error.
+      this.#growthPausedUntil = realRuntime.monotonicMs() + GROWTH_BACKOFF_MS
+    })
+  }
+
+  async #addConnection(): Promise<void> {
+    this.#connectingCount += 1
+    try {
+      const connection = await this.#connect()
+      // Ignore a failure of the session setup: the next statement on the connection fails too, and
+      // reports the error.
+      connection.query(INIT_SESSION, () => {})
+      this.#idle.push(connection)
+    } finally {
+      this.#connectingCount -= 1
+    }
+    this.#sendQueued()
+  }
+
+  async #connect(): Promise<Connection> {
+    const { connectionOptions, closing } = this.#options
+    const { createConnection } = await loadMysqlDriver()
+    closing.throwIfAborted()
+    let socket: Partial<Socket> = {}
+    const stream = (driverOptions: unknown): Partial<Socket> => {
+      socket = openSocket(connectionOptions, driverOptions)
+      this.#sockets.add(socket)
+      socket.once?.('close', () => this.#sockets.delete(socket))
+      // The client keeps the process alive while a caller waits. A connection must not.
+      socket.unref?.()
+      return socket
+    }
+    // The driver's own connect timer would keep the process alive after `close()`.
+    const timer = realRuntime.after(CONNECT_TIMEOUT_MS, () =>
+      socket.destroy?.(new Error(`no connection within ${CONNECT_TIMEOUT_MS} ms`)),
+    )
+    const allowExit = this.#openCount === 0 ? realRuntime.stayAlive() : undefined
+    try {
+      const connection = createConnection({
+        keepAliveInitialDelay: TCP_KEEP_ALIVE_MS,
+        ...connectionOptions,
+        stream,
+        connectTimeout: 0,
+      })
+      // The listener must stay even if the set-up fails, because the driver can emit several errors.
+      connection.on('error', (error) => this.#discard(connection, error))
+      await once(connection, 'connect', { signal: closing })
+      socket.once?.('close', () => this.#discard(connection, new Error('the connection was lost')))
+      return connection
+    } catch (error) {
+      socket.destroy?.()
+      throw error
+    } finally {
+      timer.cancel()
+      allowExit?.()
+    }
+  }
+
+  #discard(connection: Connection, error: unknown): void {
+    const index = this.#idle.indexOf(connection)
+    if (index !== -1) this.#idle.splice(index, 1)
+    else if (!this.#running.delete(connection)) return
+    connection.destroy()
+    if (this.#options.closing.aborted) return
+    this.#options.onDisconnect(this.#openCount, error)
+    this.#sendQueued()
+  }
+
+  #abandon(): void {
+    this.#options.onAbandon([...this.#running.values()])
+    this.#queue.length = 0
+    for (const socket of this.#sockets) socket.destroy?.()
+  }
+}
+
+/** Opens a socket to the server, or the application's own transport if it has one. */
+function openSocket(options: PoolOptions, driverOptions: unknown): Partial<Socket> {
+  const { host = 'localhost', port = 3306, socketPath, stream } = options
+  if (stream) return typeof stream === 'function' ? stream(driverOptions) : stream
+  return connect(
+    socketPath === undefined ? { ...SERVER_SOCKET_OPTIONS, host, port } : { path: socketPath },
+  )
+}

@@ -1,0 +1,139 @@
+/** The connections to MySQL while the server blocks statements, or is slow to accept new ones. */
+import { connect as connectTo } from 'node:net'
+import type { Connection, RowDataPacket } from 'mysql2/promise'
+import { createConnection } from 'mysql2/promise'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { Proxy } from '../../../verify/torture/wire.ts'
+import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
+import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
+import type { Backend } from '../../../src/contract.ts'
+import { DatabaseServer, MARIADB } from '../../helpers/database.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { startMariadb } from '../../helpers/mariadb.ts'
+import { acquireEach } from '../../helpers/acquire-each.ts'
+
+const isMissing = DatabaseServer.missing(MARIADB)
+let server: DatabaseServer
+let url: string
+let admin: Connection
+
+beforeAll(async () => {
+  if (isMissing) return
+  ;({ server, url } = await startMariadb({
+    ...MARIADB,
+    args: (...place) => [...MARIADB.args(...place), '--server-id=1', '--log-bin=binlog'],
+  }))
+  admin = await createConnection(url)
+})
+afterAll(async () => {
+  await admin?.end()
+  await server?.end()
+})
+
+async function openBackend(): Promise<Backend> {
+  const backend = forTest(createMysqlBackend(parseMysqlUrl(url), 60_000))
+  await backend.execute([{ op: 'inspect', name: 'warm-up' }])[0]
+  return backend
+}
+
+async function countRunningStatements(): Promise<number> {
+  const [rows] = await admin.query<RowDataPacket[]>(
+    "SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND info LIKE '%holdfast%'",
+  )
+  return rows.length
+}
+
+async function readStatus(name: string): Promise<number> {
+  const [[row]] = await admin.query<RowDataPacket[]>('SHOW GLOBAL STATUS LIKE ?', [name])
+  return Number(row!['Value'])
+}
+
+describe.skipIf(isMissing)('mysql', () => {
+  test('a pool that was abandoned during a backup opens no connections for its queue', async () => {
+    const backend = await openBackend()
+    await admin.query('FLUSH TABLES WITH READ LOCK')
+    onTestFinished(async () => void (await admin.query('UNLOCK TABLES')))
+    const results = Promise.allSettled(acquireEach(backend, 'backup', 40))
+    await expect.poll(countRunningStatements).toBe(4)
+    const connectionsBefore = await readStatus('Connections')
+    expect(backend.resetConnections!(0)).toBe(true)
+    expect((await results).filter(({ status }) => status === 'fulfilled')).toEqual([])
+    await admin.query('UNLOCK TABLES')
+    await expect.poll(countRunningStatements).toBe(0)
+    expect(await readStatus('Connections')).toBe(connectionsBefore)
+  })
+
+  test.skipIf(process.env['MYSQLD'])(
+    'threads that wait for a semi-synchronous replica do not pile up',
+    async () => {
+      const backend = await openBackend()
+      const resume = async (): Promise<void> =>
+        void (await admin.query('SET GLOBAL rpl_semi_sync_master_enabled = 0'))
+      await admin.query('SET GLOBAL rpl_semi_sync_master_timeout = 3600000')
+      await admin.query('SET GLOBAL rpl_semi_sync_master_enabled = 1')
+      onTestFinished(resume)
+      for (const expectedCount of [4, 8]) {
+        const results = Promise.allSettled(acquireEach(backend, `stalled-${expectedCount}`, 4))
+        await expect.poll(countRunningStatements).toBe(expectedCount)
+        backend.resetConnections!(0)
+        await results
+      }
+      const selectsBefore = await readStatus('Com_select')
+      const refused = Promise.all(acquireEach(backend, 'refused', 4))
+      await expect.poll(() => readStatus('Com_select')).toBeGreaterThan(selectsBefore + 2)
+      backend.resetConnections!(0)
+      await expect(refused).rejects.toThrow('still running on the server')
+      await resume()
+      await expect.poll(countRunningStatements).toBe(0)
+      expect(await acquireEach(backend, 'resumed', 1)[0]).toMatchObject({ status: 'held' })
+    },
+  )
+
+  test('locked rows share one connection, and are served once they are unlocked', async () => {
+    const backend = await openBackend()
+    await Promise.all(acquireEach(backend, 'blocked', 4))
+    const transaction = forTest(await createConnection(url))
+    await transaction.query('BEGIN')
+    for (const index of [0, 1, 2, 3])
+      await transaction.query('SELECT 1 FROM holdfast WHERE name = ? FOR UPDATE', [
+        Buffer.from(`blocked-${index}`),
+      ])
+    const blocked = Promise.all(acquireEach(backend, 'blocked', 4))
+    await expect.poll(countRunningStatements).toBe(4)
+    await Promise.all(acquireEach(backend, 'healthy', 20))
+    await expect.poll(countRunningStatements).toBe(1)
+    // New connections would not unlock the rows.
+    expect(backend.resetConnections!(0)).toBe(false)
+    await transaction.query('ROLLBACK')
+    expect(await blocked).toHaveLength(4)
+  })
+
+  test('a connection that is slow to open delays no statement while another is open', async () => {
+    const silent = forTest(await Proxy.start(server.port))
+    silent.silence()
+    const ports = [server.port]
+    const stream = (): unknown => connectTo(ports.pop() ?? silent.port, '127.0.0.1')
+    const backend = forTest(createMysqlBackend({ ...parseMysqlUrl(url), stream }))
+    expect(await Promise.all(acquireEach(backend, 'slow-setup', 20))).toHaveLength(20)
+  })
+
+  test('one statement polls many lock names', async () => {
+    const [holder, waiter] = [await openBackend(), await openBackend()]
+    const grants = await Promise.all(acquireEach(holder, 'pölled', 200))
+    await Promise.all(acquireEach(waiter, 'pölled', 200, { blocking: true }))
+    let largestPoll = 0
+    const woken: unknown[] = []
+    waiter.subscribe(
+      (event) => woken.push(event),
+      async (task) => {
+        const result = await task()
+        if (result instanceof Map) largestPoll = Math.max(largestPoll, result.size)
+        return result
+      },
+    )
+    await expect.poll(() => largestPoll).toBeGreaterThan(10)
+    const { fencingToken } = grants[7] as { readonly fencingToken: number }
+    await holder.execute([{ op: 'forceRelease', name: 'pölled-7', fencingToken }])[0]
+    await expect.poll(() => woken).toMatchObject([{ type: 'request-changed', name: 'pölled-7' }])
+  })
+})
