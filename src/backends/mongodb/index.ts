@@ -25,10 +25,12 @@ import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
-import { withReplyTimeout } from '../cas/request-tracker.ts'
 import { CasBackend } from '../cas/backend.ts'
+import type { PooledStore } from '../cas/pooled-store.ts'
+import { withReplyTimeout } from '../cas/request-tracker.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
+import { PoolGrowth } from './pool-growth.ts'
 
 /** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
 export interface MongoLike {
@@ -63,6 +65,8 @@ interface HelloReply {
 
 const TTL_INDEX_DELAY_SECONDS = 86_400
 const TIMEOUT_MS = 5000
+/** The limit for finding a server, which includes the DNS lookup and the handshakes. */
+const SERVER_SELECTION_TIMEOUT_MS = 30_000
 const CLOSE_TIMEOUT_MS = 1000
 const PAGE_SIZE = 100
 /**
@@ -143,16 +147,16 @@ interface ClientInternals {
   readonly topology?: { close(): void }
 }
 
-/** Returns the client options that override the application's. */
-const getRequiredOptions = (timeoutMs: number): MongoClientOptions => ({
-  serverSelectionTimeoutMS: timeoutMs,
+/** The client options that override the application's. */
+const REQUIRED_OPTIONS: MongoClientOptions = {
+  serverSelectionTimeoutMS: SERVER_SELECTION_TIMEOUT_MS,
   waitQueueTimeoutMS: 0,
   minPoolSize: 0,
   maxPoolSize: 10,
   readPreference: 'primary',
   // Disable the socket timeout, because an idle change stream takes a second to reply.
   socketTimeoutMS: 0,
-})
+}
 
 /**
  * Creates a backend with the options of the application's client. It uses a separate client, so
@@ -181,10 +185,10 @@ export async function createMongoBackendFromClient(mongo: MongoLike): Promise<Ba
   }
   const store = new MongoStore(
     async (closing) => {
-      const client = new constructor('mongodb://localhost', getRequiredOptions(TIMEOUT_MS))
+      const client = new constructor('mongodb://localhost', { ...REQUIRED_OPTIONS })
       const { options } = (client as unknown as ClientInternals).s
       const required = Object.fromEntries(
-        Object.keys(getRequiredOptions(TIMEOUT_MS)).map((name) => [name, options[name]]),
+        Object.keys(REQUIRED_OPTIONS).map((name) => [name, options[name]]),
       )
       Object.assign(options, appState.options, required)
       // Let the process exit once the application closes its client, even if it never closes the
@@ -201,7 +205,7 @@ export async function createMongoBackendFromClient(mongo: MongoLike): Promise<Ba
     TIMEOUT_MS,
     isMongoose ? source.name : undefined,
   )
-  return new CasBackend(store)
+  return new CasBackend(store, { timeoutMs: Infinity })
 }
 
 /**
@@ -218,25 +222,26 @@ function assertDriverVersion(client: Partial<MongoClient>): void {
 /**
  * Creates a backend for a URL.
  *
- * @param timeoutMs - The timeout for connecting, and for each request.
+ * @param timeoutMs - The client's request timeout, from which the server-side limits are derived.
  */
 export function createMongoBackend(url: string, timeoutMs: number): Backend {
   const createClient = async (): Promise<MongoClient> => {
     const { MongoClient: Client } = await loadMongoDriver()
-    const client = new Client(url, getRequiredOptions(timeoutMs))
+    const client = new Client(url, { ...REQUIRED_OPTIONS })
     assertDriverVersion(client)
     return client
   }
-  return new CasBackend(new MongoStore(createClient, timeoutMs), { timeoutMs })
+  return new CasBackend(new MongoStore(createClient, timeoutMs), { timeoutMs: Infinity })
 }
 
 /** The database and the collection of a connected client. */
 interface MongoConnection {
   readonly db: Db
   readonly collection: Collection<StoredDocument>
+  readonly poolGrowth: PoolGrowth
 }
 
-class MongoStore implements Store {
+class MongoStore implements PooledStore {
   readonly kind = 'mongodb'
   maxClockSkewMs = 0
   checksDeadline = true
@@ -247,6 +252,11 @@ class MongoStore implements Store {
    */
   shouldCloseWhenIdle = (): boolean => false
   readonly #connections: ConnectionManager<MongoConnection>
+  /**
+   * The server-side time limit of each operation. A write that is blocked, as by `fsyncLock` or by a
+   * transaction, outlives its connection. Without a limit, each reconnect would add server threads.
+   */
+  readonly #timeLimit: { readonly maxTimeMS: number }
   #inFlightCount = 0
   #hasRequestedTtlIndex = false
   /**
@@ -255,8 +265,8 @@ class MongoStore implements Store {
    * use a value that is up to a minute old.
    */
   #clockOffsetMs = 0
-  /** The watch callbacks, each with the lock name that it watches. */
-  readonly #watchers = new Map<(summary?: string) => void, string>()
+  /** The watch callbacks by lock name. A name has at most one, that of its `QueueDocument`. */
+  readonly #watchers = new Map<string, (summary?: string) => void>()
   /** The most recent change stream that became active. */
   #stream: { close(): Promise<void> } | undefined
   #isChangeStreamLoopRunning = false
@@ -274,8 +284,11 @@ class MongoStore implements Store {
     timeoutMs: number,
     database?: string,
   ) {
+    this.#timeLimit = { maxTimeMS: Math.ceil(0.6 * timeoutMs) }
     this.#connections = new ConnectionManager(realRuntime, async (lost, closing) => {
       const client = await createClient(closing)
+      closing.throwIfAborted()
+      const poolGrowth = new PoolGrowth(client)
       const onPoolCleared = (): void => this.#disconnectListener()
       const onTopologyChange = ({ newDescription }: TopologyDescriptionChangedEvent): void => {
         const { servers, setName, type } = newDescription
@@ -303,12 +316,14 @@ class MongoStore implements Store {
         client
           .off('connectionPoolCleared', onPoolCleared)
           .off('topologyDescriptionChanged', onTopologyChange)
-        void client.close(true).catch(() => {})
+        closeClient(client)
       })
-      const connection = openCollection(await client.connect(), timeoutMs, database)
-      // Fail if the connection was closed while connecting, because the driver would reopen the
-      // closed client for the next command.
+      await client.connect()
+      // The connection may have been closed while connecting, as during the lookup of an SRV
+      // record. The driver then connects anyway, and would reopen the client for the next command.
+      if (closing.aborted) closeClient(client)
       closing.throwIfAborted()
+      const connection = { ...openCollection(client, timeoutMs, database), poolGrowth }
       await assertSafeServer(connection.db)
       return connection
     })
@@ -321,7 +336,7 @@ class MongoStore implements Store {
   read(name: string): Promise<ReadResult> {
     return this.#withConnection(async (documents, db) => {
       const [document, { localTime }] = await Promise.all([
-        documents.findOne({ _id: name }),
+        documents.findOne({ _id: name }, this.#timeLimit),
         this.#sendHelloAndUpdateClockOffset(db),
       ])
       return {
@@ -332,11 +347,17 @@ class MongoStore implements Store {
     })
   }
 
-  readSummary(name: string): Promise<string> {
-    return this.#withConnection(
-      async (documents) =>
-        (await documents.findOne({ _id: name }, { projection: { summary: 1 } }))?.summary ?? '',
-    )
+  readSummaries(names: readonly string[]): Promise<Map<string, string>> {
+    return this.#withConnection(async (documents) => {
+      // A batch size above the number of results closes the cursor without a second round trip.
+      const options = {
+        ...this.#timeLimit,
+        projection: { summary: 1 },
+        batchSize: names.length + 1,
+      }
+      const found = await documents.find({ _id: { $in: names } }, options).toArray()
+      return new Map(found.map(({ _id, summary }) => [_id, summary]))
+    })
   }
 
   async compareAndSet(request: WriteRequest): Promise<boolean> {
@@ -374,6 +395,7 @@ class MongoStore implements Store {
         const { matchedCount } = await documents.updateOne(
           { _id, version: expectedVersion, ...deadlineFilter },
           { $set: document },
+          this.#timeLimit,
         )
         return matchedCount === 1
       }
@@ -386,7 +408,7 @@ class MongoStore implements Store {
           .catch(() => {})
       }
       try {
-        await documents.insertOne({ _id, ...document })
+        await documents.insertOne({ _id, ...document }, this.#timeLimit)
         return true
       } catch (error) {
         if (getServerErrorCode(error) === DUPLICATE_KEY) return false
@@ -401,7 +423,12 @@ class MongoStore implements Store {
       const start = `^${prefix.replaceAll(/[^\w]/gu, String.raw`\$&`)}`
       const filter = { _id: { $gt: after, $regex: start }, expiresAt: { $gt: localTime } }
       const found = await documents
-        .find(filter, { projection: { _id: 1 }, sort: { _id: 1 }, limit: PAGE_SIZE })
+        .find(filter, {
+          ...this.#timeLimit,
+          projection: { _id: 1 },
+          sort: { _id: 1 },
+          limit: PAGE_SIZE,
+        })
         .toArray()
       return found.map(({ _id }) => _id)
     })
@@ -412,10 +439,10 @@ class MongoStore implements Store {
    * method is deleted and waiters poll.
    */
   watch?: NonNullable<Store['watch']> = (name, onChange) => {
-    this.#watchers.set(onChange, name)
+    this.#watchers.set(name, onChange)
     if (this.#isChangeStreamLoopRunning) onChange()
     else void this.#followChanges()
-    return () => void this.#watchers.delete(onChange)
+    return () => void this.#watchers.delete(name)
   }
 
   diagnose(): Promise<Diagnostic[]> {
@@ -431,6 +458,10 @@ class MongoStore implements Store {
           ]
         : [okDiagnostic('replica set', setName)]
     })
+  }
+
+  isStallExpected(): boolean {
+    return this.#connections.currentConnection?.poolGrowth.isInProgress ?? false
   }
 
   reconnect(): void {
@@ -495,8 +526,8 @@ class MongoStore implements Store {
 
   /** @param changedName - If omitted, all watchers are notified. */
   #notifyWatchers(changedName?: string, summary?: string): void {
-    for (const [onChange, name] of this.#watchers)
-      if (name === (changedName ?? name)) onChange(summary)
+    if (changedName !== undefined) return this.#watchers.get(changedName)?.(summary)
+    for (const onChange of this.#watchers.values()) onChange()
   }
 
   async #sendHelloAndUpdateClockOffset(db: Db): Promise<HelloReply> {
@@ -530,11 +561,16 @@ class MongoStore implements Store {
   }
 }
 
+function closeClient(client: MongoClient): void {
+  // A failure to close gracefully leaves nothing to clean up.
+  client.close(true).catch(() => {})
+}
+
 function openCollection(
   client: MongoClient,
   timeoutMs: number,
   database: string | undefined,
-): MongoConnection {
+): Pick<MongoConnection, 'db' | 'collection'> {
   // The lock client resets the connection after a quarter of the timeout. The write concern must
   // time out earlier, or a missing majority would never be reported.
   const writeConcern = { w: 'majority', wtimeoutMS: Math.ceil(timeoutMs / 5) } as const

@@ -1,0 +1,57 @@
+/** The connections to MongoDB while the server blocks writes, or DNS is slow. */
+import type { LookupFunction } from 'node:net'
+import { lookup as lookUpNow } from 'node:dns'
+import { MongoClient } from 'mongodb'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import {
+  createMongoBackend,
+  createMongoBackendFromClient,
+} from '../../../src/backends/mongodb/index.ts'
+import { acquireEach } from '../../helpers/acquire-each.ts'
+import { DatabaseServer, SINGLE_MONGODB } from '../../helpers/database.ts'
+import { forTest } from '../../helpers/for-test.ts'
+
+const isMissing = DatabaseServer.missing(SINGLE_MONGODB)
+let server: DatabaseServer
+
+beforeAll(async () => {
+  if (!isMissing) server = await DatabaseServer.start(SINGLE_MONGODB)
+})
+afterAll(() => server?.end())
+
+describe.skipIf(isMissing)('mongodb', () => {
+  test('writes that a backup blocks do not stay on the server after a reconnect', async () => {
+    const url = `mongodb://127.0.0.1:${server.port}/shop`
+    const admin = forTest(new MongoClient(url)).db('admin')
+    const backend = forTest(createMongoBackend(url, 3000))
+    await acquireEach(backend, 'warm-up', 1)[0]
+    await admin.command({ fsync: 1, lock: true })
+    onTestFinished(async () => void (await admin.command({ fsyncUnlock: 1 })))
+    const countWrites = async (): Promise<number> =>
+      (await admin.command({ currentOp: 1, 'command.insert': 'holdfast' }))['inprog'].length
+    const results = Promise.allSettled(acquireEach(backend, 'backup', 4))
+    await expect.poll(countWrites).toBeGreaterThan(0)
+    backend.resetConnections!(0)
+    await results
+    await expect.poll(countWrites).toBe(0)
+  })
+
+  test('with slow DNS, a client is kept while its pool opens another connection', async () => {
+    let pendingLookups = 0
+    const lookup: LookupFunction = (_, options, callback) => {
+      pendingLookups += 1
+      setTimeout(() => {
+        pendingLookups -= 1
+        lookUpNow('127.0.0.1', options, callback)
+      }, 500)
+    }
+    const client = forTest(new MongoClient(`mongodb://slow.test:${server.port}/shop`, { lookup }))
+    const backend = forTest(await createMongoBackendFromClient(client))
+    await acquireEach(backend, 'warm-up-dns', 1)[0]
+    await expect.poll(() => pendingLookups).toBe(0)
+    const results = Promise.all(acquireEach(backend, 'dns', 10))
+    await expect.poll(() => pendingLookups, { interval: 1 }).toBeGreaterThan(0)
+    expect(backend.resetConnections!(0)).toBe(false)
+    expect(await results).toHaveLength(10)
+  })
+})
