@@ -27,6 +27,8 @@ export class AdaptiveWindow {
   readonly #baselinesMs: Partial<Record<Op, number>> = {}
   #size: number
   #usedAt = -Infinity
+  /** One slow reply stops the growth for a round trip, even if other commands are fast. */
+  #congestedUntil = -Infinity
 
   constructor(maxSize: number) {
     this.#minSize = Math.min(MIN_SIZE, maxSize)
@@ -50,13 +52,16 @@ export class AdaptiveWindow {
    * @param isSaturated - Whether commands are waiting for a slot. If not, the reply says nothing
    *   about the right size.
    */
-  recordLatency(op: Op, latencyMs: number, isSaturated: boolean): void {
+  recordLatency(op: Op, latencyMs: number, isSaturated: boolean, now: number): void {
     const baselineMs = Math.min(this.#baselinesMs[op] ?? Infinity, latencyMs)
     this.#baselinesMs[op] = baselineMs
     if (!isSaturated) return
     if (latencyMs < 2 * baselineMs + TOLERATED_QUEUEING_MS) {
-      this.#size = Math.min(this.#size + 1, this.#maxSize)
-    } else if (this.#size > this.#minSize) {
+      if (now >= this.#congestedUntil) this.#size = Math.min(this.#size + 1, this.#maxSize)
+      return
+    }
+    this.#congestedUntil = now + latencyMs
+    if (this.#size > this.#minSize) {
       this.#size -= 0.5
     } else {
       // Shrinking has not helped, so the server itself has become slower or more distant. With the

@@ -463,7 +463,7 @@ export class Dispatcher {
       const now = this.#timing.timeouts.now()
       const latencyMs = this.#liveness.recordReply(call.command, call, now)
       this.#window.recordUsage(this.#usedSlots.total, now)
-      this.#window.recordLatency(call.command.op, latencyMs, this.#backlog.size > 0)
+      this.#window.recordLatency(call.command.op, latencyMs, this.#backlog.size > 0, now)
     }
     this.#settle(call)
     if (result === false && call.wasInterrupted) {

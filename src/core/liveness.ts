@@ -52,6 +52,7 @@ export class Liveness {
   /** The latency of the last reply, or `Infinity` if there was none since the last reset. */
   #latencyMs = Infinity
   #resetAt = -Infinity
+  #previousResetAt = -Infinity
   /** The highest recent latency, which a fast read must not hide. */
   #peak = { latencyMs: 0, at: -Infinity }
   /** The earliest command that was answered since the last `applyRecentProgress`. */
@@ -99,6 +100,7 @@ export class Liveness {
   }
 
   recordReset(now: number): void {
+    this.#previousResetAt = this.#resetAt
     this.#resetAt = now
     this.#latencyMs = Infinity
   }
@@ -152,8 +154,9 @@ export class Liveness {
     const progressAt = this.getProgressAt(transmission, delayMs)
     const resetAt = Math.max(progressAt, transmission.transmittedAt, this.#resetAt) + delayMs
     // A reset interrupts healthy names too, so a stalled one must not cause resets constantly.
+    // Two per period are allowed, because one connection of a pool can be dropped after another.
     return this.isOvertaken(transmission, delayMs)
-      ? Math.max(resetAt, this.#resetAt + this.#maxResetDelayMs)
+      ? Math.max(resetAt, this.#previousResetAt + this.#maxResetDelayMs)
       : resetAt
   }
 }

@@ -9,7 +9,7 @@ describe('a burst that takes far longer than the request timeout', () => {
   test('fails no call, loses no held lock, and resets no connection', async () => {
     const server = createSlowServer(10)
     const { time, locks } = server
-    const held = await time.runUntilSettled(locks.acquire('held', { ttl: '3s' }))
+    const held = await time.runUntilSettled(locks.acquire('held', { ttl: '1s' }))
     const counts = tally(1500, (index) => locks.run(`order:${index}`, () => {}))
     await time.advance(35_000)
     expect(counts).toEqual({ ok: 1500 })
@@ -145,7 +145,8 @@ test('a hung shard fails only its own names, even if they fill the window', asyn
   const healthy = tally(1000, (index) => locks.run(`healthy:${index}`, () => {}))
   await time.advance(15_000)
   expect([hung, healthy, held.state]).toEqual([{ UNAVAILABLE: 700 }, { ok: 1000 }, 'held'])
-  expect(server.resetCount).toBeLessThanOrEqual(4)
+  // At most two resets in each of four periods.
+  expect(server.resetCount).toBeLessThanOrEqual(8)
 })
 
 test('close() does not wait for a release on a hung shard while other commands succeed', async () => {
