@@ -2,53 +2,54 @@
  * Compares holdfast with other locks for Node.js.
  *
  * `npm run bench -- [start crowd redis file …] [--rounds 15] [--quick]`
+ * `npm run bench -- scale [redis etcd …] [--max 100000] [--write]`
  *
  * `start` measures the cold start of a program that takes one lock. `crowd` measures hundreds of
  * callers that contend for one lock. Prints one table for each kind of server; docs/bench.md
  * explains them. Stores are created under TMPDIR.
  *
+ * `scale` measures throughput and peak memory for 1 to `--max` concurrent calls, and runs only when
+ * it is named. `--write` replaces the results of the measured servers in docs/bench.md and its plot.
+ *
  * Each contestant has its own processes, and all share one server. Contestants alternate every half
  * second, so that a slow phase of the machine affects all of them. The ratio to holdfast is
  * computed within each round, before medians are taken.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
 import os from 'node:os'
-import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { createConnection } from 'mysql2/promise'
-import { DatabaseServer, MARIADB, MONGODB, SYNCED_POSTGRES } from '../test/helpers/database.ts'
-import { Etcd } from '../test/helpers/etcd.ts'
-import { startMariadb } from '../test/helpers/mariadb.ts'
 import { RedisServer } from '../test/helpers/redis.ts'
 import { wordsOf } from '../test/helpers/args.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
 import { cpuOfServers } from './lib/cpu.ts'
 import { ensurePeers, pinned } from './lib/peers.ts'
-import { Worker, median } from './lib/processes.ts'
+import type { Worker } from './lib/processes.ts'
+import { median } from './lib/processes.ts'
+import { MAX_LOAD, measureScale } from './lib/scale.ts'
+import { formatScaleTable, writeScalePage } from './lib/scale-page.ts'
+import type { Workers } from './lib/servers.ts'
+import { home, isInstalled, withServers } from './lib/servers.ts'
 import { onOneMachine, onRedis, starts } from './lib/starts.ts'
 import type { Cost } from './worker.ts'
-
-interface Server {
-  readonly port: number
-  end(): Promise<void>
-}
-
-/** One contestant's processes. The first runs the uncontended jobs, or holds while others wait. */
-type Workers = readonly Worker[]
 
 const { values: options, positionals } = wordsOf(import.meta.url, {
   allowPositionals: true,
   options: {
     rounds: { type: 'string', default: '15' },
     quick: { type: 'boolean', default: false },
+    max: { type: 'string', default: String(MAX_LOAD) },
+    write: { type: 'boolean', default: false },
   },
 })
 const groups = Object.keys(GROUPS) as Group[]
-const known = ['start', 'crowd', ...groups]
+const known = ['start', 'crowd', 'scale', ...groups]
 const unknown = positionals.find((word) => !known.includes(word))
 if (unknown !== undefined) {
   console.error(`there is no ${unknown}; there are ${known.join(', ')}`)
+  process.exit(64)
+}
+if (!(Number(options.max) >= 1)) {
+  console.error(`--max is '${options.max}'; use a number of at least 1`)
   process.exit(64)
 }
 const isWanted = (word: string): boolean => positionals.length === 0 || positionals.includes(word)
@@ -103,70 +104,6 @@ async function crowdOf(workers: Workers, callers: number): Promise<number> {
     workers.map((worker) => worker.ask('crowd', { count: callers / workers.length })),
   )
   return (performance.now() - start) / 1000
-}
-
-/** The connection limit. Session-scoped locks need one connection per holder and waiter. */
-const CONNECTIONS = 500
-
-const SERVERS: Readonly<Record<Group, () => Promise<readonly Server[]>>> = {
-  memory: async () => [],
-  file: async () => [],
-  redis: async () => [await RedisServer.start()],
-  etcd: async () => {
-    // etcd's defaults. Shorter timeouts cause constant leader elections on a busy machine.
-    const etcd = await Etcd.start(3, {
-      words: ['--heartbeat-interval=100', '--election-timeout=1000'],
-    })
-    return etcd.members.map(({ port }, place) => ({
-      port,
-      end: async () => (place === 0 ? etcd.end() : undefined),
-    }))
-  },
-  postgres: async () => {
-    const args: typeof SYNCED_POSTGRES.args = (...place) => [
-      ...SYNCED_POSTGRES.args(...place),
-      `--max_connections=${CONNECTIONS}`,
-    ]
-    return [await DatabaseServer.start({ ...SYNCED_POSTGRES, args })]
-  },
-  mysql: async () => {
-    const { server, url } = await startMariadb()
-    const connection = await createConnection(url)
-    // Undo the test helper's setting, which flushes every dirty page immediately.
-    await connection.query(
-      `SET GLOBAL max_connections = ${CONNECTIONS}, GLOBAL innodb_max_dirty_pages_pct = DEFAULT`,
-    )
-    await connection.end()
-    return [server]
-  },
-  mongodb: async () => [await DatabaseServer.start(MONGODB)],
-}
-const KINDS: Partial<Record<Group, typeof MARIADB>> = {
-  postgres: SYNCED_POSTGRES,
-  mysql: MARIADB,
-  mongodb: MONGODB,
-}
-
-/** Starts a group's servers in a new directory, calls `use`, and then removes everything. */
-async function withServers<T>(
-  group: Group,
-  use: (start: (name: string, count: number) => Promise<Workers>) => Promise<T>,
-): Promise<T> {
-  const directory = mkdtempSync(join(home, 'run-'))
-  const servers = await SERVERS[group]()
-  const place = JSON.stringify({ directory, ports: servers.map(({ port }) => port) })
-  const all: Worker[] = []
-  try {
-    return await use(async (name, count) => {
-      for (let started = 0; started < count; started += 1)
-        all.push(await Worker.start(group, name, place))
-      return all.slice(-count)
-    })
-  } finally {
-    await Promise.all(all.map((worker) => worker.end()))
-    for (const server of servers) await server.end()
-    rmSync(directory, { recursive: true, force: true })
-  }
 }
 
 function tableOf(group: Group): Promise<string> {
@@ -262,11 +199,20 @@ function short(value: number): string {
 }
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
-const home = mkdtempSync(join(os.tmpdir(), 'holdfast-bench-'))
-process.on('exit', () => rmSync(home, { recursive: true, force: true }))
 ensurePeers((text) => console.error(text))
 const versions = Object.entries(pinned()).map((pair) => pair.join(' '))
 console.log(`Node ${process.versions.node}, ${os.cpus().length} cores; ${versions.join(', ')}\n`)
+if (positionals.includes('scale')) {
+  const named = groups.filter((group) => positionals.includes(group))
+  const servers = groups.filter((group) => group !== 'memory' && group !== 'file')
+  const results = await measureScale(
+    (named.length > 0 ? named : servers).filter(isInstalled),
+    Number(options.max),
+  )
+  console.log(formatScaleTable(results))
+  if (options.write) writeScalePage(results)
+  process.exit(0)
+}
 if (isWanted('start')) {
   const server = await RedisServer.start()
   for (const start of [
@@ -276,8 +222,6 @@ if (isWanted('start')) {
     console.log(await compared('start', start.names, start.measures, start.columns))
   await server.end()
 }
-const isInstalled = (group: Group): boolean =>
-  !KINDS[group] || !DatabaseServer.missing(KINDS[group])
 if (isWanted('crowd')) {
   console.log(headOf(CROWDS.map((callers) => `${short(callers)} callers, s`)))
   for (const group of groups)

@@ -1,5 +1,5 @@
 /** A benchmark worker: `worker.ts <group> <contestant> <place>`. main.ts sends it jobs. */
-import { setImmediate as nextLoopIteration } from 'node:timers/promises'
+import { setImmediate as nextLoopIteration, setTimeout as sleep } from 'node:timers/promises'
 import type { Locker, Open, Place } from './lib/contestant.ts'
 import type { Group } from './lib/groups.ts'
 import { GROUPS } from './lib/groups.ts'
@@ -27,6 +27,25 @@ export interface Cost {
   readonly cpuUs: number
 }
 
+/** The result of the `load` job. */
+export interface LoadResult {
+  readonly succeeded: number
+  readonly failed: number
+  readonly elapsedMs: number
+  /** The peak resident set size of the process. */
+  readonly peakMb: number
+  /** Whether calls were still pending at the time limit. */
+  readonly isCutOff: boolean
+}
+
+interface Load {
+  readonly callers: number
+  /** Each caller makes one call, and further calls until this time has elapsed. */
+  readonly minMs: number
+  readonly limitMs: number
+}
+
+let nameCount = 0
 let held: unknown
 let waiting: readonly Promise<number>[] = []
 
@@ -54,6 +73,21 @@ serve(
       await Promise.all(
         Array.from({ length: count }, async () => locker.release(await locker.acquire())),
       )
+    },
+
+    /** Runs concurrent callers. Each call acquires and releases a name that was never used. */
+    async load({ callers, minMs, limitMs }: Load): Promise<LoadResult> {
+      const counts = { succeeded: 0, failed: 0 }
+      const startedAt = performance.now()
+      const runCaller = async (): Promise<void> => {
+        do counts[await lockNewName()] += 1
+        while (performance.now() - startedAt < minMs)
+      }
+      const limit = sleep(limitMs, true, { ref: false })
+      const finished = Promise.all(Array.from({ length: callers }, runCaller)).then(() => false)
+      const isCutOff = await Promise.race([finished, limit])
+      const elapsedMs = performance.now() - startedAt
+      return { ...counts, elapsedMs, peakMb: process.resourceUsage().maxRSS / 1024, isCutOff }
     },
 
     /** Acquires the contended name. */
@@ -85,6 +119,20 @@ serve(
 /** Returns a locker for a name that is unique to this process. */
 function lockerOf(name: string): Locker {
   return contestant.locker(`${name}-${process.pid}`)
+}
+
+async function lockNewName(): Promise<'succeeded' | 'failed'> {
+  nameCount += 1
+  const locker = lockerOf(`load-${nameCount}`)
+  try {
+    const outcome = await locker.release(await locker.acquire())
+    // holdfast and mongo-locks report a failed release as a value. The other libraries throw.
+    const hasFailed = outcome === 'lost' || outcome === 'unconfirmed' || outcome === false
+    return hasFailed ? 'failed' : 'succeeded'
+  } catch {
+    // Failures are part of the measurement.
+    return 'failed'
+  }
 }
 
 /** Runs acquire/release pairs for `ms`. Returns the duration of each, in milliseconds. */
