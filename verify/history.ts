@@ -133,6 +133,17 @@ export interface Fault extends About {
   readonly what: string
 }
 
+/** A process offered more load than the server can take, and its backlog lasted until `until`. */
+export interface Overload extends About {
+  readonly kind: 'overload'
+  readonly until: number
+  readonly calls: number
+  /** The number of calls that failed, by error code or release outcome. */
+  readonly failures: Readonly<Record<string, number>>
+  /** The holds that the process kept throughout. */
+  readonly held: readonly string[]
+}
+
 /** The last fault has ended, and all delayed messages have arrived. */
 export interface Healed extends About {
   readonly kind: 'healed'
@@ -220,6 +231,7 @@ export type Event =
   | Crash
   | Pause
   | Fault
+  | Overload
   | Healed
   | Entered
   | Holds

@@ -2,7 +2,8 @@
  * Fault injection against real servers, which this command starts itself. It kills, pauses, flushes
  * and fails over the servers, and checks that the lock guarantees hold.
  *
- *   npm run verify                           all backends with mixed faults; about five minutes
+ *   npm run verify                           all backends, with mixed faults and with overload;
+ *                                            about eight minutes
  *   npm run verify -- --backend redis,etcd   selected backends
  *   npm run verify -- --backend etcd --fault leader-frozen --strikes 20
  *   npm run verify -- --long --out proof     each fault separately, 20 times; takes hours. Skips

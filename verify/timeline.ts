@@ -104,6 +104,8 @@ function wordsOf(event: Event, zero: number): string {
       return 'is gone for good'
     case 'pause':
       return `stands still until ${offset(event.until - zero)}`
+    case 'overload':
+      return `starts ${event.calls} calls, which last until ${offset(event.until - zero)}`
     case 'fault':
       return event.what
     default:

@@ -59,7 +59,19 @@ const logged = (released?: number, until = 100, granted = 1): Story => {
 
 type Case = readonly [rule: string, broken: Story, objection: string]
 
+const overload = { kind: 'overload', until: 20, calls: 100, failures: {}, held: ['a'] } as const
+
 const cases: readonly Case[] = [
+  [
+    'a held lock that is lost during an overload',
+    story().hold('a', 1, [0, 0]).at(1, 'a', overload).at(10, 'a', lost),
+    'overload: a lost its lock during an overload',
+  ],
+  [
+    'calls that fail during an overload',
+    story().at(1, 'a', { ...overload, failures: { UNAVAILABLE: 3 } }),
+    'overload: 3 of 100 calls of a ended with UNAVAILABLE',
+  ],
   [
     'two writers',
     story().hold('a', 1, [0, 0, 10]).hold('b', 2, [0, 9, 20]),

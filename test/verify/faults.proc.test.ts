@@ -25,8 +25,8 @@ const worker =
 /** @param mixture `mixed` has the faults that break no assumption, `mixed-broken` has the others */
 async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promise<void> {
   const faults = arena.faults.filter(
-    ({ name, breaks }) =>
-      !name.startsWith('mixed') && (breaks === undefined) === (mixture === 'mixed'),
+    ({ name, breaks, isIsolated }) =>
+      !name.startsWith('mixed') && !isIsolated && (breaks === undefined) === (mixture === 'mixed'),
   )
   const [ended] = await verify([arena], {
     seed: SEED,
@@ -55,4 +55,22 @@ test.concurrent.for(arenas)(
 test.concurrent.for(arenas)(
   '$name: servers lose data, and clocks run wrong: fencing tokens go on growing, and guarded data is right',
   (arena) => attack(arena, 'mixed-broken'),
+)
+
+// An overload uses all cores, so these trials run one at a time, after the others. Each takes about
+// 20 s, so only the matrix runs them on every server.
+test.for(arenas.filter(({ name }) => MATRIX || name === 'mysql'))(
+  '$name: under ten times the load that it can take, no call fails and no held lock is lost',
+  async (arena) => {
+    const [ended] = await verify([arena], {
+      seed: SEED,
+      minutes: 0,
+      each: false,
+      strikes: 1,
+      faults: ['overload'],
+      program: [process.execPath, ...worker],
+      tell: tellTo({ line: console.log, now: () => {} }),
+    })
+    expect(ended).toMatchObject({ verdict: 'held', violations: [] })
+  },
 )

@@ -8,6 +8,7 @@ import { guardedRegister } from './guarded-register.ts'
 import { gracePeriod } from './grace-period.ts'
 import type { LivenessOptions } from './liveness.ts'
 import { liveness } from './liveness.ts'
+import { overload } from './overload.ts'
 import { owned } from './owned.ts'
 import { residue } from './residue.ts'
 import type { ToldOptions } from './told-in-time.ts'
@@ -28,6 +29,7 @@ export function check(history: History, options: CheckOptions): Violation[] {
     ...toldInTime(history, options),
     ...guardedRegister(history, options.guarded),
     ...liveness(history, options),
+    ...overload(history),
     ...owned(history),
     ...residue(history),
   ]

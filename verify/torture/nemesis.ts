@@ -32,6 +32,8 @@ export interface Fault<P = unknown> {
   /** The assumption behind mutual exclusion that this fault breaks, if any. */
   readonly breaks?: string
   readonly needs?: Need | undefined
+  /** The fault is never mixed with others, because its checks assume that nothing else fails. */
+  readonly isIsolated?: boolean
   readonly strike: (scene: Scene<P>) => Promise<void>
   /**
    * Whether the history shows the fault's effect. By default, a worker must have been holding or

@@ -8,6 +8,7 @@ import type { Lease } from '../../src/core/lease.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { FileRecorder } from '../history.ts'
 import { machineNow, sleep } from './clock.ts'
+import { LoadGenerator } from './load-generator.ts'
 import { SETUP } from './process.ts'
 import { pick, randomOf } from './random.ts'
 import { serve } from './serve.ts'
@@ -51,6 +52,10 @@ export interface Acts {
   finish(): Came
   /** Starts `count` concurrent acquisitions. Returns when all were granted and released. */
   crowd(word: { readonly name: string; readonly count: number }): void
+  /** Saturates the server, and returns this worker's successful calls per second. */
+  measureThroughput(): number
+  /** Starts `calls` calls within one second, and holds locks with this TTL until all have ended. */
+  overload(word: { readonly calls: number; readonly ttlMs: number }): void
   /** Starts a child process that lives for `ms`, with default inheritance. */
   spawn(word: { readonly ms: number }): void
   /** Blocks the event loop for `ms`. */
@@ -73,6 +78,8 @@ export type Came = 'written' | 'refused' | 'released' | (string & {})
 /** The backoff after a failed acquisition. */
 const AGAIN_MS = 20
 const WAIT_MS = 60_000
+/** The number of locks that each worker holds during an overload. */
+const HELD_LOCKS = 10
 /** The interval of the event loop check, and the lag above which it records a pause. */
 const [TURNS_EVERY_MS, MAX_LAG_MS] = [50, 150]
 
@@ -87,6 +94,7 @@ class Player {
   readonly #witness: Witness
   readonly #visits: Visits
   readonly #actor: Actor
+  readonly #load: LoadGenerator
   readonly #codes = new Set<string>()
   #lanes: readonly Promise<void>[] = []
   #resting = false
@@ -97,6 +105,7 @@ class Player {
   constructor(setup: Setup, locks: Locking, visits: Visits) {
     this.#setup = setup
     this.#visits = visits
+    this.#load = new LoadGenerator(locks, `${setup.prefix}load-${setup.process}-`)
     this.#witness = new Witness(setup.process, new FileRecorder(setup.history, machineNow))
     this.#actor = {
       locks,
@@ -133,6 +142,23 @@ class Player {
     crowd: async ({ name, count }) => {
       const turn = async (): Promise<void> => void (await (await this.#ask(name)).release())
       await Promise.all(Array.from({ length: count }, turn))
+    },
+    measureThroughput: () => this.#load.measureThroughput(),
+    overload: async ({ calls, ttlMs }) => {
+      const { prefix, process } = this.#setup
+      const holds = await Promise.all(
+        Array.from({ length: HELD_LOCKS }, (_, index) =>
+          this.#ask(`${prefix}held-${process}-${index}`, ttlMs),
+        ),
+      )
+      const startedAt = machineNow()
+      const failures = await this.#load.offer(calls)
+      const held = holds.map(({ id }) => id)
+      this.#witness.note(
+        { kind: 'overload', until: machineNow(), calls, failures, held },
+        startedAt,
+      )
+      await Promise.all(holds.map((hold) => hold.release()))
     },
     spawn: ({ ms }) => {
       spawn(process.execPath, ['-e', `setTimeout(() => {}, ${ms})`], { stdio: 'ignore' }).unref()

@@ -3,6 +3,7 @@ import type { Trial } from '../report.ts'
 import type { Fault } from './nemesis.ts'
 import { FAULTS } from './nemesis.ts'
 import { wasStruck } from './felt.ts'
+import { OVERLOAD } from './overload.ts'
 import type { Arena, Place, TrialOptions } from './trial.ts'
 import { trial } from './trial.ts'
 
@@ -10,7 +11,10 @@ export interface VerifyOptions extends Pick<
   TrialOptions,
   'seed' | 'program' | 'signal' | 'judge' | 'keep' | 'checkers'
 > {
-  /** The approximate time for all trials together. Each fault is injected at least once. */
+  /**
+   * The approximate time for all trials together, except those of isolated faults, which end after
+   * `strikes` injections. Each trial injects at least one fault.
+   */
   readonly minutes: number
   /** Run a trial for each fault, instead of one with all faults mixed. */
   readonly each: boolean
@@ -34,6 +38,7 @@ export interface Planned {
 }
 
 interface Plan extends Planned {
+  readonly isIsolated: boolean
   run(seconds: number): Promise<Trial>
 }
 
@@ -41,14 +46,14 @@ interface Plan extends Planned {
 export interface AnyArena {
   readonly name: string
   /** All faults that can be injected in this environment. */
-  readonly faults: readonly Pick<Fault, 'name' | 'about' | 'breaks'>[]
+  readonly faults: readonly Pick<Fault, 'name' | 'about' | 'breaks' | 'isIsolated'>[]
   /** The faults whose prerequisites are not met. */
   readonly leftOut: readonly Pick<Fault, 'name' | 'needs'>[]
   plans(options: VerifyOptions): readonly Plan[]
 }
 
 export function any<P extends Place>(arena: Arena<P>): AnyArena {
-  const all: readonly Fault<P>[] = [...FAULTS, ...arena.faults]
+  const all: readonly Fault<P>[] = [...FAULTS, OVERLOAD, ...arena.faults]
   const isThere = ({ needs }: Fault<P>): boolean => needs === undefined || arena.has.has(needs)
   const faults = withMixed(all.filter(isThere))
   const leftOut = all.filter((fault) => !isThere(fault))
@@ -62,6 +67,8 @@ export function any<P extends Place>(arena: Arena<P>): AnyArena {
 const MIXED: readonly [string, string] = ['mixed', 'mixed-broken']
 /** A trial's overhead: startup, warm-up, shutdown and the check for leftover requests. */
 const BESIDE_SECONDS = 8
+/** How often an isolated fault is repeated if it had no effect. */
+const EXTRA_STRIKES = 2
 
 /** @returns The completed trials. No new trial starts after `signal` has aborted. */
 export async function verify(
@@ -69,13 +76,14 @@ export async function verify(
   options: VerifyOptions,
 ): Promise<Trial[]> {
   const plans = arenas.flatMap((arena) => arena.plans(options))
-  const seconds = Math.max(1, (options.minutes * 60) / Math.max(1, plans.length) - BESIDE_SECONDS)
+  const timedCount = plans.filter(({ isIsolated }) => !isIsolated).length
+  const seconds = Math.max(1, (options.minutes * 60) / Math.max(1, timedCount) - BESIDE_SECONDS)
   const trials: Trial[] = []
   for (const [index, plan] of plans.entries()) {
     const before = options.done?.(plan)
     if (!before && options.signal?.aborted) break
     options.tell.begins(plan, index + 1, plans.length)
-    const ended = before ?? (await plan.run(seconds))
+    const ended = before ?? (await plan.run(plan.isIsolated ? 0 : seconds))
     options.tell.ended(ended)
     trials.push(ended)
   }
@@ -83,7 +91,7 @@ export async function verify(
 }
 
 function withMixed<P extends Place>(all: readonly Fault<P>[]): readonly Fault<P>[] {
-  const kept = all.filter(({ breaks }) => breaks === undefined)
+  const kept = all.filter(({ breaks, isIsolated }) => breaks === undefined && !isIsolated)
   const broken = all.filter(({ breaks }) => breaks !== undefined)
   return [...all, ...mixed(MIXED[0], kept), ...mixed(MIXED[1], broken)]
 }
@@ -96,14 +104,17 @@ function plansOf<P extends Place>(
   const { each, faults, tell, minutes: _minutes, done: _done, ...rest } = options
   const isMixed = ({ name }: Fault<P>): boolean => MIXED.includes(name)
   const chosen = all.filter((fault) =>
-    faults.length > 0 ? faults.includes(fault.name) : isMixed(fault) !== each,
+    faults.length > 0 ? faults.includes(fault.name) : fault.isIsolated || isMixed(fault) !== each,
   )
   return chosen.map((fault) => {
     const planned = { backend: arena.name, fault: fault.name }
     const progress = (struck: number): void => tell.struck(planned, struck)
+    const { isIsolated = false } = fault
+    const maxStrikes = options.strikes + (isIsolated ? EXTRA_STRIKES : 0)
     return {
       ...planned,
-      run: (seconds) => trial(arena, fault, { ...rest, seconds, progress }),
+      isIsolated,
+      run: (seconds) => trial(arena, fault, { ...rest, seconds, maxStrikes, progress }),
     }
   })
 }
