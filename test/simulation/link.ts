@@ -41,6 +41,8 @@ export class Link implements Backend {
   readonly #sendsLists: boolean
   readonly #wallMs: () => number
   readonly #listeners = new Set<() => void>()
+  /** For each name, resolves when its latest `acquire` has been executed. */
+  readonly #lastAcquire = new Map<string, Promise<unknown>>()
   /** Callbacks that fail each in-flight call. */
   readonly #open = new Set<(error: BackendError) => void>()
 
@@ -60,9 +62,10 @@ export class Link implements Backend {
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
+    const lastOfBatch = new Map<string, Promise<unknown>>()
     return this.#sendsLists
-      ? this.#send(commands)
-      : commands.flatMap((command) => this.#send([command]))
+      ? this.#send(commands, lastOfBatch)
+      : commands.flatMap((command) => this.#send([command], lastOfBatch))
   }
 
   subscribe(hear: (hint: BackendEvent) => void): () => void {
@@ -98,13 +101,48 @@ export class Link implements Backend {
     for (const end of this.#listeners) end()
   }
 
-  #send<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
+  /**
+   * Executes a message after those that the contract orders before it: earlier commands of its batch
+   * for the same name, and earlier `acquire` commands for the same name.
+   *
+   * @returns The function to call when the message arrives.
+   */
+  #inContractOrder<T>(
+    commands: readonly Command[],
+    lastOfBatch: Map<string, Promise<unknown>>,
+    execute: () => Promise<T>,
+  ): () => Promise<T> {
+    let markExecuted = (): void => {}
+    const executed = new Promise<void>((resolve) => (markExecuted = resolve))
+    const chains = commands.flatMap((command) =>
+      (command.op === 'acquire' ? [lastOfBatch, this.#lastAcquire] : [lastOfBatch]).map(
+        (chain) => [chain, getQueueName(command)] as const,
+      ),
+    )
+    const predecessors = chains.flatMap(([chain, name]) => chain.get(name) ?? [])
+    for (const [chain, name] of chains) chain.set(name, executed)
+    return async () => {
+      await Promise.all(predecessors)
+      const results = execute()
+      markExecuted()
+      return results
+    }
+  }
+
+  #send<C extends Command>(
+    commands: readonly C[],
+    lastOfBatch: Map<string, Promise<unknown>>,
+  ): readonly Promise<CommandResult<C>>[] {
     const first = commands[0]!
     const sentMs = this.#wallMs()
     const outcomes = new Promise<readonly unknown[]>((resolve, reject) => {
-      const answer = this.#wire.send(kindOf(first), this.#far, getQueueName(first), () =>
-        Promise.all(this.#far.execute(this.#wire.inbox.process, commands, sentMs)),
-      )
+      const { world, inbox } = this.#wire
+      const execute = () => Promise.all(this.#far.execute(inbox.process, commands, sentMs))
+      const arrive =
+        world.keepsOrder && world.healed()
+          ? this.#inContractOrder(commands, lastOfBatch, execute)
+          : execute
+      const answer = this.#wire.send(kindOf(first), this.#far, getQueueName(first), arrive)
       this.#open.add(reject)
       answer.then(resolve, reject).finally(() => this.#open.delete(reject))
     })

@@ -38,6 +38,8 @@ const { values } = wordsOf(import.meta.url, {
  */
 const HARMFUL_FROM = 1000
 
+// Slow acquisitions are expected here, and their warnings would bury the results.
+process.removeAllListeners('warning')
 // Every schedule creates many errors whose stack traces are never read.
 Error.stackTraceLimit = values.trace ? 10 : 0
 process.exitCode = (await (values.mutants || values.mutant !== undefined ? catchAll() : simulate()))

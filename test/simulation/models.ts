@@ -1,6 +1,8 @@
 /** The simulated backends. Each has a plan generator and a list of mutants. */
 import { etcdMutants } from './etcd/mutants.ts'
 import { etcdPlanOf } from './etcd/plan.ts'
+import { flowControlMutants } from './flow-control-mutants.ts'
+import { withLoad } from './load.ts'
 import { memoryMutants } from './memory/mutants.ts'
 import { memoryPlanOf } from './memory/plan.ts'
 import type { Mutant } from './mutant.ts'
@@ -14,9 +16,12 @@ export interface Model {
 }
 
 export const MODELS = {
-  memory: { planOf: memoryPlanOf, mutants: memoryMutants },
-  register: { planOf: registerPlanOf, mutants: registerMutants },
-  etcd: { planOf: etcdPlanOf, mutants: etcdMutants },
+  memory: {
+    planOf: (seed) => withLoad(memoryPlanOf(seed)),
+    mutants: [...memoryMutants, ...flowControlMutants],
+  },
+  register: { planOf: (seed) => withLoad(registerPlanOf(seed)), mutants: registerMutants },
+  etcd: { planOf: (seed) => withLoad(etcdPlanOf(seed)), mutants: etcdMutants },
 } as const satisfies Record<string, Model>
 
 export type ModelName = keyof typeof MODELS

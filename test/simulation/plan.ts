@@ -18,6 +18,8 @@ export interface Plan {
   readonly network: Network
   readonly processes: readonly ProcessPlan[]
   readonly faults: readonly FaultPlan[]
+  /** Whether the processes have bursts and small limits. See load.ts. */
+  readonly hasLoad?: boolean
 }
 
 /** The plan of the server that the processes use. */
@@ -85,10 +87,22 @@ export interface ProcessPlan {
   readonly waiterTtlMs: number
   readonly claimTimeoutMs: number
   readonly requestTimeoutMs: number
+  /** The upper bound of the dispatcher's window. Defaults to the library's. */
+  readonly maxInFlight?: number | undefined
+  /** How many callers of one name may wait on the server. Defaults to the library's limit. */
+  readonly maxWaitersPerName?: number | undefined
+  readonly bursts?: readonly BurstPlan[]
   /** Each lane runs its tasks sequentially. */
   readonly lanes: readonly (readonly TaskPlan[])[]
   /** Whether a batch of commands is sent as one message. */
   readonly sendsLists: boolean
+}
+
+/** Concurrent tasks. Those without a gap start in the same tick. */
+export interface BurstPlan {
+  /** The delay from the start of the process. */
+  readonly afterMs: number
+  readonly tasks: readonly TaskPlan[]
 }
 
 export type Shape = 'mutex' | 'read' | 'write' | 'semaphore'
@@ -116,6 +130,10 @@ export interface TaskPlan {
   /** If nonzero, the task is a job that succeeds and is due again after this time. */
   readonly everyMs: number
   readonly maxHoldMs: number | undefined
+  /** The task does not await its release before it tries the lock again. No other task uses it. */
+  readonly triesAfterRelease?: boolean
+  /** In a burst, the `waitMs` of a second call that the task makes as soon as its first has ended. */
+  readonly repeatWaitMs?: number
 }
 
 /** `watch`: an `inspect` or a subscription. `connect`: a new connection. */
@@ -324,4 +342,22 @@ function waitOf(random: Random, ttlMs: number): number {
  */
 export function sleeps(faults: readonly FaultPlan[], process: string): boolean {
   return faults.some((fault) => fault.kind === 'sleep' && fault.process === process)
+}
+
+/** Returns the time when the last fault has ended and all messages that it delayed have arrived. */
+export function getHealedAt({ faultsUntilMs, network, faults, allowance }: Plan): number {
+  const late = faults.map((fault) => {
+    switch (fault.kind) {
+      case 'message':
+        return faultsUntilMs + 2 * fault.ms
+      case 'pause':
+      case 'sleep':
+        return fault.atMs + fault.forMs + 1000
+      case 'crash':
+        return fault.atMs + fault.restartAfterMs
+      default:
+        return 0
+    }
+  })
+  return Math.max(faultsUntilMs + allowance.healMs + 3 * network.tailMs + 100, ...late)
 }

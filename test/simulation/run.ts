@@ -8,10 +8,11 @@ import { SimulatedTime } from '../../src/testing/simulated.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { CheckOptions } from '../../verify/checkers/index.ts'
 import { check } from '../../verify/checkers/index.ts'
-import type { Event, Violation } from '../../verify/history.ts'
+import type { Event, History, Violation } from '../../verify/history.ts'
 import { MemoryRecorder, historyOf } from '../../verify/history.ts'
 import { Cluster } from './etcd/cluster.ts'
 import { Coordinator } from './memory/coordinator.ts'
+import { checkFlowControl } from './flow-control.ts'
 import type { Library } from './library.ts'
 import type { Subscriber, World } from './wire.ts'
 import { Inbox } from './wire.ts'
@@ -24,6 +25,7 @@ import type {
   SitePlan,
   TaskPlan,
 } from './plan.ts'
+import { getHealedAt } from './plan.ts'
 import { Random } from './random.ts'
 import { DocumentSite } from './cas/site.ts'
 import type { Site } from './site.ts'
@@ -103,6 +105,7 @@ class Schedule {
       now,
       faultsUntilMs: plan.faultsUntilMs,
       healed: () => now() >= plan.faultsUntilMs,
+      keepsOrder: plan.hasLoad ?? false,
       subscribers: new Set<Subscriber>(),
       trace: trace ? (line) => this.#lines.push(`${now().toFixed(2)} ${line}`) : undefined,
     }
@@ -137,7 +140,7 @@ class Schedule {
       for (const each of this.#plan.processes) this.#at(each.startAtMs, () => this.#start(each, 0))
       this.#busy = this.#plan.processes.length
       for (const fault of this.#plan.faults) this.#plant(fault)
-      this.#at(healedAt(this.#plan), () => this.#note('healed', { kind: 'healed' }))
+      this.#at(getHealedAt(this.#plan), () => this.#note('healed', { kind: 'healed' }))
       await this.#work()
       await this.#close()
     } catch (error) {
@@ -152,7 +155,7 @@ class Schedule {
 
   outcome(): Outcome {
     const { events } = this.#recorder
-    const objections = this.#hot ? [hotLoop] : check(historyOf(events), this.#bounds)
+    const objections = this.#hot ? [hotLoop] : this.#check(historyOf(events))
     const isExcused = (violation: Violation): boolean => excuses(this.#site, violation)
     return {
       plan: this.#plan,
@@ -168,10 +171,19 @@ class Schedule {
     }
   }
 
+  #check(history: History): Violation[] {
+    const flowControl = this.#plan.hasLoad ? checkFlowControl(history, this.#plan) : []
+    return [...check(history, this.#bounds), ...flowControl]
+  }
+
   /** Runs until all tasks are done, or until the longest plausible wait has elapsed. */
   async #work(): Promise<void> {
-    const healed = healedAt(this.#plan)
-    const limit = healed + this.#bounds.answerMs + 1000
+    const healed = getHealedAt(this.#plan)
+    // A process that restarts just before the last fault ends runs its bursts again.
+    const burstsMs = this.#plan.processes.flatMap(({ bursts = [] }) =>
+      bursts.map(({ afterMs }) => afterMs),
+    )
+    const limit = healed + 1.02 * Math.max(0, ...burstsMs) + this.#bounds.answerMs + 1000
     while (this.#time.now < limit && (this.#busy > 0 || this.#time.now < healed))
       await this.#time.advance(STEP_MS)
   }
@@ -351,25 +363,10 @@ function excuses({ excuses, fencingTokensUntil }: Site, { checker, events }: Vio
 }
 
 function tasksOf({ processes }: Plan): TaskPlan[] {
-  return processes.flatMap(({ lanes }) => lanes.flat())
-}
-
-/** Returns the time when the last fault has ended and all messages that it delayed have arrived. */
-function healedAt({ faultsUntilMs, network, faults, allowance }: Plan): number {
-  const late = faults.map((fault) => {
-    switch (fault.kind) {
-      case 'message':
-        return faultsUntilMs + 2 * fault.ms
-      case 'pause':
-      case 'sleep':
-        return fault.atMs + fault.forMs + 1000
-      case 'crash':
-        return fault.atMs + fault.restartAfterMs
-      default:
-        return 0
-    }
-  })
-  return Math.max(faultsUntilMs + allowance.healMs + 3 * network.tailMs + 100, ...late)
+  return processes.flatMap(({ lanes, bursts = [] }) => [
+    ...lanes.flat(),
+    ...bursts.flatMap(({ tasks }) => tasks),
+  ])
 }
 
 /**
@@ -391,6 +388,14 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
       sum + holdMs + everyMs + (thinkMs + 40) * accesses + 500,
     0,
   )
+  // With a tiny window, a release may have to wait for one command of each concurrent caller.
+  const windowTurns = Math.max(
+    1,
+    ...processes.map(({ lanes, bursts = [], maxInFlight = Infinity }) => {
+      const callers = bursts.reduce((sum, burst) => sum + burst.tasks.length, lanes.length)
+      return Math.ceil(callers / maxInFlight)
+    }),
+  )
   return {
     guarded,
     tickMs: 1,
@@ -403,7 +408,7 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
       timeoutMs +
       2 * wayMs +
       allowance.noticeMs,
-    releaseMs: allowance.leaveWays * wayMs + allowance.leaveMs,
+    releaseMs: windowTurns * (allowance.leaveWays * wayMs + allowance.leaveMs),
     requestMs,
     spentMs: requestMs + allowance.noticeMs,
     renewedMs: allowance.renewedMs ?? 0,

@@ -52,6 +52,11 @@ function* smaller(plan: Plan): Generator<Plan> {
 }
 
 function* fewerTasks(process: ProcessPlan): Generator<ProcessPlan> {
+  const { bursts = [] } = process
+  for (const each of without(bursts)) yield { ...process, bursts: each }
+  for (const [index, burst] of bursts.entries())
+    for (const tasks of without(burst.tasks))
+      yield { ...process, bursts: bursts.with(index, { ...burst, tasks }) }
   for (const [index, lane] of process.lanes.entries()) {
     // Remove tasks from the end, so that the others run as before. Try half of them first.
     for (const count of new Set([Math.floor(lane.length / 2), lane.length - 1]))
@@ -70,6 +75,9 @@ export function report({ plan, events, lines, violations }: Outcome): string {
   const sorted = told.toSorted((a, b) => Number.parseFloat(a) - Number.parseFloat(b))
   return [
     `seed ${plan.seed}, shrunk to ${plan.processes.length} processes and ${plan.faults.length} faults:`,
+    ...plan.processes.flatMap(({ name, maxInFlight, maxWaitersPerName }) =>
+      plan.hasLoad ? `  ${JSON.stringify({ name, maxInFlight, maxWaitersPerName })}` : [],
+    ),
     ...plan.faults.map((fault) => `  ${JSON.stringify(fault)}`),
     ...sorted,
     ...violations.map(({ checker, text }) => `${checker}: ${text}`),

@@ -1,19 +1,16 @@
 import { expect, test } from 'vitest'
-import { etcdPlanOf } from './etcd/plan.ts'
 import { loadLibrary, source } from './library.ts'
-import { memoryPlanOf } from './memory/plan.ts'
 import { MODELS } from './models.ts'
 import { patched } from './mutant.ts'
 import type { Plan } from './plan.ts'
-import { registerPlanOf } from './cas/plan.ts'
 import { run } from './run.ts'
 
 const library = await loadLibrary(source)
 
 test.each([
-  ['one coordinator', memoryPlanOf],
-  ['register', registerPlanOf],
-  ['etcd', etcdPlanOf],
+  ['one coordinator', MODELS.memory.planOf],
+  ['register', MODELS.register.planOf],
+  ['etcd', MODELS.etcd.planOf],
 ])('%s: the same seed gives the same history, event for event', async (_, plan) => {
   for (let seed = 1; seed <= 20; seed += 1) {
     const [one, other] = [
@@ -70,11 +67,11 @@ const EVERYWHERE = [
 const QUEUE = [...EVERYWHERE, 'checked', 'retained']
 
 test.each([
-  ['one coordinator', memoryPlanOf, 100, true, [...QUEUE, 'force-released', 'forgotten']],
-  ['register', registerPlanOf, 100, false, [...QUEUE, 'force-released']],
+  ['one coordinator', MODELS.memory.planOf, 100, true, [...QUEUE, 'force-released', 'forgotten']],
+  ['register', MODELS.register.planOf, 100, false, [...QUEUE, 'force-released']],
   [
     'etcd',
-    etcdPlanOf,
+    MODELS.etcd.planOf,
     300,
     true,
     [...QUEUE, 'forgotten', 'leads', 'steps', 'dies', 'stands', 'resets', 'away'],

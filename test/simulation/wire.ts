@@ -31,6 +31,11 @@ export interface World {
   readonly faultsUntilMs: number
   /** Whether all faults have ended. */
   readonly healed: () => boolean
+  /**
+   * Whether links keep the order that the backend contract promises, once all faults have ended.
+   * Otherwise they reorder all messages, which must be safe too.
+   */
+  readonly keepsOrder: boolean
   /** A misdelivered wakeup may reach any of these subscribers. */
   readonly subscribers: Set<Subscriber>
   readonly trace: ((line: string) => void) | undefined

@@ -8,8 +8,9 @@ import type { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { Mode, Recorder } from '../../verify/history.ts'
 import type { Register } from '../../verify/register.ts'
+import { TRY_AFTER_RELEASE } from './flow-control.ts'
 import type { Library } from './library.ts'
-import type { ProcessPlan, TaskPlan } from './plan.ts'
+import type { BurstPlan, ProcessPlan, TaskPlan } from './plan.ts'
 import { CAPACITY } from './plan.ts'
 import type { Random } from './random.ts'
 import type { Ways } from './site.ts'
@@ -64,9 +65,9 @@ export class Worker {
     this.#plan = plan
     this.#random = random
     this.locks = stage.library.connectWithTimeouts(plan, backend, { runtime, grace: 500 })
-    this.done = Promise.all(plan.lanes.map((lane) => this.#work(lane))).then(
-      () => (this.idle = true),
-    )
+    const lanes = plan.lanes.map((lane) => this.#work(lane))
+    const bursts = (plan.bursts ?? []).map((burst) => this.#burst(burst))
+    this.done = Promise.all([...lanes, ...bursts]).then(() => (this.idle = true))
   }
 
   /** Records an acknowledged renewal. */
@@ -81,9 +82,24 @@ export class Worker {
     }
   }
 
-  async #perform(task: TaskPlan): Promise<void> {
-    this.#asked += 1
-    const hold = `${this.name}.${this.#asked}`
+  async #burst({ afterMs, tasks }: BurstPlan): Promise<void> {
+    await this.#pause(afterMs)
+    await Promise.all(
+      tasks.map(async (task) => {
+        if (task.gapMs > 0) await this.#pause(task.gapMs)
+        // The requests of an earlier life of this process must not compete for a private name.
+        await this.#perform(
+          task.triesAfterRelease
+            ? { ...task, name: `${task.name} of ${this.name}`, accesses: 0 }
+            : task,
+        )
+        if (task.repeatWaitMs !== undefined)
+          await this.#perform({ ...task, waitMs: task.repeatWaitMs })
+      }),
+    )
+  }
+
+  async #perform(task: TaskPlan, hold = `${this.name}.${(this.#asked += 1)}`): Promise<void> {
     const name = queueOf(task)
     this.#note({ kind: 'ask', hold, name, waits: task.waitMs > 0 })
     try {
@@ -111,7 +127,12 @@ export class Worker {
     if (!lease) return this.#note({ kind: 'gave-up', hold, code: 'LOCK_HELD' })
     await this.#use(task, hold, lease)
     this.#note({ kind: 'released', hold })
-    this.#note({ kind: 'answered', hold, outcome: await lease.release() })
+    const released = lease.release()
+    const tried =
+      task.triesAfterRelease &&
+      this.#perform({ ...task, waitMs: 0, triesAfterRelease: false }, hold + TRY_AFTER_RELEASE)
+    this.#note({ kind: 'answered', hold, outcome: await released })
+    if (tried) await tried
   }
 
   #options(task: TaskPlan, hold: string): AcquireOptions & { permits?: number } {

@@ -1,0 +1,161 @@
+/** Mutants of the client's flow control. Only plans with load can detect them: see load.ts. */
+import type { Mutant } from './mutant.ts'
+
+const BARRIER = 'core/release-barrier.ts'
+const DISPATCHER = 'core/dispatcher.ts'
+const LOCAL_QUEUE = 'core/local-queue.ts'
+
+export const flowControlMutants: readonly Mutant[] = [
+  {
+    name: 'local-queue-is-lifo',
+    mistake: 'the newest local waiter is admitted first',
+    patches: [
+      {
+        file: LOCAL_QUEUE,
+        find: 'fifo.push({ waiter, onAdmitted })',
+        replace: 'fifo.push({ waiter, onAdmitted }, -nodes.size)',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'waiter-slot-is-lost',
+    mistake: 'a freed waiter slot is not passed on to the next local waiter',
+    patches: [
+      {
+        file: LOCAL_QUEUE,
+        find: 'if (!next) return\n',
+        replace: 'if (!next || waiter.fencingToken === 0) return\n',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'cancelled-waiter-is-admitted',
+    mistake: 'a local waiter that has given up stays in the local queue, and later takes a slot',
+    patches: [
+      {
+        file: LOCAL_QUEUE,
+        find: 'if (index < 0) return this.#removeLocal(waiter)',
+        replace: 'if (index < 0) return',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'waiter-limit-is-ignored',
+    mistake: 'one caller too many waits on the server',
+    patches: [
+      {
+        file: LOCAL_QUEUE,
+        find: 'this.#admitted.length >= this.#limit',
+        replace: 'this.#admitted.length > this.#limit',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'try-overtakes-local-waiters',
+    mistake: 'a try is sent although callers wait locally',
+    patches: [
+      {
+        file: LOCAL_QUEUE,
+        find: 'if (this.localCount === 0) return false',
+        replace: 'if (this.localCount >= 0) return false',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'try-overtakes-release',
+    mistake: 'a try does not wait for an earlier release of its name',
+    patches: [
+      {
+        file: BARRIER,
+        find: '(isBlockingAcquire && chain.blockedCount === 0)',
+        replace: "command.op === 'acquire'",
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'acquire-overtakes-blocked-try',
+    mistake: 'a blocking acquire overtakes a try that waits for a release',
+    patches: [{ file: BARRIER, find: ' && chain.blockedCount === 0', replace: '' }],
+    seedsMax: 600,
+  },
+  {
+    name: 'barrier-stays-closed',
+    mistake: 'a release that has failed still blocks the commands behind it',
+    patches: [
+      {
+        file: DISPATCHER,
+        find: '    this.#settle(call)\n    call.handler.onError(error)',
+        replace:
+          "    this.#freeSlot(call)\n    call.isSettled = call.command?.op !== 'release'\n    if (call.isSettled) this.#settle(call)\n    call.handler.onError(error)",
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'window-slot-leaks',
+    mistake: 'a command that has timed out or lost its connection keeps its slot in the window',
+    patches: [
+      {
+        file: DISPATCHER,
+        find: '    if (call.backlogNode) this.#dequeue(call)\n    this.#freeSlot(call)\n',
+        replace:
+          '    if (call.backlogNode) this.#dequeue(call)\n    if (!call.wasInterrupted && !call.inFlightNode?.isLinked) this.#freeSlot(call)\n',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'freed-slot-stays-unused',
+    mistake: 'a freed slot in the window does not wake the backlog',
+    patches: [
+      {
+        file: DISPATCHER,
+        find: '    if (this.#backlog.size > 0) this.#scheduleFlush()\n',
+        replace: '',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'backlog-is-lifo',
+    mistake: 'the newest queued command is sent first',
+    patches: [
+      {
+        file: DISPATCHER,
+        find: 'push(call, call.handler.deadline)',
+        replace: 'push(call, call.handler.deadline ?? -call.submittedAt)',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'cancelled-acquire-is-sent',
+    mistake: 'a queued acquire is still sent after its caller has given up, and is never released',
+    patches: [
+      {
+        file: DISPATCHER,
+        find: 'if (!pending.wasSent) this.#settle(pending)',
+        replace: 'if (!pending.wasSent) Object.assign(pending.handler, { onResult() {} })',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'queueing-counts-as-outage',
+    mistake: 'a queued command times out although the server is making progress',
+    patches: [
+      {
+        file: DISPATCHER,
+        find: 'Math.max(node.value.submittedAt, this.#liveness.progressAt)',
+        replace: 'node.value.submittedAt',
+      },
+    ],
+    seedsMax: 600,
+  },
+]

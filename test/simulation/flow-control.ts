@@ -1,0 +1,84 @@
+/**
+ * Checks what a client's own queues promise to callers that start after the last fault. During a
+ * fault, a request may be retried, and then takes a new place in the server's queue.
+ */
+import type { History, Hold, Violation } from '../../verify/history.ts'
+import { byName, evidence } from '../../verify/history.ts'
+import type { Plan } from './plan.ts'
+import { getHealedAt } from './plan.ts'
+
+/** The suffix of the hold id of a try that directly follows the release of the same lock. */
+export const TRY_AFTER_RELEASE = '.try'
+
+export function checkFlowControl(history: History, plan: Plan): Violation[] {
+  const healedAt = getHealedAt(plan)
+  const holds = [...history.holds.values()].filter(({ ask }) => ask && ask.at > healedAt)
+  return [
+    ...checkCallOrder(holds, history),
+    ...checkWaiterLimit(holds, history, plan),
+    ...checkTriesAfterRelease(holds),
+  ]
+}
+
+/**
+ * The callers of one client and name enter the server's queue in call order. From there on,
+ * `fifo-order` applies. Only a caller's first request counts, because a waiter whose lease expires
+ * is queued again at the end.
+ */
+function checkCallOrder(holds: readonly Hold[], { events }: History): Violation[] {
+  const entries = byName(
+    events.filter((event) => event.kind === 'entered'),
+    ({ hold }) => hold ?? '',
+  )
+  const served = holds.flatMap((hold) => {
+    const [entry] = entries.get(hold.id) ?? []
+    return hold.granted && entry ? { hold, entry } : []
+  })
+  const groups = byName(served, ({ hold, entry }) => `${hold.process} ${entry.name}`)
+  return [...groups.values()].flatMap((group) =>
+    group.flatMap(({ hold, entry }, index) => {
+      const overtaken = group.slice(0, index).find((earlier) => {
+        // A try need not wait for local waiters with which it can share the lock.
+        const mayPass = !hold.ask!.waits && entry.weight + earlier.entry.weight <= entry.capacity
+        return entry.fencingToken < earlier.entry.fencingToken && !mayPass
+      })
+      if (!overtaken) return []
+      const text = `${hold.id} overtook ${overtaken.hold.id}, which called first`
+      return { checker: 'call-order', text, events: evidence(overtaken.hold, hold) }
+    }),
+  )
+}
+
+/** At most `maxWaitersPerName` callers of one client wait for the same name on the server. */
+function checkWaiterLimit(holds: readonly Hold[], { events }: History, plan: Plan): Violation[] {
+  const blocking = holds.filter(({ ask }) => ask!.waits)
+  const eventsByHold = byName(events, (event) => ('hold' in event && event.hold) || '')
+  const waits = blocking.flatMap((hold) => {
+    const own = eventsByHold.get(hold.id) ?? []
+    const entry = own.find((event) => event.kind === 'entered')
+    const end = own.find(({ kind }) => ['holds', 'granted', 'left', 'gave-up'].includes(kind))
+    return entry ? { hold, entry, until: end?.at ?? Infinity } : []
+  })
+  const groups = byName(waits, ({ hold, entry }) => `${hold.process} ${entry.name}`)
+  return [...groups.values()].flatMap((group) =>
+    group.flatMap(({ hold, entry }) => {
+      const process = plan.processes.find(({ name }) => name === hold.process.split('/', 1)[0])
+      const waiting = group.filter((each) => each.entry.at <= entry.at && entry.at < each.until)
+      if (waiting.length <= (process?.maxWaitersPerName ?? Infinity)) return []
+      const text = `${waiting.length} callers of ${hold.process} wait for "${entry.name}" on the server`
+      return { checker: 'waiter-limit', text, events: waiting.map((each) => each.entry) }
+    }),
+  )
+}
+
+/** `release()` and then `tryAcquire()` succeeds without an `await`, if no other caller competes. */
+function checkTriesAfterRelease(holds: readonly Hold[]): Violation[] {
+  const byId = new Map(holds.map((hold) => [hold.id, hold]))
+  return holds.flatMap((released) => {
+    const next = byId.get(released.id + TRY_AFTER_RELEASE)
+    // A lease that has reached `maxHold` stays on the server for a grace period.
+    if (released.lost || next?.gaveUp?.code !== 'LOCK_HELD') return []
+    const text = `${next.id} was refused because it overtook the release of ${released.id}`
+    return { checker: 'call-order', text, events: evidence(released, next) }
+  })
+}
