@@ -188,6 +188,11 @@ export class Acquisition implements Waiter, Closable {
     this.#hasProgress = queue.hasReply || this.#getDispatcherProgressAt() !== undefined
     // The caller's time without a reply started when it called, not when it was admitted.
     if (queue.repliedAt < this.startedAt) this.#adoptOutage(queue, false)
+    // A caller that was waiting locally during a data loss observes the grace period too.
+    const graceMs = queue.dataLossAt + DATA_LOSS_GRACE_MS - this.#now
+    if (graceMs <= 0 || queue.dataLossAt < this.startedAt) return
+    await this.#sleep(graceMs)
+    this.checkAfterExpiry()
   }
 
   /**
@@ -351,6 +356,7 @@ export class Acquisition implements Waiter, Closable {
 
   /** Gives the previous holder time to stop after the server has lost the queue. */
   awaitGracePeriod(): Promise<void> {
+    if (this.#queue) this.#queue.dataLossAt = this.#now
     return this.#sleep(DATA_LOSS_GRACE_MS)
   }
 

@@ -51,6 +51,8 @@ export class LocalQueue {
   repliedAt: number = -Infinity
   /** The outage that the admitted callers are in. Local waiters share it. */
   outage: Outage | undefined
+  /** When an admitted caller last noticed a data loss. A reading of the timeout clock. */
+  dataLossAt: number = -Infinity
   /** An `inspect` in flight, which all waiters share for their reports and errors. */
   pendingSnapshot: Promise<QueueSnapshot | null> | undefined
 

@@ -69,6 +69,21 @@ test('after data loss, a waiter is granted the lock only after the previous hold
   expect(await time.runUntilSettled(stateAtGrant)).toBe('lost')
 })
 
+test('after data loss, a local waiter also pauses if the waiters ahead of it give up', async () => {
+  const time = simulatedTime()
+  const { forgetful, forget } = forgetfulServer(time.runtime())
+  const withoutEvents: Backend = { ...forgetful, subscribe: () => () => {} }
+  const lease = await connect(withoutEvents, { runtime: time.runtime() }).acquire('job')
+  const locks = connect(forgetful, { runtime: time.runtime() })
+  // These callers take all waiter slots, and time out during the pause.
+  const impatient = Array.from({ length: 32 }, () => locks.acquire('job', { wait: 600 }))
+  void Promise.allSettled(impatient)
+  const stateAtGrant = locks.acquire('job').then(() => lease.state)
+  await time.advance(500)
+  forget()
+  expect(await time.runUntilSettled(stateAtGrant)).toBe('lost')
+})
+
 test('the age of a waiter includes the time that it waited before the data loss', async () => {
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
