@@ -156,7 +156,8 @@ class Schedule {
   outcome(): Outcome {
     const { events } = this.#recorder
     const objections = this.#hot ? [hotLoop] : this.#check(historyOf(events))
-    const isExcused = (violation: Violation): boolean => excuses(this.#site, violation)
+    const queuedAt = this.#plan.hasLoad ? getFirstQueueTimes(events) : new Map<string, number>()
+    const isExcused = (violation: Violation): boolean => excuses(this.#site, violation, queuedAt)
     return {
       plan: this.#plan,
       events,
@@ -349,16 +350,37 @@ class Schedule {
 
 const OVERLAPS = new Set(['exclusion', 'backed'])
 
-/** Whether a violation is explained by faults that the guarantees do not cover. */
-function excuses({ excuses, fencingTokensUntil }: Site, { checker, events }: Violation): boolean {
+/** Returns when each hold first reached the server's queue. */
+function getFirstQueueTimes(events: readonly Event[]): Map<string, number> {
+  const times = new Map<string, number>()
+  for (const event of events)
+    if (event.kind === 'entered' && event.hold !== undefined && !times.has(event.hold))
+      times.set(event.hold, event.at)
+  return times
+}
+
+/**
+ * Whether a violation is explained by faults that the guarantees do not cover.
+ *
+ * @param queuedAt - When callers reached the server. One that waited in its client's own queue
+ *   during a data loss knows as little about the previous holder as a new caller.
+ */
+function excuses(
+  { excuses, fencingTokensUntil }: Site,
+  { checker, events }: Violation,
+  queuedAt: ReadonlyMap<string, number>,
+): boolean {
   const granted = Math.max(...events.map(({ kind, at }) => (kind === 'granted' ? at : 0)))
   if (checker === 'fence-order') return granted >= fencingTokensUntil
   if (!OVERLAPS.has(checker)) return false
   const asked = events.flatMap((event) => (event.kind === 'ask' ? [event.at] : []))
+  const arrived = events.flatMap((event) =>
+    event.kind === 'ask' ? (queuedAt.get(event.hold) ?? event.at) : [],
+  )
   const left = Math.max(...events.map(({ kind, at }) => (kind === 'left' ? at : 0)))
   return excuses.some(
     ({ at, until, since = -Infinity }) =>
-      at <= Math.max(granted, left) && Math.min(...asked) <= until && Math.max(...asked) >= since,
+      at <= Math.max(granted, left) && Math.min(...asked) <= until && Math.max(...arrived) >= since,
   )
 }
 
