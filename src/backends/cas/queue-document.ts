@@ -129,6 +129,8 @@ export class QueueDocument implements PollTarget {
   #isClosed = false
   /** Whether the document may have changed, so it must be read even without a pending command. */
   #needsRefresh = false
+  /** The version on which a write without a reply was based. That write may still be applied. */
+  #interruptedWriteVersion: string | undefined
   /** The fencing tokens of this client's waiters. */
   readonly #waiterFencingTokens = new Set<number>()
   #queueFrontSummaryJson = '[]'
@@ -241,10 +243,18 @@ export class QueueDocument implements PollTarget {
       return UNCONFIRMED_RELEASES.has(command) || result
     })
     const next = serializeWorkingCopy(copy)
+    // An interrupted write could add a request after its release has found nothing. A new version
+    // makes that write conflict.
+    const mustFenceWrite =
+      copy.version === this.#interruptedWriteVersion &&
+      batch.some(({ command }) => command.op === 'release')
     const isReadOnly =
+      !mustFenceWrite &&
       next.tableJson === copy.tableJson &&
       !batch.some(({ command }, index) => mustBeDurable(command, results[index]))
     const markUnconfirmed = (error: unknown): never => {
+      if (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
+        this.#interruptedWriteVersion = copy.version
       for (const [index, { command }] of batch.entries())
         if (command.op === 'release' && results[index] === true) UNCONFIRMED_RELEASES.add(command)
       throw error

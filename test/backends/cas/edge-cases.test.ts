@@ -54,6 +54,21 @@ test('a join that arrives after its caller has left does not block the name', as
   expect(await scene.join(scene.process())).toMatchObject({ status: 'held' })
 })
 
+test('a release without a tombstone also stops an interrupted write of the same client', async () => {
+  const scene = new Scene()
+  const writes: (() => Promise<boolean>)[] = []
+  const backend = scene.process({}, (store) => ({
+    compareAndSet: async (change) => {
+      if (writes.push(() => store.compareAndSet(change)) === 1) throw new Error('no reply')
+      return store.compareAndSet(change)
+    },
+  }))
+  const entry = scene.entry({ ttlMs: 60_000 })
+  await expect(scene.join(backend, entry)).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  expect(await scene.leave(backend, entry)).toBe(false)
+  expect(await writes[0]!()).toBe(false)
+})
+
 test('whoever releases a lease that was taken away meanwhile is told so, though it remembers the document', async () => {
   const scene = new Scene()
   const [first, second] = [scene.process(), scene.process()]
