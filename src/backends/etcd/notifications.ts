@@ -85,6 +85,11 @@ export class Notifications {
     )
   }
 
+  /** Tells the client that a command for this name is slow although etcd is responding. */
+  reportContention(name: string): void {
+    this.#listeners.emit({ type: 'contention', name })
+  }
+
   /** Starts to emit events when the request is granted or deleted. */
   watch(request: WatchedRequest): void {
     if (!this.#isClosed) this.#getOrCreateCache(request.name).watchRequest(request)

@@ -170,6 +170,7 @@ export class LocalRequests {
         : waiting
     if (ahead === holders.length) {
       if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
+      notifications.reportContention(ref.name)
       // The first holder's lease has run out, but etcd has not deleted its key yet. Check again
       // shortly, because the lock is about to become free.
       return this.#renewAfterHolderExpiry(ref, ttlMs, waiting)
