@@ -108,7 +108,7 @@ export const memoryMutants: readonly Mutant[] = [
         replace: "if (this.#state === 'granted') return this.#cancelRequest()\n",
       },
     ],
-    seedsMax: 400,
+    seedsMax: 5000,
   },
   {
     name: 'last-in-first-out',
