@@ -50,16 +50,4 @@ export const registerMutants: readonly Mutant[] = [
     ],
     seedsMax: 100,
   },
-  {
-    name: 'time-goes-back',
-    mistake: 'when the clock of the store is set back, leases last longer',
-    patches: [
-      {
-        file: table,
-        find: 'Math.min(getServerRemainingMs(entry, now), ',
-        replace: 'Math.min(getServerRemainingMs(entry, now), Infinity + ',
-      },
-    ],
-    seedsMax: 1000,
-  },
 ]

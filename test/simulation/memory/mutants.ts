@@ -213,4 +213,16 @@ export const memoryMutants: readonly Mutant[] = [
     ],
     seedsMax: 400,
   },
+  {
+    name: 'time-goes-back',
+    mistake: 'when the clock of the server is set back, leases last longer',
+    patches: [
+      {
+        file: table,
+        find: 'Math.min(getServerRemainingMs(entry, now), ',
+        replace: 'Math.min(getServerRemainingMs(entry, now), Infinity + ',
+      },
+    ],
+    seedsMax: 600,
+  },
 ]
