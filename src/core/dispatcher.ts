@@ -191,7 +191,9 @@ export class Dispatcher {
     const pending = call as PendingCall
     if (!pending.wasSent) return this.getProgressSince(pending.submittedAt)
     const ageMs = this.#timing.timeouts.now() - pending.submittedAt
-    const limitMs = Math.min(ageMs, this.#limits.requestTimeoutMs)
+    // Progress on its name takes up to three watchdog runs to be credited. Until then, a command
+    // that is queued behind others for the same name must not count as overtaken.
+    const limitMs = Math.min(Math.max(ageMs, 6 * MIN_SILENCE_MS), this.#limits.requestTimeoutMs)
     const progressAt = this.#liveness.getProgressAt(pending, limitMs)
     return progressAt > pending.submittedAt ? progressAt : undefined
   }
