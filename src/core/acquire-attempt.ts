@@ -278,7 +278,9 @@ export class AcquireAttempt implements Renewable {
 
   /** Handles the caller's deadline while the `acquire` is pending. */
   #handleCallerDeadline(): void {
-    this.#acquisition.recordProgress(this.#deps.dispatcher.getProgressAt(this.#call))
+    const { dispatcher } = this.#deps
+    if (dispatcher.isProgressing(this.#call))
+      this.#acquisition.recordProgress(dispatcher.getProgressAt(this.#call))
     // Without an explicit `wait`, progress has lifted the deadline.
     if (this.#acquisition.deadline === Infinity) return
     const error = this.#acquisition.createBusyError()

@@ -36,7 +36,7 @@ export async function acquire(
     options.signal?.throwIfAborted()
     // A try never waits on the server, so it needs no waiter slot.
     if (waitMs === 0 && localQueues.get(queueName)?.blocksTry(weight, capacity))
-      throw new LockHeldError(name, undefined)
+      throw new LockHeldError(name, 'an earlier caller')
     const admission = waitMs > 0 ? acquisition.enterLocalQueue() : undefined
     if (admission) await admission
     for (let isFirst = !admission; ; isFirst = false) {

@@ -137,8 +137,10 @@ export class Acquisition implements Waiter, Closable {
   get outageMessage(): string | undefined {
     const isLocalWaiter = this.#queue?.countAhead(this) !== undefined
     const outage = isLocalWaiter ? this.#queue?.outage : this.#outage
-    if (!outage) return undefined
-    return getServerError(outage)?.message ?? this.#describeOutage(outage, 'is not responding')
+    const isStuck = this.#call?.isQueued && !this.#deps.dispatcher.isProgressing(this.#call)
+    if (!outage && !isStuck) return undefined
+    const serverError = outage && getServerError(outage)
+    return serverError?.message ?? this.#describeOutage(outage?.cause, 'is not responding')
   }
 
   get isInOutage(): boolean {
@@ -440,11 +442,11 @@ export class Acquisition implements Waiter, Closable {
       ? 'cannot be reached'
       : `did not respond within ${formatDuration(outageMs)}`
     const advice = waitMs > 0 && !hasExplicitTimeout ? '. To retry during an outage, set wait' : ''
-    const message = `"${name}": ${this.#describeOutage(outage, problem)}${advice}`
+    const message = `"${name}": ${this.#describeOutage(cause, problem)}${advice}`
     return new UnavailableError(name, message, cause === undefined ? undefined : { cause })
   }
 
-  #describeOutage({ cause }: Outage, problem: string): string {
+  #describeOutage(cause: unknown, problem: string): string {
     const reason = cause === undefined ? '' : `: ${getErrorMessage(cause)}`
     return `the server (${this.#deps.backend.kind}) ${problem}${reason}`
   }

@@ -198,6 +198,14 @@ export class Dispatcher {
     return progressAt > pending.submittedAt ? progressAt : undefined
   }
 
+  /** Whether a call has seen progress in the second half of its wait, or only a normal silence. */
+  isProgressing(call: Call): boolean {
+    const now = this.#timing.timeouts.now()
+    const ageMs = now - (call as PendingCall).submittedAt
+    const silenceMs = now - (this.getProgressAt(call) ?? -Infinity)
+    return silenceMs < Math.max(ageMs / 2, this.#liveness.normalSilenceMs)
+  }
+
   /** Returns the last progress for a caller that has been queued locally since `queuedAt`. */
   getProgressSince(queuedAt: number): number | undefined {
     const { progressAt, normalSilenceMs } = this.#liveness

@@ -257,13 +257,14 @@ export function formatHeadline(
   }
   const held = locks.filter(({ holders }) => holders.some(({ retained }) => !retained)).length
   const waiting = countWaiters(locks)
+  const atLeast = locks.some((lock) => lock.mayHaveMoreWaiters) ? 'at least ' : ''
   const isFree = held === 0 && waiting === 0
   const waits =
     waiting === 0
       ? 'nobody is waiting'
       : waiting === 1
         ? 'one caller is waiting'
-        : `${formatCount(waiting, 'caller')} are waiting`
+        : `${atLeast}${formatCount(waiting, 'caller')} are waiting`
   const state = isFree
     ? 'nothing is locked'
     : `${formatCount(held, 'lock')} ${held === 1 ? 'is' : 'are'} held, and ${waits}`

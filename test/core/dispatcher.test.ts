@@ -136,6 +136,18 @@ test('when the server makes no progress, all queued callers get UNAVAILABLE afte
   expect(patient).toEqual({ UNAVAILABLE: 3000 })
 })
 
+test('callers whose server stops replying early in their wait are told of an outage', async () => {
+  const slow = collect('holdfast:slow-acquire')
+  const server = createSlowServer(1)
+  const { time, locks } = server
+  const counts = tally(1000, (index) => locks.acquire(`a:${index}`, { wait: '1s' }))
+  tally(1, () => locks.acquire('patient', { wait: '1m' }))
+  server.getDelayMs = () => Infinity
+  await time.advance(5010)
+  expect(counts).toEqual({ ok: 32, UNAVAILABLE: 968 })
+  expect(slow.map(({ message }) => message)).toEqual([expect.stringContaining('not responding')])
+})
+
 test('a hung shard fails only its own names, even if they fill the window', async () => {
   const server = createSlowServer(1)
   const { time, locks } = server

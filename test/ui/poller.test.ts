@@ -177,7 +177,8 @@ test('a row shows when more callers may be waiting locally', async () => {
   const { time, board, others } = scene()
   for (let count = 0; count < 50; count += 1) void others.acquire('hot')
   await time.flush()
-  const { rows } = await time.runUntilSettled(board.snapshot({}, false))
+  const { rows, title } = await time.runUntilSettled(board.snapshot({}, false))
+  expect(title).toContain('at least 32 callers are waiting')
   expect(rows).toMatchObject([{ waiterCount: 32, mayHaveMoreWaiters: true }])
 })
 
