@@ -105,6 +105,10 @@ export class Acquisition implements Waiter, Closable {
     return this.options.weight
   }
 
+  get isUnsent(): boolean {
+    return this.#call === undefined
+  }
+
   get parentLock(): ParentLock | undefined {
     return this.caller.metadata?.parentLock
   }

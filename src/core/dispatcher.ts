@@ -546,17 +546,16 @@ export class Dispatcher {
 
   #resetIfSilent(now: number): void {
     if (!this.#backend.resetConnections) return
-    let idleMs = Infinity
+    let cause: { readonly call: PendingCall; readonly idleMs: number } | undefined
     for (const call of this.#inFlight) {
       if (!call.command) continue
-      const delayMs = this.#liveness.getResetDelayMs(
-        call.handler.withinMs ?? this.#getTimeoutMs(call),
-      )
-      if (this.#isDue(this.#liveness.getResetAt(call, delayMs), now))
-        idleMs = Math.min(idleMs, delayMs)
+      const withinMs = call.handler.withinMs ?? this.#getTimeoutMs(call)
+      const idleMs = this.#liveness.getResetDelayMs(withinMs)
+      const isDue = this.#isDue(this.#liveness.getResetAt(call, idleMs), now)
+      if (isDue && idleMs < (cause?.idleMs ?? Infinity)) cause = { call, idleMs }
     }
-    if (idleMs === Infinity || !this.#backend.resetConnections(idleMs)) return
-    this.#liveness.recordReset(now)
+    if (cause && this.#backend.resetConnections(cause.idleMs))
+      this.#liveness.recordReset(cause.call, now)
   }
 
   #expireInFlight(now: number): PendingCall[] {

@@ -52,7 +52,8 @@ export class Liveness {
   /** The latency of the last reply, or `Infinity` if there was none since the last reset. */
   #latencyMs = Infinity
   #resetAt = -Infinity
-  #previousResetAt = -Infinity
+  /** The command that caused the last reset, until it has been answered. */
+  #resetCause: Transmission | undefined
   /** The highest recent latency, which a fast read must not hide. */
   #peak = { latencyMs: 0, at: -Infinity }
   /** The earliest command that was answered since the last `applyRecentProgress`. */
@@ -79,7 +80,9 @@ export class Liveness {
   }
 
   /** Records a successful reply, and returns its latency. */
-  recordReply(command: Command, { transmittedAt, sequence }: Transmission, now: number): number {
+  recordReply(command: Command, transmission: Transmission, now: number): number {
+    const { transmittedAt, sequence } = transmission
+    if (transmission === this.#resetCause) this.#resetCause = undefined
     const latencyMs = now - transmittedAt
     this.#repliedAt = now
     this.#answeredUpTo = Math.max(this.#answeredUpTo, transmittedAt)
@@ -99,8 +102,8 @@ export class Liveness {
     this.#conflictTimes.set(name, now)
   }
 
-  recordReset(now: number): void {
-    this.#previousResetAt = this.#resetAt
+  recordReset(cause: Transmission, now: number): void {
+    this.#resetCause = cause
     this.#resetAt = now
     this.#latencyMs = Infinity
   }
@@ -153,10 +156,9 @@ export class Liveness {
   getResetAt(transmission: Transmission, delayMs: number): number {
     const progressAt = this.getProgressAt(transmission, delayMs)
     const resetAt = Math.max(progressAt, transmission.transmittedAt, this.#resetAt) + delayMs
-    // A reset interrupts healthy names too, so a stalled one must not cause resets constantly.
-    // Two per period are allowed, because one connection of a pool can be dropped after another.
-    return this.isOvertaken(transmission, delayMs)
-      ? Math.max(resetAt, this.#previousResetAt + this.#maxResetDelayMs)
-      : resetAt
+    // A reset interrupts healthy names too. If the last one has not helped, the cause is probably a
+    // hung shard or a slow write, so wait as long as for a new connection.
+    const isLimited = this.#resetCause !== undefined && this.isOvertaken(transmission, delayMs)
+    return isLimited ? Math.max(resetAt, this.#resetAt + this.#maxResetDelayMs) : resetAt
   }
 }

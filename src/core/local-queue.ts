@@ -18,6 +18,8 @@ export interface Waiter {
   readonly fencingToken: number
   /** The number of holders and waiters ahead of it. */
   readonly ahead: number
+  /** Whether it has sent no request yet, although it may have been admitted. */
+  readonly isUnsent: boolean
   /** The innermost lock that the caller already holds. */
   readonly parentLock: ParentLock | undefined
 }
@@ -91,7 +93,7 @@ export class LocalQueue {
    * also pass through the local queue when the lock is free, and must not make a try fail.
    */
   blocksTry(weight: number, capacity: number): boolean {
-    if (this.localCount === 0) return false
+    if (this.localCount === 0 && !this.#hasResumingCaller) return false
     const isBusy = this.#admitted.some(({ fencingToken }) => fencingToken !== 0)
     return isBusy || this.#totalWeight + weight > capacity
   }
@@ -111,9 +113,9 @@ export class LocalQueue {
   add(waiter: Waiter): Promise<void> | undefined {
     this.#totalWeight += waiter.weight
     if (!this.isFull) {
+      const mustYield = this.#hasResumingCaller
       this.#admitted.push(waiter)
-      // Callers from the local queue resume asynchronously, and a new one must not overtake them.
-      return this.#overflow && Promise.resolve()
+      return mustYield ? Promise.resolve() : undefined
     }
     this.#overflow ??= { fifo: new Heap(), nodes: new Map(), nested: new Set() }
     const { fifo, nodes, nested } = this.#overflow
@@ -134,6 +136,11 @@ export class LocalQueue {
     this.#removeLocal(next.waiter)
     this.#admitted.push(next.waiter)
     next.onAdmitted()
+  }
+
+  /** Callers from the local queue resume asynchronously, and a new one must not overtake them. */
+  get #hasResumingCaller(): boolean {
+    return this.#overflow !== undefined && this.#admitted.some(({ isUnsent }) => isUnsent)
   }
 
   #removeLocal(waiter: Waiter): void {

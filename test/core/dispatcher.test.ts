@@ -157,8 +157,7 @@ test('a hung shard fails only its own names, even if they fill the window', asyn
   const healthy = tally(1000, (index) => locks.run(`healthy:${index}`, () => {}))
   await time.advance(15_000)
   expect([hung, healthy, held.state]).toEqual([{ UNAVAILABLE: 700 }, { ok: 1000 }, 'held'])
-  // At most two resets in each of four periods.
-  expect(server.resetCount).toBeLessThanOrEqual(8)
+  expect(server.resetCount).toBeLessThanOrEqual(4)
 })
 
 test('close() does not wait for a release on a hung shard while other commands succeed', async () => {

@@ -185,6 +185,20 @@ test.each([0, 1, 2, 3, 4])(
   },
 )
 
+test('a try does not overtake a local waiter that has just been admitted', async () => {
+  const { time, locks } = world({ maxWaitersPerName: 1 })
+  const holder = await locks.acquire('a')
+  const controller = new AbortController()
+  tally(1, () => locks.acquire('a', { signal: controller.signal }))
+  const next = outcomeOf(locks.acquire('a'))
+  await time.flush()
+  controller.abort()
+  void holder.release()
+  expect(await time.runUntilSettled(locks.tryAcquire('a'))).toBeUndefined()
+  await time.flush()
+  expect(next.value).toBeDefined()
+})
+
 test('callers that reach the server just before their deadline get WAIT_TIMEOUT', async () => {
   const { time, locks, other } = createSlowServer(3)
   await other.acquire('a')

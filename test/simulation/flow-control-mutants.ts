@@ -60,7 +60,7 @@ export const flowControlMutants: readonly Mutant[] = [
     patches: [
       {
         file: LOCAL_QUEUE,
-        find: 'if (this.localCount === 0) return false',
+        find: 'if (this.localCount === 0 && !this.#hasResumingCaller) return false',
         replace: 'if (this.localCount >= 0) return false',
       },
     ],
