@@ -54,7 +54,7 @@ export class TransactionBatcher {
   #flush(): void {
     while (this.#pending.length > 0 && this.#inFlightCount < this.#maxInFlight) {
       this.#inFlightCount += 1
-      void this.#sendBatch(this.#pending.splice(0, MAX_BATCH_SIZE)).finally(() => {
+      void this.#sendBatch(this.#pending.splice(0, countBatchable(this.#pending))).finally(() => {
         this.#inFlightCount -= 1
         this.#flush()
       })
@@ -87,6 +87,24 @@ export class TransactionBatcher {
       else for (const { reject } of batch) reject(error)
     }
   }
+}
+
+/**
+ * Returns how many of the first transactions can share a batch. Each key is written at most once,
+ * because a conditional put would otherwise recreate a key that the same batch has deleted.
+ */
+function countBatchable(pending: readonly PendingTransaction[]): number {
+  if (pending.length === 1) return 1
+  const writtenKeys = new Set<string>()
+  let count = 0
+  for (const { transaction } of pending) {
+    const [op] = transaction.success ?? []
+    const key = (op?.requestPut ?? op?.requestDeleteRange)?.key?.toString()
+    if (count === MAX_BATCH_SIZE || (key !== undefined && writtenKeys.has(key))) break
+    if (key !== undefined) writtenKeys.add(key)
+    count += 1
+  }
+  return count
 }
 
 /**
