@@ -508,7 +508,8 @@ export class Dispatcher {
     // A waiter's renewal may be waiting for the holder, whose release must not wait for its slot.
     for (const call of this.#inFlight) {
       const isOfWaiter = call.handler.priority !== 'renewal'
-      if (isOfWaiter && call.command?.op === 'renew' && call.command.ref.name === name) this.#freeSlot(call)
+      if (isOfWaiter && call.command?.op === 'renew' && call.command.ref.name === name)
+        this.#freeSlot(call)
     }
   }
 

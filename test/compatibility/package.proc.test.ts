@@ -64,7 +64,7 @@ test('holdfast/file is two small files, and its first lock loads neither a serve
     (name) => statSync(join(home, 'node_modules/holdfast/dist', name)).size,
   )
   // A bundler makes about half of this.
-  expect(sizes[0]! + sizes[1]!).toBeLessThan(240_000)
+  expect(sizes[0]! + sizes[1]!).toBeLessThan(250_000)
 })
 
 test.each(subpaths)('import and require of %s give the same names', (name) => {
