@@ -221,6 +221,13 @@ function lateAndCut(random: Random, { name: process }: ProcessPlan, ttlMs: numbe
     late('acquire', random.whole(1, 6), 'late-and-cut', ttlMs * random.between(0.2, 0.8)),
     late('acquire', n, 'late-request', random.between(5, 30)),
     late('acquire', n + 2, 'late-request', ttlMs * random.between(0.5, 1.5)),
+    // A lease whose keep-alive was answered late may be reused just before the connection is cut.
+    ...[1, 2, 3].map((index) =>
+      late('renew', index, 'late-reply', ttlMs * random.between(0.3, 0.5)),
+    ),
+    ...[2, 4].map((index) =>
+      late('acquire', index, 'late-and-cut', ttlMs * random.between(0.25, 0.3)),
+    ),
   ]
 }
 
