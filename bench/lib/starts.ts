@@ -58,7 +58,7 @@ export async function starts(
       minify: true,
       codeSplitting: false,
     } as const
-    const external = ['ioredis', 'redis', 'pg', 'postgres', 'mongodb', 'mysql2/promise'].filter(
+    const external = ['ioredis', 'redis', 'pg', 'postgres', 'mongodb', 'mysql2'].filter(
       (each) => each !== client,
     )
     await build({
