@@ -81,6 +81,11 @@ const plainExports: Plugin = {
   },
 }
 
+/** Public declarations refer to these modules, but users never see them, so they need no comments. */
+const INTERNAL_MODULES =
+  /^core.(?:acquisition|client|dispatcher|lease-renewer|local-queue|releaser|shutdown)$/
+const DOC_COMMENT = /^ *\/\*\*[^]*?\*\/\n/gm
+
 /**
  * Keeps only the declaration files that the entry points import, directly or transitively. Strips
  * private fields, because they make a class nominally typed, and a monorepo may have two copies of
@@ -92,7 +97,8 @@ const declarations: Plugin = {
     const needed = new Set(entries)
     // The loop also visits the files that it adds.
     for (const name of needed) {
-      const source = readFileSync(`.types/${name}.d.ts`, 'utf8').replaceAll(/^ +#private;\n/gm, '')
+      const types = readFileSync(`.types/${name}.d.ts`, 'utf8').replaceAll(/^ +#private;\n/gm, '')
+      const source = INTERNAL_MODULES.test(name) ? types.replaceAll(DOC_COMMENT, '') : types
       for (const [, path] of source.matchAll(/['"](\.[^'"]+)\.ts['"]/g))
         needed.add(join(dirname(name), path!))
       this.emitFile({ type: 'asset', fileName: `${name}.d.ts`, source })
