@@ -50,101 +50,291 @@ const FIXED64 = 1
 const LENGTH_DELIMITED = 2
 const FIXED32 = 5
 
+/** A field of the schema, resolved once so that encoding and decoding need no lookups by name. */
+interface CompiledField {
+  readonly name: string
+  /** The field number and wire type, as they precede the value on the wire. */
+  readonly tag: number
+  readonly isRepeated: boolean
+  /** A scalar type, or the type of the nested message. */
+  readonly type: keyof Scalars | MessageType
+}
+
+interface MessageType {
+  readonly fields: CompiledField[]
+  /** A sparse array, indexed by field number. */
+  readonly fieldsByNumber: (CompiledField | undefined)[]
+  /** The decoded form of an empty message. */
+  readonly defaults: Record<string, unknown>
+}
+
+/** The default of every repeated field. The decoder replaces it when it reads the first item. */
+const NO_ITEMS: readonly never[] = Object.freeze([])
+
 export class Codec<S extends Schema> {
-  readonly #schema: S
+  readonly #types: Readonly<Record<keyof S, MessageType>>
+  readonly #writer = new Writer()
 
   constructor(schema: S) {
-    this.#schema = schema
+    this.#types = compileSchema(schema) as Record<keyof S, MessageType>
   }
 
-  /** @param prefixBytes - The number of bytes to reserve in front of the message. */
+  /** @param prefixBytes - The number of zero bytes to reserve in front of the message. */
   encode<N extends keyof S>(
     name: N,
     message: DeepPartial<DecodedMessage<S, N>>,
     prefixBytes = 0,
   ): Buffer {
-    const parts: Buffer[] = [Buffer.alloc(prefixBytes)]
-    for (const [field, [number, type, repeated]] of Object.entries(this.#schema[name]!)) {
-      const value = (message as Record<string, unknown>)[field]
-      if (value === undefined) continue
-      for (const item of repeated ? (value as readonly unknown[]) : [value])
-        parts.push(...this.#encodeField(number, type, item))
-    }
-    return Buffer.concat(parts)
+    this.#writer.start(prefixBytes)
+    writeMessage(this.#writer, this.#types[name], message)
+    return this.#writer.finish()
   }
 
-  /** @throws Error if the bytes are truncated or malformed. */
+  /**
+   * Decodes a message. Its `bytes` fields are views of the input.
+   *
+   * @throws Error if the bytes are truncated or malformed.
+   */
   decode<N extends keyof S>(name: N, bytes: Buffer): DecodedMessage<S, N> {
-    const fields = Object.entries(this.#schema[name]!)
-    const message: Record<string, unknown> = {}
-    for (const [field, [, type, repeated]] of fields)
-      message[field] = repeated ? [] : SCALAR_DEFAULTS[type as keyof Scalars]
-    for (const [number, value] of readFields(bytes)) {
-      const definition = fields.find(([, item]) => item[0] === number)
-      if (!definition) continue
-      const [field, [, type, repeated]] = definition
-      if (repeated) (message[field] as unknown[]).push(this.#decodeValue(type, value))
-      else message[field] = this.#decodeValue(type, value)
-    }
-    return message as DecodedMessage<S, N>
-  }
-
-  /** Encodes one field: its tag (field number and wire type), followed by its value. */
-  #encodeField(number: number, type: string, value: unknown): Buffer[] {
-    if (type === 'int' || type === 'id' || type === 'bool')
-      return [
-        encodeVarint(number * 8 + VARINT),
-        encodeVarint(BigInt.asUintN(64, BigInt(value as number | bigint | boolean))),
-      ]
-    const isMessage = type in this.#schema
-    const bytes = isMessage
-      ? this.encode(type, value as DeepPartial<DecodedMessage<S, string>>)
-      : Buffer.from(value as string)
-    return [encodeVarint(number * 8 + LENGTH_DELIMITED), encodeVarint(bytes.length), bytes]
-  }
-
-  #decodeValue(type: string, value: bigint | Buffer): unknown {
-    if (type === 'int') return Number(value)
-    if (type === 'bool') return value !== 0n
-    if (type === 'string') return value.toString()
-    return type in this.#schema ? this.decode(type, value as Buffer) : value
+    return readMessage(new Reader(bytes), this.#types[name]) as DecodedMessage<S, N>
   }
 }
 
-/** Encodes a varint: seven bits per byte, least significant first. */
-function encodeVarint(value: number | bigint): Buffer {
-  const bytes: number[] = []
-  let rest = BigInt(value)
-  for (; rest > 0x7fn; rest >>= 7n) bytes.push(Number(rest & 0x7fn) | 0x80)
-  return Buffer.from([...bytes, Number(rest)])
-}
-
-/** Yields the number and raw value of each field of an encoded message. */
-function* readFields(bytes: Buffer): Generator<readonly [field: number, value: bigint | Buffer]> {
-  let offset = 0
-  /** Advances by `length` bytes, and returns the previous offset. */
-  const advance = (length: number): number => {
-    offset += length
-    if (offset > bytes.length)
-      throw new Error('protocol buffers: a message ends in the middle of a field')
-    return offset - length
-  }
-  const readVarint = (): bigint => {
-    let value = 0n
-    for (let bits = 0n; ; bits += 7n) {
-      const byte = bytes[advance(1)]!
-      value |= BigInt(byte & 0x7f) << bits
-      if (byte < 0x80) return BigInt.asIntN(64, value)
+function compileSchema(schema: Schema): Record<string, MessageType> {
+  // Create all types before their fields, because messages can be recursive.
+  const types: Record<string, MessageType> = {}
+  for (const name of Object.keys(schema))
+    types[name] = { fields: [], fieldsByNumber: [], defaults: {} }
+  for (const [messageName, { fields, fieldsByNumber, defaults }] of Object.entries(types)) {
+    for (const [name, [number, typeName, repeated]] of Object.entries(schema[messageName]!)) {
+      const type = types[typeName] ?? (typeName as keyof Scalars)
+      const isVarint = type === 'int' || type === 'id' || type === 'bool'
+      const tag = number * 8 + (isVarint ? VARINT : LENGTH_DELIMITED)
+      const field = { name, tag, type, isRepeated: repeated !== undefined }
+      fields.push(field)
+      fieldsByNumber[number] = field
+      defaults[name] = repeated ? NO_ITEMS : SCALAR_DEFAULTS[typeName as keyof Scalars]
     }
   }
-  while (offset < bytes.length) {
-    const tag = Number(readVarint())
-    const field = tag >>> 3
-    const wireType = tag & 7
-    if (wireType === VARINT) yield [field, readVarint()]
-    else if (wireType === LENGTH_DELIMITED)
-      yield [field, bytes.subarray(advance(Number(readVarint())), offset)]
-    else if (wireType === FIXED64 || wireType === FIXED32) advance(wireType === FIXED64 ? 8 : 4)
+  return types
+}
+
+function writeMessage(writer: Writer, { fields }: MessageType, message: unknown): void {
+  for (const field of fields) {
+    const value = (message as Record<string, unknown>)[field.name]
+    if (value === undefined) continue
+    if (field.isRepeated) for (const item of value as unknown[]) writeField(writer, field, item)
+    else writeField(writer, field, value)
+  }
+}
+
+function writeField(writer: Writer, { tag, type }: CompiledField, value: unknown): void {
+  writer.writeInt(tag)
+  switch (type) {
+    case 'int':
+    case 'bool':
+      return writer.writeInt(Number(value))
+    case 'id':
+      return writer.writeBigInt(value as bigint)
+    case 'bytes':
+      return writer.writeBytes(value as Buffer)
+    case 'string':
+      return writer.writeBytes(Buffer.from(value as string))
+    default: {
+      const start = writer.beginNested()
+      writeMessage(writer, type, value)
+      writer.endNested(start)
+    }
+  }
+}
+
+function readMessage(reader: Reader, { fieldsByNumber, defaults }: MessageType): unknown {
+  const message = { ...defaults }
+  while (reader.offset < reader.end) {
+    const tag = reader.readInt()
+    const field = fieldsByNumber[tag >>> 3]
+    if (field?.tag !== tag) {
+      reader.skip(tag & 7)
+      continue
+    }
+    const value = readValue(reader, field.type)
+    if (!field.isRepeated) message[field.name] = value
+    else if (message[field.name] === NO_ITEMS) message[field.name] = [value]
+    else (message[field.name] as unknown[]).push(value)
+  }
+  return message
+}
+
+function readValue(reader: Reader, type: CompiledField['type']): unknown {
+  switch (type) {
+    case 'int':
+      return reader.readInt()
+    case 'bool':
+      return reader.readInt() !== 0
+    case 'id':
+      return reader.readBigInt()
+    case 'bytes':
+      return reader.readBytes()
+    case 'string':
+      return reader.readBytes().toString()
+    default: {
+      const outerEnd = reader.end
+      reader.end = reader.readEndOfValue()
+      const message = readMessage(reader, type)
+      reader.end = outerEnd
+      return message
+    }
+  }
+}
+
+/** A varint has seven bits per byte, least significant first. The eighth bit means "continued". */
+const MAX_VARINT_BYTES = 10
+/** Large enough for a full batch of transactions. A larger message gets a temporary buffer. */
+const WRITER_BUFFER_BYTES = 64 * 1024
+
+/** Writes one message at a time into a reused buffer. */
+class Writer {
+  readonly #reusedBuffer = Buffer.allocUnsafe(WRITER_BUFFER_BYTES)
+  #buffer = this.#reusedBuffer
+  #offset = 0
+
+  start(prefixBytes: number): void {
+    this.#buffer.fill(0, 0, prefixBytes)
+    this.#offset = prefixBytes
+  }
+
+  /** Returns a copy of the bytes that were written since `start`. */
+  finish(): Buffer {
+    const bytes = Buffer.from(this.#buffer.subarray(0, this.#offset))
+    this.#buffer = this.#reusedBuffer
+    return bytes
+  }
+
+  writeInt(value: number): void {
+    if (value < 0) return this.writeBigInt(BigInt(value))
+    this.#ensureSpace(MAX_VARINT_BYTES)
+    let rest = value
+    // Divide instead of shifting, because bitwise operators truncate to 32 bits.
+    for (; rest > 0x7f; rest = Math.floor(rest / 128))
+      this.#buffer[this.#offset++] = (rest & 0x7f) | 0x80
+    this.#buffer[this.#offset++] = rest
+  }
+
+  writeBigInt(value: bigint): void {
+    // Split the value into its first four bytes and the rest, which both fit into a number.
+    const unsigned = BigInt.asUintN(64, value)
+    const low = Number(unsigned & 0xfffffffn)
+    const high = Number(unsigned >> 28n)
+    if (high === 0) return this.writeInt(low)
+    this.#ensureSpace(MAX_VARINT_BYTES)
+    for (let shift = 0; shift < 28; shift += 7)
+      this.#buffer[this.#offset++] = ((low >>> shift) & 0x7f) | 0x80
+    this.writeInt(high)
+  }
+
+  writeBytes(bytes: Buffer): void {
+    this.writeInt(bytes.length)
+    this.#ensureSpace(bytes.length)
+    this.#buffer.set(bytes, this.#offset)
+    this.#offset += bytes.length
+  }
+
+  /** Reserves one byte for the length of a nested message, and returns where the message starts. */
+  beginNested(): number {
+    this.writeInt(0)
+    return this.#offset
+  }
+
+  /** Fills in the length of a nested message, and moves the message if its length needs room. */
+  endNested(start: number): void {
+    const length = this.#offset - start
+    let extraBytes = 0
+    for (let rest = length >>> 7; rest > 0; rest >>>= 7) extraBytes += 1
+    this.#ensureSpace(extraBytes + MAX_VARINT_BYTES)
+    if (extraBytes > 0) this.#buffer.copyWithin(start + extraBytes, start, this.#offset)
+    this.#offset = start - 1
+    this.writeInt(length)
+    this.#offset += length
+  }
+
+  #ensureSpace(byteCount: number): void {
+    const neededBytes = this.#offset + byteCount
+    if (neededBytes > this.#buffer.length)
+      this.#buffer = Buffer.concat([this.#buffer], 2 * neededBytes)
+  }
+}
+
+class Reader {
+  offset = 0
+  /** The end of the innermost message that is being read. */
+  end: number
+  readonly #bytes: Buffer
+
+  constructor(bytes: Buffer) {
+    this.#bytes = bytes
+    this.end = bytes.length
+  }
+
+  readInt(): number {
+    const start = this.offset
+    let value = 0
+    for (let scale = 1; ; scale *= 128) {
+      const byte = this.#readByte()
+      value += (byte & 0x7f) * scale
+      if (byte < 0x80) break
+    }
+    if (value <= Number.MAX_SAFE_INTEGER) return value
+    // A negative number, which is encoded as its 64-bit two's complement.
+    this.offset = start
+    return Number(this.readBigInt())
+  }
+
+  readBigInt(): bigint {
+    let low = 0
+    for (let shift = 0; shift < 28; shift += 7) {
+      const byte = this.#readByte()
+      low |= (byte & 0x7f) << shift
+      if (byte < 0x80) return BigInt(low)
+    }
+    let high = 0
+    for (let scale = 1; scale < 2 ** 42; scale *= 128) {
+      const byte = this.#readByte()
+      high += (byte & 0x7f) * scale
+      if (byte < 0x80) return BigInt.asIntN(64, (BigInt(high) << 28n) | BigInt(low))
+    }
+    throw new Error('protocol buffers: a varint is longer than 64 bits')
+  }
+
+  readBytes(): Buffer {
+    const end = this.readEndOfValue()
+    const bytes = this.#bytes.subarray(this.offset, end)
+    this.offset = end
+    return bytes
+  }
+
+  /** Reads the length of a length-delimited value, and returns the offset at which it ends. */
+  readEndOfValue(): number {
+    const length = this.readInt()
+    return this.#getOffsetAfter(length)
+  }
+
+  /** Skips the value of an unknown field. */
+  skip(wireType: number): void {
+    if (wireType === VARINT) while (this.#readByte() >= 0x80);
+    else if (wireType === LENGTH_DELIMITED) this.offset = this.readEndOfValue()
+    else if (wireType === FIXED64) this.offset = this.#getOffsetAfter(8)
+    else if (wireType === FIXED32) this.offset = this.#getOffsetAfter(4)
     else throw new Error(`protocol buffers: unknown wire type ${wireType}`)
+  }
+
+  #readByte(): number {
+    this.offset = this.#getOffsetAfter(1)
+    return this.#bytes[this.offset - 1]!
+  }
+
+  #getOffsetAfter(byteCount: number): number {
+    if (byteCount < 0 || this.offset + byteCount > this.end)
+      throw new Error('protocol buffers: a message ends in the middle of a field')
+    return this.offset + byteCount
   }
 }
