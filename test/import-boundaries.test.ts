@@ -26,7 +26,7 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^primitives\//, `${BASE}|${FEATURES}`],
   [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
-  [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection`],
+  [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/etcd/key-space`],
   [/^(?:backend$|config|connect|file|index|locks|adapters\/|testing\/|ui\/)/, LIBRARY],
   [/^cli\//, `${LIBRARY}|ui/.*`],
   [/^/, 'nothing'],

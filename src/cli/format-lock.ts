@@ -5,6 +5,7 @@ import type { Participant } from '../core/owner-info.ts'
 import { formatOrdinal, formatElapsed } from '../util/format.ts'
 import {
   isCompletedJob,
+  isForeignOwner,
   formatReleaseCommand,
   describeOverdueHolder,
   formatOwner,
@@ -74,7 +75,7 @@ export function formatLockDetails(lock: LockStatus, isAlreadyRequested = false):
     ...holders.flatMap(createHolderRows),
     ...waiters.map((waiter, index) => [
       formatOrdinal(index + 1),
-      `${formatParticipantOwner(waiter)} for ${formatElapsed(waiter.ageMs)}, fencing token ${waiter.fencingToken}`,
+      `${formatParticipantOwner(waiter)}${isForeignOwner(waiter.owner) ? '' : ` for ${formatElapsed(waiter.ageMs)}`}, fencing token ${waiter.fencingToken}`,
     ]),
     ['queue', omittedWaiters > 0 ? omittedSummary : ''],
     [
@@ -92,6 +93,11 @@ function createHolderRows(holder: Participant): string[][] {
   const elapsed = formatElapsed(elapsedMs)
   const remaining = formatElapsed(holder.remainingMs)
   const token = `fencing token ${holder.fencingToken}`
+  if (isForeignOwner(holder.owner))
+    return [
+      ['held by', `${formatParticipantOwner(holder)}, ${token}, lease ${remaining}`],
+      ['note', 'this is another etcd client, which holdfast cannot release'],
+    ]
   if (isCompletedJob(holder))
     return [
       ['done by', formatParticipantOwner(holder)],

@@ -33,6 +33,12 @@ export interface OwnerInfo {
   readonly waitedMs?: number
   /** The innermost lock that the caller held when it made the request. */
   readonly parentLock?: ParentLock
+  /**
+   * Set if another etcd client, such as a Go program, made the request: its etcd key. `label` is
+   * then the key's value, if it has one. Its process and its age are unknown, and holdfast cannot
+   * release it.
+   */
+  readonly foreignKey?: string
   /** Formats the owner for messages, as in `web-2 pid 4121 (nightly report)`. */
   toString(): string
 }
@@ -194,6 +200,11 @@ export function describeOverdueHolder(holder: HolderRenewalInfo): string | undef
     : `has not renewed for ${formatElapsed(sinceRenewalMs)}: ${explainMissedRenewal(holder.owner)}`
 }
 
+/** Whether another etcd client made the request. See {@link OwnerInfo.foreignKey}. */
+export function isForeignOwner({ foreignKey }: HolderRenewalInfo['owner']): boolean {
+  return foreignKey !== undefined
+}
+
 /** Converts an untrusted metadata value to milliseconds, or to 0 if it is invalid. */
 export function sanitizeDurationMs(value: unknown): number {
   return typeof value === 'number' && value > 0 && value < Number.MAX_SAFE_INTEGER ? value : 0
@@ -216,6 +227,7 @@ interface HolderRenewalInfo {
     readonly ttlMs?: unknown
     readonly renewalTtlMs?: unknown
     readonly maxHoldMs?: unknown
+    readonly foreignKey?: unknown
   }
 }
 
@@ -261,7 +273,8 @@ export function isCompletedJob({
  *
  * @param url - The server's URL without its password, so that the command reaches the same server.
  * @param wasRequested - Whether the holder has already ignored a release request.
- * @returns `undefined` if the name has invisible characters, which cannot be copied.
+ * @returns `undefined` if the name has invisible characters, which cannot be copied, or if the
+ *   holder is not a holdfast client.
  */
 export function formatReleaseCommand(
   { name, kind }: { readonly name: string; readonly kind: string },
@@ -269,7 +282,7 @@ export function formatReleaseCommand(
   url: string | undefined,
   wasRequested = false,
 ): string | undefined {
-  if (stripControlChars(name) !== name) return undefined
+  if (stripControlChars(name) !== name || isForeignOwner(holder.owner)) return undefined
   const isRenewing = !holder.retained && getSinceRenewalMsIfOverdue(holder) === undefined
   // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
   // other two need `--kind`.

@@ -1,10 +1,11 @@
 /**
  * Fencing for data in the etcd cluster that also stores the lock.
  *
- * Each lock request is a key, and its create revision is the fencing token. A holder cannot be
- * overtaken, so it holds the lock exactly as long as its key exists with that revision. A
- * transaction can check this atomically with its writes, without relying on any clock.
+ * Each lock request is a key. A holder cannot be overtaken, so it holds the lock exactly as long as
+ * its key exists with the same create revision. A transaction can check this atomically with its writes, without
+ * relying on any clock.
  */
+import { toCreateRevision } from '../backends/etcd/key-space.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import { describeValue } from '../util/format.ts'
@@ -13,7 +14,7 @@ import { describeValue } from '../util/format.ts'
 export interface EtcdCondition {
   /** The key that exists as long as the lease is held. */
   readonly key: string
-  /** The create revision that the key must have. Equal to the lease's fencing token. */
+  /** The create revision that the key must have. Except for a semaphore, it is the fencing token. */
   readonly createRevision: bigint
 }
 
@@ -59,5 +60,5 @@ export function etcdCondition(lease: Lease): EtcdCondition {
   const key = (lease as LeaseHandle).serverKey
   if (key === undefined || key.startsWith('holdfast.names:'))
     throw new ArgumentTypeError(`"${lease.name}" is not a lock on etcd`)
-  return { key, createRevision: lease.fencingToken }
+  return { key, createRevision: BigInt(toCreateRevision(key, Number(lease.fencingToken))) }
 }

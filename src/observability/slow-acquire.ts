@@ -18,7 +18,12 @@ import {
   formatElapsed,
 } from '../util/format.ts'
 import type { Acquisition } from '../core/acquisition.ts'
-import { PARENT_PROCESS_LOCK, isCompletedJob, describeOverdueHolder } from '../core/owner-info.ts'
+import {
+  PARENT_PROCESS_LOCK,
+  isCompletedJob,
+  isForeignOwner,
+  describeOverdueHolder,
+} from '../core/owner-info.ts'
 
 type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'name' | 'kind' | 'waitedMs'>
 
@@ -148,6 +153,7 @@ function formatHolders([holder, ...others]: readonly Participant[]): string {
   if (!holder) return ''
   const [owner, remaining] = [String(holder.owner), formatElapsed(holder.remainingMs)]
   if (isCompletedJob(holder)) return `; done by ${owner}, and due again in ${remaining}`
+  if (isForeignOwner(holder.owner)) return `; held by ${owner}, lease ${remaining}`
   const otherHolders = others.length > 0 ? ` and ${others.length} more` : ''
   return `; held ${formatElapsed(holder.heldMs ?? holder.ageMs)} by ${owner}${otherHolders}, lease ${remaining}`
 }

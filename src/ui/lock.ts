@@ -5,6 +5,7 @@ import {
   isCompletedJob,
   toSafeString,
   formatReleaseCommand,
+  isForeignOwner,
   explainMissedRenewal,
   getSinceRenewalMsIfOverdue,
   formatOwner,
@@ -118,6 +119,7 @@ function toPageParticipant(
       missedRenewalCause: explainMissedRenewal(owner),
     }),
     retained,
+    ...(isForeignOwner(owner) && { isForeign: true }),
     ...(owner.parentLock && { parentLock: owner.parentLock }),
     ...(release && { releaseCommand: release }),
     ...(/^\w[\w.-]* pid \d+$/.test(process) && {

@@ -172,7 +172,7 @@ describe('the documents', () => {
     const files = [
       'redis/queue.lua',
       'postgres/schema.ts',
-      'etcd/keys.ts',
+      'etcd/records.ts',
       'cas/codec.ts',
       'file/log.ts',
     ]

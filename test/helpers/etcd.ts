@@ -9,6 +9,11 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
+import type { EtcdClient } from '../../src/backends/etcd/index.ts'
+import { KeyLayout } from '../../src/backends/etcd/keys.ts'
+import { toOwnerId } from '../../src/backends/etcd/records.ts'
+import type { Message } from '../../src/backends/etcd/rpc.ts'
+import type { RequestRef } from '../../src/contract.ts'
 import type { Locks } from '../../src/index.ts'
 import type { TestOptions } from './connect.ts'
 import { connect as connectLocks } from './connect.ts'
@@ -118,6 +123,17 @@ export class EtcdMember {
 /** Connects with a long request timeout, so that a slow member does not fail the test. */
 export function patientLocks(url: string, more: TestOptions = {}): Locks {
   return connectLocks(url, { ...PATIENT, ...more })
+}
+
+/** Reads the key and value of a request that is queued under the default prefixes. */
+export async function readRequestKeyValue(
+  client: EtcdClient,
+  { name, ownerToken }: RequestRef,
+): Promise<Message<'KeyValue'>> {
+  const { kvs } = await client.call('Range', new KeyLayout().getQueueRange(name))
+  const kv = kvs.find(({ value }) => value.includes(toOwnerId(ownerToken)))
+  if (!kv) throw new Error(`the request is not in the queue of ${name}`)
+  return kv
 }
 
 function secured(certificates: string | undefined): string[] {

@@ -4,6 +4,7 @@
  */
 import type { History, Hold, Violation } from '../../verify/history.ts'
 import { byName, evidence } from '../../verify/history.ts'
+import { MAX_CAPACITY } from '../../src/contract.ts'
 import type { Plan } from './plan.ts'
 import { getHealedAt } from './plan.ts'
 
@@ -24,6 +25,9 @@ export function checkFlowControl(history: History, plan: Plan): Violation[] {
  * The callers of one client and name enter the server's queue in call order. From there on,
  * `fifo-order` applies. Only a caller's first request counts, because a waiter whose lease expires
  * is queued again at the end.
+ *
+ * Consecutive readers hold the lock together, so their order in the queue serves neither first.
+ * They may swap places, unless a writer is between them.
  */
 function checkCallOrder(holds: readonly Hold[], { events }: History): Violation[] {
   const entries = byName(
@@ -34,19 +38,31 @@ function checkCallOrder(holds: readonly Hold[], { events }: History): Violation[
     const [entry] = entries.get(hold.id) ?? []
     return hold.granted && entry ? { hold, entry } : []
   })
+  const writers = [...entries.values()].flat().filter((entry) => !isReader(entry))
   const groups = byName(served, ({ hold, entry }) => `${hold.process} ${entry.name}`)
   return [...groups.values()].flatMap((group) =>
     group.flatMap(({ hold, entry }, index) => {
       const overtaken = group.slice(0, index).find((earlier) => {
         // A try need not wait for local waiters with which it can share the lock.
         const mayPass = !hold.ask!.waits && entry.weight + earlier.entry.weight <= entry.capacity
-        return entry.fencingToken < earlier.entry.fencingToken && !mayPass
+        if (mayPass || entry.fencingToken > earlier.entry.fencingToken) return false
+        if (!isReader(entry) || !isReader(earlier.entry)) return true
+        return writers.some(
+          ({ name, fencingToken }) =>
+            name === entry.name &&
+            hold.granted!.fencingToken < fencingToken &&
+            fencingToken < earlier.entry.fencingToken,
+        )
       })
       if (!overtaken) return []
       const text = `${hold.id} overtook ${overtaken.hold.id}, which called first`
       return { checker: 'call-order', text, events: evidence(overtaken.hold, hold) }
     }),
   )
+}
+
+function isReader({ weight, capacity }: { weight: number; capacity: number }): boolean {
+  return weight === 1 && capacity === MAX_CAPACITY
 }
 
 /** At most `maxWaitersPerName` callers of one client wait for the same name on the server. */

@@ -24,7 +24,44 @@ export function withLoad(plan: Plan): Plan {
       ),
     }
   })
-  return { ...plan, processes, hasLoad: true }
+  const loaded = { ...plan, processes, hasLoad: true }
+  return plan.site.kind === 'etcd' ? withSharedBursts(loaded) : loaded
+}
+
+/**
+ * Makes all processes ask for one name at the same moment, mostly as readers or for permits. The
+ * etcd backend appends such requests in groups, and a writer may arrive in the middle of one.
+ */
+function withSharedBursts(plan: Plan): Plan {
+  const random = new Random(plan.seed, FAMILY, 0)
+  if (random.chance(0.5)) return plan
+  const latestStartMs = Math.max(...plan.processes.map(({ startAtMs }) => startAtMs))
+  const atMs = random.chance(0.5)
+    ? random.between(latestStartMs, plan.faultsUntilMs)
+    : 1.05 * getHealedAt(plan)
+  const isSemaphore = random.chance(0.4)
+  const processes = plan.processes.map((process): ProcessPlan => {
+    const shape = isSemaphore ? 'semaphore' : random.weighted({ read: 3, write: 2 })
+    const tasks = Array.from(
+      { length: shape === 'write' ? 1 : random.whole(2, 6) },
+      (): TaskPlan => ({
+        ...random.pick(process.lanes.flat()),
+        name: 'group',
+        shape,
+        gapMs: 0,
+        waitMs: random.chance(0.85) ? Infinity : 0,
+        abortAfterMs: random.chance(0.1) ? random.between(0, 20) : undefined,
+        holdMs: random.between(0, 30),
+        accesses: random.whole(0, 1),
+        thinkMs: 10,
+        everyMs: 0,
+      }),
+    )
+    const burst = { afterMs: (atMs - process.startAtMs) * (1 + process.drift), tasks }
+    const bursts = [...(process.bursts ?? []), burst]
+    return { ...process, maxInFlight: undefined, maxWaitersPerName: undefined, bursts }
+  })
+  return { ...plan, processes }
 }
 
 /** @param id - Unique within the plan. */

@@ -243,6 +243,13 @@ export type EtcdFault =
    * the latest changes.
    */
   | { readonly kind: 'reset'; readonly atMs: number }
+  /** A client of etcd's own lock recipe joins a queue, and leaves it after `forMs`. */
+  | {
+      readonly kind: 'foreign'
+      readonly name: string
+      readonly atMs: number
+      readonly forMs: number
+    }
 
 export type ProcessFault = Extract<
   FaultPlan,

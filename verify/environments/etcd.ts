@@ -50,8 +50,8 @@ class EtcdPlace implements Place {
 
   /** Reads the keys of a lock's requests. */
   async entries(name: string) {
-    const key = Buffer.from(`holdfast/lock/lock:${name}/`)
-    const rangeEnd = Buffer.from(`holdfast/lock/lock:${name}0`)
+    const key = Buffer.from(`holdfast/lock/${name}/`)
+    const rangeEnd = Buffer.from(`holdfast/lock/${name}0`)
     return (await this.admin.call('Range', { key, rangeEnd })).kvs
   }
 

@@ -10,6 +10,10 @@ import {
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { EtcdClient } from './client.ts'
 import { MixedClustersError } from './cluster-id.ts'
+import { EtcdError, GRPC_STATUS } from './errors.ts'
+import { PRIVATE_QUEUE_PREFIX } from './key-space.ts'
+import type { KeyLayout } from './keys.ts'
+import { getPrefixRange } from './keys.ts'
 
 /**
  * The first patch release without known lock-related bugs, by minor version of etcd 3. Older
@@ -18,8 +22,14 @@ import { MixedClustersError } from './cluster-id.ts'
  */
 const MIN_SAFE_PATCH_BY_MINOR: Readonly<Record<number, number>> = { 4: 42, 5: 28, 6: 9 }
 
+/** A cluster that has never been compacted gets a warning from this revision on. */
+const MAX_REVISIONS_WITHOUT_COMPACTION = 10_000
+/** A cluster that is compacted gets a warning if it still keeps this many revisions. */
+const MAX_KEPT_REVISIONS = 1_000_000
+
 export async function diagnose(
   client: EtcdClient,
+  layout: KeyLayout,
   backend: Backend,
 ): Promise<readonly Diagnostic[]> {
   try {
@@ -30,7 +40,7 @@ export async function diagnose(
     throw cause
   }
   const sentAt = realRuntime.monotonicMs()
-  const { version, leader, errors } = await client.call('Status', {})
+  const { header, version, leader, errors } = await client.call('Status', {})
   return [
     diagnoseLatency(realRuntime.monotonicMs() - sentAt),
     checkVersion(version),
@@ -41,8 +51,60 @@ export async function diagnose(
         )
       : okDiagnostic('leader', 'this member has a leader'),
     ...errors.map((alarm) => errorDiagnostic('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
+    ...(leader === 0n ? [] : await checkCompaction(client, header?.revision ?? 0)),
+    ...(leader === 0n ? [] : await checkPrefixPermissions(client, layout.customPrefixes)),
     await diagnoseWithTrialLock(backend),
   ]
+}
+
+/** etcd does not report its compaction settings, so check whether an old revision is readable. */
+async function checkCompaction(client: EtcdClient, revision: number): Promise<Diagnostic[]> {
+  if (revision < MAX_REVISIONS_WITHOUT_COMPACTION)
+    return [okDiagnostic('compaction', `the history is short (revision ${revision})`)]
+  const oldRevision = Math.max(1, revision - MAX_KEPT_REVISIONS)
+  try {
+    await client.call('Range', { key: Buffer.from(PRIVATE_QUEUE_PREFIX), revision: oldRevision })
+  } catch (error) {
+    const isCompacted = error instanceof EtcdError && error.grpcCode === GRPC_STATUS.outOfRange
+    // The trial lock reports any other error, such as a missing permission.
+    return isCompacted ? [okDiagnostic('compaction', 'old revisions are compacted')] : []
+  }
+  const problem =
+    oldRevision === 1
+      ? `none of the ${revision} revisions has been compacted`
+      : `more than ${MAX_KEPT_REVISIONS} revisions are kept`
+  return [
+    warningDiagnostic(
+      'compaction',
+      `${problem}, so deleted keys slow down locks and fill the store; start etcd with --auto-compaction-retention=1h, or a shorter time`,
+    ),
+  ]
+}
+
+/** The trial lock uses holdfast's own prefix, so check the access to the others separately. */
+async function checkPrefixPermissions(
+  client: EtcdClient,
+  prefixes: readonly string[],
+): Promise<Diagnostic[]> {
+  const diagnostics: Diagnostic[] = []
+  for (const prefix of prefixes) {
+    const range = getPrefixRange(prefix)
+    try {
+      // etcd checks the permissions for both branches. Without a condition, only the first runs.
+      await client.call('Txn', {
+        success: [{ requestRange: { ...range, countOnly: true } }],
+        failure: [{ requestPut: { key: Buffer.from(`${prefix}doctor/`) } }],
+      })
+    } catch (error) {
+      // The trial lock reports any other error.
+      if (!(error instanceof EtcdError) || error.grpcCode !== GRPC_STATUS.permissionDenied) continue
+      const advice = `etcdctl role grant-permission ROLE readwrite ${prefix} --prefix`
+      diagnostics.push(
+        errorDiagnostic('permissions', `this user cannot write under ${prefix}; run: ${advice}`),
+      )
+    }
+  }
+  return diagnostics
 }
 
 export function checkVersion(version: string): Diagnostic {

@@ -12,6 +12,7 @@ export const GRPC_STATUS = {
   notFound: 5,
   permissionDenied: 7,
   resourceExhausted: 8,
+  outOfRange: 11,
   internal: 13,
   unavailable: 14,
   unauthenticated: 16,
@@ -37,6 +38,7 @@ const CODES_BY_MESSAGE: readonly (readonly [RegExp, number])[] = [
   [/context deadline exceeded$/, GRPC_STATUS.deadlineExceeded],
   [/^etcdserver: (?:user name is empty|authentication failed)/, GRPC_STATUS.invalidArgument],
   [/^etcdserver: requested lease not found/, GRPC_STATUS.notFound],
+  [/^etcdserver: mvcc: required revision has been compacted/, GRPC_STATUS.outOfRange],
   [/^etcdserver: permission denied/, GRPC_STATUS.permissionDenied],
   [
     /^etcdserver: (?:mvcc: database space exceeded|too many requests)/,

@@ -18,23 +18,24 @@ import { throwUnknownCommand } from '../../util/command.ts'
 import { executeInOrder } from '../engine/command-ordering.ts'
 import { LeaseClock } from '../../runtime/lease-clock.ts'
 import { inspectMany } from '../shared/inspect-many.ts'
-import type { ClientOptions } from './client.ts'
 import { EtcdClient } from './client.ts'
 import { diagnose } from './diagnose.ts'
 import { LocalRequests } from './requests.ts'
 import { toEtcdBackendError } from './errors.ts'
-import { getPrefixRange, parseLockName } from './keys.ts'
+import type { KeyPrefixes } from './key-space.ts'
+import { KeyLayout } from './keys.ts'
 import { EtcdLeases } from './leases.ts'
 import { Notifications } from './notifications.ts'
 import { Queues } from './queues.ts'
+import { toOwnerId } from './records.ts'
 import type { MessageInit } from './rpc.ts'
+import type { EtcdOptions } from './url.ts'
 
-export type { ClientOptions } from './client.ts'
 export { EtcdClient } from './client.ts'
 
 /** Creates a backend from a parsed `etcd:` URL. */
-export function createEtcdBackend(options: ClientOptions): EtcdBackend {
-  return new EtcdBackend(new EtcdClient(options))
+export function createEtcdBackend(options: EtcdOptions): EtcdBackend {
+  return new EtcdBackend(new EtcdClient(options), options)
 }
 
 /** The number of keys that `list` scans per range request, before it inspects their queues. */
@@ -44,22 +45,25 @@ export class EtcdBackend implements Backend {
   readonly kind = 'etcd'
 
   readonly #client: EtcdClient
+  readonly #layout: KeyLayout
   readonly #queues: Queues
   readonly #requests: LocalRequests
   readonly #notifications: Notifications
   #isClosed = false
 
   /** @param client - Owned by the backend: `close()` closes it. */
-  constructor(client: EtcdClient) {
+  constructor(client: EtcdClient, prefixes: KeyPrefixes = {}) {
     const { runtime } = client
+    const layout = new KeyLayout(prefixes)
     const clock = new LeaseClock(runtime)
     const leases = new EtcdLeases(client, clock)
-    const queues = new Queues(client, leases)
-    const notifications = new Notifications(client, (name) => queues.readInBackground(name))
+    const queues = new Queues(client, layout, leases)
+    const notifications = new Notifications(client, layout, (name) => queues.readInBackground(name))
     this.#client = client
+    this.#layout = layout
     this.#queues = queues
     this.#notifications = notifications
-    this.#requests = new LocalRequests({ queues, leases, notifications, clock, runtime })
+    this.#requests = new LocalRequests({ layout, queues, leases, notifications, clock, runtime })
   }
 
   execute<C extends Command>(commands: readonly C[]): readonly Promise<CommandResult<C>>[] {
@@ -76,8 +80,8 @@ export class EtcdBackend implements Backend {
 
   async *list(prefixes: readonly string[], maxWaiters?: number): AsyncGenerator<QueueSnapshot[]> {
     const listedNames = new Set<string>()
-    for (const prefix of prefixes) {
-      const { key, rangeEnd } = getPrefixRange(prefix)
+    const ranges = prefixes.flatMap((prefix) => this.#layout.getListRanges(prefix))
+    for (const { key, rangeEnd } of ranges) {
       for (let startKey: Buffer | undefined = key; startKey;) {
         const request: MessageInit<'RangeRequest'> = {
           key: startKey,
@@ -86,8 +90,10 @@ export class EtcdBackend implements Backend {
           keysOnly: true,
         }
         const { kvs, more } = await this.#client.call('Range', request)
-        const names = new Set(kvs.flatMap((kv) => parseLockName(kv.key) ?? []))
-        const newNames = [...names].filter((name) => !listedNames.has(name))
+        const names = new Set(kvs.flatMap((kv) => this.#layout.parseName(kv.key) ?? []))
+        const newNames = [...names].filter(
+          (name) => !listedNames.has(name) && prefixes.some((prefix) => name.startsWith(prefix)),
+        )
         for (const name of newNames) listedNames.add(name)
         yield inspectMany(this, newNames, maxWaiters)
         startKey = more ? Buffer.concat([kvs.at(-1)!.key, Buffer.of(0)]) : undefined
@@ -102,7 +108,7 @@ export class EtcdBackend implements Backend {
   async diagnose(): Promise<readonly Diagnostic[]> {
     this.#assertOpen()
     try {
-      return await diagnose(this.#client, this)
+      return await diagnose(this.#client, this.#layout, this)
     } catch (error) {
       throw toEtcdBackendError(error)
     }
@@ -124,7 +130,8 @@ export class EtcdBackend implements Backend {
         case 'renew':
           return await this.#requests.renew(command.ref, command.ttlMs)
         case 'release':
-          if (command.tombstone) await this.#queues.writeTombstone(command.ref.ownerToken)
+          if (command.tombstone)
+            await this.#queues.writeTombstone(toOwnerId(command.ref.ownerToken))
           return await this.#requests.release(command.ref, command.retainMs)
         case 'inspect':
           return await this.#queues.inspect(command.name, command.maxWaiters)

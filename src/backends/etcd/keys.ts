@@ -1,14 +1,17 @@
 /**
- * The key layout in etcd. As in etcd's own lock recipe, each request is a key with a lease, and a
- * lock's queue is ordered by create revision.
- *
- * A request is stored at `holdfast/lock/NAME/HEX`. `HEX` is derived from the owner token, so keys
- * are never reused and the owner can compute its key. Values are JSON, readable with `etcdctl`.
+ * The key layout in etcd. As in etcd's lock and election recipes (`client/v3/concurrency`), each
+ * request is a key `PREFIX NAME/SUFFIX` with a lease, and the queue of a name is all keys below
+ * `PREFIX NAME/` in order of creation. Go programs and `etcdctl` can therefore join the same queue.
  */
-import type { RequestRef } from '../../contract.ts'
-import { versionError } from '../shared/errors.ts'
-import type { Message, MessageInit } from './rpc.ts'
-import { COMPARE_RESULT, COMPARE_TARGET } from './rpc.ts'
+import { BackendError } from '../../errors.ts'
+import { stripControlChars } from '../../util/format.ts'
+import type { KeyPrefixes } from './key-space.ts'
+import {
+  DEFAULT_ELECTION_PREFIX,
+  DEFAULT_LOCK_PREFIX,
+  PRIVATE_QUEUE_PREFIX,
+  TOMBSTONE_PREFIX,
+} from './key-space.ts'
 
 export interface KeyRange {
   readonly key: Buffer
@@ -16,135 +19,173 @@ export interface KeyRange {
   readonly rangeEnd: Buffer
 }
 
-/** The character after `/` in ASCII: the exclusive end of the key range under a directory. */
-const CHAR_AFTER_SLASH = '0'
+/** Starts the suffix of a reader's key, so that a transaction can check for other kinds of key. */
+const READER_MARKER = 'shared-'
 
-/** Returns the key at which a request is stored. */
-export function getRequestKey({ name, ownerToken }: RequestRef): Buffer {
-  return Buffer.from(`${getLockPrefix(name)}/${toKeySuffix(ownerToken)}`)
+/** The queues that are stored under one key prefix. */
+interface Namespace {
+  /** The start of their names, which the key omits. */
+  readonly namePrefix: 'lock:' | 'election:' | ''
+  readonly keyPrefix: string
+  /** The URL parameter that has set `keyPrefix`, if any. Names are then stored verbatim. */
+  readonly parameter?: keyof KeyPrefixes | undefined
 }
 
-/**
- * Returns the key that marks an owner token as cancelled. Its value is `force-released` if an
- * operator removed the request.
- */
-export function getTombstoneKey(ownerToken: string): Buffer {
-  return Buffer.from(`holdfast/tombstone/${toKeySuffix(ownerToken)}`)
+/** Maps queue names to keys, and back. */
+export class KeyLayout {
+  readonly #recipeNamespaces: readonly Namespace[]
+  readonly #privateNamespace: Namespace = { namePrefix: '', keyPrefix: PRIVATE_QUEUE_PREFIX }
+
+  constructor({ lockPrefix, electionPrefix }: KeyPrefixes = {}) {
+    this.#recipeNamespaces = [
+      {
+        namePrefix: 'lock:',
+        keyPrefix: lockPrefix ?? DEFAULT_LOCK_PREFIX,
+        parameter: lockPrefix === undefined ? undefined : 'lockPrefix',
+      },
+      {
+        namePrefix: 'election:',
+        keyPrefix: electionPrefix ?? DEFAULT_ELECTION_PREFIX,
+        parameter: electionPrefix === undefined ? undefined : 'electionPrefix',
+      },
+    ]
+  }
+
+  /** The key prefixes that were set in the URL. */
+  get customPrefixes(): string[] {
+    return this.#recipeNamespaces.flatMap((each) => (each.parameter ? each.keyPrefix : []))
+  }
+
+  /**
+   * Whether a queue follows etcd's recipe: it may contain the keys of other clients, and its
+   * fencing tokens are revisions. All requests in such a queue have the same capacity.
+   */
+  isRecipeQueue(name: string): boolean {
+    return this.#getNamespace(name) !== this.#privateNamespace
+  }
+
+  /**
+   * Rejects a name that other clients of a custom prefix would store differently. If holdfast
+   * escaped `a/b`, it and a Go program could both hold that lock. If it did not, `a` would wait for
+   * `a/b`.
+   *
+   * @throws BackendError `INVALID_CONFIG`
+   */
+  checkName(name: string): void {
+    const { parameter, namePrefix } = this.#getNamespace(name)
+    const [character] = (parameter && /[/%]/.exec(name)) ?? []
+    if (character === undefined) return
+    throw new BackendError(
+      'INVALID_CONFIG',
+      `etcd: the name "${stripControlChars(name.slice(namePrefix.length))}" contains "${character}", which ${parameter} does not allow, because holdfast and other etcd clients might not exclude each other. Use another character, such as ":", or move a common path into ${parameter}`,
+    )
+  }
+
+  /** Returns the key of a request. `id` must be unique among the keys of the queue. */
+  getRequestKey(name: string, id: string, isReader: boolean): Buffer {
+    return Buffer.from(`${this.#getPath(name)}/${isReader ? READER_MARKER : ''}${id}`)
+  }
+
+  /** Returns the range that contains all requests for one name. */
+  getQueueRange(name: string): KeyRange {
+    return getPrefixRange(`${this.#getPath(name)}/`)
+  }
+
+  /** Returns the two ranges that contain all requests for one name, except those of readers. */
+  getNonReaderRanges(name: string): readonly KeyRange[] {
+    const queue = this.getQueueRange(name)
+    const readers = getPrefixRange(`${this.#getPath(name)}/${READER_MARKER}`)
+    return [
+      { key: queue.key, rangeEnd: readers.key },
+      { key: readers.rangeEnd, rangeEnd: queue.rangeEnd },
+    ]
+  }
+
+  /** Returns the ranges that contain the requests for all names that start with `prefix`. */
+  getListRanges(prefix: string): KeyRange[] {
+    const wholeNamespaces = this.#recipeNamespaces.filter(
+      ({ namePrefix }) => namePrefix !== prefix && namePrefix.startsWith(prefix),
+    )
+    return [this.#getPath(prefix), ...wholeNamespaces.map(({ keyPrefix }) => keyPrefix)].map(
+      getPrefixRange,
+    )
+  }
+
+  /** Returns the name of the queue that contains a key, or `undefined` if there is none. */
+  parseName(key: Buffer): string | undefined {
+    const text = key.toString()
+    const namespace = [...this.#recipeNamespaces, this.#privateNamespace].find(({ keyPrefix }) =>
+      text.startsWith(keyPrefix),
+    )
+    if (!namespace) return undefined
+    // As in the recipe, every key below a name belongs to that name's queue, at any depth.
+    const [, storedName] = /^([^/]+)\//.exec(text.slice(namespace.keyPrefix.length)) ?? []
+    if (storedName === undefined) return undefined
+    return namespace.namePrefix + (namespace.parameter ? storedName : unescapeName(storedName))
+  }
+
+  #getPath(name: string): string {
+    const { namePrefix, keyPrefix, parameter } = this.#getNamespace(name)
+    const localName = name.slice(namePrefix.length)
+    return keyPrefix + (parameter ? localName : escapeName(localName))
+  }
+
+  #getNamespace(name: string): Namespace {
+    for (const namespace of this.#recipeNamespaces)
+      if (name.startsWith(namespace.namePrefix)) return namespace
+    return this.#privateNamespace
+  }
 }
 
-/** Returns the range that contains all requests for one lock. */
-export function getQueueRange(name: string): KeyRange {
-  const start = getLockPrefix(name)
-  return { key: Buffer.from(`${start}/`), rangeEnd: Buffer.from(start + CHAR_AFTER_SLASH) }
+/** Escapes slashes, so that no name's range contains another's. */
+function escapeName(name: string): string {
+  return name.replaceAll('%', '%25').replaceAll('/', '%2F')
 }
 
-/** Returns the range that contains the requests of all locks whose name starts with `prefix`. */
+function unescapeName(name: string): string {
+  return name.replaceAll('%2F', '/').replaceAll('%25', '%')
+}
+
+/** Returns the range of all keys that start with `prefix`, which must not be empty. */
 export function getPrefixRange(prefix: string): KeyRange {
-  const key = Buffer.from(getLockPrefix(prefix))
+  const key = Buffer.from(prefix)
   const rangeEnd = Buffer.from(key)
+  // UTF-8 never contains the byte 0xFF, so this cannot overflow.
   rangeEnd[rangeEnd.length - 1]! += 1
   return { key, rangeEnd }
 }
 
-/** Extracts the lock name from a request key. Returns `undefined` for any other key. */
-export function parseLockName(key: Buffer): string | undefined {
-  const [, name] = /^(.*)\/[\da-f]+$/s.exec(key.toString().slice(getLockPrefix('').length)) ?? []
-  return name?.replaceAll('%2F', '/').replaceAll('%25', '%')
-}
-
-/** Returns a lock's key prefix. Slashes are escaped, so that no lock's range contains another's. */
-function getLockPrefix(name: string): string {
-  return `holdfast/lock/${name.replaceAll('%', '%25').replaceAll('/', '%2F')}`
-}
-
 /**
- * Encodes the first half of an owner token as hexadecimal, like the key suffix in etcd's recipe.
+ * Returns the key that marks an owner as cancelled. Its value is `force-released` if an operator
+ * removed the request.
  */
-function toKeySuffix(ownerToken: string): string {
-  return Buffer.from(ownerToken).toString('hex', 0, 11)
-}
-
-const RECORD_FORMAT_VERSION = 1
-
-/** The JSON value of a request key. Timestamps are Unix milliseconds on the writer's clock. */
-export interface RequestRecord {
-  readonly ownerToken: string
-  readonly weight: number
-  readonly capacity: number
-  /** How long the request lives without a renewal. */
-  readonly leaseTtlMs: number
-  readonly enqueuedAt: number
-  /** When the lock was granted to the owner. Absent for waiters. */
-  readonly heldAt?: number | undefined
-  /** Set if the request was released with `retainMs`: it has no owner, and expires at this time. */
-  readonly retainedUntil?: number | undefined
-  readonly metadata?: string | undefined
-}
-
-/** A request as read from etcd. Its fencing token is the key's create revision. */
-export interface StoredRequest extends Pick<Message<'KeyValue'>, 'key' | 'modRevision' | 'lease'> {
-  readonly fencingToken: number
-  readonly record: RequestRecord
-}
-
-export function encodeRecord(record: RequestRecord): Buffer {
-  return Buffer.from(JSON.stringify({ holdfast: RECORD_FORMAT_VERSION, ...record }))
+export function getTombstoneKey(ownerId: string): Buffer {
+  return Buffer.from(TOMBSTONE_PREFIX + ownerId)
 }
 
 /**
- * Decodes a request from its key-value pair.
+ * A pool of the IDs that make this client's keys unique.
  *
- * @throws BackendError `INCOMPATIBLE_VERSION` if the value has an unsupported format version.
+ * etcd keeps each deleted key in its index until the next compaction, and every range request
+ * visits those keys. With a new key for each request, 20,000 acquisitions of one name make the next
+ * one ten times as expensive. Go's recipe reuses one key per session for the same effect.
  */
-export function parseStoredRequest({
-  key,
-  modRevision,
-  lease,
-  createRevision: fencingToken,
-  value,
-}: Message<'KeyValue'>): StoredRequest {
-  return { key, modRevision, lease, fencingToken, record: decodeRecord(value.toString()) }
-}
+export class KeyIdPool {
+  readonly #clientId: string
+  readonly #freeIds: string[] = []
+  #createdCount = 0
 
-function decodeRecord(json: string): RequestRecord {
-  const { holdfast, ...record } = JSON.parse(json) as RequestRecord & { readonly holdfast: number }
-  if (holdfast === RECORD_FORMAT_VERSION) return record
-  throw versionError('etcd: a request for this lock', holdfast, RECORD_FORMAT_VERSION)
-}
-
-/** Returns the holders: the longest prefix of the queue that fits the first request's capacity. */
-export function selectHolders(requests: readonly StoredRequest[]): readonly StoredRequest[] {
-  let freeCapacity = requests[0]?.record.capacity ?? 0
-  for (const [index, { record }] of requests.entries()) {
-    freeCapacity -= record.weight
-    if (freeCapacity < 0) return requests.slice(0, index)
+  /** @param clientId - Must be unique among all clients of the cluster, past and present. */
+  constructor(clientId: string) {
+    this.#clientId = clientId
   }
-  return requests
-}
 
-/**
- * Returns an etcd transaction condition that holds if no key in the queue of `name` is older than
- * the request with this fencing token.
- */
-export function createFirstInQueueCondition({
-  name,
-  fencingToken,
-}: {
-  readonly name: string
-  readonly fencingToken: number
-}): MessageInit<'Compare'> {
-  return {
-    ...getQueueRange(name),
-    target: COMPARE_TARGET.create,
-    result: COMPARE_RESULT.greater,
-    createRevision: fencingToken - 1,
+  take(): string {
+    return this.#freeIds.pop() ?? this.#clientId + (this.#createdCount++).toString(16)
   }
-}
 
-/** Returns an etcd transaction condition that holds if the key is unchanged since it was read. */
-export function createUnchangedCondition({
-  key,
-  modRevision,
-}: Pick<StoredRequest, 'key' | 'modRevision'>): MessageInit<'Compare'> {
-  return { key, target: COMPARE_TARGET.mod, result: COMPARE_RESULT.equal, modRevision }
+  /** Pools an ID for reuse. No key may have it, and no in-flight write may create such a key. */
+  returnToPool(id: string): void {
+    this.#freeIds.push(id)
+  }
 }

@@ -7,7 +7,7 @@
 import type { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { EtcdClient } from './client.ts'
 import { EtcdError, GRPC_STATUS } from './errors.ts'
-import type { StoredRequest } from './keys.ts'
+import type { StoredRequest } from './records.ts'
 
 /** A pooled lease with less than this fraction of its TTL left is kept alive before reuse. */
 const MIN_REUSE_TTL_FRACTION = 0.9

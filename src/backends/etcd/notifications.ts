@@ -9,8 +9,9 @@ import type { BackendEvent } from '../../contract.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { Listeners } from '../shared/listeners.ts'
 import type { EtcdClient } from './client.ts'
-import type { KeyRange, StoredRequest } from './keys.ts'
-import { selectHolders, getQueueRange, parseStoredRequest } from './keys.ts'
+import type { KeyLayout, KeyRange } from './keys.ts'
+import type { EtcdQueue, StoredRequest } from './records.ts'
+import { parseStoredRequest, selectHolders } from './records.ts'
 import type { Message } from './rpc.ts'
 import { EVENT_TYPE } from './rpc.ts'
 import { Watches } from './watches.ts'
@@ -29,16 +30,11 @@ const HOLDER_WATCH_DELAY_MS = 25
  */
 type WatchedState = 'waiting' | 'held' | 'deleted' | `behind-retained ${number}`
 
-/** The requests for one lock, in order of creation, as of `revision`. */
-export interface EtcdQueue {
-  readonly revision: number
-  readonly requests: readonly StoredRequest[]
-}
-
 /** A local request whose grant and deletion are reported as events. */
 export interface WatchedRequest {
   readonly name: string
   readonly key: Buffer
+  readonly createRevision: number
   readonly fencingToken: number
   /** The state that was last derived from the cache. An event is emitted only when it changes. */
   lastState?: WatchedState
@@ -53,6 +49,7 @@ export interface WatchedRequest {
 
 export class Notifications {
   readonly #runtime: Runtime
+  readonly #layout: KeyLayout
   readonly #readQueue: (name: string) => Promise<EtcdQueue>
   readonly #watches: Watches
   readonly #listeners = new Listeners()
@@ -60,7 +57,12 @@ export class Notifications {
   #isClosed = false
 
   /** @param readQueue - Reads a lock's queue from etcd. */
-  constructor(client: EtcdClient, readQueue: (name: string) => Promise<EtcdQueue>) {
+  constructor(
+    client: EtcdClient,
+    layout: KeyLayout,
+    readQueue: (name: string) => Promise<EtcdQueue>,
+  ) {
+    this.#layout = layout
     this.#runtime = client.runtime
     this.#readQueue = readQueue
     this.#watches = new Watches(client)
@@ -125,7 +127,7 @@ export class Notifications {
     if (existing) return existing
     const cache = new QueueCache({
       name,
-      range: getQueueRange(name),
+      range: this.#layout.getQueueRange(name),
       watches: this.#watches,
       runtime: this.#runtime,
       readQueue: () => this.#readQueue(name),
@@ -256,9 +258,10 @@ export class QueueCache {
     for (const request of watchedRequests) {
       const { fencingToken } = request
       const stored = this.#requests.get(request.key.toString())
-      const isDeleted = !stored
+      // Keys are reused, so the cached key may belong to an earlier request.
+      const isDeleted = stored?.fencingToken !== fencingToken
       // The cache may not have caught up with the request's creation yet.
-      if (isDeleted && this.#revision < fencingToken) continue
+      if (isDeleted && this.#revision < request.createRevision) continue
       // A holder that was released with `retainMs` stays in the queue until `retainedUntil`. Wake
       // the first waiter behind it, so that the waiter polls and learns how long to wait.
       const isBehindRetained = retained && requests[holders.length]?.fencingToken === fencingToken

@@ -51,6 +51,13 @@ export class TransactionBatcher {
     })
   }
 
+  /** Like `send`, but in a call of its own, so that its writes get a revision of their own. */
+  sendAlone(transaction: MessageInit<'TxnRequest'>): Promise<Message<'TxnResponse'> | undefined> {
+    return new Promise(
+      (resolve, reject) => void this.#sendBatch([{ transaction, resolve, reject }]),
+    )
+  }
+
   #flush(): void {
     while (this.#pending.length > 0 && this.#inFlightCount < this.#maxInFlight) {
       this.#inFlightCount += 1
@@ -72,10 +79,9 @@ export class TransactionBatcher {
       const { responses, header } = await this.#client.call('Txn', { success })
       for (const [index, response] of responses.entries())
         batch[index]!.resolve({
-          succeeded: true,
-          responses: [response],
-          ...response.responseTxn,
           header,
+          succeeded: response.responseTxn?.succeeded ?? true,
+          responses: response.responseTxn?.responses ?? [response],
         })
     } catch (error) {
       // One transaction may have failed the batch (too large, or its lease expired), so retry each
@@ -98,10 +104,13 @@ function countBatchable(pending: readonly PendingTransaction[]): number {
   const writtenKeys = new Set<string>()
   let count = 0
   for (const { transaction } of pending) {
-    const [op] = transaction.success ?? []
-    const key = (op?.requestPut ?? op?.requestDeleteRange)?.key?.toString()
-    if (count === MAX_BATCH_SIZE || (key !== undefined && writtenKeys.has(key))) break
-    if (key !== undefined) writtenKeys.add(key)
+    if (count === MAX_BATCH_SIZE) break
+    for (const op of transaction.success ?? []) {
+      const key = (op.requestPut ?? op.requestDeleteRange)?.key?.toString('latin1')
+      if (key === undefined) continue
+      if (writtenKeys.has(key)) return count
+      writtenKeys.add(key)
+    }
     count += 1
   }
   return count

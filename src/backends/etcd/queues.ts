@@ -3,30 +3,23 @@
  * holders at the front. Updates are conditional transactions, which have no effect after a write
  * conflict.
  */
-import type {
-  RequestSnapshot,
-  NotFoundResult,
-  QueueSnapshot,
-  WaitingResult,
-} from '../../contract.ts'
-import { TOMBSTONE_TTL_MS } from '../../contract.ts'
+import type { RequestSnapshot, NotFoundResult, QueueSnapshot } from '../../contract.ts'
+import { MAX_CAPACITY, TOMBSTONE_TTL_MS } from '../../contract.ts'
+import { BackendError } from '../../errors.ts'
 import { nextTick } from '../../runtime/next-tick.ts'
+import { stripControlChars } from '../../util/format.ts'
 import type { EtcdClient } from './client.ts'
-import type { RequestRecord, KeyRange, StoredRequest } from './keys.ts'
-import {
-  encodeRecord,
-  getTombstoneKey,
-  selectHolders,
-  getRequestKey,
-  getQueueRange,
-  parseStoredRequest,
-  createUnchangedCondition,
-} from './keys.ts'
+import type { Condition } from './conditions.ts'
+import { isAbsent, isUnchanged, stillExists } from './conditions.ts'
+import { toFencingToken } from './key-space.ts'
+import type { KeyLayout, KeyRange } from './keys.ts'
+import { getTombstoneKey } from './keys.ts'
 import type { EtcdLease, EtcdLeases } from './leases.ts'
-import type { EtcdQueue } from './notifications.ts'
 import { TransactionBatcher } from './operations.ts'
+import type { EtcdQueue, RequestRecord, StoredRequest } from './records.ts'
+import { encodeRecord, isForeign, parseStoredRequest, selectHolders } from './records.ts'
 import type { Message, MessageInit } from './rpc.ts'
-import { SORT_TARGET, COMPARE_RESULT, COMPARE_TARGET, SORT_ORDER } from './rpc.ts'
+import { SORT_TARGET, SORT_ORDER } from './rpc.ts'
 
 const FORCE_RELEASED_TOMBSTONE_VALUE = 'force-released'
 /**
@@ -35,8 +28,38 @@ const FORCE_RELEASED_TOMBSTONE_VALUE = 'force-released'
  */
 export const FRONT_READ_LIMIT = 16
 
+/** A request that is about to be appended. */
+export interface NewRequest {
+  readonly key: Buffer
+  readonly record: RequestRecord & { readonly ownerId: string }
+  readonly lease: EtcdLease
+}
+
+interface AppendOptions {
+  /** Counts the requests ahead, which costs etcd another pass over the queue. */
+  readonly countsAhead?: boolean
+  /** Must be set if another append to the same queue may be pending. */
+  readonly needsOwnRevision?: boolean
+}
+
+export type AppendOutcome =
+  | {
+      readonly type: 'appended'
+      readonly requests: readonly StoredRequest[]
+      /** The number of requests that were in the queue before. 0 without `countsAhead`. */
+      readonly ahead: number
+    }
+  | {
+      readonly type: 'conflict'
+      readonly queue: EtcdQueue
+      /** For each request, its result if its owner has been cancelled. */
+      readonly tombstones: readonly (NotFoundResult | undefined)[]
+    }
+  | { readonly type: 'lease-expired' }
+
 export class Queues {
   readonly #client: EtcdClient
+  readonly #layout: KeyLayout
   readonly #writeBatcher: TransactionBatcher
   /**
    * Reads are batched separately. Inside a write transaction, they would delay all other writes in
@@ -49,7 +72,8 @@ export class Queues {
   /** The queue reads started in the current tick, for deduplication. */
   readonly #pendingReads = new Map<string, Promise<EtcdQueue>>()
 
-  constructor(client: EtcdClient, leases: EtcdLeases) {
+  constructor(client: EtcdClient, layout: KeyLayout, leases: EtcdLeases) {
+    this.#layout = layout
     this.#client = client
     this.#writeBatcher = new TransactionBatcher(client)
     this.#readBatcher = new TransactionBatcher(client)
@@ -68,7 +92,10 @@ export class Queues {
     const pendingRead = this.#pendingReads.get(readId)
     if (pendingRead) return pendingRead
     if (this.#pendingReads.size === 0) nextTick(() => this.#pendingReads.clear())
-    const reading = this.#readRange({ ...toCreationOrderRangeRequest(getQueueRange(name)), limit })
+    const reading = this.#readRange({
+      ...toCreationOrderRangeRequest(this.#layout.getQueueRange(name)),
+      limit,
+    })
     this.#pendingReads.set(readId, reading)
     return reading
   }
@@ -76,7 +103,7 @@ export class Queues {
   /** Reads a lock's whole queue, without delaying the reads of commands. */
   readInBackground(name: string): Promise<EtcdQueue> {
     return this.#readRange(
-      toCreationOrderRangeRequest(getQueueRange(name)),
+      toCreationOrderRangeRequest(this.#layout.getQueueRange(name)),
       this.#backgroundBatcher,
     )
   }
@@ -108,65 +135,44 @@ export class Queues {
   }
 
   /**
-   * Appends a request to a lock's queue, in a transaction that checks the caller's last known state
-   * of the queue, `expected`.
-   *
-   * A new holder is appended only if no key of the queue was written since `expected` was read. A
-   * waiter is appended if any request from `expected` still exists: all requests in a queue have
-   * the same capacity, so one is enough to rule out a capacity mismatch. The transaction checks the
-   * last request, since under contention the first is usually gone by then.
-   *
-   * @returns The fencing token and position on success; the current queue on a conflict;
-   *   `not-found` if the owner token has a tombstone; `undefined` if the lease has expired.
+   * Appends requests to a queue in one transaction, if the conditions hold and none of their owners
+   * has been cancelled.
    */
-  async tryAppendRequest(
+  async tryAppend(
     name: string,
-    record: RequestRecord,
-    expected: EtcdQueue,
-    lease: EtcdLease,
-  ): Promise<
-    Pick<WaitingResult, 'fencingToken' | 'ahead'> | EtcdQueue | NotFoundResult | undefined
-  > {
-    const { ownerToken, heldAt } = record
-    const key = getRequestKey({ name, ownerToken })
-    const tombstoneKey = getTombstoneKey(ownerToken)
-    const queueRange = getQueueRange(name)
-    const range = toCreationOrderRangeRequest(queueRange)
-    const noNewWrites = {
-      ...queueRange,
-      target: COMPARE_TARGET.mod,
-      result: COMPARE_RESULT.less,
-      modRevision: expected.revision + 1,
+    requests: readonly NewRequest[],
+    conditions: readonly Condition[],
+    { countsAhead = false, needsOwnRevision = false }: AppendOptions = {},
+  ): Promise<AppendOutcome> {
+    const range = this.#layout.getQueueRange(name)
+    const tombstoneKeys = requests.map(({ record }) => getTombstoneKey(record.ownerId))
+    const puts = requests.map(({ key, record, lease }) => ({
+      requestPut: { key, value: encodeRecord(record), lease: lease.id },
+    }))
+    const transaction: MessageInit<'TxnRequest'> = {
+      compare: [...conditions, ...tombstoneKeys.map(isAbsent)],
+      success: countsAhead ? [{ requestRange: { ...range, countOnly: true } }, ...puts] : puts,
+      failure: [range, ...tombstoneKeys.map((key) => ({ key }))].map((requestRange) => ({
+        requestRange,
+      })),
     }
-    const last = expected.requests.at(-1)!
-    // A waiter requires that its predecessor's key still exists. That key is rebuilt from `name`,
-    // so the comparison fails if a wrong cache supplied a request that belongs to another lock.
-    const conditions =
-      heldAt === undefined
-        ? [
-            createRevisionEqualsCondition(key, 0),
-            createRevisionEqualsCondition(
-              getRequestKey({ name, ownerToken: last.record.ownerToken }),
-              last.fencingToken,
-            ),
-          ]
-        : [noNewWrites]
-    const response = await this.#writeBatcher.send({
-      compare: [...conditions, createRevisionEqualsCondition(tombstoneKey, 0)],
-      success: [
-        { requestPut: { key, value: encodeRecord(record), lease: lease.id } },
-        { requestRange: { ...range, countOnly: true } },
-      ],
-      failure: [{ requestRange: range }, { requestRange: { key: tombstoneKey } }],
-    })
-    if (!response) return undefined
-    const [first, second] = response.responses
-    if (response.succeeded)
-      return { fencingToken: response.header!.revision, ahead: second!.responseRange!.count - 1 }
-    const [tombstone] = second!.responseRange!.kvs
-    return tombstone
-      ? toNotFoundResult(tombstone)
-      : this.#decodeQueueAndDeleteExpired(first!.responseRange!, response.header!)
+    const response = await (needsOwnRevision
+      ? this.#writeBatcher.sendAlone(transaction)
+      : this.#writeBatcher.send(transaction))
+    if (!response) return { type: 'lease-expired' }
+    const { succeeded, header, responses } = response
+    if (succeeded)
+      return {
+        type: 'appended',
+        requests: requests.map((request) => toStoredRequest(request, header!.revision)),
+        ahead: responses[0]!.responseRange?.count ?? 0,
+      }
+    const [queue, ...tombstones] = responses.map(({ responseRange }) => responseRange!)
+    return {
+      type: 'conflict',
+      queue: await this.#decodeQueueAndDeleteExpired(queue!, header!),
+      tombstones: tombstones.map(({ kvs: [kv] }) => kv && toNotFoundResult(kv)),
+    }
   }
 
   /**
@@ -178,7 +184,7 @@ export class Queues {
     stored: StoredRequest,
     changes: Partial<RequestRecord>,
     lease: EtcdLease,
-    conditions: readonly MessageInit<'Compare'>[] = [],
+    conditions: readonly Condition[] = [],
   ): Promise<boolean> {
     const put = {
       key: stored.key,
@@ -186,44 +192,50 @@ export class Queues {
       lease: lease.id,
     }
     const response = await this.#writeBatcher.send({
-      compare: [createUnchangedCondition(stored), ...conditions],
+      compare: [isUnchanged(stored), ...conditions],
       success: [{ requestPut: put }],
     })
     if (response && !response.succeeded) this.#leases.returnToPool(lease)
     return response?.succeeded ?? false
   }
 
-  /** Deletes a key, and returns whether it existed. */
-  async deleteRequest(key: Buffer): Promise<boolean> {
-    const response = await this.#writeBatcher.send({ success: [{ requestDeleteRange: { key } }] })
-    return response!.responses[0]!.responseDeleteRange!.deleted > 0
+  /** Deletes a request, and returns whether it existed. A later request with its key is kept. */
+  async deleteRequest(request: Pick<StoredRequest, 'key' | 'createRevision'>): Promise<boolean> {
+    const response = await this.#writeBatcher.send({
+      compare: [stillExists(request)],
+      success: [{ requestDeleteRange: { key: request.key } }],
+    })
+    // All conditions of a batch are evaluated first, so rely on what the deletion itself reports.
+    return (response?.responses[0]?.responseDeleteRange?.deleted ?? 0) > 0
   }
 
-  /** Writes a tombstone, so that a delayed acquire with this owner token is rejected. */
-  async writeTombstone(ownerToken: string): Promise<void> {
-    await this.#writeBatcher.send({ success: [await this.#createTombstoneOp(ownerToken, '')] })
+  /** Writes a tombstone, so that a delayed acquire of this owner is rejected. */
+  async writeTombstone(ownerId: string): Promise<void> {
+    await this.#writeBatcher.send({ success: [await this.#createTombstoneOp(ownerId, '')] })
   }
 
   /** Builds the result for a missing request. Its tombstone shows whether it was force-released. */
-  async readNotFoundResult(ownerToken: string): Promise<NotFoundResult> {
-    const { kvs } = await this.#client.call('Range', { key: getTombstoneKey(ownerToken) })
+  async readNotFoundResult(ownerId: string): Promise<NotFoundResult> {
+    const { kvs } = await this.#client.call('Range', { key: getTombstoneKey(ownerId) })
     return toNotFoundResult(kvs[0])
   }
 
+  /** @throws BackendError `PERMISSION_DENIED` if holdfast did not write the key. */
   async forceRelease(name: string, fencingToken: number): Promise<boolean> {
     const { requests } = await this.read(name)
     const stored = requests.find((candidate) => candidate.fencingToken === fencingToken)
     if (!stored) return false
     const { key, record } = stored
+    if (record.ownerId === undefined) throw createForeignKeyError(stored)
     // Leave a tombstone, from which the request's owner learns of the force release at its next
     // renewal. A retained request was already released, so it has no owner to inform.
     const tombstoneOps =
       record.retainedUntil === undefined
-        ? [await this.#createTombstoneOp(record.ownerToken, FORCE_RELEASED_TOMBSTONE_VALUE)]
+        ? [await this.#createTombstoneOp(record.ownerId, FORCE_RELEASED_TOMBSTONE_VALUE)]
         : []
     const success = [{ requestDeleteRange: { key } }, ...tombstoneOps]
     const response = await this.#writeBatcher.send({
-      compare: [createUnchangedCondition(stored)],
+      compare: [isUnchanged(stored)],
       success,
     })
     return response?.succeeded || this.forceRelease(name, fencingToken)
@@ -234,26 +246,33 @@ export class Queues {
     if (requests.length === 0) return null
     const holderCount = selectHolders(requests).length
     const shown = requests.slice(0, holderCount + maxWaiters)
+    const capacity =
+      requests.find((stored) => !isForeign(stored))?.record.capacity ??
+      (name.startsWith('election:') ? 1 : MAX_CAPACITY)
     const snapshots = await Promise.all(
-      shown.map((stored, index) => this.#toSnapshot(stored, index < holderCount)),
+      shown.map((stored, index) => this.#toSnapshot(stored, capacity, index < holderCount)),
     )
     const omittedCount = requests.length - shown.length
     return {
       name,
-      capacity: requests[0]!.record.capacity,
+      capacity,
       holders: snapshots.slice(0, holderCount),
       waiters: snapshots.slice(holderCount),
       ...(omittedCount > 0 ? { omittedWaiters: omittedCount } : {}),
     }
   }
 
-  async #toSnapshot(stored: StoredRequest, isHolder: boolean): Promise<RequestSnapshot> {
+  async #toSnapshot(
+    stored: StoredRequest,
+    capacity: number,
+    isHolder: boolean,
+  ): Promise<RequestSnapshot> {
     const { weight, enqueuedAt, heldAt, retainedUntil, metadata } = stored.record
     const now = this.#client.runtime.wallMs()
     return {
       fencingToken: stored.fencingToken,
-      weight,
-      ageMs: Math.max(0, now - enqueuedAt),
+      weight: isForeign(stored) ? capacity : weight,
+      ageMs: Math.max(0, now - (enqueuedAt ?? now)),
       remainingMs:
         retainedUntil === undefined
           ? await this.#leases.readRemainingMs(stored)
@@ -280,21 +299,23 @@ export class Queues {
     { kvs }: Message<'RangeResponse'>,
     { revision }: Message<'ResponseHeader'>,
   ): Promise<EtcdQueue> {
-    const decoded = kvs.map(parseStoredRequest)
+    // etcd sorts by create revision, which leaves the order within a group undefined.
+    const decoded = kvs.map(parseStoredRequest).sort((a, b) => a.fencingToken - b.fencingToken)
     const now = this.#client.runtime.wallMs()
     const expired = decoded.filter(({ record }) => (record.retainedUntil ?? Infinity) <= now)
-    await Promise.all(expired.map(({ key }) => this.deleteRequest(key)))
+    if (expired.length === 0) return { requests: decoded, revision }
+    await Promise.all(expired.map((stored) => this.deleteRequest(stored)))
     return { requests: decoded.filter((stored) => !expired.includes(stored)), revision }
   }
 
-  /** Creates the put operation for an owner token's tombstone. */
+  /** Creates the put operation for an owner's tombstone. */
   async #createTombstoneOp(
-    ownerToken: string,
+    ownerId: string,
     reason: string,
   ): Promise<{ readonly requestPut: MessageInit<'PutRequest'> }> {
     const lease = await this.#leases.takePooledOrGrant(TOMBSTONE_TTL_MS)
     return {
-      requestPut: { key: getTombstoneKey(ownerToken), value: Buffer.from(reason), lease: lease.id },
+      requestPut: { key: getTombstoneKey(ownerId), value: Buffer.from(reason), lease: lease.id },
     }
   }
 }
@@ -309,10 +330,29 @@ function toCreationOrderRangeRequest(range: KeyRange): MessageInit<'RangeRequest
   return { ...range, sortOrder: SORT_ORDER.ascend, sortTarget: SORT_TARGET.create }
 }
 
-/** Condition: the key was created at this revision. Revision 0 means that it does not exist. */
-function createRevisionEqualsCondition(
-  key: Buffer,
-  createRevision: number,
-): MessageInit<'Compare'> {
-  return { key, target: COMPARE_TARGET.create, result: COMPARE_RESULT.equal, createRevision }
+function toStoredRequest({ key, record, lease }: NewRequest, revision: number): StoredRequest {
+  const fencingToken = toFencingToken(key.toString(), revision, record.index)
+  return {
+    key,
+    record,
+    fencingToken,
+    createRevision: revision,
+    modRevision: revision,
+    lease: lease.id,
+  }
+}
+
+/**
+ * Go's mutex does not watch its own key, so its holder would not notice the deletion. The key may
+ * also be application data.
+ */
+function createForeignKeyError({ key, lease }: StoredRequest): BackendError {
+  const advice =
+    lease === 0n
+      ? 'It has no lease, so it may be application data. If it is not, delete it with etcdctl del'
+      : `Stop the program that owns it. If that is dead, run: etcdctl lease revoke ${lease.toString(16)}`
+  return new BackendError(
+    'PERMISSION_DENIED',
+    `etcd: the key ${stripControlChars(key.toString())} belongs to another etcd client, so holdfast does not remove it. ${advice}`,
+  )
 }

@@ -2,7 +2,8 @@
  * The lifecycle of this backend's lock requests, modelled on etcd's own lock recipe. Each request
  * is a key with its own lease.
  *
- * 1. `acquire` puts the key. A holder gets a lease with the full TTL, a waiter a shorter one.
+ * 1. `acquire` puts the key (`appender.ts`). A holder gets a lease with the full TTL, a waiter a
+ *    shorter one.
  * 2. `renew` keeps the lease alive and reads the key. A promoted waiter first moves to a lease with
  *    the full TTL. Behind `etcd grpc-proxy`, every renewal moves the key to a new lease (see
  *    `KeepAliveResult`).
@@ -11,26 +12,26 @@
  * 4. If the process crashes, the lease expires and etcd deletes the key.
  */
 import type {
-  RequestRef,
-  LockRequest,
-  HeldResult,
-  NotFoundResult,
-  RejectedResult,
-  RenewResult,
   AcquireResult,
+  LockRequest,
+  NotFoundResult,
+  RenewResult,
+  RequestRef,
   WaitingResult,
 } from '../../contract.ts'
-import type { LeaseClock } from '../../runtime/lease-clock.ts'
-import type { Runtime } from '../../runtime/runtime.ts'
 import { sleepFor } from '../../runtime/runtime.ts'
+import type { AppenderDependencies, RequestLifecycle } from './appender.ts'
+import { QueueAppender, isReader } from './appender.ts'
+import type { Condition } from './conditions.ts'
+import { hasNoKeyBefore } from './conditions.ts'
 import { isStoreFull } from './errors.ts'
-import type { RequestRecord, StoredRequest } from './keys.ts'
-import { createFirstInQueueCondition, selectHolders, getRequestKey } from './keys.ts'
-import type { EtcdLease, EtcdLeases } from './leases.ts'
-import type { WatchedRequest, Notifications, EtcdQueue } from './notifications.ts'
-import type { Queues } from './queues.ts'
+import { KeyIdPool } from './keys.ts'
+import type { EtcdLease } from './leases.ts'
+import type { LocalRequest } from './local-request.ts'
+import { toHeldResult, toWaitingResult } from './local-request.ts'
 import { FRONT_READ_LIMIT } from './queues.ts'
-import type { MessageInit } from './rpc.ts'
+import type { EtcdQueue, RequestRecord, StoredRequest } from './records.ts'
+import { selectHolders, toOwnerId } from './records.ts'
 
 /**
  * How long the first waiter sleeps before it rechecks a holder whose lease is overdue. etcd expires
@@ -46,167 +47,79 @@ const MAX_SLEEPING_RENEWALS = 4
 const OVERDUE_POLL_MS = 500
 
 const NOT_FOUND = { status: 'not-found' } as const
-const CANCELLED_ACQUIRE_RESULT = { status: 'rejected', reason: 'busy', retryAfterMs: 0 } as const
-const EMPTY_QUEUE: EtcdQueue = { requests: [], revision: 0 }
 
-/** The in-memory state of a request that this backend owns. */
-interface LocalRequest extends WatchedRequest {
-  /** The etcd lease of the request's key. Set when the acquire transaction is sent. */
-  lease?: EtcdLease | undefined
-  /** 0 until the acquire transaction has been acknowledged. */
-  fencingToken: number
-  isHolder: boolean
-  isEnded: boolean
-  /**
-   * The mod revision that the latest transaction to move the key to another lease was conditional
-   * on. While the key still has this revision, that transaction may be in flight and may yet
-   * replace the current lease, so a keep-alive of the current lease is not a safe renewal.
-   */
-  modRevisionBeforeLeaseChange?: number
-}
-
-/** Serializes the acquires for one lock. Each starts from the queue that its predecessor read. */
-interface AcquireChain {
-  lastAcquire: Promise<unknown> | undefined
-  lastKnownQueue: EtcdQueue
-}
-
-interface LocalRequestsDependencies {
-  readonly queues: Queues
-  readonly leases: EtcdLeases
-  readonly notifications: Notifications
-  readonly clock: LeaseClock
-  readonly runtime: Runtime
+/** The first holder's lease has run out, but etcd has not deleted its key yet. */
+interface OverdueHolder {
+  readonly status: 'behind-overdue-holder'
+  readonly waiting: WaitingResult
 }
 
 export class LocalRequests {
-  readonly #dependencies: LocalRequestsDependencies
-  /** The requests that this backend owns, by etcd key. */
-  readonly #requestsByKey = new Map<string, LocalRequest>()
-  /** The acquires in flight, by lock name. */
-  readonly #acquireChains = new Map<string, AcquireChain>()
+  readonly #dependencies: AppenderDependencies
+  /** The requests that this backend owns. See `getRequestId`. */
+  readonly #requests = new Map<string, LocalRequest>()
+  /** An appender for each name for which this backend owns a request. */
+  readonly #appenders = new Map<string, QueueAppender>()
+  readonly #keyIds: KeyIdPool
+  readonly #lifecycle: RequestLifecycle = {
+    renew: async (request) => {
+      const result = await this.#renewOnce(request, request.ttlMs)
+      return result.status === 'behind-overdue-holder' ? toPollingResult(result) : result
+    },
+    discard: (local) => this.#forgetDeleted(local),
+    replaceKey: (local, request) => Object.assign(local, this.#takeKey(request)),
+  }
   #sleepingRenewalCount = 0
 
-  constructor(dependencies: LocalRequestsDependencies) {
+  constructor(dependencies: AppenderDependencies) {
     this.#dependencies = dependencies
+    this.#keyIds = new KeyIdPool(toOwnerId(dependencies.runtime.token()).slice(0, 20))
   }
 
   acquire(request: LockRequest): Promise<AcquireResult> {
-    const { name } = request
-    const key = getRequestKey(request)
-    const local = this.#requestsByKey.get(key.toString()) ?? {
-      name,
-      key,
-      fencingToken: 0,
-      isHolder: false,
-      isEnded: false,
+    const { name, ownerToken } = request
+    this.#dependencies.layout.checkName(name)
+    let local = this.#requests.get(getRequestId(request))
+    if (!local) {
+      const { key, keyId } = this.#takeKey(request)
+      local = this.#remember({
+        name,
+        ownerToken,
+        ownerId: toOwnerId(ownerToken),
+        key,
+        keyId,
+        lease: undefined,
+        createRevision: 0,
+        fencingToken: 0,
+        isHolder: false,
+        isEnded: false,
+      })
     }
-    this.#requestsByKey.set(key.toString(), local)
-    // Acquires for the same lock run one at a time. A blocking acquire behind another one will
-    // probably become a waiter, so prefetch a waiter's lease while it awaits its turn.
-    if (request.blocking && this.#acquireChains.has(name))
-      this.#dependencies.leases.prefetch(request.claimTimeoutMs ?? request.waiterTtlMs)
-    const chain = this.#acquireChains.get(name) ?? {
-      lastAcquire: undefined,
-      lastKnownQueue: EMPTY_QUEUE,
-    }
-    this.#acquireChains.set(name, chain)
-    const result = Promise.allSettled([chain.lastAcquire]).then(() =>
-      this.#acquire(local, request, chain),
-    )
-    chain.lastAcquire = result
-    const removeIfLast = (): void => {
-      if (chain.lastAcquire === result) this.#acquireChains.delete(name)
-    }
-    result.then(removeIfLast, removeIfLast)
-    return result
+    return this.#appenders.get(name)!.append(local, request)
   }
 
   async renew(ref: RequestRef, ttlMs: number): Promise<RenewResult> {
-    const { clock, leases, notifications, queues } = this.#dependencies
-    const startedAt = clock.now()
-    const local = await this.#findOrLoadRequest(ref)
-    if (!local?.lease) return this.#forgetAndReadNotFoundResult(ref, local)
-    if (local.lastState === 'deleted') {
-      const notFound = await this.#confirmLossOrResync(ref, local)
-      if (notFound) return notFound
-    }
-    const cached =
-      local.snapshotAtQueueFront && !local.isHolder
-        ? findOwnedRequest(ref, [local.snapshotAtQueueFront])
-        : undefined
-    local.snapshotAtQueueFront = undefined
-    if (cached?.lease === local.lease.id && (await this.#promoteIfFirst(local, cached, ttlMs)))
-      return local.isEnded
-        ? NOT_FOUND
-        : toHeldResult(
-            local,
-            local.fencingToken,
-            Math.min(ttlMs, local.lease.validUntil - startedAt),
-          )
-    // A holder only reads its own key, because it holds the lock for as long as that key exists.
-    const read = (): Promise<EtcdQueue> =>
-      local.isHolder
-        ? queues.readRequest(local.key)
-        : queues.readFrontAndOwnRequest(ref.name, local.key)
-    const [keepAlive, { requests }] = await Promise.all([leases.keepAlive(local.lease), read()])
-    const stored = findOwnedRequest(ref, requests)
-    if (stored && stored.lease !== local.lease.id) {
-      local.lease = await leases.adopt(stored)
-      return this.renew(ref, ttlMs)
-    }
-    if (!stored || keepAlive === 'expired') return this.#forgetAndReadNotFoundResult(ref, local)
-    const ahead = requests.indexOf(stored)
-    const holders = selectHolders(requests)
-    if (keepAlive === 'unsupported' && ahead >= holders.length) {
-      const lease = await leases.grant(stored.record.leaseTtlMs)
-      if (!(await this.#attachKeyToLease(local, stored, lease))) return this.renew(ref, ttlMs)
-    }
-    const remainingMs = Math.min(stored.record.leaseTtlMs, local.lease.validUntil - startedAt)
-    const waiting = this.#toWaitingResult(stored.fencingToken, ahead, requests, remainingMs)
-    if (ahead > holders.length)
-      return ahead === FRONT_READ_LIMIT
-        ? { ...waiting, ahead: Math.max(ahead, notifications.countAhead(local)) }
-        : waiting
-    if (ahead === holders.length) {
-      if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
+    const { notifications, runtime } = this.#dependencies
+    for (;;) {
+      const result = await this.#renewOnce(ref, ttlMs)
+      if (result.status !== 'behind-overdue-holder') return result
+      // Check again shortly, because the lock is about to become free.
       notifications.reportContention(ref.name)
-      // The first holder's lease has run out, but etcd has not deleted its key yet. Check again
-      // shortly, because the lock is about to become free.
-      return this.#renewAfterHolderExpiry(ref, ttlMs, waiting)
+      if (this.#sleepingRenewalCount >= MAX_SLEEPING_RENEWALS) return toPollingResult(result)
+      this.#sleepingRenewalCount += 1
+      await sleepFor(runtime, EXPIRED_HOLDER_RECHECK_MS)
+      this.#sleepingRenewalCount -= 1
     }
-    const isPromotion = stored.record.heldAt === undefined
-    const needsNewLease =
-      keepAlive === 'unsupported' || local.modRevisionBeforeLeaseChange === stored.modRevision
-    if (isPromotion || needsNewLease || local.lease.ttlMs < ttlMs) {
-      // A promoted waiter is about to start its work, and needs a lease with the full TTL.
-      try {
-        if (!(await this.#moveHolderToNewLease(local, stored, ttlMs)))
-          return await this.renew(ref, ttlMs)
-      } catch (error) {
-        // etcd is out of space and rejected the write that promotes the waiter. Report `waiting`,
-        // so that the waiter keeps its position until there is space again.
-        if (isStoreFull(error) && isPromotion) return waiting
-        throw error
-      }
-      if (local.isEnded) return NOT_FOUND
-    }
-    local.isHolder = true
-    return toHeldResult(
-      local,
-      stored.fencingToken,
-      Math.min(ttlMs, local.lease.validUntil - startedAt),
-    )
   }
 
   async release(ref: RequestRef, retainMs: number): Promise<boolean> {
     const { leases, queues, runtime } = this.#dependencies
     const local = await this.#findOrLoadRequest(ref)
     if (!local) return false
-    if (local.fencingToken === 0) return this.#cancelUnacknowledgedAcquire(local)
+    if (local.createRevision === 0) return this.#cancelUnacknowledgedAcquire(local)
     if (retainMs > 0) {
       const { requests } = await queues.read(ref.name)
-      const stored = requests.find(({ key }) => key.equals(local.key))
+      const stored = requests.find(({ record }) => record.ownerId === local.ownerId)
       // This is a retry: an earlier release was applied, but its reply was lost.
       if (stored?.record.retainedUntil !== undefined) {
         this.#forget(local)
@@ -229,149 +142,109 @@ export class LocalRequests {
         return true
       }
     }
-    const existed = await queues.deleteRequest(local.key)
-    this.#forget(local, existed ? local.lease : undefined)
+    const existed = await queues.deleteRequest(local)
+    this.#forgetDeleted(local, existed ? local.lease : undefined)
     return existed
   }
 
-  async #renewAfterHolderExpiry(
-    ref: RequestRef,
-    ttlMs: number,
-    waiting: WaitingResult,
-  ): Promise<RenewResult> {
-    if (this.#sleepingRenewalCount >= MAX_SLEEPING_RENEWALS)
-      return { ...waiting, retryAfterMs: Math.min(waiting.retryAfterMs, OVERDUE_POLL_MS) }
-    this.#sleepingRenewalCount += 1
-    try {
-      await sleepFor(this.#dependencies.runtime, EXPIRED_HOLDER_RECHECK_MS)
-    } finally {
-      this.#sleepingRenewalCount -= 1
-    }
-    return this.renew(ref, ttlMs)
-  }
-
-  async #acquire(
-    local: LocalRequest,
-    request: LockRequest,
-    chain: AcquireChain,
-  ): Promise<AcquireResult> {
+  async #renewOnce(ref: RequestRef, ttlMs: number): Promise<RenewResult | OverdueHolder> {
     const { clock, leases, notifications, queues, runtime } = this.#dependencies
     const startedAt = clock.now()
-    // Idempotent retry: the request is already queued.
-    if (local.fencingToken !== 0) return this.renew(request, request.ttlMs)
-    // An earlier acquire attempt got no reply. Revoke its lease, so that its write cannot be
-    // applied after this attempt. If that write has already queued the request, the caller never
-    // learned its position, so deleting the key is safe.
-    if (local.lease) await leases.revoke(local.lease)
-    // Assume an empty queue without reading it, unless the lock is watched and has a cached queue.
-    const cached = notifications.getCachedQueue(request.name)
-    // The cached queue may be wrong, so pair it with revision 0. The acquire transaction then
-    // grants the lock only if the queue in etcd is empty.
-    let expected = cached ? { requests: cached, revision: 0 } : chain.lastKnownQueue
-    for (let isFreshRead = false; !local.isEnded; isFreshRead = true) {
-      const rejection = getRejection(request, expected.requests, runtime.wallMs())
-      if (rejection && isFreshRead) {
-        this.#forget(local)
-        return rejection
-      }
-      const outcome = rejection
-        ? await queues.read(request.name)
-        : await this.#tryEnqueue(local, request, expected, startedAt)
-      if ('status' in outcome) return outcome
-      expected = chain.lastKnownQueue = outcome
+    const local = await this.#findOrLoadRequest(ref)
+    // Without a reply to its acquire, the caller has no position that a renewal could keep.
+    if (local?.createRevision === 0) await this.#cancelUnacknowledgedAcquire(local)
+    if (!local?.lease || local.createRevision === 0)
+      return this.#forgetAndReadNotFoundResult(ref, local)
+    if (local.lastState === 'deleted') {
+      const notFound = await this.#confirmLossOrResync(local)
+      if (notFound) return notFound
     }
-    return CANCELLED_ACQUIRE_RESULT
-  }
-
-  /**
-   * Tries once to append a request to its queue.
-   *
-   * @param expected - The last known state of the queue.
-   * @returns The result, or the queue with which to try again.
-   */
-  async #tryEnqueue(
-    local: LocalRequest,
-    request: LockRequest,
-    expected: EtcdQueue,
-    startedAt: number,
-  ): Promise<HeldResult | WaitingResult | NotFoundResult | EtcdQueue> {
-    const { leases, notifications, queues, runtime } = this.#dependencies
-    const { name, ownerToken, weight, capacity, metadata } = request
-    const isHolder = wouldHold(request, expected.requests)
-    // A waiter gets a short lease, because a crashed waiter that reaches the front blocks the queue
-    // until its lease expires.
-    const leaseTtlMs = isHolder ? request.ttlMs : (request.claimTimeoutMs ?? request.waiterTtlMs)
-    const lease = await leases.takePooledOrGrant(leaseTtlMs)
-    if (local.isEnded) {
-      leases.returnToPool(lease)
-      return expected
+    const cached =
+      local.snapshotAtQueueFront && !local.isHolder
+        ? findOwnedRequest(local, [local.snapshotAtQueueFront])
+        : undefined
+    local.snapshotAtQueueFront = undefined
+    if (cached?.lease === local.lease.id && (await this.#promoteIfFirst(local, cached, ttlMs)))
+      return local.isEnded
+        ? NOT_FOUND
+        : toHeldResult(local, Math.min(ttlMs, local.lease.validUntil - startedAt))
+    // A holder only reads its own key, because it holds the lock for as long as that key exists.
+    const read = (): Promise<EtcdQueue> =>
+      local.isHolder
+        ? queues.readRequest(local.key)
+        : queues.readFrontAndOwnRequest(ref.name, local.key)
+    const [keepAlive, { requests }] = await Promise.all([leases.keepAlive(local.lease), read()])
+    const stored = findOwnedRequest(local, requests)
+    if (stored && stored.lease !== local.lease.id) {
+      local.lease = await leases.adopt(stored)
+      return this.#renewOnce(ref, ttlMs)
     }
-    // From here on, cancelling the request revokes this lease.
-    local.lease = lease
-    const enqueuedAt = runtime.wallMs()
-    const heldAt = isHolder ? enqueuedAt : undefined
-    const outcome = await queues.tryAppendRequest(
-      name,
-      { ownerToken, weight, capacity, heldAt, leaseTtlMs, enqueuedAt, metadata },
-      expected,
-      lease,
-    )
-    if (local.isEnded) return expected
-    if (outcome && 'fencingToken' in outcome) {
-      const { fencingToken, ahead } = outcome
-      Object.assign(local, { fencingToken, isHolder })
-      const ttlMs = Math.min(leaseTtlMs, lease.validUntil - startedAt)
-      if (isHolder) notifications.scheduleHolderWatch(local)
-      else notifications.watch(local)
-      return isHolder
-        ? toHeldResult(local, fencingToken, ttlMs)
-        : this.#toWaitingResult(fencingToken, ahead, expected.requests, ttlMs)
-    }
-    local.lease = undefined
-    // The lease has expired. The caller retries with a new one.
-    if (!outcome) return expected
-    leases.returnToPool(lease)
-    if ('status' in outcome) this.#forget(local)
-    return outcome
-  }
-
-  /**
-   * Builds a `waiting` result. For the first waiter, `retryAfterMs` is the time until a holder may
-   * expire. Waiters further back only need to poll within their own TTL.
-   */
-  #toWaitingResult(
-    fencingToken: number,
-    ahead: number,
-    requests: readonly StoredRequest[],
-    ttlMs: number,
-  ): WaitingResult {
+    if (!stored || keepAlive === 'expired') return this.#forgetAndReadNotFoundResult(ref, local)
+    const ahead = requests.indexOf(stored)
     const holders = selectHolders(requests)
-    const retryAfterMs =
-      ahead === holders.length
-        ? getMsUntilEarliestExpiry(holders, this.#dependencies.runtime.wallMs())
-        : ttlMs
-    return { status: 'waiting', fencingToken, ahead, ttlMs, retryAfterMs }
+    if (keepAlive === 'unsupported' && ahead >= holders.length) {
+      const lease = await leases.grant(stored.record.leaseTtlMs)
+      if (!(await this.#attachKeyToLease(local, stored, lease))) return this.#renewOnce(ref, ttlMs)
+    }
+    const remainingMs = Math.min(stored.record.leaseTtlMs, local.lease.validUntil - startedAt)
+    const waiting = toWaitingResult(
+      { fencingToken: stored.fencingToken, ahead, ttlMs: remainingMs },
+      requests,
+      runtime.wallMs(),
+    )
+    if (ahead > holders.length)
+      return ahead === FRONT_READ_LIMIT
+        ? { ...waiting, ahead: Math.max(ahead, notifications.countAhead(local)) }
+        : waiting
+    if (ahead === holders.length) {
+      if ((await leases.readRemainingMs(holders[0]!)) > 0) return waiting
+      return { status: 'behind-overdue-holder', waiting }
+    }
+    const isPromotion = stored.record.heldAt === undefined
+    const needsNewLease =
+      keepAlive === 'unsupported' || local.modRevisionBeforeLeaseChange === stored.modRevision
+    if (isPromotion || needsNewLease || local.lease.ttlMs < ttlMs) {
+      // A promoted waiter is about to start its work, and needs a lease with the full TTL.
+      try {
+        if (!(await this.#moveHolderToNewLease(local, stored, ttlMs)))
+          return await this.#renewOnce(ref, ttlMs)
+      } catch (error) {
+        // etcd is out of space and rejected the write that promotes the waiter. Report `waiting`,
+        // so that the waiter keeps its position until there is space again.
+        if (isStoreFull(error) && isPromotion) return waiting
+        throw error
+      }
+      if (local.isEnded) return NOT_FOUND
+    }
+    local.isHolder = true
+    return toHeldResult(local, Math.min(ttlMs, local.lease.validUntil - startedAt))
   }
 
   /** Finds the local state of a request, or rebuilds it from etcd if another backend queued it. */
   async #findOrLoadRequest(ref: RequestRef): Promise<LocalRequest | undefined> {
     const { leases, queues } = this.#dependencies
-    const key = getRequestKey(ref)
-    const known = this.#requestsByKey.get(key.toString())
-    const stored = known ? undefined : findOwnedRequest(ref, (await queues.read(ref.name)).requests)
-    if (!stored) return known
-    const { fencingToken, record } = stored
+    const known = this.#requests.get(getRequestId(ref))
+    if (known) return known
+    const { name, ownerToken } = ref
+    const ownerId = toOwnerId(ownerToken)
+    const stored = findOwnedRequest({ ownerId }, (await queues.read(name)).requests)
+    if (!stored) return undefined
+    const { key, createRevision, fencingToken, record } = stored
     const lease = await leases.adopt(stored)
-    const local = {
-      name: ref.name,
-      key,
-      fencingToken,
-      lease,
-      isHolder: record.heldAt !== undefined,
-      isEnded: false,
-    }
-    this.#requestsByKey.set(key.toString(), local)
-    return local
+    return (
+      this.#requests.get(getRequestId(ref)) ??
+      this.#remember({
+        name,
+        ownerToken,
+        ownerId,
+        key,
+        lease,
+        createRevision,
+        fencingToken,
+        isHolder: record.heldAt !== undefined,
+        isEnded: false,
+      })
+    )
   }
 
   /**
@@ -379,18 +252,15 @@ export class LocalRequests {
    *
    * @returns `undefined` if the key still exists
    */
-  async #confirmLossOrResync(
-    ref: RequestRef,
-    local: LocalRequest,
-  ): Promise<NotFoundResult | undefined> {
+  async #confirmLossOrResync(local: LocalRequest): Promise<NotFoundResult | undefined> {
     const { notifications, queues } = this.#dependencies
     // Read the key and its tombstone in parallel, so that a holder that has really lost the lock
     // learns of it, and of the reason, after one round trip.
     const [{ requests }, notFound] = await Promise.all([
       queues.readRequest(local.key),
-      queues.readNotFoundResult(ref.ownerToken),
+      queues.readNotFoundResult(local.ownerId),
     ])
-    if (!findOwnedRequest(ref, requests)) {
+    if (!findOwnedRequest(local, requests)) {
       this.#forget(local)
       return notFound
     }
@@ -410,7 +280,8 @@ export class LocalRequests {
     cached: StoredRequest,
     ttlMs: number,
   ): Promise<boolean> {
-    const conditions = [createFirstInQueueCondition(local)]
+    const range = this.#dependencies.layout.getQueueRange(local.name)
+    const conditions = [hasNoKeyBefore(range, local.createRevision)]
     try {
       if (!(await this.#moveHolderToNewLease(local, cached, ttlMs, conditions))) return false
     } catch (error) {
@@ -432,7 +303,7 @@ export class LocalRequests {
     local: LocalRequest,
     stored: StoredRequest,
     ttlMs: number,
-    conditions?: readonly MessageInit<'Compare'>[],
+    conditions?: readonly Condition[],
   ): Promise<boolean> {
     const { leases, runtime } = this.#dependencies
     const isPromotion = stored.record.heldAt === undefined
@@ -455,7 +326,7 @@ export class LocalRequests {
     stored: StoredRequest,
     lease: EtcdLease,
     changes: Partial<RequestRecord> = {},
-    conditions?: readonly MessageInit<'Compare'>[],
+    conditions?: readonly Condition[],
   ): Promise<boolean> {
     const { leases, queues } = this.#dependencies
     local.modRevisionBeforeLeaseChange = stored.modRevision
@@ -487,73 +358,68 @@ export class LocalRequests {
     local: LocalRequest | undefined,
   ): Promise<NotFoundResult> {
     if (local) this.#forget(local)
-    return this.#dependencies.queues.readNotFoundResult(ownerToken)
+    return this.#dependencies.queues.readNotFoundResult(toOwnerId(ownerToken))
+  }
+
+  #takeKey(request: LockRequest): { key: Buffer; keyId: string } {
+    const keyId = this.#keyIds.take()
+    const key = this.#dependencies.layout.getRequestKey(request.name, keyId, isReader(request))
+    return { key, keyId }
+  }
+
+  #remember(local: LocalRequest): LocalRequest {
+    this.#requests.set(getRequestId(local), local)
+    let appender = this.#appenders.get(local.name)
+    if (!appender) {
+      appender = new QueueAppender(local.name, this.#dependencies, this.#lifecycle)
+      this.#appenders.set(local.name, appender)
+    }
+    appender.requestCount += 1
+    return local
   }
 
   /**
-   * Drops the local state of a request that no longer exists.
+   * Drops the local state of a request that has ended.
    *
    * @param lease - A lease to return to the pool. It must have no key, and no in-flight write may
    *   attach one.
    */
   #forget(local: LocalRequest, lease?: EtcdLease): void {
     local.isEnded = true
-    this.#requestsByKey.delete(local.key.toString())
     this.#dependencies.notifications.unwatch(local)
     if (lease) this.#dependencies.leases.returnToPool(lease)
+    const id = getRequestId(local)
+    // Concurrent commands may both find that the request has ended.
+    if (this.#requests.get(id) !== local) return
+    this.#requests.delete(id)
+    const appender = this.#appenders.get(local.name)!
+    appender.requestCount -= 1
+    if (appender.requestCount === 0) this.#appenders.delete(local.name)
+  }
+
+  /** Like `#forget`, for a request whose key certainly does not exist and can be reused. */
+  #forgetDeleted(local: LocalRequest, lease?: EtcdLease): void {
+    if (local.keyId !== undefined) this.#keyIds.returnToPool(local.keyId)
+    local.keyId = undefined
+    this.#appenders.get(local.name)?.recordDeletion(local.fencingToken)
+    this.#forget(local, lease)
   }
 }
 
-function toHeldResult({ key }: LocalRequest, fencingToken: number, ttlMs: number): HeldResult {
-  return { status: 'held', fencingToken, ttlMs, key: key.toString() }
+function toPollingResult({ waiting }: OverdueHolder): WaitingResult {
+  return { ...waiting, retryAfterMs: Math.min(waiting.retryAfterMs, OVERDUE_POLL_MS) }
 }
 
-/** Whether the request would hold the lock if it were appended to this queue. */
-function wouldHold(request: LockRequest, requests: readonly StoredRequest[]): boolean {
-  return (
-    requests.reduce((sum, { record }) => sum + record.weight, request.weight) <= request.capacity
-  )
+function getRequestId({ name, ownerToken }: RequestRef): string {
+  return `${ownerToken} ${name}`
 }
 
-/** Returns the rejection that a request gets from this queue, or `undefined` if it is accepted. */
-function getRejection(
-  request: LockRequest,
-  requests: readonly StoredRequest[],
-  wallMs: number,
-): RejectedResult | undefined {
-  const first = requests[0]
-  const last = requests.at(-1)
-  if (!first || !last) return undefined
-  const holderMetadata = first.record.metadata
-  // Take the lock's capacity from the last request. The queue may be stale, and the transaction
-  // that appends a waiter verifies only that this last request still exists.
-  const { capacity } = last.record
-  const isSameCapacity = capacity === request.capacity
-  if (isSameCapacity && (request.blocking || wouldHold(request, requests))) return undefined
-  const retryAfterMs = getMsUntilEarliestExpiry(selectHolders(requests), wallMs)
-  const rejection = {
-    status: 'rejected',
-    reason: isSameCapacity ? 'busy' : 'capacity-mismatch',
-    retryAfterMs,
-    capacity,
-  } as const
-  return holderMetadata === undefined ? rejection : { ...rejection, holderMetadata }
-}
-
-/** Finds the request with this owner token. Retained requests have no owner, and never match. */
+/** Finds the request of an owner. Retained requests have no owner, and never match. */
 function findOwnedRequest(
-  { ownerToken }: RequestRef,
+  { ownerId }: Pick<LocalRequest, 'ownerId'>,
   requests: readonly StoredRequest[],
 ): StoredRequest | undefined {
   return requests.find(
-    ({ record }) => record.ownerToken === ownerToken && record.retainedUntil === undefined,
+    ({ record }) => record.ownerId === ownerId && record.retainedUntil === undefined,
   )
-}
-
-/** Returns an upper bound for the time until the earliest holder expires, unless it renews. */
-function getMsUntilEarliestExpiry(holders: readonly StoredRequest[], wallMs: number): number {
-  const remainingMs = holders.map(({ record: { leaseTtlMs, retainedUntil } }) =>
-    retainedUntil === undefined ? leaseTtlMs : retainedUntil - wallMs,
-  )
-  return Math.min(...remainingMs)
 }

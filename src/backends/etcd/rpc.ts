@@ -39,6 +39,8 @@ const MESSAGE_SCHEMAS = {
     /** The exclusive end of the range. If omitted, only `key` is read. */
     rangeEnd: [2, 'bytes'],
     limit: [3, 'int'],
+    /** Reads the state at an earlier revision. Fails if that revision has been compacted. */
+    revision: [4, 'int'],
     sortOrder: [5, 'int'],
     sortTarget: [6, 'int'],
     keysOnly: [8, 'bool'],

@@ -2,7 +2,8 @@
  * Parses etcd URLs: `etcd://user:password@a:2379,b:2379,c:2379`, or `etcds://…` for TLS.
  *
  * The query parameters `ca`, `cert` and `key` are the paths of the CA certificate, the client
- * certificate and the client's private key.
+ * certificate and the client's private key. `lockPrefix` and `electionPrefix` are the key prefixes
+ * under which other etcd clients keep their locks and elections.
  */
 import { readFileSync } from 'node:fs'
 import { resolve } from 'node:path'
@@ -15,13 +16,28 @@ import {
 } from '../shared/parse-url.ts'
 import type { TlsOptions } from './connection.ts'
 import type { ClientOptions } from './client.ts'
+import type { KeyPrefixes } from './key-space.ts'
+import {
+  DEFAULT_ELECTION_PREFIX,
+  DEFAULT_LOCK_PREFIX,
+  PRIVATE_QUEUE_PREFIX,
+  TOMBSTONE_PREFIX,
+} from './key-space.ts'
+
+export interface EtcdOptions extends ClientOptions, KeyPrefixes {}
 
 const DEFAULT_PORT = 2379
-const PARAMETER_EXAMPLES = { ca: 'ca.crt', cert: 'me.crt', key: 'me.key' }
+const PARAMETER_EXAMPLES = {
+  ca: 'ca.crt',
+  cert: 'me.crt',
+  key: 'me.key',
+  lockPrefix: '/locks/',
+  electionPrefix: '/elections/',
+}
 const TLS_FILE_PARAMETERS: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
 
 /** @throws BackendError `INVALID_CONFIG`. The message never contains the password. */
-export function parseEtcdUrl(url: string): ClientOptions {
+export function parseEtcdUrl(url: string): EtcdOptions {
   const createUrlError = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, createUrlError)
   if (!parts || !/^etcds?$/.test(parts.scheme) || parts.path.length > 1)
@@ -42,8 +58,37 @@ export function parseEtcdUrl(url: string): ClientOptions {
   return {
     endpoints,
     ...login,
+    ...parseKeyPrefixes(parameters, createUrlError),
     ...(isTls ? { readTlsOptions: createTlsOptionsReader(parameters, createUrlError) } : {}),
   }
+}
+
+function parseKeyPrefixes(
+  parameters: ReadonlyMap<string, string>,
+  createUrlError: UrlErrorFactory,
+): KeyPrefixes {
+  const lockPrefix = parameters.get('lockPrefix')
+  const electionPrefix = parameters.get('electionPrefix')
+  const settings = [
+    ['lockPrefix', lockPrefix, electionPrefix ?? DEFAULT_ELECTION_PREFIX],
+    ['electionPrefix', electionPrefix, lockPrefix ?? DEFAULT_LOCK_PREFIX],
+  ] as const
+  for (const [parameter, prefix, otherPrefix] of settings) {
+    if (prefix === undefined) continue
+    // With `/locks`, holdfast would lock `/locksdeploy` while a Go program locks `/locks/deploy`.
+    if (!/[/:._-]$/.test(prefix))
+      throw createUrlError(
+        `${parameter} must end with a separator (one of / : . _ -), because the name is appended to it; use ${parameter}=${PARAMETER_EXAMPLES[parameter]}`,
+      )
+    const overlapping = [otherPrefix, PRIVATE_QUEUE_PREFIX, TOMBSTONE_PREFIX].find(
+      (used) => used.startsWith(prefix) || prefix.startsWith(used),
+    )
+    if (overlapping !== undefined)
+      throw createUrlError(
+        `${parameter} overlaps with the keys under ${overlapping}; give locks and elections a prefix of their own each`,
+      )
+  }
+  return { lockPrefix, electionPrefix }
 }
 
 /**

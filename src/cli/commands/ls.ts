@@ -2,7 +2,11 @@
 import { styleText } from 'node:util'
 import { stripControlChars, formatElapsed } from '../../util/format.ts'
 import type { Participant } from '../../core/owner-info.ts'
-import { isCompletedJob, getSinceRenewalMsIfOverdue } from '../../core/owner-info.ts'
+import {
+  isCompletedJob,
+  isForeignOwner,
+  getSinceRenewalMsIfOverdue,
+} from '../../core/owner-info.ts'
 import type { LockStatus } from '../../locks.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
@@ -63,7 +67,7 @@ function createRows(queue: LockStatus): string[][] {
     return [
       index === 0 ? name : '',
       [formatParticipantOwner(holder), ...getHolderTags(queue, holder)].join(', '),
-      formatElapsed(holder.heldMs ?? holder.ageMs),
+      isForeignOwner(holder.owner) ? '?' : formatElapsed(holder.heldMs ?? holder.ageMs),
       index === 0 ? waitersCell : '',
       getSinceRenewalMsIfOverdue(holder) === undefined ? leaseCell : styleText('red', leaseCell),
     ]

@@ -1,6 +1,7 @@
 /** `holdfast release NAME`: requests a release, or force-releases one holder or waiter. */
 import type { QueueKind } from '../../core/options.ts'
 import { QUEUE_KINDS } from '../../core/options.ts'
+import { isForeignOwner } from '../../core/owner-info.ts'
 import type { LockStatus, Locks } from '../../locks.ts'
 import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
@@ -73,6 +74,8 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
       name,
       released: true,
     })
+  if (queue.holders.some(({ owner }) => isForeignOwner(owner)))
+    throw notReleasedError(name, 'its holder does not receive release requests', queues)
   const activeHolders = queue.holders.filter(({ retained }) => !retained)
   if (activeHolders.length > 0) {
     const recipients = activeHolders.map(formatParticipantOwner).join(', ')

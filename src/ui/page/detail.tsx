@@ -148,6 +148,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
     sinceRenewalMs,
     livenessCommand,
     retained,
+    isForeign,
   } = participant
   const id = `take-${fencingToken}`
   const remainingMs = expiresAt - serverNow()
@@ -157,7 +158,8 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
   const facts = {
     Process: displayName,
     ...(user && { User: user }),
-    Since: `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${formatElapsed(waitedMs)}` : ''}`,
+    [isForeign ? 'First seen' : 'Since']:
+      `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${formatElapsed(waitedMs)}` : ''}`,
     'Fencing token': fencingToken,
   }
   return (
@@ -189,7 +191,8 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
           feedbackKey={fencingToken}
         />
       )}
-      {allowsRelease ? (
+      {isForeign && <p class="does">This is another etcd client, which holdfast cannot release.</p>}
+      {allowsRelease && !isForeign ? (
         <p class="acts">
           {!hasMissedRenewal && !retained && (
             <button type="button" onClick={() => void submitRelease(lock, participant, true)}>

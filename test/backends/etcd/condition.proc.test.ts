@@ -58,6 +58,15 @@ test('the condition counts for a lease that waited, and by its own name among ma
   await Promise.all(first.map((each) => each.release()))
 })
 
+test('the condition of a permit ends with that permit, although others share its revision', async () => {
+  const semaphore = patient().semaphore('permits', 3)
+  const leases = await Promise.all([1, 2, 3].map(() => semaphore.acquire()))
+  const conditions = leases.map((lease) => etcdCondition(lease))
+  await leases[1]!.release()
+  const results = await Promise.all(conditions.map((condition) => write('1', condition)))
+  expect(results).toEqual([true, false, true])
+})
+
 test('the condition needs a lease on etcd', async () => {
   const elsewhere = connect('memory:')
   const lease = await elsewhere.acquire('account')

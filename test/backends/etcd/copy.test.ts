@@ -1,31 +1,30 @@
 /** The copy of a queue, with events in every order in which a server may send them. It says who should ask. */
 import { expect, test } from 'vitest'
-import type { WatchedRequest, EtcdQueue } from '../../../src/backends/etcd/notifications.ts'
+import type { WatchedRequest } from '../../../src/backends/etcd/notifications.ts'
 import { QueueCache } from '../../../src/backends/etcd/notifications.ts'
 import { EtcdError, GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
-import {
-  encodeRecord,
-  getRequestKey,
-  getQueueRange,
-  parseStoredRequest,
-} from '../../../src/backends/etcd/keys.ts'
+import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
+import type { EtcdQueue } from '../../../src/backends/etcd/records.ts'
+import { encodeRecord, parseStoredRequest } from '../../../src/backends/etcd/records.ts'
 import type { Message } from '../../../src/backends/etcd/rpc.ts'
 import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { WatchHandlers, Watches } from '../../../src/backends/etcd/watches.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { simulatedTime } from '../../../src/testing/simulated.ts'
 
+const layout = new KeyLayout()
+
 /** A key that was created at a revision. Its id is one letter. */
 function kv(id: string, createRevision: number, modRevision = createRevision) {
   const value = encodeRecord({
-    ownerToken: id,
+    ownerId: id,
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,
     leaseTtlMs: 1000,
     enqueuedAt: 0,
   })
   return {
-    key: getRequestKey({ name: 'q', ownerToken: id }),
+    key: layout.getRequestKey('lock:q', id, false),
     createRevision,
     modRevision,
     version: 1,
@@ -56,8 +55,8 @@ function made() {
     },
   }
   const copy = new QueueCache({
-    name: 'q',
-    range: getQueueRange('q'),
+    name: 'lock:q',
+    range: layout.getQueueRange('lock:q'),
     watches,
     runtime: time.runtime(),
     readQueue: () => new Promise((resolve) => reads.push(resolve)),
@@ -71,8 +70,9 @@ function made() {
     isIdle: () => isIdle,
     watch: () => watched.at(-1)!,
     member: (id: string, fencingToken: number): WatchedRequest => ({
-      name: 'q',
-      key: getRequestKey({ name: 'q', ownerToken: id }),
+      name: 'lock:q',
+      key: layout.getRequestKey('lock:q', id, false),
+      createRevision: fencingToken,
       fencingToken,
     }),
     /** Answer the oldest read with the entries on the server at a revision. */
@@ -117,6 +117,17 @@ test('an entry that the copy has not heard of yet is not taken for gone', async 
   watch().onEvents([put('b', 12)])
   watch().onEvents([gone('b', 13)])
   expect(told).toEqual([12])
+})
+
+test('a request is not mistaken for an earlier one that had the same key', async () => {
+  const { copy, told, watch, answer, member } = made()
+  watch().onCreated()
+  await answer(10, { a: 9 })
+  copy.watchRequest(member('a', 13))
+  watch().onEvents([gone('a', 11), put('b', 12), put('a', 13)])
+  expect(told).toEqual([])
+  watch().onEvents([gone('a', 14), put('a', 15)])
+  expect(told).toEqual([13])
 })
 
 test('when the stream was opened again the queue is read again, because nobody told what happened meanwhile', async () => {

@@ -9,13 +9,19 @@ import {
   grpcStatusToError,
 } from '../../../src/backends/etcd/errors.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
-import { getRequestKey, getPrefixRange } from '../../../src/backends/etcd/keys.ts'
+import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
 import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
 import { Watches } from '../../../src/backends/etcd/watches.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { connect } from '../../helpers/connect.ts'
-import { Etcd, PATIENT, patientLocks, startGrpcProxy } from '../../helpers/etcd.ts'
+import {
+  Etcd,
+  PATIENT,
+  patientLocks,
+  readRequestKeyValue,
+  startGrpcProxy,
+} from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 
@@ -62,7 +68,7 @@ function createEntry(name: string): LockRequest {
 }
 
 async function readLeaseId(entry: LockRequest): Promise<bigint> {
-  return (await admin.call('Range', { key: getRequestKey(entry) })).kvs[0]!.lease
+  return (await readRequestKeyValue(admin, entry)).lease
 }
 
 /** Watches one key, and records the keys of the events that arrive. */
@@ -137,7 +143,9 @@ test('a holder and a waiter outlive their first leases, and the waiter is served
   const lease = await locks.acquire('report', { ttl: '4s' })
   const waiter = other.acquire('report', { ttl: '4s' })
   const readKeys = async () =>
-    (await admin.call('Range', getPrefixRange(''))).kvs.filter(({ key }) => key.includes('report/'))
+    (await admin.call('Range', getPrefixRange('holdfast/lock/'))).kvs.filter(({ key }) =>
+      key.includes('report/'),
+    )
   await expect.poll(readKeys).toHaveLength(2)
   const first = await readKeys()
   for (const { lease: id } of first)

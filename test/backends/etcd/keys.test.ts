@@ -1,76 +1,88 @@
-import { expect, test } from 'vitest'
-import type { KeyRange, StoredRequest } from '../../../src/backends/etcd/keys.ts'
-import {
-  encodeRecord,
-  selectHolders,
-  getRequestKey,
-  getPrefixRange,
-  getQueueRange,
-  parseLockName,
-  parseStoredRequest,
-} from '../../../src/backends/etcd/keys.ts'
+import { describe, expect, test } from 'vitest'
+import type { KeyRange } from '../../../src/backends/etcd/keys.ts'
+import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
 
 const NAMES = [
   'lock:a',
   'lock:a/b',
   'lock:a%2Fb',
+  'election:a',
   'semaphore:%',
   'election:ü 漢 🔒',
   'lock:../w/x',
   'lock:a0',
   'x',
 ]
-const id = 'dG9rZW4tb2YtYW4tZW50cn'
 
-function lies(key: Buffer, { key: first, rangeEnd }: KeyRange): boolean {
+function contains({ key: first, rangeEnd }: KeyRange, key: Buffer): boolean {
   return Buffer.compare(key, first) >= 0 && Buffer.compare(key, rangeEnd) < 0
 }
 
-test.each(NAMES)('%s is read from its keys', (name) => {
-  expect(parseLockName(getRequestKey({ name, ownerToken: id }))).toBe(name)
-})
+describe.each(NAMES)('%s', (name) => {
+  const layout = new KeyLayout()
+  const getKey = (keyName: string, isReader = false): Buffer =>
+    layout.getRequestKey(keyName, 'f00', isReader)
 
-test.each(NAMES)('the keys of %s lie in its range, and no others do', (name) => {
-  for (const other of NAMES)
-    expect(lies(getRequestKey({ name: other, ownerToken: id }), getQueueRange(name))).toBe(
-      other === name,
-    )
-})
-
-test.each(NAMES)('a search for the beginning of %s finds its keys', (name) => {
-  const letters = Array.from(name)
-  for (let length = 0; length <= letters.length; length += 1)
-    expect(
-      lies(
-        getRequestKey({ name, ownerToken: id }),
-        getPrefixRange(letters.slice(0, length).join('')),
-      ),
-    ).toBe(true)
-})
-
-function place(value: Buffer): StoredRequest {
-  return parseStoredRequest({
-    key: Buffer.from('k'),
-    createRevision: 5,
-    modRevision: 6,
-    version: 1,
-    value,
-    lease: 7n,
+  test('is parsed from its keys', () => {
+    expect(layout.parseName(getKey(name))).toBe(name)
+    expect(layout.parseName(getKey(name, true))).toBe(name)
   })
-}
 
-const entry = (weight: number, capacity: number): StoredRequest =>
-  place(encodeRecord({ ownerToken: id, weight, capacity, leaseTtlMs: 1000, enqueuedAt: 0 }))
+  test('has a range that contains its keys, and those of no other name', () => {
+    for (const other of NAMES)
+      expect(contains(layout.getQueueRange(name), getKey(other))).toBe(other === name)
+  })
 
-test('as many hold as fit, from the front', () => {
-  const [one, two] = [entry(1, 3), entry(2, 3)]
-  expect(selectHolders([])).toEqual([])
-  expect(selectHolders([two, one, one])).toHaveLength(2)
-  expect(selectHolders([two, two, one])).toHaveLength(1)
+  test('is listed for each of its prefixes', () => {
+    const letters = Array.from(name)
+    for (let length = 0; length <= letters.length; length += 1) {
+      const ranges = layout.getListRanges(letters.slice(0, length).join(''))
+      expect(ranges.some((range) => contains(range, getKey(name)))).toBe(true)
+    }
+  })
+
+  test('has ranges for all of its keys except those of readers', () => {
+    const isNonReader = (key: Buffer): boolean =>
+      layout.getNonReaderRanges(name).some((range) => contains(range, key))
+    const path = layout.getQueueRange(name).key.toString()
+    const foreignKeys = ['', '694d7c3f', 'shared', 'shared/1', 'zzz', 'ü'].map((suffix) =>
+      Buffer.from(path + suffix),
+    )
+    expect([getKey(name), ...foreignKeys].filter((key) => !isNonReader(key))).toEqual([])
+    expect(isNonReader(getKey(name, true))).toBe(false)
+  })
 })
 
-test('an entry of another version is refused', () => {
-  expect(() => place(Buffer.from('{"holdfast":2}'))).toThrow(
-    expect.objectContaining({ code: 'INCOMPATIBLE_VERSION' }),
-  )
+describe('with custom prefixes', () => {
+  const layout = new KeyLayout({ lockPrefix: '/locks/', electionPrefix: '/elections/' })
+
+  test("locks and elections have the keys of etcd's recipe, and semaphores stay private", () => {
+    const keys = ['lock:deploy', 'election:cron', 'semaphore:api'].map((name) =>
+      layout.getRequestKey(name, '1', false).toString(),
+    )
+    expect(keys).toEqual(['/locks/deploy/1', '/elections/cron/1', 'holdfast/queue/semaphore:api/1'])
+  })
+
+  test.each([
+    ['/locks/deploy/694d7c3f', 'lock:deploy'],
+    ['/locks/deploy/api/694d7c3f', 'lock:deploy'],
+    ['/locks/50%25/694d7c3f', 'lock:50%25'],
+    ['/locks/README', undefined],
+    ['/locks//694d7c3f', undefined],
+    ['/data/deploy/1', undefined],
+  ])('the key %s belongs to %s', (key, name) => {
+    expect(layout.parseName(Buffer.from(key))).toBe(name)
+  })
+
+  test.each(['lock:a/b', 'lock:50%', 'election:a/b'])('%s is rejected', (name) => {
+    expect(() => layout.checkName(name)).toThrow(
+      expect.objectContaining({ code: 'INVALID_CONFIG' }),
+    )
+    expect(() => new KeyLayout().checkName(name)).not.toThrow()
+  })
+
+  test('only the kind with a custom prefix has restricted names', () => {
+    for (const name of ['semaphore:a/b', 'election:a/b', 'release-request:lock:a/b'])
+      expect(() => new KeyLayout({ lockPrefix: '/locks/' }).checkName(name)).not.toThrow()
+  })
 })

@@ -3,6 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
 import { EtcdLeases } from '../../../src/backends/etcd/leases.ts'
 import { Queues } from '../../../src/backends/etcd/queues.ts'
 import { LeaseClock } from '../../../src/runtime/lease-clock.ts'
@@ -50,7 +51,7 @@ const keys = async () =>
   (
     await admin.call('Range', {
       key: Buffer.from('holdfast/lock/'),
-      rangeEnd: Buffer.from('holdfast/lock0'),
+      rangeEnd: Buffer.from('holdfast/queue0'),
     })
   ).kvs
 
@@ -299,7 +300,11 @@ test('only a few renewals wait for overdue holders, and the others return at onc
 
 test('the read of a command overtakes the reloading of watched queues', async () => {
   const { client } = opened()
-  const queues = new Queues(client, new EtcdLeases(client, new LeaseClock(realRuntime)))
+  const queues = new Queues(
+    client,
+    new KeyLayout(),
+    new EtcdLeases(client, new LeaseClock(realRuntime)),
+  )
   let reloadedCount = 0
   const reloads = Array.from({ length: 2000 }, (_, index) =>
     queues.readInBackground(`watched ${index}`).then(() => (reloadedCount += 1)),

@@ -75,3 +75,24 @@ test('no message shows a password', () => {
   expect(() => connect('etcd://user:secret@a?nonsense=1')).toThrow(/etcd:\/\/…: unknown parameter/)
   expect(() => connect('etcd://user:secret@a?nonsense=1')).not.toThrow(/secret/)
 })
+
+test('lockPrefix and electionPrefix are decoded', () => {
+  expect(parseEtcdUrl('etcd://a?lockPrefix=/my%20locks/&electionPrefix=leader:')).toMatchObject({
+    lockPrefix: '/my locks/',
+    electionPrefix: 'leader:',
+  })
+})
+
+test.each([
+  ['lockPrefix=', 'must end with a separator'],
+  ['lockPrefix=/locks', 'use lockPrefix=/locks/'],
+  ['electionPrefix=/app/&lockPrefix=/app/', 'overlaps'],
+  ['electionPrefix=/app/leaders/&lockPrefix=/app/', 'overlaps'],
+  ['lockPrefix=holdfast/', 'overlaps'],
+  ['electionPrefix=holdfast/lock/', 'overlaps'],
+  ['lockPrefix=holdfast/queue/locks/', 'overlaps'],
+])('?%s is rejected', (query, advice) => {
+  expect(() => parseEtcdUrl(`etcd://a?${query}`)).toThrow(
+    expect.objectContaining({ code: 'INVALID_CONFIG', message: expect.stringContaining(advice) }),
+  )
+})

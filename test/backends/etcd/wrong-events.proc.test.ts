@@ -3,12 +3,11 @@ import { expect, test, vi } from 'vitest'
 import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
-import { getRequestKey } from '../../../src/backends/etcd/keys.ts'
 import type { Message } from '../../../src/backends/etcd/rpc.ts'
 import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { LockRequest } from '../../../src/contract.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
-import { Etcd } from '../../helpers/etcd.ts'
+import { Etcd, readRequestKeyValue } from '../../helpers/etcd.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { recordBackendEvents, bindCommands } from '../../helpers/commands.ts'
 
@@ -34,8 +33,9 @@ async function forgeEvent(
   type: keyof typeof EVENT_TYPE,
   entry: LockRequest,
 ): Promise<Message<'Event'>> {
-  const { kvs, header } = await admin.call('Range', { key: getRequestKey(entry) })
-  return { type: EVENT_TYPE[type], kv: { ...kvs[0]!, modRevision: header!.revision + 1000 } }
+  const kv = await readRequestKeyValue(admin, entry)
+  const { header } = await admin.call('Range', { key: kv.key })
+  return { type: EVENT_TYPE[type], kv: { ...kv, modRevision: header!.revision + 1000 } }
 }
 
 /** Joins with `entry` on a new backend, and waits until that backend has cached the queue. */
@@ -124,7 +124,7 @@ test('a holder survives a false deletion event, and is still notified of a real 
   inject(await forgeEvent('delete', holder))
   expect(hints.splice(0)).toHaveLength(1)
   expect(await renew(holder, TTL_MS)).toMatchObject({ status: 'held' })
-  await admin.call('DeleteRange', { key: getRequestKey(holder) })
+  await admin.call('DeleteRange', { key: (await readRequestKeyValue(admin, holder)).key })
   await expect.poll(() => hints).toHaveLength(1)
   expect(await renew(holder, TTL_MS)).toEqual({ status: 'not-found' })
 })

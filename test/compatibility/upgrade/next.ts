@@ -87,9 +87,9 @@ const reads: readonly Patch[] = [
     replace: 'stored.format! <= FORMAT_VERSION + 1',
   },
   {
-    file: 'backends/etcd/keys.ts',
-    find: 'holdfast === RECORD_FORMAT_VERSION',
-    replace: 'holdfast <= RECORD_FORMAT_VERSION + 1',
+    file: 'backends/etcd/records.ts',
+    find: 'holdfast !== RECORD_FORMAT_VERSION',
+    replace: 'holdfast > RECORD_FORMAT_VERSION + 1',
   },
   {
     file: 'backends/file/log.ts',
@@ -106,7 +106,7 @@ const writes: readonly Patch[] = [
     replace: 'const FORMAT_VERSION = 1 + ',
   },
   {
-    file: 'backends/etcd/keys.ts',
+    file: 'backends/etcd/records.ts',
     find: 'const RECORD_FORMAT_VERSION = ',
     replace: 'const RECORD_FORMAT_VERSION = 1 + ',
   },

@@ -9,13 +9,9 @@
  */
 import type { EtcdConnectionFactory } from '../../../src/backends/etcd/connection.ts'
 import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
-import type { StoredRequest } from '../../../src/backends/etcd/keys.ts'
-import {
-  selectHolders,
-  getQueueRange,
-  parseLockName,
-  parseStoredRequest,
-} from '../../../src/backends/etcd/keys.ts'
+import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
+import type { StoredRequest } from '../../../src/backends/etcd/records.ts'
+import { isForeign, parseStoredRequest, selectHolders } from '../../../src/backends/etcd/records.ts'
 import type { Message, MessageInit } from '../../../src/backends/etcd/rpc.ts'
 import { EVENT_TYPE } from '../../../src/backends/etcd/rpc.ts'
 import type { Timer } from '../../../src/runtime/runtime.ts'
@@ -32,6 +28,7 @@ import type { Inbox, World } from '../wire.ts'
 import { Wire } from '../wire.ts'
 import type { MemberSide } from './connection.ts'
 import { SimulatedConnection } from './connection.ts'
+import { ForeignClients } from './foreign-clients.ts'
 import type { Change, KeyRange } from './keys.ts'
 import { Keys, Refusal, within } from './keys.ts'
 import { Leases } from './leases.ts'
@@ -68,6 +65,7 @@ interface KnownEntry {
 }
 
 const NO_BYTES = Buffer.alloc(0)
+const LAYOUT = new KeyLayout()
 
 export class Cluster implements Site {
   readonly subscriptions: Subscriptions = new Subscriptions()
@@ -84,6 +82,7 @@ export class Cluster implements Site {
   readonly #members: readonly Member[]
   readonly #leases: Leases
   readonly #keys: Keys
+  readonly #foreignClients: ForeignClients
   readonly #watchers = new Set<Watcher>()
   /** Streams that end when their member has had no leader for a while. */
   readonly #streams = new Map<MemberSide, Member>()
@@ -126,6 +125,7 @@ export class Cluster implements Site {
       (id) => this.#leases.has(id),
       (change) => this.#changed(change),
     )
+    this.#foreignClients = new ForeignClients(this.#keys, recorder, world.faultsUntilMs)
     this.#leader = this.#members[0]
   }
 
@@ -182,6 +182,10 @@ export class Cluster implements Site {
         member.slowMs = fault.byMs
         return this.#later(fault.forMs, () => (member.slowMs = 0))
       }
+      case 'foreign':
+        return this.#foreignClients.join(`lock:${fault.name}`, (leave) =>
+          this.#later(fault.forMs, leave),
+        )
       case 'election':
         return this.#elect(fault)
       case 'freeze':
@@ -304,6 +308,7 @@ export class Cluster implements Site {
     }
     if (!this.#forgets)
       for (const name of this.#namesOf(events.map(({ kv }) => kv!))) this.#look(name)
+    this.#foreignClients.recordGrants()
   }
 
   /** Sends the events in the range of the watch, in one message. */
@@ -499,9 +504,9 @@ export class Cluster implements Site {
     const kv =
       seen &&
       this.#keys
-        .in(getQueueRange(name))
+        .in(LAYOUT.getQueueRange(name))
         .find(({ createRevision }) => createRevision === seen.fencingToken)
-    if (!kv || !this.#leader) return
+    if (!kv || !this.#leader || isForeign(parseStoredRequest(kv))) return
     this.#observer.evicted(name, seen)
     this.#keys.delete(kv)
   }
@@ -513,7 +518,7 @@ export class Cluster implements Site {
   }
 
   #lookOf(name: string): Look | undefined {
-    const entries = this.#keys.in(getQueueRange(name)).map((kv) => this.#entryOf(kv))
+    const entries = this.#keys.in(LAYOUT.getQueueRange(name)).map((kv) => this.#entryOf(kv))
     entries.sort((a, b) => a.place.fencingToken - b.place.fencingToken)
     const requests = entries.map(({ place }) => place)
     const [first] = requests
@@ -544,7 +549,7 @@ export class Cluster implements Site {
   }
 
   #namesOf(kvs: readonly Message<'KeyValue'>[]): string[] {
-    return [...new Set(kvs.flatMap(({ key }) => parseLockName(key) ?? []))]
+    return [...new Set(kvs.flatMap(({ key }) => LAYOUT.parseName(key) ?? []))]
   }
 
   /** Calls `what` after `ms`, or when all faults have ended. */

@@ -4,6 +4,7 @@ import type { Mutant } from '../mutant.ts'
 const copy = 'backends/etcd/notifications.ts'
 const entries = 'backends/etcd/requests.ts'
 const queues = 'backends/etcd/queues.ts'
+const appender = 'backends/etcd/appender.ts'
 const leases = 'backends/etcd/leases.ts'
 
 export const etcdMutants: readonly Mutant[] = [
@@ -36,9 +37,9 @@ export const etcdMutants: readonly Mutant[] = [
     mistake: 'an entry holds, though others have joined since it looked at the queue',
     patches: [
       {
-        file: queues,
-        find: ': [noNewWrites]',
-        replace: ': []',
+        file: appender,
+        find: '[hasNoKeyAfter(layout.getQueueRange(this.#name), revision)]',
+        replace: '[]',
       },
     ],
     seedsMax: 600,
@@ -74,7 +75,7 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: queues,
-        find: '[createUnchangedCondition(stored), ...conditions]',
+        find: '[isUnchanged(stored), ...conditions]',
         replace: 'conditions',
       },
     ],
@@ -83,8 +84,42 @@ export const etcdMutants: readonly Mutant[] = [
   {
     name: 'promotion-trusts-cache',
     mistake: 'a waiter is promoted because it is first in the cached queue',
-    patches: [{ file: entries, find: '[createFirstInQueueCondition(local)]', replace: '[]' }],
+    patches: [
+      { file: entries, find: '[hasNoKeyBefore(range, local.createRevision)]', replace: '[]' },
+    ],
     seedsMax: 600,
+  },
+  {
+    name: 'reader-ignores-writers',
+    mistake: 'a reader is granted without a check that the queue contains only readers',
+    patches: [{ file: appender, find: '[...onlyReaders, isAbsent(', replace: '[isAbsent(' }],
+    seedsMax: 600,
+  },
+  {
+    name: 'reader-overtakes-reader',
+    mistake: 'a reader keeps its grant although an earlier caller has to wait for a writer',
+    patches: [{ file: appender, find: 'isInOrder = false', replace: 'isInOrder = true' }],
+    seedsMax: 5000,
+  },
+  {
+    name: 'group-exceeds-capacity',
+    mistake: 'a group of permits is granted although only its first member fits',
+    patches: [{ file: appender, find: ' || totalWeight > request.capacity', replace: '' }],
+    seedsMax: 600,
+  },
+  {
+    name: 'foreign-key-ignored',
+    mistake: "the key of a client of etcd's own recipe does not block later requests",
+    patches: [
+      { file: 'backends/etcd/records.ts', find: 'weight: MAX_CAPACITY,', replace: 'weight: 0,' },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'late-delete-of-reused-key',
+    mistake: 'a delayed release deletes a later request that has the same key',
+    patches: [{ file: queues, find: '[stillExists(request)]', replace: '[]' }],
+    seedsMax: 5000,
   },
   {
     name: 'proxied-lease-not-replaced',

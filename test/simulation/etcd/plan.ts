@@ -163,8 +163,26 @@ export function etcdPlanOf(seed: number): Plan {
     },
     network,
     processes,
-    faults: faults.filter((fault) => fault.kind !== 'jump' || !sleeps(faults, fault.process)),
+    faults: [
+      ...faults.filter((fault) => fault.kind !== 'jump' || !sleeps(faults, fault.process)),
+      ...createForeignClients(new Random(seed, FAMILY, 4), names, ttlMs, faultsUntilMs),
+    ],
   }
+}
+
+/** In a quarter of the plans, programs that use etcd's own lock recipe compete for the locks. */
+function createForeignClients(
+  random: Random,
+  names: readonly string[],
+  ttlMs: number,
+  untilMs: number,
+): EtcdFault[] {
+  return Array.from({ length: random.chance(0.25) ? random.whole(1, 4) : 0 }, () => ({
+    kind: 'foreign',
+    name: random.pick(names),
+    atMs: random.between(0, untilMs),
+    forMs: random.between(0, 2 * ttlMs),
+  }))
 }
 
 /** A connection never duplicates a message. Instead, the client retries when a reply is lost. */

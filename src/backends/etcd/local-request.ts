@@ -1,0 +1,45 @@
+import type { HeldResult, WaitingResult } from '../../contract.ts'
+import type { EtcdLease } from './leases.ts'
+import type { WatchedRequest } from './notifications.ts'
+import type { StoredRequest } from './records.ts'
+import { getMsUntilEarliestExpiry, selectHolders } from './records.ts'
+
+/** The in-memory state of a request that this backend owns. */
+export interface LocalRequest extends WatchedRequest {
+  readonly ownerToken: string
+  readonly ownerId: string
+  key: Buffer
+  /** The pooled ID in `key`. Not set if another backend chose the key. */
+  keyId?: string | undefined
+  /** The etcd lease of the request's key. Set when the acquire transaction is sent. */
+  lease?: EtcdLease | undefined
+  /** 0 until the acquire transaction has been acknowledged. */
+  createRevision: number
+  fencingToken: number
+  isHolder: boolean
+  isEnded: boolean
+  /**
+   * The mod revision that the latest transaction to move the key to another lease was conditional
+   * on. While the key still has this revision, that transaction may be in flight and may yet
+   * replace the current lease, so a keep-alive of the current lease is not a safe renewal.
+   */
+  modRevisionBeforeLeaseChange?: number
+}
+
+export function toHeldResult({ key, fencingToken }: LocalRequest, ttlMs: number): HeldResult {
+  return { status: 'held', fencingToken, ttlMs, key: key.toString() }
+}
+
+/**
+ * Builds a `waiting` result. For the first waiter, `retryAfterMs` is the time until a holder may
+ * expire. Waiters further back only need to poll within their own TTL.
+ */
+export function toWaitingResult(
+  { fencingToken, ahead, ttlMs }: Pick<WaitingResult, 'fencingToken' | 'ahead' | 'ttlMs'>,
+  requests: readonly StoredRequest[],
+  wallMs: number,
+): WaitingResult {
+  const holders = selectHolders(requests)
+  const retryAfterMs = ahead === holders.length ? getMsUntilEarliestExpiry(holders, wallMs) : ttlMs
+  return { status: 'waiting', fencingToken, ahead, ttlMs, retryAfterMs }
+}

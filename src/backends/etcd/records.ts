@@ -1,0 +1,139 @@
+/** The values of request keys. They are JSON, and can be read with `etcdctl`. */
+import { createHash } from 'node:crypto'
+import { MAX_CAPACITY } from '../../contract.ts'
+import { MAX_LABEL_LENGTH } from '../../util/format.ts'
+import { versionError } from '../shared/errors.ts'
+import { toFencingToken } from './key-space.ts'
+import type { Message } from './rpc.ts'
+
+const RECORD_FORMAT_VERSION = 1
+/** Every value that holdfast writes starts with this. */
+const RECORD_START = '{"holdfast":'
+/** How often a waiter polls at least, behind a foreign key whose TTL is unknown. */
+const FOREIGN_TTL_MS = 60_000
+
+/** The JSON value of a request key. Timestamps are Unix milliseconds on the writer's clock. */
+export interface RequestRecord {
+  /** The `label` of a candidate, for the observers of an election in other languages. */
+  readonly label?: string | undefined
+  /** See {@link toOwnerId}. Absent if holdfast did not write the key. */
+  readonly ownerId?: string | undefined
+  readonly weight: number
+  readonly capacity: number
+  /** The position among the requests that one transaction appended to a private queue. */
+  readonly index?: number | undefined
+  /** How long the request lives without a renewal. */
+  readonly leaseTtlMs: number
+  /** Absent if holdfast did not write the key. */
+  readonly enqueuedAt?: number | undefined
+  /** When the lock was granted to the owner. Absent for waiters. */
+  readonly heldAt?: number | undefined
+  /** Set if the request was released with `retainMs`: it has no owner, and expires at this time. */
+  readonly retainedUntil?: number | undefined
+  readonly metadata?: string | undefined
+}
+
+/** A request as it is stored in etcd. */
+export interface StoredRequest extends Pick<
+  Message<'KeyValue'>,
+  'key' | 'createRevision' | 'modRevision' | 'lease'
+> {
+  readonly fencingToken: number
+  readonly record: RequestRecord
+}
+
+/** The requests for one name in queue order, as of `revision`. */
+export interface EtcdQueue {
+  readonly revision: number
+  readonly requests: readonly StoredRequest[]
+}
+
+/**
+ * Returns a public identifier for an owner token: 128 bits of its SHA-256 hash. The token itself is
+ * never stored, because tools such as `etcdctl elect --listen` print keys and values.
+ */
+export function toOwnerId(ownerToken: string): string {
+  return createHash('sha256').update(ownerToken).digest('hex').slice(0, 32)
+}
+
+export function encodeRecord(record: RequestRecord): Buffer {
+  return Buffer.from(JSON.stringify({ holdfast: RECORD_FORMAT_VERSION, ...record }))
+}
+
+/**
+ * Decodes a request from its key-value pair. A key that holdfast did not write is an exclusive
+ * request, as it is in etcd's recipe.
+ *
+ * @throws BackendError `INCOMPATIBLE_VERSION` if the value has an unsupported format version.
+ */
+export function parseStoredRequest(kv: Message<'KeyValue'>): StoredRequest {
+  const { key, createRevision, modRevision, lease } = kv
+  const value = kv.value.toString()
+  const record = decodeRecord(value) ?? describeForeignKey(key, value)
+  const fencingToken = toFencingToken(key.toString(), createRevision, record.index)
+  return { key, createRevision, modRevision, lease, fencingToken, record }
+}
+
+function decodeRecord(value: string): RequestRecord | undefined {
+  const json = value.startsWith(RECORD_START) ? parseObject(value) : {}
+  const { holdfast, ...record } = json as Partial<RequestRecord> & { readonly holdfast?: unknown }
+  if (typeof holdfast !== 'number') return undefined
+  if (holdfast !== RECORD_FORMAT_VERSION)
+    throw versionError('etcd: a request for this lock', holdfast, RECORD_FORMAT_VERSION)
+  const { ownerId, weight = 0, capacity = 0 } = record
+  const isComplete = typeof ownerId === 'string' && weight > 0 && capacity >= weight
+  return isComplete ? (record as RequestRecord) : undefined
+}
+
+/** The value of a foreign key serves as its label. Only Go's elections have one. */
+function describeForeignKey(key: Buffer, value: string): RequestRecord {
+  const foreignKey = key.toString()
+  const label = (value || `etcd key ${foreignKey}`).slice(0, MAX_LABEL_LENGTH)
+  return {
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    leaseTtlMs: FOREIGN_TTL_MS,
+    metadata: JSON.stringify({ label, foreignKey }),
+  }
+}
+
+/** Extracts the `label` from a request's metadata. */
+export function parseLabel(metadata = ''): string | undefined {
+  const { label } = parseObject(metadata)
+  return typeof label === 'string' ? label : undefined
+}
+
+function parseObject(json: string): Readonly<Record<string, unknown>> {
+  try {
+    return Object(JSON.parse(json)) as Record<string, unknown>
+  } catch {
+    // Text that is not JSON has no fields.
+    return {}
+  }
+}
+
+/** Whether another client of etcd, such as a Go program, wrote the key. */
+export function isForeign({ record }: StoredRequest): boolean {
+  return record.ownerId === undefined
+}
+
+/** Returns the holders: the longest prefix of the queue that fits the first request's capacity. */
+export function selectHolders(requests: readonly StoredRequest[]): readonly StoredRequest[] {
+  let freeCapacity = requests[0]?.record.capacity ?? 0
+  for (const [index, { record }] of requests.entries()) {
+    freeCapacity -= record.weight
+    if (freeCapacity < 0) return requests.slice(0, index)
+  }
+  return requests
+}
+
+/** Returns an upper bound for the time until the earliest holder expires, unless it renews. */
+export function getMsUntilEarliestExpiry(
+  holders: readonly StoredRequest[],
+  wallMs: number,
+): number {
+  const remainingMs = holders.map(({ record: { leaseTtlMs, retainedUntil } }) =>
+    retainedUntil === undefined ? leaseTtlMs : retainedUntil - wallMs,
+  )
+  return Math.min(...remainingMs)
+}

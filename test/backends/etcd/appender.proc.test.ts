@@ -1,0 +1,192 @@
+/** How many transactions and keys it takes to append requests, on a real server. */
+import { expect, test, vi } from 'vitest'
+import { EtcdBackend, EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
+import type { LockRequest } from '../../../src/contract.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
+import { bindCommands } from '../../helpers/commands.ts'
+import { Etcd, readRequestKeyValue } from '../../helpers/etcd.ts'
+import { forFile, forTest } from '../../helpers/for-test.ts'
+
+const { endpoints } = forFile(await Etcd.start())
+const admin = forFile(new EtcdClient({ endpoints }))
+
+const READER = { weight: 1 }
+const PERMIT = { weight: 1, capacity: 100 }
+
+function createRequest(name: string, overrides: Partial<LockRequest> = {}): LockRequest {
+  return {
+    name,
+    ownerToken: realRuntime.token(),
+    weight: MAX_CAPACITY,
+    capacity: MAX_CAPACITY,
+    ttlMs: 60_000,
+    waiterTtlMs: 60_000,
+    blocking: true,
+    ...overrides,
+  }
+}
+
+function createRequests(count: number, name: string, overrides?: Partial<LockRequest>) {
+  return Array.from({ length: count }, () => createRequest(name, overrides))
+}
+
+/** Creates a backend whose transactions pass through `intercept`. */
+function open(intercept: (request: unknown, index: number) => unknown = () => {}) {
+  const client = new EtcdClient({ endpoints })
+  const call = client.call.bind(client)
+  const counts = { transactions: 0, inFlight: 0, roundTrips: 0 }
+  vi.spyOn(client, 'call').mockImplementation(async (method, request) => {
+    // A transaction without a write is a read, for example of a watched queue.
+    if (method !== 'Txn' || !/requestPut|requestDeleteRange/.test(toJson(request)))
+      return call(method, request)
+    if (counts.inFlight++ === 0) counts.roundTrips += 1
+    try {
+      await intercept(request, counts.transactions++)
+      return await call(method, request)
+    } finally {
+      counts.inFlight -= 1
+    }
+  })
+  const backend = forTest(new EtcdBackend(client))
+  const acquireAll = (requests: readonly LockRequest[]) =>
+    Promise.all(backend.execute(requests.map((request) => ({ op: 'acquire', request }) as const)))
+  return { ...bindCommands(backend), backend, acquireAll, counts }
+}
+
+function toJson(value: unknown): string {
+  return JSON.stringify(value, (_, item: unknown) => (typeof item === 'bigint' ? 0 : item))
+}
+
+function getTokens(results: readonly object[]): number[] {
+  return results.map((result) => (result as { fencingToken: number }).fencingToken)
+}
+
+test('96 free permits take two transactions, and get their tokens in call order', async () => {
+  const { acquireAll, counts, inspect } = open()
+  const results = await acquireAll(createRequests(96, 'semaphore:free', PERMIT))
+  expect(new Set(results.map(({ status }) => status))).toEqual(new Set(['held']))
+  expect(counts.transactions).toBe(2)
+  const { holders } = (await inspect('semaphore:free'))!
+  expect(getTokens(holders)).toEqual(getTokens(results))
+  expect(new Set(getTokens(results)).size).toBe(96)
+})
+
+test('a group of permits stops at the capacity, counting those of other clients', async () => {
+  await open().acquireAll(createRequests(90, 'semaphore:full', PERMIT))
+  const results = await open().acquireAll(createRequests(12, 'semaphore:full', PERMIT))
+  expect(results.map(({ status }) => status)).toEqual([
+    ...Array.from({ length: 10 }, () => 'held'),
+    'waiting',
+    'waiting',
+  ])
+})
+
+test('a request that is too large or was cancelled does not fail its group', async () => {
+  const { backend } = open()
+  const requests = createRequests(4, 'semaphore:mixed', PERMIT)
+  requests[1] = { ...requests[1]!, metadata: 'x'.repeat(1_800_000) }
+  await backend.execute([{ op: 'release', ref: requests[2]!, retainMs: 0, tombstone: true }])[0]
+  const results = backend.execute(requests.map((request) => ({ op: 'acquire', request }) as const))
+  expect(await Promise.allSettled(results)).toMatchObject([
+    { value: { status: 'held' } },
+    { reason: { code: 'UNKNOWN' } },
+    { value: { status: 'not-found' } },
+    { value: { status: 'held' } },
+  ])
+})
+
+test('a permit is granted although another client gets ahead of every attempt', async () => {
+  const other = open()
+  const { acquire } = open(() => other.acquire(createRequest('semaphore:busy', PERMIT)))
+  const result = await acquire(createRequest('semaphore:busy', PERMIT))
+  expect(result).toMatchObject({ status: 'held' })
+})
+
+test('a waiter joins a lock although every request that it has seen is gone by then', async () => {
+  const other = open()
+  let holder = createRequest('lock:moving')
+  await other.acquire(holder)
+  const { acquire, counts } = open(async () => {
+    await other.release(holder)
+    await other.acquire((holder = createRequest('lock:moving')))
+  })
+  expect(await acquire(createRequest('lock:moving'))).toMatchObject({ status: 'waiting', ahead: 1 })
+  expect(counts.transactions).toBe(2)
+})
+
+test('50 readers take one round trip, also beside the readers of another client', async () => {
+  await open().acquireAll(createRequests(3, 'lock:readers', READER))
+  const { acquireAll, counts } = open()
+  const results = await acquireAll(createRequests(50, 'lock:readers', READER))
+  expect(new Set(results.map(({ status }) => status))).toEqual(new Set(['held']))
+  expect(new Set(getTokens(results)).size).toBe(50)
+  expect(counts.roundTrips).toBe(1)
+})
+
+test('a reader does not overtake an earlier one when a writer gets between them', async () => {
+  const name = 'lock:reordered'
+  const [first, second] = [
+    createRequest(name, { ...READER, metadata: 'a' }),
+    createRequest(name, READER),
+  ]
+  const other = open()
+  let isDelayed = false
+  const { acquireAll, inspect } = open(async (request) => {
+    const isFirst = toJson(request).includes([...Buffer.from('"metadata"')].join())
+    if (!isFirst || isDelayed) return
+    isDelayed = true
+    await expect.poll(() => other.inspect(name)).not.toBeNull()
+    await other.acquire(createRequest(name))
+  })
+  const results = await acquireAll([first, second])
+  expect(results).toMatchObject([{ status: 'waiting' }, { status: 'waiting' }])
+  const { holders, waiters } = (await inspect(name))!
+  expect(holders).toMatchObject([{ weight: MAX_CAPACITY }])
+  expect(getTokens(waiters)).toEqual(getTokens(results))
+})
+
+test('100 tries on a busy lock share one transaction', async () => {
+  await open().acquire(createRequest('lock:tried'))
+  const { acquireAll, counts } = open()
+  const results = await acquireAll(createRequests(100, 'lock:tried', { blocking: false }))
+  expect(new Set(results.map(({ status }) => status))).toEqual(new Set(['rejected']))
+  expect(counts.transactions).toBe(1)
+})
+
+test('consecutive acquisitions reuse one key, so that no deleted keys pile up', async () => {
+  const { acquire, release } = open()
+  const keys = new Set<string | undefined>()
+  for (const request of createRequests(20, 'lock:reused')) {
+    keys.add(((await acquire(request)) as { key?: string }).key)
+    await release(request)
+  }
+  expect(keys.size).toBe(1)
+})
+
+test('a delayed release does not delete the next request with the same key', async () => {
+  let proceed = (): void => {}
+  const mayProceed = new Promise<void>((resolve) => (proceed = resolve))
+  const { acquire, release, renew, counts } = open((_, index) => index === 1 && mayProceed)
+  const [first, second] = [createRequest('lock:delayed'), createRequest('lock:delayed')]
+  await acquire(first)
+  const delayed = release(first)
+  await expect.poll(() => counts.transactions).toBe(2)
+  expect(await release(first)).toBe(true)
+  await acquire(second)
+  proceed()
+  expect(await delayed).toBe(false)
+  expect(await renew(second, 60_000)).toMatchObject({ status: 'held' })
+})
+
+test('a key that a restore has brought back is not overwritten', async () => {
+  const { acquire, release } = open()
+  const [first, second] = [createRequest('lock:restored'), createRequest('lock:restored')]
+  await acquire(first)
+  const { key, value } = await readRequestKeyValue(admin, first)
+  await release(first)
+  await admin.call('Put', { key, value })
+  expect(await acquire(second)).toMatchObject({ status: 'waiting', ahead: 1 })
+  expect((await admin.call('Range', getPrefixRange('holdfast/lock/restored/'))).count).toBe(2)
+})

@@ -1,0 +1,47 @@
+/** The findings of `diagnose` that depend on the state of a real server. */
+import { expect, test } from 'vitest'
+import { EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { Etcd, patientLocks } from '../../helpers/etcd.ts'
+import { forTest } from '../../helpers/for-test.ts'
+
+async function diagnose(url: string, check: string) {
+  return (await forTest(patientLocks(url)).diagnose()).filter((each) => each.check === check)
+}
+
+test('a long history without compaction gets a warning, until it is compacted', async () => {
+  const { endpoints } = forTest(await Etcd.start())
+  const url = endpoints[0]!.replace('http', 'etcd')
+  const admin = forTest(new EtcdClient({ endpoints }))
+  expect(await diagnose(url, 'compaction')).toMatchObject([{ severity: 'ok' }])
+  const write = async (): Promise<void> => {
+    for (let count = 0; count < 100; count += 1) await admin.call('Put', { key: Buffer.from('k') })
+  }
+  await Promise.all(Array.from({ length: 100 }, write))
+  expect(await diagnose(url, 'compaction')).toMatchObject([
+    { severity: 'warning', message: expect.stringContaining('--auto-compaction-retention') },
+  ])
+  await admin.call('Compact', { revision: 5000 })
+  expect(await diagnose(url, 'compaction')).toMatchObject([{ severity: 'ok' }])
+})
+
+test('a missing permission for lockPrefix is reported with the command that grants it', async () => {
+  const etcd = forTest(await Etcd.start(1, { words: ['--bcrypt-cost=4'] }))
+  const setup = [
+    'user add root:root',
+    'user grant-role root root',
+    'role add app',
+    'role grant-permission app readwrite holdfast/ --prefix',
+    'role grant-permission app read /locks/ --prefix',
+    'user add app:secret',
+    'user grant-role app app',
+    'auth enable',
+  ]
+  for (const command of setup) await etcd.etcdctl(command.split(' '))
+  const url = `etcd://app:secret@127.0.0.1:${etcd.members[0]!.port}?lockPrefix=/locks/`
+  const [problem] = await diagnose(url, 'permissions')
+  expect(problem).toMatchObject({ severity: 'error' })
+  const command = problem!.message.split('run: etcdctl ')[1]!.replace('ROLE', 'app')
+  await etcd.etcdctl(['--user=root:root', ...command.split(' ')])
+  expect(await diagnose(url, 'permissions')).not.toContainEqual(problem)
+  await forTest(patientLocks(url)).run('deploy', () => {})
+})

@@ -1,0 +1,77 @@
+/**
+ * Programs that use etcd's own lock recipe, such as Go's `concurrency.Mutex`. Each puts a key with
+ * an empty value, and holds the lock as soon as that key is the oldest in its queue. Their holds
+ * are part of the history, so all checkers apply to them.
+ */
+import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
+import type { Recorder } from '../../../verify/history.ts'
+import type { Keys } from './keys.ts'
+
+const LAYOUT = new KeyLayout()
+const PROCESS = 'go'
+
+interface ForeignRequest {
+  readonly name: string
+  readonly key: Buffer
+  /** The label that the backend gives the key, which the observer records as its hold. */
+  readonly hold: string
+  isGranted: boolean
+}
+
+export class ForeignClients {
+  readonly #keys: Keys
+  readonly #recorder: Recorder
+  readonly #goneAt: number
+  readonly #requests = new Set<ForeignRequest>()
+  #count = 0
+
+  /** @param goneAt - The time by which all of these clients have left. */
+  constructor(keys: Keys, recorder: Recorder, goneAt: number) {
+    this.#keys = keys
+    this.#recorder = recorder
+    this.#goneAt = goneAt
+  }
+
+  /** @param schedule - Receives the function that releases the lock, or cancels the wait. */
+  join(name: string, schedule: (leave: () => void) => void): void {
+    const key = LAYOUT.getRequestKey(name, `694d${(this.#count += 1)}`, false)
+    const request = { name, key, hold: `etcd key ${key.toString()}`, isGranted: false }
+    this.#requests.add(request)
+    this.#recorder.note(PROCESS, { kind: 'ask', hold: request.hold, name, waits: true })
+    this.#keys.transact({ success: [{ requestPut: { key } }] })
+    schedule(() => this.#leave(request))
+  }
+
+  /** Must be called after each change to the keys. */
+  recordGrants(): void {
+    for (const request of this.#requests) {
+      const { name, key, hold } = request
+      const queue = this.#keys.in(LAYOUT.getQueueRange(name))
+      const [first] = queue.sort((a, b) => a.createRevision - b.createRevision)
+      if (request.isGranted || !first?.key.equals(key)) continue
+      request.isGranted = true
+      this.#recorder.note(PROCESS, {
+        kind: 'granted',
+        hold,
+        name,
+        fencingToken: first.createRevision,
+        mode: 'exclusive',
+        weight: 1,
+        capacity: 1,
+        ttlMs: 2 * this.#goneAt,
+        wholeMs: this.#goneAt,
+        until: 2 * this.#goneAt,
+      })
+    }
+  }
+
+  #leave(request: ForeignRequest): void {
+    const { hold, key, isGranted } = request
+    this.#requests.delete(request)
+    this.#recorder.note(
+      PROCESS,
+      isGranted ? { kind: 'released', hold } : { kind: 'gave-up', hold, code: 'WAIT_TIMEOUT' },
+    )
+    this.#keys.delete({ key })
+  }
+}
