@@ -1,15 +1,19 @@
 /**
  * Compares holdfast with other locks for Node.js.
  *
- * `npm run bench -- [start crowd redis file …] [--rounds 15] [--quick]`
+ * `npm run bench -- [start crowd redis file …] [--rounds 15] [--quick] [--write]`
+ * `npm run bench -- targets [redis etcd …] [--rounds 15] [--write]`
  * `npm run bench -- scale [redis etcd …] [--max 100000] [--write]`
  *
  * `start` measures the cold start of a program that takes one lock. `crowd` measures hundreds of
  * callers that contend for one lock. Prints one table for each kind of server; docs/bench.md
  * explains them. Stores are created under TMPDIR.
  *
- * `scale` measures throughput and peak memory for 1 to `--max` concurrent calls, and runs only when
- * it is named. `--write` replaces the results of the measured servers in docs/bench.md and its plot.
+ * `targets` measures only the ratios for which holdfast has a target. `scale` measures throughput
+ * and peak memory for 1 to `--max` concurrent calls. Each runs only when it is named.
+ *
+ * `--write` replaces the results of the measured servers in docs/bench.md, except for `start` and
+ * `crowd`.
  *
  * Each contestant has its own processes, and all share one server. Contestants alternate every half
  * second, so that a slow phase of the machine affects all of them. The ratio to holdfast is
@@ -19,8 +23,12 @@ import os from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { RedisServer } from '../test/helpers/redis.ts'
 import { wordsOf } from '../test/helpers/args.ts'
+import { hasGo } from './lib/go.ts'
 import type { Group } from './lib/groups.ts'
-import { GROUPS } from './lib/groups.ts'
+import { GO_MUTEX, GROUPS } from './lib/groups.ts'
+import { home } from './lib/home.ts'
+import { getLatency } from './lib/latency.ts'
+import { formatHead, formatNumber, formatRow, replaceRows, updatePage } from './lib/page.ts'
 import { cpuOfServers } from './lib/cpu.ts'
 import { ensurePeers, pinned } from './lib/peers.ts'
 import type { Worker } from './lib/processes.ts'
@@ -28,8 +36,9 @@ import { median } from './lib/processes.ts'
 import { MAX_LOAD, measureScale } from './lib/scale.ts'
 import { formatScaleTable, writeScalePage } from './lib/scale-page.ts'
 import type { Workers } from './lib/servers.ts'
-import { home, isInstalled, withServers } from './lib/servers.ts'
+import { isInstalled, withServers } from './lib/servers.ts'
 import { onOneMachine, onRedis, starts } from './lib/starts.ts'
+import { TARGETS, TARGETS_HEAD, measureTargets } from './lib/targets.ts'
 import type { Cost } from './worker.ts'
 
 const { values: options, positionals } = wordsOf(import.meta.url, {
@@ -42,7 +51,7 @@ const { values: options, positionals } = wordsOf(import.meta.url, {
   },
 })
 const groups = Object.keys(GROUPS) as Group[]
-const known = ['start', 'crowd', 'scale', ...groups]
+const known = ['start', 'crowd', 'scale', 'targets', ...groups]
 const unknown = positionals.find((word) => !known.includes(word))
 if (unknown !== undefined) {
   console.error(`there is no ${unknown}; there are ${known.join(', ')}`)
@@ -57,7 +66,8 @@ const isWanted = (word: string): boolean => positionals.length === 0 || position
 const ROUNDS = options.quick ? 1 : Number(options.rounds)
 const TURN = { ms: 500 }
 /** The warm-up before the first round, which lets the JIT compiler finish. */
-const WARM = { ms: options.quick ? 500 : 8000 }
+const WARM = { ms: Math.min(8000, 500 * ROUNDS) }
+const NAMES = 64
 /** The timeout of one measurement. */
 const LIMIT_MS = 120_000
 
@@ -65,7 +75,10 @@ const COLUMNS = [
   'one lock at a time, µs',
   'its CPU time in the process, µs',
   'in the server, µs',
-  '64 names at once, locks/s',
+  'with 0.5 ms of latency, µs',
+  `${NAMES} names at once, locks/s`,
+  '10 waiters, hand-overs/s',
+  '100 waiters, hand-overs/s',
 ]
 const CROWD_PROCESSES = 50
 const CROWDS = [100, 500, 1000]
@@ -106,44 +119,49 @@ async function crowdOf(workers: Workers, callers: number): Promise<number> {
   return (performance.now() - start) / 1000
 }
 
-function tableOf(group: Group): Promise<string> {
-  return withServers(group, async (start) => {
-    const names = Object.keys(GROUPS[group])
+function compareOn(group: Group): Promise<string[]> {
+  return withServers(group, async ({ start, startRemote, compact }) => {
+    const names = [...Object.keys(GROUPS[group]), ...(group === 'etcd' && hasGo ? [GO_MUTEX] : [])]
+    const hasLatency = hasGo && group !== 'memory' && group !== 'file'
     const workers = new Map<string, Workers>()
+    const remoteWorkers = new Map<string, Worker>()
     for (const name of names) {
       const own = await start(name, 3)
       workers.set(name, own)
+      const remote = hasLatency ? [await startRemote(name)] : []
+      if (remote[0]) remoteWorkers.set(name, remote[0])
       // Warm up the waiting processes too. Each uses its own lock names.
-      await Promise.all(own.map((worker) => worker.ask('names', WARM)))
-      await own[0]!.ask('one', WARM)
+      await Promise.all([
+        ...own.map((worker) => worker.ask('names', { ...WARM, count: NAMES })),
+        ...remote.map((worker) => worker.ask('names', { ...WARM, count: 8 })),
+      ])
+      await Promise.all([own[0]!, ...remote].map((worker) => worker.ask('one', WARM)))
     }
+    const all = [...[...workers.values()].flat(), ...remoteWorkers.values()]
     const first = (name: string): Worker => workers.get(name)![0]!
-    // In-memory locks are not shared between processes.
-    const waiters = group === 'memory' ? [] : [10, 100]
     const measures = [
-      (name: string) => costOf(first(name), [...workers.values()].flat()),
-      async (name: string) => [await first(name).ask<number>('names', TURN)],
-      ...waiters.map((count) => async (name: string) => [
-        await handOvers(workers.get(name)!, count),
+      (name: string) => costOf(first(name), all),
+      async (name: string) => [(await remoteWorkers.get(name)?.ask<Cost>('one', TURN))?.us ?? NaN],
+      async (name: string) => [await first(name).ask<number>('names', { ...TURN, count: NAMES })],
+      // In-memory locks are not shared between processes.
+      ...[10, 100].map((count) => async (name: string) => [
+        group === 'memory' ? NaN : await handOvers(workers.get(name)!, count),
       ]),
     ]
-    return compared(group, names, measures, [
-      ...COLUMNS,
-      ...waiters.map((count) => `${count} waiters, hand-overs/s`),
-    ])
+    return compared(group, names, measures, COLUMNS, compact)
   })
 }
 
 /** Measures contention. The first round is a warm-up: it must complete, but does not count. */
 function crowdRowOf(group: Group): Promise<string> {
-  return withServers(group, async (start) => {
+  return withServers(group, async ({ start }) => {
     const workers = await start(`${group}:`, CROWD_PROCESSES)
     await bounded(crowdOf(workers, 500))
     const seconds = CROWDS.map((): number[] => [])
     for (let round = 0; round < CROWD_ROUNDS; round += 1)
       for (const [index, callers] of CROWDS.entries())
         seconds[index]!.push(await bounded(crowdOf(workers, callers)))
-    return rowOf([`\`${group}:\``, ...seconds.map((each) => short(median(each)))])
+    return formatRow([`\`${group}:\``, ...seconds.map((each) => formatNumber(median(each)))])
   })
 }
 
@@ -154,17 +172,24 @@ function bounded<T>(work: Promise<T>): Promise<T> {
   return Promise.race([work, late])
 }
 
-/** @param measures - Each returns one contestant's values for some of the columns. */
+/**
+ * Returns one table row for each contestant.
+ *
+ * @param measures - Each returns one contestant's values for some of the columns, or `NaN` for
+ *   an empty cell.
+ */
 async function compared(
   title: string,
   names: readonly string[],
   measures: readonly ((name: string) => Promise<readonly number[]>)[],
   columns: readonly string[],
-): Promise<string> {
+  beforeRound?: () => Promise<void>,
+): Promise<string[]> {
   /** The values of each contestant, by round. */
   const samples: (readonly number[])[][] = []
   for (let round = 0; round < ROUNDS; round += 1) {
     console.error(`${title}: round ${round + 1} of ${ROUNDS}`)
+    await beforeRound?.()
     const own = names.map((): number[] => [])
     for (const measure of measures)
       for (let turn = 0; turn < names.length; turn += 1) {
@@ -175,35 +200,28 @@ async function compared(
   }
   const rows = names.map((name, index) => {
     const cells = columns.map((column, at) => {
-      const value = short(median(samples.map((own) => own[index]![at]!)))
+      const middle = median(samples.map((own) => own[index]![at]!))
+      if (Number.isNaN(middle)) return ''
+      const value = formatNumber(middle)
       const quotients = samples.map((own) => own[index]![at]! / own[0]![at]!)
       const times = median(column.endsWith('/s') ? quotients.map((each) => 1 / each) : quotients)
-      return index === 0 || Number.isNaN(times) ? value : `${value} (${short(times)}×)`
+      return index === 0 || Number.isNaN(times) ? value : `${value} (${formatNumber(times)}×)`
     })
     return [index === 0 ? `**\`${name}\`**` : name, ...cells]
   })
-  return [headOf(columns), ...rows.map(rowOf), ''].join('\n')
+  return rows.map(formatRow)
 }
 
-function headOf(columns: readonly string[]): string {
-  return `${rowOf(['', ...columns])}\n|---|${'---:|'.repeat(columns.length)}`
-}
-
-function rowOf(cells: readonly string[]): string {
-  return `| ${cells.join(' | ')} |`
-}
-
-/** Three significant digits: `0.0312`, `4.56`, `12,300`. */
-function short(value: number): string {
-  return value.toLocaleString('en', { maximumSignificantDigits: 3 })
+function printTable(columns: readonly string[], rows: readonly string[]): void {
+  console.log([formatHead(columns), ...rows, ''].join('\n'))
 }
 
 for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => process.exit(1))
 ensurePeers((text) => console.error(text))
 const versions = Object.entries(pinned()).map((pair) => pair.join(' '))
 console.log(`Node ${process.versions.node}, ${os.cpus().length} cores; ${versions.join(', ')}\n`)
+const named = groups.filter((group) => positionals.includes(group))
 if (positionals.includes('scale')) {
-  const named = groups.filter((group) => positionals.includes(group))
   const servers = groups.filter((group) => group !== 'memory' && group !== 'file')
   const results = await measureScale(
     (named.length > 0 ? named : servers).filter(isInstalled),
@@ -213,20 +231,38 @@ if (positionals.includes('scale')) {
   if (options.write) writeScalePage(results)
   process.exit(0)
 }
+if (hasGo) console.log(`The latency adds ${(await getLatency()).addedUs} µs to a round trip.\n`)
+else console.log(`Skipping ${GO_MUTEX} and the latency, which need Go on Linux.\n`)
+if (positionals.includes('targets')) {
+  const schedule = { rounds: ROUNDS, turnMs: TURN.ms, warmUpMs: WARM.ms }
+  console.log(TARGETS_HEAD)
+  for (const group of named.length > 0 ? named : groups) {
+    if (!TARGETS[group] || !isInstalled(group)) continue
+    const rows = await measureTargets(group, schedule)
+    console.log(rows.join('\n'))
+    if (options.write) updatePage('targets --write', (table) => replaceRows(table, rows))
+  }
+  process.exit(0)
+}
 if (isWanted('start')) {
   const server = await RedisServer.start()
   for (const start of [
     await starts(home, onOneMachine()),
     await starts(home, onRedis(server.port), 'ioredis'),
   ])
-    console.log(await compared('start', start.names, start.measures, start.columns))
+    printTable(start.columns, await compared('start', start.names, start.measures, start.columns))
   await server.end()
 }
 if (isWanted('crowd')) {
-  console.log(headOf(CROWDS.map((callers) => `${short(callers)} callers, s`)))
+  console.log(formatHead(CROWDS.map((callers) => `${formatNumber(callers)} callers, s`)))
   for (const group of groups)
     if (group !== 'memory' && isInstalled(group)) console.log(await crowdRowOf(group))
   console.log()
 }
-for (const group of groups)
-  if (isWanted(group) && isInstalled(group)) console.log(await tableOf(group))
+for (const group of groups) {
+  if (!isWanted(group) || !isInstalled(group)) continue
+  const rows = await compareOn(group)
+  printTable(COLUMNS, rows)
+  if (options.write && group !== 'memory')
+    updatePage('--write', (table) => replaceRows(table, rows))
+}

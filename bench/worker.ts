@@ -9,8 +9,8 @@ const [group, name = '', place = ''] = process.argv.slice(2)
 const contestants: Readonly<Record<string, Open>> = GROUPS[group as Group]
 const contestant = await contestants[name]!(JSON.parse(place) as Place)
 
-/** The number of names that the `names` job locks concurrently. */
-const NAMES = 64
+/** The capacity of the semaphore in the `permits` job. */
+const PERMITS = 100
 /**
  * Operations between event loop ticks. A synchronous store would otherwise starve timers and I/O.
  */
@@ -18,6 +18,11 @@ const BATCH = 32
 
 interface Turn {
   readonly ms: number
+}
+
+interface ConcurrentTurn extends Turn {
+  /** The number of concurrent callers. */
+  readonly count: number
 }
 
 /** The number of acquire/release pairs, their median latency, and their total CPU time. */
@@ -59,12 +64,16 @@ serve(
       return { pairs: took.length, us: median(took) * 1e3, cpuUs: user + system }
     },
 
-    /** Runs `NAMES` concurrent tasks, each with sequential pairs on its own name. */
-    async names({ ms }: Turn) {
-      const lockers = Array.from({ length: NAMES }, (_, index) => lockerOf(`name-${index}`))
-      const start = performance.now()
-      const pairs = await tasksFor(lockers, ms)
-      return (pairs / (performance.now() - start)) * 1e3
+    /** Runs concurrent callers, each with sequential pairs on its own name. */
+    names({ count, ms }: ConcurrentTurn) {
+      const lockers = Array.from({ length: count }, (_, index) => lockerOf(`name-${index}`))
+      return tasksFor(lockers, ms)
+    },
+
+    /** Runs concurrent callers, each with sequential pairs on one permit of the same semaphore. */
+    permits({ count, ms }: ConcurrentTurn) {
+      const lockers = Array.from({ length: count }, () => contestant.semaphore!('pool', PERMITS))
+      return tasksFor(lockers, ms)
     },
 
     /** Lets `count` concurrent callers acquire the same name once each. */
@@ -150,13 +159,15 @@ async function pairsFor(locker: Locker, ms: number): Promise<number[]> {
   return took
 }
 
-/** Runs one task of sequential pairs for each locker. Returns the total number of pairs. */
+/** Runs one task of sequential pairs for each locker. Returns the pairs per second. */
 async function tasksFor(lockers: readonly Locker[], ms: number): Promise<number> {
-  const end = performance.now() + ms
+  const start = performance.now()
+  const end = start + ms
   const pairs = lockers.map(async (locker) => {
     let count = 0
     for (; performance.now() < end; count += 1) await locker.release(await locker.acquire())
     return count
   })
-  return (await Promise.all(pairs)).reduce((sum, each) => sum + each)
+  const total = (await Promise.all(pairs)).reduce((sum, each) => sum + each)
+  return (total / (performance.now() - start)) * 1e3
 }

@@ -10,6 +10,8 @@ export interface Locker {
 
 export interface Contestant {
   locker(name: string): Locker
+  /** Returns a locker for one permit. Only holdfast implements it. */
+  semaphore?(name: string, permits: number): Locker
   close(): unknown
 }
 
@@ -35,13 +37,15 @@ export function holdfast(urlOf: (place: Place) => string): Open {
     // Connect before measuring, because the other contestants get a connected client.
     await locks.run('first', () => {})
     return {
-      locker(name) {
-        const mutex = locks.mutex(name)
-        return { acquire: () => mutex.acquire(), release: (held) => (held as Lease).release() }
-      },
+      locker: (name) => toLocker(locks.mutex(name)),
+      semaphore: (name, permits) => toLocker(locks.semaphore(name, permits)),
       close: () => locks.close(),
     }
   }
+}
+
+function toLocker(lock: { acquire(): Promise<Lease> }): Locker {
+  return { acquire: () => lock.acquire(), release: (held) => (held as Lease).release() }
 }
 
 /** `127.0.0.1:1,127.0.0.1:2` */

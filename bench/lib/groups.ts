@@ -15,3 +15,6 @@ export const GROUPS = {
 } as const satisfies Readonly<Record<string, Readonly<Record<string, Open>>>>
 
 export type Group = keyof typeof GROUPS
+
+/** The contestant on etcd that is a Go program: bench/go/etcd-mutex. */
+export const GO_MUTEX = "Go's `concurrency.Mutex`"

@@ -1,11 +1,14 @@
 /** The benchmark's worker processes: the parent's handle and the worker's message loop. */
 import type { ChildProcess } from 'node:child_process'
-import { fork } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { fileURLToPath } from 'node:url'
+import { Socket } from 'node:net'
+import { createInterface } from 'node:readline'
+import type { Duplex } from 'node:stream'
 import { inspect } from 'node:util'
 
-const PROGRAM = fileURLToPath(new URL('../worker.ts', import.meta.url))
+/** The file descriptor on which a worker receives jobs and replies, one JSON object per line. */
+const CHANNEL_FD = 3
 const running = new Set<ChildProcess>()
 process.on('exit', () => {
   for (const child of running) child.kill('SIGKILL')
@@ -23,21 +26,21 @@ export function median(samples: readonly number[]): number {
 
 export class Worker {
   readonly #child: ChildProcess
+  readonly #channel: Duplex
+  readonly #replies: AsyncIterator<string>
   #stderr = ''
 
-  private constructor(words: readonly string[]) {
-    const options = {
-      execArgv: ['--no-warnings'],
-      stdio: ['ignore', 'ignore', 'pipe', 'ipc'] as const,
-    }
-    this.#child = fork(PROGRAM, words, { ...options, stdio: [...options.stdio] })
+  private constructor(program: string, args: readonly string[]) {
+    this.#child = spawn(program, args, { stdio: ['ignore', 'ignore', 'pipe', 'pipe'] })
+    this.#channel = this.#child.stdio[CHANNEL_FD] as Duplex
+    this.#replies = createInterface(this.#channel)[Symbol.asyncIterator]()
     this.#child.stderr!.setEncoding('utf8').on('data', (text: string) => (this.#stderr += text))
     running.add(this.#child)
     this.#child.once('exit', () => running.delete(this.#child))
   }
 
-  static async start(...words: readonly string[]): Promise<Worker> {
-    const worker = new Worker(words)
+  static async start(program: string, args: readonly string[]): Promise<Worker> {
+    const worker = new Worker(program, args)
     await worker.#answer()
     return worker
   }
@@ -48,29 +51,23 @@ export class Worker {
 
   /** Runs a job in the worker. Only one job may be in flight at a time. */
   ask<T>(job: string, options: object = {}): Promise<T> {
-    this.#child.send({ job, options })
+    this.#channel.write(`${JSON.stringify({ job, options })}\n`)
     return this.#answer() as Promise<T>
   }
 
   async end(): Promise<void> {
     if (!running.has(this.#child)) return
     const ended = once(this.#child, 'exit')
-    this.#child.disconnect()
+    this.#channel.end()
     const late = setTimeout(() => this.#child.kill('SIGKILL'), 10_000)
     await ended
     clearTimeout(late)
   }
 
   async #answer(): Promise<unknown> {
-    const gone = new AbortController()
-    const exit = once(this.#child, 'exit', { signal: gone.signal }).then(() => [
-      { error: `it ended: ${this.#stderr}` },
-    ])
-    exit.catch(() => {})
-    const [{ answer, error }] = (await Promise.race([once(this.#child, 'message'), exit])) as [
-      { readonly answer?: unknown; readonly error?: string },
-    ]
-    gone.abort()
+    const reply = await this.#replies.next()
+    if (reply.done) throw new Error(`the worker exited: ${this.#stderr}`)
+    const { answer, error } = JSON.parse(reply.value) as { answer?: unknown; error?: string }
     if (error !== undefined) throw new Error(error)
     return answer
   }
@@ -81,15 +78,19 @@ export function serve(
   jobs: Readonly<Record<string, (options: never) => unknown>>,
   close: () => unknown,
 ): void {
-  const run = async ({ job, options }: { job: string; options: never }): Promise<void> => {
+  const channel = new Socket({ fd: CHANNEL_FD })
+  const reply = (message: object): void => void channel.write(`${JSON.stringify(message)}\n`)
+  const run = async (line: string): Promise<void> => {
+    const { job, options } = JSON.parse(line) as { job: string; options: never }
     try {
-      process.send!({ answer: await jobs[job]!(options) })
+      reply({ answer: await jobs[job]!(options) })
     } catch (error) {
-      process.send!({ error: inspect(error) })
+      reply({ error: inspect(error) })
     }
   }
-  process.on('message', (message: { job: string; options: never }) => void run(message))
-  // Exit without waiting for pending acquisitions.
-  process.on('disconnect', () => void Promise.resolve(close()).finally(() => process.exit()))
-  process.send!({})
+  createInterface(channel)
+    .on('line', (line) => void run(line))
+    // Exit without waiting for pending acquisitions.
+    .on('close', () => void Promise.resolve(close()).finally(() => process.exit()))
+  reply({})
 }

@@ -76,7 +76,7 @@ export async function measureScale(
 
 /** Uses a new server, so that the backlog of one library cannot slow down another. */
 function measureSeries(group: Group, library: string, loads: readonly number[]): Promise<Series> {
-  return withServers(group, async (start) => {
+  return withServers(group, async ({ start }) => {
     const points: Point[] = []
     for (const load of loads) {
       const point: Point = canFinish(load, points.at(-1))

@@ -1,13 +1,18 @@
 /** Starts the servers and the worker processes of a benchmark. */
 import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
 import { createConnection } from 'mysql2/promise'
 import { DatabaseServer, MARIADB, MONGODB, SYNCED_POSTGRES } from '../../test/helpers/database.ts'
 import { Etcd } from '../../test/helpers/etcd.ts'
 import { startMariadb } from '../../test/helpers/mariadb.ts'
 import { RedisServer } from '../../test/helpers/redis.ts'
+import { buildGoProgram } from './go.ts'
 import type { Group } from './groups.ts'
+import { GO_MUTEX } from './groups.ts'
+import { home } from './home.ts'
+import type { DelayProxy } from './latency.ts'
+import { getLatency } from './latency.ts'
 import { Worker } from './processes.ts'
 
 interface Server {
@@ -18,9 +23,20 @@ interface Server {
 /** One contestant's processes. The first runs the uncontended jobs, or holds while others wait. */
 export type Workers = readonly Worker[]
 
-/** The temporary directory of this run, which is removed at exit. */
-export const home = mkdtempSync(join(tmpdir(), 'holdfast-bench-'))
-process.on('exit', () => rmSync(home, { recursive: true, force: true }))
+/** The running servers of one group. */
+export interface Testbed {
+  /** Starts `count` workers for a contestant. */
+  readonly start: (name: string, count: number) => Promise<Workers>
+  /** Starts a worker that reaches the servers with network latency. Requires Go. */
+  readonly startRemote: (name: string) => Promise<Worker>
+  /**
+   * Compacts etcd's history, as a production cluster does. Deleted keys slow down reads of their
+   * prefix until then, which would penalise the faster contestant. Does nothing on other servers.
+   */
+  readonly compact: () => Promise<void>
+}
+
+const WORKER = fileURLToPath(new URL('../worker.ts', import.meta.url))
 
 /** The connection limit. Session-scoped locks need one connection per holder and waiter. */
 const CONNECTIONS = 500
@@ -67,23 +83,60 @@ const KINDS: Partial<Record<Group, typeof MARIADB>> = {
 /** Starts a group's servers in a new directory, calls `use`, and then removes everything. */
 export async function withServers<T>(
   group: Group,
-  use: (start: (name: string, count: number) => Promise<Workers>) => Promise<T>,
+  use: (testbed: Testbed) => Promise<T>,
 ): Promise<T> {
   const directory = mkdtempSync(join(home, 'run-'))
   const servers = await SERVERS[group]()
-  const place = JSON.stringify({ directory, ports: servers.map(({ port }) => port) })
   const all: Worker[] = []
+  let proxies: DelayProxy[] = []
+  const startWorker = async (name: string, hosts: readonly { port: number }[]): Promise<Worker> => {
+    const ports = hosts.map(({ port }) => port)
+    const worker = await (name === GO_MUTEX
+      ? Worker.start(
+          buildGoProgram('etcd-mutex'),
+          ports.map((port) => `127.0.0.1:${port}`),
+        )
+      : Worker.start(process.execPath, [
+          '--no-warnings',
+          WORKER,
+          group,
+          name,
+          JSON.stringify({ directory, ports }),
+        ]))
+    all.push(worker)
+    return worker
+  }
   try {
-    return await use(async (name, count) => {
-      for (let started = 0; started < count; started += 1)
-        all.push(await Worker.start(group, name, place))
-      return all.slice(-count)
+    return await use({
+      async start(name, count) {
+        for (let started = 0; started < count; started += 1) await startWorker(name, servers)
+        return all.slice(-count)
+      },
+      async startRemote(name) {
+        const latency = await getLatency()
+        if (proxies.length === 0)
+          proxies = await Promise.all(servers.map(({ port }) => latency.startProxy(port)))
+        return startWorker(name, proxies)
+      },
+      compact: async () => (group === 'etcd' ? compactEtcd(servers[0]!.port) : undefined),
     })
   } finally {
     await Promise.all(all.map((worker) => worker.end()))
+    for (const proxy of proxies) proxy.end()
     for (const server of servers) await server.end()
     rmSync(directory, { recursive: true, force: true })
   }
+}
+
+async function compactEtcd(port: number): Promise<void> {
+  const post = async (method: string, body: object): Promise<unknown> => {
+    const url = `http://127.0.0.1:${port}/v3/kv/${method}`
+    const response = await fetch(url, { method: 'POST', body: JSON.stringify(body) })
+    if (!response.ok) throw new Error(`${url} failed: ${await response.text()}`)
+    return response.json()
+  }
+  const { header } = (await post('range', { key: btoa('any') })) as { header: { revision: string } }
+  await post('compaction', { revision: header.revision, physical: true })
 }
 
 export function isInstalled(group: Group): boolean {

@@ -11,7 +11,8 @@ import { verrou } from './redis.ts'
 
 const getPostgresUrl = (place: Place): string => `postgres://test@${hostsOf(place)}/postgres`
 const createMysqlBackend = (place: Place): string => `mysql://test@${hostsOf(place)}/shop`
-const mongodbAt = (place: Place): string => `mongodb://${hostsOf(place)}/shop`
+/** Without `directConnection`, the driver would discover the server behind the delay proxy. */
+const mongodbAt = (place: Place): string => `mongodb://${hostsOf(place)}/shop?directConnection=true`
 
 /**
  * Polls a non-blocking lock until it is acquired.
