@@ -25,6 +25,12 @@ export type TlsOptions = Pick<
 /** How long each resolved IP address of a member may take to accept a connection. */
 const ADDRESS_TIMEOUT_MS = 500
 
+/**
+ * The HTTP/2 flow-control window of the connection and of each stream. With the default of 64 kB,
+ * about 90 replies to `acquire` fill the window, and the member then waits a round trip for more.
+ */
+const RECEIVE_WINDOW_BYTES = 4 * 1024 * 1024
+
 /** A bidirectional gRPC stream that multiplexes watches. */
 export interface WatchStream {
   /**
@@ -84,6 +90,7 @@ export const openConnection: EtcdConnectionFactory = async (
   const options = {
     ...SERVER_SOCKET_OPTIONS,
     autoSelectFamilyAttemptTimeout: ADDRESS_TIMEOUT_MS,
+    settings: { initialWindowSize: RECEIVE_WINDOW_BYTES },
     ...tlsOptions,
   }
   const session = connect(endpoint, options)
@@ -92,7 +99,10 @@ export const openConnection: EtcdConnectionFactory = async (
   session.on('error', (error) => (closeReason = error))
   closing.addEventListener('abort', () => session.destroy())
   await new Promise<void>((resolve, reject) => {
-    session.once('connect', () => resolve())
+    session.once('connect', () => {
+      if (!session.destroyed) session.setLocalWindowSize(RECEIVE_WINDOW_BYTES)
+      resolve()
+    })
     session.once('close', () => reject(closeReason))
   })
   session.once('close', () => onLost(closeReason))
@@ -114,19 +124,22 @@ class Http2Connection implements Connection {
     token?: string,
   ): Promise<RpcResponse<M>[]> {
     return new Promise((resolve, reject) => {
+      const frames = requests.map((request) => encodeFrame(method, request))
       const responses: RpcResponse<M>[] = []
       const stream = this.#openStream(method, token, {
-        message: (bytes) => responses.push(CODEC.decode(`${method}Response`, bytes)),
+        // etcd sends a response only for a request that has succeeded, so the call need not wait
+        // for the trailers and the teardown of the stream.
+        message: (bytes) => {
+          responses.push(CODEC.decode(`${method}Response`, bytes))
+          if (responses.length === requests.length) resolve(responses)
+        },
         ended: (error) => {
-          if (error) reject(error)
-          else if (responses.length < requests.length)
-            reject(
-              new EtcdError(GRPC_STATUS.internal, `${method}: the response is missing a message`),
-            )
-          else resolve(responses)
+          if (responses.length >= requests.length) return resolve(responses)
+          const problem = `${method}: the response is missing a message`
+          reject(error ?? new EtcdError(GRPC_STATUS.internal, problem))
         },
       })
-      stream.end(Buffer.concat(requests.map((request) => encodeFrame(method, request))))
+      stream.end(frames.length === 1 ? frames[0] : Buffer.concat(frames))
     })
   }
 
