@@ -14,6 +14,7 @@ import type { Plugin } from 'rolldown'
 import { build, defineConfig } from 'rolldown'
 import { agentIndex } from './test/docs/agents.ts'
 import { manPage } from './test/docs/manual.ts'
+import { selectDeclarations } from './tools/declarations.ts'
 
 const { exports } = JSON.parse(readFileSync('package.json', 'utf8')) as {
   exports: Record<string, string>
@@ -81,28 +82,11 @@ const plainExports: Plugin = {
   },
 }
 
-/** Public declarations refer to these modules, but users never see them, so they need no comments. */
-const INTERNAL_MODULES =
-  /^core.(?:acquisition|client|dispatcher|lease-renewer|local-queue|releaser|shutdown)$/
-const DOC_COMMENT = /^ *\/\*\*[^]*?\*\/\n/gm
-
-/**
- * Keeps only the declaration files that the entry points import, directly or transitively. Strips
- * private fields, because they make a class nominally typed, and a monorepo may have two copies of
- * this package.
- */
 const declarations: Plugin = {
   name: 'declarations',
   generateBundle() {
-    const needed = new Set(entries)
-    // The loop also visits the files that it adds.
-    for (const name of needed) {
-      const types = readFileSync(`.types/${name}.d.ts`, 'utf8').replaceAll(/^ +#private;\n/gm, '')
-      const source = INTERNAL_MODULES.test(name) ? types.replaceAll(DOC_COMMENT, '') : types
-      for (const [, path] of source.matchAll(/['"](\.[^'"]+)\.ts['"]/g))
-        needed.add(join(dirname(name), path!))
+    for (const [name, source] of selectDeclarations('.types', entries))
       this.emitFile({ type: 'asset', fileName: `${name}.d.ts`, source })
-    }
     // The rest of the package is ES modules. This also sets the declarations' module format.
     this.emitFile({ type: 'asset', fileName: 'package.json', source: '{ "type": "commonjs" }\n' })
   },
