@@ -42,6 +42,8 @@ const APPLIED_MS = 3
  * expired.
  */
 const BELIEVES_MS = [1, 30] as const
+/** How long a writer that races with readers stays in the queue. */
+const RACING_WRITER_MS = 50
 
 /** The reply to a call, or the member's error. */
 export interface Served {
@@ -125,7 +127,7 @@ export class Cluster implements Site {
       (id) => this.#leases.has(id),
       (change) => this.#changed(change),
     )
-    this.#foreignClients = new ForeignClients(this.#keys, recorder, world.faultsUntilMs)
+    this.#foreignClients = new ForeignClients(this.#keys, recorder)
     this.#leader = this.#members[0]
   }
 
@@ -309,6 +311,19 @@ export class Cluster implements Site {
     if (!this.#forgets)
       for (const name of this.#namesOf(events.map(({ kv }) => kv!))) this.#look(name)
     this.#foreignClients.recordGrants()
+    for (const { type, kv } of events) if (type === EVENT_TYPE.put) this.#raceWithReader(kv!)
+  }
+
+  /** Puts a writer between the concurrent transactions of a group of readers. */
+  #raceWithReader({ key, version }: Message<'KeyValue'>): void {
+    const { racingWriterRate } = this.#plan
+    const isNewReader = version === 1 && key.includes('/shared-')
+    if (!isNewReader || !racingWriterRate || !this.#random.chance(racingWriterRate)) return
+    this.#wait(0, () =>
+      this.#foreignClients.join(LAYOUT.parseName(key)!, (leave) =>
+        this.#wait(RACING_WRITER_MS, leave),
+      ),
+    )
   }
 
   /** Sends the events in the range of the watch, in one message. */

@@ -9,6 +9,8 @@ import type { Keys } from './keys.ts'
 
 const LAYOUT = new KeyLayout()
 const PROCESS = 'go'
+/** Longer than any schedule. */
+const SESSION_TTL_MS = 3_600_000
 
 interface ForeignRequest {
   readonly name: string
@@ -21,15 +23,12 @@ interface ForeignRequest {
 export class ForeignClients {
   readonly #keys: Keys
   readonly #recorder: Recorder
-  readonly #goneAt: number
   readonly #requests = new Set<ForeignRequest>()
   #count = 0
 
-  /** @param goneAt - The time by which all of these clients have left. */
-  constructor(keys: Keys, recorder: Recorder, goneAt: number) {
+  constructor(keys: Keys, recorder: Recorder) {
     this.#keys = keys
     this.#recorder = recorder
-    this.#goneAt = goneAt
   }
 
   /** @param schedule - Receives the function that releases the lock, or cancels the wait. */
@@ -58,9 +57,9 @@ export class ForeignClients {
         mode: 'exclusive',
         weight: 1,
         capacity: 1,
-        ttlMs: 2 * this.#goneAt,
-        wholeMs: this.#goneAt,
-        until: 2 * this.#goneAt,
+        ttlMs: SESSION_TTL_MS,
+        wholeMs: 0,
+        until: SESSION_TTL_MS,
       })
     }
   }

@@ -99,7 +99,7 @@ export const etcdMutants: readonly Mutant[] = [
     name: 'reader-overtakes-reader',
     mistake: 'a reader keeps its grant although an earlier caller has to wait for a writer',
     patches: [{ file: appender, find: 'isInOrder = false', replace: 'isInOrder = true' }],
-    seedsMax: 5000,
+    seedsMax: 1000,
   },
   {
     name: 'group-exceeds-capacity',
@@ -119,7 +119,7 @@ export const etcdMutants: readonly Mutant[] = [
     name: 'late-delete-of-reused-key',
     mistake: 'a delayed release deletes a later request that has the same key',
     patches: [{ file: queues, find: '[stillExists(request)]', replace: '[]' }],
-    seedsMax: 5000,
+    seedsMax: 1000,
   },
   {
     name: 'proxied-lease-not-replaced',

@@ -39,6 +39,8 @@ export interface EtcdPlan {
   readonly isProxied?: boolean
   /** The share of watch responses that also report the deletion of a key that still exists. */
   readonly falseDeleteRate?: number
+  /** The share of new readers that are directly followed by a client of etcd's own recipe. */
+  readonly racingWriterRate?: number
 }
 
 /** Separates the random streams of these plans from those of other models. */
@@ -148,6 +150,7 @@ export function etcdPlanOf(seed: number): Plan {
       behind,
       isProxied: proxy.chance(0.2),
       falseDeleteRate: !isQuiet && proxy.chance(0.2) ? 0.3 : 0,
+      racingWriterRate: proxy.chance(0.5) ? 0.3 : 0,
     },
     allowance: {
       // A leader change restarts all leases.
