@@ -196,7 +196,7 @@ export class Locks implements AsyncDisposable {
    * Acquires exclusive locks on all `names` with the default options, calls `fn`, and releases them
    * when `fn` settles. Losing any one of them loses the whole lease.
    *
-   * @param names - One or more distinct lock names. They are acquired in sorted order, which
+   * @param names - One or more distinct lock names. Busy ones are awaited in sorted order, which
    *   prevents deadlock between callers.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
@@ -219,7 +219,7 @@ export class Locks implements AsyncDisposable {
    * Acquires exclusive locks on all `names`, calls `fn`, and releases them when `fn` settles.
    * Losing any one of them loses the whole lease.
    *
-   * @param names - One or more distinct lock names. They are acquired in sorted order, which
+   * @param names - One or more distinct lock names. Busy ones are awaited in sorted order, which
    *   prevents deadlock between callers.
    * @param options - See {@link AcquireOptions}. `wait` covers all names together.
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
@@ -314,7 +314,7 @@ export class Locks implements AsyncDisposable {
   /**
    * Acquires exclusive locks on all `names`, or on none of them, and returns one lease for all.
    *
-   * @param names - One or more distinct lock names. They are acquired in sorted order, which
+   * @param names - One or more distinct lock names. Busy ones are awaited in sorted order, which
    *   prevents deadlock between callers.
    * @param options - See {@link AcquireOptions}. `wait` covers all names together.
    * @returns The lease. Release it with `await using` or `lease.release()`.
@@ -373,7 +373,7 @@ export class Locks implements AsyncDisposable {
   /**
    * Acquires exclusive locks on all `names` if none of them is busy. Never waits for a holder.
    *
-   * @param names - One or more distinct lock names. They are acquired in sorted order, which
+   * @param names - One or more distinct lock names. Busy ones are awaited in sorted order, which
    *   prevents deadlock between callers.
    * @param options - The options of `acquire`, except `wait`.
    * @returns The lease, or `undefined` if it could not be granted immediately.

@@ -273,6 +273,7 @@ export class AcquireAttempt implements Renewable {
     }
     this.#end('granted')
     lease.start()
+    if (!this.#acquisition.caller.isTentative) lease.announce()
     this.#resolve({ type: 'granted', lease })
   }
 

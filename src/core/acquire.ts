@@ -28,7 +28,7 @@ export async function acquire(
   options: ResolvedOptions,
   caller: Caller,
 ): Promise<LeaseHandle> {
-  const { name, kind, queueName, weight, capacity, waitMs } = options
+  const { name, queueName, weight, capacity, waitMs } = options
   const { shutdown, localQueues } = deps.acquisition
   const acquisition = new Acquisition(deps.acquisition, options, caller)
   try {
@@ -59,17 +59,25 @@ export async function acquire(
       acquisition.checkAfterExpiry()
     }
   } catch (error) {
-    // An `AbortError` has a numeric code, so report its name instead.
-    emit('holdfast:acquire-failed', () => ({
-      name,
-      kind,
-      waitedMs: acquisition.waitedMs,
-      code: getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED'),
-    }))
+    if (!caller.isTentative) emitAcquireFailed(options, acquisition.waitedMs, error)
     throw error
   } finally {
     acquisition.end()
   }
+}
+
+export function emitAcquireFailed(
+  { name, kind }: ResolvedOptions,
+  waitedMs: number,
+  error: unknown,
+): void {
+  // An `AbortError` has a numeric code, so report its name instead.
+  emit('holdfast:acquire-failed', () => ({
+    name,
+    kind,
+    waitedMs,
+    code: getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED'),
+  }))
 }
 
 /** A request that is not sent right away records how long its caller has already waited. */

@@ -36,6 +36,16 @@ export interface Caller {
   readonly stack?: string | undefined
   /** Metadata to add to the default description of this process. */
   readonly metadata?: Partial<OwnerMetadata> | undefined
+  /**
+   * Whether the caller may roll back a grant, or retry after a failure. Neither emits an event. A
+   * caller that keeps the lease calls its `announce`.
+   */
+  readonly isTentative?: boolean
+  /**
+   * Whether the server has already replied to this call, for an earlier name of a multi-lock. If
+   * `wait` then ends while a command is in flight, that is a timeout and not an outage.
+   */
+  readonly hasProgress?: boolean
 }
 
 export interface AcquisitionDeps {
@@ -71,7 +81,7 @@ export class Acquisition implements Waiter, Closable {
   #aheadOnServer = 0
   /** The last sign of progress, or the start of the current attempt if that is later. */
   #progressAt: number
-  #hasProgress = false
+  #hasProgress: boolean
   #outage: Outage | undefined
   #retryCount = 0
   #slowAcquireWatch: TimerHandle | undefined
@@ -84,6 +94,7 @@ export class Acquisition implements Waiter, Closable {
     this.caller = caller
     this.startedAt = deps.timing.timeouts.now()
     this.#progressAt = this.startedAt
+    this.#hasProgress = caller.hasProgress ?? false
     this.#removeAbortListener = signal && onAbort(signal, () => this.onCancel?.(signal.reason))
     this.#allowExit = deps.timing.runtime.stayAlive()
     this.#unregister = deps.shutdown.register(this)
@@ -191,7 +202,7 @@ export class Acquisition implements Waiter, Closable {
     } finally {
       timeout?.cancel()
     }
-    this.#hasProgress = queue.hasReply || this.#getDispatcherProgressAt() !== undefined
+    this.#hasProgress ||= queue.hasReply || this.#getDispatcherProgressAt() !== undefined
     // The caller's time without a reply started when it called, not when it was admitted.
     if (queue.repliedAt < this.startedAt) this.#adoptOutage(queue, false)
     // A caller that was waiting locally during a data loss observes the grace period too.

@@ -89,6 +89,11 @@ export interface OwnerMetadata extends OwnerInfo {
    * callers may be waiting in that client's local queue.
    */
   readonly isAtWaiterLimit?: true
+  /**
+   * The preceding name, if a multi-lock has requested both in one batch. It continues the chain of
+   * `parentLock`, which cannot name a lock whose fencing token is not known yet.
+   */
+  readonly previousInBatch?: string | undefined
 }
 
 /** A lock that the owner of a request already held. It shows who is waiting for whom. */

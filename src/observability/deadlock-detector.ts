@@ -14,7 +14,7 @@ import { inspectQueue } from '../admin/inspect.ts'
 import type { ResolvedOptions } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
 import type { Client } from '../core/client.ts'
-import type { ParentLock } from '../core/owner-info.ts'
+import type { OwnerMetadata, ParentLock } from '../core/owner-info.ts'
 import { PARENT_PROCESS_LOCK, decodeOwnerInfo } from '../core/owner-info.ts'
 
 /**
@@ -180,7 +180,9 @@ async function findLocksBlockedByCaller(
         ({ fencingToken }) => String(fencingToken) === lock.fencingToken,
       )
       if (!snapshot || !holder) continue
-      add(decodeOwnerInfo(holder.metadata).parentLock, lock.holderKind, lock.rootLockName)
+      const owner = decodeOwnerInfo(holder.metadata)
+      add(owner.parentLock, lock.holderKind, lock.rootLockName)
+      add(await findPreviousInBatch(client, prefix, owner), lock.holderKind, lock.rootLockName)
       // Do not count the waiters of a semaphore as blocked by this holder, because they may get
       // their permits from another one.
       if (each === 'semaphore') continue
@@ -195,6 +197,19 @@ async function findLocksBlockedByCaller(
     }
   }
   return blocked
+}
+
+/** Returns the lock that a multi-lock has acquired in the same batch as the owner's, before it. */
+async function findPreviousInBatch(
+  client: Client,
+  prefix: string,
+  { previousInBatch: name, host, pid }: Partial<OwnerMetadata>,
+): Promise<ParentLock | undefined> {
+  if (typeof name !== 'string') return undefined
+  const holder = (await inspectQueue(client, name, `lock:${prefix}${name}`, 0))?.holders[0]
+  const owner = decodeOwnerInfo(holder?.metadata)
+  if (!holder || owner.host !== host || owner.pid !== pid) return undefined
+  return { name, fencingToken: String(holder.fencingToken) }
 }
 
 function formatLockKey({ name, fencingToken }: ParentLock): string {

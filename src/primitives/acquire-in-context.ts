@@ -23,9 +23,7 @@ export function acquireWithEnclosingLocks(
   acquired: readonly LeaseHandle[] = [],
 ): Promise<LeaseHandle> {
   const frames = getEnclosingLocks()
-  const enclosingLeases = frames
-    .filter((each) => each.clientContext === client)
-    .map(({ lease }) => lease)
+  const enclosingLeases = getEnclosingLeases(client, frames)
   throwIfEnclosingLeaseLost(enclosingLeases, request)
   const innermost = acquired.at(-1) ?? enclosingLeases.find(({ loss }) => !loss)?.parts.at(-1)
   const metadata = createOwnerMetadata(request, innermost)
@@ -33,11 +31,36 @@ export function acquireWithEnclosingLocks(
   const caller =
     acquired.length === 0 && frames.length === 0 && !metadata
       ? CALLER_WITHOUT_LOCKS
-      : { ...captureHeldLocks(request, acquired, frames), metadata }
+      : {
+          ...captureHeldLocks(request, acquired, frames),
+          metadata,
+          hasProgress: acquired.length > 0,
+        }
   return acquireTracingChannel.tracePromise(() => client.acquire(request, caller), {
     name,
     kind,
   })
+}
+
+/**
+ * Tries a lock as part of a multi-lock's batch, without events or tracing.
+ *
+ * @param parent - The last lease that the multi-lock has acquired before the batch.
+ * @param previousInBatch - The preceding name in the batch, if any.
+ */
+export async function tryTentatively(
+  client: Client,
+  request: ResolvedOptions,
+  parent: LeaseHandle | undefined,
+  previousInBatch: string | undefined,
+): Promise<LeaseHandle> {
+  throwIfEnclosingLeaseLost(getEnclosingLeases(client, getEnclosingLocks()), request)
+  const metadata = { ...createOwnerMetadata(request, parent), previousInBatch }
+  return client.acquire({ ...request, waitMs: 0 }, { heldLeases: [], metadata, isTentative: true })
+}
+
+function getEnclosingLeases(client: Client, frames: readonly LockFrame[]): InternalLease[] {
+  return frames.filter((each) => each.clientContext === client).map(({ lease }) => lease)
 }
 
 /** Avoids an allocation in the common case, in which the caller holds no lock. */

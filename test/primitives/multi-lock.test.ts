@@ -132,14 +132,14 @@ test.each(['request', 'reply'] as const)(
   },
 )
 
-/** The server goes away when it has granted `b`, the last name. */
+/** The server goes away when it has granted `b`, so late that `a` needs a renewal. */
 function awayAfterTheGrant(silent: boolean) {
   let isAway = false
   const place = world({
     plan: (op, { name }) => {
       if (isAway) return { lose: 'request', silent }
       isAway = op === 'acquire' && name.endsWith('b')
-      return undefined
+      return isAway ? { replyMs: 2000 } : undefined
     },
   })
   return { ...place, comeBack: () => (isAway = false) }
@@ -164,10 +164,10 @@ test.each([undefined, '1m', 0] as const)(
 test('wait and signal also count after the last grant, while the server is silent', async () => {
   const controller = new AbortController()
   const [short, aborted] = [awayAfterTheGrant(true), awayAfterTheGrant(true)]
-  const granted = outcomeOf(short.locks.acquire(['a', 'b'], { wait: '1s' }))
+  const granted = outcomeOf(short.locks.acquire(['a', 'b'], { wait: '3s' }))
   const ended = outcomeOf(aborted.locks.acquire(['a', 'b'], { signal: controller.signal }))
-  await short.time.advance(1100)
-  await aborted.time.flush()
+  await short.time.advance(3100)
+  await aborted.time.advance(3100)
   expect([granted.value?.names, ended.settled]).toEqual([['a', 'b'], false])
   controller.abort('enough')
   await aborted.time.flush()

@@ -5,6 +5,7 @@ import { flowControlMutants } from './flow-control-mutants.ts'
 import { withLoad } from './load.ts'
 import { memoryMutants } from './memory/mutants.ts'
 import { memoryPlanOf } from './memory/plan.ts'
+import { multiLockMutants, multiLockPlanOf } from './multi-lock.ts'
 import type { Mutant } from './mutant.ts'
 import type { Plan } from './plan.ts'
 import { registerMutants } from './cas/mutants.ts'
@@ -22,6 +23,7 @@ export const MODELS = {
   },
   register: { planOf: (seed) => withLoad(registerPlanOf(seed)), mutants: registerMutants },
   etcd: { planOf: (seed) => withLoad(etcdPlanOf(seed)), mutants: etcdMutants },
+  'multi-lock': { planOf: multiLockPlanOf, mutants: multiLockMutants },
 } as const satisfies Record<string, Model>
 
 export type ModelName = keyof typeof MODELS

@@ -134,6 +134,8 @@ export interface TaskPlan {
   readonly triesAfterRelease?: boolean
   /** In a burst, the `waitMs` of a second call that the task makes as soon as its first has ended. */
   readonly repeatWaitMs?: number
+  /** If set, the task acquires a multi-lock on these names instead of `name`. */
+  readonly names?: readonly string[]
 }
 
 /** `watch`: an `inspect` or a subscription. `connect`: a new connection. */

@@ -110,7 +110,7 @@ class Schedule {
       trace: trace ? (line) => this.#lines.push(`${now().toFixed(2)} ${line}`) : undefined,
     }
     this.#site = this.#siteOf(plan.site, library)
-    const names = new Set(tasksOf(plan).map(({ name }) => name))
+    const names = new Set(tasksOf(plan).flatMap((task) => task.names ?? task.name))
     const registers = new Map(
       [...names].map((name) => [
         name,

@@ -69,6 +69,7 @@ const QUEUE = [...EVERYWHERE, 'checked', 'retained']
 test.each([
   ['one coordinator', MODELS.memory.planOf, 100, true, [...QUEUE, 'force-released', 'forgotten']],
   ['register', MODELS.register.planOf, 100, false, [...QUEUE, 'force-released']],
+  ['multi-lock', MODELS['multi-lock'].planOf, 50, false, EVERYWHERE],
   [
     'etcd',
     MODELS.etcd.planOf,

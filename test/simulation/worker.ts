@@ -2,7 +2,7 @@
  * One simulated process: a real client on simulated connections, and user code that runs its tasks.
  * All lease events are recorded.
  */
-import type { LeaseHandle, Lease } from '../../src/core/lease.ts'
+import type { InternalLease, LeaseHandle, Lease } from '../../src/core/lease.ts'
 import type { AcquireOptions } from '../../src/core/options.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
@@ -78,7 +78,7 @@ export class Worker {
   async #work(lane: readonly TaskPlan[]): Promise<void> {
     for (const task of lane) {
       await this.#pause(task.gapMs)
-      await this.#perform(task)
+      await (task.names ? this.#performMultiLock(task, task.names) : this.#perform(task))
     }
   }
 
@@ -109,6 +109,32 @@ export class Worker {
       // A lost lease was granted earlier, and its loss is recorded where it was detected.
       if (code !== 'LEASE_LOST') this.#note({ kind: 'gave-up', hold, code: code ?? kind })
     }
+  }
+
+  /**
+   * Records a multi-lock as one hold for each name. Its requests have no label, because the server
+   * grants them long before the caller receives the lease, and some are rolled back.
+   */
+  async #performMultiLock(task: TaskPlan, names: readonly string[]): Promise<void> {
+    const id = `${this.name}.${(this.#asked += 1)}`
+    const getHold = (name: string): string => `${id}.${name}`
+    for (const name of names)
+      this.#note({ kind: 'ask', hold: getHold(name), name: `lock:${name}`, waits: task.waitMs > 0 })
+    const { label: _, ...options } = this.#options(task, id)
+    const lease = await this.locks.acquire(names, options).catch((error: unknown) => {
+      const { code, name: kind } = error as { code?: string; name: string }
+      for (const name of names)
+        this.#note({ kind: 'gave-up', hold: getHold(name), code: code ?? kind })
+    })
+    if (!lease) return
+    const { parts } = lease as unknown as InternalLease
+    await Promise.all(
+      parts.map(async (part) => {
+        await this.#use({ ...task, name: part.name }, getHold(part.name), part)
+        this.#note({ kind: 'released', hold: getHold(part.name) })
+      }),
+    )
+    await lease.release()
   }
 
   async #hold(task: TaskPlan, hold: string): Promise<void> {
@@ -185,7 +211,11 @@ export class Worker {
       weight,
       capacity,
       ttlMs: task.ttlMs,
-      wholeMs: Math.min(task.ttlMs - task.marginMs, task.maxHoldMs ?? Infinity),
+      // A multi-lock does not renew a lease that has used less than 5% of its TTL.
+      wholeMs: Math.min(
+        task.ttlMs * (task.names ? 0.95 : 1) - task.marginMs,
+        task.maxHoldMs ?? Infinity,
+      ),
       until: this.#until(lease.remainingMs),
     })
     const lost = (): void => this.#note({ kind: 'lost', hold, by: 'signal', reason: lossOf(lease) })

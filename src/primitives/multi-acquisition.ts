@@ -1,0 +1,264 @@
+/**
+ * Acquires the locks of a multi-lock: free names in batches, busy names one at a time.
+ *
+ * Invariants:
+ *
+ * 1. A caller that waits for a name holds only names that sort before it. This prevents deadlock,
+ *    unless the caller already held one of the names.
+ * 2. A batch is non-blocking, so it never overtakes a waiter. If it loses a race for one name, the
+ *    grants of all later names are rolled back.
+ * 3. A batch contains only names that were just inspected and found free. Otherwise, each failed
+ *    attempt would briefly hold free names, and make the tries of other callers fail.
+ * 4. One name is acquired alone before each batch. Callers with the same first name thus queue in
+ *    FIFO order, and do not split the other names between them.
+ *
+ * An inspection is only a hint: every grant and every `LOCK_HELD` is the result of an `acquire`.
+ */
+import { emitAcquireFailed } from '../core/acquire.ts'
+import type { Client } from '../core/client.ts'
+import type { LeaseHandle } from '../core/lease.ts'
+import type { ResolvedOptions } from '../core/options.ts'
+import { ForceReleasedError, LockHeldError, UnavailableError, WaitTimeoutError } from '../errors.ts'
+import { onAbort } from '../util/abort.ts'
+import { acquireWithEnclosingLocks, tryTentatively } from './acquire-in-context.ts'
+
+/** An inspection and a batch take two round trips, so they save nothing for fewer names. */
+const MIN_BATCH_SIZE = 3
+const MIN_LOOKAHEAD = 8
+/** An earlier lease is renewed at the end if it has used up more than this share of its TTL. */
+const MAX_USED_TTL_SHARE = 0.05
+
+/**
+ * How long a lock has been held, or `'free'`. A failed inspection counts as `Infinity`, so that an
+ * `acquire` of that name comes next, and retries or reports the error.
+ */
+type HeldFor = number | 'free'
+
+export class MultiAcquisition {
+  readonly #client: Client
+  /** The options that all names share. */
+  readonly #options: ResolvedOptions
+  readonly #startedAt: number
+  /** When `wait` ends, on the timeout clock. */
+  readonly #deadline: number
+  /** Aborts if the caller does, if the client is closed, or if an acquired lease is lost. */
+  readonly #cancellation = new AbortController()
+  readonly #cleanups: (() => void)[] = []
+  /** The names that are not held yet, sorted. */
+  readonly #pending: ResolvedOptions[]
+  /** In the order of their grants. */
+  readonly #leases: LeaseHandle[] = []
+  readonly #rollbacks: Promise<unknown>[] = []
+  /**
+   * How many names a blocking caller inspects at once. It shrinks under contention, which keeps the
+   * total number of inspections linear in the number of names.
+   */
+  #lookahead = Infinity
+
+  /**
+   * @param requests - At least one, sorted by name.
+   * @param startedAt - The start of the call, on the timeout clock.
+   */
+  constructor(client: Client, requests: readonly ResolvedOptions[], startedAt: number) {
+    this.#client = client
+    this.#options = requests[0]!
+    this.#startedAt = startedAt
+    this.#deadline = startedAt + (this.#options.waitMs || Infinity)
+    // `maxHold` is applied after the last grant, so that waiting does not count as holding time.
+    const { signal } = this.#cancellation
+    this.#pending = requests.map((request) => ({ ...request, maxHoldMs: Infinity, signal }))
+  }
+
+  /**
+   * Returns the leases, sorted by name. If one is lost while the caller waits for another, releases
+   * all of them and returns `undefined`, and the caller starts over. A force release fails the call
+   * instead, as it does for a single lock.
+   */
+  async run(): Promise<LeaseHandle[] | undefined> {
+    const { signal, waitMs, maxHoldMs } = this.#options
+    const leases = this.#leases
+    const abort = (): void => this.#cancellation.abort(signal?.reason)
+    if (signal) this.#cleanups.push(onAbort(signal, abort))
+    if (signal?.aborted) abort()
+    this.#cleanups.push(
+      this.#client.shutdown.register({ handleClose: (error) => this.#cancellation.abort(error) }),
+    )
+    try {
+      while (this.#pending.length > 0) await (waitMs > 0 ? this.#waitForNext() : this.#tryNext())
+      await this.#renewEarlierLeases()
+      for (const lease of leases) lease.assertHeld()
+      for (const lease of leases) lease.heldLock.restartHoldTimer(maxHoldMs)
+      return leases.sort((a, b) => (a.name < b.name ? -1 : 1))
+    } catch (error) {
+      const released = Promise.all([...leases.map((lease) => lease.release()), ...this.#rollbacks])
+      // A failed `tryAcquire` returns only after releasing everything. Other errors are thrown
+      // immediately, because the server may be unresponsive.
+      if (error instanceof LockHeldError) await released
+      const lost = leases.find(({ loss }) => loss && loss === error)
+      // If an earlier lock was lost while waiting for a later one, do not throw `LeaseLostError`,
+      // because the caller never received a lease. Fail as a waiter would, or start over.
+      if (!lost) throw error
+      if (lost.loss?.reason === 'closed') throw lost.loss.cause
+      if (lost.loss?.reason === 'force-released') throw new ForceReleasedError(lost.name)
+      return undefined
+    } finally {
+      for (const cleanUp of this.#cleanups) cleanUp()
+    }
+  }
+
+  /** Queues for the first pending name, and then acquires the free names that follow it. */
+  async #waitForNext(): Promise<void> {
+    await this.#acquireOne(0)
+    if (this.#pending.length < MIN_BATCH_SIZE) return
+    const candidates = this.#pending.slice(0, this.#lookahead)
+    const busyIndex = (await this.#inspect(candidates)).findIndex((heldFor) => heldFor !== 'free')
+    const count = await this.#acquireBatch(busyIndex < 0 ? candidates.length : busyIndex)
+    this.#lookahead = Math.max(
+      MIN_LOOKAHEAD,
+      count === candidates.length ? 2 * count : Math.ceil(candidates.length / 2),
+    )
+  }
+
+  /** Acquires the pending names if all of them are free. Never waits, so any order is safe. */
+  async #tryNext(): Promise<void> {
+    const heldFor = await this.#inspect(this.#pending.slice(1))
+    // Confirm the oldest holder, which is the least likely to have released its lock since. It may
+    // also have exited, which a local backend only checks for an `acquire`.
+    const longestMs = heldFor.reduce<number>((a, b) => (b === 'free' ? a : Math.max(a, b)), -1)
+    if (longestMs >= 0) return this.#acquireOne(1 + heldFor.indexOf(longestMs))
+    await this.#acquireOne(0)
+    if (this.#pending.length < 2) return
+    const sentAt = this.#now
+    await this.#acquireBatch(this.#pending.length)
+    if (this.#pending.length === 0) return
+    // Two racing batches can each get a part of their common names. The one that has lost the first
+    // of them rolls back the others. Allow it one round trip to do so, or both tries would fail.
+    await this.#waitUntil(this.#now + (this.#now - sentAt))
+  }
+
+  /** Acquires one pending name like a single lock, with its errors, events and retries. */
+  async #acquireOne(index: number): Promise<void> {
+    const request = this.#pending[index]!
+    const waitMs = request.waitMs === 0 ? 0 : this.#deadline - this.#now
+    // If `wait` has run out, throw `WAIT_TIMEOUT` here. Requesting the next lock with no time left
+    // would be a non-blocking attempt, which fails with `LOCK_HELD` instead.
+    if (request.waitMs > 0 && waitMs <= 0)
+      this.#fail(
+        request,
+        new WaitTimeoutError(request.name, this.#now - this.#startedAt, undefined),
+      )
+    this.#keep(await acquireWithEnclosingLocks(this.#client, { ...request, waitMs }, this.#leases))
+    this.#pending.splice(index, 1)
+  }
+
+  /** Tries the first `count` pending names at once. Returns how many of them it has kept. */
+  async #acquireBatch(count: number): Promise<number> {
+    const batch = new AbortController()
+    const requests = this.#pending.slice(0, count)
+    const granted: (LeaseHandle | undefined)[] = requests.map(() => undefined)
+    let keptCount = 0
+    try {
+      await this.#runOptimistically(requests, async (request, index) => {
+        const lease = await tryTentatively(
+          this.#client,
+          { ...request, signal: batch.signal },
+          this.#leases.at(-1),
+          requests[index - 1]?.name,
+        )
+        if (batch.signal.aborted) this.#rollbacks.push(lease.release())
+        else granted[index] = lease
+      })
+      for (const lease of granted) {
+        if (!lease || lease.loss || this.#cancellation.signal.aborted) break
+        this.#keep(lease)
+        lease.announce()
+        keptCount += 1
+      }
+    } finally {
+      batch.abort()
+      for (const lease of granted.slice(keptCount)) if (lease) this.#rollbacks.push(lease.release())
+    }
+    this.#pending.splice(0, keptCount)
+    return keptCount
+  }
+
+  async #inspect(requests: readonly ResolvedOptions[]): Promise<HeldFor[]> {
+    const heldFor = requests.map((): HeldFor => Infinity)
+    await this.#runOptimistically(requests, async ({ name, queueName }, index) => {
+      const command = { op: 'inspect', name: queueName, maxWaiters: 0 } as const
+      const snapshot = await this.#client.dispatcher.send(command, { lockName: name })
+      heldFor[index] = snapshot ? Math.max(0, snapshot.holders[0]?.heldMs ?? 0) : 'free'
+    })
+    return heldFor
+  }
+
+  /**
+   * Runs `send` for all requests at once, until all have settled, `wait` ends or the call is
+   * cancelled. Leaves failures to the next `#acquireOne`, which retries or reports them.
+   *
+   * @throws `UnavailableError` if the server has been unresponsive for a request timeout, and the
+   *   caller has not set `wait`. Another request would double the time until the call fails.
+   */
+  async #runOptimistically(
+    requests: readonly ResolvedOptions[],
+    send: (request: ResolvedOptions, index: number) => Promise<void>,
+  ): Promise<void> {
+    const { waitMs, hasExplicitTimeout } = this.#options
+    const { limits, shutdown } = this.#client
+    const isOver = this.#cancellation.signal.aborted || shutdown.isClosed
+    if (requests.length === 0 || isOver || this.#now >= this.#deadline) return
+    const sentAt = this.#now
+    let timeout: { readonly request: ResolvedOptions; readonly error: unknown } | undefined
+    const sends = requests.map((request, index) =>
+      send(request, index).catch((error: unknown) => {
+        if (error instanceof UnavailableError && this.#now - sentAt >= limits.requestTimeoutMs)
+          timeout ??= { request, error }
+      }),
+    )
+    await this.#waitUntil(this.#deadline, Promise.all(sends))
+    if (timeout && !(waitMs > 0 && hasExplicitTimeout)) this.#fail(timeout.request, timeout.error)
+  }
+
+  /**
+   * Renews the leases that have aged while later ones were acquired, so that the caller starts with
+   * most of its TTL. Failures are ignored: all locks were granted, and the caller has their
+   * remaining time, like any holder during an outage.
+   */
+  async #renewEarlierLeases(): Promise<void> {
+    const { timing, limits } = this.#client
+    const freshSince = timing.clock.now() - this.#options.ttlMs * MAX_USED_TTL_SHARE
+    const aged = this.#leases.slice(0, -1).filter(({ heldLock }) => heldLock.renewedAt < freshSince)
+    if (aged.length > 0)
+      await this.#waitUntil(
+        Math.min(this.#deadline, this.#now + limits.requestTimeoutMs),
+        Promise.allSettled(aged.map((lease) => lease.renew())),
+      )
+    this.#cancellation.signal.throwIfAborted()
+  }
+
+  #keep(lease: LeaseHandle): void {
+    this.#leases.push(lease)
+    this.#cleanups.push(
+      lease.addInternalListener('lost', () => this.#cancellation.abort(lease.loss)),
+    )
+  }
+
+  #fail(request: ResolvedOptions, error: unknown): never {
+    emitAcquireFailed(request, this.#now - this.#startedAt, error)
+    throw error
+  }
+
+  /** Waits until `time` on the timeout clock, until `work` resolves, or until a cancellation. */
+  async #waitUntil(time: number, work?: Promise<unknown>): Promise<void> {
+    const { signal } = this.#cancellation
+    if (signal.aborted) return
+    await this.#client.timing.sleep(time - this.#now, (wake) => {
+      this.#cleanups.push(onAbort(signal, wake))
+      void work?.then(wake)
+    })
+  }
+
+  get #now(): number {
+    return this.#client.timing.timeouts.now()
+  }
+}

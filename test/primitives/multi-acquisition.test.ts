@@ -1,0 +1,228 @@
+import { expect, test } from 'vitest'
+import { BackendError } from '../../src/errors.ts'
+import type { Plan } from '../helpers/faults.ts'
+import type { World } from '../core/helpers.ts'
+import { collect, outcomeOf, warnings, world } from '../core/helpers.ts'
+
+const ROUND_TRIP_MS = 30
+const LATENCY = { requestMs: ROUND_TRIP_MS / 2, replyMs: ROUND_TRIP_MS / 2 }
+const distant: Plan = (op) => (op === 'hint' ? undefined : LATENCY)
+
+const createNames = (count: number): string[] =>
+  Array.from({ length: count }, (_, index) => `n${String(index).padStart(3, '0')}`)
+
+async function countRoundTrips({ time }: World, work: Promise<unknown>): Promise<number> {
+  const startedAt = time.now
+  const endedAt = await time.runUntilSettled(work.then(() => time.now))
+  return Math.round((endedAt - startedAt) / ROUND_TRIP_MS)
+}
+
+const getHeldNames = async ({ other }: World, names: readonly string[]): Promise<string[]> => {
+  const queues = await Promise.all(names.map((name) => other.locks.inspect(name)))
+  return names.filter((_, index) => queues[index] !== undefined)
+}
+
+// The dispatcher's window starts at 32 commands, so 100 names need more than one batch.
+test.each([
+  { count: 1, blocking: 1, trying: 1 },
+  { count: 2, blocking: 2, trying: 3 },
+  { count: 3, blocking: 3, trying: 3 },
+  { count: 30, blocking: 3, trying: 3 },
+  { count: 100, blocking: 6, trying: 6 },
+])('$count free names take $blocking round trips, and $trying in a try', async (expected) => {
+  const names = createNames(expected.count)
+  const [one, other] = [world({ plan: distant }), world({ plan: distant })]
+  expect(await countRoundTrips(one, one.locks.acquire(names))).toBe(expected.blocking)
+  expect(await countRoundTrips(other, other.locks.tryAcquire(names))).toBe(expected.trying)
+  for (const place of [one, other]) expect(await getHeldNames(place, names)).toEqual(names)
+})
+
+test('a waiter holds only the names before the busy one, keeps its place, and resumes in a batch', async () => {
+  const place = world({ plan: distant })
+  const { time, locks, other, process } = place
+  const names = createNames(30)
+  const busy = await other.locks.acquire(names[20]!)
+  const waiting = locks.acquire(names)
+  await time.advance(500)
+  expect(await getHeldNames(place, names)).toEqual(names.slice(0, 21))
+  const later = outcomeOf(process().locks.acquire(names[20]!))
+  await time.flush()
+  await busy.release()
+  // The claim, the inspection and the batch.
+  expect(await countRoundTrips(place, waiting)).toBe(3)
+  expect(later.settled).toBe(false)
+})
+
+test('the number of inspections is linear if every name is busy', async () => {
+  const { time, locks, other, calls } = world({ plan: distant })
+  const names = createNames(100)
+  const holders = await Promise.all(names.map((name) => other.locks.acquire(name)))
+  const waiting = locks.acquire(names)
+  for (const holder of holders) {
+    await time.advance(200)
+    await holder.release()
+  }
+  await time.runUntilSettled(waiting)
+  expect(calls.filter((op) => op === 'inspect').length).toBeLessThan(15 * names.length)
+})
+
+test.each([
+  ['last', 'z', 0],
+  ['first', 'a', 0],
+  ['first', 'a', 100],
+])(
+  'failing attempts do not disturb 200 tries on a free name: %s name busy (%s), wait %i',
+  async (_, busy, wait) => {
+    const { time, locks, other, process } = world({ plan: distant })
+    await other.locks.acquire(busy)
+    const bystander = process({ plan: () => ({ requestMs: 7, replyMs: 7 }) }).locks
+    const state = { isDone: false, failedAttempts: 0, failedTries: 0 }
+    const attempts = (async () => {
+      while (!state.isDone)
+        await locks
+          .acquire([busy, 'free', 'x', 'y'], { wait })
+          .catch(() => (state.failedAttempts += 1))
+    })()
+    const tries = (async () => {
+      for (let count = 0; count < 200; count += 1) {
+        const lease = await bystander.tryAcquire('free')
+        if (!lease) state.failedTries += 1
+        await lease?.release()
+      }
+      state.isDone = true
+    })()
+    await time.runUntilSettled(Promise.all([attempts, tries]))
+    expect(state.failedAttempts).toBeGreaterThan(20)
+    expect(state.failedTries).toBe(0)
+  },
+)
+
+test.each([
+  ['the same names', ['a', 'c', 'd']],
+  ['overlapping names', ['b', 'c', 'd']],
+])('one of two racing tries on %s wins', async (_, rivalNames) => {
+  /** Each caller is the first to reach one of the common names. */
+  const firstAt =
+    (first: string): Plan =>
+    (op, { name }) =>
+      op === 'acquire' && name.endsWith(first) ? { requestMs: 10, replyMs: 20 } : LATENCY
+  const { time, locks, process } = world({ plan: firstAt('c') })
+  const rival = process({
+    plan: (...call) => (call[0] === 'release' ? { requestMs: 25 } : firstAt('d')(...call)),
+  })
+  const leases = await time.runUntilSettled(
+    Promise.all([locks.tryAcquire(['a', 'c', 'd']), rival.locks.tryAcquire(rivalNames)]),
+  )
+  expect(leases.map((lease) => lease?.names)).toEqual([['a', 'c', 'd'], undefined])
+})
+
+/** Starts a call on `a` to `d`, and takes `c` between its inspection and its batch. */
+async function loseRace(wait: number) {
+  const place = world({ plan: distant })
+  const outcome = outcomeOf(place.locks.acquire(['a', 'b', 'c', 'd'], { wait }))
+  await place.time.advance(2 * ROUND_TRIP_MS)
+  const rival = await place.other.locks.acquire('c')
+  await place.time.advance(10 * ROUND_TRIP_MS)
+  return { place, outcome, rival }
+}
+
+test('a lost race rolls back the later names, without events', async () => {
+  const acquired = collect('holdfast:acquire')
+  const others = [
+    collect('holdfast:release'),
+    collect('holdfast:acquire-failed'),
+    collect('holdfast:lost'),
+  ]
+  const { place, outcome, rival } = await loseRace(Infinity)
+  expect(place.calls).toContain('release')
+  expect(await getHeldNames(place, ['a', 'b', 'c', 'd'])).toEqual(['a', 'b', 'c'])
+  expect(acquired.map(({ name }) => name)).toEqual(['a', 'c', 'b'])
+  expect(others.flat()).toEqual([])
+  await rival.release()
+  await place.time.advance(10 * ROUND_TRIP_MS)
+  expect(outcome.value?.names).toEqual(['a', 'b', 'c', 'd'])
+})
+
+test('a try that loses a race fails once, and leaves nothing', async () => {
+  const failed = collect('holdfast:acquire-failed')
+  const { place, outcome } = await loseRace(0)
+  expect(outcome.error).toMatchObject({ code: 'LOCK_HELD', lockName: 'c' })
+  expect(failed).toMatchObject([{ name: 'c', code: 'LOCK_HELD' }])
+  expect(await getHeldNames(place, ['a', 'b', 'c', 'd'])).toEqual(['c'])
+})
+
+test.each([
+  ['inspection', 40],
+  ['batch', 70],
+])('abort, close and wait end a call during its %s, and leave nothing', async (_, atMs) => {
+  const names = createNames(5)
+  for (const code of ['ABORTED', 'CLOSED', 'WAIT_TIMEOUT']) {
+    const failed = collect('holdfast:acquire-failed')
+    const place = world({ plan: distant })
+    const controller = new AbortController()
+    const wait = code === 'WAIT_TIMEOUT' ? atMs : Infinity
+    const outcome = outcomeOf(place.locks.acquire(names, { wait, signal: controller.signal }))
+    await place.time.advance(atMs)
+    if (code === 'ABORTED') controller.abort({ code })
+    if (code === 'CLOSED') void place.locks.close()
+    await place.time.advance(1)
+    expect(outcome.error).toMatchObject({ code })
+    expect(failed).toMatchObject([{ code }])
+    await place.time.advance(10 * ROUND_TRIP_MS)
+    expect(await getHeldNames(place, names)).toEqual([])
+  }
+})
+
+test('a wait that ends while a later name is in flight is a timeout, not an outage', async () => {
+  const { time, locks } = world({ plan: distant })
+  const outcome = outcomeOf(locks.acquire(['a', 'b'], { wait: 1.5 * ROUND_TRIP_MS }))
+  await time.advance(2 * ROUND_TRIP_MS)
+  expect(outcome.error).toMatchObject({ code: 'WAIT_TIMEOUT', lockName: 'b' })
+})
+
+test.each(['inspect', 'acquire'])(
+  'a server that hangs at the %s of a batch is an outage',
+  async (hangsAt) => {
+    for (const options of [{}, { wait: 0 }, { wait: '1m' }] as const) {
+      let state: 'before' | 'hung' | 'after' = 'before'
+      const { time, locks } = world({
+        plan: (op, { name }) => {
+          if (state === 'before' && op === hangsAt && name.endsWith('b')) state = 'hung'
+          return state === 'hung' ? { lose: 'request', silent: true } : undefined
+        },
+      })
+      warnings()
+      const outcome = outcomeOf(locks.acquire(['a', 'b', 'c', 'd'], options))
+      await time.advance(5500)
+      const retries = 'wait' in options && options.wait !== 0
+      expect((outcome.error as BackendError | undefined)?.code).toBe(
+        retries ? undefined : 'UNAVAILABLE',
+      )
+      state = 'after'
+      await time.advance(20_000)
+      expect(outcome.value !== undefined).toBe(retries)
+    }
+  },
+)
+
+test('names are acquired one at a time if they cannot be inspected', async () => {
+  const fail = new BackendError('UNAVAILABLE', 'no reads')
+  const { locks } = world({ plan: (op) => (op === 'inspect' ? { fail } : undefined) })
+  expect((await locks.acquire(['a', 'b', 'c', 'd'])).names).toEqual(['a', 'b', 'c', 'd'])
+  expect((await locks.tryAcquire(['e', 'f', 'g', 'h']))?.names).toEqual(['e', 'f', 'g', 'h'])
+})
+
+test('a deadlock is detected through the middle names of batches', async () => {
+  const warned = warnings()
+  const { time, locks, other } = world()
+  const [first, second] = [
+    ['a', 'b', 'c', 'd'],
+    ['e', 'f', 'g', 'h'],
+  ]
+  const nest = (own: typeof locks, names: string[], inner: string): void =>
+    void outcomeOf(own.run(names, async () => own.acquire(await Promise.resolve(inner))))
+  nest(locks, first, 'f')
+  nest(other.locks, second, 'b')
+  await time.advance(6000)
+  expect(warned.filter((each) => each.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
+})
