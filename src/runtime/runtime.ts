@@ -6,6 +6,7 @@ import { AsyncResource } from 'node:async_hooks'
 import { hostname, userInfo } from 'node:os'
 import { setInterval } from 'node:timers'
 import { onBeforeExit } from './before-exit.ts'
+import { TokenPool } from './token-pool.ts'
 
 /**
  * The two clocks that holdfast reads. Lease expiry uses both, because the monotonic clock may stop
@@ -109,7 +110,7 @@ export function sleepFor(runtime: Runtime, ms: number): Promise<void> {
 /** The maximum delay of `setTimeout`. A larger one overflows an int32 and fires immediately. */
 const MAX_TIMER_MS: number = 2 ** 31 - 1
 
-const TOKEN_BYTES = 16
+const tokenPool = new TokenPool()
 
 /**
  * The real `setInterval`, for the timer that keeps the process alive. Captured at load time,
@@ -165,10 +166,7 @@ export const realRuntime: Runtime = {
       if (stayAliveCount === 0) stayAliveTimer!.unref()
     }
   },
-  // `node:crypto` is loaded on first use, so that the CLI's help and its watchdog process, which
-  // generate no tokens, do not pay for loading it.
-  token: () =>
-    process.getBuiltinModule('node:crypto').randomBytes(TOKEN_BYTES).toString('base64url'),
+  token: () => tokenPool.take(Date.now()),
   random: () => Math.random(),
   onBeforeExit,
   get identity() {
