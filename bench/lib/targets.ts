@@ -88,7 +88,7 @@ async function measureTarget(
     { worker: await startOne(baseline), job: 'names' },
   ].map((side) => ({ ...side, rates: [] as number[] }))
   // Many callers reach the thresholds of the JIT compiler sooner than one.
-  const warmUp = { count: Math.max(callers, 8), ms: warmUpMs }
+  const warmUp = { count: Math.max(callers, 64), ms: warmUpMs }
   await Promise.all(sides.map(({ worker, job }) => worker.ask(job, warmUp)))
   for (let round = 0; round < rounds; round += 1) {
     await compact()
