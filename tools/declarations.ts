@@ -49,7 +49,7 @@ export function selectDeclarations(
       }
       const code = statement.text.replaceAll(COMMENT, '')
       for (const [word] of code.matchAll(/[\w$]+/g)) keep(module, word)
-      for (const [, path] of code.matchAll(MODULE_REFERENCE)) keep(join(dirname(module), path!))
+      for (const [, path = ''] of code.matchAll(MODULE_REFERENCE)) keep(join(dirname(module), path))
     }
   }
 

@@ -160,7 +160,22 @@ describe('the documents', () => {
     // Blocks for several machines, and those in JavaScript, have a test each in test/recipes, which counts them.
     const ofOneMachine = pages.flatMap(blocksOf).filter(({ hosts }) => !hosts)
     const languages = new Set(ofOneMachine.map(({ language }) => language))
-    expect([...languages].sort()).toEqual(['js', 'mysql', 'pgsql', 'redis', 'sh', 'sql', 'ts'])
+    expect([...languages].sort()).toEqual([
+      'go',
+      'js',
+      'mysql',
+      'pgsql',
+      'redis',
+      'sh',
+      'sql',
+      'ts',
+    ])
+  })
+
+  test('have only Go code that is part of the program which the etcd tests run', () => {
+    const program = textOf('test/backends/etcd/go/main.go')
+    for (const { language, code } of pages.flatMap(blocksOf))
+      expect(language !== 'go' || program.includes(code), code).toBe(true)
   })
 
   test('are all in the index', () => {

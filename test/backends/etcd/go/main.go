@@ -40,14 +40,14 @@ func main() {
 		case "lock":
 			mutex = concurrency.NewMutex(session, words[1])
 			check(mutex.Lock(ctx))
-			fmt.Println(fencingToken(client, mutex))
+			fmt.Println(must(fencingToken(ctx, client, mutex)))
 		case "try":
 			mutex = concurrency.NewMutex(session, words[1])
 			if err := mutex.TryLock(ctx); errors.Is(err, concurrency.ErrLocked) {
 				fmt.Println("busy")
 			} else {
 				check(err)
-				fmt.Println(fencingToken(client, mutex))
+				fmt.Println(must(fencingToken(ctx, client, mutex)))
 			}
 		case "unlock":
 			check(mutex.Unlock(ctx))
@@ -68,9 +68,16 @@ func main() {
 	}
 }
 
-// fencingToken returns the number that is comparable with holdfast's fencing tokens.
-func fencingToken(client *clientv3.Client, mutex *concurrency.Mutex) int64 {
-	return must(client.Get(ctx, mutex.Key())).Kvs[0].CreateRevision
+// fencingToken returns the token of a locked mutex.
+func fencingToken(ctx context.Context, client *clientv3.Client, mutex *concurrency.Mutex) (int64, error) {
+	response, err := client.Get(ctx, mutex.Key())
+	if err != nil {
+		return 0, err
+	}
+	if len(response.Kvs) == 0 {
+		return 0, concurrency.ErrSessionExpired
+	}
+	return response.Kvs[0].CreateRevision, nil
 }
 
 func work(client *clientv3.Client, mutex *concurrency.Mutex, count int, path string) {
@@ -78,7 +85,7 @@ func work(client *clientv3.Client, mutex *concurrency.Mutex, count int, path str
 	defer log.Close()
 	for range count {
 		check(mutex.Lock(ctx))
-		token := fencingToken(client, mutex)
+		token := must(fencingToken(ctx, client, mutex))
 		must(fmt.Fprintln(log, "enter", token, "go"))
 		time.Sleep(time.Millisecond)
 		must(fmt.Fprintln(log, "leave", token, "go"))
