@@ -95,7 +95,7 @@ function createHolderRows(holder: Participant): string[][] {
   const token = `fencing token ${holder.fencingToken}`
   if (isForeignOwner(holder.owner))
     return [
-      ['held by', `${formatParticipantOwner(holder)}, ${token}, lease ${remaining}`],
+      ['held by', `${formatParticipantOwner(holder)}, ${token}`],
       ['note', 'this is another etcd client, which holdfast cannot release'],
     ]
   if (isCompletedJob(holder))

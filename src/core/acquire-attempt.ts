@@ -33,7 +33,7 @@ import type { Call, Dispatcher } from './dispatcher.ts'
 import type { LeaseDeps } from './lease.ts'
 import { LeaseHandle } from './lease.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
-import { formatOwnerFromMetadata } from './owner-info.ts'
+import { decodeOwnerInfo, formatOwner, isForeignOwner } from './owner-info.ts'
 import type { Releaser } from './releaser.ts'
 
 /** A waiter polls this often per claim timeout, so that it claims a lock even without an event. */
@@ -190,11 +190,14 @@ export class AcquireAttempt implements Renewable {
     }
     if (result.reason === 'capacity-mismatch')
       return this.#reject(new CapacityMismatchError(name, capacity, result.capacity ?? capacity))
-    // A local backend frees the lock of a crashed holder at once, so its expiry is irrelevant.
-    const advice = this.#deps.isBackendLocal
-      ? undefined
-      : `To wait for it, set wait. ${formatCrashedHolderHint(formatDuration(result.retryAfterMs))}`
-    this.#reject(new LockHeldError(name, formatOwnerFromMetadata(result.holderMetadata), advice))
+    // A local backend frees the lock of a crashed holder at once, so its expiry is irrelevant. That
+    // of a foreign holder is unknown.
+    const holder = decodeOwnerInfo(result.holderMetadata)
+    const advice =
+      this.#deps.isBackendLocal || isForeignOwner(holder)
+        ? undefined
+        : `To wait for it, set wait. ${formatCrashedHolderHint(formatDuration(result.retryAfterMs))}`
+    this.#reject(new LockHeldError(name, formatOwner(holder), advice))
   }
 
   handleRenewError(error: unknown): void {

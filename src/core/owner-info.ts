@@ -34,9 +34,9 @@ export interface OwnerInfo {
   /** The innermost lock that the caller held when it made the request. */
   readonly parentLock?: ParentLock
   /**
-   * Set if another etcd client, such as a Go program, made the request: its etcd key. `label` is
-   * then the key's value, if it has one. Its process and its age are unknown, and holdfast cannot
-   * release it.
+   * Set if another etcd client, such as a Go program, made the request: its etcd key. In an
+   * election, `label` is then the proposed value. Its process and its age are unknown, and holdfast
+   * cannot release it.
    */
   readonly foreignKey?: string
   /** Formats the owner for messages, as in `web-2 pid 4121 (nightly report)`. */
@@ -159,11 +159,6 @@ function parseMetadata(metadata: string): Partial<OwnerMetadata> {
     // Metadata that is not JSON is shown as a label.
     return { label: metadata }
   }
-}
-
-/** Formats request metadata for messages. Returns `undefined` if it identifies no owner. */
-export function formatOwnerFromMetadata(metadata: string | undefined): string | undefined {
-  return formatOwner(decodeOwnerInfo(metadata))
 }
 
 /** Longer labels are truncated in the description of an owner. */

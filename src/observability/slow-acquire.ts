@@ -146,6 +146,7 @@ async function fetchWaitReport(client: Client, wait: Acquisition): Promise<WaitR
  */
 function formatExpiryLine({ backend }: Client, [holder]: readonly Participant[]): string {
   if (!holder || holder.retained || backend.isLocal || describeOverdueHolder(holder)) return ''
+  if (isForeignOwner(holder.owner)) return ''
   return `\n${formatCrashedHolderHint(formatElapsed(holder.remainingMs))}`
 }
 
@@ -153,7 +154,7 @@ function formatHolders([holder, ...others]: readonly Participant[]): string {
   if (!holder) return ''
   const [owner, remaining] = [String(holder.owner), formatElapsed(holder.remainingMs)]
   if (isCompletedJob(holder)) return `; done by ${owner}, and due again in ${remaining}`
-  if (isForeignOwner(holder.owner)) return `; held by ${owner}, lease ${remaining}`
+  if (isForeignOwner(holder.owner)) return `; held by ${owner}`
   const otherHolders = others.length > 0 ? ` and ${others.length} more` : ''
   return `; held ${formatElapsed(holder.heldMs ?? holder.ageMs)} by ${owner}${otherHolders}, lease ${remaining}`
 }

@@ -15,13 +15,12 @@
  * fencing token.
  */
 import type { AcquireResult, LockRequest, RejectedResult, RenewResult } from '../../contract.ts'
-import { MAX_CAPACITY } from '../../contract.ts'
 import type { LeaseClock } from '../../runtime/lease-clock.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
-import type { Condition } from './conditions.ts'
-import { hasNoKeyAfter, isAbsent, stillExists } from './conditions.ts'
+import { hasNoKeyAfter, isAbsent } from './conditions.ts'
 import { isTransient } from './errors.ts'
 import type { KeyLayout } from './keys.ts'
+import { isReader } from './keys.ts'
 import type { EtcdLeases } from './leases.ts'
 import type { LocalRequest } from './local-request.ts'
 import { toHeldResult, toWaitingResult } from './local-request.ts'
@@ -36,8 +35,9 @@ import { getMsUntilEarliestExpiry, isForeign, parseLabel, selectHolders } from '
  */
 const MAX_GROUP_SIZE = 60
 /**
- * After this many conflicts in a row, a blocking request joins as a waiter, which cannot conflict.
- * Otherwise, clients with a lower latency could starve it although permits are free.
+ * After this many conflicts, the pending requests join as waiters, which cannot conflict,
+ * and then claim the lock. Otherwise, clients with a lower latency could starve them although
+ * permits are free.
  */
 const MAX_CONFLICTS = 3
 /**
@@ -51,6 +51,7 @@ const CANCELLED_RESULT = { status: 'rejected', reason: 'busy', retryAfterMs: 0 }
 /** The operations on local requests that the appender needs from their owner. */
 export interface RequestLifecycle {
   renew(request: LockRequest): Promise<RenewResult>
+  release(request: LockRequest): Promise<boolean>
   /** Drops the state of a request that has no key in etcd. */
   discard(local: LocalRequest): void
   /** Gives the request another key, because its key exists already. */
@@ -72,6 +73,7 @@ interface PendingAcquire {
   /** Numbers the acquires of one name in call order, from 1. */
   readonly sequence: number
   readonly startedAt: number
+  conflictCount: number
   readonly resolve: (result: AcquireResult | Promise<AcquireResult>) => void
   readonly reject: (error: unknown) => void
 }
@@ -79,11 +81,6 @@ interface PendingAcquire {
 /** An acquire with the key, value and lease that a transaction writes for it. */
 interface PreparedAcquire extends NewRequest {
   readonly acquire: PendingAcquire
-}
-
-/** Whether a request is a reader of a read-write lock. */
-export function isReader({ weight, capacity }: Pick<LockRequest, 'weight' | 'capacity'>): boolean {
-  return weight === 1 && capacity === MAX_CAPACITY
 }
 
 /** Appends the requests for one name. */
@@ -109,7 +106,8 @@ export class QueueAppender {
   #knownRequests = new Map<number, StoredRequest>()
   #knownRevision = 0
   #knownUntil = 0
-  #conflictCount = 0
+  /** The last acquire that was pending when an earlier one reached `MAX_CONFLICTS`. */
+  #lastStarvedSequence = 0
   #maxGroupSize = MAX_GROUP_SIZE
   #isRunning = false
 
@@ -127,7 +125,15 @@ export class QueueAppender {
       leases.prefetch(getWaiterTtlMs(request))
     return new Promise((resolve, reject) => {
       const sequence = (this.#lastSequence += 1)
-      this.#pending.add({ local, request, sequence, startedAt: clock.now(), resolve, reject })
+      this.#pending.add({
+        local,
+        request,
+        sequence,
+        startedAt: clock.now(),
+        conflictCount: 0,
+        resolve,
+        reject,
+      })
       if (!this.#isRunning) void this.#run()
     })
   }
@@ -157,7 +163,7 @@ export class QueueAppender {
     const { local, request } = first
     if (local.isEnded) return this.#settle(first, CANCELLED_RESULT)
     // Idempotent retry: the request is already queued.
-    if (local.createRevision !== 0) return this.#settle(first, this.#lifecycle.renew(request))
+    if (local.createRevision !== 0) return this.#settle(first, this.#claim(request))
     if (local.lease) return this.#undoUnreportedWrites()
 
     const { queue, source } = this.#predictQueue(first)
@@ -168,9 +174,8 @@ export class QueueAppender {
     }
     if (rejection) return this.#readQueue()
     if (wouldHold(request, queue.requests)) {
-      const isStarving =
-        this.#conflictCount >= MAX_CONFLICTS && request.blocking && queue.requests.length > 0
-      return isStarving ? this.#appendWaiter(first, queue) : this.#appendHolders(first, queue)
+      const isStarved = first.sequence <= this.#lastStarvedSequence
+      return isStarved ? this.#appendWaiter(first, queue) : this.#appendHolders(first, queue)
     }
     // Other clients may have released since. Waiters are appended one at a time, so make sure that
     // a request that could be part of a group really has to wait.
@@ -312,12 +317,16 @@ export class QueueAppender {
   }
 
   async #appendWaiter(acquire: PendingAcquire, queue: EtcdQueue): Promise<void> {
-    const { notifications, queues, runtime } = this.#dependencies
+    const { layout, notifications, queues, runtime } = this.#dependencies
     const { local, request } = acquire
     const [waiter] = (await this.#prepare([acquire], 'waiter')) ?? []
     if (!waiter) return
     const sequence = this.#lastSequence
-    const conditions = [isAbsent(waiter.key), ...this.#getCapacityConditions(queue)]
+    const otherCapacities = layout.getOtherCapacityRanges(this.#name, request.capacity)
+    const conditions = [
+      isAbsent(waiter.key),
+      ...otherCapacities.map((each) => hasNoKeyAfter(each, 0)),
+    ]
     const outcome = await queues.tryAppend(this.#name, [waiter], conditions, { countsAhead: true })
     if (outcome.type !== 'appended') return this.#handleFailure([waiter], outcome, sequence)
     const { ahead } = outcome
@@ -330,26 +339,20 @@ export class QueueAppender {
       ahead === 0 ||
       wouldHold(request, queue.requests) ||
       (request.weight < request.capacity && ahead < queue.requests.length)
-    if (mayHold) return this.#settle(acquire, this.#lifecycle.renew(request))
+    if (mayHold) return this.#settle(acquire, this.#claim(request))
     const position = { fencingToken: stored.fencingToken, ahead, ttlMs: getTtlMs(waiter) }
     this.#settle(acquire, toWaitingResult(position, queue.requests, runtime.wallMs()))
   }
 
   /**
-   * Returns the conditions that rule out a capacity mismatch for a waiter.
-   *
-   * A lock or election needs none, so its waiters join unconditionally, like those of Go. In other
-   * queues, all requests agree on the capacity, so it is enough that one known request still
-   * exists. The last one is the most likely to.
+   * Finds out whether a request that has joined as a waiter holds the lock. If a non-blocking
+   * request does not, it leaves the queue again.
    */
-  #getCapacityConditions({ requests }: EtcdQueue): Condition[] {
-    const { layout } = this.#dependencies
-    if (layout.isRecipeQueue(this.#name)) return []
-    const last = requests.findLast((stored) => !isForeign(stored)) ?? requests.at(-1)!
-    // A wrong cache may have supplied a request from another queue, which proves nothing.
-    return layout.parseName(last.key) === this.#name
-      ? [stillExists(last)]
-      : [hasNoKeyAfter(layout.getQueueRange(this.#name), 0)]
+  async #claim(request: LockRequest): Promise<AcquireResult> {
+    const result = await this.#lifecycle.renew(request)
+    if (request.blocking || result.status !== 'waiting') return result
+    await this.#lifecycle.release(request)
+    return { status: 'rejected', reason: 'busy', retryAfterMs: result.retryAfterMs }
   }
 
   /**
@@ -401,10 +404,7 @@ export class QueueAppender {
     outcome: Exclude<AppendOutcome, { type: 'appended' }>,
     sequence: number,
   ): void {
-    if (outcome.type === 'conflict') {
-      this.#conflictCount += 1
-      this.#recordRead(outcome.queue, sequence)
-    }
+    if (outcome.type === 'conflict') this.#recordRead(outcome.queue, sequence)
     for (const [index, { acquire, key, lease }] of prepared.entries()) {
       const { local, request } = acquire
       // The cancellation revokes the lease.
@@ -413,6 +413,7 @@ export class QueueAppender {
       // One of the leases has expired. The next attempt takes new ones.
       if (outcome.type === 'lease-expired') continue
       this.#dependencies.leases.returnToPool(lease)
+      if ((acquire.conflictCount += 1) >= MAX_CONFLICTS) this.#lastStarvedSequence = sequence
       const tombstone = outcome.tombstones[index]
       if (tombstone) {
         this.#lifecycle.discard(local)
@@ -436,7 +437,6 @@ export class QueueAppender {
   #recordAppended(local: LocalRequest, stored: StoredRequest): boolean {
     this.#knownRequests.set(stored.fencingToken, stored)
     this.#sequenceAtRead = 0
-    this.#conflictCount = 0
     if (local.isEnded) return false
     local.createRevision = stored.createRevision
     local.fencingToken = stored.fencingToken
@@ -480,7 +480,6 @@ function getRejection(
 ): RejectedResult | undefined {
   const [first] = requests
   if (!first) return undefined
-  // Take the capacity from the request whose existence the transaction of a waiter verifies.
   const { capacity } = requests.findLast((stored) => !isForeign(stored))?.record ?? request
   const isSameCapacity = capacity === request.capacity
   if (isSameCapacity && (request.blocking || wouldHold(request, requests))) return undefined

@@ -41,8 +41,12 @@ export async function diagnose(
   }
   const sentAt = realRuntime.monotonicMs()
   const { header, version, leader, errors } = await client.call('Status', {})
+  const roundTripMs = realRuntime.monotonicMs() - sentAt
+  const missingPermissions =
+    leader === 0n ? [] : await checkPrefixPermissions(client, layout.customPrefixes)
+  const trial = await diagnoseWithTrialLock(backend)
   return [
-    diagnoseLatency(realRuntime.monotonicMs() - sentAt),
+    diagnoseLatency(roundTripMs),
     checkVersion(version),
     leader === 0n
       ? errorDiagnostic(
@@ -52,8 +56,8 @@ export async function diagnose(
       : okDiagnostic('leader', 'this member has a leader'),
     ...errors.map((alarm) => errorDiagnostic('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
     ...(leader === 0n ? [] : await checkCompaction(client, header?.revision ?? 0)),
-    ...(leader === 0n ? [] : await checkPrefixPermissions(client, layout.customPrefixes)),
-    await diagnoseWithTrialLock(backend),
+    ...missingPermissions,
+    ...(missingPermissions.length > 0 && trial.severity === 'ok' ? [] : [trial]),
   ]
 }
 
@@ -100,7 +104,10 @@ async function checkPrefixPermissions(
       if (!(error instanceof EtcdError) || error.grpcCode !== GRPC_STATUS.permissionDenied) continue
       const advice = `etcdctl role grant-permission ROLE readwrite ${prefix} --prefix`
       diagnostics.push(
-        errorDiagnostic('permissions', `this user cannot write under ${prefix}; run: ${advice}`),
+        warningDiagnostic(
+          'permissions',
+          `this user cannot write to all of ${prefix}, so locks may fail; run: ${advice}`,
+        ),
       )
     }
   }

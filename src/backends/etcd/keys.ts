@@ -3,6 +3,8 @@
  * request is a key `PREFIX NAME/SUFFIX` with a lease, and the queue of a name is all keys below
  * `PREFIX NAME/` in order of creation. Go programs and `etcdctl` can therefore join the same queue.
  */
+import type { LockRequest } from '../../contract.ts'
+import { MAX_CAPACITY } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { stripControlChars } from '../../util/format.ts'
 import type { KeyPrefixes } from './key-space.ts'
@@ -19,8 +21,28 @@ export interface KeyRange {
   readonly rangeEnd: Buffer
 }
 
-/** Starts the suffix of a reader's key, so that a transaction can check for other kinds of key. */
-const READER_MARKER = 'shared-'
+// The suffix of a key states the kind of its request, so that a transaction can check for requests
+// of other kinds without reading any value:
+//
+//   holdfast-ID               a writer or candidate
+//   holdfast-read-ID          a reader
+//   holdfast-capacity-100-ID  a request in a private queue with this capacity
+const OWN_MARKER = 'holdfast-'
+const READER_MARKER = 'holdfast-read-'
+const CAPACITY_MARKER = 'holdfast-capacity-'
+
+type RequestKind = Pick<LockRequest, 'weight' | 'capacity'>
+
+/** Whether a request is a reader of a read-write lock. */
+export function isReader({ weight, capacity }: RequestKind): boolean {
+  return weight === 1 && capacity === MAX_CAPACITY
+}
+
+/** Whether a key in this range has the form of a holdfast request for that very name. */
+export function isRequestKey(key: Buffer, queueRange: KeyRange): boolean {
+  const suffix = key.toString('latin1', queueRange.key.length)
+  return suffix.startsWith(OWN_MARKER) && !suffix.includes('/')
+}
 
 /** The queues that are stored under one key prefix. */
 interface Namespace {
@@ -81,9 +103,11 @@ export class KeyLayout {
     )
   }
 
-  /** Returns the key of a request. `id` must be unique among the keys of the queue. */
-  getRequestKey(name: string, id: string, isReader: boolean): Buffer {
-    return Buffer.from(`${this.#getPath(name)}/${isReader ? READER_MARKER : ''}${id}`)
+  /** Returns the key of a request. `id` must be hexadecimal, and unique within the queue. */
+  getRequestKey(name: string, id: string, kind: RequestKind): Buffer {
+    const recipeMarker = isReader(kind) ? READER_MARKER : OWN_MARKER
+    const marker = this.isRecipeQueue(name) ? recipeMarker : `${CAPACITY_MARKER}${kind.capacity}-`
+    return Buffer.from(`${this.#getPath(name)}/${marker}${id}`)
   }
 
   /** Returns the range that contains all requests for one name. */
@@ -91,14 +115,17 @@ export class KeyLayout {
     return getPrefixRange(`${this.#getPath(name)}/`)
   }
 
-  /** Returns the two ranges that contain all requests for one name, except those of readers. */
+  /** Returns the ranges that contain all keys in the queue of a lock, except those of readers. */
   getNonReaderRanges(name: string): readonly KeyRange[] {
-    const queue = this.getQueueRange(name)
-    const readers = getPrefixRange(`${this.#getPath(name)}/${READER_MARKER}`)
-    return [
-      { key: queue.key, rangeEnd: readers.key },
-      { key: readers.rangeEnd, rangeEnd: queue.rangeEnd },
-    ]
+    const path = `${this.#getPath(name)}/`
+    return subtractRange(getPrefixRange(path), getPrefixRange(path + READER_MARKER))
+  }
+
+  /** Returns the ranges that contain the requests with another capacity, if there can be any. */
+  getOtherCapacityRanges(name: string, capacity: number): readonly KeyRange[] {
+    if (this.isRecipeQueue(name)) return []
+    const start = `${this.#getPath(name)}/${CAPACITY_MARKER}`
+    return subtractRange(getPrefixRange(start), getPrefixRange(`${start}${capacity}-`))
   }
 
   /** Returns the ranges that contain the requests for all names that start with `prefix`. */
@@ -155,6 +182,13 @@ export function getPrefixRange(prefix: string): KeyRange {
   return { key, rangeEnd }
 }
 
+function subtractRange(outer: KeyRange, inner: KeyRange): KeyRange[] {
+  return [
+    { key: outer.key, rangeEnd: inner.key },
+    { key: inner.rangeEnd, rangeEnd: outer.rangeEnd },
+  ]
+}
+
 /**
  * Returns the key that marks an owner as cancelled. Its value is `force-released` if an operator
  * removed the request.
@@ -168,7 +202,8 @@ export function getTombstoneKey(ownerId: string): Buffer {
  *
  * etcd keeps each deleted key in its index until the next compaction, and every range request
  * visits those keys. With a new key for each request, 20,000 acquisitions of one name make the next
- * one ten times as expensive. Go's recipe reuses one key per session for the same effect.
+ * one ten times as expensive. With this pool, a name has at most as many keys per client as that
+ * client has had concurrent requests. Go's recipe likewise has one key per session.
  */
 export class KeyIdPool {
   readonly #clientId: string

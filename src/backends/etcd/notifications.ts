@@ -242,10 +242,20 @@ export class QueueCache {
       // Skip events that the cached queue already reflects, such as those from before it was read.
       if (modRevision <= this.#revision) continue
       if (type === EVENT_TYPE.delete) this.#requests.delete(key.toString())
-      else this.#requests.set(key.toString(), parseStoredRequest(kv!))
+      else this.#applyPut(kv!)
     }
     this.#revision = Math.max(this.#revision, events.at(-1)?.kv!.modRevision ?? 0)
     this.#emitStateChanges(this.#watchedRequests)
+  }
+
+  #applyPut(kv: Message<'KeyValue'>): void {
+    const { name, range } = this.#options
+    try {
+      this.#requests.set(kv.key.toString(), parseStoredRequest(kv, name, range))
+    } catch {
+      // The value has an unsupported format. The next read of this queue reports that, and the
+      // other names on the watch stream must not be affected.
+    }
   }
 
   /** Emits an event for each of the given requests whose state in the cache has changed. */

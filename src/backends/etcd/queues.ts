@@ -7,7 +7,7 @@ import type { RequestSnapshot, NotFoundResult, QueueSnapshot } from '../../contr
 import { MAX_CAPACITY, TOMBSTONE_TTL_MS } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { nextTick } from '../../runtime/next-tick.ts'
-import { stripControlChars } from '../../util/format.ts'
+import { MAX_LABEL_LENGTH, stripControlChars } from '../../util/format.ts'
 import type { EtcdClient } from './client.ts'
 import type { Condition } from './conditions.ts'
 import { isAbsent, isUnchanged, stillExists } from './conditions.ts'
@@ -92,7 +92,7 @@ export class Queues {
     const pendingRead = this.#pendingReads.get(readId)
     if (pendingRead) return pendingRead
     if (this.#pendingReads.size === 0) nextTick(() => this.#pendingReads.clear())
-    const reading = this.#readRange({
+    const reading = this.#readRange(name, {
       ...toCreationOrderRangeRequest(this.#layout.getQueueRange(name)),
       limit,
     })
@@ -103,14 +103,15 @@ export class Queues {
   /** Reads a lock's whole queue, without delaying the reads of commands. */
   readInBackground(name: string): Promise<EtcdQueue> {
     return this.#readRange(
+      name,
       toCreationOrderRangeRequest(this.#layout.getQueueRange(name)),
       this.#backgroundBatcher,
     )
   }
 
   /** Reads a single request, as a queue of at most one element. */
-  readRequest(key: Buffer): Promise<EtcdQueue> {
-    return this.#readRange({ key })
+  readRequest(name: string, key: Buffer): Promise<EtcdQueue> {
+    return this.#readRange(name, { key })
   }
 
   /**
@@ -120,7 +121,7 @@ export class Queues {
   async readFrontAndOwnRequest(name: string, key: Buffer): Promise<EtcdQueue> {
     const [front, ownRequest] = await Promise.all([
       this.read(name, FRONT_READ_LIMIT),
-      this.readRequest(key),
+      this.readRequest(name, key),
     ])
     if (front.requests.some((stored) => stored.key.equals(key))) return front
     // Read the whole queue if the limited read returned only holders, because more may follow. Also
@@ -170,7 +171,7 @@ export class Queues {
     const [queue, ...tombstones] = responses.map(({ responseRange }) => responseRange!)
     return {
       type: 'conflict',
-      queue: await this.#decodeQueueAndDeleteExpired(queue!, header!),
+      queue: await this.#decodeQueueAndDeleteExpired(name, queue!, header!),
       tombstones: tombstones.map(({ kvs: [kv] }) => kv && toNotFoundResult(kv)),
     }
   }
@@ -285,22 +286,27 @@ export class Queues {
   }
 
   async #readRange(
+    name: string,
     range: MessageInit<'RangeRequest'>,
     batcher = this.#readBatcher,
   ): Promise<EtcdQueue> {
     const { responses, header } = (await batcher.send({
       success: [{ requestRange: range }],
     }))!
-    return this.#decodeQueueAndDeleteExpired(responses[0]!.responseRange!, header!)
+    return this.#decodeQueueAndDeleteExpired(name, responses[0]!.responseRange!, header!)
   }
 
   /** Decodes a range response. Expired retained requests are deleted from etcd and left out. */
   async #decodeQueueAndDeleteExpired(
+    name: string,
     { kvs }: Message<'RangeResponse'>,
     { revision }: Message<'ResponseHeader'>,
   ): Promise<EtcdQueue> {
+    const range = this.#layout.getQueueRange(name)
     // etcd sorts by create revision, which leaves the order within a group undefined.
-    const decoded = kvs.map(parseStoredRequest).sort((a, b) => a.fencingToken - b.fencingToken)
+    const decoded = kvs
+      .map((kv) => parseStoredRequest(kv, name, range))
+      .sort((a, b) => a.fencingToken - b.fencingToken)
     const now = this.#client.runtime.wallMs()
     const expired = decoded.filter(({ record }) => (record.retainedUntil ?? Infinity) <= now)
     if (expired.length === 0) return { requests: decoded, revision }
@@ -353,6 +359,6 @@ function createForeignKeyError({ key, lease }: StoredRequest): BackendError {
       : `Stop the program that owns it. If that is dead, run: etcdctl lease revoke ${lease.toString(16)}`
   return new BackendError(
     'PERMISSION_DENIED',
-    `etcd: the key ${stripControlChars(key.toString())} belongs to another etcd client, so holdfast does not remove it. ${advice}`,
+    `etcd: the key ${stripControlChars(key.toString('utf8', 0, MAX_LABEL_LENGTH))} belongs to another etcd client, so holdfast does not remove it. ${advice}`,
   )
 }

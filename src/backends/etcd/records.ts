@@ -4,11 +4,11 @@ import { MAX_CAPACITY } from '../../contract.ts'
 import { MAX_LABEL_LENGTH } from '../../util/format.ts'
 import { versionError } from '../shared/errors.ts'
 import { toFencingToken } from './key-space.ts'
+import type { KeyRange } from './keys.ts'
+import { isRequestKey } from './keys.ts'
 import type { Message } from './rpc.ts'
 
 const RECORD_FORMAT_VERSION = 1
-/** Every value that holdfast writes starts with this. */
-const RECORD_START = '{"holdfast":'
 /** How often a waiter polls at least, behind a foreign key whose TTL is unknown. */
 const FOREIGN_TTL_MS = 60_000
 
@@ -66,29 +66,36 @@ export function encodeRecord(record: RequestRecord): Buffer {
  *
  * @throws BackendError `INCOMPATIBLE_VERSION` if the value has an unsupported format version.
  */
-export function parseStoredRequest(kv: Message<'KeyValue'>): StoredRequest {
+export function parseStoredRequest(
+  kv: Message<'KeyValue'>,
+  name: string,
+  queueRange: KeyRange,
+): StoredRequest {
   const { key, createRevision, modRevision, lease } = kv
-  const value = kv.value.toString()
-  const record = decodeRecord(value) ?? describeForeignKey(key, value)
+  const ownRecord = isRequestKey(key, queueRange) ? decodeRecord(kv.value.toString()) : undefined
+  const record = ownRecord ?? describeForeignKey(kv, name)
   const fencingToken = toFencingToken(key.toString(), createRevision, record.index)
   return { key, createRevision, modRevision, lease, fencingToken, record }
 }
 
 function decodeRecord(value: string): RequestRecord | undefined {
-  const json = value.startsWith(RECORD_START) ? parseObject(value) : {}
-  const { holdfast, ...record } = json as Partial<RequestRecord> & { readonly holdfast?: unknown }
+  const { holdfast, ...record } = parseObject(value) as Partial<RequestRecord> & {
+    readonly holdfast?: unknown
+  }
   if (typeof holdfast !== 'number') return undefined
   if (holdfast !== RECORD_FORMAT_VERSION)
     throw versionError('etcd: a request for this lock', holdfast, RECORD_FORMAT_VERSION)
-  const { ownerId, weight = 0, capacity = 0 } = record
-  const isComplete = typeof ownerId === 'string' && weight > 0 && capacity >= weight
+  const { ownerId, weight = 0, capacity = 0, leaseTtlMs = 0 } = record
+  const isComplete =
+    typeof ownerId === 'string' && weight > 0 && capacity >= weight && leaseTtlMs > 0
   return isComplete ? (record as RequestRecord) : undefined
 }
 
-/** The value of a foreign key serves as its label. Only Go's elections have one. */
-function describeForeignKey(key: Buffer, value: string): RequestRecord {
-  const foreignKey = key.toString()
-  const label = (value || `etcd key ${foreignKey}`).slice(0, MAX_LABEL_LENGTH)
+/** Only the value of a candidate is shown. Any other value may be secret application data. */
+function describeForeignKey({ key, value }: Message<'KeyValue'>, name: string): RequestRecord {
+  const foreignKey = key.toString('utf8', 0, MAX_LABEL_LENGTH)
+  const proposal = name.startsWith('election:') ? value.toString('utf8', 0, MAX_LABEL_LENGTH) : ''
+  const label = proposal || `etcd key ${foreignKey}`
   return {
     weight: MAX_CAPACITY,
     capacity: MAX_CAPACITY,

@@ -21,7 +21,7 @@ import type {
 } from '../../contract.ts'
 import { sleepFor } from '../../runtime/runtime.ts'
 import type { AppenderDependencies, RequestLifecycle } from './appender.ts'
-import { QueueAppender, isReader } from './appender.ts'
+import { QueueAppender } from './appender.ts'
 import type { Condition } from './conditions.ts'
 import { hasNoKeyBefore } from './conditions.ts'
 import { isStoreFull } from './errors.ts'
@@ -66,6 +66,7 @@ export class LocalRequests {
       const result = await this.#renewOnce(request, request.ttlMs)
       return result.status === 'behind-overdue-holder' ? toPollingResult(result) : result
     },
+    release: (request) => this.release(request, 0),
     discard: (local) => this.#forgetDeleted(local),
     replaceKey: (local, request) => Object.assign(local, this.#takeKey(request)),
   }
@@ -171,7 +172,7 @@ export class LocalRequests {
     // A holder only reads its own key, because it holds the lock for as long as that key exists.
     const read = (): Promise<EtcdQueue> =>
       local.isHolder
-        ? queues.readRequest(local.key)
+        ? queues.readRequest(local.name, local.key)
         : queues.readFrontAndOwnRequest(ref.name, local.key)
     const [keepAlive, { requests }] = await Promise.all([leases.keepAlive(local.lease), read()])
     const stored = findOwnedRequest(local, requests)
@@ -257,7 +258,7 @@ export class LocalRequests {
     // Read the key and its tombstone in parallel, so that a holder that has really lost the lock
     // learns of it, and of the reason, after one round trip.
     const [{ requests }, notFound] = await Promise.all([
-      queues.readRequest(local.key),
+      queues.readRequest(local.name, local.key),
       queues.readNotFoundResult(local.ownerId),
     ])
     if (!findOwnedRequest(local, requests)) {
@@ -363,7 +364,7 @@ export class LocalRequests {
 
   #takeKey(request: LockRequest): { key: Buffer; keyId: string } {
     const keyId = this.#keyIds.take()
-    const key = this.#dependencies.layout.getRequestKey(request.name, keyId, isReader(request))
+    const key = this.#dependencies.layout.getRequestKey(request.name, keyId, request)
     return { key, keyId }
   }
 

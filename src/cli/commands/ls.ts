@@ -63,11 +63,12 @@ function createRows(queue: LockStatus): string[][] {
   const waitersCell = waiterCount > 0 ? `${waiterCount}${mayHaveMoreWaiters ? '+' : ''}` : ''
   if (holders.length === 0) return [[name, '', '', waitersCell, '']]
   return holders.map((holder, index) => {
-    const leaseCell = formatElapsed(holder.remainingMs)
+    const isForeign = isForeignOwner(holder.owner)
+    const leaseCell = isForeign ? '?' : formatElapsed(holder.remainingMs)
     return [
       index === 0 ? name : '',
       [formatParticipantOwner(holder), ...getHolderTags(queue, holder)].join(', '),
-      isForeignOwner(holder.owner) ? '?' : formatElapsed(holder.heldMs ?? holder.ageMs),
+      isForeign ? '?' : formatElapsed(holder.heldMs ?? holder.ageMs),
       index === 0 ? waitersCell : '',
       getSinceRenewalMsIfOverdue(holder) === undefined ? leaseCell : styleText('red', leaseCell),
     ]

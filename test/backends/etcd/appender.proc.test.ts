@@ -97,11 +97,32 @@ test('a request that is too large or was cancelled does not fail its group', asy
   ])
 })
 
-test('a permit is granted although another client gets ahead of every attempt', async () => {
+test.each([true, false])(
+  'a permit is granted although another client replaces all holders before each attempt (blocking: %s)',
+  async (blocking) => {
+    const name = `semaphore:busy ${blocking}`
+    const other = open()
+    let holder = createRequest(name, PERMIT)
+    await other.acquire(holder)
+    const { acquire } = open(async () => {
+      await other.release(holder)
+      await other.acquire((holder = createRequest(name, PERMIT)))
+    })
+    const result = await acquire(createRequest(name, { ...PERMIT, blocking }))
+    expect(result).toMatchObject({ status: 'held' })
+  },
+)
+
+test('a starved try that finds the last permit taken leaves the queue again', async () => {
+  const name = 'semaphore:last'
+  const permit = { weight: 1, capacity: 4 }
   const other = open()
-  const { acquire } = open(() => other.acquire(createRequest('semaphore:busy', PERMIT)))
-  const result = await acquire(createRequest('semaphore:busy', PERMIT))
-  expect(result).toMatchObject({ status: 'held' })
+  const { acquire, inspect } = open(
+    (_, index) => index < 4 && other.acquire(createRequest(name, permit)),
+  )
+  const result = await acquire(createRequest(name, { ...permit, blocking: false }))
+  expect(result).toMatchObject({ status: 'rejected', reason: 'busy' })
+  expect((await inspect(name))?.waiters).toEqual([])
 })
 
 test('a waiter joins a lock although every request that it has seen is gone by then', async () => {

@@ -24,7 +24,7 @@ function kv(id: string, createRevision: number, modRevision = createRevision) {
     enqueuedAt: 0,
   })
   return {
-    key: layout.getRequestKey('lock:q', id, false),
+    key: layout.getRequestKey('lock:q', id, { weight: MAX_CAPACITY, capacity: MAX_CAPACITY }),
     createRevision,
     modRevision,
     version: 1,
@@ -71,7 +71,7 @@ function made() {
     watch: () => watched.at(-1)!,
     member: (id: string, fencingToken: number): WatchedRequest => ({
       name: 'lock:q',
-      key: layout.getRequestKey('lock:q', id, false),
+      key: layout.getRequestKey('lock:q', id, { weight: MAX_CAPACITY, capacity: MAX_CAPACITY }),
       createRevision: fencingToken,
       fencingToken,
     }),
@@ -79,7 +79,9 @@ function made() {
     answer: async (revision: number, requests: Record<string, number>): Promise<void> => {
       reads.shift()!({
         revision,
-        requests: Object.entries(requests).map(([id, at]) => parseStoredRequest(kv(id, at))),
+        requests: Object.entries(requests).map(([id, at]) =>
+          parseStoredRequest(kv(id, at), 'lock:q', layout.getQueueRange('lock:q')),
+        ),
       })
       await new Promise((resolve) => setImmediate(resolve))
     },
@@ -128,6 +130,16 @@ test('a request is not mistaken for an earlier one that had the same key', async
   expect(told).toEqual([])
   watch().onEvents([gone('a', 14), put('a', 15)])
   expect(told).toEqual([13])
+})
+
+test('a value of an unsupported version does not stop the events that follow it', async () => {
+  const { copy, told, watch, answer, member } = made()
+  copy.watchRequest(member('b', 12))
+  watch().onCreated()
+  await answer(12, { a: 9, b: 12 })
+  const newer = { ...kv('c', 13), value: Buffer.from('{"holdfast":9}') }
+  watch().onEvents([{ type: EVENT_TYPE.put, kv: newer }, gone('a', 14)])
+  expect(told).toEqual([12])
 })
 
 test('when the stream was opened again the queue is read again, because nobody told what happened meanwhile', async () => {

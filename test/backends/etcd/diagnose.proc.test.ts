@@ -38,8 +38,8 @@ test('a missing permission for lockPrefix is reported with the command that gran
   ]
   for (const command of setup) await etcd.etcdctl(command.split(' '))
   const url = `etcd://app:secret@127.0.0.1:${etcd.members[0]!.port}?lockPrefix=/locks/`
-  const [problem] = await diagnose(url, 'permissions')
-  expect(problem).toMatchObject({ severity: 'error' })
+  const [problem, ...others] = await diagnose(url, 'permissions')
+  expect([problem, ...others]).toMatchObject([{ severity: 'warning' }])
   const command = problem!.message.split('run: etcdctl ')[1]!.replace('ROLE', 'app')
   await etcd.etcdctl(['--user=root:root', ...command.split(' ')])
   expect(await diagnose(url, 'permissions')).not.toContainEqual(problem)

@@ -143,11 +143,20 @@ test('a key without a lease blocks its lock until it is deleted', async () => {
   const locks = connect()
   const key = Buffer.from('/locks/data/settings')
   await admin.call('Put', { key, value: Buffer.from([0xff, 0x1b, 0x00]) })
+  await expect(locks.acquire('data', { wait: 0 })).rejects.toThrow(
+    '"data" is held by etcd key /locks/data/settings. To wait for it, set wait.',
+  )
   const acquired = locks.acquire('data')
   await waitForQueueLength('/locks/data', 2)
   expect((await locks.inspect('data'))?.waiters).toHaveLength(1)
   await admin.call('DeleteRange', { key })
   expect(await (await acquired).release()).toBe('released')
+})
+
+test('a reader under a longer prefix is a foreign key for the name above it', async () => {
+  const nested = forTest(patientLocks(URL.replace('/locks/', '/locks/team/')))
+  await nested.readWriteLock('x').readLock().acquire()
+  expect(await connect().readWriteLock('team').readLock().tryAcquire()).toBeUndefined()
 })
 
 test('a name is rejected only if it is stored under a custom prefix', async () => {

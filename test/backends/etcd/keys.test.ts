@@ -1,6 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import type { KeyRange } from '../../../src/backends/etcd/keys.ts'
 import { KeyLayout } from '../../../src/backends/etcd/keys.ts'
+import { MAX_CAPACITY } from '../../../src/contract.ts'
 
 const NAMES = [
   'lock:a',
@@ -21,7 +22,10 @@ function contains({ key: first, rangeEnd }: KeyRange, key: Buffer): boolean {
 describe.each(NAMES)('%s', (name) => {
   const layout = new KeyLayout()
   const getKey = (keyName: string, isReader = false): Buffer =>
-    layout.getRequestKey(keyName, 'f00', isReader)
+    layout.getRequestKey(keyName, 'f00', {
+      weight: isReader ? 1 : MAX_CAPACITY,
+      capacity: MAX_CAPACITY,
+    })
 
   test('is parsed from its keys', () => {
     expect(layout.parseName(getKey(name))).toBe(name)
@@ -45,12 +49,25 @@ describe.each(NAMES)('%s', (name) => {
     const isNonReader = (key: Buffer): boolean =>
       layout.getNonReaderRanges(name).some((range) => contains(range, key))
     const path = layout.getQueueRange(name).key.toString()
-    const foreignKeys = ['', '694d7c3f', 'shared', 'shared/1', 'zzz', 'ü'].map((suffix) =>
-      Buffer.from(path + suffix),
+    const foreignKeys = ['', '694d7c3f', 'holdfast', 'x/holdfast-read-1', 'zzz', 'ü'].map(
+      (suffix) => Buffer.from(path + suffix),
     )
     expect([getKey(name), ...foreignKeys].filter((key) => !isNonReader(key))).toEqual([])
-    expect(isNonReader(getKey(name, true))).toBe(false)
+    expect(isNonReader(getKey(name, true))).toBe(!layout.isRecipeQueue(name))
   })
+})
+
+test('the ranges of other capacities contain exactly the keys with another capacity', () => {
+  const layout = new KeyLayout()
+  const capacities = [1, 10, 100, 11, 2, MAX_CAPACITY]
+  for (const own of capacities) {
+    const ranges = layout.getOtherCapacityRanges('semaphore:a', own)
+    const found = capacities.filter((capacity) => {
+      const key = layout.getRequestKey('semaphore:a', '0f', { weight: 1, capacity })
+      return ranges.some((range) => contains(range, key))
+    })
+    expect(found).toEqual(capacities.filter((capacity) => capacity !== own))
+  }
 })
 
 describe('with custom prefixes', () => {
@@ -58,9 +75,13 @@ describe('with custom prefixes', () => {
 
   test("locks and elections have the keys of etcd's recipe, and semaphores stay private", () => {
     const keys = ['lock:deploy', 'election:cron', 'semaphore:api'].map((name) =>
-      layout.getRequestKey(name, '1', false).toString(),
+      layout.getRequestKey(name, '1', { weight: 1, capacity: 5 }).toString(),
     )
-    expect(keys).toEqual(['/locks/deploy/1', '/elections/cron/1', 'holdfast/queue/semaphore:api/1'])
+    expect(keys).toEqual([
+      '/locks/deploy/holdfast-1',
+      '/elections/cron/holdfast-1',
+      'holdfast/queue/semaphore:api/holdfast-capacity-5-1',
+    ])
   })
 
   test.each([

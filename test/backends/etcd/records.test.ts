@@ -1,4 +1,5 @@
 import { expect, test } from 'vitest'
+import { getPrefixRange } from '../../../src/backends/etcd/keys.ts'
 import type { StoredRequest } from '../../../src/backends/etcd/records.ts'
 import {
   encodeRecord,
@@ -7,15 +8,21 @@ import {
   selectHolders,
 } from '../../../src/backends/etcd/records.ts'
 
-function parse(value: Buffer | string, key = '/locks/a/1'): StoredRequest {
-  return parseStoredRequest({
+function parse(
+  value: Buffer | string,
+  key = '/locks/a/holdfast-1',
+  name = 'lock:a',
+): StoredRequest {
+  const range = getPrefixRange(key.slice(0, key.indexOf('a/') + 2))
+  const kv = {
     key: Buffer.from(key),
     createRevision: 5,
     modRevision: 6,
     version: 1,
     value: Buffer.from(value),
     lease: 7n,
-  })
+  }
+  return parseStoredRequest(kv, name, range)
 }
 
 function encode(weight: number, capacity: number, index?: number): Buffer {
@@ -51,8 +58,21 @@ test.each([
   expect(selectHolders([permit, foreign, permit])).toEqual([permit])
 })
 
+test.each(['/locks/a/694d7c3f', '/locks/a/b/holdfast-1'])(
+  'the key %s is foreign, even with the value of a holdfast request',
+  (key) => {
+    expect(isForeign(parse(encode(1, 3), key))).toBe(true)
+  },
+)
+
+test('the value of a foreign key is shown only in an election', () => {
+  const getMetadata = (name: string) => parse('hunter2', '/locks/a/password', name).record.metadata
+  expect(getMetadata('election:a')).toContain('hunter2')
+  expect(getMetadata('lock:a')).not.toContain('hunter2')
+})
+
 test('only a private queue adds the index of a request to its fencing token', () => {
-  expect(parse(encode(1, 3), 'holdfast/lock/a/1').fencingToken).toBe(5)
-  expect(parse(encode(1, 3), 'holdfast/queue/semaphore:a/1').fencingToken).toBe(500)
-  expect(parse(encode(1, 3, 59), 'holdfast/queue/semaphore:a/1').fencingToken).toBe(559)
+  expect(parse(encode(1, 3), 'holdfast/lock/a/holdfast-1').fencingToken).toBe(5)
+  expect(parse(encode(1, 3), 'holdfast/queue/semaphore:a/holdfast-1').fencingToken).toBe(500)
+  expect(parse(encode(1, 3, 59), 'holdfast/queue/semaphore:a/holdfast-1').fencingToken).toBe(559)
 })

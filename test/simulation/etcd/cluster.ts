@@ -317,7 +317,7 @@ export class Cluster implements Site {
   /** Puts a writer between the concurrent transactions of a group of readers. */
   #raceWithReader({ key, version }: Message<'KeyValue'>): void {
     const { racingWriterRate } = this.#plan
-    const isNewReader = version === 1 && key.includes('/shared-')
+    const isNewReader = version === 1 && key.includes('/holdfast-read-')
     if (!isNewReader || !racingWriterRate || !this.#random.chance(racingWriterRate)) return
     this.#wait(0, () =>
       this.#foreignClients.join(LAYOUT.parseName(key)!, (leave) =>
@@ -521,7 +521,7 @@ export class Cluster implements Site {
       this.#keys
         .in(LAYOUT.getQueueRange(name))
         .find(({ createRevision }) => createRevision === seen.fencingToken)
-    if (!kv || !this.#leader || isForeign(parseStoredRequest(kv))) return
+    if (!kv || !this.#leader || isForeign(this.#entryOf(kv).place)) return
     this.#observer.evicted(name, seen)
     this.#keys.delete(kv)
   }
@@ -550,7 +550,8 @@ export class Cluster implements Site {
   #entryOf(kv: Message<'KeyValue'>): KnownEntry {
     let entry = this.#entries.get(kv)
     if (!entry) {
-      const place = parseStoredRequest(kv)
+      const name = LAYOUT.parseName(kv.key)!
+      const place = parseStoredRequest(kv, name, LAYOUT.getQueueRange(name))
       const { weight, retainedUntil: until, leaseTtlMs, metadata } = place.record
       const lingersUntil = until === undefined ? undefined : this.#world.now() + leaseTtlMs
       entry = {

@@ -33,7 +33,7 @@ export class ForeignClients {
 
   /** @param schedule - Receives the function that releases the lock, or cancels the wait. */
   join(name: string, schedule: (leave: () => void) => void): void {
-    const key = LAYOUT.getRequestKey(name, `694d${(this.#count += 1)}`, false)
+    const key = Buffer.from(`${LAYOUT.getQueueRange(name).key.toString()}694d${(this.#count += 1)}`)
     const request = { name, key, hold: `etcd key ${key.toString()}`, isGranted: false }
     this.#requests.add(request)
     this.#recorder.note(PROCESS, { kind: 'ask', hold: request.hold, name, waits: true })
