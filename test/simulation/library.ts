@@ -2,6 +2,8 @@
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import type * as cas from '../../src/backends/cas/backend.ts'
+import type * as casBatch from '../../src/backends/cas/batch.ts'
+import type * as casBatchError from '../../src/backends/cas/interrupted-batch-error.ts'
 import type * as lockTable from '../../src/backends/engine/lock-table.ts'
 import type * as etcdErrors from '../../src/backends/etcd/errors.ts'
 import type * as etcd from '../../src/backends/etcd/index.ts'
@@ -17,6 +19,8 @@ export const source: string = fileURLToPath(new URL('../../src', import.meta.url
 export type Library = typeof connect &
   typeof memory &
   typeof cas &
+  typeof casBatch &
+  typeof casBatchError &
   typeof etcd &
   typeof etcdErrors &
   typeof lockTable &
@@ -33,6 +37,8 @@ const FILES = [
   'primitives/job-run.ts',
   'backends/memory/index.ts',
   'backends/cas/backend.ts',
+  'backends/cas/batch.ts',
+  'backends/cas/interrupted-batch-error.ts',
   'backends/etcd/index.ts',
   'backends/etcd/errors.ts',
   'backends/engine/lock-table.ts',

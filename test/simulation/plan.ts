@@ -33,6 +33,8 @@ export interface MemoryPlan {
   /** The timeout for a reply from that store. */
   readonly databaseTimeoutMs?: number
   readonly databaseWatches?: boolean
+  /** Whether that store reads and writes many documents in one request. */
+  readonly databaseBatches?: boolean
   /** The maximum skew between the store's clocks. Each process reads a different one. */
   readonly maxClockSkewMs?: number
 }

@@ -13,6 +13,7 @@ import { LockTable } from '../engine/lock-table.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import { sleepFor } from '../../runtime/runtime.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
+import { InterruptedBatchError } from './interrupted-batch-error.ts'
 import type { Poller, PollTarget } from './poller.ts'
 import type { RequestTracker } from './request-tracker.ts'
 import { readRequestedBackoff, writeStarvationMarker } from './starvation.ts'
@@ -216,6 +217,8 @@ export class QueueDocument implements PollTarget {
     try {
       await this.#applyBatch(batch)
     } catch (error) {
+      if (error instanceof InterruptedBatchError && batch.every(isRepeatable))
+        return this.#requeue(batch)
       // The commands may or may not have been applied, so retrying is up to their callers. A failed
       // poll is retried by the poll timer.
       this.#basePollIntervalMs = POLL_AFTER_ERROR_MS
@@ -263,13 +266,8 @@ export class QueueDocument implements PollTarget {
       ? !copy.isFromStoreRead
       : !(await this.#write(next, copy).catch(markUnconfirmed))
     this.#conflictCount = mustRetry && copy.isFromStoreRead ? this.#conflictCount + 1 : 0
-    if (mustRetry) {
-      // The write conflicted, or the result came from a cached document that may be stale. Requeue
-      // the commands, to retry them together with any that have arrived since.
-      this.#pending.unshift(...batch)
-      if (this.#isClosed) this.close()
-      return
-    }
+    // The write conflicted, or the result came from a cached document that may be stale.
+    if (mustRetry) return this.#requeue(batch)
     for (const [index, { resolve }] of batch.entries()) {
       const {
         status,
@@ -287,6 +285,12 @@ export class QueueDocument implements PollTarget {
       resolve(results[index])
     }
     this.#notifyWaiters(copy.table)
+  }
+
+  /** Retries commands together with any that have arrived since. */
+  #requeue(batch: readonly PendingCommand[]): void {
+    this.#pending.unshift(...batch)
+    if (this.#isClosed) this.close()
   }
 
   #applyCommand(command: Command, { table, now, toleranceMs }: WorkingCopy): unknown {
@@ -594,6 +598,11 @@ function createWorkingCopy(
   const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs }
   table.pruneAll(now)
   return { ...cached, now, table, isFromStoreRead, toleranceMs: isFromStoreRead ? 0 : lagMs }
+}
+
+/** Whether a command has the same result if it is repeated after its write has been applied. */
+function isRepeatable({ command }: PendingCommand): boolean {
+  return command.op !== 'forceRelease'
 }
 
 /** Returns the shortest lease that a command can start, or `Infinity` if it starts none. */

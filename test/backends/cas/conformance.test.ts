@@ -13,6 +13,11 @@ for (const [name, faults] of Object.entries({
     refuses: 1 / 3,
   },
   'slow, refuses a third of the writes': { latencyMs: 3, refuses: 1 / 3 },
+  'slow, in batches, refuses a third of the writes': {
+    latencyMs: 3,
+    batches: true,
+    refuses: 1 / 3,
+  },
 }))
   conforms(
     `register: ${name}`,

@@ -1,6 +1,7 @@
 /** An in-memory store for tests. It can add latency, reject writes and lose replies. */
 import type { CasBackendOptions } from '../../../src/backends/cas/backend.ts'
 import { CasBackend } from '../../../src/backends/cas/backend.ts'
+import { RequestBatcher } from '../../../src/backends/cas/batch.ts'
 import type { Store } from '../../../src/backends/cas/index.ts'
 import type { Backend, LockRequest, AcquireResult } from '../../../src/contract.ts'
 import { MAX_CAPACITY } from '../../../src/contract.ts'
@@ -15,6 +16,7 @@ export interface Faults {
   readonly loses?: number
   readonly latencyMs?: number
   readonly watches?: boolean
+  readonly batches?: boolean
   /** Gives each client its own store clock, with at most this much skew. */
   readonly maxClockSkewMs?: number
 }
@@ -84,6 +86,24 @@ function memoryStore(
   }
 }
 
+function withBatches(store: Store, runtime: Runtime): Store {
+  const batcher = new RequestBatcher(
+    {
+      ...store,
+      maxInFlight: 2,
+      readMany: (names) => Promise.all(names.map((name) => store.read(name))),
+      compareAndSetMany: (requests) =>
+        Promise.all(requests.map((each) => store.compareAndSet(each))),
+    },
+    runtime,
+  )
+  return {
+    ...store,
+    read: (name) => batcher.read(name),
+    compareAndSet: (request) => batcher.compareAndSet(request),
+  }
+}
+
 /** Several clients of one store, in simulated time. */
 export class Scene {
   readonly time: SimulatedTime
@@ -105,7 +125,8 @@ export class Scene {
     options: CasBackendOptions = {},
   ): Backend {
     const runtime = this.time.runtime()
-    const store = memoryStore(this.documents, runtime, this.clock, faults)
+    const plain = memoryStore(this.documents, runtime, this.clock, faults)
+    const store = faults?.batches ? withBatches(plain, runtime) : plain
     return new CasBackend({ ...store, ...change(store) }, { runtime, ...options })
   }
 

@@ -2,6 +2,7 @@
 import type { Mutant } from '../mutant.ts'
 
 const file = 'backends/cas/queue-document.ts'
+const batch = 'backends/cas/batch.ts'
 const table = 'backends/engine/lock-table.ts'
 
 export const registerMutants: readonly Mutant[] = [
@@ -49,5 +50,43 @@ export const registerMutants: readonly Mutant[] = [
       },
     ],
     seedsMax: 100,
+  },
+  {
+    name: 'partial-batch-is-complete',
+    mistake: 'all writes of a batch count as applied if any of them was',
+    patches: [{ file: batch, find: 'results[index] === true', replace: 'results.includes(true)' }],
+    seedsMax: 600,
+  },
+  {
+    name: 'partial-batch-is-conflict',
+    mistake: 'all writes of a batch count as rejected if any of them was',
+    patches: [
+      { file: batch, find: 'results[index] === true', replace: '!results.includes(false)' },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'failed-batch-is-resent',
+    mistake: 'the writes of a batch with an unknown outcome are resent as if none was applied',
+    patches: [
+      {
+        file: batch,
+        find: 'for (const { name } of writes) this.#isolate(name)',
+        replace: 'if (error) return undefined',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'interrupted-batch-is-complete',
+    mistake: 'the writes of a batch with an unknown outcome count as applied',
+    patches: [
+      {
+        file: batch,
+        find: 'for (const { name } of writes) this.#isolate(name)',
+        replace: 'if (error instanceof InterruptedBatchError) return writes.map(() => true)',
+      },
+    ],
+    seedsMax: 600,
   },
 ]

@@ -27,6 +27,7 @@ export function registerPlanOf(seed: number): Plan {
       isDocumentStore: true,
       databaseTimeoutMs: TIMEOUT_MS,
       databaseWatches: seed % 2 === 0,
+      databaseBatches: seed % 3 > 0,
       maxClockSkewMs,
     },
     // Under contention a command may take several round trips.

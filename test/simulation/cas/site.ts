@@ -17,6 +17,7 @@ import type { Caller, Site, Ways } from '../site.ts'
 import { Subscriptions } from '../site.ts'
 import type { Far, Subscriber, World } from '../wire.ts'
 import { Wire } from '../wire.ts'
+import { createBatchTransport } from './batch-transport.ts'
 
 export class DocumentSite implements Site, Far {
   readonly label = 'the store'
@@ -93,6 +94,31 @@ export class DocumentSite implements Site, Far {
       return end
     }
     const options = { runtime, timeoutMs }
+    if (this.#plan.databaseBatches === true) {
+      const library = this.#library
+      const writtenVersions = new Set<string>()
+      const transport = createBatchTransport({
+        ...options,
+        library,
+        writtenVersions,
+        near,
+        wire,
+        far: this,
+        random: random(8),
+      })
+      const batcher = new library.RequestBatcher(transport, runtime)
+      store.read = (name) => batcher.read(name)
+      store.compareAndSet = async (request) => {
+        const isWritten = await batcher.compareAndSet(request)
+        if (!isWritten && writtenVersions.has(request.version)) {
+          const text = `a write of "${request.name}" was applied, but reported as a conflict`
+          this.violations.push({ checker: 'outcome', text, events: [] })
+        }
+        return isWritten
+      }
+      // As in the built-in stores, the time in the batcher's queue does not count.
+      options.timeoutMs = Infinity
+    }
     const whole = this.#plan.databaseWatches === true ? { ...store, watch } : store
     const backend = new this.#library.CasBackend(whole, options)
     const execute = backend.execute.bind(backend)

@@ -1,0 +1,99 @@
+import { expect, test } from 'vitest'
+import { MAX_BATCH_SIZE, RequestBatcher } from '../../../src/backends/cas/batch.ts'
+import type { WriteRequest } from '../../../src/backends/cas/store.ts'
+import { SimulatedTime } from '../../../src/testing/simulated.ts'
+
+/** A batcher with one slot, whose writes stay in flight until the test replies. */
+function setUp(): {
+  time: SimulatedTime
+  batcher: RequestBatcher
+  sent: { names: string; reply: (...results: boolean[]) => void }[]
+  write: (name: string, overrides?: Partial<WriteRequest>) => Promise<boolean>
+} {
+  const time = new SimulatedTime()
+  const sent: ReturnType<typeof setUp>['sent'] = []
+  const send = (requests: readonly WriteRequest[]): Promise<boolean[]> =>
+    new Promise((resolve) => {
+      const names = requests.map(({ name }) => name).join(' ')
+      sent.push({ names, reply: (...results) => resolve(results) })
+    })
+  const unexpected = (): never => expect.unreachable()
+  const batcher = new RequestBatcher(
+    {
+      maxInFlight: 1,
+      read: unexpected,
+      readMany: unexpected,
+      compareAndSet: async (request) => (await send([request]))[0]!,
+      compareAndSetMany: send,
+    },
+    time.runtime(),
+  )
+  const base = { expectedVersion: '1', version: '2', value: '', summary: '', ttlMs: 0 }
+  return {
+    time,
+    batcher,
+    sent,
+    write: (name, overrides) => batcher.compareAndSet({ ...base, name, ...overrides }),
+  }
+}
+
+test('a lone write is sent at once, and those behind it share the next request, sorted', async () => {
+  const { time, sent, write } = setUp()
+  for (const name of ['a', 'c', 'b']) {
+    void write(name)
+    await time.advance(0)
+  }
+  expect(sent.map(({ names }) => names)).toEqual(['a'])
+  sent[0]!.reply(true)
+  await time.advance(0)
+  expect(sent.map(({ names }) => names)).toEqual(['a', 'b c'])
+})
+
+test('a request without a reply does not keep its slot', async () => {
+  const { time, sent, write } = setUp()
+  void write('blocked')
+  await time.advance(0)
+  void write('a')
+  await time.advance(1000)
+  expect(sent.map(({ names }) => names)).toEqual(['blocked', 'a'])
+})
+
+test('a batch has one kind of write, each name once, and no long document', async () => {
+  const { time, sent, write } = setUp()
+  for (const name of ['a', 'a', 'b']) void write(name)
+  void write('new', { expectedVersion: '' })
+  void write('long', { value: 'x'.repeat(100_000) })
+  await time.advance(1000)
+  expect(sent.map(({ names }) => names)).toEqual(['long', 'a b', 'a', 'new'])
+})
+
+test('the size of a batch is limited', async () => {
+  const { time, sent, write } = setUp()
+  for (let index = 0; index < MAX_BATCH_SIZE + 2; index += 1) void write(`${index}`)
+  await time.advance(1000)
+  expect(sent.map(({ names }) => names.split(' ').length)).toEqual([MAX_BATCH_SIZE, 2])
+})
+
+test('a rejected name is written alone until a write succeeds', async () => {
+  const { time, sent, write } = setUp()
+  const writeAll = async (...replies: boolean[][]): Promise<string[]> => {
+    for (const name of ['a', 'b', 'c']) void write(name)
+    await time.advance(0)
+    const requests = sent.splice(0)
+    for (const [index, { reply }] of requests.entries()) reply(...(replies[index] ?? []))
+    await time.advance(0)
+    return requests.map(({ names }) => names)
+  }
+  expect(await writeAll([true, false, true])).toEqual(['a b c'])
+  expect(await writeAll([false], [true, true])).toEqual(['b', 'a c'])
+  expect(await writeAll([true], [true, true])).toEqual(['b', 'a c'])
+  expect(await writeAll()).toEqual(['a b c'])
+})
+
+test('a queued write that was rejected is never sent', async () => {
+  const { time, batcher, sent, write } = setUp()
+  const result = write('a').catch(String)
+  batcher.rejectQueued(new Error('reset'))
+  await time.advance(1000)
+  expect([await result, sent]).toEqual(['Error: reset', []])
+})

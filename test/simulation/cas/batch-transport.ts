@@ -1,0 +1,62 @@
+/**
+ * The requests of a simulated store that batches. Besides the faults of the wire, a batch of writes
+ * can skip locked documents, be rolled back, or fail after some of its writes.
+ */
+import type { BatchTransport } from '../../../src/backends/cas/batch.ts'
+import { withReplyTimeout } from '../../../src/backends/cas/request-tracker.ts'
+import type { Store, WriteRequest } from '../../../src/backends/cas/store.ts'
+import { BackendError } from '../../../src/errors.ts'
+import type { Runtime } from '../../../src/runtime/runtime.ts'
+import { StallAwareTimerQueue } from '../../../src/runtime/timeout-clock.ts'
+import type { Library } from '../library.ts'
+import type { MessageKind } from '../plan.ts'
+import type { Random } from '../random.ts'
+import type { Far, Wire } from '../wire.ts'
+
+interface BatchTransportOptions {
+  readonly library: Library
+  /** The store as seen from the far end of the wire. */
+  readonly near: Store
+  readonly wire: Wire
+  readonly far: Far
+  readonly runtime: Runtime
+  readonly random: Random
+  readonly timeoutMs: number
+  /** Collects the versions that batches have written, except by a duplicate of the request. */
+  readonly writtenVersions: Set<string>
+}
+
+export function createBatchTransport(options: BatchTransportOptions): BatchTransport {
+  const { library, near, wire, far, runtime, random, timeoutMs, writtenVersions } = options
+  const deliveredBatches = new WeakSet<object>()
+  const timers = new StallAwareTimerQueue(runtime)
+  const send = <T>(op: MessageKind, name: string, act: () => Promise<T>): Promise<T> =>
+    withReplyTimeout(wire.send(op, far, name, act), timeoutMs, timers)
+
+  const writeMany = async (requests: readonly WriteRequest[]): Promise<boolean[] | undefined> => {
+    const isDuplicate = deliveredBatches.has(requests)
+    deliveredBatches.add(requests)
+    const fault = wire.world.healed()
+      ? 'none'
+      : random.weighted({ none: 4, locked: 3, 'rolled back': 1, interrupted: 2 })
+    if (fault === 'rolled back') return undefined
+    const results = await Promise.all(
+      requests.map(
+        async (request) => (fault === 'none' || random.chance(0.7)) && near.compareAndSet(request),
+      ),
+    )
+    for (const [index, { version }] of requests.entries())
+      if (results[index] && !isDuplicate) writtenVersions.add(version)
+    if (fault !== 'interrupted') return results
+    throw new library.InterruptedBatchError(new BackendError('UNAVAILABLE', 'over the time limit'))
+  }
+
+  return {
+    maxInFlight: random.pick([1, 2, 4]),
+    read: (name) => send('acquire', name, () => near.read(name)),
+    compareAndSet: (request) => send('renew', request.name, () => near.compareAndSet(request)),
+    readMany: (names) =>
+      send('acquire', 'a batch', () => Promise.all(names.map((name) => near.read(name)))),
+    compareAndSetMany: (requests) => send('renew', 'a batch', () => writeMany(requests)),
+  }
+}
