@@ -11,6 +11,10 @@ const MAX_LOCK_WAIT_MS = 3000
 /** Sends a statement that is expected to wait for a row lock for up to `expectedWaitMs`. */
 type Send<T> = (expectedWaitMs: number) => Promise<T>
 
+export function isLockWaitTimeout(error: unknown): boolean {
+  return getErrorCode((error as Error).cause) === 'ER_LOCK_WAIT_TIMEOUT'
+}
+
 /**
  * Isolates the rows that another transaction keeps locked. Their statements run one at a time, so
  * that together they occupy one connection, and other lock names keep the rest of the pool.
@@ -55,7 +59,7 @@ export class BlockedRows {
         this.#blockedUntil.delete(name)
         return reply
       } catch (error) {
-        if (getErrorCode((error as Error).cause) !== 'ER_LOCK_WAIT_TIMEOUT') throw error
+        if (!isLockWaitTimeout(error)) throw error
         this.add(name)
       }
     }

@@ -4,7 +4,7 @@
  * Each lock name has one row in the table `holdfast`, whose `value` is the serialized queue. A
  * client reads the row and writes it back with an UPDATE that is conditional on its version. No row
  * lock or transaction stays open, and no lock is tied to a connection. The retry loop is in
- * `cas/queue-document.ts`; this file provides the SQL.
+ * `cas/queue-document.ts`; the SQL is in `statements.ts`.
  */
 import type { PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import type { Backend, Diagnostic } from '../../contract.ts'
@@ -19,15 +19,26 @@ import { warn } from '../../util/warnings.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
+import { RequestBatcher } from '../cas/batch.ts'
 import type { PooledStore } from '../cas/pooled-store.ts'
 import type { WriteRequest, ReadResult } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { AbandonedThreads } from './abandoned-threads.ts'
-import { BlockedRows } from './blocked-rows.ts'
+import { IDENTIFY_SERVER_SQL, isBatchingVersion } from './batch-support.ts'
+import { BlockedRows, isLockWaitTimeout } from './blocked-rows.ts'
 import { assertGaleraIsSafe } from './galera.ts'
 import type { Statement } from './pool.ts'
-import { ConnectionPool } from './pool.ts'
+import { ConnectionPool, MAX_CONNECTIONS } from './pool.ts'
 import { assertLocksAreReplicated, diagnoseReplication } from './replication.ts'
+import {
+  READ_QUEUES_SQL,
+  READ_QUEUE_SQL,
+  decodeWrittenMask,
+  toBatchInsert,
+  toBatchUpdate,
+  toWriteStatement,
+  wrapSqlToFailIfKilled,
+} from './statements.ts'
 import type { MysqlPool } from './url.ts'
 
 /**
@@ -44,27 +55,9 @@ export const CREATE_TABLE = `CREATE TABLE IF NOT EXISTS holdfast (
   KEY (expires_at)
 ) ENGINE = InnoDB ROW_FORMAT = DYNAMIC`
 
-// The server's time. It uses UTC, because local time jumps when daylight saving time changes, which
-// would expire leases an hour early.
-const NOW_MS_SQL = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) / 1000"
-// FOR UPDATE stops proxies from routing the read to a lagging replica. With autocommit, the row
-// lock is released immediately.
-const READ_QUEUE_SQL = `SELECT version, value, ${NOW_MS_SQL} AS now, @@read_only AS readOnly,
-  @@log_bin AND @@binlog_format = 'STATEMENT' AS logsStatements
-  /*M!100303 , @@rpl_semi_sync_master_enabled AS semiSync */
-  FROM (SELECT 1) AS one LEFT JOIN holdfast ON name = ? FOR UPDATE`
 // Waiters poll with this query. A proxy may route it to a lagging replica, which is safe: a stale
 // result only delays a waiter.
 const READ_SUMMARIES_SQL = 'SELECT name, summary FROM holdfast WHERE name IN (?)'
-const EXPIRES_AT_SQL = 'UTC_TIMESTAMP() + INTERVAL ? SECOND'
-const INSERT = `INSERT INTO holdfast (version, value, summary, expires_at, name)
-  VALUES (?, ?, ?, ${EXPIRES_AT_SQL}, ?)`
-const UPDATE = `UPDATE holdfast SET version = ?, value = ?, summary = ?, expires_at = ${EXPIRES_AT_SQL}
-  WHERE name = ? AND version = ?`
-// An UPDATE that applies only before a deadline on the server's clock. A replica that replayed the
-// statement would check the deadline by its own clock, and could skip the write. The
-// nondeterministic UUID() makes `binlog_format = MIXED` log the changed row instead.
-const UPDATE_BEFORE_DEADLINE_SQL = `${UPDATE} AND ${NOW_MS_SQL} <= ? AND UUID() IS NOT NULL`
 // Lists a page of unexpired lock names. It compares `expires_at` with `>=`, because the column is
 // truncated to seconds, so a lease may last until the end of that second.
 const LIST_NAMES_SQL = `SELECT name FROM holdfast WHERE name > ? AND name >= ? AND name < ?
@@ -111,6 +104,8 @@ const WRITE_CONFLICT_CODES: ReadonlySet<unknown> = new Set([
   // MariaDB with `innodb_snapshot_isolation`, its default since 11.6.
   'ER_CHECKREAD',
 ])
+/** Returns what the reply to a write would say if it were not part of a compound statement. */
+const SELECT_WRITE_RESULT_SQL = 'SELECT ROW_COUNT() AS affectedRows, LAST_INSERT_ID() AS insertId'
 const NO_TABLE_ERROR_CODE = 'ER_NO_SUCH_TABLE'
 
 const READ_ONLY_MESSAGE =
@@ -199,15 +194,19 @@ interface ReadRow {
   readonly now: string
   /** The server's `@@read_only`: 0 or 1, or a name such as `OFF` since MariaDB 12. */
   readonly readOnly: number | string
-  readonly logsStatements: number
+  readonly logsStatements: number | string
   /** 1 if semi-synchronous replication is enabled. Only MariaDB returns this column. */
-  readonly semiSync?: number
+  readonly semiSync?: number | string
 }
+
+type WriteResult = Pick<ResultSetHeader, 'affectedRows' | 'insertId'>
 
 /** The server's replication role, as reported by the last read. */
 interface ReplicationRole {
   readonly isReadOnly: boolean
   readonly isSemiSyncMariadb: boolean
+  /** Whether replicas replay statements, and would evaluate their conditions again. */
+  readonly logsStatements: boolean
   /** The monotonic time until which a write may rely on this role without a new read. */
   readonly trustedUntil: number
 }
@@ -274,13 +273,30 @@ class MysqlStore implements PooledStore {
   maxClockSkewMs?: number
   readonly checksDeadline = true
   readonly #connections: ConnectionManager<ConnectionPool>
+  readonly #batcher = new RequestBatcher(
+    {
+      maxInFlight: MAX_CONNECTIONS,
+      read: (name) => this.#readRow(name),
+      compareAndSet: (request) => this.#writeRow(request),
+      readMany: (names) => this.#readRows(names),
+      compareAndSetMany: (requests) => this.#writeRows(requests),
+    },
+    realRuntime,
+  )
+  /** Whether the server of each pool that has been checked accepts batches. */
+  readonly #batchSupport = new WeakMap<ConnectionPool, boolean>()
   readonly #blockedRows: BlockedRows
   readonly #abandonedThreads = new AbandonedThreads()
   /** The pool that received the last statement. */
   #poolInUse: ConnectionPool | undefined
   #isCleanupRunning = false
   #disconnectListener = (): void => {}
-  #role: ReplicationRole = { isReadOnly: false, isSemiSyncMariadb: false, trustedUntil: -Infinity }
+  #role: ReplicationRole = {
+    isReadOnly: false,
+    isSemiSyncMariadb: false,
+    logsStatements: false,
+    trustedUntil: -Infinity,
+  }
   #lastReadOnlyDisconnectAt = -Infinity
   #isGalera = false
   /**
@@ -300,22 +316,8 @@ class MysqlStore implements PooledStore {
     this.#disconnectListener = listener
   }
 
-  async read(name: string): Promise<ReadResult> {
-    if (this.maxClockSkewMs === undefined) await this.#checkTopologyAndSetClockSkew()
-    try {
-      const checkedAt = realRuntime.monotonicMs()
-      const [row] = await this.#queryRow<RowDataPacket[]>(name, READ_QUEUE_SQL, [Buffer.from(name)])
-      const { version, value, now, readOnly, logsStatements, semiSync } = row as ReadRow
-      const isReadOnly = !['0', 'OFF'].includes(String(readOnly))
-      // With statement-based replication, require a read before every write. A write that skips the
-      // read carries a deadline, which a replica would check again by its own clock.
-      const trustedUntil = logsStatements === 1 ? -Infinity : checkedAt + REPLICATION_ROLE_TTL_MS
-      this.#role = { isReadOnly, isSemiSyncMariadb: semiSync === 1, trustedUntil }
-      return { version: version ?? '', value: value ?? '', nowMs: Number(now) }
-    } catch (thrown) {
-      if (isWriteConflict(thrown)) return this.read(name)
-      throw thrown
-    }
+  read(name: string): Promise<ReadResult> {
+    return this.#batcher.read(name)
   }
 
   async readSummaries(names: readonly string[]): Promise<Map<string, string>> {
@@ -325,29 +327,8 @@ class MysqlStore implements PooledStore {
     return new Map(rows.map((row) => [String(row['name']), String(row['summary'])]))
   }
 
-  async compareAndSet(request: WriteRequest): Promise<boolean> {
-    const { isReadOnly, isSemiSyncMariadb, trustedUntil } = this.#role
-    // Enforce `read_only` in the client, because an administrator's account is exempt from it and
-    // would keep locking on a demoted primary. The SQL write cannot test `@@read_only` itself,
-    // because a read-only replica that replays the statement would skip the write.
-    if (isReadOnly) throw this.#disconnectFromReadOnlyServer()
-    // If the last check of `read_only` is too old, report a conflict for a write that skipped its
-    // read. The caller then reads, which checks `read_only` again.
-    if (request.deadlineAt !== undefined && realRuntime.monotonicMs() > trustedUntil) return false
-    const [sql, values] = toWriteStatement(request)
-    try {
-      if (this.#isGalera) await this.#checkGalera()
-      if (realRuntime.random() < 1 / WRITES_PER_CLEANUP) void this.#deleteExpiredRows()
-      const { affectedRows } = await this.#queryRow<ResultSetHeader>(
-        request.name,
-        isSemiSyncMariadb ? wrapSqlToFailIfKilled(sql) : sql,
-        values,
-      )
-      return affectedRows === 1
-    } catch (thrown) {
-      if (isWriteConflict(thrown)) return false
-      throw thrown
-    }
+  compareAndSet(request: WriteRequest): Promise<boolean> {
+    return this.#batcher.compareAndSet(request)
   }
 
   async list(prefix: string, after: string): Promise<string[]> {
@@ -396,7 +377,9 @@ class MysqlStore implements PooledStore {
     const reason = this.#abandonedThreads.isOverLimit
       ? ABANDONED_THREADS_MESSAGE
       : 'the server did not reply'
-    this.#connections.reset(new BackendError('UNAVAILABLE', `mysql: ${reason}`))
+    const error = new BackendError('UNAVAILABLE', `mysql: ${reason}`)
+    this.#batcher.rejectQueued(error)
+    this.#connections.reset(error)
   }
 
   async close(): Promise<void> {
@@ -404,7 +387,136 @@ class MysqlStore implements PooledStore {
     // Give idle connections one tick to close gracefully. Then destroy the rest, because the server
     // may be unresponsive.
     await new Promise<void>(nextLoopIteration)
+    this.#batcher.rejectQueued(closedError('mysql'))
     this.#connections.close(closedError('mysql'))
+  }
+
+  async #readRow(name: string): Promise<ReadResult> {
+    if (this.maxClockSkewMs === undefined) await this.#checkTopologyAndSetClockSkew()
+    try {
+      const sentAt = realRuntime.monotonicMs()
+      const [row] = await this.#queryRow<RowDataPacket[]>(name, READ_QUEUE_SQL, [Buffer.from(name)])
+      this.#updateRole(row as ReadRow, sentAt)
+      return toReadResult(row as ReadRow, row as ReadRow)
+    } catch (thrown) {
+      if (isWriteConflict(thrown)) return this.#readRow(name)
+      throw thrown
+    }
+  }
+
+  async #readRows(names: readonly string[]): Promise<ReadResult[] | undefined> {
+    if (this.maxClockSkewMs === undefined) await this.#checkTopologyAndSetClockSkew()
+    if (!(await this.#isBatchingSupported())) return undefined
+    const sentAt = realRuntime.monotonicMs()
+    const keys = names.map((name) => Buffer.from(name))
+    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(READ_QUEUES_SQL, [keys])
+    const rowsByKey = new Map(
+      rows.map((row) => [(row['name'] as Buffer | null)?.toString('latin1'), row as ReadRow]),
+    )
+    const serverRow = rowsByKey.get(undefined) as ReadRow
+    this.#updateRole(serverRow, sentAt)
+    return keys.map((key) => toReadResult(rowsByKey.get(key.toString('latin1')), serverRow))
+  }
+
+  #updateRole(row: ReadRow, sentAt: number): void {
+    const logsStatements = Number(row.logsStatements) === 1
+    this.#role = {
+      isReadOnly: !['0', 'OFF'].includes(String(row.readOnly)),
+      isSemiSyncMariadb: Number(row.semiSync) === 1,
+      logsStatements,
+      // With statement-based replication, require a read before every write. A write that skips the
+      // read carries a deadline, which a replica would check again by its own clock.
+      trustedUntil: logsStatements ? -Infinity : sentAt + REPLICATION_ROLE_TTL_MS,
+    }
+  }
+
+  async #writeRow(request: WriteRequest): Promise<boolean> {
+    const { isSemiSyncMariadb, trustedUntil } = this.#role
+    this.#assertWritable()
+    // If the last check of `read_only` is too old, report a conflict for a write that skipped its
+    // read. The caller then reads, which checks `read_only` again.
+    if (request.deadlineAt !== undefined && realRuntime.monotonicMs() > trustedUntil) return false
+    const [sql, values] = toWriteStatement(request)
+    try {
+      if (this.#isGalera) await this.#checkGalera()
+      this.#maybeStartCleanup(1)
+      const { affectedRows } = await this.#queryRow<ResultSetHeader>(
+        request.name,
+        isSemiSyncMariadb ? wrapSqlToFailIfKilled(sql) : sql,
+        values,
+      )
+      return affectedRows === 1
+    } catch (thrown) {
+      if (isWriteConflict(thrown)) return false
+      throw thrown
+    }
+  }
+
+  async #writeRows(requests: readonly WriteRequest[]): Promise<boolean[] | undefined> {
+    if (this.#role.logsStatements || !(await this.#isBatchingSupported())) return undefined
+    // If the last check of `read_only` is too old, one read repeats it for the whole batch.
+    if (realRuntime.monotonicMs() > this.#role.trustedUntil) await this.#readRows([''])
+    // A replica that replayed the statement would skip other rows than this server does.
+    if (this.#role.logsStatements) return undefined
+    this.#assertWritable()
+    try {
+      if (this.#isGalera) await this.#checkGalera()
+      this.#maybeStartCleanup(requests.length)
+      return await this.#sendBatchWrite(requests)
+    } catch (thrown) {
+      // The server has rolled back the whole statement, and does not say because of which row.
+      if (isWriteConflict(thrown) || isLockWaitTimeout(thrown)) return undefined
+      throw thrown
+    }
+  }
+
+  async #sendBatchWrite(requests: readonly WriteRequest[]): Promise<boolean[]> {
+    const isInsert = requests[0]?.expectedVersion === ''
+    const [sql, values] = isInsert ? toBatchInsert(requests) : toBatchUpdate(requests)
+    const { affectedRows, insertId } = this.#role.isSemiSyncMariadb
+      ? await this.#writeUnlessKilled(sql, values)
+      : await this.#queryWithTableCreation<ResultSetHeader>(sql, values)
+    const results = isInsert
+      ? requests.map(() => true)
+      : decodeWrittenMask(insertId, requests.length)
+    if (results.filter(Boolean).length === affectedRows) return results
+    throw new BackendError('UNKNOWN', 'mysql: the reply does not say which rows were written')
+  }
+
+  async #writeUnlessKilled(sql: string, values: unknown[]): Promise<WriteResult> {
+    const wrappedSql = wrapSqlToFailIfKilled(sql, SELECT_WRITE_RESULT_SQL)
+    const [rows] = await this.#queryWithTableCreation<RowDataPacket[]>(wrappedSql, values)
+    return rows?.[0] as WriteResult
+  }
+
+  /**
+   * Whether the endpoint is a server that can run the batch statements. A proxy is not, because it
+   * may route a statement to a shard by its first lock name.
+   */
+  async #isBatchingSupported(): Promise<boolean> {
+    const current = this.#connections.currentConnection
+    const knownSupport = current && this.#batchSupport.get(current)
+    if (knownSupport !== undefined) return knownSupport
+    const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(IDENTIFY_SERVER_SQL)
+    const pool = this.#connections.currentConnection
+    if (!pool) return false
+    const isSupported =
+      pool.hasThread(Number(row?.['threadId'])) && isBatchingVersion(String(row?.['version']))
+    this.#batchSupport.set(pool, isSupported)
+    return isSupported
+  }
+
+  /**
+   * Enforces `read_only` in the client, because an administrator's account is exempt from it and
+   * would keep locking on a demoted primary. The SQL write cannot test `@@read_only` itself,
+   * because a read-only replica that replays the statement would skip the write.
+   */
+  #assertWritable(): void {
+    if (this.#role.isReadOnly) throw this.#disconnectFromReadOnlyServer()
+  }
+
+  #maybeStartCleanup(writeCount: number): void {
+    if (realRuntime.random() < writeCount / WRITES_PER_CLEANUP) void this.#deleteExpiredRows()
   }
 
   async #openPool(
@@ -556,21 +668,8 @@ class MysqlStore implements PooledStore {
   }
 }
 
-function toWriteStatement(request: WriteRequest): [sql: string, values: unknown[]] {
-  const { name, expectedVersion, version, value, summary, ttlMs, deadlineAt } = request
-  const values = [version, value, summary, Math.ceil(ttlMs / 1000), Buffer.from(name)]
-  if (expectedVersion === '') return [INSERT, values]
-  if (deadlineAt === undefined) return [UPDATE, [...values, expectedVersion]]
-  return [UPDATE_BEFORE_DEADLINE_SQL, [...values, expectedVersion, deadlineAt]]
-}
-
-/**
- * Wraps a write so that it fails if it is killed before it is replicated. After `KILL QUERY`,
- * MariaDB stops waiting for a semi-synchronous replica and reports success. In a compound
- * statement, the kill also aborts the next step, so the client gets an error instead.
- */
-function wrapSqlToFailIfKilled(sql: string): string {
-  return `BEGIN NOT ATOMIC ${sql}; DO 0; END`
+function toReadResult(row: ReadRow | undefined, { now }: ReadRow): ReadResult {
+  return { version: row?.version ?? '', value: row?.value ?? '', nowMs: Number(now) }
 }
 
 function isStaleConnectionError(thrown: unknown): boolean {

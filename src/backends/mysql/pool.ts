@@ -100,6 +100,14 @@ export class ConnectionPool {
     )
   }
 
+  /**
+   * Whether the handshake of one of the connections announced this `CONNECTION_ID()`. If not, a
+   * proxy has answered the handshake, and chooses the server for each statement.
+   */
+  hasThread(threadId: number): boolean {
+    return [...this.#idle, ...this.#running.keys()].some((each) => each.threadId === threadId)
+  }
+
   /** Closes the idle connections gracefully, so that the server does not log them as aborted. */
   endIdleConnections(): void {
     for (const connection of this.#idle.splice(0)) connection.end(() => {})

@@ -4,6 +4,7 @@ import type { Connection, RowDataPacket } from 'mysql2/promise'
 import { createConnection } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { Proxy } from '../../../verify/torture/wire.ts'
+import { MAX_BATCH_SIZE } from '../../../src/backends/cas/batch.ts'
 import { createMysqlBackend } from '../../../src/backends/mysql/index.ts'
 import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Backend } from '../../../src/contract.ts'
@@ -53,7 +54,7 @@ describe.skipIf(isMissing)('mysql', () => {
     const backend = await openBackend()
     await admin.query('FLUSH TABLES WITH READ LOCK')
     onTestFinished(async () => void (await admin.query('UNLOCK TABLES')))
-    const results = Promise.allSettled(acquireEach(backend, 'backup', 40))
+    const results = Promise.allSettled(acquireEach(backend, 'backup', 40 * MAX_BATCH_SIZE))
     await expect.poll(countRunningStatements).toBe(4)
     const connectionsBefore = await readStatus('Connections')
     expect(backend.resetConnections!(0)).toBe(true)
@@ -73,7 +74,9 @@ describe.skipIf(isMissing)('mysql', () => {
       await admin.query('SET GLOBAL rpl_semi_sync_master_enabled = 1')
       onTestFinished(resume)
       for (const expectedCount of [4, 8]) {
-        const results = Promise.allSettled(acquireEach(backend, `stalled-${expectedCount}`, 4))
+        const results = Promise.allSettled(
+          acquireEach(backend, `stalled-${expectedCount}`, 4 * MAX_BATCH_SIZE),
+        )
         await expect.poll(countRunningStatements).toBe(expectedCount)
         backend.resetConnections!(0)
         await results
@@ -98,7 +101,7 @@ describe.skipIf(isMissing)('mysql', () => {
       await transaction.query('SELECT 1 FROM holdfast WHERE name = ? FOR UPDATE', [
         Buffer.from(`blocked-${index}`),
       ])
-    const blocked = Promise.all(acquireEach(backend, 'blocked', 4))
+    const blocked = Promise.all(acquireEach(backend, 'blocked', 4, { blocking: true }))
     await expect.poll(countRunningStatements).toBe(4)
     await Promise.all(acquireEach(backend, 'healthy', 20))
     await expect.poll(countRunningStatements).toBe(1)

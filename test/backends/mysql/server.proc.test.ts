@@ -10,11 +10,13 @@ import { drizzle } from 'drizzle-orm/mysql2'
 import { createConnection, createPool } from 'mysql2/promise'
 import { DataSource } from 'typeorm'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { CREATE_TABLE } from '../../../src/backends/mysql/index.ts'
+import { CREATE_TABLE, createMysqlBackend } from '../../../src/backends/mysql/index.ts'
+import { parseMysqlUrl } from '../../../src/backends/mysql/url.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { Proxy } from '../../../verify/torture/wire.ts'
 import type { TableState } from '../../../src/backends/engine/lock-table.ts'
+import { holdEach, releaseEach } from '../../helpers/batching.ts'
 import { DatabaseServer, galera, MARIADB } from '../../helpers/database.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { freePort } from '../../helpers/free-port.ts'
@@ -467,6 +469,20 @@ describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the le
     await Promise.all(all.flatMap((locks) => ['a', 'b'].map((name) => locks.run(name, () => {}))))
     const [rows] = await root.query('SELECT CAST(name AS CHAR) AS name FROM holdfast ORDER BY name')
     expect(rows).toEqual([{ name: 'lock:a' }, { name: 'lock:b' }])
+  })
+
+  test('a batch skips a locked row, and writes the others', async () => {
+    const { root, address } = await startNode()
+    const backend = forTest(createMysqlBackend(parseMysqlUrl(address), 60_000))
+    const names = await holdEach(backend, 'batch', 10)
+    await root.query('BEGIN')
+    await root.query("SELECT 1 FROM holdfast WHERE name = 'batch-0' FOR UPDATE")
+    const [blocked, ...others] = releaseEach(backend, names)
+    expect(await Promise.all(others)).not.toContain(false)
+    await root.query('ROLLBACK')
+    expect(await blocked).toBe(true)
+    const [[row]] = await root.query<RowDataPacket[]>("SHOW GLOBAL STATUS LIKE 'Com_update'")
+    expect(Number(row!['Value'])).toBeLessThan(others.length)
   })
 
   test('a node without the function that the check uses is accepted', async () => {
