@@ -26,10 +26,14 @@ import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
+import { RequestBatcher } from '../cas/batch.ts'
+import { InterruptedBatchError } from '../cas/interrupted-batch-error.ts'
 import type { PooledStore } from '../cas/pooled-store.ts'
 import { withReplyTimeout } from '../cas/request-tracker.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
+import type { UpdateReply } from './batch.ts'
+import { DUPLICATE_KEY, decodeUpdateReply, toUpdateStatement } from './batch.ts'
 import { PoolGrowth } from './pool-growth.ts'
 
 /** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
@@ -69,6 +73,14 @@ const TIMEOUT_MS = 5000
 const SERVER_SELECTION_TIMEOUT_MS = 30_000
 const CLOSE_TIMEOUT_MS = 1000
 const PAGE_SIZE = 100
+/** Leaves two of the pool's connections for the change stream and for polls. */
+const MAX_REQUESTS_IN_FLIGHT = 8
+/**
+ * The server-side time limit of a batch of writes is the largest of these. A write cannot skip a
+ * document that a transaction has locked, so the limit bounds how long such a document delays the
+ * rest of its batch. A slow server must not exceed it, because the writes are then repeated alone.
+ */
+const BATCH_TIME_LIMIT = { minMs: 250, fractionOfTimeout: 1 / 20, multipleOfLastLatency: 4 }
 /**
  * Matches updates that change `summary`, which describes the holders and the first waiter. Waiters
  * need no notification of other updates, such as renewals.
@@ -97,7 +109,7 @@ const STREAM_RETRY_MS = 1000
 /** The driver's topology types that have no writable server. */
 const NO_PRIMARY_TOPOLOGY_TYPES: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
 
-const DUPLICATE_KEY = 11_000
+const MAX_TIME_EXPIRED = 50
 const AUTHENTICATION_FAILED = 18
 /**
  * Rules that map driver errors to `BackendError` codes. Each pattern is matched against the error's
@@ -252,6 +264,20 @@ class MongoStore implements PooledStore {
    */
   shouldCloseWhenIdle = (): boolean => false
   readonly #connections: ConnectionManager<MongoConnection>
+  readonly #batcher = new RequestBatcher(
+    {
+      maxInFlight: MAX_REQUESTS_IN_FLIGHT,
+      read: (name) => this.#readDocument(name),
+      compareAndSet: (request) => this.#writeDocument(request),
+      readMany: (names) => this.#readDocuments(names),
+      compareAndSetMany: (requests) => this.#writeDocuments(requests),
+    },
+    realRuntime,
+  )
+  /** Whether the last `hello` came from a router. One hung shard would then stall a whole batch. */
+  #isSharded: boolean | undefined
+  #lastWriteLatencyMs = 0
+  readonly #timeoutMs: number
   /**
    * The server-side time limit of each operation. A write that is blocked, as by `fsyncLock` or by a
    * transaction, outlives its connection. Without a limit, each reconnect would add server threads.
@@ -284,6 +310,7 @@ class MongoStore implements PooledStore {
     timeoutMs: number,
     database?: string,
   ) {
+    this.#timeoutMs = timeoutMs
     this.#timeLimit = { maxTimeMS: Math.ceil(0.6 * timeoutMs) }
     this.#connections = new ConnectionManager(realRuntime, async (lost, closing) => {
       const client = await createClient(closing)
@@ -334,17 +361,7 @@ class MongoStore implements PooledStore {
   }
 
   read(name: string): Promise<ReadResult> {
-    return this.#withConnection(async (documents, db) => {
-      const [document, { localTime }] = await Promise.all([
-        documents.findOne({ _id: name }, this.#timeLimit),
-        this.#sendHelloAndUpdateClockOffset(db),
-      ])
-      return {
-        version: document?.version ?? '',
-        value: document?.value ?? '',
-        nowMs: localTime.getTime(),
-      }
-    })
+    return this.#batcher.read(name)
   }
 
   readSummaries(names: readonly string[]): Promise<Map<string, string>> {
@@ -360,9 +377,64 @@ class MongoStore implements PooledStore {
     })
   }
 
-  async compareAndSet(request: WriteRequest): Promise<boolean> {
+  compareAndSet(request: WriteRequest): Promise<boolean> {
+    return this.#batcher.compareAndSet(request)
+  }
+
+  #readDocument(name: string): Promise<ReadResult> {
+    return this.#withConnection(async (documents, db) => {
+      const [document, hello] = await Promise.all([
+        documents.findOne({ _id: name }, this.#timeLimit),
+        this.#sendHelloAndUpdateClockOffset(db),
+      ])
+      return toReadResult(document, hello)
+    })
+  }
+
+  #readDocuments(names: readonly string[]): Promise<ReadResult[] | undefined> {
+    return this.#withConnection(async (documents, db) => {
+      if (this.#isSharded === undefined) await this.#sendHelloAndUpdateClockOffset(db)
+      if (this.#isSharded) return undefined
+      const options = { ...this.#timeLimit, batchSize: names.length + 1 }
+      const [found, hello] = await Promise.all([
+        documents.find({ _id: { $in: names } }, options).toArray(),
+        this.#sendHelloAndUpdateClockOffset(db),
+      ])
+      const documentsByName = new Map(found.map((document) => [document._id, document]))
+      return names.map((name) => toReadResult(documentsByName.get(name), hello))
+    })
+  }
+
+  async #writeDocuments(requests: readonly WriteRequest[]): Promise<boolean[] | undefined> {
+    if (this.#isSharded || !this.checksDeadline) return undefined
+    const startedAt = realRuntime.monotonicMs()
     try {
-      return await this.#write(request)
+      const results = await this.#withConnection(async (documents, db) => {
+        if (requests[0]?.expectedVersion === '') this.#requestTtlIndex(documents)
+        const reply = await db.command({
+          update: documents.collectionName,
+          updates: requests.map((each) => toUpdateStatement(each, this.#getExpiresAt(each.ttlMs))),
+          ordered: false,
+          writeConcern: { w: 'majority', wtimeout: toWriteConcernTimeoutMs(this.#timeoutMs) },
+          maxTimeMS: this.#getBatchTimeLimitMs(),
+        })
+        return decodeUpdateReply(reply as UpdateReply, requests.length)
+      })
+      this.#lastWriteLatencyMs = realRuntime.monotonicMs() - startedAt
+      return results
+    } catch (error) {
+      const isOverTime =
+        error instanceof BackendError && getServerErrorCode(error.cause) === MAX_TIME_EXPIRED
+      throw isOverTime ? new InterruptedBatchError(error) : error
+    }
+  }
+
+  async #writeDocument(request: WriteRequest): Promise<boolean> {
+    const startedAt = realRuntime.monotonicMs()
+    try {
+      const isWritten = await this.#write(request)
+      this.#lastWriteLatencyMs = realRuntime.monotonicMs() - startedAt
+      return isWritten
     } catch (error) {
       if (request.deadlineAt === undefined || getErrorCode(error) !== 'UNKNOWN') throw error
       // A MongoDB-compatible server may lack `$expr` or `$$NOW`, which the write's deadline check
@@ -383,12 +455,7 @@ class MongoStore implements PooledStore {
     deadlineAt,
   }: WriteRequest): Promise<boolean> {
     return this.#withConnection(async (documents) => {
-      const document = {
-        version,
-        value,
-        summary,
-        expiresAt: new Date(realRuntime.monotonicMs() + this.#clockOffsetMs + ttlMs),
-      }
+      const document = { version, value, summary, expiresAt: this.#getExpiresAt(ttlMs) }
       if (expectedVersion !== '') {
         const deadlineFilter =
           deadlineAt === undefined ? {} : { $expr: { $lte: ['$$NOW', new Date(deadlineAt)] } }
@@ -399,14 +466,7 @@ class MongoStore implements PooledStore {
         )
         return matchedCount === 1
       }
-      if (!this.#hasRequestedTtlIndex) {
-        this.#hasRequestedTtlIndex = true
-        // Ignore a failure to create the TTL index: expired documents then stay, which costs only
-        // space.
-        documents
-          .createIndex({ expiresAt: 1 }, { expireAfterSeconds: TTL_INDEX_DELAY_SECONDS })
-          .catch(() => {})
-      }
+      this.#requestTtlIndex(documents)
       try {
         await documents.insertOne({ _id, ...document }, this.#timeLimit)
         return true
@@ -415,6 +475,29 @@ class MongoStore implements PooledStore {
         throw error
       }
     })
+  }
+
+  #getBatchTimeLimitMs(): number {
+    const { minMs, fractionOfTimeout, multipleOfLastLatency } = BATCH_TIME_LIMIT
+    const limitMs = Math.max(
+      minMs,
+      fractionOfTimeout * this.#timeoutMs,
+      multipleOfLastLatency * this.#lastWriteLatencyMs,
+    )
+    return Math.min(Math.ceil(limitMs), this.#timeLimit.maxTimeMS)
+  }
+
+  #getExpiresAt(ttlMs: number): Date {
+    return new Date(realRuntime.monotonicMs() + this.#clockOffsetMs + ttlMs)
+  }
+
+  #requestTtlIndex(documents: Collection<StoredDocument>): void {
+    if (this.#hasRequestedTtlIndex) return
+    this.#hasRequestedTtlIndex = true
+    // Ignore a failure to create the TTL index: expired documents then stay, which costs only space.
+    documents
+      .createIndex({ expiresAt: 1 }, { expireAfterSeconds: TTL_INDEX_DELAY_SECONDS })
+      .catch(() => {})
   }
 
   list(prefix: string, after: string): Promise<string[]> {
@@ -465,9 +548,9 @@ class MongoStore implements PooledStore {
   }
 
   reconnect(): void {
-    this.#connections.reset(
-      toMongoError(this.#topologyError ?? new Error('the server did not reply')),
-    )
+    const error = toMongoError(this.#topologyError ?? new Error('the server did not reply'))
+    this.#batcher.rejectQueued(error)
+    this.#connections.reset(error)
   }
 
   async close(): Promise<void> {
@@ -478,6 +561,7 @@ class MongoStore implements PooledStore {
         CLOSE_TIMEOUT_MS,
         new StallAwareTimerQueue(realRuntime),
       ).catch(() => {})
+    this.#batcher.rejectQueued(closedError('mongodb'))
     this.#connections.close(closedError('mongodb'))
   }
 
@@ -534,7 +618,8 @@ class MongoStore implements PooledStore {
     const sentAt = realRuntime.monotonicMs()
     const hello = (await db.command({ hello: 1 })) as unknown as HelloReply
     this.#clockOffsetMs = hello.localTime.getTime() - sentAt
-    if (hello.msg === 'isdbgrid') this.maxClockSkewMs = MAX_CLOCK_SKEW_MS
+    this.#isSharded = hello.msg === 'isdbgrid'
+    if (this.#isSharded) this.maxClockSkewMs = MAX_CLOCK_SKEW_MS
     return hello
   }
 
@@ -561,9 +646,25 @@ class MongoStore implements PooledStore {
   }
 }
 
+function toReadResult(document: StoredDocument | null | undefined, hello: HelloReply): ReadResult {
+  return {
+    version: document?.version ?? '',
+    value: document?.value ?? '',
+    nowMs: hello.localTime.getTime(),
+  }
+}
+
 function closeClient(client: MongoClient): void {
   // A failure to close gracefully leaves nothing to clean up.
   client.close(true).catch(() => {})
+}
+
+/**
+ * Returns how long a write waits for a majority. The lock client resets the connection after a
+ * quarter of the timeout. This must be earlier, or a missing majority would never be reported.
+ */
+function toWriteConcernTimeoutMs(timeoutMs: number): number {
+  return Math.ceil(timeoutMs / 5)
 }
 
 function openCollection(
@@ -571,9 +672,7 @@ function openCollection(
   timeoutMs: number,
   database: string | undefined,
 ): Pick<MongoConnection, 'db' | 'collection'> {
-  // The lock client resets the connection after a quarter of the timeout. The write concern must
-  // time out earlier, or a missing majority would never be reported.
-  const writeConcern = { w: 'majority', wtimeoutMS: Math.ceil(timeoutMs / 5) } as const
+  const writeConcern = { w: 'majority', wtimeoutMS: toWriteConcernTimeoutMs(timeoutMs) } as const
   // Override the application's BSON deserialization options.
   const bsonOptions = { raw: false, promoteValues: true, promoteLongs: true, useBigInt64: false }
   // The application's read concern or timeout could make change streams fail repeatedly.

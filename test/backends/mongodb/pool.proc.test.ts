@@ -3,6 +3,7 @@ import type { LookupFunction } from 'node:net'
 import { lookup as lookUpNow } from 'node:dns'
 import { MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { MAX_BATCH_SIZE } from '../../../src/backends/cas/batch.ts'
 import {
   createMongoBackend,
   createMongoBackendFromClient,
@@ -27,8 +28,9 @@ describe.skipIf(isMissing)('mongodb', () => {
     await acquireEach(backend, 'warm-up', 1)[0]
     await admin.command({ fsync: 1, lock: true })
     onTestFinished(async () => void (await admin.command({ fsyncUnlock: 1 })))
+    const filter = { $or: [{ 'command.insert': 'holdfast' }, { op: 'update', ns: /^shop\./ }] }
     const countWrites = async (): Promise<number> =>
-      (await admin.command({ currentOp: 1, 'command.insert': 'holdfast' }))['inprog'].length
+      (await admin.command({ currentOp: 1, ...filter }))['inprog'].length
     const results = Promise.allSettled(acquireEach(backend, 'backup', 4))
     await expect.poll(countWrites).toBeGreaterThan(0)
     backend.resetConnections!(0)
@@ -49,9 +51,9 @@ describe.skipIf(isMissing)('mongodb', () => {
     const backend = forTest(await createMongoBackendFromClient(client))
     await acquireEach(backend, 'warm-up-dns', 1)[0]
     await expect.poll(() => pendingLookups).toBe(0)
-    const results = Promise.all(acquireEach(backend, 'dns', 10))
+    const results = Promise.all(acquireEach(backend, 'dns', 10 * MAX_BATCH_SIZE))
     await expect.poll(() => pendingLookups, { interval: 1 }).toBeGreaterThan(0)
     expect(backend.resetConnections!(0)).toBe(false)
-    expect(await results).toHaveLength(10)
+    expect(await results).toHaveLength(10 * MAX_BATCH_SIZE)
   })
 })

@@ -1,0 +1,102 @@
+/** Batches on MongoDB. */
+import { MongoClient } from 'mongodb'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import type { UpdateReply } from '../../../src/backends/mongodb/batch.ts'
+import { decodeUpdateReply, toUpdateStatement } from '../../../src/backends/mongodb/batch.ts'
+import { createMongoBackend } from '../../../src/backends/mongodb/index.ts'
+import type { Backend } from '../../../src/contract.ts'
+import { holdEach, releaseEach, renewEach, testBatching } from '../../helpers/batching.ts'
+import { DatabaseServer, MONGODB } from '../../helpers/database.ts'
+import { forTest } from '../../helpers/for-test.ts'
+
+const isMissing = DatabaseServer.missing(MONGODB)
+let server: DatabaseServer
+let url: string
+let client: MongoClient
+
+beforeAll(async () => {
+  if (isMissing) return
+  server = await DatabaseServer.start({
+    ...MONGODB,
+    args: (...place) => [...MONGODB.args(...place), '--setParameter=enableTestCommands=1'],
+  })
+  url = `mongodb://127.0.0.1:${server.port}/shop`
+  client = new MongoClient(url)
+})
+afterAll(async () => {
+  await client?.close()
+  await server?.end()
+})
+
+async function openBackend(): Promise<Backend> {
+  const backend = forTest(createMongoBackend(url, 60_000))
+  await backend.execute([{ op: 'inspect', name: 'warm-up' }])[0]
+  return backend
+}
+
+async function failUpdates(mode: object | 'alwaysOn', data: object): Promise<void> {
+  const admin = client.db('admin')
+  const command = { configureFailPoint: 'failCommand', data: { failCommands: ['update'], ...data } }
+  await admin.command({ ...command, mode })
+  onTestFinished(async () => void (await admin.command({ ...command, mode: 'off' })))
+}
+
+describe.skipIf(isMissing)('mongodb', () => {
+  testBatching({
+    openBackend,
+    async countRequests() {
+      const { commands } = (await client.db('admin').command({ serverStatus: 1 }))['metrics']
+      return commands.find.total + commands.insert.total + commands.update.total
+    },
+    async lockDocument(_id) {
+      const session = client.startSession()
+      session.startTransaction()
+      const documents = client.db().collection<{ _id: string }>('holdfast')
+      await documents.updateOne({ _id }, { $set: { isLocked: true } }, { session })
+      return () => session.endSession()
+    },
+    async writeBatch(requests) {
+      const updates = requests.map((request) => toUpdateStatement(request, new Date()))
+      const reply = await client.db().command({ update: 'holdfast', updates, ordered: false })
+      return decodeUpdateReply(reply as UpdateReply, requests.length)
+    },
+  })
+
+  test.each([
+    [64, 'NOT_REPLICATED'],
+    [50, 'UNAVAILABLE'],
+  ])('without a majority (error %i), a batch renews nothing', async (code, expected) => {
+    const backend = await openBackend()
+    const names = await holdEach(backend, `majority-${code}`, 5)
+    await failUpdates('alwaysOn', { writeConcernError: { code, errmsg: 'no majority' } })
+    expect(await Promise.allSettled(renewEach(backend, names))).toMatchObject(
+      names.map(() => ({ reason: { code: expected } })),
+    )
+  })
+
+  test('a batch waits for a majority', async () => {
+    const backend = await openBackend()
+    const names = await holdEach(backend, 'profiled', 5)
+    await client.db().command({ profile: 0, slowms: -1 })
+    onTestFinished(async () => void (await client.db().command({ profile: 0, slowms: 100 })))
+    await Promise.all(renewEach(backend, names))
+    const { log } = await client.db('admin').command({ getLog: 'global' })
+    const commands = (log as string[]).filter((line) => line.includes('"update":"holdfast"'))
+    expect(commands.at(-1)).toMatch(
+      /"ordered":false,"writeConcern":\{"w":"majority","wtimeout":12000/,
+    )
+  })
+
+  test('releases that were applied by a batch that timed out are reported as releases', async () => {
+    const backend = await openBackend()
+    const names = await holdEach(backend, 'timed-out', 5)
+    await failUpdates({ times: 1 }, { writeConcernError: { code: 50, errmsg: 'time limit' } })
+    expect(await Promise.all(releaseEach(backend, names))).toEqual(names.map(() => true))
+  })
+
+  test('a server that rejects a batch gets each write alone', async () => {
+    const backend = await openBackend()
+    await failUpdates({ times: 1 }, { errorCode: 115 })
+    expect(await holdEach(backend, 'unsupported', 5)).toHaveLength(5)
+  })
+})
