@@ -96,7 +96,10 @@ function createHolderRows(holder: Participant): string[][] {
   if (isForeignOwner(holder.owner))
     return [
       ['held by', `${formatParticipantOwner(holder)}, ${token}`],
-      ['note', 'this is another etcd client, which holdfast cannot release'],
+      [
+        'note',
+        'another etcd client wrote this key, so holdfast cannot release it; stop that program, or revoke its lease with etcdctl',
+      ],
     ]
   if (isCompletedJob(holder))
     return [

@@ -48,6 +48,10 @@ export async function diagnose(
   return [
     diagnoseLatency(roundTripMs),
     checkVersion(version),
+    okDiagnostic(
+      'keys',
+      `${layout.describePrefixes()}; other etcd clients are excluded only if they use the same prefixes`,
+    ),
     leader === 0n
       ? errorDiagnostic(
           'leader',
@@ -104,9 +108,9 @@ async function checkPrefixPermissions(
       if (!(error instanceof EtcdError) || error.grpcCode !== GRPC_STATUS.permissionDenied) continue
       const advice = `etcdctl role grant-permission ROLE readwrite ${prefix} --prefix`
       diagnostics.push(
-        warningDiagnostic(
+        errorDiagnostic(
           'permissions',
-          `this user cannot write to all of ${prefix}, so locks may fail; run: ${advice}`,
+          `this user cannot write to all of ${prefix}; run: ${advice}`,
         ),
       )
     }

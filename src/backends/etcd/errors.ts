@@ -129,10 +129,11 @@ const ERROR_RULES: readonly ErrorRule[] = [
   ],
   [/too many requests|auth store is old|revision in header is old/, 'UNAVAILABLE'],
   [
-    /^(?:7|16) |^3 .*authentication failed/,
+    /^7 /,
     'PERMISSION_DENIED',
-    'check the password and the permissions',
+    'check the permissions: the role needs readwrite on holdfast/, and on any lockPrefix and electionPrefix',
   ],
+  [/^16 |^3 .*authentication failed/, 'PERMISSION_DENIED', 'check the user and the password'],
   [/^8 (?!.*message larger than max)/, 'STORE_FULL', 'compact and defragment it'],
 ]
 

@@ -89,7 +89,9 @@ export class EtcdBackend implements Backend {
           limit: LIST_PAGE_SIZE,
           keysOnly: true,
         }
-        const { kvs, more } = await this.#client.call('Range', request)
+        const { kvs, more } = await this.#client.call('Range', request).catch((error: unknown) => {
+          throw toEtcdBackendError(error)
+        })
         const names = new Set(kvs.flatMap((kv) => this.#layout.parseName(kv.key) ?? []))
         const newNames = [...names].filter(
           (name) => !listedNames.has(name) && prefixes.some((prefix) => name.startsWith(prefix)),
@@ -134,6 +136,7 @@ export class EtcdBackend implements Backend {
             await this.#queues.writeTombstone(toOwnerId(command.ref.ownerToken))
           return await this.#requests.release(command.ref, command.retainMs)
         case 'inspect':
+          this.#layout.checkIsNotKeyPath(command.name)
           return await this.#queues.inspect(command.name, command.maxWaiters)
         case 'forceRelease':
           return await this.#queues.forceRelease(command.name, command.fencingToken)

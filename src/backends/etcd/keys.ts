@@ -73,6 +73,13 @@ export class KeyLayout {
     ]
   }
 
+  /** Describes where locks and elections are stored, for operators. */
+  describePrefixes(): string {
+    return this.#recipeNamespaces
+      .map(({ namePrefix, keyPrefix }) => `${namePrefix.replace(':', 's')} under ${keyPrefix}`)
+      .join(' and ')
+  }
+
   /** The key prefixes that were set in the URL. */
   get customPrefixes(): string[] {
     return this.#recipeNamespaces.flatMap((each) => (each.parameter ? each.keyPrefix : []))
@@ -94,12 +101,29 @@ export class KeyLayout {
    * @throws BackendError `INVALID_CONFIG`
    */
   checkName(name: string): void {
+    this.checkIsNotKeyPath(name)
     const { parameter, namePrefix } = this.#getNamespace(name)
     const [character] = (parameter && /[/%]/.exec(name)) ?? []
     if (character === undefined) return
     throw new BackendError(
       'INVALID_CONFIG',
-      `etcd: the name "${stripControlChars(name.slice(namePrefix.length))}" contains "${character}", which ${parameter} does not allow, because holdfast and other etcd clients might not exclude each other. Use another character, such as ":", or move a common path into ${parameter}`,
+      `etcd: the name "${stripControlChars(name.slice(namePrefix.length))}" contains "${character}", which ${parameter} does not allow, because holdfast and other etcd clients might not exclude each other. In all clients, use another character, such as ":", or move a common path into ${parameter}`,
+    )
+  }
+
+  /**
+   * Rejects a name that repeats its prefix, as a path that was copied from a Go program does.
+   * Inspecting it would report a held lock as free.
+   *
+   * @throws BackendError `INVALID_CONFIG`
+   */
+  checkIsNotKeyPath(name: string): void {
+    const { parameter, namePrefix, keyPrefix } = this.#getNamespace(name)
+    if (!parameter || !keyPrefix.includes('/') || !name.startsWith(namePrefix + keyPrefix)) return
+    const path = stripControlChars(name.slice(namePrefix.length))
+    throw new BackendError(
+      'INVALID_CONFIG',
+      `etcd: the name "${path}" starts with ${parameter}, which holdfast adds itself; use "${path.slice(keyPrefix.length)}"`,
     )
   }
 

@@ -40,8 +40,12 @@ const TLS_FILE_PARAMETERS: ReadonlySet<string> = new Set(['ca', 'cert', 'key'])
 export function parseEtcdUrl(url: string): EtcdOptions {
   const createUrlError = createUrlErrorFactory(url)
   const parts = splitServerUrl(url, createUrlError)
-  if (!parts || !/^etcds?$/.test(parts.scheme) || parts.path.length > 1)
+  if (!parts || !/^etcds?$/.test(parts.scheme))
     throw createUrlError('this is not an etcd URL; use etcd://host:2379')
+  if (parts.path.length > 1)
+    throw createUrlError(
+      'an etcd URL has no path; use etcd://host:2379, or add ?lockPrefix=/locks/',
+    )
   const { scheme, credentials, user, password, hosts, query } = parts
   const isTls = scheme === 'etcds'
   const endpoints = parseHostList(hosts, DEFAULT_PORT, createUrlError).map(({ host, port }) => {

@@ -39,7 +39,11 @@ test('a missing permission for lockPrefix is reported with the command that gran
   for (const command of setup) await etcd.etcdctl(command.split(' '))
   const url = `etcd://app:secret@127.0.0.1:${etcd.members[0]!.port}?lockPrefix=/locks/`
   const [problem, ...others] = await diagnose(url, 'permissions')
-  expect([problem, ...others]).toMatchObject([{ severity: 'warning' }])
+  expect([problem, ...others]).toMatchObject([{ severity: 'error' }])
+  const stranger = forTest(patientLocks(url.replace('/locks/', '/other/')))
+  await expect(Array.fromAsync(stranger.list())).rejects.toMatchObject({
+    code: 'PERMISSION_DENIED',
+  })
   const command = problem!.message.split('run: etcdctl ')[1]!.replace('ROLE', 'app')
   await etcd.etcdctl(['--user=root:root', ...command.split(' ')])
   expect(await diagnose(url, 'permissions')).not.toContainEqual(problem)

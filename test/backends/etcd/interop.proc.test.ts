@@ -159,6 +159,12 @@ test('a reader under a longer prefix is a foreign key for the name above it', as
   expect(await connect().readWriteLock('team').readLock().tryAcquire()).toBeUndefined()
 })
 
+test('a path that repeats the prefix is rejected with the name to use', async () => {
+  const locks = connect()
+  await expect(locks.acquire('/locks/deploy')).rejects.toThrow('use "deploy"')
+  await expect(locks.inspect('/locks/deploy')).rejects.toThrow('use "deploy"')
+})
+
 test('a name is rejected only if it is stored under a custom prefix', async () => {
   const locks = connect()
   for (const lock of [locks.mutex('a/b'), locks.mutex('50%'), locks.election('a/b')])

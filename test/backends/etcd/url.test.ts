@@ -36,7 +36,7 @@ test.each([
   ['etcd://', 'no list of hosts'],
   ['etcd://a,,b', 'no list of hosts'],
   ['etcd://a:port', 'no list of hosts'],
-  ['etcd://a/b', 'not an etcd URL'],
+  ['etcd://a/b', 'has no path'],
   ['etcd://user@a', 'use user:password@'],
   ['etcd://:secret@a', 'use user:password@'],
   ['etcd://u:p%zz@a', 'not percent-encoded'],
