@@ -12,7 +12,7 @@ import { BackendError } from '../../errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'
 import type { Address } from '../shared/parse-url.ts'
 import { TCP_KEEP_ALIVE_MS, SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
-import { getErrorMessage } from '../../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { findPassword } from './pgpass.ts'
 import type {
@@ -26,6 +26,7 @@ import type {
 } from './client.ts'
 import { UNCONFIRMED_COMMIT_MESSAGE } from './errors.ts'
 import { openPostgresJs } from './postgres-js.ts'
+import { assertWritable } from './primary.ts'
 import { createSerialExecutor } from './serialize.ts'
 import type { PgSettings, PostgresLocation } from './url.ts'
 import { getTlsAttempts } from './url.ts'
@@ -38,6 +39,15 @@ export type ConnectionOpener = (
 
 /** The default time within which every address of a URL is tried. */
 const ALL_ADDRESSES_TRIED_MS = 5000
+
+/** Matches `postgres://a,b/database` and `?host=a,b`. */
+const URL_WITH_HOST_LIST_PATTERN = /^[^/]*\/\/(?:[^/?]*@)?[^/?@]*,[^/?@]*(?:[/?]|$)|[?&]host=[^&]*,/
+/** The errors that result when `pg` takes a list of hosts for one host name. */
+const BAD_HOST_CODES: ReadonlySet<string | undefined> = new Set([
+  'ERR_INVALID_URL',
+  'ENOTFOUND',
+  'EAI_AGAIN',
+])
 
 /** The part of a `pg` client that is used here. */
 interface PgClient {
@@ -56,6 +66,16 @@ interface PgClient {
   on(event: 'notice', listener: (notice: { routine?: string | undefined }) => void): unknown
 }
 
+/** The part of a `pg` pool that is used here. */
+interface PgPoolInternals {
+  readonly Client: new (options: object) => PgClient
+  readonly options: {
+    readonly connectionString?: string
+    readonly host?: string
+    readonly password?: unknown
+  }
+}
+
 /**
  * Returns a function that opens connections with the settings of the application's client.
  *
@@ -68,28 +88,36 @@ export function createOpener(client: PostgresLike): ConnectionOpener {
     return (events, closing) => openFromPostgresJsOptions(client, events, closing)
   if ('Client' in client && 'options' in client) {
     // A pool exposes its client class, although the type declarations omit it.
-    const { Client, options } = client as unknown as {
-      Client: new (options: object) => PgClient
-      options: { password?: unknown }
-    }
-    // Copy `password` explicitly: it is not enumerable, so spreading the pool's options omits it.
-    // Read it for each connection, because it may be rotated at run time.
-    return (events, closing) =>
-      openPg(
-        new Client({
-          ...PG_DEFAULTS,
-          ...options,
-          ...NO_QUERY_TIMEOUTS,
-          password: options.password,
-        }),
-        events,
-        closing,
-      )
+    const pool = client as unknown as PgPoolInternals
+    return (events, closing) => openFromPgPool(pool, events, closing)
   }
   const message = 'postgres() takes a pg Pool, a postgres.js instance, or a PGlite database'
   const hint =
     'query' in client ? ', but not a single Client or an HTTP driver; pass the URL instead' : ''
   throw new BackendError('INVALID_CONFIG', message + hint)
+}
+
+async function openFromPgPool(
+  { Client, options }: PgPoolInternals,
+  events: ConnectionEvents,
+  closing: AbortSignal,
+): Promise<Connection> {
+  // Copy `password` explicitly: it is not enumerable, so spreading the pool's options omits it.
+  // Read it for each connection, because it may be rotated at run time.
+  const { password, connectionString = '', host = '' } = options
+  try {
+    const client = new Client({ ...PG_DEFAULTS, ...options, ...NO_QUERY_TIMEOUTS, password })
+    return await openPg(client, events, closing)
+  } catch (error) {
+    // Check only after a failure, because the client class of `pg-native` supports such a list.
+    const hasHostList = host.includes(',') || URL_WITH_HOST_LIST_PATTERN.test(connectionString)
+    if (!hasHostList || !BAD_HOST_CODES.has(getErrorCode(error))) throw error
+    // The cause is omitted, because an invalid URL error can contain the password.
+    throw new BackendError(
+      'INVALID_CONFIG',
+      'postgres: pg cannot connect to a list of hosts; pass the URL instead of the pool, as in postgres://a,b/database',
+    )
+  }
 }
 
 /** A socket with holdfast's TCP options. `pg` itself passes only the host and the port. */
@@ -151,8 +179,7 @@ export async function connectToFirstWritableServer(
           settings.password || process.env['PGPASSWORD'] || findPassword({ ...common, ...address })
         const options = { ...common, ...address, password, ssl: tls && { ...certificates, ...tls } }
         const connection = await openWithDriver(client, options, events, attempt.signal)
-        // A standby rejects NOTIFY, in which case the next address is tried.
-        if (addresses.length > 1) await connection.query('NOTIFY holdfast')
+        if (addresses.length > 1) await assertWritable(connection)
         return connection
       } catch (error) {
         lastError = error
