@@ -7,6 +7,8 @@
  */
 import { BackendError } from '../../errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'
+import type { HostResolver } from '../shared/connect-to-host.ts'
+import { connectToHost, resolveHost } from '../shared/connect-to-host.ts'
 import { closedError } from '../shared/errors.ts'
 import { isPermanentConnectionError } from '../shared/error-mapping.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
@@ -22,12 +24,15 @@ import type {
   WatchStream,
 } from './connection.ts'
 import { openConnection } from './connection.ts'
+import { Endpoint } from './endpoint.ts'
 import { EtcdError, GRPC_STATUS, isAuthTokenRejected } from './errors.ts'
 import { LoginMonitor } from './login-monitor.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
 
-/** How long a member may take to accept a connection, before the next one is tried as well. */
-const MEMBER_STAGGER_MS = 1000
+/** How long an endpoint may take to accept a connection, before the next one is tried as well. */
+const ENDPOINT_STAGGER_MS = 1000
+/** The same for each IP address of an endpoint. */
+const MEMBER_STAGGER_MS = 500
 
 export interface ClientOptions {
   /** The URLs of one or more members: `http://host:port` or `https://host:port`. */
@@ -42,6 +47,7 @@ export interface ClientOptions {
 export interface ClientDependencies {
   readonly runtime?: Runtime
   readonly connectionFactory?: EtcdConnectionFactory
+  readonly resolveHost?: HostResolver
 }
 
 export interface AuthenticatedWatchStream extends WatchStream {
@@ -56,6 +62,7 @@ export class EtcdClient {
   readonly runtime: Runtime
   readonly #openConnection: EtcdConnectionFactory
   readonly #options: ClientOptions
+  readonly #endpoints: readonly Endpoint[]
   readonly #connectionManager: ConnectionManager<Connection>
   /** Set while a login is in flight. */
   #loginMonitor: LoginMonitor | undefined
@@ -64,8 +71,8 @@ export class EtcdClient {
   /** Resolves with the auth token, or with `undefined` while authentication is disabled. */
   #authTokenPromise: AuthTokenPromise | undefined
   /**
-   * Whether the endpoints have been checked to report the same cluster ID. The check is skipped on
-   * a reconnect, which usually means that a member is unresponsive and would delay the check.
+   * Whether the members have been checked to report the same cluster ID. The check is skipped on a
+   * reconnect, which usually means that a member is unresponsive and would delay the check.
    */
   #hasComparedClusters = false
 
@@ -73,6 +80,9 @@ export class EtcdClient {
     this.#options = options
     this.#openConnection = dependencies.connectionFactory ?? openConnection
     this.runtime = dependencies.runtime ?? realRuntime
+    this.#endpoints = options.endpoints.map(
+      (url) => new Endpoint(url, dependencies.resolveHost ?? resolveHost),
+    )
     // Start at a random endpoint, to spread clients across the members.
     this.#nextEndpointIndex = Math.floor(this.runtime.random() * options.endpoints.length)
     const isUnavailable = (error: unknown): boolean =>
@@ -143,14 +153,16 @@ export class EtcdClient {
   }
 
   async #connect(onLost: (error: BackendError) => void, closing: AbortSignal): Promise<Connection> {
-    const { endpoints } = this.#options
-    const opening = this.#connectToAnyMember(onLost, closing)
-    if (this.#hasComparedClusters || endpoints.length === 1) return opening
-    const open = (endpoint: string, signal: AbortSignal): Promise<Connection> =>
-      this.#openConnection(endpoint, this.#readTlsOptions(), () => {}, signal)
+    if (this.#hasComparedClusters)
+      return this.#connectToAnyMember((endpoint) => endpoint.resolve(), onLost, closing)
+    // The connection and the check share one lookup for each endpoint, so that the check covers the
+    // member that is used.
+    const lookups = new Map(this.#endpoints.map((endpoint) => [endpoint, endpoint.resolve()]))
+    const open = (url: string, ip: string, signal: AbortSignal): Promise<Connection> =>
+      this.#openConnection(url, this.#readTlsOptions(), () => {}, signal, ip)
     const [connection] = await Promise.all([
-      opening,
-      assertOneCluster(endpoints, open, this.runtime, closing),
+      this.#connectToAnyMember((endpoint) => lookups.get(endpoint)!, onLost, closing),
+      assertOneCluster(lookups, open, this.runtime, closing),
     ])
     this.#hasComparedClusters = !closing.aborted
     return connection
@@ -158,28 +170,22 @@ export class EtcdClient {
 
   /** Connects to the first member that accepts a connection. */
   async #connectToAnyMember(
+    getIps: (endpoint: Endpoint) => Promise<readonly string[]>,
     onLost: (error: BackendError) => void,
     closing: AbortSignal,
   ): Promise<Connection> {
-    const { endpoints } = this.#options
+    const endpoints = this.#endpoints
     const failures: string[] = []
     const connect = async (index: number, signal: AbortSignal): Promise<Connection> => {
       const endpoint = endpoints[index]!
-      const handleClose = (error: Error): void => {
-        if (!signal.aborted) onLost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
-      }
       this.#nextEndpointIndex = (index + 1) % endpoints.length
       try {
-        const connection = await this.#openConnection(
-          endpoint,
-          this.#readTlsOptions(),
-          handleClose,
-          signal,
-        )
+        const ips = await getIps(endpoint)
+        const connection = await this.#connectToEndpoint(endpoint, ips, onLost, signal)
         this.#nextEndpointIndex = (index + 1) % endpoints.length
         return connection
       } catch (error) {
-        failures.push(`${endpoint}: ${getErrorMessage(error)}`)
+        failures.push(`${endpoint.url}: ${getErrorMessage(error)}`)
         throw error
       }
     }
@@ -189,7 +195,7 @@ export class EtcdClient {
           (_, offset) => (this.#nextEndpointIndex + offset) % endpoints.length,
         ),
         connect,
-        staggerMs: MEMBER_STAGGER_MS,
+        staggerMs: ENDPOINT_STAGGER_MS,
         runtime: this.runtime,
         closing,
       })
@@ -202,6 +208,39 @@ export class EtcdClient {
     throw failures.every(isPermanentConnectionError)
       ? new EtcdError(GRPC_STATUS.unavailable, message)
       : new BackendError('UNAVAILABLE', `etcd: ${message}`)
+  }
+
+  #connectToEndpoint(
+    endpoint: Endpoint,
+    ips: readonly string[],
+    onLost: (error: BackendError) => void,
+    closing: AbortSignal,
+  ): Promise<Connection> {
+    const connect = async (ip: string, signal: AbortSignal): Promise<Connection> => {
+      const handleClose = (error: Error): void => {
+        if (!signal.aborted) onLost(new BackendError('UNAVAILABLE', `etcd: ${error.message}`))
+      }
+      endpoint.markTried(ip)
+      const tlsOptions = this.#readTlsOptions()
+      const connection = await this.#openConnection(
+        endpoint.url,
+        tlsOptions,
+        handleClose,
+        signal,
+        ip,
+      )
+      // A slow attempt can win after later ones have started.
+      endpoint.markTried(ip)
+      return connection
+    }
+    return connectToHost({
+      servers: ips,
+      connect,
+      isPermanent: (error) => isPermanentConnectionError(getErrorMessage(error)),
+      staggerMs: MEMBER_STAGGER_MS,
+      runtime: this.runtime,
+      closing,
+    })
   }
 
   /** Runs `send` with the current connection and auth token, and logs in first if necessary. */

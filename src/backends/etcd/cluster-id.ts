@@ -1,7 +1,8 @@
-/** Detects a URL whose endpoints belong to different clusters. */
+/** Detects a URL whose members belong to different clusters. */
 import { BackendError } from '../../errors.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
+import type { Endpoint } from './endpoint.ts'
 
 /**
  * How long to wait for the other members' cluster IDs after the first member has reported its own.
@@ -11,7 +12,7 @@ const SLOW_MEMBER_GRACE_MS = 500
 /** The same after a reply without a cluster ID, such as that of a member without a leader. */
 const NO_ID_GRACE_MS = 1000
 
-/** The endpoints of one URL have reported different cluster IDs. */
+/** The members of one URL have reported different cluster IDs. */
 export class MixedClustersError extends BackendError {
   constructor(count: number) {
     const problem = `the URL lists members of ${count} different clusters, and each can grant the same lock`
@@ -19,18 +20,19 @@ export class MixedClustersError extends BackendError {
   }
 }
 
-/** Opens a connection to one endpoint, which ends when `closing` aborts. */
-type EndpointConnector = (endpoint: string, closing: AbortSignal) => Promise<Connection>
+/** Opens a connection to one member, which ends when `closing` aborts. */
+type MemberConnector = (url: string, ip: string, closing: AbortSignal) => Promise<Connection>
 
 /**
- * Checks that all endpoints belong to one cluster. Each process picks an endpoint at random, so
- * endpoints of different clusters could grant the same lock twice.
+ * Checks that all addresses of all endpoints belong to one cluster. A process may use any of them,
+ * so members of different clusters could grant the same lock twice.
  *
- * @throws MixedClustersError if two endpoints report different cluster IDs.
+ * @param lookups - The IP addresses of each endpoint.
+ * @throws MixedClustersError if two members report different cluster IDs.
  */
 export async function assertOneCluster(
-  endpoints: readonly string[],
-  connect: EndpointConnector,
+  lookups: ReadonlyMap<Endpoint, Promise<readonly string[]>>,
+  connect: MemberConnector,
   runtime: Runtime,
   closing: AbortSignal,
 ): Promise<void> {
@@ -38,12 +40,18 @@ export async function assertOneCluster(
   const signal = AbortSignal.any([closing, done.signal])
   const ids = new Set<bigint>()
   await new Promise<void>((resolve) => {
-    const queries = endpoints.map(async (endpoint) => {
-      const id = await readClusterId(await connect(endpoint, signal))
+    const queryMember = async (url: string, ip: string): Promise<void> => {
+      const id = await readClusterId(await connect(url, ip, signal))
       if (ids.size === 0) runtime.after(id ? SLOW_MEMBER_GRACE_MS : NO_ID_GRACE_MS, resolve)
       if (id) ids.add(id)
-    })
+    }
     // Errors are ignored here: the main connection reports unavailable members.
+    const queries = [...lookups].map(async ([{ url }, lookup]) => {
+      const ips = await lookup
+      const isOnlyMember = lookups.size === 1 && ips.length === 1
+      if (isOnlyMember || signal.aborted) return
+      await Promise.allSettled(ips.map((ip) => queryMember(url, ip)))
+    })
     void Promise.allSettled(queries).then(() => resolve())
   })
   done.abort()

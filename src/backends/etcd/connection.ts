@@ -11,6 +11,7 @@ import type {
   SecureClientSessionOptions,
 } from 'node:http2'
 import { connect, constants } from 'node:http2'
+import { createFixedLookup } from '../shared/connect-to-host.ts'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import { EtcdError, GRPC_STATUS, grpcStatusToError } from './errors.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'
@@ -21,9 +22,6 @@ export type TlsOptions = Pick<
   SecureClientSessionOptions,
   'ca' | 'cert' | 'key' | 'rejectUnauthorized' | 'servername'
 >
-
-/** How long each resolved IP address of a member may take to accept a connection. */
-const ADDRESS_TIMEOUT_MS = 500
 
 /**
  * The HTTP/2 flow-control window of the connection and of each stream. With the default of 64 kB,
@@ -73,12 +71,14 @@ export interface Connection {
  * @param endpoint - `http://host:port` or `https://host:port`.
  * @param onLost - Called when an established connection closes.
  * @param closing - Closes the connection, even while it is being opened. In-flight calls fail.
+ * @param ip - The address of the member. If omitted, Node resolves the host of `endpoint`.
  */
 export type EtcdConnectionFactory = (
   endpoint: string,
   tlsOptions: TlsOptions,
   onLost: (error: Error) => void,
   closing: AbortSignal,
+  ip?: string,
 ) => Promise<Connection>
 
 export const openConnection: EtcdConnectionFactory = async (
@@ -86,10 +86,11 @@ export const openConnection: EtcdConnectionFactory = async (
   tlsOptions,
   onLost,
   closing,
+  ip,
 ) => {
   const options = {
     ...SERVER_SOCKET_OPTIONS,
-    autoSelectFamilyAttemptTimeout: ADDRESS_TIMEOUT_MS,
+    ...(ip === undefined ? {} : { lookup: createFixedLookup(ip) }),
     settings: { initialWindowSize: RECEIVE_WINDOW_BYTES },
     ...tlsOptions,
   }

@@ -138,8 +138,10 @@ export class Cluster implements Site {
       const own = faults.filter(({ node }) => node === undefined || node === index)
       return new Wire(inbox, this.#world, random(3, index), own, { silenceMs })
     })
-    const open: EtcdConnectionFactory = (endpoint, _, lost, closing) => {
-      const index = this.#members.findIndex((member) => member.endpoint === endpoint)
+    // The host of each member's endpoint serves as its IP address.
+    const ips = this.#members.map(({ endpoint }) => new URL(endpoint).hostname)
+    const open: EtcdConnectionFactory = (_url, _tls, lost, closing, ip) => {
+      const index = ips.indexOf(ip!)
       const [member, { EtcdError }] = [this.#members[index]!, this.#library]
       return SimulatedConnection.open(
         this,
@@ -151,8 +153,18 @@ export class Cluster implements Site {
         closing,
       )
     }
-    const endpoints = this.#members.map(({ endpoint }) => endpoint)
-    const client = new this.#library.EtcdClient({ endpoints }, { runtime, connectionFactory: open })
+    // Some processes know all members by one name, whose records the DNS server rotates.
+    const dns = random(5)
+    const isByName = dns.chance(0.25)
+    const resolveHost = async (host: string): Promise<string[]> => {
+      const start = dns.whole(0, ips.length - 1)
+      return isByName ? [...ips.slice(start), ...ips.slice(0, start)] : [host]
+    }
+    const endpoints = isByName ? ['http://etcd'] : this.#members.map(({ endpoint }) => endpoint)
+    const client = new this.#library.EtcdClient(
+      { endpoints },
+      { runtime, connectionFactory: open, resolveHost },
+    )
     return { backend: new this.#library.EtcdBackend(client), wires }
   }
 

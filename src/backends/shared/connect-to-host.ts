@@ -1,0 +1,148 @@
+/**
+ * Connects to a host name that may stand for several servers, as a headless service does in
+ * Kubernetes.
+ *
+ * Node moves on to the next IP address of a name only if the TCP connection fails. The kernel of a
+ * hung server still accepts connections, so every reconnect would lead to that server again.
+ */
+import dns from 'node:dns'
+import type { LookupFunction } from 'node:net'
+import { isIP } from 'node:net'
+import { BackendError } from '../../errors.ts'
+import { nextTick } from '../../runtime/next-tick.ts'
+import type { Timer } from '../../runtime/runtime.ts'
+import { realRuntime } from '../../runtime/runtime.ts'
+import type { ConnectToFirstOptions } from './connect-to-first.ts'
+import { connectToFirst } from './connect-to-first.ts'
+
+/** How long one IP address of a name may take before the next one is tried in parallel. */
+const IP_STAGGER_MS = 1000
+
+/** Returns the IP addresses of a host in order of preference, at least one. */
+export type HostResolver = (host: string) => Promise<readonly string[]>
+
+/**
+ * Resolves a host as `net.connect` does. IPv4 and IPv6 addresses alternate (RFC 8305), so that an
+ * unreachable family delays a connection only once.
+ *
+ * @param family - 4 or 6 for one IP version, or 0 for both.
+ */
+export async function resolveHost(host: string, family = 0): Promise<readonly string[]> {
+  if (isIP(host)) return [host]
+  const hints = process.platform === 'win32' || family !== 0 ? 0 : dns.ADDRCONFIG
+  const records = await new Promise<dns.LookupAddress[]>((resolve, reject) =>
+    dns.lookup(host, { all: true, family, hints }, (error, all) =>
+      error ? reject(error) : resolve(all),
+    ),
+  )
+  const ips = [...new Set(records.map(({ address }) => address))]
+  const preferred = ips.filter((ip) => isIP(ip) === records[0]?.family)
+  const others = ips.filter((ip) => !preferred.includes(ip))
+  return ips.flatMap((_, index) => [preferred[index], others[index]].flatMap((ip) => ip ?? []))
+}
+
+/**
+ * Returns a `lookup` option that connects a socket to `ip`. The socket keeps its host name, which
+ * TLS needs for SNI and to verify the certificate.
+ */
+export function createFixedLookup(ip: string): LookupFunction {
+  const family = isIP(ip)
+  return (_host, { all }, callback) =>
+    nextTick(() => callback(null, all ? [{ address: ip, family }] : ip, family))
+}
+
+export interface ConnectToHostOptions<Connection> extends ConnectToFirstOptions<
+  string,
+  Connection
+> {
+  /** Whether a retry cannot fix an error of `connect`, such as a wrong password. */
+  readonly isPermanent: (error: unknown) => boolean
+}
+
+/**
+ * Like `connectToFirst`, for the IP addresses of one host.
+ *
+ * @throws The most informative error: a permanent one, or else one from a server that was reached,
+ *   or else an AggregateError. For `localhost`, a refusal on `::1` must not hide a wrong password.
+ */
+export async function connectToHost<Connection>(
+  options: ConnectToHostOptions<Connection>,
+): Promise<Connection> {
+  const { servers, staggerMs, runtime, isPermanent } = options
+  options.closing.throwIfAborted()
+  const closing = new AbortController()
+  options.closing.addEventListener('abort', () => closing.abort(options.closing.reason))
+  let giveUpTimer: Timer | undefined
+  const connect = (ip: string, signal: AbortSignal): Promise<Connection> =>
+    options.connect(ip, signal).catch((error: unknown) => {
+      // The other addresses get their turn, but a silent one must not hide a permanent error.
+      if (!signal.aborted && isPermanent(error))
+        giveUpTimer ??= runtime.after(staggerMs * servers.length, () => closing.abort(error))
+      throw error
+    })
+  try {
+    return await connectToFirst({ ...options, connect, closing: closing.signal })
+  } catch (error) {
+    if (closing.signal.aborted) throw error
+    const errors: unknown[] = (error as AggregateError).errors
+    if (errors.length === 1) throw errors[0]
+    throw (
+      errors.find(isPermanent) ??
+      errors.find((each) => getDriverError(each)?.syscall !== 'connect') ??
+      new AggregateError(errors.map(getDriverError))
+    )
+  } finally {
+    giveUpTimer?.cancel()
+  }
+}
+
+/** The options of a driver that select its server, as in `net.connect`. */
+export interface HostOptions {
+  readonly host?: string | undefined
+  readonly family?: number | undefined
+  readonly path?: string | undefined
+  readonly lookup?: LookupFunction | undefined
+}
+
+/** The socket options for one attempt of `openFirstAddress`. Empty if no name was resolved. */
+export interface AddressOptions {
+  readonly lookup?: LookupFunction
+}
+
+export interface OpenFirstAddressOptions<Connection> {
+  readonly server: HostOptions
+  /**
+   * Opens a connection. If the host has several addresses, it must wait for a reply from the
+   * server, because a hung server still accepts the connection.
+   */
+  readonly open: (
+    address: AddressOptions,
+    closing: AbortSignal,
+    hasSeveralAddresses: boolean,
+  ) => Promise<Connection>
+  /** Classifies errors: all codes except `UNAVAILABLE` are permanent. */
+  readonly toBackendError: (error: unknown) => BackendError
+  readonly closing: AbortSignal
+}
+
+/** Resolves a driver's host, and connects to the first address that replies. */
+export async function openFirstAddress<Connection>(
+  options: OpenFirstAddressOptions<Connection>,
+): Promise<Connection> {
+  const { server, open, toBackendError, closing } = options
+  const { host, family, path, lookup } = server
+  if (!host || isIP(host) || path || lookup) return open({}, closing, false)
+  const ips = await resolveHost(host, family)
+  return connectToHost({
+    servers: ips,
+    connect: (ip, signal) => open({ lookup: createFixedLookup(ip) }, signal, ips.length > 1),
+    isPermanent: (error) => toBackendError(error).code !== 'UNAVAILABLE',
+    staggerMs: IP_STAGGER_MS,
+    runtime: realRuntime,
+    closing,
+  })
+}
+
+function getDriverError(error: unknown): { readonly syscall?: string } | undefined {
+  return (error instanceof BackendError ? error.cause : error) as object | undefined
+}
