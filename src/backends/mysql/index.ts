@@ -527,6 +527,7 @@ class MysqlStore implements PooledStore {
     const pool = await ConnectionPool.open({
       connectionOptions,
       closing,
+      toBackendError: toMysqlError,
       // Discard the connection after a client-side error, because a late reply could be mistaken
       // for the reply to the next statement.
       isFatalError: (error) => !isServerError(error) || isStaleConnectionError(error),

@@ -8,6 +8,9 @@ import type { Socket } from 'node:net'
 import { connect } from 'node:net'
 import type { Connection, PoolOptions } from 'mysql2'
 import { realRuntime } from '../../runtime/runtime.ts'
+import type { BackendError } from '../../errors.ts'
+import type { AddressOptions } from '../shared/connect-to-host.ts'
+import { openFirstAddress } from '../shared/connect-to-host.ts'
 import { SERVER_SOCKET_OPTIONS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
 import { loadMysqlDriver } from '../shared/load-driver.ts'
 
@@ -50,6 +53,7 @@ export interface ConnectionPoolOptions {
   readonly connectionOptions: PoolOptions
   /** Aborts when the pool is abandoned. Its owner must then reject the unfinished statements. */
   readonly closing: AbortSignal
+  readonly toBackendError: (error: unknown) => BackendError
   /** Whether a statement's error makes its connection unusable. */
   readonly isFatalError: (error: unknown) => boolean
   /** Called when an open connection has ended, with the number of those that remain. */
@@ -60,6 +64,7 @@ export interface ConnectionPoolOptions {
 
 export class ConnectionPool {
   readonly #options: ConnectionPoolOptions
+  readonly #address: AddressOptions
   /** All sockets, including those that are still connecting. */
   readonly #sockets = new Set<Partial<Socket>>()
   readonly #idle: Connection[] = []
@@ -68,16 +73,25 @@ export class ConnectionPool {
   #connectingCount = 0
   #growthPausedUntil = -Infinity
 
-  private constructor(options: ConnectionPoolOptions) {
+  private constructor(options: ConnectionPoolOptions, address: AddressOptions) {
     this.#options = options
+    this.#address = address
     options.closing.addEventListener('abort', () => this.#abandon())
   }
 
-  /** Creates a pool, and opens its first connection. */
-  static async open(options: ConnectionPoolOptions): Promise<ConnectionPool> {
-    const pool = new ConnectionPool(options)
-    await pool.#addConnection()
-    return pool
+  /** Creates a pool, and opens its first connection. Later ones use the same IP address. */
+  static open(options: ConnectionPoolOptions): Promise<ConnectionPool> {
+    const { host = 'localhost', socketPath, stream } = options.connectionOptions
+    return openFirstAddress({
+      server: stream ? {} : { host, path: socketPath },
+      async open(address, closing) {
+        const pool = new ConnectionPool({ ...options, closing }, address)
+        await pool.#addConnection()
+        return pool
+      },
+      toBackendError: options.toBackendError,
+      closing: options.closing,
+    })
   }
 
   /** Whether statements are queued for a connection. */
@@ -170,7 +184,7 @@ export class ConnectionPool {
     closing.throwIfAborted()
     let socket: Partial<Socket> = {}
     const stream = (driverOptions: unknown): Partial<Socket> => {
-      socket = openSocket(connectionOptions, driverOptions)
+      socket = openSocket(connectionOptions, this.#address, driverOptions)
       this.#sockets.add(socket)
       socket.once?.('close', () => this.#sockets.delete(socket))
       // The client keeps the process alive while a caller waits. A connection must not.
@@ -221,10 +235,16 @@ export class ConnectionPool {
 }
 
 /** Opens a socket to the server, or the application's own transport if it has one. */
-function openSocket(options: PoolOptions, driverOptions: unknown): Partial<Socket> {
+function openSocket(
+  options: PoolOptions,
+  address: AddressOptions,
+  driverOptions: unknown,
+): Partial<Socket> {
   const { host = 'localhost', port = 3306, socketPath, stream } = options
   if (stream) return typeof stream === 'function' ? stream(driverOptions) : stream
   return connect(
-    socketPath === undefined ? { ...SERVER_SOCKET_OPTIONS, host, port } : { path: socketPath },
+    socketPath === undefined
+      ? { ...SERVER_SOCKET_OPTIONS, ...address, host, port }
+      : { path: socketPath },
   )
 }

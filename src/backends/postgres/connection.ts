@@ -10,6 +10,8 @@ import type { PostgresDriverModule } from '../shared/load-driver.ts'
 import { loadPostgresDriver } from '../shared/load-driver.ts'
 import { BackendError } from '../../errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'
+import type { AddressOptions } from '../shared/connect-to-host.ts'
+import { openFirstAddress } from '../shared/connect-to-host.ts'
 import type { Address } from '../shared/parse-url.ts'
 import { TCP_KEEP_ALIVE_MS, SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
@@ -24,7 +26,7 @@ import type {
   PostgresJs,
   PostgresLike,
 } from './client.ts'
-import { UNCONFIRMED_COMMIT_MESSAGE } from './errors.ts'
+import { UNCONFIRMED_COMMIT_MESSAGE, toPostgresBackendError } from './errors.ts'
 import { openPostgresJs } from './postgres-js.ts'
 import { assertWritable } from './primary.ts'
 import { createSerialExecutor } from './serialize.ts'
@@ -122,9 +124,16 @@ async function openFromPgPool(
 
 /** A socket with holdfast's TCP options. `pg` itself passes only the host and the port. */
 class PgSocket extends Socket {
+  readonly #options: AddressOptions
+
+  constructor(options: AddressOptions) {
+    super()
+    this.#options = options
+  }
+
   override connect(...[port, host]: never[]): this {
     return typeof port === 'number'
-      ? super.connect({ ...SERVER_SOCKET_OPTIONS, port, host: host! })
+      ? super.connect({ ...SERVER_SOCKET_OPTIONS, ...this.#options, port, host: host! })
       : super.connect(port!)
   }
 }
@@ -168,7 +177,11 @@ export async function connectToFirstWritableServer(
   const certificates = Object.fromEntries(
     tlsFiles.map(([option, path]) => [option, readFileSync(path)]),
   )
-  const connect = async (address: Address, signal: AbortSignal): Promise<Connection> => {
+  const negotiateTls = async (
+    address: Address,
+    socketOptions: AddressOptions,
+    signal: AbortSignal,
+  ): Promise<Connection> => {
     let lastError: unknown
     for (const tls of address.host.startsWith('/') ? [false as const] : tlsAttempts) {
       signal.throwIfAborted()
@@ -178,9 +191,8 @@ export async function connectToFirstWritableServer(
         const password =
           settings.password || process.env['PGPASSWORD'] || findPassword({ ...common, ...address })
         const options = { ...common, ...address, password, ssl: tls && { ...certificates, ...tls } }
-        const connection = await openWithDriver(client, options, events, attempt.signal)
-        if (addresses.length > 1) await assertWritable(connection)
-        return connection
+        const socket = new PgSocket(socketOptions)
+        return await openWithDriver(client, options, socket, events, attempt.signal)
       } catch (error) {
         lastError = error
         attempt.abort()
@@ -191,6 +203,17 @@ export async function connectToFirstWritableServer(
     }
     throw lastError
   }
+  const connect = (address: Address, hostClosing: AbortSignal): Promise<Connection> =>
+    openFirstAddress({
+      server: address.host.startsWith('/') ? {} : address,
+      async open(socketOptions, signal, hasSeveralAddresses) {
+        const connection = await negotiateTls(address, socketOptions, signal)
+        if (addresses.length > 1 || hasSeveralAddresses) await assertWritable(connection)
+        return connection
+      },
+      toBackendError: toPostgresBackendError,
+      closing: hostClosing,
+    })
   try {
     const staggerMs = timeoutMs / addresses.length
     return await connectToFirst({
@@ -208,16 +231,17 @@ export async function connectToFirstWritableServer(
 function openWithDriver(
   { pg, postgres }: PostgresDriverModule,
   options: ConnectionOptions,
+  socket: Socket,
   events: ConnectionEvents,
   closing: AbortSignal,
 ): Promise<Connection> {
-  if (postgres) return openPostgresJs(postgres, options, new PgSocket(), events, closing)
+  if (postgres) return openPostgresJs(postgres, options, socket, events, closing)
   // Pass a socket instance as `stream`, because older `pg` versions do not accept a factory
   // function. `createOpener` omits this option when it copies a pool's options, because the pool
   // may have its own transport, such as a WebSocket.
   const pgOptions: object = {
     ...PG_DEFAULTS,
-    stream: new PgSocket(),
+    stream: socket,
     fallback_application_name: 'holdfast',
     ...options,
   }

@@ -9,6 +9,8 @@
 import { createHash } from 'node:crypto'
 import { BackendError } from '../../errors.ts'
 import { connectToFirst } from '../shared/connect-to-first.ts'
+import type { HostOptions } from '../shared/connect-to-host.ts'
+import { openFirstAddress } from '../shared/connect-to-host.ts'
 import { SETUP_TIMEOUT_MS, TCP_KEEP_ALIVE_MS } from '../shared/connection-manager.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
@@ -197,8 +199,9 @@ interface IoRedisConnection extends IoRedisLike {
   duplicate(...options: object[]): unknown
   /** Absent on a cluster client. */
   readonly stream?: { unref(): void; cork(): void; uncork(): void }
-  readonly options?: {
+  readonly options?: HostOptions & {
     readonly db?: number
+    readonly tls?: HostOptions
     readonly Connector?: unknown
     readonly slotsRefreshTimeout?: number
     /** The options for each node. Only on a cluster client. */
@@ -252,27 +255,27 @@ const IO_REDIS_CLUSTER_OVERRIDES: object = {
 /** How long a cluster node may take to connect and report the slots, before the next is asked. */
 const SLOTS_TIMEOUT_MS = 1000
 
+function throwRedisBackendError(error: unknown): never {
+  throw toRedisBackendError(error)
+}
+
 function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
   const { options = {}, isCluster = false } = client
-  const open = (
-    events: ConnectionEvents,
-    closing: AbortSignal,
-    slotsRefreshTimeout?: number,
-  ): Promise<Connection> => {
-    const nodeOptions = {
-      ...IO_REDIS_OVERRIDES,
-      ...(options.Connector ? {} : { Connector: SocketConnector }),
-    }
-    const connection = isCluster
-      ? // ioredis 5 drops the password and TLS options unless they are repeated.
-        client.duplicate([], {
-          ...IO_REDIS_CLUSTER_OVERRIDES,
-          slotsRefreshTimeout,
-          redisOptions: { ...options.redisOptions, ...nodeOptions },
-        })
-      : client.duplicate({ ...nodeOptions, db: 0 })
-    return openIoRedis(connection as IoRedisConnection, events, closing, options.db)
+  const nodeOptions = {
+    ...IO_REDIS_OVERRIDES,
+    ...(options.Connector ? {} : { Connector: SocketConnector }),
   }
+  const openServer = (events: ConnectionEvents, closing: AbortSignal): Promise<Connection> =>
+    openFirstAddress({
+      // A custom connector chooses the server itself.
+      server: options.Connector ? {} : { ...options, ...options.tls },
+      async open(address, signal) {
+        const connection = client.duplicate({ ...nodeOptions, ...address, db: 0 })
+        return openIoRedis(connection as IoRedisConnection, events, signal, options.db)
+      },
+      toBackendError: toRedisBackendError,
+      closing,
+    }).catch(throwRedisBackendError)
   /**
    * A short timeout skips an unresponsive node quickly, but fails if all nodes are slow. So it is
    * doubled after each timeout.
@@ -283,14 +286,20 @@ function adaptIoRedis(client: IoRedisConnection): RedisConnectionFactory {
   ): Promise<Connection> => {
     for (let timeoutMs = options.slotsRefreshTimeout ?? SLOTS_TIMEOUT_MS; ; timeoutMs *= 2) {
       try {
-        return await open(events, closing, timeoutMs)
+        // ioredis 5 drops the password and TLS options unless they are repeated.
+        const connection = client.duplicate([], {
+          ...IO_REDIS_CLUSTER_OVERRIDES,
+          slotsRefreshTimeout: timeoutMs,
+          redisOptions: { ...options.redisOptions, ...nodeOptions },
+        })
+        return await openIoRedis(connection as IoRedisConnection, events, closing, options.db)
       } catch (error) {
         const isTimeout = /\btimeout\b/.test(getErrorMessage(error))
         if (!isTimeout || closing.aborted || timeoutMs >= SETUP_TIMEOUT_MS) throw error
       }
     }
   }
-  return { isCluster, open: isCluster ? openCluster : open }
+  return { isCluster, open: isCluster ? openCluster : openServer }
 }
 
 const createIoRedisRunner =
@@ -343,9 +352,10 @@ async function openIoRedis(
   try {
     await connection.connect()
     if (!connection.isCluster) await selectDatabase(database, (...args) => connection.call(...args))
-    connection.on('end', () =>
-      events.lost(toRedisBackendError(lastError ?? new Error('the connection was lost'))),
-    )
+    connection.on('end', () => {
+      if (closing.aborted) return
+      events.lost(toRedisBackendError(lastError ?? new Error('the connection was lost')))
+    })
   } catch (error) {
     throw error instanceof BackendError ? error : toRedisBackendError(lastError ?? error)
   }
@@ -405,7 +415,7 @@ interface NodeRedisConnection extends NodeRedisLike {
   connect(): Promise<unknown>
   duplicate(overrides?: object): unknown
   /** Absent on a cluster client. */
-  readonly options?: { readonly database?: number; readonly socket?: object }
+  readonly options?: { readonly database?: number; readonly socket?: HostOptions }
   subscribe(channel: string, listener: (payload: string) => void): Promise<unknown>
   destroy?(): void
   disconnect?(): unknown
@@ -433,8 +443,19 @@ const createNodeRedisRunner =
   }
 
 function adaptNodeRedis(client: NodeRedisConnection): RedisConnectionFactory {
-  if (!client.nodeClient)
-    return { isCluster: false, open: (events, closing) => openNodeRedis(client, events, closing) }
+  const openServer = (events: ConnectionEvents, closing: AbortSignal): Promise<Connection> =>
+    openFirstAddress({
+      server: client.options?.socket ?? {},
+      async open(address, signal, hasSeveralAddresses) {
+        const connection = await openNodeRedis(client, events, signal, { socket: address })
+        // node-redis may report a connection as ready before the server has sent a byte.
+        if (hasSeveralAddresses) await connection.sendToPrimaries('PING')
+        return connection
+      },
+      toBackendError: toRedisBackendError,
+      closing,
+    }).catch(throwRedisBackendError)
+  if (!client.nodeClient) return { isCluster: false, open: openServer }
   return {
     isCluster: true,
     open: (events, closing) => openNodeRedisCluster(client, events, closing),
@@ -484,20 +505,21 @@ async function openNodeRedis(
   client: NodeRedisConnection,
   events: ConnectionEvents,
   closing: AbortSignal,
-  clusterOverrides: object = {},
+  extraOptions: { readonly socket?: object; readonly [option: string]: unknown } = {},
 ): Promise<Connection> {
   const socket = {
     connectTimeout: SETUP_TIMEOUT_MS,
     ...client.options?.socket,
+    ...extraOptions.socket,
     socketTimeout: undefined,
     reconnectStrategy: false,
   }
   const overrides = {
-    socket,
     keyPrefix: '',
     commandOptions: {},
     legacyMode: false,
-    ...clusterOverrides,
+    ...extraOptions,
+    socket,
   }
   const database = client.options?.database ?? 0
   const connection = client.duplicate(
@@ -509,7 +531,7 @@ async function openNodeRedis(
   let isReady = false
   connection.on('error', (error: Error) => {
     // An error of an open client is ignored, because a cluster reconnects to its nodes by itself.
-    if (isReady && !connection.isOpen) events.lost(toRedisBackendError(error))
+    if (isReady && !connection.isOpen && !closing.aborted) events.lost(toRedisBackendError(error))
   })
   closing.addEventListener('abort', () => connection.isOpen && close())
   // Pending calls keep the process alive. An idle connection must not.

@@ -1,5 +1,5 @@
 /** Opens sockets for ioredis, whose built-in connector does not report why it failed. */
-import type { Socket } from 'node:net'
+import type { LookupFunction, Socket } from 'node:net'
 import { connect } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
@@ -13,6 +13,7 @@ interface SocketOptions {
   readonly host?: string
   readonly port?: number
   readonly family?: number
+  readonly lookup?: LookupFunction
   readonly tls?: object
 }
 
@@ -31,10 +32,10 @@ export class SocketConnector {
 
   /** Resolves when the connection is open. */
   connect(): Promise<Socket> {
-    const { path, host, port, family, tls } = this.#options
+    const { path, host, port, family, lookup, tls } = this.#options
     const options = {
       ...SERVER_SOCKET_OPTIONS,
-      ...(path ? { path } : { host, port, family }),
+      ...(path ? { path } : { host, port, family, lookup }),
       ...tls,
     } as {
       port: number
