@@ -11,7 +11,7 @@ import type {
   SecureClientSessionOptions,
 } from 'node:http2'
 import { connect, constants } from 'node:http2'
-import { createFixedLookup } from '../shared/connect-to-host.ts'
+import { createFixedLookup } from '../../runtime/dns.ts'
 import { SERVER_SOCKET_OPTIONS } from '../shared/connection-manager.ts'
 import { EtcdError, GRPC_STATUS, grpcStatusToError } from './errors.ts'
 import type { Method, RpcRequest, RpcResponse } from './rpc.ts'

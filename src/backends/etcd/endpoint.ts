@@ -1,5 +1,5 @@
 /** One host and port of an etcd URL. Its name may resolve to several members. */
-import type { HostResolver } from '../shared/connect-to-host.ts'
+import type { HostResolver } from '../../runtime/dns.ts'
 
 export class Endpoint {
   /** `http://host:port` or `https://host:port`. */

@@ -5,11 +5,9 @@
  * Node moves on to the next IP address of a name only if the TCP connection fails. The kernel of a
  * hung server still accepts connections, so every reconnect would lead to that server again.
  */
-import dns from 'node:dns'
-import type { LookupFunction } from 'node:net'
-import { isIP } from 'node:net'
 import { BackendError } from '../../errors.ts'
-import { nextTick } from '../../runtime/next-tick.ts'
+import type { LookupFunction } from '../../runtime/dns.ts'
+import { createFixedLookup, isHostName, resolveHost } from '../../runtime/dns.ts'
 import type { Timer } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import type { ConnectToFirstOptions } from './connect-to-first.ts'
@@ -17,39 +15,6 @@ import { connectToFirst } from './connect-to-first.ts'
 
 /** How long one IP address of a name may take before the next one is tried in parallel. */
 const IP_STAGGER_MS = 1000
-
-/** Returns the IP addresses of a host in order of preference, at least one. */
-export type HostResolver = (host: string) => Promise<readonly string[]>
-
-/**
- * Resolves a host as `net.connect` does. IPv4 and IPv6 addresses alternate (RFC 8305), so that an
- * unreachable family delays a connection only once.
- *
- * @param family - 4 or 6 for one IP version, or 0 for both.
- */
-export async function resolveHost(host: string, family = 0): Promise<readonly string[]> {
-  if (isIP(host)) return [host]
-  const hints = process.platform === 'win32' || family !== 0 ? 0 : dns.ADDRCONFIG
-  const records = await new Promise<dns.LookupAddress[]>((resolve, reject) =>
-    dns.lookup(host, { all: true, family, hints }, (error, all) =>
-      error ? reject(error) : resolve(all),
-    ),
-  )
-  const ips = [...new Set(records.map(({ address }) => address))]
-  const preferred = ips.filter((ip) => isIP(ip) === records[0]?.family)
-  const others = ips.filter((ip) => !preferred.includes(ip))
-  return ips.flatMap((_, index) => [preferred[index], others[index]].flatMap((ip) => ip ?? []))
-}
-
-/**
- * Returns a `lookup` option that connects a socket to `ip`. The socket keeps its host name, which
- * TLS needs for SNI and to verify the certificate.
- */
-export function createFixedLookup(ip: string): LookupFunction {
-  const family = isIP(ip)
-  return (_host, { all }, callback) =>
-    nextTick(() => callback(null, all ? [{ address: ip, family }] : ip, family))
-}
 
 export interface ConnectToHostOptions<Connection> extends ConnectToFirstOptions<
   string,
@@ -131,7 +96,7 @@ export async function openFirstAddress<Connection>(
 ): Promise<Connection> {
   const { server, open, toBackendError, closing } = options
   const { host, family, path, lookup } = server
-  if (!host || isIP(host) || path || lookup) return open({}, closing, false)
+  if (!host || !isHostName(host) || path || lookup) return open({}, closing, false)
   const ips = await resolveHost(host, family)
   return connectToHost({
     servers: ips,

@@ -1,6 +1,7 @@
 import dns from 'node:dns'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import { connectToHost, resolveHost } from '../../../src/backends/shared/connect-to-host.ts'
+import { connectToHost } from '../../../src/backends/shared/connect-to-host.ts'
+import { resolveHost } from '../../../src/runtime/dns.ts'
 import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { getErrorMessage } from '../../../src/util/error-info.ts'
 
