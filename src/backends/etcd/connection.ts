@@ -217,22 +217,28 @@ class Http2Connection implements Connection {
 /** Reassembles length-prefixed gRPC messages from HTTP/2 data chunks. */
 class FrameDecoder {
   readonly #onMessage: (bytes: Buffer) => void
-  #buffered: Buffer = Buffer.alloc(0)
+  /** The start of an incomplete frame. It is copied only once, when the frame is complete. */
+  #chunks: Buffer[] = []
+  #missingBytes = 0
 
   constructor(onMessage: (bytes: Buffer) => void) {
     this.#onMessage = onMessage
   }
 
   push(bytes: Buffer): void {
-    let buffered = this.#buffered.length === 0 ? bytes : Buffer.concat([this.#buffered, bytes])
+    this.#chunks.push(bytes)
+    this.#missingBytes -= bytes.length
+    if (this.#missingBytes > 0) return
+    let buffered = this.#chunks.length === 1 ? bytes : Buffer.concat(this.#chunks)
     while (buffered.length >= FRAME_HEADER_BYTES) {
       if (buffered[0] !== 0)
         throw new Error('gRPC: received a compressed message, but compression is disabled')
       const end = FRAME_HEADER_BYTES + buffered.readUInt32BE(1)
-      if (buffered.length < end) break
+      this.#missingBytes = end - buffered.length
+      if (this.#missingBytes > 0) break
       this.#onMessage(buffered.subarray(FRAME_HEADER_BYTES, end))
       buffered = buffered.subarray(end)
     }
-    this.#buffered = buffered
+    this.#chunks = buffered.length === 0 ? [] : [buffered]
   }
 }

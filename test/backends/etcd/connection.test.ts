@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import type { ServerHttp2Stream } from 'node:http2'
 import { createServer } from 'node:http2'
 import type { AddressInfo } from 'node:net'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import type { Connection } from '../../../src/backends/etcd/connection.ts'
 import { openConnection } from '../../../src/backends/etcd/connection.ts'
 import { GRPC_STATUS } from '../../../src/backends/etcd/errors.ts'
@@ -43,6 +43,19 @@ test.each([
     stream.end(Buffer.concat([RESPONSE, RESPONSE.subarray(0, -1)]))
   })
   await expect(connection.call('LeaseKeepAlive', [{}, {}])).rejects.toMatchObject({ grpcCode })
+})
+
+test('a large response is copied once, and not once for each chunk', async () => {
+  // A response with an unknown field of 2 MiB, between two small frames.
+  const large = Buffer.concat([Buffer.from('00002000057a80808001', 'hex'), Buffer.alloc(2 ** 21)])
+  const frames = Buffer.concat([RESPONSE, large, RESPONSE])
+  const connection = await connectToScript((stream) => stream.write(frames))
+  const concat = vi.spyOn(Buffer, 'concat')
+  onTestFinished(() => concat.mockRestore())
+  const responses = await connection.call('LeaseKeepAlive', [{}, {}, {}])
+  expect(responses).toMatchObject([{ ttl: 7 }, { ttl: 0 }, { ttl: 7 }])
+  const copiedBytes = concat.mock.results.map(({ value }) => (value as Buffer).length)
+  expect(copiedBytes.reduce((sum, length) => sum + length, 0)).toBeLessThan(2 * frames.length)
 })
 
 test('the server may send a megabyte without waiting for a window update', async () => {
