@@ -5,8 +5,8 @@
  *
  * 1. A caller that waits for a name holds only names that sort before it. This prevents deadlock,
  *    unless the caller already held one of the names.
- * 2. A batch is non-blocking, so it never overtakes a waiter. If it loses a race for one name, the
- *    grants of all later names are rolled back.
+ * 2. A batch is non-blocking, so it never overtakes a waiter. If it loses a race for one name, or
+ *    stalls on one, the grants of all later names are rolled back.
  * 3. A batch contains only names that were just inspected and found free. Otherwise, each failed
  *    attempt would briefly hold free names, and make the tries of other callers fail.
  * 4. One name is acquired alone before each batch. Callers with the same first name thus queue in
@@ -19,12 +19,18 @@ import type { Client } from '../core/client.ts'
 import type { LeaseHandle } from '../core/lease.ts'
 import type { ResolvedOptions } from '../core/options.ts'
 import { ForceReleasedError, LockHeldError, UnavailableError, WaitTimeoutError } from '../errors.ts'
+import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { onAbort } from '../util/abort.ts'
 import { acquireWithEnclosingLocks, tryTentatively } from './acquire-in-context.ts'
 
 /** An inspection and a batch take two round trips, so they save nothing for fewer names. */
 const MIN_BATCH_SIZE = 3
 const MIN_LOOKAHEAD = 8
+/**
+ * A batch ends if no further name is granted for twice as long as the first grant took, and at
+ * least this long. Otherwise one blocked row would keep the free names behind it locked.
+ */
+const MIN_STALL_MS = 250
 /** An earlier lease is renewed at the end if it has used up more than this share of its TTL. */
 const MAX_USED_TTL_SHARE = 0.05
 
@@ -156,6 +162,9 @@ export class MultiAcquisition {
     const batch = new AbortController()
     const requests = this.#pending.slice(0, count)
     const granted: (LeaseHandle | undefined)[] = requests.map(() => undefined)
+    const sentAt = this.#now
+    let stallMs: number | undefined
+    let stallTimer: TimerHandle | undefined
     let keptCount = 0
     try {
       await this.#runOptimistically(requests, async (request, index) => {
@@ -165,8 +174,11 @@ export class MultiAcquisition {
           this.#leases.at(-1),
           requests[index - 1]?.name,
         )
-        if (batch.signal.aborted) this.#rollbacks.push(lease.release())
-        else granted[index] = lease
+        if (batch.signal.aborted) return void this.#rollbacks.push(lease.release())
+        granted[index] = lease
+        stallMs ??= Math.max(MIN_STALL_MS, 2 * (this.#now - sentAt))
+        stallTimer?.cancel()
+        stallTimer = this.#client.timing.timeouts.scheduleAfter(stallMs, () => batch.abort())
       })
       for (const lease of granted) {
         if (!lease || lease.loss || this.#cancellation.signal.aborted) break
@@ -175,6 +187,7 @@ export class MultiAcquisition {
         keptCount += 1
       }
     } finally {
+      stallTimer?.cancel()
       batch.abort()
       for (const lease of granted.slice(keptCount)) if (lease) this.#rollbacks.push(lease.release())
     }

@@ -53,6 +53,17 @@ test('a waiter holds only the names before the busy one, keeps its place, and re
   expect(later.settled).toBe(false)
 })
 
+test('a name whose acquire hangs does not keep the free names behind it locked', async () => {
+  const place = world({
+    plan: (op, { name }) =>
+      op === 'acquire' && name === 'lock:b' ? { requestMs: 3000 } : undefined,
+  })
+  const acquired = place.locks.acquire(['a', 'b', 'c', 'd'], { wait: '20s' })
+  await place.time.advance(500)
+  expect(await getHeldNames(place, ['a', 'b', 'c', 'd'])).toEqual(['a'])
+  expect((await place.time.runUntilSettled(acquired)).names).toEqual(['a', 'b', 'c', 'd'])
+})
+
 test('the number of inspections is linear if every name is busy', async () => {
   const { time, locks, other, calls } = world({ plan: distant })
   const names = createNames(100)
