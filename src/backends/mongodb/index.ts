@@ -80,7 +80,8 @@ const MAX_REQUESTS_IN_FLIGHT = 8
  * document that a transaction has locked, so the limit bounds how long such a document delays the
  * rest of its batch. A slow server must not exceed it, because the writes are then repeated alone.
  */
-const BATCH_TIME_LIMIT = { minMs: 250, fractionOfTimeout: 1 / 20, multipleOfLastLatency: 4 }
+const BATCH_TIME_LIMIT = { minMs: 250, fractionOfTimeout: 1 / 20, multipleOfLatency: 4 }
+const LATENCY_SAMPLE_COUNT = 8
 /**
  * Matches updates that change `summary`, which describes the holders and the first waiter. Waiters
  * need no notification of other updates, such as renewals.
@@ -276,7 +277,8 @@ class MongoStore implements PooledStore {
   )
   /** Whether the last `hello` came from a router. One hung shard would then stall a whole batch. */
   #isSharded: boolean | undefined
-  #lastWriteLatencyMs = 0
+  /** Their minimum estimates the server's speed, because some writes wait for a locked document. */
+  readonly #recentWriteLatenciesMs: number[] = []
   readonly #timeoutMs: number
   /**
    * The server-side time limit of each operation. A write that is blocked, as by `fsyncLock` or by a
@@ -420,7 +422,7 @@ class MongoStore implements PooledStore {
         })
         return decodeUpdateReply(reply as UpdateReply, requests.length)
       })
-      this.#lastWriteLatencyMs = realRuntime.monotonicMs() - startedAt
+      this.#recordWriteLatency(realRuntime.monotonicMs() - startedAt)
       return results
     } catch (error) {
       const isOverTime =
@@ -433,7 +435,7 @@ class MongoStore implements PooledStore {
     const startedAt = realRuntime.monotonicMs()
     try {
       const isWritten = await this.#write(request)
-      this.#lastWriteLatencyMs = realRuntime.monotonicMs() - startedAt
+      this.#recordWriteLatency(realRuntime.monotonicMs() - startedAt)
       return isWritten
     } catch (error) {
       if (request.deadlineAt === undefined || getErrorCode(error) !== 'UNKNOWN') throw error
@@ -477,12 +479,18 @@ class MongoStore implements PooledStore {
     })
   }
 
+  #recordWriteLatency(latencyMs: number): void {
+    if (this.#recentWriteLatenciesMs.push(latencyMs) > LATENCY_SAMPLE_COUNT)
+      this.#recentWriteLatenciesMs.shift()
+  }
+
   #getBatchTimeLimitMs(): number {
-    const { minMs, fractionOfTimeout, multipleOfLastLatency } = BATCH_TIME_LIMIT
+    const { minMs, fractionOfTimeout, multipleOfLatency } = BATCH_TIME_LIMIT
     const limitMs = Math.max(
       minMs,
       fractionOfTimeout * this.#timeoutMs,
-      multipleOfLastLatency * this.#lastWriteLatencyMs,
+      multipleOfLatency *
+        (this.#recentWriteLatenciesMs.length > 0 ? Math.min(...this.#recentWriteLatenciesMs) : 0),
     )
     return Math.min(Math.ceil(limitMs), this.#timeLimit.maxTimeMS)
   }

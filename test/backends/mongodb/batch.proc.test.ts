@@ -87,6 +87,23 @@ describe.skipIf(isMissing)('mongodb', () => {
     )
   })
 
+  test('one slow write does not raise the time limit of later batches', async () => {
+    const backend = await openBackend()
+    const names = await holdEach(backend, 'outlier', 5)
+    const slowInsert = { failCommands: ['insert'], blockConnection: true, blockTimeMS: 1000 }
+    await failUpdates({ times: 1 }, slowInsert)
+    await holdEach(backend, 'slow', 1)
+    await client.db().command({ profile: 0, slowms: -1 })
+    onTestFinished(async () => void (await client.db().command({ profile: 0, slowms: 100 })))
+    await Promise.all(renewEach(backend, names))
+    const { log } = await client.db('admin').command({ getLog: 'global' })
+    const limits = (log as string[])
+      .filter((line) => line.includes('"update":"holdfast"') && line.includes('"ordered":false'))
+      .map((line) => /"maxTimeMS":(\d+)/.exec(line)?.[1])
+    // A twentieth of this backend's request timeout.
+    expect(new Set(limits)).toEqual(new Set(['3000']))
+  })
+
   test('releases that were applied by a batch that timed out are reported as releases', async () => {
     const backend = await openBackend()
     const names = await holdEach(backend, 'timed-out', 5)
