@@ -87,8 +87,8 @@ interface PendingCommand {
 }
 
 /**
- * Releases that found their request, but whose write has an unknown outcome. If a retry finds no
- * request, the first write removed it, so the release still reports success.
+ * Releases and force releases that found their request, but whose write has an unknown outcome. If
+ * a retry finds no request, the first write removed it, so the command still reports success.
  */
 const UNCONFIRMED_RELEASES = new WeakSet<Command>()
 
@@ -217,8 +217,7 @@ export class QueueDocument implements PollTarget {
     try {
       await this.#applyBatch(batch)
     } catch (error) {
-      if (error instanceof InterruptedBatchError && batch.every(isRepeatable))
-        return this.#requeue(batch)
+      if (error instanceof InterruptedBatchError) return this.#requeue(batch)
       // The commands may or may not have been applied, so retrying is up to their callers. A failed
       // poll is retried by the poll timer.
       this.#basePollIntervalMs = POLL_AFTER_ERROR_MS
@@ -259,7 +258,7 @@ export class QueueDocument implements PollTarget {
       if (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
         this.#interruptedWriteVersion = copy.version
       for (const [index, { command }] of batch.entries())
-        if (command.op === 'release' && results[index] === true) UNCONFIRMED_RELEASES.add(command)
+        if (results[index] === true) UNCONFIRMED_RELEASES.add(command)
       throw error
     }
     const mustRetry = isReadOnly
@@ -600,11 +599,6 @@ function createWorkingCopy(
   return { ...cached, now, table, isFromStoreRead, toleranceMs: isFromStoreRead ? 0 : lagMs }
 }
 
-/** Whether a command has the same result if it is repeated after its write has been applied. */
-function isRepeatable({ command }: PendingCommand): boolean {
-  return command.op !== 'forceRelease'
-}
-
 /** Returns the shortest lease that a command can start, or `Infinity` if it starts none. */
 function getShortestTtlMs(command: Command): number {
   if (command.op === 'renew') return command.ttlMs
@@ -632,6 +626,8 @@ function mustBeDurable(command: Command, result: unknown): boolean {
       return status === 'held'
     case 'release':
       return result === true || command.retainMs > 0
+    case 'forceRelease':
+      return result === true
     default:
       return false
   }
