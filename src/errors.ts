@@ -3,7 +3,7 @@
  * returns `undefined` for a busy lock, and `release` reports a lost lease in its result.
  */
 import { brandErrors } from './util/brand-errors.ts'
-import { formatCrashedHolderHint, formatDuration } from './util/format.ts'
+import { formatDuration } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
 /**
@@ -71,10 +71,9 @@ export class WaitTimeoutError extends HoldfastError {
     waitedMs: number,
     ahead?: number,
     holder?: string,
-    expiresInMs?: number,
+    expiryHint?: string,
   ) {
-    const expiry =
-      expiresInMs === undefined ? '' : ` ${formatCrashedHolderHint(formatDuration(expiresInMs))}`
+    const expiry = expiryHint === undefined ? '' : ` ${expiryHint}`
     const position = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     super(

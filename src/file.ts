@@ -26,6 +26,7 @@ export type {
   QueueOptions,
   RequestReleaseOptions,
 } from './locks.ts'
+export type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
 export type { Election, Leader, ObserveOptions } from './primitives/election.ts'
 export type { Lockable, TryOptions } from './primitives/lockable.ts'
 export type { MultiLease } from './primitives/multi-lock.ts'

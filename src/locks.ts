@@ -18,9 +18,17 @@ import {
 } from './util/validate.ts'
 import type { Client } from './core/client.ts'
 import type { OwnerInfo } from './core/owner-info.ts'
+import type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
+import {
+  acquireDetached,
+  isDetachedRequest,
+  releaseDetached,
+  renewDetached,
+} from './primitives/detached-lease.ts'
 import type { Election } from './primitives/election.ts'
 import { elect, createElection } from './primitives/election.ts'
 import type { Lockable, LockClientDependencies, TryOptions } from './primitives/lockable.ts'
+import { tryAcquireWith } from './primitives/lockable.ts'
 import type { ReadWriteLock } from './primitives/mutex.ts'
 import { createLock, createReadWriteLock } from './primitives/mutex.ts'
 import type { OnceOptions, OnceResult } from './primitives/once.ts'
@@ -35,6 +43,9 @@ import { describeValue } from './util/format.ts'
 
 /** One lock name, or several that are acquired together. */
 type LockNames = string | readonly string[]
+
+/** Rejects options whose `detached` is only known at run time, because it decides the result type. */
+type Attached<O> = O & { readonly detached?: never }
 
 /** The arguments of `run` after the name. Its overloads select the lease type `L`. */
 type RunArguments<T, L> =
@@ -336,7 +347,34 @@ export class Locks implements AsyncDisposable {
    * console.log(lease.fencingTokens.get('account:1'))
    * ```
    */
-  acquire(names: readonly string[], options?: AcquireOptions): Promise<MultiLease>
+  acquire(names: readonly string[], options?: Attached<AcquireOptions>): Promise<MultiLease>
+  /**
+   * Acquires an exclusive lock as a detached lease, which any process can renew or release with its
+   * token. It waits in the same FIFO queue as other callers.
+   *
+   * The lease is not renewed automatically, and outlives `close()` and this process.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - `detached: true` and the TTL. See {@link DetachedOptions}.
+   * @returns The lease. Pass its `token` to {@link Locks.renew} and {@link Locks.release}.
+   * @throws `LockHeldError` if the lock is busy and `wait` is 0.
+   * @throws `WaitTimeoutError` if the lock is still busy after `wait`.
+   * @throws `ForceReleasedError` if an operator removed this waiter.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   * @throws `signal.reason` if `options.signal` aborted.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const { token, expiresAt } = await locks.acquire('seat:12', { detached: true, ttl: '10m' })
+   * ```
+   */
+  acquire(name: string, options: DetachedOptions): Promise<DetachedLease>
   /**
    * Acquires an exclusive lock, and returns its lease. Waiters are served in FIFO order. The lock
    * is not reentrant.
@@ -365,8 +403,9 @@ export class Locks implements AsyncDisposable {
    * console.log(lease.fencingToken)
    * ```
    */
-  acquire(name: string, options?: AcquireOptions): Promise<Lease>
-  acquire(names: LockNames, options?: AcquireOptions): Promise<BaseLease> {
+  acquire(name: string, options?: Attached<AcquireOptions>): Promise<Lease>
+  acquire(names: LockNames, options?: AcquireOptions): Promise<BaseLease | DetachedLease> {
+    if (isDetachedRequest(options)) return acquireDetached(this.#dependencies, names, options)
     return this.#createLockable(names).acquire(options)
   }
 
@@ -390,7 +429,32 @@ export class Locks implements AsyncDisposable {
    * if (!lease) console.log('an account is busy')
    * ```
    */
-  tryAcquire(names: readonly string[], options?: TryOptions): Promise<MultiLease | undefined>
+  tryAcquire(
+    names: readonly string[],
+    options?: Attached<TryOptions>,
+  ): Promise<MultiLease | undefined>
+  /**
+   * Acquires an exclusive lock as a detached lease, if it has no holder or waiter. Never waits for
+   * a holder. The lease is not renewed automatically, and outlives `close()` and this process.
+   *
+   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
+   * @param options - `detached: true` and the TTL. See {@link DetachedOptions}.
+   * @returns The lease, or `undefined` if it could not be granted immediately.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const isFirst = await locks.tryAcquire('webhook:42', { detached: true, ttl: '1m' })
+   * if (isFirst) console.log('no other webhook is sent in the next minute')
+   * ```
+   */
+  tryAcquire(name: string, options: TryOptions<DetachedOptions>): Promise<DetachedLease | undefined>
   /**
    * Acquires an exclusive lock if it has no holder or waiter. Never waits for a holder.
    *
@@ -410,9 +474,70 @@ export class Locks implements AsyncDisposable {
    * if (!lease) console.log('another process is cleaning up')
    * ```
    */
-  tryAcquire(name: string, options?: TryOptions): Promise<Lease | undefined>
-  tryAcquire(names: LockNames, options?: TryOptions): Promise<BaseLease | undefined> {
-    return this.#createLockable(names).tryAcquire(options)
+  tryAcquire(name: string, options?: Attached<TryOptions>): Promise<Lease | undefined>
+  tryAcquire(
+    names: LockNames,
+    options?: TryOptions,
+  ): Promise<BaseLease | DetachedLease | undefined> {
+    if (!isDetachedRequest(options)) return this.#createLockable(names).tryAcquire(options)
+    return tryAcquireWith(
+      (each: DetachedOptions) => acquireDetached(this.#dependencies, names, each),
+      options,
+    )
+  }
+
+  /**
+   * Extends a detached lease, which may have been acquired by another process. A renewal never
+   * shortens a lease, and never restores one that has ended.
+   *
+   * @param name - The lock name with which the lease was acquired.
+   * @param token - The {@link DetachedLease.token}.
+   * @param ttl - The minimum lifetime from now, from 100 ms to 366 days. Numbers are milliseconds.
+   * @returns The lease, with the same tokens and an `expiresAt` that is `ttl` from now.
+   * @throws `LeaseLostError` if the lease has ended, or if the token is not for this lock.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   * @throws `TypeError` or `RangeError` if the token is malformed, or another argument is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const { token } = await locks.acquire('seat:12', { detached: true, ttl: '10m' })
+   * const { expiresAt } = await locks.renew('seat:12', token, '15m')
+   * ```
+   */
+  renew(name: string, token: string, ttl: Duration): Promise<DetachedLease> {
+    return renewDetached(this.#dependencies, name, token, ttl)
+  }
+
+  /**
+   * Releases a detached lease, which may have been acquired by another process. Never affects
+   * another holder. Of several concurrent calls with the same token, at most one returns `true`.
+   *
+   * If it rejects, the lock may still be held until its TTL expires. It is safe to call it again.
+   *
+   * @param name - The lock name with which the lease was acquired.
+   * @param token - The {@link DetachedLease.token}.
+   * @returns `false` if the lease had already ended, or if the token is not for this lock.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   * @throws `TypeError` or `RangeError` if the token is malformed, or the name is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const { token } = await locks.acquire('seat:12', { detached: true, ttl: '10m' })
+   * if (!(await locks.release('seat:12', token))) console.log('the reservation had expired')
+   * ```
+   */
+  release(name: string, token: string): Promise<boolean> {
+    return releaseDetached(this.#dependencies, name, token)
   }
 
   /**
@@ -658,7 +783,7 @@ export class Locks implements AsyncDisposable {
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - The holder to target, and how long to wait.
    * @returns `true` if all targeted holders released within `wait`, or the lock was free. `false`
-   *   if one still holds or is retained, or if no holder has the given `fencingToken`.
+   *   if one still holds, is retained or is detached, or if no holder has the given `fencingToken`.
    * @throws `UnavailableError` if the server did not respond in time.
    * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
    * @throws `ClosedError` if the client is closed.
@@ -772,7 +897,8 @@ export class Locks implements AsyncDisposable {
    * A running critical section (`run`, `once`, or the body of an `elect` loop) has its `signal`
    * aborted, but keeps its lease so that it can save its work. `close` waits up to `grace` (default
    * 5 s) for it; after that, its lock is left to expire. `close` never waits for the critical
-   * section that calls it. Leases from `acquire` are released immediately.
+   * section that calls it. Leases from `acquire` are released immediately, except
+   * detached ones.
    *
    * If the server is unavailable just after a job of `once` has succeeded, `close` retries the
    * completion until the job's lease expires.

@@ -107,9 +107,11 @@ export function startRecordingMetrics(
   const listeners: { [E in keyof HoldfastEvents]?: (event: HoldfastEvents[E]) => void } = {
     'holdfast:acquire': (event) => {
       const labels = getLabels(event)
+      meters.waitTime(event.waitedMs / 1000, { ...labels, outcome: 'acquired' })
+      // This process does not learn when a detached lease ends.
+      if (event.detached) return
       held.add(event.leaseId)
       meters.held(1, labels)
-      meters.waitTime(event.waitedMs / 1000, { ...labels, outcome: 'acquired' })
       if (event.kind === 'election') meters.leaders(1, labels)
     },
     'holdfast:acquire-failed': (event) => {

@@ -12,7 +12,7 @@ import type { Client } from '../core/client.ts'
 import type { Call } from '../core/dispatcher.ts'
 import type { LeaseHandle } from '../core/lease.ts'
 import { ClosedError } from '../errors.ts'
-import { decodeOwnerInfo, formatOwner } from '../core/owner-info.ts'
+import { decodeOwnerInfo, formatOwner, isDetachedOwner } from '../core/owner-info.ts'
 
 const HOLDER_POLL_INTERVAL_MS = 1000
 
@@ -65,8 +65,8 @@ export interface ReleaseRequestParams {
 /**
  * Publishes a release request, and waits for the targeted holders to release.
  *
- * @returns `false` if a holder did not release in time or is retained, or if no holder has the
- *   given fencing token.
+ * @returns `false` if a holder did not release in time, is retained or is detached, or if no holder
+ *   has the given fencing token.
  */
 export async function requestRelease(
   client: Client,
@@ -107,8 +107,7 @@ export async function requestRelease(
     for await (const snapshot of pollQueueSnapshots(client, name, queue, timeout.signal)) {
       const remaining =
         snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
-      // A retained holder has no owner that could release it, so stop waiting.
-      if (remaining.every(({ retained }) => retained)) return remaining.length === 0
+      if (!remaining.some(canReceiveRequests)) return remaining.length === 0
     }
     return false
   } finally {
@@ -120,4 +119,9 @@ export async function requestRelease(
       clock.now() + ttlMs,
     )
   }
+}
+
+/** No process listens on behalf of a retained or detached holder, so waiting for one is useless. */
+function canReceiveRequests({ retained, metadata }: RequestSnapshot): boolean {
+  return !retained && !isDetachedOwner(decodeOwnerInfo(metadata))
 }

@@ -27,13 +27,13 @@ import {
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { isPermanentError } from '../util/backoff.ts'
-import { formatCrashedHolderHint, formatDuration } from '../util/format.ts'
+import { formatDuration } from '../util/format.ts'
 import type { Acquisition } from './acquisition.ts'
 import type { Call, Dispatcher } from './dispatcher.ts'
 import type { LeaseDeps } from './lease.ts'
 import { LeaseHandle } from './lease.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
-import { decodeOwnerInfo, formatOwner, isForeignOwner } from './owner-info.ts'
+import { decodeOwnerInfo, formatExpiryHint, formatOwner } from './owner-info.ts'
 import type { Releaser } from './releaser.ts'
 
 /** A waiter polls this often per claim timeout, so that it claims a lock even without an event. */
@@ -107,7 +107,8 @@ export class AcquireAttempt implements Renewable {
       this.#resolve = resolve
       this.#reject = reject
     })
-    this.#request = this.#createRequest(metadata)
+    const request = this.#createRequest(metadata)
+    this.#request = acquisition.options.isDetached ? { ...request, detached: true } : request
     this.#unroutedEventsAtStart = deps.renewer.unroutedEventCount
     acquisition.onCancel = (error) => this.#fail(error)
     if (acquisition.deadline < Infinity)
@@ -190,13 +191,10 @@ export class AcquireAttempt implements Renewable {
     }
     if (result.reason === 'capacity-mismatch')
       return this.#reject(new CapacityMismatchError(name, capacity, result.capacity ?? capacity))
-    // A local backend frees the lock of a crashed holder at once, so its expiry is irrelevant. That
-    // of a foreign holder is unknown.
     const holder = decodeOwnerInfo(result.holderMetadata)
-    const advice =
-      this.#deps.isBackendLocal || isForeignOwner(holder)
-        ? undefined
-        : `To wait for it, set wait. ${formatCrashedHolderHint(formatDuration(result.retryAfterMs))}`
+    const remaining = formatDuration(result.retryAfterMs)
+    const hint = formatExpiryHint(holder, remaining, this.#deps.isBackendLocal)
+    const advice = hint && `To wait for it, set wait. ${hint}`
     this.#reject(new LockHeldError(name, formatOwner(holder), advice))
   }
 
@@ -275,7 +273,8 @@ export class AcquireAttempt implements Renewable {
       return this.#resolve({ type: 'expired' })
     }
     this.#end('granted')
-    lease.start()
+    // Starting a lease makes the client renew it, and release it on `close`.
+    if (!options.isDetached) lease.start()
     if (!this.#acquisition.caller.isTentative) lease.announce()
     this.#resolve({ type: 'granted', lease })
   }

@@ -16,7 +16,7 @@ import type { LeaseHandle } from './lease.ts'
 import type { LocalQueue, LocalQueues, Outage, Waiter } from './local-queue.ts'
 import type { ResolvedOptions } from './options.ts'
 import type { OwnerMetadata, ParentLock } from './owner-info.ts'
-import { decodeOwnerInfo, formatOwner, isForeignOwner } from './owner-info.ts'
+import { decodeOwnerInfo, formatExpiryHint, formatOwner } from './owner-info.ts'
 import type { Closable, Shutdown } from './shutdown.ts'
 
 /**
@@ -432,17 +432,15 @@ export class Acquisition implements Waiter, Closable {
     if (this.#outage) return this.#createOutageError(this.#outage)
     const holder = snapshot?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
     const owner = decodeOwnerInfo(holder?.metadata)
-    // A local backend frees the lock of a crashed holder at once, so its expiry is irrelevant. A
-    // foreign holder may have none.
-    const mayHaveCrashed =
-      holder && !holder.retained && !this.#deps.backend.isLocal && !isForeignOwner(owner)
-    const expiresInMs = mayHaveCrashed ? snapshotAt + holder.remainingMs - this.#now : 0
+    const expiresInMs = holder && !holder.retained ? snapshotAt + holder.remainingMs - this.#now : 0
     return new WaitTimeoutError(
       this.options.name,
       this.waitedMs,
       this.ahead,
       formatOwner(owner),
-      expiresInMs > 0 ? expiresInMs : undefined,
+      expiresInMs > 0
+        ? formatExpiryHint(owner, formatDuration(expiresInMs), this.#deps.backend.isLocal)
+        : undefined,
     )
   }
 

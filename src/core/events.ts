@@ -69,8 +69,8 @@ export interface HoldfastEvents {
     readonly unavailableMs: number
     readonly message: string
   }
-  /** The lock was granted. */
-  'holdfast:acquire': LeaseEventFields & { readonly waitedMs: number }
+  /** The lock was granted. No further events follow for a `detached` lease. */
+  'holdfast:acquire': LeaseEventFields & { readonly waitedMs: number; readonly detached?: true }
   /** An acquisition failed. `code` is the error's code, or the name of the abort reason. */
   'holdfast:acquire-failed': LockEventFields & { readonly waitedMs: number; readonly code: string }
   /** A renewal succeeded. */

@@ -158,6 +158,11 @@ export class HeldLock implements Renewable {
     return this.#renewedAt
   }
 
+  /** See {@link Grant.needsTombstone}. */
+  get needsTombstone(): boolean {
+    return this.#grant.needsTombstone
+  }
+
   /** Whether `release` was called, possibly after a loss. */
   get releaseCalled(): boolean {
     return this.#releasePromise !== undefined
@@ -394,7 +399,7 @@ export class HeldLock implements Renewable {
   }
 
   #sendRelease(retainMs: number, now: number): Promise<ReleaseReply> {
-    const tombstone = this.#grant.needsTombstone
+    const tombstone = this.needsTombstone
     const command: ReleaseCommand = { op: 'release', ref: this.ref, retainMs, tombstone }
     return this.#deps.releaser.release(command, now + this.#maxTtlMs)
   }

@@ -123,6 +123,8 @@ export interface ResolvedOptions extends LockType {
   readonly maxHoldMs: number
   readonly signal: AbortSignal | undefined
   readonly label: string | undefined
+  /** Whether the client forgets the lease after the grant. See `LockRequest.detached`. */
+  readonly isDetached: boolean
 }
 
 /** The client-wide defaults for acquisition options. */
@@ -196,6 +198,7 @@ export function resolveOptions(
       options.maxHold === undefined ? Infinity : parsePositiveDuration(options.maxHold, 'maxHold'),
     signal: options.signal,
     label: options.label ?? defaults.label,
+    isDetached: false,
   }
 }
 

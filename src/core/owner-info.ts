@@ -25,6 +25,11 @@ export interface OwnerInfo {
   /** The TTL of the lease, in milliseconds. */
   readonly ttlMs?: number
   /**
+   * Set for a detached lease. It is not renewed automatically, and the process that is described
+   * here may have exited without affecting it.
+   */
+  readonly detached?: true
+  /**
    * The `maxHold` option, in milliseconds. The holder stops renewing once its lease covers this
    * maximum hold time.
    */
@@ -200,6 +205,28 @@ export function describeOverdueHolder(holder: HolderRenewalInfo): string | undef
     : `has not renewed for ${formatElapsed(sinceRenewalMs)}: ${explainMissedRenewal(holder.owner)}`
 }
 
+/**
+ * Tells a blocked caller when the holder's lease expires, if that is useful to know.
+ *
+ * @param remaining - The formatted time until the expiry.
+ */
+export function formatExpiryHint(
+  holder: HolderRenewalInfo['owner'],
+  remaining: string,
+  isBackendLocal: boolean,
+): string | undefined {
+  if (isDetachedOwner(holder))
+    return `Its lease is detached, and expires in ${remaining} unless it is renewed or released.`
+  // A local backend frees the lock of a crashed holder at once. A foreign key may never expire.
+  if (isBackendLocal || isForeignOwner(holder)) return undefined
+  return `If that process has crashed or exited without close(), its lease expires in ${remaining}.`
+}
+
+/** Whether the request is for a detached lease. See {@link OwnerInfo.detached}. */
+export function isDetachedOwner({ detached }: HolderRenewalInfo['owner']): boolean {
+  return detached === true
+}
+
 /** Whether another etcd client made the request. See {@link OwnerInfo.foreignKey}. */
 export function isForeignOwner({ foreignKey }: HolderRenewalInfo['owner']): boolean {
   return foreignKey !== undefined
@@ -228,6 +255,7 @@ interface HolderRenewalInfo {
     readonly renewalTtlMs?: unknown
     readonly maxHoldMs?: unknown
     readonly foreignKey?: unknown
+    readonly detached?: unknown
   }
 }
 
@@ -235,8 +263,8 @@ interface HolderRenewalInfo {
  * Returns the time since a holder's last renewal if it has missed one, and otherwise `undefined`.
  *
  * Renewals are due after a third of the holder's `renewalTtlMs` (by default its TTL), and count as
- * missed after half of it. A holder whose lease already lasts until its `maxHold` is not expected
- * to renew.
+ * missed after half of it. A detached holder is not expected to renew, and neither is one whose
+ * lease already lasts until its `maxHold`.
  */
 export function getSinceRenewalMsIfOverdue({
   remainingMs,
@@ -250,6 +278,7 @@ export function getSinceRenewalMsIfOverdue({
   const sinceRenewalMs = Math.min(ttlMs - remainingMs, heldMs ?? Infinity)
   const isOverdue =
     !retained &&
+    !isDetachedOwner(owner) &&
     sinceRenewalMs > Number(owner.renewalTtlMs ?? ttlMs) / 2 &&
     (heldMs ?? 0) + remainingMs < maxHoldMs
   return isOverdue ? sinceRenewalMs : undefined
@@ -283,7 +312,10 @@ export function formatReleaseCommand(
   wasRequested = false,
 ): string | undefined {
   if (stripControlChars(name) !== name || isForeignOwner(holder.owner)) return undefined
-  const isRenewing = !holder.retained && getSinceRenewalMsIfOverdue(holder) === undefined
+  const isRenewing =
+    !holder.retained &&
+    !isDetachedOwner(holder.owner) &&
+    getSinceRenewalMsIfOverdue(holder) === undefined
   // A lock, a semaphore and an election may share a name. The CLI tries the lock first, so only the
   // other two need `--kind`.
   const kindFlag = kind === 'lock' ? '' : ` --kind ${kind}`

@@ -69,6 +69,22 @@ export class Releaser {
     }
   }
 
+  /**
+   * Sends a release without retrying it in the background, for a caller that has to learn of a
+   * failure. Returns whether the request existed.
+   */
+  async releaseOrThrow(command: ReleaseCommand, lockName: string): Promise<boolean> {
+    this.#pendingCount += 1
+    let isConfirmed = false
+    try {
+      const existed = await this.#dispatcher.send(command, { priority: 'urgent', lockName })
+      isConfirmed = true
+      return existed
+    } finally {
+      this.#finish(undefined, isConfirmed)
+    }
+  }
+
   /** Calls `observer` if the release of this request has to be retried. */
   observeRetries(ref: RequestRef, observer: RetryObserver): void {
     this.#retryObservers.set(ref, observer)

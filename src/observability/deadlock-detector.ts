@@ -15,7 +15,7 @@ import type { ResolvedOptions } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
 import type { Client } from '../core/client.ts'
 import type { OwnerMetadata, ParentLock } from '../core/owner-info.ts'
-import { PARENT_PROCESS_LOCK, decodeOwnerInfo } from '../core/owner-info.ts'
+import { PARENT_PROCESS_LOCK, decodeOwnerInfo, isDetachedOwner } from '../core/owner-info.ts'
 
 /**
  * Bounds the deadlock search: the most locks that it visits, and waiters that it reads per lock.
@@ -128,6 +128,7 @@ function isHeldByAncestorProcess({ owner, heldMs = 0 }: Participant): boolean {
   const predatesProcess = heldMs > process.uptime() * 1000
   return (
     predatesProcess &&
+    !isDetachedOwner(owner) &&
     owner.host === realRuntime.identity.host &&
     readAncestorPids().includes(Number(owner.pid))
   )

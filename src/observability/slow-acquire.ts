@@ -11,15 +11,11 @@ import { warn } from '../util/warnings.ts'
 import type { Participant } from '../core/owner-info.ts'
 import { countWaiters, toParticipant } from '../admin/inspect.ts'
 import type { Client } from '../core/client.ts'
-import {
-  stripControlChars,
-  formatCrashedHolderHint,
-  formatOrdinal,
-  formatElapsed,
-} from '../util/format.ts'
+import { stripControlChars, formatOrdinal, formatElapsed } from '../util/format.ts'
 import type { Acquisition } from '../core/acquisition.ts'
 import {
   PARENT_PROCESS_LOCK,
+  formatExpiryHint,
   isCompletedJob,
   isForeignOwner,
   describeOverdueHolder,
@@ -145,9 +141,9 @@ async function fetchWaitReport(client: Client, wait: Acquisition): Promise<WaitR
  * reveal the crash, so the line is added for holders that look healthy.
  */
 function formatExpiryLine({ backend }: Client, [holder]: readonly Participant[]): string {
-  if (!holder || holder.retained || backend.isLocal || describeOverdueHolder(holder)) return ''
-  if (isForeignOwner(holder.owner)) return ''
-  return `\n${formatCrashedHolderHint(formatElapsed(holder.remainingMs))}`
+  if (!holder || holder.retained || describeOverdueHolder(holder)) return ''
+  const hint = formatExpiryHint(holder.owner, formatElapsed(holder.remainingMs), backend.isLocal)
+  return hint === undefined ? '' : `\n${hint}`
 }
 
 function formatHolders([holder, ...others]: readonly Participant[]): string {

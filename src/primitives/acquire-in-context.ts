@@ -97,12 +97,13 @@ function throwIfEnclosingLeaseLost(
 
 /** Returns the owner metadata that is specific to this request, if any. */
 function createOwnerMetadata(
-  { maxHoldMs }: ResolvedOptions,
+  { maxHoldMs, isDetached }: ResolvedOptions,
   parent?: LeaseHandle,
 ): Partial<OwnerInfo> | undefined {
-  if (!parent && maxHoldMs === Infinity) return undefined
+  if (!parent && maxHoldMs === Infinity && !isDetached) return undefined
   return {
     ...(parent && { parentLock: { name: parent.name, fencingToken: String(parent.fencingToken) } }),
     ...(maxHoldMs < Infinity && { maxHoldMs }),
+    ...(isDetached && { detached: true }),
   }
 }

@@ -93,16 +93,21 @@ export function createLockable<O extends AcquireOptions, L extends InternalLease
       return runAndRelease(scope.client, lease, fn)
     },
     acquire: async (options = {} as O) => acquireLease(options),
-    tryAcquire: async (options = {} as O) => {
-      checkTryOptions(options)
-      try {
-        return await acquireLease({ ...options, wait: 0 } as O)
-      } catch (error) {
-        // A busy lock is an expected result of `tryAcquire`.
-        if (error instanceof LockHeldError) return undefined
-        throw error
-      }
-    },
+    tryAcquire: (options = {} as O) => tryAcquireWith(acquireLease, options),
+  }
+}
+
+/** Calls `acquireLease` with `wait: 0`, and returns `undefined` if the lock is busy. */
+export async function tryAcquireWith<O extends AcquireOptions, L>(
+  acquireLease: (options: O) => Promise<L>,
+  options: TryOptions<O>,
+): Promise<L | undefined> {
+  checkTryOptions(options)
+  try {
+    return await acquireLease({ ...options, wait: 0 } as O)
+  } catch (error) {
+    if (error instanceof LockHeldError) return undefined
+    throw error
   }
 }
 

@@ -72,7 +72,7 @@ export interface Runtime extends Clocks {
   /**
    * Generates an unguessable token, such as the owner token of a lock request.
    *
-   * @returns 128 random bits, encoded as a string.
+   * @returns 128 random bits, as 22 characters of base64url.
    */
   token(): string
   /**

@@ -59,11 +59,6 @@ export function formatDuration(ms: number): string {
   return `${ms < 10_000 ? (ms / 1000).toFixed(1) : Math.round(ms / 1000)} s`
 }
 
-/** Explains how long a holder that exited without releasing would still block the lock. */
-export function formatCrashedHolderHint(remaining: string): string {
-  return `If that process has crashed or exited without close(), its lease expires in ${remaining}.`
-}
-
 /** Formats a count as `2,905`, or with a noun as `one lock` or `2,905 locks`. */
 export function formatCount(number: number, noun: string = ''): string {
   const text = number.toLocaleString('en')

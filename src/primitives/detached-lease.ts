@@ -1,0 +1,184 @@
+/**
+ * Detached leases: locks that are represented by a token, and belong to no process. The client keeps
+ * no state for them, so it does not renew them, and `close()` does not release them.
+ */
+import type { RequestRef } from '../contract.ts'
+import type { WaitOptions } from '../core/options.ts'
+import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/options.ts'
+import { ArgumentRangeError, ArgumentTypeError, LeaseLostError } from '../errors.ts'
+import type { Duration } from '../util/duration.ts'
+import { describeValue } from '../util/format.ts'
+import { withToJson } from '../util/json.ts'
+import { checkName, checkOptionNames, parseFiniteDuration } from '../util/validate.ts'
+import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
+import type { LockClientDependencies } from './lockable.ts'
+
+/** Options for acquiring a {@link DetachedLease}. */
+export interface DetachedOptions extends WaitOptions {
+  /** Requests a detached lease instead of one that this process renews. */
+  readonly detached: true
+  /**
+   * How long the lock is held, unless it is renewed or released: from 100 ms to 366 days. Numbers
+   * are milliseconds. There is no default, because nothing renews the lease automatically.
+   */
+  readonly ttl: Duration
+  /**
+   * A description that appears in `inspect()`, the CLI, the dashboard, and the errors of other
+   * clients. At most 1,000 characters. Do not include secrets.
+   */
+  readonly label?: string | undefined
+}
+
+/**
+ * An exclusive lock that any process can renew or release with its {@link token}. It is plain data:
+ * it is never renewed automatically, and outlives `close()` and the process that acquired it.
+ *
+ * It has no `signal`, because this process is not told when the lease ends. To check that it is
+ * still held, call `locks.renew()`.
+ *
+ * @example
+ * ```ts
+ * import { connect } from 'holdfast'
+ *
+ * const locks = connect()
+ * const { token } = await locks.acquire('seat:12', { detached: true, ttl: '10m' })
+ * // Later, in any process:
+ * await locks.renew('seat:12', token, '5m')
+ * await locks.release('seat:12', token)
+ * ```
+ */
+export interface DetachedLease {
+  /** The lock name, without the client's prefix. */
+  readonly name: string
+  /**
+   * The secret that proves ownership: keep it out of logs. It is an opaque string of at most 64
+   * characters that needs no escaping in a URL, a cookie or a shell. A renewal does not change it.
+   */
+  readonly token: string
+  /**
+   * The fencing token, which is greater than that of every earlier exclusive holder. Send it with
+   * each write, so that the resource can reject a holder whose lease has expired.
+   */
+  readonly fencingToken: bigint
+  /**
+   * The earliest time at which the lease expires, by this machine's clock. It is measured from
+   * before the command was sent, and includes no safety margin.
+   */
+  readonly expiresAt: Date
+}
+
+/** A shorter lease could expire before the reply that grants it arrives, in every attempt. */
+const MIN_TTL_MS = 100
+const OPTION_NAMES: ReadonlySet<string> = new Set(['detached', 'ttl', 'label', 'wait', 'signal'])
+
+/**
+ * The format of a token: the fencing token, the owner token, and an optional flag. The fencing token
+ * comes first, because an owner token can start with `-` and would look like a command-line option.
+ */
+const TOKEN_PATTERN = /^([1-9]\d{0,15})\.([\w-]{22})(\.t)?$/
+/** Tells the releasing process that it has to leave a tombstone. See `Grant.needsTombstone`. */
+const TOMBSTONE_FLAG = '.t'
+
+/** Whether the options of `acquire` or `tryAcquire` ask for a detached lease. */
+export function isDetachedRequest(options: unknown): options is DetachedOptions {
+  return Boolean((options as Partial<DetachedOptions> | null | undefined)?.detached)
+}
+
+/** Implements `Locks.acquire` with `detached: true`. */
+export async function acquireDetached(
+  { client, defaults }: LockClientDependencies,
+  name: string | readonly string[],
+  options: DetachedOptions,
+): Promise<DetachedLease> {
+  if (Array.isArray(name))
+    throw new ArgumentTypeError('a detached lease has one name; acquire one lease for each name')
+  checkName(name)
+  checkOptionNames(options, OPTION_NAMES)
+  const { detached, ttl, ...rest } = options
+  if (detached !== true)
+    throw new ArgumentTypeError(`detached is ${describeValue(detached)}; pass true, or omit it`)
+  // The lease has no margin, because there is no signal to abort before the expiry.
+  const leaseOptions = { ...rest, ttl: parseTtl(ttl), margin: 0 }
+  const request = resolveOptions(name, EXCLUSIVE_LOCK_TYPE, leaseOptions, defaults)
+  const { heldLock, fencingToken } = await acquireWithEnclosingLocks(client, {
+    ...request,
+    isDetached: true,
+  })
+  const { clock, runtime } = client.timing
+  const flag = heldLock.needsTombstone ? TOMBSTONE_FLAG : ''
+  return withToJson({
+    name,
+    token: `${fencingToken}.${heldLock.ref.ownerToken}${flag}`,
+    fencingToken,
+    expiresAt: new Date(runtime.wallMs() + (heldLock.deadline - clock.now())),
+  })
+}
+
+/** Implements `Locks.renew`. */
+export async function renewDetached(
+  scope: LockClientDependencies,
+  name: string,
+  token: string,
+  ttl: Duration,
+): Promise<DetachedLease> {
+  const { dispatcher, shutdown, timing } = scope.client
+  const { ref } = parseToken(scope, name, token)
+  const ttlMs = parseTtl(ttl)
+  if (shutdown.isClosed) return shutdown.rejectClosed(name)
+  const sentAt = timing.runtime.wallMs()
+  const result = await dispatcher.send(
+    { op: 'renew', ref, ttlMs },
+    { priority: 'renewal', lockName: name },
+  )
+  const fencingToken = BigInt(ref.fencingToken)
+  // A late duplicate of the `acquire` has the same owner token, but another fencing token.
+  if (result.status === 'held' && result.fencingToken === ref.fencingToken) {
+    const expiresAt = new Date(sentAt + Math.min(ttlMs, result.ttlMs))
+    return withToJson({ name, token, fencingToken, expiresAt })
+  }
+  if (result.status === 'not-found' && result.forceReleased)
+    throw new LeaseLostError(name, 'force-released', fencingToken, 'was force-released.')
+  const detail = 'has expired or was released, or the token belongs to another lock.'
+  throw new LeaseLostError(name, 'not-found', fencingToken, detail)
+}
+
+/** Implements `Locks.release`. */
+export async function releaseDetached(
+  scope: LockClientDependencies,
+  name: string,
+  token: string,
+): Promise<boolean> {
+  const { releaser, shutdown } = scope.client
+  const { ref, tombstone } = parseToken(scope, name, token)
+  if (shutdown.isClosed) return shutdown.rejectClosed(name)
+  return releaser.releaseOrThrow({ op: 'release', ref, retainMs: 0, tombstone }, name)
+}
+
+function parseTtl(ttl: Duration | undefined): number {
+  if (ttl === undefined)
+    throw new ArgumentTypeError(
+      "a detached lease needs a ttl, such as '10m', because it is not renewed automatically",
+    )
+  const ttlMs = parseFiniteDuration(ttl, 'ttl')
+  if (ttlMs < MIN_TTL_MS)
+    throw new ArgumentRangeError(`ttl is ${ttlMs} ms; use ${MIN_TTL_MS} ms or more`)
+  return ttlMs
+}
+
+/** The errors quote neither argument, because a caller may have swapped the name and the secret. */
+function parseToken(
+  { defaults }: LockClientDependencies,
+  name: string,
+  token: unknown,
+): { readonly ref: Required<RequestRef>; readonly tombstone: boolean } {
+  checkName(name)
+  const advice = 'pass the token of a detached lease, after the lock name'
+  if (typeof token !== 'string')
+    throw new ArgumentTypeError(`the token is ${describeValue(token)}; ${advice}`)
+  const [, digits, ownerToken, flag] = TOKEN_PATTERN.exec(token) ?? []
+  const fencingToken = Number(digits)
+  if (ownerToken === undefined || !Number.isSafeInteger(fencingToken))
+    throw new ArgumentTypeError(`the token is ${token === '' ? 'empty' : 'malformed'}; ${advice}`)
+  const queueName = formatQueueName('lock', defaults.prefix, name)
+  return { ref: { name: queueName, ownerToken, fencingToken }, tombstone: flag !== undefined }
+}
