@@ -45,10 +45,11 @@ export interface QueueEntry {
   readonly waiterTtlMs: number
   readonly claimTimeoutMs?: number
   readonly orphanGraceMs?: number
+  readonly detached?: true
   readonly metadata: string | undefined
   /**
    * The ID of the `file:` backend instance that made this request. If that instance dies, the entry
-   * is removed. Unset for a retained entry (released with `retainMs`), which outlives it.
+   * is removed. Unset for an entry that outlives it: see {@link isOwnerless}.
    */
   owner: string | undefined
   /**
@@ -64,7 +65,7 @@ export interface QueueEntry {
   leaseMs: number
   /** When the current lease started, on the client's clock. */
   clientLeaseStartAt?: number | undefined
-  /** The wall-clock time at which a retained entry expires at the latest. */
+  /** The wall-clock time at which an ownerless entry expires at the latest. */
   wallUntil?: number
   readonly enqueuedAt: number
   heldAt: number | undefined
@@ -82,7 +83,7 @@ export interface Queue {
   heldWeight: number
   /**
    * A lower bound on the expiry of all entries, which lets most commands skip pruning. 0 forces a
-   * scan, for example because a retained entry can expire by the wall clock at any time.
+   * scan, for example because an ownerless entry can expire by the wall clock at any time.
    */
   earliestExpiryAt: number
   /**
@@ -171,6 +172,8 @@ export class LockTable {
 
   /** Whether an entry's position or owner may have changed. The caller resets this flag. */
   hasChanged = true
+  /** Whether a detached lease was granted, renewed or released. The caller resets this flag. */
+  hasDetachedLeaseChanged = false
 
   #lastFencingToken = 0
   readonly #queues = new Map<string, Queue>()
@@ -218,7 +221,11 @@ export class LockTable {
   acquire(request: LockRequest, now: ClockReading, owner?: string): AcquireResult {
     const queue = this.#getPrunedQueue(request.name, now)
     const existing = this.#findEntry(request)
-    if (existing && queue) return createStatusResult(queue, existing, now)
+    if (existing && queue) {
+      // The request may have been promoted since, and no renewal follows for a detached lease.
+      if (isDetachedHolder(existing)) this.#renewDetached(queue, existing, request.ttlMs, now)
+      return createStatusResult(queue, existing, now)
+    }
     if (this.#findTombstone(request, now)) return this.#createNotFoundResult(request, now)
     if (queue && queue.capacity !== request.capacity)
       return createRejectedResult('capacity-mismatch', queue, now)
@@ -228,6 +235,7 @@ export class LockTable {
     const target = queue ?? this.#createQueue(request.name, request.capacity)
     target.lastCommandAt = now.monotonicMs
     const entry = this.#enqueue(target, request, now, owner)
+    if (isDetachedHolder(entry)) this.#renewDetached(target, entry, request.ttlMs, now)
     return createStatusResult(target, entry, now)
   }
 
@@ -235,7 +243,8 @@ export class LockTable {
     const queue = this.#getPrunedQueue(ref.name, now)
     const entry = this.#findEntry(ref)
     if (!queue || !entry) return this.#createNotFoundResult(ref, now)
-    extendLease(entry, ttlMs, now)
+    if (isDetachedHolder(entry)) this.#renewDetached(queue, entry, ttlMs, now)
+    else extendLease(entry, ttlMs, now)
     return createStatusResult(queue, entry, now)
   }
 
@@ -254,8 +263,7 @@ export class LockTable {
       queue.earliestExpiryAt = 0
       // The released holder keeps blocking the queue for `retainMs`, which may end before the first
       // waiter's next scheduled poll. Wake that waiter, so that it reschedules the poll.
-      const first = queue.entries[queue.holderCount]
-      if (first) this.entriesToWake.push(first)
+      this.#wakeFirstWaiter(queue)
     } else {
       this.#removeAndPromote(queue, entry, now)
     }
@@ -286,7 +294,7 @@ export class LockTable {
 
   /**
    * Expires the entries of a dead owner. Locks under which its child processes may still be working
-   * get the orphan grace period. Retained entries are unaffected.
+   * get the orphan grace period. Ownerless entries are unaffected.
    */
   removeOwner(owner: string, now: ClockReading): void {
     for (const entry of this.#entriesByOwnerToken.values()) {
@@ -459,7 +467,32 @@ export class LockTable {
     }
   }
 
+  /**
+   * Extends the lease of a detached holder, whose client is about to receive a `held` result. The
+   * entry loses its owner only now, so that a waiter that dies before this is still removed.
+   */
+  #renewDetached(queue: Queue, entry: QueueEntry, ttlMs: number, now: ClockReading): void {
+    extendLease(entry, ttlMs, now)
+    this.hasDetachedLeaseChanged = true
+    // A local monotonic clock stops during system suspend. A remote server has only one clock.
+    if (now.clientWallMs === undefined) {
+      entry.wallUntil = Math.max(entry.wallUntil ?? 0, now.wallMs + ttlMs)
+      queue.earliestExpiryAt = 0
+    }
+    if (entry.owner === undefined) return
+    entry.owner = undefined
+    this.hasChanged = true
+    // Expiry is a normal end for this lease, so the first waiter must schedule a poll for it.
+    this.#wakeFirstWaiter(queue)
+  }
+
+  #wakeFirstWaiter(queue: Queue): void {
+    const first = queue.entries[queue.holderCount]
+    if (first) this.entriesToWake.push(first)
+  }
+
   #removeAndPromote(queue: Queue, entry: QueueEntry, now: ClockReading): void {
+    if (isDetachedHolder(entry)) this.hasDetachedLeaseChanged = true
     this.#detach(queue, entry)
     this.#promoteWaiters(queue, now)
     if (queue.entries.length === 0) this.#queues.delete(queue.name)
@@ -586,6 +619,18 @@ export class LockTable {
 }
 
 /**
+ * Whether an entry belongs to no process, and so survives process exit and a reboot: it is
+ * retained, or it is a detached holder whose grant has been reported.
+ */
+export function isOwnerless(entry: Readonly<QueueEntry>): boolean {
+  return entry.retained || (isDetachedHolder(entry) && entry.owner === undefined)
+}
+
+function isDetachedHolder({ detached, heldAt }: Readonly<QueueEntry>): boolean {
+  return detached === true && heldAt !== undefined
+}
+
+/**
  * Starts a lease of `durationMs`. Commands can arrive out of order, so the recorded client time
  * never moves backwards.
  */
@@ -676,10 +721,9 @@ function getRemainingMs(entry: QueueEntry, now: ClockReading): number {
 }
 
 /**
- * Returns the time until an entry expires by the server's clocks alone. A retained entry (released
- * with `retainMs`) expires by the monotonic or the wall clock, whichever is first. The monotonic
- * clock stops during system suspend, so on a laptop it alone could keep the lock of a daily job
- * blocked past the next run.
+ * Returns the time until an entry expires by the server's clocks alone. An ownerless entry expires
+ * by the monotonic or the wall clock, whichever is first. The monotonic clock stops during system
+ * suspend, so on a laptop it alone could keep a ten-minute reservation through the night.
  */
 function getServerRemainingMs(entry: QueueEntry, now: ClockReading): number {
   return Math.min(entry.expiresAt - now.monotonicMs, (entry.wallUntil ?? Infinity) - now.wallMs)

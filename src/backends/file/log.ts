@@ -14,8 +14,9 @@
  * exist, so the highest segment is always the current one. A process whose segment has been removed
  * has fallen behind.
  *
- * Only retained entries, such as completed jobs, survive a reboot. The log is therefore synced to
- * disk only after a `release` with `retainMs`, and when a new segment inherits such an entry.
+ * Only ownerless entries survive a reboot: detached leases, and retained entries such as completed
+ * jobs. The log is therefore synced to disk only after a command that changes such an entry, and
+ * when a new segment inherits one.
  *
  *   log.N             segment N: a header, the initial state, then log lines
  *   fencing-token.N   tokens up to N are reserved; synced to disk before any of them is issued
@@ -41,6 +42,7 @@ import type { BackendErrorCode } from '../../errors.ts'
 import { BackendError } from '../../errors.ts'
 import { versionError } from '../shared/errors.ts'
 import type { ClockReading } from '../engine/lock-table.ts'
+import { isOwnerless } from '../engine/lock-table.ts'
 import { NO_BOOT_ID, syncDirectoryEntry } from '../shared/platform.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import type { ClockIdentity, FileClock } from './clock.ts'
@@ -103,6 +105,8 @@ interface Segment {
 interface WrittenLine {
   readonly record: LogLine
   readonly bytes: Buffer
+  /** Whether the line has changed a detached lease. Known once the line has been replayed. */
+  hasChangedDetachedLease: boolean
 }
 
 export interface LogEvents {
@@ -163,7 +167,7 @@ export class Log {
       const results = this.#replay(written)
       if (results) {
         this.#assertStoreNotRemoved()
-        if (ops.some(isRetainingRelease)) this.#syncToDisk()
+        if (written.hasChangedDetachedLease || ops.some(isRetainingRelease)) this.#syncToDisk()
         return results
       }
       // The appended line was not replayed. If the segment has changed, the line came after a seal
@@ -242,7 +246,8 @@ export class Log {
     // If a short write omitted only the final newline, complete the line and count it as written.
     // The leading newline of the next line would make it valid anyway.
     if (written === bytes.length - 1) writeSync(this.#segment.fd, '\n')
-    return written >= bytes.length - 1 ? { record: line, bytes: bytes.subarray(1, -1) } : undefined
+    if (written < bytes.length - 1) return undefined
+    return { record: line, bytes: bytes.subarray(1, -1), hasChangedDetachedLease: false }
   }
 
   /** Applies all new lines. Returns the results of `ownLine`, unless a seal preceded it. */
@@ -274,7 +279,10 @@ export class Log {
         // An invalid checksum means a torn line from a killed writer. All readers ignore it.
         if (!line) return true
         const lineResults = this.#replica.apply(line)
-        if (isOwnLine) results = lineResults
+        if (isOwnLine) {
+          results = lineResults
+          ownLine.hasChangedDetachedLease = this.#replica.table.hasDetachedLeaseChanged
+        }
         this.#callbacks.onLineApplied(isOwnLine)
         return !this.#replica.isSealed
       })
@@ -499,7 +507,7 @@ export class Log {
   #createSegment(number: number, state: ReplicaState): void {
     const temporary = join(this.#directory, `tmp.${this.#instanceId}.${number}`)
     const header: SegmentHeader = { format: LOG_FORMAT_VERSION, ...this.#clock.identity }
-    const mustBeDurable = hasRetainedEntries(state)
+    const mustBeDurable = hasOwnerlessEntries(state)
     const fd = this.#createFile(temporary)
     try {
       for (const part of [header, state]) writeAll(fd, encodeChecksummed(JSON.stringify(part)))
@@ -508,7 +516,7 @@ export class Log {
       if (mustBeDurable) fdatasyncSync(fd)
       this.#publishSegment(temporary, number)
       // Sync the new segment's directory entry before older segments are removed, or a crash could
-      // lose the retained entries.
+      // lose the ownerless entries.
       if (mustBeDurable) syncDirectoryEntry(this.#directory, fd)
     } finally {
       closeSync(fd)
@@ -628,8 +636,8 @@ function isRetainingRelease(op: LogOp): boolean {
   return op.op === 'release' && op.retainMs > 0
 }
 
-function hasRetainedEntries({ table }: ReplicaState): boolean {
-  return table.queues.some(({ entries }) => entries.some(({ retained }) => retained))
+function hasOwnerlessEntries({ table }: ReplicaState): boolean {
+  return table.queues.some(({ entries }) => entries.some(isOwnerless))
 }
 
 function listFileNumbers(directory: string, prefix: string): number[] {

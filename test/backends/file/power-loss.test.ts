@@ -81,6 +81,38 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
       expect(await isFree(store.open())).toBe(false)
     })
 
+    test.each([0, 1, 2])('a detached lease is still held after %i rotations', async (count) => {
+      const store = place()
+      const disk = new Disk(store)
+      await held(store.open(), { detached: true })
+      for (let index = 0; index < count; index += 1) {
+        seal(store.directory, store.clock.now())
+        await isFree(store.open())
+      }
+      disk.losePower(unsyncedNames)
+      expect(await isFree(store.open())).toBe(false)
+    })
+
+    test('a detached lease keeps its renewal', async () => {
+      const store = place()
+      const disk = new Disk(store)
+      const lease = await held(store.open(), { detached: true })
+      await bindCommands(store.open()).renew(lease, DAY_MS)
+      disk.losePower(unsyncedNames)
+      store.clock.advance(DAY_MS / 2)
+      expect(await isFree(store.open())).toBe(false)
+    })
+
+    test.each(['release', 'forceRelease'])('a %s of a detached lease is not undone', async (op) => {
+      const store = place()
+      const disk = new Disk(store)
+      const lease = await held(store.open(), { detached: true })
+      const { release, forceRelease } = bindCommands(store.open())
+      await (op === 'release' ? release(lease) : forceRelease(lease.name, lease.fencingToken))
+      disk.losePower(unsyncedNames)
+      expect(await isFree(store.open())).toBe(true)
+    })
+
     test('a job is still done if only the retry of its release succeeded', async () => {
       const store = place()
       const disk = new Disk(store)
@@ -104,6 +136,15 @@ test('plain locks and their rotations do not wait for the disk', async () => {
   await isFree(backend)
   const disk = new Disk(store)
   seal(store.directory)
+  expect(await isFree(backend)).toBe(true)
+  expect(disk.syncCount).toBe(0)
+})
+
+test('plain locks do not wait for the disk while a detached lease exists', async () => {
+  const store = place()
+  const backend = store.open()
+  await held(store.open(), { name: 'b', detached: true })
+  const disk = new Disk(store)
   expect(await isFree(backend)).toBe(true)
   expect(disk.syncCount).toBe(0)
 })

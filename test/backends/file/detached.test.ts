@@ -1,0 +1,108 @@
+/** Detached leases in the local store: reboots, system suspend, rotation and wakeups. */
+import { describe, expect, test } from 'vitest'
+import type { Backend } from '../../../src/contract.ts'
+import { bindCommands, listAllQueues, recordBackendEvents } from '../../helpers/commands.ts'
+import { TTL_MS, entry, held, isFree, place, seal } from './helpers/place.ts'
+
+const DETACHED = { detached: true } as const
+const HOUR_MS = 3_600_000
+
+async function readRemainingMs(backend: Backend): Promise<number | undefined> {
+  return (await bindCommands(backend).inspect('a'))?.holders[0]?.remainingMs
+}
+
+describe('after a reboot', () => {
+  test.each([
+    ['3 s later', 3000, 5000],
+    ['with a wall clock that was set back', -HOUR_MS, 8000],
+    ['after its expiry', HOUR_MS, undefined],
+  ])('a detached lease keeps its remaining wall time: %s', async (_, offMs, remainingMs) => {
+    const { clock, open } = place()
+    const backend = open()
+    await held(backend, DETACHED)
+    clock.advance(2000)
+    await isFree(backend)
+    clock.reboot(offMs)
+    expect(await readRemainingMs(open())).toBe(remainingMs)
+  })
+
+  test('a detached lease can be renewed and released, and fencing tokens increase', async () => {
+    const { clock, open } = place()
+    const lease = await held(open(), DETACHED)
+    clock.reboot(-HOUR_MS)
+    const backend = open()
+    const { renew, release } = bindCommands(backend)
+    const { fencingToken } = lease
+    expect(await renew(lease, HOUR_MS)).toEqual({ status: 'held', fencingToken, ttlMs: HOUR_MS })
+    expect(await release(lease)).toBe(true)
+    expect((await held(backend)).fencingToken).toBeGreaterThan(fencingToken)
+  })
+
+  test('a detached lease survives even if the new boot has run longer than the old one', async () => {
+    const { clock, open } = place()
+    await held(open(), { ...DETACHED, ttlMs: 24 * HOUR_MS })
+    clock.reboot()
+    clock.advance(10 * HOUR_MS)
+    expect(await readRemainingMs(open())).toBe(14 * HOUR_MS)
+  })
+
+  test('a detached request whose grant was never reported is gone', async () => {
+    const { clock, open } = place()
+    const backend = open()
+    const holder = await held(backend)
+    await bindCommands(backend).acquire(entry({ ...DETACHED, blocking: true }))
+    await bindCommands(backend).release(holder)
+    clock.reboot()
+    expect(await isFree(open())).toBe(true)
+  })
+})
+
+test('system suspend counts towards the TTL of a detached lease, also after a renewal', async () => {
+  const { clock, open } = place()
+  const lease = await held(open(), DETACHED)
+  const other = open()
+  clock.shiftWallClock(TTL_MS - 1)
+  expect(await bindCommands(other).renew(lease, 5000)).toMatchObject({ ttlMs: 5000 })
+  clock.shiftWallClock(4999)
+  expect(await isFree(other)).toBe(false)
+  clock.shiftWallClock(1)
+  expect(await isFree(other)).toBe(true)
+})
+
+test('a renewal with a stale timestamp does not shorten a detached lease', async () => {
+  const { clock, open } = place()
+  const backend = open()
+  const lease = await held(backend, DETACHED)
+  clock.shiftWallClock(-5000)
+  await bindCommands(backend).renew(lease, 100)
+  clock.shiftWallClock(5000)
+  expect(await readRemainingMs(backend)).toBe(TTL_MS)
+})
+
+test('a detached lease survives close() and rotations, and no listing has its token', async () => {
+  const { clock, open, directory } = place()
+  const first = open()
+  const lease = await held(first, DETACHED)
+  await first.close()
+  const other = open()
+  for (let count = 0; count < 3; count += 1) {
+    seal(directory, clock.now())
+    expect(await isFree(other)).toBe(false)
+  }
+  const rejection = await bindCommands(other).acquire(entry())
+  expect(JSON.stringify([rejection, await listAllQueues(other)])).not.toContain(lease.ownerToken)
+  expect(await bindCommands(open()).release(lease)).toBe(true)
+})
+
+test('the first waiter is woken when the request ahead of it becomes a detached lease', async () => {
+  const backend = place().open()
+  const { acquire, renew, release } = bindCommands(backend)
+  const holder = await held(backend)
+  const [next, last] = [entry({ ...DETACHED, blocking: true }), entry({ blocking: true })]
+  await acquire(next)
+  const { fencingToken } = (await acquire(last)) as { fencingToken: number }
+  await release(holder)
+  const events = recordBackendEvents(backend)
+  await renew(next, TTL_MS)
+  expect(events).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
+})
