@@ -27,7 +27,13 @@ import { toHeldResult, toWaitingResult } from './local-request.ts'
 import type { Notifications } from './notifications.ts'
 import type { AppendOutcome, NewRequest, Queues } from './queues.ts'
 import type { EtcdQueue, StoredRequest } from './records.ts'
-import { getMsUntilEarliestExpiry, isForeign, parseLabel, selectHolders } from './records.ts'
+import {
+  findOwnedRequest,
+  getMsUntilEarliestExpiry,
+  isForeign,
+  parseLabel,
+  selectHolders,
+} from './records.ts'
 
 /**
  * The maximum number of holders that are appended together. Inside a full batch, etcd's default
@@ -167,6 +173,12 @@ export class QueueAppender {
     if (local.lease) return this.#undoUnreportedWrites()
 
     const { queue, source } = this.#predictQueue(first)
+    // Idempotent retry of a request of which this backend has no state, such as a detached holder.
+    if (findOwnedRequest(local, queue.requests)) {
+      if (source !== 'read') return this.#readQueue()
+      this.#lifecycle.discard(local)
+      return this.#settle(first, this.#claim(request))
+    }
     const rejection = getRejection(request, queue.requests, this.#dependencies.runtime.wallMs())
     if (rejection && source === 'read') {
       this.#lifecycle.discard(local)
@@ -370,7 +382,12 @@ export class QueueAppender {
     const getLeaseTtlMs = (request: LockRequest): number =>
       role === 'holder' ? request.ttlMs : getWaiterTtlMs(request)
     const taken = await Promise.all(
-      group.map(({ request }) => leases.takePooledOrGrant(getLeaseTtlMs(request))),
+      group.map(({ request }) =>
+        // A pooled lease has used part of its TTL, which a detached holder would never make up.
+        request.detached && role === 'holder'
+          ? leases.grant(request.ttlMs)
+          : leases.takePooledOrGrant(getLeaseTtlMs(request)),
+      ),
     )
     if (group.some(({ local }) => local.isEnded)) {
       for (const lease of taken) leases.returnToPool(lease)
@@ -379,7 +396,7 @@ export class QueueAppender {
     const now = runtime.wallMs()
     return group.map((acquire, index) => {
       const { local, request } = acquire
-      const { weight, capacity, metadata } = request
+      const { weight, capacity, detached, metadata } = request
       const lease = taken[index]!
       // From here on, cancelling the request revokes this lease.
       local.lease = lease
@@ -392,6 +409,7 @@ export class QueueAppender {
         leaseTtlMs: getLeaseTtlMs(request),
         enqueuedAt: now,
         heldAt: role === 'holder' ? now : undefined,
+        detached,
         metadata,
       }
       return { acquire, key: local.key, lease, record }

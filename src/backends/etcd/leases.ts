@@ -134,7 +134,7 @@ export class EtcdLeases {
    * @returns Whether the lease existed.
    * @throws EtcdError
    */
-  async revoke({ id }: EtcdLease): Promise<boolean> {
+  async revoke({ id }: Pick<EtcdLease, 'id'>): Promise<boolean> {
     try {
       await this.#client.call('LeaseRevoke', { id })
       return true

@@ -17,7 +17,14 @@ export interface LocalRequest extends WatchedRequest {
   createRevision: number
   fencingToken: number
   isHolder: boolean
+  /** Whether this backend has dropped the request. Only a detached holder then still has a key. */
   isEnded: boolean
+  readonly isDetached: boolean
+  /**
+   * Set if this object stands for a detached holder during one command: its key as that command has
+   * read it. Other backends can change the key, so the next command reads it again.
+   */
+  readonly detachedHolder?: StoredRequest
   /**
    * The mod revision that the latest transaction to move the key to another lease was conditional
    * on. While the key still has this revision, that transaction may be in flight and may yet

@@ -11,6 +11,8 @@ import type { Message } from './rpc.ts'
 const RECORD_FORMAT_VERSION = 1
 /** How often a waiter polls at least, behind a foreign key whose TTL is unknown. */
 const FOREIGN_TTL_MS = 60_000
+/** Keeps a waiter from polling in a tight loop if a leader change has extended a detached lease. */
+const MIN_ESTIMATE_MS = 500
 
 /** The JSON value of a request key. Timestamps are Unix milliseconds on the writer's clock. */
 export interface RequestRecord {
@@ -28,6 +30,10 @@ export interface RequestRecord {
   readonly enqueuedAt?: number | undefined
   /** When the lock was granted to the owner. Absent for waiters. */
   readonly heldAt?: number | undefined
+  /** See `LockRequest.detached`. */
+  readonly detached?: true | undefined
+  /** When a detached holder was last renewed. Only used to estimate its expiry. */
+  readonly renewedAt?: number | undefined
   /** Set if the request was released with `retainMs`: it has no owner, and expires at this time. */
   readonly retainedUntil?: number | undefined
   readonly metadata?: string | undefined
@@ -134,13 +140,28 @@ export function selectHolders(requests: readonly StoredRequest[]): readonly Stor
   return requests
 }
 
-/** Returns an upper bound for the time until the earliest holder expires, unless it renews. */
+/** Estimates the time until the earliest holder expires, unless it renews. */
 export function getMsUntilEarliestExpiry(
   holders: readonly StoredRequest[],
   wallMs: number,
 ): number {
-  const remainingMs = holders.map(({ record: { leaseTtlMs, retainedUntil } }) =>
-    retainedUntil === undefined ? leaseTtlMs : retainedUntil - wallMs,
+  return Math.min(...holders.map(({ record }) => estimateRemainingMs(record, wallMs)))
+}
+
+function estimateRemainingMs(record: RequestRecord, wallMs: number): number {
+  const { leaseTtlMs, retainedUntil, detached, heldAt = wallMs, renewedAt = heldAt } = record
+  if (retainedUntil !== undefined) return retainedUntil - wallMs
+  // A keep-alive does not change the record, so assume that there has just been one.
+  if (!detached) return leaseTtlMs
+  return Math.min(leaseTtlMs, Math.max(MIN_ESTIMATE_MS, renewedAt + leaseTtlMs - wallMs))
+}
+
+/** Finds the request of an owner. Retained requests have no owner, and never match. */
+export function findOwnedRequest(
+  { ownerId }: { readonly ownerId: string },
+  requests: readonly StoredRequest[],
+): StoredRequest | undefined {
+  return requests.find(
+    ({ record }) => record.ownerId === ownerId && record.retainedUntil === undefined,
   )
-  return Math.min(...remainingMs)
 }

@@ -10,6 +10,9 @@
  * 3. `release` deletes the key. If the acquire got no reply, it revokes the lease instead, so that
  *    etcd rejects the delayed write. A tombstone key marks a cancelled owner token.
  * 4. If the process crashes, the lease expires and etcd deletes the key.
+ *
+ * A detached holder has no local state, because other backends renew and release it. Its lease is
+ * never pooled or kept alive, and each renewal moves its key to a new lease.
  */
 import type {
   AcquireResult,
@@ -31,7 +34,7 @@ import type { LocalRequest } from './local-request.ts'
 import { toHeldResult, toWaitingResult } from './local-request.ts'
 import { FRONT_READ_LIMIT } from './queues.ts'
 import type { EtcdQueue, RequestRecord, StoredRequest } from './records.ts'
-import { selectHolders, toOwnerId } from './records.ts'
+import { findOwnedRequest, selectHolders, toOwnerId } from './records.ts'
 
 /**
  * How long the first waiter sleeps before it rechecks a holder whose lease is overdue. etcd expires
@@ -46,7 +49,8 @@ const MAX_SLEEPING_RENEWALS = 4
 /** The polling interval of those waiters. Their watch normally reports the expiry sooner. */
 const OVERDUE_POLL_MS = 500
 
-const NOT_FOUND = { status: 'not-found' } as const
+/** etcd rounds the remaining TTL of a lease down to whole seconds. */
+const TTL_RESOLUTION_MS = 1000
 
 /** The first holder's lease has run out, but etcd has not deleted its key yet. */
 interface OverdueHolder {
@@ -94,16 +98,18 @@ export class LocalRequests {
         fencingToken: 0,
         isHolder: false,
         isEnded: false,
+        isDetached: request.detached === true,
       })
     }
-    return this.#appenders.get(name)!.append(local, request)
+    const result = this.#appenders.get(name)!.append(local, request)
+    return request.detached ? result.then((each) => this.#detachIfHeld(request, each)) : result
   }
 
   async renew(ref: RequestRef, ttlMs: number): Promise<RenewResult> {
     const { notifications, runtime } = this.#dependencies
     for (;;) {
       const result = await this.#renewOnce(ref, ttlMs)
-      if (result.status !== 'behind-overdue-holder') return result
+      if (result.status !== 'behind-overdue-holder') return this.#detachIfHeld(ref, result)
       // Check again shortly, because the lock is about to become free.
       notifications.reportContention(ref.name)
       if (this.#sleepingRenewalCount >= MAX_SLEEPING_RENEWALS) return toPollingResult(result)
@@ -145,6 +151,7 @@ export class LocalRequests {
     }
     const existed = await queues.deleteRequest(local)
     this.#forgetDeleted(local, existed ? local.lease : undefined)
+    if (existed && local.detachedHolder) await this.#revokeUnusedLease(local.detachedHolder)
     return existed
   }
 
@@ -156,6 +163,11 @@ export class LocalRequests {
     if (local?.createRevision === 0) await this.#cancelUnacknowledgedAcquire(local)
     if (!local?.lease || local.createRevision === 0)
       return this.#forgetAndReadNotFoundResult(ref, local)
+    if (local.detachedHolder) {
+      const remainingMs = local.lease.validUntil - startedAt
+      const isRenewed = await this.#renewDetachedHolder(local.detachedHolder, ttlMs, remainingMs)
+      return isRenewed ? toHeldResult(local, ttlMs) : this.#renewOnce(ref, ttlMs)
+    }
     if (local.lastState === 'deleted') {
       const notFound = await this.#confirmLossOrResync(local)
       if (notFound) return notFound
@@ -167,7 +179,7 @@ export class LocalRequests {
     local.snapshotAtQueueFront = undefined
     if (cached?.lease === local.lease.id && (await this.#promoteIfFirst(local, cached, ttlMs)))
       return local.isEnded
-        ? NOT_FOUND
+        ? this.#renewOnce(ref, ttlMs)
         : toHeldResult(local, Math.min(ttlMs, local.lease.validUntil - startedAt))
     // A holder only reads its own key, because it holds the lock for as long as that key exists.
     const read = (): Promise<EtcdQueue> =>
@@ -215,7 +227,7 @@ export class LocalRequests {
         if (isStoreFull(error) && isPromotion) return waiting
         throw error
       }
-      if (local.isEnded) return NOT_FOUND
+      if (local.isEnded) return this.#renewOnce(ref, ttlMs)
     }
     local.isHolder = true
     return toHeldResult(local, Math.min(ttlMs, local.lease.validUntil - startedAt))
@@ -231,21 +243,56 @@ export class LocalRequests {
     const stored = findOwnedRequest({ ownerId }, (await queues.read(name)).requests)
     if (!stored) return undefined
     const { key, createRevision, fencingToken, record } = stored
-    const lease = await leases.adopt(stored)
-    return (
-      this.#requests.get(getRequestId(ref)) ??
-      this.#remember({
-        name,
-        ownerToken,
-        ownerId,
-        key,
-        lease,
-        createRevision,
-        fencingToken,
-        isHolder: record.heldAt !== undefined,
-        isEnded: false,
-      })
-    )
+    const loaded = {
+      name,
+      ownerToken,
+      ownerId,
+      key,
+      lease: await leases.adopt(stored),
+      createRevision,
+      fencingToken,
+      isHolder: record.heldAt !== undefined,
+      isEnded: false,
+      isDetached: record.detached === true,
+    }
+    if (loaded.isDetached && loaded.isHolder) return { ...loaded, detachedHolder: stored }
+    return this.#requests.get(getRequestId(ref)) ?? this.#remember(loaded)
+  }
+
+  /** Drops the local state of a detached request when its grant is reported. */
+  #detachIfHeld<R extends AcquireResult>(ref: RequestRef, result: R): R {
+    const local = result.status === 'held' ? this.#requests.get(getRequestId(ref)) : undefined
+    if (local?.isDetached) this.#forget(local)
+    return result
+  }
+
+  /**
+   * Moves a detached holder to a new lease. A keep-alive would restart the original TTL, which may
+   * be much longer than the requested one.
+   *
+   * @param remainingMs - The remaining TTL of its current lease, as reported by etcd.
+   * @returns `false` if the key has changed since it was read
+   */
+  async #renewDetachedHolder(
+    stored: StoredRequest,
+    ttlMs: number,
+    remainingMs: number,
+  ): Promise<boolean> {
+    const { leases, queues, runtime } = this.#dependencies
+    // An earlier renewal may have promised more than `ttlMs`, but never more than its own TTL.
+    const reportedMs = Math.floor(remainingMs / TTL_RESOLUTION_MS) * TTL_RESOLUTION_MS
+    const promisedMs = Math.min(reportedMs + TTL_RESOLUTION_MS, stored.record.leaseTtlMs)
+    const changes = { leaseTtlMs: Math.max(ttlMs, promisedMs), renewedAt: runtime.wallMs() }
+    const lease = await leases.grant(changes.leaseTtlMs)
+    if (!(await queues.updateRequestIfUnchanged(stored, changes, lease))) return false
+    await this.#revokeUnusedLease(stored)
+    return true
+  }
+
+  /** Frees the former lease of a detached holder, which could otherwise stay in etcd for months. */
+  async #revokeUnusedLease({ lease: id }: StoredRequest): Promise<void> {
+    // A failure is harmless, because the lease has no key and expires by itself.
+    await this.#dependencies.leases.revoke({ id }).catch(() => {})
   }
 
   /**
@@ -309,8 +356,9 @@ export class LocalRequests {
     const { leases, runtime } = this.#dependencies
     const isPromotion = stored.record.heldAt === undefined
     // A renewal must never shorten a holder's lease, so it cannot use a pooled or a shorter one.
+    // Neither can a detached holder, which needs its full TTL.
     const leaseTtlMs = isPromotion ? ttlMs : Math.max(ttlMs, stored.record.leaseTtlMs)
-    const lease = await (isPromotion
+    const lease = await (isPromotion && !local.isDetached
       ? leases.takePooledOrGrant(leaseTtlMs)
       : leases.grant(leaseTtlMs))
     const heldAt = stored.record.heldAt ?? runtime.wallMs()
@@ -413,14 +461,4 @@ function toPollingResult({ waiting }: OverdueHolder): WaitingResult {
 
 function getRequestId({ name, ownerToken }: RequestRef): string {
   return `${ownerToken} ${name}`
-}
-
-/** Finds the request of an owner. Retained requests have no owner, and never match. */
-function findOwnedRequest(
-  { ownerId }: Pick<LocalRequest, 'ownerId'>,
-  requests: readonly StoredRequest[],
-): StoredRequest | undefined {
-  return requests.find(
-    ({ record }) => record.ownerId === ownerId && record.retainedUntil === undefined,
-  )
 }

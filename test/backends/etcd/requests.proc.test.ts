@@ -313,3 +313,17 @@ test('the read of a command overtakes the reloading of watched queues', async ()
   expect(reloadedCount).toBeLessThan(reloads.length / 2)
   await Promise.all(reloads)
 })
+
+test('a detached lease leaves no etcd lease behind after its renewals and its release', async () => {
+  const locks = locksAt()
+  const key = new KeyLayout().getQueueRange('lock:detached')
+  const readLeaseId = async () => (await admin.call('Range', key)).kvs[0]!.lease
+  const { token } = await locks.acquire('detached', { detached: true, ttl: '30d' })
+  const leaseIds = [await readLeaseId()]
+  for (const ttl of ['31d', '1m'] as const) {
+    await locks.renew('detached', token, ttl)
+    leaseIds.push(await readLeaseId())
+  }
+  await locks.release('detached', token)
+  for (const id of leaseIds) expect((await admin.call('LeaseTimeToLive', { id })).ttl).toBe(-1)
+})

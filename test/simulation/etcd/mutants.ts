@@ -50,7 +50,7 @@ export const etcdMutants: readonly Mutant[] = [
     patches: [
       {
         file: entries,
-        find: 'await (isPromotion\n      ? leases.takePooledOrGrant(leaseTtlMs)\n      : leases.grant(leaseTtlMs))',
+        find: 'await (isPromotion && !local.isDetached\n      ? leases.takePooledOrGrant(leaseTtlMs)\n      : leases.grant(leaseTtlMs))',
         replace:
           'await leases.takePooledOrGrant(1)\n    lease.validUntil = this.#dependencies.clock.now() + leaseTtlMs',
       },
