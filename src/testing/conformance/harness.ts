@@ -128,8 +128,8 @@ export class Harness {
     return result
   }
 
-  renew(request: LockRequest, ttlMs: number = request.ttlMs): Promise<RenewResult> {
-    return this.execute({ op: 'renew', ref: toRequestRef(request), ttlMs })
+  renew(request: LockRequest, ttlMs: number = request.ttlMs, on?: Backend): Promise<RenewResult> {
+    return this.execute({ op: 'renew', ref: toRequestRef(request), ttlMs }, on)
   }
 
   release(request: LockRequest, retainMs = 0, tombstone = false): Promise<boolean> {
@@ -225,6 +225,12 @@ export class Harness {
       await this.advanceByTtls(0.01)
     }
     assert.ok(check(), message)
+  }
+
+  /** Closes a backend without releasing its requests, which is how the server sees a crash. */
+  async closeBackend(backend: Backend): Promise<void> {
+    this.#backends.splice(this.#backends.indexOf(backend), 1)
+    await this.runUntilSettled(backend.close())
   }
 
   async teardown(): Promise<void> {

@@ -1,0 +1,160 @@
+/** Conformance tests for detached requests, which any backend instance can renew or release. */
+import assert from 'node:assert/strict'
+import type { Backend, LockRequest } from '../../contract.ts'
+import type { Harness, TestCases } from './harness.ts'
+import { READ_LOCK_OVERRIDES, assertHeld, toRequestRef } from './harness.ts'
+
+/** The number of backend instances that race for one request. */
+const RACER_COUNT = 3
+
+export const detachedTests: TestCases = {
+  'a detached holder outlives its backend, and expires after its TTL': async (harness) => {
+    const on = await harness.createBackend()
+    const holder = await harness.acquireExpectingHeld({ detached: true, on })
+    await harness.closeBackend(on)
+    await harness.advanceByTtls(0.7)
+    await harness.acquireExpectingRejected()
+    await harness.advanceByTtls(0.6)
+    await harness.renewExpectingStatus(holder, 'not-found')
+    await harness.acquireExpectingHeld()
+  },
+  'a detached holder that had to wait outlives its backend': async (harness) => {
+    const on = await harness.createBackend()
+    const first = await harness.acquireExpectingHeld()
+    const ttlMs = 10 * harness.ttlMs
+    const waiter = await harness.acquireExpectingWaiting({ detached: true, ttlMs, on })
+    await harness.release(first)
+    assertHeld(await harness.renew(waiter, ttlMs, on))
+    await harness.closeBackend(on)
+    await harness.advanceByTtls(1.3)
+    await harness.renewExpectingStatus(waiter, 'held')
+    assert.equal(await harness.release(waiter), true)
+    await harness.acquireExpectingHeld()
+  },
+  'a detached waiter that never learns of its grant expires like a waiter': async (harness) => {
+    const on = await harness.createBackend()
+    const first = await harness.acquireExpectingHeld()
+    await harness.acquireExpectingWaiting({ detached: true, ttlMs: 10 * harness.ttlMs, on })
+    await harness.release(first)
+    await harness.closeBackend(on)
+    await harness.advanceByTtls(1.3)
+    await harness.acquireExpectingHeld()
+  },
+  'a detached holder gets its full TTL': async (harness) => {
+    const ttlMs = 10 * harness.ttlMs
+    // A backend may reuse the server-side lease of this request, part of which has then elapsed.
+    await harness.release(await harness.acquireExpectingHeld({ ttlMs }))
+    await harness.advanceByTtls(0.6)
+    const { result } = await harness.acquire({ detached: true, ttlMs })
+    assert.ok(assertHeld(result).ttlMs > 0.95 * ttlMs, 'the result must cover the requested TTL')
+  },
+  'repeating the acquire of a detached holder changes nothing': async (harness) => {
+    const { request, result } = await harness.acquire({ detached: true })
+    const repeated = await harness.execute({ op: 'acquire', request })
+    assert.equal(assertHeld(repeated).fencingToken, assertHeld(result).fencingToken)
+    assert.deepEqual((await harness.inspect())?.waiters, [])
+  },
+  'a backend sees that another one has renewed or released its detached holder': async (
+    harness,
+  ) => {
+    const other = await harness.createBackend()
+    const holder = await harness.acquireExpectingHeld({ detached: true })
+    assertHeld(await harness.renew(holder, 10 * harness.ttlMs, other))
+    await harness.advanceByTtls(1.3)
+    await harness.acquireExpectingRejected()
+    await harness.renewExpectingStatus(holder, 'held')
+    assert.equal(await releaseOn(harness, other, holder), true)
+    await harness.renewExpectingStatus(holder, 'not-found')
+    await harness.acquireExpectingHeld()
+  },
+  'renewing a detached holder does not restart its original TTL': async (harness) => {
+    const holder = await harness.acquireExpectingHeld({ detached: true, ttlMs: 2 * harness.ttlMs })
+    await harness.advanceByTtls(1.4)
+    assertHeld(await harness.renew(holder, harness.ttlMs, await harness.createBackend()))
+    await harness.advanceByTtls(1.3)
+    await harness.acquireExpectingHeld()
+  },
+  'the longest of racing renewals of a detached holder wins': async (harness) => {
+    const racers = await createRacers(harness)
+    const holder = await harness.acquireExpectingHeld({ detached: true })
+    const ref = toRequestRef(holder)
+    const renewals = racers.flatMap((racer, index) =>
+      racer.execute([{ op: 'renew', ref, ttlMs: (index === 1 ? 10 : 1) * harness.ttlMs }]),
+    )
+    for (const result of await harness.runUntilSettled(Promise.all(renewals)))
+      assert.equal(assertHeld(result).fencingToken, holder.fencingToken)
+    assertHeld(await harness.renew(holder, harness.ttlMs / 2))
+    await harness.advanceByTtls(1.5)
+    await harness.acquireExpectingRejected()
+  },
+  'one of racing releases of a detached holder succeeds, and no renewal undoes it': async (
+    harness,
+  ) => {
+    const racers = await createRacers(harness)
+    const ttlMs = 10 * harness.ttlMs
+    for (let round = 0; round < 3; round += 1) {
+      const ref = toRequestRef(await harness.acquireExpectingHeld({ detached: true, ttlMs }))
+      const renewals = racers
+        .slice(round)
+        .flatMap((racer) => racer.execute([{ op: 'renew', ref, ttlMs: 2 * ttlMs }]))
+      const releases = racers.flatMap((racer) =>
+        racer.execute([{ op: 'release', ref, retainMs: 0 }]),
+      )
+      const [results] = await harness.runUntilSettled(
+        Promise.all([Promise.all(releases), Promise.all(renewals)]),
+      )
+      assert.equal(results.filter(Boolean).length, 1, 'exactly one release must succeed')
+      assert.equal(await harness.inspect(), null, 'the lock must be free')
+    }
+  },
+  'the token of an earlier detached holder does not affect the next one': async (harness) => {
+    const other = await harness.createBackend()
+    const earlier = await harness.acquireExpectingHeld({ detached: true })
+    assert.equal(await releaseOn(harness, other, earlier), true)
+    const next = await harness.acquireExpectingHeld({ detached: true })
+    // Fencing tokens are public, so knowing the holder's must not be enough.
+    const ref = { ...toRequestRef(earlier), fencingToken: next.fencingToken }
+    for (const on of [harness.backend, other]) {
+      const renewal = await harness.execute({ op: 'renew', ref, ttlMs: harness.ttlMs }, on)
+      assert.equal(renewal.status, 'not-found')
+      assert.equal(await harness.execute({ op: 'release', ref, retainMs: 0 }, on), false)
+    }
+    await harness.renewExpectingStatus(next, 'held')
+  },
+  'a waiter is notified when another backend releases a detached holder': async (harness) => {
+    const other = await harness.createBackend()
+    const holder = await harness.acquireExpectingHeld({ detached: true, ttlMs: 10 * harness.ttlMs })
+    const waiter = await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
+    await harness.expectNotifiedAndGranted([waiter], () => releaseOn(harness, other, holder))
+  },
+  'a force release of a detached holder is reported to its next renewal': async (harness) => {
+    const holder = await harness.acquireExpectingHeld({ detached: true })
+    assert.equal(await harness.forceRelease(holder, await harness.createBackend()), true)
+    assert.deepEqual(await harness.renew(holder), { status: 'not-found', forceReleased: true })
+  },
+  'detached holders can share a lock': async (harness) => {
+    const on = await harness.createBackend()
+    const shared = { ...READ_LOCK_OVERRIDES, detached: true, blocking: false, on } as const
+    const first = await harness.acquireExpectingHeld(shared)
+    const second = await harness.acquireExpectingHeld(shared)
+    await harness.closeBackend(on)
+    assert.equal(await harness.release(first), true)
+    const holders = (await harness.inspect())?.holders.map(({ fencingToken }) => fencingToken)
+    assert.deepEqual(holders, [second.fencingToken])
+  },
+}
+
+/** Creates backends that are already connected, so that their commands really overlap. */
+async function createRacers(harness: Harness): Promise<Backend[]> {
+  const racers: Backend[] = []
+  while (racers.length < RACER_COUNT) {
+    const racer = await harness.createBackend()
+    await harness.execute({ op: 'inspect', name: harness.lockName }, racer)
+    racers.push(racer)
+  }
+  return racers
+}
+
+function releaseOn(harness: Harness, on: Backend, request: LockRequest): Promise<boolean> {
+  return harness.execute({ op: 'release', ref: toRequestRef(request), retainMs: 0 }, on)
+}
