@@ -81,7 +81,7 @@ const TOMBSTONE_FLAG = '.t'
 
 /** Whether the options of `acquire` or `tryAcquire` ask for a detached lease. */
 export function isDetachedRequest(options: unknown): options is DetachedOptions {
-  return Boolean((options as Partial<DetachedOptions> | null | undefined)?.detached)
+  return typeof options === 'object' && options !== null && 'detached' in options
 }
 
 /** Implements `Locks.acquire` with `detached: true`. */

@@ -1,0 +1,48 @@
+/** Detached leases across real processes, on every backend. */
+import { expect, test } from 'vitest'
+import { connect } from '../../src/index.ts'
+import { eventually } from '../../verify/torture/clock.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { startWorkers } from '../helpers/workers.ts'
+
+test.for(BACKEND_SERVERS)(
+  '%s: a detached lease outlives its killed owner, and one of the racing releases frees it',
+  async ([, start]) => {
+    const { url } = forTest(await start())
+    const locks = forTest(connect(url))
+    const [owner, ...racers] = await startWorkers(3, url)
+    const first = await locks.acquire('seat')
+    const granted = owner!.do(async (stage) => {
+      const lease = await stage.locks.acquire('seat', { detached: true, ttl: '10m' })
+      return lease.token
+    })
+    await eventually(async () => (await locks.inspect('seat'))?.waiterCount === 1, 'the waiter')
+    await first.release()
+    const token = await granted
+    await owner!.kill()
+
+    await expect(locks.acquire('seat', { wait: '500ms' })).rejects.toMatchObject({
+      code: 'WAIT_TIMEOUT',
+    })
+    const { fencingToken } = await locks.renew('seat', token, '20m')
+    const holder = (await locks.inspect('seat'))?.holders[0]
+    expect(holder).toMatchObject({ fencingToken, owner: { detached: true } })
+    expect(holder?.remainingMs).toBeGreaterThan(15 * 60_000)
+
+    const next = locks.acquire('seat', { wait: '1m' })
+    const releases = racers.map((racer) =>
+      racer.do(async (stage, secret) => {
+        const renewal = stage.locks.renew('seat', secret, '30m').catch(() => {})
+        const isReleased = await stage.locks.release('seat', secret)
+        await renewal
+        return isReleased
+      }, token),
+    )
+    expect((await Promise.all(releases)).filter(Boolean)).toHaveLength(1)
+    expect((await next).fencingToken).toBeGreaterThan(fencingToken)
+    await expect(locks.renew('seat', token, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
+    expect(await locks.release('seat', token)).toBe(false)
+    expect(await (await next).release()).toBe('released')
+  },
+)

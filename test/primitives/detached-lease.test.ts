@@ -1,0 +1,218 @@
+import { inspect } from 'node:util'
+import { Registry } from 'prom-client'
+import { expect, expectTypeOf, onTestFinished, test } from 'vitest'
+import { instrument } from '../../src/adapters/prometheus.ts'
+import { channels } from '../../src/core/events.ts'
+import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
+import { connect } from '../../src/index.ts'
+import type { Plan } from '../helpers/faults.ts'
+import { faulty } from '../helpers/faults.ts'
+import { collect, outcomeOf, warnings, world } from '../core/helpers.ts'
+
+const MINUTE = { detached: true, ttl: '1m' } as const
+
+test('a detached lease is plain data, and ends after its TTL without a renewal', async () => {
+  const { locks, time, runtime, calls, isFree } = world()
+  const lease = await locks.acquire('a', MINUTE)
+  expect(structuredClone(lease)).toEqual({
+    name: 'a',
+    token: expect.stringMatching(/^\d[\w.-]{1,63}$/),
+    fencingToken: expect.any(BigInt),
+    expiresAt: new Date(runtime.wallMs() + 60_000),
+  })
+  expect(JSON.parse(JSON.stringify(lease))).toMatchObject({ token: lease.token })
+  await time.advance(59_000)
+  expect(await isFree('a')).toBe(false)
+  await time.advance(2000)
+  expect(await isFree('a')).toBe(true)
+  expect(calls).toEqual(['acquire'])
+})
+
+test('the options decide the type of the result', async () => {
+  const { locks } = world()
+  expectTypeOf(await locks.acquire('a', MINUTE)).toEqualTypeOf<DetachedLease>()
+  expectTypeOf(await locks.tryAcquire('b', MINUTE)).toEqualTypeOf<DetachedLease | undefined>()
+  expectTypeOf(await locks.acquire('c', { ttl: '1m' })).toEqualTypeOf<Lease>()
+  expectTypeOf<DetachedLease>().not.toHaveProperty('signal')
+  const widened = { detached: true, ttl: 1000 }
+  // @ts-expect-error -- `detached` is a boolean, so the type of the result is unknown.
+  await locks.acquire('d', widened)
+})
+
+test('it survives close(), and another client renews and releases it', async () => {
+  const { locks, other, time, isFree } = world()
+  const lease = await locks.acquire('a', MINUTE)
+  await locks.close()
+  await time.advance(50_000)
+  expect(await other.locks.renew('a', lease.token, '5m')).toEqual({
+    ...lease,
+    expiresAt: new Date(other.runtime.wallMs() + 300_000),
+  })
+  await other.locks.renew('a', lease.token, '1s')
+  await time.advance(290_000)
+  expect(await isFree('a')).toBe(false)
+  expect(await other.locks.release('a', lease.token)).toBe(true)
+  expect(await other.locks.release('a', lease.token)).toBe(false)
+  expect(await isFree('a')).toBe(true)
+})
+
+test('it waits in the same FIFO queue, and its TTL starts with the grant', async () => {
+  const { locks, other, time, runtime } = world()
+  warnings()
+  const first = await other.locks.acquire('a')
+  const second = outcomeOf(locks.acquire('a', MINUTE))
+  await time.advance(10)
+  const third = outcomeOf(other.locks.acquire('a'))
+  expect(await locks.tryAcquire('a', MINUTE)).toBeUndefined()
+  await time.advance(120_000)
+  await first.release()
+  const releasedAt = runtime.wallMs()
+  await time.advance(59_000)
+  expect(second.value?.expiresAt).toEqual(new Date(releasedAt + 60_000))
+  expect(third.settled).toBe(false)
+  await time.advance(2000)
+  expect(first.fencingToken).toBeLessThan(second.value!.fencingToken)
+  expect(second.value!.fencingToken).toBeLessThan(third.value!.fencingToken)
+})
+
+test('expiresAt is measured from before the command was sent', async () => {
+  const { locks, time, runtime } = world({ plan: () => ({ replyMs: 2000 }) })
+  const acquiredAt = runtime.wallMs()
+  const { token, expiresAt } = await time.runUntilSettled(locks.acquire('a', MINUTE))
+  expect(expiresAt).toEqual(new Date(acquiredAt + 60_000))
+  const renewedAt = runtime.wallMs()
+  const renewed = await time.runUntilSettled(locks.renew('a', token, '2m'))
+  expect(renewed.expiresAt).toEqual(new Date(renewedAt + 120_000))
+})
+
+test('an expired or foreign token does not affect the holder', async () => {
+  const { locks, process, time, isFree } = world()
+  const expired = await locks.acquire('a', MINUTE)
+  await time.advance(61_000)
+  const holder = await locks.acquire('a', MINUTE)
+  const otherName = await locks.acquire('b', MINUTE)
+  const otherPrefix = await process({ prefix: 'x:' }).locks.acquire('a', MINUTE)
+  const forged = `${holder.fencingToken}.${'A'.repeat(22)}`
+  for (const token of [expired.token, otherName.token, otherPrefix.token, forged]) {
+    await expect(locks.renew('a', token, '1h')).rejects.toMatchObject({
+      code: 'LEASE_LOST',
+      reason: 'not-found',
+    })
+    expect(await locks.release('a', token)).toBe(false)
+  }
+  expect([await isFree('a'), await isFree('b')]).toEqual([false, false])
+  await time.advance(61_000)
+  expect(await isFree('a')).toBe(true)
+})
+
+test('a renewal reports a force release', async () => {
+  const { locks, other } = world()
+  const { token, fencingToken } = await locks.acquire('a', MINUTE)
+  await other.locks.forceRelease('a', fencingToken)
+  await expect(locks.renew('a', token, '1m')).rejects.toMatchObject({ reason: 'force-released' })
+})
+
+test('a release by another client blocks a late duplicate of the acquire', async () => {
+  const { coordinator, runtime, other, time, isFree } = world()
+  const plan: Plan = (op, _, n) =>
+    op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 10_000 } : undefined
+  // The client only sends a command again if the backend has connections.
+  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+    resetConnections: () => true,
+  })
+  const locks = connect(backend, { runtime })
+  const { token } = await time.runUntilSettled(locks.acquire('a', MINUTE))
+  expect(await other.locks.release('a', token)).toBe(true)
+  await time.advance(11_000)
+  expect(await isFree('a')).toBe(true)
+})
+
+test('renew and release reject if the server is unavailable, or the client is closed', async () => {
+  const { locks, other, time } = world({ plan: 'silent' })
+  const { token } = await other.locks.acquire('a', MINUTE)
+  const calls = [() => locks.renew('a', token, '1m'), () => locks.release('a', token)]
+  for (const call of calls)
+    await expect(time.runUntilSettled<unknown>(call())).rejects.toMatchObject({
+      code: 'UNAVAILABLE',
+    })
+  await time.runUntilSettled(locks.close())
+  for (const call of calls) await expect(call()).rejects.toMatchObject({ code: 'CLOSED' })
+})
+
+test('close() waits for a release that is in flight', async () => {
+  const { locks, time, calls } = world({
+    plan: (op) => (op === 'release' ? { requestMs: 500 } : undefined),
+  })
+  const release = outcomeOf(locks.release('a', (await locks.acquire('a', MINUTE)).token))
+  await time.runUntilSettled(locks.close())
+  expect(release.value).toBe(true)
+  expect(calls).toEqual(['acquire', 'release', 'close'])
+})
+
+test.for<[string, unknown, unknown, string]>([
+  ['no ttl', 'a', { detached: true }, 'a detached lease needs a ttl'],
+  ['a tiny ttl', 'a', { detached: true, ttl: 10 }, 'use 100 ms or more'],
+  ['an infinite ttl', 'a', { detached: true, ttl: Infinity }, 'the longest is a year'],
+  ['maxHold', 'a', { ...MINUTE, maxHold: '1m' }, "unknown option 'maxHold'"],
+  ['several names', ['a', 'b'], MINUTE, 'a detached lease has one name'],
+  ['detached: false', 'a', { ...MINUTE, detached: false }, 'pass true, or omit it'],
+])('%s is rejected before anything is sent', async ([, name, options, message]) => {
+  const { locks, calls } = world()
+  const error = { code: 'INVALID_ARGUMENT', message: expect.stringContaining(message) }
+  await expect(locks.acquire(name as never, options as never)).rejects.toMatchObject(error)
+  await expect(locks.tryAcquire(name as never, options as never)).rejects.toMatchObject(error)
+  expect(calls).toEqual([])
+})
+
+test('the token appears in no error, event, warning or listing', async () => {
+  const { locks, other, time } = world()
+  const names = Object.keys(channels) as (keyof HoldfastEvents)[]
+  const output: unknown[] = [warnings(), ...names.map((name) => collect(name))]
+  const { token } = await locks.acquire('a', MINUTE)
+  const invalidCalls = [
+    locks.release(token, 'a'),
+    locks.release('a', ''),
+    locks.release('a', undefined as never),
+    locks.release('a', `${token}\n`),
+    locks.renew('a', token.slice(0, -1), '1m'),
+    locks.renew('a', '1m', token as never),
+  ]
+  for (const outcome of await Promise.allSettled(invalidCalls)) {
+    expect(outcome).toMatchObject({ reason: { code: 'INVALID_ARGUMENT' } })
+    output.push(outcome)
+  }
+  const failures = [locks.renew('b', token, '1m'), other.locks.acquire('a', { wait: '10s' })]
+  output.push(await time.runUntilSettled(Promise.allSettled(failures)), await locks.inspect('a'))
+  expect(inspect(output, { depth: null })).not.toContain(token.slice(-20, -1))
+})
+
+test('a blocked caller is told that the holder is detached, and not that it has crashed', async () => {
+  const { locks, other, time } = world()
+  const emitted = warnings()
+  await locks.acquire('a', { detached: true, ttl: '10m' })
+  await time.advance(7 * 60_000)
+  const hint = /Its lease is detached, and expires in \S+/
+  await expect(other.locks.acquire('a', { wait: 0 })).rejects.toThrow(hint)
+  const waiting = other.locks.acquire('a', { wait: '10s' })
+  await expect(time.runUntilSettled(waiting)).rejects.toThrow(hint)
+  expect(emitted).toEqual([expect.stringMatching(hint)])
+  expect(emitted.join()).not.toMatch(/not renewed|crashed/)
+  expect((await other.locks.inspect('a'))?.holders[0]?.owner.detached).toBe(true)
+})
+
+test('a release request does not wait for a detached holder', async () => {
+  const { locks, other, time } = world()
+  await locks.acquire('a', MINUTE)
+  const request = outcomeOf(other.locks.requestRelease('a', { wait: '30s' }))
+  await time.advance(100)
+  expect(request.value).toBe(false)
+})
+
+test('metrics record the wait, and do not count the lease as held', async () => {
+  const register = new Registry()
+  onTestFinished(instrument({ register }))
+  await world().locks.acquire('a', MINUTE)
+  const text = await register.metrics()
+  expect(text).toMatch(/^\w*wait\w*_count\{.*outcome="acquired".*\} 1$/m)
+  expect(text).not.toMatch(/^\w*held\w*\{.*\} 1$/m)
+})
