@@ -205,10 +205,11 @@ export class Acquisition implements Waiter, Closable {
     this.#hasProgress ||= queue.hasReply || this.#getDispatcherProgressAt() !== undefined
     // The caller's time without a reply started when it called, not when it was admitted.
     if (queue.repliedAt < this.startedAt) this.#adoptOutage(queue, false)
-    // A caller that was waiting locally during a data loss observes the grace period too.
-    const graceMs = queue.dataLossAt + DATA_LOSS_GRACE_MS - this.#now
-    if (graceMs <= 0 || queue.dataLossAt < this.startedAt) return
-    await this.#sleep(graceMs)
+    // Local waiters observe the grace period after a data loss too. That includes those that called
+    // after it, which would otherwise overtake the rest.
+    const graceEndsAt = queue.dataLossAt + DATA_LOSS_GRACE_MS
+    if (graceEndsAt <= this.#now) return
+    await this.#sleepUntil(graceEndsAt)
     this.checkAfterExpiry()
   }
 
@@ -368,20 +369,22 @@ export class Acquisition implements Waiter, Closable {
     // A server whose memory is full confirms the cancellation at once, and rejects the next attempt.
     const backoffMs = withJitter(getBackoffMs(this.#retryCount++), timing.runtime.random())
     const isReady = Promise.all([cancelled, timing.sleep(backoffMs, undefined, false)])
-    await this.#sleep(backoffMs + this.options.ttlMs, isReady)
+    await this.#sleepUntil(this.#now + backoffMs + this.options.ttlMs, isReady)
   }
 
   /** Gives the previous holder time to stop after the server has lost the queue. */
   awaitGracePeriod(): Promise<void> {
-    if (this.#queue) this.#queue.dataLossAt = this.#now
-    return this.#sleep(DATA_LOSS_GRACE_MS)
+    const now = this.#now
+    if (this.#queue) this.#queue.dataLossAt = now
+    return this.#sleepUntil(now + DATA_LOSS_GRACE_MS)
   }
 
-  /** Sleeps for `ms`, or until `isReady` resolves, the deadline passes or the call is cancelled. */
-  async #sleep(ms: number, isReady?: Promise<unknown>): Promise<void> {
-    const remainingMs = this.deadline - this.#now
-    if (remainingMs <= 0 || this.#deps.shutdown.isClosed || this.options.signal?.aborted) return
-    await this.#deps.timing.sleep(Math.min(ms, remainingMs), (wake) => {
+  /** Sleeps until `time`, `isReady`, the deadline or a cancellation, whichever comes first. */
+  async #sleepUntil(time: number, isReady?: Promise<unknown>): Promise<void> {
+    const { deadline } = this
+    if (deadline <= this.#now || this.#deps.shutdown.isClosed || this.options.signal?.aborted)
+      return
+    await this.#deps.timing.sleepUntil(Math.min(time, deadline), (wake) => {
       this.onCancel = wake
       void isReady?.then(wake)
     })

@@ -32,6 +32,11 @@ export class Timing {
    * @param keepsAlive - Whether the sleep keeps the process alive.
    */
   sleep(ms: number, onStart?: (wake: () => void) => void, keepsAlive = true): Promise<void> {
+    return this.sleepUntil(this.timeouts.now() + ms, onStart, keepsAlive)
+  }
+
+  /** Like `sleep`, until a reading of the timeout clock. Sleeps with equal ends resolve in order. */
+  sleepUntil(time: number, onStart?: (wake: () => void) => void, keepsAlive = true): Promise<void> {
     return new Promise((resolve) => {
       const allowExit = keepsAlive ? this.runtime.stayAlive() : undefined
       const wake = (): void => {
@@ -39,7 +44,7 @@ export class Timing {
         timer.cancel()
         resolve()
       }
-      const timer = this.timeouts.scheduleAfter(ms, wake)
+      const timer = this.timeouts.scheduleAt(time, wake)
       onStart?.(wake)
     })
   }

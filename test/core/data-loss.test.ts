@@ -84,6 +84,22 @@ test('after data loss, a local waiter also pauses if the waiters ahead of it giv
   expect(await time.runUntilSettled(stateAtGrant)).toBe('lost')
 })
 
+test('after data loss, a new caller does not overtake a local waiter that pauses', async () => {
+  const time = simulatedTime()
+  const { forgetful, forget } = forgetfulServer(time.runtime())
+  await connect(forgetful, { runtime: time.runtime() }).acquire('job')
+  const locks = connect(forgetful, { runtime: time.runtime() })
+  void Promise.allSettled(Array.from({ length: 32 }, () => locks.acquire('job', { wait: 600 })))
+  const order: string[] = []
+  const earlier = locks.run('job', () => void order.push('earlier'))
+  await time.advance(500)
+  forget()
+  await time.advance(500)
+  const later = locks.run('job', () => void order.push('later'))
+  await time.runUntilSettled(Promise.all([earlier, later]))
+  expect(order).toEqual(['earlier', 'later'])
+})
+
 test('the age of a waiter includes the time that it waited before the data loss', async () => {
   const time = simulatedTime()
   const { forgetful, forget } = forgetfulServer(time.runtime())
