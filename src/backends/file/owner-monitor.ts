@@ -18,6 +18,8 @@ const PEER_WATCH_DEBOUNCE_PER_WAITER_MS = 0.02
 const RECORD_DEATH_RETRY_MS = 1000
 /** How often the first waiter checks whether the children of a dead holder have exited. */
 const ORPHAN_POLL_MS = 50
+/** How often a process reads the log while its waiter is blocked by a detached lease. */
+const DETACHED_POLL_MS = 200
 
 /** The resources of an open store. Created on first use, and again if the directory is removed. */
 export interface OpenStore {
@@ -31,6 +33,8 @@ export interface OwnerMonitorDeps {
   getStore(): OpenStore | undefined
   /** Appends an operation to the log, and returns whether it was written. */
   trySubmit(op: LogOp): Promise<boolean>
+  /** Applies the lines that other processes have appended. Does not throw. */
+  readLog(): void
 }
 
 export class OwnerMonitor {
@@ -39,6 +43,7 @@ export class OwnerMonitor {
   readonly #waiterOwnerTokens = new Set<string>()
   #isUpdateScheduled = false
   #isOrphanPollScheduled = false
+  #isLogPollScheduled = false
 
   constructor(deps: OwnerMonitorDeps) {
     this.#deps = deps
@@ -86,9 +91,26 @@ export class OwnerMonitor {
       this.#isUpdateScheduled = false
       const store = this.#deps.getStore()
       if (!store) return
-      const { running, orphaned } = groupOwnersByLiveness(this.#findPredecessors(store))
+      const predecessors = this.#findPredecessors(store)
+      const { running, orphaned } = groupOwnersByLiveness(predecessors)
       store.peers.watch(running)
       if (orphaned.size > 0) this.#pollOrphans(orphaned)
+      if (predecessors.some(({ detached, owner }) => detached && owner === undefined))
+        this.#scheduleLogPoll()
+    })
+  }
+
+  /**
+   * Polls the log for the release of a detached lease. Any process can release it, so there is no
+   * peer to watch, and the wakeup is lost if that process exits at once or either is in a sandbox.
+   */
+  #scheduleLogPoll(): void {
+    if (this.#isLogPollScheduled) return
+    this.#isLogPollScheduled = true
+    realRuntime.after(DETACHED_POLL_MS, () => {
+      this.#isLogPollScheduled = false
+      this.#deps.readLog()
+      this.scheduleUpdate()
     })
   }
 

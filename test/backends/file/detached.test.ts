@@ -1,8 +1,10 @@
 /** Detached leases in the local store: reboots, system suspend, rotation and wakeups. */
+import { appendFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
+import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { Backend } from '../../../src/contract.ts'
 import { bindCommands, listAllQueues, recordBackendEvents } from '../../helpers/commands.ts'
-import { TTL_MS, entry, held, isFree, place, seal } from './helpers/place.ts'
+import { TTL_MS, entry, held, isFree, newestSegment, place, seal } from './helpers/place.ts'
 
 const DETACHED = { detached: true } as const
 const HOUR_MS = 3_600_000
@@ -105,4 +107,15 @@ test('the first waiter is woken when the request ahead of it becomes a detached 
   const events = recordBackendEvents(backend)
   await renew(next, TTL_MS)
   expect(events).toEqual([{ type: 'request-changed', name: 'a', fencingToken }])
+})
+
+test('a waiter learns of a release by a process that cannot wake it', async () => {
+  const { clock, open, directory } = place()
+  const lease = await held(open(), DETACHED)
+  const backend = open()
+  await bindCommands(backend).acquire(entry({ blocking: true }))
+  const events = recordBackendEvents(backend)
+  const ops = [{ op: 'release', ref: lease, retainMs: 0 }] as const
+  appendFileSync(newestSegment(directory), encodeLine({ instance: 'other', now: clock.now(), ops }))
+  await expect.poll(() => events, { timeout: 4000 }).toMatchObject([{ type: 'request-changed' }])
 })
