@@ -89,6 +89,7 @@ const terms: fc.Arbitrary<Terms> = fc.record(
     claimTimeoutMs: ms,
     blocking: fc.constantFrom(true, true, true, false),
     metadata: fc.constantFrom('a', '{"host":"ü\\n"}'),
+    detached: fc.constant(true as const),
   },
   { requiredKeys: ['weight', 'capacity', 'ttlMs', 'waiterTtlMs', 'blocking'] },
 )
@@ -271,7 +272,10 @@ class Pair {
     const own = { name, ownerToken: `${name} ${process} ${each.n}` }
     if (each.op === 'acquire') {
       const weight = Math.min(each.terms.weight, each.terms.capacity)
-      return { op: 'acquire', request: { ...each.terms, weight, ...own } }
+      // Only a backend that detects process exit treats a detached request differently.
+      const { detached, ...ordinaryTerms } = each.terms
+      const requestTerms = this.#subject.isLog ? each.terms : ordinaryTerms
+      return { op: 'acquire', request: { ...requestTerms, weight, ...own } }
     }
     // Prefer an existing request of any process, because random tokens would rarely match one.
     const there = idsIn(this.#tables.get(name)!, name)

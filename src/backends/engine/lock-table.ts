@@ -474,14 +474,13 @@ export class LockTable {
   #renewDetached(queue: Queue, entry: QueueEntry, ttlMs: number, now: ClockReading): void {
     extendLease(entry, ttlMs, now)
     this.hasDetachedLeaseChanged = true
+    this.hasChanged = true
+    entry.owner = undefined
     // A local monotonic clock stops during system suspend. A remote server has only one clock.
     if (now.clientWallMs === undefined) {
-      entry.wallUntil = Math.max(entry.wallUntil ?? 0, now.wallMs + ttlMs)
+      entry.wallUntil = Math.max(entry.wallUntil ?? 0, now.wallMs + entry.leaseMs)
       queue.earliestExpiryAt = 0
     }
-    if (entry.owner === undefined) return
-    entry.owner = undefined
-    this.hasChanged = true
     // Expiry is a normal end for this lease, so the first waiter must schedule a poll for it.
     this.#wakeFirstWaiter(queue)
   }

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, test } from 'vitest'
-import type { LockRequest, WaitingResult } from '../../../src/contract.ts'
+import type { LockRequest, RequestRef, WaitingResult } from '../../../src/contract.ts'
 import { TOMBSTONE_TTL_MS, MAX_CAPACITY } from '../../../src/contract.ts'
 import type {
   ClockReading,
@@ -63,8 +63,9 @@ const entries: fc.Arbitrary<LockRequest> = fc
     waiterTtlMs: fc.constantFrom(20, 60, 300, 1000),
     claimTimeoutMs: fc.constantFrom(10, 20, 40, 200),
     blocking: fc.constantFrom(true, true, true, false),
+    detachment: fc.constantFrom({}, {}, {}, { detached: true as const }),
   })
-  .map(({ claim, ...rest }) => ({ ...rest, ...claim }))
+  .map(({ claim, detachment, ...rest }) => ({ ...rest, ...claim, ...detachment }))
 
 const op: fc.Arbitrary<Verb> = fc.oneof(
   { weight: 4, arbitrary: entries.map((entry) => ({ op: 'acquire' as const, request: entry })) },
@@ -200,7 +201,7 @@ test('what is told is what has changed, as the plain model sees it', () => {
   fc.assert(
     fc.property(steps, (all) => {
       const model = new Model()
-      run(all, (table, now, _, each, fencingToken) => {
+      run(all, (table, now, answer, each, fencingToken) => {
         const before = ['a', 'b'].map((name) => model.standing(name))
         const claimed = 'ownerToken' in each ? model.fencingTokenOf(each) : undefined
         const done = apply(model, each, now, fencingToken) === true
@@ -229,11 +230,17 @@ test('what is told is what has changed, as the plain model sees it', () => {
           const gone = [...was.holders, ...was.waiters].filter(
             (fencingToken) => ![...is.holders, ...is.waiters].includes(fencingToken),
           )
-          if (each.op === 'forceRelease')
-            expect(gone).toEqual(expect.arrayContaining(told(table.entriesToWake)))
+          const woken = told(table.entriesToWake)
+          const isDetachedGrant =
+            (answer as { status?: string }).status === 'held' &&
+            model.isDetached({
+              ...(each.op === 'acquire' ? each.request : (each as RequestRef)),
+              name,
+            })
+          if (each.op === 'forceRelease') expect(gone).toEqual(expect.arrayContaining(woken))
           else
-            expect(told(table.entriesToWake)).toEqual(
-              each.op === 'release' && holds ? is.waiters.slice(0, 1) : [],
+            expect(woken).toEqual(
+              (each.op === 'release' && holds) || isDetachedGrant ? is.waiters.slice(0, 1) : [],
             )
         }
         for (const list of [
@@ -312,6 +319,21 @@ test('removeOwner removes all entries of the owner except retained ones', () => 
   expect(table.getEntry('4')?.expiresAt).toBe(500)
   table.pruneAll(at(500))
   expect(table.entryCount).toBe(0)
+})
+
+test('removeOwner keeps a detached holder only if a result has reported its grant', () => {
+  const table = new LockTable()
+  const acquire = (name: string): unknown =>
+    table.acquire(entry(name, { name, detached: true }), at(0), 'dead')
+  const promoted = ['unreported', 'renewed', 'repeated']
+  for (const name of [...promoted, 'waiting']) table.acquire(entry(`${name}0`, { name }), at(0))
+  for (const name of [...promoted, 'waiting', 'immediate']) acquire(name)
+  for (const name of promoted) table.release({ name, ownerToken: `${name}0` }, at(0))
+  table.renew({ name: 'renewed', ownerToken: 'renewed' }, 100, at(0))
+  expect(acquire('repeated')).toMatchObject({ status: 'held', ttlMs: 100 })
+  table.removeOwner('dead', at(10))
+  const kept = [...promoted, 'waiting', 'immediate'].filter((name) => table.getEntry(name))
+  expect(kept).toEqual(['renewed', 'repeated', 'immediate'])
 })
 
 test('processes that the dead have started keep a lock for the rest of its lease, or for orphanGraceMs if that is less', () => {

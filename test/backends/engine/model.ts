@@ -74,6 +74,8 @@ export class Model {
   acquire(request: LockRequest, now: ClockReading): AcquireResult {
     this.#prune(request.name, now)
     const known = this.#find(request)
+    if (known?.detached && this.#holds(known))
+      known.until = Math.max(known.until, now.monotonicMs + request.ttlMs)
     if (known && !this.#hasMistake('a repeated join adds an entry'))
       return this.#createStatusResult(known, now)
     const back =
@@ -208,6 +210,10 @@ export class Model {
       holders: rows.filter((row) => this.#holds(row)).map(({ fencingToken }) => fencingToken),
       waiters: rows.filter((row) => !this.#holds(row)).map(({ fencingToken }) => fencingToken),
     }
+  }
+
+  isDetached(ref: RequestRef): boolean {
+    return this.#find(ref)?.detached ?? false
   }
 
   fencingTokenOf(ref: RequestRef): number | undefined {
