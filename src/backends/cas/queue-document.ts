@@ -340,18 +340,17 @@ export class QueueDocument implements PollTarget {
     if (!store.checksDeadline || !cached?.stored || this.#isCacheSuspect || batch.length === 0)
       return undefined
     const nowMs = runtime.monotonicMs()
-    const isLikelyCurrent = batch.every(({ command }) =>
-      // A release with `retainMs` keeps the lock blocked for that long. That period must end on
-      // time, so it needs a read of the store's clock instead of an estimate.
-      command.op === 'release'
-        ? command.retainMs === 0
-        : this.#isSoleWriter || command.op === 'renew',
+    const { table } = cached.stored
+    const isLikelyCurrent = batch.every(
+      ({ command }) =>
+        !needsExactClock(command, table) &&
+        (this.#isSoleWriter || command.op === 'renew' || command.op === 'release'),
     )
     const estimateMs = nowMs + this.#clockOffsetMs
     if (
       !isLikelyCurrent ||
       nowMs - this.#readAt > CACHE_TTL_MS ||
-      hasAnyExpiredBy(cached.stored.table, estimateMs)
+      hasAnyExpiredBy(table, estimateMs)
     )
       return undefined
     this.#isCacheSuspect = true
@@ -360,7 +359,7 @@ export class QueueDocument implements PollTarget {
       {
         nowMs: estimateMs,
         clientWallMs: runtime.wallMs(),
-        lagMs: this.#getClockToleranceMs(batch, cached.stored.table),
+        lagMs: this.#getClockToleranceMs(batch, table),
       },
       false,
     )
@@ -476,9 +475,9 @@ export class QueueDocument implements PollTarget {
       const isWaiting = ahead >= 0
       if (!isWaiting) this.#waiterFencingTokens.delete(fencingToken)
       // The first waiter has scheduled its next poll for when the holder's lease expires. A holder
-      // that was released with `retainMs` may expire sooner, so wake that waiter now.
+      // that is detached, or was released with `retainMs`, may expire sooner, so wake that waiter.
       const mayBeGrantedSooner =
-        hasChanged && ahead === 0 && holders.some(({ retained }) => retained)
+        hasChanged && ahead === 0 && holders.some(({ retained, detached }) => retained || detached)
       if (!isWaiting || mayBeGrantedSooner)
         this.#options.emit({ type: 'request-changed', name, fencingToken })
     }
@@ -597,6 +596,18 @@ function createWorkingCopy(
   const now = { monotonicMs: nowMs, wallMs: nowMs, clientWallMs, lagMs }
   table.pruneAll(now)
   return { ...cached, now, table, isFromStoreRead, toleranceMs: isFromStoreRead ? 0 : lagMs }
+}
+
+/**
+ * Whether a command needs a read of the store's clock instead of an estimate. A retention period
+ * or a detached lease must end on time, because no renewal follows that could correct it.
+ */
+function needsExactClock(command: Command, { queues }: TableState): boolean {
+  if (command.op === 'release') return command.retainMs > 0
+  if (command.op === 'acquire') return command.request.detached === true
+  if (command.op !== 'renew') return false
+  const { ownerToken } = command.ref
+  return queues[0]?.entries.some((each) => each.detached && each.ownerToken === ownerToken) ?? false
 }
 
 /** Returns the shortest lease that a command can start, or `Infinity` if it starts none. */
