@@ -70,7 +70,7 @@ describe('a client with a stale cache', () => {
 test('exactly one of two racing releases reports the lease', async () => {
   const { scene, first, second, lease } = await setUp(5)
   const results = await Promise.all([first, second].map((client) => scene.leave(client, lease)))
-  expect(results.sort()).toEqual([false, true])
+  expect(results.filter(Boolean)).toHaveLength(1)
 })
 
 test('a renewal by another client extends the TTL of the document', async () => {
