@@ -24,18 +24,16 @@ import type { PooledStore } from '../cas/pooled-store.ts'
 import type { WriteRequest, ReadResult } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
 import { AbandonedThreads } from './abandoned-threads.ts'
-import { IDENTIFY_SERVER_SQL, isBatchingVersion } from './batch-support.ts'
+import { BatchExecutor } from './batch.ts'
 import { BlockedRows, isLockWaitTimeout } from './blocked-rows.ts'
 import { assertGaleraIsSafe } from './galera.ts'
 import type { Statement } from './pool.ts'
 import { ConnectionPool, MAX_CONNECTIONS } from './pool.ts'
 import { assertLocksAreReplicated, diagnoseReplication } from './replication.ts'
+import type { ReadRow } from './statements.ts'
 import {
-  READ_QUEUES_SQL,
   READ_QUEUE_SQL,
-  decodeWrittenMask,
-  toBatchInsert,
-  toBatchUpdate,
+  toReadResult,
   toWriteStatement,
   wrapSqlToFailIfKilled,
 } from './statements.ts'
@@ -104,8 +102,6 @@ const WRITE_CONFLICT_CODES: ReadonlySet<unknown> = new Set([
   // MariaDB with `innodb_snapshot_isolation`, its default since 11.6.
   'ER_CHECKREAD',
 ])
-/** Returns what the reply to a write would say if it were not part of a compound statement. */
-const SELECT_WRITE_RESULT_SQL = 'SELECT ROW_COUNT() AS affectedRows, LAST_INSERT_ID() AS insertId'
 const NO_TABLE_ERROR_CODE = 'ER_NO_SUCH_TABLE'
 
 const READ_ONLY_MESSAGE =
@@ -187,19 +183,6 @@ const ERROR_RULES: readonly ErrorRule[] = [
   // and from proxies whose server is down.
   [/^\w* (?:(?:08|40)\w{3}|70100) |^\w* \w* [29]\d{3} /, 'UNAVAILABLE'],
 ]
-
-interface ReadRow {
-  readonly version: string | null
-  readonly value: string | null
-  readonly now: string
-  /** The server's `@@read_only`: 0 or 1, or a name such as `OFF` since MariaDB 12. */
-  readonly readOnly: number | string
-  readonly logsStatements: number | string
-  /** 1 if semi-synchronous replication is enabled. Only MariaDB returns this column. */
-  readonly semiSync?: number | string
-}
-
-type WriteResult = Pick<ResultSetHeader, 'affectedRows' | 'insertId'>
 
 /** The server's replication role, as reported by the last read. */
 interface ReplicationRole {
@@ -283,8 +266,10 @@ class MysqlStore implements PooledStore {
     },
     realRuntime,
   )
-  /** Whether the server of each pool that has been checked accepts batches. */
-  readonly #batchSupport = new WeakMap<ConnectionPool, boolean>()
+  readonly #batches = new BatchExecutor({
+    query: (sql, values) => this.#queryWithTableCreation(sql, values),
+    getPool: () => this.#connections.currentConnection,
+  })
   readonly #blockedRows: BlockedRows
   readonly #abandonedThreads = new AbandonedThreads()
   /** The pool that received the last statement. */
@@ -406,16 +391,11 @@ class MysqlStore implements PooledStore {
 
   async #readRows(names: readonly string[]): Promise<ReadResult[] | undefined> {
     if (this.maxClockSkewMs === undefined) await this.#checkTopologyAndSetClockSkew()
-    if (!(await this.#isBatchingSupported())) return undefined
+    if (!(await this.#batches.isSupported())) return undefined
     const sentAt = realRuntime.monotonicMs()
-    const keys = names.map((name) => Buffer.from(name))
-    const rows = await this.#queryWithTableCreation<RowDataPacket[]>(READ_QUEUES_SQL, [keys])
-    const rowsByKey = new Map(
-      rows.map((row) => [(row['name'] as Buffer | null)?.toString('latin1'), row as ReadRow]),
-    )
-    const serverRow = rowsByKey.get(undefined) as ReadRow
+    const { serverRow, results } = await this.#batches.read(names)
     this.#updateRole(serverRow, sentAt)
-    return keys.map((key) => toReadResult(rowsByKey.get(key.toString('latin1')), serverRow))
+    return results
   }
 
   #updateRole(row: ReadRow, sentAt: number): void {
@@ -453,7 +433,7 @@ class MysqlStore implements PooledStore {
   }
 
   async #writeRows(requests: readonly WriteRequest[]): Promise<boolean[] | undefined> {
-    if (this.#role.logsStatements || !(await this.#isBatchingSupported())) return undefined
+    if (this.#role.logsStatements || !(await this.#batches.isSupported())) return undefined
     // If the last check of `read_only` is too old, one read repeats it for the whole batch.
     if (realRuntime.monotonicMs() > this.#role.trustedUntil) await this.#readRows([''])
     // A replica that replayed the statement would skip other rows than this server does.
@@ -462,48 +442,12 @@ class MysqlStore implements PooledStore {
     try {
       if (this.#isGalera) await this.#checkGalera()
       this.#maybeStartCleanup(requests.length)
-      return await this.#sendBatchWrite(requests)
+      return await this.#batches.write(requests, this.#role.isSemiSyncMariadb)
     } catch (thrown) {
       // The server has rolled back the whole statement, and does not say because of which row.
       if (isWriteConflict(thrown) || isLockWaitTimeout(thrown)) return undefined
       throw thrown
     }
-  }
-
-  async #sendBatchWrite(requests: readonly WriteRequest[]): Promise<boolean[]> {
-    const isInsert = requests[0]?.expectedVersion === ''
-    const [sql, values] = isInsert ? toBatchInsert(requests) : toBatchUpdate(requests)
-    const { affectedRows, insertId } = this.#role.isSemiSyncMariadb
-      ? await this.#writeUnlessKilled(sql, values)
-      : await this.#queryWithTableCreation<ResultSetHeader>(sql, values)
-    const results = isInsert
-      ? requests.map(() => true)
-      : decodeWrittenMask(insertId, requests.length)
-    if (results.filter(Boolean).length === affectedRows) return results
-    throw new BackendError('UNKNOWN', 'mysql: the reply does not say which rows were written')
-  }
-
-  async #writeUnlessKilled(sql: string, values: unknown[]): Promise<WriteResult> {
-    const wrappedSql = wrapSqlToFailIfKilled(sql, SELECT_WRITE_RESULT_SQL)
-    const [rows] = await this.#queryWithTableCreation<RowDataPacket[]>(wrappedSql, values)
-    return rows?.[0] as WriteResult
-  }
-
-  /**
-   * Whether the endpoint is a server that can run the batch statements. A proxy is not, because it
-   * may route a statement to a shard by its first lock name.
-   */
-  async #isBatchingSupported(): Promise<boolean> {
-    const current = this.#connections.currentConnection
-    const knownSupport = current && this.#batchSupport.get(current)
-    if (knownSupport !== undefined) return knownSupport
-    const [row] = await this.#queryWithTableCreation<RowDataPacket[]>(IDENTIFY_SERVER_SQL)
-    const pool = this.#connections.currentConnection
-    if (!pool) return false
-    const isSupported =
-      pool.hasThread(Number(row?.['threadId'])) && isBatchingVersion(String(row?.['version']))
-    this.#batchSupport.set(pool, isSupported)
-    return isSupported
   }
 
   /**
@@ -667,10 +611,6 @@ class MysqlStore implements PooledStore {
       throw new BackendError('UNAVAILABLE', toMysqlError(thrown).message, { cause: thrown })
     }
   }
-}
-
-function toReadResult(row: ReadRow | undefined, { now }: ReadRow): ReadResult {
-  return { version: row?.version ?? '', value: row?.value ?? '', nowMs: Number(now) }
 }
 
 function isStaleConnectionError(thrown: unknown): boolean {

@@ -1,7 +1,18 @@
 /** The statements that read and write the rows of locks, one at a time or in batches. */
-import type { WriteRequest } from '../cas/store.ts'
+import type { ReadResult, WriteRequest } from '../cas/store.ts'
 
 type SqlWithValues = [sql: string, values: unknown[]]
+
+export interface ReadRow {
+  readonly version: string | null
+  readonly value: string | null
+  readonly now: string
+  /** The server's `@@read_only`: 0 or 1, or a name such as `OFF` since MariaDB 12. */
+  readonly readOnly: number | string
+  readonly logsStatements: number | string
+  /** 1 if semi-synchronous replication is enabled. Only MariaDB returns this column. */
+  readonly semiSync?: number | string
+}
 
 // The server's time. It uses UTC, because local time jumps when daylight saving time changes, which
 // would expire leases an hour early.
@@ -108,4 +119,8 @@ function toRowValues(request: WriteRequest): unknown[] {
 
 function toTtlSeconds({ ttlMs }: WriteRequest): number {
   return Math.ceil(ttlMs / 1000)
+}
+
+export function toReadResult(row: ReadRow | undefined, { now }: ReadRow): ReadResult {
+  return { version: row?.version ?? '', value: row?.value ?? '', nowMs: Number(now) }
 }
