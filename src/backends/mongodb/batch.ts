@@ -5,13 +5,20 @@
  * statements have failed. So the condition is not in the filter: each statement is an upsert, which
  * always applies, and its pipeline raises an error if the condition is false.
  */
-import type { Document } from 'mongodb'
+import type { Db, Document } from 'mongodb'
 import type { WriteRequest } from '../cas/store.ts'
 
 /** An expression that fails with `CONVERSION_FAILURE`, which aborts its statement. */
 const RAISE_ERROR = { $toInt: '$$ROOT' }
 const CONVERSION_FAILURE = 241
 export const DUPLICATE_KEY = 11_000
+/**
+ * The server-side time limit of a batch of writes is the largest of these. A write cannot skip a
+ * document that a transaction has locked, so the limit bounds how long such a document delays the
+ * rest of its batch. A slow server must not exceed it, because the writes are then repeated alone.
+ */
+const BATCH_TIME_LIMIT = { minMs: 250, fractionOfTimeout: 1 / 20, multipleOfLatency: 4 }
+const LATENCY_SAMPLE_COUNT = 8
 
 interface ServerError {
   readonly code: number
@@ -23,6 +30,67 @@ export interface UpdateReply {
   readonly n: number
   readonly writeErrors?: readonly (ServerError & { readonly index: number })[]
   readonly writeConcernError?: ServerError
+}
+
+export interface BatchWriterOptions {
+  /** The client's request timeout. */
+  readonly timeoutMs: number
+  /** The server-side time limit of any operation. */
+  readonly maxTimeMs: number
+  /** Converts a document's TTL to a time on the server's clock. */
+  readonly getExpiresAt: (ttlMs: number) => Date
+}
+
+/** Sends batches of writes, with a time limit that adapts to the server's speed. */
+export class BatchWriter {
+  readonly #options: BatchWriterOptions
+  /** Their minimum estimates the server's speed, because some writes wait for a locked document. */
+  readonly #recentWriteLatenciesMs: number[] = []
+
+  constructor(options: BatchWriterOptions) {
+    this.#options = options
+  }
+
+  /** Returns whether each document was written. */
+  async write(
+    db: Db,
+    collectionName: string,
+    requests: readonly WriteRequest[],
+  ): Promise<boolean[]> {
+    const { timeoutMs, getExpiresAt } = this.#options
+    const reply = await db.command({
+      update: collectionName,
+      updates: requests.map((each) => toUpdateStatement(each, getExpiresAt(each.ttlMs))),
+      ordered: false,
+      writeConcern: { w: 'majority', wtimeout: toWriteConcernTimeoutMs(timeoutMs) },
+      maxTimeMS: this.#getBatchTimeLimitMs(),
+    })
+    return decodeUpdateReply(reply as UpdateReply, requests.length)
+  }
+
+  recordWriteLatency(latencyMs: number): void {
+    if (this.#recentWriteLatenciesMs.push(latencyMs) > LATENCY_SAMPLE_COUNT)
+      this.#recentWriteLatenciesMs.shift()
+  }
+
+  #getBatchTimeLimitMs(): number {
+    const { minMs, fractionOfTimeout, multipleOfLatency } = BATCH_TIME_LIMIT
+    const limitMs = Math.max(
+      minMs,
+      fractionOfTimeout * this.#options.timeoutMs,
+      multipleOfLatency *
+        (this.#recentWriteLatenciesMs.length > 0 ? Math.min(...this.#recentWriteLatenciesMs) : 0),
+    )
+    return Math.min(Math.ceil(limitMs), this.#options.maxTimeMs)
+  }
+}
+
+/**
+ * Returns how long a write waits for a majority. The lock client resets the connection after a
+ * quarter of the timeout. This must be earlier, or a missing majority would never be reported.
+ */
+export function toWriteConcernTimeoutMs(timeoutMs: number): number {
+  return Math.ceil(timeoutMs / 5)
 }
 
 export function toUpdateStatement(request: WriteRequest, expiresAt: Date): Document {

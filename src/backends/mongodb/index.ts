@@ -17,11 +17,9 @@ import { loadMongoDriver } from '../shared/load-driver.ts'
 import type { Backend, Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
-import type { ErrorRule } from '../shared/error-mapping.ts'
-import { toBackendError } from '../shared/error-mapping.ts'
 import { warningDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
-import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
+import { getErrorCode } from '../../util/error-info.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
@@ -32,8 +30,14 @@ import type { PooledStore } from '../cas/pooled-store.ts'
 import { withReplyTimeout } from '../cas/request-tracker.ts'
 import type { WriteRequest, ReadResult, Store } from '../cas/store.ts'
 import { MAX_CLOCK_SKEW_MS } from '../cas/store.ts'
-import type { UpdateReply } from './batch.ts'
-import { DUPLICATE_KEY, decodeUpdateReply, toUpdateStatement } from './batch.ts'
+import { BatchWriter, DUPLICATE_KEY, toWriteConcernTimeoutMs } from './batch.ts'
+import {
+  AUTHENTICATION_FAILED,
+  MAX_TIME_EXPIRED,
+  createUnreachableError,
+  getServerErrorCode,
+  toMongoError,
+} from './errors.ts'
 import { PoolGrowth } from './pool-growth.ts'
 
 /** A `MongoClient`, a Mongoose instance, or a Mongoose connection. */
@@ -76,13 +80,6 @@ const PAGE_SIZE = 100
 /** Leaves two of the pool's connections for the change stream and for polls. */
 const MAX_REQUESTS_IN_FLIGHT = 8
 /**
- * The server-side time limit of a batch of writes is the largest of these. A write cannot skip a
- * document that a transaction has locked, so the limit bounds how long such a document delays the
- * rest of its batch. A slow server must not exceed it, because the writes are then repeated alone.
- */
-const BATCH_TIME_LIMIT = { minMs: 250, fractionOfTimeout: 1 / 20, multipleOfLatency: 4 }
-const LATENCY_SAMPLE_COUNT = 8
-/**
  * Matches updates that change `summary`, which describes the holders and the first waiter. Waiters
  * need no notification of other updates, such as renewals.
  */
@@ -109,48 +106,6 @@ const STREAM_RETRY_MS = 1000
 
 /** The driver's topology types that have no writable server. */
 const NO_PRIMARY_TOPOLOGY_TYPES: ReadonlySet<string> = new Set(['Unknown', 'ReplicaSetNoPrimary'])
-
-const MAX_TIME_EXPIRED = 50
-const AUTHENTICATION_FAILED = 18
-/**
- * Rules that map driver errors to `BackendError` codes. Each pattern is matched against the error's
- * class name and server code, followed by its message.
- */
-const ERROR_RULES: readonly ErrorRule[] = [
-  [/^Mongo(?:Compatibility|Parse|InvalidArgument|Missing\w+)Error /, 'INVALID_CONFIG'],
-  // Atlas uses code 8000 for all of its own errors.
-  [/^\w+ (?:14031 |8000 .*quota)/, 'STORE_FULL'],
-  [
-    /^\w+ 13 .*requires authentication/,
-    'PERMISSION_DENIED',
-    'add the user and password to the URL',
-  ],
-  [/^\w+ 13 /, 'PERMISSION_DENIED', 'this user needs the role readWrite on that database'],
-  // The driver authenticates against the URL's database, but the Docker image creates its user in
-  // `admin`.
-  [
-    /^\w+ 18 /,
-    'PERMISSION_DENIED',
-    'check the password. If the user was created in the database admin, add authSource=admin to the URL',
-  ],
-  [/^\w+ 8000 /, 'PERMISSION_DENIED', 'check the password, and the permissions of this user'],
-  // The write concern timed out, or cannot be satisfied.
-  [
-    /^\w+ (?:64|100) /,
-    'NOT_REPLICATED',
-    'a lock needs a majority of the members that store data; check their health',
-  ],
-  [
-    /^\w+ (?:10107|13435|10058) /,
-    'UNAVAILABLE',
-    'this server is a secondary. If this persists, use the URL of the replica set',
-  ],
-  // Network errors, failovers, write conflicts, timeouts, and Cosmos DB's rate limit.
-  [
-    /^\w+ (?:6|7|24|46|50|89|91|94|112|133|134|175|189|202|262|279|365|9001|11600|11601|11602|13436|16500) /,
-    'UNAVAILABLE',
-  ],
-]
 
 /** Undocumented internals of `MongoClient`, unchanged in driver versions 4 to 7. */
 interface ClientInternals {
@@ -277,9 +232,7 @@ class MongoStore implements PooledStore {
   )
   /** Whether the last `hello` came from a router. One hung shard would then stall a whole batch. */
   #isSharded: boolean | undefined
-  /** Their minimum estimates the server's speed, because some writes wait for a locked document. */
-  readonly #recentWriteLatenciesMs: number[] = []
-  readonly #timeoutMs: number
+  readonly #batchWriter: BatchWriter
   /**
    * The server-side time limit of each operation. A write that is blocked, as by `fsyncLock` or by a
    * transaction, outlives its connection. Without a limit, each reconnect would add server threads.
@@ -312,8 +265,12 @@ class MongoStore implements PooledStore {
     timeoutMs: number,
     database?: string,
   ) {
-    this.#timeoutMs = timeoutMs
     this.#timeLimit = { maxTimeMS: Math.ceil(0.6 * timeoutMs) }
+    this.#batchWriter = new BatchWriter({
+      timeoutMs,
+      maxTimeMs: this.#timeLimit.maxTimeMS,
+      getExpiresAt: (ttlMs) => this.#getExpiresAt(ttlMs),
+    })
     this.#connections = new ConnectionManager(realRuntime, async (lost, closing) => {
       const client = await createClient(closing)
       closing.throwIfAborted()
@@ -413,16 +370,9 @@ class MongoStore implements PooledStore {
     try {
       const results = await this.#withConnection(async (documents, db) => {
         if (requests[0]?.expectedVersion === '') this.#requestTtlIndex(documents)
-        const reply = await db.command({
-          update: documents.collectionName,
-          updates: requests.map((each) => toUpdateStatement(each, this.#getExpiresAt(each.ttlMs))),
-          ordered: false,
-          writeConcern: { w: 'majority', wtimeout: toWriteConcernTimeoutMs(this.#timeoutMs) },
-          maxTimeMS: this.#getBatchTimeLimitMs(),
-        })
-        return decodeUpdateReply(reply as UpdateReply, requests.length)
+        return this.#batchWriter.write(db, documents.collectionName, requests)
       })
-      this.#recordWriteLatency(realRuntime.monotonicMs() - startedAt)
+      this.#batchWriter.recordWriteLatency(realRuntime.monotonicMs() - startedAt)
       return results
     } catch (error) {
       const isOverTime =
@@ -435,7 +385,7 @@ class MongoStore implements PooledStore {
     const startedAt = realRuntime.monotonicMs()
     try {
       const isWritten = await this.#write(request)
-      this.#recordWriteLatency(realRuntime.monotonicMs() - startedAt)
+      this.#batchWriter.recordWriteLatency(realRuntime.monotonicMs() - startedAt)
       return isWritten
     } catch (error) {
       if (request.deadlineAt === undefined || getErrorCode(error) !== 'UNKNOWN') throw error
@@ -477,22 +427,6 @@ class MongoStore implements PooledStore {
         throw error
       }
     })
-  }
-
-  #recordWriteLatency(latencyMs: number): void {
-    if (this.#recentWriteLatenciesMs.push(latencyMs) > LATENCY_SAMPLE_COUNT)
-      this.#recentWriteLatenciesMs.shift()
-  }
-
-  #getBatchTimeLimitMs(): number {
-    const { minMs, fractionOfTimeout, multipleOfLatency } = BATCH_TIME_LIMIT
-    const limitMs = Math.max(
-      minMs,
-      fractionOfTimeout * this.#timeoutMs,
-      multipleOfLatency *
-        (this.#recentWriteLatenciesMs.length > 0 ? Math.min(...this.#recentWriteLatenciesMs) : 0),
-    )
-    return Math.min(Math.ceil(limitMs), this.#timeLimit.maxTimeMS)
   }
 
   #getExpiresAt(ttlMs: number): Date {
@@ -667,14 +601,6 @@ function closeClient(client: MongoClient): void {
   client.close(true).catch(() => {})
 }
 
-/**
- * Returns how long a write waits for a majority. The lock client resets the connection after a
- * quarter of the timeout. This must be earlier, or a missing majority would never be reported.
- */
-function toWriteConcernTimeoutMs(timeoutMs: number): number {
-  return Math.ceil(timeoutMs / 5)
-}
-
 function openCollection(
   client: MongoClient,
   timeoutMs: number,
@@ -705,38 +631,4 @@ async function assertSafeServer(db: Db): Promise<void> {
   const message =
     'mongodb: this server is FerretDB 1, whose updates are not atomic and can grant a lock twice; use MongoDB, or lock in its PostgreSQL database'
   throw new BackendError('INVALID_CONFIG', message)
-}
-
-/**
- * Explains why no server is reachable.
- *
- * @param isHostFromUrl - Whether any of the servers is named in the URL.
- */
-function createUnreachableError(
-  error: Error | null | undefined,
-  setName: string | null,
-  isHostFromUrl: boolean,
-): Error {
-  if (!error) return new Error(`none of these servers belongs to the replica set ${setName}`)
-  // In Docker, replica set members often advertise names that only other containers can resolve.
-  const message = `${error.message}; this address comes from the replica set, and not from the URL. If there is only one server, add directConnection=true to the URL`
-  return isHostFromUrl ? error : new Error(message, { cause: error })
-}
-
-function getServerErrorCode(thrown: unknown): number | undefined {
-  const { code } = Object(thrown) as { readonly code?: unknown }
-  return typeof code === 'number' ? code : undefined
-}
-
-function toMongoError(cause: unknown): BackendError {
-  const code = getServerErrorCode(cause)
-  const name = (cause as Error | undefined)?.name
-  // Strip the command from the message, because it contains the queue and its owner tokens.
-  const message = getErrorMessage(cause).replace(/ to execute command \{.*/s, '')
-  return toBackendError('mongodb', cause, {
-    rules: ERROR_RULES,
-    code: `${name} ${code ?? ''}`,
-    message,
-    isServerReply: code !== undefined,
-  })
 }

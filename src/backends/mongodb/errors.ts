@@ -1,0 +1,81 @@
+/** Translates the errors of the MongoDB driver into those of the contract. */
+import type { BackendError } from '../../errors.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
+import type { ErrorRule } from '../shared/error-mapping.ts'
+import { toBackendError } from '../shared/error-mapping.ts'
+
+export const MAX_TIME_EXPIRED = 50
+export const AUTHENTICATION_FAILED = 18
+/**
+ * Rules that map driver errors to `BackendError` codes. Each pattern is matched against the error's
+ * class name and server code, followed by its message.
+ */
+const ERROR_RULES: readonly ErrorRule[] = [
+  [/^Mongo(?:Compatibility|Parse|InvalidArgument|Missing\w+)Error /, 'INVALID_CONFIG'],
+  // Atlas uses code 8000 for all of its own errors.
+  [/^\w+ (?:14031 |8000 .*quota)/, 'STORE_FULL'],
+  [
+    /^\w+ 13 .*requires authentication/,
+    'PERMISSION_DENIED',
+    'add the user and password to the URL',
+  ],
+  [/^\w+ 13 /, 'PERMISSION_DENIED', 'this user needs the role readWrite on that database'],
+  // The driver authenticates against the URL's database, but the Docker image creates its user in
+  // `admin`.
+  [
+    /^\w+ 18 /,
+    'PERMISSION_DENIED',
+    'check the password. If the user was created in the database admin, add authSource=admin to the URL',
+  ],
+  [/^\w+ 8000 /, 'PERMISSION_DENIED', 'check the password, and the permissions of this user'],
+  // The write concern timed out, or cannot be satisfied.
+  [
+    /^\w+ (?:64|100) /,
+    'NOT_REPLICATED',
+    'a lock needs a majority of the members that store data; check their health',
+  ],
+  [
+    /^\w+ (?:10107|13435|10058) /,
+    'UNAVAILABLE',
+    'this server is a secondary. If this persists, use the URL of the replica set',
+  ],
+  // Network errors, failovers, write conflicts, timeouts, and Cosmos DB's rate limit.
+  [
+    /^\w+ (?:6|7|24|46|50|89|91|94|112|133|134|175|189|202|262|279|365|9001|11600|11601|11602|13436|16500) /,
+    'UNAVAILABLE',
+  ],
+]
+
+/**
+ * Explains why no server is reachable.
+ *
+ * @param isHostFromUrl - Whether any of the servers is named in the URL.
+ */
+export function createUnreachableError(
+  error: Error | null | undefined,
+  setName: string | null,
+  isHostFromUrl: boolean,
+): Error {
+  if (!error) return new Error(`none of these servers belongs to the replica set ${setName}`)
+  // In Docker, replica set members often advertise names that only other containers can resolve.
+  const message = `${error.message}; this address comes from the replica set, and not from the URL. If there is only one server, add directConnection=true to the URL`
+  return isHostFromUrl ? error : new Error(message, { cause: error })
+}
+
+export function getServerErrorCode(thrown: unknown): number | undefined {
+  const { code } = Object(thrown) as { readonly code?: unknown }
+  return typeof code === 'number' ? code : undefined
+}
+
+export function toMongoError(cause: unknown): BackendError {
+  const code = getServerErrorCode(cause)
+  const name = (cause as Error | undefined)?.name
+  // Strip the command from the message, because it contains the queue and its owner tokens.
+  const message = getErrorMessage(cause).replace(/ to execute command \{.*/s, '')
+  return toBackendError('mongodb', cause, {
+    rules: ERROR_RULES,
+    code: `${name} ${code ?? ''}`,
+    message,
+    isServerReply: code !== undefined,
+  })
+}
