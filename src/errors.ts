@@ -363,8 +363,8 @@ const ERROR_CLASSES = {
  * ```
  */
 export function isHoldfastError(error: unknown): error is AnyHoldfastError {
-  // `instanceof HoldfastError` would also match the `ExecutionError` of `redlock-compat`, which
-  // reuses error codes without having the fields that TypeScript would infer from them.
+  // `instanceof HoldfastError` would also match an application's own subclass, which can reuse an
+  // error code without having the fields that TypeScript would infer from it.
   return Object.values(ERROR_CLASSES).some((errorClass) => error instanceof errorClass)
 }
 
