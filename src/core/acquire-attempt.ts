@@ -254,8 +254,11 @@ export class AcquireAttempt implements Renewable {
     const { timing, leaseDeps } = this.#deps
     const { options } = this.#acquisition
     const now = timing.clock.now()
-    // The `acquire` has used up most of the lease. A renewal is usually faster, and grants a new one.
-    if (this.#state === 'sending' && options.waitMs > 0 && now - sentAt > this.ttlMs / 2) {
+    // Renew before returning the lease if the `acquire` has used up most of it. Also do so if a
+    // resent `acquire` may have found a promoted waiter, whose short lease nothing else would extend.
+    const needsRenewal =
+      now - sentAt > this.ttlMs / 2 || (options.isDetached && this.#call.wasInterrupted)
+    if (this.#state === 'sending' && options.waitMs > 0 && needsRenewal) {
       this.#handleQueued({ ...result, status: 'waiting', ahead: 0, retryAfterMs: 0 }, sentAt)
       return this.handleEvent('request-changed')
     }

@@ -95,7 +95,7 @@ export async function acquireDetached(
   checkName(name)
   checkOptionNames(options, OPTION_NAMES)
   const { detached, ttl, ...rest } = options
-  if (detached !== true)
+  if ((detached as unknown) !== true)
     throw new ArgumentTypeError(`detached is ${describeValue(detached)}; pass true, or omit it`)
   // The lease has no margin, because there is no signal to abort before the expiry.
   const leaseOptions = { ...rest, ttl: parseTtl(ttl), margin: 0 }

@@ -4,7 +4,8 @@ import { expect, expectTypeOf, onTestFinished, test } from 'vitest'
 import { instrument } from '../../src/adapters/prometheus.ts'
 import { channels } from '../../src/core/events.ts'
 import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
-import { connect } from '../../src/index.ts'
+import { BackendError, connect } from '../../src/index.ts'
+import { executeSingle, handling } from '../helpers/commands.ts'
 import type { Plan } from '../helpers/faults.ts'
 import { faulty } from '../helpers/faults.ts'
 import { collect, outcomeOf, warnings, world } from '../core/helpers.ts'
@@ -125,6 +126,29 @@ test('a release by another client blocks a late duplicate of the acquire', async
   expect(await other.locks.release('a', token)).toBe(true)
   await time.advance(11_000)
   expect(await isFree('a')).toBe(true)
+})
+
+test('a resent acquire that finds its request promoted still gets the full TTL', async () => {
+  const { coordinator, runtime, other, time } = world()
+  const holder = await other.locks.acquire('a')
+  let acquireCount = 0
+  const backend = handling(coordinator, {
+    async acquire(command) {
+      acquireCount += 1
+      if (acquireCount === 1) {
+        await executeSingle(coordinator, command)
+        await holder.release()
+        throw new BackendError('UNAVAILABLE', 'the connection was reset')
+      }
+      // Redis and PostgreSQL ignore `detached`, and report the request as it is.
+      const { fencingToken, remainingMs } = (await other.locks.inspect('a'))!.holders[0]!
+      return { status: 'held', fencingToken: Number(fencingToken), ttlMs: remainingMs }
+    },
+  })
+  const locks = connect({ ...backend, resetConnections: () => true }, { runtime })
+  const { expiresAt } = await time.runUntilSettled(locks.acquire('a', MINUTE))
+  expect(acquireCount).toBe(2)
+  expect(expiresAt).toEqual(new Date(runtime.wallMs() + 60_000))
 })
 
 test('renew and release reject if the server is unavailable, or the client is closed', async () => {
