@@ -144,8 +144,7 @@ function parseValue(name: string, { value: placeholder }: OptionSpec, rawValue: 
   const flag = formatFlag(name)
   // Reject an empty value, which usually comes from an unset shell variable. `--host "$HOST"` must
   // not silently fall back to the default, or listen on every interface.
-  if (rawValue === '')
-    throw usageError(`${flag} is empty; is its variable set? Omit the option to use the default`)
+  if (rawValue === '') throw usageError(`${flag} is empty; is its variable set?`)
   if (typeof rawValue !== 'string' || !Object.hasOwn(PARSERS, placeholder)) return rawValue
   return PARSERS[placeholder as keyof ValueTypeByPlaceholder](rawValue, flag)
 }

@@ -7,6 +7,7 @@ export const EXIT_CODE = {
   usage: 64,
   unavailable: 69,
   internalError: 70,
+  outputFailed: 74,
   lockHeld: 75,
   permissionDenied: 77,
   invalidConfig: 78,
@@ -27,9 +28,10 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
     'UNAVAILABLE NOT_REPLICATED STORE_NOT_FOUND STORE_FULL STORE_CORRUPT UNKNOWN',
   ],
   [EXIT_CODE.internalError, 'internal error (a bug in holdfast)'],
+  [EXIT_CODE.outputFailed, 'acquire could not write the token, and released the lock'],
   [
     EXIT_CODE.lockHeld,
-    'the lock is held by another process; holdfast run -E changes this code',
+    'the lock is held by another process; -E changes this code for run and acquire',
     'LOCK_HELD WAIT_TIMEOUT FORCE_RELEASED',
   ],
   [EXIT_CODE.permissionDenied, 'authentication or authorization failed', 'PERMISSION_DENIED'],
@@ -40,7 +42,7 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
   ],
   [
     EXIT_CODE.leaseLost,
-    'the lease was lost while the command ran, regardless of its exit code',
+    'the lease was lost while the command ran, regardless of its exit code; or the token for renew or release does not hold the lock',
     'LEASE_LOST',
   ],
   [EXIT_CODE.notExecutable, 'the command cannot be executed'],

@@ -5,6 +5,7 @@ import type { Participant } from '../core/owner-info.ts'
 import { formatOrdinal, formatElapsed } from '../util/format.ts'
 import {
   isCompletedJob,
+  isDetachedOwner,
   isForeignOwner,
   formatReleaseCommand,
   describeOverdueHolder,
@@ -17,6 +18,11 @@ import { getUrlOption } from './output.ts'
 /** Formats the host, pid and label of a holder or waiter. */
 export function formatParticipantOwner({ owner }: Participant): string {
   return formatOwner(owner) ?? 'an unknown process'
+}
+
+/** Describes the lease of a detached holder, as in `detached, expires in 29:58`. */
+export function describeDetachedLease({ remainingMs }: Participant): string {
+  return `detached, expires in ${formatElapsed(remainingMs)}`
 }
 
 interface LockIdentity {
@@ -47,15 +53,17 @@ export function describeUnresponsiveHolders(lock: LockStatus): string[] {
   })
 }
 
-/** Suggests a force-release command for each holder that stopped renewing. */
+/** Suggests a force-release command for each holder that stopped renewing or is detached. */
 export function formatForceReleaseHints(
   lock: LockIdentity & { readonly holders: readonly Participant[] },
 ): string[] {
-  return lock.holders
-    .flatMap(
-      (holder) => (describeOverdueHolder(holder) && suggestReleaseCommand(lock, holder)) ?? [],
-    )
-    .map((command) => `To force-release the lock: ${command}`)
+  return lock.holders.flatMap((holder) => {
+    const command = suggestReleaseCommand(lock, holder)
+    if (command === undefined) return []
+    if (isDetachedOwner(holder.owner))
+      return `If that lease was abandoned, force-release it: ${command}`
+    return describeOverdueHolder(holder) ? `To force-release the lock: ${command}` : []
+  })
 }
 
 /**
@@ -107,6 +115,13 @@ function createHolderRows(holder: Participant): string[][] {
       ['started', `${startTime} (${elapsed} ago), ${token}`],
       ['next run', `in ${remaining} at the earliest`],
       ['', describeOverdueHolder(holder) ?? ''],
+    ]
+  if (isDetachedOwner(holder.owner))
+    return [
+      ['held by', formatParticipantOwner(holder)],
+      ['since', `${startTime} (${elapsed}), ${token}`],
+      ['lease', describeDetachedLease(holder)],
+      ['note', 'the lease outlives that process; its token renews or releases it'],
     ]
   return [
     [holder.exclusive ? 'held by' : 'shared by', formatParticipantOwner(holder)],

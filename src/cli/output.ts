@@ -61,7 +61,11 @@ export function endProgressLine(): void {
   hasProgressLine = false
 }
 
-/** Prints a command's result to stdout: `text` by default, or `value` with `--json`. */
-export function printResult(text: string, value: unknown): void {
-  print(1, options.json ? `${JSON.stringify(value, undefined, 2)}\n` : text)
+/**
+ * Prints a command's result to stdout: `text` by default, or `value` with `--json`.
+ *
+ * @returns Whether all of it was written.
+ */
+export function printResult(text: string, value: unknown): boolean {
+  return print(1, options.json ? `${JSON.stringify(value, undefined, 2)}\n` : text)
 }

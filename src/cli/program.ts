@@ -6,8 +6,9 @@ import { parseOptions } from './args.ts'
 import type { ExitStatus } from './exit.ts'
 import { EXIT_CODE, ExitError, exitWith, getExitCode, usageError } from './exit.ts'
 import { formatCommandHelp, formatSynopsis } from './help.ts'
-import { print, redactSecrets } from './terminal.ts'
+import { print, redactSecrets, redactTokens } from './terminal.ts'
 import { configureOutput, logInfo } from './output.ts'
+import { isToken } from './token.ts'
 
 /** Calls `main` with the process's arguments, and exits with the status that it returns. */
 export async function runProgram(
@@ -75,10 +76,14 @@ function validatePositionals(
     )
   if (childCommand[0] === '')
     throw usageError('the command after -- is empty; is its variable set?')
-  if (extraArgs !== '')
-    throw usageError(
-      `unexpected argument '${extraArgs}'; ${name} takes only ${placeholder}. Write a duration without spaces, such as 5m`,
-    )
+  if (extraArgs === '') return
+  const advice =
+    Object.hasOwn(command.options, 'token') && [first ?? '', ...rest].some(isToken)
+      ? 'Pass the token in --token or HOLDFAST_TOKEN'
+      : 'Write a duration without spaces, such as 5m'
+  throw usageError(
+    `unexpected argument '${extraArgs}'; ${name} takes only ${placeholder}. ${advice}`,
+  )
 }
 
 /** Logs an error, and returns the exit code for it. */
@@ -91,8 +96,10 @@ function reportError(error: unknown): number {
 
 function formatFatalError(error: unknown, code: number): string {
   if (error instanceof ExitError) return error.message
-  // The message may quote a server reply, which could contain terminal escape sequences.
-  if (code !== EXIT_CODE.internalError) return stripControlChars(getErrorMessage(error))
+  // The message may quote a server reply, which could contain terminal escape sequences, or
+  // an option, which could be a misplaced token.
+  if (code !== EXIT_CODE.internalError)
+    return stripControlChars(redactTokens(getErrorMessage(error)))
   const details = error instanceof Error ? (error.stack ?? error.message) : String(error)
   return `this is a bug in holdfast: ${details}`
 }

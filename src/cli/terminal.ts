@@ -3,30 +3,44 @@ import { writeSync } from 'node:fs'
 import { stripControlChars } from '../util/format.ts'
 
 /**
- * Removes control characters and anything that could be a password from user input, so that an
- * error can quote it. Errors end up in logs, and a user who forgets `--url` types
+ * Removes control characters and anything that could be a password or a token from user input, so
+ * that an error can quote it. Errors end up in logs, and a user who forgets `--url` types
  * `holdfast redis://:secret@host`.
  */
 export function redactSecrets(input: string): string {
-  return stripControlChars(input.replace(/:\/\/.*/s, '://…').replace(/:.*@/s, ':…@'))
+  return stripControlChars(
+    redactTokens(input)
+      .replace(/:\/\/.*/s, '://…')
+      .replace(/:.*@/s, ':…@'),
+  )
+}
+
+/** Replaces anything that could be the token of a detached lease. */
+export function redactTokens(text: string): string {
+  return text.replaceAll(/\d{1,16}\.[\w-]{22}[\w.-]*/g, '<token>')
 }
 
 /** How many times `print` sleeps for 1 ms on a full pipe before it drops the remaining output. */
 const MAX_WRITE_RETRIES = 1000
 
-/** Writes to stdout or stderr synchronously. Does not throw if the reader is gone or too slow. */
-export function print(fd: 1 | 2, text: string): void {
+/**
+ * Writes to stdout or stderr synchronously. Does not throw if the reader is gone or too slow.
+ *
+ * @returns Whether all of the text was written.
+ */
+export function print(fd: 1 | 2, text: string): boolean {
   let unwritten = Buffer.from(text)
   let retries = 0
   while (unwritten.length > 0 && retries < MAX_WRITE_RETRIES) {
     try {
       unwritten = unwritten.subarray(writeSync(fd, unwritten))
     } catch (error) {
-      if ((error as NodeJS.ErrnoException).code !== 'EAGAIN') return
+      if ((error as NodeJS.ErrnoException).code !== 'EAGAIN') return false
       retries += 1
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1)
     }
   }
+  return unwritten.length === 0
 }
 
 const DOUBLE_WIDTH_CHARS =

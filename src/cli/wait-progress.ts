@@ -3,9 +3,13 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../core/events.ts'
 import { formatForceReleaseHints } from './format-lock.ts'
 import { endProgressLine, isInteractive, logInfo, updateProgressLine } from './output.ts'
+import { hasTokenOf } from './token.ts'
 
 /** Without a terminal, the progress message is repeated this often even if nothing has changed. */
 const PROGRESS_REPEAT_INTERVAL_MS = 60_000
+
+const OWN_LEASE_HINT =
+  'HOLDFAST_TOKEN is the token of that lease, and locks are not reentrant. Run the command without acquiring the lock again, or release it first'
 
 /**
  * Starts reporting the progress of a slow acquisition. A message is logged whenever the queue
@@ -18,7 +22,8 @@ export function startWaitProgressReporter(): () => void {
   const handleSlowAcquire = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:slow-acquire']
     const { position, holders, waitedMs, message } = event
-    const [statusLine = '', ...hints] = [...message.split('\n'), ...formatForceReleaseHints(event)]
+    const advice = holders.some(hasTokenOf) ? [OWN_LEASE_HINT] : formatForceReleaseHints(event)
+    const [statusLine = '', ...hints] = [...message.split('\n'), ...advice]
     const intervalIndex = isInteractive() ? '' : Math.floor(waitedMs / PROGRESS_REPEAT_INTERVAL_MS)
     const holderTokens = holders.map(({ fencingToken }) => fencingToken)
     const fingerprint = [intervalIndex, position, hints.length, ...holderTokens].join()

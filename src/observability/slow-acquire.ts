@@ -17,6 +17,7 @@ import {
   PARENT_PROCESS_LOCK,
   formatExpiryHint,
   isCompletedJob,
+  isDetachedOwner,
   isForeignOwner,
   describeOverdueHolder,
 } from '../core/owner-info.ts'
@@ -152,5 +153,6 @@ function formatHolders([holder, ...others]: readonly Participant[]): string {
   if (isCompletedJob(holder)) return `; done by ${owner}, and due again in ${remaining}`
   if (isForeignOwner(holder.owner)) return `; held by ${owner}`
   const otherHolders = others.length > 0 ? ` and ${others.length} more` : ''
-  return `; held ${formatElapsed(holder.heldMs ?? holder.ageMs)} by ${owner}${otherHolders}, lease ${remaining}`
+  const lease = isDetachedOwner(holder.owner) ? 'detached, expires in' : 'lease'
+  return `; held ${formatElapsed(holder.heldMs ?? holder.ageMs)} by ${owner}${otherHolders}, ${lease} ${remaining}`
 }

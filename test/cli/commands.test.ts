@@ -1,6 +1,6 @@
 /** The parts of the command line that need no process of their own: arguments, help, tables. */
 import { spawn } from 'node:child_process'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { formatLockTable } from '../../src/cli/commands/ls.ts'
 import { getExitCode } from '../../src/cli/exit.ts'
 import { formatCommandHelp, formatProgramHelp } from '../../src/cli/help.ts'
@@ -20,6 +20,8 @@ import { formatOrdinal } from '../../src/util/format.ts'
 import type { LockStatus } from '../../src/locks.ts'
 import { getErrorMessage } from '../../src/util/error-info.ts'
 import { isProcessRunning } from './helpers/holdfast.ts'
+
+const SECRET = '-QJXZqjxz_QJXZqjxz_QJX'
 
 test.each([
   ['run', 'NAME is missing; write holdfast run NAME'],
@@ -43,8 +45,27 @@ test.each([
   ['run redis://:secret@host', 'holdfast run redis://… -- command'],
   ['ls a b', "unexpected argument 'b'; holdfast ls takes only [PREFIX]"],
   ['release a --force --fencing-token x', "--fencing-token is 'x'; use a number"],
-  ['release a', 'use either --request or --force --fencing-token N'],
-  ['release a --request --force --fencing-token 1', 'use either --request or --force'],
+  ['release a', 'use exactly one of --token (or HOLDFAST_TOKEN), --request, and --force'],
+  ['release a --request --force --fencing-token 1', 'use exactly one of'],
+  ['release a --token $T --request', 'use exactly one of'],
+  ['release a --token $T --force --fencing-token 1', 'use exactly one of'],
+  ['release a --token ', '--token is empty'],
+  ['release a --token  --request', '--token is empty'],
+  ['release a --token --request', "'--token' argument is ambiguous"],
+  ['release a --token 4711', '--token is malformed'],
+  ['release a --token $T -w 5', 'do not apply to a release by token'],
+  ['release a $T', 'takes only NAME. Pass the token in --token'],
+  ['release $T a', 'takes only NAME. Pass the token in --token'],
+  ['release $T', 'the lock name looks like a token'],
+  ['release a --token$T', "Unknown option '--token<token>'"],
+  ['release a --force --fencing-token $T', "--fencing-token is '<token>'"],
+  ['renew $T --token a --ttl 1m', 'the lock name looks like a token'],
+  ['renew a --ttl $T', "--ttl is '<token>'"],
+  ['renew a --ttl 1m', 'the token is missing'],
+  ['renew a --token $T', '--ttl is missing'],
+  ['acquire a', '--ttl is missing'],
+  ['acquire $T --ttl 1m', 'the lock name looks like a token'],
+  ['acquire a --ttl 1m -n -w 5', '--nonblock does not wait'],
   ['release a --force', '--force requires --fencing-token N'],
   ['release a --fencing-token 1', '--fencing-token requires --force'],
   ['release a --request --fencing-token 1', '--fencing-token requires --force'],
@@ -52,12 +73,26 @@ test.each([
   ['run x --label= -- true', '--label is empty'],
   ['doctor a', "unexpected argument 'a'; holdfast doctor takes no argument"],
 ])('holdfast %s: 64, and a line that says why', async (line, text) => {
-  const [name = '', ...args] = line.split(' ')
+  const [name = '', ...args] = line.replace('$T', `4711.${SECRET}`).split(' ')
   const error = await runCommand(`holdfast ${name}`, COMMANDS[name]!, args).catch(
     (reason: unknown) => reason,
   )
   expect([getExitCode(error), getErrorMessage(error)]).toEqual([64, expect.stringContaining(text)])
+  expect(getErrorMessage(error)).not.toContain('QJXZ')
 })
+
+test.each(['release a', 'renew a --ttl 1m'])(
+  'holdfast %s rejects an empty HOLDFAST_TOKEN',
+  async (line) => {
+    vi.stubEnv('HOLDFAST_TOKEN', '')
+    onTestFinished(() => void vi.unstubAllEnvs())
+    const [name = '', ...args] = line.split(' ')
+    await expect(runCommand(`holdfast ${name}`, COMMANDS[name]!, args)).rejects.toMatchObject({
+      exitCode: 64,
+      message: expect.stringContaining('HOLDFAST_TOKEN is empty'),
+    })
+  },
+)
 
 test('-h fits on a terminal', () => {
   for (const line of formatProgramHelp(COMMANDS, TOP_LEVEL_OPTIONS).split('\n'))
@@ -117,6 +152,20 @@ test('ls and show mark a waiter count that excludes the local queues of other cl
   expect(formatLockTable([crowded])).toContain(' 32+ ')
   expect(formatLockDetails(crowded)).toContain('more callers may be waiting')
   expect(formatLockDetails(view())).not.toContain('more callers')
+})
+
+test('ls and show say when a detached lease expires, and never that it missed a renewal', () => {
+  const holder = entry(1n, { owner: { host: 'ci', ttlMs: 600_000, detached: true } })
+  const lock = view({ holders: [holder], waiters: [], waiterCount: 0 })
+  expect(formatLockTable([lock])).toMatch(/ 3:07 +detached, expires in 0:24\n$/)
+  expect(formatLockDetails(lock).replace(/\d\d:\d\d:\d\d/, 'TIME')).toBe(
+    `  held by  ci
+  since    TIME (3:07), fencing token 1
+  lease    detached, expires in 0:24
+  note     the lease outlives that process; its token renews or releases it
+  release  holdfast release deploy/api --force --fencing-token 1
+`,
+  )
 })
 
 test('show: the last success of a job, and when it may run again', () => {

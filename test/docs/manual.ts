@@ -100,7 +100,10 @@ function cell(text: string): string {
 function marked(text: string): string {
   return text
     .replaceAll(/(?<![\w`])(--?[a-zA-Z][\w-]*(?: 0\b)?)/g, '`$1`')
-    .replaceAll(/\b(HOLDFAST_[A-Z_]+|NAME|PREFIX|DURATION|holdfast (?:run|show|lead)\b)/g, '`$1`')
+    .replaceAll(
+      /\b(HOLDFAST_[A-Z_]+|NAME|PREFIX|DURATION|holdfast (?:run|show|lead|acquire|renew|release)\b)/g,
+      '`$1`',
+    )
     .replaceAll('*', String.raw`\*`)
 }
 
@@ -128,6 +131,8 @@ export function manPage(): string {
     '.SH ENVIRONMENT',
     '.TP\n.B HOLDFAST_URL',
     roff('the server, if there is no --url'),
+    '.TP\n.B HOLDFAST_TOKEN',
+    roff('the token for renew and release, if there is no --token'),
     '.SH SEE ALSO',
     roff('flock(1), redis-server(1), etcd(1)'),
   ]

@@ -1,9 +1,11 @@
 /** All commands, by name. */
 import type { CliCommand } from '../args.ts'
+import { acquire } from './acquire.ts'
 import { doctor } from './doctor.ts'
 import { lead } from './lead.ts'
 import { ls } from './ls.ts'
 import { release } from './release.ts'
+import { renew } from './renew.ts'
 import { run } from './run.ts'
 import { schema } from './schema.ts'
 import { show } from './show.ts'
@@ -12,10 +14,12 @@ import { ui } from './ui.ts'
 export const COMMANDS: Readonly<Record<string, CliCommand>> = {
   run,
   lead,
+  acquire,
+  renew,
+  release,
   ls,
   show,
   ui,
-  release,
   schema,
   doctor,
 }

@@ -4,6 +4,7 @@ import { stripControlChars, formatElapsed } from '../../util/format.ts'
 import type { Participant } from '../../core/owner-info.ts'
 import {
   isCompletedJob,
+  isDetachedOwner,
   isForeignOwner,
   getSinceRenewalMsIfOverdue,
 } from '../../core/owner-info.ts'
@@ -11,9 +12,14 @@ import type { LockStatus } from '../../locks.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
-import { describeUnresponsiveHolders, formatParticipantOwner } from '../format-lock.ts'
+import {
+  describeDetachedLease,
+  describeUnresponsiveHolders,
+  formatParticipantOwner,
+} from '../format-lock.ts'
 import { formatColumns, print } from '../terminal.ts'
 import { printResult } from '../output.ts'
+import { checkNameIsNotToken } from '../token.ts'
 
 export const ls: CliCommand = defineCommand({
   positional: '[PREFIX]',
@@ -28,7 +34,10 @@ export const ls: CliCommand = defineCommand({
   ],
   async execute({ values: { url, quiet }, positional: prefix }) {
     const queues = await withLockClient(url, (locks) => Array.fromAsync(locks.list(prefix)))
-    if (queues.length === 0) warnIfDefaultBackend(url)
+    if (queues.length === 0) {
+      checkNameIsNotToken(prefix)
+      warnIfDefaultBackend(url)
+    }
     queues.sort(
       (a, b) =>
         Number(hasOverdueHolder(b)) - Number(hasOverdueHolder(a)) || (a.name < b.name ? -1 : 1),
@@ -64,7 +73,7 @@ function createRows(queue: LockStatus): string[][] {
   if (holders.length === 0) return [[name, '', '', waitersCell, '']]
   return holders.map((holder, index) => {
     const isForeign = isForeignOwner(holder.owner)
-    const leaseCell = isForeign ? '?' : formatElapsed(holder.remainingMs)
+    const leaseCell = formatLeaseCell(holder)
     return [
       index === 0 ? name : '',
       [formatParticipantOwner(holder), ...getHolderTags(queue, holder)].join(', '),
@@ -73,6 +82,13 @@ function createRows(queue: LockStatus): string[][] {
       getSinceRenewalMsIfOverdue(holder) === undefined ? leaseCell : styleText('red', leaseCell),
     ]
   })
+}
+
+function formatLeaseCell(holder: Participant): string {
+  if (isForeignOwner(holder.owner)) return '?'
+  return isDetachedOwner(holder.owner)
+    ? describeDetachedLease(holder)
+    : formatElapsed(holder.remainingMs)
 }
 
 /** Returns tags such as `shared`, `2 of 9` or `done`. The holder of a plain mutex has none. */

@@ -1,7 +1,8 @@
-/** `holdfast release NAME`: requests a release, or force-releases one holder or waiter. */
+/** `holdfast release NAME`: releases a lock by its token, by a request to its holder, or by force. */
 import type { QueueKind } from '../../core/options.ts'
 import { QUEUE_KINDS } from '../../core/options.ts'
-import { isForeignOwner } from '../../core/owner-info.ts'
+import type { Participant } from '../../core/owner-info.ts'
+import { isDetachedOwner, isForeignOwner } from '../../core/owner-info.ts'
 import type { LockStatus, Locks } from '../../locks.ts'
 import { stripControlChars, formatDuration } from '../../util/format.ts'
 import type { CliCommand } from '../args.ts'
@@ -10,9 +11,13 @@ import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../op
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { formatLockDetails, formatParticipantOwner } from '../format-lock.ts'
 import { logInfo, printResult } from '../output.ts'
+import { TOKEN_OPTION, checkNameIsNotToken, readToken, tokenRejectedError } from '../token.ts'
 
 /** How long `--request` waits for the holder to release, unless `--wait` is set. */
 const DEFAULT_WAIT_MS = 30_000
+
+const MODE_USAGE =
+  'use exactly one of --token (or HOLDFAST_TOKEN), --request, and --force --fencing-token N'
 
 interface ReleaseTarget {
   readonly locks: Locks
@@ -24,13 +29,15 @@ interface ReleaseTarget {
 
 export const release: CliCommand = defineCommand({
   positional: 'NAME',
-  summary: 'request or force a release',
+  summary: 'release a lock',
   description: [
-    'Release NAME, either cooperatively with --request, or with --force and --fencing-token.',
-    'With --request, notify the holder and wait until it releases the lock. A command under holdfast run receives its --signal and may finish its work. A program is notified through lease.on("release-requested", …).',
+    'Release NAME with exactly one of a token, --request or --force.',
+    'With the token from holdfast acquire, release that detached lease, and never another holder. If the token no longer holds the lock, holdfast exits with 79. --request and --force ignore HOLDFAST_TOKEN.',
+    'With --request, notify the holder and wait until it releases the lock. A command under holdfast run receives its --signal and may finish its work. A program is notified through lease.on("release-requested", …). A detached lease has no process to notify.',
     'With --force, remove the holder or waiter with the given fencing token, which holdfast show prints. A removed holder may keep working until its next renewal. Use this only if the holder is dead, or if the protected resource checks fencing tokens.',
   ],
   options: {
+    token: TOKEN_OPTION,
     request: { help: 'request a release from the holder, and wait for it' },
     force: { help: 'remove a holder or waiter without its consent' },
     'fencing-token': { value: 'N', help: 'the holder or waiter that --force removes' },
@@ -42,6 +49,7 @@ export const release: CliCommand = defineCommand({
     ...COMMON_OPTIONS,
   },
   examples: [
+    { text: 'the last step of a pipeline', line: 'holdfast release deploy --token "$TOKEN"' },
     { text: 'the holder is working', line: 'holdfast release deploy/api --request --wait 1m' },
     {
       text: 'the holder is dead',
@@ -51,13 +59,28 @@ export const release: CliCommand = defineCommand({
   async execute({ values, positional: name }) {
     const { url, request, force, 'fencing-token': fencingToken, kind, wait } = values
     if (fencingToken !== undefined && !force) throw usageError('--fencing-token requires --force')
-    if (request === force) throw usageError('use either --request or --force --fencing-token N')
+    if ([values.token !== undefined, request, force].filter(Boolean).length > 1)
+      throw usageError(MODE_USAGE)
+    // Only the flags select the mode. If the environment did, a script that has lost its token
+    // could fall back to releasing another holder.
+    if (!request && !force) {
+      checkNameIsNotToken(name)
+      const token = readToken(values.token)
+      if (token === undefined) throw usageError(MODE_USAGE)
+      if (wait !== undefined || kind !== undefined)
+        throw usageError('--wait and --kind do not apply to a release by token; omit them')
+      await withLockClient(url, (locks) => releaseByToken(locks, name, token))
+      return { code: 0 }
+    }
     if (force && fencingToken === undefined)
-      throw usageError('--force requires --fencing-token N; holdfast show NAME prints the token')
+      throw usageError('--force requires --fencing-token N; holdfast show NAME prints that number')
     const kinds = kind ? [kind] : QUEUE_KINDS
     return withLockClient(url, async (locks) => {
       const queues = await inspectQueuesByName(locks, name, kinds)
-      if (queues.length === 0) warnIfDefaultBackend(url)
+      if (queues.length === 0) {
+        checkNameIsNotToken(name)
+        warnIfDefaultBackend(url)
+      }
       const target = { locks, name, kinds, queues }
       if (fencingToken === undefined) await releaseByRequest(target, wait ?? DEFAULT_WAIT_MS)
       else await releaseByForce(target, fencingToken)
@@ -66,16 +89,27 @@ export const release: CliCommand = defineCommand({
   },
 })
 
+async function releaseByToken(locks: Locks, name: string, token: string): Promise<void> {
+  if (!(await locks.release(name, token))) throw tokenRejectedError(name)
+  printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
+}
+
 async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<void> {
   const { locks, name, kinds, queues } = target
   const queue = queues.find(({ holders }) => holders.length > 0)
   if (!queue)
-    return printResult(`${stripControlChars(name)} is free; no request was sent\n`, {
+    return void printResult(`${stripControlChars(name)} is free; no request was sent\n`, {
       name,
       released: true,
     })
   if (queue.holders.some(({ owner }) => isForeignOwner(owner)))
     throw notReleasedError(name, 'its holder does not receive release requests', queues)
+  if (queue.holders.some(({ owner }) => isDetachedOwner(owner)))
+    throw notReleasedError(
+      name,
+      'its lease is detached, so no process listens for a release request. Release it with --token, wait until it expires, or force-release it',
+      queues,
+    )
   const activeHolders = queue.holders.filter(({ retained }) => !retained)
   if (activeHolders.length > 0) {
     const recipients = activeHolders.map(formatParticipantOwner).join(', ')
@@ -85,7 +119,7 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
   // a release request. Wait for such a lock only if it expires within `waitMs`.
   const canRelease = queue.holders.some((holder) => !holder.retained || holder.remainingMs < waitMs)
   if (canRelease && (await locks.requestRelease(name, { kind: queue.kind, wait: waitMs })))
-    return printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
+    return void printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
   const current = await inspectQueuesByName(locks, name, kinds)
   const isRetained = current.some(
     ({ kind, holders }) => kind === queue.kind && holders[0]?.retained,
@@ -111,7 +145,7 @@ async function releaseByForce(target: ReleaseTarget, fencingToken: number): Prom
       .find((each) => Number(each.fencingToken) === fencingToken)
   const holder = findHolder(queues)
   if (!holder)
-    return printResult(
+    return void printResult(
       `${stripControlChars(name)} is still held; removed the waiter with fencing token ${fencingToken}\n`,
       { name, released: false },
     )
@@ -123,10 +157,17 @@ async function releaseByForce(target: ReleaseTarget, fencingToken: number): Prom
       `"${stripControlChars(name)}" was force-released, but an open transaction of its holder blocks other ` +
         'clients; end the transaction with pg_terminate_backend',
     )
-  const caveat = holder.retained
-    ? ''
+  printResult(`${stripControlChars(name)} is released${formatForceCaveat(holder)}\n`, {
+    name,
+    released: true,
+  })
+}
+
+function formatForceCaveat({ retained, owner }: Participant): string {
+  if (retained) return ''
+  return isDetachedOwner(owner)
+    ? '. The owner of its token is not notified, and may keep working'
     : '. If its holder is alive, it may keep working until its next renewal'
-  printResult(`${stripControlChars(name)} is released${caveat}\n`, { name, released: true })
 }
 
 function notReleasedError(name: string, reason: string, queues: readonly LockStatus[]): ExitError {

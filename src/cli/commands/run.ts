@@ -1,8 +1,7 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
 import { findJobSelfConflictError } from '../../observability/deadlock-detector.ts'
-import { stripControlChars, formatDuration } from '../../util/format.ts'
+import { stripControlChars } from '../../util/format.ts'
 import type { Lease } from '../../core/lease.ts'
-import { isCompletedJob } from '../../core/owner-info.ts'
 import type { LockStatus } from '../../locks.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
@@ -11,8 +10,7 @@ import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
 import { CHILD_ENV_HELP_TEXT, TASK_OPTIONS, createTaskAndOpenClient } from '../supervisor/task.ts'
-import { formatLockDetails } from '../format-lock.ts'
-import { isInteractive } from '../output.ts'
+import { WAIT_OPTIONS, createConflictError, parseWaitPolicy } from '../wait-options.ts'
 
 export const run: CliCommand = defineCommand({
   positional: 'NAME',
@@ -25,17 +23,7 @@ export const run: CliCommand = defineCommand({
     DURATION_HELP,
   ],
   options: {
-    wait: {
-      short: 'w',
-      value: 'DURATION',
-      help: 'how long to wait for the lock; default: forever, or 5s if the server is unavailable',
-    },
-    nonblock: { short: 'n', help: 'do not wait; the same as --wait 0' },
-    'conflict-exit-code': {
-      short: 'E',
-      value: 'N',
-      help: 'exit code if the lock is held; default: 75, or 0 with --every. 0 is silent in cron',
-    },
+    ...WAIT_OPTIONS,
     shared: { short: 's', help: 'acquire a shared (read) lock' },
     permits: { short: 'p', value: 'K/N', help: 'acquire K permits of a semaphore that has N' },
     every: { value: 'DURATION', help: 'run as a job that succeeds once per period, such as 1d' },
@@ -62,21 +50,16 @@ export const run: CliCommand = defineCommand({
     },
   ],
   async execute(args) {
-    const { url, shared, permits, nonblock, every: everyMs } = args.values
+    const { url, shared, permits, every: everyMs } = args.values
     const isJob = everyMs !== undefined
-    const conflictCode = args.values['conflict-exit-code'] ?? (isJob ? 0 : EXIT_CODE.lockHeld)
-    const isNonBlocking = nonblock || isJob
-    if (isNonBlocking && args.values.wait !== undefined)
-      throw usageError(`${nonblock ? '--nonblock' : '--every'} does not wait; omit it or --wait`)
-    const waitMs = isNonBlocking ? 0 : args.values.wait
+    const policy = parseWaitPolicy(args.values, isJob)
+    const { waitMs } = policy
     const modeFlags = [shared && '--shared', permits && '--permits', isJob && '--every'].filter(
       Boolean,
     )
     // A job needs an exclusive lock: concurrent holders would each run it.
     if (modeFlags.length > 1)
       throw usageError(`${modeFlags.join(' and ')} are mutually exclusive; use only one`)
-    if (!Number.isInteger(conflictCode) || conflictCode > 255)
-      throw usageError(`--conflict-exit-code is ${conflictCode}; use a number from 0 to 255`)
     // A periodic job (`--every`) is usually scheduled on several machines, so warn if no URL is set
     // and the lock is local to this machine.
     if (isJob) warnIfDefaultBackend(url)
@@ -111,25 +94,9 @@ export const run: CliCommand = defineCommand({
         : undefined
       if (selfDeadlock)
         throw new ExitError(EXIT_CODE.lockHeld, stripControlChars(selfDeadlock.message))
-      // A skipped run is silent with --quiet, and with -E 0 outside a terminal (as in cron).
-      if (task.isQuiet || (conflictCode === 0 && !isInteractive()))
-        throw new ExitError(conflictCode, '')
-      // The holder's details are optional, so a failed lookup must not change the exit code.
-      const queue = await inspect().catch(() => undefined)
-      throw new ExitError(conflictCode, formatConflict(lockName, queue, waitMs))
+      throw await createConflictError(lockName, policy, inspect)
     } finally {
       await closeClient(locks, signalHandler)
     }
   },
 })
-
-function formatConflict(
-  name: string,
-  queue: LockStatus | undefined,
-  waitMs: number | undefined,
-): string {
-  const state = queue?.holders.every(isCompletedJob) ? 'done' : 'held'
-  const outcome = waitMs ? `timed out after ${formatDuration(waitMs)}` : 'did not wait'
-  const details = queue ? `\n${formatLockDetails({ ...queue, waiters: [] }).trimEnd()}` : ''
-  return `"${stripControlChars(name)}" is ${state}; ${outcome}${details}`
-}

@@ -5,6 +5,7 @@ import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { formatLockDetails } from '../format-lock.ts'
 import { printResult } from '../output.ts'
+import { checkNameIsNotToken } from '../token.ts'
 
 export const show: CliCommand = defineCommand({
   positional: 'NAME',
@@ -16,7 +17,10 @@ export const show: CliCommand = defineCommand({
   examples: [{ text: 'find what is blocking the deploy', line: 'holdfast show deploy/api' }],
   async execute({ values: { url }, positional: name }) {
     const queues = await withLockClient(url, (locks) => inspectQueuesByName(locks, name))
-    if (queues.length === 0) warnIfDefaultBackend(url)
+    if (queues.length === 0) {
+      checkNameIsNotToken(name)
+      warnIfDefaultBackend(url)
+    }
     const sections = queues.map((queue) => {
       const capacity = queue.kind === 'semaphore' ? `, ${queue.capacity} permits` : ''
       return `${stripControlChars(name)}: ${queue.kind}${capacity}\n${formatLockDetails(queue)}`

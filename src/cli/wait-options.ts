@@ -1,0 +1,67 @@
+/** The options that `run` and `acquire` share for a busy lock, and the error that reports it. */
+import { isCompletedJob } from '../core/owner-info.ts'
+import type { LockStatus } from '../locks.ts'
+import { formatDuration, stripControlChars } from '../util/format.ts'
+import type { ParsedArgs } from './args.ts'
+import { EXIT_CODE, ExitError, usageError } from './exit.ts'
+import { formatLockDetails } from './format-lock.ts'
+import { isInteractive } from './output.ts'
+
+export const WAIT_OPTIONS = {
+  wait: {
+    short: 'w',
+    value: 'DURATION',
+    help: 'how long to wait for the lock; default: forever, or 5s if the server is unavailable',
+  },
+  nonblock: { short: 'n', help: 'do not wait; the same as --wait 0' },
+  'conflict-exit-code': {
+    short: 'E',
+    value: 'N',
+    help: 'exit code if the lock is held; default: 75, or 0 with --every. 0 is silent in cron',
+  },
+} as const
+
+/** What a command does if the lock is busy. */
+export interface WaitPolicy {
+  /** How long to wait, or `undefined` for the client's default. */
+  readonly waitMs: number | undefined
+  readonly conflictCode: number
+  readonly isQuiet: boolean
+}
+
+/**
+ * Validates the wait options.
+ *
+ * @param isJob - Whether `--every` is set. A job does not wait, and a skipped run is a success.
+ * @throws ExitError with code 64 if the options conflict or are out of range.
+ */
+export function parseWaitPolicy(
+  values: ParsedArgs<typeof WAIT_OPTIONS>['values'] & { readonly quiet: boolean },
+  isJob = false,
+): WaitPolicy {
+  const { wait, nonblock, quiet } = values
+  const conflictCode = values['conflict-exit-code'] ?? (isJob ? 0 : EXIT_CODE.lockHeld)
+  const isNonBlocking = nonblock || isJob
+  if (isNonBlocking && wait !== undefined)
+    throw usageError(`${nonblock ? '--nonblock' : '--every'} does not wait; omit it or --wait`)
+  if (!Number.isInteger(conflictCode) || conflictCode > 255)
+    throw usageError(`--conflict-exit-code is ${conflictCode}; use a number from 0 to 255`)
+  return { waitMs: isNonBlocking ? 0 : wait, conflictCode, isQuiet: quiet }
+}
+
+/** Creates the error for a lock that stayed busy, with its holders and how to release it. */
+export async function createConflictError(
+  name: string,
+  { waitMs, conflictCode, isQuiet }: WaitPolicy,
+  inspect: () => Promise<LockStatus | undefined>,
+): Promise<ExitError> {
+  // A conflict is silent with --quiet, and with -E 0 outside a terminal (as in cron).
+  if (isQuiet || (conflictCode === 0 && !isInteractive())) return new ExitError(conflictCode, '')
+  // The holder's details are optional, so a failed lookup must not change the exit code.
+  const queue = await inspect().catch(() => undefined)
+  const state = queue?.holders.every(isCompletedJob) ? 'done' : 'held'
+  const outcome = waitMs ? `timed out after ${formatDuration(waitMs)}` : 'did not wait'
+  const details = queue ? `\n${formatLockDetails({ ...queue, waiters: [] }).trimEnd()}` : ''
+  const message = `"${stripControlChars(name)}" is ${state}; ${outcome}${details}`
+  return new ExitError(conflictCode, message)
+}
