@@ -2,6 +2,7 @@
 import { formatCount, formatDuration, formatElapsed } from '../util/format.ts'
 import type { Alert, WatchedLock, PastHold, PageParticipant } from './api-types.ts'
 import { isStuck } from './api-types.ts'
+import { getHoldingProcess } from './lock.ts'
 
 /**
  * How long a lock must have had waiters to raise a `slow` alert. No alert is raised while that time
@@ -82,6 +83,7 @@ export function detectAlerts(
   for (const affected of groupLongWaitsByHolder(locks, now, getPastHolds)) {
     const [{ lock, firstWaiter, contendedSince, medianHoldMs }] = affected as [LongWait]
     const [holder] = lock.holders
+    const process = getHoldingProcess(holder)
     const callers = affected.reduce((sum, each) => sum + each.lock.waiterCount, 0)
     const waitersText = callers === 1 ? firstWaiter.displayName : formatCount(callers, 'caller')
     const details = [
@@ -91,6 +93,7 @@ export function detectAlerts(
       holder
         ? `${holder.displayName} has held ${affected.length > 1 ? lock.name : 'it'} for ${formatAge(holder)}.`
         : 'Nobody holds it.',
+      holder && describeIfDetached(holder, now),
       medianHoldMs !== undefined &&
         `A hold usually takes ${medianHoldMs < 60_000 ? formatDuration(medianHoldMs) : formatElapsed(medianHoldMs)}.`,
     ]
@@ -107,13 +110,15 @@ export function detectAlerts(
         state: 'slow',
         ...description,
         details: details.filter(Boolean).join(' '),
-        ...(holder && { process: holder.hostAndPid }),
+        ...(process !== undefined && { process }),
       },
     )
   }
   for (const [lock, next] of chains) {
     const [holder] = next.holders
-    const details = holder ? `${holder.displayName} has held that for ${formatAge(holder)}.` : ''
+    const details = holder
+      ? `${holder.displayName} has held that for ${formatAge(holder)}. ${describeIfDetached(holder, now)}`.trimEnd()
+      : ''
     raise([lock], {
       state: 'blocked',
       subject: lock.name,
@@ -130,6 +135,12 @@ export function detectAlerts(
         details: lock.error,
       })
   return alerts
+}
+
+function describeIfDetached({ isDetached, expiresAt }: PageParticipant, now: number): string {
+  return isDetached
+    ? `The lease is detached, and expires in ${formatElapsed(expiresAt - now)}.`
+    : ''
 }
 
 /** Groups the holders that missed a renewal by host, most contended lock first. */
@@ -188,7 +199,7 @@ function groupLongWaitsByHolder(
     return now - wait.contendedSince > 2 * waitMs ? [{ ...wait, medianHoldMs }] : []
   })
   const byWait = affected.sort((a, b) => a.contendedSince - b.contendedSince)
-  return Map.groupBy(byWait, ({ lock }) => lock.holders[0]?.hostAndPid ?? lock.key).values()
+  return Map.groupBy(byWait, ({ lock }) => getHoldingProcess(lock.holders[0]) ?? lock.key).values()
 }
 
 function medianIfEnoughSamples(numbers: readonly number[]): number | undefined {

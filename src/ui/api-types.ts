@@ -58,6 +58,8 @@ export interface PageParticipant {
   /** The possible causes of the missed renewal, as display text. */
   readonly missedRenewalCause?: string
   readonly retained: boolean
+  /** Set for the holder of a detached lease, which outlives the process that acquired it. */
+  readonly isDetached?: true
   /** The lock that this participant holds while it waits. */
   readonly parentLock?: { readonly name: string; readonly fencingToken: string }
   /** The shell command that requests a release, or forces it if the holder is not renewing. */
@@ -99,10 +101,11 @@ export interface WatchedLock {
  *
  * - `released`: the holder was renewing, and the lock was free before the lease expired.
  * - `lost`: the holder missed a renewal, and the lease expired.
+ * - `expired`: a detached lease reached the end of its TTL, which is not an incident.
  * - `taken away`: an operator force-released it.
  * - `not seen`: unknown.
  */
-export type HoldOutcome = 'released' | 'lost' | 'taken away' | 'not seen'
+export type HoldOutcome = 'released' | 'lost' | 'expired' | 'taken away' | 'not seen'
 
 /** A hold that has ended. */
 export interface PastHold {

@@ -5,6 +5,7 @@ import {
   isCompletedJob,
   toSafeString,
   formatReleaseCommand,
+  isDetachedOwner,
   isForeignOwner,
   explainMissedRenewal,
   getSinceRenewalMsIfOverdue,
@@ -97,6 +98,7 @@ function toPageParticipant(
   const requestedAt = (held ?? waited)?.requestedAt ?? at - ageMs
   const since = heldMs === undefined ? requestedAt : (held?.since ?? at - heldMs)
   const sinceRenewalMs = getSinceRenewalMsIfOverdue(participant)
+  const isDetached = heldMs !== undefined && isDetachedOwner(owner)
   const showsCommand = heldMs !== undefined && url !== undefined
   const release = showsCommand
     ? formatReleaseCommand({ name: prefix + name, kind }, participant, url)
@@ -119,11 +121,18 @@ function toPageParticipant(
       missedRenewalCause: explainMissedRenewal(owner),
     }),
     retained,
+    ...(isDetached && { isDetached }),
     ...(isForeignOwner(owner) && { isForeign: true }),
     ...(owner.parentLock && { parentLock: owner.parentLock }),
     ...(release && { releaseCommand: release }),
-    ...(/^\w[\w.-]* pid \d+$/.test(process) && {
-      livenessCommand: `ssh ${process.replace(' pid ', ' ps -fp ')}`,
-    }),
+    ...(!isDetached &&
+      /^\w[\w.-]* pid \d+$/.test(process) && {
+        livenessCommand: `ssh ${process.replace(' pid ', ' ps -fp ')}`,
+      }),
   }
+}
+
+/** Returns the process on which a hold depends, or `undefined` for a detached lease. */
+export function getHoldingProcess(holder: PageParticipant | undefined): string | undefined {
+  return holder?.isDetached ? undefined : holder?.hostAndPid
 }

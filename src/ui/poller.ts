@@ -26,7 +26,7 @@ import { isStuck, parseLockName } from './api-types.ts'
 import type { AlertsByLockKey } from './alerts.ts'
 import { detectAlerts, formatHeadline, countWaiters } from './alerts.ts'
 import { DAY_MS, History, MINUTE_MS, countOccurrences } from './history.ts'
-import { MAX_POLL_GAP_MS, toWatchedLock } from './lock.ts'
+import { MAX_POLL_GAP_MS, getHoldingProcess, toWatchedLock } from './lock.ts'
 import { MAX_AUTO_WINDOW_MS, buildRows, chooseWindowMs } from './rows.ts'
 
 /** The maximum number of locks that are read, and therefore searchable. */
@@ -391,7 +391,7 @@ export class LockPoller {
       const { since, text } = this.#outage
       const isLong = [...this.#activeLocksByKey.values()]
         .flatMap(getActiveHolders)
-        .some(({ expiresAt }) => expiresAt < at)
+        .some(({ expiresAt, isDetached }) => !isDetached && expiresAt < at)
       const details = isLong ? ' A holder that could not reach it either has lost its lock.' : ''
       this.#recordIncident(
         'no answer',
@@ -439,7 +439,13 @@ export class LockPoller {
     const isSeen =
       seenAt >= this.#availableSince + POST_OUTAGE_GRACE_MS && at - seenAt < MAX_POLL_GAP_MS
     const end = forced ? 'taken away' : isSeen ? inferOutcome(holder, at) : 'not seen'
-    const seenTo = { released: at, 'taken away': at, lost: expiresAt, 'not seen': seenAt }[end]
+    const seenTo = {
+      released: at,
+      'taken away': at,
+      lost: expiresAt,
+      expired: expiresAt,
+      'not seen': seenAt,
+    }[end]
     // Polling detects the end of a hold up to a second late. Clamp the end time to the next
     // holder's start, so that exclusive holds never overlap.
     const next = holds.filter((each) => isExclusive || each.isExclusive).map(({ since }) => since)
@@ -505,14 +511,17 @@ export class LockPoller {
     if (!this.#activeLocksByKey.has(key) && past.length === 0) return undefined
     const lock = this.#getLockWithAlertState(key)
     const alert = this.#alerts.get(key)
-    const process = lock.holders[0]?.hostAndPid
+    const process = getHoldingProcess(lock.holders[0])
     return {
       ...lock,
       waiters: lock.waiters.slice(0, MAX_WAITERS_SHOWN),
       ...(alert && { alert }),
       otherLocks: [...this.#activeLocksByKey.values()]
         .filter(
-          (other) => other.key !== key && other.holders.some((each) => each.hostAndPid === process),
+          (other) =>
+            process !== undefined &&
+            other.key !== key &&
+            other.holders.some((each) => getHoldingProcess(each) === process),
         )
         .map(({ key, name }) => ({ key, name, state: this.#getLockWithAlertState(key).state })),
       pastHolds: past.slice(0, MAX_PAST_HOLDS),
@@ -521,11 +530,14 @@ export class LockPoller {
 }
 
 /** Infers how a hold ended from its state at the previous poll. */
-function inferOutcome({ sinceRenewalMs, expiresAt }: PageParticipant, at: number): HoldOutcome {
+function inferOutcome(holder: PageParticipant, at: number): HoldOutcome {
+  const { sinceRenewalMs, expiresAt, isDetached } = holder
+  const hasExpired = at > expiresAt - REPLY_LATENCY_MS
+  if (isDetached) return hasExpired ? 'expired' : 'released'
   if (sinceRenewalMs === undefined) return at < expiresAt ? 'released' : 'not seen'
   // If the hold ended before its lease expired, the holder either recovered or was force-released
   // from the CLI. Polling cannot tell which.
-  return at > expiresAt - REPLY_LATENCY_MS ? 'lost' : 'not seen'
+  return hasExpired ? 'lost' : 'not seen'
 }
 
 /** Reconstructs a lock's state at a past time from its current holders. Ended holds are omitted. */

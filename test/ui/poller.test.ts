@@ -842,3 +842,39 @@ test('a window in the past has the locks of that time, and a lost one comes firs
   expect(rows[0]).toMatchObject({ state: 'free', lastHold: { end: 'lost' } })
   expect(rows[0]).not.toHaveProperty('holder')
 })
+
+test('a detached lease raises no alert, and its expiry is not an incident', async () => {
+  const { time, program, watch } = scene()
+  const { locks, kill } = program()
+  await time.runUntilSettled(locks.acquire('seat', { detached: true, ttl: '10m' }))
+  await time.runUntilSettled(locks.acquire('other', { detached: true, ttl: '10m' }))
+  kill()
+  const open = { open: 'lock seat' }
+  await time.advance(500_000)
+  const { alerts, detail } = await watch(2, open)
+  expect(alerts).toEqual([])
+  expect(detail).toMatchObject({ state: 'held', otherLocks: [] })
+  expect(detail!.holders[0]).toMatchObject({
+    isDetached: true,
+    releaseCommand: expect.stringContaining('--force'),
+  })
+  expect(detail!.holders[0]).not.toHaveProperty('livenessCommand')
+  const later = await watch(110, open)
+  expect([endsIn(later), tagsIn(later), later.lostLeaseCount]).toEqual([['expired'], [], 0])
+})
+
+test('a long wait for a detached lease says when it expires, and blames no process', async () => {
+  const { time, program, watch } = scene()
+  const [holder, waiter] = [program().locks, program().locks]
+  const { token } = await time.runUntilSettled(holder.acquire('a', { detached: true, ttl: '10m' }))
+  await time.runUntilSettled(holder.acquire('b', { detached: true, ttl: '10m' }))
+  for (const name of ['a', 'b']) void waiter.acquire(name)
+  const { alerts } = await watch(70)
+  expect(alerts.map(({ subject, process }) => [subject, process])).toEqual([
+    ['a', undefined],
+    ['b', undefined],
+  ])
+  expect(alerts[0]!.details).toMatch(/The lease is detached, and expires in 8:5\d\./)
+  await time.runUntilSettled(holder.release('a', token))
+  expect(endsIn(await watch(3, { open: 'lock a' }))).toEqual(['released'])
+})

@@ -27,10 +27,23 @@ const ADVICE: Readonly<Record<LockDisplayState, string>> = {
   free: 'Nobody holds it.',
 }
 
+/** Replaces `ADVICE` for a detached lease, which has no process that an operator could ask. */
+const DETACHED_ADVICE =
+  'No process renews this lease automatically or receives release requests. It ends when it expires, or is released with its token.'
+
 const REQUEST_RELEASE_HELP = 'Ask it to release. It may finish its work first:'
 const RERUN_JOB_HELP = 'Let others run it again now:'
 const FORCE_RELEASE_HELP =
   'Take the lock away. If the process still runs, it may write until its next renewal:'
+const FORCE_RELEASE_DETACHED_HELP =
+  'If the lease was abandoned, take the lock away. The owner of its token is not notified:'
+
+/** Explains the participant's `releaseCommand`. */
+function getReleaseHelp({ retained, isDetached, sinceRenewalMs }: PageParticipant): string {
+  if (retained) return RERUN_JOB_HELP
+  if (isDetached) return FORCE_RELEASE_DETACHED_HELP
+  return sinceRenewalMs === undefined ? REQUEST_RELEASE_HELP : FORCE_RELEASE_HELP
+}
 
 async function submitRelease(
   { key, name, kind }: Lock,
@@ -149,14 +162,17 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
     livenessCommand,
     retained,
     isForeign,
+    isDetached,
   } = participant
   const id = `take-${fencingToken}`
   const remainingMs = expiresAt - serverNow()
   // A holder that is not renewing would not receive a release request, so the panel offers only a
   // force release for it.
   const hasMissedRenewal = sinceRenewalMs !== undefined
+  const remaining = formatElapsed(remainingMs)
+  const leaseText = isDetached ? `detached, expires in ${remaining}` : `${remaining} left`
   const facts = {
-    Process: displayName,
+    [isDetached ? 'Acquired by' : 'Process']: displayName,
     ...(user && { User: user }),
     [isForeign ? 'First seen' : 'Since']:
       `${formatTime(since)}${waitedMs > 1000 ? `, after waiting ${formatElapsed(waitedMs)}` : ''}`,
@@ -172,7 +188,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       </h3>
       <div class={hasMissedRenewal ? 'lease late' : 'lease'}>
         <Meter share={remainingMs / ttlMs} />
-        {remainingMs > 0 ? `${formatElapsed(remainingMs)} left` : 'ended'}
+        {remainingMs > 0 ? leaseText : 'ended'}
       </div>
       <dl>
         {Object.entries(facts).map(([name, fact]) => (
@@ -194,7 +210,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       {isForeign && <p class="does">This is another etcd client, which holdfast cannot release.</p>}
       {allowsRelease && !isForeign ? (
         <p class="acts">
-          {!hasMissedRenewal && !retained && (
+          {!hasMissedRenewal && !retained && !isDetached && (
             <button type="button" onClick={() => void submitRelease(lock, participant, true)}>
               Ask to release
             </button>
@@ -209,9 +225,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
         </p>
       ) : (
         <CopyableCommand
-          description={
-            retained ? RERUN_JOB_HELP : hasMissedRenewal ? FORCE_RELEASE_HELP : REQUEST_RELEASE_HELP
-          }
+          description={getReleaseHelp(participant)}
           text={participant.releaseCommand}
           feedbackKey={fencingToken}
         />
@@ -220,8 +234,10 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       <dialog id={id} aria-labelledby={`${id}-title`}>
         <h2 id={`${id}-title`}>Take {lock.name} away?</h2>
         <p>
-          {displayName} holds it. If that process still runs, it may go on writing until its next
-          renewal. Only a resource that checks fencing token {fencingToken} refuses those writes.
+          {isDetached
+            ? `${displayName} acquired it as a detached lease. The owner of its token is not notified, and may go on writing.`
+            : `${displayName} holds it. If that process still runs, it may go on writing until its next renewal.`}{' '}
+          Only a resource that checks fencing token {fencingToken} refuses those writes.
         </p>
         <form method="dialog" class="acts">
           <button type="submit">Keep it</button>
@@ -273,7 +289,7 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
       {!isStale && (
         <p class={`say ${state}`}>
           {alert && <b>{`${alert.subject} ${alert.summary} `}</b>}
-          {alert?.details} {ADVICE[state]}
+          {alert?.details} {holders[0]?.isDetached ? DETACHED_ADVICE : ADVICE[state]}
         </p>
       )}
       {holders.every(({ fencingToken }) => fencingToken !== page.feedback.to) && (

@@ -102,6 +102,7 @@ export function Overview({
 const OUTCOME_LABELS = {
   released: 'released by',
   lost: 'lost by',
+  expired: 'expired for',
   'taken away': 'taken away from',
   'not seen': 'last seen with',
 }
@@ -134,6 +135,12 @@ function HolderSummary({
     return (
       <small>
         {formatCount(heldLockCount)} held, longest {time}
+      </small>
+    )
+  if (holder.isDetached)
+    return (
+      <small>
+        <b>{time}</b> detached, expires in {formatElapsed(holder.expiresAt - serverNow())}
       </small>
     )
   const word = {
