@@ -4,18 +4,20 @@
  */
 import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
+import { join } from 'node:path'
+import { parseEnv } from 'node:util'
 import { afterAll, beforeEach, describe, expect, test } from 'vitest'
 import { Redis } from 'ioredis'
 import { COMMANDS } from '../../src/cli/commands/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
 import { connect } from '../../src/index.ts'
 import type { Block } from '../docs/pages.ts'
-import { RECIPE_SERVER, blocksOf, pages } from '../docs/pages.ts'
+import { RECIPE_SERVER, blocksOf, pages, textOf } from '../docs/pages.ts'
 import { until } from '../cli/helpers/until.ts'
 import { REDIS_CLI } from '../helpers/binaries.ts'
 import { freePort } from '../helpers/free-port.ts'
 import { RedisServer } from '../helpers/redis.ts'
-import type { Host, Program } from './helpers/host.ts'
+import type { Ended, Host, Program } from './helpers/host.ts'
 import { BULLMQ, hasBullmq, threeHosts } from './helpers/host.ts'
 
 const server = await RedisServer.start()
@@ -216,6 +218,146 @@ test('one request at a time for each user, in several web servers', async () => 
   expect(await database.get('points:eve')).toBe('7')
 })
 
+const reservation = recipe('docs/recipes.md', './orders.mjs')
+describe('a reservation across two requests', () => {
+  /** The buyer `slow` stalls before its write, until the test pushes to the list `resume`. */
+  const ORDERS = `
+    import { Redis } from 'ioredis'
+    const redis = new Redis('${server.url}')
+    export const isSold = (seat) => redis.exists('sold:' + seat)
+    export async function sellIfUnsold(seat, buyer) {
+      if (buyer === 'slow') {
+        console.log('stalled')
+        await redis.duplicate().blpop('resume', 0)
+      }
+      return (await redis.set('sold:' + seat, buyer, 'NX')) === 'OK'
+    }`
+
+  async function startShop(host: Host, code = reservation) {
+    const port = await freePort()
+    const program = host.file('orders.mjs', ORDERS).code(code, { PORT: String(port) })
+    const post = (action: string, body: object = {}): Promise<Response> =>
+      fetch(`http://127.0.0.1:${port}/seats/12/${action}`, {
+        method: 'POST',
+        headers: { 'content-type': 'application/json' },
+        body: JSON.stringify(body),
+      })
+    await until(() => post('ping').then(Boolean, () => false), 'the web server')
+    return {
+      program,
+      /** Resolves to the token, or to the reason for the refusal. */
+      async reserve(): Promise<string> {
+        const response = await post('reserve')
+        return response.ok ? ((await response.json()) as { token: string }).token : response.text()
+      },
+      buy: async (token: string | undefined, buyer: string) =>
+        (await post('buy', { token, buyer })).status,
+    }
+  }
+
+  test('survives a redeploy, and sells the seat once', async () => {
+    const [one, two] = threeHosts()
+    const before = await startShop(one)
+    const token = await before.reserve()
+    before.program.kill('SIGKILL')
+    await before.program.ended
+    const after = await startShop(two)
+    expect(await after.reserve()).toBe('reserved')
+    for (const invalid of [undefined, '', 'guess'])
+      expect(await after.buy(invalid, 'eve')).toBe(400)
+    const doubleClick = await Promise.all([after.buy(token, 'ada'), after.buy(token, 'ada')])
+    expect(doubleClick.filter((status) => status === 201)).toHaveLength(1)
+    expect(await after.reserve()).toBe('sold')
+    expect(await database.get('sold:12')).toBe('ada')
+  })
+
+  test('does not sell the seat twice after a reservation has expired', async () => {
+    const [one, two] = threeHosts()
+    const shortLived = await startShop(one, reservation.replaceAll(/'10?m'/g, "'2s'"))
+    const shop = await startShop(two)
+    const expired = await shortLived.reserve()
+    const stalledPurchase = shortLived.buy(expired, 'slow')
+    await shortLived.program.says('stalled')
+    await until(async () => !(await locks.inspect('seat:12')), 'the expiry')
+    const token = await shop.reserve()
+    expect(await shop.buy(expired, 'ada')).toBe(410)
+    expect(await shop.reserve()).toBe('reserved')
+    expect(await shop.buy(token, 'bob')).toBe(201)
+    await database.rpush('resume', 'now')
+    expect(await stalledPurchase).toBe(409)
+    expect(await database.get('sold:12')).toBe('bob')
+  })
+})
+
+const workflow = recipe('docs/recipes.md', 'GITHUB_ENV')
+describe('a deploy lock across CI steps', () => {
+  /** Runs each step in its own shell, as GitHub Actions does, and returns their results. */
+  async function runPipeline(host: Host, deploy = 'true'): Promise<Ended[]> {
+    const record = (step: string): string => `${TELL} rpush steps "${step} $HOSTNAME" > /dev/null`
+    host
+      .script('migrate.sh', record('migrate'))
+      .script('deploy.sh', `${record('deploy')}; ${deploy}`)
+      .file('env', '')
+    const jobEnv = { HOLDFAST_URL: /HOLDFAST_URL: "(.*)"/.exec(workflow)![1], GITHUB_ENV: 'env' }
+    const results: Ended[] = []
+    for (const step of workflow.split(/^ +- /m).filter((each) => each.includes('run: '))) {
+      const exported = parseEnv(readFileSync(join(host.home, 'env'), 'utf8'))
+      const shouldRun = step.startsWith("if: always() && env.HOLDFAST_TOKEN != ''")
+        ? Boolean(exported['HOLDFAST_TOKEN'])
+        : results.every(({ code }) => code === 0)
+      if (!shouldRun) continue
+      const script = /run: \|?([^]*)/.exec(step)![1]!
+      results.push(await host.start(['/bin/sh', '-ec', script], { ...jobEnv, ...exported }).ended)
+    }
+    return results
+  }
+  const getCodes = (results: readonly Ended[]) => results.map(({ code }) => code)
+
+  test('pipelines take turns, and a failed one releases the lock', async () => {
+    const [one, two] = threeHosts()
+    const blocker = await locks.acquire('deploy')
+    const failing = runPipeline(one, 'exit 1')
+    await until(async () => (await waiters()) === 1, 'the first pipeline in the queue')
+    const passing = runPipeline(two)
+    await until(async () => (await waiters()) === 2, 'the second pipeline in the queue')
+    await blocker.release()
+    expect(getCodes(await failing)).toEqual([0, 0, 0, 1, 0])
+    expect(getCodes(await passing)).toEqual([0, 0, 0, 0, 0])
+    expect((await passing)[0]!.stdout).toMatch(/^::add-mask::\S+\n$/)
+    expect(await database.lrange('steps', 0, -1)).toEqual([
+      'migrate one',
+      'deploy one',
+      'migrate two',
+      'deploy two',
+    ])
+    expect(await locks.inspect('deploy')).toBeUndefined()
+  })
+
+  test('a step that has lost its token cannot release the lock of another pipeline', async () => {
+    const { token } = await locks.acquire('deploy', { detached: true, ttl: '1h' })
+    const [host] = threeHosts()
+    for (const env of [{}, { HOLDFAST_TOKEN: '' }]) {
+      const step = host.sh(workflow.split('run: ').at(-1)!, { HOLDFAST_URL: server.url, ...env })
+      expect((await step.ended).code).toBe(64)
+    }
+    expect(await locks.release('deploy', token)).toBe(true)
+  })
+})
+
+test('a throttle in a shell runs its command once', async () => {
+  const line = helpLine('acquire', 'one alert')
+  expect(textOf('docs/recipes.md')).toContain(line)
+  const ended = await Promise.all(
+    threeHosts().map(
+      (host) =>
+        host
+          .script('alert.sh', 'echo alert')
+          .start(['/bin/sh', '-c', line], { HOLDFAST_URL: server.url }).ended,
+    ),
+  )
+  expect(ended.map(({ stdout, stderr }) => stdout + stderr).join('')).toBe('alert\n')
+})
+
 describe('short recipes, on three hosts at the same time', () => {
   /** Returns how many processes work for `what` at this moment, including this one. */
   const COUNTS = `
@@ -259,6 +401,17 @@ describe('short recipes, on three hosts at the same time', () => {
     const made = `export async function makePrices() { console.log('makes'); await new Promise((done) => setTimeout(done, 200)); return 7 }`
     const drive = `\nconst all = await Promise.all([prices(), prices()]); if (all.join() !== '7,7') throw all; process.exit()`
     expect(await printed(cache, 'prices.mjs', made, drive)).toEqual(['makes'])
+  })
+
+  const throttle = recipe('docs/recipes.md', './webhooks.mjs')
+  test('a throttle sends one webhook for each customer, even after the sender has exited', async () => {
+    const webhooks = `export const sendWebhook = async (customer) => console.log(customer)`
+    const drive = `\nfor (const each of ['ada', 'bob', 'ada']) await notify(each); await locks.close()`
+    expect((await printed(throttle, 'webhooks.mjs', webhooks, drive)).sort()).toEqual([
+      'ada',
+      'bob',
+    ])
+    expect(await locks.tryAcquire('webhook:ada')).toBeUndefined()
   })
 
   const paid = recipe('docs/recipes.md', './paid-api.mjs')
