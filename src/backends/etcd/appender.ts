@@ -385,7 +385,7 @@ export class QueueAppender {
       group.map(({ request }) =>
         // A pooled lease has used part of its TTL, which a detached holder would never make up.
         request.detached && role === 'holder'
-          ? leases.grant(request.ttlMs)
+          ? leases.grantUnpooled(request.ttlMs)
           : leases.takePooledOrGrant(getLeaseTtlMs(request)),
       ),
     )

@@ -37,6 +37,8 @@ export interface EtcdLease {
    * acknowledged grant or keep-alive was sent.
    */
   validUntil: number
+  /** Set by `grantUnpooled`. */
+  readonly isUnpooled?: true
 }
 
 /**
@@ -89,6 +91,19 @@ export class EtcdLeases {
   }
 
   /**
+   * Creates a lease for a detached holder. If it turns out to be unused, it is revoked instead of
+   * pooled, because its TTL may be months and later detached holders do not take from the pool.
+   */
+  async grantUnpooled(ttlMs: number): Promise<EtcdLease> {
+    return { ...(await this.grant(ttlMs)), isUnpooled: true }
+  }
+
+  /** Frees a lease that has no key. A failure is harmless, because the lease expires by itself. */
+  async revokeUnused(id: bigint): Promise<void> {
+    await this.revoke({ id }).catch(() => {})
+  }
+
+  /**
    * Puts a lease in the pool ahead of its use. Errors are ignored, because `takePooledOrGrant`
    * grants a lease on demand if the pool is empty.
    */
@@ -121,6 +136,7 @@ export class EtcdLeases {
 
   /** Pools a lease for reuse. It must have no key, and no in-flight write may attach one. */
   returnToPool(lease: EtcdLease): void {
+    if (lease.isUnpooled) return void this.revokeUnused(lease.id)
     if (lease.requestedTtlSeconds === 0) return
     const pooled = this.#pool.get(lease.requestedTtlSeconds) ?? []
     this.#pool.set(lease.requestedTtlSeconds, pooled)

@@ -239,7 +239,11 @@ export class Queues {
       compare: [isUnchanged(stored)],
       success,
     })
-    return response?.succeeded || this.forceRelease(name, fencingToken)
+    if (!response?.succeeded) return this.forceRelease(name, fencingToken)
+    // The lease of a detached holder belongs to no client's pool, and may last for months.
+    if (record.detached && record.heldAt !== undefined)
+      await this.#leases.revokeUnused(stored.lease)
+    return true
   }
 
   async inspect(name: string, maxWaiters: number = Infinity): Promise<QueueSnapshot | null> {

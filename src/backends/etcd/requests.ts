@@ -151,7 +151,7 @@ export class LocalRequests {
     }
     const existed = await queues.deleteRequest(local)
     this.#forgetDeleted(local, existed ? local.lease : undefined)
-    if (existed && local.detachedHolder) await this.#revokeUnusedLease(local.detachedHolder)
+    if (existed && local.detachedHolder) await leases.revokeUnused(local.detachedHolder.lease)
     return existed
   }
 
@@ -283,16 +283,10 @@ export class LocalRequests {
     const reportedMs = Math.floor(remainingMs / TTL_RESOLUTION_MS) * TTL_RESOLUTION_MS
     const promisedMs = Math.min(reportedMs + TTL_RESOLUTION_MS, stored.record.leaseTtlMs)
     const changes = { leaseTtlMs: Math.max(ttlMs, promisedMs), renewedAt: runtime.wallMs() }
-    const lease = await leases.grant(changes.leaseTtlMs)
+    const lease = await leases.grantUnpooled(changes.leaseTtlMs)
     if (!(await queues.updateRequestIfUnchanged(stored, changes, lease))) return false
-    await this.#revokeUnusedLease(stored)
+    await leases.revokeUnused(stored.lease)
     return true
-  }
-
-  /** Frees the former lease of a detached holder, which could otherwise stay in etcd for months. */
-  async #revokeUnusedLease({ lease: id }: StoredRequest): Promise<void> {
-    // A failure is harmless, because the lease has no key and expires by itself.
-    await this.#dependencies.leases.revoke({ id }).catch(() => {})
   }
 
   /**

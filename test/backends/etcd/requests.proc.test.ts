@@ -314,16 +314,27 @@ test('the read of a command overtakes the reloading of watched queues', async ()
   await Promise.all(reloads)
 })
 
-test('a detached lease leaves no etcd lease behind after its renewals and its release', async () => {
-  const locks = locksAt()
-  const key = new KeyLayout().getQueueRange('lock:detached')
-  const readLeaseId = async () => (await admin.call('Range', key)).kvs[0]!.lease
-  const { token } = await locks.acquire('detached', { detached: true, ttl: '30d' })
-  const leaseIds = [await readLeaseId()]
-  for (const ttl of ['31d', '1m'] as const) {
-    await locks.renew('detached', token, ttl)
-    leaseIds.push(await readLeaseId())
-  }
+test('detached leases leave no etcd lease behind, also after refusals and racing renewals', async () => {
+  const { client, backend } = opened()
+  const call = vi.spyOn(client, 'call')
+  const locks = forTest(connect(backend, PATIENT))
+  const options = { detached: true, ttl: '30d' } as const
+  const { token } = await locks.acquire('detached', options)
+  for (let count = 0; count < 3; count += 1)
+    expect(await locks.tryAcquire('detached', options)).toBeUndefined()
+  await Promise.all([1, 2, 3, 4].map(() => locks.renew('detached', token, '31d')))
+  const next = locks.acquire('detached', options)
+  await vi.waitFor(async () => expect((await locks.inspect('detached'))?.waiterCount).toBe(1))
   await locks.release('detached', token)
-  for (const id of leaseIds) expect((await admin.call('LeaseTimeToLive', { id })).ttl).toBe(-1)
+  await locks.forceRelease('detached', (await next).fencingToken)
+
+  const ids = call.mock.settledResults.flatMap(({ value }, index) =>
+    call.mock.calls[index]![0] === 'LeaseGrant' ? (value as { id: bigint }).id : [],
+  )
+  expect(ids.length).toBeGreaterThan(8)
+  // The leases of waiters and tombstones last for minutes at most.
+  for (const id of ids)
+    await expect
+      .poll(async () => (await admin.call('LeaseTimeToLive', { id })).ttl)
+      .toBeLessThan(3600)
 })
