@@ -22,6 +22,7 @@ import type { DetachedLease, DetachedOptions } from './primitives/detached-lease
 import {
   acquireDetached,
   isDetachedRequest,
+  omitDetached,
   releaseDetached,
   renewDetached,
 } from './primitives/detached-lease.ts'
@@ -406,7 +407,7 @@ export class Locks implements AsyncDisposable {
   acquire(name: string, options?: Attached<AcquireOptions>): Promise<Lease>
   acquire(names: LockNames, options?: AcquireOptions): Promise<BaseLease | DetachedLease> {
     if (isDetachedRequest(options)) return acquireDetached(this.#dependencies, names, options)
-    return this.#createLockable(names).acquire(options)
+    return this.#createLockable(names).acquire(omitDetached(options))
   }
 
   /**
@@ -479,7 +480,8 @@ export class Locks implements AsyncDisposable {
     names: LockNames,
     options?: TryOptions,
   ): Promise<BaseLease | DetachedLease | undefined> {
-    if (!isDetachedRequest(options)) return this.#createLockable(names).tryAcquire(options)
+    if (!isDetachedRequest(options))
+      return this.#createLockable(names).tryAcquire(omitDetached(options))
     return tryAcquireWith(
       (each: DetachedOptions) => acquireDetached(this.#dependencies, names, each),
       options,

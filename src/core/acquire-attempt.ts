@@ -333,7 +333,7 @@ export class AcquireAttempt implements Renewable {
     void releaser.release(
       { op: 'release', ref: this.ref, retainMs: 0, tombstone },
       timing.clock.now() + retryForMs,
-      onCancelled,
+      { onFinished: onCancelled, isDetached: this.#request.detached === true },
     )
     if (this.#isCallPending) this.#onLateReply ??= releaser.expectLateReply()
   }

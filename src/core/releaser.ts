@@ -20,6 +20,19 @@ export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
  */
 type RetryObserver = (error: unknown, retries: Promise<boolean>) => Promise<void>
 
+/** How long the retries for a detached request keep the process alive. Other retries never do. */
+const DETACHED_EXIT_DELAY_MS = 5000
+
+interface ReleaseOptions {
+  /** Called when the release has succeeded, or its retries have ended. */
+  readonly onFinished?: (() => void) | undefined
+  /**
+   * Whether the request is detached. If it was granted, it would hold the lock for its whole TTL,
+   * so its release is not left to the process exit or to its expiry.
+   */
+  readonly isDetached?: boolean
+}
+
 export class Releaser {
   readonly #dispatcher: Dispatcher
   readonly #timing: Timing
@@ -38,14 +51,13 @@ export class Releaser {
    * Removes a holder or waiter. Never rejects.
    *
    * @param retryUntil - When the request must have expired on the server, on the lease clock.
-   * @param onFinished - Called when the release has succeeded, or its retries have ended.
    */
   async release(
     command: ReleaseCommand,
     retryUntil: number,
-    onFinished?: () => void,
+    { onFinished, isDetached = false }: ReleaseOptions = {},
   ): Promise<ReleaseReply> {
-    if (!this.#sendsPlainReleases && command.retainMs === 0) {
+    if (!this.#sendsPlainReleases && command.retainMs === 0 && !isDetached) {
       onFinished?.()
       return 'removed'
     }
@@ -61,7 +73,7 @@ export class Releaser {
     } catch (error) {
       const retries = isPermanentError(error, true)
         ? Promise.resolve(false)
-        : this.#retry(command, retryUntil)
+        : this.#retry(command, retryUntil, isDetached)
       const observed = this.#retryObservers.get(command.ref)?.(error, retries) ?? retries
       void observed.then(() => this.#finish(onFinished))
       // The request was removed, but a failover could restore it, so the retries still run.
@@ -138,19 +150,24 @@ export class Releaser {
     onFinished?.()
   }
 
-  /** Returns whether a retry succeeded. The backoff does not keep the process alive. */
-  async #retry(command: ReleaseCommand, retryUntil: number): Promise<boolean> {
+  /** Returns whether a retry succeeded. */
+  async #retry(command: ReleaseCommand, retryUntil: number, isDetached: boolean): Promise<boolean> {
     const { clock, runtime } = this.#timing
-    const isHolder = command.ref.fencingToken !== undefined
+    const isHolder = isDetached || command.ref.fencingToken !== undefined
     // Cancellations pile up while a shard hangs, and must not keep new callers of other names out.
     const options: SendOptions = isHolder
       ? { priority: 'urgent', deadline: retryUntil }
       : { priority: 'background' }
+    const keepAliveUntil = isDetached ? clock.now() + DETACHED_EXIT_DELAY_MS : -Infinity
     for (let retryCount = 0; ; retryCount += 1) {
       if (!isHolder && !this.#retriesCancellations) break
       const backoffMs = getBackoffMs(retryCount)
       if (clock.now() + backoffMs >= retryUntil) break
-      await this.#timing.sleep(withJitter(backoffMs, runtime.random()), undefined, false)
+      await this.#timing.sleep(
+        withJitter(backoffMs, runtime.random()),
+        undefined,
+        clock.now() < keepAliveUntil,
+      )
       try {
         await this.#dispatcher.send(command, options)
         return true

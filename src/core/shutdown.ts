@@ -42,6 +42,7 @@ export class Shutdown {
   /** How many of `#leases` are in a critical section. */
   #runningCount = 0
   #isClosed = false
+  #isDisconnected = false
   #rejectionCount = 0
   #closing: Promise<void> | undefined
   /** Set by `drain`. Resolves when the critical sections or their grace period have ended. */
@@ -55,6 +56,11 @@ export class Shutdown {
 
   get isClosed(): boolean {
     return this.#isClosed
+  }
+
+  /** Whether `close` has got past the grace period of the critical sections, and of the releases. */
+  get isDisconnected(): boolean {
+    return this.#isDisconnected
   }
 
   /**
@@ -170,6 +176,7 @@ export class Shutdown {
     // A local backend is never unreachable, but its disk may be full for hours.
     if (!isBackendLocal) await Promise.all(this.#delays)
     this.#stopWatchingExit()
+    this.#isDisconnected = true
     await this.#options.disconnect(this.#draining !== undefined)
     for (const cleanUp of this.#cleanUps) await cleanUp()
   }

@@ -1,6 +1,9 @@
 /**
  * Detached leases: locks that are represented by a token, and belong to no process. The client keeps
  * no state for them, so it does not renew them, and `close()` does not release them.
+ *
+ * Renewals and releases are accepted until the client disconnects, so that a critical section can
+ * still clean up during a graceful shutdown.
  */
 import type { RequestRef } from '../contract.ts'
 import type { WaitOptions } from '../core/options.ts'
@@ -81,7 +84,14 @@ const TOMBSTONE_FLAG = '.t'
 
 /** Whether the options of `acquire` or `tryAcquire` ask for a detached lease. */
 export function isDetachedRequest(options: unknown): options is DetachedOptions {
-  return typeof options === 'object' && options !== null && 'detached' in options
+  return (options as Partial<DetachedOptions> | null | undefined)?.detached !== undefined
+}
+
+/** Removes `detached: undefined`, which other primitives would reject as an unknown option. */
+export function omitDetached<O>(options: O): O {
+  if (typeof options !== 'object' || options === null || !('detached' in options)) return options
+  const { detached: _, ...rest } = options
+  return rest as O
 }
 
 /** Implements `Locks.acquire` with `detached: true`. */
@@ -124,7 +134,7 @@ export async function renewDetached(
   const { dispatcher, shutdown, timing } = scope.client
   const { ref } = parseToken(scope, name, token)
   const ttlMs = parseTtl(ttl)
-  if (shutdown.isClosed) return shutdown.rejectClosed(name)
+  if (shutdown.isDisconnected) return shutdown.rejectClosed(name)
   const sentAt = timing.runtime.wallMs()
   const result = await dispatcher.send(
     { op: 'renew', ref, ttlMs },
@@ -150,7 +160,7 @@ export async function releaseDetached(
 ): Promise<boolean> {
   const { releaser, shutdown } = scope.client
   const { ref, tombstone } = parseToken(scope, name, token)
-  if (shutdown.isClosed) return shutdown.rejectClosed(name)
+  if (shutdown.isDisconnected) return shutdown.rejectClosed(name)
   return releaser.releaseOrThrow({ op: 'release', ref, retainMs: 0, tombstone }, name)
 }
 

@@ -1,3 +1,4 @@
+import { once } from 'node:events'
 import { inspect } from 'node:util'
 import { Registry } from 'prom-client'
 import { expect, expectTypeOf, onTestFinished, test } from 'vitest'
@@ -5,6 +6,7 @@ import { instrument } from '../../src/adapters/prometheus.ts'
 import { channels } from '../../src/core/events.ts'
 import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError, connect } from '../../src/index.ts'
+import { getClient } from '../../src/locks.ts'
 import { executeSingle, handling } from '../helpers/commands.ts'
 import type { Plan } from '../helpers/faults.ts'
 import { faulty } from '../helpers/faults.ts'
@@ -35,6 +37,7 @@ test('the options decide the type of the result', async () => {
   expectTypeOf(await locks.tryAcquire('b', MINUTE)).toEqualTypeOf<DetachedLease | undefined>()
   expectTypeOf(await locks.acquire('c', { ttl: '1m' })).toEqualTypeOf<Lease>()
   expectTypeOf<DetachedLease>().not.toHaveProperty('signal')
+  expect(await locks.acquire('e', { detached: undefined as never })).toHaveProperty('signal')
   const widened = { detached: true, ttl: 1000 }
   // @ts-expect-error -- `detached` is a boolean, so the type of the result is unknown.
   await locks.acquire('d', widened)
@@ -161,6 +164,43 @@ test('renew and release reject if the server is unavailable, or the client is cl
     })
   await time.runUntilSettled(locks.close())
   for (const call of calls) await expect(call()).rejects.toMatchObject({ code: 'CLOSED' })
+})
+
+test('close() retries the cancellation of an acquire whose reply was lost', async () => {
+  let isAway = true
+  const { locks, time, runtime, isFree } = world({
+    plan: (op) => (isAway ? { lose: op === 'acquire' ? 'reply' : 'request' } : undefined),
+  })
+  runtime.after(1500, () => (isAway = false))
+  const failed = time.runUntilSettled(locks.tryAcquire('a', MINUTE))
+  await expect(failed).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  await time.runUntilSettled(locks.close())
+  expect(await isFree('a')).toBe(true)
+})
+
+test('a signal does not leave the cancellation to the process exit on a local backend', async () => {
+  const { coordinator, runtime, time, isFree } = world()
+  const slow = faulty(coordinator, () => ({ replyMs: 100 }), runtime)
+  const locks = connect(Object.assign(slow, { isLocal: true }), { runtime })
+  const acquisition = outcomeOf(locks.acquire('a', MINUTE))
+  await time.advance(50)
+  void getClient(locks).shutdown.drain()
+  await time.advance(1000)
+  expect(acquisition.error).toMatchObject({ code: 'CLOSED' })
+  expect(await isFree('a')).toBe(true)
+})
+
+test('a critical section can renew and release a detached lease while the client closes', async () => {
+  const { locks, time } = world()
+  const { token } = await locks.acquire('a', MINUTE)
+  const cleanUp = locks.run('b', async ({ signal }) => {
+    await once(signal, 'abort')
+    await locks.renew('a', token, '2m')
+    return locks.release('a', token)
+  })
+  await time.flush()
+  const [isReleased] = await time.runUntilSettled(Promise.all([cleanUp, locks.close()]))
+  expect(isReleased).toBe(true)
 })
 
 test('close() waits for a release that is in flight', async () => {
