@@ -21,7 +21,7 @@ export async function runProgram(
   // holdfast's internals, which does not help a CLI user.
   process
     .removeAllListeners('warning')
-    .on('warning', ({ message }) => logInfo(stripControlChars(message)))
+    .on('warning', ({ message }) => logInfo(message.split('\n').map(stripControlChars).join('\n')))
   try {
     await exitWith(await main(process.argv.slice(2)))
   } catch (error) {
@@ -77,10 +77,11 @@ function validatePositionals(
   if (childCommand[0] === '')
     throw usageError('the command after -- is empty; is its variable set?')
   if (extraArgs === '') return
-  const advice =
-    Object.hasOwn(command.options, 'token') && [first ?? '', ...rest].some(isToken)
-      ? 'Pass the token in --token or HOLDFAST_TOKEN'
-      : 'Write a duration without spaces, such as 5m'
+  let advice = `See holdfast ${name} --help`
+  if (/^(?:ms|[smhd]|(?:sec|min|hour|day)\w*)$/.test(rest[0] ?? ''))
+    advice = 'Write a duration without spaces, such as 5m'
+  if (Object.hasOwn(command.options, 'token') && [first ?? '', ...rest].some(isToken))
+    advice = 'Pass the token in --token or HOLDFAST_TOKEN'
   throw usageError(
     `unexpected argument '${extraArgs}'; ${name} takes only ${placeholder}. ${advice}`,
   )

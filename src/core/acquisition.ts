@@ -291,7 +291,7 @@ export class Acquisition implements Waiter, Closable {
     if (this.waitedMs < waitMs) return
     if (this.#deps.shutdown.isClosed) throw new ClosedError(name)
     if (waitMs > 0) throw new WaitTimeoutError(name, this.waitedMs, undefined)
-    const message = `"${name}": the server responds too slowly for a ttl of ${formatDuration(ttlMs)}; use a longer one`
+    const message = `"${name}": connecting and waiting for the reply used up the ttl of ${formatDuration(ttlMs)}; use a longer ttl, or set wait`
     throw new UnavailableError(name, message)
   }
 

@@ -133,6 +133,7 @@ export async function renewDetached(
 ): Promise<DetachedLease> {
   const { dispatcher, shutdown, timing } = scope.client
   const { ref } = parseToken(scope, name, token)
+  if (ttl === token) throw new ArgumentTypeError("ttl is the token; pass a duration, such as '5m'")
   const ttlMs = parseTtl(ttl)
   if (shutdown.isDisconnected) return shutdown.rejectClosed(name)
   const sentAt = timing.runtime.wallMs()
@@ -189,6 +190,7 @@ function parseToken(
   const fencingToken = Number(digits)
   if (ownerToken === undefined || !Number.isSafeInteger(fencingToken))
     throw new ArgumentTypeError(`the token is ${token === '' ? 'empty' : 'malformed'}; ${advice}`)
+  if (name === token) throw new ArgumentTypeError(`the lock name is the token; ${advice}`)
   const queueName = formatQueueName('lock', defaults.prefix, name)
   return { ref: { name: queueName, ownerToken, fencingToken }, tombstone: flag !== undefined }
 }

@@ -235,6 +235,8 @@ test('the token appears in no error, event, warning or listing', async () => {
   const { token } = await locks.acquire('a', MINUTE)
   const invalidCalls = [
     locks.release(token, 'a'),
+    locks.renew(token, token, '1m'),
+    locks.renew('a', token, token as never),
     locks.release('a', ''),
     locks.release('a', undefined as never),
     locks.release('a', `${token}\n`),

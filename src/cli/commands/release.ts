@@ -66,10 +66,13 @@ export const release: CliCommand = defineCommand({
     if (!request && !force) {
       checkNameIsNotToken(name)
       const token = readToken(values.token)
-      if (token === undefined) throw usageError(MODE_USAGE)
+      if (token === undefined) throw usageError(`HOLDFAST_TOKEN is not set; ${MODE_USAGE}`)
       if (wait !== undefined || kind !== undefined)
         throw usageError('--wait and --kind do not apply to a release by token; omit them')
-      await withLockClient(url, (locks) => releaseByToken(locks, name, token))
+      await withLockClient(url, async (locks) => {
+        if (!(await locks.release(name, token))) throw tokenRejectedError(name, url)
+        printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
+      })
       return { code: 0 }
     }
     if (force && fencingToken === undefined)
@@ -88,11 +91,6 @@ export const release: CliCommand = defineCommand({
     })
   },
 })
-
-async function releaseByToken(locks: Locks, name: string, token: string): Promise<void> {
-  if (!(await locks.release(name, token))) throw tokenRejectedError(name)
-  printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
-}
 
 async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<void> {
   const { locks, name, kinds, queues } = target
