@@ -91,6 +91,11 @@ interface PendingCommand {
  * a retry finds no request, the first write removed it, so the command still reports success.
  */
 const UNCONFIRMED_RELEASES = new WeakSet<Command>()
+/**
+ * The unconfirmed releases of detached leases. Another process with the same token may have removed
+ * the request instead, so a retry that finds no request cannot tell its outcome.
+ */
+const AMBIGUOUS_RELEASES = new WeakSet<Command>()
 
 /** The document as this client last read or wrote it. */
 interface CachedDocument {
@@ -228,7 +233,8 @@ export class QueueDocument implements PollTarget {
         const isMisleading =
           backendError.code === 'NOT_REPLICATED' &&
           command.op === 'release' &&
-          !UNCONFIRMED_RELEASES.has(command)
+          !UNCONFIRMED_RELEASES.has(command) &&
+          !AMBIGUOUS_RELEASES.has(command)
         reject(
           isMisleading
             ? new BackendError('UNAVAILABLE', backendError.message, { cause: backendError })
@@ -257,8 +263,11 @@ export class QueueDocument implements PollTarget {
     const markUnconfirmed = (error: unknown): never => {
       if (!(error instanceof BackendError) || error.code === 'UNAVAILABLE')
         this.#interruptedWriteVersion = copy.version
-      for (const [index, { command }] of batch.entries())
-        if (results[index] === true) UNCONFIRMED_RELEASES.add(command)
+      for (const [index, { command }] of batch.entries()) {
+        if (results[index] !== true) continue
+        if (isDetachedRelease(command, copy)) AMBIGUOUS_RELEASES.add(command)
+        else UNCONFIRMED_RELEASES.add(command)
+      }
       throw error
     }
     const mustRetry = isReadOnly
@@ -267,7 +276,12 @@ export class QueueDocument implements PollTarget {
     this.#conflictCount = mustRetry && copy.isFromStoreRead ? this.#conflictCount + 1 : 0
     // The write conflicted, or the result came from a cached document that may be stale.
     if (mustRetry) return this.#requeue(batch)
-    for (const [index, { resolve }] of batch.entries()) {
+    for (const [index, { command, resolve, reject }] of batch.entries()) {
+      if (results[index] === false && AMBIGUOUS_RELEASES.delete(command)) {
+        const message = `${this.#options.store.kind}: the write of a release was not confirmed`
+        reject(new BackendError('UNAVAILABLE', message))
+        continue
+      }
       const {
         status,
         fencingToken,
@@ -608,6 +622,15 @@ function needsExactClock(command: Command, { queues }: TableState): boolean {
   if (command.op !== 'renew') return false
   const { ownerToken } = command.ref
   return queues[0]?.entries.some((each) => each.detached && each.ownerToken === ownerToken) ?? false
+}
+
+/** Whether a command releases a detached request of the document. */
+function isDetachedRelease(command: Command, { stored }: CachedDocument): boolean {
+  if (command.op !== 'release') return false
+  const entries = stored?.table.queues[0]?.entries ?? []
+  return entries.some(
+    ({ detached, ownerToken }) => detached && ownerToken === command.ref.ownerToken,
+  )
 }
 
 /** Returns the shortest lease that a command can start, or `Infinity` if it starts none. */

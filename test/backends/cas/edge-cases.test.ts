@@ -104,6 +104,25 @@ test('a release that was written, but whose answer is lost, is a release', async
   expect(await scene.during(backend.execute([leave])[0]!)).toBe(true)
 })
 
+test('a release of a detached lease whose write got no reply does not claim the release of another process', async () => {
+  const scene = new Scene()
+  let isLost = false
+  const backend = scene.process({}, (store) => ({
+    compareAndSet: (change) =>
+      isLost ? Promise.reject(new Error('no reply')) : store.compareAndSet(change),
+  }))
+  const entry = scene.entry({ detached: true })
+  await scene.join(backend, entry)
+  expect(await scene.leave(scene.process(), entry)).toBe(true)
+  const release = { op: 'release', ref: entry, retainMs: 0 } as const
+  const send = (): Promise<boolean> => scene.during(backend.execute([release])[0]!)
+  isLost = true
+  await expect(send()).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  isLost = false
+  await expect(send()).rejects.toMatchObject({ code: 'UNAVAILABLE' })
+  expect(await send()).toBe(false)
+})
+
 test('a silent store is an error after the time limit', async () => {
   const scene = new Scene()
   const backend = scene.process({}, () => ({ read: () => new Promise(() => {}) }), {
