@@ -434,6 +434,16 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
         expect(await isFree(next)).toBe(true)
       })
 
+      test('a delayed renewal with a shorter TTL does not let a jump of the server clock end the lease', async () => {
+        const { at, isFree, renew } = await held()
+        await at(10_000, 0, -10_000)
+        await renew(holder, 1000)
+        await at(25_000, HOUR_MS)
+        expect(await isFree(next)).toBe(false)
+        await at(31_000, HOUR_MS)
+        expect(await isFree(next)).toBe(true)
+      })
+
       test('a request that was on its way for long shortens no lease', async () => {
         const { at, isFree, renew } = await held()
         await at(10_000)

@@ -653,7 +653,11 @@ function extendLease(entry: QueueEntry, ttlMs: number, now: ClockReading): void 
   } else {
     // Renewals can arrive out of order, so never shorten a lease. Restart it in any case, because
     // the holder measures its validity from this renewal.
-    startLease(entry, Math.max(remainingMs, ttlMs), now)
+    const leaseMs = Math.max(remainingMs, ttlMs)
+    // A delayed renewal has an outdated client time, so keep the end by the client's clock as well.
+    if (entry.clientLeaseStartAt !== undefined)
+      entry.clientLeaseStartAt += Math.max(0, entry.leaseMs - leaseMs)
+    startLease(entry, leaseMs, now)
   }
 }
 
