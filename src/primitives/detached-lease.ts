@@ -162,7 +162,21 @@ export async function releaseDetached(
   const { releaser, shutdown } = scope.client
   const { ref, tombstone } = parseToken(scope, name, token)
   if (shutdown.isDisconnected) return shutdown.rejectClosed(name)
-  return releaser.releaseOrThrow({ op: 'release', ref, retainMs: 0, tombstone }, name)
+  // A late duplicate of the `acquire` may have replaced an expired lease. The release removes that
+  // request too, but must not report that the lease was still held.
+  const hasEnded = tombstone && !(await isHolder(scope, name, ref))
+  const command = { op: 'release', ref, retainMs: 0, tombstone } as const
+  return (await releaser.releaseOrThrow(command, name)) && !hasEnded
+}
+
+async function isHolder(
+  { client }: LockClientDependencies,
+  lockName: string,
+  { name, fencingToken }: RequestRef,
+): Promise<boolean> {
+  const command = { op: 'inspect', name, maxWaiters: 0 } as const
+  const snapshot = await client.dispatcher.send(command, { priority: 'urgent', lockName })
+  return snapshot?.holders.some((holder) => holder.fencingToken === fencingToken) ?? false
 }
 
 function parseTtl(ttl: Duration | undefined): number {

@@ -131,6 +131,22 @@ test('a release by another client blocks a late duplicate of the acquire', async
   expect(await isFree('a')).toBe(true)
 })
 
+test('the token of an expired lease removes a late duplicate of the acquire, and reports the expiry', async () => {
+  const { coordinator, runtime, other, time, isFree } = world()
+  const plan: Plan = (op, _, n) =>
+    op === 'acquire' && n === 1 ? { lose: 'reply', againMs: 70_000 } : undefined
+  const backend = Object.assign(faulty(coordinator, plan, runtime), {
+    resetConnections: () => true,
+  })
+  const locks = connect(backend, { runtime })
+  const { token } = await time.runUntilSettled(locks.acquire('a', MINUTE))
+  await time.advance(71_000)
+  expect(await isFree('a')).toBe(false)
+  await expect(other.locks.renew('a', token, '1m')).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  expect(await other.locks.release('a', token)).toBe(false)
+  expect(await isFree('a')).toBe(true)
+})
+
 test('a resent acquire that finds its request promoted still gets the full TTL', async () => {
   const { coordinator, runtime, other, time } = world()
   const holder = await other.locks.acquire('a')
