@@ -555,8 +555,11 @@ export class LockTable {
       else if (serverRemainingMs > remainingMs + lagMs) {
         // The server's clock was set back. Restart the lease from now, and add `lagMs`, because the
         // clock reading may be that much out of date.
+        const wasExtendedByClient = entry.clientLeaseStartAt === 0
         startLease(entry, remainingMs, now)
         entry.expiresAt += lagMs
+        // Otherwise two skewed readings of the server's clock could take turns extending it.
+        if (wasExtendedByClient) entry.clientLeaseStartAt = 0
       }
       // If the lease has expired on the server's clock and survived only by the client's clock,
       // reset its client-side start time, so that this can happen only once. Otherwise a stopped

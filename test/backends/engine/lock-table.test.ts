@@ -274,6 +274,18 @@ test('a table that was dumped and loaded goes on like the one it came from', () 
   )
 })
 
+test('a dead holder expires although two readings of the server clock alternate', () => {
+  const table = new LockTable()
+  const read = (ms: number, aheadMs: number): ClockReading => ({
+    ...at(ms + aheadMs),
+    // The client that reads the earlier time has a clock that is ahead.
+    clientWallMs: 1_000_000 + ms + (aheadMs === 0 && ms > 0 ? 200 : 0),
+  })
+  table.acquire(entry('dead'), read(0, 0))
+  for (let ms = 50; ms <= 1000; ms += 10) table.pruneAll(read(ms, ms % 20 === 0 ? 0 : 80))
+  expect(table.entryCount).toBe(0)
+})
+
 test('a fence is the wall clock in microseconds, or one more than the last where that has not moved on', () => {
   const table = new LockTable()
   expect(table.acquire(entry('1'), at(0, 5))).toMatchObject({ fencingToken: 5000 })
