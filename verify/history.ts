@@ -10,6 +10,9 @@
  * may assume that it holds the lock. A belief starts at the grant, and ends at the release call,
  * the detected loss, the deadline or the crash of the process. A renewal extends the deadline. A
  * renewal after the deadline starts a new belief and leaves a gap.
+ *
+ * A detached lease belongs to every process that has its token, so any process may record its
+ * renewals and releases. Its belief survives a crash, and ends at the first release call.
  */
 import { closeSync, openSync, readFileSync, writeSync } from 'node:fs'
 
@@ -56,6 +59,8 @@ export interface Granted extends OfHold {
    * minus the margin, or `maxHold`.
    */
   readonly wholeMs?: number
+  /** Whether the lease is detached. It then has no signal, and is not renewed automatically. */
+  readonly isDetached?: boolean
   readonly until: number
 }
 
@@ -79,6 +84,16 @@ export interface Released extends OfHold {
 export interface Answered extends OfHold {
   readonly kind: 'answered'
   readonly outcome: 'released' | 'lost' | 'unconfirmed'
+}
+
+/** A process renewed or released a detached lease by its token. `at` is the start of the call. */
+export interface TokenCall extends OfHold {
+  readonly kind: 'token-call'
+  readonly op: 'renew' | 'release'
+  /** `not-found`: the lease had ended. `failed`: the call may or may not have taken effect. */
+  readonly outcome: 'succeeded' | 'not-found' | 'failed'
+  /** When the call returned. */
+  readonly until: number
 }
 
 /** User code detects the loss: the signal aborted, or a check threw. */
@@ -225,6 +240,7 @@ export type Event =
   | Checked
   | Released
   | Answered
+  | TokenCall
   | Lost
   | GaveUp
   | Access
@@ -415,14 +431,16 @@ export function historyOf(events: readonly Event[]): History {
   const beliefs: Belief[] = []
   for (const hold of holds.values()) {
     if (!hold.granted) continue
-    const crashedAt = crashes.get(hold.process)?.at ?? Infinity
+    const voidedAt = hold.granted.isDetached
+      ? getDataLossAt(forgettings, hold)
+      : (crashes.get(hold.process)?.at ?? Infinity)
     const forceReleasedAt =
       forceReleases.size === 0 ? undefined : forceReleases.get(requestKey(hold.granted))?.at
     addBeliefs(
       beliefs,
       hold,
       hold.granted,
-      Math.min(endOf(hold), crashedAt, forceReleasedAt ?? Infinity),
+      Math.min(endOf(hold), voidedAt, forceReleasedAt ?? Infinity),
     )
   }
   const pauses = byName(paused, ({ process }) => process)
@@ -436,6 +454,15 @@ export function historyOf(events: readonly Event[]): History {
     beliefs,
     endedAt: events.at(-1)?.at ?? 0,
   }
+}
+
+/**
+ * Returns the start of the first data loss that may have removed a granted hold, or `Infinity`. The
+ * grace period does not protect a detached lease, because no process is notified of its loss.
+ */
+function getDataLossAt(forgettings: readonly Forgotten[], { ask, granted }: Hold): number {
+  const { name, at: since } = ask ?? granted!
+  return forgettings.find((each) => each.name === name && each.until >= since)?.at ?? Infinity
 }
 
 /** Returns when the hold was released or reported lost, or `Infinity`. Ignores deadlines. */
@@ -522,6 +549,8 @@ function addBeliefs(beliefs: Belief[], hold: Hold, granted: Granted, end: number
     from = Math.max(from, at)
   }
   for (const deadline of hold.deadlines) {
+    // A renewal never shortens a detached lease, whatever TTL its caller asked for.
+    if (granted.isDetached && deadline.until <= until) continue
     // A renewal after the deadline leaves a gap. A deadline that moves into the past ends the
     // belief only now, because the holder did not know of it earlier.
     if (deadline.at > until || deadline.until < deadline.at) cut(deadline.at)

@@ -3,7 +3,7 @@ import fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { exclusion } from '../../verify/checkers/exclusion.ts'
 import { check } from '../../verify/checkers/index.ts'
-import type { Note } from '../../verify/history.ts'
+import type { Note, TokenCall } from '../../verify/history.ts'
 import type { Story } from './story.ts'
 import { CAPACITY, spans, story, storyOf } from './story.ts'
 
@@ -61,7 +61,56 @@ type Case = readonly [rule: string, broken: Story, objection: string]
 
 const overload = { kind: 'overload', until: 20, calls: 100, failures: {}, held: ['a'] } as const
 
+/** Process `a` acquires a detached lease that lasts until 100, and crashes. */
+const detachedLease = (): Story =>
+  story()
+    .at(0, 'a', { kind: 'ask', hold: 'a', name: 'n', waits: true })
+    .at(1, 'a', { ...granted, isDetached: true, until: 100 })
+    .at(2, 'a', { kind: 'crash' })
+
+/** Adds calls of process `t` with the token of that lease. Each takes 2 ms. */
+function withTokenCalls(
+  ...calls: readonly (readonly [at: number, TokenCall['op'], TokenCall['outcome']])[]
+): Story {
+  const told = detachedLease()
+  for (const [at, op, outcome] of calls) {
+    if (op === 'release') told.at(at, 't', { kind: 'released', hold: 'a' })
+    told.at(at, 't', { kind: 'token-call', hold: 'a', op, outcome, until: at + 2 })
+  }
+  return told
+}
+
 const cases: readonly Case[] = [
+  [
+    'a second holder after the acquirer of a detached lease has crashed',
+    detachedLease().hold('b', 2, [3, 4, 5]),
+    'exclusion: "n": a and b held at once, for 1.0 ms',
+  ],
+  [
+    'a second holder after a renewal of a detached lease with a shorter TTL',
+    detachedLease().at(3, 't', renewed(10)).hold('b', 2, [3, 20, 21]),
+    'exclusion: "n": a and b held at once, for 1.0 ms',
+  ],
+  [
+    'a renewal that finds a detached lease missing before its expiry',
+    withTokenCalls([10, 'renew', 'not-found']),
+    'detached: a: a renew found it missing at 12, but it was held until 100',
+  ],
+  [
+    'a sole release that finds a detached lease missing before its expiry',
+    withTokenCalls([10, 'release', 'not-found']),
+    'detached: a: a release found it missing at 12, but it was held until 100',
+  ],
+  [
+    'two concurrent releases that both return true',
+    withTokenCalls([10, 'release', 'succeeded'], [11, 'release', 'succeeded']),
+    'detached: a: 2 releases returned true',
+  ],
+  [
+    'a renewal that succeeds after a confirmed release',
+    withTokenCalls([10, 'release', 'succeeded'], [13, 'renew', 'succeeded']),
+    'detached: a: a renew succeeded, although the lease had ended by 12',
+  ],
   [
     'a held lock that is lost during an overload',
     story().hold('a', 1, [0, 0]).at(1, 'a', overload).at(10, 'a', lost),

@@ -1,6 +1,7 @@
 /** Runs all checkers on a history. */
 import type { History, Violation } from '../history.ts'
 import { backed } from './backed.ts'
+import { detached } from './detached.ts'
 import { exclusion } from './exclusion.ts'
 import { fencingTokenOrder } from './fence-order.ts'
 import { fifoOrder } from './fifo-order.ts'
@@ -24,6 +25,7 @@ export function check(history: History, options: CheckOptions): Violation[] {
     ...exclusion(history),
     ...gracePeriod(history),
     ...backed(history),
+    ...detached(history),
     ...fencingTokenOrder(history),
     ...fifoOrder(history),
     ...toldInTime(history, options),

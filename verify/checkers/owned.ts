@@ -5,7 +5,7 @@
  * creates an orphaned holder that blocks the queue until it expires, which only a snapshot of the
  * queue reveals.
  */
-import type { Event, History, Violation } from '../history.ts'
+import type { History, Violation } from '../history.ts'
 import { evidence } from '../history.ts'
 
 /**
@@ -33,10 +33,7 @@ export function owned(history: History): Violation[] {
       )
     )
       continue
-    if (
-      history.events.some((each) => isRestart(each) && Math.abs(each.at - answered.at) < WRITTEN_MS)
-    )
-      continue
+    if (isNearRestart(history, answered.at)) continue
     const isBrief = history.events.some(
       (each) =>
         each.kind === 'left' &&
@@ -51,6 +48,12 @@ export function owned(history: History): Violation[] {
   return violations
 }
 
-function isRestart(event: Event): boolean {
-  return event.kind === 'fault' && event.what === 'restart'
+/** Whether a crash of the server may have undone a release that was acknowledged at this time. */
+export function isNearRestart({ events }: History, releasedAt: number): boolean {
+  return events.some(
+    (event) =>
+      event.kind === 'fault' &&
+      event.what === 'restart' &&
+      Math.abs(event.at - releasedAt) < WRITTEN_MS,
+  )
 }

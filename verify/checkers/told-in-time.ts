@@ -32,7 +32,8 @@ export function toldInTime(history: History, options: ToldOptions): Violation[] 
   const gone = new Map<string, Event>()
   for (const event of history.events) if (event.kind === 'left') gone.set(requestKey(event), event)
   for (const hold of history.holds.values()) {
-    if (!hold.granted) continue
+    // A detached lease has no signal. See `detached.ts` for its checks.
+    if (!hold.granted || hold.granted.isDetached) continue
     const object = (text: string, ...more: readonly Event[]): void =>
       void violations.push({
         checker: 'told-in-time',

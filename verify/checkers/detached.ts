@@ -1,0 +1,77 @@
+/**
+ * Checks the results of renewing and releasing a detached lease by its token:
+ *
+ * 1. No call finds the lease missing before its expiry, unless it was released. In particular, the
+ *    lease survives the exit of the process that acquired it.
+ * 2. At most one release succeeds.
+ * 3. No call succeeds after another call has released the lease or found it missing.
+ *
+ * Skips the leases that a data loss may have removed or restored.
+ */
+import type { History, Hold, TokenCall, Violation } from '../history.ts'
+import { byName, evidence, requestKey } from '../history.ts'
+import { isNearRestart } from './owned.ts'
+
+export function detached(history: History): Violation[] {
+  const allCalls = history.events.filter((event) => event.kind === 'token-call')
+  return [...byName(allCalls, ({ hold }) => hold)].flatMap(([id, calls]) => {
+    const hold = history.holds.get(id)!
+    if (isAffectedByDataLoss(history, hold, calls)) return []
+    return [...findEarlyEnd(history, hold, calls), ...findSuccessAfterEnd(history, calls)].map(
+      ({ text, events }) => ({
+        checker: 'detached',
+        text: `${id}: ${text}`,
+        events: [...evidence(hold), ...events],
+      }),
+    )
+  })
+}
+
+type Finding = Omit<Violation, 'checker'>
+
+function isAffectedByDataLoss(
+  { forgettings }: History,
+  { ask, granted }: Hold,
+  calls: readonly TokenCall[],
+): boolean {
+  const lastReplyAt = Math.max(...calls.map(({ until }) => until))
+  return forgettings.some(
+    ({ name, at, until }) => name === granted!.name && ask!.at <= until && at <= lastReplyAt,
+  )
+}
+
+function findEarlyEnd(history: History, hold: Hold, calls: readonly TokenCall[]): Finding[] {
+  const { granted, deadlines, released } = hold
+  const heldUntil = Math.min(
+    Math.max(granted!.until, ...deadlines.map(({ until }) => until)),
+    history.forceReleases.get(requestKey(granted!))?.at ?? Infinity,
+  )
+  const early = calls.find((call) => {
+    if (call.outcome !== 'not-found' || call.until >= heldUntil) return false
+    // `released` precedes every release call, so it also exists if the caller was killed.
+    const releaseCount = history.events.filter(
+      (event) => event.kind === 'released' && event.hold === hold.id && event.at <= call.until,
+    ).length
+    return !released || releaseCount <= (call.op === 'release' ? 1 : 0)
+  })
+  if (!early) return []
+  const text = `a ${early.op} found it missing at ${early.until}, but it was held until ${heldUntil}`
+  return [{ text, events: [early] }]
+}
+
+function findSuccessAfterEnd(history: History, calls: readonly TokenCall[]): Finding[] {
+  const successes = calls.filter(({ outcome }) => outcome === 'succeeded')
+  const releases = successes.filter(({ op }) => op === 'release')
+  const ends = [...releases, ...calls.filter(({ outcome }) => outcome === 'not-found')]
+  const findings: Finding[] = []
+  if (releases.length > 1)
+    findings.push({ text: `${releases.length} releases returned true`, events: releases })
+  for (const success of successes) {
+    const end = ends.find(({ until }) => until < success.at)
+    if (!end) continue
+    const text = `a ${success.op} succeeded, although the lease had ended by ${end.until}`
+    findings.push({ text, events: [end, success] })
+  }
+  const mayBeUndone = findings.length > 0 && ends.some(({ until }) => isNearRestart(history, until))
+  return mayBeUndone ? [] : findings
+}
