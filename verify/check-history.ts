@@ -25,7 +25,8 @@ import { pick, randomOf } from './torture/random.ts'
 import type { Place } from './torture/trial.ts'
 import type { Visited } from './torture/visits.ts'
 import { Witness } from './torture/witness.ts'
-import { WORKLOADS, takeTurn } from './torture/workloads.ts'
+import type { Actor } from './torture/workloads.ts'
+import { WORKLOADS, takeOver, takeTurn } from './torture/workloads.ts'
 
 const CLIENTS = 3
 /**
@@ -69,11 +70,20 @@ async function historyAt(place: Place, operations: number): Promise<History> {
   )
   const clients = [first, ...others]
   let isOver = false
-  const lanes = clients.flatMap((locks, client) => {
-    const witness = new Witness(`c${client}`, recorder)
+  const actors: Actor[] = clients.map((locks, client) => ({
+    locks,
+    witness: new Witness(`c${client}`, recorder),
+    visits,
+    prefix: '',
+    ttlMs: TTL_MS,
+    random: randomOf(client),
+    late: [],
+    handOver: (handover) => void takeOver(actors[(client + 1) % CLIENTS]!, handover),
+  }))
+  const lanes = actors.flatMap((shared, client) => {
     return Array.from({ length: LANES }, async (_, lane) => {
       const random = randomOf(client, lane)
-      const actor = { locks, witness, visits, ttlMs: TTL_MS, random, late: [] }
+      const actor = { ...shared, random }
       while (!isOver) {
         const prefix = `judge/${Math.floor(random() * GROUPS)}/`
         // Acquisitions fail while the server is unavailable. Back off and continue.

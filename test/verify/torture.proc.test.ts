@@ -55,6 +55,7 @@ describe.concurrent('at the embedded store', () => {
       'src/backends/engine/lock-table.ts',
       '= Math.max(this.#lastFencingToken + 1, wallMicros)',
       '= (queue.entries.at(-1)?.fencingToken ?? 0) + 1',
+      'holder-frozen',
       'fence-order',
     ],
     [
@@ -62,14 +63,23 @@ describe.concurrent('at the embedded store', () => {
       'src/backends/engine/lock-table.ts',
       'queue.heldWeight + next.weight > queue.capacity',
       'next.weight > queue.capacity',
+      'holder-frozen',
       'exclusion',
+    ],
+    [
+      'a client that releases a detached lease when it closes',
+      'src/core/acquire-attempt.ts',
+      'if (!options.isDetached) lease.start()',
+      'lease.start()',
+      'acquirer-exits',
+      'detached',
     ],
   ] as const)(
     'a planted mistake is caught: %s',
-    async ([, path, find, replace, checker], { onTestFinished }) => {
+    async ([, path, find, replace, fault, checker], { onTestFinished }) => {
       const root = scratch(onTestFinished)
       const worker = workerWithMistake(root, path, find, replace)
-      const [caught] = await verify([any(file)], optionsFor(worker, ['holder-frozen'], 1))
+      const [caught] = await verify([any(file)], optionsFor(worker, [fault], 1))
       expect(caught!.verdict).toBe('violated')
       expect(new Set(caught!.violations.map((each) => each.checker))).toContain(checker)
     },

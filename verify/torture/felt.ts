@@ -31,7 +31,17 @@ export function askedInVain(...codes: readonly string[]): (history: History) => 
 export function diedInside(history: History): boolean {
   const { crashes } = history
   return someHold(history, ({ granted, released, lost, process }) =>
-    Boolean(granted && !released && !lost && crashes.has(process)),
+    Boolean(granted && !granted.isDetached && !released && !lost && crashes.has(process)),
+  )
+}
+
+/** Whether a process renewed a detached lease after its acquirer was killed. */
+export function outlivedAcquirer({ events, holds, crashes }: History): boolean {
+  return events.some(
+    (event) =>
+      event.kind === 'token-call' &&
+      event.outcome === 'succeeded' &&
+      event.at > (crashes.get(holds.get(event.hold)!.process)?.at ?? Infinity),
   )
 }
 

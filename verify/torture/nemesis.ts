@@ -8,7 +8,14 @@
 import type { History } from '../history.ts'
 import { sleep } from './clock.ts'
 import type { Workers, Hand } from './workers.ts'
-import { diedInside, diedWaiting, wasLost, wasPaused, wasRefused } from './felt.ts'
+import {
+  diedInside,
+  diedWaiting,
+  outlivedAcquirer,
+  wasLost,
+  wasPaused,
+  wasRefused,
+} from './felt.ts'
 import type { Random } from './random.ts'
 import { pick } from './random.ts'
 import type { Came } from './player.ts'
@@ -93,6 +100,27 @@ async function freeze(scene: Scene, least: number, most: number): Promise<void> 
   })
 }
 
+/**
+ * Lets a worker acquire a detached lease and `exit`. Another worker then renews and releases the
+ * lease, which must still be held.
+ */
+async function takeOverAfterExit(
+  { workers, random }: Scene,
+  exit: (acquirer: Hand) => Promise<void>,
+): Promise<void> {
+  const [acquirer, successor] = workers.victims(random, 2) as [Hand, Hand]
+  const name = pick(random, exclusiveNames(workers.prefix))
+  // Its other acquisitions would wait for the detached lease, and delay a graceful shutdown.
+  await acquirer.does('rest')
+  const handover = await acquirer
+    .does('acquireDetached', { name, ttlMs: 3 * workers.ttlMs })
+    // The previous fault may still make this acquisition fail. The worker then exits without a lease.
+    .catch(() => undefined)
+  await exit(acquirer)
+  if (handover) await successor.does('takeOver', handover)
+  await workers.hire()
+}
+
 export const FAULTS: readonly Fault[] = [
   {
     name: 'holder-killed',
@@ -131,6 +159,15 @@ export const FAULTS: readonly Fault[] = [
       await workers.hire()
     },
     felt: diedWaiting,
+  },
+  {
+    name: 'acquirer-exits',
+    about: 'the acquirer of a detached lease closes its client, and that of another one is killed',
+    strike: async (scene) => {
+      await takeOverAfterExit(scene, (acquirer) => scene.workers.dismiss(acquirer))
+      await takeOverAfterExit(scene, (acquirer) => acquirer.worker.kill())
+    },
+    felt: outlivedAcquirer,
   },
   {
     name: 'holder-frozen-briefly',

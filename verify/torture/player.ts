@@ -7,16 +7,19 @@ import type { ConnectOptions } from '../../src/config.ts'
 import type { Lease } from '../../src/core/lease.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { FileRecorder } from '../history.ts'
+import type { Handover } from '../token-calls.ts'
 import { machineNow, sleep } from './clock.ts'
 import { LoadGenerator } from './load-generator.ts'
 import { SETUP } from './process.ts'
 import { pick, randomOf } from './random.ts'
 import { serve } from './serve.ts'
+import type { RelayConnection } from './token-relay.ts'
+import { connectToRelay } from './token-relay.ts'
 import { Visits } from './visits.ts'
 import type { Hold } from './witness.ts'
 import { Witness } from './witness.ts'
 import type { Actor, Locking, Workload } from './workloads.ts'
-import { takeTurn } from './workloads.ts'
+import { acquireDetached, takeOver, takeTurn } from './workloads.ts'
 
 /** The settings of a worker, which it finds in its environment, as JSON. */
 export interface Setup {
@@ -28,6 +31,8 @@ export interface Setup {
   readonly history: string
   /** The path of the registers' socket. */
   readonly registers: string
+  /** The path of the token relay's socket. */
+  readonly relay: string
   readonly prefix: string
   readonly workloads: readonly Workload[]
   readonly lanes: number
@@ -50,6 +55,10 @@ export interface Acts {
   beg(word: { readonly name: string }): void
   /** Completes the critical section that `enter` or `beg` started: reads, writes and releases. */
   finish(): Came
+  /** Acquires a detached lease, and returns its token without passing it to another worker. */
+  acquireDetached(word: { readonly name: string; readonly ttlMs: number }): Handover
+  /** Renews and releases a detached lease. */
+  takeOver(word: Handover): void
   /** Starts `count` concurrent acquisitions. Returns when all were granted and released. */
   crowd(word: { readonly name: string; readonly count: number }): void
   /** Saturates the server, and returns this worker's successful calls per second. */
@@ -95,6 +104,9 @@ class Player {
   readonly #visits: Visits
   readonly #actor: Actor
   readonly #load: LoadGenerator
+  readonly #relay: RelayConnection
+  /** The critical sections in progress whose tokens came from the relay. */
+  readonly #takeovers = new Set<Promise<void>>()
   readonly #codes = new Set<string>()
   #lanes: readonly Promise<void>[] = []
   #resting = false
@@ -115,7 +127,13 @@ class Player {
       ttlMs: setup.ttlMs,
       random: randomOf(setup.seed, setup.process),
       late: [],
+      handOver: (handover) => this.#relay.send(handover),
     }
+    this.#relay = connectToRelay(setup.relay, (handover) => {
+      const takeover = takeOver(this.#actor, handover)
+      this.#takeovers.add(takeover)
+      void takeover.then(() => this.#takeovers.delete(takeover))
+    })
     this.#watchTurns(machineNow())
   }
 
@@ -139,6 +157,9 @@ class Player {
       this.#visit?.go()
       return this.#visit?.finished
     },
+    acquireDetached: ({ name, ttlMs }) =>
+      acquireDetached(this.#actor, name, ttlMs, { wait: WAIT_MS }),
+    takeOver: (handover) => takeOver(this.#actor, handover),
     crowd: async ({ name, count }) => {
       const turn = async (): Promise<void> => void (await (await this.#ask(name)).release())
       await Promise.all(Array.from({ length: count }, turn))
@@ -171,6 +192,8 @@ class Player {
       return hold.release()
     },
     leave: async () => {
+      this.#relay.end()
+      await Promise.all(this.#takeovers)
       await this.#actor.locks.close()
       this.left = true
       this.#visits.end()

@@ -8,7 +8,9 @@ import { subscribe } from 'node:diagnostics_channel'
 import type { HoldfastEvents } from '../../src/core/events.ts'
 import type { LeaseLostError } from '../../src/errors.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
+import type { DetachedLease } from '../../src/primitives/detached-lease.ts'
 import type { Mode, Note, Recorder } from '../history.ts'
+import type { Handover } from '../token-calls.ts'
 import { machineNow } from './clock.ts'
 
 /** The parts of a lease, on one name or on several, that are used here. */
@@ -36,6 +38,11 @@ export interface Shape {
 }
 
 export const EXCLUSIVE: Shape = { mode: 'exclusive', weight: MAX_CAPACITY, capacity: MAX_CAPACITY }
+
+/** Returns the default safety margin of an ordinary lease, which `expiresAt` does not include. */
+export function getMarginMs(ttlMs: number): number {
+  return ttlMs / 10
+}
 
 export interface Ask<L> {
   readonly names: readonly string[]
@@ -74,7 +81,28 @@ export class Witness {
    * Calls `take` and records the outcome. Returns `undefined` if a non-blocking attempt was busy.
    */
   async asks<L extends Watched>(ask: Ask<L>): Promise<Hold<L> | undefined> {
-    const { names, waits, shape = EXCLUSIVE, take, fencingTokens } = ask
+    const taken = await this.#take(ask)
+    if (!taken) return undefined
+    const { lease, id, parts } = taken
+    return this.#watch(lease, id, parts, ask.fencingTokens(lease), ask.shape ?? EXCLUSIVE)
+  }
+
+  /** Like `asks`, for a detached lease. Returns what another process needs to take it over. */
+  async asksDetached(
+    name: string,
+    ttlMs: number,
+    ask: Pick<Ask<DetachedLease>, 'waits' | 'take'>,
+  ): Promise<Handover | undefined> {
+    const taken = await this.#take({ ...ask, names: [name] })
+    if (!taken) return undefined
+    const { lease, id: hold } = taken
+    const fencingToken = Number(lease.fencingToken)
+    const until = machineNow() + (lease.expiresAt.getTime() - Date.now()) - getMarginMs(ttlMs)
+    this.note({ kind: 'granted', hold, name, fencingToken, until, isDetached: true, ...EXCLUSIVE })
+    return { hold, name, token: lease.token, fencingToken }
+  }
+
+  async #take<L>({ names, waits, take }: Pick<Ask<L>, 'names' | 'waits' | 'take'>) {
     this.#count += 1
     const id = `${this.process}/${this.#count}`
     const parts = names.map((name, index) => ({
@@ -96,7 +124,7 @@ export class Witness {
       gaveUp('LOCK_HELD')
       return undefined
     }
-    return this.#watch(lease, id, parts, fencingTokens(lease), shape)
+    return { lease, id, parts }
   }
 
   #watch<L extends Watched>(

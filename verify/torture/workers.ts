@@ -12,8 +12,9 @@ import { eventually, machineNow, onMachineTime } from './clock.ts'
 import { Looks } from './looks.ts'
 import { SETUP, WorkerProcess } from './process.ts'
 import type { Random } from './random.ts'
-import { pick } from './random.ts'
+import { pick, randomOf } from './random.ts'
 import { Registers } from './registers.ts'
+import { TokenRelay } from './token-relay.ts'
 import type { Way, Wire } from './wire.ts'
 import type { Acts, Came, Setup } from './player.ts'
 import type { Workload } from './workloads.ts'
@@ -100,16 +101,23 @@ export class Workers {
   readonly registers: Registers
   readonly #options: WorkersOptions
   readonly #directory: string
+  readonly #relay: TokenRelay
   readonly #hands: Hand[] = []
   readonly #wires: Wire[] = []
   readonly #events: Event[] = []
   #looks: Looks | undefined
   #count = 0
 
-  private constructor(options: WorkersOptions, directory: string, registers: Registers) {
+  private constructor(
+    options: WorkersOptions,
+    directory: string,
+    registers: Registers,
+    relay: TokenRelay,
+  ) {
     this.#options = options
     this.#directory = directory
     this.registers = registers
+    this.#relay = relay
   }
 
   static async start(count: number, options: WorkersOptions): Promise<Workers> {
@@ -121,6 +129,7 @@ export class Workers {
       options,
       directory,
       await Registers.start(join(directory, 'registers')),
+      await TokenRelay.start(join(directory, 'relay'), randomOf(options.seed, 'relay')),
     )
     try {
       await Promise.all(Array.from({ length: count }, () => workers.hire()))
@@ -163,7 +172,14 @@ export class Workers {
     if (wire) this.#wires.push(wire)
     const history = join(this.#directory, `${process}.ndjson`)
     closeSync(openSync(history, 'a'))
-    const setup: Setup = { ...rest, process, url, history, registers: this.registers.path }
+    const setup: Setup = {
+      ...rest,
+      process,
+      url,
+      history,
+      registers: this.registers.path,
+      relay: this.#relay.path,
+    }
     const clock = clockOf?.(rate)
     const line = [...under, ...program]
     // Pass the setup in the environment: the URL may contain a password, and arguments are visible
@@ -342,6 +358,7 @@ export class Workers {
     for (const { clock } of this.#hands) clock?.end()
     await Promise.all(this.#wires.map((wire) => wire.end()))
     await this.registers.end()
+    await this.#relay.end()
     rmSync(this.#directory, { recursive: true, force: true })
   }
 }

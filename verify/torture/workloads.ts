@@ -5,16 +5,18 @@
  * paused between the two. The fenced register must then reject the write. Occasionally a worker
  * reuses a fencing token long after its release, as if it had been paused all that time.
  */
-import type { AcquireOptions } from '../../src/core/options.ts'
+import type { AcquireOptions, WaitOptions } from '../../src/core/options.ts'
 import type { Lease } from '../../src/core/lease.ts'
 import type { Locks } from '../../src/locks.ts'
 import type { Visitor } from '../register.ts'
+import type { Handover, TokenCaller } from '../token-calls.ts'
+import { releaseByToken, renewByToken } from '../token-calls.ts'
 import { machineNow, sleep } from './clock.ts'
 import type { Random } from './random.ts'
 import { pick } from './random.ts'
 import type { Visits } from './visits.ts'
 import type { Ask, Hold, Shape, Watched, Witness } from './witness.ts'
-import { EXCLUSIVE } from './witness.ts'
+import { EXCLUSIVE, getMarginMs } from './witness.ts'
 
 export const WORKLOADS = [
   'exclusive',
@@ -23,13 +25,14 @@ export const WORKLOADS = [
   'semaphore',
   'election',
   'once',
+  'detached',
 ] as const
 export type Workload = (typeof WORKLOADS)[number]
 
 /** The library under test: this one, or another one that has the locks which the workloads use. */
 export type Locking = Pick<
   Locks,
-  'acquire' | 'readWriteLock' | 'semaphore' | 'election' | 'once' | 'close'
+  'acquire' | 'renew' | 'release' | 'readWriteLock' | 'semaphore' | 'election' | 'once' | 'close'
 >
 
 /** The context of a workload iteration. */
@@ -43,6 +46,8 @@ export interface Actor {
   readonly random: Random
   /** Ended holds, whose fencing tokens the worker may reuse. */
   readonly late: Late[]
+  /** Passes the token of a detached lease to another actor, which calls `takeOver`. */
+  readonly handOver: (handover: Handover) => void
 }
 
 interface Late {
@@ -142,6 +147,53 @@ const turns: Record<Workload, (actor: Actor) => Promise<void>> = {
     finish()
     await ran
   },
+
+  async detached(actor) {
+    const name = pick(actor.random, exclusiveNames(actor.prefix))
+    const handover = await withRandomWait(actor, (options) =>
+      acquireDetached(actor, name, actor.ttlMs, options),
+    )
+    if (handover) actor.handOver(handover)
+  },
+}
+
+export function acquireDetached(
+  { locks, witness }: Actor,
+  name: string,
+  ttlMs: number,
+  options: WaitOptions,
+): Promise<Handover | undefined> {
+  return witness.asksDetached(name, ttlMs, {
+    waits: options.wait !== 0,
+    take: (label) => locks.acquire(name, { ...options, detached: true, ttl: ttlMs, label }),
+  })
+}
+
+/**
+ * Completes the critical section of a detached lease that another process has acquired: renews,
+ * reads, writes and releases. Sometimes it then uses the stale token again.
+ */
+export async function takeOver(actor: Actor, handover: Handover): Promise<void> {
+  const { locks, witness, visits, ttlMs, random } = actor
+  const { hold, name, fencingToken } = handover
+  const caller: TokenCaller = {
+    locks,
+    note: (note, at) => witness.note(note, at),
+    now: machineNow,
+    wallMs: Date.now,
+    getMarginMs,
+  }
+  await renewByToken(caller, handover, ttlMs)
+  // Processes that share a token are one holder, so a fencing token cannot order their writes.
+  if (!handover.isDuplicate) {
+    const visitor = { process: witness.process, hold, fencingToken, mode: 'exclusive' } as const
+    const read = await visits.read(name, visitor)
+    await stay(actor)
+    await visits.write(name, visitor, read)
+  }
+  await releaseByToken(caller, handover)
+  if (random() < 0.2) await renewByToken(caller, handover, ttlMs)
+  if (random() < 0.2) await releaseByToken(caller, handover)
 }
 
 /** A view of a lease that `once` owns and releases. */
@@ -195,25 +247,34 @@ interface Wish<L> extends Pick<Ask<L>, 'names' | 'fencingTokens' | 'shape'> {
   readonly take: (options: AcquireOptions) => Promise<L>
 }
 
+function ask<L extends Watched>(
+  actor: Actor,
+  { take, ...wish }: Wish<L>,
+): Promise<Hold<L> | undefined> {
+  return withRandomWait(actor, (options) =>
+    actor.witness.asks({
+      ...wish,
+      waits: options.wait !== 0,
+      take: (label): Promise<L | undefined> => take({ label, ...options }),
+    }),
+  )
+}
+
 /**
  * Acquires with random options: mostly blocking, but sometimes non-blocking, with a short timeout,
  * or with a signal that aborts at a random time.
  */
-async function ask<L extends Watched>(
-  { random, witness, ttlMs }: Actor,
-  { take, ...wish }: Wish<L>,
-): Promise<Hold<L> | undefined> {
+async function withRandomWait<T>(
+  { random, ttlMs }: Actor,
+  acquire: (options: WaitOptions) => Promise<T>,
+): Promise<T | undefined> {
   const patience = random()
   // Most acquisitions omit `wait`, so that they fail during an outage. With `wait` they would
   // retry, and the fault might have no visible effect.
   const wait = patience < 0.1 ? { wait: 0 } : patience < 0.2 ? { wait: random() * ttlMs } : {}
   const signal = patience > 0.9 ? AbortSignal.timeout(Math.ceil(random() * 30)) : undefined
   try {
-    return await witness.asks({
-      ...wish,
-      waits: wait.wait !== 0,
-      take: (label): Promise<L | undefined> => take({ label, ...wait, ...(signal && { signal }) }),
-    })
+    return await acquire({ ...wait, ...(signal && { signal }) })
   } catch (error) {
     if (signal?.aborted || isUsual(error)) return undefined
     throw error
