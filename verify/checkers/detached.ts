@@ -4,7 +4,7 @@
  * 1. No call finds the lease missing before its expiry, unless it was released. In particular, the
  *    lease survives the exit of the process that acquired it.
  * 2. At most one release succeeds.
- * 3. No call succeeds after another call has released the lease or found it missing.
+ * 3. No call succeeds after another call, or the server's log, has shown that the lease has ended.
  *
  * Skips the leases that a data loss may have removed or restored.
  */
@@ -17,13 +17,14 @@ export function detached(history: History): Violation[] {
   return [...byName(allCalls, ({ hold }) => hold)].flatMap(([id, calls]) => {
     const hold = history.holds.get(id)!
     if (isAffectedByDataLoss(history, hold, calls)) return []
-    return [...findEarlyEnd(history, hold, calls), ...findSuccessAfterEnd(history, calls)].map(
-      ({ text, events }) => ({
-        checker: 'detached',
-        text: `${id}: ${text}`,
-        events: [...evidence(hold), ...events],
-      }),
-    )
+    return [
+      ...findEarlyEnd(history, hold, calls),
+      ...findSuccessAfterEnd(history, hold, calls),
+    ].map(({ text, events }) => ({
+      checker: 'detached',
+      text: `${id}: ${text}`,
+      events: [...evidence(hold), ...events],
+    }))
   })
 }
 
@@ -59,17 +60,20 @@ function findEarlyEnd(history: History, hold: Hold, calls: readonly TokenCall[])
   return [{ text, events: [early] }]
 }
 
-function findSuccessAfterEnd(history: History, calls: readonly TokenCall[]): Finding[] {
+function findSuccessAfterEnd(history: History, hold: Hold, calls: readonly TokenCall[]): Finding[] {
   const successes = calls.filter(({ outcome }) => outcome === 'succeeded')
   const releases = successes.filter(({ op }) => op === 'release')
   const ends = [...releases, ...calls.filter(({ outcome }) => outcome === 'not-found')]
+  const key = requestKey(hold.granted!)
+  const left = history.events.find((event) => event.kind === 'left' && requestKey(event) === key)
   const findings: Finding[] = []
   if (releases.length > 1)
     findings.push({ text: `${releases.length} releases returned true`, events: releases })
   for (const success of successes) {
-    const end = ends.find(({ until }) => until < success.at)
+    const call = ends.find(({ until }) => until < success.at)
+    const end = call ?? (left && left.at < success.at ? left : undefined)
     if (!end) continue
-    const text = `a ${success.op} succeeded, although the lease had ended by ${end.until}`
+    const text = `a ${success.op} succeeded, although the lease had ended by ${call?.until ?? end.at}`
     findings.push({ text, events: [end, success] })
   }
   const mayBeUndone = findings.length > 0 && ends.some(({ until }) => isNearRestart(history, until))

@@ -62,6 +62,12 @@ function answers(
           evidence(hold),
         )
     }
+    // No renewal follows the grant of a detached lease, so it must not start partly used up.
+    if (granted?.isDetached && granted.wholeMs !== undefined && ask.at > healedAt) {
+      const leastUntil = ask.at + granted.wholeMs * CLOCKS_AGREE
+      if (granted.until < leastUntil)
+        object(`${hold.id} lasts until ${granted.until}, not ${leastUntil}`, evidence(hold))
+    }
     if (gaveUp?.code === 'UNAVAILABLE' && ask.at > healedAt && gaveUp.at - ask.at >= requestMs)
       object(`${hold.id} failed with UNAVAILABLE after the last fault had ended`, evidence(hold))
   }
@@ -95,9 +101,11 @@ function entries(
         ])
     }
     // A hold may have several requests. A release ends the granted one; a cancellation ends all.
+    // The process that releases a detached lease may first have to replace an idle, dead connection.
+    const release = hold.granted?.isDetached ? hold.answered : hold.released
     const done = hold.granted
       ? hold.granted.fencingToken === event.fencingToken
-        ? hold.released
+        ? release
         : undefined
       : hold.gaveUp
     // A release can be lost during a fault, and its request then expires instead. `owned.ts` checks

@@ -86,6 +86,7 @@ export const file: Arena<FilePlace> = {
   ttlMs: 1000,
   workloads: WORKLOADS,
   has: new Set(),
+  isLocal: true,
   faults,
   open: async (fault) => new FilePlace(diskFor(fault)),
 }

@@ -29,6 +29,8 @@ export interface Arena<P extends Place = Place> {
   readonly has: ReadonlySet<Need>
   /** Creates the clocks of a worker, if they can be changed. */
   readonly clock?: ((rate?: number) => WorkerClock) | undefined
+  /** Whether the workers' wall clocks stand for that of one host, which also expires the leases. */
+  readonly isLocal?: boolean
   /** The server-specific faults, in addition to the process and network faults. */
   readonly faults: readonly Fault<P>[]
   open(fault: Pick<Fault, 'needs'>): Promise<P>
@@ -182,12 +184,13 @@ async function recorded<P extends Place>(
   let events: readonly Event[] = []
   try {
     place = await arena.open(fault)
-    const { ttlMs, workloads, clock } = arena
+    const { ttlMs, workloads, clock, isLocal = false } = arena
     const lay = place.lay.bind(place)
     workers = await Workers.start(WORKERS, {
       program,
       lay,
       clock,
+      isLocal,
       options: { ttl: ttlMs },
       ttlMs,
       prefix,

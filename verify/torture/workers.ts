@@ -9,6 +9,7 @@ import type { ConnectOptions } from '../../src/config.ts'
 import type { Event } from '../history.ts'
 import { readEvents } from '../history.ts'
 import { eventually, machineNow, onMachineTime } from './clock.ts'
+import { ClockSteps } from './clock-steps.ts'
 import { Looks } from './looks.ts'
 import { SETUP, WorkerProcess } from './process.ts'
 import type { Random } from './random.ts'
@@ -53,6 +54,8 @@ export interface WorkersOptions {
   readonly program: readonly string[]
   readonly lay: () => Promise<Line>
   readonly clock?: ((rate?: number) => WorkerClock) | undefined
+  /** See `Arena.isLocal`. */
+  readonly isLocal?: boolean
   readonly options: Omit<ConnectOptions, 'runtime'>
   readonly ttlMs: number
   readonly prefix: string
@@ -105,6 +108,7 @@ export class Workers {
   readonly #hands: Hand[] = []
   readonly #wires: Wire[] = []
   readonly #events: Event[] = []
+  readonly #clockSteps = new ClockSteps()
   #looks: Looks | undefined
   #count = 0
 
@@ -166,7 +170,7 @@ export class Workers {
   /** Starts another worker and its workloads. */
   async hire({ rate, under = [], aheadMs = 0 }: Peculiar = {}): Promise<Hand> {
     this.#count += 1
-    const { program, lay, clock: clockOf, ...rest } = this.#options
+    const { program, lay, clock: clockOf, isLocal: _, ...rest } = this.#options
     const process = `w${this.#count}`
     const { url, wire } = await lay()
     if (wire) this.#wires.push(wire)
@@ -297,7 +301,9 @@ export class Workers {
 
   leap({ name, clock }: Hand, ms: number): void {
     this.note(`has a clock that leaps by ${Math.round(ms)} ms`, name)
+    const at = machineNow()
     clock!.leap(ms)
+    if (this.#options.isLocal) this.#clockSteps.record(ms, at, machineNow())
   }
 
   /** Heals the worker's proxy, which delivers withheld data. */
@@ -347,7 +353,11 @@ export class Workers {
         onMachineTime(event, machineTime),
       ),
     )
-    return [...written, ...this.#events, ...this.registers.events]
+    return [
+      ...this.#clockSteps.limitDetachedLeases(written),
+      ...this.#events,
+      ...this.registers.events,
+    ]
       .map((event) => ('name' in event ? { ...event, name: basename(event.name) } : event))
       .sort((a, b) => a.at - b.at)
   }
