@@ -1,4 +1,5 @@
 /** The simulated backends. Each has a plan generator and a list of mutants. */
+import { detachedMutants, detachedPlanOf } from './detached.ts'
 import { etcdMutants } from './etcd/mutants.ts'
 import { etcdPlanOf } from './etcd/plan.ts'
 import { flowControlMutants } from './flow-control-mutants.ts'
@@ -24,6 +25,7 @@ export const MODELS = {
   register: { planOf: (seed) => withLoad(registerPlanOf(seed)), mutants: registerMutants },
   etcd: { planOf: (seed) => withLoad(etcdPlanOf(seed)), mutants: etcdMutants },
   'multi-lock': { planOf: multiLockPlanOf, mutants: multiLockMutants },
+  detached: { planOf: detachedPlanOf, mutants: detachedMutants },
 } as const satisfies Record<string, Model>
 
 export type ModelName = keyof typeof MODELS

@@ -98,6 +98,8 @@ export interface ProcessPlan {
   readonly lanes: readonly (readonly TaskPlan[])[]
   /** Whether a batch of commands is sent as one message. */
   readonly sendsLists: boolean
+  /** How the process ends as soon as its tasks are done. By default, it keeps running. */
+  readonly exit?: 'close' | 'crash'
 }
 
 /** Concurrent tasks. Those without a gap start in the same tick. */
@@ -138,6 +140,19 @@ export interface TaskPlan {
   readonly repeatWaitMs?: number
   /** If set, the task acquires a multi-lock on these names instead of `name`. */
   readonly names?: readonly string[]
+  /** If set, the task acquires a detached lease, and hands its token over for these calls. */
+  readonly tokenCalls?: readonly TokenCallPlan[]
+}
+
+/** A renewal or release of a detached lease. */
+export interface TokenCallPlan {
+  /** The delay from the grant. */
+  readonly afterMs: number
+  readonly op: 'renew' | 'release'
+  /** The TTL of a renewal. */
+  readonly ttlMs: number
+  /** Selects the calling process, modulo the number of running ones. It may be the acquirer. */
+  readonly caller: number
 }
 
 /** `watch`: an `inspect` or a subscription. `connect`: a new connection. */

@@ -10,6 +10,7 @@ import type { CheckOptions } from '../../verify/checkers/index.ts'
 import { check } from '../../verify/checkers/index.ts'
 import type { Event, History, Violation } from '../../verify/history.ts'
 import { MemoryRecorder, historyOf } from '../../verify/history.ts'
+import type { Handover } from '../../verify/token-calls.ts'
 import { Cluster } from './etcd/cluster.ts'
 import { Coordinator } from './memory/coordinator.ts'
 import { checkFlowControl } from './flow-control.ts'
@@ -24,6 +25,7 @@ import type {
   ProcessPlan,
   SitePlan,
   TaskPlan,
+  TokenCallPlan,
 } from './plan.ts'
 import { getHealedAt } from './plan.ts'
 import { Random } from './random.ts'
@@ -83,11 +85,13 @@ class Schedule {
   readonly #site: Site
   readonly #stage: Stage
   readonly #workers: Worker[] = []
+  /** The workers whose client is closing or closed. */
+  readonly #closed = new Set<Worker>()
   readonly #lines: string[] = []
   readonly #bounds: CheckOptions
   /**
-   * The number of workers that have tasks left or have not started yet. A crashed process is
-   * replaced.
+   * The number of workers that have tasks left or have not started yet, plus the tokens that are
+   * being handed over. A crashed process is replaced.
    */
   #busy = 0
   #turns = 0
@@ -120,7 +124,15 @@ class Schedule {
         ] as const,
       ]),
     )
-    this.#stage = { library, recorder: this.#recorder, now, leases: new Map(), registers, wires }
+    this.#stage = {
+      library,
+      recorder: this.#recorder,
+      now,
+      leases: new Map(),
+      registers,
+      wires,
+      handOver: (handover, call) => this.#handOver(handover, call),
+    }
     this.#bounds = boundsOf(plan, new Set([...names].map((name) => `${name} guarded`)))
   }
 
@@ -194,6 +206,7 @@ class Schedule {
     // for them.
     await this.#time.advance(this.#bounds.releaseMs)
     const alive = this.#workers.filter(({ inbox }) => !inbox.dead)
+    for (const worker of alive) this.#closed.add(worker)
     await this.#until(Promise.all(alive.map(({ locks }) => locks.close())), 60_000)
     const longest = Math.max(
       ...tasksOf(this.#plan).map(({ ttlMs, everyMs }) => ttlMs + everyMs),
@@ -241,7 +254,29 @@ class Schedule {
     })
     const worker = new Worker(this.#stage, plan, runtime, inbox, ways, random(4))
     this.#workers.push(worker)
-    void worker.done.then(() => (this.#busy -= 1))
+    void worker.done.then(() => {
+      this.#busy -= 1
+      if (plan.exit === 'crash') this.#kill(worker)
+      if (plan.exit !== 'close') return
+      this.#closed.add(worker)
+      return worker.locks.close()
+    })
+  }
+
+  #kill({ name, runtime, inbox }: Worker): void {
+    this.#note(name, { kind: 'crash' })
+    runtime.kill()
+    inbox.dead = true
+  }
+
+  #handOver(handover: Handover, call: TokenCallPlan): void {
+    this.#busy += 1
+    this.#world.wires.after(call.afterMs, () => {
+      this.#busy -= 1
+      const running = this.#workers.filter((each) => !each.inbox.dead && !this.#closed.has(each))
+      const worker = running[call.caller % running.length]
+      worker?.inbox.deliver(() => worker.callWithToken(handover, call))
+    })
   }
 
   #plant(fault: FaultPlan): void {
@@ -274,9 +309,7 @@ class Schedule {
         this.#note(name, { kind: 'fault', what: `wall clock jumps by ${fault.byMs}` })
         return runtime.shiftWallClock(fault.byMs)
       case 'crash': {
-        this.#note(name, { kind: 'crash' })
-        runtime.kill()
-        inbox.dead = true
+        this.#kill(worker)
         if (worker.idle) this.#busy += 1
         const plan = this.#plan.processes.find((each) => each.name === fault.process)!
         const life = this.#workers.filter(
@@ -405,11 +438,10 @@ function boundsOf(plan: Plan, guarded: ReadonlySet<string>): CheckOptions {
   const requestMs = (allowance.requestWays ?? (plan.site.kind === 'etcd' ? 4 : 2)) * wayMs
   const timeoutMs = most(processes.map(({ requestTimeoutMs }) => requestTimeoutMs))
   const ttlMs = most(tasks.map((task) => task.ttlMs))
-  const workMs = tasks.reduce(
-    (sum, { holdMs, everyMs, accesses, thinkMs }) =>
-      sum + holdMs + everyMs + (thinkMs + 40) * accesses + 500,
-    0,
-  )
+  const workMs = tasks.reduce((sum, { holdMs, everyMs, accesses, thinkMs, tokenCalls = [] }) => {
+    const detachedMs = most(tokenCalls.map((call) => call.afterMs + call.ttlMs))
+    return sum + holdMs + detachedMs + everyMs + (thinkMs + 40) * accesses + 500
+  }, 0)
   // With a tiny window, a release may have to wait for one command of each concurrent caller.
   const windowTurns = Math.max(
     1,

@@ -11,6 +11,7 @@ test.each([
   ['one coordinator', MODELS.memory.planOf],
   ['register', MODELS.register.planOf],
   ['etcd', MODELS.etcd.planOf],
+  ['detached', MODELS.detached.planOf],
 ])('%s: the same seed gives the same history, event for event', async (_, plan) => {
   for (let seed = 1; seed <= 20; seed += 1) {
     const [one, other] = [
@@ -70,6 +71,7 @@ test.each([
   ['one coordinator', MODELS.memory.planOf, 100, true, [...QUEUE, 'force-released', 'forgotten']],
   ['register', MODELS.register.planOf, 100, false, [...QUEUE, 'force-released']],
   ['multi-lock', MODELS['multi-lock'].planOf, 50, false, EVERYWHERE],
+  ['detached', MODELS.detached.planOf, 90, false, [...EVERYWHERE, 'token-call']],
   [
     'etcd',
     MODELS.etcd.planOf,

@@ -8,10 +8,12 @@ import type { Locks } from '../../src/locks.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { Mode, Recorder } from '../../verify/history.ts'
 import type { Register } from '../../verify/register.ts'
+import type { Handover, TokenCaller } from '../../verify/token-calls.ts'
+import { releaseByToken, renewByToken } from '../../verify/token-calls.ts'
 import { TRY_AFTER_RELEASE } from './flow-control.ts'
 import type { Library } from './library.ts'
-import type { BurstPlan, ProcessPlan, TaskPlan } from './plan.ts'
-import { CAPACITY } from './plan.ts'
+import type { BurstPlan, ProcessPlan, TaskPlan, TokenCallPlan } from './plan.ts'
+import { CAPACITY, DRIFT } from './plan.ts'
 import type { Random } from './random.ts'
 import type { Ways } from './site.ts'
 import type { Inbox, Wire } from './wire.ts'
@@ -30,6 +32,8 @@ export interface Stage {
   readonly registers: ReadonlyMap<string, readonly [guarded: Register, open: Register]>
   /** Timers of the network itself. */
   readonly wires: SimulatedRuntime
+  /** Passes the token of a detached lease to a running process, which makes the planned call. */
+  readonly handOver: (handover: Handover, call: TokenCallPlan) => void
 }
 
 export class Worker {
@@ -75,6 +79,18 @@ export class Worker {
     this.#note({ kind: 'deadline', hold: this.#holds.get(key)!, until: this.#until(remainingMs) })
   }
 
+  /** Renews or releases a detached lease. */
+  callWithToken(handover: Handover, { op, ttlMs }: TokenCallPlan): void {
+    const caller: TokenCaller = {
+      locks: this.locks,
+      note: (note, at) => this.#stage.recorder.note(this.name, note, at),
+      now: this.#stage.now,
+      wallMs: () => this.runtime.wallMs(),
+      getMarginMs: getDriftMarginMs,
+    }
+    void (op === 'renew' ? renewByToken(caller, handover, ttlMs) : releaseByToken(caller, handover))
+  }
+
   async #work(lane: readonly TaskPlan[]): Promise<void> {
     for (const task of lane) {
       await this.#pause(task.gapMs)
@@ -103,7 +119,7 @@ export class Worker {
     const name = queueOf(task)
     this.#note({ kind: 'ask', hold, name, waits: task.waitMs > 0 })
     try {
-      await this.#hold(task, hold)
+      await (task.tokenCalls ? this.#acquireDetached(task, hold) : this.#hold(task, hold))
     } catch (error) {
       const { code, name: kind } = error as { code?: string; name: string }
       // A lost lease was granted earlier, and its loss is recorded where it was detected.
@@ -135,6 +151,32 @@ export class Worker {
       }),
     )
     await lease.release()
+  }
+
+  async #acquireDetached(task: TaskPlan, hold: string): Promise<void> {
+    const { name, ttlMs, waitMs, tokenCalls = [] } = task
+    const { signal } = this.#options(task, hold)
+    const options = { detached: true, ttl: ttlMs, label: hold, signal } as const
+    const lease = await (waitMs === 0
+      ? this.locks.tryAcquire(name, options)
+      : this.locks.acquire(name, { ...options, wait: waitMs }))
+    if (!lease) return this.#note({ kind: 'gave-up', hold, code: 'LOCK_HELD' })
+    const fencingToken = Number(lease.fencingToken)
+    const marginMs = getDriftMarginMs(ttlMs)
+    this.#note({
+      kind: 'granted',
+      hold,
+      name: queueOf(task),
+      fencingToken,
+      mode: 'exclusive',
+      weight: 1,
+      capacity: 1,
+      isDetached: true,
+      wholeMs: ttlMs - marginMs,
+      until: this.#until(lease.expiresAt.getTime() - this.runtime.wallMs() - marginMs),
+    })
+    for (const call of tokenCalls)
+      this.#stage.handOver({ hold, name, token: lease.token, fencingToken }, call)
   }
 
   async #hold(task: TaskPlan, hold: string): Promise<void> {
@@ -300,6 +342,11 @@ export class Worker {
   #note(note: Parameters<Recorder['note']>[1]): void {
     this.#stage.recorder.note(this.name, note)
   }
+}
+
+/** Returns the least margin that covers the drift of two clocks, and rounding. */
+function getDriftMarginMs(ttlMs: number): number {
+  return Math.max(8, 3 * DRIFT * ttlMs)
 }
 
 function queueOf({ shape, name }: Pick<TaskPlan, 'shape' | 'name'>): string {

@@ -1,0 +1,187 @@
+/**
+ * Plans in which detached leases compete with ordinary ones. Other processes renew and release them
+ * by their tokens, concurrently and also long after their end. The seeds rotate through all servers.
+ */
+import { registerPlanOf } from './cas/plan.ts'
+import { etcdPlanOf } from './etcd/plan.ts'
+import { memoryPlanOf } from './memory/plan.ts'
+import type { Mutant } from './mutant.ts'
+import type { FaultPlan, Plan, ProcessPlan, TaskPlan, TokenCallPlan } from './plan.ts'
+import { getHealedAt } from './plan.ts'
+import { Random } from './random.ts'
+
+/** Separates the random streams of the detached leases from those of the plan. */
+const FAMILY = 6000
+const GENERATORS = [memoryPlanOf, registerPlanOf, etcdPlanOf]
+
+export function detachedPlanOf(seed: number): Plan {
+  const plan = GENERATORS[seed % GENERATORS.length]!(Math.ceil(seed / GENERATORS.length))
+  const processes = plan.processes.map((process): ProcessPlan => {
+    const random = new Random(seed, FAMILY, process.stream)
+    const mix = (task: TaskPlan): TaskPlan => (random.chance(0.4) ? toDetached(random, task) : task)
+    return { ...process, lanes: process.lanes.map((lane) => lane.map(mix)) }
+  })
+  const random = new Random(seed, FAMILY, 0)
+  const shortLived = [1, 2].map((index) => createShortLivedProcess(random, plan, index))
+  return {
+    ...plan,
+    seed,
+    processes: [...processes, ...shortLived],
+    faults: [...plan.faults, ...shortLived.flatMap((each) => duplicateAcquire(random, plan, each))],
+  }
+}
+
+function toDetached(random: Random, task: TaskPlan): TaskPlan {
+  const { ttlMs } = task
+  // Sometimes even the first call comes after the expiry.
+  let afterMs = random.chance(0.15) ? ttlMs * random.between(1, 2) : 0
+  // A lease without a release has to expire.
+  const isAbandoned = random.chance(0.3)
+  const tokenCalls = Array.from({ length: random.whole(0, 5) }, (): TokenCallPlan => {
+    const maxGapMs = { racing: 5, soon: 0.3 * ttlMs, late: 1.5 * ttlMs }
+    afterMs += random.between(0, maxGapMs[random.weighted({ racing: 4, soon: 4, late: 1 })])
+    return {
+      afterMs,
+      op: isAbandoned ? 'renew' : random.pick(['renew', 'release']),
+      ttlMs: ttlMs * random.pick([0.5, 1, 2]),
+      caller: random.whole(0, 59),
+    }
+  })
+  return { ...task, shape: 'mutex', everyMs: 0, holdMs: 0, accesses: 0, tokenCalls }
+}
+
+/** Creates a process that acquires one detached lease and exits, like a step of a CI pipeline. */
+function createShortLivedProcess(random: Random, plan: Plan, index: number): ProcessPlan {
+  const template = random.pick(plan.processes)
+  const stream = plan.processes.length + index
+  const task = toDetached(random, random.pick(template.lanes.flat()))
+  return {
+    ...template,
+    name: `p${stream}`,
+    stream,
+    startAtMs: random.chance(0.3) ? 0 : random.between(0, getHealedAt(plan)),
+    lanes: [[random.chance(0.2) ? toStale(task) : task]],
+    exit: random.pick(['close', 'crash']),
+  }
+}
+
+/** Makes a task use its token only after the expiry, on a name that its late duplicate finds free. */
+function toStale(task: TaskPlan): TaskPlan {
+  const tokenCalls = task.tokenCalls?.map((call) => ({ ...call, afterMs: 1.5 * task.ttlMs }))
+  return { ...task, name: 'stale', tokenCalls: tokenCalls ?? [] }
+}
+
+/** Sometimes delivers a copy of the process's `acquire` late, which needs a tombstone. */
+function duplicateAcquire(random: Random, plan: Plan, process: ProcessPlan): FaultPlan[] {
+  // Only the in-memory server receives the commands of the contract as messages.
+  const isMemory = plan.site.kind === 'memory' && !plan.site.isDocumentStore
+  if (!isMemory || plan.faults.some(({ kind }) => kind === 'forget')) return []
+  // The copy arrives shortly before the last call with the token, or after it.
+  const { ttlMs, tokenCalls = [] } = process.lanes[0]![0]!
+  const ms = Math.max(0, (tokenCalls.at(-1)?.afterMs ?? 0) + ttlMs * random.between(-0.3, 0.5))
+  return [{ kind: 'message', process: process.name, op: 'acquire', n: 1, does: 'again', ms }]
+}
+
+const requests = 'backends/etcd/requests.ts'
+const attempt = 'core/acquire-attempt.ts'
+const primitive = 'primitives/detached-lease.ts'
+
+export const detachedMutants: readonly Mutant[] = [
+  {
+    name: 'detached-lease-started',
+    mistake: 'the client renews a detached lease, and releases it on close',
+    patches: [
+      { file: attempt, find: 'if (!options.isDetached) lease.start()', replace: 'lease.start()' },
+    ],
+    seedsMax: 50,
+  },
+  {
+    name: 'token-without-tombstone',
+    mistake: 'a release by token leaves no tombstone, so a late duplicate of the acquire is queued',
+    patches: [
+      { file: primitive, find: 'tombstone: flag !== undefined', replace: 'tombstone: false' },
+    ],
+    seedsMax: 200,
+  },
+  {
+    name: 'renews-duplicate',
+    mistake: 'a renewal by token accepts the request that a late duplicate of the acquire created',
+    patches: [
+      { file: primitive, find: ' && result.fencingToken === ref.fencingToken', replace: '' },
+    ],
+    seedsMax: 3000,
+  },
+  {
+    name: 'releases-duplicate',
+    mistake: 'a release by token returns true for the request that a late duplicate created',
+    patches: [{ file: primitive, find: ' && !hasEnded', replace: '' }],
+    seedsMax: 600,
+  },
+  {
+    name: 'expiry-from-reply',
+    mistake: 'the expiry of a renewed detached lease is measured from the reply',
+    patches: [
+      {
+        file: primitive,
+        find: 'new Date(sentAt + ',
+        replace: 'new Date(timing.runtime.wallMs() + ',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'every-release-succeeds',
+    mistake: 'a release by token returns true although the lease had ended',
+    patches: [
+      {
+        file: 'core/releaser.ts',
+        find: 'isConfirmed = true\n      return existed',
+        replace: 'isConfirmed = true\n      return true',
+      },
+    ],
+    seedsMax: 50,
+  },
+  {
+    name: 'claims-foreign-release',
+    mistake: 'a release whose write got no reply claims the release of another process',
+    patches: [
+      {
+        file: 'backends/cas/queue-document.ts',
+        find: 'if (isDetachedRelease(command, copy))',
+        replace: 'if (false)',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'detached-stale-read',
+    mistake: 'on etcd, a renewal trusts its read of a key that another process has since changed',
+    patches: [
+      {
+        file: requests,
+        find: 'if (!(await queues.updateRequestIfUnchanged(stored, changes, lease))) return false',
+        replace: 'await queues.updateRequestIfUnchanged(stored, changes, lease)',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'detached-pooled-lease',
+    mistake: 'the etcd backend grants a detached lease on a pooled lease that is partly used up',
+    patches: [
+      { file: requests, find: 'isPromotion && !local.isDetached', replace: 'isPromotion' },
+      {
+        file: 'backends/etcd/appender.ts',
+        find: "request.detached && role === 'holder'",
+        replace: 'false',
+      },
+    ],
+    seedsMax: 600,
+  },
+  {
+    name: 'detached-renewal-shortens',
+    mistake: 'on etcd, a renewal with a short TTL shortens a detached lease',
+    patches: [{ file: requests, find: 'Math.max(ttlMs, promisedMs)', replace: 'ttlMs' }],
+    seedsMax: 600,
+  },
+]
