@@ -144,9 +144,11 @@ export class Worker {
     })
     if (!lease) return
     const { parts } = lease as unknown as InternalLease
+    // When `wait` ends, a multi-lock returns without waiting for the renewal of its earlier leases.
+    const isFresh = task.waitMs === 0 || lease.waitedMs < task.waitMs
     await Promise.all(
       parts.map(async (part) => {
-        await this.#use({ ...task, name: part.name }, getHold(part.name), part)
+        await this.#use({ ...task, name: part.name }, getHold(part.name), part, isFresh)
         this.#note({ kind: 'released', hold: getHold(part.name) })
       }),
     )
@@ -235,7 +237,7 @@ export class Worker {
    * Holds the lease for a while and accesses the registers. Sometimes continues after a loss, as
    * careless code does.
    */
-  async #use(task: TaskPlan, hold: string, lease: Lease): Promise<void> {
+  async #use(task: TaskPlan, hold: string, lease: Lease, isFresh = true): Promise<void> {
     const name = queueOf(task)
     const mode: Mode =
       task.shape === 'mutex' || task.shape === 'write' ? 'exclusive' : modeOf(task.shape)
@@ -254,10 +256,9 @@ export class Worker {
       capacity,
       ttlMs: task.ttlMs,
       // A multi-lock does not renew a lease that has used less than 5% of its TTL.
-      wholeMs: Math.min(
-        task.ttlMs * (task.names ? 0.95 : 1) - task.marginMs,
-        task.maxHoldMs ?? Infinity,
-      ),
+      wholeMs: isFresh
+        ? Math.min(task.ttlMs * (task.names ? 0.95 : 1) - task.marginMs, task.maxHoldMs ?? Infinity)
+        : 0,
       until: this.#until(lease.remainingMs),
     })
     const lost = (): void => this.#note({ kind: 'lost', hold, by: 'signal', reason: lossOf(lease) })
