@@ -3,7 +3,7 @@
  * returns `undefined` for a busy lock, and `release` reports a lost lease in its result.
  */
 import { brandErrors } from './util/brand-errors.ts'
-import { formatDuration } from './util/format.ts'
+import { formatDuration, formatElapsed } from './util/format.ts'
 import { toJsonRecord } from './util/json.ts'
 
 /**
@@ -196,6 +196,24 @@ export class CapacityMismatchError extends HoldfastError {
 }
 
 /**
+ * A job's recorded success is from a period that has not begun by this machine's clock. One of the
+ * two clocks is wrong, and the job would otherwise be skipped in silence until that period.
+ */
+export class ClockSkewError extends HoldfastError {
+  override readonly name = 'ClockSkewError'
+  /** Always `'CLOCK_SKEW'`. */
+  declare readonly code: 'CLOCK_SKEW'
+
+  constructor(lockName: string, owner: string, aheadMs: number) {
+    super(
+      'CLOCK_SKEW',
+      lockName,
+      `"${lockName}": ${owner} has recorded a success that is ${formatElapsed(aheadMs)} in the future. Check the clocks of both machines. If that one was wrong, reset the job.`,
+    )
+  }
+}
+
+/**
  * The server did not respond in time, or cannot currently grant locks. `cause` is the last error
  * from the backend, if any.
  */
@@ -313,6 +331,7 @@ export class ArgumentRangeError extends RangeError {
 export type AnyHoldfastError =
   | BackendError
   | CapacityMismatchError
+  | ClockSkewError
   | ClosedError
   | ForceReleasedError
   | LeaseLostError
@@ -325,6 +344,7 @@ export type AnyHoldfastError =
 export type HoldfastErrorCode =
   | BackendErrorCode
   | 'CAPACITY_MISMATCH'
+  | 'CLOCK_SKEW'
   | 'FORCE_RELEASED'
   | 'LEASE_LOST'
   | 'LOCK_HELD'
@@ -334,6 +354,7 @@ export type HoldfastErrorCode =
 const ERROR_CLASSES = {
   BackendError,
   CapacityMismatchError,
+  ClockSkewError,
   ClosedError,
   ForceReleasedError,
   LeaseLostError,

@@ -28,12 +28,23 @@ export type {
 } from './locks.ts'
 export type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
 export type { Election, Leader, ObserveOptions } from './primitives/election.ts'
+export type {
+  Job,
+  JobContext,
+  JobEvent,
+  JobOptions,
+  JobResult,
+  JobRun,
+  JobSkip,
+  JobStatus,
+  JobSuccess,
+} from './primitives/job.ts'
 export type { Lockable, TryOptions } from './primitives/lockable.ts'
 export type { MultiLease } from './primitives/multi-lock.ts'
 export type { ReadWriteLock } from './primitives/mutex.ts'
-export type { OnceOptions, OnceResult } from './primitives/once.ts'
 export type { Semaphore, SemaphoreOptions } from './primitives/semaphore.ts'
 export type { Clocks, Identity, Runtime, Timer } from './runtime/runtime.ts'
+export type { Period, PeriodLength } from './util/calendar.ts'
 export type { Duration } from './util/duration.ts'
 
 /**

@@ -7,7 +7,13 @@ import { warn } from './util/warnings.ts'
 import { forceRelease, listForceReleases } from './admin/force-release.ts'
 import type { BaseLease, Lease } from './core/lease.ts'
 import type { Participant } from './core/owner-info.ts'
-import { MAX_LISTED_WAITERS, countWaiters, toParticipant, inspectQueue } from './admin/inspect.ts'
+import {
+  MAX_LISTED_WAITERS,
+  countWaiters,
+  toParticipant,
+  inspectQueue,
+  listQueues,
+} from './admin/inspect.ts'
 import type { AcquireOptions, QueueKind } from './core/options.ts'
 import { QUEUE_KINDS, formatQueueName } from './core/options.ts'
 import {
@@ -32,13 +38,12 @@ import type { Lockable, LockClientDependencies, TryOptions } from './primitives/
 import { tryAcquireWith } from './primitives/lockable.ts'
 import type { ReadWriteLock } from './primitives/mutex.ts'
 import { createLock, createReadWriteLock } from './primitives/mutex.ts'
-import type { OnceOptions, OnceResult } from './primitives/once.ts'
-import { once } from './primitives/once.ts'
+import type { Job, JobContext, JobOptions, JobStatus } from './primitives/job.ts'
+import { createJob, inspectJob, listJobs, resetJob } from './primitives/job.ts'
 import type { Semaphore } from './primitives/semaphore.ts'
 import { createSemaphore } from './primitives/semaphore.ts'
 import type { MultiLease } from './primitives/multi-lock.ts'
 import { createMultiLock } from './primitives/multi-lock.ts'
-import { wrap } from './primitives/wrap.ts'
 import { ArgumentTypeError } from './errors.ts'
 import { describeValue } from './util/format.ts'
 
@@ -124,11 +129,11 @@ export interface ForceRelease {
   readonly owner: Partial<OwnerInfo>
 }
 
-const clientsByLocks = new WeakMap<Locks, Client>()
+const dependenciesByLocks = new WeakMap<Locks, LockClientDependencies>()
 
 /** Returns the services behind a `Locks` object, for the CLI. Not part of the public API. */
-export function getClient(locks: Locks): Client {
-  return clientsByLocks.get(locks) as Client
+export function getDependencies(locks: Locks): LockClientDependencies {
+  return dependenciesByLocks.get(locks) as LockClientDependencies
 }
 
 let hasWarnedOfLocalBackend = false
@@ -168,7 +173,7 @@ export class Locks implements AsyncDisposable {
   /** Not part of the public API. Use `connect()`. */
   constructor(scope: LockClientDependencies, isDefaultTarget = false) {
     this.#client = scope.client
-    clientsByLocks.set(this, scope.client)
+    dependenciesByLocks.set(this, scope)
     this.#dependencies = scope
     this.#isImplicitLocalBackend = isDefaultTarget
   }
@@ -638,17 +643,45 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Runs a job, unless another client is running it or it has succeeded within the current period.
-   * Only success counts: after a run that threw, was interrupted or crashed, the next call runs the
-   * job again. So call this more often than `options.every`.
+   * Defines a scheduled job. Its runs never overlap, and each calendar period has at most one
+   * recorded success, however often and from however many replicas it is called. Does not contact
+   * the server, and does not schedule anything: call `run` or `tick` more often than `every`.
+   *
+   * A run that crashes before its success is recorded is repeated, so use `period.start` as an
+   * idempotency key. Periods without a call are not made up for.
    *
    * Without a server URL, this only coordinates the processes of one machine.
    *
-   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @param options - The period and the lease options. See {@link OnceOptions}.
-   * @param fn - The job. It should stop when `lease.signal` aborts.
-   * @returns Whether the job ran, and its value if it did.
-   * @throws `LeaseLostError` if the lease was lost, or any error thrown by `fn`.
+   * @param name - The job's name, which is also the name of its lock: 1 to 512 bytes of UTF-8,
+   *   without control characters.
+   * @param options - The period, its time zone and the lease options. See {@link JobOptions}.
+   * @param fn - The work. It receives its period, and should stop when `signal` aborts.
+   * @returns The job. See {@link Job}.
+   * @throws `TypeError` or `RangeError` if an argument is invalid, such as a period that cannot be
+   *   aligned to the calendar, or an unknown time zone.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const report = locks.job('report', { every: '1d', timeZone: 'Europe/Berlin' }, ({ period }) =>
+   *   console.log(`reporting for ${period.start.toISOString()}`),
+   * )
+   * const { status } = await report.run()
+   * ```
+   */
+  job<T>(name: string, options: JobOptions, fn: (context: JobContext) => T | Promise<T>): Job<T> {
+    const job = createJob(this.#dependencies, name, options, fn)
+    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
+    return job
+  }
+
+  /**
+   * Reads the last success and the current run of a job, for monitoring.
+   *
+   * @param name - The job's name.
+   * @returns The status, or `undefined` if the job is not running and has no recorded success.
    * @throws `UnavailableError` if the server did not respond in time.
    * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
    * @throws `ClosedError` if the client is closed.
@@ -658,53 +691,59 @@ export class Locks implements AsyncDisposable {
    * import { connect } from 'holdfast'
    *
    * const locks = connect()
-   * const { ran } = await locks.once('report', { every: '1d' }, () => console.log('reporting'))
+   * const status = await locks.inspectJob('report')
+   * console.log(status?.lastSuccess?.finishedAt, status?.currentRun?.isOverdue)
    * ```
    */
-  async once<T>(
-    name: string,
-    options: OnceOptions,
-    fn: (lease: Lease) => T | Promise<T>,
-  ): Promise<OnceResult<T>> {
-    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
-    return once(this.#dependencies, name, options, fn)
+  inspectJob(name: string): Promise<JobStatus | undefined> {
+    return inspectJob(this.#dependencies, name)
   }
 
   /**
-   * Wraps a job for a scheduler that runs on every replica, such as cron or `setInterval`. Each
-   * call behaves like {@link Locks.once}.
+   * Lists the jobs that have a recorded success, in no particular order.
    *
-   * The returned function only rejects with errors thrown by `fn`, so that an outage cannot crash
-   * the process from a timer. Lock failures become the warnings `HOLDFAST_JOB_SKIPPED`,
-   * `HOLDFAST_LEASE_LOST` and `HOLDFAST_JOB_INTERRUPTED`.
-   *
-   * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
-   * @param options - The period and the lease options. See {@link OnceOptions}.
-   * @param fn - The job. It receives the lease, followed by the arguments of the call.
-   * @returns A function that resolves to the value of `fn`, or to `undefined` if the job was
-   *   skipped or interrupted.
-   * @throws `TypeError` or `RangeError` if an argument is invalid.
+   * @param prefix - Only names that start with this are listed. By default, all are.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
    *
    * @example
    * ```ts
    * import { connect } from 'holdfast'
    *
    * const locks = connect()
-   * const report = locks.wrap('report', { every: '1d' }, () => console.log('reporting'))
-   * setInterval(() => report().catch(console.error), 600_000)
+   * for await (const { name, lastSuccess } of locks.listJobs()) console.log(name, lastSuccess)
    * ```
    */
-  wrap<A extends unknown[], T>(
-    name: string,
-    options: OnceOptions,
-    fn: (lease: Lease, ...args: A) => T | Promise<T>,
-  ): (...args: A) => Promise<T | undefined> {
-    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
-    return wrap(this.#dependencies, name, options, fn)
+  listJobs(prefix = ''): AsyncIterableIterator<JobStatus> {
+    checkPrefix(prefix)
+    return listJobs(this.#dependencies, prefix)
   }
 
   /**
-   * Returns the lease of this client's innermost enclosing `run` or `once`, for code to which the
+   * Removes the record of a job's last success, so that the next call runs it again. Intended for
+   * operators. Does not affect a run in progress.
+   *
+   * @param name - The job's name.
+   * @returns `false` if the job had no recorded success.
+   * @throws `UnavailableError` if the server did not respond in time.
+   * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
+   * @throws `ClosedError` if the client is closed.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * await locks.resetJob('report')
+   * ```
+   */
+  resetJob(name: string): Promise<boolean> {
+    return resetJob(this.#dependencies, name)
+  }
+
+  /**
+   * Returns the lease of this client's innermost enclosing `run` or job, for code to which the
    * lease is not passed. If any enclosing lease was lost, returns that one instead, because all
    * work under it should stop.
    *
@@ -772,8 +811,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   list(prefix = ''): AsyncIterableIterator<LockStatus> {
-    if (typeof prefix !== 'string')
-      throw new ArgumentTypeError(`prefix is ${describeValue(prefix)}; pass a string`)
+    checkPrefix(prefix)
     return this.#list(prefix)
   }
 
@@ -896,14 +934,14 @@ export class Locks implements AsyncDisposable {
    * Shuts the client down gracefully: cancels all waiters, releases all locks, and closes the
    * connections. Later calls reject with `ClosedError`.
    *
-   * A running critical section (`run`, `once`, or the body of an `elect` loop) has its `signal`
+   * A running critical section (`run`, a job, or the body of an `elect` loop) has its `signal`
    * aborted, but keeps its lease so that it can save its work. `close` waits up to `grace` (default
    * 5 s) for it; after that, its lock is left to expire. `close` never waits for the critical
    * section that calls it. Leases from `acquire` are released immediately, except
    * detached ones.
    *
-   * If the server is unavailable just after a job of `once` has succeeded, `close` retries the
-   * completion until the job's lease expires.
+   * If the server is unavailable just after a job has succeeded, `close` waits until the success is
+   * recorded or the job's lease expires.
    *
    * @example
    * ```ts
@@ -935,14 +973,8 @@ export class Locks implements AsyncDisposable {
     const prefixes = QUEUE_KINDS.map((kind) =>
       formatQueueName(kind, this.#dependencies.defaults.prefix, prefix),
     )
-    const { shutdown, dispatcher } = this.#client
-    const fetchPage = dispatcher.list(prefixes, MAX_LISTED_WAITERS)
-    for (;;) {
-      // Each page has its own request timeout. After a timeout, no further page is fetched.
-      const { done, value } = await (shutdown.isClosed ? shutdown.rejectClosed() : fetchPage())
-      if (done) return
-      for (const snapshot of value) yield this.#toLockStatus(snapshot)
-    }
+    for await (const page of listQueues(this.#client, prefixes, MAX_LISTED_WAITERS))
+      for (const snapshot of page) yield this.#toLockStatus(snapshot)
   }
 
   /** Validates the arguments, and returns the backend's name for the queue. */
@@ -973,6 +1005,11 @@ export class Locks implements AsyncDisposable {
       ...(snapshot.error === undefined ? {} : { error: snapshot.error }),
     }
   }
+}
+
+function checkPrefix(prefix: unknown): void {
+  if (typeof prefix !== 'string')
+    throw new ArgumentTypeError(`prefix is ${describeValue(prefix)}; pass a string`)
 }
 
 function checkFencingToken(fencingToken: unknown): void {

@@ -62,6 +62,21 @@ export async function inspectQueue(
   return (await client.dispatcher.send(command, { lockName: name })) ?? undefined
 }
 
+/** Lists the non-empty queues whose names start with one of `prefixes`, page by page. */
+export async function* listQueues(
+  { dispatcher, shutdown }: Client,
+  prefixes: readonly string[],
+  maxWaiters: number,
+): AsyncGenerator<readonly QueueSnapshot[]> {
+  const fetchPage = dispatcher.list(prefixes, maxWaiters)
+  for (;;) {
+    // Each page has its own request timeout. After a timeout, no further page is fetched.
+    const { done, value } = await (shutdown.isClosed ? shutdown.rejectClosed() : fetchPage())
+    if (done) return
+    yield value
+  }
+}
+
 /**
  * Polls the holders of a queue once a second, until `signal` aborts or the client is closed. After
  * the first reply, transient errors are ignored.

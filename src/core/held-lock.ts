@@ -20,7 +20,7 @@
  * 4. Getters never change `state` or call the observer.
  * 5. The observer is called last, because it can re-enter `release()`.
  *
- * Jobs, release requests, the data-loss check and shutdown use this class from outside.
+ * Release requests, the data-loss check and shutdown use this class from outside.
  */
 import type { HeldResult, ReleaseCommand, RenewResult, RequestRef } from '../contract.ts'
 import type { LossReason } from '../errors.ts'
@@ -305,7 +305,7 @@ export class HeldLock implements Renewable {
     // first, because an abort listener may call `release()` synchronously.
     const { marginMs, ttlMs, renewalTtlMs = ttlMs } = this.#config
     const retainMs = getMarginMs(renewalTtlMs, marginMs)
-    this.retainUntil(now + retainMs)
+    this.#retainUntil = now + retainMs
     this.markLost(error)
     void this.#sendRelease(retainMs, now)
     return error
@@ -359,11 +359,6 @@ export class HeldLock implements Renewable {
   }
 
   // Release
-
-  /** Keeps other owners out until `time`, even after the lock is released. */
-  retainUntil(time: number): void {
-    this.#retainUntil = Math.max(this.#retainUntil, time)
-  }
 
   /**
    * Releases the lock. Idempotent, and never rejects.

@@ -69,8 +69,7 @@ export interface Participant {
   readonly remainingMs: number
   /**
    * Whether the participant has been released, but still blocks others for `remainingMs`. This
-   * keeps a completed job from running again in the same period, and gives a holder that has
-   * exceeded `maxHold` time to stop.
+   * gives a holder that has exceeded `maxHold` time to stop.
    */
   readonly retained: boolean
 }
@@ -127,7 +126,7 @@ export class MetadataEncoder {
     this.#runtime = runtime
   }
 
-  encode({ label, ttlMs, renewalTtlMs }: DescribedOptions, extra?: Partial<OwnerMetadata>): string {
+  encode({ label, ttlMs, renewalTtlMs }: DescribedOptions, extra?: object): string {
     const cached = this.#cached
     const isCached =
       cached?.ttlMs === ttlMs && cached.label === label && cached.renewalTtlMs === renewalTtlMs

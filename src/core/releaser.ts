@@ -3,7 +3,7 @@
  * must have expired. Abort signals do not stop a release, because a request without an owner would
  * block its queue.
  */
-import type { ReleaseCommand, RequestRef } from '../contract.ts'
+import type { ReleaseCommand } from '../contract.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import { getErrorCode } from '../util/error-info.ts'
@@ -11,14 +11,6 @@ import type { Dispatcher, SendOptions } from './dispatcher.ts'
 
 /** The outcome of the first attempt. After `unconfirmed`, retries continue in the background. */
 export type ReleaseReply = 'removed' | 'not-found' | 'unconfirmed'
-
-/**
- * Called when the first attempt of a release has failed. The release counts as pending until the
- * returned promise resolves.
- *
- * @param retries - Resolves when the retries have ended, with whether one of them succeeded.
- */
-type RetryObserver = (error: unknown, retries: Promise<boolean>) => Promise<void>
 
 /** How long the retries for a detached request keep the process alive. Other retries never do. */
 const DETACHED_EXIT_DELAY_MS = 5000
@@ -36,7 +28,6 @@ interface ReleaseOptions {
 export class Releaser {
   readonly #dispatcher: Dispatcher
   readonly #timing: Timing
-  readonly #retryObservers = new WeakMap<RequestRef, RetryObserver>()
   #pendingCount = 0
   #onPendingFinished: ((isConfirmed: boolean) => void) | undefined
   #retriesCancellations = true
@@ -71,11 +62,8 @@ export class Releaser {
       this.#finish(onFinished, true)
       return existed ? 'removed' : 'not-found'
     } catch (error) {
-      const retries = isPermanentError(error, true)
-        ? Promise.resolve(false)
-        : this.#retry(command, retryUntil, isDetached)
-      const observed = this.#retryObservers.get(command.ref)?.(error, retries) ?? retries
-      void observed.then(() => this.#finish(onFinished))
+      if (isPermanentError(error, true)) this.#finish(onFinished)
+      else void this.#retry(command, retryUntil, isDetached).then(() => this.#finish(onFinished))
       // The request was removed, but a failover could restore it, so the retries still run.
       return getErrorCode(error) === 'NOT_REPLICATED' ? 'removed' : 'unconfirmed'
     }
@@ -95,11 +83,6 @@ export class Releaser {
     } finally {
       this.#finish(undefined, isConfirmed)
     }
-  }
-
-  /** Calls `observer` if the release of this request has to be retried. */
-  observeRetries(ref: RequestRef, observer: RetryObserver): void {
-    this.#retryObservers.set(ref, observer)
   }
 
   /**
@@ -150,8 +133,7 @@ export class Releaser {
     onFinished?.()
   }
 
-  /** Returns whether a retry succeeded. */
-  async #retry(command: ReleaseCommand, retryUntil: number, isDetached: boolean): Promise<boolean> {
+  async #retry(command: ReleaseCommand, retryUntil: number, isDetached: boolean): Promise<void> {
     const { clock, runtime } = this.#timing
     const isHolder = isDetached || command.ref.fencingToken !== undefined
     // Cancellations pile up while a shard hangs, and must not keep new callers of other names out.
@@ -170,11 +152,10 @@ export class Releaser {
       )
       try {
         await this.#dispatcher.send(command, options)
-        return true
+        return
       } catch (error) {
         if (isPermanentError(error, true)) break
       }
     }
-    return false
   }
 }

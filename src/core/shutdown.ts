@@ -36,7 +36,7 @@ export class Shutdown {
   readonly #closables = new LinkedList<Closable>()
   readonly #leases = new LinkedList<LeaseHandle>()
   readonly #sectionEndListeners = new Set<() => void>()
-  readonly #delays = new Set<Promise<void>>()
+  readonly #extensions = new Set<Promise<unknown>>()
   readonly #cleanUps: (() => Promise<void>)[] = []
   #removeExitListener: (() => void) | undefined
   /** How many of `#leases` are in a critical section. */
@@ -104,10 +104,13 @@ export class Shutdown {
     return this.#notifySectionEnded
   }
 
-  /** Keeps the connection open until `work` has resolved. */
-  delayDisconnect(work: Promise<void>): void {
-    this.#delays.add(work)
-    void work.then(() => this.#delays.delete(work))
+  /**
+   * Makes `close` wait for `work` even after the grace period. It is meant for a critical section
+   * that only waits for the server, and must resolve when the section's lease ends at the latest.
+   */
+  extendGracePeriod(work: Promise<unknown>): void {
+    this.#extensions.add(work)
+    void work.then(() => this.#extensions.delete(work))
   }
 
   /** Runs `cleanUp` as the last step of `close`. */
@@ -171,10 +174,10 @@ export class Shutdown {
   async #finish(): Promise<void> {
     const { isBackendLocal } = this.#options
     await (this.#draining ?? this.#waitForCriticalSections([]))
+    // A local backend is never unreachable, but its disk may be full for hours.
+    if (!isBackendLocal && this.#extensions.size > 0) await Promise.all(this.#extensions)
     for (const lease of this.#leases) if (lease.isInCriticalSection) this.#abandon(lease)
     await this.#releaser.waitUntilIdle()
-    // A local backend is never unreachable, but its disk may be full for hours.
-    if (!isBackendLocal) await Promise.all(this.#delays)
     this.#stopWatchingExit()
     this.#isDisconnected = true
     await this.#options.disconnect(this.#draining !== undefined)

@@ -7,7 +7,6 @@
 import { readAncestorPids } from '../runtime/ancestors.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import { getEnclosingLocks } from '../primitives/lock-context.ts'
-import { LockHeldError } from '../errors.ts'
 import type { LeaseHandle } from '../core/lease.ts'
 import type { Participant } from '../core/owner-info.ts'
 import { inspectQueue } from '../admin/inspect.ts'
@@ -87,40 +86,16 @@ export async function findDeadlock(
   }
 }
 
-/**
- * Returns an error if a job's lock is held by its enclosing code or by an ancestor process.
- *
- * Such a job must fail instead of being skipped. If `holdfast run report --every 1d` starts a
- * program that skips `once('report')` and exits with 0, the job counts as done without ever
- * running.
- */
-export async function findJobSelfConflictError(
-  name: string,
-  readHolders: () => Promise<readonly Participant[] | undefined>,
-): Promise<LockHeldError | undefined> {
+/** Whether the holder of a lock is the caller's enclosing code, or an ancestor of this process. */
+export function isHeldByEnclosingCode(name: string, holder: Participant): boolean {
   const enclosingLocks = [
     PARENT_PROCESS_LOCK,
     ...getEnclosingLocks().flatMap(({ lease }) => lease.parts),
   ]
-  const fencingTokens = enclosingLocks.flatMap((each) =>
-    each?.name === name ? String(each.fencingToken) : [],
+  const isEnclosing = enclosingLocks.some(
+    (each) => each?.name === name && String(each.fencingToken) === String(holder.fencingToken),
   )
-  // If the lock's holders cannot be read, report no conflict, so that the job is skipped like any
-  // job whose lock is busy.
-  const holders = await readHolders().catch(() => undefined)
-  const holder = holders?.find(
-    (each) =>
-      !each.retained &&
-      (fencingTokens.includes(String(each.fencingToken)) || isHeldByAncestorProcess(each)),
-  )
-  return (
-    holder &&
-    new LockHeldError(
-      name,
-      String(holder.owner),
-      'This job runs under that lock. Acquire the lock only once.',
-    )
-  )
+  return !holder.retained && (isEnclosing || isHeldByAncestorProcess(holder))
 }
 
 /** Whether a holder is an ancestor process that already held the lock when this one started. */

@@ -16,7 +16,6 @@ import type { Acquisition } from '../core/acquisition.ts'
 import {
   PARENT_PROCESS_LOCK,
   formatExpiryHint,
-  isCompletedJob,
   isDetachedOwner,
   isForeignOwner,
   describeOverdueHolder,
@@ -150,7 +149,6 @@ function formatExpiryLine({ backend }: Client, [holder]: readonly Participant[])
 function formatHolders([holder, ...others]: readonly Participant[]): string {
   if (!holder) return ''
   const [owner, remaining] = [String(holder.owner), formatElapsed(holder.remainingMs)]
-  if (isCompletedJob(holder)) return `; done by ${owner}, and due again in ${remaining}`
   if (isForeignOwner(holder.owner)) return `; held by ${owner}`
   const otherHolders = others.length > 0 ? ` and ${others.length} more` : ''
   const lease = isDetachedOwner(holder.owner) ? 'detached, expires in' : 'lease'

@@ -16,17 +16,20 @@ import type { OwnerInfo } from '../core/owner-info.ts'
  * Acquires a lock, and records the innermost enclosing lock as its parent.
  *
  * @param acquired - The leases that a multi-lock has acquired so far.
+ * @param extraMetadata - Fields that a primitive adds to the owner metadata.
  */
 export function acquireWithEnclosingLocks(
   client: Client,
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[] = [],
+  extraMetadata?: object,
 ): Promise<LeaseHandle> {
   const frames = getEnclosingLocks()
   const enclosingLeases = getEnclosingLeases(client, frames)
   throwIfEnclosingLeaseLost(enclosingLeases, request)
   const innermost = acquired.at(-1) ?? enclosingLeases.find(({ loss }) => !loss)?.parts.at(-1)
-  const metadata = createOwnerMetadata(request, innermost)
+  const ownerMetadata = createOwnerMetadata(request, innermost)
+  const metadata = extraMetadata ? { ...ownerMetadata, ...extraMetadata } : ownerMetadata
   const { name, kind } = request
   const caller =
     acquired.length === 0 && frames.length === 0 && !metadata

@@ -6,7 +6,7 @@ import { instrument } from '../../src/adapters/prometheus.ts'
 import { channels } from '../../src/core/events.ts'
 import type { DetachedLease, HoldfastEvents, Lease } from '../../src/index.ts'
 import { BackendError, connect } from '../../src/index.ts'
-import { getClient } from '../../src/locks.ts'
+import { getDependencies } from '../../src/locks.ts'
 import { executeSingle, handling } from '../helpers/commands.ts'
 import type { Plan } from '../helpers/faults.ts'
 import { faulty } from '../helpers/faults.ts'
@@ -200,7 +200,7 @@ test('a signal does not leave the cancellation to the process exit on a local ba
   const locks = connect(Object.assign(slow, { isLocal: true }), { runtime })
   const acquisition = outcomeOf(locks.acquire('a', MINUTE))
   await time.advance(50)
-  void getClient(locks).shutdown.drain()
+  void getDependencies(locks).client.shutdown.drain()
   await time.advance(1000)
   expect(acquisition.error).toMatchObject({ code: 'CLOSED' })
   expect(await isFree('a')).toBe(true)

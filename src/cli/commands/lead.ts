@@ -42,9 +42,9 @@ export const lead: CliCommand = defineCommand({
     try {
       for (;;) {
         const startedAt = realRuntime.monotonicMs()
-        const status = await runUnderLock(task, () =>
-          election.acquire({ wait: Infinity, signal: signalHandler.abortSignal }),
-        ).catch((error: unknown) => logTransientErrorOrThrow(task, error))
+        const status = await runUnderLock(task, async () => ({
+          lease: await election.acquire({ wait: Infinity, signal: signalHandler.abortSignal }),
+        })).catch((error: unknown) => logTransientErrorOrThrow(task, error))
         if (signalHandler.terminationSignal) return status
         const cause = 'code' in status ? status.code : status.signal
         logDebug(`"${stripControlChars(task.lockName)}": the term ended (${cause})`)

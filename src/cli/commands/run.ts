@@ -1,5 +1,8 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
-import { findJobSelfConflictError } from '../../observability/deadlock-detector.ts'
+import { getDependencies } from '../../locks.ts'
+import { JobCoordinator } from '../../primitives/job.ts'
+import { logInfo } from '../output.ts'
+import type { Grant } from '../supervisor/run-command.ts'
 import { stripControlChars } from '../../util/format.ts'
 import type { Lease } from '../../core/lease.ts'
 import type { LockStatus } from '../../locks.ts'
@@ -7,7 +10,7 @@ import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
-import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
+import { ExitError, usageError } from '../exit.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
 import { CHILD_ENV_HELP_TEXT, TASK_OPTIONS, createTaskAndOpenClient } from '../supervisor/task.ts'
 import { WAIT_OPTIONS, createConflictError, parseWaitPolicy } from '../wait-options.ts'
@@ -79,21 +82,23 @@ export const run: CliCommand = defineCommand({
         options,
       )
     }
+    const claimJob = async (every: number): Promise<Grant> => {
+      const job = new JobCoordinator(getDependencies(locks), lockName, { every }, (message) =>
+        logInfo(stripControlChars(message)),
+      )
+      const claim = await job.claim(signalHandler.abortSignal)
+      if (claim.status !== 'claimed') throw new ExitError(policy.conflictCode, '')
+      return { lease: claim.lease, claim }
+    }
     try {
       // A non-blocking attempt prints no progress messages, even if it is slow.
-      return await runUnderLock(
-        { ...task, jobPeriodMs: everyMs, isQuiet: task.isQuiet || waitMs === 0 },
-        acquire,
+      return await runUnderLock({ ...task, isQuiet: task.isQuiet || waitMs === 0 }, async () =>
+        isJob ? claimJob(everyMs) : { lease: await acquire() },
       )
     } catch (error) {
       if (!isLockBusyError(error)) throw error
       const inspect = (): Promise<LockStatus | undefined> =>
         locks.inspect(lockName, { kind: permits ? 'semaphore' : 'lock' })
-      const selfDeadlock = isJob
-        ? await findJobSelfConflictError(lockName, async () => (await inspect())?.holders)
-        : undefined
-      if (selfDeadlock)
-        throw new ExitError(EXIT_CODE.lockHeld, stripControlChars(selfDeadlock.message))
       throw await createConflictError(lockName, policy, inspect)
     } finally {
       await closeClient(locks, signalHandler)

@@ -5,8 +5,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HoldfastEvents } from '../../core/events.ts'
-import { getClient } from '../../locks.ts'
-import { beginJobRun } from '../../primitives/job-run.ts'
+import type { JobClaim } from '../../primitives/job.ts'
 import type { LeaseHandle, Lease } from '../../core/lease.ts'
 import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
@@ -29,6 +28,12 @@ const TREE_EXIT_POLL_MS = 20
 /** The delay before reporting processes that outlive the command. Most exit sooner. */
 const DESCENDANT_NOTICE_DELAY_MS = 2000
 
+/** The lease under which a command runs. `claim` is set if the command is a job. */
+export interface Grant {
+  readonly lease: Lease
+  readonly claim?: JobClaim
+}
+
 /**
  * Acquires the lock, runs the command, and releases the lock.
  *
@@ -37,14 +42,15 @@ const DESCENDANT_NOTICE_DELAY_MS = 2000
  *   lost later, and 126 or 127 if the command could not be spawned.
  * @throws Any error from `acquire`.
  */
-export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): Promise<ExitStatus> {
+export async function runUnderLock(task: Task, acquire: () => Promise<Grant>): Promise<ExitStatus> {
   const { lockName, backend, signalHandler, isQuiet } = task
   const stopProgress = isQuiet ? () => {} : startWaitProgressReporter()
   const waitOutRecentPause = startPauseDetector()
   const watchdog = new WatchdogClient(backend)
   let lease: LeaseHandle | undefined
   try {
-    lease = (await acquire().finally(stopProgress)) as LeaseHandle
+    const grant = await acquire().finally(stopProgress)
+    lease = grant.lease as LeaseHandle
     const { fencingToken, mode, waitedMs, remainingMs } = lease
     const event = {
       type: 'lock.acquired',
@@ -59,7 +65,7 @@ export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): P
       event,
     )
     await waitOutRecentPause()
-    return await superviseCommand(task, lease, watchdog)
+    return await superviseCommand(task, lease, grant.claim, watchdog)
   } catch (error) {
     if (signalHandler.abortSignal.aborted && error === signalHandler.abortSignal.reason)
       return { signal: error as NodeJS.Signals }
@@ -77,12 +83,11 @@ export async function runUnderLock(task: Task, acquire: () => Promise<Lease>): P
 async function superviseCommand(
   task: Task,
   lease: LeaseHandle,
+  claim: JobClaim | undefined,
   watchdog: WatchdogClient,
 ): Promise<ExitStatus> {
   const { lockName, stopSignal, signalHandler, ttlMs } = task
   const eventFields = { name: lockName, fencingToken: String(lease.fencingToken) }
-  const jobRun =
-    task.jobPeriodMs === undefined ? undefined : beginJobRun(getClient(task.locks), lease)
   let hasSentSignal = false
   /** The error of the last failed renewal, formatted as a suffix for log messages. */
   let renewErrorSuffix = ''
@@ -195,8 +200,10 @@ async function superviseCommand(
     killTimer.stop()
     // A signal after the command exited has interrupted its descendants, so the job is incomplete.
     const isSuccess = 'code' in status && status.code === 0 && getSentSignal() === signalBeforeExit
-    if (isSuccess && task.jobPeriodMs !== undefined) jobRun?.succeed(task.jobPeriodMs)
-    else if (task.jobPeriodMs !== undefined) {
+    if (claim && isSuccess) {
+      const problem = await signalHandler.enterCleanupAndAwait(claim.recordSuccess())
+      if (problem) logInfo(stripControlChars(problem))
+    } else if (claim) {
       const cause = 'code' in status ? `exit code ${status.code}` : status.signal
       logInfo(
         `"${stripControlChars(lockName)}" is not done (${cause}), so the next call runs it again`,

@@ -46,8 +46,6 @@ export interface Task extends CliClient {
   readonly inheritedFds: readonly number[]
   readonly isQuiet: boolean
   readonly signalHandler: SignalHandler
-  /** The period of the job, if the command runs with `--every`. */
-  readonly jobPeriodMs?: number | undefined
 }
 
 /**
