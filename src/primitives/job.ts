@@ -22,7 +22,7 @@ import type { LeaseOptions, ResolvedOptions } from '../core/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/options.ts'
 import type { OwnerInfo, Participant } from '../core/owner-info.ts'
 import { decodeOwnerInfo } from '../core/owner-info.ts'
-import { ClockSkewError, LeaseLostError, LockHeldError } from '../errors.ts'
+import { ClockSkewError, LeaseLostError, LockHeldError, UnavailableError } from '../errors.ts'
 import { isHeldByEnclosingCode } from '../observability/deadlock-detector.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import type { Calendar, Period, PeriodLength } from '../util/calendar.ts'
@@ -76,7 +76,8 @@ export interface JobOptions extends LeaseOptions {
   readonly timeZone?: string | undefined
   /**
    * How long a call waits for a run in progress, in order to take over if that run fails or belongs
-   * to an earlier period. Numbers are milliseconds. The `wait` of `connect()` does not apply.
+   * to an earlier period. It also covers server outages. Numbers are milliseconds. The `wait` of
+   * `connect()` does not apply.
    *
    * @defaultValue `0`
    */
@@ -297,6 +298,13 @@ function describeInterruption(name: string, cause: string): string {
   return `"${name}" was interrupted, because ${cause}; the next call runs it again.`
 }
 
+/** When a call stops waiting for the lock or the server. */
+interface WaitLimit {
+  /** A reading of the timeout clock. */
+  readonly deadline: number
+  readonly signal: AbortSignal | undefined
+}
+
 /** What a caller has learned from one read of a job's records. */
 interface PeriodCheck {
   readonly period: Period
@@ -346,13 +354,16 @@ export class JobCoordinator {
   }
 
   async #claimOrSkip(signal: AbortSignal | undefined): Promise<JobClaim | JobSkip> {
-    let check = await this.#checkPeriod()
-    for (let { waitMs } = this.#request; !check.skip; waitMs = 0) {
+    const { timeouts } = this.#client.timing
+    const limit = { signal, deadline: timeouts.now() + this.#request.waitMs }
+    let check = await this.#checkPeriod(limit)
+    while (!check.skip) {
+      const waitMs = Math.max(0, limit.deadline - timeouts.now())
       const lease = await this.#acquire({ ...this.#request, waitMs, signal }, check.period)
-      if (lease) return this.#claimUnderLock(lease)
+      if (lease) return this.#claimUnderLock(lease, limit)
       // Read the holder first. If its run ends in between, the second read finds the record.
       const holder = await readHolder(this.#client, this.#request.name, this.#request.queueName)
-      check = await this.#checkPeriod()
+      check = await this.#checkPeriod(limit)
       if (holder && !check.skip) return this.#skipBehind(holder, check.period)
     }
     return check.skip
@@ -369,8 +380,8 @@ export class JobCoordinator {
     }
   }
 
-  async #claimUnderLock(lease: LeaseHandle): Promise<JobClaim | JobSkip> {
-    const { period, records, skip } = await this.#checkPeriod().catch((error: unknown) => {
+  async #claimUnderLock(lease: LeaseHandle, limit: WaitLimit): Promise<JobClaim | JobSkip> {
+    const { period, records, skip } = await this.#checkPeriod(limit).catch((error: unknown) => {
       void lease.release()
       throw error
     })
@@ -414,9 +425,9 @@ export class JobCoordinator {
   }
 
   /** @throws `ClockSkewError` if the last success would suppress later periods too. */
-  async #checkPeriod(): Promise<PeriodCheck> {
+  async #checkPeriod(limit: WaitLimit): Promise<PeriodCheck> {
     const { name } = this.#request
-    const records = parseRecords(await inspectQueue(this.#client, name, this.#recordQueue))
+    const records = await this.#readRecords(limit)
     const period = this.#getCurrentPeriod()
     const last = records.at(-1)
     if (!last || last.startedAt < period.start) {
@@ -438,6 +449,26 @@ export class JobCoordinator {
   }
 
   // Records
+
+  /** Retries during an outage until `wait` ends, as an acquisition does. */
+  async #readRecords({ deadline, signal }: WaitLimit): Promise<JobSuccess[]> {
+    const { backend, timing } = this.#client
+    const { name } = this.#request
+    for (let retryCount = 0; ; retryCount += 1) {
+      signal?.throwIfAborted()
+      try {
+        return parseRecords(await inspectQueue(this.#client, name, this.#recordQueue))
+      } catch (cause) {
+        if (getErrorCode(cause) !== 'UNAVAILABLE') throw cause
+        const remainingMs = deadline - timing.timeouts.now()
+        if (remainingMs <= 0 && cause instanceof UnavailableError) throw cause
+        const message = `"${name}": the server (${backend.kind}) cannot be reached: ${getErrorMessage(cause)}`
+        if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
+        const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
+        await timing.sleep(Math.min(backoffMs, remainingMs))
+      }
+    }
+  }
 
   /** Returns a message if the server has not confirmed the record before the lease ended. */
   async #writeRecord(

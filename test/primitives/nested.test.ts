@@ -140,3 +140,14 @@ test('a listener does not run under the lock of the code that causes the event',
   })
   expect(seen).toEqual([undefined])
 })
+
+test('current is the innermost lease around the running code', async () => {
+  const { locks, other } = world()
+  expect(locks.current()).toBeUndefined()
+  await locks.run('a', async (outer) => {
+    expect(locks.current()).toBe(outer)
+    expect(other.locks.current()).toBeUndefined()
+    await locks.run('b', async (inner) => expect(locks.current()).toBe(inner))
+    expect(locks.current()).toBe(outer)
+  })
+})

@@ -22,15 +22,19 @@ function replicas(count: number): {
   }
 }
 
-/** The next run may follow at once. */
-const SOON = { every: 1 }
+const HOURLY = { every: '1h' } as const
+
+/** Returns the callback detached from its job, as a scheduler receives it. */
+function createTick(locks: Locks, ...definition: Parameters<Locks['job']>): () => Promise<void> {
+  return locks.job(...definition).tick
+}
 
 test('a server that is away costs a turn and brings a warning, and no rejection', async () => {
   const { time, warned } = replicas(0)
   const locks = connect(faulty(memoryBackend(), 'broken', time.runtime()), {
     runtime: time.runtime(),
   })
-  const job = locks.wrap('report', { every: '1h' }, () => 'ran')
+  const job = createTick(locks, 'report', { every: '1h' }, () => 'ran')
   expect(await time.runUntilSettled(job())).toBeUndefined()
   expect(warned).toEqual([
     expect.stringContaining('HOLDFAST_JOB_SKIPPED: "report" was skipped: the server ('),
@@ -40,19 +44,19 @@ test('a server that is away costs a turn and brings a warning, and no rejection'
 test('a lease that was lost brings a warning, and no rejection; what the function throws is rejected with', async () => {
   const { all, warned } = replicas(2)
   const [locks, operator] = all as [Locks, Locks]
-  const evicted = locks.wrap('report', SOON, (lease) =>
+  const evicted = createTick(locks, 'report', HOURLY, ({ lease }) =>
     operator.forceRelease('report', lease.fencingToken),
   )
   expect(await evicted()).toBeUndefined()
   expect(warned).toEqual([expect.stringContaining('HOLDFAST_LEASE_LOST: the lease on "report"')])
-  const failing = locks.wrap('report', SOON, () => Promise.reject(new Error('no paper')))
+  const failing = createTick(locks, 'report', HOURLY, () => Promise.reject(new Error('no paper')))
   await expect(failing()).rejects.toThrow('no paper')
 })
 
 test('a lost lease brings one warning, also if the function throws a text', async () => {
   const { all, warned } = replicas(2)
   const [locks, operator] = all as [Locks, Locks]
-  const job = locks.wrap('report', SOON, async ({ signal, fencingToken }) => {
+  const job = createTick(locks, 'report', HOURLY, async ({ signal, lease: { fencingToken } }) => {
     await operator.forceRelease('report', fencingToken)
     while (!signal.aborted) await new Promise(setImmediate)
     throw 'no paper'
@@ -64,25 +68,20 @@ test('a lost lease brings one warning, also if the function throws a text', asyn
 test('an error of the function is not taken for an answer to its signal', async () => {
   const { time, all, warned } = replicas(2)
   const [locks, operator] = all as [Locks, Locks]
-  const job = locks.wrap(
-    'report',
-    SOON,
-    async ({ signal, fencingToken }, stop: (fencingToken: bigint) => Promise<unknown>) => {
-      const told = new Promise((resolve) => {
-        signal.addEventListener('abort', resolve)
-      })
-      void stop(fencingToken)
-      await told
-      throw new Error('the money was taken, and the order could not be saved')
-    },
-  )
-  await expect(
-    time.runUntilSettled(job((fencingToken) => operator.forceRelease('report', fencingToken))),
-  ).rejects.toThrow('the money was taken')
+  let stop = (fencingToken: bigint): Promise<unknown> =>
+    operator.forceRelease('report', fencingToken)
+  const job = createTick(locks, 'report', HOURLY, async ({ signal, lease: { fencingToken } }) => {
+    const told = new Promise((resolve) => {
+      signal.addEventListener('abort', resolve)
+    })
+    void stop(fencingToken)
+    await told
+    throw new Error('the money was taken, and the order could not be saved')
+  })
+  await expect(time.runUntilSettled(job())).rejects.toThrow('the money was taken')
   expect(warned).toEqual([expect.stringContaining('HOLDFAST_LEASE_LOST')])
-  await expect(time.runUntilSettled(job(() => locks.close()))).rejects.toThrow(
-    'the money was taken',
-  )
+  stop = () => locks.close()
+  await expect(time.runUntilSettled(job())).rejects.toThrow('the money was taken')
 })
 
 /** What clients throw when their signal aborts. */
@@ -97,24 +96,19 @@ const stops: readonly (readonly [string, (reason: Error) => Error])[] = [
 test.each(stops)('a function that was told to stop may throw %s', async (_, errorOf) => {
   const { time, all, warned } = replicas(2)
   const [locks, operator] = all as [Locks, Locks]
-  const job = locks.wrap(
-    'report',
-    SOON,
-    async ({ signal, fencingToken }, stop: (fencingToken: bigint) => Promise<unknown>) => {
-      const stopped = new Promise((_, reject) => {
-        signal.addEventListener('abort', () => reject(errorOf(signal.reason as Error)))
-      })
-      void stop(fencingToken)
-      await stopped
-    },
-  )
-  expect(
-    await time.runUntilSettled(
-      job((fencingToken) => operator.forceRelease('report', fencingToken)),
-    ),
-  ).toBeUndefined()
+  let stop = (fencingToken: bigint): Promise<unknown> =>
+    operator.forceRelease('report', fencingToken)
+  const job = createTick(locks, 'report', HOURLY, async ({ signal, lease: { fencingToken } }) => {
+    const stopped = new Promise((_, reject) => {
+      signal.addEventListener('abort', () => reject(errorOf(signal.reason as Error)))
+    })
+    void stop(fencingToken)
+    await stopped
+  })
+  expect(await time.runUntilSettled(job())).toBeUndefined()
   expect(warned).toEqual([expect.stringContaining('HOLDFAST_LEASE_LOST: the lease on "report"')])
-  expect(await time.runUntilSettled(job(() => locks.close()))).toBeUndefined()
+  stop = () => locks.close()
+  expect(await time.runUntilSettled(job())).toBeUndefined()
   expect(warned.slice(1)).toEqual([
     'HOLDFAST_JOB_INTERRUPTED: "report" was interrupted, because the client was closed; the next call runs it again.',
   ])
@@ -125,7 +119,7 @@ test('an error that is its own cause reaches the caller', async () => {
   const [locks] = all as [Locks]
   const circle = new Error('a circle')
   circle.cause = circle
-  const job = locks.wrap('report', SOON, async () => {
+  const job = createTick(locks, 'report', HOURLY, async () => {
     void locks.close()
     throw circle
   })
@@ -134,21 +128,10 @@ test('an error that is its own cause reaches the caller', async () => {
 
 test('a mistake in the options is an error at once', () => {
   const [locks] = replicas(1).all as [Locks]
-  expect(() => locks.wrap('report', { every: 'often' as '1s' }, () => {})).toThrow('every')
-  expect(() => locks.wrap('report', { ...SOON, waits: 0 } as never, () => {})).toThrow(
+  expect(() => createTick(locks, 'report', { every: 'often' as '1s' }, () => {})).toThrow('every')
+  expect(() => createTick(locks, 'report', { ...HOURLY, waits: 0 } as never, () => {})).toThrow(
     "unknown option 'waits'",
   )
-  expect(() => locks.wrap('', SOON, () => {})).toThrow('a name is empty')
-  expect(() => locks.wrap('report', SOON, 'report' as never)).toThrow('needs a function')
-})
-
-test('current is the innermost lease around the running code', async () => {
-  const [locks, others] = replicas(2).all as [Locks, Locks]
-  expect(locks.current()).toBeUndefined()
-  await locks.run('a', async (outer) => {
-    expect(locks.current()).toBe(outer)
-    expect(others.current()).toBeUndefined()
-    await locks.run('b', async (inner) => expect(locks.current()).toBe(inner))
-    expect(locks.current()).toBe(outer)
-  })
+  expect(() => createTick(locks, '', HOURLY, () => {})).toThrow('a name is empty')
+  expect(() => createTick(locks, 'report', HOURLY, 'report' as never)).toThrow('needs a function')
 })

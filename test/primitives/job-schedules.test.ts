@@ -1,0 +1,214 @@
+/** How often a job runs under realistic schedules, clocks and failures, in simulated time. */
+import { expect, test } from 'vitest'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { JobOptions } from '../../src/index.ts'
+import { simulatedTime } from '../../src/testing/simulated.ts'
+import { warnings } from '../core/helpers.ts'
+import { connect } from '../helpers/connect.ts'
+
+const MINUTE = 60_000
+const HOUR = 60 * MINUTE
+const DAY = 24 * HOUR
+const EPOCH = Date.UTC(2026, 0, 1)
+
+interface Call {
+  /** When the replica calls, in Unix milliseconds of true time. */
+  readonly at: number
+  readonly replica: number
+  readonly options: JobOptions
+}
+
+interface Conditions {
+  /** How far the clock of each replica is ahead, from a given true time on. */
+  readonly getSkewMs?: (call: Call) => number
+  /** How long the nth run takes, counted from 0. */
+  readonly getDurationMs?: (run: number) => number
+  readonly fails?: (run: number) => boolean
+}
+
+/**
+ * Makes the calls on three replicas, and asserts that no runs overlap and no period succeeds twice.
+ *
+ * @returns The start of the period of each success.
+ */
+async function simulate(calls: readonly Call[], conditions: Conditions = {}): Promise<string[]> {
+  warnings()
+  const { getSkewMs = () => 0, getDurationMs = () => 1000, fails = () => false } = conditions
+  const time = simulatedTime()
+  const backend = memoryBackend({ clocks: time.runtime() })
+  const replicas = [0, 1, 2].map(() => {
+    const runtime = time.runtime()
+    return { runtime, locks: connect(backend, { runtime }), skewMs: 0 }
+  })
+  const successes: string[] = []
+  const errors: unknown[] = []
+  let [runCount, activeCount, peakCount] = [0, 0, 0]
+  for (const call of calls.toSorted((a, b) => a.at - b.at)) {
+    await time.advance(call.at - EPOCH - time.now)
+    const replica = replicas[call.replica]!
+    replica.runtime.shiftWallClock(getSkewMs(call) - replica.skewMs)
+    replica.skewMs = getSkewMs(call)
+    const job = replica.locks.job('report', call.options, async ({ period }) => {
+      const run = runCount++
+      peakCount = Math.max(peakCount, (activeCount += 1))
+      await new Promise<void>((resolve) => replica.runtime.after(getDurationMs(run), resolve))
+      activeCount -= 1
+      if (fails(run)) throw new Error('planned failure')
+      successes.push(period.start.toISOString())
+    })
+    job.run().catch((error: Error) => error.message === 'planned failure' || errors.push(error))
+  }
+  await time.advance(3 * HOUR)
+  expect(errors).toEqual([])
+  expect(peakCount).toBe(1)
+  expect(successes).toEqual([...new Set(successes)].sort())
+  return successes
+}
+
+function range(count: number): number[] {
+  return Array.from({ length: count }, (_, index) => index)
+}
+
+/** Returns `count` calls of each replica, at the times that `getAt` gives. */
+function schedule(
+  count: number,
+  getAt: (index: number, replica: number) => number,
+  options: JobOptions = { every: '1h' },
+): Call[] {
+  return range(count).flatMap((index) =>
+    range(3).map((replica) => ({ at: getAt(index, replica), replica, options })),
+  )
+}
+
+/** Returns the instants at which the clocks of a time zone show `hour:minute`, one per day. */
+function findLocalTimes(timeZone: string, time: string, from: string, dayCount: number): number[] {
+  const format = new Intl.DateTimeFormat('en-GB', { timeZone, timeStyle: 'short' })
+  return range(48 * dayCount)
+    .map((index) => Date.parse(from) + index * 30 * MINUTE)
+    .filter((at) => format.format(at) === time)
+}
+
+const atHour = (index: number): number => EPOCH + (index + 1) * HOUR
+const skewedByAMinute = { getSkewMs: ({ replica }: Call) => (replica - 1) * MINUTE }
+
+test('calls at the boundary, up to 15 ms early, run every period', async () => {
+  const calls = schedule(48, (index, replica) => atHour(index) - ((index * 7 + replica * 5) % 16))
+  expect(await simulate(calls)).toEqual(range(48).map((index) => new Date(atHour(index)).toJSON()))
+})
+
+test('calls every minute, with clocks that are a minute apart, run every period once', async () => {
+  const calls = schedule(48 * 60 - 4, (index) => EPOCH + (index + 2) * MINUTE)
+  expect(await simulate(calls, skewedByAMinute)).toHaveLength(48)
+})
+
+test('staggered replicas run every period once', async () => {
+  const calls = schedule(48, (index, replica) => atHour(index) + (3 + 19 * replica) * MINUTE)
+  expect(await simulate(calls)).toHaveLength(48)
+})
+
+test('replicas that call at 03:00 in three time zones run every day once', async () => {
+  const hoursInUtc = [2, 8, 18]
+  const getAt = (day: number, replica: number): number =>
+    EPOCH + day * DAY + hoursInUtc[replica]! * HOUR
+  expect(await simulate(schedule(30, getAt, { every: '1d' }))).toHaveLength(30)
+})
+
+test('a shorter period applies at once', async () => {
+  const daily = schedule(3, (day) => EPOCH + day * DAY + MINUTE, { every: '1d' })
+  const hourly = schedule(12, (index) => atHour(index) + 2 * DAY + MINUTE)
+  expect(await simulate([...daily, ...hourly])).toHaveLength(15)
+})
+
+test('a longer period counts the success of a shorter one within it', async () => {
+  const hourly = schedule(3, atHour)
+  const daily = schedule(3, (day) => EPOCH + day * DAY + 12 * HOUR, { every: '1d' })
+  expect(await simulate([...hourly, ...daily])).toHaveLength(5)
+})
+
+test.for([
+  [0, 11],
+  ['30m', 12],
+] as const)('a run outlasts its period: with wait %s, %i of 12 run', async ([wait, count]) => {
+  const getDurationMs = (run: number): number => (run === 4 ? 70 * MINUTE : 1000)
+  const calls = schedule(12, atHour, { every: '1h', wait })
+  expect(await simulate(calls, { getDurationMs })).toHaveLength(count)
+})
+
+test.for([
+  [0, 8],
+  ['30m', 12],
+] as const)('every third run fails: with wait %s, %i of 12 succeed', async ([wait, count]) => {
+  const calls = schedule(12, atHour, { every: '1h', wait })
+  expect(await simulate(calls, { fails: (run) => run % 3 === 2 })).toHaveLength(count)
+})
+
+test.for([
+  ['UTC', 364],
+  ['America/New_York', 365],
+] as const)('daily at 19:30 in New York, with days in %s, runs %i times', async ([zone, count]) => {
+  const times = findLocalTimes('America/New_York', '19:30', '2026-01-01T05:00Z', 365)
+  const calls = schedule(365, (day) => times[day]!, { every: '1d', timeZone: zone })
+  expect(await simulate(calls)).toHaveLength(count)
+})
+
+test('an external trigger with clocks a minute off needs to fire two minutes late', async () => {
+  // Each trigger reaches one replica, whose clock is between 60 s behind and 60 s ahead.
+  const getSkewMs = ({ at }: Call): number => ((Math.floor(at / HOUR) * 7919) % 121) * 1000 - MINUTE
+  const countRuns = async (delayMs: number): Promise<number> => {
+    const calls = range(200).map((index) => ({
+      at: atHour(index) + delayMs,
+      replica: index % 3,
+      options: { every: '1h' } as const,
+    }))
+    return (await simulate(calls, { getSkewMs })).length
+  }
+  expect(await countRuns(0)).toBeLessThan(200)
+  expect(await countRuns(2 * MINUTE)).toBe(200)
+})
+
+test.for<[what: string, timeZone: string, from: string, starts: string[]]>([
+  [
+    'the start of summer time',
+    'Europe/Berlin',
+    '2026-03-28T12:00Z',
+    ['2026-03-27T23:00Z', '2026-03-28T23:00Z', '2026-03-29T22:00Z', '2026-03-30T22:00Z'],
+  ],
+  [
+    'the end of summer time',
+    'Europe/Berlin',
+    '2026-10-24T12:00Z',
+    ['2026-10-23T22:00Z', '2026-10-24T22:00Z', '2026-10-25T23:00Z', '2026-10-26T23:00Z'],
+  ],
+  [
+    'a leap day',
+    'UTC',
+    '2028-02-27T12:00Z',
+    ['2028-02-27T00:00Z', '2028-02-28T00:00Z', '2028-02-29T00:00Z', '2028-03-01T00:00Z'],
+  ],
+])('a daily job runs once on each day around %s', async ([, timeZone, from, starts]) => {
+  const getAt = (index: number): number => Date.parse(from) + index * 10 * MINUTE
+  const calls = schedule(3 * 144, getAt, { every: '1d', timeZone })
+  expect(await simulate(calls)).toEqual(starts.map((start) => new Date(start).toJSON()))
+})
+
+test.for<[what: string, minutes: number[], skewMs: number]>([
+  ['once a night', [0], 0],
+  ['every ten minutes between three and six', range(18).map((n) => 10 * n), 0],
+  ['the same, and one clock is an hour behind', range(18).map((n) => 10 * n), -HOUR],
+])('a nightly job succeeds once each night, called %s', async ([, minutes, skewMs]) => {
+  const nights = ['2026-03-15T12:00Z', '2026-10-10T12:00Z'].flatMap((from) =>
+    findLocalTimes('Europe/Berlin', '03:00', from, 30),
+  )
+  const getSkewMs = ({ replica }: Pick<Call, 'replica'>): number => (replica === 2 ? skewMs : 0)
+  const options = { every: '1d', timeZone: 'Europe/Berlin' } as const
+  const calls = minutes.flatMap((minute) =>
+    schedule(
+      nights.length,
+      (night, replica) => nights[night]! + minute * MINUTE - getSkewMs({ replica }),
+      options,
+    ),
+  )
+  // With frequent calls, most runs fail, so the success comes at a different time each night.
+  const fails = (run: number): boolean => minutes.length > 1 && run % 13 !== 0 && run % 17 !== 0
+  expect(await simulate(calls, { getSkewMs, fails })).toHaveLength(60)
+})
