@@ -1,7 +1,7 @@
 /**
- * For several machines that share the Redis server `redis://my-redis`. A scheduler starts the same
- * job on each of them, every ten minutes, and it is done once an hour. Only success counts: if a
- * run fails, the next one tries again.
+ * For several machines that share the Redis server `redis://my-redis`. A scheduler starts this
+ * program on each of them every ten minutes, and the job succeeds once per calendar day. If a run
+ * fails, the next call runs the job again.
  *
  * Put in the URL of your own server, and start this from the crontab of each machine.
  */
@@ -9,11 +9,14 @@ import { connect } from 'holdfast'
 
 const locks = connect('redis://my-redis', { handleSignals: true })
 
-const result = await locks.once('hourly-report', { every: '1h' }, async (lease) => {
-  console.log(`this replica runs it, with fencing token ${lease.fencingToken}`)
-  await makeReport(lease.signal)
+const schedule = { every: '1d', timeZone: 'Europe/Berlin' } as const
+const report = locks.job('daily-report', schedule, async ({ period, signal }) => {
+  console.log(`this replica runs the job for ${period.start.toISOString()}`)
+  await makeReport(signal)
 })
-if (!result.ran) console.log('another replica is running it, or it is done')
+
+const result = await report.run()
+if (result.status !== 'ran') console.log(`skipped: the job is ${result.status}`)
 
 await locks.close()
 

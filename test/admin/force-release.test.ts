@@ -26,10 +26,10 @@ const WAYS: [string, Kind, (locks: Locks, work: Work) => Promise<unknown>][] = [
   ['a semaphore', 'semaphore', (locks, work) => locks.semaphore('a', 1).run(work)],
   ['an election', 'election', (locks, work) => locks.election('a').run(work)],
 ]
-const ONCE: (typeof WAYS)[number] = [
-  'once',
+const JOB: (typeof WAYS)[number] = [
+  'a job',
   'lock',
-  (locks, work) => locks.once('a', { every: '1h' }, work),
+  (locks, work) => locks.job('a', { every: '1h' }, work).run(),
 ]
 
 test.each(WAYS)(
@@ -48,7 +48,7 @@ test.each(WAYS)(
   },
 )
 
-test.each([...WAYS, ONCE])(
+test.each([...WAYS, JOB])(
   '%s: a holder that is removed hears LEASE_LOST, and does not hold again',
   async (_, kind, take) => {
     const place = world()

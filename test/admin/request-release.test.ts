@@ -65,17 +65,13 @@ test('the next holder is not asked, also while the request stands', async () => 
   expect(next.state).toBe('held')
 })
 
-test('the name of a job that is done, and not due yet, is not called free', async () => {
+test('a retained lock is not reported as free', async () => {
   const { time, holder, operator } = scene()
-  void holder.once(
-    'report',
-    { every: '10m' },
-    (lease) => new Promise<void>((done) => lease.on('release-requested', () => done())),
-  )
-  await time.flush()
+  const lease = await holder.acquire('report', { ttl: '1h', margin: '9m', maxHold: '1s' })
+  lease.on('release-requested', () => {})
   const asked = outcomeOf(operator.requestRelease('report', { wait: '5m' }))
-  await time.advance(2000)
-  // It is not due for minutes, so there is nothing to wait for.
+  await time.advance(3000)
+  // The retention lasts for minutes, so there is nothing to wait for.
   expect(asked.value).toBe(false)
   expect(await time.runUntilSettled(operator.requestRelease('report'))).toBe(false)
 })

@@ -223,16 +223,18 @@ async function expectNoUnreplicatedSuccess(
     return backend
   }
   const topology = await start(track)
-  const [acquired, renewed, completed] = [
+  const [acquired, renewed, retained] = [
     createEntry('acquired'),
     createEntry('renewed'),
-    createEntry('completed'),
+    createEntry('retained'),
   ]
+  // This is how a job records its success.
+  const record = { ...createEntry('record'), weight: 1, blocking: false, detached: true } as const
   const cases = [
+    { held: createEntry('record-warm-up'), command: { op: 'acquire', request: record } },
     { held: createEntry('warm-up'), command: { op: 'acquire', request: acquired } },
     { held: renewed, command: { op: 'renew', ref: renewed, ttlMs: HOUR_MS } },
-    // This is how a job records that it is done.
-    { held: completed, command: { op: 'release', ref: completed, retainMs: HOUR_MS } },
+    { held: retained, command: { op: 'release', ref: retained, retainMs: HOUR_MS } },
   ].map(({ held, command }) => ({ held, command: command as Command, backend: open(topology.url) }))
   for (const { backend, held } of cases)
     await expect
@@ -272,10 +274,11 @@ async function expectNoUnreplicatedSuccess(
     .not.toBeNull()
   const inspect = async ({ name }: LockRequest) =>
     (await executeSingle(successor, { op: 'inspect', name }))?.holders[0]
-  // The new primary knows none of the three commands, so none of them may have been acknowledged.
+  // The new primary knows none of the commands, so none of them may have been acknowledged.
   expect(await inspect(acquired)).toBeUndefined()
+  expect(await inspect(record)).toBeUndefined()
   expect((await inspect(renewed))?.remainingMs).toBeLessThan(HOUR_MS / 2)
-  expect(await inspect(completed)).toMatchObject({ retained: false })
+  expect(await inspect(retained)).toMatchObject({ retained: false })
   expect(acknowledged).toEqual([])
 }
 

@@ -40,7 +40,7 @@ const CALLS: [what: string, call: Call][] = [
   ['election run', (locks, name, options) => locks.election(name).run(options, () => {})],
   ['observe', (locks, name, options) => locks.election(name).observe(options).next()],
   ['elect', (locks, name, options) => locks.elect(name, options).next()],
-  ['once', (locks, name, options) => locks.once(name, options, () => {})],
+  ['job', (locks, name, options) => locks.job(name, options, () => {})],
   ['inspect', (locks, name, options) => locks.inspect(name, options)],
   ['forceRelease', (locks, name, options) => locks.forceRelease(name, 1n, options)],
 ]
@@ -63,7 +63,7 @@ const names: [shown: string, name: unknown, message: string][] = [
 
 test.each(CALLS)('%s refuses what is no name, with the reason', async (what, call) => {
   const { locks } = world()
-  const options = what === 'once' ? { every: '1h' } : {}
+  const options = what === 'job' ? { every: '1h' } : {}
   for (const [shown, name, message] of names) {
     const given = (async () => call(locks, name as never, options as never))()
     await expect(given, shown).rejects.toThrow(message)
@@ -126,12 +126,11 @@ test('what never waits has no options about waiting', async () => {
   const tried = locks.tryAcquire('a', { wait: '5s' } as object)
   await expect(tried).rejects.toThrow("tryAcquire has no option 'wait'")
   await expect(tried).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
-  for (const option of [{ signal: undefined }, { wait: '1h' }]) {
-    const [key] = Object.keys(option)
-    await expect(locks.once('a', { every: '1h', ...option }, () => {})).rejects.toThrow(
-      `unknown option '${key}'`,
-    )
-  }
+})
+
+test('a job has no signal option', () => {
+  const options = { every: '1h', signal: undefined } as const
+  expect(() => world().locks.job('a', options, () => {})).toThrow("unknown option 'signal'")
 })
 
 test('calls that give an object throw at once', () => {
@@ -221,12 +220,10 @@ test('functions, values and fences are checked', async () => {
   const bad = { code: 'INVALID_ARGUMENT' }
   await expect(locks.run('a', {} as never)).rejects.toMatchObject(bad)
   await expect(locks.run('a', {}, undefined as never)).rejects.toThrow('run needs a function')
-  await expect(locks.once('a', { every: '1h' }, 5 as never)).rejects.toMatchObject(bad)
-  await expect(locks.once('a', { every: 0 }, () => {})).rejects.toThrow('every is 0')
-  await expect(locks.once('a', { every: '400d' }, () => {})).rejects.toThrow(
-    'the longest is a year',
-  )
-  await expect(locks.once('a', {} as never, () => {})).rejects.toThrow('every is undefined')
+  expect(() => locks.job('a', { every: '1h' }, 5 as never)).toThrow(expect.objectContaining(bad))
+  expect(() => locks.job('a', { every: 0 }, () => {})).toThrow('every is 0')
+  expect(() => locks.job('a', { every: '400d' }, () => {})).toThrow('cannot be aligned')
+  expect(() => locks.job('a', {} as never, () => {})).toThrow('every is undefined')
   await expect(locks.election('a').acquire({ label: 5 as never })).rejects.toThrow('label is 5')
   await expect(locks.forceRelease('a', 5 as never)).rejects.toThrow(
     'fencingToken is 5; pass a bigint',
@@ -302,7 +299,7 @@ test.each([undefined, '', ' ', '""'])(
     const uses = [
       locks.acquire('a'),
       locks.tryAcquire('a'),
-      locks.once('a', { every: '1h' }, () => {}),
+      locks.job('a', { every: '1h' }, () => {}).run(),
       locks.inspect('a'),
     ]
     for (const use of uses) await expect(use).rejects.toMatchObject({ code: 'INVALID_CONFIG' })

@@ -47,16 +47,17 @@ test.each([['a'], [['a', 'b']]])(
 )
 
 test('a job that was done while the server was away is not done again, though the locks were closed meanwhile', async () => {
-  const { time, locks, isFree } = world({
-    plan: (op) => (op === 'release' && time.now < 15_000 ? { lose: 'request' } : undefined),
+  let hasRun = false
+  const { time, locks, other } = world({
+    plan: () => (hasRun && time.now < 15_000 ? { lose: 'request' } : undefined),
   })
-  expect(await time.runUntilSettled(locks.once('job', { every: '1h' }, () => 'done'))).toEqual({
-    ran: true,
-    value: 'done',
-  })
+  const job = outcomeOf(locks.job('job', { every: '1d' }, () => (hasRun = true)).run())
+  await time.flush()
   await time.runUntilSettled(locks.close())
   await time.advance(60_000)
-  expect(await isFree('job')).toBe(false)
+  expect(job.value).toMatchObject({ status: 'ran', value: true })
+  const again = other.locks.job('job', { every: '1d' }, () => {}).run()
+  expect(await time.runUntilSettled(again)).toMatchObject({ status: 'done' })
 })
 
 test('a lease that reached its maxHold while the server was away does not keep close() until its ttl is over', async () => {
@@ -70,12 +71,13 @@ test('a lease that reached its maxHold while the server was away does not keep c
 })
 
 test('a job that never began is not done', async () => {
-  const { time, locks, isFree } = world()
+  const { time, locks, other, isFree } = world()
   const close = () => queueMicrotask(() => void locks.close())
   subscribe('holdfast:acquire', close)
-  const job = outcomeOf(locks.once('job', { every: '1h' }, () => 'ran'))
+  const job = outcomeOf(locks.job('job', { every: '1h' }, () => 'ran').run())
   await time.flush()
   unsubscribe('holdfast:acquire', close)
   expect(job.error).toMatchObject({ code: 'CLOSED' })
+  expect(await other.locks.inspectJob('job')).toBeUndefined()
   expect(await isFree('job')).toBe(true)
 })

@@ -79,7 +79,7 @@ function here(options: ConnectOptions = {}): Here {
 describe.each(['requests', 'answers'] as const)('a connection that loses all %s', (lost) => {
   test.each<[string, (locks: Locks) => Promise<unknown>]>([
     ['tryAcquire', (locks) => locks.tryAcquire('a')],
-    ['once', (locks) => locks.once('a', { every: '1h' }, () => 'ran')],
+    ['a job', (locks) => locks.job('a', { every: '1h' }, () => 'ran').run()],
     ['a short wait', (locks) => locks.acquire('a', { wait: '1s' })],
     ['several names', (locks) => locks.acquire(['a', 'b'], { wait: 0 })],
     ['a reader', (locks) => locks.readWriteLock('a').readLock().acquire({ wait: 0 })],

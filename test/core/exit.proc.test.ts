@@ -287,13 +287,15 @@ describe('when the event loop runs empty', () => {
     const program = start(`${PRELUDE}
       const locks = open()
       await locks.acquire(name + 'plain')
-      await locks.once(name + 'done', { every: '1h' }, () => {})
-      void locks.once(name + 'report', { every: '1h' }, () => new Promise(() => {}))`)
+      await locks.job(name + 'done', { every: '1h' }, () => {}).run()
+      void locks.job(name + 'report', { every: '1h' }, () => new Promise(() => {})).run()`)
     expect(await program.ended).toBe(0)
     expect(program.output.stderr.match(/\[HOLDFAST.*/g)).toEqual([
       expect.stringMatching(/JOB_INTERRUPTED.*report" was interrupted/),
     ])
-    expect(await listLocks(program)).toEqual(['done'])
+    expect(await listLocks(program)).toEqual([])
+    const jobs = await Array.fromAsync(forTest(connect(redis.url)).listJobs(program.name))
+    expect(jobs.map(({ name }) => name)).toEqual([`${program.name}done`])
   })
 })
 

@@ -102,8 +102,8 @@ test('a try, and what time will not mend, fail at once', async () => {
     locks.acquire('a', { wait: 0 }),
     locks.tryAcquire(['a', 'b']),
   ]
-  const once = locks.once('a', { every: '1h' }, () => {})
-  for (const each of [...tries, once])
+  const job = locks.job('a', { every: '1h' }, () => {}).run()
+  for (const each of [...tries, job])
     await expect(each).rejects.toMatchObject({
       code: 'UNAVAILABLE',
       cause: { code: 'UNAVAILABLE' },

@@ -96,7 +96,7 @@ test('whatever fails while nobody looks, nothing is an unhandled rejection', asy
           quietly(locks.run('a', { wait: 100 }, () => { throw new Error('broken') })),
           quietly(locks.run(['a', 'b'], { wait: 50 }, () => new Promise(() => {}))),
           quietly(locks.acquire('a', { wait: 100, maxHold: 50 })),
-          quietly(locks.once('d', { every: 10 }, () => {})),
+          quietly(locks.job('d', { every: 10 }, () => {}).run()),
           quietly(locks.election('e').acquire({ wait: 20 })),
         )
       }

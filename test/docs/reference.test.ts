@@ -68,7 +68,7 @@ describe('the reference', () => {
     ['connect', (options: object) => connect('memory:', options)],
     ['run', (options: object) => connect('memory:').acquire('a', options)],
     ['sharing', (options: object) => connect('memory:').semaphore('a', 1).acquire(options)],
-    ['jobs', (options: object) => connect('memory:').once('a', { every: 1, ...options }, () => {})],
+    ['jobs', (options: object) => connect('memory:').job('a', { every: 1, ...options }, () => {})],
   ])('has a page "%s", with the options of that call', async (page, use) => {
     const all = await optionsOf(use)
     const common = ['connect', 'run'].includes(page)

@@ -425,7 +425,7 @@ export function survivesWrongClocks(open: () => Promise<Subject> | Subject): voi
         expect(await isFree(next)).toBe(true)
       })
 
-      test('a job that is done is due by the clock of the server, though a process is late', async () => {
+      test('a retained lock expires by the clock of the server, though a process is late', async () => {
         const { at, isFree, release } = await held()
         await release(holder, 20_000)
         await at(19_000)

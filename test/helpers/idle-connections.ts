@@ -17,6 +17,6 @@ export async function outlivesForgottenConnections(
   await first.release()
   const next = await second
   wire.deaden()
-  expect(await locks.once(job, { every: '1h' }, () => 'ran')).toMatchObject({ ran: true })
+  expect(await locks.job(job, { every: '1h' }, () => {}).run()).toMatchObject({ status: 'ran' })
   expect(await next.release()).toBe('released')
 }

@@ -84,15 +84,13 @@ test('behind a holder that has just exited, the warning and the error say when i
   )
 })
 
-test('whoever waits behind a job that is done hears that', async () => {
+test('a job that has succeeded does not block its lock', async () => {
   const events = heard()
   const { time, locks, other } = world()
-  await other.locks.once('a', { every: '1d' }, () => {})
-  void locks.acquire('a')
+  await other.locks.job('a', { every: '1d' }, () => {}).run()
+  expect((await locks.acquire('a')).waited).toBe(false)
   await time.advance(6000)
-  expect(events[0]!.message).toMatch(
-    /^waiting for a: 1st of 1, 0:05; done by .*, and due again in 21h 35m$/,
-  )
+  expect(events).toEqual([])
 })
 
 test('candidates of an election stand by for days, without a warning', async () => {

@@ -12,6 +12,7 @@ import { RedisServer } from '../helpers/redis.ts'
 import type { Program } from './helpers/host.ts'
 import { Host, threeHosts } from './helpers/host.ts'
 import { NIGHTLY } from './helpers/schedulers.ts'
+import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 const blocks = blocksOf('docs/frameworks.md').filter(({ hosts }) => hosts)
 const tried = new Set<string>()
@@ -31,6 +32,7 @@ async function startServer(): Promise<RedisServer> {
 function withFastSchedule(code: string, url: string): string {
   return code
     .replace('*/10 3-5 * * *', '* * * * * *')
+    .replace('Europe/Berlin', NOON_TIME_ZONE)
     .replace(new RegExp(`'${RECIPE_SERVER}'(?:, \\{(.*?)\\})?`), `'${url}', { ttl: '10s',$1 }`)
 }
 

@@ -19,6 +19,7 @@ import { freePort } from '../helpers/free-port.ts'
 import { RedisServer } from '../helpers/redis.ts'
 import type { Ended, Host, Program } from './helpers/host.ts'
 import { BULLMQ, hasBullmq, threeHosts } from './helpers/host.ts'
+import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 const server = await RedisServer.start()
 const database = new Redis(server.port)
@@ -74,7 +75,7 @@ async function waiters(): Promise<number> {
 const TELL = `${REDIS_CLI} -p ${server.port}`
 
 // test/recipes/scheduled-job.proc.test.ts runs it.
-recipe('docs/recipes.md', 'locks.wrap(')
+recipe('docs/recipes.md', 'locks.job(')
 
 describe('a cron job once on three hosts', () => {
   /** @param start the job on one host */
@@ -123,13 +124,12 @@ describe('a cron job once on three hosts', () => {
 
   test('in the code of examples/cron.ts', async () => {
     const hosts = threeHosts()
-    const ended = await Promise.all(hosts.map((host) => host.code(example('cron')).ended))
-    ended.push(await hosts[1].code(example('cron')).ended)
+    const code = example('cron').replace('Europe/Berlin', NOON_TIME_ZONE)
+    const ended = await Promise.all(hosts.map((host) => host.code(code).ended))
+    ended.push(await hosts[1].code(code).ended)
     expect(ended.map(({ stderr }) => stderr).join('')).toBe('')
-    expect(ended.filter(({ stdout }) => stdout.startsWith('this replica runs it')).length).toBe(1)
-    expect(
-      ended.filter(({ stdout }) => stdout.startsWith('another replica is running it')).length,
-    ).toBe(3)
+    expect(ended.filter(({ stdout }) => stdout.startsWith('this replica runs')).length).toBe(1)
+    expect(ended.filter(({ stdout }) => stdout.startsWith('skipped: the job is')).length).toBe(3)
   })
 })
 

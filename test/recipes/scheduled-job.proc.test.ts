@@ -17,9 +17,13 @@ import { RedisServer } from '../helpers/redis.ts'
 import type { Program } from './helpers/host.ts'
 import { Host, threeHosts } from './helpers/host.ts'
 import { NIGHTLY } from './helpers/schedulers.ts'
+import { DAILY, NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 /** Somebody who reads the log at night should see no stack trace if nothing is wrong. */
 const STACK = /^\s+at /m
+
+/** Our warnings, and errors. Other output is allowed: a scheduler may warn about a late tick. */
+const OWN_OUTPUT = /holdfast|Error\b/i
 
 /** Each night has names of its own. */
 let count = 0
@@ -112,6 +116,7 @@ function programOf({
     ],
     ["'*/10 3-5 * * *'", "'* * * * * *'"],
     ["every: '1d'", `every: '${every}'`],
+    ['Europe/Berlin', every === '1d' ? NOON_TIME_ZONE : 'UTC'],
   ] as const
   return changes.reduce((code, [from, to]) => {
     expect(code).toMatch(from)
@@ -125,10 +130,10 @@ async function isMade(night: Night): Promise<void> {
   await night.until(() => night.log.includes('made'))
   const locks = night.connect()
   await until(
-    async () => (await locks.inspect('report'))?.holders[0]?.retained === true,
-    'the success',
+    async () => (await locks.inspectJob('report'))?.lastSuccess !== undefined,
+    'the record of the success',
   )
-  expect(await locks.once('report', { every: '1d' }, () => 'again')).toEqual({ ran: false })
+  expect(await locks.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
   expect(night.log.filter((line) => line === 'made')).toHaveLength(1)
 }
 
@@ -211,7 +216,7 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
     await night.begun()
     await isMade(night)
     expect(night.log).toEqual(['begins', 'made'])
-    expect(night.said).toBe('')
+    expect(night.said).not.toMatch(OWN_OUTPUT)
   })
 
   test('though its replica is killed', async () => {
@@ -221,7 +226,7 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
     await first.ended
     await night.begun()
     await isMade(night)
-    expect(night.said).toBe('')
+    expect(night.said).not.toMatch(OWN_OUTPUT)
   })
 
   test('though its replica freezes, which is told when it wakes up', async () => {

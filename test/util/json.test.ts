@@ -7,6 +7,7 @@ import { toRedisBackendError } from '../../src/backends/redis/errors.ts'
 import { channels } from '../../src/core/events.ts'
 import { LeaseLostError, StaleFencingTokenError, connect } from '../../src/index.ts'
 import { forTest } from '../helpers/for-test.ts'
+import { DAILY } from '../helpers/jobs.ts'
 
 class Witness extends MemoryBackend {
   readonly tokens: string[] = []
@@ -87,7 +88,11 @@ test('an inspection, findings and the result of once can be written', async () =
     waiters: [],
   })
   expect(written(await locks.diagnose())).toMatchObject([{ severity: 'ok' }])
-  expect(written(await locks.once('b', { every: '1m' }, () => 7))).toEqual({ ran: true, value: 7 })
+  const job = locks.job('b', DAILY, () => 7)
+  const period = { start: expect.any(String) as string, end: expect.any(String) as string }
+  expect(written(await job.run())).toEqual({ status: 'ran', period, value: 7 })
+  expect(written(await job.run())).toMatchObject({ status: 'done', period })
+  expect(written(await locks.inspectJob('b'))).toMatchObject({ lastSuccess: { period } })
 })
 
 test('an error is written with its fences as text', async () => {

@@ -8,6 +8,7 @@
 import type { AcquireOptions, WaitOptions } from '../../src/core/options.ts'
 import type { Lease } from '../../src/core/lease.ts'
 import type { Locks } from '../../src/locks.ts'
+import type { JobContext } from '../../src/primitives/job.ts'
 import type { Visitor } from '../register.ts'
 import type { Handover, TokenCaller } from '../token-calls.ts'
 import { releaseByToken, renewByToken } from '../token-calls.ts'
@@ -24,7 +25,7 @@ export const WORKLOADS = [
   'readers-writers',
   'semaphore',
   'election',
-  'once',
+  'job',
   'detached',
 ] as const
 export type Workload = (typeof WORKLOADS)[number]
@@ -32,7 +33,7 @@ export type Workload = (typeof WORKLOADS)[number]
 /** The library under test: this one, or another one that has the locks which the workloads use. */
 export type Locking = Pick<
   Locks,
-  'acquire' | 'renew' | 'release' | 'readWriteLock' | 'semaphore' | 'election' | 'once' | 'close'
+  'acquire' | 'renew' | 'release' | 'readWriteLock' | 'semaphore' | 'election' | 'job' | 'close'
 >
 
 /** The context of a workload iteration. */
@@ -122,20 +123,21 @@ const turns: Record<Workload, (actor: Actor) => Promise<void>> = {
     if (hold) await section(actor, hold, [[name, hold.lease.fencingToken]])
   },
 
-  async once(actor) {
-    const name = `${actor.prefix}once`
+  async job(actor) {
+    const name = `${actor.prefix}job`
     let finish = (): void => {}
     const finished = new Promise<void>((resolve) => (finish = resolve))
     let ran: Promise<void> | undefined
     const take = (label: string): Promise<Lent | undefined> =>
       new Promise((resolve, reject) => {
-        const job = (lease: Lease): Promise<void> => {
+        const work = ({ lease }: JobContext): Promise<void> => {
           resolve(new Lent(lease))
           return finished
         }
         ran = actor.locks
-          .once(name, { every: 20, label }, job)
-          .then(({ ran }) => void (ran || resolve(undefined)), reject)
+          .job(name, { every: 20, label }, work)
+          .run()
+          .then(() => resolve(undefined), reject)
       })
     const hold = await actor.witness.asks({
       names: [name],
@@ -196,7 +198,7 @@ export async function takeOver(actor: Actor, handover: Handover): Promise<void> 
   if (random() < 0.2) await releaseByToken(caller, handover)
 }
 
-/** A view of a lease that `once` owns and releases. */
+/** A view of a lease that a job owns and releases. */
 class Lent implements WithFencingToken {
   readonly #lease: Lease
 
@@ -220,7 +222,7 @@ class Lent implements WithFencingToken {
     this.#lease.assertHeld()
   }
 
-  /** Reports no clean release, because only `once` receives the real result. */
+  /** Reports no clean release, because only the job receives the real result. */
   async release(): Promise<'lost'> {
     return 'lost'
   }
@@ -341,6 +343,6 @@ async function comeBack({ visits, late, random }: Actor): Promise<void> {
 export function allNames(prefix: string): readonly string[] {
   return [
     ...exclusiveNames(prefix),
-    ...['rw', 'semaphore', 'election', 'once'].map((name) => `${prefix}${name}`),
+    ...['rw', 'semaphore', 'election', 'job'].map((name) => `${prefix}${name}`),
   ]
 }

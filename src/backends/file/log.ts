@@ -14,9 +14,9 @@
  * exist, so the highest segment is always the current one. A process whose segment has been removed
  * has fallen behind.
  *
- * Only ownerless entries survive a reboot: detached leases, and retained entries such as completed
- * jobs. The log is therefore synced to disk only after a command that changes such an entry, and
- * when a new segment inherits one.
+ * Only ownerless entries survive a reboot: detached requests and retained entries. The log is
+ * therefore synced to disk only after a command that changes such an entry, and when a new segment
+ * inherits one.
  *
  *   log.N             segment N: a header, the initial state, then log lines
  *   fencing-token.N   tokens up to N are reserved; synced to disk before any of them is issued

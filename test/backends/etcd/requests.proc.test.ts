@@ -254,17 +254,20 @@ test('a holder whose lease is revoked is told long before it would renew it, and
   await expect.poll(keys).toEqual([])
 })
 
-test('what lingers ends by itself when its process has left', async () => {
-  const ran = async (): Promise<boolean> => {
+test('a retained lock expires after its client has closed', async () => {
+  const owner = locksAt()
+  const lease = await owner.acquire('report', { ttl: '1m', margin: '5s', maxHold: 1 })
+  await expect.poll(() => lease.state).toBe('lost')
+  await owner.close()
+  const isFree = async (): Promise<boolean> => {
     const locks = locksAt()
-    const outcome = await locks.once('daily', { every: '5s' }, () => {})
+    const next = await locks.tryAcquire('report')
     await locks.close()
-    return outcome.ran
+    return next !== undefined
   }
-  expect(await ran()).toBe(true)
-  expect(await ran()).toBe(false)
-  // Nobody waits for the name, because each process tries once and ends.
-  await expect.poll(ran, { timeout: 60_000, interval: 500 }).toBe(true)
+  expect(await isFree()).toBe(false)
+  // The lock has no waiter that could remove the entry, because each client tries only once.
+  await expect.poll(isFree, { timeout: 60_000, interval: 500 }).toBe(true)
 })
 
 test('a caller with a wait outlives a member that comes later, and that is away for a while', async () => {

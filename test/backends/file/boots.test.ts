@@ -6,6 +6,7 @@ import type { FileClock } from '../../../src/backends/file/clock.ts'
 import type { FileOptions } from '../../../src/backends/file/index.ts'
 import { connect } from '../../../src/connect.ts'
 import { NO_BOOT_ID } from '../../../src/backends/shared/platform.ts'
+import { realRuntime } from '../../../src/runtime/runtime.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import type { FakeClock } from './helpers/fake-clock.ts'
 import { TTL_MS, entry, held, isFree, newestSegment, nul, place } from './helpers/place.ts'
@@ -37,25 +38,22 @@ describe('after a restart of the machine', () => {
     ['on time', 3000, 5000],
     ['with a wall clock that was set back', -3_600_000, 8000],
     ['with a wall clock that was set forward', 3_600_000, 0],
-  ])(
-    'a job that is done stays done for as long as the wall clock says: %s',
-    async (_, offMs, leftMs) => {
-      const { clock, open } = place()
-      const old = open()
-      const holder = await held(old)
-      clock.advance(2000)
-      await bindCommands(old).release(holder, 8000)
-      clock.reboot(offMs)
-      const backend = open()
-      if (leftMs > 0) {
-        expect(await isFree(backend)).toBe(false)
-        clock.advance(leftMs - 1)
-        expect(await isFree(backend)).toBe(false)
-        clock.advance(1)
-      }
-      expect(await isFree(backend)).toBe(true)
-    },
-  )
+  ])('a retained lock expires by the wall clock: %s', async (_, offMs, leftMs) => {
+    const { clock, open } = place()
+    const old = open()
+    const holder = await held(old)
+    clock.advance(2000)
+    await bindCommands(old).release(holder, 8000)
+    clock.reboot(offMs)
+    const backend = open()
+    if (leftMs > 0) {
+      expect(await isFree(backend)).toBe(false)
+      clock.advance(leftMs - 1)
+      expect(await isFree(backend)).toBe(false)
+      clock.advance(1)
+    }
+    expect(await isFree(backend)).toBe(true)
+  })
 
   const damages: [how: string, damage: (path: string) => void][] = [
     ['cut off', (path) => truncateSync(path, statSync(path).size - 50)],
@@ -115,7 +113,7 @@ const STRANGERS: [string, RegExp, (clock: FakeClock) => FileClock][] = [
 ]
 
 describe.each(STRANGERS)('under %s, while the clock has not gone back', (_, message, clockOf) => {
-  test('a store in use is refused, also because a job is done, and its holder goes on', async () => {
+  test('a store in use is refused, also if its only lock is retained, and its holder goes on', async () => {
     const { clock, open } = place()
     const backend = open()
     const holder = await held(backend)
@@ -145,7 +143,7 @@ describe.each(STRANGERS)('under %s, while the clock has not gone back', (_, mess
 })
 
 test.each([STRANGERS[0]!, STRANGERS[2]!])(
-  'under %s, leases end with their ttl, and jobs that are done stay done',
+  'under %s, leases end with their ttl, and retained locks are kept',
   async (...[, , clockOf]) => {
     const { clock, open } = place()
     const backend = open()
@@ -191,7 +189,7 @@ describe('on Windows, which has no boot id', () => {
     clock: { now: () => clock.now(), identity: { boot: NO_BOOT_ID, namespace: 'host' } },
   })
 
-  test('processes share a store, and after a restart its leases are gone, jobs that are done stay done, and fences grow', async () => {
+  test('processes share a store, and after a restart its leases are gone, retained locks are kept, and fences grow', async () => {
     const { clock, open } = place()
     const backend = open(onWindows(clock))
     const holder = await held(backend)
@@ -236,18 +234,41 @@ test('a wall clock that jumps ends no lease', async () => {
   expect((await bindCommands(backend).renew(holder, TTL_MS)).status).toBe('held')
 })
 
-test('a daily job runs on each day, though the machine sleeps at night', async () => {
-  const { clock, open } = place()
-  for (let day = 1; day <= 4; day += 1) {
-    const locks = connect(open())
-    expect(await locks.once('backup', { every: '24h' }, () => day)).toMatchObject({
-      ran: true,
-      value: day,
-    })
-    expect((await locks.once('backup', { every: '24h' }, () => day)).ran).toBe(false)
-    await locks.close()
-    clock.advance(8 * HOUR_MS)
-    // The machine sleeps: only the wall clock goes on.
-    clock.shiftWallClock(16 * HOUR_MS)
+describe('a daily job', () => {
+  /** Calls the job from a new client, whose wall clock is that of the store. */
+  async function callJob({ clock, open }: ReturnType<typeof place>): Promise<string> {
+    const runtime = { ...realRuntime, wallMs: () => clock.now().wallMs }
+    await using locks = connect(open(), { runtime })
+    return (await locks.job('backup', { every: '1d' }, () => {}).run()).status
   }
+
+  test('runs on each day, although the machine sleeps at night', async () => {
+    const store = place()
+    for (let day = 1; day <= 4; day += 1) {
+      expect(await callJob(store)).toBe('ran')
+      store.clock.advance(8 * HOUR_MS)
+      expect(await callJob(store)).toBe('done')
+      // Only the wall clock advances while the machine sleeps.
+      store.clock.shiftWallClock(16 * HOUR_MS)
+    }
+  })
+
+  test('stays done after a reboot, until its period ends', async () => {
+    const store = place()
+    expect(await callJob(store)).toBe('ran')
+    store.clock.reboot(23 * HOUR_MS)
+    expect(await callJob(store)).toBe('done')
+    store.clock.reboot(HOUR_MS)
+    expect(await callJob(store)).toBe('ran')
+  })
+})
+
+test('a retained lock expires while the machine sleeps', async () => {
+  const { clock, open } = place()
+  const backend = open()
+  await bindCommands(backend).release(await held(backend), 20 * HOUR_MS)
+  clock.advance(8 * HOUR_MS)
+  expect(await isFree(open())).toBe(false)
+  clock.shiftWallClock(16 * HOUR_MS)
+  expect(await isFree(open())).toBe(true)
 })

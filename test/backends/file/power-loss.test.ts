@@ -3,7 +3,9 @@ import fs, { fstatSync, readdirSync, rmSync, statSync, truncateSync } from 'node
 import { syncBuiltinESMExports } from 'node:module'
 import { join } from 'node:path'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { connect } from '../../../src/connect.ts'
 import { bindCommands } from '../../helpers/commands.ts'
+import { DAILY } from '../../helpers/jobs.ts'
 import type { Place } from './helpers/place.ts'
 import { held, isFree, place, seal } from './helpers/place.ts'
 
@@ -62,24 +64,27 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
       ['in a new segment', 1, 0],
       ['before a rotation', 0, 1],
       ['before its segment was removed', 0, 2],
-    ])('a job that was completed %s is still done', async (_, rotationsBefore, rotationsAfter) => {
-      const store = place()
-      const disk = new Disk(store)
-      const [worker, other] = [store.open(), store.open()]
-      const rotate = async (count: number): Promise<void> => {
-        for (let index = 0; index < count; index += 1) {
-          seal(store.directory, store.clock.now())
-          await isFree(other)
+    ])(
+      'a lock that was retained %s is still blocked',
+      async (_, rotationsBefore, rotationsAfter) => {
+        const store = place()
+        const disk = new Disk(store)
+        const [worker, other] = [store.open(), store.open()]
+        const rotate = async (count: number): Promise<void> => {
+          for (let index = 0; index < count; index += 1) {
+            seal(store.directory, store.clock.now())
+            await isFree(other)
+          }
         }
-      }
-      const job = await held(worker)
-      await isFree(other)
-      await rotate(rotationsBefore)
-      await bindCommands(worker).release(job, DAY_MS)
-      await rotate(rotationsAfter)
-      disk.losePower(unsyncedNames)
-      expect(await isFree(store.open())).toBe(false)
-    })
+        const holder = await held(worker)
+        await isFree(other)
+        await rotate(rotationsBefore)
+        await bindCommands(worker).release(holder, DAY_MS)
+        await rotate(rotationsAfter)
+        disk.losePower(unsyncedNames)
+        expect(await isFree(store.open())).toBe(false)
+      },
+    )
 
     test.each([0, 1, 2])('a detached lease is still held after %i rotations', async (count) => {
       const store = place()
@@ -91,6 +96,22 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
       }
       disk.losePower(unsyncedNames)
       expect(await isFree(store.open())).toBe(false)
+    })
+
+    test.each([0, 1, 2])('a job is still done after %i rotations', async (count) => {
+      const store = place()
+      const disk = new Disk(store)
+      const callJob = async (): Promise<string> => {
+        await using locks = connect(store.open())
+        return (await locks.job('backup', DAILY, () => {}).run()).status
+      }
+      expect(await callJob()).toBe('ran')
+      for (let index = 0; index < count; index += 1) {
+        seal(store.directory, store.clock.now())
+        await isFree(store.open())
+      }
+      disk.losePower(unsyncedNames)
+      expect(await callJob()).toBe('done')
     })
 
     test('a detached lease keeps its renewal', async () => {
@@ -113,16 +134,16 @@ describe.skipIf(process.platform === 'win32').each(['kept', 'lost'])(
       expect(await isFree(store.open())).toBe(true)
     })
 
-    test('a job is still done if only the retry of its release succeeded', async () => {
+    test('a lock is still retained if only the retry of its release succeeded', async () => {
       const store = place()
       const disk = new Disk(store)
       const worker = store.open()
-      const job = await held(worker)
+      const holder = await held(worker)
       disk.isFailing = true
-      await expect(bindCommands(worker).release(job, DAY_MS)).rejects.toMatchObject({
+      await expect(bindCommands(worker).release(holder, DAY_MS)).rejects.toMatchObject({
         code: 'UNAVAILABLE',
       })
-      await bindCommands(worker).release(job, DAY_MS)
+      await bindCommands(worker).release(holder, DAY_MS)
       disk.losePower(unsyncedNames)
       expect(await isFree(store.open())).toBe(false)
     })

@@ -121,17 +121,24 @@ test('a holder that dies while the disk is full makes room for the first waiter 
   expect((await next).waited).toBe(true)
 })
 
-test('close() does not wait for space on a full disk, also after a job of `once`', async ({
+test('close() does not wait for space on a full disk, also after a job has succeeded', async ({
   skip,
 }) => {
   const small = smallDisk()
   if (!small) return skip(NO_SMALL_DISK)
   const locks = connect(`file:${small.store}`, { ttl: '10m' })
-  await locks.once('a', { every: '1h' }, async () => {
+  let finish = (): void => {}
+  const finished = new Promise<void>((resolve) => (finish = resolve))
+  const job = locks.job('a', { every: '1h' }, async () => {
     small.disk.fill()
     await failure(async () => (await locks.tryAcquire('b'))?.release())
+    finish()
   })
+  const running = job.run()
+  await finished
+  await new Promise(setImmediate)
   await locks.close()
+  expect(await running).toMatchObject({ status: 'ran' })
 })
 
 test('a disk that is full just when a segment ends stops everybody, and loses nothing', async ({

@@ -288,19 +288,22 @@ describe.skipIf(isMissing)('postgres', () => {
     const client = await admin.connect()
     onTestFinished(() => client.release())
     const fencingToken = await new Promise<bigint>((begun) => {
-      const work = async (lease: Lease): Promise<void> => {
+      const work = async ({ lease }: { lease: Lease }): Promise<void> => {
         await client.query('BEGIN')
         await client.query(postgresCondition(lease))
         begun(lease.fencingToken)
         await new Promise(() => {})
       }
-      void first.once('job', { every: '1h' }, work).catch(() => {})
+      void first
+        .job('job', { every: '1h' }, work)
+        .run()
+        .catch(() => {})
     })
     await first.forceRelease('job', fencingToken)
-    const again = (): Promise<unknown> => second.once('job', { every: '1h' }, () => 'done')
-    expect(await again()).toEqual({ ran: false })
+    const again = second.job('job', { every: '1h' }, () => 'done').run
+    expect(await again()).toMatchObject({ status: 'running' })
     await client.query('ROLLBACK')
-    await expect.poll(again).toEqual({ ran: true, value: 'done' })
+    await expect.poll(again).toMatchObject({ status: 'ran', value: 'done' })
   })
 
   test('20 waiters do not hold up CREATE INDEX CONCURRENTLY', async () => {

@@ -109,7 +109,7 @@ describe.skipIf(isMissing)('postgres', () => {
           }
         })
         await Promise.all(entries.map((entry) => acquire(entry)))
-        // Some are released, some linger, as after `once`, and some die, with a waiter behind them.
+        // Some are released, some are retained, and some expire with a waiter behind them.
         const waiters = entries
           .slice(80)
           .map((entry) => ({ ...entry, ownerToken: `${entry.ownerToken} waits`, blocking: true }))

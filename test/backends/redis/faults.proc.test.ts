@@ -16,6 +16,7 @@ import { forTest } from '../../helpers/for-test.ts'
 import { REDIS_CLI } from '../../helpers/binaries.ts'
 import { IS_BEFORE_REDIS_7, rights } from '../../helpers/old-redis.ts'
 import { RedisServer } from '../../helpers/redis.ts'
+import { DAILY } from '../../helpers/jobs.ts'
 
 let server: RedisServer
 let admin: Redis
@@ -302,7 +303,9 @@ test('the rights that the documentation asks for are enough', async () => {
   const waiters = Array.from({ length: 3 }, () => locks.acquire('x'))
   expect(await lease.release()).toBe('released')
   for (const each of waiters) expect(await (await each).release()).toBe('released')
-  expect(await locks.once('job', { every: '1h' }, () => 'ran')).toMatchObject({ ran: true })
+  const job = locks.job('job', DAILY, () => {})
+  expect([(await job.run()).status, (await job.run()).status]).toEqual(['ran', 'done'])
+  expect(await locks.resetJob('job')).toBe(true)
   expect(await locks.tryAcquire('y')).toMatchObject({ state: 'held' })
   expect(await locks.tryAcquire('y')).toBeUndefined()
 })

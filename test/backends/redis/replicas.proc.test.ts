@@ -20,6 +20,7 @@ import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
 import { ReplicaGroup } from '../../helpers/redis-groups.ts'
 import { expectReleasedBeforeExit } from './exit.ts'
+import { DAILY } from '../../helpers/jobs.ts'
 
 /** The timeout for a healthy replica. A request with a broken one takes this long. */
 const SLOW = { replicaTimeoutMs: 3000 } as const
@@ -178,26 +179,28 @@ test('while a join waits for replicas, releases and renewals go on', async () =>
   expect(await (await join).release()).toBe('released')
 })
 
-test('the end of a job counts when the replica has it, and a warning says if it never did', async () => {
+test('a job waits until a replica has its record, and warns if none has confirmed it', async () => {
   const group = forTest(await ReplicaGroup.start())
   const heard: string[] = []
   const hear = ({ message }: Error): void => void heard.push(message)
   process.on('warning', hear)
   onTestFinished(() => void process.off('warning', hear))
-  const job = async (name: string): Promise<Locks> => {
-    const locks = forTest(connect(backendAt(group.primary.url, 1, 500), { ttl: '10s' }))
-    await locks.once(name, { every: '1h' }, () => group.wires[0]!.silence())
-    return locks
-  }
-  const locks = await job('late')
+  const locks = forTest(connect(backendAt(group.primary.url, 1, 500), { ttl: '10s' }))
+  const runWithoutReplica = (name: string): Promise<unknown> =>
+    locks.job(name, DAILY, () => group.wires[0]!.silence()).run()
+  const late = runWithoutReplica('late')
+  const hasReturned = settled(late)
+  const observer = forTest(connect(group.primary.url))
+  await expect.poll(async () => (await observer.inspectJob('late'))?.lastSuccess).toBeDefined()
+  expect(hasReturned()).toBe(false)
   group.wires[0]!.heal()
-  await locks.close()
-  await job('never')
+  expect(await late).toMatchObject({ status: 'ran' })
+  expect(await runWithoutReplica('never')).toMatchObject({ status: 'ran' })
   await expect
     .poll(() => heard)
-    .toEqual([expect.stringMatching(/^the work under "never" has completed.* 0 of 1 replicas/)])
+    .toEqual([expect.stringMatching(/^"never" has succeeded, but .* 0 of 1 replicas/)])
   const next = forTest(connect((await group.failOver()).url))
-  expect(await next.once('late', { every: '1h' }, () => {})).toEqual({ ran: false })
+  expect(await next.job('late', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
 })
 
 test('a replica takes over that has not heard of renewals: their holder has lost before the next one holds', async () => {

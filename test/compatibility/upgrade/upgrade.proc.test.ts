@@ -32,6 +32,8 @@ import {
 } from '../../helpers/database.ts'
 import { LONG, TIMES } from '../../helpers/effort.ts'
 import { Etcd } from '../../helpers/etcd.ts'
+import { forTest } from '../../helpers/for-test.ts'
+import { DAILY } from '../../helpers/jobs.ts'
 import { startMariadb } from '../../helpers/mariadb.ts'
 import { RedisServer } from '../../helpers/redis.ts'
 import type { Worker } from '../../helpers/workers.ts'
@@ -214,6 +216,20 @@ describe.each(servers)('%s', (name, start) => {
     await lose(workers[0]!, workers[1]!)
     await lose(workers[3]!, workers[2]!)
     if (name in FULL) await deploy(url, [older, newer], LONG ? 6 : 2)
+  })
+
+  // The commit that stands in for the last release has no `locks.job`.
+  test.each(PAIRS.slice(1))('%s share the record of a job', async (pair, ...roots) => {
+    const url = server.url()
+    const versions = (await Promise.all(
+      roots.map((root) => load(root, 'connect.ts')),
+    )) as (typeof connecting)[]
+    const clients = versions.map(({ connect }) => forTest(connect(url, { prefix: pair })))
+    for (const [writer, reader] of [clients, clients.toReversed()] as [Locks, Locks][]) {
+      expect(await writer.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'ran' })
+      expect(await reader.job('report', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
+      expect(await reader.resetJob('report')).toBe(true)
+    }
   })
 
   describe.each(LONG ? PAIRS : PAIRS.slice(0, 1))('%s keep each promise', (_, ...roots) => {

@@ -18,17 +18,17 @@ export const NIGHTLY: Readonly<Record<string, string>> = {
   cron: withLine(
     'cron',
     "import { CronJob } from 'cron'",
-    "new CronJob('*/10 3-5 * * *', report, null, true)",
+    "new CronJob('*/10 3-5 * * *', report.tick, null, true, timeZone)",
   ),
   'node-schedule': withLine(
     'node-schedule',
     "import schedule from 'node-schedule'",
-    "schedule.scheduleJob('*/10 3-5 * * *', report).on('error', console.error)",
+    "schedule.scheduleJob({ rule: '*/10 3-5 * * *', tz: timeZone }, report.tick).on('error', console.error)",
   ),
   'node-cron': withLine(
     'node-cron',
     "import cron from 'node-cron'",
-    "cron.schedule('*/10 3-5 * * *', report)",
+    "cron.schedule('*/10 3-5 * * *', report.tick, { timezone: timeZone })",
   ),
   NestJS: blocksOf('docs/frameworks.md').find(({ code }) => code.includes('@nestjs/schedule'))!
     .code,
