@@ -277,7 +277,10 @@ export class QueueAppender {
       const { local, request } = acquire
       totalWeight += request.weight
       const isNew =
-        !local.lease && !local.isEnded && group.every((member) => member.local !== local)
+        !local.lease &&
+        !local.isEnded &&
+        group.every((member) => member.local !== local) &&
+        !(local.isDetached && findOwnedRequest(local, requests))
       if (!isNew || !canJoin(request) || totalWeight > request.capacity) break
       if (group.push(acquire) === this.#maxGroupSize) break
     }
@@ -436,8 +439,12 @@ export class QueueAppender {
       if (tombstone) {
         this.#lifecycle.discard(local)
         this.#settle(acquire, tombstone)
-      } else if (outcome.queue.requests.some((stored) => stored.key.equals(key))) {
-        // A restore from a backup has brought back a key that this client had deleted.
+      } else if (
+        outcome.queue.requests.some((stored) => stored.key.equals(key)) &&
+        !findOwnedRequest(local, outcome.queue.requests)
+      ) {
+        // A restore from a backup has brought back a key that this client had deleted, or the key
+        // belongs to a retained request.
         this.#lifecycle.replaceKey(local, request)
       }
     }

@@ -9,7 +9,7 @@ export interface LocalRequest extends WatchedRequest {
   readonly ownerToken: string
   readonly ownerId: string
   key: Buffer
-  /** The pooled ID in `key`. Not set if another backend chose the key. */
+  /** The pooled ID in `key`. Not set if another backend chose the key, or its owner ID names it. */
   keyId?: string | undefined
   /** The etcd lease of the request's key. Set when the acquire transaction is sent. */
   lease?: EtcdLease | undefined

@@ -83,14 +83,19 @@ export class LocalRequests {
 
   acquire(request: LockRequest): Promise<AcquireResult> {
     const { name, ownerToken } = request
-    this.#dependencies.layout.checkName(name)
+    const { layout } = this.#dependencies
+    layout.checkName(name)
     let local = this.#requests.get(getRequestId(request))
     if (!local) {
-      const { key, keyId } = this.#takeKey(request)
+      const ownerId = toOwnerId(ownerToken)
+      // Other backends may send the same detached request. With the same key, their writes conflict.
+      const { key, keyId } = request.detached
+        ? { key: layout.getRequestKey(name, ownerId, request), keyId: undefined }
+        : this.#takeKey(request)
       local = this.#remember({
         name,
         ownerToken,
-        ownerId: toOwnerId(ownerToken),
+        ownerId,
         key,
         keyId,
         lease: undefined,

@@ -107,6 +107,50 @@ export const detachedTests: TestCases = {
       assert.equal(await harness.inspect(), null, 'the lock must be free')
     }
   },
+  'racing detached acquires with the same owner token queue one request': async (harness) => {
+    // Four pairs, so that a racer has several write conflicts before it sees its partner's request.
+    const racers = await createRacers(harness, 8)
+    const shared = { ...READ_LOCK_OVERRIDES, detached: true, blocking: false } as const
+    for (let round = 0; round < 3; round += 1) {
+      const requests = Array.from({ length: racers.length / 2 }, () =>
+        harness.createRequest({ ...shared, ttlMs: 60 * harness.ttlMs }),
+      )
+      const acquires = racers.flatMap((racer, index) =>
+        racer.execute([{ op: 'acquire', request: requests[index % requests.length]! }]),
+      )
+      for (const result of await harness.runUntilSettled(Promise.all(acquires))) assertHeld(result)
+      assert.equal((await harness.inspect())?.holders.length, requests.length)
+      for (const request of requests) assert.equal(await harness.release(request), true)
+    }
+  },
+  'a batch can repeat the detached acquire of another backend after a new one': async (harness) => {
+    const shared = { ...READ_LOCK_OVERRIDES, detached: true, blocking: false } as const
+    const on = await harness.createBackend()
+    const { request, result } = await harness.acquire({ ...shared, on })
+    const [, repeated] = await harness.executeBatch([
+      { op: 'acquire', request: harness.createRequest(shared) },
+      { op: 'acquire', request },
+    ])
+    assert.equal(assertHeld(repeated!).fencingToken, assertHeld(result).fencingToken)
+    assert.equal((await harness.inspect())?.holders.length, 2)
+  },
+  'the owner token of a released detached holder can acquire again': async (harness) => {
+    const backends = [harness.backend, await harness.createBackend()] as const
+    const shared = { ...READ_LOCK_OVERRIDES, detached: true, blocking: false } as const
+    const request = harness.createRequest(shared)
+    let lastFencingToken = 0
+    for (const acquirer of backends)
+      for (const releaser of backends) {
+        const { fencingToken } = assertHeld(
+          await harness.execute({ op: 'acquire', request }, acquirer),
+        )
+        assert.ok(fencingToken > lastFencingToken, 'the request must get a new fencing token')
+        lastFencingToken = fencingToken
+        assert.equal((await harness.inspect())?.holders.length, 1)
+        assert.equal(await releaseOn(harness, releaser, request), true)
+        assert.equal(await harness.inspect(), null, 'the lock must be free')
+      }
+  },
   'the token of an earlier detached holder does not affect the next one': async (harness) => {
     const other = await harness.createBackend()
     const earlier = await harness.acquireExpectingHeld({ detached: true })
@@ -145,9 +189,9 @@ export const detachedTests: TestCases = {
 }
 
 /** Creates backends that are already connected, so that their commands really overlap. */
-async function createRacers(harness: Harness): Promise<Backend[]> {
+async function createRacers(harness: Harness, count: number = RACER_COUNT): Promise<Backend[]> {
   const racers: Backend[] = []
-  while (racers.length < RACER_COUNT) {
+  while (racers.length < count) {
     const racer = await harness.createBackend()
     await harness.execute({ op: 'inspect', name: harness.lockName }, racer)
     racers.push(racer)
