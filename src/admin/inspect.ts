@@ -1,5 +1,5 @@
 /** Reads the state of one queue, once or by polling. */
-import type { RequestSnapshot, QueueSnapshot } from '../contract.ts'
+import type { InspectCommand, RequestSnapshot, QueueSnapshot } from '../contract.ts'
 import { ClosedError } from '../errors.ts'
 import { withToJson } from '../util/json.ts'
 import type { Client } from '../core/client.ts'
@@ -11,6 +11,8 @@ const POLL_INTERVAL_MS = 1000
 
 /** The maximum number of waiters per queue that `inspect` and `list` return. */
 export const MAX_LISTED_WAITERS = 100
+
+export type ReadOptions = Pick<InspectCommand, 'linearizable'>
 
 export function toParticipant(request: RequestSnapshot, capacity: number): Participant {
   const owner = decodeOwnerInfo(request.metadata)
@@ -56,9 +58,10 @@ export async function inspectQueue(
   name: string,
   queue: string,
   maxWaiters: number = 0,
+  options?: ReadOptions,
 ): Promise<QueueSnapshot | undefined> {
   if (client.shutdown.isClosed) return client.shutdown.rejectClosed(name)
-  const command = { op: 'inspect', name: queue, maxWaiters } as const
+  const command = { op: 'inspect', name: queue, maxWaiters, ...options } as const
   return (await client.dispatcher.send(command, { lockName: name })) ?? undefined
 }
 

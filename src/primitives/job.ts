@@ -13,6 +13,7 @@
  * `last_execution` is the closest precedent.
  */
 import { channel } from 'node:diagnostics_channel'
+import type { ReadOptions } from '../admin/inspect.ts'
 import { inspectQueue, listQueues, toParticipant } from '../admin/inspect.ts'
 import type { LockRequest, QueueSnapshot, RequestRef } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
@@ -381,7 +382,9 @@ export class JobCoordinator {
   }
 
   async #claimUnderLock(lease: LeaseHandle, limit: WaitLimit): Promise<JobClaim | JobSkip> {
-    const { period, records, skip } = await this.#checkPeriod(limit).catch((error: unknown) => {
+    // A stale result would repeat the run. Before the lock, it only costs an acquisition.
+    const checking = this.#checkPeriod(limit, { linearizable: true })
+    const { period, records, skip } = await checking.catch((error: unknown) => {
       void lease.release()
       throw error
     })
@@ -425,9 +428,9 @@ export class JobCoordinator {
   }
 
   /** @throws `ClockSkewError` if the last success would suppress later periods too. */
-  async #checkPeriod(limit: WaitLimit): Promise<PeriodCheck> {
+  async #checkPeriod(limit: WaitLimit, options?: ReadOptions): Promise<PeriodCheck> {
     const { name } = this.#request
-    const records = await this.#readRecords(limit)
+    const records = await this.#readRecords(limit, options)
     const period = this.#getCurrentPeriod()
     const last = records.at(-1)
     if (!last || last.startedAt < period.start) {
@@ -451,13 +454,16 @@ export class JobCoordinator {
   // Records
 
   /** Retries during an outage until `wait` ends, as an acquisition does. */
-  async #readRecords({ deadline, signal }: WaitLimit): Promise<JobSuccess[]> {
+  async #readRecords(
+    { deadline, signal }: WaitLimit,
+    options?: ReadOptions,
+  ): Promise<JobSuccess[]> {
     const { backend, timing } = this.#client
     const { name } = this.#request
     for (let retryCount = 0; ; retryCount += 1) {
       signal?.throwIfAborted()
       try {
-        return parseRecords(await inspectQueue(this.#client, name, this.#recordQueue))
+        return parseRecords(await inspectQueue(this.#client, name, this.#recordQueue, 0, options))
       } catch (cause) {
         if (getErrorCode(cause) !== 'UNAVAILABLE') throw cause
         const remainingMs = deadline - timing.timeouts.now()

@@ -649,7 +649,8 @@ function hasAnyExpiredBy({ queues, tombstones }: TableState, at: number): boolea
 /**
  * Whether a command's result may be reported only after a write, even if the queue is unchanged. A
  * retried command can find its first attempt already applied, but not yet replicated, so a failover
- * could still undo it. Reads do not wait for replication; a new write does.
+ * could still undo it. Reads do not wait for replication; a new write does. A write also proves
+ * that the read before it was not stale.
  */
 function mustBeDurable(command: Command, result: unknown): boolean {
   const { status } = Object(result) as Partial<AcquireResult>
@@ -662,6 +663,8 @@ function mustBeDurable(command: Command, result: unknown): boolean {
       return result === true || command.retainMs > 0
     case 'forceRelease':
       return result === true
+    case 'inspect':
+      return command.linearizable === true
     default:
       return false
   }

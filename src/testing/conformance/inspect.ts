@@ -18,6 +18,26 @@ const NAMES_WITH_SPECIAL_CHARS = [
 ]
 
 export const inspectTests: TestCases = {
+  'inspect reflects every completed command of another backend': async (harness) => {
+    const on = await harness.createBackend()
+    const shared = { ...READ_LOCK_OVERRIDES, ttlMs: 10 * harness.ttlMs }
+    for (const linearizable of [false, true]) {
+      const countHolders = async (): Promise<number> => {
+        const command = { op: 'inspect', name: harness.lockName, linearizable } as const
+        return (await harness.execute(command))?.holders.length ?? 0
+      }
+      assert.equal(await countHolders(), 0)
+      // A backend may cache a queue that it has written.
+      const own = await harness.acquireExpectingHeld(shared)
+      assert.equal(await countHolders(), 1)
+      const { request } = await harness.acquire({ ...shared, on })
+      assert.equal(await countHolders(), 2)
+      await harness.forceRelease(own, on)
+      assert.equal(await countHolders(), 1)
+      await harness.execute({ op: 'release', ref: request, retainMs: 0 }, on)
+      assert.equal(await countHolders(), 0)
+    }
+  },
   'inspect returns holders and waiters in queue order, with their metadata': async (harness) => {
     const first = await harness.acquireExpectingHeld({
       ...READ_LOCK_OVERRIDES,

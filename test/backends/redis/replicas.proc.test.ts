@@ -203,6 +203,19 @@ test('a job waits until a replica has its record, and warns if none has confirme
   expect(await next.job('late', DAILY, () => {}).run()).toMatchObject({ status: 'done' })
 })
 
+test('a job does not run again if an idle connection still leads to the former primary', async () => {
+  const group = forTest(await ReplicaGroup.start())
+  const wire = forTest(await Proxy.start(group.primary.port))
+  const locks = locksAt(`redis://127.0.0.1:${wire.port}?replicas=1`)
+  expect(await locks.inspectJob('report')).toBeUndefined()
+  const next = forTest(await ReplicaGroup.start())
+  wire.leadNewTo(next.primary.port)
+  const job = locksAt(next.primary.url).job('report', DAILY, () => {})
+  expect(await job.run()).toMatchObject({ status: 'ran' })
+  const again = locks.job('report', DAILY, () => expect.unreachable())
+  expect(await again.run()).toMatchObject({ status: 'done' })
+})
+
 test('a replica takes over that has not heard of renewals: their holder has lost before the next one holds', async () => {
   const group = forTest(await ReplicaGroup.start())
   const locks = forTest(
