@@ -10,7 +10,6 @@ import type * as etcd from '../../src/backends/etcd/index.ts'
 import type * as memory from '../../src/backends/memory/index.ts'
 import type * as connect from '../../src/connect.ts'
 import type * as locks from '../../src/locks.ts'
-import type * as jobRun from '../../src/primitives/job-run.ts'
 import type * as register from '../../verify/register.ts'
 
 export const source: string = fileURLToPath(new URL('../../src', import.meta.url))
@@ -25,7 +24,6 @@ export type Library = typeof connect &
   typeof etcdErrors &
   typeof lockTable &
   typeof locks &
-  typeof jobRun &
   typeof register
 
 /** The guarded resource is not part of the library, but it can be mutated too. */
@@ -34,7 +32,6 @@ export const REGISTER = '../verify/register.ts'
 const FILES = [
   'connect.ts',
   'locks.ts',
-  'primitives/job-run.ts',
   'backends/memory/index.ts',
   'backends/cas/backend.ts',
   'backends/cas/batch.ts',

@@ -3,6 +3,7 @@ import { detachedMutants, detachedPlanOf } from './detached.ts'
 import { etcdMutants } from './etcd/mutants.ts'
 import { etcdPlanOf } from './etcd/plan.ts'
 import { flowControlMutants } from './flow-control-mutants.ts'
+import { jobMutants, jobPlanOf } from './jobs.ts'
 import { withLoad } from './load.ts'
 import { memoryMutants } from './memory/mutants.ts'
 import { memoryPlanOf } from './memory/plan.ts'
@@ -24,6 +25,7 @@ export const MODELS = {
   },
   register: { planOf: (seed) => withLoad(registerPlanOf(seed)), mutants: registerMutants },
   etcd: { planOf: (seed) => withLoad(etcdPlanOf(seed)), mutants: etcdMutants },
+  jobs: { planOf: jobPlanOf, mutants: jobMutants },
   'multi-lock': { planOf: multiLockPlanOf, mutants: multiLockMutants },
   detached: { planOf: detachedPlanOf, mutants: detachedMutants },
 } as const satisfies Record<string, Model>

@@ -131,8 +131,10 @@ export interface TaskPlan {
   readonly through: 'run' | 'acquire'
   /** The task renews its lease manually, for this fraction of its TTL. 0 disables this. */
   readonly renewsFor: number
-  /** If nonzero, the task is a job that succeeds and is due again after this time. */
+  /** If nonzero, the task calls a job with this period. */
   readonly everyMs: number
+  /** Whether the job's function throws. */
+  readonly throws?: boolean
   readonly maxHoldMs: number | undefined
   /** The task does not await its release before it tries the lock again. No other task uses it. */
   readonly triesAfterRelease?: boolean
@@ -319,7 +321,7 @@ function taskOf(random: Random, { ttlMs, names, leaning }: Setting): TaskPlan {
       semaphore: { ...usual, semaphore: 20 },
     }[leaning],
   )
-  return {
+  const task: Omit<TaskPlan, 'maxHoldMs'> = {
     gapMs: random.chance(0.5) ? random.between(0, 20) : random.between(0, ttlMs / 2),
     shape,
     name: random.pick(names),
@@ -338,9 +340,14 @@ function taskOf(random: Random, { ttlMs, names, leaning }: Setting): TaskPlan {
     careful: random.chance(0.5),
     through: random.chance(0.25) ? 'run' : 'acquire',
     renewsFor: random.chance(0.15) ? random.pick([0.3, 0.6, 1]) : 0,
-    everyMs: random.chance(0.15) ? random.between(0, ttlMs) : 0,
-    maxHoldMs: random.chance(0.08) ? random.between(10, ttlMs) : undefined,
+    everyMs: 0,
   }
+  const retainMs = random.chance(0.15) ? ttlMs * random.between(0.05, 0.3) : undefined
+  const maxHoldMs = random.chance(0.08) ? random.between(10, ttlMs) : undefined
+  if (retainMs === undefined) return { ...task, maxHoldMs }
+  // A lease that reaches `maxHold` stays retained for its margin.
+  const holdMs = Math.max(11, task.holdMs)
+  return { ...task, holdMs, marginMs: retainMs, maxHoldMs: holdMs - 1 }
 }
 
 /**

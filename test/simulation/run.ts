@@ -14,6 +14,7 @@ import type { Handover } from '../../verify/token-calls.ts'
 import { Cluster } from './etcd/cluster.ts'
 import { Coordinator } from './memory/coordinator.ts'
 import { checkFlowControl } from './flow-control.ts'
+import { JobLedger, RECORD_LIFETIME_MS } from './jobs.ts'
 import type { Library } from './library.ts'
 import type { Subscriber, World } from './wire.ts'
 import { Inbox } from './wire.ts'
@@ -84,6 +85,7 @@ class Schedule {
   readonly #world: World
   readonly #site: Site
   readonly #stage: Stage
+  readonly #jobs = new JobLedger(() => this.#time.now)
   readonly #workers: Worker[] = []
   /** The workers whose client is closing or closed. */
   readonly #closed = new Set<Worker>()
@@ -129,6 +131,7 @@ class Schedule {
       recorder: this.#recorder,
       now,
       leases: new Map(),
+      jobs: this.#jobs,
       registers,
       wires,
       handOver: (handover, call) => this.#handOver(handover, call),
@@ -186,7 +189,7 @@ class Schedule {
 
   #check(history: History): Violation[] {
     const flowControl = this.#plan.hasLoad ? checkFlowControl(history, this.#plan) : []
-    return [...check(history, this.#bounds), ...flowControl]
+    return [...check(history, this.#bounds), ...flowControl, ...this.#jobs.check()]
   }
 
   /** Runs until all tasks are done, or until the longest plausible wait has elapsed. */
@@ -209,7 +212,9 @@ class Schedule {
     for (const worker of alive) this.#closed.add(worker)
     await this.#until(Promise.all(alive.map(({ locks }) => locks.close())), 60_000)
     const longest = Math.max(
-      ...tasksOf(this.#plan).map(({ ttlMs, everyMs }) => ttlMs + everyMs),
+      ...tasksOf(this.#plan).map(
+        ({ ttlMs, everyMs }) => ttlMs + (everyMs > 0 ? RECORD_LIFETIME_MS : 0),
+      ),
       // A session's last timer is for a waiter that has been unresponsive for this long.
       ...this.#plan.processes.map(
         ({ waiterTtlMs, requestTimeoutMs }) => waiterTtlMs + requestTimeoutMs,

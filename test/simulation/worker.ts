@@ -2,15 +2,17 @@
  * One simulated process: a real client on simulated connections, and user code that runs its tasks.
  * All lease events are recorded.
  */
-import type { InternalLease, LeaseHandle, Lease } from '../../src/core/lease.ts'
+import type { InternalLease, Lease } from '../../src/core/lease.ts'
 import type { AcquireOptions } from '../../src/core/options.ts'
 import type { Locks } from '../../src/locks.ts'
+import type { JobContext } from '../../src/primitives/job.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import type { Mode, Recorder } from '../../verify/history.ts'
 import type { Register } from '../../verify/register.ts'
 import type { Handover, TokenCaller } from '../../verify/token-calls.ts'
 import { releaseByToken, renewByToken } from '../../verify/token-calls.ts'
 import { TRY_AFTER_RELEASE } from './flow-control.ts'
+import type { JobLedger } from './jobs.ts'
 import type { Library } from './library.ts'
 import type { BurstPlan, ProcessPlan, TaskPlan, TokenCallPlan } from './plan.ts'
 import { CAPACITY, DRIFT } from './plan.ts'
@@ -28,6 +30,7 @@ export interface Stage {
    * worker.
    */
   readonly leases: Map<string, Worker>
+  readonly jobs: JobLedger
   /** For each name, a register that checks fencing tokens, and one that accepts every access. */
   readonly registers: ReadonlyMap<string, readonly [guarded: Register, open: Register]>
   /** Timers of the network itself. */
@@ -94,7 +97,8 @@ export class Worker {
   async #work(lane: readonly TaskPlan[]): Promise<void> {
     for (const task of lane) {
       await this.#pause(task.gapMs)
-      await (task.names ? this.#performMultiLock(task, task.names) : this.#perform(task))
+      if (task.everyMs > 0) await this.#callJob(task)
+      else await (task.names ? this.#performMultiLock(task, task.names) : this.#perform(task))
     }
   }
 
@@ -125,6 +129,33 @@ export class Worker {
       // A lost lease was granted earlier, and its loss is recorded where it was detected.
       if (code !== 'LEASE_LOST') this.#note({ kind: 'gave-up', hold, code: code ?? kind })
     }
+  }
+
+  /**
+   * Records the run of a job as a hold. Its request has no label, because the job holds the lock
+   * for longer than the run, and also without one.
+   */
+  async #callJob(task: TaskPlan): Promise<void> {
+    const hold = `${this.name}.${(this.#asked += 1)}`
+    const { label: _, signal: __, ...options } = this.#options(task, hold)
+    let hasStarted = false
+    const work = async ({ lease }: JobContext): Promise<void> => {
+      hasStarted = true
+      // The lease is not fresh, because the job has read its record since the grant.
+      await this.#use(task, hold, lease, false)
+      this.#note({ kind: 'released', hold })
+      if (task.throws) throw new Error('the job has failed')
+    }
+    this.#note({ kind: 'ask', hold, name: queueOf(task), waits: true })
+    const code = await this.#stage.jobs
+      .record(hold, work, (fn) =>
+        this.locks.job(task.name, { ...options, every: task.everyMs }, fn).run(),
+      )
+      .then(
+        () => 'LOCK_HELD',
+        (error: Error & { code?: string }) => error.code ?? error.name,
+      )
+    if (!hasStarted) this.#note({ kind: 'gave-up', hold, code })
   }
 
   /**
@@ -265,9 +296,6 @@ export class Worker {
     if (lease.signal.aborted) lost()
     else lease.signal.addEventListener('abort', lost, { once: true })
 
-    const { beginJobRun, getClient } = this.#stage.library
-    const job =
-      task.everyMs > 0 ? beginJobRun(getClient(this.locks), lease as LeaseHandle) : undefined
     const steps = task.accesses + 1
     for (let step = 0; step < steps; step += 1) {
       await this.#pause(task.holdMs / steps)
@@ -279,7 +307,6 @@ export class Worker {
     lease.signal.removeEventListener('abort', lost)
     // A final check before the release: a lease that is lost by now must be recorded as lost.
     if (lease.signal.aborted) lost()
-    job?.succeed(task.everyMs)
   }
 
   #check(hold: string, lease: Lease): boolean {
