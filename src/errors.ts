@@ -151,6 +151,32 @@ export class LeaseLostError extends HoldfastError {
 }
 
 /**
+ * The abort reason of `term.signal` when the leader itself ends its term. Unlike after a
+ * `LeaseLostError`, the lease was still valid at that moment.
+ */
+export class TermEndedError extends HoldfastError {
+  override readonly name = 'TermEndedError'
+  /**
+   * Why the term ends.
+   *
+   * - `'RESIGNED'`: the leader released the term, or its loop body or function ended.
+   * - `'STOP_REQUESTED'`: the `signal` of `elect` or `campaign` aborted, with `cause` as its reason,
+   *   or `candidate.stop()` was called. The lease is held until the leader's work has ended.
+   */
+  declare readonly code: 'RESIGNED' | 'STOP_REQUESTED'
+
+  constructor(code: TermEndedError['code'], lockName: string, options?: { cause?: unknown }) {
+    const event = code === 'RESIGNED' ? 'has resigned' : 'was told to stop'
+    super(
+      code,
+      lockName,
+      `the leader of "${lockName}" ${event}. Stop the work of this term.`,
+      options,
+    )
+  }
+}
+
+/**
  * A resource rejected an access, because it has already seen the fencing token of a later holder.
  * Nothing was read or written.
  */
@@ -337,6 +363,7 @@ export type AnyHoldfastError =
   | LeaseLostError
   | LockHeldError
   | StaleFencingTokenError
+  | TermEndedError
   | UnavailableError
   | WaitTimeoutError
 
@@ -348,7 +375,9 @@ export type HoldfastErrorCode =
   | 'FORCE_RELEASED'
   | 'LEASE_LOST'
   | 'LOCK_HELD'
+  | 'RESIGNED'
   | 'STALE_FENCING_TOKEN'
+  | 'STOP_REQUESTED'
   | 'WAIT_TIMEOUT'
 
 const ERROR_CLASSES = {
@@ -360,6 +389,7 @@ const ERROR_CLASSES = {
   LeaseLostError,
   LockHeldError,
   StaleFencingTokenError,
+  TermEndedError,
   UnavailableError,
   WaitTimeoutError,
 }

@@ -615,9 +615,12 @@ export class Locks implements AsyncDisposable {
    * Campaigns for leadership repeatedly. The loop body runs each time this process is elected, and
    * leadership is released when the body ends.
    *
-   * The loop ends when `options.signal` aborts or the client is closed. A lost lease only ends the
-   * current term, by aborting its `signal`. The loop continues through server outages, and after an
-   * operator has force-released this candidate.
+   * `term.signal` aborts whenever the term ends. When `options.signal` aborts or the client is
+   * closed, the lease stays held until the body has ended, and then the loop ends. A lost lease only
+   * ends the current term. The loop continues through server outages, and after an operator has
+   * force-released this candidate.
+   *
+   * An error of the body leaves the loop, even an `AbortError` that `term.signal` caused.
    *
    * Without a server URL, this only coordinates the processes of one machine.
    *

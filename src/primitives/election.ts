@@ -1,6 +1,8 @@
 /** Leader election: candidates wait in a FIFO queue, and the first one is the leader. */
 import type { QueueSnapshot } from '../contract.ts'
-import { ClosedError, ForceReleasedError } from '../errors.ts'
+import { ClosedError, ForceReleasedError, TermEndedError } from '../errors.ts'
+import { onAbort } from '../util/abort.ts'
+import { formatDuration } from '../util/format.ts'
 import { warn } from '../util/warnings.ts'
 import { withToJson } from '../util/json.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
@@ -12,7 +14,7 @@ import type { Client } from '../core/client.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
 import { decodeOwnerInfo } from '../core/owner-info.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
-import { createLock } from './mutex.ts'
+import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 
 const LEADER_LOCK_TYPE: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
@@ -32,7 +34,10 @@ export interface ObserveOptions {
   readonly signal?: AbortSignal | undefined
 }
 
-/** A leader election. Acquiring it campaigns for one term, and releasing it resigns. */
+/**
+ * A leader election. Acquiring it campaigns for one term, and releasing it resigns. Unlike that of
+ * an ordinary lease, the `signal` of a term also aborts on a release, before the release is sent.
+ */
 export interface Election extends Lockable {
   /**
    * Reads the current leader. The result may already be stale, so never use it for mutual
@@ -82,8 +87,19 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
       checkAbortSignal(options.signal)
       return watchLeader(options.signal)
     },
-    ...createLock(scope, name, LEADER_LOCK_TYPE),
+    ...createLockable(scope, (options: AcquireOptions) =>
+      acquireTerm(client, resolveOptions(name, LEADER_LOCK_TYPE, options, defaults)),
+    ),
   }
+}
+
+/** Waits to be elected, and returns a lease whose signal also aborts when it is released. */
+async function acquireTerm(client: Client, request: ResolvedOptions): Promise<LeaseHandle> {
+  const term = await acquireWithEnclosingLocks(client, request)
+  term.addInternalListener('releasing', () =>
+    term.interrupt(new TermEndedError('RESIGNED', term.name)),
+  )
+  return term
 }
 
 /** Implements `Locks.elect`: yields a lease for each term that this process wins. */
@@ -107,22 +123,26 @@ async function* campaignRepeatedly(
   request: ResolvedOptions,
 ): AsyncGenerator<Lease> {
   if (client.shutdown.isClosed) throw new ClosedError(request.name)
+  const isStopped = (): boolean => request.signal?.aborted === true || client.shutdown.isClosed
   let wasForceReleased = false
-  while (!request.signal?.aborted && !client.shutdown.isClosed) {
+  while (!isStopped()) {
     // A force release ends a campaign or term, but not the loop. Otherwise this replica could never
     // become the leader again.
     if (wasForceReleased) {
       const message = `an operator has removed this process from the election "${request.name}". It campaigns again, from the back of the queue.`
       warn('FORCE_RELEASED', `${message} To keep it out, stop the program.`)
     }
-    const current = await campaign(client, request)
+    const current = await waitForTerm(client, request)
     if (!current) return
     if (current !== 'force-released') {
       // Register the loop body as a critical section, so that `close` waits for it.
       const endRun = client.shutdown.enterCriticalSection([current])
+      const stopSupervising = superviseTerm(client, current, request.signal)
       try {
-        yield current
+        // The stop may have been requested between the grant and this continuation.
+        if (!isStopped()) yield current
       } finally {
+        stopSupervising()
         await current.release()
         endRun()
       }
@@ -131,13 +151,49 @@ async function* campaignRepeatedly(
   }
 }
 
+/**
+ * Aborts the signal of a term when `stopSignal` aborts. The lease stays held and renewed however
+ * long the leader takes to stop, because a release would let a second leader start next to it.
+ *
+ * Until the term ends, it also keeps the process alive. A leader that only waits for its signal
+ * would otherwise empty the event loop, lose the term for that reason, and be elected again.
+ *
+ * @returns A function to call when the leader's work has ended.
+ */
+function superviseTerm(
+  { timing, limits, shutdown }: Client,
+  term: LeaseHandle,
+  stopSignal: AbortSignal | undefined,
+): () => void {
+  const allowExit = timing.runtime.stayAlive()
+  const cleanups = [allowExit, onAbort(term.signal, allowExit)]
+  const warnIfStillLeading = (): void => {
+    // `close` has a warning of its own.
+    if (term.remainingMs === 0 || shutdown.isClosed) return
+    warn(
+      'GRACE_PERIOD_EXCEEDED',
+      `the leader of "${term.name}" is still running ${formatDuration(limits.graceMs)} after it was told to stop, so no other candidate can lead. ` +
+        'Make it stop when the signal of its term aborts, or set a longer grace.',
+    )
+  }
+  const requestStop = (): void => {
+    const graceTimer = timing.timeouts.scheduleAfter(limits.graceMs, warnIfStillLeading)
+    cleanups.push(() => graceTimer.cancel())
+    term.interrupt(new TermEndedError('STOP_REQUESTED', term.name, { cause: stopSignal?.reason }))
+  }
+  if (stopSignal) cleanups.push(onAbort(stopSignal, requestStop))
+  return () => {
+    for (const cleanUp of cleanups) cleanUp()
+  }
+}
+
 /** Waits to be elected. Returns `undefined` if the signal aborted or the client was closed. */
-async function campaign(
+async function waitForTerm(
   client: Client,
   request: ResolvedOptions,
 ): Promise<LeaseHandle | 'force-released' | undefined> {
   try {
-    return await acquireWithEnclosingLocks(client, request)
+    return await acquireTerm(client, request)
   } catch (error) {
     if (error instanceof ForceReleasedError) return 'force-released'
     if (

@@ -1,5 +1,9 @@
 import { expect, test } from 'vitest'
-import { outcomeOf, world } from '../core/helpers.ts'
+import type { Lease } from '../../src/index.ts'
+import { ClosedError, LeaseLostError, TermEndedError } from '../../src/index.ts'
+import { handling } from '../helpers/commands.ts'
+import type { World } from '../core/helpers.ts'
+import { outcomeOf, warnings, world } from '../core/helpers.ts'
 
 test('the first candidate leads, and the next one when it resigns', async () => {
   const { time, locks, other } = world()
@@ -137,4 +141,138 @@ test('run leads while its function runs', async () => {
   const term = await locks.election('a').acquire()
   await term[Symbol.asyncDispose]()
   expect(await locks.election('a').leader()).toBeUndefined()
+})
+
+test.for<[string, (locks: World['locks'], use: (term: Lease) => void) => Promise<unknown>]>([
+  ['run', (locks, use) => locks.election('a').run(use)],
+  [
+    'acquire',
+    async (locks, use) => {
+      await using term = await locks.election('a').acquire()
+      use(term)
+    },
+  ],
+  [
+    'elect',
+    async (locks, use) => {
+      for await (const term of locks.elect('a')) return use(term)
+    },
+  ],
+])('%s: a resignation aborts the signal before the release is sent', async ([, lead]) => {
+  const order: string[] = []
+  const { locks } = world({
+    wrap: (backend) =>
+      handling(backend, {
+        release(_, next) {
+          order.push('release')
+          return next()
+        },
+      }),
+  })
+  let reason: unknown
+  await lead(locks, (term) =>
+    term.signal.addEventListener('abort', () => {
+      reason = term.signal.reason
+      order.push(`abort while ${term.state}`)
+    }),
+  )
+  expect(order).toEqual(['abort while held', 'release'])
+  expect(reason).toBeInstanceOf(TermEndedError)
+  expect(reason).toMatchObject({ code: 'RESIGNED', lockName: 'a' })
+})
+
+test('a release aborts the signal of a term, but not that of a lock', async () => {
+  const { locks, calls } = world()
+  const [term, lease] = [await locks.election('a').acquire(), await locks.acquire('a')]
+  const { signal } = lease
+  term.signal.addEventListener('abort', () => void term.release())
+  expect([await term.release(), await lease.release()]).toEqual(['released', 'released'])
+  expect([term.signal.aborted, signal.aborted, lease.signal.aborted]).toEqual([true, false, false])
+  expect(calls.filter((call) => call === 'release')).toHaveLength(2)
+})
+
+test('a release after the deadline reports the loss, even before the expiry timer fires', async () => {
+  const { time, locks, runtime } = world()
+  const term = await locks.election('a').acquire()
+  const { signal } = term
+  runtime.pause()
+  await time.advance(60_000)
+  void term.release()
+  expect(signal.reason).toBeInstanceOf(LeaseLostError)
+})
+
+/** Leads in a loop whose body runs until `finish` is called, with a second candidate waiting. */
+async function leadUntilFinished({ time, locks, other }: World) {
+  const stop = new AbortController()
+  const terms: Lease[] = []
+  let finish = (): void => {}
+  const loop = outcomeOf(
+    (async () => {
+      for await (const term of locks.elect('a', { signal: stop.signal })) {
+        terms.push(term)
+        await new Promise<void>((resolve) => (finish = resolve))
+      }
+    })(),
+  )
+  await time.advance(1)
+  const next = outcomeOf(other.locks.election('a').acquire())
+  await time.advance(1)
+  return { stop, terms, loop, next, signal: terms[0]!.signal, finish: () => finish() }
+}
+
+test('the signal of elect stops the leader, which holds the lease until its body has ended', async () => {
+  const warned = warnings()
+  const here = world()
+  const { stop, terms, loop, next, signal, finish } = await leadUntilFinished(here)
+  stop.abort('SIGTERM')
+  expect(signal.reason).toBeInstanceOf(TermEndedError)
+  expect(signal.reason).toMatchObject({ code: 'STOP_REQUESTED', cause: 'SIGTERM' })
+  await here.time.advance(4000)
+  expect([terms[0]!.state, next.settled]).toEqual(['held', false])
+  finish()
+  await here.time.advance(1)
+  expect([loop.settled, loop.error, next.settled, terms.length]).toEqual([true, undefined, true, 1])
+  await here.time.advance(60_000)
+  expect(warned).toEqual([])
+})
+
+test('a leader that ignores the request to stop keeps its lease, and causes one warning', async () => {
+  const warned = warnings()
+  const here = world()
+  const { stop, terms, next } = await leadUntilFinished(here)
+  stop.abort()
+  await here.time.advance(600_000)
+  expect([terms[0]!.state, next.settled]).toEqual(['held', false])
+  expect(warned).toEqual([
+    expect.stringMatching(/^HOLDFAST_GRACE_PERIOD_EXCEEDED: the leader of "a" is still running/),
+  ])
+})
+
+test('close and a loss have abort reasons of their own', async () => {
+  const closing = world()
+  const closed = await leadUntilFinished(closing)
+  void closing.locks.close()
+  expect(closed.signal.reason).toBeInstanceOf(ClosedError)
+
+  const losing = world()
+  const lost = await leadUntilFinished(losing)
+  await losing.other.locks.forceRelease('a', lost.terms[0]!.fencingToken, { kind: 'election' })
+  await losing.time.advance(1)
+  expect(lost.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'force-released' })
+})
+
+test('a stop at any moment around the grant never yields a term that cannot be stopped', async () => {
+  for (let microtasks = 0; microtasks < 60; microtasks += 1) {
+    const { time, locks, other } = world()
+    const stop = new AbortController()
+    const terms = locks.elect('a', { signal: stop.signal })
+    const first = terms.next()
+    for (let step = 0; step < microtasks; step += 1) await Promise.resolve()
+    stop.abort()
+    const { value } = await time.runUntilSettled(first)
+    expect((value as Lease | undefined)?.signal.aborted).not.toBe(false)
+    await terms.next()
+    await time.advance(1)
+    expect(await other.locks.election('a').leader()).toBeUndefined()
+  }
 })
