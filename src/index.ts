@@ -19,7 +19,7 @@ export type { AcquireOptions, LeaseOptions, Mode, QueueKind, WaitOptions } from 
 export type { OwnerInfo, ParentLock } from './core/owner-info.ts'
 export type { ForceRelease, LockStatus, QueueOptions, RequestReleaseOptions } from './locks.ts'
 export type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
-export type { Election, Leader, ObserveOptions } from './primitives/election.ts'
+export type { Election, ObserveOptions } from './primitives/election.ts'
 export type {
   Job,
   JobContext,
@@ -31,6 +31,7 @@ export type {
   JobStatus,
   JobSuccess,
 } from './primitives/job.ts'
+export type { Leader } from './primitives/leader.ts'
 export type { Lockable, TryOptions } from './primitives/lockable.ts'
 export type { MultiLease } from './primitives/multi-lock.ts'
 export type { ReadWriteLock } from './primitives/mutex.ts'

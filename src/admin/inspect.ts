@@ -80,6 +80,15 @@ export async function* listQueues(
   }
 }
 
+export interface PollOptions {
+  /** Ends the iteration when it aborts. */
+  readonly signal: AbortSignal | undefined
+  /** Whether to also poll when the backend reports that the holders may have changed. */
+  readonly isWatching?: boolean
+  /** Whether to ignore transient errors before the first reply, too. */
+  readonly waitsForServer?: boolean
+}
+
 /**
  * Polls the holders of a queue once a second, until `signal` aborts or the client is closed. After
  * the first reply, transient errors are ignored.
@@ -88,21 +97,31 @@ export async function* pollQueueSnapshots(
   client: Client,
   name: string,
   queue: string,
-  signal: AbortSignal | undefined,
+  { signal, isWatching = false, waitsForServer = false }: PollOptions,
 ): AsyncGenerator<QueueSnapshot | undefined> {
   if (client.shutdown.isClosed) throw new ClosedError(name)
   let hasReplied = false
   const ignoreTransientError = (error: unknown): undefined => {
-    if (!hasReplied || isPermanentError(error, true)) throw error
+    if (!(hasReplied || waitsForServer) || isPermanentError(error, true)) throw error
   }
   const isStopped = (): boolean => signal?.aborted === true || client.shutdown.isClosed
   /** Interrupts the poll or sleep that the loop is awaiting. */
   let interrupt = (): void => {}
   const stop = (): void => interrupt()
   const unregister = client.shutdown.register({ handleClose: stop })
+  // A notification that arrives during a poll, or while the consumer is busy, must cause another
+  // poll. It would otherwise be a lost wakeup.
+  let isStale = false
+  let endSleep = (): void => {}
+  const handleNotification = (): void => {
+    isStale = true
+    endSleep()
+  }
+  const unwatch = isWatching ? client.dispatcher.watch(queue, handleNotification) : undefined
   try {
     signal?.addEventListener('abort', stop)
     while (!isStopped()) {
+      isStale = false
       const poll = inspectQueue(client, name, queue).then(
         (snapshot) => ({ snapshot }),
         ignoreTransientError,
@@ -116,9 +135,11 @@ export async function* pollQueueSnapshots(
         hasReplied = true
         yield reply.snapshot
       }
-      if (!isStopped()) await client.timing.sleep(POLL_INTERVAL_MS, (wake) => (interrupt = wake))
+      if (!isStopped() && !isStale)
+        await client.timing.sleep(POLL_INTERVAL_MS, (wake) => (interrupt = endSleep = wake))
     }
   } finally {
+    unwatch?.()
     unregister()
     signal?.removeEventListener('abort', stop)
   }

@@ -104,7 +104,9 @@ export async function requestRelease(
   const timer = timeouts.scheduleAfter(waitMs, () => timeout.abort())
   try {
     await client.dispatcher.send({ op: 'acquire', request }, { lockName: name })
-    for await (const snapshot of pollQueueSnapshots(client, name, queue, timeout.signal)) {
+    for await (const snapshot of pollQueueSnapshots(client, name, queue, {
+      signal: timeout.signal,
+    })) {
       const remaining =
         snapshot?.holders.filter((holder) => fencingTokens.includes(holder.fencingToken)) ?? []
       if (!remaining.some(canReceiveRequests)) return remaining.length === 0

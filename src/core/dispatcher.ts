@@ -259,6 +259,16 @@ export class Dispatcher {
     )
   }
 
+  /** See `Backend.watch`. Returns `undefined` if the backend has no notifications. */
+  watch(name: string, listener: () => void): (() => void) | undefined {
+    return this.#backend.watch?.(name, listener)
+  }
+
+  /** See `Backend.announce`. It bypasses flow control, because nothing waits for its reply. */
+  announce(name: string): void {
+    this.#backend.announce?.(name)
+  }
+
   /** Returns a function that fetches the next page of a listing. */
   list(
     prefixes: readonly string[],

@@ -1,32 +1,21 @@
 /** Leader election: candidates wait in a FIFO queue, and the first one is the leader. */
-import type { QueueSnapshot } from '../contract.ts'
 import { ClosedError, ForceReleasedError, TermEndedError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { formatDuration } from '../util/format.ts'
 import { warn } from '../util/warnings.ts'
-import { withToJson } from '../util/json.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
-import { inspectQueue, pollQueueSnapshots } from '../admin/inspect.ts'
 import type { AcquireOptions, ResolvedOptions, LockType } from '../core/options.ts'
 import { checkOptionNames, checkName, checkAbortSignal } from '../util/validate.ts'
 import { formatQueueName, resolveOptions } from '../core/options.ts'
 import type { Client } from '../core/client.ts'
-import type { OwnerInfo } from '../core/owner-info.ts'
-import { decodeOwnerInfo } from '../core/owner-info.ts'
+import type { Leader } from './leader.ts'
+import { observeLeader, readLeader } from './leader.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 
 const LEADER_LOCK_TYPE: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
 const OBSERVE_OPTION_NAMES = new Set(['signal'])
-
-/** The leader of an election, as seen by an observer. */
-export interface Leader {
-  /** The fencing token of the term. It increases with each new term. */
-  readonly fencingToken: bigint
-  /** The leader's process. Its `label` can carry application data, such as an address. */
-  readonly owner: Partial<OwnerInfo>
-}
 
 /** Options for {@link Election.observe}. */
 export interface ObserveOptions {
@@ -51,8 +40,8 @@ export interface Election extends Lockable {
   leader(): Promise<Leader | undefined>
   /**
    * Yields the current leader and then each change, until `options.signal` aborts or the client is
-   * closed. It polls once a second, so it can miss a short term. After the first reply, it
-   * continues through server outages.
+   * closed. It reads the leader when the backend notifies it of a change, and also once a second. It
+   * can miss a short term. After the first reply, it continues through server outages.
    *
    * @example
    * ```ts
@@ -70,22 +59,12 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
   const { client, defaults } = scope
   const queue = formatQueueName('election', defaults.prefix, name)
 
-  async function* watchLeader(signal: AbortSignal | undefined): AsyncGenerator<Leader | undefined> {
-    let lastToken: bigint | null | undefined = null
-    for await (const snapshot of pollQueueSnapshots(client, name, queue, signal)) {
-      const current = findLeader(snapshot)
-      if (current?.fencingToken === lastToken) continue
-      lastToken = current?.fencingToken
-      yield current
-    }
-  }
-
   return {
-    leader: async () => findLeader(await inspectQueue(client, name, queue)),
+    leader: () => readLeader(client, name, queue),
     observe: (options = {}) => {
       checkOptionNames(options, OBSERVE_OPTION_NAMES)
       checkAbortSignal(options.signal)
-      return watchLeader(options.signal)
+      return observeLeader(client, name, queue, { signal: options.signal })
     },
     ...createLockable(scope, (options: AcquireOptions) =>
       acquireTerm(client, resolveOptions(name, LEADER_LOCK_TYPE, options, defaults)),
@@ -93,12 +72,18 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
   }
 }
 
-/** Waits to be elected, and returns a lease whose signal also aborts when it is released. */
+/**
+ * Waits to be elected, and returns a lease whose signal also aborts when it is released. Observers
+ * are notified of the start and of the release.
+ */
 async function acquireTerm(client: Client, request: ResolvedOptions): Promise<LeaseHandle> {
   const term = await acquireWithEnclosingLocks(client, request)
   term.addInternalListener('releasing', () =>
     term.interrupt(new TermEndedError('RESIGNED', term.name)),
   )
+  const announce = (): void => client.dispatcher.announce(request.queueName)
+  term.addInternalListener('release-completed', announce)
+  announce()
   return term
 }
 
@@ -203,15 +188,4 @@ async function waitForTerm(
       return undefined
     throw error
   }
-}
-
-function findLeader(snapshot: QueueSnapshot | undefined): Leader | undefined {
-  const first = snapshot?.holders[0]
-  // A leader that exceeded `maxHold` stays in the queue briefly (`retained`), so that it can stop
-  // before the next term starts. Its own term is over, so report no leader.
-  if (!first || first.retained) return undefined
-  return withToJson({
-    fencingToken: BigInt(first.fencingToken),
-    owner: decodeOwnerInfo(first.metadata),
-  })
 }

@@ -147,6 +147,14 @@ class Faulty implements Backend {
     )
   }
 
+  watch(name: string, listener: () => void): () => void {
+    return this.#inner.watch?.(name, () => this.#deliver('hint', { name }, listener)) ?? (() => {})
+  }
+
+  announce(name: string): void {
+    this.#inner.announce?.(name)
+  }
+
   async *list(
     prefixes: readonly string[],
     waiters?: number,

@@ -97,8 +97,8 @@ test('other errors end the loop', async () => {
   expect(await locks.election('a').tryAcquire()).toBeUndefined()
 })
 
-test('observers see the leader, and each change within a second', async () => {
-  const { time, locks, other } = world()
+test('an observer without notifications sees the leader, and each change within a second', async () => {
+  const { time, locks, other } = world({ plan: 'deaf' })
   const controller = new AbortController()
   const seen: (string | null | undefined)[] = []
   const observing = outcomeOf(
@@ -275,4 +275,70 @@ test('a stop at any moment around the grant never yields a term that cannot be s
     await time.advance(1)
     expect(await other.locks.election('a').leader()).toBeUndefined()
   }
+})
+
+/** Collects the labels of the leaders that an observer yields. */
+function observeLabels(locks: World['locks'], afterEach = async (): Promise<void> => {}) {
+  const labels: (string | undefined)[] = []
+  void (async () => {
+    for await (const leader of locks.election('a').observe()) {
+      labels.push(leader?.owner.label)
+      await afterEach()
+    }
+  })()
+  return labels
+}
+
+test('an observer is notified of each change long before its next poll, and only reads', async () => {
+  const { time, locks, other, process, calls } = world()
+  const labels = observeLabels(locks)
+  await time.advance(1)
+  const first = await other.locks.election('a').acquire({ label: 'one' })
+  const second = process().locks.election('a').acquire({ label: 'two' })
+  await time.advance(1)
+  await first.release()
+  await time.advance(1)
+  await (await second).release()
+  await time.advance(1)
+  expect(labels).toEqual([undefined, 'one', 'two', undefined])
+  expect(new Set(calls)).toEqual(new Set(['inspect', 'hint']))
+})
+
+test('a notification is not lost while a poll is in flight or the consumer is busy', async () => {
+  const slowReplies = world({ plan: (op) => (op === 'inspect' ? { replyMs: 50 } : undefined) })
+  const slowConsumer = world()
+  const pause = () => new Promise<void>((resolve) => slowConsumer.runtime.after(50, resolve))
+  for (const [{ time, locks, other }, afterEach] of [
+    [slowReplies],
+    [slowConsumer, pause],
+  ] as const) {
+    const labels = observeLabels(locks, afterEach)
+    await time.advance(10)
+    await other.locks.election('a').acquire({ label: 'one' })
+    await time.advance(200)
+    expect(labels).toEqual([undefined, 'one'])
+  }
+})
+
+test('only elections are announced, and an observer that has ended no longer watches', async () => {
+  const announced: string[] = []
+  let watchCount = 0
+  const { time, locks } = world({
+    wrap: (backend) => ({
+      ...backend,
+      announce: (name) => void announced.push(name),
+      watch() {
+        watchCount += 1
+        return () => (watchCount -= 1)
+      },
+    }),
+  })
+  await locks.run('a', () => {})
+  await locks.election('a').run(() => {})
+  expect(announced).toEqual(['election:a', 'election:a'])
+  const observer = locks.election('a').observe()
+  await time.runUntilSettled(observer.next())
+  expect(watchCount).toBe(1)
+  await observer.return?.()
+  expect(watchCount).toBe(0)
 })

@@ -78,6 +78,10 @@ export class EtcdBackend implements Backend {
     return this.#notifications.subscribe(listener)
   }
 
+  watch(name: string, listener: () => void): () => void {
+    return this.#notifications.watchQueue(name, listener)
+  }
+
   async *list(prefixes: readonly string[], maxWaiters?: number): AsyncGenerator<QueueSnapshot[]> {
     const listedNames = new Set<string>()
     const ranges = prefixes.flatMap((prefix) => this.#layout.getListRanges(prefix))

@@ -72,6 +72,17 @@ export class Notifications {
     return this.#listeners.add(listener)
   }
 
+  /** Implements `Backend.watch`. Calls `listener` for every change to the keys of a queue. */
+  watchQueue(name: string, listener: () => void): () => void {
+    if (this.#isClosed) return () => {}
+    return this.#watches.watch(this.#layout.getQueueRange(name), {
+      onCreated: listener,
+      onEvents: () => listener(),
+      // The caller also polls, and its read reports a missing permission.
+      onRejected: () => {},
+    })
+  }
+
   /**
    * Returns the cached queue of a watched lock. The cache may be wrong, so its revision is not
    * returned: a transaction must not grant the lock because nothing changed since that revision.

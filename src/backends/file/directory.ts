@@ -30,6 +30,10 @@ export interface FileModes {
 const PRIVATE_MODES: FileModes = { directory: 0o700, file: 0o600 }
 const SHARED_MODES: FileModes = { directory: 0o2770, file: 0o660 }
 
+export function getFileModes(isShared: boolean): FileModes {
+  return isShared ? SHARED_MODES : PRIVATE_MODES
+}
+
 /**
  * The `statfs` types of file systems that other hosts or kernels may share: NFS, SMB, 9p, FUSE,
  * AFS, Ceph, OCFS2, GFS2, Lustre and GPFS.
@@ -112,7 +116,7 @@ export function prepareDirectory(
   isShared: boolean,
   subdirectory: 's' | 'names',
 ): FileModes {
-  const modes = isShared ? SHARED_MODES : PRIVATE_MODES
+  const modes = getFileModes(isShared)
   try {
     ensureDirectory(directory, modes, isShared)
     assertNoLocalNetworkMismatch(directory, subdirectory)

@@ -37,7 +37,7 @@ export interface Pglite {
   query(sql: string, values?: unknown[]): Promise<{ readonly rows: readonly unknown[] }>
   readonly exec: unknown
   listen(channel: string, listener: (payload: string) => void): Promise<unknown>
-  unlisten(channel: string): Promise<unknown>
+  unlisten(channel: string, listener: (payload: string) => void): Promise<unknown>
 }
 
 /**

@@ -363,9 +363,14 @@ async function openPglite(
     query: async (sql, values = []) =>
       (await database.query(sql, [...values])).rows as readonly ResultRow[],
     listen(channel) {
+      // Other clients of this database may listen on the same channel, so remove only this listener.
+      const listener = (payload: string): void => events.onNotification(channel, payload)
       // `unlisten` fails if the database is already closed, which has ended the subscription too.
-      closing.addEventListener('abort', () => void database.unlisten(channel).catch(() => {}))
-      return database.listen(channel, (payload) => events.onNotification(channel, payload))
+      closing.addEventListener(
+        'abort',
+        () => void database.unlisten(channel, listener).catch(() => {}),
+      )
+      return database.listen(channel, listener)
     },
   }
 }

@@ -8,6 +8,7 @@
 import type { BackendEvent } from '../../contract.ts'
 import { Listeners } from '../shared/listeners.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
+import { Watchers } from '../shared/watchers.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './client.ts'
 
@@ -16,6 +17,9 @@ import type { Connection } from './client.ts'
  * notifications count as unavailable, and waiters poll.
  */
 const PROBE_TIMEOUT_MS = 1000
+
+/** The channel of `Backend.announce`, with the lock name as the payload. Only watchers listen. */
+export const ANNOUNCEMENT_CHANNEL = 'holdfast_announcements'
 
 export class Notifications {
   /**
@@ -30,6 +34,9 @@ export class Notifications {
   #listenPromise: Promise<void> | undefined
   #probeTimer: Timer | undefined
   #isUnavailable = false
+  readonly #watchers = new Watchers()
+  /** Whether the current connection has attempted to listen for announcements. */
+  #hasTriedAnnouncements = false
 
   constructor(runtime: Runtime, connections: ConnectionManager<Connection>) {
     this.#runtime = runtime
@@ -39,6 +46,24 @@ export class Notifications {
 
   subscribe(listener: (event: BackendEvent) => void): () => void {
     return this.#listeners.add(listener)
+  }
+
+  watch(name: string, listener: () => void): () => void {
+    return this.#watchers.add(name, listener)
+  }
+
+  /** Listens for announcements if there are watchers, until the connection ends. */
+  listenIfWatched(): void {
+    if (this.#watchers.isEmpty || this.#hasTriedAnnouncements) return
+    this.#hasTriedAnnouncements = true
+    this.#connections
+      .use(async (connection) => {
+        if (await isBehindPooler(connection)) return
+        await connection.listen(ANNOUNCEMENT_CHANNEL)
+        this.#watchers.notifyAll()
+      })
+      // Watchers also poll.
+      .catch(() => {})
   }
 
   /** Whether notifications do not arrive, so waiters must poll. */
@@ -55,6 +80,7 @@ export class Notifications {
   }
 
   handleNotification(channel: string, payload: string): void {
+    if (channel === ANNOUNCEMENT_CHANNEL) return this.#watchers.notify(payload)
     // Ignore other channels: behind a pooler, the server connection may still be listening on
     // another client's channel.
     if (channel !== this.channel) return
@@ -71,12 +97,14 @@ export class Notifications {
   /** Makes waiters poll after a disconnect. Their next `waiting` result restarts listening. */
   handleDisconnect(): void {
     this.#listenPromise = undefined
+    this.#hasTriedAnnouncements = false
     this.#listeners.emit({ type: 'resync' })
   }
 
   close(): void {
     this.#probeTimer?.cancel()
     this.#listeners.clear()
+    this.#watchers.clear()
   }
 
   #startListening(): Promise<void> {
@@ -90,10 +118,7 @@ export class Notifications {
   }
 
   async #listenAndProbe(connection: Connection): Promise<void> {
-    const [row] = await connection.query('SELECT pg_backend_pid() AS pid')
-    // Detect a connection pooler, which drops notifications: behind one, `pg_backend_pid()` differs
-    // from the process ID in the connection handshake. Some drivers return the ID as a string.
-    if (connection.pid !== undefined && connection.pid !== Number(row!['pid'])) {
+    if (await isBehindPooler(connection)) {
       this.#isUnavailable = true
       return this.#listeners.emit({ type: 'resync' })
     }
@@ -106,4 +131,14 @@ export class Notifications {
     // grant before LISTEN would otherwise be a lost wakeup.
     await connection.query('SELECT pg_notify($1, $2)', [this.channel, ''])
   }
+}
+
+/**
+ * Detects a connection pooler, which drops notifications: behind one, `pg_backend_pid()` differs
+ * from the process ID in the connection handshake.
+ */
+async function isBehindPooler(connection: Connection): Promise<boolean> {
+  const [row] = await connection.query('SELECT pg_backend_pid() AS pid')
+  // Some drivers return the ID as a string.
+  return connection.pid !== undefined && connection.pid !== Number(row!['pid'])
 }

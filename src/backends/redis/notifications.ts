@@ -1,12 +1,17 @@
-/** Receives events from the server. Each backend has one pub/sub connection and one channel. */
+/**
+ * Receives events from the server. Each backend has one pub/sub connection, with a channel of its
+ * own for its requests, and the common channel of announcements if it has watchers.
+ */
 import type { RequestRef, BackendEvent } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
 import type { ConnectionManager } from '../shared/connection-manager.ts'
 import { Listeners } from '../shared/listeners.ts'
+import { Watchers } from '../shared/watchers.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
 import type { Connection } from './connection.ts'
 import type { KeyBuilder } from './keys.ts'
+import { ANNOUNCEMENT_CHANNEL } from './keys.ts'
 
 /**
  * How long to wait for the pub/sub event of a grant that a waiter has discovered by polling. If no
@@ -15,6 +20,11 @@ import type { KeyBuilder } from './keys.ts'
 const EVENT_TIMEOUT_MS = 1000
 /** The backoff after a failed subscription. */
 const RESUBSCRIBE_BACKOFF_MS = 1000
+/**
+ * The backoff after a failed subscription to announcements. It is long, because a proxy without
+ * pub/sub closes the connection on each attempt, which causes a `resync`.
+ */
+const ANNOUNCEMENT_BACKOFF_MS = 30_000
 
 export class Notifications {
   /** The channel for events about our requests. Each `acquire` passes it to the server. */
@@ -28,6 +38,9 @@ export class Notifications {
   /** Set while the subscription is active or in flight, and during the backoff after a failure. */
   #subscription: Promise<void> | undefined
   #hasSubscriptionFailed = false
+  readonly #watchers = new Watchers()
+  /** When to subscribe to announcements next. `Infinity` while that is in flight or has succeeded. */
+  #subscribeToAnnouncementsAt = -Infinity
   #lastEventAt = -Infinity
   /** Runs while a waiter's grant event has not arrived. See `untrackAndCheckSubscription`. */
   #missedEventTimer: Timer | undefined
@@ -55,6 +68,25 @@ export class Notifications {
 
   subscribe(listener: (event: BackendEvent) => void): () => void {
     return this.#listeners.add(listener)
+  }
+
+  watch(name: string, listener: () => void): () => void {
+    return this.#watchers.add(name, listener)
+  }
+
+  /** Subscribes to announcements if there are watchers. The subscription ends with its connection. */
+  subscribeIfWatched(): void {
+    if (this.#watchers.isEmpty || this.#runtime.monotonicMs() < this.#subscribeToAnnouncementsAt)
+      return
+    this.#subscribeToAnnouncementsAt = Infinity
+    this.#pubSubConnection
+      .use((connection) => connection.subscribe(ANNOUNCEMENT_CHANNEL))
+      .then(
+        () => this.#watchers.notifyAll(),
+        () => {
+          this.#subscribeToAnnouncementsAt = this.#runtime.monotonicMs() + ANNOUNCEMENT_BACKOFF_MS
+        },
+      )
   }
 
   /**
@@ -126,6 +158,7 @@ export class Notifications {
   close(): void {
     this.#missedEventTimer?.cancel()
     this.#listeners.clear()
+    this.#watchers.clear()
     this.#pubSubConnection.close(closedError('redis'))
   }
 
@@ -139,16 +172,18 @@ export class Notifications {
   /** Makes waiters poll. Their next `waiting` reply opens a new subscription. */
   #handlePubSubClose(): void {
     this.#subscription = undefined
+    this.#subscribeToAnnouncementsAt = -Infinity
     this.#listeners.emit({ type: 'resync' })
   }
 
   #handleMessage(message: string): void {
     this.#lastEventAt = this.#runtime.monotonicMs()
     // Any client can publish to this channel, so malformed messages are ignored.
-    const [, fencingToken, head = ''] = /^(\d+) (.*)$/s.exec(message) ?? []
+    const [, subject, head = ''] = /^(\d+|announce) (.*)$/s.exec(message) ?? []
     const name = this.#keyBuilder.parseName(head)
-    if (name !== undefined)
-      this.#listeners.emit({ type: 'request-changed', name, fencingToken: Number(fencingToken) })
+    if (name === undefined) return
+    if (subject === 'announce') this.#watchers.notify(name)
+    else this.#listeners.emit({ type: 'request-changed', name, fencingToken: Number(subject) })
   }
 }
 

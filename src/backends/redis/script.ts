@@ -30,3 +30,11 @@ export function createScriptVariants(source: string): ScriptVariants {
 }
 
 export const SCRIPTS: ScriptVariants = createScriptVariants(QUEUE_LUA_SOURCE)
+
+/**
+ * Publishes `announce KEY` to the channel in ARGV[1]. It is a script, because a proxy may close the
+ * connection on a bare PUBLISH. Errors are ignored: the user may lack channel permissions.
+ */
+export const ANNOUNCE_SCRIPT: Script = createScript(
+  `redis.pcall('PUBLISH', ARGV[1], 'announce ' .. KEYS[1]) return 0`,
+)

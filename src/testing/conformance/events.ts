@@ -3,7 +3,8 @@
  * events that a healthy server must deliver.
  */
 import assert from 'node:assert/strict'
-import type { TestCases } from './harness.ts'
+import type { Backend, QueueSnapshot } from '../../contract.ts'
+import type { AcceptedRequest, Harness, TestCases } from './harness.ts'
 
 export const eventTests: TestCases = {
   'a waiter is notified of its grant when the holder releases': async (harness) => {
@@ -44,4 +45,61 @@ export const eventTests: TestCases = {
     await harness.expectNotifiedAndGranted([waiter], () => harness.release(holder))
     assert.deepEqual(ended.events, [])
   },
+  'a watcher is notified of an announced grant and release, and is not queued': async (harness) => {
+    const watching = await harness.createBackend()
+    if (!watching.watch) return
+    // Some backends create their store with the first request.
+    await harness.release(await harness.acquireExpectingHeld())
+    const watcher = await startWatcher(harness, watching)
+    const isLeading = (request?: AcceptedRequest) => (): boolean =>
+      watcher.snapshot?.holders[0]?.fencingToken === request?.fencingToken
+
+    const holder = await harness.acquireExpectingHeld({ ttlMs: 60 * harness.ttlMs })
+    harness.backend.announce?.(harness.lockName)
+    await harness.eventually('the watcher must be notified of the grant', isLeading(holder))
+    assert.deepEqual(watcher.snapshot?.waiters, [])
+    await harness.release(holder)
+    harness.backend.announce?.(harness.lockName)
+    await harness.eventually('the watcher must be notified of the release', isLeading(undefined))
+  },
+  'a removed watcher is not notified, and does not affect another one': async (harness) => {
+    const watching = await harness.createBackend()
+    if (!watching.watch) return
+    await harness.release(await harness.acquireExpectingHeld())
+    let callCount = 0
+    const unwatch = watching.watch(harness.lockName, () => (callCount += 1))
+    const watcher = await startWatcher(harness, watching)
+    unwatch()
+    unwatch()
+    callCount = 0
+    await harness.acquireExpectingHeld({ ttlMs: 60 * harness.ttlMs })
+    harness.backend.announce?.(harness.lockName)
+    await harness.eventually('the other watcher must be notified', () => watcher.snapshot !== null)
+    assert.equal(callCount, 0)
+  },
+}
+
+/** Watches the test's lock like a client that never polls: it inspects once, and after each hint. */
+async function startWatcher(
+  harness: Harness,
+  backend: Backend,
+): Promise<{ readonly snapshot: QueueSnapshot | null }> {
+  const name = harness.lockName
+  const watcher: { snapshot: QueueSnapshot | null } = { snapshot: null }
+  // Reads run one after the other, so that an old reply cannot overwrite a newer one.
+  let reading = Promise.resolve()
+  const read = (): void => {
+    reading = reading
+      .then(async () => {
+        watcher.snapshot = (await backend.execute([{ op: 'inspect', name }])[0]) ?? null
+      })
+      // A hint can arrive while the test closes its backends.
+      .catch(() => {})
+  }
+  backend.watch?.(name, read)
+  read()
+  await harness.runUntilSettled(reading)
+  // Let the subscription start, or its first hint would be mistaken for the expected one.
+  await harness.advanceByTtls(0.2)
+  return watcher
 }

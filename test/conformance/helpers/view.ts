@@ -19,6 +19,14 @@ export function viewOf(shared: Backend): Backend {
       unsubscribes.add(end)
       return end
     },
+    ...(shared.watch && {
+      watch(name: string, listener: () => void) {
+        const end = shared.watch!(name, listener)
+        unsubscribes.add(end)
+        return end
+      },
+    }),
+    announce: (name) => shared.announce?.(name),
     async *list(prefixes, waiters) {
       yield* open().list(prefixes, waiters)
     },

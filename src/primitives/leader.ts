@@ -1,0 +1,52 @@
+/** Reads and observes the leader of an election, without becoming a candidate. */
+import type { PollOptions } from '../admin/inspect.ts'
+import { inspectQueue, pollQueueSnapshots } from '../admin/inspect.ts'
+import type { QueueSnapshot } from '../contract.ts'
+import type { Client } from '../core/client.ts'
+import type { OwnerInfo } from '../core/owner-info.ts'
+import { decodeOwnerInfo } from '../core/owner-info.ts'
+import { withToJson } from '../util/json.ts'
+
+/** The leader of an election, as seen by an observer. */
+export interface Leader {
+  /** The fencing token of the term. It increases with each new term. */
+  readonly fencingToken: bigint
+  /** The leader's process. Its `label` can carry application data, such as an address. */
+  readonly owner: Partial<OwnerInfo>
+}
+
+export async function readLeader(
+  client: Client,
+  name: string,
+  queue: string,
+): Promise<Leader | undefined> {
+  return findLeader(await inspectQueue(client, name, queue))
+}
+
+/** Yields the current leader, and then each change. */
+export async function* observeLeader(
+  client: Client,
+  name: string,
+  queue: string,
+  options: Omit<PollOptions, 'isWatching'>,
+): AsyncGenerator<Leader | undefined> {
+  let lastToken: bigint | null | undefined = null
+  const snapshots = pollQueueSnapshots(client, name, queue, { ...options, isWatching: true })
+  for await (const snapshot of snapshots) {
+    const current = findLeader(snapshot)
+    if (current?.fencingToken === lastToken) continue
+    lastToken = current?.fencingToken
+    yield current
+  }
+}
+
+function findLeader(snapshot: QueueSnapshot | undefined): Leader | undefined {
+  const first = snapshot?.holders[0]
+  // A leader that exceeded `maxHold` stays in the queue briefly (`retained`), so that it can stop
+  // before the next term starts. Its own term is over, so report no leader.
+  if (!first || first.retained) return undefined
+  return withToJson({
+    fencingToken: BigInt(first.fencingToken),
+    owner: decodeOwnerInfo(first.metadata),
+  })
+}
