@@ -26,8 +26,9 @@ export type {
   QueueOptions,
   RequestReleaseOptions,
 } from './locks.ts'
+export type { CampaignOptions, Candidate } from './primitives/candidate.ts'
 export type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
-export type { Election, Leader, ObserveOptions } from './primitives/election.ts'
+export type { Election, ObserveOptions } from './primitives/election.ts'
 export type {
   Job,
   JobContext,
@@ -39,6 +40,7 @@ export type {
   JobStatus,
   JobSuccess,
 } from './primitives/job.ts'
+export type { Leader } from './primitives/leader.ts'
 export type { Lockable, TryOptions } from './primitives/lockable.ts'
 export type { MultiLease } from './primitives/multi-lock.ts'
 export type { ReadWriteLock } from './primitives/mutex.ts'

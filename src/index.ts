@@ -18,6 +18,7 @@ export type { BaseLease, Lease } from './core/lease.ts'
 export type { AcquireOptions, LeaseOptions, Mode, QueueKind, WaitOptions } from './core/options.ts'
 export type { OwnerInfo, ParentLock } from './core/owner-info.ts'
 export type { ForceRelease, LockStatus, QueueOptions, RequestReleaseOptions } from './locks.ts'
+export type { CampaignOptions, Candidate } from './primitives/candidate.ts'
 export type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
 export type { Election, ObserveOptions } from './primitives/election.ts'
 export type {

@@ -590,7 +590,7 @@ export class Locks implements AsyncDisposable {
 
   /**
    * Returns an election, in which this process can campaign or observe the leader. To campaign
-   * continuously, use {@link Locks.elect}.
+   * continuously, use {@link Election.campaign} or {@link Locks.elect}.
    *
    * Without a server URL, this only coordinates the processes of one machine.
    *
@@ -620,7 +620,8 @@ export class Locks implements AsyncDisposable {
    * ends the current term. The loop continues through server outages, and after an operator has
    * force-released this candidate.
    *
-   * An error of the body leaves the loop, even an `AbortError` that `term.signal` caused.
+   * An error of the body leaves the loop, even an `AbortError` that `term.signal` caused. For
+   * callbacks instead of a loop, see {@link Election.campaign}.
    *
    * Without a server URL, this only coordinates the processes of one machine.
    *

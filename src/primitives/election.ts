@@ -5,9 +5,11 @@ import { formatDuration } from '../util/format.ts'
 import { warn } from '../util/warnings.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import type { AcquireOptions, ResolvedOptions, LockType } from '../core/options.ts'
-import { checkOptionNames, checkName, checkAbortSignal } from '../util/validate.ts'
-import { formatQueueName, resolveOptions } from '../core/options.ts'
+import { checkFunction, checkOptionNames, checkName, checkAbortSignal } from '../util/validate.ts'
+import { ACQUIRE_OPTION_NAMES, formatQueueName, resolveOptions } from '../core/options.ts'
 import type { Client } from '../core/client.ts'
+import type { CampaignOptions, CampaignSources, Candidate } from './candidate.ts'
+import { startCampaign } from './candidate.ts'
 import type { Leader } from './leader.ts'
 import { observeLeader, readLeader } from './leader.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
@@ -15,7 +17,14 @@ import { createLockable } from './lockable.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 
 const LEADER_LOCK_TYPE: LockType = { kind: 'election', mode: 'leader', weight: 1, capacity: 1 }
+/** Overrides the client's default `wait`, which would end a campaign while another candidate leads. */
+const WAIT_INDEFINITELY = { waitMs: Infinity, hasExplicitTimeout: true } as const
 const OBSERVE_OPTION_NAMES = new Set(['signal'])
+const CALLBACK_NAMES = ['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const
+const CAMPAIGN_OPTION_NAMES = new Set([
+  ...ACQUIRE_OPTION_NAMES.filter((option) => option !== 'wait'),
+  ...CALLBACK_NAMES,
+])
 
 /** Options for {@link Election.observe}. */
 export interface ObserveOptions {
@@ -28,6 +37,29 @@ export interface ObserveOptions {
  * an ordinary lease, the `signal` of a term also aborts on a release, before the release is sent.
  */
 export interface Election extends Lockable {
+  /**
+   * Campaigns in the background, term after term and through server outages, until it is stopped or
+   * the client is closed.
+   *
+   * @param options - The callbacks, and the options of each term. See {@link CampaignOptions}.
+   * @returns The candidate, which is not the leader yet.
+   * @throws `TypeError` or `RangeError` if an option is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const candidate = connect()
+   *   .election('scheduler')
+   *   .campaign({
+   *     onStartedLeading: () => console.log('leading'),
+   *     onStoppedLeading: (reason) => console.log(`no longer leading: ${reason.code}`),
+   *   })
+   * process.once('SIGTERM', () => void candidate.stop())
+   * await candidate.done
+   * ```
+   */
+  campaign(options?: CampaignOptions): Candidate
   /**
    * Reads the current leader. The result may already be stale, so never use it for mutual
    * exclusion.
@@ -59,7 +91,19 @@ export function createElection(scope: LockClientDependencies, name: string): Ele
   const { client, defaults } = scope
   const queue = formatQueueName('election', defaults.prefix, name)
 
+  function campaign(options: CampaignOptions = {}): Candidate {
+    const request = resolveOptions(name, LEADER_LOCK_TYPE, options, defaults, CAMPAIGN_OPTION_NAMES)
+    for (const callback of CALLBACK_NAMES)
+      if (options[callback] !== undefined) checkFunction(options[callback], callback)
+    const sources: CampaignSources = {
+      terms: (signal) => campaignRepeatedly(scope, { ...request, ...WAIT_INDEFINITELY, signal }),
+      leaders: (signal) => observeLeader(client, name, queue, { signal, waitsForServer: true }),
+    }
+    return startCampaign(client, name, sources, options)
+  }
+
   return {
+    campaign,
     leader: () => readLeader(client, name, queue),
     observe: (options = {}) => {
       checkOptionNames(options, OBSERVE_OPTION_NAMES)
@@ -94,19 +138,16 @@ export function elect(
   options: AcquireOptions = {},
 ): AsyncGenerator<Lease> {
   const request = resolveOptions(name, LEADER_LOCK_TYPE, options, scope.defaults)
-  // Ignore the client's default `wait`, which would end the loop while another candidate leads.
   return campaignRepeatedly(
     scope,
-    options.wait === undefined
-      ? { ...request, waitMs: Infinity, hasExplicitTimeout: true }
-      : request,
+    options.wait === undefined ? { ...request, ...WAIT_INDEFINITELY } : request,
   )
 }
 
 async function* campaignRepeatedly(
   { client }: LockClientDependencies,
   request: ResolvedOptions,
-): AsyncGenerator<Lease> {
+): AsyncGenerator<LeaseHandle> {
   if (client.shutdown.isClosed) throw new ClosedError(request.name)
   const isStopped = (): boolean => request.signal?.aborted === true || client.shutdown.isClosed
   let wasForceReleased = false

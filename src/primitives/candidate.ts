@@ -1,0 +1,152 @@
+/** Campaigns in the background, and reports terms through callbacks, as client-go's `leaderelection`. */
+import { AsyncLocalStorage } from 'node:async_hooks'
+import type { Client } from '../core/client.ts'
+import type { Lease, LeaseHandle } from '../core/lease.ts'
+import type { LeaseOptions } from '../core/options.ts'
+import type { ClosedError, LeaseLostError, TermEndedError } from '../errors.ts'
+import { onAbort } from '../util/abort.ts'
+import { getErrorMessage } from '../util/error-info.ts'
+import { warn } from '../util/warnings.ts'
+import type { Leader } from './leader.ts'
+import { runInLockContext } from './lock-context.ts'
+import { isCausedByAbort } from './lockable.ts'
+
+/**
+ * Options for `election.campaign()`. A callback may be async. If it throws, the campaign stops, and
+ * {@link Candidate.done} rejects. An error that the abort of `term.signal` caused is ignored.
+ */
+export interface CampaignOptions extends LeaseOptions {
+  /** Stops the campaign when it aborts, like {@link Candidate.stop}. */
+  readonly signal?: AbortSignal | undefined
+  /**
+   * Called when this process is elected. It can start the work and return, or do the work until
+   * `term.signal` aborts. Returning does not end the term; `term.release()` does.
+   */
+  readonly onStartedLeading?: ((term: Lease) => unknown) | undefined
+  /**
+   * Called once for each term, when `term.signal` has aborted and `onStartedLeading` has settled.
+   * Unless the lease was lost or released, no other candidate leads until this callback settles.
+   *
+   * @param reason - The abort reason of `term.signal`.
+   */
+  readonly onStoppedLeading?:
+    | ((reason: ClosedError | LeaseLostError | TermEndedError) => unknown)
+    | undefined
+  /**
+   * Called with the current leader and then with each new one, which may be this process. It is not
+   * ordered with the other callbacks, and can miss a short term.
+   */
+  readonly onNewLeader?: ((leader: Leader) => unknown) | undefined
+}
+
+/** A campaign that runs in the background. It keeps the process alive until it has ended. */
+export interface Candidate {
+  /**
+   * Whether this process leads, by the local clock and without I/O. It is `false` as soon as the
+   * term's deadline has passed or a stop was requested.
+   */
+  readonly isLeader: boolean
+  /**
+   * Resolves when the campaign has stopped, and its last term is released. Rejects with the error
+   * of a callback, or a permanent error of the server. That error is also emitted as the warning
+   * `HOLDFAST_CAMPAIGN_FAILED`, and never causes an unhandled rejection.
+   */
+  readonly done: Promise<void>
+  /**
+   * Ends the current term, if any, and leaves the election. It is idempotent, and never rejects.
+   *
+   * @returns A promise that resolves when {@link done} settles. Inside `onStartedLeading` or
+   *   `onStoppedLeading` it resolves immediately, because the campaign waits for that callback.
+   */
+  stop(): Promise<void>
+}
+
+/** The iterations that a candidate consumes. Each ends when `signal` aborts or the client closes. */
+export interface CampaignSources {
+  terms(signal: AbortSignal): AsyncIterable<LeaseHandle>
+  leaders(signal: AbortSignal): AsyncIterable<Leader | undefined>
+}
+
+/** Identifies the call of a callback from which the running code descends. */
+const currentCall = new AsyncLocalStorage<object>()
+
+export function startCampaign(
+  client: Client,
+  name: string,
+  sources: CampaignSources,
+  { signal, onStartedLeading, onStoppedLeading, onNewLeader }: CampaignOptions,
+): Candidate {
+  const stopController = new AbortController()
+  let currentTerm: LeaseHandle | undefined
+  let runningCall: object | undefined
+  const errors: unknown[] = []
+
+  function fail(error: unknown): void {
+    // The campaign and its observer usually get the same error from the server.
+    const message = getErrorMessage(error)
+    if (errors.some((earlier) => getErrorMessage(earlier) === message)) return
+    errors.push(error)
+    warn(
+      'CAMPAIGN_FAILED',
+      `this process has left the election "${name}" after an error: ${message}`,
+      'It will not lead again. To exit or to campaign again, handle the rejection of candidate.done.',
+    )
+    stopController.abort(error)
+  }
+
+  async function invokeCallback(term: LeaseHandle, callback: () => unknown): Promise<void> {
+    runningCall = {}
+    try {
+      await currentCall.run(runningCall, () => runInLockContext(client, term, callback))
+    } catch (error) {
+      if (!isCausedByAbort(error, term.signal)) fail(error)
+    } finally {
+      runningCall = undefined
+    }
+  }
+
+  async function lead(term: LeaseHandle): Promise<void> {
+    // The term may have ended since the grant, for example during a pause of the process.
+    if (term.signal.aborted) return
+    currentTerm = term
+    await invokeCallback(term, () => onStartedLeading?.(term))
+    const termSignal = term.signal
+    if (!termSignal.aborted) await new Promise<void>((resolve) => onAbort(termSignal, resolve))
+    await invokeCallback(term, () => onStoppedLeading?.(termSignal.reason))
+  }
+
+  async function reportLeaders(): Promise<void> {
+    for await (const leader of sources.leaders(stopController.signal))
+      if (leader) await onNewLeader?.(leader)
+  }
+
+  async function campaign(): Promise<void> {
+    const forwardAbort = (): void => stopController.abort(signal?.reason)
+    const removeAbortListener = signal && onAbort(signal, forwardAbort)
+    if (signal?.aborted) forwardAbort()
+    // Not awaited, so that a slow `onNewLeader` cannot delay the end of the campaign.
+    if (onNewLeader) reportLeaders().catch(fail)
+    try {
+      for await (const term of sources.terms(stopController.signal)) await lead(term)
+    } catch (error) {
+      fail(error)
+    }
+    removeAbortListener?.()
+    if (errors.length > 0) throw errors[0]
+  }
+
+  const done = campaign()
+  // `fail` has reported the error, so the application need not handle the rejection.
+  const ended = done.catch(() => {})
+  return {
+    get isLeader() {
+      return currentTerm?.signal.aborted === false
+    },
+    done,
+    async stop() {
+      const isInCallback = runningCall !== undefined && currentCall.getStore() === runningCall
+      stopController.abort()
+      if (!isInCallback) await ended
+    },
+  }
+}
