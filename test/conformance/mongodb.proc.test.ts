@@ -6,8 +6,12 @@ import {
   createMongoBackendFromClient,
 } from '../../src/backends/mongodb/index.ts'
 import { LazyBackend } from '../../src/backends/shared/lazy.ts'
+import { eventTests } from '../../src/testing/conformance/events.ts'
 import { DatabaseServer, MONGODB } from '../helpers/database.ts'
 import { conforms, inRealTime } from './helpers/suite.ts'
+
+/** MongoDB has no `watch`, but `LazyBackend` has the method whichever backend it loads. */
+const WATCH_TESTS = Object.keys(eventTests).filter((name) => name.includes('watcher'))
 
 const isMissing = DatabaseServer.missing(MONGODB)
 let server: DatabaseServer | undefined
@@ -22,11 +26,15 @@ afterAll(() => server?.end())
 describe.skipIf(isMissing)('mongodb', () => {
   conforms('at an address', () => inRealTime(() => createMongoBackend(url, 5000)))
 
-  conforms('through a client', () => {
-    const client = new MongoClient(url)
-    return inRealTime(
-      () => new LazyBackend('mongodb', () => createMongoBackendFromClient(client)),
-      () => client.close(),
-    )
-  })
+  conforms(
+    'through a client',
+    () => {
+      const client = new MongoClient(url)
+      return inRealTime(
+        () => new LazyBackend('mongodb', () => createMongoBackendFromClient(client)),
+        () => client.close(),
+      )
+    },
+    { skip: WATCH_TESTS },
+  )
 })

@@ -62,6 +62,18 @@ export const eventTests: TestCases = {
     harness.backend.announce?.(harness.lockName)
     await harness.eventually('the watcher must be notified of the release', isLeading(undefined))
   },
+  'a watcher is notified again after its connections were reset': async (harness) => {
+    const watching = await harness.createBackend()
+    if (!watching.watch || !watching.resetConnections) return
+    const watcher = await startWatcher(harness, watching)
+    watching.resetConnections(0)
+    await harness.advanceByTtls(0.1)
+    await harness.execute({ op: 'inspect', name: harness.lockName }, watching)
+    await harness.advanceByTtls(0.2)
+    await harness.acquireExpectingHeld({ ttlMs: 60 * harness.ttlMs })
+    harness.backend.announce?.(harness.lockName)
+    await harness.eventually('the watcher must be notified', () => watcher.snapshot !== null)
+  },
   'a removed watcher is not notified, and does not affect another one': async (harness) => {
     const watching = await harness.createBackend()
     if (!watching.watch) return
