@@ -1,0 +1,154 @@
+/**
+ * Elections on real servers. Long timers are disabled, so only a notification can explain a
+ * hand-over or an observed change: no client polls, and no lease expires.
+ */
+import { existsSync, writeFileSync } from 'node:fs'
+import { resolve } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { connect } from '../../src/index.ts'
+import type { Runtime } from '../../src/index.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
+import type { CliProcess } from '../cli/helpers/holdfast.ts'
+import { CliSandbox, until } from '../cli/helpers/holdfast.ts'
+import type { BackendServer } from '../cli/helpers/servers.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { forTest } from '../helpers/for-test.ts'
+
+/** Every polling interval is longer than this. */
+const LONGEST_TIMER_MS = 250
+const NEVER_MS = 3_600_000
+
+const DISABLE_LONG_TIMERS = `const real = setTimeout
+  globalThis.setTimeout = (fn, ms, ...args) => real(fn, ms > ${LONGEST_TIMER_MS} ? ${NEVER_MS} : ms, ...args)`
+
+const PRELUDE = `import { once } from 'node:events'
+  import { appendFileSync, existsSync } from 'node:fs'
+  import { setTimeout as sleep } from 'node:timers/promises'
+  import { connect } from '${pathToFileURL(resolve('dist/index.js')).href}'
+  const { DIR, WHO, URL } = process.env
+  const log = (what) => appendFileSync(DIR + '/log', WHO + ' ' + what + '\\n')
+  async function stopWork() {
+    log('stops')
+    while (!existsSync(DIR + '/finish-' + WHO)) await sleep(10)
+    log('ends')
+  }
+  async function lead(term) {
+    log('leads')
+    await once(term.signal, 'abort')
+    await stopWork()
+  }
+`
+
+/** Each leader logs `leads`, on SIGTERM `stops`, and `ends` when the test lets it finish. */
+const PROGRAMS = {
+  'the signal of elect': `const locks = connect(URL, { ttl: '1h', grace: '1h' })
+    const stop = new AbortController()
+    process.once('SIGTERM', () => stop.abort())
+    for await (const term of locks.elect('a', { signal: stop.signal })) await lead(term)
+    await locks.close()`,
+  handleSignals: `const locks = connect(URL, { ttl: '1h', grace: '1h', handleSignals: true })
+    for await (const term of locks.elect('a')) await lead(term)`,
+  campaign: `const locks = connect(URL, { ttl: '1h', grace: '1h' })
+    const candidate = locks.election('a').campaign({
+      onStartedLeading: () => log('leads'),
+      onStoppedLeading: stopWork,
+    })
+    process.once('SIGTERM', () => candidate.stop())
+    await candidate.done
+    await locks.close()`,
+}
+const SHELL_LEADER = `trap 'echo "$WHO stops" >> $DIR/log
+    while [ ! -e $DIR/finish-$WHO ]; do sleep 0.01; done
+    echo "$WHO ends" >> $DIR/log; exit 0' TERM
+  echo "$WHO leads" >> $DIR/log; while :; do sleep 0.01; done`
+
+type Way = keyof typeof PROGRAMS | 'holdfast lead'
+
+function startCandidate(sandbox: CliSandbox, way: Way, name: string, who: string): CliProcess {
+  writeFileSync(sandbox.path('timers.cjs'), DISABLE_LONG_TIMERS)
+  const options = { env: { WHO: who, URL: sandbox.url }, node: ['-r', sandbox.path('timers.cjs')] }
+  if (way === 'holdfast lead') {
+    const args = ['lead', name, '--url', sandbox.url, '--ttl', '1h', '--', 'sh', '-c', SHELL_LEADER]
+    return sandbox.start(args, options)
+  }
+  const bin = sandbox.path(`${who}.mjs`)
+  writeFileSync(bin, PRELUDE + PROGRAMS[way].replace("'a'", JSON.stringify(name)))
+  return sandbox.start([], { ...options, bin })
+}
+
+const NOTIFYING = new Set(['file', 'redis', 'etcd', 'postgres'])
+
+describe.for(BACKEND_SERVERS.filter(([kind]) => NOTIFYING.has(kind)))('%s', ([kind, start]) => {
+  let server: BackendServer
+  beforeAll(async () => void (server = await start()))
+  afterAll(() => server.end())
+
+  test
+    .runIf(kind === 'redis' || kind === 'etcd')
+    .for([...(Object.keys(PROGRAMS) as Way[]), 'holdfast lead' as const])(
+    'with %s, a rolling restart hands over on each release, and not before',
+    async (way) => {
+      const sandbox = new CliSandbox(server.url)
+      const locks = forTest(connect(server.url))
+      const name = way.replaceAll(' ', '-')
+      const readLog = (): string => (existsSync(sandbox.path('log')) ? sandbox.read('log') : '')
+      const logged = (line: string) => until(() => readLog().includes(line), line)
+      const readQueue = async (): Promise<unknown[]> => {
+        const status = await locks.inspect(name, { kind: 'election' })
+        return [...(status?.holders ?? []), ...(status?.waiters ?? [])].map(
+          ({ owner }) => owner.pid,
+        )
+      }
+      const join = async (who: string): Promise<CliProcess> => {
+        const candidate = startCandidate(sandbox, way, name, who)
+        await until(async () => (await readQueue()).includes(candidate.pid), `${who} in the queue`)
+        return candidate
+      }
+      const stopLeader = async (leader: CliProcess, who: string, next: string): Promise<void> => {
+        leader.kill('SIGTERM')
+        await logged(`${who} stops`)
+        expect((await readQueue())[0]).toBe(leader.pid)
+        writeFileSync(sandbox.path(`finish-${who}`), '')
+        await logged(`${next} leads`)
+        expect((await leader.ended).stderr).not.toMatch(/Error|HoldfastWarning/)
+      }
+
+      const [a, b, c] = [await join('a'), await join('b'), await join('c')]
+      await logged('a leads')
+      b.kill('SIGTERM')
+      await b.ended
+      const b2 = await join('b2')
+      await stopLeader(a, 'a', 'c')
+      const a2 = await join('a2')
+      await stopLeader(c, 'c', 'b2')
+      const c2 = await join('c2')
+
+      expect(await readQueue()).toEqual([b2.pid, a2.pid, c2.pid])
+      expect(readLog()).toBe('a leads\na stops\na ends\nc leads\nc stops\nc ends\nb2 leads\n')
+    },
+  )
+
+  test('an observer is notified of each leader, and does not join the queue', async () => {
+    const runtime: Runtime = {
+      ...realRuntime,
+      after: (ms, ...rest) => realRuntime.after(ms > LONGEST_TIMER_MS ? NEVER_MS : ms, ...rest),
+    }
+    const observer = forTest(connect(server.url, { runtime }))
+    const locks = forTest(connect(server.url))
+    const election = locks.election('observed')
+    const first = await election.acquire({ label: 'one' })
+    const leaders = observer.election('observed').observe()
+    const nextLabel = async (): Promise<unknown> => (await leaders.next()).value?.owner.label
+    expect(await nextLabel()).toBe('one')
+    expect((await locks.inspect('observed', { kind: 'election' }))?.waiterCount).toBe(0)
+    await first.release()
+    expect(await nextLabel()).toBeUndefined()
+    for (const label of ['two', 'three']) {
+      const term = await election.acquire({ label })
+      expect(await nextLabel()).toBe(label)
+      await term.release()
+      expect(await nextLabel()).toBeUndefined()
+    }
+  })
+})
