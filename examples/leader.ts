@@ -1,30 +1,29 @@
 /**
- * For several machines or pods that share the Redis server `redis://my-redis`. One of them leads,
- * and does the work of a poller or a scheduler.
+ * Leader election for several machines or pods that share the Redis server `redis://my-redis`. The
+ * leader does the work of a poller or a scheduler.
  *
- * Put in the URL of your own server, start this twice, and stop the first one. On Ctrl-C or SIGTERM
- * the leader resigns, and the next candidate leads at once.
+ * Put in the URL of your own server, start this twice, and stop the first process. On Ctrl-C or
+ * SIGTERM the leader finishes its work and resigns, and the next candidate leads immediately.
  */
-import { setTimeout as pause } from 'node:timers/promises'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { connect } from 'holdfast'
 
 const locks = connect('redis://my-redis')
-const stop = new AbortController()
-for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => stop.abort())
 
-for await (const term of locks.elect('poller', {
+const candidate = locks.election('poller').campaign({
   label: `pid ${process.pid}`,
-  signal: stop.signal,
-})) {
-  console.log(`leader of term ${term.fencingToken}`)
-  const over = AbortSignal.any([stop.signal, term.signal])
-  // After a freeze, `remainingMs` is 0 at once. The signal comes a moment later.
-  while (!over.aborted && term.remainingMs > 0) {
-    // Do one round of work here.
-    await pause(100, undefined, { signal: over }).catch(() => {})
-  }
-  console.log(`term ${term.fencingToken} is over`)
-}
+  async onStartedLeading(term) {
+    console.log(`leader of term ${term.fencingToken}`)
+    while (!term.signal.aborted) {
+      // Do one round of work here, and pass it `term.signal` and `term.fencingToken`.
+      await sleep(100, undefined, { signal: term.signal })
+    }
+  },
+  onStoppedLeading: (reason) => console.log(`the term is over: ${reason.code}`),
+})
+for (const signal of ['SIGINT', 'SIGTERM'] as const)
+  process.once(signal, () => void candidate.stop())
 
+await candidate.done
 console.log('resigned')
 await locks.close()

@@ -184,6 +184,16 @@ describe('one leader among three, and on SIGTERM the next one leads', () => {
     )
   })
 
+  const callbacks = recipe('docs/recipes.md', 'onStartedLeading')
+  test('with callbacks', async () => {
+    const scheduler = `export const scheduler = { start: () => console.log('leads'), stop: () => console.log('ends') }`
+    await handOver(
+      threeHosts().map((host) => host.file('scheduler.mjs', scheduler).code(callbacks)),
+      'leads',
+      'ends',
+    )
+  })
+
   test('in the code of examples/leader.ts', async () => {
     await handOver(
       threeHosts().map((host) => host.code(example('leader'))),
