@@ -1,5 +1,6 @@
 /** The simulated backends. Each has a plan generator and a list of mutants. */
 import { detachedMutants, detachedPlanOf } from './detached.ts'
+import { electionMutants, electionPlanOf } from './elections.ts'
 import { etcdMutants } from './etcd/mutants.ts'
 import { etcdPlanOf } from './etcd/plan.ts'
 import { flowControlMutants } from './flow-control-mutants.ts'
@@ -26,6 +27,7 @@ export const MODELS = {
   register: { planOf: (seed) => withLoad(registerPlanOf(seed)), mutants: registerMutants },
   etcd: { planOf: (seed) => withLoad(etcdPlanOf(seed)), mutants: etcdMutants },
   jobs: { planOf: jobPlanOf, mutants: jobMutants },
+  elections: { planOf: electionPlanOf, mutants: electionMutants },
   'multi-lock': { planOf: multiLockPlanOf, mutants: multiLockMutants },
   detached: { planOf: detachedPlanOf, mutants: detachedMutants },
 } as const satisfies Record<string, Model>

@@ -133,6 +133,8 @@ export interface TaskPlan {
   readonly renewsFor: number
   /** If nonzero, the task calls a job with this period. */
   readonly everyMs: number
+  /** Whether the task campaigns for one term of an election. */
+  readonly isCandidate?: boolean
   /** Whether the job's function throws. */
   readonly throws?: boolean
   readonly maxHoldMs: number | undefined

@@ -71,6 +71,7 @@ test.each([
   ['one coordinator', MODELS.memory.planOf, 100, true, [...QUEUE, 'force-released', 'forgotten']],
   ['register', MODELS.register.planOf, 100, false, [...QUEUE, 'force-released']],
   ['jobs', MODELS.jobs.planOf, 45, false, EVERYWHERE],
+  ['elections', MODELS.elections.planOf, 45, false, EVERYWHERE.filter((kind) => kind !== 'access')],
   ['multi-lock', MODELS['multi-lock'].planOf, 50, false, EVERYWHERE],
   ['detached', MODELS.detached.planOf, 90, false, [...EVERYWHERE, 'token-call']],
   [

@@ -98,6 +98,7 @@ export class Worker {
     for (const task of lane) {
       await this.#pause(task.gapMs)
       if (task.everyMs > 0) await this.#callJob(task)
+      else if (task.isCandidate) await this.#campaign(task)
       else await (task.names ? this.#performMultiLock(task, task.names) : this.#perform(task))
     }
   }
@@ -156,6 +157,37 @@ export class Worker {
         (error: Error & { code?: string }) => error.code ?? error.name,
       )
     if (!hasStarted) this.#note({ kind: 'gave-up', hold, code })
+  }
+
+  /**
+   * Records one term as a hold, and requests a stop halfway through its work. Its request has no
+   * label, because a candidate queues a new request after a force release.
+   */
+  async #campaign(task: TaskPlan): Promise<void> {
+    const hold = `${this.name}.${(this.#asked += 1)}`
+    const { label: _, wait: __, ...options } = this.#options(task, hold)
+    let work: Promise<void> | undefined
+    this.#note({ kind: 'ask', hold, name: queueOf(task), waits: true })
+    const stop = (): void => void candidate.stop()
+    const waitTimer = this.runtime.after(Math.min(task.waitMs, 10 * task.ttlMs), stop)
+    const candidate = this.locks.election(task.name).campaign({
+      ...options,
+      onStartedLeading: (term) => {
+        work = this.#use(task, hold, term)
+        this.runtime.after(task.holdMs / 2, stop)
+      },
+      onStoppedLeading: async () => {
+        stop()
+        await work
+        this.#note({ kind: 'released', hold })
+      },
+    })
+    const code = await candidate.done.then(
+      () => 'STOP_REQUESTED',
+      (error: Error & { code?: string }) => error.code ?? error.name,
+    )
+    waitTimer.cancel()
+    if (!work) this.#note({ kind: 'gave-up', hold, code })
   }
 
   /**
@@ -293,8 +325,11 @@ export class Worker {
       until: this.#until(lease.remainingMs),
     })
     const lost = (): void => this.#note({ kind: 'lost', hold, by: 'signal', reason: lossOf(lease) })
-    if (lease.signal.aborted) lost()
-    else lease.signal.addEventListener('abort', lost, { once: true })
+    // The signal of a term also aborts on a requested stop, after which the lease is still held.
+    const stopListening = task.isCandidate ? lease.on('lost', lost) : undefined
+    const isLost = (): boolean => (task.isCandidate ? lease.state === 'lost' : lease.signal.aborted)
+    if (isLost()) lost()
+    else if (!task.isCandidate) lease.signal.addEventListener('abort', lost, { once: true })
 
     const steps = task.accesses + 1
     for (let step = 0; step < steps; step += 1) {
@@ -304,9 +339,10 @@ export class Worker {
         await lease.renew(task.ttlMs * task.renewsFor).catch(() => {})
       if (step < task.accesses && mode !== 'semaphore') await this.#access(task, hold, lease)
     }
+    stopListening?.()
     lease.signal.removeEventListener('abort', lost)
     // A final check before the release: a lease that is lost by now must be recorded as lost.
-    if (lease.signal.aborted) lost()
+    if (isLost()) lost()
   }
 
   #check(hold: string, lease: Lease): boolean {
@@ -377,7 +413,8 @@ function getDriftMarginMs(ttlMs: number): number {
   return Math.max(8, 3 * DRIFT * ttlMs)
 }
 
-function queueOf({ shape, name }: Pick<TaskPlan, 'shape' | 'name'>): string {
+function queueOf({ shape, name, isCandidate }: TaskPlan): string {
+  if (isCandidate) return `election:${name}`
   return `${shape === 'semaphore' ? 'semaphore' : 'lock'}:${name}`
 }
 
@@ -386,5 +423,5 @@ function modeOf(shape: 'read' | 'semaphore'): Mode {
 }
 
 function lossOf(lease: Lease): string {
-  return (lease.signal.reason as { reason?: string } | undefined)?.reason ?? 'unknown'
+  return (lease as unknown as InternalLease).loss?.reason ?? 'unknown'
 }
