@@ -4,6 +4,7 @@
  */
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
+import type { PeriodLength } from '../util/calendar.ts'
 import { parseDuration } from '../util/duration.ts'
 import type { QueueKind } from '../core/options.ts'
 import { QUEUE_KINDS } from '../core/options.ts'
@@ -40,6 +41,8 @@ export interface Permits {
 interface ValueTypeByPlaceholder {
   /** In milliseconds. */
   readonly DURATION: number
+  /** Not validated yet, because the valid periods depend on the time zone. */
+  readonly PERIOD: PeriodLength
   readonly N: number
   readonly SIG: NodeJS.Signals
   readonly 'K/N': Permits
@@ -153,15 +156,19 @@ function invalidValueError(flag: string, value: string, expected: string): Error
   return usageError(`${flag} is '${redactSecrets(value)}'; use ${expected}`)
 }
 
+/** A number without a unit means seconds, as in flock(1), timeout(1) and sleep(1). */
+const SECONDS_PATTERN = /^\d*\.?\d+$/
+
 const PARSERS: {
   readonly [K in keyof ValueTypeByPlaceholder]: (
     value: string,
     flag: string,
   ) => ValueTypeByPlaceholder[K]
 } = {
-  // A number without a unit means seconds, as in flock(1), timeout(1) and sleep(1).
   DURATION: (value, flag) =>
-    /^\d*\.?\d+$/.test(value) ? Number(value) * 1000 : parseDuration(redactSecrets(value), flag),
+    SECONDS_PATTERN.test(value) ? Number(value) * 1000 : parseDuration(redactSecrets(value), flag),
+  PERIOD: (value) =>
+    SECONDS_PATTERN.test(value) ? `${Number(value)}s` : (redactSecrets(value) as PeriodLength),
   N(value, flag) {
     if (!/^\d{1,16}(\.\d{1,9})?$/.test(value)) throw invalidValueError(flag, value, 'a number')
     return Number(value)

@@ -31,23 +31,23 @@ export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
   [EXIT_CODE.outputFailed, 'acquire could not write the token, and released the lock'],
   [
     EXIT_CODE.lockHeld,
-    'the lock is held by another process; -E changes this code for run and acquire',
+    'the lock is held by another process, or a run of the job is overdue; -E changes this code for run and acquire',
     'LOCK_HELD WAIT_TIMEOUT FORCE_RELEASED',
   ],
   [EXIT_CODE.permissionDenied, 'authentication or authorization failed', 'PERMISSION_DENIED'],
   [
     EXIT_CODE.invalidConfig,
-    'invalid URL, unsafe server setting, or unsupported Node.js version',
-    'INVALID_CONFIG INCOMPATIBLE_VERSION STORE_MISMATCH',
+    'invalid URL, unsafe server setting, unsupported Node.js version, or a job whose last success is in the future (clock skew)',
+    'INVALID_CONFIG INCOMPATIBLE_VERSION STORE_MISMATCH CLOCK_SKEW',
   ],
   [
     EXIT_CODE.leaseLost,
-    'the lease was lost while the command ran, regardless of its exit code; or the token for renew or release does not hold the lock',
+    'the lease was lost or --max-hold elapsed while the command ran, regardless of its exit code; or the token for renew or release does not hold the lock',
     'LEASE_LOST',
   ],
   [EXIT_CODE.notExecutable, 'the command cannot be executed'],
   [EXIT_CODE.notFound, 'the command was not found'],
-  ['130, 143', 'holdfast was terminated by INT or TERM'],
+  ['130, 143', 'holdfast was terminated by INT or TERM, or a job was interrupted by that signal'],
 ]
 
 /** How a process ended: with an exit code, or by a signal. */

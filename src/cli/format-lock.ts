@@ -1,10 +1,10 @@
 /** Formats holders and waiters for operators, with suggested `holdfast release` commands. */
 import { isatty } from 'node:tty'
 import { redactUrlPasswords } from '../backends/shared/parse-url.ts'
+import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
 import type { Participant } from '../core/owner-info.ts'
 import { formatOrdinal, formatElapsed } from '../util/format.ts'
 import {
-  isCompletedJob,
   isDetachedOwner,
   isForeignOwner,
   formatReleaseCommand,
@@ -15,8 +15,8 @@ import type { LockStatus } from '../locks.ts'
 import { formatColumns } from './terminal.ts'
 import { getUrlOption } from './output.ts'
 
-/** Formats the host, pid and label of a holder or waiter. */
-export function formatParticipantOwner({ owner }: Participant): string {
+/** Formats the host, pid and label of a holder, a waiter or the run of a job. */
+export function formatParticipantOwner({ owner }: Pick<Participant, 'owner'>): string {
   return formatOwner(owner) ?? 'an unknown process'
 }
 
@@ -30,17 +30,21 @@ interface LockIdentity {
   readonly kind: string
 }
 
+/** Returns the `--url` for a suggested command, without its password. */
+export function getSuggestedUrl(): string | undefined {
+  // Include HOLDFAST_URL in the suggested command only if stderr is not a terminal. A user at the
+  // terminal already has the variable set, but the reader of a cron mail or a log may not.
+  const url = getUrlOption() ?? (isatty(2) ? undefined : process.env['HOLDFAST_URL'])
+  return url === undefined ? undefined : redactUrlPasswords(url)
+}
+
 /** Builds the `holdfast release` command for a holder, targeting the backend that is in use. */
-function suggestReleaseCommand(
+export function suggestReleaseCommand(
   lock: LockIdentity,
   holder: Participant,
   isAlreadyRequested = false,
 ): string | undefined {
-  // Include HOLDFAST_URL in the suggested command only if stderr is not a terminal. A user at the
-  // terminal already has the variable set, but the reader of a cron mail or a log may not.
-  const url = getUrlOption() ?? (isatty(2) ? undefined : process.env['HOLDFAST_URL'])
-  const safeUrl = url === undefined ? undefined : redactUrlPasswords(url)
-  return formatReleaseCommand(lock, holder, safeUrl, isAlreadyRequested)
+  return formatReleaseCommand(lock, holder, getSuggestedUrl(), isAlreadyRequested)
 }
 
 /** Returns a line for each holder that stopped renewing: likely causes and a force-release hint. */
@@ -109,13 +113,6 @@ function createHolderRows(holder: Participant): string[][] {
         'another etcd client wrote this key, so holdfast cannot release it; stop that program, or revoke its lease with etcdctl',
       ],
     ]
-  if (isCompletedJob(holder))
-    return [
-      ['done by', formatParticipantOwner(holder)],
-      ['started', `${startTime} (${elapsed} ago), ${token}`],
-      ['next run', `in ${remaining} at the earliest`],
-      ['', describeOverdueHolder(holder) ?? ''],
-    ]
   if (isDetachedOwner(holder.owner))
     return [
       ['held by', formatParticipantOwner(holder)],
@@ -126,11 +123,13 @@ function createHolderRows(holder: Participant): string[][] {
   return [
     [holder.exclusive ? 'held by' : 'shared by', formatParticipantOwner(holder)],
     ['since', `${startTime} (${elapsed}), ${token}, lease ${remaining}`],
-    [
-      '',
-      holder.retained
-        ? 'its open transaction blocks other clients'
-        : (describeOverdueHolder(holder) ?? ''),
-    ],
+    ['', holder.retained ? describeRetainedHolder(holder) : (describeOverdueHolder(holder) ?? '')],
   ]
+}
+
+/** A backend reports a short retention for as long as a guarded transaction stays open. */
+function describeRetainedHolder({ remainingMs }: Participant): string {
+  return remainingMs > OPEN_TRANSACTION_RECHECK_MS
+    ? `its lease has ended; other clients wait ${formatElapsed(remainingMs)} more, so that it can stop`
+    : 'its open transaction blocks other clients'
 }

@@ -49,6 +49,12 @@ export function logDebug(message: string, event?: CliEvent): void {
   if (options.json || options.verbose) logInfo(message, event)
 }
 
+/** Logs a message only in a terminal, or with `--verbose` or `--json`. Cron would mail it. */
+export function logUnlessUnattended(message: string, event?: CliEvent): void {
+  if (isInteractive()) logInfo(message, event)
+  else logDebug(message, event)
+}
+
 /** Overwrites the terminal's progress line. A long message is truncated instead of wrapped. */
 export function updateProgressLine(message: string): void {
   if (!options.quiet) print(2, `\r\u001B[K\u001B[?7lholdfast: ${message}\u001B[?7h`)

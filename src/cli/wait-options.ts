@@ -1,5 +1,4 @@
 /** The options that `run` and `acquire` share for a busy lock, and the error that reports it. */
-import { isCompletedJob } from '../core/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
 import { formatDuration, stripControlChars } from '../util/format.ts'
 import type { ParsedArgs } from './args.ts'
@@ -32,7 +31,7 @@ export interface WaitPolicy {
 /**
  * Validates the wait options.
  *
- * @param isJob - Whether `--every` is set. A job does not wait, and a skipped run is a success.
+ * @param isJob - Whether `--every` is set. By default, a job does not wait, and a skipped run is a success.
  * @throws ExitError with code 64 if the options conflict or are out of range.
  */
 export function parseWaitPolicy(
@@ -41,12 +40,12 @@ export function parseWaitPolicy(
 ): WaitPolicy {
   const { wait, nonblock, quiet } = values
   const conflictCode = values['conflict-exit-code'] ?? (isJob ? 0 : EXIT_CODE.lockHeld)
-  const isNonBlocking = nonblock || isJob
-  if (isNonBlocking && wait !== undefined)
-    throw usageError(`${nonblock ? '--nonblock' : '--every'} does not wait; omit it or --wait`)
+  if (nonblock && wait !== undefined)
+    throw usageError('--nonblock does not wait; omit it or --wait')
   if (!Number.isInteger(conflictCode) || conflictCode > 255)
     throw usageError(`--conflict-exit-code is ${conflictCode}; use a number from 0 to 255`)
-  return { waitMs: isNonBlocking ? 0 : wait, conflictCode, isQuiet: quiet }
+  const defaultWaitMs = nonblock || isJob ? 0 : undefined
+  return { waitMs: wait ?? defaultWaitMs, conflictCode, isQuiet: quiet }
 }
 
 /** Creates the error for a lock that stayed busy, with its holders and how to release it. */
@@ -59,9 +58,8 @@ export async function createConflictError(
   if (isQuiet || (conflictCode === 0 && !isInteractive())) return new ExitError(conflictCode, '')
   // The holder's details are optional, so a failed lookup must not change the exit code.
   const queue = await inspect().catch(() => undefined)
-  const state = queue?.holders.every(isCompletedJob) ? 'done' : 'held'
   const outcome = waitMs ? `timed out after ${formatDuration(waitMs)}` : 'did not wait'
   const details = queue ? `\n${formatLockDetails({ ...queue, waiters: [] }).trimEnd()}` : ''
-  const message = `"${stripControlChars(name)}" is ${state}; ${outcome}${details}`
+  const message = `"${stripControlChars(name)}" is held; ${outcome}${details}`
   return new ExitError(conflictCode, message)
 }

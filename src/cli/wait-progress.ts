@@ -15,9 +15,10 @@ const OWN_LEASE_HINT =
  * Starts reporting the progress of a slow acquisition. A message is logged whenever the queue
  * position, the holders or the hints change.
  *
+ * @param log - Logs the messages, other than the progress line of a terminal.
  * @returns A function that stops reporting.
  */
-export function startWaitProgressReporter(): () => void {
+export function startWaitProgressReporter(log: typeof logInfo = logInfo): () => void {
   let lastFingerprint = ''
   const handleSlowAcquire = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:slow-acquire']
@@ -29,7 +30,7 @@ export function startWaitProgressReporter(): () => void {
     const fingerprint = [intervalIndex, position, hints.length, ...holderTokens].join()
     const messages = isInteractive() ? hints : [[statusLine, ...hints].join('\n')]
     if (fingerprint !== lastFingerprint)
-      for (const each of messages) logInfo(each, { type: 'lock.waiting', ...event })
+      for (const each of messages) log(each, { type: 'lock.waiting', ...event })
     lastFingerprint = fingerprint
     if (isInteractive()) updateProgressLine(statusLine)
   }

@@ -35,7 +35,16 @@ test.each([
   ['run x --tll 5 -- true', "Unknown option '--tll'; did you mean --ttl?"],
   ['run x --wait soon -- true', "--wait is 'soon'; a duration is a number with a unit"],
   ['run x -n -w 5 -- true', '--nonblock does not wait'],
-  ['run x --every 1d -w 5 -- true', '--every does not wait'],
+  ['run x --every 7h -- true', "--every is '7h', which cannot be aligned to the calendar"],
+  ['run x --every 7 -- true', "--every is '7s', which cannot be aligned"],
+  ['run x --every 0 -- true', "--every is '0s'"],
+  ['run x --every 2w -- true', "--every is '2w', which cannot be aligned"],
+  ['run x --every often -- true', "--every is 'often'"],
+  ['run x --every $T -- true', "--every is '<token>'"],
+  ['run x --every 1d --time-zone Mars -- true', "--time-zone is the unknown zone 'Mars'"],
+  ['run x --every 1h --time-zone Asia/Tokyo -- true', '--time-zone is only for'],
+  ['run x --time-zone UTC -- true', '--time-zone requires --every'],
+  ['lead x --max-hold 0 -- true', '--max-hold is 0'],
   ['run x -s -p 1/2 -- true', 'mutually exclusive'],
   ['run x -s --every 1d -- true', '--shared and --every are mutually exclusive'],
   ['run x -p 1/2 --every 1d -- true', '--permits and --every are mutually exclusive'],
@@ -136,11 +145,11 @@ test('ls: a row for each holder, and a line for one that does not answer, with t
   ]
   expect(formatLockTable(views)).toBe(
     [
-      'NAME        HELD BY                                    FOR   WAITING  LEASE',
-      'deploy/api  web-2 pid 4121 ([2Jnightly)                3:07  3        0:24',
-      'deploy/api  db                                         3:07           0:24',
-      'deploy/api  web-2 pid 4121 ([2Jnightly), 2 of 9        3:07  3        0:24',
-      '            web-2 pid 4121 ([2Jnightly), 1 of 9, done  3:07           0:24',
+      'NAME        HELD BY                                     FOR   WAITING  LEASE',
+      'deploy/api  web-2 pid 4121 ([2Jnightly)                 3:07  3        0:24',
+      'deploy/api  db                                          3:07           0:24',
+      'deploy/api  web-2 pid 4121 ([2Jnightly), 2 of 9         3:07  3        0:24',
+      '            web-2 pid 4121 ([2Jnightly), 1 of 9, ended  3:07           0:24',
       'db has not renewed for 0:36: dead, frozen or cut off. To force-release the lock: holdfast release deploy/api --force --fencing-token 1',
       '',
     ].join('\n'),
@@ -168,23 +177,13 @@ test('ls and show say when a detached lease expires, and never that it missed a 
   )
 })
 
-test('show: the last success of a job, and when it may run again', () => {
-  const times = { heldMs: 3 * 3_600_000, remainingMs: 9 * 3_600_000 }
-  const done = view({
-    name: 'report',
-    holders: [entry(7n, { ...times, retained: true })],
-    waiters: [],
-    waiterCount: 0,
-  })
-  expect(formatLockDetails(done).replace(/\d\d:\d\d:\d\d/, 'TIME')).toBe(
-    `  done by   web-2 pid 4121 ([2Jnightly)
-  started   TIME (3h 0m ago), fencing token 7
-  next run  in 9h 0m at the earliest
-  release   holdfast release report --force --fencing-token 7
-`,
+test('show says why a holder whose lease has ended still blocks the lock', () => {
+  const stopping = entry(7n, { retained: true, remainingMs: 3000 })
+  expect(formatLockDetails(view({ holders: [stopping] }))).toMatch(
+    /held by .*\n.*\n +its lease has ended; other clients wait 0:03 more, so that it can stop\n/,
   )
   // On PostgreSQL, a program froze in a transaction that began with `postgresCondition`.
-  const frozen = entry(7n, { ...times, retained: true, remainingMs: 50 })
+  const frozen = entry(7n, { retained: true, remainingMs: 50 })
   expect(formatLockDetails(view({ holders: [frozen] }))).toMatch(
     /held by .*\n.*\n +its open transaction blocks other clients\n/,
   )

@@ -9,7 +9,7 @@ import { forTest } from '../helpers/for-test.ts'
 import { freePort } from '../helpers/free-port.ts'
 import { RedisServer } from '../helpers/redis.ts'
 import type { Ended } from './helpers/holdfast.ts'
-import { CliSandbox, isProcessRunning } from './helpers/holdfast.ts'
+import { CliSandbox, DAILY, isProcessRunning } from './helpers/holdfast.ts'
 
 const say = (place: CliSandbox, op: string, ...words: string[]): Promise<Ended> =>
   place.start([op, '--url', place.url, ...words]).ended
@@ -124,21 +124,20 @@ test('what a server says cannot control the terminal', async () => {
   }
 })
 
-test('a job that was asked, and has finished its work, is done, and release says so', async () => {
+test('a job that exits with 0 after a release request is not done', async () => {
   const place = new CliSandbox()
-  const holder = place.sh(
-    'x',
-    'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done',
-    '--every',
-    '10m',
-  )
+  const line = 'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done'
+  const holder = place.sh('x', line, ...DAILY)
   await place.waitForFile('up')
-  const { code, stdout, stderr } = await say(place, 'release', 'x', '--request')
-  expect([code, stdout, (await holder.ended).code]).toEqual([75, '', 0])
-  expect(stderr).toContain('"x": its job is done, and not due yet; now:\n  done by   ')
-  const line = /^ +release +holdfast (.+)$/m.exec(stderr)![1]!
-  expect(await place.start(line.split(' ')).ended).toMatchObject({ code: 0 })
-  expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
+  expect(await say(place, 'release', 'x', '--request')).toMatchObject({
+    code: 0,
+    stdout: 'x is released\n',
+  })
+  expect(await holder.ended).toMatchObject({
+    signal: 'SIGTERM',
+    stderr: expect.stringContaining('"x" is not done (it was interrupted by SIGTERM)') as string,
+  })
+  expect((await place.sh('x', 'echo ran', ...DAILY).ended).stdout).toBe('ran\n')
 })
 
 test('a holder that does not heed it keeps the lock, until it is force-released by its fencing token, and by no other', async () => {

@@ -2,6 +2,8 @@
 import { existsSync } from 'node:fs'
 import { expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { RedisServer } from '../helpers/redis.ts'
 import type { CliProcess } from './helpers/holdfast.ts'
 import { CliSandbox, until } from './helpers/holdfast.ts'
 
@@ -34,6 +36,27 @@ test('TERM hands over: the command ends, the next one leads, and the code is tha
   first.kill('SIGTERM')
   expect(await first.ended).toMatchObject({ code: 3 })
   await until(() => log(place) === 'first leads\nfirst ends\nsecond leads\n', 'the second leader')
+})
+
+test('after TERM, the leader has released the election by the time it exits', async () => {
+  const server = forTest(await RedisServer.start())
+  const place = new CliSandbox(server.url)
+  const leader = candidate(place, 'it', LEADS.replace('exit 3', 'exit 0'), '--ttl', '10m')
+  await until(() => log(place) === 'it leads\n', 'a leader')
+  leader.kill('SIGTERM')
+  expect(await leader.ended).toMatchObject({ code: 0 })
+  expect(log(place)).toBe('it leads\nit ends\n')
+  expect(await forTest(connect(place.url)).inspect('job', { kind: 'election' })).toBeUndefined()
+})
+
+test('--max-hold ends the term and not the campaign', async () => {
+  const place = new CliSandbox()
+  const first = candidate(place, 'first', LEADS, '--max-hold', '1')
+  await until(() => log(place).startsWith('first leads\n'), 'the first leader')
+  candidate(place, 'second', LEADS)
+  await until(() => log(place).includes('second leads'), 'the second leader')
+  expect(log(place)).toBe('first leads\nfirst ends\nsecond leads\n')
+  await first.waitForStderr(/--max-hold of 1.0 s; the command was terminated\n.*waiting for job/)
 })
 
 test('it campaigns again when its command has ended, and others may lead meanwhile; INT ends the campaign', async () => {

@@ -47,10 +47,10 @@ test.each([['--url', 'memory:'], []])(
 test('a job of cron prints nothing, because cron would send it by mail; a service and a program say it once', async () => {
   const host = new Host('one')
   const silent = { code: 0, stdout: '', stderr: '' }
-  expect(await host.sh('holdfast run job --every 100ms -- true').ended).toEqual(silent)
+  expect(await host.sh('holdfast run job --every 1h -- true').ended).toEqual(silent)
   const program = `import { connect } from 'holdfast'
     const locks = connect()
-    for (const name of ['a', 'b']) await locks.once(name, { every: '1h' }, () => {})
+    for (const name of ['a', 'b']) await locks.job(name, { every: '1h' }, () => {}).run()
     await locks.close()`
   expect((await host.code(program).ended).stderr.split(ADVICE).length).toBe(2)
   expect(await host.code(program, { HOLDFAST_URL: 'file:' }).ended).toMatchObject({

@@ -5,7 +5,7 @@ import { describe, expect, test } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { randomOf } from '../../verify/torture/random.ts'
 import { SEED } from '../helpers/effort.ts'
-import { BIN, CliProcess, CliSandbox, isProcessRunning, until } from './helpers/holdfast.ts'
+import { BIN, CliProcess, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
 describe('exit codes', () => {
   test('the code of the command is ours, and a signal that killed it kills us', async () => {
@@ -92,8 +92,7 @@ describe('exit codes', () => {
     const place = new CliSandbox()
     writeFileSync(place.path('script'), '#!/bin/sh\n')
     writeFileSync(place.path('bad'), '#!/no/such/interpreter\n', { mode: 0o755 })
-    const code = async (file: string) =>
-      (await place.run('x', '--every', '60', '--', file).ended).code
+    const code = async (file: string) => (await place.run('x', ...DAILY, '--', file).ended).code
     expect([await code(place.path('script')), await code(place.path('bad'))]).toEqual([126, 127])
     expect(await place.run('x', '-n', '--', 'no-such-command').ended).toMatchObject({
       code: 127,
@@ -204,7 +203,7 @@ describe('the command', () => {
         code: 75,
         stderr: expect.stringMatching(/Acquire the lock only once/) as string,
       })
-      expect(await place.run('x', '-n', '--', 'true').ended).toMatchObject({ code: 0 })
+      expect((await place.sh('x', 'echo ran', '--every', '1h').ended).stdout).toBe('ran\n')
     },
   )
 

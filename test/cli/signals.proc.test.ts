@@ -1,4 +1,5 @@
 /** Signals to `holdfast run` in each phase: while it waits, while its command runs, and after its end. terminal.proc.test.ts has keys. */
+import { existsSync } from 'node:fs'
 import { spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { constants } from 'node:os'
@@ -11,7 +12,7 @@ import { Proxy } from '../../verify/torture/wire.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { Etcd } from '../helpers/etcd.ts'
 import { RedisServer } from '../helpers/redis.ts'
-import { BIN, CliSandbox, isProcessRunning, until } from './helpers/holdfast.ts'
+import { BIN, CliSandbox, DAILY, isProcessRunning, until } from './helpers/holdfast.ts'
 
 test.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'] as const)(
   '%s while waiting gives the place up',
@@ -92,35 +93,33 @@ test('a stopped wrapper stops the command, and both go on', async () => {
 })
 
 test.for([
-  ['is ended by the signal', 'touch $DIR/up; sleep 60', true],
-  ['stops, and fails', 'trap "exit 3" TERM; touch $DIR/up; while :; do sleep 0.02; done', true],
+  ['is ended by the signal', 'touch $DIR/up; sleep 60', 'SIGTERM'],
+  ['stops, and fails', 'trap "exit 3" TERM; touch $DIR/up; while :; do sleep 0.02; done', 3],
   [
     'had ended, and left a process at work',
     '(while kill -0 $$ 2> /dev/null; do sleep 0.02; done; touch $DIR/up; sleep 60) &',
-    true,
+    'SIGTERM',
   ],
-  ['finishes its work', 'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done', false],
-] as const)(
-  'after SIGTERM, a job that %s: it is done only if it has finished',
-  async ([, line, isCutOff]) => {
-    const place = new CliSandbox()
-    const command = place.sh('x', line, '--every', '1h')
-    await place.waitForFile('up')
-    command.kill('SIGTERM')
-    await command.ended
-    expect((await place.run('x', '-n', '-q', '--', 'true').ended).code).toBe(isCutOff ? 0 : 75)
-  },
-)
+  ['exits with 0', 'trap "exit 0" TERM; touch $DIR/up; while :; do sleep 0.02; done', 'SIGTERM'],
+] as const)('after SIGTERM, a job that %s is not done', async ([, line, status]) => {
+  const place = new CliSandbox()
+  const command = place.sh('x', line, ...DAILY)
+  await place.waitForFile('up')
+  command.kill('SIGTERM')
+  const { code, signal, stderr } = await command.ended
+  expect(code ?? signal).toBe(status)
+  expect(stderr).toContain('"x" is not done (it was interrupted by SIGTERM)')
+  expect((await place.sh('x', 'echo ran', ...DAILY).ended).stdout).toBe('ran\n')
+})
 
 test('only a job that exits with 0 is done', async () => {
   const place = new CliSandbox()
-  const next = async (line: string): Promise<number | null> => {
-    await place.sh(line, line, '--every', '1h').ended
-    return (await place.run(line, '-n', '-q', '--', 'true').ended).code
+  const runsAgain = async (line: string): Promise<boolean> => {
+    await place.sh(line, line, ...DAILY).ended
+    return (await place.sh(line, 'echo ran', ...DAILY).ended).stdout === 'ran\n'
   }
-  expect([await next('exit 0'), await next('exit 3'), await next('kill -KILL $$')]).toEqual([
-    75, 0, 0,
-  ])
+  const lines = ['exit 0', 'exit 3', 'kill -KILL $$']
+  expect(await Promise.all(lines.map(runsAgain))).toEqual([false, true, true])
 })
 
 test('when the command has ended, a signal ends us though the server does not answer; the rest of the command is left alone', async () => {
@@ -146,19 +145,20 @@ test('when the command has ended, a signal ends us though the server does not an
 
 test('a signal right after the end of the command leaves time for the release, so a job that is done stays done', async () => {
   const { members } = forTest(await Etcd.start())
-  // A release that says that a job is done takes several requests here.
+  // Recording the success of a job takes several requests here.
   const wire = forTest(await Proxy.start(members[0]!.port))
   const place = new CliSandbox(`etcd://127.0.0.1:${wire.port}`)
-  const command = await place.startHolder('x', '--every', '1h')
+  const command = await place.startHolder('x', ...DAILY)
   const pid = Number(place.read('pid'))
   wire.slow(30)
   place.go()
-  while (isProcessRunning(pid)) await sleep(5)
+  // Wait until holdfast has reaped the command. An earlier signal would count as an interruption.
+  while (existsSync(`/proc/${pid}`)) await sleep(5)
   command.kill('SIGTERM')
   expect((await command.ended).code).toBe(0)
   wire.heal()
   const locks = forTest(connect(place.url))
-  expect((await locks.inspect('x'))?.holders[0]?.retained).toBe(true)
+  expect((await locks.inspectJob('x'))?.lastSuccess?.owner.pid).toBe(command.pid)
 })
 
 test('a signal that comes twice at once, as from timeout or npm, was sent once: there is time to give the place up', async () => {

@@ -1,6 +1,6 @@
 /** `holdfast run` at a real terminal. Only tmux gives a test a terminal on every system. Without tmux, these tests are skipped. */
 import { describe, expect, test } from 'vitest'
-import { CliSandbox, until } from './helpers/holdfast.ts'
+import { CliSandbox, DAILY, until } from './helpers/holdfast.ts'
 import { Terminal, hasTmux } from './helpers/terminal.ts'
 
 const UNTIL_GO = 'touch $DIR/up; while [ ! -e $DIR/go ]; do sleep 0.02; done'
@@ -46,11 +46,12 @@ describe.skipIf(!hasTmux)('on a terminal (needs tmux)', () => {
     expect(place.read('got')).toBe('asked once\n')
   })
 
-  test('a job that is done is not run again, and somebody who looks hears when it may, and how to run it now', async () => {
-    const terminal = new Terminal(new CliSandbox(), 100)
-    terminal.type('hf report --every 1d -- true; hf report --every 1d -- echo again; echo code $?')
+  test('a skip says who has done the job, when it is due, and how to run it now', async () => {
+    const terminal = new Terminal(new CliSandbox(), 400)
+    const job = `hf report ${DAILY.join(' ')} --`
+    terminal.type(`${job} true; ${job} echo again; echo code $?`)
     await terminal.shows(
-      /"report" is done; did not wait\n  done by .*\n.*\n  next run  in 21h 3\dm at the earliest\n  release /,
+      /"report" is done: .* finished it at .* The next period starts at .*: holdfast reset report/,
     )
     await terminal.shows(/code 0/)
   })

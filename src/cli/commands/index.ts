@@ -6,6 +6,7 @@ import { lead } from './lead.ts'
 import { ls } from './ls.ts'
 import { release } from './release.ts'
 import { renew } from './renew.ts'
+import { reset } from './reset.ts'
 import { run } from './run.ts'
 import { schema } from './schema.ts'
 import { show } from './show.ts'
@@ -17,6 +18,7 @@ export const COMMANDS: Readonly<Record<string, CliCommand>> = {
   acquire,
   renew,
   release,
+  reset,
   ls,
   show,
   ui,

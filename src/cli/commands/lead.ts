@@ -21,7 +21,7 @@ export const lead: CliCommand = defineCommand({
   summary: 'run a command on one leader',
   description: [
     'Run the command while this process is the leader of the election NAME. Candidates that use the same server elect one leader. Without --url or HOLDFAST_URL, each machine elects its own.',
-    'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, holdfast campaigns again.',
+    'If leadership is lost, holdfast terminates the command before another candidate can be elected. After the command exits, or is terminated by --max-hold, holdfast campaigns again. After TERM or INT, it waits for the command to exit, hands over and exits.',
     CHILD_ENV_HELP_TEXT,
     DURATION_HELP,
   ],

@@ -1,40 +1,50 @@
-/** `holdfast ls [PREFIX]`: prints a table of the locks that have holders or waiters. */
+/** `holdfast ls [PREFIX]`: prints the locks that have holders or waiters, and the jobs. */
 import { styleText } from 'node:util'
 import { stripControlChars, formatElapsed } from '../../util/format.ts'
 import type { Participant } from '../../core/owner-info.ts'
 import {
-  isCompletedJob,
   isDetachedOwner,
   isForeignOwner,
   getSinceRenewalMsIfOverdue,
 } from '../../core/owner-info.ts'
-import type { LockStatus } from '../../locks.ts'
+import type { LockStatus, Locks } from '../../locks.ts'
+import type { JobStatus } from '../../primitives/job.ts'
+import { findJobRun } from '../../primitives/job.ts'
+import { getErrorMessage } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
+import { describeOverdueRun, formatJobTable, toJobJson } from '../format-job.ts'
 import {
   describeDetachedLease,
   describeUnresponsiveHolders,
   formatParticipantOwner,
+  suggestReleaseCommand,
 } from '../format-lock.ts'
 import { formatColumns, print } from '../terminal.ts'
-import { printResult } from '../output.ts'
+import { logInfo, printResult } from '../output.ts'
 import { checkNameIsNotToken } from '../token.ts'
 
 export const ls: CliCommand = defineCommand({
   positional: '[PREFIX]',
-  summary: 'list the locks that are held',
+  summary: 'list held locks, and jobs',
   description: [
-    'List each lock with its holders, how long they have held it, and the number of waiters. With PREFIX, list only the names that start with it.',
+    'List each lock with its holders, how long they have held it, and the number of waiters. Then list each job with its last success. With PREFIX, list only the names that start with it.',
   ],
-  options: { quiet: { short: 'q', help: 'print only the names, one per line' }, ...COMMON_OPTIONS },
+  options: {
+    quiet: { short: 'q', help: 'print only the names of the locks, one per line' },
+    ...COMMON_OPTIONS,
+  },
   examples: [
     { text: 'all deploys', line: 'holdfast ls deploy/' },
     { text: 'in a script', line: 'if [ -z "$(holdfast ls -q migrate)" ]; then echo idle; fi' },
   ],
   async execute({ values: { url, quiet }, positional: prefix }) {
-    const queues = await withLockClient(url, (locks) => Array.fromAsync(locks.list(prefix)))
-    if (queues.length === 0) {
+    const { queues, jobs } = await withLockClient(url, async (locks) => {
+      const queues = await Array.fromAsync(locks.list(prefix))
+      return { queues, jobs: quiet ? [] : await listJobs(locks, prefix, queues) }
+    })
+    if (queues.length === 0 && jobs.length === 0) {
       checkNameIsNotToken(prefix)
       warnIfDefaultBackend(url)
     }
@@ -45,24 +55,59 @@ export const ls: CliCommand = defineCommand({
     const emptyMessage = prefix
       ? `no lock with the prefix "${stripControlChars(prefix)}" is held\n`
       : 'nothing is held\n'
+    const sections = [queues.length > 0 ? formatLockTable(queues) : emptyMessage]
+    if (jobs.length > 0) sections.push(formatJobTable(jobs))
     if (quiet)
       print(1, [...new Set(queues.map(({ name }) => `${stripControlChars(name)}\n`))].join(''))
-    else printResult(queues.length > 0 ? formatLockTable(queues) : emptyMessage, queues)
+    else printResult(sections.join('\n'), [...queues, ...jobs.map(toJobJson)])
     return { code: 0 }
   },
 })
+
+/** Returns the jobs by name, including those in `queues` that have no recorded success yet. */
+async function listJobs(
+  locks: Locks,
+  prefix: string,
+  queues: readonly LockStatus[],
+): Promise<JobStatus[]> {
+  const jobsByName = new Map<string, JobStatus>()
+  for (const { name, holders } of queues) {
+    const currentRun = holders[0] && findJobRun(holders[0], Date.now())
+    if (currentRun) jobsByName.set(name, { name, lastSuccess: undefined, currentRun })
+  }
+  try {
+    for await (const job of locks.listJobs(prefix)) jobsByName.set(job.name, job)
+  } catch (error) {
+    // One unreadable lock fails the listing of jobs, and the table of locks shows which one.
+    if (queues.every((queue) => queue.error === undefined)) throw error
+    logInfo(`some jobs are not listed: ${stripControlChars(getErrorMessage(error))}`)
+  }
+  return [...jobsByName.values()].sort((a, b) => (a.name < b.name ? -1 : 1))
+}
 
 /** Whether any holder has missed a renewal. */
 function hasOverdueHolder({ holders }: LockStatus): boolean {
   return holders.some((holder) => getSinceRenewalMsIfOverdue(holder) !== undefined)
 }
 
-/** Formats the table of `holdfast ls`, followed by one line for each unresponsive holder. */
+/** Formats the table of `holdfast ls`, and one line for each unresponsive holder or overdue run. */
 export function formatLockTable(queues: readonly LockStatus[]): string {
   const header = ['NAME', 'HELD BY', 'FOR', 'WAITING', 'LEASE']
   const table = formatColumns([header, ...queues.flatMap(createRows)], '')
-  const notes = queues.flatMap(describeUnresponsiveHolders).map((line) => `${line}\n`)
-  return [table, ...notes].join('')
+  const notes = [
+    ...queues.flatMap(describeUnresponsiveHolders),
+    ...queues.flatMap(describeOverdueRuns),
+  ]
+  return [table, ...notes.map((line) => `${line}\n`)].join('')
+}
+
+function describeOverdueRuns(queue: LockStatus): string[] {
+  return queue.holders.flatMap((holder) => {
+    const run = findJobRun(holder, Date.now())
+    if (!run?.isOverdue) return []
+    const command = suggestReleaseCommand(queue, holder)
+    return `${describeOverdueRun(queue.name, run)}${command ? `. To stop it: ${command}` : ''}`
+  })
 }
 
 function createRows(queue: LockStatus): string[][] {
@@ -91,7 +136,7 @@ function formatLeaseCell(holder: Participant): string {
     : formatElapsed(holder.remainingMs)
 }
 
-/** Returns tags such as `shared`, `2 of 9` or `done`. The holder of a plain mutex has none. */
+/** Returns tags such as `shared`, `2 of 9` or `ended`. The holder of a plain mutex has none. */
 function getHolderTags({ kind, capacity }: LockStatus, holder: Participant): string[] {
   const { exclusive, weight } = holder
   const tags = {
@@ -99,5 +144,5 @@ function getHolderTags({ kind, capacity }: LockStatus, holder: Participant): str
     semaphore: [`${weight} of ${capacity}`],
     election: ['leader'],
   }[kind]
-  return isCompletedJob(holder) ? [...tags, 'done'] : tags
+  return holder.retained ? [...tags, 'ended'] : tags
 }

@@ -33,7 +33,7 @@ export const release: CliCommand = defineCommand({
   description: [
     'Release NAME with exactly one of a token, --request or --force.',
     'With the token from holdfast acquire, release that detached lease, and never another holder. If the token no longer holds the lock, holdfast exits with 79. --request and --force ignore HOLDFAST_TOKEN.',
-    'With --request, notify the holder and wait until it releases the lock. A command under holdfast run receives its --signal and may finish its work. A program is notified through lease.on("release-requested", …). A detached lease has no process to notify.',
+    'With --request, notify the holder and wait until it releases the lock. A command under holdfast run receives its --signal and may finish its work, but a job does not count as done. A program is notified through lease.on("release-requested", …). A detached lease has no process to notify.',
     'With --force, remove the holder or waiter with the given fencing token, which holdfast show prints. A removed holder may keep working until its next renewal. Use this only if the holder is dead, or if the protected resource checks fencing tokens.',
   ],
   options: {
@@ -113,8 +113,8 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
     const recipients = activeHolders.map(formatParticipantOwner).join(', ')
     logInfo(`requested a release from ${recipients}; waiting up to ${formatDuration(waitMs)}`)
   }
-  // A completed job keeps its lock until its next run is due, and has no process that could answer
-  // a release request. Wait for such a lock only if it expires within `waitMs`.
+  // A retained holder does not answer a release request. Wait for it only if its retention ends
+  // within `waitMs`.
   const canRelease = queue.holders.some((holder) => !holder.retained || holder.remainingMs < waitMs)
   if (canRelease && (await locks.requestRelease(name, { kind: queue.kind, wait: waitMs })))
     return void printResult(`${stripControlChars(name)} is released\n`, { name, released: true })
@@ -123,7 +123,7 @@ async function releaseByRequest(target: ReleaseTarget, waitMs: number): Promise<
     ({ kind, holders }) => kind === queue.kind && holders[0]?.retained,
   )
   const reason = isRetained
-    ? 'its job is done, and not due yet'
+    ? 'its lease has ended, but still blocks other clients'
     : `was not released within ${formatDuration(waitMs)}`
   throw notReleasedError(name, reason, current)
 }

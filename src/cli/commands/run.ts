@@ -1,16 +1,12 @@
 /** `holdfast run NAME -- command…`: holds a lock while a command runs. */
-import { getDependencies } from '../../locks.ts'
-import { JobCoordinator } from '../../primitives/job.ts'
-import { logInfo } from '../output.ts'
-import type { Grant } from '../supervisor/run-command.ts'
-import { stripControlChars } from '../../util/format.ts'
 import type { Lease } from '../../core/lease.ts'
 import type { LockStatus } from '../../locks.ts'
 import { isLockBusyError } from '../../util/error-info.ts'
 import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { closeClient, warnIfDefaultBackend } from '../open-client.ts'
-import { ExitError, usageError } from '../exit.ts'
+import { usageError } from '../exit.ts'
+import { parseSchedule, runJob } from '../run-job.ts'
 import { runUnderLock } from '../supervisor/run-command.ts'
 import { CHILD_ENV_HELP_TEXT, TASK_OPTIONS, createTaskAndOpenClient } from '../supervisor/task.ts'
 import { WAIT_OPTIONS, createConflictError, parseWaitPolicy } from '../wait-options.ts'
@@ -21,15 +17,26 @@ export const run: CliCommand = defineCommand({
   description: [
     'Hold the lock NAME while the command runs. Without --url or HOLDFAST_URL, the lock is local to the current user on this machine.',
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
-    'With --every, the command is a periodic job. After it exits with 0, further runs are skipped until 90% of DURATION has elapsed since it started. A failed or interrupted run does not count, so schedule the job more often than its period. If the job is running or done, holdfast exits with 0 immediately.',
+    'With --max-hold, holdfast terminates the command in the same way after that time, releases the lock, and exits with 79.',
+    'With --every, the command is a job that succeeds at most once per PERIOD. Periods are aligned to the calendar: a DURATION that divides a day, 1w (from Monday) or 1mo. The command receives their bounds in HOLDFAST_PERIOD_START and HOLDFAST_PERIOD_END, in ISO 8601.',
+    'A run succeeds if the command exits with 0, and holdfast has not told it to stop. Any other run does not count, so schedule the job more often than its period. If the job is running or done, holdfast exits with 0, and is silent in cron. With --wait, it first waits for a run in progress, and takes over if that run fails.',
+    'A run that has taken 90% of a period is overdue. Its own holdfast process reports that, and each skipped call prints it and exits with 75.',
     CHILD_ENV_HELP_TEXT,
     DURATION_HELP,
   ],
   options: {
     ...WAIT_OPTIONS,
+    wait: {
+      ...WAIT_OPTIONS.wait,
+      help: 'how long to wait; default: forever, 5s if the server is unavailable, 0 with --every',
+    },
     shared: { short: 's', help: 'acquire a shared (read) lock' },
     permits: { short: 'p', value: 'K/N', help: 'acquire K permits of a semaphore that has N' },
-    every: { value: 'DURATION', help: 'run as a job that succeeds once per period, such as 1d' },
+    every: { value: 'PERIOD', help: 'run as a job that succeeds once per period, such as 1d' },
+    'time-zone': {
+      value: 'ZONE',
+      help: 'where the days, weeks and months of --every start, such as Europe/Berlin; default: UTC',
+    },
     ...TASK_OPTIONS,
     ...COMMON_OPTIONS,
   },
@@ -38,6 +45,10 @@ export const run: CliCommand = defineCommand({
     {
       text: 'a cron job once on three hosts',
       line: 'holdfast run job --url redis://my-redis --every 1d -- ./job.sh',
+    },
+    {
+      text: 'once per local day, for at most an hour',
+      line: 'holdfast run report --every 1d --time-zone Europe/Berlin --max-hold 1h -- ./report.sh',
     },
     {
       text: 'in cron, skip this run if the last one is still running',
@@ -53,8 +64,9 @@ export const run: CliCommand = defineCommand({
     },
   ],
   async execute(args) {
-    const { url, shared, permits, every: everyMs } = args.values
-    const isJob = everyMs !== undefined
+    const { url, shared, permits, every, 'time-zone': timeZone } = args.values
+    const schedule = parseSchedule(every, timeZone)
+    const isJob = schedule !== undefined
     const policy = parseWaitPolicy(args.values, isJob)
     const { waitMs } = policy
     const modeFlags = [shared && '--shared', permits && '--permits', isJob && '--every'].filter(
@@ -67,7 +79,9 @@ export const run: CliCommand = defineCommand({
     // and the lock is local to this machine.
     if (isJob) warnIfDefaultBackend(url)
 
-    const task = await createTaskAndOpenClient(url, args)
+    // A non-blocking attempt prints no progress messages, even if it is slow.
+    const isQuiet = policy.isQuiet || waitMs === 0
+    const task = { ...(await createTaskAndOpenClient(url, args)), isQuiet }
     const { lockName, locks, signalHandler } = task
     const acquire = async (): Promise<Lease> => {
       const options = {
@@ -82,21 +96,12 @@ export const run: CliCommand = defineCommand({
         options,
       )
     }
-    const claimJob = async (every: number): Promise<Grant> => {
-      const job = new JobCoordinator(getDependencies(locks), lockName, { every }, (message) =>
-        logInfo(stripControlChars(message)),
-      )
-      const claim = await job.claim(signalHandler.abortSignal)
-      if (claim.status !== 'claimed') throw new ExitError(policy.conflictCode, '')
-      return { lease: claim.lease, claim }
-    }
     try {
-      // A non-blocking attempt prints no progress messages, even if it is slow.
-      return await runUnderLock({ ...task, isQuiet: task.isQuiet || waitMs === 0 }, async () =>
-        isJob ? claimJob(everyMs) : { lease: await acquire() },
-      )
+      if (schedule) return await runJob(task, schedule, policy)
+      return await runUnderLock(task, async () => ({ lease: await acquire() }))
     } catch (error) {
-      if (!isLockBusyError(error)) throw error
+      // A busy lock is an error for a job only if the job runs under that lock itself.
+      if (isJob || !isLockBusyError(error)) throw error
       const inspect = (): Promise<LockStatus | undefined> =>
         locks.inspect(lockName, { kind: permits ? 'semaphore' : 'lock' })
       throw await createConflictError(lockName, policy, inspect)

@@ -9,6 +9,7 @@ import { closeSync, openSync } from 'node:fs'
 import type { Lease } from '../../core/lease.ts'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
+import type { Period } from '../../util/calendar.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
 import type { ExitStatus } from '../exit.ts'
 import { redactSecrets } from '../terminal.ts'
@@ -44,6 +45,7 @@ export class ChildCommand {
   /**
    * Spawns the command.
    *
+   * @param period - The period of the run, if the command is a job.
    * @param lockLivenessHandle - With the `file:` backend, the socket by which other clients tell
    *   that the holder is alive. The command inherits it, so that the lock stays held even if both
    *   the supervisor and the watchdog are killed.
@@ -52,6 +54,7 @@ export class ChildCommand {
   constructor(
     { command, inheritedFds, spawn }: Pick<Task, 'command' | 'inheritedFds' | 'spawn'>,
     lease: Lease,
+    period: Period | undefined,
     lockLivenessHandle: number | string | undefined,
     onSpawn: (identity: ProcessIdentity) => void,
   ) {
@@ -65,6 +68,9 @@ export class ChildCommand {
         ...process.env,
         HOLDFAST_NAME: lease.name,
         HOLDFAST_FENCING_TOKEN: String(lease.fencingToken),
+        // `undefined` removes the period of an enclosing job, which does not belong to this lock.
+        HOLDFAST_PERIOD_START: period?.start.toISOString(),
+        HOLDFAST_PERIOD_END: period?.end.toISOString(),
       },
       stdio: Array.from(
         { length: Math.max(DESCENDANT_MARKER_FD + 1, ...inheritedFds) + 1 },

@@ -37,14 +37,19 @@ export interface Grant {
 /**
  * Acquires the lock, runs the command, and releases the lock.
  *
- * @returns The command's exit status, or the signal that aborted the acquisition.
+ * @param logProgress - Logs the messages about a slow acquisition.
+ * @returns The command's exit status, or the signal that aborted the acquisition or the job.
  * @throws ExitError with code 69 if the lease was lost before the command started, 79 if it was
- *   lost later, and 126 or 127 if the command could not be spawned.
+ *   lost later or `--max-hold` elapsed, and 126 or 127 if the command could not be spawned.
  * @throws Any error from `acquire`.
  */
-export async function runUnderLock(task: Task, acquire: () => Promise<Grant>): Promise<ExitStatus> {
+export async function runUnderLock(
+  task: Task,
+  acquire: () => Promise<Grant>,
+  logProgress: typeof logInfo = logInfo,
+): Promise<ExitStatus> {
   const { lockName, backend, signalHandler, isQuiet } = task
-  const stopProgress = isQuiet ? () => {} : startWaitProgressReporter()
+  const stopProgress = isQuiet ? () => {} : startWaitProgressReporter(logProgress)
   const waitOutRecentPause = startPauseDetector()
   const watchdog = new WatchdogClient(backend)
   let lease: LeaseHandle | undefined
@@ -86,8 +91,14 @@ async function superviseCommand(
   claim: JobClaim | undefined,
   watchdog: WatchdogClient,
 ): Promise<ExitStatus> {
-  const { lockName, stopSignal, signalHandler, ttlMs } = task
+  const { lockName, stopSignal, signalHandler, ttlMs, maxHoldMs } = task
   const eventFields = { name: lockName, fencingToken: String(lease.fencingToken) }
+  // `--max-hold` is a deadline for the command, not for the lease. Renewals continue during the
+  // grace period, so the lock is released only after the command and its descendants are gone.
+  const maxHoldAt = readMachineClockMs() + maxHoldMs
+  const maxHoldReason = `"${stripControlChars(lockName)}" was held for its --max-hold of ${maxHoldMs < 60_000 ? formatDuration(maxHoldMs) : formatElapsed(maxHoldMs)}`
+  /** Whether `--max-hold` ends before the lease is at risk, as of the last renewal. */
+  let isMaxHoldFirst = false
   let hasSentSignal = false
   /** The error of the last failed renewal, formatted as a suffix for log messages. */
   let renewErrorSuffix = ''
@@ -102,13 +113,17 @@ async function superviseCommand(
       // so that the command is signalled only once.
       const killAt = readMachineClockMs() + killInMs
       watchdog.update({ terminateAt: killAt, killAt })
+      if (isMaxHoldFirst)
+        return terminateCommand(maxHoldReason, { type: 'lock.max_hold', killInMs })
       const reason = `"${stripControlChars(lockName)}" was not renewed in time${renewErrorSuffix}, and its lease expires in ${formatDuration(killInMs)}`
       terminateCommand(reason, { type: 'lock.at_risk', killInMs })
     },
     kill: () => void child.tree.kill(),
   })
   const computeDeadline = (): KillDeadline => {
-    const killAt = readMachineClockMs() + lease.remainingMs
+    const expiresAt = readMachineClockMs() + lease.remainingMs
+    isMaxHoldFirst = maxHoldAt + graceMs <= expiresAt
+    const killAt = Math.min(expiresAt, maxHoldAt + graceMs)
     return { terminateAt: killAt - graceMs, killAt }
   }
   // Renew if much of the TTL is already used, so that the command has a full grace period.
@@ -136,8 +151,12 @@ async function superviseCommand(
     if (received !== 'SIGCONT' || !killTimer.isTerminationDue)
       child.forwardSignal(received, wasBroadcast)
   })
-  const child = new ChildCommand(task, lease, watchdog.lockLivenessHandle, (identity) =>
-    watchdog.update({ child: identity }),
+  const child = new ChildCommand(
+    task,
+    lease,
+    claim?.period,
+    watchdog.lockLivenessHandle,
+    (identity) => watchdog.update({ child: identity }),
   )
   killTimer.schedule()
 
@@ -164,9 +183,7 @@ async function superviseCommand(
   }
   subscribe('holdfast:suspended', handleSuspended)
   subscribe('holdfast:renew', handleRenew)
-  const listenerRemovers = [
-    () => unsubscribe('holdfast:suspended', handleSuspended),
-    () => unsubscribe('holdfast:renew', handleRenew),
+  const leaseListenerRemovers = [
     lease.on('lost', () => {
       killTimer.setDeadline({ terminateAt: 0, killAt: 0 })
       killTimer.schedule()
@@ -178,6 +195,10 @@ async function superviseCommand(
       }),
     ),
   ]
+  const stopSupervising = (): void => {
+    for (const remove of leaseListenerRemovers) remove()
+    killTimer.stop()
+  }
 
   try {
     const status = await child.exited
@@ -192,45 +213,96 @@ async function superviseCommand(
       // Descendants get the same grace period as the command. The kill timer then kills the rest.
       await signalHandler.enterCleanupAndAwait(waitForTreeExit(child))
       await child.tree.kill()
+      if (claim) logJobFailure(lease, status, 'it was terminated')
+      const reason = isMaxHoldFirst
+        ? maxHoldReason
+        : `the lease on "${stripControlChars(lockName)}" was not renewed in time`
       throw new ExitError(
         EXIT_CODE.leaseLost,
-        `${getLeaseLossMessage(lease) ?? `the lease on "${stripControlChars(lockName)}" was not renewed in time`}; the command was terminated`,
+        `${getLeaseLossMessage(lease) ?? reason}; the command was terminated`,
       )
     }
-    killTimer.stop()
-    // A signal after the command exited has interrupted its descendants, so the job is incomplete.
-    const isSuccess = 'code' in status && status.code === 0 && getSentSignal() === signalBeforeExit
-    if (claim && isSuccess) {
-      const problem = await signalHandler.enterCleanupAndAwait(claim.recordSuccess())
-      if (problem) logInfo(stripControlChars(problem))
-    } else if (claim) {
-      const cause = 'code' in status ? `exit code ${status.code}` : status.signal
-      logInfo(
-        `"${stripControlChars(lockName)}" is not done (${cause}), so the next call runs it again`,
-        {
-          type: 'job.failed',
-          ...eventFields,
-          ...status,
-        },
-      )
-    }
+    stopSupervising()
+    // A signal that was sent after the command exited has interrupted its descendants.
+    const finalStatus = claim ? await finishJob(task, claim, status, getSentSignal()) : status
     const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
-    // Check for a lost lease again, because the reply to the release may be the first sign of it.
-    if (getLeaseLossMessage(lease) !== undefined)
-      throw new ExitError(
-        EXIT_CODE.leaseLost,
-        `"${stripControlChars(lockName)}" was lost before the command ended`,
-      )
+    // Check for a lost lease again, because the reply to the release may be the first sign of it. A
+    // lease that expired while a job's record was being written has still covered the whole run.
+    if (lease.loss && !(claim && lease.loss.reason === 'expired'))
+      throw lostBeforeEndError(lockName)
     const event = { type: 'lock.released', ...eventFields, outcome }
     const consequence = 'if the server stays unavailable, the lock is freed when its lease expires'
     if (outcome && outcome !== 'released')
       logInfo(`"${stripControlChars(lockName)}" is not released yet; ${consequence}`, event)
     else if (outcome) logDebug(`released "${stripControlChars(lockName)}"`, event)
-    return status
+    return finalStatus
   } finally {
-    for (const remove of listenerRemovers) remove()
-    killTimer.stop()
+    unsubscribe('holdfast:suspended', handleSuspended)
+    unsubscribe('holdfast:renew', handleRenew)
+    stopSupervising()
   }
+}
+
+/**
+ * Records a job's success, or reports why its run does not count.
+ *
+ * @param sentSignal - The signal by which holdfast told the command to stop, if any.
+ * @returns The exit status for holdfast, which is 0 only after a success.
+ */
+async function finishJob(
+  { lockName, signalHandler }: Task,
+  claim: JobClaim,
+  status: ExitStatus,
+  sentSignal: NodeJS.Signals | undefined,
+): Promise<ExitStatus> {
+  const hasExitedWithZero = 'code' in status && status.code === 0
+  if (sentSignal) {
+    // Many programs exit with 0 after a graceful shutdown, although their work is incomplete.
+    logJobFailure(claim.lease, status, `it was interrupted by ${sentSignal}`)
+    return hasExitedWithZero ? { signal: sentSignal } : status
+  }
+  if (!hasExitedWithZero) {
+    logJobFailure(
+      claim.lease,
+      status,
+      'code' in status ? `exit code ${status.code}` : status.signal,
+    )
+    return status
+  }
+  const recording = claim.recordSuccess().then(
+    (problem) => ({ problem }),
+    (error: unknown) => {
+      throw getErrorCode(error) === 'LEASE_LOST' ? lostBeforeEndError(lockName) : error
+    },
+  )
+  const { problem } = (await signalHandler.enterCleanupAndAwait(recording)) ?? {
+    problem: `"${lockName}" has succeeded, but holdfast was terminated before the server confirmed its record. It may run again in this period.`,
+  }
+  const eventFields = { name: lockName, fencingToken: String(claim.lease.fencingToken) }
+  if (problem) logInfo(stripControlChars(problem), { type: 'job.unconfirmed', ...eventFields })
+  else
+    logDebug(`recorded the success of "${stripControlChars(lockName)}"`, {
+      type: 'job.succeeded',
+      ...eventFields,
+      period: claim.period,
+    })
+  return status
+}
+
+function logJobFailure({ name, fencingToken }: Lease, status: ExitStatus, cause: string): void {
+  logInfo(`"${stripControlChars(name)}" is not done (${cause}), so the next call runs it again`, {
+    type: 'job.failed',
+    name,
+    fencingToken: String(fencingToken),
+    ...status,
+  })
+}
+
+function lostBeforeEndError(name: string): ExitError {
+  return new ExitError(
+    EXIT_CODE.leaseLost,
+    `"${stripControlChars(name)}" was lost before the command ended`,
+  )
 }
 
 /**

@@ -18,7 +18,7 @@ const DEDUPE_WINDOW_MS = 200
 
 /**
  * How long a release may continue after a termination signal. Exiting immediately could lose the
- * completion record of a job that has just succeeded, and the job would run again.
+ * record of a job that has just succeeded, and the job would run again.
  */
 const CLEANUP_GRACE_MS = 1000
 

@@ -2,6 +2,7 @@
 import { spawn } from 'node:child_process'
 import { IS_WINDOWS } from '../../backends/shared/platform.ts'
 import type { ParsedArgs } from '../args.ts'
+import { usageError } from '../exit.ts'
 import type { CliClient } from '../open-client.ts'
 import { openClient } from '../open-client.ts'
 import { listInheritedFds } from './processes.ts'
@@ -18,7 +19,11 @@ export const TASK_OPTIONS = {
     value: 'DURATION',
     help: 'how long the lease lasts without renewal; default: 30s, or 10m with a local store',
   },
-  signal: { value: 'SIG', help: 'the signal that terminates the command; default: TERM' },
+  'max-hold': {
+    value: 'DURATION',
+    help: 'terminate the command after this time',
+  },
+  signal: { value: 'SIG', help: 'the signal that stops the command; default: TERM' },
   'no-wait-children': {
     short: 'o',
     help: 'release the lock when the command exits, even if its child processes are still running',
@@ -39,6 +44,8 @@ export interface Task extends CliClient {
   readonly spawn: typeof spawn
   /** The lease TTL. The grace period between `stopSignal` and KILL is at most a quarter of it. */
   readonly ttlMs: number
+  /** How long the command may run before it is sent `stopSignal`, or `Infinity`. */
+  readonly maxHoldMs: number
   readonly stopSignal: NodeJS.Signals
   /** Whether to release the lock when the command exits, even if descendants are running. */
   readonly ignoresDescendants: boolean
@@ -57,12 +64,15 @@ export async function createTaskAndOpenClient(
   url: string | undefined,
   { values, positional, childCommand }: ParsedArgs<typeof TASK_OPTIONS>,
 ): Promise<Task> {
-  const { ttl, signal = 'SIGTERM', label, quiet } = values
+  const { ttl, signal = 'SIGTERM', label, quiet, 'max-hold': maxHoldMs = Infinity } = values
+  if (maxHoldMs === 0)
+    throw usageError('--max-hold is 0; use a longer time, or omit it for no limit')
   return {
     lockName: positional,
     command: childCommand,
     spawn: IS_WINDOWS ? (await import('cross-spawn')).spawn : spawn,
     ttlMs: ttl ?? GRACE_BASIS_TTL_MS,
+    maxHoldMs,
     stopSignal: signal,
     // On Windows, never wait for the command's descendants, because listing processes is too slow.
     ignoresDescendants: values['no-wait-children'] || IS_WINDOWS,

@@ -10,6 +10,12 @@ export { until }
 
 export const BIN: string = resolve('bin/holdfast.cjs')
 
+const hoursToNoon = 12 - new Date().getUTCHours()
+/** A time zone in which it is about noon. The sign of an `Etc` zone is the inverse of its offset. */
+export const NOON_ZONE: string = `Etc/GMT${hoursToNoon > 0 ? '-' : '+'}${Math.abs(hoursToNoon)}`
+/** The options of a daily job whose period does not end during a test. */
+export const DAILY: readonly string[] = ['--every', '1d', '--time-zone', NOON_ZONE]
+
 export interface Ended {
   /** The exit code, or `null` if a signal killed the process. */
   readonly code: number | null

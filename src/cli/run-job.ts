@@ -1,0 +1,106 @@
+/** `holdfast run --every`: maps the decisions of `JobCoordinator` to messages and exit codes. */
+import { getDependencies } from '../locks.ts'
+import type { JobOptions, JobSkip } from '../primitives/job.ts'
+import { JobCoordinator } from '../primitives/job.ts'
+import type { PeriodLength } from '../util/calendar.ts'
+import { createCalendar } from '../util/calendar.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
+import { stripControlChars } from '../util/format.ts'
+import type { ExitStatus } from './exit.ts'
+import { EXIT_CODE, ExitError, getExitCode, usageError } from './exit.ts'
+import { describeOverdueRun, describeSkip, suggestResetCommand } from './format-job.ts'
+import { formatLockDetails } from './format-lock.ts'
+import { logDebug, logInfo, logUnlessUnattended } from './output.ts'
+import type { Grant } from './supervisor/run-command.ts'
+import { runUnderLock } from './supervisor/run-command.ts'
+import type { Task } from './supervisor/task.ts'
+import { redactSecrets } from './terminal.ts'
+import type { WaitPolicy } from './wait-options.ts'
+
+export type Schedule = Pick<JobOptions, 'every' | 'timeZone'>
+
+/**
+ * Validates `--every` and `--time-zone`.
+ *
+ * @returns `undefined` if the command is not a job.
+ * @throws ExitError with code 64 if the period cannot be aligned, or the time zone is unknown.
+ */
+export function parseSchedule(
+  every: PeriodLength | undefined,
+  timeZone: string | undefined,
+): Schedule | undefined {
+  if (every === undefined) {
+    if (timeZone !== undefined) throw usageError('--time-zone requires --every')
+    return undefined
+  }
+  try {
+    createCalendar(every, timeZone && redactSecrets(timeZone))
+  } catch (error) {
+    if (getExitCode(error) !== EXIT_CODE.usage) throw error
+    throw usageError(
+      stripControlChars(getErrorMessage(error))
+        .replace(/^every\b/, '--every')
+        .replace(/^timeZone\b/, '--time-zone')
+        .replace(/^unknown time zone/, '--time-zone is the unknown zone'),
+    )
+  }
+  return { every, timeZone }
+}
+
+/**
+ * Runs the task's command, unless the job is running or done.
+ *
+ * @throws ExitError with the exit code of a skip. See also `runUnderLock`.
+ */
+export function runJob(task: Task, schedule: Schedule, policy: WaitPolicy): Promise<ExitStatus> {
+  const { lockName: name, locks, signalHandler } = task
+  let isRunning = false
+  const reportOverdue = (message: string): void => {
+    // The overdue run of another process is reported as the error of the skip.
+    if (!isRunning) return
+    const advice = task.maxHoldMs === Infinity ? ' To limit a run, use --max-hold' : ''
+    logInfo(stripControlChars(message) + advice, { type: 'job.overdue', name })
+  }
+  const options = { ...schedule, wait: policy.waitMs }
+  const job = new JobCoordinator(getDependencies(locks), name, options, reportOverdue)
+  const claimJob = async (): Promise<Grant> => {
+    const claim = await job.claim(signalHandler.abortSignal).catch((error: unknown) => {
+      throw getErrorCode(error) === 'CLOCK_SKEW' ? addResetCommand(name, error) : error
+    })
+    if (claim.status !== 'claimed') {
+      signalHandler.abortSignal.throwIfAborted()
+      throw await reportSkip(task, claim, policy)
+    }
+    isRunning = true
+    return { lease: claim.lease, claim }
+  }
+  return runUnderLock(task, claimJob, logUnlessUnattended)
+}
+
+/** Logs why the job was skipped, and returns the error that ends the process. */
+async function reportSkip(
+  { lockName: name, locks }: Task,
+  skip: JobSkip,
+  { conflictCode }: WaitPolicy,
+): Promise<ExitError> {
+  const event = { type: 'job.skipped', name, ...skip }
+  if (skip.status === 'done' || !skip.isOverdue) {
+    const log = conflictCode === 0 ? logUnlessUnattended : logInfo
+    log(describeSkip(name, skip), event)
+    return new ExitError(conflictCode, '')
+  }
+  logDebug(describeSkip(name, skip), event)
+  // The holder's details are optional, so a failed lookup must not change the exit code.
+  const lock = await locks.inspect(name).catch(() => undefined)
+  const details = lock ? `\n${formatLockDetails({ ...lock, waiters: [] }).trimEnd()}` : ''
+  return new ExitError(
+    conflictCode || EXIT_CODE.lockHeld,
+    `${describeOverdueRun(name, skip)}. If it hangs, stop it with holdfast release, and limit future runs with --max-hold${details}`,
+  )
+}
+
+function addResetCommand(name: string, error: unknown): ExitError {
+  const message = stripControlChars(getErrorMessage(error)).replace(/\.$/, '')
+  const command = suggestResetCommand(name) ?? 'holdfast reset NAME'
+  return new ExitError(getExitCode(error), `${message}: ${command}`)
+}
