@@ -80,6 +80,16 @@ export function detectAlerts(
       details: '',
     })
   }
+  for (const lock of locks) {
+    const [holder] = lock.holders
+    if (holder?.jobRun !== 'overdue') continue
+    raise([lock], {
+      state: 'overdue',
+      subject: lock.name,
+      summary: 'is overdue.',
+      details: `${holder.displayName} has been running this job for ${formatAge(holder)}. No other run can start until it ends.`,
+    })
+  }
   for (const affected of groupLongWaitsByHolder(locks, now, getPastHolds)) {
     const [{ lock, firstWaiter, contendedSince, medianHoldMs }] = affected as [LongWait]
     const [holder] = lock.holders
@@ -182,9 +192,7 @@ function groupLongWaitsByHolder(
   const long = locks.flatMap((lock) => {
     const first = lock.waiters.find(({ isCandidate }) => !isCandidate)
     const { contendedSince = now } = lock
-    // A completed job retains its lock until the job is due again, so a long wait for that lock
-    // raises no alert.
-    return first && now - contendedSince >= LONG_WAIT_MS && lock.state !== 'over'
+    return first && now - contendedSince >= LONG_WAIT_MS
       ? [{ lock, firstWaiter: first, contendedSince }]
       : []
   })
@@ -266,7 +274,7 @@ export function formatHeadline(
       .join(', and ')
     return isStuck(problems[0]!.state) ? now : before + now
   }
-  const held = locks.filter(({ holders }) => holders.some(({ retained }) => !retained)).length
+  const held = locks.filter(({ holders }) => holders.length > 0).length
   const waiting = countWaiters(locks)
   const atLeast = locks.some((lock) => lock.mayHaveMoreWaiters) ? 'at least ' : ''
   const isFree = held === 0 && waiting === 0

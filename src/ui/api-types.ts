@@ -9,18 +9,18 @@ import { escapeControlChars } from '../util/format.ts'
  *
  * - `stuck`: a holder has missed a renewal.
  * - `deadlock`: holders wait for each other.
+ * - `overdue`: the run of a job has taken 90% of its period or longer.
  * - `slow`: a caller has waited unusually long.
  * - `blocked`: the holder is waiting for another lock.
- * - `over`: a job has completed and is not due again yet.
  */
 export const STATES_BY_SEVERITY = [
   'stuck',
   'deadlock',
   'unreadable',
+  'overdue',
   'slow',
   'blocked',
   'held',
-  'over',
   'free',
 ] as const
 export type LockDisplayState = (typeof STATES_BY_SEVERITY)[number]
@@ -57,7 +57,10 @@ export interface PageParticipant {
   readonly sinceRenewalMs?: number
   /** The possible causes of the missed renewal, as display text. */
   readonly missedRenewalCause?: string
+  /** Whether the lease has ended, but still blocks other clients. */
   readonly retained: boolean
+  /** Set if the holder runs a job. */
+  readonly jobRun?: 'running' | 'overdue'
   /** Set for the holder of a detached lease, which outlives the process that acquired it. */
   readonly isDetached?: true
   /** The lock that this participant holds while it waits. */
@@ -186,6 +189,7 @@ export interface Incident {
     | 'taken away'
     | 'asked'
     | 'deadlock'
+    | 'overdue'
     | 'long wait'
     | 'new leader'
     | 'no answer'
@@ -203,6 +207,22 @@ export interface Incident {
   readonly others?: number
   /** When the incident last occurred. */
   readonly last?: number
+}
+
+/** A row of the table of jobs. */
+export interface JobRow {
+  /** The key of the job's lock. */
+  readonly key: string
+  readonly name: string
+  /** The run in progress, if there is one. */
+  readonly run?: { readonly owner: string; readonly since: number; readonly isOverdue: boolean }
+  readonly lastSuccess?: {
+    readonly owner: string
+    readonly startedAt: number
+    readonly finishedAt: number
+    /** The end of its period, when the job is due again. */
+    readonly dueAt: number
+  }
 }
 
 /** The contents of the detail panel for one lock. */
@@ -227,6 +247,11 @@ export interface DashboardSnapshot {
   /** The rows that match the query, truncated. `matchingRowCount` is their total. */
   readonly rows: readonly LockRow[]
   readonly matchingRowCount: number
+  /** The jobs that match the search, most urgent first, truncated. */
+  readonly jobs: readonly JobRow[]
+  readonly matchingJobCount: number
+  /** Why the last successes of the jobs could not be read. */
+  readonly jobError?: string
   /** Whether the server has more locks than the dashboard reads. */
   readonly isPartial: boolean
   /** The number of locks that have holders or waiters now. */

@@ -2,7 +2,6 @@
 import type { Participant } from '../core/owner-info.ts'
 import { escapeControlChars } from '../util/format.ts'
 import {
-  isCompletedJob,
   toSafeString,
   formatReleaseCommand,
   isDetachedOwner,
@@ -12,6 +11,7 @@ import {
   formatOwner,
 } from '../core/owner-info.ts'
 import type { LockStatus } from '../locks.ts'
+import { findJobRun } from '../primitives/job.ts'
 import type { WatchedLock, PageParticipant, LockDisplayState } from './api-types.ts'
 
 /**
@@ -79,8 +79,7 @@ export function toWatchedLock(
 
 function getState({ holders, error }: LockStatus): LockDisplayState {
   if (error !== undefined) return 'unreadable'
-  if (holders.length === 0) return 'free'
-  return holders.every(isCompletedJob) ? 'over' : 'held'
+  return holders.length === 0 ? 'free' : 'held'
 }
 
 function toPageParticipant(
@@ -99,6 +98,7 @@ function toPageParticipant(
   const since = heldMs === undefined ? requestedAt : (held?.since ?? at - heldMs)
   const sinceRenewalMs = getSinceRenewalMsIfOverdue(participant)
   const isDetached = heldMs !== undefined && isDetachedOwner(owner)
+  const jobRun = heldMs === undefined ? undefined : findJobRun(participant, at)
   const showsCommand = heldMs !== undefined && url !== undefined
   const release = showsCommand
     ? formatReleaseCommand({ name: prefix + name, kind }, participant, url)
@@ -121,6 +121,7 @@ function toPageParticipant(
       missedRenewalCause: explainMissedRenewal(owner),
     }),
     retained,
+    ...(jobRun && { jobRun: jobRun.isOverdue ? 'overdue' : 'running' }),
     ...(isDetached && { isDetached }),
     ...(isForeignOwner(owner) && { isForeign: true }),
     ...(owner.parentLock && { parentLock: owner.parentLock }),

@@ -26,6 +26,7 @@ import { isStuck, parseLockName } from './api-types.ts'
 import type { AlertsByLockKey } from './alerts.ts'
 import { detectAlerts, formatHeadline, countWaiters } from './alerts.ts'
 import { DAY_MS, History, MINUTE_MS, countOccurrences } from './history.ts'
+import { JobTracker } from './job-tracker.ts'
 import { MAX_POLL_GAP_MS, getHoldingProcess, toWatchedLock } from './lock.ts'
 import { MAX_AUTO_WINDOW_MS, buildRows, chooseWindowMs } from './rows.ts'
 
@@ -63,6 +64,7 @@ const RECENT_INCIDENT_WINDOW_MS = 600_000
 const INCIDENT_TAGS: { readonly [S in LockDisplayState]?: Incident['tag'] } = {
   slow: 'long wait',
   deadlock: 'deadlock',
+  overdue: 'overdue',
 }
 /**
  * How long holders are given after a lock server outage to renew or drop their leases. A hold that
@@ -92,6 +94,7 @@ export class LockPoller {
   readonly #runtime: Runtime
   readonly #url: string | undefined
   readonly #history: History
+  readonly #jobs: JobTracker
   #activeLocksByKey: ReadonlyMap<string, WatchedLock> = new Map()
   #alerts: AlertsByLockKey = new Map()
   /** The keys of the locks on open pages, with the time at which a page last requested each. */
@@ -121,6 +124,7 @@ export class LockPoller {
     this.#client = locks
     this.#url = url
     this.#runtime = runtime
+    this.#jobs = new JobTracker(locks, runtime)
     this.#startedAt = runtime.wallMs()
     this.#history = new History(this.#startedAt, typeof history === 'string' ? history : undefined)
     this.#repliedAt = this.#history.polledPeriod?.until ?? -Infinity
@@ -172,6 +176,9 @@ export class LockPoller {
     const known = [...this.#activeLocksByKey.values()]
     const isPartial = known.length >= MAX_LOCKS
     const alerts = [...new Set(this.#alerts.values())]
+    const jobs = this.#jobs.rows.filter(({ name, run, lastSuccess }) =>
+      anyContainsText([name, run?.owner ?? '', lastSuccess?.owner ?? ''], text),
+    )
     const { writeError, events } = this.#history
     return {
       at,
@@ -185,6 +192,9 @@ export class LockPoller {
       alerts: this.#outage ? [] : alerts.slice(0, MAX_ALERTS),
       rows: shown,
       matchingRowCount: rows.length,
+      jobs: jobs.slice(0, MAX_ROWS),
+      matchingJobCount: jobs.length,
+      ...(this.#jobs.error !== undefined && { jobError: this.#jobs.error }),
       isPartial,
       activeLockCount: known.length,
       lockCountInWindow: all.length,
@@ -273,6 +283,7 @@ export class LockPoller {
     }
     // Read force releases after the holders, so that they explain any holder that has vanished.
     this.#applyPoll(statuses, isFullList, await this.#client.recentForceReleases())
+    await this.#jobs.update(this.#activeLocksByKey.values())
   }
 
   async #list(): Promise<LockStatusByKey> {
@@ -347,10 +358,15 @@ export class LockPoller {
       if (!tag || this.#alerts.get(key)?.state === state) continue
       const logged = this.#history.events.findLast((each) => each.tag === tag && each.key === key)
       // An alert can clear and return, for example around an outage. To avoid duplicates, log it
-      // again only if the lock's first waiter arrived after the previous log entry.
-      const isNew =
-        (logged?.last ?? logged?.at ?? 0) < (known.get(key)!.waiters[0]?.requestedAt ?? at)
-      if (isNew) this.#recordIncident(tag, key, summary.replace('keeps', 'kept'), at, process)
+      // again only if the lock's first waiter, or its overdue run, arrived after the previous entry.
+      const { holders, waiters } = known.get(key)!
+      const [cause] = state === 'overdue' ? holders : waiters
+      const isNew = (logged?.last ?? logged?.at ?? 0) < (cause?.requestedAt ?? at)
+      const text =
+        state === 'overdue'
+          ? `The run of ${cause?.displayName} was overdue.`
+          : summary.replace('keeps', 'kept')
+      if (isNew) this.#recordIncident(tag, key, text, at, process)
     }
     this.#alerts = alerts
     this.#recordRecoveries(locks)
@@ -553,9 +569,7 @@ function rewindLock(lock: WatchedLock, at: number): WatchedLock {
   }
 }
 
-/**
- * Returns a lock's holders, except completed jobs that retain the lock until they are due again.
- */
+/** Returns a lock's holders, except those whose lease has ended (retained holders). */
 function getActiveHolders(lock: WatchedLock | undefined): readonly PageParticipant[] {
   return lock?.holders.filter(({ retained }) => !retained) ?? []
 }

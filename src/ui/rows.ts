@@ -156,7 +156,7 @@ function buildRow(
     name,
     kind,
     state: STATES_BY_SEVERITY.find((state) => group.some((lock) => lock.state === state))!,
-    heldLockCount: group.filter((lock) => lock.holders.some(({ retained }) => !retained)).length,
+    heldLockCount: group.filter((lock) => lock.holders.length > 0).length,
     waiterCount: group.reduce((sum, lock) => sum + lock.waiterCount, 0),
     candidateCount: group.reduce((sum, lock) => sum + lock.candidateCount, 0),
     ...(group.some((lock) => lock.mayHaveMoreWaiters) && { mayHaveMoreWaiters: true }),

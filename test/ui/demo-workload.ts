@@ -1,6 +1,6 @@
 /**
- * A demo workload: simulated hosts contend for locks and elect leaders, and one of them crashes.
- * Runs until this process exits.
+ * A demo workload: simulated hosts contend for locks, run jobs and elect leaders, and one of them
+ * crashes. Runs until this process exits.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Duration, Locks } from '../../src/index.ts'
@@ -51,6 +51,7 @@ export class Evening {
       this.program('db-1', 912, 'pg_basebackup'),
       this.program('cron-1', 5210, 'nightly'),
     ]
+    await cron.locks.job('report/daily', { every: '1d' }, () => sleep(2000)).run()
     await hold(db, 'snapshot')
     void cron.locks
       .run('backup/main', () => cron.locks.run('snapshot', { wait: '10m' }, () => {}))

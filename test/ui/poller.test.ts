@@ -21,9 +21,9 @@ function scene(listMs = 0) {
   const clocks = time.runtime()
   const store: { now: Backend; isAway: boolean } = { now: memoryBackend({ clocks }), isAway: false }
   const hears = new Set<(hint: BackendEvent) => void>()
-  const counts = { lists: 0, looks: 0 }
+  const counts = { lists: 0, jobLists: 0, looks: 0 }
   const list: Backend['list'] = async function* (prefixes, waiters) {
-    counts.lists += 1
+    counts[prefixes[0]?.startsWith('job:') ? 'jobLists' : 'lists'] += 1
     await new Promise<void>((resolve) => runtime.after(listMs, resolve))
     if (store.isAway) throw new BackendError('UNAVAILABLE', 'nobody is there')
     yield* store.now.list(prefixes, waiters)
@@ -100,6 +100,7 @@ test('ten open pages cost what one does, and a long list is asked for seldom', a
   }
   // Each list takes a second, and the board pauses for five seconds after it, but not after the first one.
   expect(counts.lists).toBeLessThanOrEqual(18)
+  expect(counts.jobLists).toBeLessThanOrEqual(6)
   // The board reads the names on the pages each second, and what was taken away.
   expect(counts.looks).toBeGreaterThan(140)
   expect(counts.looks).toBeLessThanOrEqual(200)
@@ -500,6 +501,53 @@ test('many long waits do not push a loss out of the list', async () => {
   )
   expect(incidents.at(-1)).toMatchObject({ tag: 'lost', key: 'lock ledger' })
   expect(incidents.length).toBeLessThan(500)
+})
+
+test('a job stays visible with its last success, which is listed rarely', async () => {
+  const { time, program, counts, watch } = scene()
+  const { locks } = program({ host: 'cron-1' })
+  await watch(1)
+  let finish = (): void => {}
+  const running = locks
+    .job('report', { every: '1mo' }, () => new Promise<void>((resolve) => (finish = resolve)))
+    .run()
+  const owner = expect.stringContaining('cron-1') as string
+  expect((await watch(3)).jobs).toEqual([
+    {
+      key: 'lock report',
+      name: 'report',
+      run: expect.objectContaining({ owner, isOverdue: false }),
+    },
+  ])
+  finish()
+  const { period } = await time.runUntilSettled(running)
+  const done = { name: 'report', lastSuccess: { owner, dueAt: period.end.getTime() } }
+  // The end of a run is followed by a read of that job, without a listing.
+  expect((await watch(2)).jobs).toMatchObject([done])
+  expect(counts.jobLists).toBe(1)
+  await watch(100)
+  expect(counts.jobLists).toBeLessThanOrEqual(11)
+  await time.advance(2 * 3_600_000)
+  expect(await watch(1)).toMatchObject({ title: 'Nothing is locked', rows: [], jobs: [done] })
+  expect((await watch(1, { text: 'other' })).jobs).toEqual([])
+  await time.runUntilSettled(locks.resetJob('report'))
+  expect((await watch(12)).jobs).toEqual([])
+})
+
+test('an overdue run is an alert and one incident, and sorts before other jobs', async () => {
+  const { time, program, watch } = scene()
+  const { locks } = program({ host: 'cron-1' })
+  await time.runUntilSettled(locks.job('backup', { every: '1m' }, () => {}).run())
+  void locks.job('sync', { every: '1m' }, () => new Promise(() => {})).run()
+  expect((await watch(50)).title).toMatch(/^All is well/)
+  const snapshot = await watch(30)
+  expect(snapshot).toMatchObject({
+    title: 'sync is overdue',
+    stuckLockCount: 1,
+    alerts: [{ state: 'overdue', details: expect.stringContaining('cron-1') as string }],
+    jobs: [{ name: 'sync', run: { isOverdue: true } }, { name: 'backup' }],
+  })
+  expect(tagsIn(snapshot)).toEqual(['overdue'])
 })
 
 const JOB = { open: 'lock job' }

@@ -8,6 +8,7 @@ import { formatCount, quoteForShell } from '../../util/format.ts'
 import type { DashboardSnapshot, Incident } from '../api-types.ts'
 import { parseLockName } from '../api-types.ts'
 import { Detail } from './detail.tsx'
+import { Jobs } from './jobs.tsx'
 import {
   StateIcon,
   LockLink,
@@ -142,7 +143,7 @@ function Alerts({ alerts, title }: DashboardSnapshot): JSX.Element {
       {alerts.map(({ state, lockKey: key, subject, summary, details, isResolved }) => (
         <li key={`${state} ${key}`} class={isResolved ? 'quiet' : ''}>
           <LockLink lockKey={key} class={state}>
-            <StateIcon state={isResolved ? 'over' : state} />
+            <StateIcon state={isResolved ? 'free' : state} />
             <span>
               {title.split('. Now ').at(-1) !== `${subject} ${summary.slice(0, -1)}` && (
                 <>
@@ -182,7 +183,7 @@ function IncidentItem({ event }: { readonly event: Incident }): JSX.Element {
   )
 }
 
-const SEVERE_TAGS: readonly Incident['tag'][] = ['lost', 'no answer', 'deadlock']
+const SEVERE_TAGS: readonly Incident['tag'][] = ['lost', 'no answer', 'deadlock', 'overdue']
 /** The kinds of incident that may be harmless. A long event log collapses these first. */
 const MINOR_TAGS: readonly Incident['tag'][] = ['new leader', 'long wait', 'not watched']
 
@@ -273,6 +274,7 @@ function App(): JSX.Element {
           <IncidentLog {...snapshot} />
           <Overview {...snapshot} />
         </div>
+        {isNow && <Jobs {...snapshot} />}
         {lockCountInWindow === 0 && isNow ? (
           <p class="empty">
             Take a lock, and it appears here{server.includes(':') && ':'}{' '}

@@ -20,10 +20,11 @@ const ADVICE: Readonly<Record<LockDisplayState, string>> = {
   stuck: '',
   deadlock: 'Ask one of the holders to release.',
   unreadable: '',
+  overdue:
+    'If the run hangs, ask it to release, or take the lock away. The option maxHold, or --max-hold, limits future runs.',
   slow: 'The holder is renewing its lease, so it is alive. Find out what it is doing, or ask it to release.',
   blocked: 'Look at that one first.',
   held: 'Nothing is wrong: the holder is renewing its lease.',
-  over: 'This job is done. Others may run it again when the time below is over.',
   free: 'Nobody holds it.',
 }
 
@@ -31,8 +32,17 @@ const ADVICE: Readonly<Record<LockDisplayState, string>> = {
 const DETACHED_ADVICE =
   'No process renews this lease automatically or receives release requests. It ends when it expires, or is released with its token.'
 
+/** Replaces `ADVICE` for a holder whose lease has ended. */
+const RETAINED_ADVICE =
+  'The lease has ended, but blocks others until its holder has had time to stop, or has ended its transaction.'
+
+function getAdvice({ state, holders: [holder] }: Lock): string {
+  if (holder?.retained) return RETAINED_ADVICE
+  return holder?.isDetached ? DETACHED_ADVICE : ADVICE[state]
+}
+
 const REQUEST_RELEASE_HELP = 'Ask it to release. It may finish its work first:'
-const RERUN_JOB_HELP = 'Let others run it again now:'
+const FORCE_RELEASE_RETAINED_HELP = 'If its process has stopped, take the lock away:'
 const FORCE_RELEASE_HELP =
   'Take the lock away. If the process still runs, it may write until its next renewal:'
 const FORCE_RELEASE_DETACHED_HELP =
@@ -40,7 +50,7 @@ const FORCE_RELEASE_DETACHED_HELP =
 
 /** Explains the participant's `releaseCommand`. */
 function getReleaseHelp({ retained, isDetached, sinceRenewalMs }: PageParticipant): string {
-  if (retained) return RERUN_JOB_HELP
+  if (retained) return FORCE_RELEASE_RETAINED_HELP
   if (isDetached) return FORCE_RELEASE_DETACHED_HELP
   return sinceRenewalMs === undefined ? REQUEST_RELEASE_HELP : FORCE_RELEASE_HELP
 }
@@ -181,10 +191,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
   return (
     <section>
       <h3>
-        {retained ? 'Done' : 'Held'}{' '}
-        <small>
-          {retained ? 'begun' : 'for'} {formatElapsed(serverNow() - since)} {retained && 'ago'}
-        </small>
+        Held <small>for {formatElapsed(serverNow() - since)}</small>
       </h3>
       <div class={hasMissedRenewal ? 'lease late' : 'lease'}>
         <Meter share={remainingMs / ttlMs} />
@@ -289,7 +296,7 @@ export function Detail({ lock, allowsRelease, isStale }: DetailProps): JSX.Eleme
       {!isStale && (
         <p class={`say ${state}`}>
           {alert && <b>{`${alert.subject} ${alert.summary} `}</b>}
-          {alert?.details} {holders[0]?.isDetached ? DETACHED_ADVICE : ADVICE[state]}
+          {alert?.details} {getAdvice(lock)}
         </p>
       )}
       {holders.every(({ fencingToken }) => fencingToken !== page.feedback.to) && (

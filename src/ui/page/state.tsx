@@ -129,7 +129,6 @@ const ICON_PATHS_BY_STATE: Readonly<Partial<Record<LockDisplayState, string>>> =
   slow: 'M2 1h8v1.6L7 6l3 3.4V11H2V9.4L5 6 2 2.6Z',
   blocked: RING,
   held: DOT,
-  over: RING,
   free: `${DOT}m0 1.2a2.8 2.8 0 1 1 0 5.6 2.8 2.8 0 0 1 0-5.6Z`,
 }
 

@@ -147,7 +147,7 @@ function HolderSummary({
     stuck: 'not renewing',
     deadlock: 'deadlock',
     blocked: 'also waiting',
-    over: 'done',
+    overdue: 'overdue',
   }[state as string]
   return (
     <small>
