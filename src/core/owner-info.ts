@@ -1,5 +1,4 @@
 /** Encodes, decodes and formats the metadata that describes the owner of a request. */
-import { OPEN_TRANSACTION_RECHECK_MS } from '../contract.ts'
 import {
   MAX_LABEL_LENGTH,
   stripControlChars,
@@ -281,18 +280,6 @@ export function getSinceRenewalMsIfOverdue({
     sinceRenewalMs > Number(owner.renewalTtlMs ?? ttlMs) / 2 &&
     (heldMs ?? 0) + remainingMs < maxHoldMs
   return isOverdue ? sinceRenewalMs : undefined
-}
-
-/**
- * Whether a holder is a completed periodic job, whose released lock stays blocked (retained) until
- * the job is due again. A retention of at most `OPEN_TRANSACTION_RECHECK_MS` does not count: the
- * backend uses it to block a lock while a transaction that the lease guarded is still open.
- */
-export function isCompletedJob({
-  retained,
-  remainingMs,
-}: Pick<HolderRenewalInfo, 'retained' | 'remainingMs'>): boolean {
-  return retained && remainingMs > OPEN_TRANSACTION_RECHECK_MS
 }
 
 /**
