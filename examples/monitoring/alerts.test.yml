@@ -52,3 +52,47 @@ tests:
             exp_annotations:
               summary: 'Callers are waiting for page, and nobody has got it for ten minutes'
               description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
+  - name: an overdue run is reported by an old or a new process, and the alert ends an hour later
+    interval: 1m
+    input_series:
+      - series: 'holdfast_job_overdue_reports_total{job_name="sync",instance="a"}'
+        values: '0x100 1x100'
+      - series: 'holdfast_job_overdue_reports_total{job_name="report",instance="b"}'
+        values: '_x100 1x100'
+      - series: 'holdfast_job_overdue_reports_total{job_name="healthy",instance="b"}'
+        values: '_x100 0x100'
+    alert_rule_test:
+      - eval_time: 110m
+        alertname: JobOverdue
+        exp_alerts:
+          - exp_labels: { severity: warning, job_name: sync }
+            exp_annotations:
+              summary: 'A run of sync is overdue'
+              description: 'No other run can start until it ends. holdfast show NAME prints its process, and the command that stops it.'
+          - exp_labels: { severity: warning, job_name: report }
+            exp_annotations:
+              summary: 'A run of report is overdue'
+              description: 'No other run can start until it ends. holdfast show NAME prints its process, and the command that stops it.'
+      - eval_time: 190m
+        alertname: JobOverdue
+        exp_alerts: []
+  - name: a job whose process is gone alerts, and one with a stale replica does not
+    interval: 1h
+    input_series:
+      - series: 'holdfast_job_last_success_timestamp_seconds{job_name="report",instance="a"}'
+        values: '60x3'
+      - series: 'holdfast_job_last_success_timestamp_seconds{job_name="healthy",instance="a"}'
+        values: '60x30'
+      - series: 'holdfast_job_last_success_timestamp_seconds{job_name="healthy",instance="b"}'
+        values: '60x23 86400x6'
+    alert_rule_test:
+      - eval_time: 25h
+        alertname: JobNotSucceeding
+        exp_alerts: []
+      - eval_time: 28h
+        alertname: JobNotSucceeding
+        exp_alerts:
+          - exp_labels: { severity: warning, job_name: report }
+            exp_annotations:
+              summary: 'report has not succeeded for more than a day'
+              description: 'Its runs fail or hang, or its scheduler has stopped. holdfast show NAME prints its last success.'

@@ -1,17 +1,20 @@
 /**
- * Converts this process's lock events into metrics, which `otel.ts` and `prometheus.ts` export
- * through their libraries.
+ * Converts this process's lock and job events into metrics, which `otel.ts` and `prometheus.ts`
+ * export through their libraries.
  */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { checkFunction, checkOptionNames } from '../util/validate.ts'
 import type { HoldfastEvents, LockEventFields } from '../core/events.ts'
 import { acquireTracingChannel } from '../core/events.ts'
+import type { JobEvent } from '../primitives/job.ts'
 
-/** Metric labels. Every metric has `group` and `kind`; the others apply only to some metrics. */
+/** Metric labels. The metrics of jobs have only `job_name`, and all others `group` and `kind`. */
 export interface Labels {
-  readonly group: string
+  /** Not `job`, which Prometheus sets to the name of the scrape target. */
+  readonly job_name?: string
+  readonly group?: string
   /** The kind of queue: `lock`, `semaphore` or `election`. */
-  readonly kind: string
+  readonly kind?: string
   readonly outcome?: 'acquired' | 'busy' | 'timeout' | 'aborted' | 'error'
   readonly error?: string
   readonly reason?: string
@@ -20,8 +23,11 @@ export interface Labels {
 interface MetricDefinition {
   /** The metric's name in OpenTelemetry's dotted notation. */
   readonly name: string
-  /** The instrument type. Histograms are in seconds. */
-  readonly type: 'histogram' | 'gauge' | 'counter'
+  /**
+   * The instrument type. Histograms and timestamps are in seconds. A recorded value is added to a
+   * gauge or counter, and replaces a timestamp.
+   */
+  readonly type: 'histogram' | 'gauge' | 'counter' | 'timestamp'
   readonly unit: string
   readonly description: string
 }
@@ -38,6 +44,18 @@ const METRICS = {
     'counter',
     '{transition}',
     'How often this process became the leader',
+  ],
+  jobLastSuccess: [
+    'job.last_success.timestamp',
+    'timestamp',
+    's',
+    'The Unix time of the latest success of a job that this process knows of, or 0',
+  ],
+  jobOverdue: [
+    'job.overdue_reports',
+    'counter',
+    '{report}',
+    'How often this process found a run of a job overdue',
   ],
 } as const
 
@@ -67,6 +85,8 @@ export interface MeasureOptions {
 
 /** Bounds label cardinality: monitoring systems keep one time series per group. */
 const MAX_GROUPS = 100
+/** Bounds label cardinality if job names are generated, for example one per tenant. */
+const MAX_JOBS = 1000
 
 /**
  * Maps a failed acquisition to the `outcome` label.
@@ -80,7 +100,7 @@ function classifyFailure(code: string): NonNullable<Labels['outcome']> {
 }
 
 /**
- * Records every lock event of this process in `meters`.
+ * Records every lock and job event of this process in `meters`.
  *
  * @returns A function that stops recording.
  */
@@ -140,12 +160,30 @@ export function startRecordingMetrics(
       if (waiting.delete(call)) meters.waiting(-1, getLabels(call))
     },
   }
-  const all = Object.entries(listeners) as [string, (event: unknown) => void][]
+  const allListeners = { ...listeners, 'holdfast:job': createJobListener(meters) }
+  const all = Object.entries(allListeners) as [string, (event: unknown) => void][]
   for (const [channel, listener] of all) subscribe(channel, listener)
   acquireTracingChannel.subscribe(acquisitionTracer as never)
   return () => {
     for (const [channel, listener] of all) unsubscribe(channel, listener)
     acquireTracingChannel.unsubscribe(acquisitionTracer as never)
+  }
+}
+
+/** Jobs are labelled by name, because in a group one job's success would mask another's failure. */
+function createJobListener(meters: MetricRecorders): (event: JobEvent) => void {
+  const lastSuccessAtByName = new Map<string, number>()
+  return ({ name, type, lastSuccessAt }) => {
+    const knownAt = lastSuccessAtByName.get(name)
+    const isTracked = knownAt !== undefined || lastSuccessAtByName.size < MAX_JOBS
+    const labels = { job_name: isTracked ? name : 'other' }
+    // Adding 0 creates the series, so that the first report is an increase.
+    meters.jobOverdue(type === 'overdue' ? 1 : 0, labels)
+    if (!isTracked) return
+    // An event may know less than an earlier one: after a reset, or from another client.
+    const latestAt = Math.max(knownAt ?? 0, lastSuccessAt?.getTime() ?? 0)
+    lastSuccessAtByName.set(name, latestAt)
+    meters.jobLastSuccess(latestAt / 1000, labels)
   }
 }
 

@@ -20,12 +20,18 @@ export interface PrometheusOptions extends MeasureOptions {
 /** Histogram buckets in seconds, from an uncontended lock to a long wait. */
 const BUCKETS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 5, 15, 60, 300, 1800]
 /** Every metric declares all labels; `prom-client` omits those that a sample does not set. */
-const LABELS = ['group', 'kind', 'outcome', 'error', 'reason'] as const
-const NAME_SUFFIX_BY_TYPE = { histogram: '_seconds', gauge: '', counter: '_total' } as const
+const LABELS = ['group', 'kind', 'outcome', 'error', 'reason', 'job_name'] as const
+const NAME_SUFFIX_BY_TYPE = {
+  histogram: '_seconds',
+  gauge: '',
+  counter: '_total',
+  timestamp: '_seconds',
+} as const
 
 /**
  * Records Prometheus metrics for every lock in this process: wait time, hold time, held locks,
- * waiters, renewals, losses and leader transitions.
+ * waiters, renewals, losses and leader transitions. For each job, records its last success and
+ * its overdue runs.
  *
  * A second call with the same registry replaces the first.
  *
@@ -57,6 +63,10 @@ export function instrument(options: PrometheusOptions = {}): () => void {
     if (type === 'histogram') {
       const histogram = new Histogram({ ...common, buckets: BUCKETS })
       return (value, labels) => histogram.observe({ ...labels }, value)
+    }
+    if (type === 'timestamp') {
+      const gauge = new Gauge(common)
+      return (value, labels) => gauge.set({ ...labels }, value)
     }
     const sum = type === 'gauge' ? new Gauge(common) : new Counter(common)
     return (value, labels) => sum.inc({ ...labels }, value)

@@ -1,3 +1,4 @@
+import { channel } from 'node:diagnostics_channel'
 import { metrics } from '@opentelemetry/api'
 import {
   AggregationTemporality,
@@ -113,6 +114,83 @@ test('OpenTelemetry has the same numbers, in seconds', async () => {
   expect(valueOf('holdfast.lock.losses', 'JOB/NIGHTLY')).toEqual(['{loss}', 1])
   expect(valueOf('holdfast.lock.held.count', 'KEPT')).toEqual(['{lock}', 1])
   expect(valueOf('holdfast.leader.transitions', 'LEADER')).toEqual(['{transition}', 2])
+})
+
+/**
+ * `report:a` succeeds and is reset, `report:b` succeeds an hour later, and the first run of `sync`
+ * hangs for a period.
+ *
+ * @returns The Unix times of the two successes, in seconds.
+ */
+async function runJobs(): Promise<readonly [number, number]> {
+  const time = simulatedTime()
+  const runtime = time.runtime()
+  const locks = connect(memoryBackend({ clocks: time.runtime() }), { runtime })
+  const succeed = async (name: string): Promise<number> => {
+    await time.runUntilSettled(locks.job(name, { every: '1d' }, () => {}).run())
+    return (await locks.inspectJob(name))!.lastSuccess!.finishedAt.getTime() / 1000
+  }
+  const first = await succeed('report:a')
+  await locks.resetJob('report:a')
+  await expect(
+    locks.job('report:a', { every: '1d' }, () => expect.fail('no data')).run(),
+  ).rejects.toThrow('no data')
+  void locks.job('sync', { every: '1h' }, () => new Promise(() => {})).run()
+  await time.advance(3_600_000)
+  return [first, await succeed('report:b')]
+}
+
+test('Prometheus has the last success of each job, which never goes back, and its overdue reports', async () => {
+  const register = new Registry()
+  onTestFinished(prometheus({ register }))
+  const [first, second] = await runJobs()
+  expect((await register.metrics()).match(/^holdfast_job_.*/gm)).toEqual([
+    `holdfast_job_last_success_timestamp_seconds{job_name="report:a"} ${first}`,
+    'holdfast_job_last_success_timestamp_seconds{job_name="sync"} 0',
+    `holdfast_job_last_success_timestamp_seconds{job_name="report:b"} ${second}`,
+    'holdfast_job_overdue_reports_total{job_name="report:a"} 0',
+    'holdfast_job_overdue_reports_total{job_name="sync"} 1',
+    'holdfast_job_overdue_reports_total{job_name="report:b"} 0',
+  ])
+})
+
+test('OpenTelemetry has the same metrics of jobs, and repeats the last success at each export', async () => {
+  const exporter = new InMemoryMetricExporter(AggregationTemporality.DELTA)
+  const reader = new PeriodicExportingMetricReader({ exporter, exportIntervalMillis: 3_600_000 })
+  metrics.setGlobalMeterProvider(new MeterProvider({ readers: [reader] }))
+  const stop = otel()
+  onTestFinished(async () => {
+    stop()
+    metrics.disable()
+    await reader.shutdown()
+  })
+  const collect = async (name: string): Promise<object> => {
+    const { scopeMetrics } = (await reader.collect()).resourceMetrics
+    const metric = scopeMetrics[0]?.metrics.find(({ descriptor }) => descriptor.name === name)
+    const points = metric?.dataPoints ?? []
+    return Object.fromEntries(
+      points.map(({ attributes, value }) => [String(attributes['holdfast.job.name']), value]),
+    )
+  }
+  const [first, second] = await runJobs()
+  expect(await collect('holdfast.job.overdue_reports')).toMatchObject({ 'report:a': 0, sync: 1 })
+  expect(await collect('holdfast.job.last_success.timestamp')).toEqual({
+    'report:a': first,
+    'report:b': second,
+    sync: 0,
+  })
+  stop()
+  expect(await collect('holdfast.job.last_success.timestamp')).toEqual({})
+})
+
+test('jobs beyond the first thousand share a counter, and have no last success', async () => {
+  const register = new Registry()
+  onTestFinished(prometheus({ register }))
+  for (let tenant = 0; tenant < 1010; tenant += 1)
+    channel('holdfast:job').publish({ name: `sync:${tenant}`, type: 'overdue' })
+  const text = await register.metrics()
+  expect(text.match(/^holdfast_job_last_success/gm)).toHaveLength(1000)
+  expect(text).toContain('holdfast_job_overdue_reports_total{job_name="other"} 10\n')
 })
 
 test('a hundred groups are told apart, and no more', async () => {
