@@ -261,7 +261,8 @@ describe.each(rows)('%s, %s: the nightly report is made once,', (kind, scheduler
     night.allow('paper')
     await isMade(night)
     expect(night.replicas.map(({ running }) => running)).toEqual([true, true, true])
-    expect(night.said.split('Error: no paper')).toHaveLength(night.log.length - 1)
+    // A replica reports its failure after it has released the lock.
+    await expect.poll(() => night.said.split('Error: no paper')).toHaveLength(night.log.length - 1)
   })
 
   test('and a report that takes longer than its period is never made twice at the same time', async () => {
