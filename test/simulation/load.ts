@@ -24,8 +24,52 @@ export function withLoad(plan: Plan): Plan {
       ),
     }
   })
-  const loaded = { ...plan, processes, hasLoad: true }
+  const loaded = withChurn({ ...plan, processes, hasLoad: true })
   return plan.site.kind === 'etcd' ? withSharedBursts(loaded) : loaded
+}
+
+/**
+ * Sometimes makes one process release and acquire in quick succession, first the permits of one
+ * semaphore and then private names. A try must wait for a release in flight, and a blocking acquire
+ * behind it must not overtake it.
+ */
+function withChurn(plan: Plan): Plan {
+  const random = new Random(plan.seed, FAMILY, 0, 1)
+  if (plan.site.kind === 'etcd' || random.chance(0.75)) return plan
+  const [process, ...others] = plan.processes as [ProcessPlan, ...ProcessPlan[]]
+  const tasks = Array.from({ length: 12 }, (): TaskPlan => ({
+    ...random.pick(process.lanes.flat()),
+    name: 'churn',
+    shape: 'semaphore',
+    permits: random.whole(1, 2),
+    gapMs: random.between(0, 30 * plan.network.delayMs),
+    waitMs: random.pick([0, Infinity]),
+    repeatWaitMs: random.pick([0, Infinity]),
+    abortAfterMs: undefined,
+    holdMs: 0,
+    accesses: 0,
+    renewsFor: 0,
+  }))
+  // With a small window, some of these tries are not sent in the batch of their release.
+  const tries = tasks.map((_, index): TaskPlan => ({
+    ...random.pick(process.lanes.flat()),
+    name: `churn-${index}`,
+    shape: 'mutex',
+    through: 'acquire',
+    gapMs: random.between(0, 30 * (plan.network.delayMs + plan.network.jitterMs)),
+    waitMs: Infinity,
+    abortAfterMs: undefined,
+    holdMs: random.between(0, 10),
+    maxHoldMs: undefined,
+    triesAfterRelease: true,
+  }))
+  const afterMs = 1.02 * getHealedAt(plan)
+  const bursts = [
+    ...(process.bursts ?? []),
+    { afterMs, tasks },
+    { afterMs: afterMs + 1000, tasks: tries },
+  ]
+  return { ...plan, processes: [{ ...process, bursts, maxInFlight: 2 }, ...others] }
 }
 
 /**
