@@ -82,7 +82,7 @@ describe('--every', () => {
 
   test('a nested run without --every does not inherit the period', async () => {
     const place = new CliSandbox()
-    const inner = `'${process.execPath}' '${BIN}' run y --url ${place.url} -- env`
+    const inner = `'${process.execPath}' '${BIN}' run y --url ${place.url} -- env | grep ^HOLDFAST_`
     const { stdout } = await place.sh('x', inner, ...DAILY).ended
     expect(stdout).toContain('HOLDFAST_NAME=y\n')
     expect(stdout).not.toContain('HOLDFAST_PERIOD')
