@@ -90,7 +90,11 @@ describe('a cron job once on three hosts', () => {
     expect(await database.llen('ran')).toBe(1)
   }
 
-  const { env, job } = crontab(recipe('docs/recipes.md', 'holdfast run report'))
+  /** Keeps the end of the period away from the test. */
+  const atNoon = (text: string): string =>
+    text.replace(/--every 1d( --time-zone \S+)?/, `--every 1d --time-zone ${NOON_TIME_ZONE}`)
+
+  const { env, job } = crontab(atNoon(recipe('docs/recipes.md', 'holdfast run report')))
   test('by a crontab', async () => {
     await runsOnce((host) => host.sh(job, env))
   })
@@ -119,7 +123,7 @@ describe('a cron job once on three hosts', () => {
   })
 
   test('as --help has it', async () => {
-    await runsOnce((host) => host.sh(helpLine('run', 'three hosts')))
+    await runsOnce((host) => host.sh(atNoon(helpLine('run', 'three hosts'))))
   })
 
   test('in the code of examples/cron.ts', async () => {
