@@ -218,8 +218,7 @@ describe.each(servers)('%s', (name, start) => {
     if (name in FULL) await deploy(url, [older, newer], LONG ? 6 : 2)
   })
 
-  // The commit that stands in for the last release has no `locks.job`.
-  test.each(PAIRS.slice(1))('%s share the record of a job', async (pair, ...roots) => {
+  test.each(PAIRS)('%s share the record of a job', async (pair, ...roots) => {
     const url = server.url()
     const versions = (await Promise.all(
       roots.map((root) => load(root, 'connect.ts')),
