@@ -221,6 +221,21 @@ export class CapacityMismatchError extends HoldfastError {
   }
 }
 
+/** The reason of a job's `signal` when an operator has asked its process to release the lock. */
+export class ReleaseRequestedError extends HoldfastError {
+  override readonly name = 'ReleaseRequestedError'
+  /** Always `'RELEASE_REQUESTED'`. */
+  declare readonly code: 'RELEASE_REQUESTED'
+
+  constructor(lockName: string, requester = 'another client') {
+    super(
+      'RELEASE_REQUESTED',
+      lockName,
+      `${requester} has requested the release of "${lockName}". Stop; the next call runs the job again.`,
+    )
+  }
+}
+
 /**
  * A job's recorded success is from a period that has not begun by this machine's clock. One of the
  * two clocks is wrong, and the job would otherwise be skipped in silence until that period.
@@ -362,6 +377,7 @@ export type AnyHoldfastError =
   | ForceReleasedError
   | LeaseLostError
   | LockHeldError
+  | ReleaseRequestedError
   | StaleFencingTokenError
   | TermEndedError
   | UnavailableError
@@ -375,6 +391,7 @@ export type HoldfastErrorCode =
   | 'FORCE_RELEASED'
   | 'LEASE_LOST'
   | 'LOCK_HELD'
+  | 'RELEASE_REQUESTED'
   | 'RESIGNED'
   | 'STALE_FENCING_TOKEN'
   | 'STOP_REQUESTED'
@@ -388,6 +405,7 @@ const ERROR_CLASSES = {
   ForceReleasedError,
   LeaseLostError,
   LockHeldError,
+  ReleaseRequestedError,
   StaleFencingTokenError,
   TermEndedError,
   UnavailableError,

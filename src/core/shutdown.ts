@@ -43,6 +43,7 @@ export class Shutdown {
   #runningCount = 0
   #isClosed = false
   #isDisconnected = false
+  #isTerminating = false
   #rejectionCount = 0
   #closing: Promise<void> | undefined
   /** Set by `drain`. Resolves when the critical sections or their grace period have ended. */
@@ -134,6 +135,15 @@ export class Shutdown {
     return callerLeases.length === 0
       ? this.#closing
       : Promise.race([this.#closing, this.#waitForCriticalSections(callerLeases)])
+  }
+
+  /** Whether a termination signal has arrived. The signals of the leases abort a moment later. */
+  get isTerminating(): boolean {
+    return this.#isTerminating
+  }
+
+  expectDrain(): void {
+    this.#isTerminating = true
   }
 
   /**

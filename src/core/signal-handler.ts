@@ -24,6 +24,8 @@ const SIGNAL_DELIVERY_WAIT_MS = 100
  * copies of this package in the same process implement this interface, too.
  */
 interface Terminable {
+  /** Records that `drain` will follow shortly. Runs no application code. */
+  expectDrain(): void
   /** Refuses new calls, aborts the signals of all leases, and waits for running functions. */
   drain(): Promise<void>
   /** Releases the locks that the client still holds. The process ends right afterwards. */
@@ -108,6 +110,7 @@ class SignalHandler {
   async #closeClientsAndExit(signal: NodeJS.Signals): Promise<void> {
     this.#state = 'terminating'
     process.on('uncaughtException', logUnlessClosedError)
+    for (const client of this.#clients) client.expectDrain()
     await sleepFor(realRuntime, DUPLICATE_WINDOW_MS)
     // Remove our listeners to restore the default action, so that a second signal ends the process
     // even if its event loop is blocked.

@@ -193,20 +193,26 @@ function superviseTerm(
 ): () => void {
   const allowExit = timing.runtime.stayAlive()
   const cleanups = [allowExit, onAbort(term.signal, allowExit)]
-  const warnIfStillLeading = (): void => {
+  const warnIfStillRunning = (): void => {
     // `close` has a warning of its own.
-    if (term.remainingMs === 0 || shutdown.isClosed) return
+    if (shutdown.isClosed) return
+    const elapsed = formatDuration(limits.graceMs)
+    const problem =
+      term.remainingMs > 0
+        ? `${elapsed} after it was told to stop, so no other candidate can lead`
+        : `${elapsed} after its term ended, so this process is not a candidate`
     warn(
       'GRACE_PERIOD_EXCEEDED',
-      `the leader of "${term.name}" is still running ${formatDuration(limits.graceMs)} after it was told to stop, so no other candidate can lead. ` +
-        'Make it stop when the signal of its term aborts, or set a longer grace.',
+      `the leader of "${term.name}" is still running ${problem}. Make it stop when the signal of its term aborts, or set a longer grace.`,
     )
   }
-  const requestStop = (): void => {
-    const graceTimer = timing.timeouts.scheduleAfter(limits.graceMs, warnIfStillLeading)
+  const startGracePeriod = (): void => {
+    const graceTimer = timing.timeouts.scheduleAfter(limits.graceMs, warnIfStillRunning)
     cleanups.push(() => graceTimer.cancel())
-    term.interrupt(new TermEndedError('STOP_REQUESTED', term.name, { cause: stopSignal?.reason }))
   }
+  cleanups.push(onAbort(term.signal, startGracePeriod))
+  const requestStop = (): void =>
+    term.interrupt(new TermEndedError('STOP_REQUESTED', term.name, { cause: stopSignal?.reason }))
   if (stopSignal) cleanups.push(onAbort(stopSignal, requestStop))
   return () => {
     for (const cleanUp of cleanups) cleanUp()

@@ -23,8 +23,17 @@ import type { LeaseOptions, ResolvedOptions } from '../core/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/options.ts'
 import type { OwnerInfo, Participant } from '../core/owner-info.ts'
 import { decodeOwnerInfo } from '../core/owner-info.ts'
-import { ClockSkewError, LeaseLostError, LockHeldError, UnavailableError } from '../errors.ts'
+import {
+  ClockSkewError,
+  ClosedError,
+  LeaseLostError,
+  LockHeldError,
+  ReleaseRequestedError,
+  UnavailableError,
+} from '../errors.ts'
 import { isHeldByEnclosingCode } from '../observability/deadlock-detector.ts'
+import { nextLoopIteration } from '../runtime/next-tick.ts'
+import { realRuntime } from '../runtime/runtime.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import type { Calendar, Period, PeriodLength } from '../util/calendar.ts'
 import { createCalendar } from '../util/calendar.ts'
@@ -90,8 +99,8 @@ export interface JobContext {
   /** The period of this run. `period.start` can serve as an idempotency key. */
   readonly period: Period
   /**
-   * Aborts if the lease is lost, `maxHold` has elapsed, or the client is closed. The run then does
-   * not count as a success, even if the function returns.
+   * Aborts if the lease is lost, `maxHold` has elapsed, the client is closed, or an operator has
+   * requested a release. The run then does not count as a success, even if the function returns.
    */
   readonly signal: AbortSignal
   /** The lease on the job's lock, with its fencing token. */
@@ -145,6 +154,7 @@ export interface Job<T> {
    * @throws Any error thrown by the function.
    * @throws `LeaseLostError` if the lease was lost before the function returned.
    * @throws `ClosedError` if the client was closed before the function returned.
+   * @throws `ReleaseRequestedError` if an operator requested a release before it returned.
    * @throws `ClockSkewError` if the recorded success is from a future period.
    * @throws `LockHeldError` if the calling code or its parent process holds the job's lock.
    * @throws `UnavailableError` if the server did not respond in time.
@@ -198,7 +208,7 @@ export interface JobClaim {
   readonly lease: LeaseHandle
   readonly period: Period
   /**
-   * Records the run as a success, and retries for as long as the lease lasts.
+   * Records the run as a success, and retries for one TTL at most.
    *
    * @returns A message for the operator if the server has not confirmed the record.
    * @throws `LeaseLostError` if the lease has ended before this call. Nothing is recorded then.
@@ -248,10 +258,15 @@ async function runClaimed<T>(
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
     warn('JOB_INTERRUPTED', describeInterruption(lease.name, 'the process is exiting')),
   )
+  lease.on('release-requested', (requester) =>
+    lease.interrupt(new ReleaseRequestedError(lease.name, requester)),
+  )
   let result: JobResult<T> | undefined
   const running = runAndRelease(client, lease, async () => {
     const value = await fn({ period, signal: lease.signal, lease })
     stopWatchingExit()
+    await waitForPendingSignals(client)
+    if (client.shutdown.isTerminating) lease.interrupt(new ClosedError())
     // A function that was told to stop may have returned without finishing its work.
     lease.signal.throwIfAborted()
     lease.assertHeld()
@@ -272,6 +287,15 @@ async function runClaimed<T>(
   }
 }
 
+/**
+ * A signal to the process group can end a job's subprocess, and with it the function, before this
+ * process has handled that signal. Simulated processes receive no signals.
+ */
+async function waitForPendingSignals({ timing }: Client): Promise<void> {
+  if (timing.runtime !== realRuntime) return
+  await new Promise<void>((resolve) => nextLoopIteration(() => nextLoopIteration(resolve)))
+}
+
 /** Whether the server has removed a lease before its deadline, at an unknown time. */
 function wasRemovedEarly({ loss }: LeaseHandle): boolean {
   return loss?.reason === 'not-found' || loss?.reason === 'force-released'
@@ -287,9 +311,11 @@ function warnOfSkip(name: string, error: unknown): void {
 /** Reports a run whose signal has aborted, and rethrows an error that the abort does not explain. */
 function warnOfInterruptionOrThrow({ name, signal }: Lease, error: unknown): void {
   if (!signal.aborted) throw error
+  const cause =
+    signal.reason instanceof ClosedError ? 'the client was closed' : 'its release was requested'
   if (!(signal.reason instanceof LeaseLostError))
     // Synchronous, because many programs call `process.exit` as soon as `close` has resolved.
-    warnSync('JOB_INTERRUPTED', describeInterruption(name, 'the client was closed'))
+    warnSync('JOB_INTERRUPTED', describeInterruption(name, cause))
   // `runAndRelease` has already warned if the thrown value cannot carry the loss.
   else if (Object.isExtensible(error)) warn('LEASE_LOST', getErrorMessage(signal.reason))
   if (!isCausedByAbort(error, signal)) throw error
@@ -349,7 +375,10 @@ export class JobCoordinator {
    * @param signal - Cancels the wait for the lock.
    */
   async claim(signal?: AbortSignal): Promise<JobClaim | JobSkip> {
-    const outcome = await this.#claimOrSkip(signal)
+    const outcome = await this.#claimOrSkip(signal).catch((error: unknown) => {
+      this.#emit('skipped')
+      throw error
+    })
     this.#emit(outcome.status === 'claimed' ? 'started' : 'skipped')
     return outcome
   }
@@ -388,10 +417,10 @@ export class JobCoordinator {
       void lease.release()
       throw error
     })
-    if (skip) {
-      await lease.release()
-      return skip
-    }
+    if (skip || lease.loss) await lease.release()
+    if (skip) return skip
+    // The function has not started, so a closed client must not be reported as a lost lease.
+    if (lease.loss) throw lease.loss.reason === 'closed' ? lease.loss.cause : lease.loss
     const startedAt = Math.max(this.#now, period.start.getTime())
     this.#watchForOverdue(lease, period)
     const recordSuccess = async (): Promise<string | undefined> => {
@@ -476,7 +505,7 @@ export class JobCoordinator {
     }
   }
 
-  /** Returns a message if the server has not confirmed the record before the lease ended. */
+  /** Returns a message if the server has not confirmed the record within one TTL. */
   async #writeRecord(
     lease: LeaseHandle,
     period: Period,
@@ -505,6 +534,8 @@ export class JobCoordinator {
       metadata: metadataEncoder.encode({ label, ttlMs, renewalTtlMs: undefined }, { ...metadata }),
     }
     const options = { priority: 'urgent', lockName: name } as const
+    // A full server refuses the record but renews the lease, so its end is not a sufficient limit.
+    const giveUpAt = timing.clock.now() + lease.remainingMs
     for (let retryCount = 0; ; retryCount += 1) {
       let reason: string
       try {
@@ -515,7 +546,7 @@ export class JobCoordinator {
         reason = getErrorMessage(error).replace(`"${name}": `, '')
         if (isPermanentError(error, true)) return describeUnconfirmedRun(name, reason)
       }
-      if (lease.remainingMs === 0) return describeUnconfirmedRun(name, reason)
+      if (lease.loss || timing.clock.now() >= giveUpAt) return describeUnconfirmedRun(name, reason)
       await timing.sleep(withJitter(getBackoffMs(retryCount), timing.runtime.random()))
     }
   }
@@ -630,8 +661,11 @@ async function readHolder(
   return holder && toParticipant(holder, snapshot.capacity)
 }
 
-function toJobRun({ owner, heldMs = 0 }: Participant, now: number, periodMs: number): JobRun {
-  return { owner, startedAt: new Date(now - heldMs), isOverdue: heldMs >= OVERDUE_SHARE * periodMs }
+function toJobRun(holder: Participant, now: number, periodMs: number): JobRun {
+  const { owner, heldMs = 0, retained } = holder
+  // A retained run has been aborted by `maxHold`, and its lock is about to become free.
+  const isOverdue = !retained && heldMs >= OVERDUE_SHARE * periodMs
+  return { owner, startedAt: new Date(now - heldMs), isOverdue }
 }
 
 /** Returns the valid records in a job's queue, oldest first. */
@@ -640,7 +674,7 @@ function parseRecords(snapshot: QueueSnapshot | undefined): JobSuccess[] {
     const owner = decodeOwnerInfo(metadata)
     const { jobSuccess: times } = owner as JobMetadata
     if (!times) return []
-    Reflect.deleteProperty(owner, 'jobSuccess')
+    for (const key of ['jobSuccess', 'ttlMs']) Reflect.deleteProperty(owner, key)
     const period = { start: new Date(times.start), end: new Date(times.end) }
     const [startedAt, finishedAt] = [new Date(times.startedAt), new Date(times.finishedAt)]
     const isValid = [period.start, period.end, startedAt, finishedAt].every(

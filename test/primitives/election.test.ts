@@ -248,6 +248,15 @@ test('a leader that ignores the request to stop keeps its lease, and causes one 
   ])
 })
 
+test('a leader that keeps running after a loss is reported', async () => {
+  const warned = warnings()
+  const here = world()
+  const { terms } = await leadUntilFinished(here)
+  await here.other.locks.forceRelease('a', terms[0]!.fencingToken, { kind: 'election' })
+  await here.time.advance(60_000)
+  expect(warned).toEqual([expect.stringMatching(/GRACE_PERIOD_EXCEEDED: .* is not a candidate/)])
+})
+
 test('close and a loss have abort reasons of their own', async () => {
   const closing = world()
   const closed = await leadUntilFinished(closing)

@@ -2,6 +2,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
 import { memoryBackend } from '../../src/backends/memory/index.ts'
 import type { JobContext, JobEvent, JobOptions, JobResult, Locks } from '../../src/index.ts'
+import { BackendError } from '../../src/index.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { simulatedTime } from '../../src/testing/simulated.ts'
 import { outcomeOf, warnings, world } from '../core/helpers.ts'
@@ -173,6 +174,39 @@ test('close() waits beyond its grace period until a success is recorded', async 
   expect(run.value).toMatchObject({ status: 'ran' })
   expect(await getStatus(other.locks)).toBe('done')
   expect(emitted).toEqual([])
+})
+
+test('a server that renews the lease but refuses the record does not block a shutdown', async () => {
+  const emitted = warnings()
+  const fail = new BackendError('STORE_FULL', 'out of memory')
+  const { time, locks } = world({
+    plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? { fail } : undefined),
+  })
+  const run = outcomeOf(call(locks))
+  await time.advance(100)
+  await time.runUntilSettled(locks.close())
+  expect(run.value).toMatchObject({ status: 'ran' })
+  expect(emitted).toEqual([expect.stringMatching(/UNCONFIRMED: .*out of memory/)])
+})
+
+test('close() before the function has started is not reported as a lost lease', async () => {
+  const { time, locks, other } = world({ plan: () => ({ replyMs: 100 }) })
+  const run = outcomeOf(call(locks))
+  await time.advance(250)
+  expect(await other.locks.inspect('report')).toBeDefined()
+  await time.runUntilSettled(locks.close())
+  expect(run.error).toMatchObject({ code: 'CLOSED' })
+})
+
+test('a release request stops a run that hangs', async () => {
+  const emitted = warnings()
+  const { time, locks, other } = world()
+  const tick = outcomeOf(locks.job('report', { every: '1h' }, untilAborted).tick())
+  await time.flush()
+  expect(await time.runUntilSettled(other.locks.requestRelease('report'))).toBe(true)
+  expect(tick).toEqual({ settled: true, value: undefined })
+  expect(emitted).toEqual([expect.stringMatching(/INTERRUPTED: .* its release was requested/)])
+  expect(await getStatus(other.locks)).toBe('ran')
 })
 
 test('after an outage at the end of a run, the job runs again only if there was a warning', async () => {

@@ -25,6 +25,11 @@ import type { Task } from './task.ts'
 
 /** How often to check whether the processes of a terminated command have exited. */
 const TREE_EXIT_POLL_MS = 20
+/**
+ * How long the result of a job waits for a signal to the whole process group, such as Ctrl-C, which
+ * this process may receive only after the exit of the command.
+ */
+const SIGNAL_DELIVERY_MS = 50
 /** The delay before reporting processes that outlive the command. Most exit sooner. */
 const DESCENDANT_NOTICE_DELAY_MS = 2000
 
@@ -223,6 +228,7 @@ async function superviseCommand(
       )
     }
     stopSupervising()
+    if (claim) await sleep(SIGNAL_DELIVERY_MS)
     // A signal that was sent after the command exited has interrupted its descendants.
     const finalStatus = claim ? await finishJob(task, claim, status, getSentSignal()) : status
     const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
