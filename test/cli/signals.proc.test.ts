@@ -148,12 +148,11 @@ test('a signal right after the end of the command leaves time for the release, s
   // Recording the success of a job takes several requests here.
   const wire = forTest(await Proxy.start(members[0]!.port))
   const place = new CliSandbox(`etcd://127.0.0.1:${wire.port}`)
-  const command = await place.startHolder('x', ...DAILY)
-  const pid = Number(place.read('pid'))
+  const command = await place.startHolder('x', ...DAILY, '--verbose', '--ttl', '10m')
   wire.slow(30)
   place.go()
-  // Wait until holdfast has reaped the command. An earlier signal would count as an interruption.
-  while (existsSync(`/proc/${pid}`)) await sleep(5)
+  // This renewal is the first step of recording. An earlier signal would count as an interruption.
+  while (!command.stderr.includes('renewed')) await sleep(5)
   command.kill('SIGTERM')
   expect((await command.ended).code).toBe(0)
   wire.heal()

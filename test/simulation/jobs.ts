@@ -109,7 +109,10 @@ export const jobMutants: readonly Mutant[] = [
   {
     name: 'job-ignores-second-read',
     mistake: 'a job relies on the read before the lock, and repeats a run that has just ended',
-    patches: [{ file, find: 'if (skip) {', replace: 'if (false) {' }],
+    patches: [
+      { file, find: 'if (skip || lease.loss)', replace: 'if (lease.loss)' },
+      { file, find: 'if (skip) return skip', replace: '' },
+    ],
     seedsMax: 50,
   },
   {
