@@ -1,5 +1,4 @@
 /** Signals to `holdfast run` in each phase: while it waits, while its command runs, and after its end. terminal.proc.test.ts has keys. */
-import { existsSync } from 'node:fs'
 import { spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { constants } from 'node:os'
