@@ -111,8 +111,8 @@ export function startRecordingMetrics(
   checkOptionNames(options, new Set(['group']))
   const { group = createPrefixGrouper() } = options
   checkFunction(group, 'group')
-  const getLabels = ({ name, kind }: LockEventFields): Labels => ({
-    group: resolveGroup(group, name),
+  const getLabels = ({ lockName, kind }: LockEventFields): Labels => ({
+    group: resolveGroup(group, lockName),
     kind,
   })
 
@@ -173,7 +173,7 @@ export function startRecordingMetrics(
 /** Jobs are labelled by name, because in a group one job's success would mask another's failure. */
 function createJobListener(meters: MetricRecorders): (event: JobEvent) => void {
   const lastSuccessAtByName = new Map<string, number>()
-  return ({ name, type, lastSuccessAt }) => {
+  return ({ lockName: name, type, lastSuccessAt }) => {
     const knownAt = lastSuccessAtByName.get(name)
     const isTracked = knownAt !== undefined || lastSuccessAtByName.size < MAX_JOBS
     const labels = { job_name: isTracked ? name : 'other' }

@@ -21,7 +21,8 @@ const OWN_LEASE_HINT =
 export function startWaitProgressReporter(log: typeof logInfo = logInfo): () => void {
   let lastFingerprint = ''
   const handleSlowAcquire = (payload: unknown): void => {
-    const event = payload as HoldfastEvents['holdfast:slow-acquire']
+    const { lockName, ...fields } = payload as HoldfastEvents['holdfast:slow-acquire']
+    const event = { name: lockName, ...fields }
     const { position, holders, waitedMs, message } = event
     const advice = holders.some(hasTokenOf) ? [OWN_LEASE_HINT] : formatForceReleaseHints(event)
     const [statusLine = '', ...hints] = [...message.split('\n'), ...advice]

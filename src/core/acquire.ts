@@ -73,7 +73,7 @@ export function emitAcquireFailed(
 ): void {
   // An `AbortError` has a numeric code, so report its name instead.
   emit('holdfast:acquire-failed', () => ({
-    name,
+    lockName: name,
     kind,
     waitedMs,
     code: getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED'),

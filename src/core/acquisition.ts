@@ -329,7 +329,7 @@ export class Acquisition implements Waiter, Closable {
       this.#queue.outage = { ...this.#outage, since: this.#queue.outage?.since ?? since }
     const { name, kind } = this.options
     emit('holdfast:unavailable', () => ({
-      name,
+      lockName: name,
       kind,
       unavailableMs: this.#now - since,
       message: `"${name}" has to wait: ${this.outageMessage}`,
@@ -353,7 +353,7 @@ export class Acquisition implements Waiter, Closable {
     this.waited = true
     this.#slowAcquireWatch ??= this.#deps.watchSlowAcquire(this)
     emit('holdfast:queued', () => ({
-      name,
+      lockName: name,
       kind,
       fencingToken: fencingToken === undefined ? undefined : BigInt(fencingToken),
       ahead: this.ahead,

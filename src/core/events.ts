@@ -12,7 +12,7 @@ import type { Participant } from './owner-info.ts'
 /** The fields of every event. */
 export interface LockEventFields {
   /** The lock name, without the client's prefix. */
-  readonly name: string
+  readonly lockName: string
   /** The kind of primitive: `lock`, `semaphore` or `election`. */
   readonly kind: string
 }
@@ -30,13 +30,13 @@ export interface LeaseEventFields extends LockEventFields {
  *
  * @example
  * ```ts
- * import { subscribe } from 'node:diagnostics_channel'
  * import type { HoldfastEvents } from 'holdfast'
+ * import { subscribe } from 'holdfast'
  *
- * subscribe('holdfast:lost', (message) => {
- *   const { name, reason } = message as HoldfastEvents['holdfast:lost']
- *   console.error(`lost ${name}: ${reason}`)
- * })
+ * function logLoss({ lockName, reason }: HoldfastEvents['holdfast:lost']): void {
+ *   console.error(`lost ${lockName}: ${reason}`)
+ * }
+ * subscribe('holdfast:lost', logLoss)
  * ```
  */
 export interface HoldfastEvents {

@@ -21,7 +21,7 @@ import {
   describeOverdueHolder,
 } from '../core/owner-info.ts'
 
-type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'name' | 'kind' | 'waitedMs'>
+type WaitReport = Omit<HoldfastEvents['holdfast:slow-acquire'], 'lockName' | 'kind' | 'waitedMs'>
 
 /**
  * The lock names and outages that have already caused a warning. Keyed by runtime, because each
@@ -70,7 +70,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     if (!report || isStopped) return void (shouldWarn && warned.delete(subject))
     const message = deadlock ? `${report.message}\n${deadlock.message}` : report.message
     emit('holdfast:slow-acquire', () => ({
-      name,
+      lockName: name,
       kind,
       waitedMs: Math.round(wait.waitedMs),
       ...report,

@@ -40,7 +40,7 @@ export function acquireWithEnclosingLocks(
           hasProgress: acquired.length > 0,
         }
   return acquireTracingChannel.tracePromise(() => client.acquire(request, caller), {
-    name,
+    lockName: name,
     kind,
   })
 }

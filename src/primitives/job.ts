@@ -183,8 +183,8 @@ export interface JobStatus {
 
 /** The payload of the `holdfast:job` channel of `node:diagnostics_channel`. */
 export interface JobEvent {
-  /** The job's name, without the client's prefix. */
-  readonly name: string
+  /** The job's name, which is also the name of its lock, without the client's prefix. */
+  readonly lockName: string
   /**
    * What happened in this process. `'overdue'` is emitted at most once per run and period, by the
    * process that runs the job and by those that skip it.
@@ -584,7 +584,11 @@ export class JobCoordinator {
   }
 
   #emit(type: JobEvent['type']): void {
-    const event: JobEvent = { name: this.#request.name, type, lastSuccessAt: this.#lastSuccessAt }
+    const event: JobEvent = {
+      lockName: this.#request.name,
+      type,
+      lastSuccessAt: this.#lastSuccessAt,
+    }
     jobChannel.publish(event)
   }
 

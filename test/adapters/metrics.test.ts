@@ -187,7 +187,7 @@ test('jobs beyond the first thousand share a counter, and have no last success',
   const register = new Registry()
   onTestFinished(prometheus({ register }))
   for (let tenant = 0; tenant < 1010; tenant += 1)
-    channel('holdfast:job').publish({ name: `sync:${tenant}`, type: 'overdue' })
+    channel('holdfast:job').publish({ lockName: `sync:${tenant}`, type: 'overdue' })
   const text = await register.metrics()
   expect(text.match(/^holdfast_job_last_success/gm)).toHaveLength(1000)
   expect(text).toContain('holdfast_job_overdue_reports_total{job_name="other"} 10\n')

@@ -26,7 +26,7 @@ test('waiting, holding, renewing and releasing are told', async () => {
   const lease = waiting.value!
   await time.advance(9999)
   await lease.release()
-  const about = { name: 'a', kind: 'lock' }
+  const about = { lockName: 'a', kind: 'lock' }
   expect(seen).toMatchObject([
     ['acquire', { ...about, fencingToken: first.fencingToken }],
     ['queued', { ...about, fencingToken: lease.fencingToken, ahead: 1 }],

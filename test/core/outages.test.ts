@@ -232,7 +232,7 @@ test('those who observe hear for how long the server has been away, and why', as
   void locks.acquire('a', { wait: '1m' }).catch(() => {})
   await time.advance(30_000)
   expect(heard[0]).toEqual({
-    name: 'a',
+    lockName: 'a',
     kind: 'lock',
     unavailableMs: 0,
     message: expect.stringContaining('it says why'),

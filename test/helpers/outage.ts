@@ -7,7 +7,7 @@ function toldOf(name: string): Promise<string> {
   return new Promise((resolve) => {
     const hear = (message: unknown): void => {
       const event = message as HoldfastEvents['holdfast:unavailable']
-      if (event.name !== name) return
+      if (event.lockName !== name) return
       unsubscribe('holdfast:unavailable', hear)
       resolve(event.message)
     }

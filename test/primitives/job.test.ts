@@ -335,10 +335,10 @@ test('events carry the last success, also in a process that has never succeeded'
   await expect(call(locks, () => Promise.reject(new Error('no paper')))).rejects.toThrow('no paper')
   const lastSuccessAt = new Date('2026-01-01T00:00Z')
   expect(events).toEqual([
-    { name: 'report', type: 'started', lastSuccessAt: undefined },
-    { name: 'report', type: 'succeeded', lastSuccessAt },
-    { name: 'report', type: 'skipped', lastSuccessAt },
-    { name: 'report', type: 'started', lastSuccessAt },
+    { lockName: 'report', type: 'started', lastSuccessAt: undefined },
+    { lockName: 'report', type: 'succeeded', lastSuccessAt },
+    { lockName: 'report', type: 'skipped', lastSuccessAt },
+    { lockName: 'report', type: 'started', lastSuccessAt },
   ])
 })
 

@@ -147,7 +147,7 @@ test('a lost race rolls back the later names, without events', async () => {
   const { place, outcome, rival } = await loseRace(Infinity)
   expect(place.calls).toContain('release')
   expect(await getHeldNames(place, ['a', 'b', 'c', 'd'])).toEqual(['a', 'b', 'c'])
-  expect(acquired.map(({ name }) => name)).toEqual(['a', 'c', 'b'])
+  expect(acquired.map(({ lockName }) => lockName)).toEqual(['a', 'c', 'b'])
   expect(others.flat()).toEqual([])
   await rival.release()
   await place.time.advance(10 * ROUND_TRIP_MS)
@@ -158,7 +158,7 @@ test('a try that loses a race fails once, and leaves nothing', async () => {
   const failed = collect('holdfast:acquire-failed')
   const { place, outcome } = await loseRace(0)
   expect(outcome.error).toMatchObject({ code: 'LOCK_HELD', lockName: 'c' })
-  expect(failed).toMatchObject([{ name: 'c', code: 'LOCK_HELD' }])
+  expect(failed).toMatchObject([{ lockName: 'c', code: 'LOCK_HELD' }])
   expect(await getHeldNames(place, ['a', 'b', 'c', 'd'])).toEqual(['c'])
 })
 

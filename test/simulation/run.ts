@@ -141,13 +141,13 @@ class Schedule {
 
   async run(): Promise<void> {
     const renewed = (message: unknown): void => {
-      const { kind, name, fencingToken, remainingMs } = message as {
+      const { kind, lockName, fencingToken, remainingMs } = message as {
         kind: string
-        name: string
+        lockName: string
         fencingToken: bigint
         remainingMs: number
       }
-      const key = `${kind}:${name} ${fencingToken}`
+      const key = `${kind}:${lockName} ${fencingToken}`
       this.#stage.leases.get(key)?.renewed(key, remainingMs)
     }
     subscribe('holdfast:renew', renewed)

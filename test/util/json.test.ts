@@ -129,7 +129,7 @@ test('events can be written', async () => {
   await lease.release()
   const fencingToken = String(lease.fencingToken)
   expect(written(heard)).toMatchObject([
-    { name: 'a', fencingToken },
+    { lockName: 'a', fencingToken },
     { fencingToken, outcome: 'released' },
   ])
 })

@@ -65,8 +65,8 @@ export class Witness {
     this.process = process
     this.#recorder = recorder
     subscribe('holdfast:renew', (message) => {
-      const { name, fencingToken, remainingMs } = message as HoldfastEvents['holdfast:renew']
-      const hold = this.#granted.get(keyOf(name, fencingToken))
+      const { lockName, fencingToken, remainingMs } = message as HoldfastEvents['holdfast:renew']
+      const hold = this.#granted.get(keyOf(lockName, fencingToken))
       if (hold !== undefined)
         this.note({ kind: 'deadline', hold, until: machineNow() + remainingMs })
     })

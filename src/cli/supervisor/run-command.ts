@@ -167,12 +167,12 @@ async function superviseCommand(
 
   const handleSuspended = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:suspended']
-    if (event.fencingToken === lease.fencingToken && event.name === lockName)
+    if (event.fencingToken === lease.fencingToken && event.lockName === lockName)
       renewErrorSuffix = ` (${stripControlChars(getErrorMessage(event.error))})`
   }
   const handleRenew = (payload: unknown): void => {
     const event = payload as HoldfastEvents['holdfast:renew']
-    if (event.fencingToken !== lease.fencingToken || event.name !== lockName) return
+    if (event.fencingToken !== lease.fencingToken || event.lockName !== lockName) return
     renewErrorSuffix = ''
     logDebug(`renewed "${stripControlChars(lockName)}"`, {
       type: 'lock.renewed',

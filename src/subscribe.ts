@@ -1,0 +1,50 @@
+/** Typed access to the events that holdfast publishes on `node:diagnostics_channel`. */
+import { channel } from 'node:diagnostics_channel'
+import type { HoldfastEvents } from './core/events.ts'
+import { channels } from './core/events.ts'
+import { ArgumentTypeError } from './errors.ts'
+import type { JobEvent } from './primitives/job.ts'
+import { describeValue } from './util/format.ts'
+
+/** The payload of each event that `subscribe` accepts, by event name. */
+export interface EventPayloads extends HoldfastEvents {
+  /** A job was started, succeeded, was skipped or is overdue. */
+  'holdfast:job': JobEvent
+}
+
+/**
+ * Calls `listener` for each event of one kind, from all clients in this process.
+ *
+ * @param eventName - The name of the event, which is also its `node:diagnostics_channel` channel.
+ * @param listener - Called synchronously. An error that it throws is an uncaught exception.
+ * @returns A function that ends this subscription. It is idempotent.
+ * @throws `TypeError` if there is no such event, or `listener` is not a function.
+ *
+ * @example
+ * ```ts
+ * import { subscribe } from 'holdfast'
+ *
+ * const unsubscribe = subscribe('holdfast:lost', ({ lockName, reason }) => {
+ *   console.error(`lost ${lockName}: ${reason}`)
+ * })
+ * unsubscribe()
+ * ```
+ */
+export function subscribe<K extends keyof EventPayloads>(
+  eventName: K,
+  listener: (event: EventPayloads[K]) => void,
+): () => void {
+  const eventNames = [...Object.keys(channels), 'holdfast:job']
+  if (!eventNames.includes(eventName))
+    throw new ArgumentTypeError(
+      `unknown event ${describeValue(eventName)}; there are ${eventNames.join(', ')}`,
+    )
+  if (typeof listener !== 'function')
+    throw new ArgumentTypeError(`listener is ${describeValue(listener)}; pass a function`)
+  // The wrapper gives each subscription its own identity. It also drops the channel's second
+  // argument, which a logger's method would take for the message.
+  const handleMessage = (event: unknown): void => listener(event as EventPayloads[K])
+  const source = channel(eventName)
+  source.subscribe(handleMessage)
+  return () => void source.unsubscribe(handleMessage)
+}
