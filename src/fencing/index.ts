@@ -9,6 +9,7 @@ export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/co
 export type { Mode } from '../core/options.ts'
 export { etcdCondition } from './etcd.ts'
 export type { EtcdCondition } from './etcd.ts'
+export type { PostgresFencingOptions } from './idle-timeout.ts'
 export { postgresCondition } from './postgres.ts'
 export type { PostgresCondition } from './postgres.ts'
 export { redisGuard } from './redis.ts'

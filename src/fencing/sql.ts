@@ -5,10 +5,13 @@
  * The statement upserts the lock's row even if the token is stale. It returns the greatest
  * exclusive token (`x`) and the greatest token of any mode (`s`), which show whether the caller's
  * token was accepted. The row stays locked until the transaction ends, so no other holder can pass
- * the check before the commit.
+ * the check before the commit. On PostgreSQL, the statement also limits how long the transaction
+ * may be idle: see `idle-timeout.ts`.
  */
 import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
 import { checkFunction } from '../util/validate.ts'
+import type { PostgresFencingOptions } from './idle-timeout.ts'
+import { formatIdleTimeoutColumn, parseIdleTimeout, resolveIdleTimeoutMs } from './idle-timeout.ts'
 import type { Holder, ValidatedHolder } from './token-rule.ts'
 import { validateHolder } from './token-rule.ts'
 import { describeValue } from '../util/format.ts'
@@ -36,8 +39,9 @@ export type SqlQuery<Result> = (sql: string, params: (string | bigint)[]) => Res
  * stale one. The lock itself may be on any backend.
  *
  * @param dialect - The database. `'mysql'` also covers MariaDB, and is tested with MariaDB.
+ * @param options - For `'postgres'` only. See {@link PostgresFencingOptions}.
  * @returns The guard. Run its `schema` statement once before the first check.
- * @throws `TypeError` if the dialect is unknown.
+ * @throws `TypeError` or `RangeError` if the dialect is unknown, or an option is invalid.
  *
  * @example
  * ```ts
@@ -61,8 +65,8 @@ export type SqlQuery<Result> = (sql: string, params: (string | bigint)[]) => Res
  * })
  * ```
  */
-export function sqlGuard(dialect: SqlDialect): SqlGuard {
-  return new SqlGuard(dialect)
+export function sqlGuard(dialect: SqlDialect, options: PostgresFencingOptions = {}): SqlGuard {
+  return new SqlGuard(dialect, options)
 }
 
 interface DialectSyntax {
@@ -148,12 +152,21 @@ export class SqlGuard {
   /** Reads the stored tokens, in dialects whose upsert cannot return them. */
   readonly #selectSql: string | undefined
   readonly #isNameHexEncoded: boolean
+  /** `Infinity` if the guard sets no timeout, and `undefined` if the holder determines it. */
+  readonly #idleTimeoutMs: number | undefined
 
-  constructor(dialect: SqlDialect) {
+  constructor(dialect: SqlDialect, options: PostgresFencingOptions) {
     if (!Object.hasOwn(DIALECTS, dialect))
       throw new ArgumentTypeError(
         `unknown dialect ${describeValue(dialect)}; there are ${Object.keys(DIALECTS).join(', ')}`,
       )
+    const idleTimeoutMs = parseIdleTimeout(options)
+    if (dialect !== 'postgres' && idleTimeoutMs !== undefined)
+      throw new ArgumentTypeError(
+        `idleTimeout is not supported for '${dialect}', which has no timeout for a single ` +
+          'transaction; remove the option',
+      )
+    this.#idleTimeoutMs = dialect === 'postgres' ? idleTimeoutMs : Infinity
     const {
       table,
       formatCreateTable,
@@ -175,9 +188,11 @@ export class SqlGuard {
     this.schema = formatCreateTable(
       `(name ${nameColumnType} PRIMARY KEY, x BIGINT NOT NULL, s BIGINT NOT NULL)`,
     )
+    const idleTimeoutColumn =
+      this.#idleTimeoutMs === Infinity ? '' : `, ${formatIdleTimeoutColumn(placeholder(4))}`
     this.#upsertSql =
       `INSERT INTO ${table} (name, x, s) VALUES (${name}, ${placeholder(2)}, ` +
-      `${placeholder(3)}) ${formatUpsertClause(x, s)}`
+      `${placeholder(3)}) ${formatUpsertClause(x, s)}${idleTimeoutColumn}`
     // `FOR UPDATE` reads the current tokens. A plain SELECT could return older ones from the
     // transaction's snapshot, and let a stale holder pass.
     this.#selectSql = hasReturning
@@ -222,6 +237,9 @@ export class SqlGuard {
    * Checks and records the fencing token, using an asynchronous driver. Call it first in the
    * transaction that reads and writes your data, and roll back if it rejects.
    *
+   * On PostgreSQL, it also sets the transaction's idle timeout, by default to the lease's TTL. See
+   * {@link PostgresFencingOptions.idleTimeout}.
+   *
    * @param holder - The lease, or its name and fencing token.
    * @param query - Runs a statement in that transaction, and returns a promise of its rows.
    * @throws `StaleFencingTokenError` if the guard has accepted a newer, conflicting token.
@@ -235,6 +253,8 @@ export class SqlGuard {
    * import { Pool } from 'pg'
    *
    * const pool = new Pool({ connectionString: 'postgres://localhost' })
+   * // Without this listener, the idle timeout would end the process.
+   * pool.on('connect', (client) => client.on('error', console.error))
    * const guard = sqlGuard('postgres')
    * await pool.query(guard.schema)
    * await connect(pool).run('account:7', async (lease) => {
@@ -245,7 +265,7 @@ export class SqlGuard {
    *     await client.query('UPDATE account SET balance = balance - 30 WHERE id = 7')
    *     await client.query('COMMIT')
    *   } catch (error) {
-   *     await client.query('ROLLBACK')
+   *     await client.query('ROLLBACK').catch(() => {}) // fails if the connection is closed
    *     throw error
    *   } finally {
    *     client.release()
@@ -261,11 +281,10 @@ export class SqlGuard {
     const name = this.#isNameHexEncoded
       ? Buffer.from(validated.name).toString('hex')
       : validated.name
-    const upserted = query(this.#upsertSql, [
-      name,
-      mode === 'exclusive' ? fencingToken : 0n,
-      fencingToken,
-    ])
+    const params = [name, mode === 'exclusive' ? fencingToken : 0n, fencingToken]
+    if (this.#idleTimeoutMs !== Infinity)
+      params.push(BigInt(resolveIdleTimeoutMs(holder, this.#idleTimeoutMs)))
+    const upserted = query(this.#upsertSql, params)
     const selectSql = this.#selectSql
     if (selectSql === undefined)
       return thenMaybeAsync(upserted, (rows) => assertTokenNotStale(validated, rows))

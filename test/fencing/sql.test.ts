@@ -78,6 +78,9 @@ test('wrong arguments are errors that say what to give', () => {
   expect(() => sqlGuard('oracle' as never)).toThrow(
     "unknown dialect 'oracle'; there are postgres, sqlite, mysql",
   )
+  expect(() => sqlGuard('mysql', { idleTimeout: '1s' })).toThrow("not supported for 'mysql'")
+  expect(() => sqlGuard('postgres', { idleTimeout: 0 })).toThrow('idleTimeout is 0')
+  expect(() => sqlGuard('postgres', { timeout: 1 } as never)).toThrow("unknown option 'timeout'")
   expect(() => sqlGuard('toString' as never)).toThrow('unknown dialect')
   expect(() => guard.check({ name: 'a', fencingToken: 1n }, undefined as never)).toThrow(
     'check needs a function',

@@ -185,7 +185,8 @@ describe.skipIf(isMissing)('postgres', () => {
     async (isolation) => {
       const [locks, others] = [locksAt(), locksAt()]
       const lease = await locks.acquire('account', { ttl: '1s', maxHold: '1s' })
-      const condition = postgresCondition(lease)
+      // The transaction must outlive the lease.
+      const condition = postgresCondition(lease, { idleTimeout: '5m' })
       const [client, late] = [await admin.connect(), await admin.connect()]
       onTestFinished(() => [client, late].forEach((each) => each.release()))
       for (const each of [client, late]) await each.query(`BEGIN ISOLATION LEVEL ${isolation}`)

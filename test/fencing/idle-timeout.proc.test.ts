@@ -1,0 +1,159 @@
+/** The idle timeout of fenced transactions, on a real PostgreSQL. */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { PGlite } from '@electric-sql/pglite'
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import type { Holder, PostgresFencingOptions } from '../../src/fencing/index.ts'
+import { postgresCondition, sqlGuard } from '../../src/fencing/index.ts'
+import type { Lease } from '../../src/index.ts'
+import { connect } from '../helpers/connect.ts'
+import { DatabaseServer, POSTGRES } from '../helpers/database.ts'
+import { forTest } from '../helpers/for-test.ts'
+
+const SETTING = 'idle_in_transaction_session_timeout'
+
+function checkGuard(
+  client: pg.Client,
+  holder: Holder,
+  options?: PostgresFencingOptions,
+): Promise<void> {
+  return sqlGuard('postgres', options).check(
+    holder,
+    async (text, params) => (await client.query<object>(text, params)).rows,
+  )
+}
+
+function checkCondition(
+  client: pg.Client,
+  lease: Lease,
+  options?: PostgresFencingOptions,
+): Promise<unknown> {
+  return client.query(postgresCondition(lease, options))
+}
+
+async function readTimeout(client: pg.Client): Promise<string | undefined> {
+  return (await client.query<Record<string, string>>(`SHOW ${SETTING}`)).rows[0]![SETTING]
+}
+
+test('PGlite gets no timeout, because it would hang when the timeout elapses', async () => {
+  const database = forTest(new PGlite())
+  const guard = sqlGuard('postgres')
+  await database.exec(guard.schema)
+  await database.transaction(async (tx) => {
+    const holder = { name: 'a', fencingToken: 1n }
+    await guard.check(holder, async (text, params) => (await tx.query<object>(text, params)).rows)
+    expect((await tx.query(`SHOW ${SETTING}`)).rows).toEqual([{ [SETTING]: '0' }])
+  })
+}, 120_000)
+
+describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
+  let server: DatabaseServer
+  let url: string
+
+  beforeAll(async () => {
+    server = await DatabaseServer.start(POSTGRES)
+    url = `postgres://test@127.0.0.1:${server.port}/postgres`
+    const pool = new pg.Pool({ connectionString: url })
+    await pool.query(sqlGuard('postgres').schema)
+    await pool.query('CREATE TABLE writes (name text, writer text)')
+    await pool.end()
+  })
+  afterAll(() => server.end())
+
+  async function openClient(): Promise<pg.Client> {
+    const client = forTest(new pg.Client(url))
+    await client.connect()
+    return client
+  }
+
+  describe.each([
+    {
+      name: 'sqlGuard',
+      check: checkGuard,
+      code: `sqlGuard('postgres').check(lease, async (...args) => (await client.query(...args)).rows)`,
+    },
+    {
+      name: 'postgresCondition',
+      check: checkCondition,
+      code: 'client.query(postgresCondition(lease))',
+    },
+  ])('$name', ({ name, check, code }) => {
+    test('a holder that is paused in its transaction is rolled back, and the next holder commits', async () => {
+      // The process pauses itself, so that a slow test cannot let the timeout elapse first.
+      const program = `
+        import { writeSync } from 'node:fs'
+        import pg from 'pg'
+        import { connect } from './dist/index.js'
+        import { postgresCondition, sqlGuard } from './dist/fencing/index.js'
+        const client = new pg.Client('${url}')
+        await client.connect()
+        const lease = await connect('${url}').acquire('${name}', { ttl: '3s' })
+        await client.query("BEGIN; INSERT INTO writes VALUES ('${name}', 'paused')")
+        await ${code}
+        writeSync(1, 'checked')
+        process.kill(process.pid, 'SIGSTOP')`
+      const paused = spawn(process.execPath, ['--input-type=module', '-e', program], {
+        stdio: ['ignore', 'pipe', 'inherit'],
+      })
+      onTestFinished(() => void paused.kill('SIGKILL'))
+      await once(paused.stdout, 'data')
+      const client = await openClient()
+      await forTest(connect(url)).run(name, { wait: '1m' }, async (lease) => {
+        await client.query('BEGIN')
+        await check(client, lease)
+        await client.query(`INSERT INTO writes VALUES ('${name}', 'next'); COMMIT`)
+      })
+      const { rows } = await client.query('SELECT writer FROM writes WHERE name = $1', [name])
+      expect(rows).toEqual([{ writer: 'next' }])
+    })
+
+    test.for<[string, PostgresFencingOptions, string]>([
+      ['0', {}, '45s'],
+      ['1d', {}, '45s'],
+      ['2min', {}, '45s'],
+      ['20001ms', {}, '20001ms'],
+      ['0', { idleTimeout: '2m' }, '2min'],
+      ['1min', { idleTimeout: '2m' }, '1min'],
+      ['0', { idleTimeout: 20_000.5 }, '20001ms'],
+      ['0', { idleTimeout: '100d' }, '2147483647ms'],
+      ['0', { idleTimeout: Infinity }, '0'],
+      ['1h', { idleTimeout: Infinity }, '1h'],
+    ])(
+      'with a TTL of 45s, a session timeout of %s and %o, only this transaction has %s',
+      async ([sessionTimeout, options, expected]) => {
+        const client = await openClient()
+        await client.query(`SET ${SETTING} = '${sessionTimeout}'`)
+        await forTest(connect(url)).run('setting', { ttl: '45s' }, async (lease) => {
+          await client.query('BEGIN')
+          await check(client, lease, options)
+          expect(await readTimeout(client)).toBe(expected)
+          await client.query('COMMIT')
+        })
+        expect(await readTimeout(client)).toBe(sessionTimeout)
+      },
+    )
+  })
+
+  test('a holder without a TTL gets 30 seconds, and a second check does not extend them', async () => {
+    const client = await openClient()
+    const detached = await forTest(connect(url)).acquire('seat', { detached: true, ttl: '1h' })
+    for (const holder of [detached, { name: 'header', fencingToken: 1n }]) {
+      await client.query('BEGIN')
+      await checkGuard(client, holder)
+      await checkGuard(client, holder, { idleTimeout: '1h' })
+      expect(await readTimeout(client)).toBe('30s')
+      await client.query('COMMIT')
+    }
+  })
+
+  test('the term of an election gets its TTL', async () => {
+    const client = await openClient()
+    for await (const term of forTest(connect(url)).elect('leader', { ttl: '45s' })) {
+      await client.query('BEGIN')
+      await checkGuard(client, term)
+      expect(await readTimeout(client)).toBe('45s')
+      break
+    }
+  })
+})
