@@ -169,6 +169,28 @@ export interface Job<T> {
    * @throws Any error thrown by the function, unless it is a response to the aborted signal.
    */
   readonly tick: () => Promise<void>
+  /**
+   * Waits until no call of {@link run} or {@link tick} on this object is in progress. For a graceful
+   * shutdown, stop the scheduler and await this before `locks.close()`, which would interrupt a run.
+   * The job's own function must not await it.
+   *
+   * @returns A promise that never rejects.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const report = locks.job('report', { every: '1d' }, () => console.log('reporting'))
+   * const timer = setInterval(report.tick, 600_000)
+   * process.once('SIGTERM', async () => {
+   *   clearInterval(timer)
+   *   await report.waitUntilIdle()
+   *   await locks.close()
+   * })
+   * ```
+   */
+  readonly waitUntilIdle: () => Promise<void>
 }
 
 /** The state of a job on the server. It may already be stale, so use it for monitoring only. */
@@ -229,14 +251,21 @@ export function createJob<T>(
   const coordinator = new JobCoordinator(scope, name, options, (message) =>
     warn('JOB_OVERDUE', message),
   )
-  const begin = async (onClaimed?: (lease: Lease) => void): Promise<JobResult<T>> => {
-    const claim = await coordinator.claim()
-    if (claim.status !== 'claimed') return claim
-    onClaimed?.(claim.lease)
-    return runClaimed(scope.client, claim, fn)
+  const callsInProgress = new Set<Promise<unknown>>()
+  const begin = (onClaimed?: (lease: Lease) => void): Promise<JobResult<T>> => {
+    const call = coordinator.claim().then((claim) => {
+      if (claim.status !== 'claimed') return claim
+      onClaimed?.(claim.lease)
+      return runClaimed(scope.client, claim, fn)
+    })
+    callsInProgress.add(call)
+    return call.finally(() => callsInProgress.delete(call))
   }
   return {
     run: () => begin(),
+    async waitUntilIdle() {
+      while (callsInProgress.size > 0) await Promise.allSettled(callsInProgress)
+    },
     async tick() {
       let lease: Lease | undefined
       try {

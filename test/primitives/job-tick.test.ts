@@ -135,3 +135,30 @@ test('a mistake in the options is an error at once', () => {
   expect(() => createTick(locks, '', HOURLY, () => {})).toThrow('a name is empty')
   expect(() => createTick(locks, 'report', HOURLY, 'report' as never)).toThrow('needs a function')
 })
+
+test('waitUntilIdle waits for the success to be recorded, even if a later tick was skipped', async () => {
+  const { time, all, warned } = replicas(2)
+  const [locks, observer] = all as [Locks, Locks]
+  let finish = (): void => {}
+  const job = locks.job('report', HOURLY, () => new Promise<void>((resolve) => (finish = resolve)))
+  await job.waitUntilIdle()
+  void job.tick()
+  const statusWhenIdle = job.waitUntilIdle().then(() => observer.inspectJob('report'))
+  await time.advance(1000)
+  expect(await job.run()).toMatchObject({ status: 'running' })
+  await time.advance(60_000)
+  finish()
+  expect(await time.runUntilSettled(statusWhenIdle)).toMatchObject({
+    lastSuccess: expect.anything(),
+    currentRun: undefined,
+  })
+  expect(warned).toEqual([])
+})
+
+test('waitUntilIdle resolves if the run fails', async () => {
+  const { all } = replicas(1)
+  const job = all[0]!.job('report', HOURLY, () => Promise.reject(new Error('no paper')))
+  const failure = job.run().catch((error: unknown) => error)
+  await job.waitUntilIdle()
+  expect(await failure).toMatchObject({ message: 'no paper' })
+})
