@@ -57,8 +57,11 @@ export interface ConnectOptions {
   readonly grace?: Duration | undefined
   /**
    * Closes the client on SIGINT, SIGTERM and SIGUSR2 (nodemon), and then lets the signal end the
-   * process. A second signal ends it at once. It is meant for scripts and for development: if the
-   * application has its own listener for a signal, holdfast ignores that signal.
+   * process. A second signal ends it at once. If the application has its own listener for a
+   * signal, holdfast ignores that signal.
+   *
+   * It is meant for scripts and for development. Do not use it in a server or a queue worker: it
+   * does not drain requests or queue jobs, so those in flight fail with `CLOSED`.
    *
    * Without it, a signal ends the process at once, and its locks stay held until they expire.
    *

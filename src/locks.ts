@@ -936,7 +936,8 @@ export class Locks implements AsyncDisposable {
 
   /**
    * Shuts the client down gracefully: cancels all waiters, releases all locks, and closes the
-   * connections. Later calls reject with `ClosedError`.
+   * connections. Later calls reject with `ClosedError`. As with a connection pool, first stop
+   * accepting requests and queue jobs, and wait for those in flight.
    *
    * A running critical section (`run`, a job, or the body of an `elect` loop) has its `signal`
    * aborted, but keeps its lease so that it can save its work. `close` waits up to `grace` (default
@@ -949,10 +950,12 @@ export class Locks implements AsyncDisposable {
    *
    * @example
    * ```ts
+   * import { createServer } from 'node:http'
    * import { connect } from 'holdfast'
    *
    * const locks = connect()
-   * process.once('SIGTERM', () => void locks.close())
+   * const server = createServer().listen(3000)
+   * process.once('SIGTERM', () => server.close(() => void locks.close()))
    * ```
    */
   close(): Promise<void> {

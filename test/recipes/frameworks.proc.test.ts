@@ -112,7 +112,7 @@ test.each(Object.entries(NIGHTLY))(
 test('NestJS: on SIGTERM, a job ends before a global module closes the database', async () => {
   const server = await startServer()
   const database = `
-    class Database { onModuleDestroy() { console.log('the database is closed') } }
+    class Database { onApplicationShutdown() { console.log('the database is closed') } }
     @Global() @Module({ providers: [Database], exports: [Database] }) class DatabaseModule {}
     @Module({ imports: [DatabaseModule, LocksModule,`
   const code = withFastSchedule(nest, server.url).replace(

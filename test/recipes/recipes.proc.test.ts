@@ -3,10 +3,10 @@
  * recipe that names no server fails here.
  */
 import { readFileSync } from 'node:fs'
-import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { parseEnv } from 'node:util'
 import { afterAll, beforeEach, describe, expect, test } from 'vitest'
+import { Queue } from 'bullmq'
 import { Redis } from 'ioredis'
 import { COMMANDS } from '../../src/cli/commands/index.ts'
 import { redisGuard } from '../../src/fencing/index.ts'
@@ -18,7 +18,7 @@ import { REDIS_CLI } from '../helpers/binaries.ts'
 import { freePort } from '../helpers/free-port.ts'
 import { RedisServer } from '../helpers/redis.ts'
 import type { Ended, Host, Program } from './helpers/host.ts'
-import { BULLMQ, hasBullmq, threeHosts } from './helpers/host.ts'
+import { threeHosts } from './helpers/host.ts'
 import { NOON_TIME_ZONE } from '../helpers/jobs.ts'
 
 const server = await RedisServer.start()
@@ -33,10 +33,12 @@ afterAll(async () => {
 
 const reachable = (text: string): string => text.replaceAll(RECIPE_SERVER, server.url)
 
-/** The recipes of frameworks have tests of their own. */
+/** The recipes for frameworks and for shutdown have tests of their own. */
 const blocks = pages
   .flatMap(blocksOf)
-  .filter(({ hosts, page }) => hosts && page !== 'docs/frameworks.md')
+  .filter(
+    ({ hosts, page }) => hosts && !['docs/frameworks.md', 'docs/shutting-down.md'].includes(page),
+  )
 const tried = new Set<Block>()
 
 /** The recipe of a page that contains this text. All calls come before the tests, so that the last test knows which recipes have a test. */
@@ -436,19 +438,12 @@ describe('short recipes, on three hosts at the same time', () => {
   })
 
   const tenants = recipe('docs/recipes.md', './mail.mjs')
-  test('one job at a time for each tenant', async ({ skip }) => {
-    if (!hasBullmq) return skip('BullMQ is not installed: npm run test:matrix loaders brings it')
+  test('one job at a time for each tenant', async () => {
     const mail = `import { work } from './counts.mjs'
       export const send = async ({ data }) => console.log('sent', data.tenant, await work(data.tenant))`
     const hosts = threeHosts().map((host) =>
       host.file('counts.mjs', COUNTS).file('mail.mjs', mail).code(tenants),
     )
-    const { Queue } = createRequire(import.meta.url)(BULLMQ) as {
-      Queue: new (
-        name: string,
-        options: object,
-      ) => { add(name: string, data: object): Promise<unknown>; close(): Promise<void> }
-    }
     const queue = new Queue('mail', { connection: { url: server.url } })
     for (let job = 0; job < 12; job += 1)
       await queue.add('mail', { tenant: job % 3 === 0 ? 'small' : 'large' })

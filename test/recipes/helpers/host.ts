@@ -1,7 +1,7 @@
 /** Simulates several hosts on one machine, each with its own home, temp directory and host name. */
 import type { ChildProcess } from 'node:child_process'
 import { execFileSync, spawn } from 'node:child_process'
-import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { delimiter, dirname, join, resolve } from 'node:path'
 import { onTestFinished } from 'vitest'
@@ -20,6 +20,7 @@ export interface Ended {
 export const PACKAGES: readonly string[] = [
   '@keyv',
   '@nestjs',
+  'bullmq',
   'cron',
   'croner',
   'drizzle-orm',
@@ -35,10 +36,6 @@ export const PACKAGES: readonly string[] = [
   'reflect-metadata',
   'rxjs',
 ]
-
-/** This package has an install script, so only `npm run test:matrix loaders` installs it. */
-export const BULLMQ: string = resolve('tools/loaders/node_modules/bullmq')
-export const hasBullmq: boolean = existsSync(BULLMQ)
 
 const TSC = resolve('node_modules/typescript/bin/tsc')
 /** The usual compiler options for NestJS. test/docs checks the types. */
@@ -90,7 +87,6 @@ export class Host {
     symlinkSync(resolve('.'), join(this.home, 'node_modules/holdfast'))
     for (const each of PACKAGES)
       symlinkSync(resolve('node_modules', each), join(this.home, 'node_modules', each))
-    if (hasBullmq) symlinkSync(BULLMQ, join(this.home, 'node_modules/bullmq'))
     symlinkSync(resolve('bin/holdfast.cjs'), join(this.home, 'node_modules/.bin/holdfast'))
     // As `npm init` writes it.
     this.file('package.json', '{ "type": "commonjs" }')

@@ -1,0 +1,169 @@
+/** Sends SIGTERM to each documented shutdown program while it is under load. */
+import { Queue } from 'bullmq'
+import { Redis } from 'ioredis'
+import { afterAll, beforeEach, expect, test } from 'vitest'
+import { connect } from '../../src/index.ts'
+import { until } from '../cli/helpers/until.ts'
+import { RECIPE_SERVER, blocksOf } from '../docs/pages.ts'
+import { freePort } from '../helpers/free-port.ts'
+import { RedisServer } from '../helpers/redis.ts'
+import type { Program } from './helpers/host.ts'
+import { Host } from './helpers/host.ts'
+import { post, startLoad } from './helpers/load.ts'
+
+const PAGE = 'docs/shutting-down.md'
+const JOB_COUNT = 500
+
+const server = await RedisServer.start()
+const redis = new Redis(server.port)
+const locks = connect(server.url)
+const queue = new Queue('mail', { connection: { url: server.url } })
+beforeEach(() => redis.flushall())
+afterAll(async () => {
+  await Promise.all([queue.close(), locks.close()])
+  redis.disconnect()
+  await server.end()
+})
+
+/** The application. After SIGTERM, each function still needs time and its database. */
+const APP = `
+  import { once } from 'node:events'
+  import { setTimeout as sleep } from 'node:timers/promises'
+  let isOpen = true
+  async function work(name, durationMs) {
+    console.log(name, 'started')
+    await sleep(durationMs)
+    if (!isOpen) throw new Error('the database is closed')
+    console.log(name, 'finished')
+    return name
+  }
+  export const database = { end: async () => void (isOpen = false) }
+  export const pay = () => work('payment', 30)
+  export const send = () => work('mail', 100)
+  export async function makeReport() {
+    const terminated = once(process, 'SIGTERM')
+    console.log('reporting')
+    await terminated
+    await work('report', 1000)
+  }
+  export async function poll(signal) {
+    console.log('leading')
+    await once(signal, 'abort')
+    await work('last poll', 100)
+  }`
+
+function findProgram(page: string, text: string): string {
+  const block = blocksOf(page).find(({ code, hosts }) => hosts && code.includes(text))
+  return block!.code.replaceAll(RECIPE_SERVER, server.url)
+}
+
+async function addJobs(): Promise<void> {
+  const createJob = (_: unknown, index: number) => ({ name: 'send', data: { tenant: index % 3 } })
+  await queue.addBulk(Array.from({ length: JOB_COUNT }, createJob))
+}
+
+async function expectNoFailedJob({ stdout }: Program): Promise<void> {
+  const completed = stdout.match(/mail started/g)!.length
+  expect(await queue.getJobCounts('failed', 'active', 'completed', 'waiting')).toMatchObject({
+    failed: 0,
+    active: 0,
+    completed,
+    waiting: JOB_COUNT - completed,
+  })
+}
+
+/** Sends SIGTERM while twelve clients contend for three locks, and returns their replies. */
+async function terminateUnderLoad(program: Program, port: number) {
+  const isListening = async () => (await post(port, '/orders/0/pay')).status !== 'ECONNREFUSED'
+  await until(isListening, () => `the server: ${program.stderr}`)
+  const paths = Array.from({ length: 12 }, (_, index) => `/orders/${index % 3}/pay`)
+  const { replies, ended } = startLoad(port, paths)
+  await until(() => replies.length > 24, 'replies')
+  program.kill('SIGTERM')
+  await Promise.all([ended, program.ended])
+  expect(program.stderr).toBe('')
+  expect(await Array.fromAsync(locks.list())).toEqual([])
+  return { statuses: [...new Set(replies.map(({ status }) => status))], count: replies.length + 1 }
+}
+
+test('requests, queue jobs, a scheduled job and a leader all finish', async () => {
+  await addJobs()
+  const port = await freePort()
+  const code = findProgram(PAGE, 'bullmq').replace('*/10 * * * *', '* * * * * *')
+  const program = new Host('one').file('app.mjs', APP).code(code, { PORT: String(port) })
+  for (const text of ['reporting', 'leading', 'mail finished']) await program.says(text)
+
+  const { statuses, count } = await terminateUnderLoad(program, port)
+
+  expect(statuses).toEqual([200])
+  expect(program.stdout.match(/payment started/g)).toHaveLength(count)
+  await expectNoFailedJob(program)
+  expect((await locks.inspectJob('report'))?.lastSuccess).toBeDefined()
+  expect(program.stdout).toContain('last poll finished')
+  expect((await program.ended).code).toBe(0)
+})
+
+test('after the drain deadline, a job is interrupted before the database is closed', async () => {
+  const app = APP.replace('makeReport()', 'makeReport({ signal })').replace(
+    "once(process, 'SIGTERM')",
+    "once(signal, 'abort')",
+  )
+  const code = findProgram(PAGE, 'bullmq')
+    .replace('*/10 * * * *', '* * * * * *')
+    .replace('20_000', '100')
+  const program = new Host('one').file('app.mjs', app).code(code, { PORT: '0' })
+  await program.says('reporting')
+  program.kill('SIGTERM')
+
+  expect((await program.ended).code).toBe(0)
+  expect(program.stdout).toContain('report finished')
+  expect(program.stderr).toContain('HOLDFAST_JOB_INTERRUPTED')
+  expect(await locks.inspect('report')).toBeUndefined()
+})
+
+test('NestJS answers the requests in flight, including those that wait for a lock', async () => {
+  const port = await freePort()
+  const program = new Host('one')
+    .file('package.json', '{ "type": "module" }')
+    .file('pay.js', APP)
+    .code(findProgram(PAGE, '@nestjs/core'), { PORT: String(port) })
+
+  const { statuses, count } = await terminateUnderLoad(program, port)
+
+  expect(statuses).toEqual([201])
+  expect(program.stdout.match(/payment started/g)).toHaveLength(count)
+})
+
+test('both NestJS programs close the locks in the same hook', () => {
+  const hookOf = (page: string) =>
+    /async (\w+)\(.*\n *await this\.locks\.close/.exec(findProgram(page, '@nestjs/core'))![1]
+  expect(hookOf('docs/frameworks.md')).toBe(hookOf(PAGE))
+})
+
+test('the recipe for a web server answers the requests in flight', async () => {
+  const port = await freePort()
+  const code = findProgram('docs/recipes.md', 'x-user')
+  const program = new Host('one').code(code, { PORT: String(port) })
+
+  const { statuses, count } = await terminateUnderLoad(program, port)
+
+  expect(statuses).toEqual([200])
+  expect(await redis.get('points:undefined')).toBe(String(count))
+  expect((await program.ended).code).toBe(0)
+})
+
+test('the recipe for BullMQ leaves the jobs that it has not fetched in the queue', async () => {
+  await addJobs()
+  const program = new Host('one')
+    .file('mail.mjs', APP)
+    .code(findProgram('docs/recipes.md', 'bullmq'))
+  await program.says('mail finished')
+  program.kill('SIGTERM')
+
+  expect(await program.ended).toMatchObject({ code: 0, stderr: '' })
+  await expectNoFailedJob(program)
+})
+
+test('the page has no program without a test above', () => {
+  expect(blocksOf(PAGE).filter(({ hosts }) => hosts)).toHaveLength(2)
+})
