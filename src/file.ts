@@ -12,6 +12,7 @@ import { checkConnectOptions, createLocks } from './config.ts'
 
 export * from './errors.ts'
 export { subscribe } from './subscribe.ts'
+export type { Health, HealthOptions } from './admin/health-checker.ts'
 export type { Participant } from './core/owner-info.ts'
 export type { ConnectOptions } from './config.ts'
 export type { Diagnostic } from './contract.ts'

@@ -5,6 +5,8 @@ import { getEnclosingLocksOfClient } from './primitives/lock-context.ts'
 import type { Duration } from './util/duration.ts'
 import { warn } from './util/warnings.ts'
 import { forceRelease, listForceReleases } from './admin/force-release.ts'
+import type { Health, HealthOptions } from './admin/health-checker.ts'
+import { HealthChecker } from './admin/health-checker.ts'
 import type { BaseLease, Lease } from './core/lease.ts'
 import type { Participant } from './core/owner-info.ts'
 import {
@@ -136,6 +138,8 @@ export function getDependencies(locks: Locks): LockClientDependencies {
   return dependenciesByLocks.get(locks) as LockClientDependencies
 }
 
+const HEALTH_OPTION_NAMES: ReadonlySet<string> = new Set(['timeout'])
+
 let hasWarnedOfLocalBackend = false
 
 /**
@@ -169,6 +173,7 @@ export class Locks implements AsyncDisposable {
   readonly #client: Client
   readonly #dependencies: LockClientDependencies
   readonly #isImplicitLocalBackend: boolean
+  #healthChecker: HealthChecker | undefined
 
   /** Not part of the public API. Use `connect()`. */
   constructor(scope: LockClientDependencies, isDefaultTarget = false) {
@@ -911,6 +916,32 @@ export class Locks implements AsyncDisposable {
       fencingToken: BigInt(fencingToken),
       owner,
     }))
+  }
+
+  /**
+   * Checks that the server replies, for a health endpoint. It sends one read, which concurrent
+   * checks share. Like any first call, it creates the schema, table or directory if that is missing.
+   *
+   * @param options - `timeout` limits the whole call, and defaults to 1 s.
+   * @returns `{ ok: true, latencyMs }`, or `{ ok: false, error }` if the server refuses, hangs or
+   *   reports an error, or if the client is closed.
+   * @throws `TypeError` or `RangeError` if an option is invalid.
+   *
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect()
+   * const health = await locks.checkHealth({ timeout: '500ms' })
+   * console.log(health.ok ? health.latencyMs : health.error.message)
+   * ```
+   */
+  async checkHealth(options: HealthOptions = {}): Promise<Health> {
+    checkOptionNames(options, HEALTH_OPTION_NAMES)
+    const { timeout = '1s' } = options
+    const timeoutMs = parsePositiveDuration(timeout, 'timeout', parseFiniteDuration)
+    this.#healthChecker ??= new HealthChecker(this.#client)
+    return this.#healthChecker.check(timeoutMs)
   }
 
   /**
