@@ -17,6 +17,7 @@ import { closeOnSignal } from './core/signal-handler.ts'
 import { Locks } from './locks.ts'
 import { ArgumentTypeError } from './errors.ts'
 import { describeValue } from './util/format.ts'
+import { runInBackground } from './runtime/async-context.ts'
 import type { Runtime } from './runtime/runtime.ts'
 import { realRuntime } from './runtime/runtime.ts'
 
@@ -179,8 +180,10 @@ export function createLocks(
     slowAcquireIntervalMs,
   }
   const hooks = { watchSlowAcquire, watchReleaseRequests }
-  const client = createClient(backend, runtime, clientLimits, hooks)
-  if (handleSignals) client.shutdown.afterClose(closeOnSignal(client.shutdown))
+  // An application may create its client during the first request that needs one.
+  const client = runInBackground(() => createClient(backend, runtime, clientLimits, hooks))
+  if (handleSignals)
+    client.shutdown.afterClose(runInBackground(() => closeOnSignal(client.shutdown)))
   return new Locks({ client, defaults }, isDefaultTarget)
 }
 

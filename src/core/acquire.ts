@@ -6,6 +6,7 @@
  * the dispatcher may resend the command once with the same token.
  */
 import { LockHeldError } from '../errors.ts'
+import { captureContext } from '../runtime/async-context.ts'
 import { getErrorCode } from '../util/error-info.ts'
 import type { AttemptDeps } from './acquire-attempt.ts'
 import { AcquireAttempt } from './acquire-attempt.ts'
@@ -66,13 +67,14 @@ export async function acquire(
   }
 }
 
+/** Emits `holdfast:acquire-failed`. Call it in the async context of the failed call. */
 export function emitAcquireFailed(
   { name, kind }: ResolvedOptions,
   waitedMs: number,
   error: unknown,
 ): void {
   // An `AbortError` has a numeric code, so report its name instead.
-  emit('holdfast:acquire-failed', () => ({
+  emit('holdfast:acquire-failed', captureContext(), () => ({
     lockName: name,
     kind,
     waitedMs,

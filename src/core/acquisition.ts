@@ -4,6 +4,8 @@
  */
 import type { QueueSnapshot } from '../contract.ts'
 import { BackendError, ClosedError, UnavailableError, WaitTimeoutError } from '../errors.ts'
+import type { AsyncContext } from '../runtime/async-context.ts'
+import { captureContext } from '../runtime/async-context.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { onAbort } from '../util/abort.ts'
@@ -64,6 +66,8 @@ export interface AcquisitionDeps {
 export class Acquisition implements Waiter, Closable {
   readonly options: ResolvedOptions
   readonly caller: Caller
+  /** The caller's async context, in which its events and warnings are emitted. */
+  readonly context: AsyncContext = captureContext()
   readonly startedAt: number
   /** The fencing token of its request on the server, or 0 if it has not been queued there. */
   fencingToken = 0
@@ -328,7 +332,7 @@ export class Acquisition implements Waiter, Closable {
     if (this.#queue && isOutageOfQueue)
       this.#queue.outage = { ...this.#outage, since: this.#queue.outage?.since ?? since }
     const { name, kind } = this.options
-    emit('holdfast:unavailable', () => ({
+    emit('holdfast:unavailable', this.context, () => ({
       lockName: name,
       kind,
       unavailableMs: this.#now - since,
@@ -352,7 +356,7 @@ export class Acquisition implements Waiter, Closable {
     const { name, kind } = this.options
     this.waited = true
     this.#slowAcquireWatch ??= this.#deps.watchSlowAcquire(this)
-    emit('holdfast:queued', () => ({
+    emit('holdfast:queued', this.context, () => ({
       lockName: name,
       kind,
       fencingToken: fencingToken === undefined ? undefined : BigInt(fencingToken),

@@ -7,6 +7,8 @@
  * - **Timeouts.** One watchdog timer applies the rules in `liveness.ts` to all commands.
  * - **Resending.** A command whose connection ends is resent once. It keeps its owner token, which
  *   makes the retry idempotent.
+ * - **Async context.** The backend runs in the background context, because its batches and
+ *   connections serve many callers.
  */
 import type {
   Backend,
@@ -17,6 +19,7 @@ import type {
   QueueSnapshot,
 } from '../contract.ts'
 import { BackendError, UnavailableError } from '../errors.ts'
+import { runInBackground } from '../runtime/async-context.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { formatDuration } from '../util/format.ts'
@@ -261,12 +264,13 @@ export class Dispatcher {
 
   /** See `Backend.watch`. Returns `undefined` if the backend has no notifications. */
   watch(name: string, listener: () => void): (() => void) | undefined {
-    return this.#backend.watch?.(name, listener)
+    const unwatch = runInBackground(() => this.#backend.watch?.(name, listener))
+    return unwatch && (() => runInBackground(unwatch))
   }
 
   /** See `Backend.announce`. It bypasses flow control, because nothing waits for its reply. */
   announce(name: string): void {
-    this.#backend.announce?.(name)
+    runInBackground(() => this.#backend.announce?.(name))
   }
 
   /** Returns a function that fetches the next page of a listing. */
@@ -344,7 +348,7 @@ export class Dispatcher {
     this.#window.recordUsage(this.#usedSlots.total, submittedAt)
     if (!isBlocked && this.#canSkipQueue(handler.priority)) {
       this.#addToBatch(call)
-      if (this.#batch.length === EAGER_BATCH_SIZE) this.#flush()
+      if (this.#batch.length === EAGER_BATCH_SIZE) runInBackground(this.#flush)
       else this.#scheduleFlush()
       return call
     }
@@ -427,10 +431,10 @@ export class Dispatcher {
       call.progressAt = Math.max(call.progressAt, this.#liveness.progressAt)
       this.#addToBatch(call)
     }
-    this.#flush()
+    runInBackground(this.#flush)
   }
 
-  #flush(): void {
+  readonly #flush = (): void => {
     if (this.#batch.length === 0) return
     const batch = this.#batch
     this.#batch = []

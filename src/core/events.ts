@@ -5,6 +5,7 @@
 import type { Channel, TracingChannel } from 'node:diagnostics_channel'
 import { channel, tracingChannel } from 'node:diagnostics_channel'
 import type { LossReason } from '../errors.ts'
+import type { AsyncContext } from '../runtime/async-context.ts'
 import { withToJson } from '../util/json.ts'
 import type { ReleaseOutcome } from './held-lock.ts'
 import type { Participant } from './owner-info.ts'
@@ -98,13 +99,19 @@ export const channels: { readonly [K in keyof HoldfastEvents]: Channel } = {
   'holdfast:release': channel('holdfast:release'),
 }
 
-/** Publishes an event. `createPayload` is only called if the channel has subscribers. */
+/**
+ * Publishes an event. `createPayload` is only called if the channel has subscribers.
+ *
+ * @param context - The async context of the call that the event concerns. Subscribers run in it.
+ */
 export function emit<K extends keyof HoldfastEvents>(
   event: K,
+  context: AsyncContext,
   createPayload: () => HoldfastEvents[K],
 ): void {
   const target = channels[event]
-  if (target.hasSubscribers) target.publish(withToJson(createPayload()))
+  if (target.hasSubscribers)
+    context.runInAsyncScope(() => target.publish(withToJson(createPayload())))
 }
 
 /** Traces each acquisition, from the call until the grant or failure. */

@@ -194,16 +194,19 @@ export class Shutdown {
     for (const cleanUp of this.#cleanUps) await cleanUp()
   }
 
-  #abandon({ heldLock: lock, name }: LeaseHandle): void {
+  #abandon(lease: LeaseHandle): void {
+    const { heldLock: lock, name } = lease
     const { graceMs, isBackendLocal } = this.#options
     const detail = 'ended: the client was closed, and its function exceeded the grace period.'
     const isFreedByExit = isBackendLocal && this.#draining !== undefined
     if (!isFreedByExit) lock.abandon(() => lock.createError('closed', detail, new ClosedError()))
     // Synchronous, because many programs call `process.exit` as soon as `close` has resolved.
-    warnSync(
-      'GRACE_PERIOD_EXCEEDED',
-      `the function under "${name}" is still running after the grace period of ${formatDuration(graceMs)}, and may be interrupted. ` +
-        'Make it stop when the signal of its lease aborts, or set a longer grace.',
+    lease.runInContext(() =>
+      warnSync(
+        'GRACE_PERIOD_EXCEEDED',
+        `the function under "${name}" is still running after the grace period of ${formatDuration(graceMs)}, and may be interrupted. ` +
+          'Make it stop when the signal of its lease aborts, or set a longer grace.',
+      ),
     )
   }
 

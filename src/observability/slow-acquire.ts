@@ -69,7 +69,7 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
       : undefined
     if (!report || isStopped) return void (shouldWarn && warned.delete(subject))
     const message = deadlock ? `${report.message}\n${deadlock.message}` : report.message
-    emit('holdfast:slow-acquire', () => ({
+    emit('holdfast:slow-acquire', wait.context, () => ({
       lockName: name,
       kind,
       waitedMs: Math.round(wait.waitedMs),
@@ -90,13 +90,11 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     if (!isStopped)
       timer = client.timing.timeouts.scheduleAfter(
         Math.min(10 * wait.waitedMs, slowAcquireIntervalMs),
-        () => void reportAndReschedule(),
+        startReport,
       )
   }
-  let timer = client.timing.timeouts.scheduleAt(
-    wait.startedAt + slowAcquireAfterMs,
-    () => void reportAndReschedule(),
-  )
+  const startReport = (): void => void wait.context.runInAsyncScope(reportAndReschedule)
+  let timer = client.timing.timeouts.scheduleAt(wait.startedAt + slowAcquireAfterMs, startReport)
   return {
     cancel() {
       isStopped = true

@@ -207,7 +207,9 @@ function superviseTerm(
     )
   }
   const startGracePeriod = (): void => {
-    const graceTimer = timing.timeouts.scheduleAfter(limits.graceMs, warnIfStillRunning)
+    const graceTimer = timing.timeouts.scheduleAfter(limits.graceMs, () =>
+      term.runInContext(warnIfStillRunning),
+    )
     cleanups.push(() => graceTimer.cancel())
   }
   cleanups.push(onAbort(term.signal, startGracePeriod))

@@ -596,7 +596,7 @@ export class JobCoordinator {
   #watchForOverdue(lease: LeaseHandle, period: Period): void {
     const overdueMs = OVERDUE_SHARE * getLengthMs(period)
     const timer = this.#client.timing.timeouts.scheduleAfter(overdueMs, () =>
-      this.#reportOverdue(lease.fencingToken, 'this process', overdueMs),
+      lease.runInContext(() => this.#reportOverdue(lease.fencingToken, 'this process', overdueMs)),
     )
     lease.addInternalListener('released', () => timer.cancel())
     lease.addInternalListener('lost', () => timer.cancel())

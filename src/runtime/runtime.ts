@@ -2,9 +2,9 @@
  * The only source of clocks, timers and randomness for the core and the backends. A simulation
  * substitutes its own runtime, to run the same code in virtual time.
  */
-import { AsyncResource } from 'node:async_hooks'
 import { hostname, userInfo } from 'node:os'
 import { setInterval } from 'node:timers'
+import { runInBackground } from './async-context.ts'
 import { onBeforeExit } from './before-exit.ts'
 import { TokenPool } from './token-pool.ts'
 
@@ -121,15 +121,6 @@ const realTimers = { setInterval }
 let stayAliveCount = 0
 let stayAliveTimer: NodeJS.Timeout | undefined
 
-/**
- * The async context in which timers run. Without it, renewals would inherit the context of the
- * caller that acquired the lock, and tracing libraries would add every renewal to that trace.
- */
-const timerAsyncResource = new AsyncResource('holdfast')
-// Mark the async resource as destroyed, so that Jest does not report it as an open handle. Timers
-// can still run in its scope.
-timerAsyncResource.emitDestroy()
-
 /** The default runtime, backed by the operating system's clocks and Node's timers. */
 export const realRuntime: Runtime = {
   // Uses `process.hrtime`, because `performance.now()` would load ten modules, adding 1 ms to the
@@ -144,7 +135,7 @@ export const realRuntime: Runtime = {
     // Jest, Vitest and Sinon attach a `clock` property to the functions they fake.
     const isFake = 'clock' in usedSetTimeout
     // In a test environment such as jsdom, `setTimeout` returns a number, which has no `unref`.
-    const timer: Partial<NodeJS.Timeout> = timerAsyncResource.runInAsyncScope(() =>
+    const timer: Partial<NodeJS.Timeout> = runInBackground(() =>
       setTimeout(callback, Math.min(Math.max(ms, 0), MAX_TIMER_MS)),
     )
     if (!keepsAlive) timer.unref?.()
@@ -157,7 +148,9 @@ export const realRuntime: Runtime = {
   stayAlive() {
     stayAliveCount += 1
     if (stayAliveCount === 1)
-      (stayAliveTimer ??= realTimers.setInterval(() => {}, MAX_TIMER_MS)).ref()
+      (stayAliveTimer ??= runInBackground(() =>
+        realTimers.setInterval(() => {}, MAX_TIMER_MS),
+      )).ref()
     let isReleased = false
     return () => {
       if (isReleased) return

@@ -1,0 +1,31 @@
+/**
+ * Decides in which async context code runs, and so which `AsyncLocalStorage` values it sees.
+ *
+ * Events and warnings about one call run in that call's context. Everything that calls share, such
+ * as timers, batches and connections, runs in the background context. Otherwise it would inherit
+ * the context of the request that started it, keep that request in memory, and appear in its trace.
+ */
+import { AsyncResource } from 'node:async_hooks'
+
+/** A captured async context. It keeps the `AsyncLocalStorage` values of that context alive. */
+export type AsyncContext = Pick<AsyncResource, 'runInAsyncScope'>
+
+const RESOURCE_OPTIONS = { requireManualDestroy: true }
+
+/**
+ * Captures the current async context, at about the cost of one promise.
+ * `AsyncLocalStorage.snapshot()` is too slow to call for each lock.
+ */
+export function captureContext(): AsyncContext {
+  // Mark the resource as destroyed, so that Jest does not report it as an open handle. Code can
+  // still run in its scope.
+  return new AsyncResource('holdfast', RESOURCE_OPTIONS).emitDestroy()
+}
+
+/** The context in which this module was loaded. Node has no API that creates an empty one. */
+export const backgroundContext: AsyncContext = captureContext()
+
+/** Calls `fn` outside the async context of any request. */
+export function runInBackground<T>(fn: () => T): T {
+  return backgroundContext.runInAsyncScope(fn)
+}

@@ -1,0 +1,85 @@
+/** Async contexts on real servers, whose connections serve many requests. */
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { setFlagsFromString } from 'node:v8'
+import { runInNewContext } from 'node:vm'
+import { expect, onTestFinished, test } from 'vitest'
+import type { Locks } from '../../src/index.ts'
+import { connect, subscribe } from '../../src/index.ts'
+import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
+import { forTest } from '../helpers/for-test.ts'
+
+setFlagsFromString('--expose-gc')
+const collectGarbage = runInNewContext('gc') as () => void
+
+const request = new AsyncLocalStorage<{ readonly id: string }>()
+
+test.for(BACKEND_SERVERS)(
+  '%s: events run in the context of their request, and the client retains none',
+  async ([, start]) => {
+    const { url } = forTest(await start())
+    const stores: WeakRef<{ readonly id: string }>[] = []
+    const handle = async (id: string, work: () => unknown): Promise<void> => {
+      const store = { id }
+      stores.push(new WeakRef(store))
+      await request.run(store, work)
+    }
+    const logged = new Map<string, string | undefined>()
+    const expected = new Map<string, string>()
+    for (const event of ['holdfast:acquire', 'holdfast:release'] as const)
+      onTestFinished(
+        subscribe(event, ({ lockName, fencingToken }) => {
+          logged.set(`${event} ${lockName} ${fencingToken}`, request.getStore()?.id)
+        }),
+      )
+
+    let locks!: Locks
+    await handle('connect', () => (locks = connect(url, { handleSignals: true })))
+    forTest(locks)
+    // More than one batch, so that a caller also flushes the dispatcher synchronously.
+    const orders = Array.from({ length: 40 }, (_, index) => `order ${index}`)
+    await Promise.all(
+      orders.map((id, index) =>
+        handle(id, () =>
+          locks.run(`order:${index % 10}`, ({ name, fencingToken }) => {
+            expected.set(`holdfast:acquire ${name} ${fencingToken}`, id)
+            expected.set(`holdfast:release ${name} ${fencingToken}`, id)
+          }),
+        ),
+      ),
+    )
+    expect(logged).toEqual(expected)
+
+    await handle('lead', () => locks.election('leader').run(() => {}))
+    await handle('observe', async () => {
+      const leaders = locks.election('leader').observe()
+      await leaders.next()
+      await leaders.return?.()
+    })
+    await handle('job', () => locks.job('report', { every: '1d' }, () => {}).run())
+    // Renewals and data-loss checks continue for this lease, which belongs to no request.
+    await locks.acquire('kept')
+    await handle('timeout', () => locks.acquire('kept', { wait: 200 }).catch(() => {}))
+    await handle('list', async () => {
+      for await (const lock of locks.list()) void lock
+    })
+
+    const findRetained = (): string[] => {
+      collectGarbage()
+      return stores.flatMap((store) => store.deref()?.id ?? [])
+    }
+    await expect.poll(findRetained, { interval: 200, timeout: 10_000 }).toEqual([])
+  },
+)
+
+test('a released lease does not retain the context of its request', async () => {
+  const locks = forTest(connect('memory:'))
+  const store = new WeakRef({ id: 'request' })
+  const lease = await request.run(store.deref()!, () => locks.acquire('a'))
+  await lease.release()
+  const isRetained = (): boolean => {
+    collectGarbage()
+    return store.deref() !== undefined
+  }
+  await expect.poll(isRetained, { timeout: 10_000 }).toBe(false)
+  expect(lease.state).toBe('released')
+})
