@@ -93,7 +93,7 @@ const MAX_JOBS = 1000
  *
  * @param code - The error's code or, if the call was aborted, the code or name of the abort reason.
  */
-function classifyFailure(code: string): NonNullable<Labels['outcome']> {
+export function classifyFailure(code: string): NonNullable<Labels['outcome']> {
   if (code === 'LOCK_HELD') return 'busy'
   if (code === 'WAIT_TIMEOUT') return 'timeout'
   return /^(?:abort|timeout|closed)/i.test(code) ? 'aborted' : 'error'

@@ -1,22 +1,48 @@
 /**
- * OpenTelemetry metrics. Names and units follow its semantic conventions, modelled on
+ * OpenTelemetry metrics and spans. Names and units follow its semantic conventions, modelled on
  * `db.client.connection.*`.
  */
-import type { Attributes, ObservableCallback } from '@opentelemetry/api'
-import { metrics } from '@opentelemetry/api'
+import type {
+  Attributes,
+  Context,
+  ObservableCallback,
+  Span,
+  SpanContext,
+  Tracer,
+} from '@opentelemetry/api'
+import { context, isSpanContextValid, metrics, SpanStatusCode, trace } from '@opentelemetry/api'
+import type { Blocker, LockTrace, TracedCall } from '../core/lock-trace.ts'
+import { traceChannel } from '../core/lock-trace.ts'
+import { ArgumentTypeError } from '../errors.ts'
+import { describeValue } from '../util/format.ts'
+import { checkOptionNames } from '../util/validate.ts'
 import type { Labels, MeasureOptions } from './measures.ts'
-import { startRecordingMetrics, createMetricRecorders } from './measures.ts'
+import { classifyFailure, startRecordingMetrics, createMetricRecorders } from './measures.ts'
 
 export type { MeasureOptions } from './measures.ts'
+
+/** Options for `instrument()` in `holdfast/otel`. */
+export interface InstrumentOptions extends MeasureOptions {
+  /**
+   * Whether to create spans. With `false`, only metrics are recorded.
+   *
+   * @defaultValue `true`
+   */
+  readonly spans?: boolean | undefined
+}
+
 /**
  * Records OpenTelemetry metrics for every lock in this process: wait time, hold time, held locks,
  * waiters, renewals, losses and leader transitions. For each job, records its last success and
  * its overdue runs.
  *
+ * Also creates the spans `holdfast.wait` and `holdfast.hold` for each acquisition. A wait span
+ * links to the traces of the holders that blocked it, in any process.
+ *
  * Uses the global meter provider at the time of the call, so register the provider first. A second
  * call replaces the first.
  *
- * @param options - How to group lock names. See {@link MeasureOptions}.
+ * @param options - See {@link InstrumentOptions}.
  * @returns A function that stops recording.
  * @throws `TypeError` if an option is unknown or invalid.
  *
@@ -28,7 +54,11 @@ export type { MeasureOptions } from './measures.ts'
  * stop()
  * ```
  */
-export function instrument(options: MeasureOptions = {}): () => void {
+export function instrument(options: InstrumentOptions = {}): () => void {
+  checkOptionNames(options, new Set(['group', 'spans']))
+  const { spans = true, ...measureOptions } = options
+  if (typeof spans !== 'boolean')
+    throw new ArgumentTypeError(`spans is ${describeValue(spans)}; pass true or false`)
   stopPreviousRecording()
   const meter = metrics.getMeter('holdfast')
   const callbackRemovers: (() => void)[] = []
@@ -54,9 +84,11 @@ export function instrument(options: MeasureOptions = {}): () => void {
         : meter.createCounter(name, instrumentOptions)
     return (value, labels) => sum.add(value, toAttributes(labels))
   })
-  const stopRecording = startRecordingMetrics(meters, options)
+  const stopRecording = startRecordingMetrics(meters, measureOptions)
+  const stopSpans = spans ? startRecordingSpans() : undefined
   stopPreviousRecording = () => {
     stopRecording()
+    stopSpans?.()
     for (const remove of callbackRemovers) remove()
   }
   return stopPreviousRecording
@@ -77,4 +109,137 @@ function toAttributes({ group, kind, outcome, error, reason, job_name }: Labels)
     ...(error && { 'error.type': error }),
     ...(reason && { 'holdfast.lock.loss_reason': reason }),
   }
+}
+
+// Spans
+
+/** Bounds the size of a multi-lock's attributes. */
+const MAX_LISTED_NAMES = 32
+/** Version 00 of https://www.w3.org/TR/trace-context/#traceparent-header. */
+const TRACEPARENT_PATTERN = /^00-([\da-f]{32})-([\da-f]{16})-([\da-f]{2})$/
+
+/**
+ * Creates spans for each acquisition that starts from now on.
+ *
+ * @returns A function that stops it. Calls that have already started still end their spans.
+ */
+function startRecordingSpans(): () => void {
+  const tracer = trace.getTracer('holdfast')
+  const startTrace = (message: unknown): void => {
+    const call = message as TracedCall
+    // Another copy of this package may have traced the call already.
+    call.trace ??= new LockSpans(tracer, call)
+  }
+  traceChannel.subscribe(startTrace)
+  return () => traceChannel.unsubscribe(startTrace)
+}
+
+/**
+ * The spans of one call. Blocked callers link to its wait span, because the metadata of a request
+ * is written before the hold span exists. That span is also exported if the holder hangs or crashes.
+ */
+class LockSpans implements LockTrace {
+  readonly traceparent: string | undefined
+  readonly #tracer: Tracer
+  readonly #isDetached: boolean
+  readonly #attributes: Attributes
+  readonly #waitSpan: Span
+  readonly #holdParent: Context
+  readonly #linkedTraceparents = new Set<string>()
+  #holdSpan: Span | undefined
+
+  constructor(tracer: Tracer, { lockNames, kind, mode, isDetached }: TracedCall) {
+    const parent = context.active()
+    this.#tracer = tracer
+    this.#isDetached = isDetached
+    this.#attributes = {
+      'holdfast.lock.name': lockNames[0],
+      'holdfast.lock.kind': kind,
+      'holdfast.lock.mode': mode,
+      ...(isDetached && { 'holdfast.lock.detached': true }),
+      ...(lockNames.length > 1 && {
+        'holdfast.lock.names': lockNames.slice(0, MAX_LISTED_NAMES),
+        'holdfast.lock.name_count': lockNames.length,
+      }),
+    }
+    this.#waitSpan = tracer.startSpan('holdfast.wait', { attributes: this.#attributes }, parent)
+    // Without an active span, siblings would be two traces, and a link would miss the hold span.
+    const parentSpan = trace.getSpanContext(parent)
+    const hasParent = parentSpan !== undefined && isSpanContextValid(parentSpan)
+    this.#holdParent = hasParent ? parent : trace.setSpan(parent, this.#waitSpan)
+    this.traceparent = this.#waitSpan.isRecording()
+      ? formatTraceparent(this.#waitSpan.spanContext())
+      : undefined
+  }
+
+  onBlocked({ lockName, traceparent, fencingToken }: Blocker): void {
+    if (traceparent === this.traceparent || this.#linkedTraceparents.has(traceparent)) return
+    const holder = parseTraceparent(traceparent)
+    if (!holder) return
+    this.#linkedTraceparents.add(traceparent)
+    const attributes = {
+      'holdfast.lock.name': lockName,
+      ...(fencingToken !== undefined && { 'holdfast.lock.fencing_token': String(fencingToken) }),
+    }
+    // An SDK for a version of `@opentelemetry/api` before 1.9 cannot add links to a started span.
+    this.#waitSpan.addLink?.({ context: holder, attributes })
+  }
+
+  onFailed(code: string): void {
+    const outcome = classifyFailure(code)
+    this.#waitSpan.setAttribute('holdfast.lock.outcome', outcome)
+    // A busy try and a cancellation are expected results.
+    if (outcome === 'timeout' || outcome === 'error') markFailed(this.#waitSpan, code)
+    this.#waitSpan.end()
+  }
+
+  onGranted(fencingTokens: readonly bigint[], hasWaited: boolean): void {
+    // Strings, because an attribute cannot be a bigint.
+    const tokens = fencingTokens.slice(0, MAX_LISTED_NAMES).map(String)
+    const grant = {
+      'holdfast.lock.fencing_token': tokens[0],
+      ...(tokens.length > 1 && { 'holdfast.lock.fencing_tokens': tokens }),
+    }
+    this.#waitSpan.setAttributes({
+      ...grant,
+      'holdfast.lock.outcome': 'acquired',
+      'holdfast.lock.waited': hasWaited,
+    })
+    this.#waitSpan.end()
+    // This process does not learn when a detached lease ends.
+    if (this.#isDetached) return
+    const attributes = { ...this.#attributes, ...grant }
+    this.#holdSpan = this.#tracer.startSpan('holdfast.hold', { attributes }, this.#holdParent)
+  }
+
+  onEnded(outcome: string, lossReason?: string): void {
+    const span = this.#holdSpan
+    if (!span) return
+    span.setAttribute('holdfast.lock.outcome', outcome)
+    if (lossReason !== undefined) {
+      span.setAttribute('holdfast.lock.loss_reason', lossReason)
+      markFailed(span, 'LEASE_LOST')
+    }
+    span.end()
+  }
+
+  runCriticalSection<T>(fn: () => T): T {
+    return this.#holdSpan ? context.with(trace.setSpan(context.active(), this.#holdSpan), fn) : fn()
+  }
+}
+
+function markFailed(span: Span, code: string): void {
+  span.setAttribute('error.type', code)
+  span.setStatus({ code: SpanStatusCode.ERROR, message: code })
+}
+
+function formatTraceparent({ traceId, spanId, traceFlags }: SpanContext): string {
+  return `00-${traceId}-${spanId}-${traceFlags.toString(16).padStart(2, '0')}`
+}
+
+/** Returns `undefined` unless `traceparent` is well-formed and its IDs are valid. */
+function parseTraceparent(traceparent: string): SpanContext | undefined {
+  const [, traceId = '', spanId = '', flags = ''] = TRACEPARENT_PATTERN.exec(traceparent) ?? []
+  const parsed = { traceId, spanId, traceFlags: Number.parseInt(flags, 16), isRemote: true }
+  return isSpanContextValid(parsed) ? parsed : undefined
 }

@@ -33,7 +33,7 @@ import type { Call, Dispatcher } from './dispatcher.ts'
 import type { LeaseDeps } from './lease.ts'
 import { LeaseHandle } from './lease.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
-import { decodeOwnerInfo, formatExpiryHint, formatOwner } from './owner-info.ts'
+import { decodeOwnerInfo, formatExpiryHint, formatOwner, readTraceparent } from './owner-info.ts'
 import type { Releaser } from './releaser.ts'
 
 /** A waiter polls this often per claim timeout, so that it claims a lock even without an event. */
@@ -183,7 +183,7 @@ export class AcquireAttempt implements Renewable {
     if (result.status === 'held') return this.#handleGranted(result, sentAt)
     if (result.status === 'waiting') return this.#handleQueued(result, sentAt)
     this.#end('ended')
-    const { name, capacity } = this.#acquisition.options
+    const { name, capacity, trace } = this.#acquisition.options
     if (result.status === 'not-found') {
       if (result.forceReleased) return this.#reject(new ForceReleasedError(name))
       const mayBeDataLoss = wasInOutage || this.#deps.timing.clock.now() < this.#queuedUntil
@@ -191,6 +191,8 @@ export class AcquireAttempt implements Renewable {
     }
     if (result.reason === 'capacity-mismatch')
       return this.#reject(new CapacityMismatchError(name, capacity, result.capacity ?? capacity))
+    const traceparent = trace && readTraceparent(result.holderMetadata)
+    if (traceparent) trace.onBlocked({ lockName: name, traceparent })
     const holder = decodeOwnerInfo(result.holderMetadata)
     const remaining = formatDuration(result.retryAfterMs)
     const hint = formatExpiryHint(holder, remaining, this.#deps.isBackendLocal)

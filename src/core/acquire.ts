@@ -73,13 +73,17 @@ export function emitAcquireFailed(
   waitedMs: number,
   error: unknown,
 ): void {
-  // An `AbortError` has a numeric code, so report its name instead.
   emit('holdfast:acquire-failed', captureContext(), () => ({
     lockName: name,
     kind,
     waitedMs,
-    code: getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED'),
+    code: getFailureCode(error),
   }))
+}
+
+/** Returns the code of an error, or the name of an abort reason, whose code is numeric. */
+export function getFailureCode(error: unknown): string {
+  return getErrorCode(error) ?? (error instanceof Error ? error.name : 'ABORTED')
 }
 
 /** A request that is not sent right away records how long its caller has already waited. */
@@ -89,9 +93,11 @@ function encodeMetadata(
   isFirst: boolean,
 ): string {
   const { options, caller, isAtWaiterLimit } = acquisition
-  if (isFirst && !isAtWaiterLimit) return encoder.encode(options, caller.metadata)
+  const traceparent = options.trace?.traceparent
+  if (isFirst && !isAtWaiterLimit && !traceparent) return encoder.encode(options, caller.metadata)
   return encoder.encode(options, {
     ...caller.metadata,
+    traceparent,
     ...(!isFirst && { waitedMs: Math.round(acquisition.waitedMs) }),
     ...(isAtWaiterLimit && { isAtWaiterLimit }),
   })

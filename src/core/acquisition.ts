@@ -12,6 +12,7 @@ import { onAbort } from '../util/abort.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
+import { sampleBlockers } from './blocker-sampler.ts'
 import type { Call, Dispatcher } from './dispatcher.ts'
 import { emit } from './events.ts'
 import type { LeaseHandle } from './lease.ts'
@@ -89,6 +90,7 @@ export class Acquisition implements Waiter, Closable {
   #outage: Outage | undefined
   #retryCount = 0
   #slowAcquireWatch: TimerHandle | undefined
+  #blockerSampler: TimerHandle | undefined
 
   /** Keeps the process alive until `end` is called. */
   constructor(deps: AcquisitionDeps, options: ResolvedOptions, caller: Caller) {
@@ -106,6 +108,7 @@ export class Acquisition implements Waiter, Closable {
 
   end(): void {
     this.#slowAcquireWatch?.cancel()
+    this.#blockerSampler?.cancel()
     this.#removeAbortListener?.()
     this.#allowExit()
     this.#unregister()
@@ -353,8 +356,10 @@ export class Acquisition implements Waiter, Closable {
   }
 
   #recordQueued(fencingToken: number | undefined): void {
-    const { name, kind } = this.options
+    const { name, kind, trace } = this.options
     this.waited = true
+    if (trace?.traceparent)
+      this.#blockerSampler ??= sampleBlockers(this, trace, this.#deps.timing.timeouts)
     this.#slowAcquireWatch ??= this.#deps.watchSlowAcquire(this)
     emit('holdfast:queued', this.context, () => ({
       lockName: name,

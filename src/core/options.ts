@@ -11,6 +11,7 @@ import {
   parseFiniteDuration,
   parsePositiveDuration,
 } from '../util/validate.ts'
+import type { LockTrace } from './lock-trace.ts'
 
 /** Options that control a lease. Defaults for most of them can be set in `connect()`. */
 export interface LeaseOptions {
@@ -125,6 +126,8 @@ export interface ResolvedOptions extends LockType {
   readonly label: string | undefined
   /** Whether the client forgets the lease after the grant. See `LockRequest.detached`. */
   readonly isDetached: boolean
+  /** Set if a tracer follows the call. The requests of a multi-lock share one trace. */
+  readonly trace?: LockTrace | undefined
 }
 
 /** The client-wide defaults for acquisition options. */

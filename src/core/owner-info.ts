@@ -145,7 +145,15 @@ export class MetadataEncoder {
 
 /** Parses request metadata. Another version may have written it, so no field can be trusted. */
 export function decodeOwnerInfo(metadata: string = '{}'): Partial<OwnerMetadata> {
-  return Object.defineProperty(parseMetadata(metadata), 'toString', OWNER_TO_STRING_DESCRIPTOR)
+  // Owners are printed and logged, and the trace context means nothing to a reader.
+  const { traceparent: _, ...owner } = parseMetadata(metadata)
+  return Object.defineProperty(owner, 'toString', OWNER_TO_STRING_DESCRIPTOR)
+}
+
+/** Returns the W3C Trace Context of a request, if it has one. Its format is not validated. */
+export function readTraceparent(metadata: string = '{}'): string | undefined {
+  const { traceparent } = parseMetadata(metadata)
+  return typeof traceparent === 'string' ? traceparent : undefined
 }
 
 const OWNER_TO_STRING_DESCRIPTOR = {
@@ -154,7 +162,7 @@ const OWNER_TO_STRING_DESCRIPTOR = {
   },
 }
 
-function parseMetadata(metadata: string): Partial<OwnerMetadata> {
+function parseMetadata(metadata: string): Partial<OwnerMetadata> & { traceparent?: unknown } {
   try {
     const value: unknown = JSON.parse(metadata)
     return typeof value === 'object' && value !== null ? value : {}

@@ -11,6 +11,8 @@ import type { ResolvedOptions } from '../core/options.ts'
 import type { Client } from '../core/client.ts'
 import type { Caller } from '../core/acquisition.ts'
 import type { OwnerInfo } from '../core/owner-info.ts'
+import { traceChannel } from '../core/lock-trace.ts'
+import { traceAcquisition } from './trace-acquisition.ts'
 
 /**
  * Acquires a lock, and records the innermost enclosing lock as its parent.
@@ -23,6 +25,20 @@ export function acquireWithEnclosingLocks(
   request: ResolvedOptions,
   acquired: readonly LeaseHandle[] = [],
   extraMetadata?: object,
+): Promise<LeaseHandle> {
+  // A multi-lock has one trace for all of its names.
+  if (!traceChannel.hasSubscribers || request.trace)
+    return acquireAsCaller(client, request, acquired, extraMetadata)
+  return traceAcquisition([request], (trace) =>
+    acquireAsCaller(client, { ...request, trace }, acquired, extraMetadata),
+  )
+}
+
+function acquireAsCaller(
+  client: Client,
+  request: ResolvedOptions,
+  acquired: readonly LeaseHandle[],
+  extraMetadata: object | undefined,
 ): Promise<LeaseHandle> {
   const frames = getEnclosingLocks()
   const enclosingLeases = getEnclosingLeases(client, frames)

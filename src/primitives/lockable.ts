@@ -135,7 +135,9 @@ export async function runAndRelease<L extends InternalLease, T>(
     try {
       // Do not start `fn` if the lease has ended since the grant, for example through `close()`.
       lease.assertHeld()
-      return await runInLockContext(client, lease, () => fn(lease))
+      return await runInLockContext(client, lease, () =>
+        lease.trace ? lease.trace.runCriticalSection(() => fn(lease)) : fn(lease),
+      )
     } catch (error) {
       // If `fn` outlived the grace period after a lease loss, `run` has already rejected with
       // `LeaseLostError`. Emit the error of `fn` as a warning, or it would go unreported.

@@ -4,12 +4,16 @@ import type { LeaseLostError } from '../errors.ts'
 import { ArgumentTypeError } from '../errors.ts'
 import type { BaseLease, LeaseHandle, InternalLease } from '../core/lease.ts'
 import { BaseLeaseHandle } from '../core/lease.ts'
-import type { AcquireOptions } from '../core/options.ts'
+import type { Client } from '../core/client.ts'
+import type { LockTrace } from '../core/lock-trace.ts'
+import { traceChannel } from '../core/lock-trace.ts'
+import type { AcquireOptions, ResolvedOptions } from '../core/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, resolveOptions } from '../core/options.ts'
 import type { ReleaseOutcome } from '../core/held-lock.ts'
 import type { Lockable, LockClientDependencies } from './lockable.ts'
 import { createLockable } from './lockable.ts'
 import { MultiAcquisition } from './multi-acquisition.ts'
+import { traceAcquisition } from './trace-acquisition.ts'
 
 /** Exclusive locks on several names, which are held, lost and released together. */
 export interface MultiLease extends BaseLease {
@@ -37,14 +41,27 @@ async function acquireAll(
     throw new ArgumentTypeError('the list of names is empty; pass at least one')
   if (new Set(names).size < names.length)
     throw new ArgumentTypeError('a name is given twice; pass each name once')
-  const { timeouts } = scope.client.timing
   const requests = names.map((name) =>
     resolveOptions(name, EXCLUSIVE_LOCK_TYPE, options, scope.defaults),
   )
   requests.sort((a, b) => (a.name < b.name ? -1 : 1))
+  if (!traceChannel.hasSubscribers) return acquireSorted(scope.client, requests)
+  return traceAcquisition(requests, (trace) =>
+    acquireSorted(
+      scope.client,
+      requests.map((request) => ({ ...request, trace })),
+    ),
+  )
+}
+
+async function acquireSorted(
+  client: Client,
+  requests: readonly ResolvedOptions[],
+): Promise<MultiLeaseHandle> {
+  const { timeouts } = client.timing
   const startedAt = timeouts.now()
   for (;;) {
-    const leases = await new MultiAcquisition(scope.client, requests, startedAt).run()
+    const leases = await new MultiAcquisition(client, requests, startedAt).run()
     if (leases) return new MultiLeaseHandle(leases, timeouts.now() - startedAt)
   }
 }
@@ -82,6 +99,10 @@ class MultiLeaseHandle extends BaseLeaseHandle implements MultiLease, InternalLe
 
   get releaseCalled(): boolean {
     return this.#leases.every(({ releaseCalled }) => releaseCalled)
+  }
+
+  get trace(): LockTrace | undefined {
+    return this.#leases[0]?.trace
   }
 
   get signal(): AbortSignal {
