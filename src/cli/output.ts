@@ -1,5 +1,6 @@
 /** Writes log messages to stderr and results to stdout, as text or, with `--json`, as JSON. */
 import { isatty } from 'node:tty'
+import { LogWriter } from './log-writer.ts'
 import { print } from './terminal.ts'
 
 /** The structured fields of a log message in `--json` mode. docs/cli.md lists the types. */
@@ -19,6 +20,10 @@ interface OutputOptions {
 let options: OutputOptions = {}
 /** Whether the cursor is still on a progress line that has no trailing newline. */
 let hasProgressLine = false
+let isLogBlocking = true
+const logWriter = new LogWriter((count) =>
+  formatLog(`dropped ${count} messages, because stderr was not read`, { type: 'note' }),
+)
 
 /** Whether log messages go to a terminal as text. */
 export function isInteractive(): boolean {
@@ -37,11 +42,31 @@ export function getUrlOption(): string | undefined {
 /** Logs a message to stderr. `--quiet` suppresses all text messages except errors. */
 export function logInfo(message: string, event: CliEvent = { type: 'note' }): void {
   endProgressLine()
-  // Write to descriptor 2 directly. Using `process.stderr` would make that descriptor non-blocking
-  // for the child command too, which shares it.
-  if (options.json)
-    print(2, `${JSON.stringify({ ...event, message, at: new Date().toISOString() })}\n`)
-  else if (!options.quiet || event.type === 'error') print(2, `holdfast: ${message}\n`)
+  if (options.json || !options.quiet || event.type === 'error') writeLog(formatLog(message, event))
+}
+
+function formatLog(message: string, event: CliEvent): string {
+  return options.json
+    ? `${JSON.stringify({ ...event, message, at: new Date().toISOString() })}\n`
+    : `holdfast: ${message}\n`
+}
+
+function writeLog(text: string): void {
+  if (isLogBlocking && logWriter.isIdle) print(2, text)
+  else logWriter.write(text)
+}
+
+/**
+ * Selects whether a log message is written before the call returns, which is the default. A command
+ * that waits for or holds a lock must not block, and then calls {@link flushLog} before it exits.
+ */
+export function setLogBlocking(isBlocking: boolean): void {
+  isLogBlocking = isBlocking
+}
+
+/** Waits until all log messages are written, for `timeoutMs` at most. */
+export function flushLog(timeoutMs: number): Promise<void> {
+  return logWriter.flush(timeoutMs)
 }
 
 /** Logs a message only with `--verbose` or `--json`. */
@@ -57,13 +82,13 @@ export function logUnlessUnattended(message: string, event?: CliEvent): void {
 
 /** Overwrites the terminal's progress line. A long message is truncated instead of wrapped. */
 export function updateProgressLine(message: string): void {
-  if (!options.quiet) print(2, `\r\u001B[K\u001B[?7lholdfast: ${message}\u001B[?7h`)
+  if (!options.quiet) writeLog(`\r\u001B[K\u001B[?7lholdfast: ${message}\u001B[?7h`)
   hasProgressLine = !options.quiet
 }
 
 /** Terminates the progress line with a newline, so that it stays on the screen. */
 export function endProgressLine(): void {
-  if (hasProgressLine) print(2, '\n')
+  if (hasProgressLine) writeLog('\n')
   hasProgressLine = false
 }
 

@@ -7,8 +7,11 @@ import type { ExitStatus } from './exit.ts'
 import { EXIT_CODE, ExitError, exitWith, getExitCode, usageError } from './exit.ts'
 import { formatCommandHelp, formatSynopsis } from './help.ts'
 import { print, redactSecrets, redactTokens } from './terminal.ts'
-import { configureOutput, logInfo } from './output.ts'
+import { configureOutput, flushLog, logInfo, setLogBlocking } from './output.ts'
 import { isToken } from './token.ts'
+
+/** How long the exit waits for the reader of stderr. No lock is held by then. */
+const EXIT_FLUSH_MS = 5000
 
 /** Calls `main` with the process's arguments, and exits with the status that it returns. */
 export async function runProgram(
@@ -16,17 +19,23 @@ export async function runProgram(
 ): Promise<void> {
   // Exiting immediately on an uncaught exception is safe: the watchdog process detects that this
   // process is gone, and kills any child command.
-  process.on('uncaughtException', (error) => process.exit(reportError(error)))
+  process.on('uncaughtException', (error) => {
+    setLogBlocking(true)
+    process.exit(reportError(error))
+  })
   // Log process warnings as plain messages. Node's default handler prints a stack trace of
   // holdfast's internals, which does not help a CLI user.
   process
     .removeAllListeners('warning')
     .on('warning', ({ message }) => logInfo(message.split('\n').map(stripControlChars).join('\n')))
+  let status: ExitStatus
   try {
-    await exitWith(await main(process.argv.slice(2)))
+    status = await main(process.argv.slice(2))
   } catch (error) {
-    await exitWith({ code: reportError(error) })
+    status = { code: reportError(error) }
   }
+  await flushLog(EXIT_FLUSH_MS)
+  await exitWith(status)
 }
 
 /**

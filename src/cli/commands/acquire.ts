@@ -7,7 +7,7 @@ import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, DURATION_HELP, defineCommand } from '../args.ts'
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { closeClient, openClient, warnIfDefaultBackend } from '../open-client.ts'
-import { logDebug, logInfo, printResult } from '../output.ts'
+import { logDebug, logInfo, printResult, setLogBlocking } from '../output.ts'
 import { SignalHandler } from '../supervisor/signals.ts'
 import { TASK_OPTIONS } from '../supervisor/task.ts'
 import { checkNameIsNotToken } from '../token.ts'
@@ -56,6 +56,7 @@ export const acquire: CliCommand = defineCommand({
     const signalHandler = new SignalHandler()
     const { abortSignal: signal } = signalHandler
     const { locks } = await openClient(url)
+    setLogBlocking(false)
     const stopProgress = isQuiet || waitMs === 0 ? () => {} : startWaitProgressReporter()
     const startedAt = performance.now()
     try {

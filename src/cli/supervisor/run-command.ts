@@ -13,7 +13,7 @@ import { readMachineClockMs } from '../../runtime/runtime.ts'
 import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
 import type { CliEvent } from '../output.ts'
-import { logDebug, logInfo } from '../output.ts'
+import { flushLog, logDebug, logInfo, setLogBlocking } from '../output.ts'
 import { startWaitProgressReporter } from '../wait-progress.ts'
 import { ChildCommand } from './child.ts'
 import type { KillDeadline } from './kill-timer.ts'
@@ -30,6 +30,8 @@ const TREE_EXIT_POLL_MS = 20
  * this process may receive only after the exit of the command.
  */
 const SIGNAL_DELIVERY_MS = 50
+/** How long the start of the command waits, so that earlier messages precede its output. */
+const START_FLUSH_MS = 100
 /** The delay before reporting processes that outlive the command. Most exit sooner. */
 const DESCENDANT_NOTICE_DELAY_MS = 2000
 
@@ -54,6 +56,7 @@ export async function runUnderLock(
   logProgress: typeof logInfo = logInfo,
 ): Promise<ExitStatus> {
   const { lockName, backend, signalHandler, isQuiet } = task
+  setLogBlocking(false)
   const stopProgress = isQuiet ? () => {} : startWaitProgressReporter(logProgress)
   const waitOutRecentPause = startPauseDetector()
   const watchdog = new WatchdogClient(backend)
@@ -74,6 +77,7 @@ export async function runUnderLock(
       `acquired "${stripControlChars(lockName)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}, supervisor pid ${process.pid}`,
       event,
     )
+    await flushLog(START_FLUSH_MS)
     await waitOutRecentPause()
     return await superviseCommand(task, lease, grant.claim, watchdog)
   } catch (error) {
@@ -145,10 +149,13 @@ async function superviseCommand(
   signalHandler.startForwardingSignals((received, wasBroadcast) => {
     if (received === 'SIGTSTP') {
       // Renewals pause while this process is stopped, so the watchdog enforces the deadline.
+      child.forwardSignal(received, wasBroadcast)
+      // A stopped process cannot write in the background.
+      setLogBlocking(true)
       logInfo(
         `stopping; "${stripControlChars(lockName)}" is held for ${formatElapsed(lease.remainingMs)} more, then the command is terminated`,
       )
-      child.forwardSignal(received, wasBroadcast)
+      setLogBlocking(false)
       return suspendSelf()
     }
     // Do not resume the command after the deadline, because the lock no longer protects it.
