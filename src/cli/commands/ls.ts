@@ -23,6 +23,7 @@ import {
 } from '../format-lock.ts'
 import { formatColumns, print } from '../terminal.ts'
 import { logInfo, printResult } from '../output.ts'
+import { describePrefixedNames } from '../prefixed-names.ts'
 import { checkNameIsNotToken } from '../token.ts'
 
 export const ls: CliCommand = defineCommand({
@@ -40,9 +41,15 @@ export const ls: CliCommand = defineCommand({
     { text: 'in a script', line: 'if [ -z "$(holdfast ls -q migrate)" ]; then echo idle; fi' },
   ],
   async execute({ values: { url, quiet }, positional: prefix }) {
-    const { queues, jobs } = await withLockClient(url, async (locks) => {
+    const { queues, jobs, prefixHint } = await withLockClient(url, async (locks) => {
       const queues = await Array.fromAsync(locks.list(prefix))
-      return { queues, jobs: quiet ? [] : await listJobs(locks, prefix, queues) }
+      const jobs = quiet ? [] : await listJobs(locks, prefix, queues)
+      const isUnknown = prefix !== '' && !quiet && queues.length === 0 && jobs.length === 0
+      return {
+        queues,
+        jobs,
+        prefixHint: isUnknown ? await describePrefixedNames(locks, prefix) : undefined,
+      }
     })
     if (queues.length === 0 && jobs.length === 0) {
       checkNameIsNotToken(prefix)
@@ -53,7 +60,7 @@ export const ls: CliCommand = defineCommand({
         Number(hasOverdueHolder(b)) - Number(hasOverdueHolder(a)) || (a.name < b.name ? -1 : 1),
     )
     const emptyMessage = prefix
-      ? `no lock with the prefix "${stripControlChars(prefix)}" is held\n`
+      ? `no lock with the prefix "${stripControlChars(prefix)}" is held${prefixHint ? `. ${prefixHint}` : ''}\n`
       : 'nothing is held\n'
     const sections = [queues.length > 0 ? formatLockTable(queues) : emptyMessage]
     if (jobs.length > 0) sections.push(formatJobTable(jobs))

@@ -11,6 +11,7 @@ import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../op
 import { EXIT_CODE, ExitError, usageError } from '../exit.ts'
 import { formatLockDetails, formatParticipantOwner } from '../format-lock.ts'
 import { logInfo, printResult } from '../output.ts'
+import { describePrefixedNames, describeUnheldName } from '../prefixed-names.ts'
 import { TOKEN_OPTION, checkNameIsNotToken, readToken, tokenRejectedError } from '../token.ts'
 
 /** How long `--request` waits for the holder to release, unless `--wait` is set. */
@@ -83,6 +84,12 @@ export const release: CliCommand = defineCommand({
       if (queues.length === 0) {
         checkNameIsNotToken(name)
         warnIfDefaultBackend(url)
+        const prefixHint = await describePrefixedNames(locks, name)
+        if (prefixHint)
+          throw new ExitError(
+            EXIT_CODE.lockHeld,
+            `nothing was released: ${describeUnheldName(name, prefixHint)}`,
+          )
       }
       const target = { locks, name, kinds, queues }
       if (fencingToken === undefined) await releaseByRequest(target, wait ?? DEFAULT_WAIT_MS)

@@ -4,6 +4,7 @@ import type { CliCommand } from '../args.ts'
 import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { printResult } from '../output.ts'
+import { describePrefixedNames } from '../prefixed-names.ts'
 import { checkNameIsNotToken } from '../token.ts'
 
 export const reset: CliCommand = defineCommand({
@@ -16,14 +17,17 @@ export const reset: CliCommand = defineCommand({
   options: COMMON_OPTIONS,
   examples: [{ text: "repeat today's report", line: 'holdfast reset report' }],
   async execute({ values: { url }, positional: name }) {
-    const isReset = await withLockClient(url, (locks) => locks.resetJob(name))
+    const { isReset, prefixHint } = await withLockClient(url, async (locks) => {
+      const isReset = await locks.resetJob(name)
+      return { isReset, prefixHint: isReset ? undefined : await describePrefixedNames(locks, name) }
+    })
     if (!isReset) {
       checkNameIsNotToken(name)
       warnIfDefaultBackend(url)
     }
     const outcome = isReset
       ? 'is reset; the next call runs it'
-      : 'has no recorded success; nothing was changed'
+      : `has no recorded success; nothing was changed${prefixHint ? `. ${prefixHint}` : ''}`
     printResult(`${stripControlChars(name)} ${outcome}\n`, { name, reset: isReset })
     return { code: 0 }
   },

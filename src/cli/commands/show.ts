@@ -5,7 +5,8 @@ import { COMMON_OPTIONS, defineCommand } from '../args.ts'
 import { inspectQueuesByName, warnIfDefaultBackend, withLockClient } from '../open-client.ts'
 import { formatJobDetails, toJobJson } from '../format-job.ts'
 import { formatLockDetails } from '../format-lock.ts'
-import { printResult } from '../output.ts'
+import { logInfo, printResult } from '../output.ts'
+import { describePrefixedNames, describeUnheldName } from '../prefixed-names.ts'
 import { checkNameIsNotToken } from '../token.ts'
 
 export const show: CliCommand = defineCommand({
@@ -16,10 +17,19 @@ export const show: CliCommand = defineCommand({
   ],
   options: COMMON_OPTIONS,
   examples: [{ text: 'find what is blocking the deploy', line: 'holdfast show deploy/api' }],
-  async execute({ values: { url }, positional: name }) {
-    const [queues, job] = await withLockClient(url, (locks) =>
-      Promise.all([inspectQueuesByName(locks, name), locks.inspectJob(name)]),
-    )
+  async execute({ values: { url, json }, positional: name }) {
+    const { queues, job, prefixHint } = await withLockClient(url, async (locks) => {
+      const [queues, job] = await Promise.all([
+        inspectQueuesByName(locks, name),
+        locks.inspectJob(name),
+      ])
+      const isUnknown = queues.length === 0 && !job
+      return {
+        queues,
+        job,
+        prefixHint: isUnknown ? await describePrefixedNames(locks, name) : undefined,
+      }
+    })
     if (queues.length === 0 && !job) {
       checkNameIsNotToken(name)
       warnIfDefaultBackend(url)
@@ -29,7 +39,8 @@ export const show: CliCommand = defineCommand({
       return `${stripControlChars(name)}: ${queue.kind}${capacity}\n${formatLockDetails(queue)}`
     })
     if (job) sections.push(`${stripControlChars(name)}: job\n${formatJobDetails(job)}`)
-    const text = sections.join('\n') || `${stripControlChars(name)} is free\n`
+    const text = sections.join('\n') || `${describeUnheldName(name, prefixHint)}\n`
+    if (prefixHint && json) logInfo(describeUnheldName(name, prefixHint))
     printResult(text, job ? [...queues, toJobJson(job)] : queues)
     return { code: 0 }
   },

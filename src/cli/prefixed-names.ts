@@ -1,0 +1,45 @@
+/**
+ * Finds the full name of a lock. An application's errors and logs omit the `prefix` of its client,
+ * but the CLI sees whole names, so an operator who copies a name from there would not find the lock.
+ */
+import type { Locks } from '../locks.ts'
+import { realRuntime } from '../runtime/runtime.ts'
+import { quoteForShell, stripControlChars } from '../util/format.ts'
+
+const MAX_MATCHES = 5
+/** Limits the scan of a server with very many locks. */
+const SEARCH_LIMIT_MS = 2000
+
+/**
+ * Checks whether a name that has no lock and no job could be in use under a prefix.
+ *
+ * @returns A sentence for the operator, or `undefined` if no name ends with this one.
+ */
+export async function describePrefixedNames(
+  locks: Locks,
+  name: string,
+): Promise<string | undefined> {
+  const deadline = realRuntime.monotonicMs() + SEARCH_LIMIT_MS
+  const matches = new Set<string>()
+  const search = async (listing: AsyncIterable<{ readonly name: string }>): Promise<boolean> => {
+    for await (const { name: fullName } of listing) {
+      if (fullName !== name && fullName.endsWith(name)) matches.add(fullName)
+      if (matches.size >= MAX_MATCHES || realRuntime.monotonicMs() > deadline) return false
+    }
+    return true
+  }
+  // A user may lack the permission to list, which only makes the search incomplete.
+  const isComplete = await (async () =>
+    (await search(locks.list())) && search(locks.listJobs()))().catch(() => false)
+  const advice = 'If the application sets a prefix, pass the full name'
+  if (matches.size === 0) return isComplete ? undefined : advice
+  const fullNames = [...matches].sort().map((each) => quoteForShell(stripControlChars(each)))
+  return `${advice}: ${fullNames.join(' or ')}`
+}
+
+/** Describes a name that has no holder. It is called free only if no prefixed name is in use. */
+export function describeUnheldName(name: string, prefixHint: string | undefined): string {
+  return prefixHint === undefined
+    ? `${stripControlChars(name)} is free`
+    : `no lock has the exact name ${stripControlChars(name)}. ${prefixHint}`
+}

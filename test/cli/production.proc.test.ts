@@ -1,0 +1,79 @@
+/** The CLI beside a stalled log reader, nested wrappers, and applications with a prefix. */
+import { execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { constants, openSync, closeSync, createReadStream, writeSync } from 'node:fs'
+import { join } from 'node:path'
+import { text } from 'node:stream/consumers'
+import { expect, onTestFinished, test } from 'vitest'
+import { SignalProbe } from '../../src/cli/supervisor/signal-probe.ts'
+import { connect } from '../../src/index.ts'
+import { forTest } from '../helpers/for-test.ts'
+import { temporaryDirectory } from '../helpers/workers.ts'
+import { BIN, CliSandbox, until } from './helpers/holdfast.ts'
+
+test('a full stderr costs no lease, and its messages arrive when the reader resumes', async () => {
+  const place = new CliSandbox()
+  const fifo = join(temporaryDirectory(), 'log')
+  execFileSync('mkfifo', [fifo])
+  const filler = openSync(fifo, constants.O_RDWR | constants.O_NONBLOCK)
+  expect(() => {
+    for (;;) writeSync(filler, '\n'.repeat(4096))
+  }).toThrow('EAGAIN')
+  const stderr = openSync(fifo, 'w')
+  const args = [BIN, 'run', 'x', '--url', place.url, '--ttl', '3', '--json', '--', 'cat']
+  const child = spawn(process.execPath, args, { stdio: ['pipe', 'pipe', stderr] })
+  onTestFinished(() => void child.kill('SIGKILL'))
+  closeSync(stderr)
+  child.stdin!.write('started')
+  await once(child.stdout!, 'data')
+  const locks = forTest(connect(place.url))
+  const getHeldMs = async (): Promise<number> => (await locks.inspect('x'))!.holders[0]!.heldMs!
+  await until(async () => (await getHeldMs()) > 4000, 'more than one TTL')
+
+  const log = createReadStream('', { fd: openSync(fifo, 'r') })
+  closeSync(filler)
+  child.stdin!.end()
+  const [output, [code]] = await Promise.all([text(log), once(child, 'exit')])
+  expect(code).toBe(0)
+  const types = output
+    .trim()
+    .split('\n')
+    .map((line) => (JSON.parse(line) as { type: string }).type)
+  // A busy machine can add notes.
+  expect([...new Set(types)].filter((type) => type !== 'note')).toEqual([
+    'lock.acquired',
+    'lock.renewed',
+    'lock.released',
+  ])
+})
+
+test('a probe that survives a signal says so before its timeout', async () => {
+  let pollCount = 0
+  const wasBroadcast = await new SignalProbe().consumeBroadcast('SIGTERM', () => ++pollCount < 0)
+  expect(wasBroadcast).toBe(false)
+  // Without the probe's reply, it polls about a hundred times.
+  expect(pollCount).toBeLessThan(50)
+})
+
+test('a name from an error of a client with a prefix is not called free', async () => {
+  const place = new CliSandbox()
+  const locks = forTest(connect(place.url, { prefix: 'shop:' }))
+  const lease = await locks.acquire('order:42')
+  await locks.job('report', { every: '1mo' }, () => {}).run()
+  const run = (...args: string[]) => place.start([...args, '--url', place.url]).ended
+  const commands = [
+    ['show', 'order:42'],
+    ['show', 'order:42', '--json'],
+    ['ls', 'order:42'],
+    ['release', 'order:42', '--request'],
+    ['release', 'order:42', '--force', '--fencing-token', String(lease.fencingToken)],
+  ]
+  for (const args of commands) {
+    const { code, stdout, stderr } = await run(...args)
+    expect(stdout + stderr).toContain('pass the full name: shop:order:42')
+    expect(stdout + stderr).not.toContain('free')
+    expect(code).toBe(args[0] === 'release' ? 75 : 0)
+  }
+  expect((await run('reset', 'report')).stdout).toContain('pass the full name: shop:report')
+  expect((await run('show', 'order:43')).stdout).toBe('order:43 is free\n')
+})
