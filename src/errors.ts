@@ -54,6 +54,14 @@ export class LockHeldError extends HoldfastError {
   }
 }
 
+/** Sentences for the message of a {@link WaitTimeoutError}. */
+export interface WaitTimeoutAdvice {
+  /** Says when the holder's lease expires. */
+  readonly expiryHint?: string | undefined
+  /** Explains that the caller waits for itself. Replaces the advice to try again. */
+  readonly selfDeadlock?: string | undefined
+}
+
 /** The lock was not granted within `wait`. It is safe to retry. */
 export class WaitTimeoutError extends HoldfastError {
   override readonly name = 'WaitTimeoutError'
@@ -65,24 +73,29 @@ export class WaitTimeoutError extends HoldfastError {
   readonly ahead: number | undefined
   /** A description of the holder, if known. */
   readonly holder: string | undefined
+  /** Whether the code around the call holds the lock, in which case a retry fails too. */
+  readonly isSelfDeadlock: boolean
 
   constructor(
     lockName: string,
     waitedMs: number,
     ahead?: number,
     holder?: string,
-    expiryHint?: string,
+    { expiryHint, selfDeadlock }: WaitTimeoutAdvice = {},
   ) {
-    const expiry = expiryHint === undefined ? '' : ` ${expiryHint}`
+    const advice =
+      selfDeadlock ??
+      `${expiryHint === undefined ? '' : `${expiryHint} `}Try again, or set a longer wait.`
     const position = ahead === undefined ? '' : ` with ${ahead} ahead`
     const held = holder === undefined ? '' : `, and is held by ${holder}`
     super(
       'WAIT_TIMEOUT',
       lockName,
-      `"${lockName}" was not granted within ${formatDuration(waitedMs)}${position}${held}.${expiry} Try again, or set a longer wait.`,
+      `"${lockName}" was not granted within ${formatDuration(waitedMs)}${position}${held}. ${advice}`,
     )
     this.waitedMs = waitedMs
     this.ahead = ahead
+    this.isSelfDeadlock = selfDeadlock !== undefined
     this.holder = holder
   }
 }
@@ -132,21 +145,46 @@ export class LeaseLostError extends HoldfastError {
   readonly reason: LossReason
   /** The fencing token of the lost lease. */
   readonly fencingToken: bigint
+  /**
+   * Whether the function of `run` had returned. Its side effects have then happened, such as a
+   * committed transaction, so do not report a failure or retry without checking them.
+   */
+  readonly hasResult: boolean
+  /** The value that the function returned. It is not enumerable, so that loggers omit it. */
+  declare readonly result: unknown
+  readonly #detail: string
 
   constructor(
     lockName: string,
     reason: LossReason,
     fencingToken: bigint,
     detail: string,
-    options?: { cause?: unknown },
+    options?: { cause?: unknown; result?: unknown },
   ) {
+    const hasResult = options !== undefined && 'result' in options
+    const outcome = hasResult ? ' The function had returned, and its value is in error.result.' : ''
     const advice =
       reason === 'released'
         ? 'Acquire it again.'
         : `Writes made after the loss may have overlapped with another holder. This lease's fencing token was ${fencingToken}.`
-    super('LEASE_LOST', lockName, `the lease on "${lockName}" ${detail} ${advice}`, options)
+    super(
+      'LEASE_LOST',
+      lockName,
+      `the lease on "${lockName}" ${detail}${outcome} ${advice}`,
+      options,
+    )
     this.reason = reason
     this.fencingToken = fencingToken
+    this.hasResult = hasResult
+    this.#detail = detail
+    Object.defineProperty(this, 'result', { value: options?.result })
+  }
+
+  /** Returns a copy of this error for a function that returned `result` despite the loss. */
+  withResult(result: unknown): LeaseLostError {
+    const { lockName = '', reason, fencingToken, cause } = this
+    const options = cause === undefined ? { result } : { cause, result }
+    return new LeaseLostError(lockName, reason, fencingToken, this.#detail, options)
   }
 }
 

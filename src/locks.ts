@@ -223,7 +223,7 @@ export class Locks implements AsyncDisposable {
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
    * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder.
+   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -247,7 +247,7 @@ export class Locks implements AsyncDisposable {
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
    * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder.
+   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -279,7 +279,7 @@ export class Locks implements AsyncDisposable {
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
    * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder.
+   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -306,7 +306,7 @@ export class Locks implements AsyncDisposable {
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
    * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder.
+   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.

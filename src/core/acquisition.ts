@@ -445,15 +445,12 @@ export class Acquisition implements Waiter, Closable {
     const holder = snapshot?.holders.find(({ fencingToken }) => fencingToken !== this.fencingToken)
     const owner = decodeOwnerInfo(holder?.metadata)
     const expiresInMs = holder && !holder.retained ? snapshotAt + holder.remainingMs - this.#now : 0
-    return new WaitTimeoutError(
-      this.options.name,
-      this.waitedMs,
-      this.ahead,
-      formatOwner(owner),
-      expiresInMs > 0
-        ? formatExpiryHint(owner, formatDuration(expiresInMs), this.#deps.backend.isLocal)
-        : undefined,
-    )
+    return new WaitTimeoutError(this.options.name, this.waitedMs, this.ahead, formatOwner(owner), {
+      expiryHint:
+        expiresInMs > 0
+          ? formatExpiryHint(owner, formatDuration(expiresInMs), this.#deps.backend.isLocal)
+          : undefined,
+    })
   }
 
   #createOutageError(outage: Outage): Error {

@@ -58,12 +58,8 @@ export async function findDeadlock(
   )
   const isHeldByCaller = blockedHolders.some(({ holderKind }) => holderKind === 'caller')
   if (isHeldByCaller) {
-    const advice =
-      kind === 'semaphore'
-        ? 'Acquire all permits at once.'
-        : 'Acquire the lock only once: pass the lease to the inner function, or find it there with locks.current().'
-    const message = `"${name}" is held by the code that encloses this call. If that code awaits the result, it deadlocks. ${advice}`
-    return { code: 'SELF_DEADLOCK', message }
+    const ownLeases = held.filter((lease) => lease.heldLock.ref.name === request.queueName)
+    return { code: 'SELF_DEADLOCK', message: describeSelfDeadlock(request, ownLeases) }
   }
   const ancestor = holders.find(isHeldByAncestorProcess)
   if (ancestor) {
@@ -84,6 +80,25 @@ export async function findDeadlock(
     code: 'DEADLOCK',
     message: `${message} Acquire the locks in the same order everywhere, or all in one call.`,
   }
+}
+
+/**
+ * Explains why a caller waits for its enclosing code, and what to do instead.
+ *
+ * @param ownLeases - The leases of the enclosing code on the requested lock.
+ */
+export function describeSelfDeadlock(
+  { name, mode }: ResolvedOptions,
+  ownLeases: readonly LeaseHandle[],
+): string {
+  const isUpgrade = mode === 'exclusive' && ownLeases.some((lease) => lease.mode === 'shared')
+  let advice =
+    'Locks are not reentrant. Acquire the lock only once: pass the lease to the inner function, or find it there with locks.current().'
+  if (isUpgrade)
+    advice =
+      'A read lock cannot be upgraded. Acquire the write lock from the start, or release the read lock first and read again.'
+  if (mode === 'semaphore') advice = 'Acquire all permits in one call, with the option permits.'
+  return `"${name}" is held by the code that encloses this call, which is a self-deadlock if that code awaits the result. ${advice}`
 }
 
 /** Whether the holder of a lock is the caller's enclosing code, or an ancestor of this process. */

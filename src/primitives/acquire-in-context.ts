@@ -3,6 +3,8 @@
  * enclosing lease on the same lock was lost. If that lease is still held, the wait is reported as a
  * possible self-deadlock.
  */
+import { WaitTimeoutError } from '../errors.ts'
+import { describeSelfDeadlock } from '../observability/deadlock-detector.ts'
 import type { LockFrame } from './lock-context.ts'
 import { getEnclosingLocks } from './lock-context.ts'
 import { acquireTracingChannel } from '../core/events.ts'
@@ -55,7 +57,13 @@ function acquireAsCaller(
           metadata,
           hasProgress: acquired.length > 0,
         }
-  return acquireTracingChannel.tracePromise(() => client.acquire(request, caller), {
+  const acquire = (): Promise<LeaseHandle> =>
+    enclosingLeases.length === 0
+      ? client.acquire(request, caller)
+      : client.acquire(request, caller).catch((error: unknown) => {
+          throw explainTimeout(error, request, enclosingLeases)
+        })
+  return acquireTracingChannel.tracePromise(acquire, {
     lockName: name,
     kind,
   })
@@ -125,4 +133,27 @@ function createOwnerMetadata(
     ...(maxHoldMs < Infinity && { maxHoldMs }),
     ...(isDetached && { detached: true }),
   }
+}
+
+/** Names a self-deadlock in a timeout error, because a short `wait` ends before the warning. */
+function explainTimeout(
+  error: unknown,
+  request: ResolvedOptions,
+  enclosingLeases: readonly InternalLease[],
+): unknown {
+  if (!(error instanceof WaitTimeoutError)) return error
+  const ownLeases = enclosingLeases
+    .flatMap(({ parts }) => parts)
+    .filter(({ heldLock }) => heldLock.isActive && heldLock.ref.name === request.queueName)
+  const ownWeight = ownLeases.reduce((sum, { weight }) => sum + weight, 0)
+  // A second read lock only waits behind a writer, which waits for the first. But permits that fit
+  // beside the caller's own can come from other holders.
+  const needsOwnPermits =
+    request.mode !== 'semaphore' || ownWeight + request.weight > request.capacity
+  const isQueued = error.ahead !== undefined
+  if (ownLeases.length === 0 || !needsOwnPermits || (request.mode === 'shared' && !isQueued))
+    return error
+  return new WaitTimeoutError(request.name, error.waitedMs, error.ahead, error.holder, {
+    selfDeadlock: describeSelfDeadlock(request, ownLeases),
+  })
 }

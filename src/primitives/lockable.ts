@@ -28,7 +28,7 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
    * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder.
+   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -45,7 +45,7 @@ export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends B
    * @param fn - The critical section. It should stop when `lease.signal` aborts.
    * @returns The value returned by `fn`.
    * @throws `LeaseLostError` if the lease was lost, even if `fn` succeeded. The work may have
-   *   overlapped with another holder.
+   *   overlapped with another holder. If `fn` returned, the error has its value as `result`.
    * @throws Any error thrown by `fn`. If the lease was also lost, the error has a `leaseLost`
    *   property.
    * @throws Any error of `acquire`, in which case `fn` has not been called.
@@ -178,7 +178,7 @@ export async function runAndRelease<L extends InternalLease, T>(
   // Release before checking for a lost lease, because the server's reply to the release may be the
   // first sign of the loss.
   await releaseAndEndRun()
-  if (lease.loss) throw lease.loss
+  if (lease.loss) throw lease.loss.withResult(value)
   return value
 }
 

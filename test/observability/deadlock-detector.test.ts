@@ -1,6 +1,6 @@
 /** Callers that wait for each other get a warning that names the locks. */
 import { expect, test } from 'vitest'
-import type { Semaphore } from '../../src/index.ts'
+import type { Locks, Semaphore } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
 import { warnings, world } from '../core/helpers.ts'
 
@@ -81,4 +81,52 @@ test('who waits for a permit is warned when all holders wait for it, because ano
       warned.some((each) => each.includes('"gpu" is held by a client that is waiting for "a"')),
     ).toBe(permits === 1)
   }
+})
+
+const getSemaphore = (locks: Locks): Semaphore => locks.semaphore('a', 3)
+const nestedCalls: [string, (locks: Locks, wait: number) => Promise<unknown>, RegExp][] = [
+  [
+    'a nested run',
+    (locks, wait) => locks.run('a', () => locks.run('a', { wait }, () => {})),
+    /self-deadlock.* not reentrant/,
+  ],
+  [
+    'an upgrade of a read lock',
+    (locks, wait) =>
+      locks
+        .readWriteLock('a')
+        .readLock()
+        .run(() => locks.acquire('a', { wait })),
+    /self-deadlock.* read lock cannot be upgraded/,
+  ],
+  [
+    'a request for more permits than are left',
+    (locks, wait) =>
+      getSemaphore(locks).run({ permits: 2 }, () =>
+        getSemaphore(locks).acquire({ permits: 2, wait }),
+      ),
+    /self-deadlock.* all permits in one call/,
+  ],
+]
+
+test.for(nestedCalls)(
+  '%s gets fitting advice, however short its wait',
+  async ([, call, advice]) => {
+    const warned = warnings()
+    const { time, locks } = world()
+    await expect(time.runUntilSettled(call(locks, 100))).rejects.toMatchObject({
+      code: 'WAIT_TIMEOUT',
+      isSelfDeadlock: true,
+      message: expect.stringMatching(advice),
+    })
+    await expect(time.runUntilSettled(call(locks, 10_000))).rejects.not.toThrow('Try again')
+    expect(warned).toEqual([expect.stringMatching(advice)])
+  },
+)
+
+test('a timeout is no self-deadlock if other holders have the missing permits', async () => {
+  const { time, locks, other } = world()
+  await getSemaphore(other.locks).acquire({ permits: 2 })
+  const nested = getSemaphore(locks).run(() => getSemaphore(locks).acquire({ wait: 100 }))
+  await expect(time.runUntilSettled(nested)).rejects.toMatchObject({ isSelfDeadlock: false })
 })

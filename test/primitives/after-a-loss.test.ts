@@ -1,4 +1,5 @@
 /** Work that goes on after its lease was lost must hear of that, however it asks. */
+import { inspect } from 'node:util'
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
@@ -126,4 +127,27 @@ test('a listener runs as the request that it belongs to, whoever causes the even
   const closing = user.run('carol', () => locks.close())
   await time.runUntilSettled(Promise.all([asBob, closing]))
   expect(heard).toEqual(['asked: bob', 'closed: bob'])
+})
+
+test.for([['a'], ['a', 'b']])(
+  'the loss of %j carries the result of the function',
+  async (names) => {
+    const { time, locks, other } = world()
+    const order = { card: 'secret' }
+    const run = locks.run(names, async ({ fencingTokens }) => {
+      await other.locks.forceRelease('a', fencingTokens.get('a')!)
+      return order
+    })
+    const error = await time.runUntilSettled(run).catch((thrown: unknown) => thrown)
+    expect(error).toMatchObject({ code: 'LEASE_LOST', lockName: 'a', hasResult: true })
+    expect(error).toHaveProperty('message', expect.stringContaining('The function had returned'))
+    expect(error).toHaveProperty('result', order)
+    expect(JSON.stringify(error) + inspect(error)).not.toContain('secret')
+  },
+)
+
+test('the loss has no result if the function did not return', async () => {
+  const { time, locks } = world()
+  const run = locks.run('a', { maxHold: '1s' }, () => new Promise(() => {}))
+  await expect(time.runUntilSettled(run)).rejects.toMatchObject({ hasResult: false })
 })
