@@ -1,10 +1,11 @@
 /** The documents tell people how to run a database with locks: backups, copies, new databases, and servers that cannot lock. */
-import { execFile } from 'node:child_process'
+import { execFile, execFileSync } from 'node:child_process'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { schema } from '../../../src/backends/postgres/index.ts'
+import { sqlGuard } from '../../../src/fencing/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { CliProcess } from '../../cli/helpers/holdfast.ts'
 import { sectionOf, textOf } from '../../docs/pages.ts'
@@ -35,7 +36,7 @@ async function run(url: string, text: string): Promise<readonly object[]> {
 }
 
 /** Starts a program of PostgreSQL. */
-function tool(name: string, ...words: string[]): Promise<unknown> {
+function tool(name: string, ...words: string[]): Promise<{ stdout: string }> {
   return promisify(execFile)(join(dirname(POSTGRES.program!), name), words)
 }
 
@@ -57,6 +58,34 @@ describe.skipIf(isMissing)('postgres', () => {
     await expect(tool('pg_dump', ...dump)).rejects.toThrow('permission denied')
     const [option] = /--exclude-schema=holdfast/.exec(sectionOf(PAGE, 'Backups'))!
     await tool('pg_dump', option, ...dump)
+  })
+
+  test('a database that is restored as the page says still rejects a stale holder', async () => {
+    const guard = sqlGuard('postgres')
+    const [from, to] = [address('original'), address('restored')]
+    const check = async (url: string, fencingToken: bigint): Promise<void> => {
+      const pool = forTest(new pg.Pool({ connectionString: url }))
+      await guard.check(
+        { name: 'a', fencingToken },
+        async (text, params) => (await pool.query<object>(text, params)).rows,
+      )
+    }
+    for (const name of ['original', 'restored'])
+      await run(address('postgres'), `CREATE DATABASE ${name}`)
+    await run(from, `CREATE TABLE orders (); ${guard.schema}`)
+    await lockAt(from)
+    await check(from, 2n)
+    const commands = [...sectionOf(PAGE, 'Backups').matchAll(/`pg_dump ([^`]+)`/g)]
+    for (const [, options] of commands) {
+      const { stdout } = await tool('pg_dump', ...options!.split(' '), from)
+      execFileSync(join(dirname(POSTGRES.program!), 'psql'), ['--set=ON_ERROR_STOP=1', to], {
+        input: stdout,
+      })
+      await run(to, guard.schema)
+    }
+    expect(await run(to, 'SELECT FROM orders')).toEqual([])
+    await expect(check(to, 1n)).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
+    expect(await lockAt(to)).toBe('ran')
   })
 
   test('a copy of all tables goes on when it has the schema', async () => {
