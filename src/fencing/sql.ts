@@ -7,6 +7,8 @@
  * token was accepted. The row stays locked until the transaction ends, so no other holder can pass
  * the check before the commit. On PostgreSQL, the statement also limits how long the transaction
  * may be idle: see `idle-timeout.ts`.
+ *
+ * The guard never reads `checked_at`. It lets an operator delete the rows of unused names.
  */
 import { ArgumentTypeError, StaleFencingTokenError } from '../errors.ts'
 import { checkFunction } from '../util/validate.ts'
@@ -78,14 +80,18 @@ interface DialectSyntax {
   readonly placeholder: (index: number) => string
   /** The column type of the lock name. */
   readonly nameColumnType: string
+  /** The column type of `checked_at`. */
+  readonly timeColumnType: string
+  /** The expression for the server's time, independent of the session's time zone. */
+  readonly currentTime: string
   /**
    * Whether names are sent hex-encoded, which is independent of the connection's charset. Otherwise
    * `José` would be two rows for a latin1 and a utf8mb4 connection, and a stale holder on one of
    * them would not be rejected.
    */
   readonly isNameHexEncoded: boolean
-  /** Returns the upsert clause that sets the columns of an existing row to these expressions. */
-  readonly formatUpsertClause: (x: string, s: string) => string
+  /** Returns the upsert clause that applies these assignments to an existing row. */
+  readonly formatUpsertClause: (assignments: string) => string
   /** Returns the expression for the value that the INSERT proposed for a column. */
   readonly formatInsertedValue: (column: 'x' | 's') => string
   /** Whether the INSERT returns the row. Otherwise a second statement reads it. */
@@ -102,8 +108,8 @@ const POSTGRES_SQLITE_SYNTAX = {
   ...DEFAULT_TABLE_SYNTAX,
   nameColumnType: 'TEXT',
   isNameHexEncoded: false,
-  formatUpsertClause: (x: string, s: string) =>
-    `ON CONFLICT (name) DO UPDATE SET x = ${x}, s = ${s} RETURNING x, s`,
+  formatUpsertClause: (assignments: string) =>
+    `ON CONFLICT (name) DO UPDATE SET ${assignments} RETURNING x, s`,
   formatInsertedValue: (column: 'x' | 's') => `excluded.${column}`,
   hasReturning: true,
 }
@@ -125,16 +131,26 @@ const DIALECTS: Readonly<Record<SqlDialect, DialectSyntax>> = {
   END IF;
 END $$`,
     placeholder: (index) => `$${index}`,
+    timeColumnType: 'TIMESTAMPTZ',
+    currentTime: 'statement_timestamp()',
   },
-  sqlite: { ...POSTGRES_SQLITE_SYNTAX, placeholder: () => '?' },
+  sqlite: {
+    ...POSTGRES_SQLITE_SYNTAX,
+    placeholder: () => '?',
+    timeColumnType: 'TEXT',
+    currentTime: 'CURRENT_TIMESTAMP',
+  },
   mysql: {
     ...DEFAULT_TABLE_SYNTAX,
     placeholder: () => '?',
     // `VARBINARY` compares lock names byte by byte. With a text type, many collations would treat
     // `a` and `A` as the same lock.
     nameColumnType: 'VARBINARY(512)',
+    // `TIMESTAMP` ends in 2038.
+    timeColumnType: 'DATETIME',
+    currentTime: 'UTC_TIMESTAMP()',
     isNameHexEncoded: true,
-    formatUpsertClause: (x, s) => `ON DUPLICATE KEY UPDATE x = ${x}, s = ${s}`,
+    formatUpsertClause: (assignments) => `ON DUPLICATE KEY UPDATE ${assignments}`,
     formatInsertedValue: (column) => `VALUES(${column})`,
     hasReturning: false,
   },
@@ -171,6 +187,8 @@ export class SqlGuard {
       table,
       formatCreateTable,
       nameColumnType,
+      timeColumnType,
+      currentTime,
       isNameHexEncoded,
       placeholder,
       formatUpsertClause,
@@ -186,13 +204,15 @@ export class SqlGuard {
     const s = `CASE WHEN ${table}.s < ${formatInsertedValue('s')} THEN ${formatInsertedValue('s')} ELSE ${table}.s END`
     const name = isNameHexEncoded ? `UNHEX(${placeholder(1)})` : placeholder(1)
     this.schema = formatCreateTable(
-      `(name ${nameColumnType} PRIMARY KEY, x BIGINT NOT NULL, s BIGINT NOT NULL)`,
+      `(name ${nameColumnType} PRIMARY KEY, x BIGINT NOT NULL, s BIGINT NOT NULL, ` +
+        `checked_at ${timeColumnType} NOT NULL)`,
     )
+    const upsertClause = formatUpsertClause(`x = ${x}, s = ${s}, checked_at = ${currentTime}`)
     const idleTimeoutColumn =
       this.#idleTimeoutMs === Infinity ? '' : `, ${formatIdleTimeoutColumn(placeholder(4))}`
     this.#upsertSql =
-      `INSERT INTO ${table} (name, x, s) VALUES (${name}, ${placeholder(2)}, ` +
-      `${placeholder(3)}) ${formatUpsertClause(x, s)}${idleTimeoutColumn}`
+      `INSERT INTO ${table} (name, x, s, checked_at) VALUES (${name}, ${placeholder(2)}, ` +
+      `${placeholder(3)}, ${currentTime}) ${upsertClause}${idleTimeoutColumn}`
     // `FOR UPDATE` reads the current tokens. A plain SELECT could return older ones from the
     // transaction's snapshot, and let a stale holder pass.
     this.#selectSql = hasReturning

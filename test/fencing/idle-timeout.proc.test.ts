@@ -45,7 +45,7 @@ test('PGlite gets no timeout, because it would hang when the timeout elapses', a
     await guard.check(holder, async (text, params) => (await tx.query<object>(text, params)).rows)
     expect((await tx.query(`SHOW ${SETTING}`)).rows).toEqual([{ [SETTING]: '0' }])
   })
-}, 120_000)
+})
 
 describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
   let server: DatabaseServer

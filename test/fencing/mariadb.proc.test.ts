@@ -8,6 +8,7 @@ import { sqlGuard } from '../../src/fencing/index.ts'
 import { DatabaseServer, MARIADB } from '../helpers/database.ts'
 import type { Cell, Found } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
+import { testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('mysql')
 
@@ -109,6 +110,10 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
       latestToken: 2n ** 53n - 1n,
     })
   })
+
+  testPruning('mysql', (sql, params) =>
+    transaction((connection) => through(connection)(sql, params)),
+  )
 
   test('two connections with different charsets mean the same lock', async () => {
     const login = { host: '127.0.0.1', port: server.port, user: 'root', database: 'app' }

@@ -9,6 +9,7 @@ import { DatabaseServer, POSTGRES } from '../helpers/database.ts'
 import { forTest } from '../helpers/for-test.ts'
 import type { Cell, Found } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
+import { readPruneStatement, testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('postgres')
 
@@ -115,6 +116,24 @@ describe.skipIf(DatabaseServer.missing(POSTGRES))('PostgreSQL', () => {
         code: 'STALE_FENCING_TOKEN',
       },
     )
+  })
+
+  testPruning('postgres', (sql, params) => transaction((client) => through(client)(sql, params)))
+
+  test('pruning keeps an old row that an open transaction has checked', async () => {
+    await pool.query(`INSERT INTO holdfast.fencing_tokens VALUES ('revived', 1, 1, '2001-01-01')`)
+    let pruning: Promise<unknown> | undefined
+    await transaction(async (client) => {
+      await guard.check({ name: 'revived', fencingToken: 2n }, through(client))
+      pruning = pool.query(readPruneStatement('postgres'))
+      await expect
+        .poll(async () => (await pool.query(`SELECT 1 FROM pg_locks WHERE NOT granted`)).rowCount)
+        .toBe(1)
+    })
+    await pruning
+    await expect(
+      transaction((client) => guard.check({ name: 'revived', fencingToken: 1n }, through(client))),
+    ).rejects.toMatchObject({ code: 'STALE_FENCING_TOKEN' })
   })
 
   test('guards and locks share one schema, and programs that start at once create it together', async () => {

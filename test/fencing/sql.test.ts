@@ -4,11 +4,16 @@ import type { Holder } from '../../src/fencing/index.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
 import type { Cell } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
+import { testPruning } from './helpers/pruning.ts'
 
 const guard = sqlGuard('sqlite')
 
 describe('SQLite', () => {
   everyGuard(async (name) => inSqlite(new DatabaseSync(':memory:'), name))
+
+  const database = new DatabaseSync(':memory:')
+  database.exec(guard.schema)
+  testPruning('sqlite', async (sql, params) => database.prepare(sql).all(...params))
 })
 
 function inSqlite(database: DatabaseSync, name: string): Cell {

@@ -1,0 +1,33 @@
+/** Tests the statements of docs/guards.md that prune the table of fencing tokens. */
+import { expect, test } from 'vitest'
+import type { SqlDialect, SqlQuery, SqlRows } from '../../../src/fencing/index.ts'
+import { sqlGuard } from '../../../src/fencing/index.ts'
+import { sectionOf } from '../../docs/pages.ts'
+
+export function readPruneStatement(dialect: SqlDialect): string {
+  const section = sectionOf('docs/guards.md', 'Pruning the table of fencing tokens')
+  return new RegExp(`^\\| \`${dialect}\` \\| \`(.+)\` \\|$`, 'm').exec(section)![1]!
+}
+
+/** @param query - Runs one statement, and commits it. */
+export function testPruning(dialect: SqlDialect, query: SqlQuery<Promise<SqlRows>>): void {
+  test('pruning deletes only the names that were not checked within the retention', async () => {
+    const guard = sqlGuard(dialect)
+    const statement = readPruneStatement(dialect)
+    const [, table] = /FROM (\S+)/.exec(statement)!
+    for (const name of ['unused', 'reused', 'read'])
+      await guard.check({ name, fencingToken: 2n }, query)
+    await query(`UPDATE ${table} SET checked_at = '2001-01-01 00:00:00'`, [])
+    // Neither check raises a stored token.
+    await guard.check({ name: 'reused', fencingToken: 2n }, query)
+    await guard.check({ name: 'read', fencingToken: 2n, mode: 'shared' }, query)
+    await guard.check({ name: 'new', fencingToken: 2n }, query)
+    await query(statement, [])
+    expect(await query(`SELECT s FROM ${table}`, [])).toHaveLength(3)
+    for (const name of ['reused', 'read', 'new'])
+      await expect(guard.check({ name, fencingToken: 1n }, query)).rejects.toMatchObject({
+        code: 'STALE_FENCING_TOKEN',
+      })
+    await guard.check({ name: 'unused', fencingToken: 3n }, query)
+  })
+}
