@@ -5,6 +5,7 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vit
 import type { Holder } from '../../src/fencing/index.ts'
 import type { SqlRows } from '../../src/fencing/sql.ts'
 import { sqlGuard } from '../../src/fencing/index.ts'
+import { sectionOf } from '../docs/pages.ts'
 import { DatabaseServer, MARIADB } from '../helpers/database.ts'
 import type { Cell, Found } from './helpers/cell.ts'
 import { everyGuard } from './helpers/cell.ts'
@@ -113,6 +114,26 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
 
   testPruning('mysql', (sql, params) =>
     transaction((connection) => through(connection)(sql, params)),
+  )
+
+  test.for(['MariaDB', 'MySQL'])(
+    'with the documented timeout for %s, an idle holder is rolled back and gets an error',
+    async (product, { skip }) => {
+      const [versions] = await pool.query<RowDataPacket[]>('SELECT version() AS version')
+      if (product === 'MariaDB' && !String(versions[0]!['version']).includes('MariaDB'))
+        return skip('MySQL does not have this setting')
+      const section = sectionOf('docs/guards.md', 'Idle timeout on MySQL and MariaDB')
+      const [, statement] = new RegExp(`^\\| ${product} \\| \`(.+?)\``, 'm').exec(section)!
+      const idle = await pool.getConnection()
+      onTestFinished(() => idle.destroy())
+      await idle.beginTransaction()
+      await guard.check({ name: product, fencingToken: 2n }, through(idle))
+      // Set last, so that the timeout cannot elapse before the check on a busy machine.
+      await idle.query(statement!.replace('30', '1'))
+      // The lower token passes only if the idle transaction was rolled back.
+      await transaction((next) => guard.check({ name: product, fencingToken: 1n }, through(next)))
+      await expect(idle.commit()).rejects.toBeInstanceOf(Error)
+    },
   )
 
   test('two connections with different charsets mean the same lock', async () => {
