@@ -165,6 +165,7 @@ describe('the documents', () => {
       'js',
       'mysql',
       'pgsql',
+      'prisma',
       'redis',
       'sh',
       'sql',

@@ -52,7 +52,8 @@ const hidden: Record<string, string> = {
   myBackend: MY_BACKEND,
 }
 
-const blocks = pages.flatMap(blocksOf)
+/** Prisma needs a generated client, so test/fencing/orms.proc.test.ts compiles and runs its snippet. */
+const blocks = pages.flatMap(blocksOf).filter(({ code }) => !code.includes(`from '@prisma/`))
 const inLanguage = (language: string): Block[] =>
   blocks.filter((block) => block.language === language)
 /** The program of the first steps, and the commands of its two terminals: one test runs all three. */

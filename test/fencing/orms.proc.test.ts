@@ -1,11 +1,13 @@
 /** The lines for ORMs in the documents, on a real PostgreSQL: `connect` with the database object, and a guard in a transaction. */
 import { execFileSync } from 'node:child_process'
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
+import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
-import { textOf } from '../docs/pages.ts'
+import { blocksOf, textOf } from '../docs/pages.ts'
 import { DatabaseServer, POSTGRES } from '../helpers/database.ts'
+import { forTest } from '../helpers/for-test.ts'
 
 interface Orm {
   /** The code that creates the database object, and the code that closes it. */
@@ -44,7 +46,7 @@ const ORMS: Readonly<Record<string, Orm>> = {
   },
   Prisma: {
     made: `const { PrismaPg } = await import('@prisma/adapter-pg')
-      const { PrismaClient } = await import('./generated/client.ts')
+      const { PrismaClient } = await import('./generated/client.js')
       const prisma = new PrismaClient({ adapter: new PrismaPg({ connectionString: url }) })`,
     ended: 'await prisma.$disconnect()',
   },
@@ -53,6 +55,15 @@ const ORMS: Readonly<Record<string, Orm>> = {
 /** Prisma has an install script, so only `npm run test:matrix loaders` installs it. */
 const LOADERS = resolve('tools/loaders')
 const hasPrisma = existsSync(join(LOADERS, 'node_modules/@prisma/client'))
+
+const BLOCKS = blocksOf('docs/guards.md')
+
+/** Returns the complete program for an ORM from docs/guards.md. */
+function findExample(name: string): string {
+  return BLOCKS.find(
+    ({ code }) => code.includes('fencedTransaction') && code.includes(name.toLowerCase()),
+  )!.code
+}
 
 const isMissing = DatabaseServer.missing(POSTGRES)
 let server: DatabaseServer
@@ -73,6 +84,10 @@ function run({ made, ended }: Orm, code: string, cwd: string = resolve('.')): st
     ${made}
     ${code}
     ${ended}`
+  return runProgram(program, cwd)
+}
+
+function runProgram(program: string, cwd: string): string {
   // Older versions of Node need the first word.
   const words = [
     '--experimental-strip-types',
@@ -81,21 +96,41 @@ function run({ made, ended }: Orm, code: string, cwd: string = resolve('.')): st
     '-e',
     program,
   ]
-  return execFileSync(process.execPath, words, { cwd, encoding: 'utf8' })
+  return execFileSync(process.execPath, words, {
+    cwd,
+    encoding: 'utf8',
+    stdio: 'pipe',
+    timeout: 120_000,
+  })
 }
 
 /** A new project in the folder of the loaders, with the client that Prisma generates. */
 function projectOfPrisma(): string {
   const folder = mkdtempSync(join(LOADERS, 'prisma-'))
   onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
-  const schema = `generator client {\n  provider = "prisma-client"\n  output = "./generated"\n  importFileExtension = "ts"\n}
-    datasource db {\n  provider = "postgresql"\n}`
+  const schema = BLOCKS.find(({ language }) => language === 'prisma')!.code
+  const compilerOptions = {
+    target: 'es2023',
+    module: 'nodenext',
+    strict: true,
+    skipLibCheck: true,
+    types: ['node'],
+    lib: ['es2023', 'esnext.disposable'],
+  }
+  writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions }))
+  writeFileSync(join(folder, 'example.ts'), findExample('Prisma'))
+  mkdirSync(join(folder, 'node_modules'))
+  symlinkSync(resolve('.'), join(folder, 'node_modules/holdfast'))
   writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
   writeFileSync(join(folder, 'schema.prisma'), schema)
   const command = join(LOADERS, 'node_modules/prisma/build/index.js')
   execFileSync(process.execPath, [command, 'generate', '--schema', 'schema.prisma'], {
     cwd: folder,
     stdio: 'ignore',
+  })
+  // Compiles the client, and type-checks the example.
+  execFileSync(process.execPath, [resolve('node_modules/typescript/bin/tsc'), '-p', folder], {
+    stdio: 'inherit',
   })
   return folder
 }
@@ -150,5 +185,54 @@ test.skipIf(isMissing).for(titled)(
     expect(run(orm, code, name === 'Prisma' ? projectOfPrisma() : undefined)).toBe(
       'STALE_FENCING_TOKEN\nmine\n',
     )
+  },
+)
+
+/**
+ * Code that waits until the server has closed the session of the open transaction. The additional
+ * round trip lets the client receive that while it has no statement in flight, which is when `pg`
+ * emits `error`.
+ */
+const AWAIT_IDLE_TIMEOUT = `{
+  const { Client } = await import('pg')
+  const observer = new Client(process.env.DATABASE_URL)
+  await observer.connect()
+  const isOpen = "SELECT pg_sleep(0.02) FROM pg_stat_activity WHERE state = 'idle in transaction'"
+  while ((await observer.query(isOpen)).rowCount > 0);
+  await observer.query('SELECT 1')
+  await observer.end()
+}`
+
+/** Returns the statement of an example that runs the critical section. */
+function findCriticalSection(example: string): string {
+  return /^await locks\.run\([\s\S]*?^\}?\)$/m.exec(example)![0]
+}
+
+test.skipIf(isMissing).for(['pg', 'Drizzle', 'Kysely', 'Prisma'])(
+  '%s: in the example, an idle transaction rejects and commits nothing, and the next one commits',
+  async (name, { skip }) => {
+    if (name === 'Prisma' && !hasPrisma)
+      return skip('Prisma is not installed: npm run test:matrix loaders brings it')
+    const url = `postgres://test@127.0.0.1:${server.port}/postgres`
+    const admin = forTest(new pg.Pool({ connectionString: url }))
+    await admin.query(`DROP TABLE IF EXISTS account;
+      CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL);
+      INSERT INTO account VALUES (7, 100)`)
+    const example =
+      name === 'pg'
+        ? BLOCKS.find(({ code }) => code.includes('postgresCondition(lease)'))!.code
+        : findExample(name)
+    const healthy = findCriticalSection(example)
+    // Stall after the write, with a short TTL. Renewals continue, so the holder stays healthy.
+    const stalled = healthy
+      .replace(`'account:7',`, `'account:7', { ttl: '2s' },`)
+      .replace(/^.*balance - 30.*$/m, (write) => `${write}\n;${AWAIT_IDLE_TIMEOUT}`)
+    const program = example
+      .replace(healthy, () => `${stalled}.catch(() => console.log('rejected'))\n${healthy}`)
+      .replace('postgres://localhost', url)
+      .replace('process.env.DATABASE_URL', `'${url}'`)
+    const cwd = name === 'Prisma' ? projectOfPrisma() : resolve('.')
+    expect(runProgram(program, cwd)).toBe('rejected\n')
+    expect((await admin.query('SELECT balance FROM account')).rows).toEqual([{ balance: 70 }])
   },
 )

@@ -28,6 +28,7 @@ export const PACKAGES: readonly string[] = [
   'fastify',
   'ioredis',
   'keyv',
+  'kysely',
   'mongodb',
   'mysql2',
   'node-cron',
