@@ -46,5 +46,5 @@ export function subscribe<K extends keyof EventPayloads>(
   const handleMessage = (event: unknown): void => listener(event as EventPayloads[K])
   const source = channel(eventName)
   source.subscribe(handleMessage)
-  return () => void source.unsubscribe(handleMessage)
+  return () => source.unsubscribe(handleMessage)
 }
