@@ -1,4 +1,5 @@
 /** Validates the options of `connect`, and creates a client for a backend. */
+import { debuglog } from 'node:util'
 import type { Backend } from './contract.ts'
 import type { Duration } from './util/duration.ts'
 import { parseDuration } from './util/duration.ts'
@@ -17,6 +18,8 @@ import { closeOnSignal } from './core/signal-handler.ts'
 import { Locks } from './locks.ts'
 import { ArgumentTypeError } from './errors.ts'
 import { describeValue } from './util/format.ts'
+import type { Logger } from './util/log.ts'
+import { Log } from './util/log.ts'
 import { runInBackground } from './runtime/async-context.ts'
 import type { Runtime } from './runtime/runtime.ts'
 import { realRuntime } from './runtime/runtime.ts'
@@ -76,6 +79,20 @@ export interface ConnectOptions {
    */
   readonly handleSignals?: boolean | undefined
   /**
+   * A logger such as pino, winston or `console`. It gets this client's warnings, which are then not
+   * process warnings, and at debug level its reconnects, retries and backoff. Owner tokens and
+   * passwords are never logged. `NODE_DEBUG=holdfast` prints the same messages to stderr.
+   *
+   * @defaultValue none: warnings are process warnings
+   * @example
+   * ```ts
+   * import { connect } from 'holdfast'
+   *
+   * const locks = connect('redis://localhost', { logger: console })
+   * ```
+   */
+  readonly logger?: Logger | undefined
+  /**
    * Replaces clocks, timers and randomness, for tests with `simulatedTime()`.
    *
    * @defaultValue the real clocks and timers
@@ -127,6 +144,7 @@ const CONNECT_OPTION_NAMES: ReadonlySet<string> = new Set([
   'label',
   'grace',
   'handleSignals',
+  'logger',
   'runtime',
   'replicas',
 ])
@@ -180,11 +198,17 @@ export function createLocks(
     slowAcquireIntervalMs,
   }
   const hooks = { watchSlowAcquire, watchReleaseRequests }
+  const log = createLog(options)
   // An application may create its client during the first request that needs one.
-  const client = runInBackground(() => createClient(backend, runtime, clientLimits, hooks))
+  const client = runInBackground(() => createClient(backend, runtime, clientLimits, hooks, log))
   if (handleSignals)
     client.shutdown.afterClose(runInBackground(() => closeOnSignal(client.shutdown)))
   return new Locks({ client, defaults }, isDefaultTarget)
+}
+
+/** Creates the log for a client or its backend. It has no state, so each can have its own. */
+export function createLog({ logger }: ConnectOptions): Log {
+  return new Log(logger, debuglog('holdfast'))
 }
 
 /**
@@ -207,12 +231,17 @@ export function isConnectOptions(value: unknown): value is ConnectOptions {
 
 export function checkConnectOptions(options: ConnectOptions): void {
   checkOptionNames(options, CONNECT_OPTION_NAMES)
-  const { prefix, label, runtime, handleSignals = false } = options
+  const { prefix, label, logger, runtime, handleSignals = false } = options
   if (prefix !== undefined && prefix !== '') checkName(prefix, 'prefix')
   checkOptionalString(label, 'label')
   if (typeof handleSignals !== 'boolean')
     throw new ArgumentTypeError(
       `handleSignals is ${describeValue(handleSignals)}; pass true or false`,
+    )
+  const isLogger = typeof logger?.warn === 'function' && typeof logger.debug === 'function'
+  if (logger !== undefined && !isLogger)
+    throw new ArgumentTypeError(
+      `logger is ${describeValue(logger)}; pass pino, winston, console, or an object with the methods warn and debug`,
     )
   if (runtime !== undefined && typeof (runtime as Partial<Runtime> | null)?.after !== 'function')
     throw new ArgumentTypeError(

@@ -77,3 +77,4 @@ export function connect(url: string, options: Omit<ConnectOptions, 'replicas'> =
   checkConnectOptions(options)
   return createLocks(createFileBackend(parseFileUrl(url.trim())), options)
 }
+export type { Logger } from './util/log.ts'

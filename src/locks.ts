@@ -3,7 +3,7 @@ import type { Diagnostic, QueueSnapshot } from './contract.ts'
 import { requestRelease } from './admin/request-release.ts'
 import { getEnclosingLocksOfClient } from './primitives/lock-context.ts'
 import type { Duration } from './util/duration.ts'
-import { warn } from './util/warnings.ts'
+import type { Log } from './util/log.ts'
 import { forceRelease, listForceReleases } from './admin/force-release.ts'
 import type { Health, HealthOptions } from './admin/health-checker.ts'
 import { HealthChecker } from './admin/health-checker.ts'
@@ -146,10 +146,10 @@ let hasWarnedOfLocalBackend = false
  * Warns once per process that the default backend covers only one host or container. Elections and
  * scheduled jobs usually span several hosts, each of which would elect its own leader.
  */
-function warnOfLocalBackend(): void {
+function warnOfLocalBackend(log: Log): void {
   if (hasWarnedOfLocalBackend) return
   hasWarnedOfLocalBackend = true
-  warn(
+  log.warn(
     'LOCAL_BACKEND',
     'no server is configured, so locks only cover this machine. To coordinate several machines, set HOLDFAST_URL=redis://host. ' +
       'To silence this warning, set HOLDFAST_URL=file:',
@@ -612,7 +612,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   election(name: string): Election {
-    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
+    if (this.#isImplicitLocalBackend) warnOfLocalBackend(this.#client.log)
     return createElection(this.#dependencies, name)
   }
 
@@ -647,7 +647,7 @@ export class Locks implements AsyncDisposable {
    * ```
    */
   elect(name: string, options?: AcquireOptions): AsyncIterableIterator<Lease> {
-    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
+    if (this.#isImplicitLocalBackend) warnOfLocalBackend(this.#client.log)
     return elect(this.#dependencies, name, options)
   }
 
@@ -682,7 +682,7 @@ export class Locks implements AsyncDisposable {
    */
   job<T>(name: string, options: JobOptions, fn: (context: JobContext) => T | Promise<T>): Job<T> {
     const job = createJob(this.#dependencies, name, options, fn)
-    if (this.#isImplicitLocalBackend) warnOfLocalBackend()
+    if (this.#isImplicitLocalBackend) warnOfLocalBackend(this.#client.log)
     return job
   }
 

@@ -7,6 +7,7 @@ import { memoryBackend } from '../../src/backends/memory/index.ts'
 import { createClient } from '../../src/core/client.ts'
 import { decodeOwnerInfo } from '../../src/core/owner-info.ts'
 import { Locks } from '../../src/locks.ts'
+import { Log } from '../../src/util/log.ts'
 import type { SimulatedRuntime } from '../../src/testing/simulated.ts'
 import { SimulatedTime } from '../../src/testing/simulated.ts'
 import type { TimelineBar } from '../../src/ui/api-types.ts'
@@ -201,7 +202,10 @@ export class Worker {
       label: undefined,
     }
     const hooks = { watchSlowAcquire: () => ({ cancel() {} }), watchReleaseRequests() {} }
-    const locks = new Locks({ client: createClient(network, runtime, options, hooks), defaults })
+    const locks = new Locks({
+      client: createClient(network, runtime, options, hooks, new Log()),
+      defaults,
+    })
     void this.#repeat(runtime, () => this.#writeUnder(locks))
     void this.#repeat(runtime, () => this.#writeUnderKey())
   }

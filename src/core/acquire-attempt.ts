@@ -203,7 +203,7 @@ export class AcquireAttempt implements Renewable {
   handleRenewError(error: unknown): void {
     if (!this.#isActive) return
     if (isPermanentError(error, true)) return this.#fail(error)
-    this.#deps.renewer.scheduleRetry(this.#renewal)
+    this.#deps.renewer.scheduleRetry(this.#renewal, error)
     this.#acquisition.recordFailure(error instanceof UnavailableError ? undefined : error)
   }
 

@@ -12,6 +12,7 @@ import { onAbort } from '../util/abort.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
+import type { Log } from '../util/log.ts'
 import { sampleBlockers } from './blocker-sampler.ts'
 import type { Call, Dispatcher } from './dispatcher.ts'
 import { emit } from './events.ts'
@@ -53,6 +54,7 @@ export interface Caller {
 
 export interface AcquisitionDeps {
   readonly timing: Timing
+  readonly log: Log
   readonly dispatcher: Dispatcher
   readonly localQueues: LocalQueues
   readonly shutdown: Shutdown
@@ -374,9 +376,10 @@ export class Acquisition implements Waiter, Closable {
    * server. Each caller thus has only one command pending, however long an outage lasts.
    */
   async backOff(cancelled: Promise<void>): Promise<void> {
-    const { timing } = this.#deps
+    const { log, timing } = this.#deps
     // A server whose memory is full confirms the cancellation at once, and rejects the next attempt.
     const backoffMs = withJitter(getBackoffMs(this.#retryCount++), timing.runtime.random())
+    log.retry(`the acquisition of "${this.options.queueName}"`, backoffMs, this.#outage?.cause)
     const isReady = Promise.all([cancelled, timing.sleep(backoffMs, undefined, false)])
     await this.#sleepUntil(this.#now + backoffMs + this.options.ttlMs, isReady)
   }

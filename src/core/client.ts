@@ -3,6 +3,7 @@ import type { Backend } from '../contract.ts'
 import type { Runtime } from '../runtime/runtime.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import { Timing } from '../runtime/timing.ts'
+import type { Log } from '../util/log.ts'
 import type { AcquireDeps } from './acquire.ts'
 import { acquire } from './acquire.ts'
 import type { Acquisition, Caller } from './acquisition.ts'
@@ -44,6 +45,7 @@ export interface Client {
   readonly backend: { readonly kind: string; readonly isLocal: boolean }
   readonly limits: ClientLimits
   readonly timing: Timing
+  readonly log: Log
   readonly dispatcher: Dispatcher
   readonly releaser: Releaser
   readonly localQueues: LocalQueues
@@ -57,14 +59,15 @@ export function createClient(
   runtime: Runtime,
   limits: ClientLimits,
   hooks: ClientHooks,
+  log: Log,
 ): Client {
   const { requestTimeoutMs, waiterTtlMs, claimTimeoutMs, graceMs } = limits
   const isBackendLocal = backend.isLocal ?? false
   const description = { kind: backend.kind, isLocal: isBackendLocal }
   const timing = new Timing(runtime, isBackendLocal)
-  const dispatcher = new Dispatcher(backend, timing, limits)
-  const releaser = new Releaser(dispatcher, timing)
-  const renewer = new LeaseRenewer(dispatcher, timing, requestTimeoutMs)
+  const dispatcher = new Dispatcher(backend, timing, log, limits)
+  const releaser = new Releaser(dispatcher, timing, log)
+  const renewer = new LeaseRenewer(dispatcher, timing, log, requestTimeoutMs)
   const dataLossMonitor = new DataLossMonitor(dispatcher, timing, () => renewer.resync())
   const localQueues = new LocalQueues(limits.maxWaitersPerName)
   const metadataEncoder = new MetadataEncoder(runtime)
@@ -72,7 +75,7 @@ export function createClient(
     if (event.type === 'resync') renewer.resync()
     else renewer.handleRequestChanged(event.name, event.fencingToken)
   })
-  const shutdown = new Shutdown(timing, releaser, {
+  const shutdown = new Shutdown(timing, releaser, log, {
     graceMs,
     isBackendLocal,
     async disconnect(isExiting) {
@@ -100,6 +103,7 @@ export function createClient(
     metadataEncoder,
     acquisition: {
       timing,
+      log,
       dispatcher,
       localQueues,
       shutdown,
@@ -124,6 +128,7 @@ export function createClient(
     backend: description,
     limits,
     timing,
+    log,
     dispatcher,
     releaser,
     localQueues,

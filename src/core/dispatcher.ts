@@ -22,11 +22,13 @@ import { BackendError, UnavailableError } from '../errors.ts'
 import { runInBackground } from '../runtime/async-context.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Timing } from '../runtime/timing.ts'
-import { formatDuration } from '../util/format.ts'
+import { formatCount, formatDuration } from '../util/format.ts'
 import type { HeapNode } from '../util/heap.ts'
 import { Heap } from '../util/heap.ts'
 import type { ListNode } from '../util/linked-list.ts'
 import { LinkedList } from '../util/linked-list.ts'
+import type { Log } from '../util/log.ts'
+import { describeFailure } from '../util/log.ts'
 import { AdaptiveWindow } from './adaptive-window.ts'
 import type { Transmission } from './liveness.ts'
 import { Liveness, MIN_SILENCE_MS } from './liveness.ts'
@@ -135,6 +137,7 @@ class PendingCall implements Call, Transmission {
 export class Dispatcher {
   readonly #backend: Backend
   readonly #timing: Timing
+  readonly #log: Log
   readonly #limits: DispatcherLimits
   readonly #liveness: Liveness
   readonly #barrier = new ReleaseBarrier<PendingCall>((call) => this.#enqueue(call))
@@ -160,9 +163,10 @@ export class Dispatcher {
   #watchdogPausedUntil = -Infinity
   #pingedAt = -Infinity
 
-  constructor(backend: Backend, timing: Timing, limits: DispatcherLimits) {
+  constructor(backend: Backend, timing: Timing, log: Log, limits: DispatcherLimits) {
     this.#backend = backend
     this.#timing = timing
+    this.#log = log
     this.#limits = limits
     this.#liveness = new Liveness(limits.requestTimeoutMs)
     this.#window = new AdaptiveWindow(limits.maxInFlight)
@@ -507,6 +511,7 @@ export class Dispatcher {
     if (isConnectionError) call.wasInterrupted = true
     if (isConnectionError && call.mayResend && !call.isSettled && this.#hasTimeToResend(call)) {
       call.mayResend = false
+      this.#log.debug(() => `resending ${call.command?.op}: ${describeFailure(error)}`)
       // It keeps its slot, unless it has given that up by stalling.
       this.#batch.push(call)
       this.#scheduleFlush()
@@ -559,6 +564,8 @@ export class Dispatcher {
     this.#resetIfSilent(now)
     const timedOut = [...this.#expireInFlight(now), ...this.#expireBacklog(now)]
     this.#pingIfSilent(now)
+    if (timedOut.length > 0)
+      this.#log.debug(() => `${formatCount(timedOut.length, 'command')} timed out`)
     for (const call of timedOut) call.handler.onTimeout()
   }
 

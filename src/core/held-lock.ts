@@ -262,7 +262,7 @@ export class HeldLock implements Renewable {
     if (this.#lastRenewError === undefined || !(error instanceof UnavailableError))
       this.#lastRenewError = error
     if (this.#createAbandonedError) this.#deps.renewer.schedule(this.#renewal, Infinity)
-    else this.#deps.renewer.scheduleRetry(this.#renewal)
+    else this.#deps.renewer.scheduleRetry(this.#renewal, error)
     this.#transitionTo('suspended', error)
   }
 

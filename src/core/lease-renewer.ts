@@ -16,6 +16,7 @@ import type { HeapNode } from '../util/heap.ts'
 import { Heap } from '../util/heap.ts'
 import type { ListNode } from '../util/linked-list.ts'
 import { LinkedList } from '../util/linked-list.ts'
+import type { Log } from '../util/log.ts'
 import type { Call, Dispatcher, Priority } from './dispatcher.ts'
 
 /** Renewals that are nearly due join a due one, until the batch has this size. */
@@ -72,6 +73,7 @@ interface OutstandingRenewal {
 export class LeaseRenewer {
   readonly #dispatcher: Dispatcher
   readonly #timing: Timing
+  readonly #log: Log
   readonly #requestTimeoutMs: number
   readonly #entries = new LinkedList<RenewalEntry>()
   /** The entries by `getIndexKey`. Built at the first event, so uncontended locks do not pay for it. */
@@ -82,9 +84,10 @@ export class LeaseRenewer {
   #timerAt = Infinity
   #unroutedEventCount = 0
 
-  constructor(dispatcher: Dispatcher, timing: Timing, requestTimeoutMs: number) {
+  constructor(dispatcher: Dispatcher, timing: Timing, log: Log, requestTimeoutMs: number) {
     this.#dispatcher = dispatcher
     this.#timing = timing
+    this.#log = log
     this.#requestTimeoutMs = requestTimeoutMs
   }
 
@@ -138,12 +141,14 @@ export class LeaseRenewer {
   }
 
   /** Schedules a retry after a share of the remaining time, with jitter. */
-  scheduleRetry(entry: RenewalEntry | undefined): void {
+  scheduleRetry(entry: RenewalEntry | undefined, cause: unknown): void {
     if (!entry) return
     const now = this.#timing.clock.now()
     const delayMs = Math.min(MAX_RETRY_DELAY_MS, (entry.request.deadline - now) / 8)
     const jitteredMs = withJitter(delayMs, this.#timing.runtime.random())
-    this.schedule(entry, now + Math.max(MIN_RETRY_DELAY_MS, jitteredMs))
+    const backoffMs = Math.max(MIN_RETRY_DELAY_MS, jitteredMs)
+    this.schedule(entry, now + backoffMs)
+    this.#log.retry(`the renewal of "${entry.request.ref.name}"`, backoffMs, cause)
   }
 
   /** Ensures that a renewal is sent after this call, and as soon as `priority` allows. */

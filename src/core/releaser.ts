@@ -7,6 +7,7 @@ import type { ReleaseCommand } from '../contract.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import { getErrorCode } from '../util/error-info.ts'
+import type { Log } from '../util/log.ts'
 import type { Dispatcher, SendOptions } from './dispatcher.ts'
 
 /** The outcome of the first attempt. After `unconfirmed`, retries continue in the background. */
@@ -28,14 +29,16 @@ interface ReleaseOptions {
 export class Releaser {
   readonly #dispatcher: Dispatcher
   readonly #timing: Timing
+  readonly #log: Log
   #pendingCount = 0
   #onPendingFinished: ((isConfirmed: boolean) => void) | undefined
   #retriesCancellations = true
   #sendsPlainReleases = true
 
-  constructor(dispatcher: Dispatcher, timing: Timing) {
+  constructor(dispatcher: Dispatcher, timing: Timing, log: Log) {
     this.#dispatcher = dispatcher
     this.#timing = timing
+    this.#log = log
   }
 
   /**
@@ -145,11 +148,9 @@ export class Releaser {
       if (!isHolder && !this.#retriesCancellations) break
       const backoffMs = getBackoffMs(retryCount)
       if (clock.now() + backoffMs >= retryUntil) break
-      await this.#timing.sleep(
-        withJitter(backoffMs, runtime.random()),
-        undefined,
-        clock.now() < keepAliveUntil,
-      )
+      const delayMs = withJitter(backoffMs, runtime.random())
+      this.#log.retry(`the release of "${command.ref.name}"`, delayMs)
+      await this.#timing.sleep(delayMs, undefined, clock.now() < keepAliveUntil)
       try {
         await this.#dispatcher.send(command, options)
         return

@@ -6,7 +6,7 @@ import { nextLoopIteration } from '../runtime/next-tick.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { formatDuration } from '../util/format.ts'
 import { LinkedList } from '../util/linked-list.ts'
-import { warnSync } from '../util/warnings.ts'
+import type { Log } from '../util/log.ts'
 import type { LeaseHandle } from './lease.ts'
 import type { Releaser } from './releaser.ts'
 
@@ -32,6 +32,7 @@ export interface ShutdownOptions {
 export class Shutdown {
   readonly #timing: Timing
   readonly #releaser: Releaser
+  readonly #log: Log
   readonly #options: ShutdownOptions
   readonly #closables = new LinkedList<Closable>()
   readonly #leases = new LinkedList<LeaseHandle>()
@@ -49,9 +50,10 @@ export class Shutdown {
   /** Set by `drain`. Resolves when the critical sections or their grace period have ended. */
   #draining: Promise<void> | undefined
 
-  constructor(timing: Timing, releaser: Releaser, options: ShutdownOptions) {
+  constructor(timing: Timing, releaser: Releaser, log: Log, options: ShutdownOptions) {
     this.#timing = timing
     this.#releaser = releaser
+    this.#log = log
     this.#options = options
   }
 
@@ -202,7 +204,7 @@ export class Shutdown {
     if (!isFreedByExit) lock.abandon(() => lock.createError('closed', detail, new ClosedError()))
     // Synchronous, because many programs call `process.exit` as soon as `close` has resolved.
     lease.runInContext(() =>
-      warnSync(
+      this.#log.warnSync(
         'GRACE_PERIOD_EXCEEDED',
         `the function under "${name}" is still running after the grace period of ${formatDuration(graceMs)}, and may be interrupted. ` +
           'Make it stop when the signal of its lease aborts, or set a longer grace.',

@@ -7,7 +7,6 @@ import type { Runtime } from '../runtime/runtime.ts'
 import { findDeadlock } from './deadlock-detector.ts'
 import type { HoldfastEvents } from '../core/events.ts'
 import { channels, emit } from '../core/events.ts'
-import { warn } from '../util/warnings.ts'
 import type { Participant } from '../core/owner-info.ts'
 import { countWaiters, toParticipant } from '../admin/inspect.ts'
 import type { Client } from '../core/client.ts'
@@ -79,9 +78,9 @@ export function watchSlowAcquire(client: Client, wait: Acquisition): TimerHandle
     if (hasSubscribers) return
     isStopped = deadlock !== undefined
     if (deadlock && markWarned(deadlock.message))
-      warn(deadlock.code, deadlock.message, caller.stack)
+      client.log.warn(deadlock.code, deadlock.message, caller.stack)
     else if (!deadlock && shouldWarn)
-      warn('SLOW_ACQUIRE', message + formatExpiryLine(client, report.holders))
+      client.log.warn('SLOW_ACQUIRE', message + formatExpiryLine(client, report.holders))
   }
   const reportAndReschedule = async (): Promise<void> => {
     // A failed slow-acquire report can be ignored: it is only diagnostic, and if the server is

@@ -31,7 +31,7 @@ export function acquireWithEnclosingLocks(
   // A multi-lock has one trace for all of its names.
   if (!traceChannel.hasSubscribers || request.trace)
     return acquireAsCaller(client, request, acquired, extraMetadata)
-  return traceAcquisition([request], (trace) =>
+  return traceAcquisition(client.log, [request], (trace) =>
     acquireAsCaller(client, { ...request, trace }, acquired, extraMetadata),
   )
 }

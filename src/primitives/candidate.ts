@@ -6,7 +6,6 @@ import type { LeaseOptions } from '../core/options.ts'
 import type { ClosedError, LeaseLostError, TermEndedError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { getErrorMessage } from '../util/error-info.ts'
-import { warn } from '../util/warnings.ts'
 import type { Leader } from './leader.ts'
 import { runInLockContext } from './lock-context.ts'
 import { isCausedByAbort } from './lockable.ts'
@@ -86,7 +85,7 @@ export function startCampaign(
     const message = getErrorMessage(error)
     if (errors.some((earlier) => getErrorMessage(earlier) === message)) return
     errors.push(error)
-    warn(
+    client.log.warn(
       'CAMPAIGN_FAILED',
       `this process has left the election "${name}" after an error: ${message}`,
       'It will not lead again. To exit or to campaign again, handle the rejection of candidate.done.',

@@ -2,7 +2,6 @@
 import { ClosedError, ForceReleasedError, TermEndedError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
 import { formatDuration } from '../util/format.ts'
-import { warn } from '../util/warnings.ts'
 import type { LeaseHandle, Lease } from '../core/lease.ts'
 import type { AcquireOptions, ResolvedOptions, LockType } from '../core/options.ts'
 import { checkFunction, checkOptionNames, checkName, checkAbortSignal } from '../util/validate.ts'
@@ -156,7 +155,7 @@ async function* campaignRepeatedly(
     // become the leader again.
     if (wasForceReleased) {
       const message = `an operator has removed this process from the election "${request.name}". It campaigns again, from the back of the queue.`
-      warn('FORCE_RELEASED', `${message} To keep it out, stop the program.`)
+      client.log.warn('FORCE_RELEASED', `${message} To keep it out, stop the program.`)
     }
     const current = await waitForTerm(client, request)
     if (!current) return
@@ -187,7 +186,7 @@ async function* campaignRepeatedly(
  * @returns A function to call when the leader's work has ended.
  */
 function superviseTerm(
-  { timing, limits, shutdown }: Client,
+  { timing, limits, shutdown, log }: Client,
   term: LeaseHandle,
   stopSignal: AbortSignal | undefined,
 ): () => void {
@@ -201,7 +200,7 @@ function superviseTerm(
       term.remainingMs > 0
         ? `${elapsed} after it was told to stop, so no other candidate can lead`
         : `${elapsed} after its term ended, so this process is not a candidate`
-    warn(
+    log.warn(
       'GRACE_PERIOD_EXCEEDED',
       `the leader of "${term.name}" is still running ${problem}. Make it stop when the signal of its term aborts, or set a longer grace.`,
     )

@@ -41,7 +41,7 @@ import type { Duration } from '../util/duration.ts'
 import { getErrorCode, getErrorMessage, isLockBusyError } from '../util/error-info.ts'
 import { formatElapsed } from '../util/format.ts'
 import { checkFunction, checkName } from '../util/validate.ts'
-import { warn, warnSync } from '../util/warnings.ts'
+import type { Log } from '../util/log.ts'
 import { acquireWithEnclosingLocks } from './acquire-in-context.ts'
 import type { LockClientDependencies } from './lockable.ts'
 import { isCausedByAbort, runAndRelease } from './lockable.ts'
@@ -249,7 +249,7 @@ export function createJob<T>(
 ): Job<T> {
   checkFunction(fn, 'a job')
   const coordinator = new JobCoordinator(scope, name, options, (message) =>
-    warn('JOB_OVERDUE', message),
+    scope.client.log.warn('JOB_OVERDUE', message),
   )
   const callsInProgress = new Set<Promise<unknown>>()
   const begin = (onClaimed?: (lease: Lease) => void): Promise<JobResult<T>> => {
@@ -271,8 +271,8 @@ export function createJob<T>(
       try {
         await begin((claimed) => (lease = claimed))
       } catch (error) {
-        if (lease) warnOfInterruptionOrThrow(lease, error)
-        else warnOfSkip(name, error)
+        if (lease) warnOfInterruptionOrThrow(scope.client.log, lease, error)
+        else warnOfSkip(scope.client.log, name, error)
       }
     },
   }
@@ -285,7 +285,7 @@ async function runClaimed<T>(
 ): Promise<JobResult<T>> {
   const { lease, period } = claim
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
-    warn('JOB_INTERRUPTED', describeInterruption(lease.name, 'the process is exiting')),
+    client.log.warn('JOB_INTERRUPTED', describeInterruption(lease.name, 'the process is exiting')),
   )
   lease.on('release-requested', (requester) =>
     lease.interrupt(new ReleaseRequestedError(lease.name, requester)),
@@ -304,7 +304,7 @@ async function runClaimed<T>(
     client.shutdown.extendGracePeriod(Promise.allSettled([running]))
     const problem = await claim.recordSuccess()
     // Synchronous, because many programs call `process.exit` as soon as the job has ended.
-    if (problem) warnSync('JOB_COMPLETION_UNCONFIRMED', problem)
+    if (problem) client.log.warnSync('JOB_COMPLETION_UNCONFIRMED', problem)
     return result
   })
   try {
@@ -331,22 +331,22 @@ function wasRemovedEarly({ loss }: LeaseHandle): boolean {
 }
 
 /** Reports why a tick could not start the job. A closed client is not worth a warning. */
-function warnOfSkip(name: string, error: unknown): void {
+function warnOfSkip(log: Log, name: string, error: unknown): void {
   if (getErrorCode(error) === 'CLOSED') return
   const reason = getErrorMessage(error).replace(`"${name}": `, '')
-  warn('JOB_SKIPPED', `"${name}" was skipped: ${reason}`)
+  log.warn('JOB_SKIPPED', `"${name}" was skipped: ${reason}`)
 }
 
 /** Reports a run whose signal has aborted, and rethrows an error that the abort does not explain. */
-function warnOfInterruptionOrThrow({ name, signal }: Lease, error: unknown): void {
+function warnOfInterruptionOrThrow(log: Log, { name, signal }: Lease, error: unknown): void {
   if (!signal.aborted) throw error
   const cause =
     signal.reason instanceof ClosedError ? 'the client was closed' : 'its release was requested'
   if (!(signal.reason instanceof LeaseLostError))
     // Synchronous, because many programs call `process.exit` as soon as `close` has resolved.
-    warnSync('JOB_INTERRUPTED', describeInterruption(name, cause))
+    log.warnSync('JOB_INTERRUPTED', describeInterruption(name, cause))
   // `runAndRelease` has already warned if the thrown value cannot carry the loss.
-  else if (Object.isExtensible(error)) warn('LEASE_LOST', getErrorMessage(signal.reason))
+  else if (Object.isExtensible(error)) log.warn('LEASE_LOST', getErrorMessage(signal.reason))
   if (!isCausedByAbort(error, signal)) throw error
 }
 
@@ -516,7 +516,7 @@ export class JobCoordinator {
     { deadline, signal }: WaitLimit,
     options?: ReadOptions,
   ): Promise<JobSuccess[]> {
-    const { backend, timing } = this.#client
+    const { backend, log, timing } = this.#client
     const { name } = this.#request
     for (let retryCount = 0; ; retryCount += 1) {
       signal?.throwIfAborted()
@@ -529,6 +529,7 @@ export class JobCoordinator {
         const message = `"${name}": the server (${backend.kind}) cannot be reached: ${getErrorMessage(cause)}`
         if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
         const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
+        log.retry(`the read of job "${name}"`, backoffMs, cause)
         await timing.sleep(Math.min(backoffMs, remainingMs))
       }
     }
@@ -541,7 +542,7 @@ export class JobCoordinator {
     startedAt: number,
     finishedAt: number,
   ): Promise<string | undefined> {
-    const { dispatcher, metadataEncoder, timing } = this.#client
+    const { dispatcher, log, metadataEncoder, timing } = this.#client
     const { name, label } = this.#request
     const ttlMs = 2 * getLengthMs(period) + RECORD_RETENTION_MS
     const metadata: JobMetadata = {
@@ -576,7 +577,9 @@ export class JobCoordinator {
         if (isPermanentError(error, true)) return describeUnconfirmedRun(name, reason)
       }
       if (lease.loss || timing.clock.now() >= giveUpAt) return describeUnconfirmedRun(name, reason)
-      await timing.sleep(withJitter(getBackoffMs(retryCount), timing.runtime.random()))
+      const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
+      log.retry(`the success record of job "${name}"`, backoffMs)
+      await timing.sleep(backoffMs)
     }
   }
 

@@ -1,7 +1,6 @@
 /** Implements `run`, `acquire` and `tryAcquire` for all primitives. */
 import { runInLockContext } from './lock-context.ts'
 import { ArgumentTypeError, LockHeldError } from '../errors.ts'
-import { warn } from '../util/warnings.ts'
 import type { BaseLease, InternalLease, Lease } from '../core/lease.ts'
 import type { AcquireOptions, OptionDefaults } from '../core/options.ts'
 import { checkFunction, checkOptionsObject } from '../util/validate.ts'
@@ -142,7 +141,7 @@ export async function runAndRelease<L extends InternalLease, T>(
       // If `fn` outlived the grace period after a lease loss, `run` has already rejected with
       // `LeaseLostError`. Emit the error of `fn` as a warning, or it would go unreported.
       if (isAbandoned && !isCausedByAbort(error, lease.signal))
-        warn(
+        client.log.warn(
           'LEASE_LOST',
           `the function under "${lease.parts[0]!.name}" has failed after its lease was lost: ${getErrorMessage(error)}`,
         )
@@ -171,7 +170,7 @@ export async function runAndRelease<L extends InternalLease, T>(
       if (Object.isExtensible(error))
         Object.defineProperty(error, 'leaseLost', { value: loss, configurable: true })
       // A primitive or frozen value cannot carry the loss.
-      else warn('LEASE_LOST', getErrorMessage(loss))
+      else client.log.warn('LEASE_LOST', getErrorMessage(loss))
     }
     throw error
   }

@@ -46,7 +46,7 @@ async function acquireAll(
   )
   requests.sort((a, b) => (a.name < b.name ? -1 : 1))
   if (!traceChannel.hasSubscribers) return acquireSorted(scope.client, requests)
-  return traceAcquisition(requests, (trace) =>
+  return traceAcquisition(scope.client.log, requests, (trace) =>
     acquireSorted(
       scope.client,
       requests.map((request) => ({ ...request, trace })),

@@ -5,7 +5,7 @@ import type { LockTrace, TracedCall } from '../core/lock-trace.ts'
 import { traceChannel } from '../core/lock-trace.ts'
 import type { ResolvedOptions } from '../core/options.ts'
 import { getErrorMessage } from '../util/error-info.ts'
-import { warn } from '../util/warnings.ts'
+import type { Log } from '../util/log.ts'
 
 /**
  * Traces an acquisition, and then its lease.
@@ -14,6 +14,7 @@ import { warn } from '../util/warnings.ts'
  * @param acquire - Must set the trace that it receives in the options of each request.
  */
 export async function traceAcquisition<L extends InternalLease>(
+  log: Log,
   requests: readonly ResolvedOptions[],
   acquire: (trace: LockTrace | undefined) => Promise<L>,
 ): Promise<L> {
@@ -27,18 +28,18 @@ export async function traceAcquisition<L extends InternalLease>(
   try {
     lease = await acquire(trace)
   } catch (error) {
-    notify(() => trace.onFailed(getFailureCode(error)))
+    notify(log, () => trace.onFailed(getFailureCode(error)))
     throw error
   }
   const fencingTokens = lease.parts.map(({ fencingToken }) => fencingToken)
   const hasWaited = lease.parts.some(({ waited }) => waited)
-  notify(() => trace.onGranted(fencingTokens, hasWaited))
-  if (!isDetached) reportEnd(lease, trace)
+  notify(log, () => trace.onGranted(fencingTokens, hasWaited))
+  if (!isDetached) reportEnd(log, lease, trace)
   return lease
 }
 
 /** Reports the first loss of any name, or else the completed release of all names. */
-function reportEnd(lease: InternalLease, trace: LockTrace): void {
+function reportEnd(log: Log, lease: InternalLease, trace: LockTrace): void {
   let heldCount = lease.parts.length
   let outcome = 'released'
   let hasEnded = false
@@ -46,7 +47,7 @@ function reportEnd(lease: InternalLease, trace: LockTrace): void {
     const { loss } = lease
     if (hasEnded || (!loss && heldCount > 0)) return
     hasEnded = true
-    notify(() => trace.onEnded(loss ? 'lost' : outcome, loss?.reason))
+    notify(log, () => trace.onEnded(loss ? 'lost' : outcome, loss?.reason))
   }
   for (const part of lease.parts) {
     part.addInternalListener('lost', endIfOver)
@@ -62,11 +63,14 @@ function reportEnd(lease: InternalLease, trace: LockTrace): void {
 }
 
 /** Calls the tracer, which runs the application's span processors. */
-function notify(callTracer: () => void): void {
+function notify(log: Log, callTracer: () => void): void {
   try {
     callTracer()
   } catch (error) {
     // Throwing here would leak a granted lock, or interrupt its release.
-    warn('TRACING_FAILED', `the tracer has thrown, so a span is missing: ${getErrorMessage(error)}`)
+    log.warn(
+      'TRACING_FAILED',
+      `the tracer has thrown, so a span is missing: ${getErrorMessage(error)}`,
+    )
   }
 }

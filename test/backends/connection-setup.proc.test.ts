@@ -13,13 +13,16 @@ import {
 } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { inspect } from 'node:util'
 import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import { createConnection, createPool } from 'mysql2/promise'
 import pg from 'pg'
-import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { ServerKind, Target } from '../../src/connect.ts'
 import type { Locks } from '../../src/index.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
+import { Proxy as TcpProxy } from '../../verify/torture/wire.ts'
 import { connect } from '../helpers/connect.ts'
 import { ETCD, REDIS_SERVER, versionOf } from '../helpers/binaries.ts'
 import { certify } from '../helpers/certificates.ts'
@@ -323,6 +326,41 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       }
       expect(heard).toEqual([])
       Promise.resolve(free()).catch(() => {})
+    })
+
+    test('the log of an outage shows reconnects and retries, but no token or password', async () => {
+      const url = new URL(ways.plain)
+      const serverPort = Number(url.port)
+      const proxy = forTest(await TcpProxy.start(serverPort))
+      url.port = String(proxy.port)
+      if (url.protocol === 'mongodb:') url.searchParams.set('directConnection', 'true')
+      const createToken = vi.spyOn(realRuntime, 'token')
+      onTestFinished(() => createToken.mockRestore())
+      let output = ''
+      const record = (...args: unknown[]): string => (output += `${inspect(args)}\n`)
+      const logger = { warn: record, debug: record }
+      const locks = forTest(connect(url.href, { logger, ttl: '10m', wait: '1m' }))
+      const lease = await locks.acquire('logged')
+      const { token } = await locks.acquire('logged-detached', { detached: true, ttl: '10m' })
+
+      proxy.leadTo(1)
+      const waiting = locks.acquire('logged')
+      await locks.renew('logged-detached', token, '10m').catch(() => {})
+      await lease.release()
+      await expect.poll(() => output, { timeout: 30_000 }).toContain('retrying the acquisition')
+      proxy.leadTo(serverPort)
+      await waiting
+      url.password = 'wrong-secret'
+      const intruder = forTest(connect(url.href, { logger }))
+      expect(await intruder.checkHealth({ timeout: '1m' })).toMatchObject({
+        error: { code: 'PERMISSION_DENIED' },
+      })
+
+      expect(output).toContain('retrying the release')
+      expect(output).toContain('reconnected')
+      const ownerTokens = createToken.mock.results.map(({ value }) => String(value))
+      expect(ownerTokens).not.toEqual([])
+      for (const secret of ['secret', token, ...ownerTokens]) expect(output).not.toContain(secret)
     })
 
     test('nobody listens: the error says so', async () => {

@@ -20,6 +20,15 @@ import type { Random } from './random.ts'
 import type { Ways } from './site.ts'
 import type { Inbox, Wire } from './wire.ts'
 
+const LOGGER_ERROR = new Error('the logger has failed')
+
+function failToLog(): never {
+  throw LOGGER_ERROR
+}
+
+/** Runs the logging code in every schedule, and shows that its failure affects no lock. */
+const FAULTY_LOGGER = { warn: failToLog, debug: failToLog }
+
 /** Shared by all workers of one schedule. */
 export interface Stage {
   readonly library: Library
@@ -71,7 +80,11 @@ export class Worker {
     this.#stage = stage
     this.#plan = plan
     this.#random = random
-    this.locks = stage.library.connectWithTimeouts(plan, backend, { runtime, grace: 500 })
+    this.locks = stage.library.connectWithTimeouts(plan, backend, {
+      runtime,
+      grace: 500,
+      logger: FAULTY_LOGGER,
+    })
     const lanes = plan.lanes.map((lane) => this.#work(lane))
     const bursts = (plan.bursts ?? []).map((burst) => this.#burst(burst))
     this.done = Promise.all([...lanes, ...bursts]).then(() => (this.idle = true))

@@ -16,6 +16,7 @@ import type { HostResolver } from '../../runtime/dns.ts'
 import { resolveHost } from '../../runtime/dns.ts'
 import type { Runtime } from '../../runtime/runtime.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
+import type { Log } from '../../util/log.ts'
 import { assertOneCluster } from './cluster-id.ts'
 import type {
   Connection,
@@ -46,6 +47,7 @@ export interface ClientOptions {
 
 /** Dependencies that a simulation replaces: time, randomness and the network. */
 export interface ClientDependencies {
+  readonly log?: Log | undefined
   readonly runtime?: Runtime
   readonly connectionFactory?: EtcdConnectionFactory
   readonly resolveHost?: HostResolver
@@ -92,6 +94,7 @@ export class EtcdClient {
       this.runtime,
       (onLost, closing) => this.#connect(onLost, closing),
       isUnavailable,
+      dependencies.log,
     )
   }
 

@@ -13,6 +13,7 @@ import type {
   CommandResult,
   QueueSnapshot,
 } from '../../contract.ts'
+import type { Log } from '../../util/log.ts'
 import { closedError } from '../shared/errors.ts'
 import { throwUnknownCommand } from '../../util/command.ts'
 import { executeInOrder } from '../engine/command-ordering.ts'
@@ -34,8 +35,8 @@ import type { EtcdOptions } from './url.ts'
 export { EtcdClient } from './client.ts'
 
 /** Creates a backend from a parsed `etcd:` URL. */
-export function createEtcdBackend(options: EtcdOptions): EtcdBackend {
-  return new EtcdBackend(new EtcdClient(options), options)
+export function createEtcdBackend(options: EtcdOptions, log?: Log): EtcdBackend {
+  return new EtcdBackend(new EtcdClient(options, { log }), options)
 }
 
 /** The number of keys that `list` scans per range request, before it inspects their queues. */

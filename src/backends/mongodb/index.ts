@@ -18,10 +18,12 @@ import type { Backend, Diagnostic } from '../../contract.ts'
 import { BackendError } from '../../errors.ts'
 import { closedError } from '../shared/errors.ts'
 import { warningDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
+import type { ConnectionFactory } from '../shared/connection-manager.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
 import { getErrorCode } from '../../util/error-info.ts'
 import { StallAwareTimerQueue } from '../../runtime/timeout-clock.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
+import type { Log } from '../../util/log.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
 import { RequestBatcher } from '../cas/batch.ts'
@@ -130,7 +132,7 @@ const REQUIRED_OPTIONS: MongoClientOptions = {
  * Creates a backend with the options of the application's client. It uses a separate client, so
  * that a busy pool cannot delay renewals.
  */
-export async function createMongoBackendFromClient(mongo: MongoLike): Promise<Backend> {
+export async function createMongoBackendFromClient(mongo: MongoLike, log?: Log): Promise<Backend> {
   // For a Mongoose instance, use its default connection.
   const source = ('connection' in mongo ? mongo.connection : mongo) as
     | MongooseConnection
@@ -171,6 +173,7 @@ export async function createMongoBackendFromClient(mongo: MongoLike): Promise<Ba
       return client
     },
     TIMEOUT_MS,
+    log,
     isMongoose ? source.name : undefined,
   )
   return new CasBackend(store, { timeoutMs: Infinity })
@@ -192,14 +195,14 @@ function assertDriverVersion(client: Partial<MongoClient>): void {
  *
  * @param timeoutMs - The client's request timeout, from which the server-side limits are derived.
  */
-export function createMongoBackend(url: string, timeoutMs: number): Backend {
+export function createMongoBackend(url: string, timeoutMs: number, log?: Log): Backend {
   const createClient = async (): Promise<MongoClient> => {
     const { MongoClient: Client } = await loadMongoDriver()
     const client = new Client(url, { ...REQUIRED_OPTIONS })
     assertDriverVersion(client)
     return client
   }
-  return new CasBackend(new MongoStore(createClient, timeoutMs), { timeoutMs: Infinity })
+  return new CasBackend(new MongoStore(createClient, timeoutMs, log), { timeoutMs: Infinity })
 }
 
 /** The database and the collection of a connected client. */
@@ -263,6 +266,7 @@ class MongoStore implements PooledStore {
   constructor(
     createClient: (closing: AbortSignal) => Promise<MongoClient>,
     timeoutMs: number,
+    log: Log | undefined,
     database?: string,
   ) {
     this.#timeLimit = { maxTimeMS: Math.ceil(0.6 * timeoutMs) }
@@ -271,7 +275,7 @@ class MongoStore implements PooledStore {
       maxTimeMs: this.#timeLimit.maxTimeMS,
       getExpiresAt: (ttlMs) => this.#getExpiresAt(ttlMs),
     })
-    this.#connections = new ConnectionManager(realRuntime, async (lost, closing) => {
+    const connect: ConnectionFactory<MongoConnection> = async (lost, closing) => {
       const client = await createClient(closing)
       closing.throwIfAborted()
       const poolGrowth = new PoolGrowth(client)
@@ -312,7 +316,8 @@ class MongoStore implements PooledStore {
       const connection = { ...openCollection(client, timeoutMs, database), poolGrowth }
       await assertSafeServer(connection.db)
       return connection
-    })
+    }
+    this.#connections = new ConnectionManager(realRuntime, connect, undefined, log)
   }
 
   onDisconnect(listener: () => void): void {

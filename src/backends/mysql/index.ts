@@ -15,7 +15,7 @@ import { toBackendError } from '../shared/error-mapping.ts'
 import { warningDiagnostic, errorDiagnostic, okDiagnostic } from '../shared/diagnostics.ts'
 import { ConnectionManager } from '../shared/connection-manager.ts'
 import { getErrorCode } from '../../util/error-info.ts'
-import { warn } from '../../util/warnings.ts'
+import { Log } from '../../util/log.ts'
 import { realRuntime } from '../../runtime/runtime.ts'
 import { nextLoopIteration } from '../../runtime/next-tick.ts'
 import { CasBackend } from '../cas/backend.ts'
@@ -203,7 +203,7 @@ interface PoolInternals {
  * Creates a backend with the options of the application's pool. It opens its own connections, so
  * that a busy pool cannot delay renewals.
  */
-export function createMysqlBackendFromPool(pool: MysqlPool): Backend {
+export function createMysqlBackendFromPool(pool: MysqlPool, log?: Log): Backend {
   // A promise pool wraps a callback pool.
   const { config } = ('pool' in pool ? pool.pool : pool) as Partial<PoolInternals>
   const { connectionConfig: poolOptions } = config ?? {}
@@ -223,6 +223,8 @@ export function createMysqlBackendFromPool(pool: MysqlPool): Backend {
   }).filter(([, value]) => value)
   return createMysqlBackend(
     Object.defineProperties(Object.fromEntries(options), createCredentialGetters(poolOptions)),
+    undefined,
+    log,
   )
 }
 
@@ -243,8 +245,12 @@ function createCredentialGetters(options: PoolOptions): PropertyDescriptorMap {
  *
  * @param timeoutMs - How long a statement is retried while another transaction locks its row.
  */
-export function createMysqlBackend(options: PoolOptions, timeoutMs = 5000): Backend {
-  return new CasBackend(new MysqlStore(options, timeoutMs), { timeoutMs: Infinity })
+export function createMysqlBackend(
+  options: PoolOptions,
+  timeoutMs = 5000,
+  log: Log = new Log(),
+): Backend {
+  return new CasBackend(new MysqlStore(options, timeoutMs, log), { timeoutMs: Infinity })
 }
 
 class MysqlStore implements PooledStore {
@@ -255,6 +261,7 @@ class MysqlStore implements PooledStore {
    */
   maxClockSkewMs?: number
   readonly checksDeadline = true
+  readonly #log: Log
   readonly #connections: ConnectionManager<ConnectionPool>
   readonly #batcher = new RequestBatcher(
     {
@@ -290,10 +297,14 @@ class MysqlStore implements PooledStore {
    */
   #galeraCheck: Promise<void> | undefined
 
-  constructor(options: PoolOptions, timeoutMs: number) {
+  constructor(options: PoolOptions, timeoutMs: number, log: Log) {
+    this.#log = log
     this.#blockedRows = new BlockedRows(timeoutMs)
-    this.#connections = new ConnectionManager(realRuntime, (onLost, closing) =>
-      this.#openPool(options, onLost, closing),
+    this.#connections = new ConnectionManager(
+      realRuntime,
+      (onLost, closing) => this.#openPool(options, onLost, closing),
+      undefined,
+      log,
     )
   }
 
@@ -591,7 +602,7 @@ class MysqlStore implements PooledStore {
       // shared database only in that case, so that the operator is told once, not on every cron
       // run.
       if (warningStatus === 0 && (await this.#hasOtherTables()))
-        warn('SHARED_DATABASE', `mysql: ${MIGRATION_MAY_DROP_TABLE_MESSAGE}`)
+        this.#log.warn('SHARED_DATABASE', `mysql: ${MIGRATION_MAY_DROP_TABLE_MESSAGE}`)
       return await this.#send<T>(statement)
     } catch (thrown) {
       throw toMysqlError(thrown)

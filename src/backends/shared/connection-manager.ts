@@ -10,6 +10,8 @@
 import { BackendError } from '../../errors.ts'
 import { getErrorMessage } from '../../util/error-info.ts'
 import type { Runtime, Timer } from '../../runtime/runtime.ts'
+import type { Log } from '../../util/log.ts'
+import { describeFailure } from '../../util/log.ts'
 
 /**
  * The backoff after a failed connection attempt, so that waiters do not flood a server that is
@@ -84,6 +86,7 @@ export class ConnectionManager<Connection> {
   readonly #connect: ConnectionFactory<Connection>
   readonly #runtime: Pick<Runtime, 'monotonicMs' | 'after'>
   readonly #isFatalConnectionError: (error: unknown) => boolean
+  readonly #log: Log | undefined
   #current: OpenConnection<Connection> | undefined
   /** The set-ups in progress, oldest first. There are at most two. */
   #setups: readonly Setup[] = []
@@ -103,9 +106,11 @@ export class ConnectionManager<Connection> {
     runtime: Pick<Runtime, 'monotonicMs' | 'after'>,
     connect: ConnectionFactory<Connection>,
     isConnectionFatal: (error: unknown) => boolean = () => false,
+    log?: Log,
   ) {
     this.#runtime = runtime
     this.#connect = connect
+    this.#log = log
     this.#isFatalConnectionError = isConnectionFatal
   }
 
@@ -261,6 +266,7 @@ export class ConnectionManager<Connection> {
     this.#current = { connection, closing: winner.closing, inFlight: new Set([() => {}]) }
     this.#pendingOpen?.resolve(this.#current)
     this.#pendingOpen = undefined
+    this.#log?.debug(() => (this.#lastError === undefined ? 'connected' : 'reconnected'))
   }
 
   #handleSetupFailure(setup: Setup, error: unknown): void {
@@ -288,6 +294,9 @@ export class ConnectionManager<Connection> {
     this.#lastError = this.#hasRequestSucceeded ? error : addProtocolMismatchAdvice(error)
     pendingOpen?.reject(this.#lastError)
     if (current) this.#closeConnection(current)
+    this.#log?.debug(
+      () => `${current ? 'disconnected' : 'could not connect'}: ${describeFailure(error)}`,
+    )
   }
 
   #closeConnection({ closing, inFlight }: OpenConnection<Connection>): void {

@@ -1,0 +1,120 @@
+/** Routes a client's warnings and debug messages to its logger, to `NODE_DEBUG`, or to Node. */
+import { HoldfastError } from '../errors.ts'
+import { getErrorCode } from './error-info.ts'
+import { formatDuration } from './format.ts'
+
+/**
+ * A logger, such as pino, winston or `console`. pino and winston also get structured fields. Any
+ * other logger is called with one string, which suits every argument order.
+ *
+ * @example
+ * ```ts
+ * import type { Logger } from 'holdfast'
+ * import { connect } from 'holdfast'
+ *
+ * const logger: Logger = { warn: (message) => console.warn(message), debug() {} }
+ * const locks = connect({ logger })
+ * ```
+ */
+export interface Logger {
+  /** Logs a problem that needs an operator or a change of code. */
+  warn(message: string): unknown
+  /** Logs a connection event, a retry or a backoff. */
+  debug(message: string): unknown
+}
+
+/** Only text, because an error or a command may refer to an owner token or a password. */
+type LogFields = Readonly<Record<string, string>>
+
+const WARNING_TYPE = 'HoldfastWarning'
+
+/** The result of `debuglog` of `node:util`. */
+interface DebugPrinter {
+  (format: string, message: string): void
+  readonly enabled: boolean
+}
+
+/** The log of one client. Its methods never throw. */
+export class Log {
+  readonly #logger: Logger | undefined
+  readonly #printDebug: DebugPrinter | undefined
+
+  constructor(logger?: Logger, printDebug?: DebugPrinter) {
+    this.#printDebug = printDebug
+    this.#logger = logger
+  }
+
+  /** Logs a warning. Without a working logger, Node prints it to stderr, followed by `detail`. */
+  warn(code: string, message: string, detail?: string): void {
+    const fields = { code: `HOLDFAST_${code}`, ...(detail && { detail }) }
+    if (!this.#warnThroughLogger(message, fields))
+      process.emitWarning(message, { type: WARNING_TYPE, ...fields })
+  }
+
+  /** Like `warn`, but synchronous, because the caller may exit the process before the next tick. */
+  warnSync(code: string, message: string): void {
+    const fields = { code: `HOLDFAST_${code}` }
+    if (!this.#warnThroughLogger(message, fields))
+      process.emit('warning', Object.assign(new Error(message), { name: WARNING_TYPE, ...fields }))
+  }
+
+  /** Logs at debug level. `createMessage` is only called with a logger or `NODE_DEBUG`. */
+  debug(createMessage: () => string): void {
+    if (!this.#logger && !this.#printDebug?.enabled) return
+    const message = createMessage()
+    this.#printDebug?.('%s', message)
+    this.#write('debug', message, {})
+  }
+
+  /** Logs at debug level that `operation` has failed, and is retried after a backoff. */
+  retry(operation: string, backoffMs: number, cause?: unknown): void {
+    this.debug(() => {
+      const reason = cause === undefined ? '' : `: ${describeFailure(cause)}`
+      return `retrying ${operation} in ${formatDuration(backoffMs)}${reason}`
+    })
+  }
+
+  #warnThroughLogger(message: string, fields: LogFields): boolean {
+    const isLogged = this.#write('warn', message, fields)
+    if (isLogged) this.#printDebug?.('%s', formatLine(message, fields))
+    return isLogged
+  }
+
+  /** Returns whether a logger has accepted the message. */
+  #write(level: keyof Logger, message: string, fields: LogFields): boolean {
+    if (!this.#logger) return false
+    try {
+      const result = callLogger(this.#logger, level, `holdfast: ${message}`, fields)
+      // An asynchronous logger that fails must not end the process with an unhandled rejection.
+      Promise.resolve(result).catch(() => {})
+      return true
+    } catch {
+      // A faulty logger must not break a lock. A warning falls back to a process warning.
+      return false
+    }
+  }
+}
+
+/** Describes an error for the log. A driver's own message is left out: it may echo a command. */
+export function describeFailure(error: unknown): string {
+  if (error instanceof HoldfastError) return error.message
+  return getErrorCode(error) ?? 'an error of the driver'
+}
+
+/** No argument follows the message, because loggers would interpolate it for a `%s` in a name. */
+function callLogger(
+  logger: Logger,
+  level: keyof Logger,
+  message: string,
+  fields: LogFields,
+): unknown {
+  const call = (...args: unknown[]): unknown => Reflect.apply(logger[level], logger, args)
+  const isPino = Reflect.has(logger, Symbol.for('pino.serializers'))
+  if (isPino) return call(fields, message)
+  const isWinston = Array.isArray(Reflect.get(logger, 'transports'))
+  return call(isWinston ? { ...fields, message } : formatLine(message, fields))
+}
+
+function formatLine(message: string, { code, detail }: LogFields): string {
+  return `${code ? `[${code}] ` : ''}${message}${detail ? `\n${detail}` : ''}`
+}
