@@ -1,4 +1,8 @@
 /** `checkHealth` on every backend, with a server that replies, hangs and refuses connections. */
+import { Redis } from 'ioredis'
+import { MongoClient } from 'mongodb'
+import { createConnection } from 'mysql2/promise'
+import pg from 'pg'
 import { expect, test } from 'vitest'
 import type { Locks } from '../../src/index.ts'
 import { connect } from '../../src/index.ts'
@@ -14,6 +18,31 @@ async function expectHealthy(locks: Locks): Promise<void> {
     .toEqual({ ok: true, latencyMs: expect.any(Number) })
 }
 
+/** Counts the keys, collections or rows that holdfast has stored. */
+const STORED_ITEM_COUNTERS: Readonly<Record<string, (url: URL) => Promise<unknown>>> = {
+  async redis(url) {
+    const admin = new Redis(url.href)
+    return admin.dbsize().finally(() => admin.disconnect())
+  },
+  async etcd({ host }) {
+    const body = JSON.stringify({ key: btoa('a') })
+    const response = await fetch(`http://${host}/v3/kv/range`, { method: 'POST', body })
+    const { header } = (await response.json()) as { header: { revision: string } }
+    // A new cluster is at revision 1, and each write adds one.
+    return Number(header.revision) - 1
+  },
+  async postgres({ port }) {
+    const admin = forTest(new pg.Client(`postgres://test@127.0.0.1:${port}/postgres`))
+    await admin.connect()
+    return (await admin.query('SELECT 1 FROM holdfast.names')).rowCount
+  },
+  async mysql(url) {
+    const [rows] = await forTest(await createConnection(url.href)).query('SELECT 1 FROM holdfast')
+    return (rows as unknown[]).length
+  },
+  mongodb: async (url) => (await forTest(new MongoClient(url.href)).db().collections()).length,
+}
+
 test.for(BACKEND_SERVERS)('%s', async ([kind, start]) => {
   const server = forTest(await start())
   if (kind === 'file') return expectHealthy(forTest(connect(server.url)))
@@ -24,6 +53,7 @@ test.for(BACKEND_SERVERS)('%s', async ([kind, start]) => {
   if (kind === 'mongodb') url.searchParams.set('directConnection', 'true')
   const [connected, unconnected] = [forTest(connect(url.href)), forTest(connect(url.href))]
   await expectHealthy(connected)
+  expect(await STORED_ITEM_COUNTERS[kind]!(new URL(server.url))).toBe(0)
 
   proxy.silence()
   const checks = [connected, unconnected].flatMap((locks) =>
