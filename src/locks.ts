@@ -920,7 +920,7 @@ export class Locks implements AsyncDisposable {
 
   /**
    * Checks that the server replies, for a health endpoint. It sends one read, which concurrent
-   * checks share. Like any first call, it creates the schema, table or directory if that is missing.
+   * checks share. Like any first call, it creates a missing PostgreSQL schema or MySQL table.
    *
    * @param options - `timeout` limits the whole call, and defaults to 1 s.
    * @returns `{ ok: true, latencyMs }`, or `{ ok: false, error }` if the server refuses, hangs or
