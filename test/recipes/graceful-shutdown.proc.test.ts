@@ -9,7 +9,7 @@ import { freePort } from '../helpers/free-port.ts'
 import { RedisServer } from '../helpers/redis.ts'
 import type { Program } from './helpers/host.ts'
 import { Host } from './helpers/host.ts'
-import { post, startLoad } from './helpers/load.ts'
+import { send, startLoad } from './helpers/load.ts'
 
 const PAGE = 'docs/shutting-down.md'
 const JOB_COUNT = 500
@@ -74,7 +74,8 @@ async function expectNoFailedJob({ stdout }: Program): Promise<void> {
 
 /** Sends SIGTERM while twelve clients contend for three locks, and returns their replies. */
 async function terminateUnderLoad(program: Program, port: number) {
-  const isListening = async () => (await post(port, '/orders/0/pay')).status !== 'ECONNREFUSED'
+  const isListening = async () =>
+    (await send('POST', port, '/orders/0/pay')).status !== 'ECONNREFUSED'
   await until(isListening, () => `the server: ${program.stderr}`)
   const paths = Array.from({ length: 12 }, (_, index) => `/orders/${index % 3}/pay`)
   const { replies, ended } = startLoad(port, paths)

@@ -8,10 +8,10 @@ export interface Reply {
   readonly body: string
 }
 
-export function post(port: number, path: string, agent?: Agent): Promise<Reply> {
+export function send(method: string, port: number, path: string, agent?: Agent): Promise<Reply> {
   return new Promise((resolve) => {
     const fail = ({ code }: NodeJS.ErrnoException): void => resolve({ status: code!, body: '' })
-    request({ host: '127.0.0.1', port, path, method: 'POST', agent }, (response) => {
+    request({ host: '127.0.0.1', port, path, method, agent }, (response) => {
       text(response).then((body) => resolve({ status: response.statusCode!, body }), fail)
     })
       .on('error', fail)
@@ -32,7 +32,7 @@ export function startLoad(
   const runClient = async (path: string): Promise<void> => {
     const agent = new Agent({ keepAlive: true })
     for (;;) {
-      const reply = await post(port, path, agent)
+      const reply = await send('POST', port, path, agent)
       if (typeof reply.status === 'string') return agent.destroy()
       replies.push(reply)
     }

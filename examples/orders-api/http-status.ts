@@ -1,0 +1,45 @@
+/** Translates the errors of holdfast for an HTTP client. */
+import { type HoldfastErrorCode, LeaseLostError, isHoldfastError } from 'holdfast'
+
+const HTTP_STATUSES: Record<HoldfastErrorCode, number> = {
+  // The lock is busy, and the work has not started. The client can retry.
+  LOCK_HELD: 409,
+  WAIT_TIMEOUT: 409,
+  // An outage, a shutdown or an operator stopped the call. The client can retry later.
+  UNAVAILABLE: 503,
+  NOT_REPLICATED: 503,
+  STORE_FULL: 503,
+  CLOSED: 503,
+  FORCE_RELEASED: 503,
+  RELEASE_REQUESTED: 503,
+  RESIGNED: 503,
+  STOP_REQUESTED: 503,
+  // The lock was lost during the work, which may be partly done. Retry only idempotent requests.
+  LEASE_LOST: 504,
+  STALE_FENCING_TOKEN: 504,
+  // A bug or a misconfiguration. A retry does not help.
+  CAPACITY_MISMATCH: 500,
+  CLOCK_SKEW: 500,
+  INCOMPATIBLE_VERSION: 500,
+  INVALID_CONFIG: 500,
+  PERMISSION_DENIED: 500,
+  STORE_CORRUPT: 500,
+  STORE_MISMATCH: 500,
+  STORE_NOT_FOUND: 500,
+  UNKNOWN: 500,
+}
+
+/** Returns the response for an error of holdfast. It omits the message, which names hosts. */
+export function toHttpError(error: unknown): { status: number; code: string } | undefined {
+  if (!isHoldfastError(error)) return undefined
+  return { status: HTTP_STATUSES[error.code], code: error.code }
+}
+
+/**
+ * For `locks.run(…).catch(recoverResult)`. If the function returned before the loss of its lease
+ * was noticed, its writes have been committed, and a 504 would hide them from the client.
+ */
+export function recoverResult(error: unknown): unknown {
+  if (error instanceof LeaseLostError && error.hasResult) return error.result
+  throw error
+}

@@ -1,0 +1,10 @@
+/** The one lock client of this process. */
+import { connect, subscribe } from 'holdfast'
+import { logger } from './telemetry.ts'
+
+export const redisUrl = process.env['REDIS_URL'] ?? 'redis://localhost'
+
+// `wait` exceeds `ttl`, so that a waiter outlasts the lease of a crashed or paused holder.
+export const locks = connect(redisUrl, { logger, ttl: '5s', wait: '15s' })
+
+subscribe('holdfast:lost', (event) => logger.error(event, 'lock lost'))

@@ -1,0 +1,32 @@
+/** Logs and traces. Both go to stdout as JSON lines, so the example needs no collector. */
+import { context, trace } from '@opentelemetry/api'
+import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
+import type { SpanExporter } from '@opentelemetry/sdk-trace-base'
+import { BasicTracerProvider, BatchSpanProcessor } from '@opentelemetry/sdk-trace-base'
+import { instrument } from 'holdfast/otel'
+import { pino } from 'pino'
+
+export const logger = pino({
+  level: process.env['LOG_LEVEL'] ?? 'info',
+  mixin: () => ({ traceId: trace.getActiveSpan()?.spanContext().traceId }),
+})
+
+/** In production, use `new OTLPTraceExporter()` instead. */
+const exporter: SpanExporter = {
+  export(spans, done) {
+    for (const span of spans) {
+      const { name, attributes, links } = span
+      const { traceId, spanId } = span.spanContext()
+      logger.info({ traceId, span: { name, spanId, attributes, links } }, 'span')
+    }
+    done({ code: 0 })
+  },
+  shutdown: async () => {},
+}
+
+export const tracerProvider = new BasicTracerProvider({
+  spanProcessors: [new BatchSpanProcessor(exporter)],
+})
+context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable())
+trace.setGlobalTracerProvider(tracerProvider)
+instrument()

@@ -1,0 +1,25 @@
+import { expect, test } from 'vitest'
+import { connect } from 'holdfast'
+import { recoverResult, toHttpError } from '../../examples/orders-api/http-status.ts'
+import { forTest } from '../helpers/for-test.ts'
+
+test('a function that returned after losing its lease yields its result, not a 504', async () => {
+  const locks = forTest(connect('memory:'))
+  const running = locks.run('order', async ({ fencingToken }) => {
+    await locks.forceRelease('order', fencingToken)
+    return 'committed'
+  })
+  await expect(running).rejects.toMatchObject({ code: 'LEASE_LOST' })
+  expect(await running.catch(recoverResult)).toBe('committed')
+})
+
+test('a function that the loss interrupted yields a 504', async () => {
+  const locks = forTest(connect('memory:'))
+  const running = locks.run('order', async (lease) => {
+    await locks.forceRelease('order', lease.fencingToken)
+    await lease.renew()
+    lease.assertHeld()
+  })
+  const response = await running.catch(recoverResult).catch(toHttpError)
+  expect(response).toEqual({ status: 504, code: 'LEASE_LOST' })
+})
