@@ -5,13 +5,14 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { stripTypeScriptTypes } from 'node:module'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import type { BackendServer } from '../cli/helpers/servers.ts'
-import { RECIPE_SERVER, blocksOf } from '../docs/pages.ts'
+import { RECIPE_SERVER, blocksOf, textOf } from '../docs/pages.ts'
 import { MATRIX } from '../helpers/effort.ts'
 import { freePort } from '../helpers/free-port.ts'
 import { pack } from '../helpers/package.ts'
@@ -145,6 +146,9 @@ describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () =
         {
           'app/layout.tsx': `export default ({ children }: { children: React.ReactNode }) => <html><body>{children}</body></html>`,
           'app/orders/[id]/pay/route.ts': route.code.replace(RECIPE_SERVER, urlOf('redis')),
+          'app/orders/[id]/pay/http-status.js': stripTypeScriptTypes(
+            textOf('examples/orders-api/http-status.ts'),
+          ),
           'app/orders/[id]/pay/pay.js': `export const pay = (_id) => 'paid'`,
         },
       )

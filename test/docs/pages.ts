@@ -51,13 +51,15 @@ export function blocksOf(page: string): Block[] {
     const [language = '', where] = info.split(' ')
     const end = lines.indexOf('```', index + 1)
     if (end === -1) throw new Error(`${page}:${index + 1}: the block has no end`)
-    blocks.push({
-      page,
-      line: index + 2,
-      language,
-      hosts: where === 'hosts',
-      code: lines.slice(index + 1, end).join('\n'),
-    })
+    // An excerpt cannot run by itself. test/examples compares it with its source file.
+    if (where !== 'excerpt')
+      blocks.push({
+        page,
+        line: index + 2,
+        language,
+        hosts: where === 'hosts',
+        code: lines.slice(index + 1, end).join('\n'),
+      })
     index = end
   }
   return blocks

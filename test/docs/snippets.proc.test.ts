@@ -97,6 +97,7 @@ beforeAll(async () => {
     JSON.stringify({ name: 'reader', private: true, type: 'module' }),
   )
   writeFileSync(join(home, 'report.ts'), 'export async function makeReport(): Promise<void> {}\n')
+  writeFileSync(join(home, 'http-status.ts'), textOf('examples/orders-api/http-status.ts'))
   const agent =
     'export const answer = async (_asked: Request, _signal: AbortSignal) => new Blob(["hi"]).stream()\n'
   writeFileSync(join(home, 'agent.ts'), agent)

@@ -1,11 +1,12 @@
 /** Runs each line for a scheduler or a framework in three processes that share a server, with the real packages and the code of the pages. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { stripTypeScriptTypes } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished, test } from 'vitest'
 import { until } from '../cli/helpers/until.ts'
-import { RECIPE_SERVER, blocksOf } from '../docs/pages.ts'
+import { RECIPE_SERVER, blocksOf, textOf } from '../docs/pages.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { freePort } from '../helpers/free-port.ts'
 import { RedisServer } from '../helpers/redis.ts'
@@ -161,7 +162,9 @@ test.each([
       return { paid: true }
     }`
   const ports = await Promise.all([freePort(), freePort(), freePort()])
-  const replicas = start(withFastSchedule(code, server.url), { 'pay.js': pay }, (at) => ({
+  const httpStatus = stripTypeScriptTypes(textOf('examples/orders-api/http-status.ts'))
+  const files = { 'pay.js': pay, 'http-status.js': httpStatus }
+  const replicas = start(withFastSchedule(code, server.url), files, (at) => ({
     PORT: String(ports[at]),
   }))
   const ask = (at: number, order: number, signal?: AbortSignal): Promise<Response> =>

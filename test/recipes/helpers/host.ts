@@ -34,6 +34,7 @@ export const PACKAGES: readonly string[] = [
   'node-cron',
   'node-schedule',
   'pg',
+  'pino',
   'reflect-metadata',
   'rxjs',
 ]
