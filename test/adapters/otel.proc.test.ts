@@ -51,7 +51,7 @@ test('a waiter links to the trace of a holder in another process', async () => {
     '--url',
     url,
   ])
-  expect(`${inspect([status, rejection], { depth: null })}${shown}`).not.toContain(traceId)
+  expect(`${inspect([status, rejection], { depth: null })}${String(shown)}`).not.toContain(traceId)
   holder.stdin.end()
   await waiting
 

@@ -17,7 +17,7 @@ const getLinkedIds = (span: ReadableSpan | undefined): string[] | undefined =>
 function describeSpans(spans: ReadableSpan[]): string[] {
   return spans.map(({ name, attributes, parentSpanContext }) => {
     const parent = spans.find((each) => getId(each) === parentSpanContext?.spanId)
-    return `${parent?.name ?? ''} > ${name} ${attributes['holdfast.lock.outcome'] ?? ''}`.trim()
+    return `${parent?.name ?? ''} > ${name} ${String(attributes['holdfast.lock.outcome'] ?? '')}`.trim()
   })
 }
 
