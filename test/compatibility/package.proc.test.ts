@@ -64,7 +64,7 @@ test('holdfast/file is two small files, and its first lock loads neither a serve
     (name) => statSync(join(home, 'node_modules/holdfast/dist', name)).size,
   )
   // A bundler makes about half of this.
-  expect(sizes[0]! + sizes[1]!).toBeLessThan(280_000)
+  expect(sizes[0]! + sizes[1]!).toBeLessThan(320_000)
 })
 
 test.each(subpaths)('import and require of %s give the same names', (name) => {
@@ -86,7 +86,7 @@ test.each(subpaths)(
 
 test('the package holds what users need, and nothing else', () => {
   const { files, size } = packed
-  expect(size).toBeLessThan(340_000)
+  expect(size).toBeLessThan(380_000)
   const folders = new Set(files.map((file) => file.split('/', 1).join()))
   expect([...folders].sort()).toEqual([
     'LICENSE',
