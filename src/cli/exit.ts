@@ -87,7 +87,7 @@ const RERAISED_SIGNALS: readonly NodeJS.Signals[] = ['SIGINT', 'SIGTERM', 'SIGHU
 /** Terminates this process so that its parent observes the given exit code or signal. */
 export async function exitWith(status: ExitStatus): Promise<never> {
   // Node waits at exit for a blocked write to stderr. A termination signal must be able to end that.
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.removeAllListeners(signal)
+  for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.removeAllListeners(signal)
   if ('code' in status) process.exit(status.code)
   const { signal } = status
   if (RERAISED_SIGNALS.includes(signal)) {

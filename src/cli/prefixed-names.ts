@@ -13,17 +13,19 @@ const SEARCH_LIMIT_MS = 2000
 /**
  * Checks whether a name that has no lock and no job could be in use under a prefix.
  *
- * @returns A sentence for the operator, or `undefined` if no name ends with this one.
+ * @param isStartOfName - Whether `name` may be followed by more characters, as for `holdfast ls`.
+ * @returns A sentence for the operator, or `undefined` if no name matches.
  */
 export async function describePrefixedNames(
   locks: Locks,
   name: string,
+  isStartOfName = false,
 ): Promise<string | undefined> {
   const deadline = realRuntime.monotonicMs() + SEARCH_LIMIT_MS
   const matches = new Set<string>()
   const search = async (listing: AsyncIterable<{ readonly name: string }>): Promise<boolean> => {
     for await (const { name: fullName } of listing) {
-      if (fullName !== name && fullName.endsWith(name)) matches.add(fullName)
+      if (hasPrefixBefore(fullName, name, isStartOfName)) matches.add(fullName)
       if (matches.size >= MAX_MATCHES || realRuntime.monotonicMs() > deadline) return false
     }
     return true
@@ -35,6 +37,13 @@ export async function describePrefixedNames(
   if (matches.size === 0) return isComplete ? undefined : advice
   const fullNames = [...matches].sort().map((each) => quoteForShell(stripControlChars(each)))
   return `${advice}: ${fullNames.join(' or ')}`
+}
+
+/** Ignores a match within a word or a number, such as `1` in `order:11`. */
+function hasPrefixBefore(fullName: string, name: string, isStartOfName: boolean): boolean {
+  const index = fullName.lastIndexOf(name)
+  if (index <= 0 || !(isStartOfName || fullName.endsWith(name))) return false
+  return /[^\p{L}\p{N}]/u.test(fullName.slice(index - 1, index + name.length))
 }
 
 /** Describes a name that has no holder. It is called free only if no prefixed name is in use. */

@@ -10,7 +10,7 @@ import { print, redactSecrets, redactTokens } from './terminal.ts'
 import { configureOutput, flushLog, logInfo, setLogBlocking } from './output.ts'
 import { isToken } from './token.ts'
 
-/** How long the exit waits for the reader of stderr. No lock is held by then. */
+/** How long the exit waits for the reader of stderr. Nothing needs renewing by then. */
 const EXIT_FLUSH_MS = 5000
 
 /** Calls `main` with the process's arguments, and exits with the status that it returns. */

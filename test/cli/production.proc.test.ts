@@ -64,7 +64,7 @@ test('a name from an error of a client with a prefix is not called free', async 
   const commands = [
     ['show', 'order:42'],
     ['show', 'order:42', '--json'],
-    ['ls', 'order:42'],
+    ['ls', 'order'],
     ['release', 'order:42', '--request'],
     ['release', 'order:42', '--force', '--fencing-token', String(lease.fencingToken)],
   ]
@@ -75,5 +75,6 @@ test('a name from an error of a client with a prefix is not called free', async 
     expect(code).toBe(args[0] === 'release' ? 75 : 0)
   }
   expect((await run('reset', 'report')).stdout).toContain('pass the full name: shop:report')
+  expect((await run('show', '2')).stdout).toBe('2 is free\n')
   expect((await run('show', 'order:43')).stdout).toBe('order:43 is free\n')
 })

@@ -48,7 +48,7 @@ export const ls: CliCommand = defineCommand({
       return {
         queues,
         jobs,
-        prefixHint: isUnknown ? await describePrefixedNames(locks, prefix) : undefined,
+        prefixHint: isUnknown ? await describePrefixedNames(locks, prefix, true) : undefined,
       }
     })
     if (queues.length === 0 && jobs.length === 0) {

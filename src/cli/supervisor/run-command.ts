@@ -30,8 +30,8 @@ const TREE_EXIT_POLL_MS = 20
  * this process may receive only after the exit of the command.
  */
 const SIGNAL_DELIVERY_MS = 50
-/** How long the start of the command waits, so that earlier messages precede its output. */
-const START_FLUSH_MS = 100
+/** How long to wait for pending log messages before the command starts, or this process stops. */
+const LOG_FLUSH_MS = 100
 /** The delay before reporting processes that outlive the command. Most exit sooner. */
 const DESCENDANT_NOTICE_DELAY_MS = 2000
 
@@ -77,7 +77,7 @@ export async function runUnderLock(
       `acquired "${stripControlChars(lockName)}" after ${formatDuration(waitedMs)}, fencing token ${fencingToken}, supervisor pid ${process.pid}`,
       event,
     )
-    await flushLog(START_FLUSH_MS)
+    await flushLog(LOG_FLUSH_MS)
     await waitOutRecentPause()
     return await superviseCommand(task, lease, grant.claim, watchdog)
   } catch (error) {
@@ -143,6 +143,7 @@ async function superviseCommand(
   lease.assertHeld()
   signalHandler.abortSignal.throwIfAborted()
   killTimer.setDeadline(computeDeadline())
+  let isStopPending = false
   // Start forwarding signals before spawning the command, which may stop its process group at once.
   // This call spawns a helper process (`SignalProbe`), and would block forever if the helper were
   // stopped, as by Ctrl-Z, between fork and exec.
@@ -150,14 +151,18 @@ async function superviseCommand(
     if (received === 'SIGTSTP') {
       // Renewals pause while this process is stopped, so the watchdog enforces the deadline.
       child.forwardSignal(received, wasBroadcast)
-      // A stopped process cannot write in the background.
-      setLogBlocking(true)
       logInfo(
         `stopping; "${stripControlChars(lockName)}" is held for ${formatElapsed(lease.remainingMs)} more, then the command is terminated`,
       )
-      setLogBlocking(false)
-      return suspendSelf()
+      // A stopped process cannot write in the background, so give the message a moment.
+      isStopPending = true
+      return void flushLog(LOG_FLUSH_MS).then(() => {
+        if (!isStopPending) return
+        isStopPending = false
+        suspendSelf()
+      })
     }
+    if (received === 'SIGCONT') isStopPending = false
     // Do not resume the command after the deadline, because the lock no longer protects it.
     killTimer.fireIfDue()
     if (received !== 'SIGCONT' || !killTimer.isTerminationDue)
