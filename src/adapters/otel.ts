@@ -128,7 +128,11 @@ function startRecordingSpans(): () => void {
   const startTrace = (message: unknown): void => {
     const call = message as TracedCall
     // Another copy of this package may have traced the call already.
-    call.trace ??= new LockSpans(tracer, call)
+    try {
+      call.trace ??= new LockSpans(tracer, call)
+    } catch (error) {
+      call.startError = error
+    }
   }
   traceChannel.subscribe(startTrace)
   return () => traceChannel.unsubscribe(startTrace)

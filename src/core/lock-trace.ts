@@ -19,6 +19,8 @@ export interface TracedCall {
   readonly isDetached: boolean
   /** Set by the subscriber that traces this call. */
   trace: LockTrace | undefined
+  /** Set instead if the tracer has thrown. A subscriber that throws would end the process. */
+  startError?: unknown
 }
 
 /** A holder that was in the way of a traced call. */

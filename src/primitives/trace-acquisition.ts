@@ -23,6 +23,7 @@ export async function traceAcquisition<L extends InternalLease>(
   const call: TracedCall = { lockNames, kind, mode, isDetached, trace: undefined }
   traceChannel.publish(call)
   const { trace } = call
+  if ('startError' in call) warnOfTracerError(log, call.startError)
   if (!trace) return acquire(undefined)
   let lease: L
   try {
@@ -68,9 +69,13 @@ function notify(log: Log, callTracer: () => void): void {
     callTracer()
   } catch (error) {
     // Throwing here would leak a granted lock, or interrupt its release.
-    log.warn(
-      'TRACING_FAILED',
-      `the tracer has thrown, so a span is missing: ${getErrorMessage(error)}`,
-    )
+    warnOfTracerError(log, error)
   }
+}
+
+function warnOfTracerError(log: Log, error: unknown): void {
+  log.warn(
+    'TRACING_FAILED',
+    `the tracer has thrown, so a span is missing: ${getErrorMessage(error)}`,
+  )
 }

@@ -4,7 +4,7 @@ import { AlwaysOffSampler } from '@opentelemetry/sdk-trace-base'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { instrument } from '../../src/adapters/otel.ts'
 import { MAX_CAPACITY } from '../../src/contract.ts'
-import { outcomeOf, world } from '../core/helpers.ts'
+import { outcomeOf, warnings, world } from '../core/helpers.ts'
 import { inSpan, recordSpans } from './spans.ts'
 
 const getId = (span: ReadableSpan | undefined): string | undefined => span?.spanContext().spanId
@@ -188,6 +188,17 @@ test.for(['not sampled', 'spans: false'])('%s: no trace context is stored or rea
   expect(JSON.stringify(snapshot)).not.toContain('traceparent')
   expect(calls).not.toContain('inspect')
   expect(spans).toEqual([])
+})
+
+test('a tracer that throws at the start of a span does not affect the lock', async () => {
+  const sampler = new AlwaysOffSampler()
+  vi.spyOn(sampler, 'shouldSample').mockImplementation(() => {
+    throw new Error('the sampler is broken')
+  })
+  recordSpans(sampler)
+  const emitted = warnings()
+  expect(await world().locks.run('a', () => 'result')).toBe('result')
+  expect(emitted).toEqual([expect.stringMatching(/TRACING_FAILED: .*the sampler is broken/)])
 })
 
 test('a span processor that throws does not affect the lock', async () => {
