@@ -146,8 +146,8 @@ export class LeaseLostError extends HoldfastError {
   /** The fencing token of the lost lease. */
   readonly fencingToken: bigint
   /**
-   * Whether the function of `run` had returned. Its side effects have then happened, such as a
-   * committed transaction, so do not report a failure or retry without checking them.
+   * Whether the function of `run` or of a job had returned. Unless it returned early because its
+   * signal aborted, its side effects have happened, so do not report a failure or retry blindly.
    */
   readonly hasResult: boolean
   /** The value that the function returned. It is not enumerable, so that loggers omit it. */
@@ -180,10 +180,14 @@ export class LeaseLostError extends HoldfastError {
     Object.defineProperty(this, 'result', { value: options?.result })
   }
 
-  /** Returns a copy of this error for a function that returned `result` despite the loss. */
-  withResult(result: unknown): LeaseLostError {
+  /**
+   * Returns a copy of this error with another outcome of the function.
+   *
+   * @param outcome - `{ result }` if the function returned despite the loss, and otherwise `{}`.
+   */
+  withOutcome(outcome: { readonly result?: unknown }): LeaseLostError {
     const { lockName = '', reason, fencingToken, cause } = this
-    const options = cause === undefined ? { result } : { cause, result }
+    const options = cause === undefined ? outcome : { ...outcome, cause }
     return new LeaseLostError(lockName, reason, fencingToken, this.#detail, options)
   }
 }

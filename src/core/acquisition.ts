@@ -117,8 +117,8 @@ export class Acquisition implements Waiter, Closable {
     this.leaveLocalQueue()
   }
 
-  handleClose(error: ClosedError): void {
-    this.onCancel?.(error)
+  handleClose(): void {
+    this.onCancel?.(new ClosedError(this.options.name))
   }
 
   get weight(): number {

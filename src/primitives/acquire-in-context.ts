@@ -3,7 +3,7 @@
  * enclosing lease on the same lock was lost. If that lease is still held, the wait is reported as a
  * possible self-deadlock.
  */
-import { WaitTimeoutError } from '../errors.ts'
+import { LockHeldError, WaitTimeoutError } from '../errors.ts'
 import { describeSelfDeadlock } from '../observability/deadlock-detector.ts'
 import type { LockFrame } from './lock-context.ts'
 import { getEnclosingLocks } from './lock-context.ts'
@@ -61,7 +61,7 @@ function acquireAsCaller(
     enclosingLeases.length === 0
       ? client.acquire(request, caller)
       : client.acquire(request, caller).catch((error: unknown) => {
-          throw explainTimeout(error, request, enclosingLeases)
+          throw explainSelfDeadlock(error, request, enclosingLeases)
         })
   return acquireTracingChannel.tracePromise(acquire, {
     lockName: name,
@@ -135,13 +135,13 @@ function createOwnerMetadata(
   }
 }
 
-/** Names a self-deadlock in a timeout error, because a short `wait` ends before the warning. */
-function explainTimeout(
+/** Names a self-deadlock in the error of a busy lock, because a short `wait` ends before the warning. */
+function explainSelfDeadlock(
   error: unknown,
   request: ResolvedOptions,
   enclosingLeases: readonly InternalLease[],
 ): unknown {
-  if (!(error instanceof WaitTimeoutError)) return error
+  if (!(error instanceof WaitTimeoutError || error instanceof LockHeldError)) return error
   const ownLeases = enclosingLeases
     .flatMap(({ parts }) => parts)
     .filter(({ heldLock }) => heldLock.isActive && heldLock.ref.name === request.queueName)
@@ -150,10 +150,13 @@ function explainTimeout(
   // beside the caller's own can come from other holders.
   const needsOwnPermits =
     request.mode !== 'semaphore' || ownWeight + request.weight > request.capacity
-  const isQueued = error.ahead !== undefined
+  const isQueued = error instanceof LockHeldError || error.ahead !== undefined
   if (ownLeases.length === 0 || !needsOwnPermits || (request.mode === 'shared' && !isQueued))
     return error
-  return new WaitTimeoutError(request.name, error.waitedMs, error.ahead, error.holder, {
-    selfDeadlock: describeSelfDeadlock(request, ownLeases),
-  })
+  const selfDeadlock = describeSelfDeadlock(request, ownLeases)
+  return error instanceof LockHeldError
+    ? new LockHeldError(request.name, error.holder, selfDeadlock)
+    : new WaitTimeoutError(request.name, error.waitedMs, error.ahead, error.holder, {
+        selfDeadlock,
+      })
 }

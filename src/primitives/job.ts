@@ -290,9 +290,11 @@ async function runClaimed<T>(
   lease.on('release-requested', (requester) =>
     lease.interrupt(new ReleaseRequestedError(lease.name, requester)),
   )
+  let returned: { readonly result: T } | undefined
   let result: JobResult<T> | undefined
   const running = runAndRelease(client, lease, async () => {
     const value = await fn({ period, signal: lease.signal, lease })
+    returned = { result: value }
     stopWatchingExit()
     await waitForPendingSignals(client)
     if (client.shutdown.isTerminating) lease.interrupt(new ClosedError())
@@ -312,7 +314,7 @@ async function runClaimed<T>(
   } catch (error) {
     // A lease that expired while the record was being written has still covered the whole run.
     if (result && !wasRemovedEarly(lease)) return result
-    throw error
+    throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
   }
 }
 

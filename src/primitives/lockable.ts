@@ -1,6 +1,6 @@
 /** Implements `run`, `acquire` and `tryAcquire` for all primitives. */
 import { runInLockContext } from './lock-context.ts'
-import { ArgumentTypeError, LockHeldError } from '../errors.ts'
+import { ArgumentTypeError, LeaseLostError, LockHeldError } from '../errors.ts'
 import type { BaseLease, InternalLease, Lease } from '../core/lease.ts'
 import type { AcquireOptions, OptionDefaults } from '../core/options.ts'
 import { checkFunction, checkOptionsObject } from '../util/validate.ts'
@@ -145,7 +145,8 @@ export async function runAndRelease<L extends InternalLease, T>(
           'LEASE_LOST',
           `the function under "${lease.parts[0]!.name}" has failed after its lease was lost: ${getErrorMessage(error)}`,
         )
-      throw error
+      // The result of a nested `run` is not that of `fn`, which the error has interrupted.
+      throw error instanceof LeaseLostError && error.hasResult ? error.withOutcome({}) : error
     } finally {
       isRunning = false
       if (isAbandoned) void releaseAndEndRun()
@@ -177,7 +178,7 @@ export async function runAndRelease<L extends InternalLease, T>(
   // Release before checking for a lost lease, because the server's reply to the release may be the
   // first sign of the loss.
   await releaseAndEndRun()
-  if (lease.loss) throw lease.loss.withResult(value)
+  if (lease.loss) throw lease.loss.withOutcome({ result: value })
   return value
 }
 

@@ -119,6 +119,7 @@ test.for(nestedCalls)(
       isSelfDeadlock: true,
       message: expect.stringMatching(advice),
     })
+    await expect(time.runUntilSettled(call(locks, 0))).rejects.toThrow(advice)
     await expect(time.runUntilSettled(call(locks, 10_000))).rejects.not.toThrow('Try again')
     expect(warned).toEqual([expect.stringMatching(advice)])
   },

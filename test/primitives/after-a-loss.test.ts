@@ -151,3 +151,13 @@ test('the loss has no result if the function did not return', async () => {
   const run = locks.run('a', { maxHold: '1s' }, () => new Promise(() => {}))
   await expect(time.runUntilSettled(run)).rejects.toMatchObject({ hasResult: false })
 })
+
+test('the result of a nested run is not reported as that of the enclosing one', async () => {
+  const { time, locks, other } = world()
+  const inner = (): Promise<boolean> =>
+    locks.run('b', ({ fencingToken }) => other.locks.forceRelease('b', fencingToken))
+  await expect(time.runUntilSettled(locks.run('a', inner))).rejects.toMatchObject({
+    lockName: 'b',
+    hasResult: false,
+  })
+})

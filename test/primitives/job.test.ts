@@ -130,7 +130,11 @@ test.for<[how: string, message: string, run: (locks: Locks) => Promise<unknown>]
 test('a run is not a success if its lock was removed without a notification', async () => {
   const { time, locks, other } = world({ plan: 'deaf' })
   const run = call(locks, ({ lease }) => other.locks.forceRelease('report', lease.fencingToken))
-  await expect(time.runUntilSettled(run)).rejects.toMatchObject({ reason: 'force-released' })
+  await expect(time.runUntilSettled(run)).rejects.toMatchObject({
+    reason: 'force-released',
+    hasResult: true,
+    result: true,
+  })
   expect(await getStatus(other.locks)).toBe('ran')
 })
 

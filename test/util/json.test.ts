@@ -107,6 +107,7 @@ test('an error is written with its fences as text', async () => {
     code: 'LEASE_LOST',
     lockName: 'a',
     reason: 'released',
+    hasResult: false,
     fencingToken,
   })
   const stale = new StaleFencingTokenError('a', 1n, 2n)
