@@ -31,13 +31,15 @@ const HTTP_STATUSES: Record<HoldfastErrorCode, number> = {
 
 /** Returns the response for an error of holdfast. It omits the message, which names hosts. */
 export function toHttpError(error: unknown): { status: number; code: string } | undefined {
-  if (!isHoldfastError(error)) return undefined
-  return { status: HTTP_STATUSES[error.code], code: error.code }
+  // Work that was interrupted by `lease.signal` throws an `AbortError` with the reason as its cause.
+  const { code } = [error, (error as Error | undefined)?.cause].find(isHoldfastError) ?? {}
+  return code && { status: HTTP_STATUSES[code], code }
 }
 
 /**
  * For `locks.run(…).catch(recoverResult)`. If the function returned before the loss of its lease
- * was noticed, its writes have been committed, and a 504 would hide them from the client.
+ * was noticed, its writes have been committed, and a 504 would hide them from the client. A function
+ * that stops early must throw, as `signal.throwIfAborted()` does, and not return.
  */
 export function recoverResult(error: unknown): unknown {
   if (error instanceof LeaseLostError && error.hasResult) return error.result

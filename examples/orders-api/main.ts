@@ -13,7 +13,7 @@ import { type ItemKey, relayNewItems, reserveItem, writeReport } from './orders.
 import { logger, tracerProvider } from './telemetry.ts'
 
 const { HOST = '0.0.0.0', PORT = '3000', SHUTDOWN_DELAY_MS = '3000' } = process.env
-const DRAIN_TIMEOUT_MS = 20_000
+const DRAIN_TIMEOUT_MS = 15_000
 const logError = (error: unknown): void => logger.error(error)
 
 // This also fails the start if the URL or the password of a server is wrong.

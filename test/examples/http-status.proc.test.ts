@@ -1,3 +1,4 @@
+import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { connect } from 'holdfast'
 import { recoverResult, toHttpError } from '../../examples/orders-api/http-status.ts'
@@ -22,4 +23,12 @@ test('a function that the loss interrupted yields a 504', async () => {
   })
   const response = await running.catch(recoverResult).catch(toHttpError)
   expect(response).toEqual({ status: 504, code: 'LEASE_LOST' })
+})
+
+test('a function that a shutdown interrupted yields a 503', async () => {
+  const locks = connect('memory:')
+  const running = locks.run('order', ({ signal }) =>
+    Promise.all([sleep(60_000, undefined, { signal }), locks.close()]),
+  )
+  expect(await running.catch(toHttpError)).toEqual({ status: 503, code: 'CLOSED' })
 })
