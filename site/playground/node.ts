@@ -28,13 +28,17 @@ export class AsyncResource {
   runInAsyncScope<R>(fn: () => R): R {
     return fn()
   }
-  emitDestroy(): void {}
+  emitDestroy(): this {
+    return this
+  }
 }
 
 const silent = { hasSubscribers: false }
 export const channel = (): object => silent
 export const subscribe = (): void => {}
 export const tracingChannel = (): object => ({ tracePromise: <R>(fn: () => R): R => fn() })
+
+export const debuglog = (): object => Object.assign(() => {}, { enabled: false })
 
 export const getEventListeners = (): readonly [] => []
 
