@@ -165,12 +165,6 @@ export const detachedTests: TestCases = {
     }
     await harness.renewExpectingStatus(next, 'held')
   },
-  'a waiter is notified when another backend releases a detached holder': async (harness) => {
-    const other = await harness.createBackend()
-    const holder = await harness.acquireExpectingHeld({ detached: true, ttlMs: 10 * harness.ttlMs })
-    const waiter = await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
-    await harness.expectNotifiedAndGranted([waiter], () => releaseOn(harness, other, holder))
-  },
   'a force release of a detached holder is reported to its next renewal': async (harness) => {
     const holder = await harness.acquireExpectingHeld({ detached: true })
     assert.equal(await harness.forceRelease(holder, await harness.createBackend()), true)

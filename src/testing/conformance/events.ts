@@ -7,6 +7,15 @@ import type { Backend, QueueSnapshot } from '../../contract.ts'
 import type { AcceptedRequest, Harness, TestCases } from './harness.ts'
 
 export const eventTests: TestCases = {
+  'a waiter is notified when another backend releases a detached holder': async (harness) => {
+    const other = await harness.createBackend()
+    const holder = await harness.acquireExpectingHeld({ detached: true, ttlMs: 10 * harness.ttlMs })
+    const waiter = await harness.acquireExpectingWaiting({ waiterTtlMs: 10 * harness.ttlMs })
+    const ref = { name: holder.name, ownerToken: holder.ownerToken }
+    await harness.expectNotifiedAndGranted([waiter], () =>
+      harness.execute({ op: 'release', ref, retainMs: 0 }, other),
+    )
+  },
   'a waiter is notified of its grant when the holder releases': async (harness) => {
     const holder = await harness.acquireExpectingHeld()
     await harness.expectNotifiedAndGranted([await harness.acquireExpectingWaiting()], () =>

@@ -331,8 +331,9 @@ test('detached leases leave no etcd lease behind, also after refusals and racing
   await locks.release('detached', token)
   await locks.forceRelease('detached', (await next).fencingToken)
 
-  const ids = call.mock.settledResults.flatMap(({ value }, index) =>
-    call.mock.calls[index]![0] === 'LeaseGrant' ? (value as { id: bigint }).id : [],
+  const grants = call.mock.results.filter((_, index) => call.mock.calls[index]![0] === 'LeaseGrant')
+  const ids = await Promise.all(
+    grants.map(async ({ value }) => ((await value) as { id: bigint }).id),
   )
   expect(ids.length).toBeGreaterThan(8)
   // The leases of waiters and tombstones last for minutes at most.

@@ -136,7 +136,8 @@ test('close() does not wait for space on a full disk, also after a job has succe
   })
   const running = job.run()
   await finished
-  await new Promise(setImmediate)
+  // A run succeeds two event loop iterations after its function has returned.
+  for (let tick = 0; tick < 5; tick += 1) await new Promise(setImmediate)
   await locks.close()
   expect(await running).toMatchObject({ status: 'ran' })
 })

@@ -101,9 +101,13 @@ describe.skipIf(isMissing)('mysql', () => {
       await transaction.query('SELECT 1 FROM holdfast WHERE name = ? FOR UPDATE', [
         Buffer.from(`blocked-${index}`),
       ])
+    const countLockWaits = (): Promise<number> => readStatus('Innodb_row_lock_waits')
+    const earlierWaits = await countLockWaits()
     const blocked = Promise.all(acquireEach(backend, 'blocked', 4, { blocking: true }))
     await expect.poll(countRunningStatements).toBe(4)
     await Promise.all(acquireEach(backend, 'healthy', 20))
+    // The remaining statement must be a retry, and not the last of the four to time out.
+    await expect.poll(countLockWaits).toBeGreaterThan(earlierWaits + 4)
     await expect.poll(countRunningStatements).toBe(1)
     // New connections would not unlock the rows.
     expect(backend.resetConnections!(0)).toBe(false)
