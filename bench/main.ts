@@ -6,13 +6,13 @@
  * `npm run bench -- scale [redis etcd …] [--max 100000] [--write]`
  *
  * `start` measures the cold start of a program that takes one lock. `crowd` measures hundreds of
- * callers that contend for one lock. Prints one table for each kind of server; docs/bench.md
+ * callers that contend for one lock. Prints one table for each kind of server; docs/benchmarks.md
  * explains them. Stores are created under TMPDIR.
  *
  * `targets` measures only the ratios for which holdfast has a target. `scale` measures throughput
  * and peak memory for 1 to `--max` concurrent calls. Each runs only when it is named.
  *
- * `--write` replaces the results of the measured servers in docs/bench.md, except for `start` and
+ * `--write` replaces the results of the measured servers in docs/benchmarks.md, except for `start` and
  * `crowd`.
  *
  * Each contestant has its own processes, and all share one server. Contestants alternate every half

@@ -1,7 +1,7 @@
-/** Formats tables, and writes them into the generated parts of docs/bench.md. */
+/** Formats tables, and writes them into the generated parts of docs/benchmarks.md. */
 import { readFileSync, writeFileSync } from 'node:fs'
 
-const PAGE = new URL('../../docs/bench.md', import.meta.url)
+const PAGE = new URL('../../docs/benchmarks.md', import.meta.url)
 const END = '<!-- End of the generated part. -->'
 
 /** Replaces the part of the page that `npm run bench -- <args>` generates. */
@@ -10,7 +10,7 @@ export function updatePage(args: string, update: (published: string) => string):
   const page = readFileSync(PAGE, 'utf8')
   const begin = page.indexOf(marker)
   const end = page.indexOf(END, begin)
-  if (begin === -1 || end === -1) throw new Error(`docs/bench.md needs ${marker} and then ${END}`)
+  if (begin === -1 || end === -1) throw new Error(`docs/benchmarks.md needs ${marker} and then ${END}`)
   const generated = update(page.slice(begin + marker.length, end).trim())
   writeFileSync(PAGE, `${page.slice(0, begin)}${marker}\n\n${generated}\n\n${page.slice(end)}`)
 }

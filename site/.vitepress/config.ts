@@ -142,7 +142,7 @@ export default defineConfig({
   },
   themeConfig: {
     nav: [
-      { text: 'Guide', link: '/first-steps' },
+      { text: 'Guide', link: '/getting-started' },
       { text: 'API', link: '/api' },
       { text: 'Command line', link: '/cli' },
       { text: 'Documentation', link: '/documents' },

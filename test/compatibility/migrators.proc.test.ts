@@ -1,4 +1,4 @@
-/** The tools that docs/migrations.md names. `npm run test:matrix loaders` installs them. */
+/** The tools that docs/database-migrations.md names. `npm run test:matrix loaders` installs them. */
 import { execFile } from 'node:child_process'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { delimiter, dirname, join, resolve } from 'node:path'
@@ -33,7 +33,7 @@ const DIALECTS = {
 /** The line of the page that keeps a tool away from the locks. */
 function lineFor(tool: string, database: string): string {
   return new RegExp(`^\\| ${tool} \\| ${database} \\| \`(.+?)\``, 'm').exec(
-    textOf('docs/migrations.md'),
+    textOf('docs/database-migrations.md'),
   )![1]!
 }
 const EXTERNAL = lineFor('Prisma', 'MySQL, MariaDB')
@@ -168,7 +168,7 @@ async function deploy(
   lockUrl: string,
 ): Promise<void> {
   const line = `holdfast run migrate --wait 10m -- ${command}`
-  expect(/This was tested with .*/.exec(textOf('docs/migrations.md'))![0]).toContain(tool)
+  expect(/This was tested with .*/.exec(textOf('docs/database-migrations.md'))![0]).toContain(tool)
   const script = line.replace('holdfast', `node ${resolve('bin/holdfast.cjs')}`)
   const replica = inProject(files, { DATABASE_URL: url, HOLDFAST_URL: lockUrl })
   const ended = await Promise.all([replica(script), replica(script), replica(script)])

@@ -31,7 +31,7 @@ beforeAll(() => {
 afterAll(() => rmSync(home, { recursive: true, force: true }))
 
 test('the pages name the file that npm pack makes', () => {
-  const text = ['README.md', 'docs/first-steps.md']
+  const text = ['README.md', 'docs/getting-started.md']
     .map((page) => readFileSync(page, 'utf8'))
     .join('')
   for (const [file] of text.matchAll(/holdfast-[\d.]+\.tgz/g)) expect(file).toBe(packed.filename)

@@ -3,7 +3,7 @@ import { parsePostgresUrl } from '../../src/backends/postgres/url.ts'
 import { parseRedisUrl } from '../../src/backends/redis/url.ts'
 import { textOf } from './pages.ts'
 
-const rows = [...textOf('docs/addresses.md').matchAll(/^\| (.+) \| `([a-z+]+:\/\/[^`]+)`/gm)]
+const rows = [...textOf('docs/connection-urls.md').matchAll(/^\| (.+) \| `([a-z+]+:\/\/[^`]+)`/gm)]
 
 test.each(rows.map(([, provider, address]) => [provider!, address!] as const))(
   '%s: %s',

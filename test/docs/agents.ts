@@ -17,7 +17,7 @@ export function agentIndex(): string {
     start(textOf('README.md'), '- **You are told'),
     '## Calls\n',
     start(calls!, '**Durations**'),
-    start(sectionOf('docs/api/run.md', 'Options'), '**If work continues'),
+    start(sectionOf('docs/locking.md', 'Options'), '**If work continues'),
     start(textOf('docs/api/lease.md').replace('# ', '## '), 'A `Lease` on one name'),
     '## Errors\n',
     ...[...textOf('docs/api/errors.md').matchAll(/^\| (`[A-Z_]+`) \| `\w+` \| (.+?) \|/gm)].map(

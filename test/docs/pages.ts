@@ -27,11 +27,11 @@ export const documents: readonly string[] = globSync(
 export const pages: readonly string[] = [
   'README.md',
   'SECURITY.md',
-  ...documents.filter((path) => /^docs\/(?!evidence|zh\/|bench|which-locks)/.test(path)),
+  ...documents.filter((path) => /^docs\/(?!api\/|zh\/|verification|benchmarks|fault-comparison)/.test(path)),
 ].sort()
 
 /** The pages whose programs in JavaScript run in test/recipes. */
-export const RECIPES: readonly string[] = ['docs/recipes.md', 'docs/in-your-tool.md']
+export const RECIPES: readonly string[] = ['docs/recipes.md', 'docs/cli-tools.md']
 
 /** The Chinese pages. Their snippets equal the English ones, so they are not run again. */
 export const chinesePages: readonly string[] = documents.filter((path) =>

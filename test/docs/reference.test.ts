@@ -61,7 +61,7 @@ describe('the reference', () => {
       .flatMap(([, names]) => names!.split(','))
       .map((name) => name.trim())
     expect(all).toContain('redisGuard')
-    expect(unnamed(all, textOf('docs/guards.md'))).toEqual([])
+    expect(unnamed(all, textOf('docs/fencing-tokens.md'))).toEqual([])
   })
 
   test.each([
@@ -147,7 +147,7 @@ describe('the documents', () => {
   })
 
   test('say where the code of each promise is', () => {
-    const text = textOf('docs/trust.md')
+    const text = textOf('docs/architecture.md')
     // A link to a file, then code that is in it.
     const named = [...text.matchAll(/\]\(\.\.\/([^)]+)\) `([^`]+)`/g)]
     expect(named.length).toBeGreaterThan(20)

@@ -126,7 +126,7 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.setViewportSize({ width: 390, height: 844 })
     // The text is there without them.
     await page.route('**/*.js', (route) => route.abort())
-    await page.goto(`${ADDRESS}guards.html`)
+    await page.goto(`${ADDRESS}fencing-tokens.html`)
     found.push(...(await objections(page)))
     for (const each of pages) {
       // All pages have the same head, so the open one can show the body of each. That takes a fraction of the time.
@@ -142,7 +142,7 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.setViewportSize({ width: 1280, height: 720 })
     for (const colorScheme of ['light', 'dark'] as const) {
       await page.emulateMedia({ colorScheme })
-      for (const each of ['guards.html', 'monitoring.html', 'examples/cron.ts.html']) {
+      for (const each of ['fencing-tokens.html', 'monitoring.html', 'examples/cron.ts.html']) {
         await page.goto(ADDRESS + each)
         found.push(...(await objections(page)))
       }

@@ -58,7 +58,7 @@ const inLanguage = (language: string): Block[] =>
   blocks.filter((block) => block.language === language)
 /** The program of the first steps, and the commands of its two terminals: one test runs all three. */
 const ofTheTwoTerminals = blocks.filter(
-  ({ page, code }) => page === 'docs/first-steps.md' && /working|^node work|^npx/.test(code),
+  ({ page, code }) => page === 'docs/getting-started.md' && /working|^node work|^npx/.test(code),
 )
 /** Snippets that run by themselves. Recipes for several machines run in test/recipes. */
 const runnable = (language: string): Block[] =>

@@ -56,9 +56,9 @@ const ORMS: Readonly<Record<string, Orm>> = {
 const LOADERS = resolve('tools/loaders')
 const hasPrisma = existsSync(join(LOADERS, 'node_modules/@prisma/client'))
 
-const BLOCKS = blocksOf('docs/guards.md')
+const BLOCKS = blocksOf('docs/fencing-tokens.md')
 
-/** Returns the complete program for an ORM from docs/guards.md. */
+/** Returns the complete program for an ORM from docs/fencing-tokens.md. */
 function findExample(name: string): string {
   return BLOCKS.find(
     ({ code }) => code.includes('fencedTransaction') && code.includes(name.toLowerCase()),
@@ -135,12 +135,12 @@ function projectOfPrisma(): string {
   return folder
 }
 
-/** The code of docs/guards.md: how to begin a transaction, and the function `query` in it. */
+/** The code of docs/fencing-tokens.md: how to begin a transaction, and the function `query` in it. */
 function guardOf(name: string): readonly [transaction: string, query: string] {
   const [, transaction, query] = new RegExp(
     `^\\| ${name} \\| \`(.+)\` \\| \`(.+)\` \\|$`,
     'm',
-  ).exec(textOf('docs/guards.md'))!
+  ).exec(textOf('docs/fencing-tokens.md'))!
   return [transaction!, query!]
 }
 

@@ -139,7 +139,7 @@ test('a guard that remembers forever does so, even if the last one did not', asy
 })
 
 test('the rights that the page names are enough', async () => {
-  const rights = /`(\+evalsha [+\w ]+)`/.exec(textOf('docs/guards.md'))![1]!.split(' ')
+  const rights = /`(\+evalsha [+\w ]+)`/.exec(textOf('docs/fencing-tokens.md'))![1]!.split(' ')
   await admin.call(
     'ACL',
     'SETUSER',

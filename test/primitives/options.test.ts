@@ -1,5 +1,5 @@
 /**
- * Tests every two options of a lease together, on every kind of lock, and compares the outcome with a model of `docs/api/run.md`.
+ * Tests every two options of a lease together, on every kind of lock, and compares the outcome with a model of `docs/locking.md`.
  *
  * Some code asks for a lock with two options, and another process waits for the whole lock. The model says what the code learns and when,
  * and at which time the other process gets the lock.
@@ -103,7 +103,7 @@ function* plays(kind: Kind): Generator<Play> {
     }
 }
 
-/** The outcome that `docs/api/run.md` promises. */
+/** The outcome that `docs/locking.md` promises. */
 function promised(play: Play): Promised {
   const { asked, ending = 'releases' } = play
   const [answer, at] = answered(play)

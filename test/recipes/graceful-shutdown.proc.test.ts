@@ -11,7 +11,7 @@ import type { Program } from './helpers/host.ts'
 import { Host } from './helpers/host.ts'
 import { send, startLoad } from './helpers/load.ts'
 
-const PAGE = 'docs/shutting-down.md'
+const PAGE = 'docs/graceful-shutdown.md'
 const JOB_COUNT = 500
 
 const server = await RedisServer.start()

@@ -1,5 +1,5 @@
 /**
- * Measures which Node.js locks keep mutual exclusion under faults. docs/which-locks-hold.md
+ * Measures which Node.js locks keep mutual exclusion under faults. docs/fault-comparison.md
  * describes the method.
  *
  *   npm run compare                          every lock and fault, three times; takes 45 minutes

@@ -86,7 +86,7 @@ function storiesOf({ cells }: Results): string[] {
 
 /** The generated sections of each document. Each lies between two HTML comments that name it. */
 const PARTS: Readonly<Record<string, Readonly<Record<string, (results: Results) => string[]>>>> = {
-  'docs/which-locks-hold.md': { table: tableOf, rounds: roundsOf, stories: storiesOf },
+  'docs/fault-comparison.md': { table: tableOf, rounds: roundsOf, stories: storiesOf },
 }
 
 /** @returns The up-to-date content of each generated file, by path. */

@@ -170,7 +170,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await expect(lockAt(address('preview'))).rejects.toThrow(
       'lock in another database, such as postgres',
     )
-    expect(textOf('docs/migrations.md')).toContain('/postgres')
+    expect(textOf('docs/database-migrations.md')).toContain('/postgres')
     const words = [
       'run',
       'migrate',

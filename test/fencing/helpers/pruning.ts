@@ -1,11 +1,11 @@
-/** Tests the statements of docs/guards.md that prune the table of fencing tokens. */
+/** Tests the statements of docs/fencing-tokens.md that prune the table of fencing tokens. */
 import { expect, test } from 'vitest'
 import type { SqlDialect, SqlQuery, SqlRows } from '../../../src/fencing/index.ts'
 import { sqlGuard } from '../../../src/fencing/index.ts'
 import { sectionOf } from '../../docs/pages.ts'
 
 export function readPruneStatement(dialect: SqlDialect): string {
-  const section = sectionOf('docs/guards.md', 'Pruning the table of fencing tokens')
+  const section = sectionOf('docs/fencing-tokens.md', 'Pruning the table of fencing tokens')
   return new RegExp(`^\\| \`${dialect}\` \\| \`(.+)\` \\|$`, 'm').exec(section)![1]!
 }
 
