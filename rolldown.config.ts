@@ -12,7 +12,6 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import type { Plugin } from 'rolldown'
 import { build, defineConfig } from 'rolldown'
-import { agentIndex } from './test/docs/agents.ts'
 import { manPage } from './test/docs/manual.ts'
 import { selectDeclarations } from './tools/declarations.ts'
 
@@ -92,7 +91,6 @@ const declarations: Plugin = {
   },
 }
 
-writeFileSync('llms.txt', agentIndex())
 mkdirSync('man', { recursive: true })
 writeFileSync('man/holdfast.1', manPage())
 

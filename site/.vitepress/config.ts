@@ -3,7 +3,6 @@ import { copyFileSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import type { DefaultTheme, HeadConfig } from 'vitepress'
 import { defineConfig } from 'vitepress'
-import { agentIndex } from '../../test/docs/agents.ts'
 import { LOGO_DATA_URL } from '../../src/ui/icon.ts'
 import { anchorOf } from '../../test/docs/pages.ts'
 import { chinese } from './chinese.ts'
@@ -123,7 +122,7 @@ export default defineConfig({
   buildEnd({ outDir }) {
     writeFileSync(
       join(outDir, 'llms.txt'),
-      `${agentIndex()}\n## All pages\n\n${linksIn(menu()).join('\n')}\n`,
+      `${readFileSync(join(ROOT, 'llms.txt'), 'utf8')}\n## All pages\n\n${linksIn(menu()).join('\n')}\n`,
     )
     copyFileSync(join(ROOT, 'docs/images', PICTURE), join(outDir, PICTURE))
   },

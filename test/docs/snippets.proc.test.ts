@@ -53,7 +53,9 @@ const hidden: Record<string, string> = {
 }
 
 /** Prisma needs a generated client, so test/fencing/orms.proc.test.ts compiles and runs its snippet. */
-const blocks = pages.flatMap(blocksOf).filter(({ code }) => !code.includes(`from '@prisma/`))
+const blocks = [...pages, 'llms.txt']
+  .flatMap(blocksOf)
+  .filter(({ code }) => !code.includes(`from '@prisma/`))
 const inLanguage = (language: string): Block[] =>
   blocks.filter((block) => block.language === language)
 /** The program of the first steps, and the commands of its two terminals: one test runs all three. */
