@@ -4,7 +4,7 @@
  * `HOLDFAST_REDIS_CLIENT=redis5`: only a Redis server, and the workers lock through a client of this package.
  */
 import { resolve } from 'node:path'
-import { expect, test, vi } from 'vitest'
+import { test, vi } from 'vitest'
 import { isMissing } from '../../verify/environments/databases.ts'
 import { ARENAS } from '../../verify/environments/index.ts'
 import { judgementOf } from '../../verify/operations.ts'
@@ -12,6 +12,7 @@ import { tellTo } from '../../verify/torture/telling.ts'
 import type { AnyArena } from '../../verify/torture/verify.ts'
 import { verify } from '../../verify/torture/verify.ts'
 import { MATRIX, SEED, TIMES } from '../helpers/effort.ts'
+import { expectHeld } from './expect-held.ts'
 
 // Trials mostly wait. Each has a server of its own, so some of them run at a time.
 vi.setConfig({ testTimeout: 900_000 * TIMES, maxConcurrency: 3 })
@@ -28,17 +29,20 @@ async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promi
     ({ name, breaks, isIsolated }) =>
       !name.startsWith('mixed') && !isIsolated && (breaks === undefined) === (mixture === 'mixed'),
   )
-  const [ended] = await verify([arena], {
-    seed: SEED,
-    minutes: 0,
-    each: false,
-    strikes: faults.length * TIMES,
-    faults: [mixture],
-    program: [process.execPath, ...worker],
-    tell: tellTo({ line: console.log, now: () => {} }),
-    ...(MATRIX && { judge: judgementOf }),
+  await expectHeld(async (keep) => {
+    const [ended] = await verify([arena], {
+      keep,
+      seed: SEED,
+      minutes: 0,
+      each: false,
+      strikes: faults.length * TIMES,
+      faults: [mixture],
+      program: [process.execPath, ...worker],
+      tell: tellTo({ line: console.log, now: () => {} }),
+      ...(MATRIX && { judge: judgementOf }),
+    })
+    return ended
   })
-  expect(ended).toMatchObject({ verdict: 'held', violations: [] })
 }
 
 const arenas = ARENAS.filter(({ name }) =>
@@ -62,15 +66,18 @@ test.concurrent.for(arenas)(
 test.for(arenas.filter(({ name }) => MATRIX || name === 'mysql'))(
   '$name: under ten times the load that it can take, no call fails and no held lock is lost',
   async (arena) => {
-    const [ended] = await verify([arena], {
-      seed: SEED,
-      minutes: 0,
-      each: false,
-      strikes: 1,
-      faults: ['overload'],
-      program: [process.execPath, ...worker],
-      tell: tellTo({ line: console.log, now: () => {} }),
+    await expectHeld(async (keep) => {
+      const [ended] = await verify([arena], {
+        keep,
+        seed: SEED,
+        minutes: 0,
+        each: false,
+        strikes: 1,
+        faults: ['overload'],
+        program: [process.execPath, ...worker],
+        tell: tellTo({ line: console.log, now: () => {} }),
+      })
+      return ended
     })
-    expect(ended).toMatchObject({ verdict: 'held', violations: [] })
   },
 )

@@ -13,6 +13,7 @@ import { SEED, TIMES } from '../helpers/effort.ts'
 import { Etcd, startGrpcProxy } from '../helpers/etcd.ts'
 import { clusterOfOne } from '../helpers/redis-groups.ts'
 import { isTwemproxyMissing, startTwemproxy } from '../helpers/twemproxy.ts'
+import { expectHeld } from './expect-held.ts'
 
 interface Endpoint {
   readonly url: string
@@ -68,19 +69,18 @@ test.for([
     isMissing: DatabaseServer.missing(POSTGRES) || DatabaseServer.missing(pooler(0)),
   },
   { name: 'a one-node Redis Cluster', start: startClusterOfOne, isMissing: false },
-])(
-  'no two clients hold a lock through $name',
-  async ({ name, start, isMissing }, { expect, skip }) => {
-    skip(isMissing)
-    const fault = FAULTS.find((each) => each.name === 'holder-frozen')!
-    const program = [process.execPath, resolve('verify/dist/worker.js')]
-    const result = await trial(createArena(name, start), fault, {
+])('no two clients hold a lock through $name', async ({ name, start, isMissing }, { skip }) => {
+  skip(isMissing)
+  const fault = FAULTS.find((each) => each.name === 'holder-frozen')!
+  const program = [process.execPath, resolve('verify/dist/worker.js')]
+  await expectHeld((keep) =>
+    trial(createArena(name, start), fault, {
       seed: SEED,
       strikes: 2 * TIMES,
       maxStrikes: 10 * TIMES,
       seconds: 0,
       program,
-    })
-    expect(result, result.why).toMatchObject({ verdict: 'held', violations: [] })
-  },
-)
+      keep,
+    }),
+  )
+})

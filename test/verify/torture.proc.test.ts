@@ -1,7 +1,15 @@
 /** Trials with a `file:` store: with a planted mistake, and one that proves nothing. `test/verify` has those that hold. */
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync, symlinkSync } from 'node:fs'
+import {
+  cpSync,
+  existsSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+  symlinkSync,
+} from 'node:fs'
 import { tmpdir } from 'node:os'
-import { join, resolve } from 'node:path'
+import { dirname, join, resolve } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import type { TestContext } from 'vitest'
 import type { Event } from '../../verify/history.ts'
@@ -12,6 +20,7 @@ import type { Arena } from '../../verify/torture/trial.ts'
 import { trial } from '../../verify/torture/trial.ts'
 import type { VerifyOptions } from '../../verify/torture/verify.ts'
 import { any, verify } from '../../verify/torture/verify.ts'
+import { expectHeld } from './expect-held.ts'
 
 const WORKER = resolve('verify/dist/worker.js')
 /** For workers that run from source. From 22.18 on, Node strips types without this flag. */
@@ -102,6 +111,16 @@ describe.concurrent('what proves nothing', () => {
     const ended = await trial(arena, idle, options)
     expect(ended).toMatchObject({ verdict: 'proved nothing', why: 'a server did not start' })
     expect(verdictOf([ended])).toBe('proved nothing')
+  })
+
+  test('the failure of a test names the file with the history', async ({ onTestFinished }) => {
+    const failure = await expectHeld((keep) => trial(arena, idle, { ...options, keep })).catch(
+      String,
+    )
+    const [, path = ''] =
+      /did not start \(the history is in (.+?\.ndjson)\)/.exec(failure ?? '') ?? []
+    expect(existsSync(path)).toBe(true)
+    onTestFinished(() => rmSync(dirname(path), { recursive: true }))
   })
 
   test('a fault that could not be made up for: nobody is accused of what they asked in vain', async ({
