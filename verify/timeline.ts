@@ -11,7 +11,7 @@ const FAULTS_MAX = 6
  */
 const ENDLESS_MS = 1e8
 
-type What = 'holds' | 'waits' | 'stands still'
+type What = 'holds' | 'waits' | 'paused'
 
 interface Mark {
   readonly what: What
@@ -47,14 +47,14 @@ export function timelineOf({ events }: Pick<Violation, 'events'>, history: Histo
         .filter((each) => each.hold === hold)
         .map(({ from, until }) => ({ what: 'holds' as const, from, until })),
       ...(history.pauses.get(hold.process) ?? []).map(({ at, until }) => {
-        return { what: 'stands still' as const, from: at, until }
+        return { what: 'paused' as const, from: at, until }
       }),
     ]
     return `${hold.process.padEnd(8)} ${barOf(marks, start, end)}`.trimEnd()
   })
   return [
     ...bars,
-    `█ believes that it holds, ${bars.join().includes('░') ? '░ stands still, ' : ''}· waits`,
+    `█ holding (in its own view), ${bars.join().includes('░') ? '░ paused, ' : ''}· waiting`,
     ...[...new Set([...events, ...faults])]
       .sort((a, b) => a.at - b.at)
       .map(
@@ -72,7 +72,7 @@ function barOf(marks: readonly Mark[], start: number, end: number): string {
     const seen = new Set(
       marks.filter((each) => each.from < until && each.until > from).map(({ what }) => what),
     )
-    if (seen.has('holds')) return seen.has('stands still') ? '░' : '█'
+    if (seen.has('holds')) return seen.has('paused') ? '░' : '█'
     return seen.has('waits') ? '·' : ' '
   })
   return cells.join('')
@@ -87,32 +87,32 @@ function offset(ms: number): string {
 function wordsOf(event: Event, zero: number): string {
   switch (event.kind) {
     case 'ask':
-      return `asks for "${event.name}"`
+      return `requests "${event.name}"`
     case 'granted':
       return `holds "${event.name}"${withFencingToken(event)}${event.until > event.at + ENDLESS_MS ? '' : `, until ${offset(event.until - zero)}`}`
     case 'deadline':
-      return `has renewed, until ${offset(event.until - zero)}`
+      return `renews, until ${offset(event.until - zero)}`
     case 'released':
       return 'releases'
     case 'lost':
-      return `is told that it lost its lease: ${event.reason}`
+      return `detects the loss of its lease: ${event.reason}`
     case 'gave-up':
-      return `does not get it: ${event.code}`
+      return `fails to acquire: ${event.code}`
     case 'access':
       return `${event.accepted ? `${event.does}s` : `is refused a ${event.does} of`} "${event.register}"${withFencingToken(event)}`
     case 'crash':
-      return 'is gone for good'
+      return 'exits'
     case 'pause':
-      return `stands still until ${offset(event.until - zero)}`
+      return `is paused until ${offset(event.until - zero)}`
     case 'overload':
       return `starts ${event.calls} calls, which last until ${offset(event.until - zero)}`
     case 'fault':
       return event.what
     default:
-      return `${event.kind}${'fencingToken' in event ? `, fence ${event.fencingToken}` : ''}`
+      return `${event.kind}${'fencingToken' in event ? `, fencing token ${event.fencingToken}` : ''}`
   }
 }
 
 function withFencingToken({ fencingToken }: { readonly fencingToken: number }): string {
-  return fencingToken === 0 ? '' : ` with fence ${fencingToken}`
+  return fencingToken === 0 ? '' : ` with fencing token ${fencingToken}`
 }

@@ -45,9 +45,9 @@ test('two work at once if the first one writes after the next one has begun', ()
 })
 
 test.each([
-  ['held', [0, 0], true],
-  ['both, 0.9 s', [0, 300, 900], true],
-  ['both, not told', [0, 900], false],
+  ['ok', [0, 0], true],
+  ['overlap, 0.9 s', [0, 300, 900], true],
+  ['overlap, undetected', [0, 900], false],
 ])('a cell says "%s" if both worked for %j ms, and "told" is %j', (text, durations, isTold) => {
   const rounds = durations.map((bothMs) => ({
     bothMs,
@@ -56,7 +56,7 @@ test.each([
     idleMs: 100,
     timeline: [],
   }))
-  expect(lineOf('cell', rounds)).toBe(`cell: ${text}; nobody worked for 0.1 s`)
+  expect(lineOf('cell', rounds)).toBe(`cell: ${text}; idle for 0.1 s`)
 })
 
 test('a request is late: it arrives after its connection has broken, and after the request that followed', async () => {

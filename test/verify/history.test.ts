@@ -23,7 +23,7 @@ test('the records of several processes are read in the order of time, without th
   appendFileSync(paths[0]!, '{"at":3,"proc')
   expect(readEvents(paths).map(({ kind }) => kind)).toEqual(['ask', 'crash', 'gave-up'])
   expect(() => parseEvents('{"at":1}\nx\n{"at":2}\n', 'w.ndjson')).toThrow(
-    'w.ndjson:2 is no event: x',
+    'w.ndjson:2 is not an event: x',
   )
 })
 
@@ -36,12 +36,12 @@ test('a broken promise is shown as a bar for each hold, and in words', () => {
   expect(`\n${timelineOf(exclusion(history)[0]!, history).join('\n')}\n`).toBe(`
 a        ···············██████████████████████████████
 b               ·······················██████████████████████████████
-█ believes that it holds, · waits
-   -200.0 ms  a        asks for "n"
-   -150.0 ms  b        asks for "n"
-   -100.0 ms  a        holds "n" with fence 1, until +900.0 ms
+█ holding (in its own view), · waiting
+   -200.0 ms  a        requests "n"
+   -150.0 ms  b        requests "n"
+   -100.0 ms  a        holds "n" with fencing token 1, until +900.0 ms
     -80.0 ms  nemesis  pause a
-     +0.0 ms  b        holds "n" with fence 2, until +1.0 s
+     +0.0 ms  b        holds "n" with fencing token 2, until +1.0 s
    +100.0 ms  a        releases
    +200.0 ms  b        releases
 `)

@@ -58,16 +58,16 @@ async function afterRenewal({ cables: [own], pass }: Scene): Promise<void> {
 }
 
 export const FAULTS: Readonly<Record<string, Fault>> = {
-  frozen: {
-    about: 'the process of A stands still',
+  pause: {
+    about: 'A is paused',
     async strike({ a, pass }) {
       await a.stop()
       await pass(LONG_MS)
       a.continue()
     },
   },
-  'cut off': {
-    about: 'nothing arrives between A and the server',
+  partition: {
+    about: 'A is partitioned from the server',
     needs: 'restart',
     async strike({ cables: [own], pass }) {
       own!.silence()
@@ -80,8 +80,8 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
     needs: 'restart',
     strike: ({ servers }) => servers.restart!(),
   },
-  'data lost': {
-    about: 'an empty server starts, and takes the place of the old one',
+  'data loss': {
+    about: 'an empty server replaces the old one',
     needs: 'replace',
     async strike(scene) {
       const replace = await scene.servers.replace!()
@@ -90,8 +90,8 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
       for (const cable of scene.cables) cable.leadNewTo(ports)
     },
   },
-  deleted: {
-    about: 'somebody deletes all keys, tables or files of the lock',
+  deletion: {
+    about: 'all keys, tables or files of the lock are deleted',
     needs: 'deleteAll',
     before: 'B',
     async strike(scene) {
@@ -100,21 +100,21 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
     },
   },
   failover: {
-    about: 'the server dies, and another one takes its place',
+    about: 'the primary is killed, and a replica is promoted',
     needs: 'failOver',
     async strike({ servers, cables }) {
       const ports = await servers.failOver!()
       for (const cable of cables) cable.leadTo(ports)
     },
   },
-  clock: {
+  'clock jump': {
     about: 'a clock jumps ahead by an hour',
     needs: 'dial',
     before: 'B',
     strike: async ({ servers }) => servers.dial!.leap(HOUR_MS),
   },
   late: {
-    about: 'a request of A arrives after A has asked again, worked and released',
+    about: 'a request of A arrives after A has retried, worked and released',
     needs: 'restart',
     before: 'A',
     async strike({ a, cables: [own], pass, works }) {
@@ -227,7 +227,7 @@ export async function play(
     const from = servers.lag ? asked : machineNow()
     note(about)
     await strike({ servers, directory, a, cables, pass, works })
-    note('is over')
+    note('ends')
     if (before) void b.ask('work')
     await pass(LONG_MS)
     // A may have crashed, if its library threw an uncatchable error when a renewal failed.

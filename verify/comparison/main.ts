@@ -3,7 +3,7 @@
  * describes the method.
  *
  *   npm run compare                          every lock and fault, three times; takes 45 minutes
- *   npm run compare -- --lock redlock --fault frozen
+ *   npm run compare -- --lock redlock --fault pause
  *                                            filter by substring; both options can be repeated
  *   npm run compare -- --rounds 1 --jobs 8   measure each cell once, 8 at a time instead of 4
  *   npm run compare -- --out results.json    also write the results to a file

@@ -8,7 +8,7 @@ import { PHONE, WIDE, frozenPicture } from './picture.ts'
 export interface Results {
   /** By package and server. */
   readonly versions: Readonly<Record<string, string>>
-  /** The rounds of each cell: `redlock using, frozen`. A cell that cannot be measured is empty. */
+  /** The rounds of each cell: `redlock using, pause`. A cell that cannot be measured is empty. */
   readonly cells: Readonly<Record<string, readonly Round[]>>
 }
 
@@ -27,16 +27,16 @@ const longest = (times: readonly number[]): string => `${(Math.max(...times) / 1
 /** Summarizes whether A and B overlapped, and the longest overlap. */
 function summaryOf(rounds: readonly Round[]): string {
   if (rounds.every(({ bothMs }) => bothMs === 0))
-    return rounds.some(({ isGone }) => isGone) ? 'held, process ended' : 'held'
+    return rounds.some(({ isGone }) => isGone) ? 'ok, process crashed' : 'ok'
   return rounds.every(({ isTold }) => isTold)
-    ? `both, ${longest(rounds.map(({ bothMs }) => bothMs))}`
-    : 'both, not told'
+    ? `overlap, ${longest(rounds.map(({ bothMs }) => bothMs))}`
+    : 'overlap, undetected'
 }
 
 /** One line about a cell, for a terminal. */
 export function lineOf(name: string, rounds: readonly Round[]): string {
   if (rounds.length === 0) return `${name}: not possible here`
-  return `${name}: ${summaryOf(rounds)}; nobody worked for ${longest(rounds.map(({ idleMs }) => idleMs))}`
+  return `${name}: ${summaryOf(rounds)}; idle for ${longest(rounds.map(({ idleMs }) => idleMs))}`
 }
 
 /** The table's columns. `late` never causes an overlap, so the page describes it in prose. */
@@ -46,7 +46,7 @@ function tableOf({ versions, cells }: Results): string[] {
   const rows = Object.entries(LOCKS).map(([lock, { server, packageName, how }]) => {
     const title = `${packageName.replace(/^redlock\d$/, 'redlock')} ${versions[packageName]} \`${how}\``
     const texts = COLUMNS.map((fault) => cells[cellName(lock, fault)] ?? []).map((rounds) =>
-      rounds.length === 0 ? '–' : summaryOf(rounds).replace(/^both.*/, '**$&**'),
+      rounds.length === 0 ? '–' : summaryOf(rounds).replace(/^overlap.*/, '**$&**'),
     )
     return `| ${[title, server, ...texts].join(' | ')} |`
   })
@@ -72,7 +72,7 @@ function roundsOf({ versions, cells }: Results): string[] {
 
 /** The titles of the example timelines, by cell. */
 const STORIES: Readonly<Record<string, string>> = {
-  'redlock5 using, frozen': 'A wakes up, and writes before it notices anything',
+  'redlock5 using, pause': 'A resumes, and writes before it detects the loss',
 }
 
 function storiesOf({ cells }: Results): string[] {
@@ -91,7 +91,7 @@ const PARTS: Readonly<Record<string, Readonly<Record<string, (results: Results) 
 
 /** @returns The up-to-date content of each generated file, by path. */
 export function pagesFrom(results: Results): ReadonlyMap<string, string> {
-  const frozen = (lock: string) => results.cells[cellName(lock, 'frozen')]
+  const frozen = (lock: string) => results.cells[cellName(lock, 'pause')]
   return new Map([
     ['docs/images/frozen.svg', frozenPicture(frozen, WIDE)],
     ['docs/images/frozen-phone.svg', frozenPicture(frozen, PHONE)],

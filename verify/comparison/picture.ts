@@ -40,7 +40,7 @@ export const WIDE: Layout = {
   right: 0,
   down: 0,
   result: 'x="576"',
-  head: ['We froze the process that held the lock. Then we let it resume.'],
+  head: ['The holder is paused for longer than its lease, and then resumes.'],
   key: [
     'A writes even though B has the lock: data is lost. Measured with 5 s leases: npm run compare',
   ],
@@ -52,7 +52,7 @@ export const PHONE: Layout = {
   right: -190,
   down: 20,
   result: 'x="370" text-anchor="end"',
-  head: ['We froze the process that held', 'the lock. Then we let it resume.'],
+  head: ['The holder is paused for longer', 'than its lease, and then resumes.'],
   key: [
     'A writes even though B has the lock:',
     'data is lost. Measured with 5 s leases:',
@@ -81,7 +81,7 @@ function trackOf(
       bar('nobody', 0, WAKES, 'B waits') +
       frozen +
       bar('a', WAKES, END, 'A')
-    return [drawing, 'slow', 'everyone is stuck']
+    return [drawing, 'slow', 'B is blocked']
   }
   const drawing =
     bar('a', START, 0, 'A') + bar('nobody', 0, begins) + bar('b', begins, END, 'B') + frozen
@@ -89,7 +89,7 @@ function trackOf(
   if (!late.every(({ isTold }) => isTold))
     return [drawing + bar('late', WAKES, END, 'both write'), 'bad', 'both keep writing']
   const mark = `<path class="late" d="M${x(WAKES)} 1l9 9-9 9-9-9z"/>`
-  return [drawing + mark, 'bad', 'two write at once']
+  return [drawing + mark, 'bad', 'writes overlap']
 }
 
 /** @param frozen - Returns the rounds in which a lock's holder was paused. */
@@ -123,7 +123,7 @@ export function frozenPicture(
     (text, index) => `<text class="quiet" x="22" y="${20 * index}">${text}</text>`,
   )
   return `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 ${width} ${height}" role="img" aria-labelledby="title" font-size="14">
-<title id="title">We froze the process that held the lock for 7.5 seconds, and let it resume. With ${bad} of ${rows.length} locks, two processes then write at once.</title>
+<title id="title">The holder is paused for 7.5 seconds, and then resumes. With ${bad} of ${rows.length} locks, two processes then write at once.</title>
 <defs><pattern id="ice" width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)"><rect class="stripe" width="3" height="7"/></pattern></defs>
 <style>
   svg { --paper: #fff; --ink: #24292f; --quiet: #57606a; --a: #1c7387; --b: #b9d6de; --on-b: #17434e; --nobody: #f0f2f4; --ours: #eef6f8; --bad: #c4231e; --slow: #7d4b00; font-family: system-ui, sans-serif }
@@ -135,7 +135,7 @@ export function frozenPicture(
 </style>
 <rect width="${width}" height="${height}" rx="8" fill="var(--paper)"/>
 ${head.join('')}
-<text class="mark" x="${x(0) + right}" y="${top - 16}">A freezes</text><text class="mark" x="${x(WAKES) + right}" y="${top - 16}">A wakes up</text>
+<text class="mark" x="${x(0) + right}" y="${top - 16}">A is paused</text><text class="mark" x="${x(WAKES) + right}" y="${top - 16}">A resumes</text>
 ${lines.join('\n')}
 <g transform="translate(18 ${key})"><path class="late" d="M7 -13l8 8-8 8-8-8z"/>${words.join('')}</g>
 </svg>
