@@ -98,11 +98,11 @@ export function detectAlerts(
     const waitersText = callers === 1 ? firstWaiter.displayName : formatCount(callers, 'caller')
     const details = [
       contendedSince < firstWaiter.since
-        ? `Callers have been waiting for ${formatElapsed(now - contendedSince)}, and some have given up.`
+        ? `Callers have been waiting for ${formatElapsed(now - contendedSince)}, and some have timed out or canceled.`
         : `${callers > 1 ? 'The first' : 'It'} has waited for ${formatAge(firstWaiter)}.`,
       holder
         ? `${holder.displayName} has held ${affected.length > 1 ? lock.name : 'it'} for ${formatAge(holder)}.`
-        : 'Nobody holds it.',
+        : 'The lock has no holder.',
       holder && describeIfDetached(holder, now),
       medianHoldMs !== undefined &&
         `A hold usually takes ${medianHoldMs < 60_000 ? formatDuration(medianHoldMs) : formatElapsed(medianHoldMs)}.`,
@@ -127,7 +127,7 @@ export function detectAlerts(
   for (const [lock, next] of chains) {
     const [holder] = next.holders
     const details = holder
-      ? `${holder.displayName} has held that for ${formatAge(holder)}. ${describeIfDetached(holder, now)}`.trimEnd()
+      ? `${holder.displayName} has held that lock for ${formatAge(holder)}. ${describeIfDetached(holder, now)}`.trimEnd()
       : ''
     raise([lock], {
       state: 'blocked',
@@ -280,7 +280,7 @@ export function formatHeadline(
   const isFree = held === 0 && waiting === 0
   const waits =
     waiting === 0
-      ? 'nobody is waiting'
+      ? 'no caller is waiting'
       : waiting === 1
         ? 'one caller is waiting'
         : `${atLeast}${formatCount(waiting, 'caller')} are waiting`
@@ -289,8 +289,8 @@ export function formatHeadline(
     : `${formatCount(held, 'lock')} ${held === 1 ? 'is' : 'are'} held, and ${waits}`
   if (before) return before + state
   if (isPartial)
-    return `All is well with the ${formatCount(locks.length, 'name')} that this page reads: ${state}`
-  return isFree ? 'Nothing is locked' : `All is well: ${state}`
+    return `No problems in the ${formatCount(locks.length, 'name')} that this page reads: ${state}`
+  return isFree ? 'Nothing is locked' : `No problems: ${state}`
 }
 
 export function countWaiters(locks: readonly WatchedLock[]): number {

@@ -186,7 +186,7 @@ export class LockPoller {
       ...(this.#outage && { outage: this.#outage }),
       ...(writeError !== undefined && { historyError: writeError }),
       title: this.#outage
-        ? 'The server does not answer'
+        ? 'The server is not responding'
         : formatHeadline(alerts, known, this.#summarizeRecentIncidents(at), isPartial),
       // Alerts from before an outage may be stale and misleading.
       alerts: this.#outage ? [] : alerts.slice(0, MAX_ALERTS),
@@ -218,7 +218,7 @@ export class LockPoller {
 
   /**
    * Summarizes recent losses and outages, so that an operator who was just paged does not see only
-   * "All is well".
+   * "No problems".
    */
   #summarizeRecentIncidents(now: number): string {
     const events = this.#history.events.filter(
@@ -228,7 +228,7 @@ export class LockPoller {
     const lost =
       new Set(losses.map(({ key }) => key)).size +
       losses.reduce((sum, { others = 0 }) => sum + others, 0)
-    const server = events.some(({ tag }) => tag === 'no answer') && 'the server was away'
+    const server = events.some(({ tag }) => tag === 'no answer') && 'the server was unavailable'
     const locks = lost > 0 && `${formatCount(lost, 'lock')} ${lost === 1 ? 'was' : 'were'} lost`
     return [server, locks].filter(Boolean).join(', and ')
   }
@@ -340,7 +340,7 @@ export class LockPoller {
       // when an existing leader could be mistaken for a new one.
       if (at - this.#repliedAt < MAX_POLL_GAP_MS && key.startsWith('election '))
         for (const { displayName } of excludeParticipants(holds, held))
-          this.#recordIncident('new leader', key, `${displayName} leads.`, at)
+          this.#recordIncident('new leader', key, `${displayName} is the leader.`, at)
       for (const each of excludeParticipants(held, holds)) {
         const forced = forceReleases.find(
           ({ kind, name, fencingToken }) =>
@@ -421,7 +421,7 @@ export class LockPoller {
       this.#recordIncident(
         'not watched',
         '',
-        `For ${formatElapsed(at - this.#repliedAt)}, this page did not look.`,
+        `For ${formatElapsed(at - this.#repliedAt)}, the dashboard did not poll the server.`,
         this.#repliedAt,
       )
   }
@@ -481,7 +481,7 @@ export class LockPoller {
       this.#recordIncident(
         'taken away',
         key,
-        `${formatOwner(forced.owner)} took it from ${owner}.`,
+        `${formatOwner(forced.owner)} force-released it from ${owner}.`,
         to,
       )
   }
@@ -502,7 +502,7 @@ export class LockPoller {
     this.#recordIncident(
       'asked',
       key,
-      `An operator asked ${holderText} on this page to release it.`,
+      `An operator used the dashboard to request a release from ${holderText}.`,
       this.#runtime.wallMs(),
     )
     return this.#client.requestRelease(name, { kind, fencingToken, wait: '10s' })

@@ -106,13 +106,13 @@ describe.skipIf(isMissing)('in a browser', () => {
     )
     await page.emulateMedia({ reducedMotion: 'no-preference' })
     await page.goto(ADDRESS)
-    // It begins by itself as soon as somebody sees it, and stands still when both have written too late.
+    // The scenario starts when it scrolls into view, and stops after both stale writes.
     await page
-      .getByRole('button', { name: 'Freeze the holder' })
+      .getByRole('button', { name: 'Pause the holder' })
       .evaluate((button) => button.scrollIntoView())
-    await page.getByText('The database refused').waitFor()
+    await page.getByText('The database rejected').waitFor()
     await page.getByText('order is lost').waitFor()
-    await page.getByRole('button', { name: 'Resume' }).waitFor()
+    await page.getByRole('button', { name: 'Run simulation' }).waitFor()
     for (const colorScheme of ['light', 'dark'] as const) {
       await page.emulateMedia({ colorScheme, reducedMotion: 'no-preference' })
       expect(await objections(page)).toEqual([])

@@ -126,7 +126,7 @@ test('it says who holds, who waits, and what was before', async () => {
   expect({ names: activeLockCount, waiting: waiterCount, title }).toEqual({
     names: 2,
     waiting: 2,
-    title: 'All is well: 2 locks are held, and 2 callers are waiting',
+    title: 'No problems: 2 locks are held, and 2 callers are waiting',
   })
   expect(rows.map(({ name, state, waiterCount }) => [name, state, waiterCount])).toEqual([
     ['deploy:a', 'held', 1],
@@ -539,7 +539,7 @@ test('an overdue run is an alert and one incident, and sorts before other jobs',
   const { locks } = program({ host: 'cron-1' })
   await time.runUntilSettled(locks.job('backup', { every: '1m' }, () => {}).run())
   void locks.job('sync', { every: '1m' }, () => new Promise(() => {})).run()
-  expect((await watch(50)).title).toMatch(/^All is well/)
+  expect((await watch(50)).title).toMatch(/^No problems/)
   const snapshot = await watch(30)
   expect(snapshot).toMatchObject({
     title: 'sync is overdue',
@@ -577,7 +577,7 @@ test('each end of a hold has the word for what was seen', async () => {
   ).toBe(true)
   const took = await watch(3, JOB)
   expect(endsIn(took)).toEqual(['taken away', 'lost', 'released'])
-  const byWhom = expect.stringMatching(/^bastion-1 .* took it from /) as string
+  const byWhom = expect.stringMatching(/^bastion-1 .* force-released it from /) as string
   expect(took.incidents[0]).toMatchObject({ tag: 'taken away', key: 'lock job', text: byWhom })
 
   // It is released while the page cannot reach the server.
@@ -585,7 +585,7 @@ test('each end of a hold has the word for what was seen', async () => {
   await watch(3, JOB)
   unseen.kill()
   store.isAway = true
-  expect(await watch(40, JOB)).toMatchObject({ title: 'The server does not answer', alerts: [] })
+  expect(await watch(40, JOB)).toMatchObject({ title: 'The server is not responding', alerts: [] })
   store.isAway = false
   const back = await watch(3, JOB)
   expect(endsIn(back)).toEqual(['not seen', 'taken away', 'lost', 'released'])
@@ -719,7 +719,7 @@ test('it says since when it watches, and when it did not', async () => {
   const later = await watch(1)
   expect(later.watchedSince).toBe(start)
   expect(later.incidents).toMatchObject([
-    { tag: 'not watched', text: 'For 1h 0m, this page did not look.' },
+    { tag: 'not watched', text: 'For 1h 0m, the dashboard did not poll the server.' },
   ])
 })
 
@@ -775,7 +775,7 @@ test('callers that give up and ask again are kept waiting, too', async () => {
   const { title, alerts } = await watch(20)
   expect(title).toMatch(/^page keeps .* waiting$/)
   expect(alerts[0]!.details).toMatch(
-    /^Callers have been waiting for 1:\d\d, and some have given up\. /,
+    /^Callers have been waiting for 1:\d\d, and some have timed out or canceled\. /,
   )
   isOpen = false
   await watch(20)
@@ -788,7 +788,7 @@ test('if there are more names than the page reads, it does not say that all is w
   )
   expect(await watch(1)).toMatchObject({
     title:
-      'All is well with the 10,000 names that this page reads: 10,000 locks are held, and nobody is waiting',
+      'No problems in the 10,000 names that this page reads: 10,000 locks are held, and no caller is waiting',
     isPartial: true,
   })
   await Promise.all(leases.map((lease) => lease.release()))
@@ -836,7 +836,7 @@ test('the handler works below any path', async () => {
   expect(await (await shows('/data')).json()).toMatchObject({
     server: 'postgres://u@h/db?password=…&sslmode=require',
   })
-  expect(() => ui(undefined as never)).toThrow('ui needs the locks')
+  expect(() => ui(undefined as never)).toThrow('ui needs a lock client')
   expect(() => ui(connect('memory:'), { allowRelase: true } as object)).toThrow(
     "unknown option 'allowRelase'",
   )

@@ -48,7 +48,7 @@ const LEGEND = {
   'bar calm': 'held',
   waits: 'queue',
   'late-bar': 'not renewed',
-  cross: 'lost, or taken away',
+  cross: 'lost or force-released',
 }
 
 /** The last HTTP error from the dashboard's server, or `''`. */
@@ -79,9 +79,12 @@ const isDisconnected = (): boolean => Date.now() - page.repliedAt > STALE_AFTER_
 
 function WarningBanner({ outage, historyError }: DashboardSnapshot): JSX.Element {
   const formatStale = (since: number, reason: string): string =>
-    `No news since ${formatTime(since)}: ${reason}. What you see may be out of date.`
+    `No update since ${formatTime(since)}: ${reason}. The data may be stale.`
   const banner = isDisconnected()
-    ? formatStale(page.repliedAt + page.clockOffsetMs, httpError || 'the dashboard does not answer')
+    ? formatStale(
+        page.repliedAt + page.clockOffsetMs,
+        httpError || 'the dashboard is not responding',
+      )
     : outage
       ? formatStale(outage.since, outage.text)
       : historyError && `The history cannot be written to its file: ${historyError}`
@@ -166,7 +169,9 @@ function IncidentItem({ event }: { readonly event: Incident }): JSX.Element {
   return (
     <li>
       <time>{formatTime(last)}</time>
-      <b class={SEVERE_TAGS.includes(tag) ? 'bad' : tag === 'long wait' ? 'late' : ''}>{tag}</b>
+      <b class={SEVERE_TAGS.includes(tag) ? 'bad' : tag === 'long wait' ? 'late' : ''}>
+        {TAG_LABELS[tag] ?? tag}
+      </b>
       <span>
         {key !== '' && (
           <LockLink lockKey={key}>
@@ -183,6 +188,13 @@ function IncidentItem({ event }: { readonly event: Incident }): JSX.Element {
   )
 }
 
+/** Display names for tags. The tags themselves are stored in the history file. */
+const TAG_LABELS: Partial<Record<Incident['tag'], string>> = {
+  'taken away': 'forced',
+  asked: 'requested',
+  'no answer': 'outage',
+  'not watched': 'no data',
+}
 const SEVERE_TAGS: readonly Incident['tag'][] = ['lost', 'no answer', 'deadlock', 'overdue']
 /** The kinds of incident that may be harmless. A long event log collapses these first. */
 const MINOR_TAGS: readonly Incident['tag'][] = ['new leader', 'long wait', 'not watched']
@@ -209,15 +221,15 @@ function IncidentLog({
   return (
     <section class="log">
       <h2>
-        What happened{' '}
+        Events{' '}
         <small>
           {at - watchedSince < DAY_MS - 120_000
-            ? `Watching since ${formatTime(watchedSince).slice(0, 5)}. What happened before is not known.`
+            ? `Watching since ${formatTime(watchedSince).slice(0, 5)}. Earlier events are unknown.`
             : isNow && 'in the last 24 hours'}
         </small>
       </h2>
       {events.length === 0 && (
-        <p>{isNow && alerts.length > 0 ? 'Nothing else' : 'Nothing unusual'}.</p>
+        <p>{isNow && alerts.length > 0 ? 'No other events' : 'No events'}.</p>
       )}
       <ol>
         {first.map((each) => (
@@ -239,14 +251,14 @@ function IncidentLog({
 }
 
 function App(): JSX.Element {
-  if (!snapshot) return <p role="status">{httpError || 'Asking the server…'}</p>
+  if (!snapshot) return <p role="status">{httpError || 'Loading…'}</p>
   const { server, matchingRowCount, rows, isPartial, lockCountInWindow, stuckLockCount, outage } =
     snapshot
   // Show the detail panel only if the URL still selects its lock, so that the panel closes without
   // waiting for the next snapshot.
   const detail = snapshot.detail?.key === getParam('open') ? snapshot.detail : undefined
   const latest = formatTime(page.repliedAt + page.clockOffsetMs)
-  const headline = isDisconnected() ? `No news since ${latest}` : snapshot.title
+  const headline = isDisconnected() ? `No update since ${latest}` : snapshot.title
   // When the timeline shows a past time range, the page's heading shows that range. The browser
   // tab's title still shows the current status.
   const isNow = getParam('to') === ''
@@ -277,7 +289,7 @@ function App(): JSX.Element {
         {isNow && <Jobs {...snapshot} />}
         {lockCountInWindow === 0 && isNow ? (
           <p class="empty">
-            Take a lock, and it appears here{server.includes(':') && ':'}{' '}
+            Acquire a lock, and it appears here{server.includes(':') && ':'}{' '}
             {server.includes(':') && (
               <code>{`holdfast run demo --url ${quoteForShell(server)} -- sleep 60`}</code>
             )}

@@ -18,14 +18,14 @@ import { ProcessName } from './track.tsx'
 /** The advice that the detail panel gives the operator for each lock state. */
 const ADVICE: Readonly<Record<LockDisplayState, string>> = {
   stuck: '',
-  deadlock: 'Ask one of the holders to release.',
+  deadlock: 'Request a release from one of the holders.',
   unreadable: '',
   overdue:
-    'If the run hangs, ask it to release, or take the lock away. The option maxHold, or --max-hold, limits future runs.',
-  slow: 'The holder is renewing its lease, so it is alive. Find out what it is doing, or ask it to release.',
-  blocked: 'Look at that one first.',
+    'If the run hangs, request a release, or force-release the lock. The option maxHold, or --max-hold, limits future runs.',
+  slow: 'The holder is renewing its lease, so it is alive. Find out what it is doing, or request a release.',
+  blocked: 'Inspect the blocking lock first.',
   held: 'Nothing is wrong: the holder is renewing its lease.',
-  free: 'Nobody holds it.',
+  free: 'The lock is free.',
 }
 
 /** Replaces `ADVICE` for a detached lease, which has no process that an operator could ask. */
@@ -41,12 +41,12 @@ function getAdvice({ state, holders: [holder] }: Lock): string {
   return holder?.isDetached ? DETACHED_ADVICE : ADVICE[state]
 }
 
-const REQUEST_RELEASE_HELP = 'Ask it to release. It may finish its work first:'
-const FORCE_RELEASE_RETAINED_HELP = 'If its process has stopped, take the lock away:'
+const REQUEST_RELEASE_HELP = 'Request a release. The holder may finish its work first:'
+const FORCE_RELEASE_RETAINED_HELP = 'If its process has stopped, force-release the lock:'
 const FORCE_RELEASE_HELP =
-  'Take the lock away. If the process still runs, it may write until its next renewal:'
+  'Force-release the lock. If the process is still running, it may write until its next renewal:'
 const FORCE_RELEASE_DETACHED_HELP =
-  'If the lease was abandoned, take the lock away. The owner of its token is not notified:'
+  'If the lease was abandoned, force-release the lock. The owner of its token is not notified:'
 
 /** Explains the participant's `releaseCommand`. */
 function getReleaseHelp({ retained, isDetached, sinceRenewalMs }: PageParticipant): string {
@@ -63,8 +63,8 @@ async function submitRelease(
   const at = serverNow()
   showFeedback(fencingToken, () =>
     isRequest
-      ? `Asked ${formatElapsed(serverNow() - at)} ago. It may finish its work first.`
-      : `Taking ${name} from ${displayName}…`,
+      ? `Requested ${formatElapsed(serverNow() - at)} ago. The holder may finish its work first.`
+      : `Force-releasing ${name} from ${displayName}…`,
   )
   const params = new URLSearchParams({
     name: key.slice(kind.length + 1),
@@ -78,17 +78,19 @@ async function submitRelease(
       headers: { 'x-holdfast': 'page' },
     })
     const reason = response.ok
-      ? `its holder ${isRequest ? 'did not answer within 10 s' : 'no longer had it'}`
+      ? `its holder ${isRequest ? 'did not respond within 10 s' : 'no longer held it'}`
       : await response.text()
     const isReleased = response.ok && ((await response.json()) as { released: boolean }).released
     showFeedback(
       fencingToken,
-      isReleased ? `${displayName} no longer has ${name}.` : `${name} was not released: ${reason}.`,
+      isReleased
+        ? `${displayName} no longer holds ${name}.`
+        : `${name} was not released: ${reason}.`,
     )
   } catch {
     showFeedback(
       fencingToken,
-      `${name} may or may not have been released: the dashboard does not answer.`,
+      `${name} may or may not have been released: the dashboard is not responding.`,
     )
   }
   page.changed(true)
@@ -209,7 +211,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       </dl>
       {hasMissedRenewal && (
         <CopyableCommand
-          description="See whether it still runs:"
+          description="Check whether the process is still running:"
           text={livenessCommand}
           feedbackKey={fencingToken}
         />
@@ -219,7 +221,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
         <p class="acts">
           {!hasMissedRenewal && !retained && !isDetached && (
             <button type="button" onClick={() => void submitRelease(lock, participant, true)}>
-              Ask to release
+              Request release
             </button>
           )}
           <button
@@ -227,7 +229,7 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
             class="bad"
             onClick={() => (document.getElementById(id) as HTMLDialogElement).showModal()}
           >
-            Take away…
+            Force release…
           </button>
         </p>
       ) : (
@@ -239,21 +241,21 @@ function Holder({ lock, participant, allowsRelease }: HolderProps): JSX.Element 
       )}
       <Feedback feedbackKey={fencingToken} />
       <dialog id={id} aria-labelledby={`${id}-title`}>
-        <h2 id={`${id}-title`}>Take {lock.name} away?</h2>
+        <h2 id={`${id}-title`}>Force-release {lock.name}?</h2>
         <p>
           {isDetached
-            ? `${displayName} acquired it as a detached lease. The owner of its token is not notified, and may go on writing.`
-            : `${displayName} holds it. If that process still runs, it may go on writing until its next renewal.`}{' '}
-          Only a resource that checks fencing token {fencingToken} refuses those writes.
+            ? `${displayName} acquired it as a detached lease. The owner of its token is not notified, and may continue to write.`
+            : `${displayName} holds it. If that process is still running, it may continue to write until its next renewal.`}{' '}
+          Only a resource that checks fencing token {fencingToken} rejects those writes.
         </p>
         <form method="dialog" class="acts">
-          <button type="submit">Keep it</button>
+          <button type="submit">Cancel</button>
           <button
             type="submit"
             class="bad"
             onClick={() => void submitRelease(lock, participant, false)}
           >
-            Take it away
+            Force-release the lock
           </button>
         </form>
       </dialog>

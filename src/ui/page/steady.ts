@@ -76,7 +76,7 @@ function addResolvedAlerts(
     ...resolved.map(({ alert }): Alert => ({
       ...alert,
       isResolved: true,
-      details: alert.state === 'stuck' ? 'Then it renewed, or lost the lock.' : 'That is over.',
+      details: alert.state === 'stuck' ? 'It has since renewed or lost the lock.' : 'Resolved.',
     })),
   ]
 }

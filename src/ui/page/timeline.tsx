@@ -64,9 +64,7 @@ export function Overview({
       <h2>
         Last 24 hours{' '}
         <small>
-          {waiterCount === 0
-            ? 'Nobody is waiting now.'
-            : `${formatCount(waiterCount)} waiting now.`}{' '}
+          {waiterCount === 0 ? 'No waiters now.' : `${formatCount(waiterCount)} waiting now.`}{' '}
           {lostLeaseCount > 0 && `${formatCount(lostLeaseCount)} lost.`}
         </small>
       </h2>
@@ -103,7 +101,7 @@ const OUTCOME_LABELS = {
   released: 'released by',
   lost: 'lost by',
   expired: 'expired for',
-  'taken away': 'taken away from',
+  'taken away': 'force-released from',
   'not seen': 'last seen with',
 }
 
@@ -187,7 +185,7 @@ function TimelineRow({
       : `in ${formatElapsed(holder.expiresAt - serverNow())}`
   const marks = createMarks(row.bars, window.to, ({ owner, from, to, end }) => {
     const held = formatElapsed((to ?? window.to) - from)
-    return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end}` : ''}`
+    return `${owner}: ${formatTime(from)} to ${to === undefined ? 'now' : formatTime(to)}, held ${held}${end ? `, ${end === 'taken away' ? 'force-released' : end}` : ''}`
   })
   if (row.holdsPerBucket && holder?.sinceRenewalMs !== undefined && isLiveWindow())
     marks.push({ class: 'late-bar', from: serverNow() - holder.sinceRenewalMs, to: window.to })
@@ -215,7 +213,7 @@ function TimelineRow({
         <Track {...row} marks={marks} window={window} />
         <span class="next">
           {waits === '' ? (
-            <small>{isLiveWindow() && 'nobody is waiting'}</small>
+            <small>{isLiveWindow() && 'no waiters'}</small>
           ) : (
             <>
               <b class={waiterCount === 0 ? 'quiet' : ''}>{waits}</b>
