@@ -54,7 +54,7 @@ const groups = Object.keys(GROUPS) as Group[]
 const known = ['start', 'crowd', 'scale', 'targets', ...groups]
 const unknown = positionals.find((word) => !known.includes(word))
 if (unknown !== undefined) {
-  console.error(`there is no ${unknown}; there are ${known.join(', ')}`)
+  console.error(`unknown benchmark ${unknown}; expected one of: ${known.join(', ')}`)
   process.exit(64)
 }
 if (!(Number(options.max) >= 1)) {

@@ -162,7 +162,7 @@ const wanted = rows.filter(
 
 if (wanted.length === 0) {
   const all = rows.map(({ name }) => name).join(', ')
-  console.error(`no row has ${chosen.join(' or ')} in its name; there are ${all}`)
+  console.error(`no row has ${chosen.join(' or ')} in its name; the rows are: ${all}`)
   process.exit(64)
 }
 
@@ -181,7 +181,7 @@ console.log()
 console.table(Object.fromEntries(results.map(({ name, ...row }) => [name, row])))
 for (const { name, result, seed } of results)
   if (result === 'failed')
-    console.log(`to repeat: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
+    console.log(`to reproduce: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
 process.exitCode = results.some(({ result }) => result === 'failed') ? 1 : 0
 
 async function runRow({ name, node, env, files, server }) {
@@ -191,10 +191,10 @@ async function runRow({ name, node, env, files, server }) {
     if (server !== undefined) rowEnv[SERVERS[server].variable] = await installServer(server)
   } catch (error) {
     console.error(error.message)
-    return { name, version, result: `left out: cannot install ${server}` }
+    return { name, version, result: `skipped: cannot install ${server}` }
   }
   const key = [`${name} ${version}`, ...describeServers({ ...process.env, ...rowEnv })].join('\n')
-  if (green().includes(key)) return { name, version, result: 'passed before' }
+  if (green().includes(key)) return { name, version, result: 'passed (cached)' }
   console.log(`\n== ${key}`)
   const startedAt = performance.now()
   const seed = process.env.HOLDFAST_SEED ?? String(randomInt(2 ** 31))

@@ -132,7 +132,7 @@ function run(projects) {
   return new Promise((resolve) =>
     lane.on('close', (code) => {
       if (code !== 0 && failures.length === 0)
-        failures.push(`${FAILURE}${projects.join(', ')}: vitest ended with ${code}`)
+        failures.push(`${FAILURE}${projects.join(', ')}: vitest exited with ${code}`)
       resolve({ passed, failures })
     }),
   )

@@ -7,8 +7,8 @@
  *   npm run judge -- --operations 5000
  *
  * Clients in this process lock many names. Periodically one client is disconnected or the process
- * is paused, so that leases expire. Violations are then planted in the history. The exit code is 0
- * if both checkers find all of those, and no others.
+ * is paused, so that leases expire. Violations are then injected into the history. The exit code
+ * is 0 if both checkers find all of those, and no others.
  */
 import type { Locks } from '../src/index.ts'
 import { connect } from '../src/index.ts'
@@ -131,14 +131,14 @@ async function main(): Promise<number> {
   const unknown = positionals.find((word) => !ALL.some(({ name }) => name === word))
   if (unknown !== undefined) {
     console.error(
-      `there is no backend ${unknown}; there are ${ALL.map(({ name }) => name).join(', ')}`,
+      `unknown backend ${unknown}; expected one of: ${ALL.map(({ name }) => name).join(', ')}`,
     )
     return 64
   }
   const isWanted = (name: string): boolean =>
     positionals.length === 0 ? !isMissing(name) : positionals.includes(name)
   console.log(
-    '| backend | operations | leases lost | our checkers refuse | Porcupine refuses | planted faults that both find |',
+    '| backend | operations | leases lost | violations (our checkers) | violations (Porcupine) | injected violations that both detect |',
   )
   console.log('|---|---:|---:|---:|---:|---:|')
   let code = 0

@@ -371,7 +371,7 @@ export function parseEvents(text: string, source = 'history'): Event[] {
     try {
       return JSON.parse(line) as Event
     } catch (error) {
-      throw new SyntaxError(`${source}:${index + 1} is no event: ${line.slice(0, 80)}`, {
+      throw new SyntaxError(`${source}:${index + 1} is not an event: ${line.slice(0, 80)}`, {
         cause: error,
       })
     }

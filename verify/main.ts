@@ -52,11 +52,11 @@ async function main(): Promise<number> {
   const known = new Set(arenas.flatMap((arena) => arena.faults.map(({ name }) => name)))
   for (const fault of faults)
     if (!known.has(fault))
-      throw new UsageError(`there is no fault ${fault}; there are ${[...known].join(', ')}`)
+      throw new UsageError(`unknown fault ${fault}; expected one of: ${[...known].join(', ')}`)
   const ending = new AbortController()
   for (const signal of ['SIGINT', 'SIGTERM'] as const)
     process.once(signal, () => {
-      console.error('\nending after this strike; once more to end at once')
+      console.error('\nstopping after the current fault; interrupt again to exit immediately')
       ending.abort()
     })
   mkdirSync(values.out, { recursive: true })
@@ -140,7 +140,7 @@ function printLeftOutFaults(arenas: readonly AnyArena[]): void {
     wants.set(textOf(needs), (wants.get(textOf(needs)) ?? new Set()).add(name))
   }
   for (const [want, names] of wants)
-    console.error(`left out: ${[...names].join(', ')} (takes ${want})`)
+    console.error(`skipped: ${[...names].join(', ')} (requires ${want})`)
 }
 
 function list(arenas: typeof ARENAS): number {
@@ -148,7 +148,7 @@ function list(arenas: typeof ARENAS): number {
     console.log(arena.name)
     for (const { name, about, breaks } of arena.faults)
       console.log(
-        `  ${name.padEnd(22)}  ${about}${breaks === undefined ? '' : `; breaks: ${breaks}`}`,
+        `  ${name.padEnd(22)}  ${about}${breaks === undefined ? '' : `; violates the assumption: ${breaks}`}`,
       )
   }
   return 0
@@ -164,7 +164,7 @@ function chosen<T extends { readonly name: string }>(
     const found = all.find(({ name }) => name === word)
     if (!found)
       throw new UsageError(
-        `there is no ${what} ${word}; there are ${all.map(({ name }) => name).join(', ')}`,
+        `unknown ${what} ${word}; expected one of: ${all.map(({ name }) => name).join(', ')}`,
       )
     return found
   })

@@ -98,6 +98,6 @@ export function refusedByPorcupine(lines: string): readonly string[] | undefined
   })
   if (error) return undefined
   const names = stdout.split('\n').slice(0, -1)
-  if (status !== 0 && names.length === 0) throw new Error(`Porcupine gave no answer: ${stderr}`)
+  if (status !== 0 && names.length === 0) throw new Error(`Porcupine returned no result: ${stderr}`)
   return names
 }

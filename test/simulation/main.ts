@@ -48,7 +48,8 @@ process.exitCode = (await (values.mutants || values.mutant !== undefined ? catch
 
 async function simulate(): Promise<boolean> {
   const [from = Number.NaN, to = from] = values.seeds.split('..').map(Number)
-  if (!(from <= to)) throw new Error(`seeds are '${values.seeds}'; give 1..5000, or one number`)
+  if (!(from <= to))
+    throw new Error(`--seeds is '${values.seeds}'; use a range such as 1..5000, or one number`)
   const model = modelOf(values.model ?? 'memory')
   const library = await loadLibrary(source)
   let [grants, openLost] = [0, 0]
@@ -69,7 +70,7 @@ async function simulate(): Promise<boolean> {
   const schedules = to - from + 1
   console.log(
     `${model}, seeds ${from} to ${to}: ${schedules} schedules, ${grants} grants, no violation; ` +
-      `the registers without a guard lost ${openLost} updates`,
+      `the unguarded registers lost ${openLost} updates`,
   )
   // A run that cannot fail proves nothing.
   return openLost > 0 || schedules < HARMFUL_FROM
@@ -89,7 +90,7 @@ async function catchAll(): Promise<boolean> {
         (only ?? model) === model ? [[model as ModelName, mutant] as const] : [],
       ),
   )
-  if (wanted.length === 0) throw new Error(`there is no such mistake; see the files mutants.ts`)
+  if (wanted.length === 0) throw new Error('no mutant matches; see the mutants.ts files')
   let caught = 0
   for (const [model, mutant] of wanted) if (await isCaught(model, mutant)) caught += 1
   console.log(`${caught} of ${wanted.length} mutants caught`)
@@ -115,5 +116,5 @@ async function isCaught(model: ModelName, mutant: Mutant): Promise<boolean> {
 
 function modelOf(name: string): ModelName {
   if (name in MODELS) return name as ModelName
-  throw new Error(`there is no model ${name}; there are ${Object.keys(MODELS).join(', ')}`)
+  throw new Error(`unknown model ${name}; expected one of: ${Object.keys(MODELS).join(', ')}`)
 }

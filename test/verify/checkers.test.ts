@@ -84,12 +84,12 @@ const cases: readonly Case[] = [
   [
     'a second holder after the acquirer of a detached lease has crashed',
     detachedLease().hold('b', 2, [3, 4, 5]),
-    'exclusion: "n": a and b held at once, for 1.0 ms',
+    'exclusion: "n": a and b held the lock concurrently for 1.0 ms',
   ],
   [
     'a second holder after a renewal of a detached lease with a shorter TTL',
     detachedLease().at(3, 't', renewed(10)).hold('b', 2, [3, 20, 21]),
-    'exclusion: "n": a and b held at once, for 1.0 ms',
+    'exclusion: "n": a and b held the lock concurrently for 1.0 ms',
   ],
   [
     'a renewal that finds a detached lease missing before its expiry',
@@ -124,7 +124,7 @@ const cases: readonly Case[] = [
   [
     'two writers',
     story().hold('a', 1, [0, 0, 10]).hold('b', 2, [0, 9, 20]),
-    'exclusion: "n": a and b held at once, for 1.0 ms',
+    'exclusion: "n": a and b held the lock concurrently for 1.0 ms',
   ],
   [
     'a fence that comes twice',
@@ -159,12 +159,12 @@ const cases: readonly Case[] = [
       'holds',
       1,
     ),
-    'fifo-order: "n": token 1 came a second time',
+    'fifo-order: "n": token 1 was issued twice',
   ],
   [
     'a holder that is told to wait',
     queue(queue(entered(story(), 0, 1), 0, 'holds', 1), 1, 'waits', 1),
-    'fifo-order: "n": token 1 is told to wait, though it holds',
+    'fifo-order: "n": token 1 is reported as waiting, although it holds the lock',
   ],
   [
     'a waiter that fits',
@@ -196,12 +196,12 @@ const cases: readonly Case[] = [
   [
     'a holder that believes for longer than its entry lasts',
     queue(logged(90), 50, 'left', 1),
-    'backed: a: believed until 90, and its request was removed at 50',
+    'backed: a: assumed that it held the lock until 90, but its request was removed at 50',
   ],
   [
     'a loss that is told too late',
     end(story().hold('a', 1, [0, 0], { until: 10 }).at(12, 'a', lost)),
-    'told-in-time: a: ended at 10, and was told at 12',
+    'told-in-time: a: ended at 10, and was notified at 12',
   ],
   [
     'assertHeld() that returns after the deadline',
@@ -227,7 +227,7 @@ const cases: readonly Case[] = [
   [
     'a holder that does not hear of lost data',
     queue(logged(30).at(5, 'c', { kind: 'forgotten', name: 'n', until: 5 }), 5, 'left', 1),
-    'told-in-time: a: was not told for 10 ms that its request was removed at 5',
+    'told-in-time: a: was not notified for 10 ms that its request was removed at 5',
   ],
   [
     'a stale access that is accepted',
@@ -239,7 +239,7 @@ const cases: readonly Case[] = [
   [
     'a live access that is refused',
     story().at(0, 'a', { ...access, hold: 'a', fencingToken: 2, accepted: false }),
-    'guarded-register: "r": a live read of a with token 2 was refused',
+    'guarded-register: "r": a live read of a with token 2 was rejected',
   ],
   [
     'a lost update',
@@ -299,9 +299,9 @@ test('after a loss of data, a waiter that holds beside the former holder is no n
   const lost = (s: Story): Story =>
     s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, closesConnections: true })
   const both = (): Story => lost(story().hold('a', 1, [0, 1, 20]).hold('b', 2, [2, 8, 20]))
-  expect(found(both())).toEqual(['exclusion: "n": a and b held at once, for 12.0 ms'])
+  expect(found(both())).toEqual(['exclusion: "n": a and b held the lock concurrently for 12.0 ms'])
   const [, second] = found(seen(both(), 3, 'b', 2))
-  expect(second).toBe('grace-period: "n": a and b held at once, for 12.0 ms')
+  expect(second).toBe('grace-period: "n": a and b held the lock concurrently for 12.0 ms')
   const twice = seen(both(), 3, 'b', 2).at(4, 'c', { kind: 'forgotten', name: 'n', until: 4 })
   expect(found(twice)).toHaveLength(1)
   const frozen = seen(both(), 3, 'b', 2).at(4, 'a', { kind: 'pause', until: 3000, asleep: false })

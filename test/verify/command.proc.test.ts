@@ -75,9 +75,9 @@ test('a machine that cannot do something says so, and what that takes', async ()
     '--backend',
     'file,redis',
   )
-  expect(stderr).toMatch(/^left out: clock-leaps, .*clock-slow, .*\(takes a C compiler\)$/m)
-  expect(stderr).toMatch(/^left out: disk-full \(takes root, and the right to mount\)$/m)
-  expect(stderr).toMatch(/^left out: other-clock \(takes root/m)
+  expect(stderr).toMatch(/^skipped: clock-leaps, .*clock-slow, .*\(requires a C compiler\)$/m)
+  expect(stderr).toMatch(/^skipped: disk-full \(requires root, with permission to mount\)$/m)
+  expect(stderr).toMatch(/^skipped: other-clock \(requires root/m)
   expect(stdout).toMatch(/^ {2}cut-off /m)
   expect(stdout).not.toMatch(/clock-leaps|disk-full|other-clock/)
 })

@@ -39,7 +39,11 @@ export function backed(history: History): Violation[] {
     const left = gone.get(requestKey(hold.granted!))
     if (!left || until <= left.at + SLACK_MS || forgettingsAt(history, name, left.at).length > 0)
       continue
-    object(`believed until ${until}, and its request was removed at ${left.at}`, hold, left)
+    object(
+      `assumed that it held the lock until ${until}, but its request was removed at ${left.at}`,
+      hold,
+      left,
+    )
   }
   return violations
 }

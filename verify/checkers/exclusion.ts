@@ -20,7 +20,7 @@ export function exclusion(history: History): Violation[] {
       if (!isTooMuch(belief, others)) continue
       const holds = [...others, belief].map(({ hold }) => hold)
       const ms = Math.min(...[...others, belief].map(({ until }) => until)) - belief.from
-      const text = `"${name}": ${holds.map(({ id }) => id).join(' and ')} held at once, for ${ms.toFixed(1)} ms`
+      const text = `"${name}": ${holds.map(({ id }) => id).join(' and ')} held the lock concurrently for ${ms.toFixed(1)} ms`
       violations.push({ ms, violation: { checker: 'exclusion', text, events: evidence(...holds) } })
     }
   }

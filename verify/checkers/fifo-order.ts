@@ -100,7 +100,7 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
   const { fencingToken } = event
   switch (event.kind) {
     case 'entered':
-      if (line.seen.has(fencingToken)) object(`token ${fencingToken} came a second time`, event)
+      if (line.seen.has(fencingToken)) object(`token ${fencingToken} was issued twice`, event)
       else if (fencingToken < line.lastToken)
         object(`token ${fencingToken} was issued after ${line.lastToken}`, event)
       line.seen.add(fencingToken)
@@ -136,7 +136,7 @@ function apply(line: Line, event: Exclude<OfQueue, Forgotten>, object: Object): 
     }
     case 'waits':
       if (line.holding.has(fencingToken))
-        object(`token ${fencingToken} is told to wait, though it holds`, event)
+        object(`token ${fencingToken} is reported as waiting, although it holds the lock`, event)
       break
     case 'left': {
       line.heldWeight -= line.holding.get(fencingToken) ?? 0

@@ -38,7 +38,7 @@ export function guardedRegister(history: History, registers: ReadonlySet<string>
         )
       if (!event.accepted && welcome)
         object(
-          `a live ${event.does} of ${event.hold} with token ${fencingToken} was refused`,
+          `a live ${event.does} of ${event.hold} with token ${fencingToken} was rejected`,
           ...before,
           event,
         )

@@ -66,8 +66,8 @@ function silentAtDeadline(
   if (!isLate(history, hold, told, deadline, options)) return
   object(
     told === Infinity
-      ? `was never told that it ended at ${deadline}`
-      : `ended at ${deadline}, and was told at ${told}`,
+      ? `was never notified that it ended at ${deadline}`
+      : `ended at ${deadline}, and was notified at ${told}`,
   )
 }
 
@@ -167,5 +167,8 @@ function forgottenInSilence(
   if (forgettingsAt(history, granted.name, left.at).length === 0) return
   const told = Math.min(toldAt(history, hold), lastDeadline(hold))
   if (isLate(history, hold, told, left.at + options.goneMs, options))
-    object(`was not told for ${options.goneMs} ms that its request was removed at ${left.at}`, left)
+    object(
+      `was not notified for ${options.goneMs} ms that its request was removed at ${left.at}`,
+      left,
+    )
 }

@@ -47,7 +47,7 @@ const faults: readonly Fault<DatabasePlace>[] = [
   ...SERVER_CLOCK,
   {
     name: 'restarted',
-    about: 'the server is killed while a lock is held, and starts again with its data',
+    about: 'the server is killed while a lock is held, and restarts with its data',
     strike: async (scene) => {
       await inside(scene, async () => {
         scene.workers.note('restart')

@@ -72,7 +72,7 @@ class EtcdPlace implements Place {
 const faults: readonly Fault<EtcdPlace>[] = [
   {
     name: 'leader-killed',
-    about: 'the leader is killed, and comes back',
+    about: 'the leader is killed and restarted',
     strike: async ({ workers, place, random }) => {
       const leader = await place.leader()
       workers.note(`kill the leader, ${leader}`)
@@ -82,7 +82,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'follower-frozen',
-    about: 'a member that does not lead is paused',
+    about: 'a follower is paused',
     strike: async ({ workers, place, random }) => {
       const follower = await place.follower(random)
       workers.note(`freeze a follower, ${follower}`)
@@ -105,10 +105,10 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'majority-frozen',
-    about: 'two of three are paused for longer than a lease',
+    about: 'two of three members are paused for longer than a lease',
     strike: async ({ workers, place, random }) => {
       const places = [await place.leader(), await place.follower(random)]
-      workers.note(`freeze members ${places.join(', ')}`)
+      workers.note(`pause members ${places.join(', ')}`)
       // Pause the leader last and resume it first, or it could revoke leases that its successor
       // keeps.
       for (const member of places.toReversed()) place.etcd.members[member]!.freeze()
@@ -118,7 +118,7 @@ const faults: readonly Fault<EtcdPlace>[] = [
   },
   {
     name: 'all-restarted',
-    about: 'all three are killed, and start again from their disks',
+    about: 'all three members are killed, and restart from disk',
     strike: async ({ workers, place }) => {
       workers.note('restart all')
       await Promise.all(place.etcd.members.map((member) => member.kill()))
@@ -151,14 +151,14 @@ const faults: readonly Fault<EtcdPlace>[] = [
   {
     name: 'leader-frozen',
     about: 'the leader is paused for longer than a lease, and resumes',
-    breaks: 'a leader that was deposed ends no lease',
+    breaks: 'a deposed leader does not revoke leases',
     strike: async (scene) => {
       const { workers, place, random } = scene
       const leader = await place.leader()
-      workers.note(`freeze the leader, ${leader}`)
+      workers.note(`pause the leader, ${leader}`)
       place.etcd.members[leader]!.freeze()
       await sleep(workers.ttlMs * (1.2 + random()))
-      workers.note('thaw the leader')
+      workers.note('resume the leader')
       await workers.forgets(
         allNames(workers.prefix),
         async () => place.etcd.members[leader]!.thaw(),

@@ -48,7 +48,7 @@ class FilePlace implements Place {
 const faults: readonly Fault<FilePlace>[] = [
   {
     name: 'disk-full',
-    about: 'there is no room on the disk for longer than a lease',
+    about: 'the disk is full for longer than a lease',
     needs: 'small disk',
     strike: (scene) => fill(scene),
     felt: askedInVain('STORE_FULL'),
@@ -59,7 +59,7 @@ const faults: readonly Fault<FilePlace>[] = [
     needs: 'time namespace',
     strike: async ({ workers, random }) => {
       const stranger = await workers.hire({ under: ELSEWHERE, aheadMs: AHEAD_S * 1000 })
-      workers.note(`${stranger.name} has another clock`)
+      workers.note(`${stranger.name} has a different clock`)
       await sleep(workers.ttlMs * random())
       await workers.dismiss(stranger)
     },
@@ -68,7 +68,7 @@ const faults: readonly Fault<FilePlace>[] = [
   {
     name: 'store-removed',
     about: 'the directory is removed while a lock is held',
-    breaks: 'the store stays where it is',
+    breaks: 'the store is not moved or removed',
     strike: async (scene) => {
       const { workers, place } = scene
       await inside(scene, async () => {

@@ -30,7 +30,7 @@ export async function fill(
     place.disk!.fill()
     await noticed(false)
     await sleep(workers.ttlMs * (1 + random()))
-    workers.note('there is room again')
+    workers.note('the disk has free space again')
     place.disk!.free()
     await noticed(true)
   })

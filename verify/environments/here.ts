@@ -20,9 +20,9 @@ const needs: Readonly<
   Record<NeedOfMachine, { readonly text: string; readonly isThere: () => boolean }>
 > = {
   clock: { text: 'a C compiler', isThere: () => Dial.possible },
-  'small disk': { text: 'root, and the right to mount', isThere: () => SmallDisk.possible },
+  'small disk': { text: 'root, with permission to mount', isThere: () => SmallDisk.possible },
   'time namespace': {
-    text: 'root, and Linux from 5.6 on',
+    text: 'root, and Linux 5.6 or later',
     isThere: () => spawnSync(UNSHARE, [...WORDS, 'true']).status === 0,
   },
 }

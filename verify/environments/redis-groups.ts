@@ -13,7 +13,7 @@ import { SLOW_CLOCKS } from './slow-clocks.ts'
  */
 const DOWN_MS = 3000
 
-const REPLICATED = 'what was acknowledged has reached the replica that takes over'
+const REPLICATED = 'acknowledged writes have reached the promoted replica'
 
 /**
  * A replicated topology. Workers connect without a proxy, because servers announce their addresses.

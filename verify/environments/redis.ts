@@ -96,7 +96,7 @@ class RedisPlace implements Place {
     )
     await eventually(
       async () => !/aof_rewrite_\w+:1/.test(await this.#admin.info('persistence')),
-      'a log on the disk',
+      'the append-only file',
     )
   }
 
@@ -143,7 +143,7 @@ class RedisPlace implements Place {
         () => true,
         () => false,
       )
-    await eventually(answers, 'an answer of the server')
+    await eventually(answers, 'a reply from the server')
   }
 
   async end(): Promise<void> {
@@ -160,14 +160,14 @@ function adminOf({ port }: RedisServer): Redis {
   return admin
 }
 
-const LOSES = 'the server keeps what it has acknowledged'
+const LOSES = 'acknowledged writes are durable'
 
 const faults: readonly Fault<RedisPlace>[] = [
   SERVER_FROZEN,
   ...SERVER_CLOCK,
   {
     name: 'writes-paused',
-    about: 'the server takes no writes for longer than a lease',
+    about: 'the server blocks writes for longer than a lease',
     strike: async ({ workers, random, place }) => {
       const ms = Math.round(workers.ttlMs * (0.5 + random()))
       workers.note(`pause writes for ${ms} ms`)
@@ -177,7 +177,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'scripts-flushed',
-    about: 'the server forgets all scripts',
+    about: 'the script cache is flushed',
     strike: async ({ workers, place }) => {
       workers.note('flush the scripts')
       await place.admin.script('FLUSH')
@@ -185,16 +185,16 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'connections-ended',
-    about: 'the server ends all connections, or those that carry messages',
+    about: 'the server closes all connections, or only the pub/sub connections',
     strike: async ({ workers, random, place }) => {
       const type = pick(random, ['normal', 'pubsub'])
-      workers.note(`end connections: ${type}`)
+      workers.note(`close connections: ${type}`)
       await place.endConnections(type)
     },
   },
   {
     name: 'memory-full',
-    about: 'the server has no memory left, and may evict nothing',
+    about: 'the server is out of memory, and eviction is disabled',
     strike: async ({ workers, place }) => {
       workers.note('memory full')
       await place.admin.config('SET', 'maxmemory', '1')
@@ -206,7 +206,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   {
     name: 'restarted',
     about:
-      'the server is killed while a lock is held, and starts again from its disk, with all that it has acknowledged',
+      'the server is killed while a lock is held, and restarts from disk with all acknowledged writes',
     strike: async (scene) => {
       const { workers, place } = scene
       await place.persists('always')
@@ -221,7 +221,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'disk-full',
-    about: 'there is no room for the log that the server writes, for longer than a lease',
+    about: 'the disk of the append-only file is full for longer than a lease',
     needs: 'small disk',
     strike: async (scene) => {
       const { place } = scene
@@ -237,7 +237,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   {
     name: 'demoted',
     about:
-      'the server is made a replica of one that does not answer, for longer than a lease: it refuses all writes',
+      'the server is made a replica of an unreachable primary for longer than a lease, and rejects all writes',
     strike: async ({ workers, random, place }) => {
       workers.note('demote the server')
       await place.admin.replicaof('127.0.0.1', 1)
@@ -248,7 +248,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   },
   {
     name: 'evicted',
-    about: 'the server evicts keys, those of locks among them, while a lock is held',
+    about: 'the server evicts keys, including lock keys, while a lock is held',
     breaks: LOSES,
     strike: (scene) =>
       forgets(scene, 'evict', async () => {
@@ -262,7 +262,7 @@ const faults: readonly Fault<RedisPlace>[] = [
   {
     name: 'restarted-empty',
     about:
-      'the server is killed, and starts again without its data, while a lock is held and has waiters',
+      'the server is killed, and restarts without its data, while a lock is held and has waiters',
     // Only a client whose first request arrives during the grace period may overlap.
     breaks: LOSES,
     strike: async (scene) => {

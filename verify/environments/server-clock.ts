@@ -13,7 +13,7 @@ const HOUR_MS = 3_600_000
 async function leap(scene: Scene<Clocked>, ms: number): Promise<void> {
   const { workers, place } = scene
   await inside(scene, async () => {
-    workers.note(`the clock of the server leaps by ${ms} ms`)
+    workers.note(`the clock of the server jumps by ${ms} ms`)
     place.leap(ms)
     // Keep the holder in its critical section while a waiter could wrongly be granted the lock.
     await sleep(workers.ttlMs / 4)
@@ -31,7 +31,7 @@ export const SERVER_CLOCK: readonly Fault<Clocked>[] = [
   {
     name: 'clock-ahead',
     about:
-      'the wall clock of the server leaps ahead by an hour while a lock is held, and stays there',
+      'the wall clock of the server jumps ahead by an hour while a lock is held, and stays there',
     needs: 'clock',
     strike: (scene) => leap(scene, HOUR_MS),
   },

@@ -10,10 +10,10 @@ export const SERVER_FROZEN: Fault<Frozen> = {
   name: 'server-frozen',
   about: 'the server is paused for longer than a lease',
   strike: async ({ workers, random, place }) => {
-    workers.note('freeze the server')
+    workers.note('pause the server')
     place.server.freeze()
     await sleep(workers.ttlMs * (0.5 + random()))
-    workers.note('thaw the server')
+    workers.note('resume the server')
     place.server.thaw()
   },
 }

@@ -43,7 +43,7 @@ export const SLOW_CLOCKS: readonly Fault[] = [
     name: 'clock-too-slow',
     about: 'the clocks of a holder run slow, beyond the margin of its lease, and it is paused',
     needs: 'clock',
-    breaks: 'clocks run at the same rate, within a tenth',
+    breaks: 'clocks run at the same rate, within 10%',
     strike: (scene) => slow(scene, MUCH),
   },
 ]

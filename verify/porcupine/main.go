@@ -86,7 +86,7 @@ func main() {
 		case porcupine.Illegal:
 			refused = append(refused, name)
 		case porcupine.Unknown:
-			log.Fatalf("%s: no answer within five minutes", name)
+			log.Fatalf("%s: no result within five minutes", name)
 		}
 	}
 	sort.Strings(refused)

@@ -34,7 +34,7 @@ export async function until(
 ): Promise<void> {
   for (const limit = machineNow() + withinMs; machineNow() < limit; await sleep(everyMs))
     if (await check()) return
-  throw new Error(`${what} has not come within ${withinMs} ms: ${check.toString()}`)
+  throw new Error(`timed out after ${withinMs} ms waiting for ${what}: ${check.toString()}`)
 }
 
 /** Like `until`, but polls less often, so that many concurrent waits do not starve the workers. */

@@ -124,7 +124,7 @@ async function takeOverAfterExit(
 export const FAULTS: readonly Fault[] = [
   {
     name: 'holder-killed',
-    about: 'a holder is killed in its section',
+    about: 'a holder is killed in its critical section',
     strike: async (scene) => {
       await inside(scene, (victim) => victim.worker.kill())
       await scene.workers.hire()
@@ -133,7 +133,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'child-left',
-    about: 'a holder is killed in its section, and a child of its own lives on',
+    about: 'a holder is killed in its critical section, and its child process survives',
     strike: async (scene) => {
       const { workers } = scene
       await inside(scene, async (victim) => {
@@ -183,7 +183,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'loop-blocked',
-    about: 'a holder computes for longer than its lease, so that no timer fires',
+    about: 'a holder blocks its event loop for longer than its lease',
     strike: async (scene) => {
       await inside(scene, (victim) =>
         scene.workers.block(victim, scene.workers.ttlMs * (1.1 + scene.random())),
@@ -239,7 +239,7 @@ export const FAULTS: readonly Fault[] = [
       const crowds: Promise<void>[] = []
       await inside(scene, async (holder) => {
         const others = workers.hands.filter((hand) => hand !== holder)
-        workers.note(`a crowd of ${others.length * CROWD}`)
+        workers.note(`a burst of ${others.length * CROWD} callers`)
         crowds.push(...others.map((hand) => hand.does('crowd', { name, count: CROWD })))
         await sleep(workers.ttlMs * 0.5 * random())
       })
@@ -249,7 +249,7 @@ export const FAULTS: readonly Fault[] = [
   {
     name: 'clock-leaps',
     about:
-      'the wall clock of a holder leaps ahead by more than its lease, and back; or back, and ahead',
+      'the wall clock of a holder jumps ahead by more than its lease, and back; or back, and ahead',
     needs: 'clock',
     strike: async (scene) => {
       const { workers, random } = scene
@@ -265,7 +265,7 @@ export const FAULTS: readonly Fault[] = [
   {
     name: 'suspended',
     about:
-      'a holder is paused, and its wall clock has gone on for longer than its lease: as after a sleep of the machine',
+      'a holder is paused, and its wall clock advances by more than its lease, as after a system suspend',
     needs: 'clock',
     strike: async (scene) => {
       const { workers, random } = scene
@@ -356,7 +356,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'resets',
-    about: 'connections are reset again and again',
+    about: 'connections are reset repeatedly',
     needs: 'wire',
     strike: async ({ workers, random }) => {
       for (let turn = 0; turn < 6; turn += 1) {
@@ -367,7 +367,7 @@ export const FAULTS: readonly Fault[] = [
   },
   {
     name: 'slow-network',
-    about: 'each message takes a good part of a lease',
+    about: 'network latency is a large fraction of a lease',
     needs: 'wire',
     strike: async ({ workers, random }) => {
       for (const hand of workers.hands)

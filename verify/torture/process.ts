@@ -139,7 +139,7 @@ export class WorkerProcess {
     this.#child.stdin!.end()
     await this.exited
     if (this.#child.exitCode !== 0)
-      throw new WorkerGone(`${this.name} did not end by itself: ${this.#stderr}`)
+      throw new WorkerGone(`${this.name} did not exit by itself: ${this.#stderr}`)
   }
 
   #signal(signal: NodeJS.Signals): void {
@@ -168,7 +168,7 @@ export class WorkerProcess {
   #goneError(): WorkerGone {
     if (this.#killed) return new WorkerGone(`${this.name} was killed`)
     const status = this.#child.signalCode ?? `exit code ${this.#child.exitCode}`
-    return new WorkerGone(`${this.name} is gone: ${this.#stderr} (${status})`)
+    return new WorkerGone(`${this.name} has exited: ${this.#stderr} (${status})`)
   }
 }
 

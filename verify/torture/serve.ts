@@ -53,7 +53,9 @@ export function serve(perform: (act: string, word: unknown) => unknown, left: ()
   lines.on('close', () => {
     if (!left()) process.exit()
     realRuntime.after(LINGERS_MS, () => {
-      process.stderr.write(`it does not end: ${process.getActiveResourcesInfo().join(', ')}\n`)
+      process.stderr.write(
+        `handles that prevent the exit: ${process.getActiveResourcesInfo().join(', ')}\n`,
+      )
       process.exit(1)
     })
   })

@@ -50,7 +50,7 @@ function linesAbout({
   const about = [
     counted(strikes, 'strike'),
     counted(operations, 'operation'),
-    `${counted(refused, 'stale access', 'stale accesses')} refused`,
+    `${counted(refused, 'stale access', 'stale accesses')} rejected`,
     ...(overlaps === 0 ? [] : [counted(overlaps, 'overlap')]),
     ...(porcupine === undefined ? [] : [answerOf(porcupine)]),
   ]
@@ -67,21 +67,21 @@ function linesAbout({
     ...timeline.map((line) => `        ${line}`),
     ...others,
     ...(more > 0 ? [`    and ${more} more`] : []),
-    `    again: npm run verify -- --backend ${backend} --fault ${fault} --seed ${seed}`,
+    `    to reproduce: npm run verify -- --backend ${backend} --fault ${fault} --seed ${seed}`,
   ]
 }
 
 function answerOf({ operations, refused, planted }: Judgement): string {
   const all = counted(operations, 'acquire or release', 'acquires and releases')
   const verdict =
-    refused.length === 0 ? `accepts ${all}` : `refuses ${counted(refused.length, 'name')} in ${all}`
-  return `Porcupine ${verdict}, and finds ${counted(planted.length, 'planted fault')}`
+    refused.length === 0 ? `accepts ${all}` : `rejects ${counted(refused.length, 'name')} in ${all}`
+  return `Porcupine ${verdict}, and finds ${counted(planted.length, 'injected violation')}`
 }
 
 const CONCLUSIONS: Readonly<Record<Verdict, string>> = {
-  held: 'every promise was kept',
-  violated: 'a promise was broken',
-  'proved nothing': 'a server did not start, or a fault was not felt',
+  held: 'no guarantee was violated',
+  violated: 'a guarantee was violated',
+  'proved nothing': 'a server did not start, or a fault had no effect',
 }
 
 /** Formats the overall verdict, with the numbers of trials, faults and operations. */

@@ -114,13 +114,13 @@ export async function trial<P extends Place>(
     for (const name of refused)
       broken.push({
         checker: 'porcupine',
-        text: `"${name}": no order is that of one lock`,
+        text: `"${name}": the history is not linearizable`,
         events: [],
       })
     for (const name of missed)
       broken.push({
         checker: 'porcupine',
-        text: `"${name}": a planted fault was missed`,
+        text: `"${name}": an injected violation was not detected`,
         events: [],
       })
   }
@@ -152,13 +152,13 @@ function verdict<P>(
   if (first) return { verdict: 'violated', why: first.text }
   if (stopped) return { verdict: 'proved nothing', why: stopped.text }
   if (strikes === 0 || operations === 0)
-    return { verdict: 'proved nothing', why: 'nothing was struck' }
+    return { verdict: 'proved nothing', why: 'no fault was injected, or no operation ran' }
   if (!(fault.felt ?? wasStruck)(history))
     return { verdict: 'proved nothing', why: 'the fault affected no process' }
   const why =
     fault.breaks === undefined
-      ? 'every promise was kept'
-      : `two held at once ${overlaps} times, as expected, and all fencing checks passed`
+      ? 'no guarantee was violated'
+      : `holders overlapped ${overlaps} times, as expected, and all fencing checks passed`
   return { verdict: 'held', why }
 }
 

@@ -127,7 +127,7 @@ function mixed<P>(name: string, faults: readonly Fault<P>[]): Fault<P>[] {
   return [
     {
       name,
-      about: 'one fault after the other, at random',
+      about: 'a random sequence of faults',
       ...(breaks.length === 0 ? {} : { breaks: breaks.join('; or ') }),
       // Only the small disk must exist from the start. Other prerequisites are set up per worker.
       needs: faults.find(({ needs }) => needs === 'small disk')?.needs,

@@ -65,7 +65,7 @@ export interface WorkersOptions {
 }
 
 /** The prefix of the error message for a worker that makes no progress. */
-export const NEXT_TURNS = 'the next turns of '
+export const NEXT_TURNS = 'the next grants to '
 
 /** A worker with its proxy and its clock. */
 export class Hand {
@@ -266,7 +266,7 @@ export class Workers {
   }
 
   silence({ name, wire }: Hand, way: Way = 'both'): void {
-    this.note(`is cut off (${way})`, name)
+    this.note(`is partitioned (${way})`, name)
     wire!.silence(way)
   }
 
@@ -291,7 +291,7 @@ export class Workers {
    * those requests after `mend`.
    */
   keepBack({ name, wire }: Hand, random: Random): void {
-    this.note('is disconnected, and what it has sent is late', name)
+    this.note('is disconnected, and its in-flight commands are delayed', name)
     wire!.breaksAt = () => random() < 0.1
   }
 
@@ -300,7 +300,7 @@ export class Workers {
   }
 
   leap({ name, clock }: Hand, ms: number): void {
-    this.note(`has a clock that leaps by ${Math.round(ms)} ms`, name)
+    this.note(`has a clock that jumps by ${Math.round(ms)} ms`, name)
     const at = machineNow()
     clock!.leap(ms)
     if (this.#options.isLocal) this.#clockSteps.record(ms, at, machineNow())
@@ -308,7 +308,7 @@ export class Workers {
 
   /** Heals the worker's proxy, which delivers withheld data. */
   mend({ name, wire }: Hand): void {
-    this.note('is connected as before', name)
+    this.note('is reconnected', name)
     wire?.heal()
   }
 
