@@ -1,4 +1,4 @@
-# The workflows name each action by its commit. This proposes newer ones.
+# The workflows pin each action to a commit. Dependabot proposes updates.
 version: 2
 updates:
   - package-ecosystem: github-actions

@@ -3,7 +3,7 @@
  * program on each of them every ten minutes, and the job succeeds once per calendar day. If a run
  * fails, the next call runs the job again.
  *
- * Put in the URL of your own server, and start this from the crontab of each machine.
+ * Replace the URL with that of your server, and run this from the crontab of each machine.
  */
 import { connect } from 'holdfast'
 

@@ -1,5 +1,5 @@
 /**
- * Runs on one machine, in one process: a web server refuses a late holder's reads and writes. The
+ * Runs on one machine, in one process: a web server rejects a stale holder's reads and writes. The
  * client sends the fencing token of its lease in a header, and the handler checks it in the
  * transaction that reads or writes the data. So you can run as many of these servers as you like.
  */
@@ -73,11 +73,11 @@ await locks.run('account:7', async (lease) => {
   console.log(`the second holder leaves ${await send(lease)}`)
 })
 
-// The first holder carries on where it stopped.
+// The first holder resumes.
 await write(first, stale - 50).catch(() => console.log('the late write is refused'))
 await send(first).catch(() => console.log('the late read is refused'))
 
-// A request without a fencing token is refused, too.
+// A request without a fencing token is rejected, too.
 console.log(`without a fencing token: ${(await fetch(url)).status}`)
 
 await locks.close()

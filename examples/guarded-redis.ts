@@ -1,7 +1,7 @@
 /**
- * Runs on one machine, with a local Redis server and `npm install ioredis`: a late holder's reads
- * and writes are refused, because the server checks the fencing token and runs the command in one
- * step.
+ * Runs on one machine, with a local Redis server and `npm install ioredis`: a stale holder's reads
+ * and writes are rejected, because the server checks the fencing token and runs the command
+ * atomically.
  */
 import { connect } from 'holdfast'
 import { redisGuard } from 'holdfast/fencing'
@@ -24,11 +24,11 @@ await locks.run('account:7', async (lease) => {
   )
 })
 
-// The first holder carries on where it stopped.
+// The first holder resumes.
 await attempt('write', guard.set(first, 'account:7', 100 - 50))
 await attempt('read', guard.get(first, 'account:7'))
 
-// A script runs several commands, or uses several keys, in one step after the check. Keys with
+// A script runs several commands, or uses several keys, atomically after the check. Keys with
 // {account:7} are in the same slot of a cluster.
 const move = guard.script<number>(`
   redis.call('DECRBY', KEYS[1], ARGV[1])

@@ -2,7 +2,7 @@
  * Leader election for several machines or pods that share the Redis server `redis://my-redis`. The
  * leader does the work of a poller or a scheduler.
  *
- * Put in the URL of your own server, start this twice, and stop the first process. On Ctrl-C or
+ * Replace the URL with your own, run this twice, and stop the first process. On Ctrl-C or
  * SIGTERM the leader finishes its work and resigns, and the next candidate leads immediately.
  */
 import { setTimeout as sleep } from 'node:timers/promises'

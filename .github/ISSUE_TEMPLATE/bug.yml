@@ -1,13 +1,13 @@
-name: Something is wrong
-description: A lock that is lost, late, stuck, or held twice. Or an error that does not help.
+name: Bug report
+description: A lock was lost, granted late, stuck or held twice, or an error message is unclear.
 body:
   - type: textarea
     id: doctor
     attributes:
       label: The output of `holdfast doctor`
       description: |
-        Run it where the problem is, with the URL that your program uses: `npx holdfast doctor --url redis://my-redis`.
-        It often names the cause. Read it before you send it, because it may name your hosts.
+        Run it on the affected machine, with the URL that your program uses: `npx holdfast doctor --url redis://my-redis`.
+        It often names the cause. Review the output before you submit it, because it may contain host names.
       render: text
     validations:
       required: true
@@ -15,14 +15,14 @@ body:
     id: happened
     attributes:
       label: What happened, and what did you expect?
-      description: With the error and its `code`, if there was one.
+      description: Include the error and its `code`, if there was one.
     validations:
       required: true
   - type: textarea
     id: repeat
     attributes:
-      label: How can we see it ourselves?
-      description: The shortest program or command that shows it. If it is rare, say how often it happens.
+      label: Steps to reproduce
+      description: The shortest program or command that reproduces the problem. If it is intermittent, say how often it happens.
   - type: input
     id: versions
     attributes:

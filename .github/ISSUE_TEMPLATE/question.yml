@@ -1,16 +1,16 @@
-name: A question or a wish
+name: Question or feature request
 description: Something is unclear, or holdfast lacks something that you need.
 body:
   - type: textarea
     id: aim
     attributes:
       label: What do you want to do?
-      description: The work that needs a lock, and how many processes and machines do it.
+      description: Describe the work that needs a lock, and how many processes and machines run it.
     validations:
       required: true
   - type: textarea
     id: doctor
     attributes:
       label: The output of `holdfast doctor`
-      description: If it is about your server. Read it before you send it, because it may name your hosts.
+      description: Include it if the question concerns your server. Review it first, because it may contain host names.
       render: text

@@ -1,4 +1,4 @@
-# A pushed tag brings the package to npm, where it waits. A person looks at it, and publishes it (docs/releasing.md).
+# A pushed tag stages the package on npm. A maintainer reviews and publishes it (docs/releasing.md).
 name: release
 on:
   push:
@@ -12,7 +12,7 @@ jobs:
       contents: read
     uses: ./.github/workflows/test.yml
 
-  # Code of other packages runs here, so this job may not publish.
+  # This job runs third-party code, so it has no permission to publish.
   pack:
     runs-on: ubuntu-latest
     timeout-minutes: 15
@@ -39,7 +39,8 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 15
     permissions:
-      # npm trusts this workflow to stage a package, and not to publish it. So there is no secret, and nobody who takes over a job can publish.
+      # npm trusts this workflow to stage a package, but not to publish it. No secret is needed,
+      # and a compromised job cannot publish.
       id-token: write
     steps:
       - uses: actions/setup-node@820762786026740c76f36085b0efc47a31fe5020 # v7.0.0
@@ -48,5 +49,5 @@ jobs:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: package
-      # The npm that comes with Node may be too old for `stage`.
+      # The npm bundled with Node may be too old for `stage`.
       - run: npx --yes npm@11.19.1 stage publish ./holdfast-[0-9]*.tgz --provenance --access public

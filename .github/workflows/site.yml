@@ -1,4 +1,5 @@
-# Publishes the site. It tells people to install the package, so start this once the package is published: docs/releasing.md.
+# Publishes the site. The site has installation instructions, so run this workflow only after the
+# package is published (docs/releasing.md).
 name: site
 on: workflow_dispatch
 

@@ -12,7 +12,8 @@ jobs:
   all:
     runs-on: ubuntu-latest
     timeout-minutes: 180
-    # .ci/run installs Debian's packages as root. Tests kill processes, and --init collects the children that these leave.
+    # .ci/run installs Debian's packages as root.
+    # Tests kill processes, and --init reaps their orphans.
     container:
       image: node:24-bookworm
       options: --init
@@ -20,7 +21,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-          # The tests of upgrades run an older version.
+          # The upgrade tests run an older version.
           fetch-depth: 0
       # Go and micromamba install the current servers. Without them, tests fall back to Debian's.
       - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
@@ -32,11 +33,11 @@ jobs:
           init-shell: none
       - run: .ci/run
         env:
-          # GitHub sets HOME to a folder of another user.
+          # GitHub sets HOME to another user's directory.
           HOME: /root
 
   file-store:
-    # A release does not wait for other systems: docs/platforms.md says how far they are tested.
+    # Other platforms do not block a release. docs/platforms.md describes their test coverage.
     if: github.ref_type != 'tag'
     strategy:
       fail-fast: false
@@ -59,5 +60,5 @@ jobs:
       - run: npm run build
       - run: npx vitest run ${{ matrix.tests }}
         env:
-          # The temporary folder of a Mac has a name that is too long for sockets in a home below it.
+          # The default temporary directory of macOS is too long for Unix socket paths.
           TMPDIR: /tmp
