@@ -197,7 +197,7 @@ export function formatOwner(owner: Partial<OwnerInfo>): string | undefined {
  * process exit.
  */
 export function explainMissedRenewal({ renewalTtlMs }: HolderRenewalInfo['owner']): string {
-  return renewalTtlMs === undefined ? 'dead, frozen or cut off' : 'busy or stopped'
+  return renewalTtlMs === undefined ? 'crashed, paused or partitioned' : 'busy or stopped'
 }
 
 /**

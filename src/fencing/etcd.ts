@@ -54,7 +54,7 @@ export function etcdCondition(lease: Lease): EtcdCondition {
   const heldLock = (lease as Partial<LeaseHandle> | null)?.heldLock
   if (!heldLock)
     throw new ArgumentTypeError(
-      `etcdCondition needs a lease on one name; this is ${describeValue(lease)}`,
+      `etcdCondition needs a lease on one name, but got ${describeValue(lease)}`,
     )
   lease.assertHeld()
   const key = (lease as LeaseHandle).serverKey

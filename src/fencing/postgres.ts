@@ -70,7 +70,7 @@ export function postgresCondition(
   const heldLock = (lease as Partial<LeaseHandle> | null)?.heldLock
   if (!heldLock)
     throw new ArgumentTypeError(
-      `postgresCondition needs a lease on one name; this is ${describeValue(lease)}`,
+      `postgresCondition needs a lease on one name, but got ${describeValue(lease)}`,
     )
   if (lease.mode === 'semaphore')
     throw new ArgumentTypeError(

@@ -174,7 +174,7 @@ export class SqlGuard {
   constructor(dialect: SqlDialect, options: PostgresFencingOptions) {
     if (!Object.hasOwn(DIALECTS, dialect))
       throw new ArgumentTypeError(
-        `unknown dialect ${describeValue(dialect)}; there are ${Object.keys(DIALECTS).join(', ')}`,
+        `unknown dialect ${describeValue(dialect)}; expected one of: ${Object.keys(DIALECTS).join(', ')}`,
       )
     const idleTimeoutMs = parseIdleTimeout(options)
     if (dialect !== 'postgres' && idleTimeoutMs !== undefined)

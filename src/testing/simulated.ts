@@ -153,7 +153,7 @@ export class SimulatedTime {
     await this.flush()
     while (!settled) {
       if (!this.#fireNextTimer(until))
-        throw new Error(`after ${withinMs} simulated ms it has not settled`)
+        throw new Error(`the promise has not settled after ${withinMs} simulated ms`)
       await this.flush()
     }
     return work

@@ -27,12 +27,12 @@ export function checkName(name: unknown, argumentName = 'a name'): asserts name 
     throw new ArgumentTypeError(`${argumentName} is empty; use at least one character`)
   if (!name.isWellFormed())
     throw new ArgumentTypeError(
-      `${argumentName} has half of a surrogate pair in it; use well-formed Unicode`,
+      `${argumentName} contains an unpaired surrogate; use well-formed Unicode`,
     )
   // eslint-disable-next-line no-control-regex -- control characters are exactly what it looks for
   if (/[\u0000-\u001F\u007F-\u009F]/.test(name))
     throw new ArgumentTypeError(
-      `${argumentName} has a control character in it, such as a line end; remove it`,
+      `${argumentName} contains a control character, such as a newline; remove it`,
     )
   if (name.length > MAX_NAME_BYTES / 3 && Buffer.byteLength(name) > MAX_NAME_BYTES) {
     throw new ArgumentRangeError(
@@ -50,7 +50,7 @@ export function checkOptionNames(
   for (const key of Object.keys(options)) {
     if (!optionNames.has(key))
       throw new ArgumentTypeError(
-        `unknown option '${key}'${didYouMean(key, optionNames) || `; there are ${[...optionNames].join(', ')}`}`,
+        `unknown option '${key}'${didYouMean(key, optionNames) || `; expected one of: ${[...optionNames].join(', ')}`}`,
       )
   }
 }
@@ -75,7 +75,7 @@ export function checkOptionalString(text: unknown, argumentName: string): void {
 /** Throws unless `fn` is a function. */
 export function checkFunction(fn: unknown, methodName: string): void {
   if (typeof fn !== 'function')
-    throw new ArgumentTypeError(`${methodName} needs a function; this is ${describeValue(fn)}`)
+    throw new ArgumentTypeError(`${methodName} needs a function, but got ${describeValue(fn)}`)
 }
 
 /** Returns `value` if it is an integer from `min` to `MAX_CAPACITY - 1`, and otherwise throws. */

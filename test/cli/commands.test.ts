@@ -150,7 +150,7 @@ test('ls: a row for each holder, and a line for one that does not answer, with t
       'deploy/api  db                                          3:07           0:24',
       'deploy/api  web-2 pid 4121 ([2Jnightly), 2 of 9         3:07  3        0:24',
       '            web-2 pid 4121 ([2Jnightly), 1 of 9, ended  3:07           0:24',
-      'db has not renewed for 0:36: dead, frozen or cut off. To force-release the lock: holdfast release deploy/api --force --fencing-token 1',
+      'db has not renewed for 0:36: crashed, paused or partitioned. To force-release the lock: holdfast release deploy/api --force --fencing-token 1',
       '',
     ].join('\n'),
   )

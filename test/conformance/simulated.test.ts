@@ -114,6 +114,6 @@ test('during moves the clock until a promise settles, and gives up in time', asy
   expect(await time.runUntilSettled(after(500))).toBe(500)
   await expect(time.runUntilSettled(Promise.reject(new Error('broken')))).rejects.toThrow('broken')
   await expect(time.runUntilSettled(after(500), 100)).rejects.toThrow(
-    'after 100 simulated ms it has not settled',
+    'the promise has not settled after 100 simulated ms',
   )
 })

@@ -91,7 +91,7 @@ test.each([
   [{ label: 5 }, 'label is 5; pass a string'],
   [{ label: 'x'.repeat(1001) }, 'label has 1001 characters; the limit is 1000'],
   [{ signal: {} }, 'signal is an object; pass an AbortSignal'],
-  [{ timeout: 5 }, "unknown option 'timeout'; there are ttl, margin"],
+  [{ timeout: 5 }, "unknown option 'timeout'; expected one of: ttl, margin"],
 ])('the options %j are refused, with the reason', async (options, message) => {
   const { locks, calls } = world()
   const given = locks.acquire('a', options as object)
@@ -151,7 +151,9 @@ test.each(['permits', 'constructor', '', null, 5])(
       locks.inspect('a', { kind: kind as never }),
       locks.forceRelease('a', 1n, { kind: kind as never }),
     ]) {
-      await expect(given).rejects.toThrow(/^unknown kind .*; there are lock, semaphore, election$/)
+      await expect(given).rejects.toThrow(
+        /^unknown kind .*; expected one of: lock, semaphore, election$/,
+      )
       await expect(given).rejects.toMatchObject({
         name: 'ArgumentTypeError',
         code: 'INVALID_ARGUMENT',
@@ -248,17 +250,17 @@ test.each([
   // TypeORM 0.3 looks like a client of pg.
   [[{ query() {}, connect() {} }], 'With an ORM, pass its URL'],
   [['locks'], 'this is not a URL'],
-  [['ftp://host'], 'unknown scheme ftp:; there are memory:'],
+  [['ftp://host'], 'unknown scheme ftp:; expected one of: memory:'],
   [['reddis://host'], 'unknown scheme reddis:; did you mean redis?'],
-  [['constructor:x'], 'unknown scheme constructor:; there are memory:, file:'],
-  [['memory:shared'], 'memory: has nothing after the colon'],
+  [['constructor:x'], 'unknown scheme constructor:; expected one of: memory:, file:'],
+  [['memory:shared'], 'memory: takes nothing after the colon'],
   [['file://host/dir'], 'file: takes no host'],
   [['file:/dir?mode=1'], 'takes only ?shared'],
   [['file:///%zz'], 'write %25 for a percent sign'],
   [['file:$HOME/locks'], 'contains an unexpanded variable'],
   [['memory:', { tll: '5s' }], "unknown option 'tll'; did you mean ttl?"],
   [['memory:', null], 'options are null'],
-  [['memory:', { prefix: 'a\n' }], 'prefix has a control character in it'],
+  [['memory:', { prefix: 'a\n' }], 'prefix contains a control character'],
   [['memory:', { prefix: 'x'.repeat(513) }], 'prefix has 513 bytes'],
   [['memory:', { runtime: null }], 'runtime is null; pass a runtime from simulatedTime()'],
   [['memory:', { label: 5 }], 'label is 5'],

@@ -263,7 +263,7 @@ test('there are five events to hear of, and no others', async () => {
   const { locks } = world()
   const lease = await locks.acquire('a')
   expect(() => lease.on('lots' as 'lost', () => {})).toThrow(
-    /unknown event .*lots.*; there are held, suspended, lost, released, release-requested/,
+    /unknown event .*lots.*; expected one of: held, suspended, lost, released, release-requested/,
   )
 })
 

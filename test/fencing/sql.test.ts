@@ -81,7 +81,7 @@ test.each([
 
 test('wrong arguments are errors that say what to give', () => {
   expect(() => sqlGuard('oracle' as never)).toThrow(
-    "unknown dialect 'oracle'; there are postgres, sqlite, mysql",
+    "unknown dialect 'oracle'; expected one of: postgres, sqlite, mysql",
   )
   expect(() => sqlGuard('mysql', { idleTimeout: '1s' })).toThrow("not supported for 'mysql'")
   expect(() => sqlGuard('postgres', { idleTimeout: 0 })).toThrow('idleTimeout is 0')

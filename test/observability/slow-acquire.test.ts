@@ -65,7 +65,7 @@ test('a holder that has stopped is said to have stopped', async () => {
   void locks.acquire('a')
   await time.advance(400_000)
   expect(events.at(-1)!.message).toMatch(
-    /\n.* has not renewed for \d:\d\d: dead, frozen or cut off; its lease expires in \d:\d\d$/,
+    /\n.* has not renewed for \d:\d\d: crashed, paused or partitioned; its lease expires in \d:\d\d$/,
   )
 })
 
