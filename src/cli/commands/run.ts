@@ -19,7 +19,7 @@ export const run: CliCommand = defineCommand({
     'If the lease cannot be renewed, holdfast terminates the command and its descendants before another process can acquire the lock. It sends --signal, and then KILL after a quarter of --ttl (7.5 s by default).',
     'With --max-hold, holdfast terminates the command in the same way after that time, releases the lock, and exits with 79.',
     'With --every, the command is a job that succeeds at most once per PERIOD. Periods are aligned to the calendar: a DURATION that divides a day, 1w (from Monday) or 1mo. The command receives their bounds in HOLDFAST_PERIOD_START and HOLDFAST_PERIOD_END, in ISO 8601.',
-    'A run succeeds if the command exits with 0, and holdfast has not told it to stop. Any other run does not count, so schedule the job more often than its period. If the job is running or done, holdfast exits with 0, and is silent in cron. With --wait, it first waits for a run in progress, and takes over if that run fails.',
+    'A run succeeds if the command exits with 0 and holdfast has not signaled it to stop. Any other run does not count, so schedule the job more often than its period. If the job is running or done, holdfast exits with 0, and is silent in cron. With --wait, it first waits for a run in progress, and takes over if that run fails.',
     'A run that has taken 90% of a period is overdue. Its own holdfast process reports that, and each skipped call prints it and exits with 75.',
     CHILD_ENV_HELP_TEXT,
     DURATION_HELP,

@@ -51,7 +51,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await run(address('postgres'), 'CREATE DATABASE shop')
     await run(address('shop'), 'CREATE TABLE orders (); ALTER TABLE orders OWNER TO app')
     await run(address('shop'), schema())
-    const [grants] = /GRANT [^`]*/.exec(sectionOf(PAGE, 'Rights and settings'))!
+    const [grants] = /GRANT [^`]*/.exec(sectionOf(PAGE, 'Permissions and settings'))!
     await run(address('shop'), grants)
     expect(await lockAt(address('shop', 'app'))).toBe('ran')
     const dump = ['--file=/dev/null', address('shop', 'app')]
@@ -104,7 +104,7 @@ describe.skipIf(isMissing)('postgres', () => {
     await run(to, stdout)
     await arrives(2)
     const [refresh] = /ALTER SUBSCRIPTION \S+ REFRESH PUBLICATION/.exec(
-      sectionOf(PAGE, 'Rights and settings'),
+      sectionOf(PAGE, 'Permissions and settings'),
     )!
     await run(to, refresh.replace('…', 'orders'))
     await expect(lockAt(to)).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
