@@ -32,7 +32,7 @@ const DIALECTS = {
 
 /** The line of the page that keeps a tool away from the locks. */
 function lineFor(tool: string, database: string): string {
-  return new RegExp(`^\\| ${tool} \\| ${database} \\| \`(.+?)\``, 'm').exec(
+  return new RegExp(`^- \\*\\*${tool} on ${database}:\\*\\* \`(.+?)\``, 'm').exec(
     textOf('docs/database-migrations.md'),
   )![1]!
 }

@@ -123,7 +123,7 @@ describe.skipIf(DatabaseServer.missing(MARIADB))('MariaDB', () => {
       if (product === 'MariaDB' && !String(versions[0]!['version']).includes('MariaDB'))
         return skip('MySQL does not have this setting')
       const section = sectionOf('docs/fencing-tokens.md', 'Idle timeout on MySQL and MariaDB')
-      const [, statement] = new RegExp(`^\\| ${product} \\| \`(.+?)\``, 'm').exec(section)!
+      const [, statement] = new RegExp(`^- \\*\\*${product}:\\*\\* \`(.+?)\``, 'm').exec(section)!
       const idle = await pool.getConnection()
       onTestFinished(() => idle.destroy())
       await idle.beginTransaction()

@@ -15,6 +15,8 @@ interface Orm {
   readonly ended: string
   /** The line of docs/backends/postgres.md. */
   readonly connected?: string
+  /** The method that runs a transaction, if docs/fencing-tokens.md has no complete program. */
+  readonly transaction?: string
 }
 
 const ORMS: Readonly<Record<string, Orm>> = {
@@ -36,12 +38,14 @@ const ORMS: Readonly<Record<string, Orm>> = {
     made: `const { default: Knex } = await import('knex')
       const knex = Knex({ client: 'pg', connection: url })`,
     connected: 'connect(new Pool(knex.client.connectionSettings))',
+    transaction: 'knex.transaction',
     ended: 'await knex.destroy()',
   },
   TypeORM: {
     made: `const { DataSource } = await import('typeorm')
       const dataSource = await new DataSource({ type: 'postgres', url }).initialize()`,
     connected: 'connect(dataSource.driver.master)',
+    transaction: 'dataSource.transaction',
     ended: 'await dataSource.destroy()',
   },
   Prisma: {
@@ -135,13 +139,19 @@ function projectOfPrisma(): string {
   return folder
 }
 
-/** The code of docs/fencing-tokens.md: how to begin a transaction, and the function `query` in it. */
-function guardOf(name: string): readonly [transaction: string, query: string] {
-  const [, transaction, query] = new RegExp(
-    `^\\| ${name} \\| \`(.+)\` \\| \`(.+)\` \\|$`,
-    'm',
-  ).exec(textOf('docs/fencing-tokens.md'))!
-  return [transaction!, query!]
+/**
+ * Returns the code of `fencedTransaction` for an ORM, from docs/fencing-tokens.md. The page has either
+ * a complete program, or only the second argument of `check`.
+ */
+function findFencedTransaction(name: string, { transaction }: Orm): string {
+  if (!transaction) return /^function fencedTransaction[\s\S]*?^\}$/m.exec(findExample(name))![0]
+  const [, query] = new RegExp(`^- \\*\\*${name}:\\*\\* \`(.+)\`$`, 'm').exec(
+    textOf('docs/fencing-tokens.md'),
+  )!
+  return `const fencedTransaction = (holder, work) => ${transaction}(async (tx) => {
+    await guard.check(holder, ${query})
+    return work(tx)
+  })`
 }
 
 const titled = Object.entries(ORMS)
@@ -162,21 +172,14 @@ test.skipIf(isMissing).for(titled)(
   ([name, orm], { skip }) => {
     if (name === 'Prisma' && !hasPrisma)
       return skip('Prisma is not installed: npm run test:matrix loaders brings it')
-    const [transaction, query] = guardOf(name)
     const code = `
     const guard = sqlGuard('postgres')
     const pool2 = new Pool({ connectionString: url })
     await pool2.query(guard.schema)
     await pool2.end()
-    const access = (fencingToken, end) => {
-      const lease = { name: '${name}', fencingToken }
-      const work = async (tx) => {
-        const query = ${query}
-        await guard.check(lease, query)
-        await end?.()
-      }
-      return ${transaction}
-    }
+    ${findFencedTransaction(name, orm)}
+    const access = (fencingToken, end) =>
+      fencedTransaction({ name: '${name}', fencingToken }, async () => end?.())
     await access(2n)
     await access(1n).catch(({ code }) => console.log(code))
     // A transaction that fails also takes back what the check remembered.

@@ -6,7 +6,7 @@ import { sectionOf } from '../../docs/pages.ts'
 
 export function readPruneStatement(dialect: SqlDialect): string {
   const section = sectionOf('docs/fencing-tokens.md', 'Pruning the table of fencing tokens')
-  return new RegExp(`^\\| \`${dialect}\` \\| \`(.+)\` \\|$`, 'm').exec(section)![1]!
+  return new RegExp(`^- \\*\\*${dialect}:\\*\\* \`(.+)\`$`, 'm').exec(section)![1]!
 }
 
 /** @param query - Runs one statement, and commits it. */
