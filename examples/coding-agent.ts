@@ -2,8 +2,7 @@
  * A small coding agent. Its users start many copies, in many checkouts, and all copies share one
  * login and one settings file.
  *
- * `node coding-agent.ts http://localhost:3000 5` takes five turns with the provider at this
- * address.
+ * `node coding-agent.ts http://localhost:3000 5` takes five turns with the provider at this URL.
  */
 import { readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { homedir } from 'node:os'
@@ -21,7 +20,7 @@ interface Settings {
 const locks = connect('file:~/.my-agent/locks')
 const pathOf = (name: string): string => join(homedir(), '.my-agent', name)
 
-/** Nobody needs a lock to read, because `save` replaces the whole file at once. */
+/** Reads need no lock, because `save` replaces the file atomically. */
 function load(name: string): unknown {
   return JSON.parse(readFileSync(pathOf(name), 'utf8'))
 }

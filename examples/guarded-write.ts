@@ -1,6 +1,6 @@
 /**
- * Runs on one machine, in one process: a database compares fencing tokens, and refuses a holder
- * that comes too late. A lock alone cannot do that.
+ * Runs on one machine, in one process: a database compares fencing tokens, and rejects a stale
+ * holder. A lock alone cannot do that.
  *
  * Reads are checked, too. Otherwise a stale write between the new holder's read and its write
  * would be a lost update.
@@ -10,7 +10,7 @@ import { connect } from 'holdfast'
 
 const database = new DatabaseSync(':memory:')
 database.exec(
-  'CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL, fence INTEGER NOT NULL)',
+  'CREATE TABLE account (id INTEGER PRIMARY KEY, balance INTEGER NOT NULL, fencing_token INTEGER NOT NULL)',
 )
 database.exec('INSERT INTO account VALUES (7, 100, 0)')
 
@@ -26,7 +26,7 @@ await locks.run('account:7', async (lease) => {
   write(read(lease.fencingToken) - 30, lease.fencingToken)
 })
 
-// The first holder carries on where it stopped, and writes a value based on what it read before.
+// The first holder resumes and writes a value based on what it read before.
 try {
   write(100 - 50, late.fencingToken)
 } catch (error) {
@@ -40,7 +40,7 @@ await locks.close()
 function read(fencingToken: bigint): number {
   const row = database
     .prepare(
-      'UPDATE account SET fence = :fencingToken WHERE id = 7 AND fence <= :fencingToken RETURNING balance',
+      'UPDATE account SET fencing_token = :fencingToken WHERE id = 7 AND fencing_token <= :fencingToken RETURNING balance',
     )
     .get({ fencingToken })
   if (!row) throw new Error(`refused: fencing token ${fencingToken} is older than the last one`)
@@ -50,7 +50,7 @@ function read(fencingToken: bigint): number {
 function write(balance: number, fencingToken: bigint): void {
   const { changes } = database
     .prepare(
-      'UPDATE account SET balance = :balance, fence = :fencingToken WHERE id = 7 AND fence <= :fencingToken',
+      'UPDATE account SET balance = :balance, fencing_token = :fencingToken WHERE id = 7 AND fencing_token <= :fencingToken',
     )
     .run({ balance, fencingToken })
   if (changes === 0)

@@ -14,8 +14,8 @@ tests:
           - exp_labels: { severity: warning, group: deploy, reason: expired }
             exp_annotations:
               summary: 'A lease on deploy was lost: expired'
-              description: 'Somebody else may have worked at the same time. Check whether the resource compares fences.'
-  - name: an election that has a leader and somebody who stands by
+              description: 'The work may have overlapped with another holder. Check whether the resource enforces fencing tokens.'
+  - name: an election that has a leader and a waiting candidate
     interval: 1m
     input_series:
       - series: 'holdfast_lock_pending_requests{group="scheduler",kind="election",instance="b"}'
@@ -24,7 +24,7 @@ tests:
       - eval_time: 40m
         alertname: LockStuck
         exp_alerts: []
-  - name: callers wait, and nobody was ever granted the lock
+  - name: callers wait, and none was ever granted the lock
     interval: 1m
     input_series:
       - series: 'holdfast_lock_pending_requests{group="job",kind="lock",instance="b"}'
@@ -35,9 +35,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, group: job }
             exp_annotations:
-              summary: 'Callers are waiting for job, and nobody has got it for ten minutes'
+              summary: 'Callers are waiting for job, and none has acquired it for ten minutes'
               description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
-  - name: callers give up after ten seconds, one after the other, and often nobody waits when Prometheus looks
+  - name: callers time out after ten seconds, often between two scrapes
     interval: 1m
     input_series:
       - series: 'holdfast_lock_pending_requests{group="page",kind="lock",instance="b"}'
@@ -50,7 +50,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, group: page }
             exp_annotations:
-              summary: 'Callers are waiting for page, and nobody has got it for ten minutes'
+              summary: 'Callers are waiting for page, and none has acquired it for ten minutes'
               description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
   - name: an overdue run is reported by an old or a new process, and the alert ends an hour later
     interval: 1m

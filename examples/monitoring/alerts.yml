@@ -3,20 +3,20 @@ groups:
   - name: holdfast
     rules:
       - alert: LockLost
-        # The second half sees the first loss of a process: its series begins with 1, which is no increase.
+        # The second half covers the first loss in a process, whose series starts at 1 and so has no increase.
         expr: sum by (group, reason) (increase(holdfast_lock_losses_total{reason!="closed"}[5m])) > 0 or sum by (group, reason) (holdfast_lock_losses_total{reason!="closed"} unless holdfast_lock_losses_total offset 5m) > 0
         labels: { severity: warning }
         annotations:
           summary: 'A lease on {{ $labels.group }} was lost: {{ $labels.reason }}'
-          description: 'Somebody else may have worked at the same time. Check whether the resource compares fences.'
+          description: 'The work may have overlapped with another holder. Check whether the resource enforces fencing tokens.'
       - alert: LockStuck
-        # Those who stand by in an election wait for as long as its leader lives. The second part sees callers that soon give up: often, nobody is
-        # waiting when Prometheus looks.
+        # Elections are excluded, because candidates wait for as long as the leader lives. The second part covers callers that
+        # time out between two scrapes.
         expr: (sum by (group) (holdfast_lock_pending_requests{kind!="election"}) > 0 or sum by (group) (increase(holdfast_lock_wait_time_seconds_count{kind!="election",outcome=~"timeout|aborted"}[10m])) > 0) unless sum by (group) (increase(holdfast_lock_wait_time_seconds_count{outcome="acquired"}[10m])) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'Callers are waiting for {{ $labels.group }}, and nobody has got it for ten minutes'
+          summary: 'Callers are waiting for {{ $labels.group }}, and none has acquired it for ten minutes'
           description: 'holdfast ls shows who holds it, and holdfast release NAME --request asks the holder to release it.'
       - alert: JobOverdue
         # The second half covers a new process, whose series starts at 1 and so has no increase.
