@@ -1,4 +1,9 @@
-/** The contract, errors and constants for backend authors: `holdfast/backend`. */
+/**
+ * The contract, errors and constants for backend authors. Implement {@link Backend}, and test it
+ * with `conformance()` from `holdfast/testing`.
+ *
+ * @module holdfast/backend
+ */
 export { MAX_CAPACITY, TOMBSTONE_TTL_MS } from './contract.ts'
 export type {
   AcquireCommand,

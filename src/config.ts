@@ -27,30 +27,32 @@ import { realRuntime } from './runtime/runtime.ts'
 /** Options for `connect()`. Durations that are numbers are milliseconds. */
 export interface ConnectOptions {
   /**
-   * Prepended to every lock name, to separate applications that share a server.
+   * Prepended to every lock name, to separate applications that share a server. Errors and events
+   * omit it, while the CLI and the dashboard use the full name.
    *
    * @defaultValue `''`
    */
   readonly prefix?: string | undefined
   /**
-   * The default time for which a lock survives without a renewal. See `AcquireOptions.ttl`.
+   * The default time for which a lock survives without a renewal. See {@link LeaseOptions.ttl}.
    *
    * @defaultValue `'30s'`, or `'10m'` with the local `file:` backend
    */
   readonly ttl?: Duration | undefined
   /**
-   * The default maximum time to wait for a lock. See `AcquireOptions.wait`.
+   * The default maximum time to wait for a lock. See {@link WaitOptions.wait}.
    *
    * @defaultValue no limit for a busy lock, but 5 s for an unavailable server
    */
   readonly wait?: Duration | undefined
   /**
-   * The default for how long before its expiry a lease counts as lost. See `AcquireOptions.margin`.
+   * The default for how long before its expiry a lease counts as lost. See
+   * {@link LeaseOptions.margin}.
    *
    * @defaultValue 10% of the TTL, and at least 100 ms
    */
   readonly margin?: Duration | undefined
-  /** The default description of this client's requests. See `AcquireOptions.label`. */
+  /** The default description of this client's requests. See {@link LeaseOptions.label}. */
   readonly label?: string | undefined
   /**
    * How long `run` waits for its function after a lease loss, and how long `close` waits for
@@ -81,7 +83,8 @@ export interface ConnectOptions {
   /**
    * A logger such as pino, winston or `console`. It gets this client's warnings, which are then not
    * process warnings, and at debug level its reconnects, retries and backoff. Owner tokens and
-   * passwords are never logged. `NODE_DEBUG=holdfast` prints the same messages to stderr.
+   * passwords are never logged. See {@link Logger} for the warning codes. `NODE_DEBUG=holdfast`
+   * prints the same messages to stderr.
    *
    * @defaultValue none: warnings are process warnings
    * @example
@@ -100,7 +103,8 @@ export interface ConnectOptions {
   readonly runtime?: Runtime | undefined
   /**
    * Redis only: the number of replicas that must acknowledge each grant and renewal. A higher
-   * number makes it less likely that a failover loses a lock, and adds latency.
+   * number makes it less likely that a failover loses a lock, and adds latency. It can also be set
+   * in the URL, as in `redis://host?replicas=1`.
    *
    * @defaultValue `0`
    */

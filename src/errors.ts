@@ -208,7 +208,7 @@ export class TermEndedError extends HoldfastError {
   declare readonly code: 'RESIGNED' | 'STOP_REQUESTED'
 
   constructor(code: TermEndedError['code'], lockName: string, options?: { cause?: unknown }) {
-    const event = code === 'RESIGNED' ? 'has resigned' : 'was told to stop'
+    const event = code === 'RESIGNED' ? 'has resigned' : 'was asked to stop'
     super(
       code,
       lockName,
@@ -280,7 +280,7 @@ export class ReleaseRequestedError extends HoldfastError {
 
 /**
  * A job's recorded success is from a period that has not begun by this machine's clock. One of the
- * two clocks is wrong, and the job would otherwise be skipped in silence until that period.
+ * two clocks is wrong, and the job would otherwise be skipped without notice until that period.
  */
 export class ClockSkewError extends HoldfastError {
   override readonly name = 'ClockSkewError'
@@ -355,6 +355,7 @@ export class BackendError extends HoldfastError {
   /** The kind of failure, which determines whether the client retries. */
   declare readonly code: BackendErrorCode
 
+  /** Creates the error with which a custom backend or store rejects a command. */
   constructor(code: BackendErrorCode, message: string, options?: { cause?: unknown }) {
     super(code, undefined, message, options)
     const cause: object = Object(options?.cause)
@@ -363,25 +364,10 @@ export class BackendError extends HoldfastError {
 }
 
 /**
- * The `code` of a {@link BackendError}.
+ * The `code` of a {@link BackendError}. {@link HoldfastErrorCode} explains each one.
  *
- * Transient, so the client retries:
- * - `UNAVAILABLE`: there was no reply, or the server cannot currently serve commands.
- * - `NOT_REPLICATED`: the command was applied, but might not survive a failover.
- * - `STORE_FULL`: the server is out of memory or disk space.
- *
- * Permanent:
- * - `PERMISSION_DENIED`: authentication or authorization failed.
- * - `INVALID_CONFIG`: the URL or a server setting is unusable for locks.
- * - `STORE_NOT_FOUND`: the directory of the locks keeps being removed.
- * - `STORE_CORRUPT`: other software has overwritten lock data.
- * - `INCOMPATIBLE_VERSION`: the data was written by an incompatible version of holdfast.
- * - `STORE_MISMATCH`: the lock directory is shared with processes that use a different clock, or
- *   that disagree on whether it is on a network file system.
- * - `CLOSED`: the backend was closed.
- *
- * `UNKNOWN` is a server error that the backend does not recognize. It fails a new request, but is
- * retried for one that is already queued.
+ * `UNAVAILABLE`, `NOT_REPLICATED` and `STORE_FULL` are transient, so the client retries. `UNKNOWN`
+ * fails a new request, but is retried for one that is already queued. The others are permanent.
  */
 export type BackendErrorCode =
   | 'UNAVAILABLE'
@@ -425,7 +411,65 @@ export type AnyHoldfastError =
   | UnavailableError
   | WaitTimeoutError
 
-/** The `code` of any {@link HoldfastError}. */
+/**
+ * The `code` of any {@link HoldfastError}. holdfast never causes an unhandled rejection.
+ *
+ * The lock was not acquired. The work has not started, so it is safe to retry:
+ *
+ * - `LOCK_HELD` ({@link LockHeldError}): the lock is busy, and `wait` is 0. Retry, or set `wait`.
+ * - `WAIT_TIMEOUT` ({@link WaitTimeoutError}): `wait` elapsed while the lock was busy, or while the
+ *   request was queued under overload. Retry, or set a longer `wait`.
+ * - `UNAVAILABLE` ({@link UnavailableError}): the server did not respond in time, has no free
+ *   connection, or is a replica. Check `cause`, and retry.
+ *
+ * The work must stop:
+ *
+ * - `LEASE_LOST` ({@link LeaseLostError}): the lease ended before its release; see
+ *   {@link LossReason}. Check how far the work got before retrying.
+ * - `STALE_FENCING_TOKEN` ({@link StaleFencingTokenError}): a guard has seen a later holder, and
+ *   rejected the access. Check your earlier writes.
+ * - `RELEASE_REQUESTED` ({@link ReleaseRequestedError}): an operator stopped a run of a job. The
+ *   next call runs the job again.
+ * - `RESIGNED` ({@link TermEndedError}): the leader ended its term. This is not a failure.
+ * - `STOP_REQUESTED` ({@link TermEndedError}): the campaign was stopped. This is not a failure.
+ * - `CLOSED` ({@link ClosedError}): `close()` was called, or the driver client was closed first.
+ *   Stop, or call `connect()` again.
+ *
+ * The call was refused:
+ *
+ * - `FORCE_RELEASED` ({@link ForceReleasedError}): an operator removed the waiter. Retry only if
+ *   that was a mistake.
+ * - `CAPACITY_MISMATCH` ({@link CapacityMismatchError}): other clients use the semaphore with
+ *   another number of permits. To change the number, use a new name.
+ * - `CLOCK_SKEW` ({@link ClockSkewError}): a job's last success is in a future period. Correct the
+ *   clock, and reset the job.
+ * - `INVALID_ARGUMENT` ({@link ArgumentTypeError}, {@link ArgumentRangeError}): an argument is
+ *   invalid. Correct the call. These two are not `HoldfastError`s, so this type omits the code.
+ *
+ * A transient {@link BackendError}, which the client retries during `wait` and then reports as the
+ * `cause` of an `UnavailableError`. `UNAVAILABLE` is also one of these:
+ *
+ * - `NOT_REPLICATED`: too few replicas acknowledged the command, so it might not survive a
+ *   failover, and a grant does not count. Check the replicas.
+ * - `STORE_FULL`: the server is out of memory or disk space. Free some: except on Redis and etcd,
+ *   held locks are lost when their TTL expires.
+ *
+ * Any other {@link BackendError}:
+ *
+ * - `PERMISSION_DENIED`: authentication or authorization failed. Check the password, and the
+ *   permissions on the page of your backend.
+ * - `INVALID_CONFIG`: the URL or a server setting is unusable for locks, or the driver is not
+ *   installed. The message says what to change.
+ * - `INCOMPATIBLE_VERSION`: another client runs a version of holdfast that is too old or too new.
+ *   Upgrade in steps.
+ * - `STORE_CORRUPT`: other software has overwritten lock data. When the lock has no holder, remove
+ *   the document or directory that the message names, or on Redis the keys `holdfast:*NAME}*`.
+ * - `STORE_NOT_FOUND`: the directory of `file:` keeps being removed. Stop the process that removes
+ *   it, or use another directory.
+ * - `STORE_MISMATCH`: the directory of `file:` is shared with processes that use a different clock,
+ *   or that disagree on whether it is on a network file system. Give them their own directory.
+ * - `UNKNOWN`: the server returned an error that the backend does not recognize. Check `cause`.
+ */
 export type HoldfastErrorCode =
   | BackendErrorCode
   | 'CAPACITY_MISMATCH'

@@ -1,5 +1,15 @@
 /**
- * holdfast: distributed locks with leases, FIFO ordering and fencing tokens. Start with `connect`.
+ * Distributed locks with leases, FIFO ordering and fencing tokens. Start with {@link connect},
+ * which returns a {@link Locks} client. These conventions apply to the whole API:
+ *
+ * - Durations are milliseconds, or strings with a unit such as `'30s'`. See {@link Duration}.
+ * - A mutex and a read-write lock with the same name exclude each other. A semaphore and an
+ *   election with that name are separate locks.
+ * - Fencing tokens are of type `bigint`. Leases, errors and events serialize them as strings.
+ *   Elsewhere, pass `String(fencingToken)` to `JSON.stringify`.
+ * - Every error has a stable `code`. See {@link HoldfastErrorCode}.
+ *
+ * @module holdfast
  */
 export { connect } from './connect.ts'
 export * from './errors.ts'
@@ -10,37 +20,5 @@ export type { MysqlPool } from './backends/mysql/url.ts'
 export type { PostgresLike } from './backends/postgres/index.ts'
 export type { RedisLike } from './backends/redis/index.ts'
 export type { DrizzleLike, Target } from './connect.ts'
-export type { Health, HealthOptions } from './admin/health-checker.ts'
-export type { Participant } from './core/owner-info.ts'
-export type { ConnectOptions } from './config.ts'
-export type { Backend, Diagnostic } from './contract.ts'
-export type { HoldfastEvents, LeaseEventFields, LockEventFields } from './core/events.ts'
-export type { LeaseState, ReleaseOutcome } from './core/held-lock.ts'
-export type { BaseLease, Lease } from './core/lease.ts'
-export type { AcquireOptions, LeaseOptions, Mode, QueueKind, WaitOptions } from './core/options.ts'
-export type { OwnerInfo, ParentLock } from './core/owner-info.ts'
-export type { ForceRelease, LockStatus, QueueOptions, RequestReleaseOptions } from './locks.ts'
-export type { CampaignOptions, Candidate } from './primitives/candidate.ts'
-export type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
-export type { Election, ObserveOptions } from './primitives/election.ts'
-export type {
-  Job,
-  JobContext,
-  JobEvent,
-  JobOptions,
-  JobResult,
-  JobRun,
-  JobSkip,
-  JobStatus,
-  JobSuccess,
-} from './primitives/job.ts'
-export type { Leader } from './primitives/leader.ts'
-export type { Lockable, TryOptions } from './primitives/lockable.ts'
-export type { MultiLease } from './primitives/multi-lock.ts'
-export type { ReadWriteLock } from './primitives/mutex.ts'
-export type { Semaphore, SemaphoreOptions } from './primitives/semaphore.ts'
-export type { Clocks, Identity, Runtime, Timer } from './runtime/runtime.ts'
-export type { EventPayloads } from './subscribe.ts'
-export type { Period, PeriodLength } from './util/calendar.ts'
-export type { Duration } from './util/duration.ts'
-export type { Logger } from './util/log.ts'
+export type { Backend } from './contract.ts'
+export type * from './public-types.ts'

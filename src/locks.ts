@@ -52,7 +52,11 @@ import { describeValue } from './util/format.ts'
 /** One lock name, or several that are acquired together. */
 type LockNames = string | readonly string[]
 
-/** Rejects options whose `detached` is only known at run time, because it decides the result type. */
+/**
+ * Rejects options whose `detached` is only known at run time, because it decides the result type.
+ *
+ * @inline
+ */
 type Attached<O> = O & { readonly detached?: never }
 
 /** The arguments of `run` after the name. Its overloads select the lease type `L`. */
@@ -175,7 +179,11 @@ export class Locks implements AsyncDisposable {
   readonly #isImplicitLocalBackend: boolean
   #healthChecker: HealthChecker | undefined
 
-  /** Not part of the public API. Use `connect()`. */
+  /**
+   * Not part of the public API. Use `connect()`.
+   *
+   * @hidden
+   */
   constructor(scope: LockClientDependencies, isDefaultTarget = false) {
     this.#client = scope.client
     dependenciesByLocks.set(this, scope)
@@ -499,14 +507,17 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Extends a detached lease, which may have been acquired by another process. A renewal never
-   * shortens a lease, and never restores one that has ended.
+   * Extends a detached lease, which may have been acquired by another process. The client must have
+   * the same server and `prefix`. A renewal never shortens a lease, and never restores one that has
+   * ended.
    *
    * @param name - The lock name with which the lease was acquired.
    * @param token - The {@link DetachedLease.token}.
    * @param ttl - The minimum lifetime from now, from 100 ms to 366 days. Numbers are milliseconds.
    * @returns The lease, with the same tokens and an `expiresAt` that is `ttl` from now.
-   * @throws `LeaseLostError` if the lease has ended, or if the token is not for this lock.
+   * @throws `LeaseLostError` if the lease has ended, or if the token is not for this lock. Its
+   *   `reason` is `'force-released'` for five minutes after a force release, and otherwise
+   *   `'not-found'`.
    * @throws `UnavailableError` if the server did not respond in time.
    * @throws `BackendError` if the server reported an error, such as `PERMISSION_DENIED`.
    * @throws `ClosedError` if the client is closed.
@@ -526,8 +537,9 @@ export class Locks implements AsyncDisposable {
   }
 
   /**
-   * Releases a detached lease, which may have been acquired by another process. Never affects
-   * another holder. Of several concurrent calls with the same token, at most one returns `true`.
+   * Releases a detached lease, which may have been acquired by another process. The client must
+   * have the same server and `prefix`. Never affects another holder. Of several concurrent calls
+   * with the same token, at most one returns `true`.
    *
    * If it rejects, the lock may still be held until its TTL expires. It is safe to call it again.
    *
@@ -754,7 +766,9 @@ export class Locks implements AsyncDisposable {
   /**
    * Returns the lease of this client's innermost enclosing `run` or job, for code to which the
    * lease is not passed. If any enclosing lease was lost, returns that one instead, because all
-   * work under it should stop.
+   * work under it should stop. Code under a lost lease that requests the same lock fails with
+   * `LEASE_LOST`, because it could otherwise write results computed from stale data. Request the
+   * lock again after `run` has ended.
    *
    * @returns The lease, or `undefined` outside of a critical section.
    *
@@ -827,7 +841,7 @@ export class Locks implements AsyncDisposable {
   /**
    * Asks the holders of a lock to release it, and waits until they do. This is cooperative: a
    * holder receives the `'release-requested'` event, and a command under `holdfast run` receives a
-   * signal. See also {@link Locks.forceRelease}.
+   * signal. A holder without a listener keeps the lock. See also {@link Locks.forceRelease}.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param options - The holder to target, and how long to wait.
@@ -864,7 +878,8 @@ export class Locks implements AsyncDisposable {
    * Removes a holder or waiter without its consent. Intended for operators.
    *
    * This can briefly cause two holders: the owner may keep working until its next renewal, and only
-   * a resource that checks fencing tokens rejects its writes.
+   * a resource that checks fencing tokens rejects its writes. A candidate of an election campaigns
+   * again, from the back of the queue, until its process is stopped.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param fencingToken - Identifies the holder or waiter, as returned by {@link Locks.inspect}.
@@ -973,11 +988,12 @@ export class Locks implements AsyncDisposable {
    * A running critical section (`run`, a job, or the body of an `elect` loop) has its `signal`
    * aborted, but keeps its lease so that it can save its work. `close` waits up to `grace` (default
    * 5 s) for it; after that, its lock is left to expire. `close` never waits for the critical
-   * section that calls it. Leases from `acquire` are released immediately, except
-   * detached ones.
+   * section that calls it. Leases from `acquire` are released immediately, except detached ones.
    *
    * If the server is unavailable just after a job has succeeded, `close` waits until the success is
-   * recorded or the job's lease expires.
+   * recorded or the job's lease expires. Even without `close`, that keeps the process alive for up
+   * to one `ttl`, because another replica would otherwise repeat the job. In all other cases,
+   * holdfast delays the exit of a finished program by a few seconds at most.
    *
    * @example
    * ```ts
@@ -1022,7 +1038,7 @@ export class Locks implements AsyncDisposable {
     const { kind = 'lock' } = options
     if (!QUEUE_KINDS.includes(kind))
       throw new ArgumentTypeError(
-        `unknown kind ${describeValue(kind)}; there are ${QUEUE_KINDS.join(', ')}`,
+        `unknown kind ${describeValue(kind)}; expected one of: ${QUEUE_KINDS.join(', ')}`,
       )
     return formatQueueName(kind, this.#dependencies.defaults.prefix, name)
   }

@@ -13,7 +13,23 @@ export interface EventPayloads extends HoldfastEvents {
 }
 
 /**
- * Calls `listener` for each event of one kind, from all clients in this process.
+ * Calls `listener` for each event of one kind, from all clients in this process. Each event is also
+ * a `node:diagnostics_channel` channel, so a monitoring agent can subscribe without importing
+ * holdfast. The channel `holdfast:trace` is internal.
+ *
+ * Payloads are safe to log: they contain no secret, and no field that pino reserves. winston
+ * appends the field `message` to the log message.
+ *
+ * Callbacks run in the async context of the call that they concern, with its active span:
+ *
+ * - Events and warnings about a wait or a lease: the call that acquired the lock. A lease keeps
+ *   that context in memory until it is released.
+ * - `holdfast:job` and warnings about a job: the call of `run()` or `tick()`.
+ * - A listener of `lease.on()`: the call of `on()`.
+ * - An abort listener of `lease.signal`: the code that first read `lease.signal`.
+ *
+ * Commands, connections and timers run in the context in which holdfast was first imported, so they
+ * retain no request.
  *
  * @param eventName - The name of the event, which is also its `node:diagnostics_channel` channel.
  * @param listener - Called synchronously. An error that it throws is an uncaught exception.
@@ -37,7 +53,7 @@ export function subscribe<K extends keyof EventPayloads>(
   const eventNames = [...Object.keys(channels), 'holdfast:job']
   if (!eventNames.includes(eventName))
     throw new ArgumentTypeError(
-      `unknown event ${describeValue(eventName)}; there are ${eventNames.join(', ')}`,
+      `unknown event ${describeValue(eventName)}; expected one of: ${eventNames.join(', ')}`,
     )
   if (typeof listener !== 'function')
     throw new ArgumentTypeError(`listener is ${describeValue(listener)}; pass a function`)

@@ -13,7 +13,7 @@ const ENGINE = 'backends/engine/.*'
 /** Others import a backend by its index.ts, and the format of its URLs by its url.ts. */
 const BACKENDS = `${SHARED}|backends/\\w+/(?:index|url)`
 const FEATURES = 'core/.*|admin/.*|observability/.*|primitives/.*'
-const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|connect|index|locks`
+const LIBRARY = `${BASE}|${ENGINE}|${FEATURES}|${BACKENDS}|config|subscribe|connect|index|locks|public-types`
 
 /** What each folder or file may import, apart from its own folder. The first matching row counts. */
 const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
@@ -27,7 +27,10 @@ const RULES: readonly (readonly [files: RegExp, imports: string])[] = [
   [/^backends\/(?:mysql\/|mongodb\/|file\/network-fs)/, `${BASE}|backends/(?:shared|cas)/.*`],
   [/^backends\//, `${BASE}|${ENGINE}|${SHARED}`],
   [/^fencing\//, `${BASE}|core/.*|${BACKENDS}|backends/\\w+/connection|backends/etcd/key-space`],
-  [/^(?:backend$|config|subscribe|connect|file|index|locks|adapters\/|testing\/|ui\/)/, LIBRARY],
+  [
+    /^(?:backend$|config|subscribe|connect|file|index|locks|public-types|adapters\/|testing\/|ui\/)/,
+    LIBRARY,
+  ],
   [/^cli\//, `${LIBRARY}|ui/.*`],
   [/^/, 'nothing'],
 ]

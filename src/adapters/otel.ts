@@ -1,6 +1,8 @@
 /**
- * OpenTelemetry metrics and spans. Names and units follow its semantic conventions, modelled on
- * `db.client.connection.*`.
+ * OpenTelemetry metrics and spans. Requires the package `@opentelemetry/api`. Names and units
+ * follow its semantic conventions, modeled on `db.client.connection.*`.
+ *
+ * @module holdfast/otel
  */
 import type {
   Attributes,

@@ -1,4 +1,8 @@
-/** Prometheus metrics, through `prom-client`. */
+/**
+ * Prometheus metrics. Requires the package `prom-client`.
+ *
+ * @module holdfast/prometheus
+ */
 import type { Registry } from 'prom-client'
 import { Counter, Gauge, Histogram, register as globalRegistry } from 'prom-client'
 import { checkOptionsObject } from '../util/validate.ts'

@@ -51,16 +51,17 @@ export interface HoldfastEvents {
   }
   /**
    * A caller has waited 5 s for a lock. The event repeats up to once a minute. `message` names the
-   * holder or the outage, and may span several lines. If this channel has no subscriber, the first
-   * slow wait for each lock name is reported as a warning instead.
+   * holder or the outage, may span several lines, and can be shown to users as it is. If this
+   * channel has no subscriber, the first slow wait for each of up to 100 lock names is reported as
+   * the warning `HOLDFAST_SLOW_ACQUIRE` instead.
    */
   'holdfast:slow-acquire': LockEventFields & {
     readonly waitedMs: number
     readonly message: string
     readonly holders: readonly Participant[]
     /**
-     * The caller's position in the queue of waiters. This field and `waiters` are absent if the
-     * server is unavailable.
+     * The caller's position in the queue, out of `waiters`. This field and `waiters` are absent if
+     * the server is unavailable.
      */
     readonly position?: number
     readonly waiters?: number

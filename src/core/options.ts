@@ -30,6 +30,9 @@ export interface LeaseOptions {
    * How long before the server-side expiry the client treats the lease as lost. It covers clock
    * drift, and the time that your code needs to stop. Numbers are milliseconds.
    *
+   * If work can outlive its holder, such as a long database query, set `margin` to the duration of
+   * that work and `ttl` slightly higher, as in `{ margin: '10m', ttl: '11m' }`.
+   *
    * @defaultValue 10% of {@link ttl}, and at least 100 ms
    */
   readonly margin?: Duration | undefined
@@ -54,9 +57,11 @@ export interface WaitOptions {
    *
    * - A duration: waits that long in total, including server outages.
    * - `Infinity`: waits indefinitely, including server outages.
-   * - `0`: fails immediately if the lock is busy. See also `tryAcquire()`.
+   * - `0`: waits only for the server's reply, and fails if the lock is busy. See also
+   *   `tryAcquire()`.
    *
-   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server
+   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server (two minutes for a
+   *   caller that is already queued)
    */
   readonly wait?: Duration | undefined
   /**
@@ -82,7 +87,11 @@ export interface LockType {
  * share a `'lock'` queue, while a semaphore or an election with that name has a separate one.
  */
 export const QUEUE_KINDS = ['lock', 'semaphore', 'election'] as const
-/** The namespace of a name. `'lock'` covers both mutexes and read-write locks. */
+/**
+ * The namespace of a name. `'lock'` covers both mutexes and read-write locks.
+ *
+ * @useDeclaredType
+ */
 export type QueueKind = (typeof QUEUE_KINDS)[number]
 /**
  * How a lease holds its name: as a mutex or write lock (`'exclusive'`), as a read lock

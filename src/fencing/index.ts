@@ -3,7 +3,7 @@
  * and writes of a holder whose fencing token is stale. A condition, such as `etcdCondition`, makes
  * a transaction on the lock's own server succeed only while the lease is held.
  *
- * @module
+ * @module holdfast/fencing
  */
 export type { IoRedisLike, NodeRedisLike, RedisLike } from '../backends/redis/connection.ts'
 export type { Mode } from '../core/options.ts'

@@ -26,7 +26,8 @@ export interface CampaignOptions extends LeaseOptions {
    * Called once for each term, when `term.signal` has aborted and `onStartedLeading` has settled.
    * Unless the lease was lost or released, no other candidate leads until this callback settles.
    *
-   * @param reason - The abort reason of `term.signal`.
+   * @param reason - The abort reason of `term.signal`: `LEASE_LOST`, `RESIGNED`, `STOP_REQUESTED`
+   *   or `CLOSED`.
    */
   readonly onStoppedLeading?:
     | ((reason: ClosedError | LeaseLostError | TermEndedError) => unknown)

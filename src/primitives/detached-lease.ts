@@ -36,8 +36,11 @@ export interface DetachedOptions extends WaitOptions {
  * An exclusive lock that any process can renew or release with its {@link token}. It is plain data:
  * it is never renewed automatically, and outlives `close()` and the process that acquired it.
  *
- * It has no `signal`, because this process is not told when the lease ends. To check that it is
- * still held, call `locks.renew()`.
+ * It has no `signal`, because no process is notified when the lease ends. To check that it is still
+ * held, call `locks.renew()`.
+ *
+ * `JSON.stringify` works on it, and includes the token. After a spread, convert `fencingToken` with
+ * `String()`. holdfast never puts the token into a log, error, event or listing.
  *
  * @example
  * ```ts

@@ -71,8 +71,9 @@ export interface Election extends Lockable {
   leader(): Promise<Leader | undefined>
   /**
    * Yields the current leader and then each change, until `options.signal` aborts or the client is
-   * closed. It reads the leader when the backend notifies it of a change, and also once a second. It
-   * can miss a short term. After the first reply, it continues through server outages.
+   * closed. It reads the leader when the backend notifies it of a change, and also once a second.
+   * It yields `undefined` while there is no leader, and can miss a short term. It throws if the
+   * server is unavailable at the first read, and continues through later outages.
    *
    * @example
    * ```ts
@@ -198,7 +199,7 @@ function superviseTerm(
     const elapsed = formatDuration(limits.graceMs)
     const problem =
       term.remainingMs > 0
-        ? `${elapsed} after it was told to stop, so no other candidate can lead`
+        ? `${elapsed} after it was asked to stop, so no other candidate can lead`
         : `${elapsed} after its term ended, so this process is not a candidate`
     log.warn(
       'GRACE_PERIOD_EXCEEDED',

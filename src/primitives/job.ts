@@ -70,7 +70,10 @@ const OPTION_NAMES: ReadonlySet<string> = new Set([
   'label',
 ])
 
-/** Options for `locks.job()`. */
+/**
+ * Options for `locks.job()`. A run that exceeds `maxHold` is aborted, and its lock is freed one
+ * `margin` later.
+ */
 export interface JobOptions extends LeaseOptions {
   /**
    * The length of the job's periods, which are aligned to the calendar: a duration that divides a
@@ -78,8 +81,9 @@ export interface JobOptions extends LeaseOptions {
    */
   readonly every: PeriodLength
   /**
-   * The IANA time zone in which days, weeks and months start, such as `'Europe/Berlin'`. Not allowed
-   * for periods shorter than a day. The host's time zone is never used, because replicas may differ.
+   * The IANA time zone in which days, weeks and months start, such as `'Europe/Berlin'`. Not
+   * allowed for periods shorter than a day, which are aligned to UTC. The host's time zone is never
+   * used, because replicas may differ.
    *
    * @defaultValue `'UTC'`
    */
@@ -103,7 +107,7 @@ export interface JobContext {
    * requested a release. The run then does not count as a success, even if the function returns.
    */
   readonly signal: AbortSignal
-  /** The lease on the job's lock, with its fencing token. */
+  /** The lease on the job's lock, with its fencing token. Do not release it. */
   readonly lease: Lease
 }
 
@@ -139,7 +143,10 @@ export type JobSkip =
   | ({ readonly status: 'running'; readonly period: Period } & JobRun)
   | ({ readonly status: 'done' } & JobSuccess)
 
-/** The result of {@link Job.run}: the value of the function, or the reason for skipping it. */
+/**
+ * The result of {@link Job.run}: `'ran'` with the `value` of the function, or the reason for
+ * skipping it.
+ */
 export type JobResult<T> =
   | { readonly status: 'ran'; readonly period: Period; readonly value: T }
   | JobSkip
@@ -208,8 +215,9 @@ export interface JobEvent {
   /** The job's name, which is also the name of its lock, without the client's prefix. */
   readonly lockName: string
   /**
-   * What happened in this process. `'overdue'` is emitted at most once per run and period, by the
-   * process that runs the job and by those that skip it.
+   * What happened in this process. `'skipped'` includes calls that fail in an outage, and a run
+   * that fails has no event after `'started'`. `'overdue'` is emitted at most once per run and
+   * period, by the process that runs the job and by those that skip it.
    */
   readonly type: 'started' | 'succeeded' | 'skipped' | 'overdue'
   /** When the latest success of any replica finished, as far as this process knows. */

@@ -11,7 +11,7 @@ import { withToJson } from '../util/json.ts'
 export interface Leader {
   /** The fencing token of the term. It increases with each new term. */
   readonly fencingToken: bigint
-  /** The leader's process. Its `label` can carry application data, such as an address. */
+  /** The leader's process. Its `label` can carry application data, such as its URL. */
   readonly owner: Partial<OwnerInfo>
 }
 

@@ -18,7 +18,8 @@ export type TryOptions<O extends AcquireOptions = AcquireOptions> = Omit<O, 'wai
 
 /**
  * A primitive that can be acquired: a mutex, one side of a read-write lock, a semaphore or an
- * election. Waiters are served in FIFO order, up to 32 per client and name (see `docs/guarantees.md`). None of them is reentrant.
+ * election. Waiters are served in FIFO order, up to 32 per client and name. None of them is
+ * reentrant.
  */
 export interface Lockable<O extends AcquireOptions = AcquireOptions, L extends BaseLease = Lease> {
   /**

@@ -19,7 +19,8 @@ export function createLock(
 
 /**
  * A lock that admits many readers or one writer. A waiting writer blocks later readers, so writers
- * do not starve. A mutex with the same name is the same as the write lock.
+ * do not starve. A mutex with the same name is the same as the write lock. A read lock cannot be
+ * upgraded: release it before acquiring the write lock.
  */
 export interface ReadWriteLock {
   /** Returns the shared lock, which only excludes writers. */

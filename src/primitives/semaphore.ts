@@ -20,7 +20,12 @@ export interface SemaphoreOptions extends AcquireOptions {
 
 const SEMAPHORE_OPTION_NAMES = new Set(['permits', ...ACQUIRE_OPTION_NAMES])
 
-/** A counting semaphore. All clients that use its name must agree on the number of permits. */
+/**
+ * A counting semaphore. All clients that use its name must agree on the number of permits.
+ *
+ * Acquire all permits in one call: two callers that each hold some and wait for more can deadlock.
+ * The fencing tokens of concurrent holders cannot be ordered, so a resource cannot check them.
+ */
 export interface Semaphore extends Lockable<SemaphoreOptions> {}
 
 export function createSemaphore(

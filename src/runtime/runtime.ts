@@ -29,7 +29,7 @@ export interface Clocks {
 
 /** A pending callback, as returned by {@link Runtime.after}. */
 export interface Timer {
-  /** Cancels the callback. Has no effect if it has already run or been cancelled. */
+  /** Cancels the callback. Has no effect if it has already run or been canceled. */
   cancel(): void
   /**
    * Whether the callback might never run, because the timer belongs to a test's fake clock, or the
@@ -58,7 +58,7 @@ export interface Runtime extends Clocks {
    * Schedules a callback, like `setTimeout`.
    *
    * @param ms - The minimum delay in milliseconds.
-   * @param callback - Called once, unless the timer is cancelled.
+   * @param callback - Called once, unless the timer is canceled.
    * @param keepsAlive - Whether the pending timer keeps the process alive. Defaults to `false`.
    * @returns A handle that cancels the timer.
    */

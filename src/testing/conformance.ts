@@ -28,7 +28,7 @@ export interface ConformanceOptions {
 
 /** One test of the conformance suite. */
 export interface ConformanceTest {
-  /** The required behaviour, as a sentence. */
+  /** The required behavior, as a sentence. */
   readonly name: string
   /** Runs the test on a new fixture. Rejects if the backend does not behave as required. */
   readonly run: () => Promise<void>

@@ -1,4 +1,9 @@
-/** Test utilities for code that uses locks, and for backend authors. */
+/**
+ * Test utilities. {@link memoryBackend} and {@link simulatedTime} test code that uses locks without
+ * a server or real delays, and {@link conformance} tests a custom backend.
+ *
+ * @module holdfast/testing
+ */
 export { memoryBackend } from '../backends/memory/index.ts'
 export { conformance } from './conformance.ts'
 export type { ConformanceOptions, ConformanceTest } from './conformance.ts'

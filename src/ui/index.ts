@@ -1,4 +1,8 @@
-/** The dashboard as a request handler for any web server. `holdfast ui` also uses it. */
+/**
+ * The dashboard as a request handler for any web server. `holdfast ui` also uses it.
+ *
+ * @module holdfast/ui
+ */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Http2ServerRequest, Http2ServerResponse } from 'node:http2'
 import { redactUrlPasswords } from '../backends/shared/parse-url.ts'
@@ -102,7 +106,7 @@ const HEADERS = {
 export function ui(locks: Locks, options: UiOptions = {}): Dashboard {
   checkOptionNames(options, new Set(['allowRelease', 'url', 'history']))
   if (typeof (locks as Partial<Locks> | undefined)?.list !== 'function')
-    throw new ArgumentTypeError('ui needs the locks: ui(connect(url))')
+    throw new ArgumentTypeError('ui needs a lock client: ui(connect(url))')
   const { allowRelease = false, url, history } = options
   checkOptionalString(url, 'url')
   const poller = new LockPoller(

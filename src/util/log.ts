@@ -7,6 +7,54 @@ import { formatDuration } from './format.ts'
  * A logger, such as pino, winston or `console`. pino and winston also get structured fields. Any
  * other logger is called with one string, which suits every argument order.
  *
+ * Without a logger, warnings are process warnings, which Node.js prints to stderr. Each has a
+ * `code`, and a message that says what to do.
+ *
+ * After these warnings, check whether the work was done, and done only once:
+ *
+ * - `HOLDFAST_LEASE_LOST`: a lease was lost or exceeded `maxHold`, and no rejection reports that,
+ *   as under a job's `tick`.
+ * - `HOLDFAST_GRACE_PERIOD_EXCEEDED`: a function or a leader is still running `grace` after its
+ *   signal aborted. Make it stop on the signal, or set a longer `grace`.
+ * - `HOLDFAST_JOB_INTERRUPTED`: the client was closed or a release was requested during a `tick`.
+ *   On a server backend, it is also emitted if the event loop empties during any run.
+ * - `HOLDFAST_JOB_COMPLETION_UNCONFIRMED`: a run succeeded, but the server did not confirm its
+ *   record within one `ttl`. Another replica may repeat it.
+ *
+ * These report a long wait. If `holdfast:slow-acquire` has a subscriber, it gets the message
+ * instead:
+ *
+ * - `HOLDFAST_SLOW_ACQUIRE`: a caller has waited for 5 s. The message names the holder, and when
+ *   its lease expires if it has crashed. It is emitted once for each of the first 100 names.
+ * - `HOLDFAST_DEADLOCK`: two clients each hold a lock that the other waits for. Acquire the locks
+ *   in the same order everywhere, or all in one call.
+ * - `HOLDFAST_SELF_DEADLOCK`: the enclosing code or a parent process holds the lock. Acquire it
+ *   only once, and pass the lease down.
+ *
+ * These concern jobs and elections:
+ *
+ * - `HOLDFAST_JOB_SKIPPED`: a `tick` failed before the function started, usually in an outage. The
+ *   next call tries again.
+ * - `HOLDFAST_JOB_OVERDUE`: a run has lasted for 90% of a period. Check whether it hangs, and set
+ *   `maxHold`.
+ * - `HOLDFAST_CAMPAIGN_FAILED`: a callback threw or the server reported a permanent error, so this
+ *   process has left the election. Handle the rejection of `candidate.done`.
+ * - `HOLDFAST_FORCE_RELEASED`: an operator removed this candidate, and it campaigns again. To keep
+ *   it out, stop its process.
+ *
+ * These concern the configuration:
+ *
+ * - `HOLDFAST_NO_URL`: `connect` received `undefined` or `''`, so every operation will fail. Check
+ *   for a missing environment variable.
+ * - `HOLDFAST_URL_SET_AFTER_CONNECT`: `HOLDFAST_URL` was set too late to have an effect. Set it
+ *   before `connect()`, for example with `node --env-file=.env`.
+ * - `HOLDFAST_LOCAL_BACKEND`: an election or job only covers this machine. Set `HOLDFAST_URL` to a
+ *   server, or to `file:` if that is intended.
+ * - `HOLDFAST_SHARED_DATABASE`: the MySQL table of the locks is in the application's database,
+ *   where a migration tool may drop it. Give the locks their own database, or exclude the table.
+ * - `HOLDFAST_TRACING_FAILED`: the tracer or a span processor threw, so a span is missing. The lock
+ *   is not affected.
+ *
  * @example
  * ```ts
  * import type { Logger } from 'holdfast'

@@ -2,7 +2,7 @@
  * Builds a lock backend on any store that offers versioned reads and compare-and-swap writes. The
  * MySQL, MariaDB and MongoDB backends use the same mechanism.
  *
- * @module
+ * @module holdfast/store
  */
 import type { Backend } from '../../contract.ts'
 import { ArgumentTypeError } from '../../errors.ts'

@@ -84,6 +84,7 @@ export interface WriteRequest {
   /**
    * The store must reject the write if its own clock is past this time, in milliseconds since the
    * Unix epoch. Only set if {@link Store.checksDeadline} is true and the document already exists.
+   * It may have a fraction.
    *
    * @defaultValue no deadline
    */
@@ -143,7 +144,8 @@ export interface Store {
   readonly checksDeadline?: boolean
 
   /**
-   * Reads a document and the store's clock.
+   * Reads a document and the store's clock. The document may be stale or not yet durable, because a
+   * grant is only reported after a write of this client has succeeded.
    *
    * @param name - The document's key: at most 1,049 bytes of UTF-8.
    * @returns The document. Its `version` is `''` if it does not exist.

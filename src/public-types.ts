@@ -1,0 +1,34 @@
+/** The types that both `holdfast` and `holdfast/file` export. */
+export type { Health, HealthOptions } from './admin/health-checker.ts'
+export type { ConnectOptions } from './config.ts'
+export type { Diagnostic } from './contract.ts'
+export type { HoldfastEvents, LeaseEventFields, LockEventFields } from './core/events.ts'
+export type { LeaseState, ReleaseOutcome } from './core/held-lock.ts'
+export type { BaseLease, Lease } from './core/lease.ts'
+export type { AcquireOptions, LeaseOptions, Mode, QueueKind, WaitOptions } from './core/options.ts'
+export type { OwnerInfo, ParentLock, Participant } from './core/owner-info.ts'
+export type { ForceRelease, LockStatus, QueueOptions, RequestReleaseOptions } from './locks.ts'
+export type { CampaignOptions, Candidate } from './primitives/candidate.ts'
+export type { DetachedLease, DetachedOptions } from './primitives/detached-lease.ts'
+export type { Election, ObserveOptions } from './primitives/election.ts'
+export type {
+  Job,
+  JobContext,
+  JobEvent,
+  JobOptions,
+  JobResult,
+  JobRun,
+  JobSkip,
+  JobStatus,
+  JobSuccess,
+} from './primitives/job.ts'
+export type { Leader } from './primitives/leader.ts'
+export type { Lockable, TryOptions } from './primitives/lockable.ts'
+export type { MultiLease } from './primitives/multi-lock.ts'
+export type { ReadWriteLock } from './primitives/mutex.ts'
+export type { Semaphore, SemaphoreOptions } from './primitives/semaphore.ts'
+export type { Clocks, Identity, Runtime, Timer } from './runtime/runtime.ts'
+export type { EventPayloads } from './subscribe.ts'
+export type { Period, PeriodLength } from './util/calendar.ts'
+export type { Duration } from './util/duration.ts'
+export type { Logger } from './util/log.ts'
