@@ -15,7 +15,7 @@ export function chinese(folder: string): LocaleConfig<DefaultTheme.Config> {
   }))
   const english = [
     { text: '全部文档', link: '/documents' },
-    { text: 'API', link: '/api' },
+    { text: 'API', link: '/api/' },
     { text: '命令行', link: '/cli' },
   ]
   return {
@@ -26,7 +26,7 @@ export function chinese(folder: string): LocaleConfig<DefaultTheme.Config> {
       themeConfig: {
         nav: [
           { text: '入门', link: '/zh/getting-started' },
-          { text: 'API', link: '/api' },
+          { text: 'API', link: '/api/' },
           { text: '命令行', link: '/cli' },
           { text: '全部文档', link: '/documents' },
         ],

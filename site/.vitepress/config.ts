@@ -5,6 +5,7 @@ import type { DefaultTheme, HeadConfig } from 'vitepress'
 import { defineConfig } from 'vitepress'
 import { LOGO_DATA_URL } from '../../src/ui/icon.ts'
 import { anchorOf } from '../../test/docs/pages.ts'
+import { REFERENCE_PAGES } from '../reference/pages.ts'
 import { chinese } from './chinese.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
@@ -12,7 +13,7 @@ const repository = process.env['GITHUB_REPOSITORY']
 /** The link preview image. It needs an absolute URL, so only the GitHub Pages build has it. */
 const PICTURE = 'frozen.png'
 
-/** Where the site shows a file of the repository: `docs/api.md` is `api.md`. */
+/** Where the site shows a file of the repository: `docs/cli.md` is `cli.md`. */
 function placeOf(file: string): string {
   if (file === 'docs/README.md') return 'documents.md'
   if (file === 'README.md') return 'what-is-holdfast.md'
@@ -36,7 +37,10 @@ function menu(): DefaultTheme.SidebarItem[] {
   const itemsOf = (list: string): DefaultTheme.SidebarItem[] =>
     [...list.matchAll(/^- \[(.+?)\]\((.+?)\).*((?:\n {2}.*)*)/gm)].map(
       ([, text, target, below]) => {
-        const items = itemsOf(below!.replaceAll('\n  ', '\n'))
+        const items =
+          target === 'api/README.md'
+            ? REFERENCE_PAGES.map(({ name, title }) => ({ text: title, link: `/api/${name}.md` }))
+            : itemsOf(below!.replaceAll('\n  ', '\n'))
         const item = { text: text!.replaceAll('`', ''), link: linkOf(target!, page) }
         return items.length === 0 ? item : { ...item, items, collapsed: true }
       },
@@ -142,7 +146,7 @@ export default defineConfig({
   themeConfig: {
     nav: [
       { text: 'Guide', link: '/getting-started' },
-      { text: 'API', link: '/api' },
+      { text: 'API', link: '/api/' },
       { text: 'Command line', link: '/cli' },
       { text: 'Documentation', link: '/documents' },
     ],

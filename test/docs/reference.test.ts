@@ -2,7 +2,6 @@ import { existsSync, globSync, readFileSync } from 'node:fs'
 import { describe, expect, test } from 'vitest'
 import { channels } from '../../src/core/events.ts'
 import { connect } from '../../src/index.ts'
-import * as door from '../../src/index.ts'
 import {
   anchorOf,
   blocksOf,
@@ -11,18 +10,9 @@ import {
   linksOf,
   pages,
   proseOf,
+  sectionOf,
   textOf,
 } from './pages.ts'
-
-/** The whole API reference. */
-const API = ['docs/api.md', ...globSync('docs/api/*.md')].map(textOf).join('\n')
-
-/** The `words` that `text` does not name in code. If a test finds some, add them to the page that the test is about. */
-function unnamed(words: Iterable<string>, text: string): string[] {
-  return [...new Set(words)].filter(
-    (word) => !new RegExp(`\`[^\`\n]*(?<![\\w$])${word}(?![\\w$])[^\`\n]*\``).test(text),
-  )
-}
 
 /** The names of all options: the error for an unknown option lists them. */
 async function optionsOf(use: (options: object) => unknown): Promise<string[]> {
@@ -32,61 +22,110 @@ async function optionsOf(use: (options: object) => unknown): Promise<string[]> {
       () => undefined,
       (reason: unknown) => reason,
     )
-  const list = /unknown option 'nonsense'; there are (.+)$/.exec((error as Error).message)?.[1]
+  const list = /unknown option 'nonsense'; expected one of: (.+)$/.exec(
+    (error as Error).message,
+  )?.[1]
   return list!.split(', ')
 }
 
-function codesIn(source: string): string[] {
-  const text = readFileSync(source, 'utf8')
-  return [...text.matchAll(/'([A-Z][A-Z_]{3,})'/g)].map(([, code]) => code!)
+function findAll(text: string, pattern: RegExp): string[] {
+  return [...new Set([...text.matchAll(pattern)].map(([, word]) => word!))]
 }
 
-const errorCodes = codesIn('src/errors.ts')
+const errorCodes = findAll(textOf('src/errors.ts'), /'([A-Z][A-Z_]{3,})'/g)
 
-describe('the reference', () => {
-  test('names everything that the package exports', () => {
-    const types = [
-      ...readFileSync('src/index.ts', 'utf8').matchAll(/^export type \{([^}]+)\}/gm),
-    ].flatMap(([, names]) => names!.split(',').map((name) => name.trim()))
-    const all = [...Object.keys(door), ...types.filter((name) => name !== '')]
-    expect(all).toContain('connect')
-    expect(all).toContain('Lease')
-    expect(unnamed(all, API)).toEqual([])
-  })
+/** The names that each entry point exports, from the list that manual.test.ts keeps current. */
+const exportsByEntryPoint = new Map(
+  textOf('test/public-api.txt')
+    .split(/^== /m)
+    .slice(1)
+    .map((part) => [
+      part.slice(0, part.indexOf('\n')),
+      findAll(part, /^(?:class|const|function|interface|type) (\w+)/gm),
+    ]),
+)
 
-  test('the page of the guards names everything that they export', () => {
-    const all = [
-      ...readFileSync('src/fencing/index.ts', 'utf8').matchAll(/^export (?:type )?\{([^}]+)\}/gm),
+// These check the committed pages. api-reference.proc.test.ts checks that they are up to date.
+describe('the API reference', () => {
+  const pageOf = (name: string): string => `docs/api/${name}.md`
+  const headings = globSync('docs/api/*.md').flatMap(headingsOf)
+
+  test.each([...exportsByEntryPoint])('documents every export of %s', (entryPoint, names) => {
+    // The main entry point has several pages. Each other one has a page that links its re-exports.
+    const page = entryPoint === 'holdfast' ? undefined : pageOf(entryPoint.replace('holdfast/', ''))
+    const documented = [
+      ...(page ? headingsOf(page) : headings).map((text) => text.replace(/^\w+ |\(\)$/, '')),
+      ...(page ? findAll(textOf(page).split('## Re-exports')[1] ?? '', /\[`(\w+)`\]/g) : []),
     ]
-      .flatMap(([, names]) => names!.split(','))
-      .map((name) => name.trim())
-    expect(all).toContain('redisGuard')
-    expect(unnamed(all, textOf('docs/fencing-tokens.md'))).toEqual([])
+    expect(names.length).toBeGreaterThan(0)
+    expect(names.filter((name) => !documented.includes(name))).toEqual([])
   })
 
-  test.each([
-    ['connect', (options: object) => connect('memory:', options)],
-    ['run', (options: object) => connect('memory:').acquire('a', options)],
-    ['sharing', (options: object) => connect('memory:').semaphore('a', 1).acquire(options)],
-    ['jobs', (options: object) => connect('memory:').job('a', { every: 1, ...options }, () => {})],
-  ])('has a page "%s", with the options of that call', async (page, use) => {
-    const all = await optionsOf(use)
-    const common = ['connect', 'run'].includes(page)
-      ? []
-      : await optionsOf((options) => connect('memory:').acquire('a', options))
-    const own = all.filter((option) => !common.includes(option))
-    expect(own.length).toBeGreaterThan(0)
-    expect(unnamed(own, textOf(`docs/api/${page}.md`))).toEqual([])
+  const memory = connect('memory:')
+  test.each<[string, string, (options: object) => unknown]>([
+    ['connect', 'ConnectOptions', (options) => connect('memory:', options)],
+    ['locks', 'AcquireOptions', (options) => memory.acquire('a', options)],
+    ['locks', 'SemaphoreOptions', (options) => memory.semaphore('a', 1).acquire(options)],
+    ['elections', 'CampaignOptions', (options) => memory.election('a').campaign(options)],
+    ['jobs', 'JobOptions', (options) => memory.job('a', { every: 1, ...options }, () => {})],
+  ])('%s.md has every option that a call accepts as %s', async (page, type, use) => {
+    const section = sectionOf(pageOf(page), `interface ${type}`)
+    const documented = findAll(section, /(?:^### \w+\.|\[`)([a-z]\w*)/gm)
+    expect(documented.sort()).toEqual((await optionsOf(use)).sort())
   })
 
-  test('names every error code, with a next step', () => {
-    expect(errorCodes).toContain('LEASE_LOST')
-    expect(errorCodes).toContain('STORE_FULL')
-    expect(unnamed(errorCodes, textOf('docs/api/errors.md'))).toEqual([])
+  test('explains every error code in one list', () => {
+    expect(errorCodes).toEqual(expect.arrayContaining(['LEASE_LOST', 'STORE_FULL']))
+    const list = sectionOf(pageOf('errors'), 'type HoldfastErrorCode')
+    expect(findAll(list, /^- `(\w+)`/gm).sort()).toEqual(errorCodes.toSorted())
   })
 
-  test('names every event', () => {
-    expect(unnamed(Object.keys(channels), textOf('docs/api/events.md'))).toEqual([])
+  test('explains every warning code', () => {
+    const source = globSync('src/**/*.ts').map(textOf).join('\n')
+    const codes = findAll(source, /(?:\.warn(?:Sync)?\(\s*|code: (?='\w*DEADLOCK'))'([A-Z_]+)'/g)
+    expect(codes).toEqual(expect.arrayContaining(['SLOW_ACQUIRE', 'SELF_DEADLOCK']))
+    const documented = findAll(textOf(pageOf('warnings')), /^- `HOLDFAST_(\w+)`/gm)
+    expect(documented.sort()).toEqual(codes.sort())
+  })
+
+  test('has a heading for every event', () => {
+    const documented = headingsOf(pageOf('events')).filter((text) => text.startsWith('holdfast:'))
+    expect(documented).toEqual([...Object.keys(channels), 'holdfast:job'])
+  })
+
+  test.each(globSync('docs/api/*.md'))('%s has no two headings with the same anchor', (page) => {
+    const anchors = headingsOf(page).map(anchorOf)
+    expect(anchors.filter((anchor, index) => anchors.indexOf(anchor) !== index)).toEqual([])
+  })
+})
+
+// snippets.proc.test.ts compiles and runs its code blocks.
+describe('llms.txt', () => {
+  const text = textOf('llms.txt')
+
+  test('names every error code, and no other', () => {
+    const named = findAll(sectionOf('llms.txt', 'Errors'), /`([A-Z_]+)`/g)
+    expect(named.sort()).toEqual(errorCodes.toSorted())
+  })
+
+  test('lists the options of acquire', async () => {
+    const listed = findAll(sectionOf('llms.txt', 'Locks'), /^- `(\w+)`:/gm)
+    const accepted = await optionsOf((options) => connect('memory:').acquire('a', options))
+    expect(listed.sort()).toEqual(accepted.sort())
+  })
+
+  test('names only methods, functions and events that exist', async () => {
+    await using locks = connect('memory:')
+    const lease = await locks.acquire('a')
+    const exported = [...exportsByEntryPoint.values()].flat()
+    expect([
+      ...findAll(text, /\blocks\.(\w+)/g).filter((name) => !(name in locks)),
+      ...findAll(text, /\b(?:lease|term)\.(\w+)/g).filter((name) => !(name in lease)),
+      ...findAll(text, /`(\w+(?=\()|\w+Guard|\w+Condition)/g).filter(
+        (name) => !exported.includes(name),
+      ),
+      ...findAll(text, /'(holdfast:[\w-]+)'/g).filter((name) => !(name in channels)),
+    ]).toEqual([])
   })
 })
 
@@ -94,10 +133,10 @@ describe('the pages of the backends', () => {
   const headings = [
     'URL and options',
     'Sentinel',
-    'Rights and settings',
+    'Permissions and settings',
     'Proxies',
     'Backups',
-    'What is not promised',
+    'Limits',
     'Waiting and cost',
     'Versions',
   ]
@@ -206,6 +245,6 @@ describe('the documents', () => {
   test('begin with what fits on one screen, and leads to the limits', () => {
     const [first] = textOf('README.md').split('\n## ')
     expect(first!.split('\n').length).toBeLessThan(35)
-    expect(first).toContain('#what-is-not-promised')
+    expect(first).toContain('#what-is-not-guaranteed')
   })
 })

@@ -1,0 +1,174 @@
+/** The pages of the API reference, in the order of its index and of the site's menu. */
+
+export interface ReferencePage {
+  /** The file name in docs/api, without the extension. */
+  readonly name: string
+  readonly title: string
+  /** What the page covers, for the index. */
+  readonly summary: string
+  /** The guide that explains the topic, relative to docs. */
+  readonly guide: string
+  /**
+   * The exports of the main entry point that this page documents, in order. `*` matches any part of
+   * a name. A page whose title is an entry point also documents that entry point's own exports.
+   */
+  readonly symbols?: readonly string[]
+}
+
+export const REFERENCE_PAGES: readonly ReferencePage[] = [
+  {
+    name: 'connect',
+    title: 'connect() and its options',
+    summary: 'URLs, driver clients and client-wide defaults',
+    guide: 'connection-urls.md',
+    symbols: ['connect', 'ConnectOptions', 'Duration', 'Target', '*Like', 'MysqlPool'],
+  },
+  {
+    name: 'client',
+    title: 'Locks client',
+    summary: 'every method of the client that `connect()` returns',
+    guide: 'locking.md',
+    symbols: ['Locks'],
+  },
+  {
+    name: 'locks',
+    title: 'Lock types and options',
+    summary: 'acquisition options, mutexes, read-write locks and semaphores',
+    guide: 'locking.md',
+    symbols: [
+      'AcquireOptions',
+      'WaitOptions',
+      'LeaseOptions',
+      'TryOptions',
+      'Lockable',
+      'ReadWriteLock',
+      'Semaphore*',
+    ],
+  },
+  {
+    name: 'leases',
+    title: 'Lease types',
+    summary: 'leases on one name or several names, and detached leases',
+    guide: 'locking.md',
+    symbols: [
+      'Lease',
+      'BaseLease',
+      'MultiLease',
+      'LeaseState',
+      'ReleaseOutcome',
+      'Mode',
+      'Detached*',
+    ],
+  },
+  {
+    name: 'elections',
+    title: 'Election types',
+    summary: 'campaigns, candidates and observers',
+    guide: 'leader-election.md',
+    symbols: ['Election', 'CampaignOptions', 'Candidate', 'Leader', 'ObserveOptions'],
+  },
+  {
+    name: 'jobs',
+    title: 'Job types',
+    summary: 'job options, results and status',
+    guide: 'scheduled-jobs.md',
+    symbols: ['Job', 'JobOptions', 'JobContext', 'JobResult', 'Job*', 'Period*'],
+  },
+  {
+    name: 'inspection',
+    title: 'Inspection types',
+    summary: 'holders, waiters, force releases, health checks and diagnostics',
+    guide: 'troubleshooting.md',
+    symbols: [
+      'LockStatus',
+      'Participant',
+      'OwnerInfo',
+      'ParentLock',
+      'Queue*',
+      'RequestReleaseOptions',
+      'ForceRelease',
+      'Health*',
+      'Diagnostic',
+    ],
+  },
+  {
+    name: 'errors',
+    title: 'Error codes and classes',
+    summary: 'every error code, with its next step',
+    guide: 'troubleshooting.md',
+    symbols: [
+      'HoldfastErrorCode',
+      'isHoldfastError',
+      'HoldfastError',
+      '*Error',
+      'BackendErrorCode',
+      'LossReason',
+      'WaitTimeoutAdvice',
+    ],
+  },
+  {
+    name: 'warnings',
+    title: 'Warning codes',
+    summary: 'every warning code, and the logger interface',
+    guide: 'monitoring.md',
+    symbols: ['Logger'],
+  },
+  {
+    name: 'events',
+    title: 'Event payloads',
+    summary: '`subscribe()` and every event',
+    guide: 'monitoring.md',
+    symbols: ['subscribe', 'HoldfastEvents', 'EventPayloads', '*EventFields'],
+  },
+  {
+    name: 'fencing',
+    title: 'holdfast/fencing',
+    summary: 'guards that reject stale fencing tokens',
+    guide: 'fencing-tokens.md',
+  },
+  {
+    name: 'testing',
+    title: 'holdfast/testing',
+    summary: 'an in-memory backend, simulated time and the conformance suite',
+    guide: 'testing.md',
+    symbols: ['Runtime', 'Clocks', 'Timer', 'Identity'],
+  },
+  {
+    name: 'file',
+    title: 'holdfast/file',
+    summary: 'a smaller entry point with only the `file:` backend',
+    guide: 'cli-tools.md',
+  },
+  { name: 'ui', title: 'holdfast/ui', summary: 'the dashboard', guide: 'monitoring.md' },
+  {
+    name: 'prometheus',
+    title: 'holdfast/prometheus',
+    summary: 'Prometheus metrics',
+    guide: 'monitoring.md',
+  },
+  {
+    name: 'otel',
+    title: 'holdfast/otel',
+    summary: 'OpenTelemetry metrics and spans',
+    guide: 'monitoring.md',
+  },
+  {
+    name: 'redlock-compat',
+    title: 'holdfast/redlock-compat',
+    summary: 'the API of redlock 5',
+    guide: 'migrating.md',
+  },
+  {
+    name: 'store',
+    title: 'holdfast/store',
+    summary: 'a backend on any compare-and-swap store',
+    guide: 'custom-store.md',
+  },
+  {
+    name: 'backend',
+    title: 'holdfast/backend',
+    summary: 'the contract for a custom backend',
+    guide: 'writing-a-backend.md',
+    symbols: ['Backend'],
+  },
+]
