@@ -6,7 +6,14 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { DefaultTheme, LocaleConfig } from 'vitepress'
 
-const PAGES = ['README', 'getting-started', 'choosing-a-backend', 'recipes', 'guarantees']
+const PAGES = [
+  'README',
+  'getting-started',
+  'choosing-a-backend',
+  'comparison',
+  'recipes',
+  'guarantees',
+]
 
 export function chinese(folder: string): LocaleConfig<DefaultTheme.Config> {
   const translated = PAGES.map((page) => ({
@@ -25,7 +32,7 @@ export function chinese(folder: string): LocaleConfig<DefaultTheme.Config> {
       description: 'Node.js 分布式锁',
       themeConfig: {
         nav: [
-          { text: '入门', link: '/zh/getting-started' },
+          { text: '指南', link: '/zh/getting-started' },
           { text: 'API', link: '/api/' },
           { text: '命令行', link: '/cli' },
           { text: '全部文档', link: '/documents' },
