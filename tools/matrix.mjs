@@ -31,7 +31,6 @@ import { delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { SERVERS, describeServers, installCurrentServers, installServer } from './servers.mjs'
 
-const faultTests = ['test/verify/command', 'test/verify/faults', 'test/verify/proxies']
 const root = fileURLToPath(new URL('..', import.meta.url))
 const nodes = join(root, 'tools/nodes')
 const memory = join(root, '.matrix.json')
@@ -118,13 +117,18 @@ const verify = {
   name: 'verify: every backend, with Porcupine',
   node: () => process.execPath,
   env: {},
-  files: [...faultTests, 'test/verify/porcupine'],
+  files: ['command', 'faults', 'proxies', 'porcupine'].map((name) => `test/verify/${name}`),
 }
 
 /** The tests of each backend, by the variable that selects its server. */
 const backendTests = {
   REDIS_SERVER: ['test/conformance/redis', 'test/backends/redis', 'test/fencing/redis'],
-  ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...faultTests],
+  ETCD: [
+    'test/conformance/etcd',
+    'test/backends/etcd',
+    'test/verify/faults',
+    'test/verify/proxies',
+  ],
   POSTGRES: ['test/conformance/postgres', 'test/backends/postgres', 'test/fencing/postgres'],
   MONGOD: [
     'test/conformance/mongodb',
@@ -141,7 +145,8 @@ const backendTests = {
 
 const serverRows = Object.entries(SERVERS).map(([server, { variable }]) => ({
   name: `server: ${server}`,
-  env: {},
+  // The `verify` row injects faults into the other backends, whose servers are the same here.
+  env: variable === 'ETCD' ? { HOLDFAST_BACKEND: 'etcd' } : {},
   // The build of MySQL 5.7 has no TLS, which the tests of permissions need.
   files: backendTests[variable].filter(
     (file) => server !== 'mysql-5.7' || file !== 'test/backends/mysql/permissions',

@@ -1,7 +1,8 @@
 /**
- * Each fault of `npm run verify` strikes once at each kind of server, while processes take turns. Nothing that is promised may break.
+ * Injects each fault of `npm run verify` once on each backend, and checks every guarantee.
  *
- * `HOLDFAST_REDIS_CLIENT=redis5`: only a Redis server, and the workers lock through a client of this package.
+ * - `HOLDFAST_BACKEND=etcd` tests only that backend.
+ * - `HOLDFAST_REDIS_CLIENT=redis5` tests only Redis, through a client of that package.
  */
 import { resolve } from 'node:path'
 import { test, vi } from 'vitest'
@@ -45,19 +46,20 @@ async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promi
   })
 }
 
+const onlyBackend = client === undefined ? process.env['HOLDFAST_BACKEND'] : 'redis'
 const arenas = ARENAS.filter(({ name }) =>
-  client === undefined
+  onlyBackend === undefined
     ? (MATRIX || !['sentinel', 'cluster'].includes(name)) && !isMissing(name)
-    : name === 'redis',
+    : name === onlyBackend,
 )
 
 test.concurrent.for(arenas)(
-  '$name: processes, connections and servers fail, and no two hold at once',
+  '$name: processes, connections and servers fail, and mutual exclusion holds',
   (arena) => attack(arena, 'mixed'),
 )
 
 test.concurrent.for(arenas)(
-  '$name: servers lose data, and clocks run wrong: fencing tokens go on growing, and guarded data is right',
+  '$name: servers lose data, and clocks run wrong: fencing tokens still increase, and fenced data is correct',
   (arena) => attack(arena, 'mixed-broken'),
 )
 
