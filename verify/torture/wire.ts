@@ -75,6 +75,11 @@ export class Proxy implements Wire {
     return new Proxy(targetPort, listener)
   }
 
+  /** The number of open connections to the server. */
+  get connectionCount(): number {
+    return this.#wires.size
+  }
+
   silence(way: Way = 'both'): void {
     if (way !== 'down') this.#silent.up = true
     if (way !== 'up') this.#silent.down = true
@@ -111,7 +116,10 @@ export class Proxy implements Wire {
 
   reset(): void {
     for (const { client, server } of this.#wires) {
-      client.resetAndDestroy()
+      // Node.js cannot reset a socket whose shutdown is in flight. It would never close the handle,
+      // and would spin forever when the process exits.
+      if (client.writableEnded) client.destroy()
+      else client.resetAndDestroy()
       server.destroy()
     }
   }
