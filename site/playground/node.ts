@@ -28,9 +28,7 @@ export class AsyncResource {
   runInAsyncScope<R>(fn: () => R): R {
     return fn()
   }
-  emitDestroy(): this {
-    return this
-  }
+  emitDestroy(): void {}
 }
 
 const silent = { hasSubscribers: false }

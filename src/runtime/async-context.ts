@@ -17,9 +17,11 @@ const RESOURCE_OPTIONS = { requireManualDestroy: true }
  * `AsyncLocalStorage.snapshot()` is too slow to call for each lock.
  */
 export function captureContext(): AsyncContext {
+  const resource = new AsyncResource('holdfast', RESOURCE_OPTIONS)
   // Mark the resource as destroyed, so that Jest does not report it as an open handle. Code can
-  // still run in its scope.
-  return new AsyncResource('holdfast', RESOURCE_OPTIONS).emitDestroy()
+  // still run in its scope. Do not chain this call: in Bun, it returns `undefined`.
+  resource.emitDestroy()
+  return resource
 }
 
 /** The context in which this module was loaded. Node has no API that creates an empty one. */

@@ -97,6 +97,11 @@ test('on a Mac, Bun and Deno read the clock that Node reads there', () => {
   expect(printed(boot + runtime, program)).toBe('held')
 })
 
+test('locks work if `AsyncResource.emitDestroy` returns nothing, as in Bun', () => {
+  const bun = `process.getBuiltinModule('node:async_hooks').AsyncResource.prototype.emitDestroy = () => {}`
+  expect(printed(bun, `console.log(await connect('memory:').run('a', () => 'held'))`)).toBe('held')
+})
+
 test('a date that is far in the future does not use up the fencing tokens', () => {
   const store = JSON.stringify(`file:${join(temporaryDirectory(), 'store')}`)
   const program = `
