@@ -80,6 +80,8 @@ export default defineConfig({
   ],
   base: './',
   srcDir: '..',
+  // Otherwise VitePress loads every config.ts below `srcDir`, including that of the library.
+  additionalConfig: {},
   outDir: 'dist',
   cacheDir: 'dist/.cache',
   rewrites: placeOf,
@@ -157,6 +159,8 @@ export default defineConfig({
     // Most pages have no Chinese version, so the menu of languages leads to the first page.
     i18nRouting: false,
     sidebar: menu(),
+    // The methods in the API reference are third-level headings.
+    outline: [2, 3],
     search: {
       provider: 'local',
       // Exclude the measurements at the end of one page, which would dominate a search for
