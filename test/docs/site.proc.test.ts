@@ -1,4 +1,4 @@
-/** The documents as a site: built as a user would build it, and read in a real browser. */
+/** Builds the documentation site, and tests it in a real browser. */
 import { execFileSync } from 'node:child_process'
 import { existsSync, globSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -9,8 +9,37 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { MISSING, hasBrowser, objections } from '../helpers/browser.ts'
 
 const SITE = 'site/dist'
-/** Below a path, where many hosts put a site. Nobody answers there: the test reads the files. */
+/** Below a path, where many hosts put a site. No server listens there: the test serves the files. */
 const ADDRESS = 'http://site.test/below/a/path/'
+
+/** The page that a reader expects for each query. */
+const SEARCHES = {
+  'fencing token': 'fencing-tokens',
+  reentrant: 'locking',
+  fairness: 'guarantees',
+  FIFO: 'guarantees',
+  watchdog: 'locking',
+  'auto-extend': 'locking',
+  heartbeat: 'locking',
+  mutex: 'locking',
+  'concurrency limit': 'recipes',
+  retry: 'locking',
+  timeout: 'locking',
+  'health check': 'monitoring',
+  readiness: 'monitoring',
+  logging: 'monitoring',
+  tracing: 'monitoring',
+  'graceful shutdown': 'graceful-shutdown',
+  'force unlock': 'troubleshooting',
+  'split brain': 'guarantees',
+  singleton: 'leader-election',
+  cron: 'scheduled-jobs',
+  'leader election': 'leader-election',
+  'unit test': 'testing',
+  serverless: 'frameworks',
+  backpressure: 'guarantees',
+  Redisson: 'comparison',
+}
 
 const isMissing = !hasBrowser()
 if (isMissing) console.warn(MISSING)
@@ -69,33 +98,49 @@ describe.skipIf(isMissing)('in a browser', () => {
   })
   afterAll(() => browser?.close())
 
-  test('the search finds a page, and nothing comes from elsewhere', async () => {
-    await page.goto(ADDRESS)
-    // A click is lost until the scripts of the page have started.
-    const words = page.getByRole('searchbox')
-    await expect
-      .poll(async () => {
-        await page
-          .getByRole('button', { name: 'Search' })
-          .first()
-          .click({ timeout: 1000 })
-          .catch(() => {})
-        return words.isVisible()
-      })
-      .toBe(true)
-    for (const word of ['heartbeat', 'watchdog', 'mutex', 'concurrency limit']) {
-      await words.fill(word)
-      await page
-        .getByRole('option', {
-          name: word === 'concurrency limit' ? 'Semaphores' : 'run and acquire',
+  describe('the search', () => {
+    const searchBox = () => page.getByRole('searchbox')
+    const results = () => page.getByRole('option').getByRole('link')
+
+    beforeAll(async () => {
+      await page.goto(ADDRESS)
+      // A click is lost until the page's scripts have started.
+      await expect
+        .poll(async () => {
+          await page
+            .getByRole('button', { name: 'Search' })
+            .first()
+            .click({ timeout: 1000 })
+            .catch(() => {})
+          return searchBox().isVisible()
         })
-        .first()
-        .waitFor()
+        .toBe(true)
+    })
+
+    async function search(query: string): Promise<void> {
+      // Wait for the previous results to disappear, so that they cannot satisfy this query.
+      await searchBox().fill('')
+      await results().first().waitFor({ state: 'detached' })
+      await searchBox().fill(query)
+      await results().first().waitFor()
     }
-    await words.fill('frozen holder fence')
-    await page.getByRole('option', { name: 'That a holder stops' }).click()
-    await page.waitForURL('**/guarantees.html#that-a-holder-stops')
-    expect(foreign).toEqual([])
+
+    test.each(Object.entries(SEARCHES))(
+      'for "%s" has %s among its first three results',
+      async (query, name) => {
+        await search(query)
+        const firstThree = (await results().all()).slice(0, 3)
+        const links = await Promise.all(firstThree.map((link) => link.getAttribute('href')))
+        expect(links.map((link) => /^[./]*(.*)\.html/.exec(link!)?.[1])).toContain(name)
+      },
+    )
+
+    test('opens a result, and loads nothing from other hosts', async () => {
+      await search('paused holder')
+      await page.getByRole('option', { name: 'A paused holder can still write' }).click()
+      await page.waitForURL('**/guarantees.html#a-paused-holder-can-still-write')
+      expect(foreign).toEqual([])
+    })
   })
 
   test('on the home page, a holder that wakes up too late is refused, and writes under the other lock', async () => {
