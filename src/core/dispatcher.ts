@@ -180,7 +180,8 @@ export class Dispatcher {
   /**
    * Executes a command.
    *
-   * @throws `UnavailableError` after `requestTimeoutMs` without progress, or the backend's error.
+   * @throws `UnavailableError` if the server is unreachable, or after `requestTimeoutMs` without
+   *   progress. Any other error of the backend is thrown as it is.
    */
   send<C extends Command>(command: C, options: SendOptions = {}): Promise<CommandResult<C>> {
     return this.#submitAndWait(command, options)
@@ -307,8 +308,8 @@ export class Dispatcher {
       if (this.#backend.resetConnections) await this.send({ op: 'inspect', name: 'diagnose:' })
       silentSince = this.#timing.timeouts.now()
     } catch (error) {
-      // After any other error, run the task anyway, because its own error is more specific.
-      if (error instanceof UnavailableError) throw error
+      // Unless the ping timed out, run the task anyway, because its own error is more specific.
+      if (isTimeout(error)) throw error
     }
     return this.#submitAndWait(task, {}, silentSince)
   }
@@ -318,7 +319,12 @@ export class Dispatcher {
     return new Promise((resolve, reject) => {
       const onError = (error: unknown): void => {
         allowExit()
-        reject(error)
+        // Callers get one class for an outage, whether the server hangs or refuses connections.
+        reject(
+          error instanceof BackendError && error.code === 'UNAVAILABLE'
+            ? new UnavailableError(options.lockName, error.message, { cause: error })
+            : error,
+        )
       }
       const handler: CallHandler<T> = {
         priority: options.priority ?? 'normal',
@@ -642,4 +648,9 @@ export class Dispatcher {
     this.#batch.push(new PendingCall({ op: 'inspect', name, maxWaiters: 0 }, handler, now))
     this.#scheduleFlush()
   }
+}
+
+/** Whether {@link Dispatcher.send} failed without any error from the backend. */
+export function isTimeout(error: unknown): boolean {
+  return error instanceof UnavailableError && error.cause === undefined
 }

@@ -28,6 +28,7 @@ import { LeaseLostError, UnavailableError } from '../errors.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
 import type { Dispatcher } from './dispatcher.ts'
+import { isTimeout } from './dispatcher.ts'
 import type { LeaseRenewer, Renewable, RenewalEntry } from './lease-renewer.ts'
 import type { ResolvedOptions } from './options.ts'
 import { getMarginMs, getTtlForValidityMs, getValidityMs } from './options.ts'
@@ -223,7 +224,7 @@ export class HeldLock implements Renewable {
     } catch (error) {
       // A loss matters more to the caller than the error that caused it.
       const loss = this.expireIfDue()
-      if (loss || error instanceof UnavailableError) throw loss ?? error
+      if (loss || isTimeout(error)) throw loss ?? error
       const message = `"${name}": the server did not respond; the lease expires unless a later renewal succeeds`
       throw new UnavailableError(name, message, { cause: error })
     }

@@ -18,6 +18,7 @@ import { inspectQueue, listQueues, toParticipant } from '../admin/inspect.ts'
 import type { LockRequest, QueueSnapshot, RequestRef } from '../contract.ts'
 import { MAX_CAPACITY } from '../contract.ts'
 import type { Client } from '../core/client.ts'
+import { isTimeout } from '../core/dispatcher.ts'
 import type { Lease, LeaseHandle } from '../core/lease.ts'
 import type { LeaseOptions, ResolvedOptions } from '../core/options.ts'
 import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/options.ts'
@@ -535,7 +536,7 @@ export class JobCoordinator {
       } catch (cause) {
         if (getErrorCode(cause) !== 'UNAVAILABLE') throw cause
         const remainingMs = deadline - timing.timeouts.now()
-        if (remainingMs <= 0 && cause instanceof UnavailableError) throw cause
+        if (remainingMs <= 0 && isTimeout(cause)) throw cause
         const message = `"${name}": the server (${backend.kind}) cannot be reached: ${getErrorMessage(cause)}`
         if (remainingMs <= 0) throw new UnavailableError(name, message, { cause })
         const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())

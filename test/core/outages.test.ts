@@ -2,7 +2,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, onTestFinished, test } from 'vitest'
 import type { BackendErrorCode } from '../../src/errors.ts'
-import { BackendError } from '../../src/errors.ts'
+import { BackendError, UnavailableError } from '../../src/errors.ts'
 import type { AcquireOptions, Locks } from '../../src/index.ts'
 import type { Fault } from '../helpers/faults.ts'
 import type { ProcessOptions, World } from './helpers.ts'
@@ -93,6 +93,23 @@ test('the error says for how long the server was away, and why', async () => {
   await expect(time.runUntilSettled(locks.acquire('a', { wait: '1m' }))).rejects.toMatchObject({
     message: text,
   })
+})
+
+test.each<[string, (locks: Locks, token: string) => Promise<unknown>]>([
+  ['inspect', (locks) => locks.inspect('a')],
+  ['inspectJob', (locks) => locks.inspectJob('a')],
+  ['leader', (locks) => locks.election('a').leader()],
+  ['forceRelease', (locks) => locks.forceRelease('a', 1n)],
+  ['requestRelease', (locks) => locks.requestRelease('a')],
+  ['renew', (locks, token) => locks.renew('a', token, '1m')],
+  ['release', (locks, token) => locks.release('a', token)],
+])('%s rejects with an UnavailableError if the connection is refused', async (_, call) => {
+  const client = near()
+  const { token } = await client.locks.acquire('a', { detached: true, ttl: '1m' })
+  client.fault = refused()
+  const error: unknown = await call(client.locks, token).catch((reason: unknown) => reason)
+  expect(error).toBeInstanceOf(UnavailableError)
+  expect(error).toMatchObject({ message: 'it says why', lockName: 'a' })
 })
 
 test('a try, and what time will not mend, fail at once', async () => {
