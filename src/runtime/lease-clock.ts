@@ -46,6 +46,18 @@ export class LeaseClock {
   now(): number {
     const monotonicMs = this.#clocks.monotonicMs()
     const jumpMs = this.#clocks.wallMs() - monotonicMs - this.#wallOffsetMs
+    return Math.abs(jumpMs) > JUMP_TOLERANCE_MS
+      ? this.#handleJump()
+      : monotonicMs + this.#totalJumpMs
+  }
+
+  /**
+   * Reads both clocks again, because a process pause between two readings looks like a jump, and
+   * would be counted twice. Returns the current time.
+   */
+  #handleJump(): number {
+    const monotonicMs = this.#clocks.monotonicMs()
+    const jumpMs = this.#clocks.wallMs() - monotonicMs - this.#wallOffsetMs
     if (Math.abs(jumpMs) > JUMP_TOLERANCE_MS) {
       this.#wallOffsetMs += jumpMs
       if (jumpMs > 0) {

@@ -40,6 +40,21 @@ test('whatever the clocks do, elapsed time never goes back and is never less tha
   )
 })
 
+test('a pause between reading the monotonic clock and the wall clock is counted once', () => {
+  let elapsedMs = 0
+  let pauseMs = 0
+  const clock = new LeaseClock({
+    monotonicMs: () => elapsedMs,
+    wallMs() {
+      elapsedMs += pauseMs
+      pauseMs = 0
+      return 1e12 + elapsedMs
+    },
+  })
+  pauseMs = 14_000
+  expect([clock.now(), clock.now()]).toEqual([14_000, 14_000])
+})
+
 test('the wall clock counts when it jumps ahead by more than it is ever slewed, from the first reading on', () => {
   const { time, runtime } = setUp()
   time.block(5000)
