@@ -193,7 +193,10 @@ export function isCausedByAbort(thrown: unknown, { aborted, reason }: AbortSigna
     error.name === 'AbortError' ||
     error.name === 'CanceledError' ||
     getErrorCode(error) === getErrorCode(reason)
-  const { cause } = Object(thrown) as Partial<Error>
+  const { name, cause } = Object(thrown) as Partial<Error>
+  // Node's APIs wrap the signal's reason in an `AbortError`. A timeout is the caller's own signal.
+  if (name === 'AbortError' && (Object(cause) as Partial<Error>).name === 'TimeoutError')
+    return false
   // Follow only one `cause`, because the chain can be circular.
   return aborted && (isAbortError(Object(thrown)) || isAbortError(Object(cause)))
 }

@@ -85,6 +85,18 @@ test('onStoppedLeading waits for onStartedLeading, whose AbortError is not a fai
   expect([log, warned]).toEqual([['aborted', 'one stopped: STOP_REQUESTED'], []])
 })
 
+test('a cleanup in onStoppedLeading that is aborted by its own timeout is a failure', async () => {
+  const warned = warnings()
+  const here = world()
+  const cause = new DOMException('timed out', 'TimeoutError')
+  const error = Object.assign(new Error('aborted', { cause }), { name: 'AbortError' })
+  const candidate = campaign(here, 'one', [], { onStoppedLeading: () => Promise.reject(error) })
+  await here.time.advance(1)
+  await here.time.runUntilSettled(candidate.stop())
+  await expect(candidate.done).rejects.toBe(error)
+  expect(warned).toEqual([expect.stringContaining('HOLDFAST_CAMPAIGN_FAILED')])
+})
+
 test('a released term is followed by the next one', async () => {
   const here = world()
   const log: string[] = []
