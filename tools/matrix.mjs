@@ -21,7 +21,7 @@
  * to clear the cache.
  *
  * Rows use the current servers of tools/servers.mjs unless they name another one. A row whose
- * server cannot be installed is skipped, and the table says so.
+ * server cannot be installed is skipped, and fails the run.
  */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { randomInt } from 'node:crypto'
@@ -187,7 +187,7 @@ console.table(Object.fromEntries(results.map(({ name, ...row }) => [name, row]))
 for (const { name, result, seed } of results)
   if (result === 'failed')
     console.log(`to reproduce: HOLDFAST_SEED=${seed} npm run test:matrix '${name}'`)
-process.exitCode = results.some(({ result }) => result === 'failed') ? 1 : 0
+process.exitCode = results.every(({ result }) => result.startsWith('passed')) ? 0 : 1
 
 async function runRow({ name, node, env, files, server }) {
   const version = execFileSync(node(), ['-v'], { encoding: 'utf8' }).trim()

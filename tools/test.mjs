@@ -8,6 +8,9 @@
  *   npm run test:all -- --install    the same, after installing Debian's packages (as root) and
  *                                    the current servers (tools/servers.mjs)
  *
+ * With HOLDFAST_REQUIRE_ALL=1, `test:all` fails if a server, Go or Java is missing, instead of
+ * skipping their tests. The release workflow sets it.
+ *
  * Other arguments go to vitest: `npm test -- -t 'a holder'`. vitest.config.ts defines the projects.
  */
 import { spawn, spawnSync } from 'node:child_process'
@@ -53,6 +56,7 @@ const servers = { redis: findServer('REDIS_SERVER'), etcd: findServer('ETCD') }
 const found = Object.keys(servers).filter((name) => versionOf(servers[name]) !== undefined)
 
 if (all) requirePrograms()
+if (all && process.env.HOLDFAST_REQUIRE_ALL === '1') requireOptionalPrograms()
 const lanes = all ? [['long', 'redis', 'etcd']] : [['unit'], ['processes', ...found]]
 const ended = await Promise.all(lanes.map(run))
 console.log(all ? describeServers().join('\n') : leftOut())
@@ -107,6 +111,23 @@ function requirePrograms() {
   sudo apt-get install ${NEEDED.join(' ')}
 
 or, as root: npm run test:all -- --install`)
+  process.exit(1)
+}
+
+/** Exits if the tests of a backend, the Porcupine checks or the model checks would be skipped. */
+function requireOptionalPrograms() {
+  const isServerMissing = (variable) => {
+    const program = findServer(variable)
+    return !program || versionOf(program) === undefined
+  }
+  const missing = [
+    ...['POSTGRES', 'MYSQLD', 'MONGOD'].filter(isServerMissing),
+    ...['go', 'java'].filter((program) => spawnSync(program, ['version']).error !== undefined),
+  ]
+  if (missing.length === 0) return
+  console.error(
+    `HOLDFAST_REQUIRE_ALL is set, but these are missing: ${missing.join(', ')}. See tools/README.md.`,
+  )
   process.exit(1)
 }
 

@@ -35,6 +35,8 @@ jobs:
         env:
           # GitHub sets HOME to another user's directory.
           HOME: /root
+          # Fail if a server cannot be installed, instead of skipping its tests.
+          HOLDFAST_REQUIRE_ALL: '1'
 
   file-store:
     # Other platforms do not block a release. docs/platforms.md describes their test coverage.

@@ -31,6 +31,10 @@ function release(name: string, tag: string): void {
     throw new Error(
       `The tag is ${tag}, but package.json has the version ${manifest.version}. Correct it, and tag the new commit`,
     )
+  if (!textOf('CHANGELOG.md').includes(`\n## ${manifest.version} `))
+    throw new Error(
+      `CHANGELOG.md has no heading with ${manifest.version} and a date. Add it, and tag the new commit`,
+    )
   const repository = { type: 'git', url: `git+https://github.com/${name}.git` }
   // The site's URL on GitHub Pages.
   const homepage = `https://${name.replace('/', '.github.io/')}/`
