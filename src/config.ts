@@ -69,7 +69,8 @@ export interface ConnectOptions {
    * It is meant for scripts and for development. Do not use it in a server or a queue worker: it
    * does not drain requests or queue jobs, so those in flight fail with `CLOSED`.
    *
-   * Without it, a signal ends the process at once, and its locks stay held until they expire.
+   * Without it, a signal ends the process at once, and its locks on a server stay held until
+   * they expire.
    *
    * @defaultValue `false`
    * @example

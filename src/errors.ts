@@ -414,7 +414,8 @@ export type AnyHoldfastError =
 /**
  * The `code` of any {@link HoldfastError}. holdfast never causes an unhandled rejection.
  *
- * The lock was not acquired. The work has not started, so it is safe to retry:
+ * The call got no lock, so the work has not started, and it is safe to retry. After `UNAVAILABLE`, the
+ * server may still have granted, renewed or released a detached lease:
  *
  * - `LOCK_HELD` ({@link LockHeldError}): the lock is busy, and `wait` is 0. Retry, or set `wait`.
  * - `WAIT_TIMEOUT` ({@link WaitTimeoutError}): `wait` elapsed while the lock was busy, or while the
@@ -446,8 +447,7 @@ export type AnyHoldfastError =
  * - `INVALID_ARGUMENT` ({@link ArgumentTypeError}, {@link ArgumentRangeError}): an argument is
  *   invalid. Correct the call. These two are not `HoldfastError`s, so this type omits the code.
  *
- * A transient {@link BackendError}, which the client retries during `wait` and then reports as the
- * `cause` of an `UnavailableError`. `UNAVAILABLE` is also one of these:
+ * A transient {@link BackendError}, which the client retries during `wait` before it reports it:
  *
  * - `NOT_REPLICATED`: too few replicas acknowledged the command, so it might not survive a
  *   failover, and a grant does not count. Check the replicas.

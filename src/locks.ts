@@ -877,9 +877,10 @@ export class Locks implements AsyncDisposable {
   /**
    * Removes a holder or waiter without its consent. Intended for operators.
    *
-   * This can briefly cause two holders: the owner may keep working until its next renewal, and only
-   * a resource that checks fencing tokens rejects its writes. A candidate of an election campaigns
-   * again, from the back of the queue, until its process is stopped.
+   * This can briefly cause two holders: the owner keeps working until it notices, usually within a
+   * second and at the latest at its next renewal. Only a resource that checks fencing tokens rejects
+   * its writes. The lock goes to the next waiter, not to the caller. A candidate of an election
+   * campaigns again, from the back of the queue, until its process is stopped.
    *
    * @param name - The lock name: 1 to 512 bytes of UTF-8, without control characters.
    * @param fencingToken - Identifies the holder or waiter, as returned by {@link Locks.inspect}.
@@ -987,8 +988,9 @@ export class Locks implements AsyncDisposable {
    *
    * A running critical section (`run`, a job, or the body of an `elect` loop) has its `signal`
    * aborted, but keeps its lease so that it can save its work. `close` waits up to `grace` (default
-   * 5 s) for it; after that, its lock is left to expire. `close` never waits for the critical
-   * section that calls it. Leases from `acquire` are released immediately, except detached ones.
+   * 5 s) for it; after that, its lock is left to expire. `close` does not wait for the critical
+   * section that calls it, unless that is the body of an `elect` loop. Leases from `acquire` are
+   * released immediately, except detached ones.
    *
    * If the server is unavailable just after a job has succeeded, `close` waits until the success is
    * recorded or the job's lease expires. Even without `close`, that keeps the process alive for up

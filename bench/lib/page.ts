@@ -10,7 +10,8 @@ export function updatePage(args: string, update: (published: string) => string):
   const page = readFileSync(PAGE, 'utf8')
   const begin = page.indexOf(marker)
   const end = page.indexOf(END, begin)
-  if (begin === -1 || end === -1) throw new Error(`docs/benchmarks.md needs ${marker} and then ${END}`)
+  if (begin === -1 || end === -1)
+    throw new Error(`docs/benchmarks.md needs ${marker} and then ${END}`)
   const generated = update(page.slice(begin + marker.length, end).trim())
   writeFileSync(PAGE, `${page.slice(0, begin)}${marker}\n\n${generated}\n\n${page.slice(end)}`)
 }

@@ -38,7 +38,8 @@ export interface LeaseOptions {
   readonly margin?: Duration | undefined
   /**
    * The maximum time to hold the lock, measured from the grant. When it elapses, the lease is lost
-   * with the reason `'max-hold'`. Numbers are milliseconds.
+   * with the reason `'max-hold'`. The server keeps the lock for one more {@link margin}, so that the
+   * work can stop. Numbers are milliseconds.
    *
    * @defaultValue `Infinity`
    */

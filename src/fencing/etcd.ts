@@ -36,15 +36,17 @@ export interface EtcdCondition {
  * import { connect } from 'holdfast'
  * import { etcdCondition } from 'holdfast/fencing'
  *
+ * const base64 = (text: string): string => Buffer.from(text).toString('base64')
  * await connect('etcd://localhost:2379').run('account:7', async (lease) => {
  *   const { key, createRevision } = etcdCondition(lease)
  *   const response = await fetch('http://localhost:2379/v3/kv/txn', {
  *     method: 'POST',
  *     body: JSON.stringify({
- *       compare: [{ target: 'CREATE', key: btoa(key), createRevision: String(createRevision) }],
- *       success: [{ requestPut: { key: btoa('balance'), value: btoa('70') } }],
+ *       compare: [{ target: 'CREATE', key: base64(key), createRevision: String(createRevision) }],
+ *       success: [{ requestPut: { key: base64('balance'), value: base64('70') } }],
  *     }),
  *   })
+ *   if (!response.ok) throw new Error(`etcd responded with ${response.status}`)
  *   const { succeeded } = (await response.json()) as { succeeded?: boolean }
  *   if (!succeeded) throw new Error('the lock was lost')
  * })

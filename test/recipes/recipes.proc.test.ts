@@ -37,7 +37,8 @@ const reachable = (text: string): string => text.replaceAll(RECIPE_SERVER, serve
 const blocks = pages
   .flatMap(blocksOf)
   .filter(
-    ({ hosts, page }) => hosts && !['docs/frameworks.md', 'docs/graceful-shutdown.md'].includes(page),
+    ({ hosts, page }) =>
+      hosts && !['docs/frameworks.md', 'docs/graceful-shutdown.md'].includes(page),
   )
 const tried = new Set<Block>()
 

@@ -27,7 +27,7 @@ export function createScript(source: string): Script {
   return { source, sha: createHash('sha1').update(source).digest('hex') }
 }
 
-/** The methods that holdfast needs from a `Redis` or `Cluster` client of ioredis 5 or 6. */
+/** The methods that holdfast needs from a `Redis` or `Cluster` client of ioredis. */
 export interface IoRedisLike {
   evalsha(sha: string, keys: number, ...args: string[]): Promise<unknown>
   eval(script: string, keys: number, ...args: string[]): Promise<unknown>
@@ -38,7 +38,7 @@ export interface IoRedisLike {
 }
 
 /**
- * The methods that holdfast needs from a client of node-redis 5 or 6, created by `createClient`,
+ * The methods that holdfast needs from a client of node-redis, created by `createClient`,
  * `createCluster` or `createSentinel`.
  */
 export interface NodeRedisLike {
