@@ -18,8 +18,19 @@ import { staged, setClock, START_MS, watched } from './staged.ts'
 
 const admin = forFile(new Redis(forFile(await RedisServer.start()).port))
 
-/** Keeps the periodic data-loss check, which sends calls of its own, out of the counts. */
-const withoutTimers: Runtime = { ...realRuntime, after: () => ({ cancel() {} }) }
+/**
+ * A runtime in which no time passes. Otherwise the periodic data-loss check would add calls to the
+ * counts, and a slow reply on a busy machine would shrink the window of commands in flight.
+ */
+function createStoppedRuntime(): Runtime {
+  const [monotonicMs, wallMs] = [realRuntime.monotonicMs(), realRuntime.wallMs()]
+  return {
+    ...realRuntime,
+    monotonicMs: () => monotonicMs,
+    wallMs: () => wallMs,
+    after: () => ({ cancel() {} }),
+  }
+}
 
 function entry(name: string, id: string): LockRequest {
   return {
@@ -53,7 +64,7 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
       return { ...connection, pipeline }
     },
   }
-  const locks = forTest(connect(new RedisBackend(client), { runtime: withoutTimers }))
+  const locks = forTest(connect(new RedisBackend(client), { runtime: createStoppedRuntime() }))
   await locks.run('first', () => {})
   keyCounts.clear()
   const acquire = (count: number) =>
