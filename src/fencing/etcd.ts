@@ -19,7 +19,7 @@ export interface EtcdCondition {
 }
 
 /**
- * Returns the comparison that makes an etcd transaction succeed only while the lease is held.
+ * Returns the comparison that makes an etcd transaction succeed only until etcd frees the lock.
  *
  * - JSON gateway: add `{ target: 'CREATE', key: base64(key), createRevision: String(createRevision)
  *   }` to `compare`.

@@ -1,7 +1,7 @@
 /**
  * Fencing for the resources that a lock protects. A guard, such as `redisGuard`, rejects the reads
  * and writes of a holder whose fencing token is stale. A condition, such as `etcdCondition`, makes
- * a transaction on the lock's own server succeed only while the lease is held.
+ * a transaction on the lock's own server succeed only until that server frees the lock.
  *
  * @module holdfast/fencing
  */

@@ -107,6 +107,11 @@ beforeAll(async () => {
     join(home, 'pay.ts'),
     'export const pay = async (_order: string): Promise<object> => ({ paid: true })\n',
   )
+  writeFileSync(
+    join(home, 'payments.ts'),
+    `export const charge = async (_options: { idempotencyKey: string }): Promise<string> => 'payment'
+    export const queueRefund = async (_payment: string): Promise<void> => {}`,
+  )
   for (const block of [...inLanguage('ts'), ...inJavaScript])
     writeFileSync(join(home, `${fileOf(block)}.${block.language}`), programOf(block))
   for (const example of examples)
