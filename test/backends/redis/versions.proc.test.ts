@@ -9,7 +9,8 @@ import { adaptClient } from '../../../src/backends/redis/connection.ts'
 import { RedisBackend, redis } from '../../../src/backends/redis/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
-import { ask, clusterOfOne } from '../../helpers/redis-groups.ts'
+import type { Topology } from '../../helpers/redis-groups.ts'
+import { clusterOfOne } from '../../helpers/redis-groups.ts'
 import { RedisServer } from '../../helpers/redis.ts'
 import { bindCommands } from '../../helpers/commands.ts'
 import { watched } from './staged.ts'
@@ -70,10 +71,10 @@ test('a server without HELLO, as before Redis 6.0: a client of node-redis 6 is t
 async function startRelay(
   field: string,
   replacement: string,
-  port = admin.options.port!,
+  getPort = () => admin.options.port!,
 ): Promise<string> {
   const relay = createServer((client) => {
-    const upstream = connectTo(port, '127.0.0.1').setEncoding('latin1')
+    const upstream = connectTo(getPort(), '127.0.0.1').setEncoding('latin1')
     upstream.on('data', (text: string) => client.write(text.replace(field, replacement), 'latin1'))
     upstream.on('error', () => client.destroy())
     client.on('error', () => {}).on('close', () => upstream.destroy())
@@ -112,9 +113,11 @@ test.for([
 )
 
 test('a cluster that identifies as Garnet is refused at the first lock', async () => {
-  const { port } = forTest(await clusterOfOne()).server
-  const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', port))
-  await ask(port, 'CONFIG', 'SET', 'cluster-announce-port', relay.port)
+  // The relay starts first, because Redis 6 only reads its announced port at startup.
+  const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', () => server.port))
+  const { server }: Topology = forTest(
+    await clusterOfOne({}, '--cluster-announce-port', relay.port),
+  )
   const locks = forTest(connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }))
   const results = await Promise.allSettled(
     ['a', 'b'].map((name) => locks.acquire(name, { wait: '10m' })),
