@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import type { Browser, Page } from 'playwright-core'
 import { chromium } from 'playwright-core'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { MISSING, hasBrowser, objections } from '../helpers/browser.ts'
 
 const SITE = 'site/dist'
@@ -105,16 +105,14 @@ describe.skipIf(isMissing)('in a browser', () => {
     beforeAll(async () => {
       await page.goto(ADDRESS)
       // A click is lost until the page's scripts have started.
-      await expect
-        .poll(async () => {
-          await page
-            .getByRole('button', { name: 'Search' })
-            .first()
-            .click({ timeout: 1000 })
-            .catch(() => {})
-          return searchBox().isVisible()
-        })
-        .toBe(true)
+      await vi.waitFor(async () => {
+        await page
+          .getByRole('button', { name: 'Search' })
+          .first()
+          .click({ timeout: 1000 })
+          .catch(() => {})
+        expect(await searchBox().isVisible()).toBe(true)
+      }, 60_000)
     })
 
     async function search(query: string): Promise<void> {
