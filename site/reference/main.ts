@@ -95,7 +95,7 @@ function findUndocumented(project: ProjectReflection): string[] {
     .filter(({ parent, flags }) => parent!.kindOf(ClassOrInterface | Module) && !flags.isInherited)
     .filter((each) => (each.signatures ?? [each]).some((part) => !commentOf(part)))
     .map(({ parent, name }) => `${parent!.name}.${name}`)
-    .filter((name) => !/Error\.name$/.test(name) && !DRIVER_SHAPE.test(name))
+    .filter((name) => !name.endsWith('Error.name') && !DRIVER_SHAPE.test(name))
 }
 
 const app = await Application.bootstrapWithPlugins(options, [new TSConfigReader()])

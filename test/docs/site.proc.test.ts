@@ -111,7 +111,7 @@ describe.skipIf(isMissing)('in a browser', () => {
           .first()
           .click({ timeout: 1000 })
           .catch(() => {})
-        expect(await searchBox().isVisible()).toBe(true)
+        await searchBox().waitFor({ timeout: 1000 })
       }, 60_000)
     })
 
