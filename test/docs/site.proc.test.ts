@@ -129,7 +129,8 @@ describe.skipIf(isMissing)('in a browser', () => {
         await search(query)
         const firstThree = (await results().all()).slice(0, 3)
         const links = await Promise.all(firstThree.map((link) => link.getAttribute('href')))
-        expect(links.map((link) => /^[./]*(.*)\.html/.exec(link!)?.[1])).toContain(name)
+        const paths = links.map((link) => new URL(link!, ADDRESS).pathname)
+        expect(paths).toContain(new URL(`${name}.html`, ADDRESS).pathname)
       },
     )
 
