@@ -123,10 +123,14 @@ export const FAULTS: Readonly<Record<string, Fault>> = {
       const count = (text: string, place: number): number =>
         text.includes(NAME) ? (sent[place]! += 1) : 0
       own!.breaksAt = (text, place) => count(text, place) < 0
-      await a.ask('take')
-      const last = Math.max(...sent)
-      await a.ask('release')
-      sent.fill(0)
+      // A slow reply can add a retry or a renewal to the count, so take the lowest of three.
+      let last = Infinity
+      for (let attempt = 0; attempt < 3; attempt += 1) {
+        await a.ask('take')
+        last = Math.min(last, Math.max(...sent))
+        await a.ask('release')
+        sent.fill(0)
+      }
       let isLate = false
       own!.breaksAt = (text, place) => count(text, place) === last && (isLate = true)
       const work = a.ask('work')
