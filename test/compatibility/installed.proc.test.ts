@@ -273,7 +273,9 @@ describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () =
       const { command } = await project(`${name}@${version}`, {
         'a.mjs': `${IMPORTS}\nmain(process.argv[2]).then(console.log)`,
       })
-      expect(await command(`node a.mjs ${urlOf(server)}`), version).toBe('it ran\n')
+      // Old MongoDB drivers load the deprecated `punycode` module (DEP0040).
+      const line = `node --disable-warning=DEP0040 a.mjs ${urlOf(server)}`
+      expect(await command(line), version).toBe('it ran\n')
     }
   })
 })

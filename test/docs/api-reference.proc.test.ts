@@ -5,13 +5,14 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { textOf } from './pages.ts'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 test('docs/api is up to date, and TypeDoc has no warning. If not, run: npm run docs:api', () => {
   const generated = mkdtempSync(join(tmpdir(), 'holdfast-api-'))
   onTestFinished(() => rmSync(generated, { recursive: true, force: true }))
   const { status, stdout, stderr } = spawnSync(
     process.execPath,
-    ['site/reference/main.ts', generated],
+    [...STRIP_TYPES, 'site/reference/main.ts', generated],
     { encoding: 'utf8' },
   )
   expect(status, stdout + stderr).toBe(0)

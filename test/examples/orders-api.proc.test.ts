@@ -9,6 +9,7 @@ import { freePort } from '../helpers/free-port.ts'
 import { RedisServer } from '../helpers/redis.ts'
 import { Program } from '../recipes/helpers/host.ts'
 import { type Reply, send } from '../recipes/helpers/load.ts'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 const isPostgresMissing = DatabaseServer.missing(POSTGRES)
 
@@ -28,7 +29,9 @@ async function startReplica(script: string, env: NodeJS.ProcessEnv = {}): Promis
   const port = await freePort()
   const settings = { HOST: '127.0.0.1', PORT: String(port), SHUTDOWN_DELAY_MS: '0' }
   const program = new Program(
-    spawn(process.execPath, [script], { env: { ...process.env, ...settings, ...env } }),
+    spawn(process.execPath, [...STRIP_TYPES, script], {
+      env: { ...process.env, ...settings, ...env },
+    }),
   )
   onTestFinished(async () => {
     program.kill('SIGKILL')

@@ -1,5 +1,6 @@
 /** The lines for ORMs in the documents, on a real PostgreSQL: `connect` with the database object, and a guard in a transaction. */
 import { execFileSync } from 'node:child_process'
+import { randomUUID } from 'node:crypto'
 import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
@@ -8,6 +9,7 @@ import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { blocksOf, textOf } from '../docs/pages.ts'
 import { DatabaseServer, POSTGRES } from '../helpers/database.ts'
 import { forTest } from '../helpers/for-test.ts'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 interface Orm {
   /** The code that creates the database object, and the code that closes it. */
@@ -92,20 +94,19 @@ function run({ made, ended }: Orm, code: string, cwd: string = resolve('.')): st
 }
 
 function runProgram(program: string, cwd: string): string {
-  // Older versions of Node need the first word.
-  const words = [
-    '--experimental-strip-types',
-    '--input-type=module-typescript',
-    '--no-warnings',
-    '-e',
-    program,
-  ]
-  return execFileSync(process.execPath, words, {
-    cwd,
-    encoding: 'utf8',
-    stdio: 'pipe',
-    timeout: 120_000,
-  })
+  // Node.js 22.13 lacks `--input-type=module-typescript`, so the program needs a file.
+  const file = join(cwd, `orm-${randomUUID()}.mts`)
+  writeFileSync(file, program)
+  try {
+    return execFileSync(process.execPath, [...STRIP_TYPES, '--no-warnings', file], {
+      cwd,
+      encoding: 'utf8',
+      stdio: 'pipe',
+      timeout: 120_000,
+    })
+  } finally {
+    rmSync(file)
+  }
 }
 
 /** A new project in the folder of the loaders, with the client that Prisma generates. */

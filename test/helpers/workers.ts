@@ -13,6 +13,7 @@ import { onTestFinished } from 'vitest'
 import type { ConnectOptions } from '../../src/index.ts'
 import { WorkerProcess } from '../../verify/torture/process.ts'
 import type { Setup, Stage } from './worker.ts'
+import { STRIP_TYPES } from './strip-types.ts'
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 
@@ -28,14 +29,12 @@ export interface WorkerOptions {
 
 export class Worker extends WorkerProcess {
   constructor(setup: Setup, { under = [], node = [], env, root = ROOT }: WorkerOptions) {
-    // Node strips types by itself from 22.18 on.
-    const strip = process.features.typescript ? [] : ['--experimental-strip-types']
     const program = join(root, 'test/helpers/worker.ts')
     const line = [
       ...under,
       process.execPath,
       '--no-warnings',
-      ...strip,
+      ...STRIP_TYPES,
       ...node,
       program,
       JSON.stringify(setup),

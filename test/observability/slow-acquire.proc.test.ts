@@ -7,6 +7,7 @@ import type { HoldfastEvents } from '../../src/index.ts'
 import { BACKEND_SERVERS } from '../cli/helpers/servers.ts'
 import { connect } from '../helpers/connect.ts'
 import { forTest } from '../helpers/for-test.ts'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 const INNER = `import { connectWithTimeouts } from '${new URL('../../src/connect.ts', import.meta.url).href}'
 const locks = connectWithTimeouts({ slowAcquireAfterMs: 200, slowAcquireIntervalMs: 500 }, process.env.URL)
@@ -34,7 +35,15 @@ test.for(BACKEND_SERVERS)('%s: a waiter hears who holds the lock', async ([, sta
   expect(await told).toEqual(name)
   expect(await told).toMatch(/^waiting for build: 1st of 1, 0:0\d; held 0:0\d by /)
   // A shell stands between the two programs.
-  const words = ['-c', '"$0" --input-type=module -e "$1"; true', process.execPath, INNER]
+  const words = [
+    '-c',
+    '"$0" "$@"; true',
+    process.execPath,
+    ...STRIP_TYPES,
+    '--input-type=module',
+    '-e',
+    INNER,
+  ]
   const inner = spawn('sh', words, { env: { ...process.env, URL: server.url } })
   let said = ''
   inner.stderr.on('data', (data) => (said += String(data)))

@@ -6,17 +6,15 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test, vi } from 'vitest'
 import { LONG } from '../helpers/effort.ts'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 // Needs a minute of CPU time, or somewhat more for all mutants, on a possibly busy machine.
 vi.setConfig({ testTimeout: 1_800_000 })
 
-/** Older Node.js versions need this flag to run TypeScript. */
-const types = process.features.typescript ? [] : ['--experimental-strip-types']
-
 // The exit code is 1 if a guarantee was violated or a mutant survived. The error includes the
 // output.
 const simulate = (...args: string[]) =>
-  promisify(execFile)(process.execPath, [...types, 'test/simulation/main.ts', ...args])
+  promisify(execFile)(process.execPath, [...STRIP_TYPES, 'test/simulation/main.ts', ...args])
 
 test('a thousand schedules break nothing, and the faults in them do harm', async () => {
   expect((await simulate('--seeds', '1..1000')).stdout).toContain('1000 schedules')

@@ -5,11 +5,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { expect, onTestFinished, test, vi } from 'vitest'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 vi.setConfig({ testTimeout: 900_000 })
-
-/** An older Node runs TypeScript only with this flag. */
-const types = process.features.typescript ? [] : ['--experimental-strip-types']
 
 interface Ended {
   readonly code?: number
@@ -22,7 +20,7 @@ function verify(...words: string[]): Promise<Ended> {
 }
 
 async function verifyWith(env: NodeJS.ProcessEnv, ...words: string[]): Promise<Ended> {
-  const line = ['--no-warnings', ...types, 'verify/main.ts', ...words]
+  const line = ['--no-warnings', ...STRIP_TYPES, 'verify/main.ts', ...words]
   const running = promisify(execFile)(process.execPath, line, { env })
   return running.catch((error: unknown) => error as Ended)
 }

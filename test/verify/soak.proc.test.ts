@@ -3,9 +3,7 @@ import { execFile } from 'node:child_process'
 import { promisify } from 'node:util'
 import { expect, test } from 'vitest'
 import type { SoakResult } from '../../verify/soak/soak.ts'
-
-/** Before 22.18, Node.js runs TypeScript only with this flag. */
-const STRIP_TYPES = process.features.typescript ? [] : ['--experimental-strip-types']
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 interface Exit {
   readonly code?: number

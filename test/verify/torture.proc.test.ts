@@ -21,10 +21,9 @@ import { trial } from '../../verify/torture/trial.ts'
 import type { VerifyOptions } from '../../verify/torture/verify.ts'
 import { any, verify } from '../../verify/torture/verify.ts'
 import { expectHeld } from './expect-held.ts'
+import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
 const WORKER = resolve('verify/dist/worker.js')
-/** For workers that run from source. From 22.18 on, Node strips types without this flag. */
-const STRIP = process.features.typescript ? [] : ['--experimental-strip-types']
 
 /** `onTestFinished` of a test that runs beside others. Each test deletes its own files. */
 type Finished = TestContext['onTestFinished']
@@ -38,7 +37,7 @@ function scratch(onTestFinished: Finished): string {
 const silent: VerifyOptions['tell'] = { begins: () => {}, struck: () => {}, ended: () => {} }
 
 function optionsFor(worker: string, faults: readonly string[], strikes: number) {
-  const program = [process.execPath, '--no-warnings', ...STRIP, worker]
+  const program = [process.execPath, '--no-warnings', ...STRIP_TYPES, worker]
   return { seed: 1, minutes: 0, each: false, faults, strikes, program, tell: silent } as const
 }
 

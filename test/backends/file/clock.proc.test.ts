@@ -1,8 +1,7 @@
 import { execFileSync } from 'node:child_process'
 import { resolve } from 'node:path'
 import { expect, test } from 'vitest'
-
-const types = process.features.typescript ? [] : ['--experimental-strip-types']
+import { STRIP_TYPES } from '../../helpers/strip-types.ts'
 
 test('the wall clocks of two processes of a machine differ by less than a millisecond', () => {
   const program = `
@@ -17,7 +16,7 @@ test('the wall clocks of two processes of a machine differ by less than a millis
     }
     // If the process stands still between the two readings, the wall clock seems too far ahead until the next millisecond.
     console.log(leads.reduce((least, lead) => Math.min(least, lead)))`
-  const words = [...types, '--no-warnings', '--input-type=module', '-e', program]
+  const words = [...STRIP_TYPES, '--no-warnings', '--input-type=module', '-e', program]
   const [one, other] = [0, 1].map(() =>
     Number(execFileSync(process.execPath, words, { encoding: 'utf8' })),
   )
