@@ -93,8 +93,12 @@ export function withFirstNodeSafetyCheck(
   let isChecked = false
   const run: Connection['run'] = (script, keys, args, onSent) => {
     if (isChecked) return connection.run(script, keys, args, onSent)
-    const check = assertSafeOrDisconnect(connection, keys, lost).then(() => void (isChecked = true))
-    return awaitCheckAndReply(check, connection.run(script, keys, args, onSent))
+    const check = assertSafeOrDisconnect(connection, keys, lost)
+    // A failed `INFO` passes the check, so it counts only if the node has also run the script.
+    return awaitCheckAndReply(check, connection.run(script, keys, args, onSent)).then((result) => {
+      isChecked = true
+      return result
+    })
   }
   return { ...connection, run }
 }

@@ -127,3 +127,20 @@ test('a cluster that identifies as Garnet is refused at the first lock', async (
   }
   expect(results).toMatchObject([refusal, refusal])
 })
+
+test('a cluster that identifies as Garnet is refused even if its first request failed', async () => {
+  const relay = new URL(await startRelay('redis_git_sha1:', 'garnet_version:', () => server.port))
+  const { server }: Topology = forTest(
+    await clusterOfOne({}, '--cluster-announce-port', relay.port),
+  )
+  const node = new Redis(server.port)
+  onTestFinished(() => node.disconnect())
+  const locks = forTest(connect(`redis+cluster://${relay.host}`, { requestTimeoutMs: 60_000 }))
+  await node.acl('SETUSER', 'default', '-eval', '-evalsha')
+  await expect(locks.tryAcquire('a')).rejects.toMatchObject({ code: 'PERMISSION_DENIED' })
+  await node.acl('SETUSER', 'default', '+eval', '+evalsha')
+  await expect(locks.tryAcquire('a')).rejects.toMatchObject({
+    code: 'INVALID_CONFIG',
+    message: expect.stringContaining('Garnet') as string,
+  })
+})
