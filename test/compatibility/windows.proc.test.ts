@@ -101,6 +101,7 @@ function sections(there: string, many: number): string {
         await new Promise((resolve) => setImmediate(resolve))
         appendFileSync(${log}, fencingToken + ' ends\\n')
       })
+      if (section === 0) console.log('working')
     }
     await locks.close()`
 }
@@ -144,7 +145,10 @@ describe.skipIf(isMissing)('Node for Windows', { timeout: 200_000 }, () => {
     const others = [1, 2].map(() => program(sections(there, 500)))
     for (let kills = 0; kills < 12; kills += 1) {
       const victim = program(sections(there, 1_000_000))
-      await sleep(400 + random() * 1000)
+      // Half of the victims are killed while they start, and half after their first section.
+      if (kills % 2 === 0) await sleep(400)
+      else await until(() => victim.said() !== '', 'a section of the victim')
+      await sleep(random() * 1000)
       victim.kill()
       await victim.ended
     }
