@@ -129,6 +129,25 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   },
 )
 
+const ACQUIRE_FIRST: Step = {
+  process: 0,
+  request: [
+    {
+      op: 'acquire',
+      name: 0,
+      n: 0,
+      terms: { weight: 1, capacity: 1, ttlMs: 1000, waiterTtlMs: 1000, blocking: true },
+    },
+  ],
+}
+
+/** The server's clock jumps forward, back, and forward again, all within one lease. */
+const THREE_CLOCK_JUMPS: readonly Step[] = [0, 2000, -2000, 0].flatMap((aheadMs): Step[] => [
+  { clock: 'server', aheadMs },
+  'inspect',
+  ACQUIRE_FIRST,
+])
+
 /** @param open - Creates a backend whose server has no data for the test's lock names. */
 export async function agreesWithReference(
   open: () => Promise<Subject> | Subject,
@@ -143,7 +162,10 @@ export async function agreesWithReference(
       await pair.end()
     },
   )
-  await fc.assert(property, { numRuns: runs, examples: examples.map((each): [Step[]] => [each]) })
+  await fc.assert(property, {
+    numRuns: runs,
+    examples: [THREE_CLOCK_JUMPS, ...examples].map((each): [Step[]] => [[...each]]),
+  })
   expect(run).toBeGreaterThan(0)
 }
 

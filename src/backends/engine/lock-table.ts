@@ -558,8 +558,9 @@ export class LockTable {
         const wasExtendedByClient = entry.clientLeaseStartAt === 0
         startLease(entry, remainingMs, now)
         entry.expiresAt += lagMs
-        // Otherwise two skewed readings of the server's clock could take turns extending it.
-        if (wasExtendedByClient) entry.clientLeaseStartAt = 0
+        // Otherwise two skewed readings of the server's clock could take turns extending it. An
+        // atomic reading, as in the server-side scripts, has no `lagMs` and cannot be skewed.
+        if (wasExtendedByClient && now.lagMs !== undefined) entry.clientLeaseStartAt = 0
       }
       // If the lease has expired on the server's clock and survived only by the client's clock,
       // reset its client-side start time, so that this can happen only once. Otherwise a stopped

@@ -278,6 +278,8 @@ test('a dead holder expires although two readings of the server clock alternate'
   const table = new LockTable()
   const read = (ms: number, aheadMs: number): ClockReading => ({
     ...at(ms + aheadMs),
+    // As in a compare-and-swap store, the clock is not read atomically with the queue.
+    lagMs: 0,
     // The client that reads the earlier time has a clock that is ahead.
     clientWallMs: 1_000_000 + ms + (aheadMs === 0 && ms > 0 ? 200 : 0),
   })
