@@ -587,7 +587,7 @@ export class Dispatcher {
     for (const call of this.#inFlight) {
       if (!call.command) continue
       const withinMs = call.handler.withinMs ?? this.#getTimeoutMs(call)
-      const idleMs = this.#liveness.getResetDelayMs(withinMs)
+      const idleMs = this.#liveness.getResetDelayMs(withinMs, now)
       const isDue = this.#isDue(this.#liveness.getResetAt(call, idleMs), now)
       if (isDue && idleMs < (cause?.idleMs ?? Infinity)) cause = { call, idleMs }
     }

@@ -28,8 +28,8 @@ const NEW_CONNECTION_RESET_FRACTION = 0.9
 /** Contention counts as progress for this long. A distant client might never win a conflict. */
 const MAX_CONTENTION_MS = 60_000
 
-/** A slow reply raises the estimate of a normal silence for this long. */
-const PEAK_LATENCY_TTL_MS = 5000
+/** The time constant with which a slow reply fades from the estimate of a normal silence. */
+const PEAK_LATENCY_DECAY_MS = 5000
 
 /** A command in flight. */
 export interface Transmission {
@@ -54,8 +54,11 @@ export class Liveness {
   #resetAt = -Infinity
   /** The command that caused the last reset, until it has been answered. */
   #resetCause: Transmission | undefined
-  /** The highest recent latency, which a fast read must not hide. */
-  #peak = { latencyMs: 0, at: -Infinity }
+  /**
+   * The highest recent latency as of the last reply, which a fast read must not hide. It rises at
+   * once and decays exponentially, like Finagle's peak EWMA.
+   */
+  #peakLatencyMs = 0
   /** The earliest command that was answered since the last `applyRecentProgress`. */
   readonly #earliestReply = { sequence: Infinity, at: -Infinity }
   /** The last reply per name since the last `applyRecentProgress`. */
@@ -76,7 +79,7 @@ export class Liveness {
 
   /** The longest silence that recent latency explains. */
   get normalSilenceMs(): number {
-    return Math.max(MIN_SILENCE_MS, 2 * this.#peak.latencyMs)
+    return Math.max(MIN_SILENCE_MS, 2 * this.#peakLatencyMs)
   }
 
   /** Records a successful reply, and returns its latency. */
@@ -84,17 +87,20 @@ export class Liveness {
     const { transmittedAt, sequence } = transmission
     if (transmission === this.#resetCause) this.#resetCause = undefined
     const latencyMs = now - transmittedAt
+    this.#peakLatencyMs = Math.max(latencyMs, this.#getPeakLatencyMs(now))
     this.#repliedAt = now
     this.#answeredUpTo = Math.max(this.#answeredUpTo, transmittedAt)
     if (transmittedAt >= this.#resetAt) this.#latencyMs = latencyMs
-    if (latencyMs > this.#peak.latencyMs || now - this.#peak.at > PEAK_LATENCY_TTL_MS)
-      this.#peak = { latencyMs, at: now }
     if (sequence < this.#earliestReply.sequence) {
       this.#earliestReply.sequence = sequence
       this.#earliestReply.at = now
     }
     if (this.#hasSlowCommands) this.#replyTimes.set(getQueueName(command), now)
     return latencyMs
+  }
+
+  #getPeakLatencyMs(now: number): number {
+    return this.#peakLatencyMs * Math.exp((this.#repliedAt - now) / PEAK_LATENCY_DECAY_MS)
   }
 
   recordContention(name: string, now: number): void {
@@ -147,8 +153,10 @@ export class Liveness {
   }
 
   /** Returns the silence that justifies a reset, for a caller that needs a result in `withinMs`. */
-  getResetDelayMs(withinMs: number): number {
-    const slowReplyMs = Math.min(2 * this.#latencyMs, this.#maxResetDelayMs)
+  getResetDelayMs(withinMs: number, now: number): number {
+    // A reset fails every command in flight, so a silence that latency explains must not cause one.
+    const explainedMs = 2 * Math.max(this.#latencyMs, this.#getPeakLatencyMs(now))
+    const slowReplyMs = Math.min(explainedMs, this.#maxResetDelayMs)
     return Math.max(withinMs * RESET_FRACTION, slowReplyMs, MIN_SILENCE_MS)
   }
 

@@ -135,10 +135,22 @@ test('a slow server is not taken for a dead connection again and again', async (
   for (let n = 0; n < 10; n += 1) await it.time.runUntilSettled(it.locks.run('a', () => {}))
   expect(it.connections).toBe(1)
   it.answerMs = 1
+  await it.time.advance(60_000)
   await it.time.runUntilSettled(it.locks.run('a', () => {}))
   it.answerMs = 2000
   for (let n = 0; n < 10; n += 1) await it.time.runUntilSettled(it.locks.run('a', () => {}))
   expect(it.connections).toBe(2)
+})
+
+test('a slow reply from long ago does not delay the replacement of an idle connection', async () => {
+  const it = here()
+  it.answerMs = 2000
+  const lease = await it.time.runUntilSettled(it.locks.acquire('slow'))
+  it.answerMs = 1
+  await it.time.runUntilSettled(lease.release())
+  await it.time.advance(60_000)
+  it.forget('requests')
+  expect(await it.time.runUntilSettled(it.locks.acquire('a', { wait: '1s' }))).toBeTruthy()
 })
 
 test('an answer that arrived while the process stood still counts', async () => {

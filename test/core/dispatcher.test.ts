@@ -148,6 +148,18 @@ test('callers whose server stops replying early in their wait are told of an out
   expect(slow.map(({ message }) => message)).toEqual([expect.stringContaining('not responding')])
 })
 
+test('a fast read does not make slow renewals look like a dead connection', async () => {
+  const server = createSlowServer(1)
+  const { time, locks } = server
+  server.getDelayMs = ({ op }) => (op === 'inspect' ? 0 : 600)
+  const held = await time.runUntilSettled(locks.acquire('held', { ttl: '5s' }))
+  for (let second = 0; second < 20; second += 1) {
+    await time.runUntilSettled(locks.inspect('other'))
+    await time.advance(1000)
+  }
+  expect([held.state, server.resetCount]).toEqual(['held', 0])
+})
+
 test('a hung shard fails only its own names, even if they fill the window', async () => {
   const server = createSlowServer(1)
   const { time, locks } = server
