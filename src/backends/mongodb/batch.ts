@@ -44,7 +44,10 @@ export interface BatchWriterOptions {
 /** Sends batches of writes, with a time limit that adapts to the server's speed. */
 export class BatchWriter {
   readonly #options: BatchWriterOptions
-  /** Their minimum estimates the server's speed, because some writes wait for a locked document. */
+  /**
+   * Their median estimates the server's speed. Some writes wait for a locked document, and even an
+   * overloaded server answers a few at once.
+   */
   readonly #recentWriteLatenciesMs: number[] = []
 
   constructor(options: BatchWriterOptions) {
@@ -75,11 +78,12 @@ export class BatchWriter {
 
   #getBatchTimeLimitMs(): number {
     const { minMs, fractionOfTimeout, multipleOfLatency } = BATCH_TIME_LIMIT
+    const latenciesMs = this.#recentWriteLatenciesMs.toSorted((a, b) => a - b)
+    const medianMs = latenciesMs[Math.floor((latenciesMs.length - 1) / 2)] ?? 0
     const limitMs = Math.max(
       minMs,
       fractionOfTimeout * this.#options.timeoutMs,
-      multipleOfLatency *
-        (this.#recentWriteLatenciesMs.length > 0 ? Math.min(...this.#recentWriteLatenciesMs) : 0),
+      multipleOfLatency * medianMs,
     )
     return Math.min(Math.ceil(limitMs), this.#options.maxTimeMs)
   }

@@ -41,6 +41,26 @@ async function failUpdates(mode: object | 'alwaysOn', data: object): Promise<voi
   onTestFinished(async () => void (await admin.command({ ...command, mode: 'off' })))
 }
 
+/** Creates `count` locks in turn, each with a write that takes a second. */
+async function insertSlowly(backend: Backend, prefix: string, count: number): Promise<void> {
+  const delay = { failCommands: ['insert'], blockConnection: true, blockTimeMS: 1000 }
+  await failUpdates({ times: count }, delay)
+  for (let index = 0; index < count; index += 1) await holdEach(backend, `${prefix}-${index}`, 1)
+}
+
+/** Renews the locks in one batch, and returns the server's log line for it. */
+async function readLoggedRenewal(backend: Backend, names: string[]): Promise<string> {
+  await client.db().command({ profile: 0, slowms: -1 })
+  onTestFinished(async () => void (await client.db().command({ profile: 0, slowms: 100 })))
+  await Promise.all(renewEach(backend, names))
+  const { log } = await client.db('admin').command({ getLog: 'global' })
+  return (log as string[]).findLast((line) => line.includes('"update":"holdfast"'))!
+}
+
+async function readBatchTimeLimit(backend: Backend, names: string[]): Promise<number> {
+  return Number(/"maxTimeMS":(\d+)/.exec(await readLoggedRenewal(backend, names))?.[1])
+}
+
 describe.skipIf(isMissing)('mongodb', () => {
   testBatching({
     openBackend,
@@ -77,12 +97,7 @@ describe.skipIf(isMissing)('mongodb', () => {
   test('a batch waits for a majority', async () => {
     const backend = await openBackend()
     const names = await holdEach(backend, 'profiled', 5)
-    await client.db().command({ profile: 0, slowms: -1 })
-    onTestFinished(async () => void (await client.db().command({ profile: 0, slowms: 100 })))
-    await Promise.all(renewEach(backend, names))
-    const { log } = await client.db('admin').command({ getLog: 'global' })
-    const commands = (log as string[]).filter((line) => line.includes('"update":"holdfast"'))
-    expect(commands.at(-1)).toMatch(
+    expect(await readLoggedRenewal(backend, names)).toMatch(
       /"ordered":false,"writeConcern":\{"w":"majority","wtimeout":12000/,
     )
   })
@@ -90,18 +105,17 @@ describe.skipIf(isMissing)('mongodb', () => {
   test('one slow write does not raise the time limit of later batches', async () => {
     const backend = await openBackend()
     const names = await holdEach(backend, 'outlier', 5)
-    const slowInsert = { failCommands: ['insert'], blockConnection: true, blockTimeMS: 1000 }
-    await failUpdates({ times: 1 }, slowInsert)
-    await holdEach(backend, 'slow', 1)
-    await client.db().command({ profile: 0, slowms: -1 })
-    onTestFinished(async () => void (await client.db().command({ profile: 0, slowms: 100 })))
-    await Promise.all(renewEach(backend, names))
-    const { log } = await client.db('admin').command({ getLog: 'global' })
-    const limits = (log as string[])
-      .filter((line) => line.includes('"update":"holdfast"') && line.includes('"ordered":false'))
-      .map((line) => /"maxTimeMS":(\d+)/.exec(line)?.[1])
+    for (let round = 0; round < 4; round += 1) await Promise.all(renewEach(backend, names))
+    await insertSlowly(backend, 'slow', 1)
     // A twentieth of this backend's request timeout.
-    expect(new Set(limits)).toEqual(new Set(['3000']))
+    expect(await readBatchTimeLimit(backend, names)).toBe(3000)
+  })
+
+  test('one fast write does not lower the time limit on a slow server', async () => {
+    const backend = await openBackend()
+    const names = await holdEach(backend, 'lucky', 5)
+    await insertSlowly(backend, 'typical', 3)
+    expect(await readBatchTimeLimit(backend, names)).toBeGreaterThanOrEqual(4000)
   })
 
   test('releases that were applied by a batch that timed out are reported as releases', async () => {
