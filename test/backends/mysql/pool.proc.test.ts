@@ -106,8 +106,8 @@ describe.skipIf(isMissing)('mysql', () => {
     const blocked = Promise.all(acquireEach(backend, 'blocked', 4, { blocking: true }))
     await expect.poll(countRunningStatements).toBe(4)
     await Promise.all(acquireEach(backend, 'healthy', 20))
-    // The remaining statement must be a retry, and not the last of the four to time out.
-    await expect.poll(countLockWaits).toBeGreaterThan(earlierWaits + 4)
+    // Wait for the second retry. During the first, the client may not have read all four timeouts.
+    await expect.poll(countLockWaits).toBeGreaterThan(earlierWaits + 5)
     await expect.poll(countRunningStatements).toBe(1)
     // New connections would not unlock the rows.
     expect(backend.resetConnections!(0)).toBe(false)

@@ -61,7 +61,18 @@ test('each name has its own call, and a burst is pipelined in parts of 32', asyn
         connection.pipeline!(send)
         pipelines.push(calls - before)
       }
-      return { ...connection, pipeline }
+      // Deliver the replies of a pipeline together. If they arrive in parts, each part frees slots
+      // for a smaller pipeline.
+      const replies: Promise<unknown>[] = []
+      const run: RunScript = async (...call) => {
+        const reply = connection.run(...call)
+        replies.push(reply)
+        // The rest of the pipeline is added synchronously.
+        await Promise.resolve()
+        await Promise.allSettled(replies)
+        return reply
+      }
+      return { ...connection, pipeline, run }
     },
   }
   const locks = forTest(connect(new RedisBackend(client), { runtime: createStoppedRuntime() }))
