@@ -5,7 +5,7 @@ import { BaseSequencer } from 'vitest/node'
 // `npm test` runs them one at a time.
 //
 // `npm test` runs the projects `unit` and `processes`, and `redis` and `etcd` if those servers are
-// installed. `npm run test:all` runs the project `long`, and `redis` and `etcd` again.
+// installed. `npm run test:all` runs `long` and `overload`, and `redis` and `etcd` again.
 // tools/test.mjs starts them.
 const startsProcesses = 'test/**/*.proc.test.ts'
 
@@ -18,6 +18,8 @@ const quick = [
   'test/core/process-liveness.proc.test.ts',
   'test/backends/file/rotation.proc.test.ts',
 ]
+/** Saturates the machine, so it runs last and alone. */
+const overload = 'test/verify/overload.proc.test.ts'
 /** The conformance suite, run against real servers. */
 const conformance = ['redis', 'etcd'].map((name) => ({
   name,
@@ -112,8 +114,9 @@ export default defineConfig({
       project(
         'long',
         [startsProcesses],
-        [...quick, ...conformance.flatMap(({ include }) => include)],
+        [...quick, overload, ...conformance.flatMap(({ include }) => include)],
       ),
+      { test: { ...project('overload', [overload]).test, sequence: { groupOrder: 1 } } },
     ],
   },
 })

@@ -56,17 +56,18 @@ const randomTests = [
   'test/verify/checkers',
   'test/verify/porcupine',
 ]
+const faultTests = ['test/verify/faults', 'test/verify/overload']
 const clients = ['ioredis5', 'ioredis', 'redis', 'redis5']
 const faults = [
   ...clients.map((client) => ({
     name: `faults: a client of ${client}`,
     env: { HOLDFAST_REDIS_CLIENT: client },
-    files: ['test/verify/faults'],
+    files: faultTests,
   })),
   {
     name: 'faults: ten times as long',
     env: { HOLDFAST_LONG: '1' },
-    files: ['test/verify/faults', 'test/backends/file/rotation'],
+    files: [...faultTests, 'test/backends/file/rotation'],
   },
   {
     name: 'upgrade: beside the last release and the next one',
@@ -117,18 +118,13 @@ const verify = {
   name: 'verify: every backend, with Porcupine',
   node: () => process.execPath,
   env: {},
-  files: ['command', 'faults', 'proxies', 'porcupine'].map((name) => `test/verify/${name}`),
+  files: [...faultTests, 'test/verify/command', 'test/verify/proxies', 'test/verify/porcupine'],
 }
 
 /** The tests of each backend, by the variable that selects its server. */
 const backendTests = {
   REDIS_SERVER: ['test/conformance/redis', 'test/backends/redis', 'test/fencing/redis'],
-  ETCD: [
-    'test/conformance/etcd',
-    'test/backends/etcd',
-    'test/verify/faults',
-    'test/verify/proxies',
-  ],
+  ETCD: ['test/conformance/etcd', 'test/backends/etcd', ...faultTests, 'test/verify/proxies'],
   POSTGRES: ['test/conformance/postgres', 'test/backends/postgres', 'test/fencing/postgres'],
   MONGOD: [
     'test/conformance/mongodb',

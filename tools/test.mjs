@@ -57,7 +57,7 @@ const found = Object.keys(servers).filter((name) => versionOf(servers[name]) !==
 
 if (all) requirePrograms()
 if (all && process.env.HOLDFAST_REQUIRE_ALL === '1') requireOptionalPrograms()
-const lanes = all ? [['long', 'redis', 'etcd']] : [['unit'], ['processes', ...found]]
+const lanes = all ? [['long', 'redis', 'etcd', 'overload']] : [['unit'], ['processes', ...found]]
 const ended = await Promise.all(lanes.map(run))
 console.log(all ? describeServers().join('\n') : leftOut())
 const passed = ended.reduce((total, each) => total + each.passed, 0)
