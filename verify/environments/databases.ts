@@ -83,7 +83,8 @@ function arenaOf(
 ): Arena<DatabasePlace> {
   return {
     name,
-    ttlMs: 1000,
+    // A lease must last several writes, and on a busy machine MongoDB needs up to a second for one.
+    ttlMs: name === 'mongodb' ? 2000 : 1000,
     workloads: WORKLOADS,
     has: new Set(['wire']),
     faults: [...SLOW_CLOCKS, ...faults.filter((fault) => isFair(name, fault))],
