@@ -60,6 +60,24 @@ async function readOnly(): Promise<() => Promise<void>> {
   return end
 }
 
+/** Starts a proxy that rewrites the client's packets, and returns its URL. Lengths must not change. */
+async function startRewritingProxy(
+  url: string,
+  rewrite: (packet: string) => string,
+): Promise<string> {
+  const proxy = createServer((client) => {
+    const upstream = connectTo(Number(new URL(url).port), '127.0.0.1')
+    // Either side may close while the other is still writing.
+    for (const socket of [client, upstream]) socket.on('error', () => {})
+    client.on('data', (data) => upstream.write(rewrite(data.toString('latin1')), 'latin1'))
+    client.on('close', () => upstream.destroy())
+    upstream.pipe(client)
+  })
+  onTestFinished(() => void proxy.close())
+  await once(proxy.listen(0, '127.0.0.1'), 'listening')
+  return url.replace(/:\d+\//, `:${(proxy.address() as AddressInfo).port}/`)
+}
+
 describe.skipIf(isMissing)('mysql', () => {
   test('leases end by a clock that does not jump when summer time ends', async () => {
     await open().run('a', () => {})
@@ -219,22 +237,11 @@ describe.skipIf(isMissing)('mysql', () => {
     expect(await released).toBe('released')
   })
 
-  /** The address of a proxy that changes statements on their way. Their length must stay the same. */
-  async function through(change: (statement: string) => string): Promise<string> {
-    const wire = createServer((client) => {
-      const server = connectTo(Number(new URL(url).port), '127.0.0.1')
-      client.on('data', (data) => server.write(change(data.toString('latin1')), 'latin1'))
-      client.on('close', () => server.destroy())
-      server.pipe(client)
-    })
-    onTestFinished(() => void wire.close())
-    await once(wire.listen(0, '127.0.0.1'), 'listening')
-    return url.replace(/:\d+\//, `:${(wire.address() as AddressInfo).port}/`)
-  }
-
   test('a server that does not show its settings, such as MySQL 5.7 after half an upgrade, has locks', async () => {
     // The server takes this for a mistake.
-    const address = await through((statement) => statement.replace('SHOW GLOBAL', 'SHOW GLOBUL'))
+    const address = await startRewritingProxy(url, (statement) =>
+      statement.replace('SHOW GLOBAL', 'SHOW GLOBUL'),
+    )
     expect(await open(address).run('settings', () => 'ran')).toBe('ran')
   })
 
@@ -245,7 +252,7 @@ describe.skipIf(isMissing)('mysql', () => {
     // Before the text of a statement come five bytes.
     const isRead = (packet: string): boolean =>
       packet.startsWith('SELECT', 5) && !packet.endsWith('FOR UPDATE')
-    const address = await through((packet) =>
+    const address = await startRewritingProxy(url, (packet) =>
       isRead(packet) ? packet.replaceAll('holdfast', 'holdlate') : packet,
     )
     const [one, other] = [open(address), open(address)]
@@ -487,21 +494,9 @@ describe.skipIf(DatabaseServer.missing(CLUSTER))('Galera, for a user with the le
 
   test('a node without the function that the check uses is accepted', async () => {
     const { address } = await startNode()
-    const port = Number(new URL(address).port)
     // The statement keeps its length, so that its packet stays valid.
-    const rename = (bytes: Buffer): Buffer =>
-      Buffer.from(bytes.toString('latin1').replaceAll('WSREP_LAST_', 'WSREP_LOST_'), 'latin1')
-    const proxy = createServer((client) => {
-      const node = connectTo(port, '127.0.0.1')
-      for (const socket of [client, node]) socket.on('error', () => {})
-      client
-        .on('data', (bytes: Buffer) => node.write(rename(bytes)))
-        .on('close', () => node.destroy())
-      node.pipe(client)
-    })
-    onTestFinished(() => void proxy.close())
-    await once(proxy.listen(0, '127.0.0.1'), 'listening')
-    const locks = open(address.replace(`:${port}`, `:${(proxy.address() as AddressInfo).port}`))
+    const rename = (packet: string): string => packet.replaceAll('WSREP_LAST_', 'WSREP_LOST_')
+    const locks = open(await startRewritingProxy(address, rename))
     expect(await locks.run('a', () => 'ran')).toBe('ran')
   })
 })
