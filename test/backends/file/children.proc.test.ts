@@ -43,6 +43,8 @@ async function killAndWait(pid: number): Promise<void> {
 async function runHolder(program: string): Promise<number> {
   const holder = spawn(process.execPath, ['--input-type=module', '-e', `${IMPORT}\n${program}`], {
     stdio: ['ignore', 'pipe', 'inherit'],
+    // In a shared session, the orphans of other test files would count as its descendants.
+    detached: true,
   })
   const exited = once(holder, 'exit')
   const pid = Number(await once(holder.stdout, 'data'))
