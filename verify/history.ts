@@ -146,6 +146,8 @@ export interface Pause extends About {
 export interface Fault extends About {
   readonly kind: 'fault'
   readonly what: string
+  /** A process whose clocks are slower than the safety margin allows. Its deadlines are too late. */
+  readonly tooSlowProcess?: string
 }
 
 /** A process offered more load than the server can take, and its backlog lasted until `until`. */

@@ -295,6 +295,16 @@ test.each(cases)('%s', (_, broken, objection) => {
   expect(found(broken)).toEqual([objection])
 })
 
+test('a deadline from a clock that is too slow does not show that a detached lease ended early', () => {
+  const missingAt = (at: number, tooSlowProcess: string): Story =>
+    withTokenCalls([at, 'release', 'not-found'])
+      .at(0, 'fault', { kind: 'fault', what: 'a slow clock', tooSlowProcess })
+      .at(3, 't', renewed(150))
+  expect(found(missingAt(120, 't'))).toEqual([])
+  expect(found(missingAt(120, 'other'))).toHaveLength(1)
+  expect(found(missingAt(50, 't'))).toHaveLength(1)
+})
+
 test('after a loss of data, a waiter that holds beside the former holder is no newcomer', () => {
   const lost = (s: Story): Story =>
     s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, closesConnections: true })

@@ -6,7 +6,8 @@
  * 2. At most one release succeeds.
  * 3. No call succeeds after another call, or the server's log, has shown that the lease has ended.
  *
- * Skips the leases that a data loss may have removed or restored.
+ * Skips the leases that a data loss may have removed or restored, and ignores the deadlines of
+ * processes whose clocks are too slow.
  */
 import type { History, Hold, TokenCall, Violation } from '../history.ts'
 import { byName, evidence, requestKey } from '../history.ts'
@@ -14,11 +15,14 @@ import { isNearRestart } from './owned.ts'
 
 export function detached(history: History): Violation[] {
   const allCalls = history.events.filter((event) => event.kind === 'token-call')
+  const tooSlow = new Set(
+    history.events.flatMap((event) => (event.kind === 'fault' && event.tooSlowProcess) || []),
+  )
   return [...byName(allCalls, ({ hold }) => hold)].flatMap(([id, calls]) => {
     const hold = history.holds.get(id)!
     if (isAffectedByDataLoss(history, hold, calls)) return []
     return [
-      ...findEarlyEnd(history, hold, calls),
+      ...findEarlyEnd(history, hold, calls, tooSlow),
       ...findSuccessAfterEnd(history, hold, calls),
     ].map(({ text, events }) => ({
       checker: 'detached',
@@ -41,10 +45,16 @@ function isAffectedByDataLoss(
   )
 }
 
-function findEarlyEnd(history: History, hold: Hold, calls: readonly TokenCall[]): Finding[] {
+function findEarlyEnd(
+  history: History,
+  hold: Hold,
+  calls: readonly TokenCall[],
+  tooSlow: ReadonlySet<string>,
+): Finding[] {
   const { granted, deadlines, released } = hold
+  const reliable = [granted!, ...deadlines].filter(({ process }) => !tooSlow.has(process))
   const heldUntil = Math.min(
-    Math.max(granted!.until, ...deadlines.map(({ until }) => until)),
+    Math.max(...reliable.map(({ until }) => until)),
     history.forceReleases.get(requestKey(granted!))?.at ?? Infinity,
   )
   const early = calls.find((call) => {

@@ -19,7 +19,9 @@ const [A_LITTLE, MUCH] = [0.95, 0.6]
 async function slow(scene: Scene, rate: number): Promise<void> {
   const { workers, random } = scene
   const slow = await workers.hire({ rate })
-  workers.note(`the clocks of ${slow.name} run at ${rate}`)
+  const isTooSlow = rate < MARGIN
+  const details = isTooSlow ? { tooSlowProcess: slow.name } : {}
+  workers.note(`the clocks of ${slow.name} run at ${rate}`, 'fault', details)
   const still = async (): Promise<void> => {
     await slow.worker.stop()
     await sleep(workers.ttlMs * (1.1 + 0.2 * random()))
@@ -27,7 +29,7 @@ async function slow(scene: Scene, rate: number): Promise<void> {
   }
   // Beyond the margin, the worker's requests expire while it still considers them valid.
   const ended = (): Promise<void> => workers.forgets(allNames(workers.prefix), still)
-  await inside(scene, rate < MARGIN ? ended : still, slow)
+  await inside(scene, isTooSlow ? ended : still, slow)
   await workers.dismiss(slow)
 }
 

@@ -6,7 +6,7 @@ import { closeSync, existsSync, mkdtempSync, openSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
 import type { ConnectOptions } from '../../src/config.ts'
-import type { Event } from '../history.ts'
+import type { Event, Fault } from '../history.ts'
 import { readEvents } from '../history.ts'
 import { eventually, machineNow, onMachineTime } from './clock.ts'
 import { ClockSteps } from './clock-steps.ts'
@@ -214,8 +214,8 @@ export class Workers {
   // Faults
 
   /** @param process - The affected worker, if there is exactly one. */
-  note(what: string, process = 'fault'): void {
-    this.#events.push({ kind: 'fault', process, at: machineNow(), what })
+  note(what: string, process = 'fault', details: Pick<Fault, 'tooSlowProcess'> = {}): void {
+    this.#events.push({ kind: 'fault', process, at: machineNow(), what, ...details })
   }
 
   /**
