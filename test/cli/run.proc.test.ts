@@ -339,6 +339,18 @@ test('off a terminal, one line says who holds, the place and the lease; -v and -
 const canUnshare = spawnSync('unshare', ['--pid', '--fork', '--mount-proc', 'true']).status === 0
 
 test.skipIf(!canUnshare)(
+  'the topmost descendant is named, even if pids have wrapped around',
+  () => {
+    const setLastPid = (pid: number): string => `echo ${pid} > /proc/sys/kernel/ns_last_pid`
+    const job = `sh -c '${setLastPid(300)}; sleep 5; true' &`
+    const run = [process.execPath, BIN, 'run', '--url', `file:${new CliSandbox().dir}`, 'x', '--']
+    const namespace = ['--pid', '--fork', '--mount-proc', 'sh', '-c', `${setLastPid(5000)}; "$@"`]
+    const { stderr } = spawnSync('unshare', [...namespace, 'sh', ...run, 'sh', '-c', job])
+    expect(String(stderr)).toMatch(/left sh \(pid 5\d{3}\) and 1 more running/)
+  },
+)
+
+test.skipIf(!canUnshare)(
   'as the first process of a container: the end of the command is told by the code',
   () => {
     const place = new CliSandbox()

@@ -329,8 +329,11 @@ function lostBeforeEndError(name: string): ExitError {
  */
 async function waitForDescendants({ tree }: ChildCommand, name: string): Promise<void> {
   const timer = setTimeout(() => {
-    const [first, ...others] = tree.liveNonDaemons
+    const all = tree.liveNonDaemons
+    // Name a topmost process. The lowest pid may be a short-lived child, because pids wrap around.
+    const first = all.find(({ parentPid }) => !all.some(({ pid }) => pid === parentPid))
     if (!first) return
+    const others = all.filter((each) => each !== first)
     const summary = `${stripControlChars(first.name)} (pid ${first.pid})${others.length > 0 ? ` and ${others.length} more` : ''}`
     logInfo(
       `the command exited, but left ${summary} running. "${stripControlChars(name)}" stays held while descendants run. ` +

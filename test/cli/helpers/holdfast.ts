@@ -72,7 +72,7 @@ export class CliProcess {
   async waitForStderr(what: RegExp): Promise<void> {
     await until(
       () => what.test(this.stderr),
-      `${String(what)} on stderr, which has: ${this.stderr}`,
+      () => `${String(what)} on stderr, which has: ${this.stderr}`,
     )
   }
 }
