@@ -310,6 +310,8 @@ export interface History {
   readonly forceReleases: ReadonlyMap<string, ForceReleased>
   readonly forgettings: readonly Forgotten[]
   readonly beliefs: readonly Belief[]
+  /** The processes whose clocks are slower than the safety margin allows. */
+  readonly tooSlowProcesses: ReadonlySet<string>
   /** The end of the recording. */
   readonly endedAt: number
 }
@@ -387,6 +389,7 @@ export function historyOf(events: readonly Event[]): History {
   const paused: Pause[] = []
   const forceReleases = new Map<string, ForceReleased>()
   const forgettings: Forgotten[] = []
+  const tooSlowProcesses = new Set<string>()
   for (const event of events) {
     switch (event.kind) {
       case 'ask':
@@ -425,6 +428,9 @@ export function historyOf(events: readonly Event[]): History {
       case 'forgotten':
         forgettings.push(event)
         break
+      case 'fault':
+        if (event.tooSlowProcess) tooSlowProcesses.add(event.tooSlowProcess)
+        break
       default:
         // The other events belong to no hold.
         break
@@ -438,12 +444,8 @@ export function historyOf(events: readonly Event[]): History {
       : (crashes.get(hold.process)?.at ?? Infinity)
     const forceReleasedAt =
       forceReleases.size === 0 ? undefined : forceReleases.get(requestKey(hold.granted))?.at
-    addBeliefs(
-      beliefs,
-      hold,
-      hold.granted,
-      Math.min(endOf(hold), voidedAt, forceReleasedAt ?? Infinity),
-    )
+    const end = Math.min(endOf(hold), voidedAt, forceReleasedAt ?? Infinity)
+    addBeliefs(beliefs, hold, trustedDeadlines(hold, tooSlowProcesses), end)
   }
   const pauses = byName(paused, ({ process }) => process)
   return {
@@ -454,6 +456,7 @@ export function historyOf(events: readonly Event[]): History {
     forceReleases,
     forgettings,
     beliefs,
+    tooSlowProcesses,
     endedAt: events.at(-1)?.at ?? 0,
   }
 }
@@ -465,6 +468,21 @@ export function historyOf(events: readonly Event[]): History {
 function getDataLossAt(forgettings: readonly Forgotten[], { ask, granted }: Hold): number {
   const { name, at: since } = ask ?? granted!
   return forgettings.find((each) => each.name === name && each.until >= since)?.at ?? Infinity
+}
+
+/**
+ * Returns the grant and the renewals of a granted hold whose deadlines the checkers can trust.
+ *
+ * A process whose clocks are too slow reports deadlines that are too late. A detached lease can
+ * outlive both that process and its fault, so those deadlines are omitted. Other leases keep them:
+ * the fault is meant to show the overlap that they cause.
+ */
+export function trustedDeadlines(
+  { granted, deadlines }: Hold,
+  tooSlowProcesses: ReadonlySet<string>,
+): readonly (Granted | Deadline)[] {
+  const all = [granted!, ...deadlines]
+  return granted!.isDetached ? all.filter(({ process }) => !tooSlowProcesses.has(process)) : all
 }
 
 /** Returns when the hold was released or reported lost, or `Infinity`. Ignores deadlines. */
@@ -541,18 +559,23 @@ function holdOf(holds: Map<string, MutableHold>, event: OfHold): MutableHold {
   return hold
 }
 
-function addBeliefs(beliefs: Belief[], hold: Hold, granted: Granted, end: number): void {
-  const { mode, weight } = granted
-  let { until } = granted
-  let from = granted.at
+function addBeliefs(
+  beliefs: Belief[],
+  hold: Hold,
+  [first, ...renewals]: readonly (Granted | Deadline)[],
+  end: number,
+): void {
+  if (!first) return
+  const { mode, weight, isDetached } = hold.granted!
+  let { at: from, until } = first
   const cut = (at: number): void => {
     const last = Math.min(at, until, end)
     if (last > from) beliefs.push({ hold, mode, weight, from, until: last })
     from = Math.max(from, at)
   }
-  for (const deadline of hold.deadlines) {
+  for (const deadline of renewals) {
     // A renewal never shortens a detached lease, whatever TTL its caller asked for.
-    if (granted.isDetached && deadline.until <= until) continue
+    if (isDetached && deadline.until <= until) continue
     // A renewal after the deadline leaves a gap. A deadline that moves into the past ends the
     // belief only now, because the holder did not know of it earlier.
     if (deadline.at > until || deadline.until < deadline.at) cut(deadline.at)

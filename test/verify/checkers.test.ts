@@ -305,6 +305,17 @@ test('a deadline from a clock that is too slow does not show that a detached lea
   expect(found(missingAt(50, 't'))).toHaveLength(1)
 })
 
+test('a deadline from a clock that is too slow does not extend the hold of a detached lease', () => {
+  const nextGrantAt = (at: number, tooSlowProcess: string): Story =>
+    detachedLease()
+      .at(0, 'fault', { kind: 'fault', what: 'a slow clock', tooSlowProcess })
+      .at(3, 't', renewed(150))
+      .hold('b', 2, [at - 1, at, at + 1])
+  expect(found(nextGrantAt(120, 't'))).toEqual([])
+  expect(found(nextGrantAt(120, 'other'))).toHaveLength(1)
+  expect(found(nextGrantAt(50, 't'))).toHaveLength(1)
+})
+
 test('after a loss of data, a waiter that holds beside the former holder is no newcomer', () => {
   const lost = (s: Story): Story =>
     s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, closesConnections: true })

@@ -10,19 +10,16 @@
  * processes whose clocks are too slow.
  */
 import type { History, Hold, TokenCall, Violation } from '../history.ts'
-import { byName, evidence, requestKey } from '../history.ts'
+import { byName, evidence, requestKey, trustedDeadlines } from '../history.ts'
 import { isNearRestart } from './owned.ts'
 
 export function detached(history: History): Violation[] {
   const allCalls = history.events.filter((event) => event.kind === 'token-call')
-  const tooSlow = new Set(
-    history.events.flatMap((event) => (event.kind === 'fault' && event.tooSlowProcess) || []),
-  )
   return [...byName(allCalls, ({ hold }) => hold)].flatMap(([id, calls]) => {
     const hold = history.holds.get(id)!
     if (isAffectedByDataLoss(history, hold, calls)) return []
     return [
-      ...findEarlyEnd(history, hold, calls, tooSlow),
+      ...findEarlyEnd(history, hold, calls),
       ...findSuccessAfterEnd(history, hold, calls),
     ].map(({ text, events }) => ({
       checker: 'detached',
@@ -45,16 +42,10 @@ function isAffectedByDataLoss(
   )
 }
 
-function findEarlyEnd(
-  history: History,
-  hold: Hold,
-  calls: readonly TokenCall[],
-  tooSlow: ReadonlySet<string>,
-): Finding[] {
-  const { granted, deadlines, released } = hold
-  const reliable = [granted!, ...deadlines].filter(({ process }) => !tooSlow.has(process))
+function findEarlyEnd(history: History, hold: Hold, calls: readonly TokenCall[]): Finding[] {
+  const { granted, released } = hold
   const heldUntil = Math.min(
-    Math.max(...reliable.map(({ until }) => until)),
+    Math.max(...trustedDeadlines(hold, history.tooSlowProcesses).map(({ until }) => until)),
     history.forceReleases.get(requestKey(granted!))?.at ?? Infinity,
   )
   const early = calls.find((call) => {
