@@ -132,8 +132,11 @@ test('when the command has ended, a signal ends us though the server does not an
     '--no-wait-children',
   )
   await leaving
+  // Otherwise the client would replace the stalled connection, and release the lock on the new one.
+  wire.silence()
   // Long enough for the timer of the deadline, which must not treat the released lease as lost.
   await sleep(1500)
+  expect(isProcessRunning(command.pid)).toBe(true)
   command.kill('SIGINT')
   // Without the signal it takes the 5 s of the request timeout, and says that the lock could not be released.
   expect(await command.ended).toMatchObject({ code: 7, stderr: '' })
