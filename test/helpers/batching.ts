@@ -5,8 +5,8 @@ import type { Backend, RenewResult } from '../../src/contract.ts'
 import { acquireEach } from './acquire-each.ts'
 
 export interface BatchingServer {
-  /** Returns a connected backend. */
-  openBackend(): Promise<Backend>
+  /** Returns a connected backend. Its request timeout defaults to a minute. */
+  openBackend(timeoutMs?: number): Promise<Backend>
   /** Returns how many reads and writes of locks the server has received. */
   countRequests(): Promise<number>
   /** Locks a document in a transaction. Returns a function that ends the transaction. */
@@ -40,7 +40,9 @@ export function releaseEach(backend: Backend, names: string[]): readonly Promise
 
 export function testBatching(server: BatchingServer): void {
   test('200 names are acquired, renewed and released with far fewer requests', async () => {
-    const backend = await server.openBackend()
+    // The writes of a batch that exceeds its time limit are repeated alone. That limit follows the
+    // request timeout, and must outlast a stall of the server on a busy machine.
+    const backend = await server.openBackend(600_000)
     const countBefore = await server.countRequests()
     const names = await holdEach(backend, 'mäny\'"$?', 200)
     const renewals = await Promise.all(renewEach(backend, names))

@@ -28,8 +28,8 @@ afterAll(async () => {
   await server?.end()
 })
 
-async function openBackend(): Promise<Backend> {
-  const backend = forTest(createMongoBackend(url, 60_000))
+async function openBackend(timeoutMs = 60_000): Promise<Backend> {
+  const backend = forTest(createMongoBackend(url, timeoutMs))
   await backend.execute([{ op: 'inspect', name: 'warm-up' }])[0]
   return backend
 }

@@ -40,8 +40,8 @@ afterAll(async () => {
   await server?.end()
 })
 
-async function openBackend(address = url): Promise<Backend> {
-  const backend = forTest(createMysqlBackend(parseMysqlUrl(address), 60_000))
+async function openBackend(address = url, timeoutMs = 60_000): Promise<Backend> {
+  const backend = forTest(createMysqlBackend(parseMysqlUrl(address), timeoutMs))
   await backend.execute([{ op: 'inspect', name: 'warm-up' }])[0]
   return backend
 }
@@ -111,7 +111,7 @@ test.each([
 
 describe.skipIf(isMissing)('mysql', () => {
   testBatching({
-    openBackend,
+    openBackend: (timeoutMs) => openBackend(url, timeoutMs),
     lockDocument,
     countRequests: () => sumStatus('Com_select', 'Com_insert', 'Com_update', 'Com_update_multi'),
     async writeBatch(requests) {
