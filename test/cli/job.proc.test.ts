@@ -21,11 +21,13 @@ const holdfast = (place: CliSandbox, command: string, ...args: string[]): Promis
 const callJob = (place: CliSandbox, ...options: string[]): Promise<Ended> =>
   place.sh('x', 'echo ran', ...DAILY, ...options).ended
 
+/** Omits diagnostic notes, of which a busy machine produces more. */
 const parseEvents = (stderr: string): { readonly type: string }[] =>
   stderr
     .trimEnd()
     .split('\n')
     .map((line) => JSON.parse(line) as { readonly type: string })
+    .filter(({ type }) => type !== 'note')
 
 describe('--every', () => {
   test('a job runs once per period, and again after the reset that show prints', async () => {
