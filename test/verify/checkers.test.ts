@@ -316,6 +316,20 @@ test('a deadline from a clock that is too slow does not extend the hold of a det
   expect(found(nextGrantAt(50, 't'))).toHaveLength(1)
 })
 
+test('a detached lease that was acquired with a slow clock is checked from its first trusted renewal', () => {
+  const withSlowAcquirer = (told: Story): Story =>
+    told.at(0, 'fault', { kind: 'fault', what: 'a slow clock', tooSlowProcess: 'a' })
+  const nextGrantAt50 = (): Story => withSlowAcquirer(detachedLease()).hold('b', 2, [49, 50, 51])
+  expect(found(nextGrantAt50())).toEqual([])
+  expect(found(nextGrantAt50().at(3, 't', renewed(150)))).toEqual([
+    'exclusion: "n": a and b held the lock concurrently for 1.0 ms',
+  ])
+
+  const missingAt50 = (): Story => withSlowAcquirer(withTokenCalls([50, 'release', 'not-found']))
+  expect(found(missingAt50())).toEqual([])
+  expect(found(missingAt50().at(3, 't', renewed(150)))).toHaveLength(1)
+})
+
 test('after a loss of data, a waiter that holds beside the former holder is no newcomer', () => {
   const lost = (s: Story): Story =>
     s.at(5, 'c', { kind: 'forgotten', name: 'n', until: 6, closesConnections: true })
