@@ -347,7 +347,10 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
       const waiting = locks.acquire('logged')
       await locks.renew('logged-detached', token, '10m').catch(() => {})
       await lease.release()
-      await expect.poll(() => output, { timeout: 30_000 }).toContain('retrying the acquisition')
+      // The outage must last until the client has noticed it. MongoDB's driver replaces pooled
+      // connections itself, and may report a failed server only at its next heartbeat.
+      for (const message of ['disconnected', 'retrying the acquisition', 'retrying the release'])
+        await expect.poll(() => output, { timeout: 30_000 }).toContain(`holdfast: ${message}`)
       proxy.leadTo(serverPort)
       await waiting
       url.password = 'wrong-secret'
@@ -356,7 +359,6 @@ for (const [kind, { isMissing, start }] of Object.entries(KINDS))
         error: { code: 'PERMISSION_DENIED' },
       })
 
-      expect(output).toContain('retrying the release')
       expect(output).toContain('reconnected')
       const ownerTokens = createToken.mock.results.map(({ value }) => String(value))
       expect(ownerTokens).not.toEqual([])
