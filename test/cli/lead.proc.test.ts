@@ -88,7 +88,7 @@ test('a loss ends the term and not the campaign', async () => {
   await locks.close()
   // The lease is gone, so the command gets no time to end by itself.
   await until(() => log(place) === 'it leads\nit leads\n', 'the next term')
-  expect(leader.stderr).toContain('the lease on "job" was force-released by an operator')
+  await leader.waitForStderr(/the lease on "job" was force-released by an operator/)
 })
 
 test('a candidate that an operator removes stands again', async () => {

@@ -207,7 +207,7 @@ describe('a watchdog', () => {
     const watchdog = findWatchdog(holder.pid)!
     process.kill(watchdog, 'SIGKILL')
     await until(() => ![undefined, watchdog].includes(findWatchdog(holder.pid)), 'another watchdog')
-    expect(holder.stderr).toMatch(/the watchdog exited \(SIGKILL\); restarting it/)
+    await holder.waitForStderr(/the watchdog exited \(SIGKILL\); restarting it/)
     const next = await place.startWaiter('x', LOOK)
     holder.kill('SIGKILL')
     expect(await next.ended).toMatchObject({ code: 0, stdout: '' })
