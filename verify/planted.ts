@@ -1,6 +1,6 @@
 /** Plants violations in a correct history, to test that the checkers detect them. */
 import type { Event, History, Hold } from './history.ts'
-import { byName, historyOf } from './history.ts'
+import { byName, historyOf, requestKey } from './history.ts'
 
 /** Alters an event of one of two consecutive exclusive holders. */
 type Plant = (event: Event, first: Hold, next: Hold) => Event
@@ -27,10 +27,11 @@ const PLANTS: readonly Plant[] = [
 ]
 
 /** Returns the altered history, and the names that contain a planted violation. */
-export function withPlanted({ events, holds }: History): {
+export function withPlanted(history: History): {
   readonly names: string[]
   readonly history: History
 } {
+  const { events, holds } = history
   const grants = byName(
     [...holds.values()]
       .filter(({ granted }) => granted)
@@ -39,7 +40,7 @@ export function withPlanted({ events, holds }: History): {
   )
   const pairs = [...grants].flatMap(([name, all]) => {
     const at = all.findIndex(
-      (hold, index) => isPlain(hold) && index + 1 < all.length && isPlain(all[index + 1]!),
+      (hold, index) => index + 1 < all.length && isPlainHandover(history, hold, all[index + 1]!),
     )
     return at === -1 ? [] : [[name, all[at]!, all[at + 1]!] as const]
   })
@@ -55,12 +56,34 @@ export function withPlanted({ events, holds }: History): {
   }
 }
 
+/**
+ * Whether two consecutive holds are plain, and unaffected by faults. A fault can excuse a planted
+ * violation: for example, a process that has crashed no longer overlaps with the next holder.
+ */
+function isPlainHandover(history: History, first: Hold, next: Hold): boolean {
+  const { crashes, forceReleases, forgettings, tooSlowProcesses } = history
+  if (!isPlain(first) || !isPlain(next)) return false
+  const endedAt = next.released!.at
+  return [first, next].every(({ process, ask, granted }) => {
+    const { name, at: startedAt } = ask ?? granted!
+    return (
+      (crashes.get(process)?.at ?? Infinity) > endedAt &&
+      !tooSlowProcesses.has(process) &&
+      !forceReleases.has(requestKey(granted!)) &&
+      !forgettings.some(
+        (loss) => loss.name === name && loss.until >= startedAt && loss.at <= endedAt,
+      )
+    )
+  })
+}
+
 /** Whether the hold is exclusive, and was released in time without a renewal. */
 function isPlain({ granted, answered, released, lost, deadlines }: Hold): boolean {
   return (
     granted!.mode === 'exclusive' &&
     answered?.outcome === 'released' &&
     released!.at > granted!.at &&
+    released!.at < granted!.until &&
     !lost &&
     deadlines.length === 0
   )

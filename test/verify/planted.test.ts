@@ -1,0 +1,52 @@
+/** A planted violation must be a real one, or a correct checker is blamed for missing it. */
+import { expect, test } from 'vitest'
+import { exclusion } from '../../verify/checkers/exclusion.ts'
+import type { Event } from '../../verify/history.ts'
+import { historyOf } from '../../verify/history.ts'
+import { withPlanted } from '../../verify/planted.ts'
+import type { Story } from './story.ts'
+import { story } from './story.ts'
+
+/** Holders `a` to `d` are granted the lock at 10, 20, 30 and 40, and hold it for 4 ms each. */
+function createHandovers(): Story {
+  const handovers = story()
+  for (const [index, hold] of ['a', 'b', 'c', 'd'].entries()) {
+    const grantedAt = 10 * (index + 1)
+    handovers
+      .hold(hold, index + 1, [grantedAt - 1, grantedAt, grantedAt + 4])
+      .at(grantedAt + 5, hold, { kind: 'answered', hold, outcome: 'released' })
+  }
+  return handovers
+}
+
+function alterGrant(handovers: Story, hold: string, fields: object): Event[] {
+  return handovers.events.map((event) =>
+    event.kind === 'granted' && event.hold === hold ? { ...event, ...fields } : event,
+  )
+}
+
+const SCENARIOS: Record<string, (handovers: Story) => readonly Event[]> = {
+  'no fault occurs': ({ events }) => events,
+  'the first holder crashes after its release': (handovers) =>
+    handovers.at(17, 'a', { kind: 'crash' }).events,
+  'the first holder is force-released': (handovers) =>
+    handovers.at(14, 'operator', { kind: 'force-released', name: 'n', fencingToken: 1 }).events,
+  'the second grant has expired on arrival': (handovers) =>
+    alterGrant(handovers, 'b', { until: 19 }),
+  'the server loses its data after a detached lease': (handovers) => {
+    handovers.at(16, 'fault', { kind: 'forgotten', name: 'n', until: 17 })
+    return alterGrant(handovers, 'a', { isDetached: true })
+  },
+  'a process with too slow clocks holds a detached lease': (handovers) => {
+    handovers.at(0, 'fault', { kind: 'fault', what: 'slow clocks', tooSlowProcess: 'a' })
+    return alterGrant(handovers, 'a', { isDetached: true })
+  },
+}
+
+test.for(Object.entries(SCENARIOS))('a planted overlap is detected if %s', ([, scenario]) => {
+  const correct = historyOf(scenario(createHandovers()).toSorted((a, b) => a.at - b.at))
+  expect(exclusion(correct)).toEqual([])
+  const { names, history } = withPlanted(correct)
+  expect(names).toEqual(['n'])
+  expect(exclusion(history)).toHaveLength(1)
+})
