@@ -146,7 +146,8 @@ export class Host {
         HOME: this.home,
         TMPDIR: join(this.home, 'tmp'),
         HOSTNAME: this.name,
-        NODE_OPTIONS: `--require=${preload}`,
+        // Tests expect an empty stderr, but this warning depends only on how long a wait takes.
+        NODE_OPTIONS: `--require=${preload} --disable-warning=HOLDFAST_SLOW_ACQUIRE`,
         ...env,
       },
       stdio: ['ignore', 'pipe', 'pipe'],
