@@ -12,6 +12,8 @@ const ROOT = join(import.meta.dirname, '../..')
 const repository = process.env['GITHUB_REPOSITORY']
 /** The link preview image. It needs an absolute URL, so only the GitHub Pages build has it. */
 const PICTURE = 'frozen.png'
+/** Pages whose tables need the space of the outline. */
+const WIDE_PAGES = new Set(['benchmarks.md', 'connection-urls.md', 'fault-comparison.md'])
 
 /** Where the site shows a file of the repository: `docs/cli.md` is `cli.md`. */
 function placeOf(file: string): string {
@@ -125,6 +127,9 @@ export default defineConfig({
       }
     },
   },
+  transformPageData({ relativePath, frontmatter }) {
+    if (WIDE_PAGES.has(relativePath)) frontmatter['aside'] = false
+  },
   buildEnd({ outDir }) {
     writeFileSync(
       join(outDir, 'llms.txt'),
@@ -161,13 +166,6 @@ export default defineConfig({
     sidebar: menu(),
     // The methods in the API reference are third-level headings.
     outline: [2, 3],
-    search: {
-      provider: 'local',
-      // Exclude the measurements at the end of one page, which would dominate a search for
-      // "frozen".
-      options: {
-        _render: (text, env, md) => md.render(text, env).split('<h2 id="what-happened"')[0]!,
-      },
-    },
+    search: { provider: 'local' },
   },
 })

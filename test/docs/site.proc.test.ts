@@ -165,6 +165,29 @@ describe.skipIf(isMissing)('in a browser', () => {
     expect(bytes.reduce((sum, each) => sum + each, 0)).toBeLessThan(150_000)
   })
 
+  /** Shows a page's body in the open page. All pages have the same head, and this is much faster. */
+  async function showBody(file: string): Promise<void> {
+    const [, body] = /<body>([^]*)<\/body>/.exec(readFileSync(join(SITE, file), 'utf8'))!
+    await page.evaluate(`document.body.innerHTML = ${JSON.stringify(body)}`)
+  }
+
+  test.each([390, 1280, 1440])('no table is cut off at a width of %i pixels', async (width) => {
+    await page.setViewportSize({ width, height: 844 })
+    await page.route('**/*.js', (route) => route.abort())
+    await page.goto(`${ADDRESS}fencing-tokens.html`)
+    const cutOff: string[] = []
+    for (const each of pages) {
+      if (!readFileSync(join(SITE, each), 'utf8').includes('<table')) continue
+      await showBody(each)
+      const hiddenPixels = await page.evaluate<number>(
+        `Math.max(...[...document.querySelectorAll('table')].map((table) => table.scrollWidth - table.clientWidth))`,
+      )
+      if (hiddenPixels > 0) cutOff.push(`${each}: ${hiddenPixels} pixels`)
+    }
+    await page.unroute('**/*.js')
+    expect(cutOff).toEqual([])
+  })
+
   test('no page is wider than a phone, and an accessibility checker finds nothing', async () => {
     const found: string[] = []
     await page.setViewportSize({ width: 390, height: 844 })
@@ -173,9 +196,7 @@ describe.skipIf(isMissing)('in a browser', () => {
     await page.goto(`${ADDRESS}fencing-tokens.html`)
     found.push(...(await objections(page)))
     for (const each of pages) {
-      // All pages have the same head, so the open one can show the body of each. That takes a fraction of the time.
-      const [, body] = /<body>([^]*)<\/body>/.exec(readFileSync(join(SITE, each), 'utf8'))!
-      await page.evaluate(`document.body.innerHTML = ${JSON.stringify(body)}`)
+      await showBody(each)
       if (await page.evaluate('document.documentElement.scrollWidth > innerWidth'))
         found.push(`${each} is too wide`)
       // All pages have the same menu and the same colours, and a page of source code has nothing else.
