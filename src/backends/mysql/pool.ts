@@ -242,9 +242,12 @@ function openSocket(
 ): Partial<Socket> {
   const { host = 'localhost', port = 3306, socketPath, stream } = options
   if (stream) return typeof stream === 'function' ? stream(driverOptions) : stream
-  return connect(
+  const socket = connect(
     socketPath === undefined
       ? { ...SERVER_SOCKET_OPTIONS, ...address, host, port }
       : { path: socketPath },
   )
+  // mysql2 does not pass an IP address to `tls.connect`. Node.js then verifies the certificate
+  // against the socket's `_host`, which it sets only for host names, or else against "localhost".
+  return Object.assign(socket, { _host: host })
 }

@@ -1,6 +1,5 @@
 /** Parses MySQL and MariaDB URLs, and declares the pool type without importing mysql2. */
 import { readFileSync } from 'node:fs'
-import { isIP } from 'node:net'
 import {
   parseHostList,
   decodeUrlPart,
@@ -26,7 +25,11 @@ export interface MysqlLocation {
 /** The spellings of TLS modes in MySQL, Prisma, mysql2 and the drivers of other languages. */
 const PLAINTEXT_MODES = /^(?:false|0|disabled?|preferred|prefer)$/i
 const UNVERIFIED_MODES = /^(?:required?|accept_invalid_certs|skip-verify)$/i
-const VERIFIED_MODES = /^(?:true|1|strict|verify[-_](?:ca|identity|full))$/i
+const VERIFY_CA_MODES = /^verify[-_]ca$/i
+const VERIFY_IDENTITY_MODES = /^(?:true|1|strict|verify[-_](?:identity|full))$/i
+const TLS_MODES = [PLAINTEXT_MODES, UNVERIFIED_MODES, VERIFY_CA_MODES, VERIFY_IDENTITY_MODES]
+/** The name of mysql2's built-in profile with Amazon's CA certificates. */
+const AMAZON_PROFILE = 'Amazon RDS'
 
 /**
  * Parses a `mysql:` URL. Unknown parameters are ignored, because an ORM may share the URL.
@@ -47,11 +50,11 @@ export function parseMysqlUrl(url: string): MysqlLocation {
   if (secondAddress) throw invalid('there is more than one host; use the URL of the primary')
   if (path.length < 2)
     throw invalid('the database name is missing; write mysql://user:password@host/database')
-  const getParameter = (names: string, fallback = ''): string =>
-    decodeUrlPart(
-      new RegExp(`(?:^|&)(?:${names})=([^&]*)`, 'i').exec(query)?.[1] ?? fallback,
-      invalid,
+  const getParameters = (names: string): string[] =>
+    [...query.matchAll(new RegExp(`(?:^|&)(?:${names})=([^&]*)`, 'gi'))].map(([, value = '']) =>
+      decodeUrlPart(value, invalid),
     )
+  const getParameter = (names: string): string => getParameters(names)[0] ?? ''
   // Prisma, mysql2 and other drivers use different parameter names for the Unix socket path.
   const socketPath = getParameter('(?:unix_?)?socket(?:Path)?')
   // Prisma's `sslcert` is the CA certificate, whereas MySQL's `ssl-cert` is the client's.
@@ -61,15 +64,9 @@ export function parseMysqlUrl(url: string): MysqlLocation {
     key: getParameter('ssl[-_]?key'),
   }
   const files = Object.entries(paths).filter(([, path]) => path !== '')
-  const mode = getParameter(
-    'ssl|tls|useSSL|ssl[-_]?mode|sslaccept',
-    files.length === 0 ? 'false' : 'true',
-  )
-  const ssl = parseTlsMode(mode, address!.host)
-  if (ssl === null)
-    throw invalid(
-      'ssl must be true, required (the certificate is not checked), false, or options in JSON',
-    )
+  const modes = getParameters('ssl|tls|useSSL|ssl[-_]?mode|sslaccept')
+  if (modes.length === 0 && files.length > 0) modes.push('true')
+  const ssl = parseTlsOptions(modes, invalid)
   if (typeof ssl === 'object')
     for (const [option, path] of files)
       Object.defineProperty(ssl, option, createFileContentProperty(path))
@@ -83,24 +80,53 @@ export function parseMysqlUrl(url: string): MysqlLocation {
   }
 }
 
-/** @returns The TLS options, `undefined` for plaintext, or `null` if the value is invalid. */
-function parseTlsMode(value: string, host: string): object | string | undefined | null {
-  if (PLAINTEXT_MODES.test(value)) return undefined
-  if (UNVERIFIED_MODES.test(value)) return { rejectUnauthorized: false }
-  if (VERIFIED_MODES.test(value)) {
-    // Without `verifyIdentity`, a valid certificate for any host would be accepted. mysql2 cannot
-    // verify a certificate against an IP address.
-    return { verifyIdentity: isIP(host) === 0 && !/ca$/i.test(value) }
+/**
+ * Combines the values of all TLS parameters. A URL that several drivers share can have one for each
+ * of them, and the strictest applies.
+ *
+ * @returns The `ssl` option of mysql2, or `undefined` for plaintext.
+ */
+function parseTlsOptions(
+  values: readonly string[],
+  invalid: (reason: string) => Error,
+): object | string | undefined {
+  const hasMode = (modes: RegExp): boolean => values.some((value) => modes.test(value))
+  // Without `verifyIdentity`, a valid certificate for any host would be accepted.
+  const verifyIdentity = hasMode(VERIFY_IDENTITY_MODES)
+  const isVerified = verifyIdentity || hasMode(VERIFY_CA_MODES)
+  const [driverOptions, duplicate] = values
+    .filter((value) => !TLS_MODES.some((modes) => modes.test(value)))
+    .map((value) => parseDriverTlsOptions(value, invalid))
+  if (duplicate) throw invalid('there are several sets of TLS options; keep one')
+
+  if (driverOptions === undefined) {
+    if (isVerified) return { verifyIdentity }
+    return hasMode(UNVERIFIED_MODES) ? { rejectUnauthorized: false } : undefined
   }
-  // The name of mysql2's built-in profile with Amazon's CA certificates.
-  if (value === 'Amazon RDS') return value
+  if (typeof driverOptions === 'string') {
+    if (verifyIdentity)
+      throw invalid(`ssl=${AMAZON_PROFILE} cannot verify the host name; use ssl-ca instead`)
+    return driverOptions
+  }
+  return {
+    ...driverOptions,
+    ...(isVerified && { rejectUnauthorized: true }),
+    ...(verifyIdentity && { verifyIdentity }),
+  }
+}
+
+/** Parses a value in mysql2's own format: the name of a profile, or TLS options as JSON. */
+function parseDriverTlsOptions(value: string, invalid: (reason: string) => Error): object | string {
+  if (value === AMAZON_PROFILE) return value
   try {
-    // mysql2's TLS options as JSON, which may include a CA certificate.
     const options: unknown = JSON.parse(value)
-    return typeof options === 'object' ? options : null
+    if (typeof options === 'object' && options !== null) return options
   } catch {
-    return null
+    // Reported below. The parser's own message could quote a private key.
   }
+  throw invalid(
+    'ssl must be true, required (the certificate is not checked), false, or options in JSON',
+  )
 }
 
 /** Returns a getter that rereads a file for each connection, because certificates are rotated. */

@@ -19,6 +19,34 @@ test.each([
   expect(parseMysqlUrl(`mysql://app:secret@host/shop?${query}`).ssl).toEqual(ssl)
 })
 
+test.each([
+  ['sslmode=require', 'sslaccept=strict', { verifyIdentity: true }],
+  ['sslmode=prefer', 'sslaccept=strict', { verifyIdentity: true }],
+  ['ssl-mode=verify_ca', 'ssl=true', { verifyIdentity: true }],
+  ['useSSL=false', 'ssl-mode=required', UNCHECKED],
+  ['ssl-mode=required', 'ssl={"ca":"x"}', { ca: 'x' }],
+  ['ssl-mode=required', 'ssl=Amazon%20RDS', 'Amazon RDS'],
+  [
+    'ssl={"ca":"x","rejectUnauthorized":false}',
+    'sslaccept=strict',
+    { ca: 'x', rejectUnauthorized: true, verifyIdentity: true },
+  ],
+])('the stricter of %s and %s applies, in either order', (one, other, ssl) => {
+  expect(parseMysqlUrl(`mysql://host/shop?${one}&${other}`).ssl).toEqual(ssl)
+  expect(parseMysqlUrl(`mysql://host/shop?${other}&${one}`).ssl).toEqual(ssl)
+})
+
+test.each([
+  'ssl=required&ssl-mode=verify',
+  'ssl=Amazon%20RDS&sslaccept=strict',
+  'ssl={}&tls={}',
+  'ssl=null',
+])('a TLS parameter that cannot be applied is rejected: %s', (query) => {
+  expect(() => parseMysqlUrl(`mysql://host/shop?${query}`)).toThrow(
+    expect.objectContaining({ code: 'INVALID_CONFIG' }),
+  )
+})
+
 test('a certificate that is not there is an error at once', () => {
   expect(() => parseMysqlUrl('mysql://app:secret@host/shop?ssl-ca=/nowhere.pem')).toThrow(
     '/nowhere.pem',

@@ -1,6 +1,9 @@
 /** A MariaDB server that somebody else has set up: with few rights, with encryption, or read-only. */
+import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
+import { connect as connectSocket, createServer } from 'node:net'
 import { dirname, join } from 'node:path'
+import { pipeline } from 'node:stream'
 import type { Connection, PoolOptions, RowDataPacket } from 'mysql2/promise'
 import { createConnection, createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
@@ -102,6 +105,26 @@ describe.skipIf(isMissing)('mysql', () => {
     const named = `${url.replace('127.0.0.1', 'localhost')}?ssl-ca=${join(dirname(String(row!['path'])), 'ca.crt')}`
     await expect(open(named).tryAcquire('b')).rejects.toMatchObject({ code: 'INVALID_CONFIG' })
     expect(await open(`${named}&ssl-mode=VERIFY_CA`).run('b', () => 'ran')).toBe('ran')
+  })
+
+  test('an IP address is verified against the certificate, like a host name', async () => {
+    const [[row]] = await admin.query<RowDataPacket[]>('SELECT @@ssl_cert AS path')
+    const listed = `${url}?ssl-ca=${join(dirname(String(row!['path'])), 'ca.crt')}`
+    expect(await open(listed).run('b', () => 'ran')).toBe('ran')
+
+    // The same server, under an address that its certificate does not list.
+    const proxy = createServer((client) =>
+      // The client resets the connection when it rejects the certificate.
+      pipeline(client, connectSocket(server.port, '127.0.0.1'), client, () => {}),
+    )
+    await once(proxy.listen(server.port, '127.0.0.2'), 'listening')
+    onTestFinished(() => void proxy.close())
+    const unlisted = listed.replace('127.0.0.1', '127.0.0.2')
+    await expect(open(unlisted).run('b', () => {})).rejects.toMatchObject({
+      code: 'INVALID_CONFIG',
+      message: expect.stringContaining("127.0.0.2 is not in the cert's list") as string,
+    })
+    expect(await open(`${unlisted}&ssl-mode=VERIFY_CA`).run('b', () => 'ran')).toBe('ran')
   })
 
   test('a user who needs a certificate: the address has it, and its key', async () => {
