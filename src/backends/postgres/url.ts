@@ -44,8 +44,8 @@ const SSL_MODES = new Map<unknown, PostgresLocation['tlsAttempts']>([
   ['verify-full', [{}]],
 ])
 /**
- * URL parameters that holdfast does not implement, and rejects. Ignoring them could select another
- * server, or be less secure than `psql`.
+ * Parameters that holdfast does not implement, and rejects in the URL and in the environment.
+ * Ignoring them could select another server, or be less secure than `psql`.
  */
 const UNSUPPORTED_PARAMETERS = [
   'hostaddr',
@@ -94,10 +94,13 @@ export function parsePostgresUrl(url: string): PostgresLocation {
     throw invalid('there is an @ after the question mark; write @ and ? as %40 and %3F')
   const pairs = query.split('&').map((pair) => /^([^=]*)=?(.*)$/s.exec(pair)!)
   const parameters = new Map(pairs.map(([, key, value]) => [key!, decodeUrlPart(value!, invalid)]))
-  for (const name of UNSUPPORTED_PARAMETERS)
+  for (const name of UNSUPPORTED_PARAMETERS) {
     if (parameters.has(name)) throw invalid(`${name} is not supported; remove it from the URL`)
+    const variable = getVariableName(name)
+    if (process.env[variable]) throw invalid(`${variable} is not supported; unset this variable`)
+  }
   const getSetting = (key: string): string | undefined =>
-    parameters.get(key) || process.env[`PG${key.replace('_', '').toUpperCase()}`] || undefined
+    parameters.get(key) || process.env[getVariableName(key)] || undefined
 
   const ports = (getSetting('port') ?? '5432').split(',').map(Number)
   if (!ports.every((port) => port > 0 && port < 65_536))
@@ -118,8 +121,10 @@ export function parsePostgresUrl(url: string): PostgresLocation {
     key: getSetting('sslkey'),
   })
   const mode =
-    getSetting('sslmode') ??
-    (/^(?:1|true)$/.test(parameters.get('ssl') ?? '') ? 'require' : 'prefer')
+    parameters.get('sslmode') ||
+    toSslMode(parameters.get('ssl')) ||
+    getSetting('sslmode') ||
+    'prefer'
   const tlsAttempts = getTlsAttempts(mode, getSetting('channel_binding'), rootCert)
   if (!tlsAttempts) throw invalid(`sslmode must be one of ${[...SSL_MODES.keys()].join(', ')}`)
 
@@ -138,4 +143,18 @@ export function parsePostgresUrl(url: string): PostgresLocation {
       application_name: parameters.get('application_name'),
     },
   }
+}
+
+/** Returns the environment variable for a URL parameter, such as `PGSSLMODE` for `sslmode`. */
+function getVariableName(parameter: string): string {
+  return `PG${parameter.replace('_', '').toUpperCase()}`
+}
+
+/**
+ * Translates the parameter `ssl` of the Node.js drivers. Unlike `psql`, they verify the certificate
+ * with `ssl=true`, and holdfast must not be less secure than the application that shares its URL.
+ */
+function toSslMode(ssl: string | undefined): string | undefined {
+  if (ssl === 'true' || ssl === '1') return 'verify-full'
+  return SSL_MODES.has(ssl) ? ssl : undefined
 }

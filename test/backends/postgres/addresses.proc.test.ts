@@ -215,6 +215,35 @@ describe.skipIf(isMissing)('an address', () => {
     expect(await theirs('postgres://')).toBe('app template1 "$user", public plain')
   })
 
+  test.each([
+    ['TLS/postgres?ssl=true', 'refused'],
+    ['TLS/postgres?ssl=verify-full', 'refused'],
+    ['PLAIN/postgres?ssl=require', 'refused'],
+    ['TLS/postgres?ssl=true&sslrootcert=ca.crt', 'encrypted'],
+    ['TLS/postgres?ssl=no-verify', 'encrypted'],
+  ])('%s is %s as by the Node.js drivers, regardless of PGSSLMODE', async (rest, expected) => {
+    onTestFinished(() => void vi.unstubAllEnvs())
+    const url = addressOf(`postgres://test@127.0.0.1:${rest}`)
+    for (const mode of [undefined, 'disable']) {
+      vi.stubEnv('PGSSLMODE', mode)
+      expect(await ours(at(url))).toContain(expected)
+      expect(await ours(throughPostgresJs(url))).toContain(expected)
+    }
+  })
+
+  test.each([
+    'PGHOSTADDR',
+    'PGSERVICE',
+    'PGREQUIREAUTH',
+    'PGREQUIREPEER',
+    'PGSSLCRL',
+    'PGSSLCRLDIR',
+  ])('is rejected if the unsupported variable %s is set', (variable) => {
+    vi.stubEnv(variable, 'value')
+    onTestFinished(() => void vi.unstubAllEnvs())
+    expect(() => parsePostgresUrl('postgres://host/shop')).toThrow(`${variable} is not supported`)
+  })
+
   test('with several servers leads to the one that can write', async () => {
     const locks = forTest(
       connect(addressOf('postgres://test@127.0.0.1:STANDBY,127.0.0.1:PLAIN/postgres')),
