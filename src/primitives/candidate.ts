@@ -5,14 +5,15 @@ import type { Lease, LeaseHandle } from '../core/lease.ts'
 import type { LeaseOptions } from '../core/options.ts'
 import type { ClosedError, LeaseLostError, TermEndedError } from '../errors.ts'
 import { onAbort } from '../util/abort.ts'
-import { getErrorMessage } from '../util/error-info.ts'
+import { getErrorCode, getErrorMessage } from '../util/error-info.ts'
 import type { Leader } from './leader.ts'
 import { runInLockContext } from './lock-context.ts'
 import { isCausedByAbort } from './lockable.ts'
 
 /**
  * Options for `election.campaign()`. A callback may be async. If it throws, the campaign stops, and
- * {@link Candidate.done} rejects. An error that the abort of `term.signal` caused is ignored.
+ * {@link Candidate.done} rejects. An error that the abort of `term.signal` caused is ignored, and
+ * so is a `StaleFencingTokenError` of a term that has ended.
  */
 export interface CampaignOptions extends LeaseOptions {
   /** Stops the campaign when it aborts, like {@link Candidate.stop}. */
@@ -99,7 +100,13 @@ export function startCampaign(
     try {
       await currentCall.run(runningCall, () => runInLockContext(client, term, callback))
     } catch (error) {
-      if (!isCausedByAbort(error, term.signal)) fail(error)
+      if (isStaleTokenError(error)) {
+        // A resource can see the next leader before this process has detected its loss, so ask the
+        // server. A renewal that finds the lease lost also aborts the signal.
+        if (!term.signal.aborted) await term.renew().catch(() => {})
+        // A resource that rejects the current leader, as after a restore, needs an operator.
+        if (!term.signal.aborted) fail(error)
+      } else if (!isCausedByAbort(error, term.signal)) fail(error)
     } finally {
       runningCall = undefined
     }
@@ -149,4 +156,10 @@ export function startCampaign(
       if (!isInCallback) await ended
     },
   }
+}
+
+/** Whether a fencing check threw this error, or its direct cause. */
+function isStaleTokenError(thrown: unknown): boolean {
+  const { cause } = Object(thrown) as Partial<Error>
+  return [thrown, cause].some((error) => getErrorCode(error) === 'STALE_FENCING_TOKEN')
 }

@@ -1,7 +1,7 @@
 /** `election.campaign()`: callbacks, `isLeader`, and how a campaign ends. */
 import { expect, test } from 'vitest'
 import type { CampaignOptions, Lease } from '../../src/index.ts'
-import { BackendError } from '../../src/index.ts'
+import { BackendError, StaleFencingTokenError } from '../../src/index.ts'
 import type { Process } from '../core/helpers.ts'
 import { outcomeOf, warnings, world } from '../core/helpers.ts'
 
@@ -129,6 +129,48 @@ test.for(['onStartedLeading', 'onStoppedLeading', 'onNewLeader'] as const)(
     await candidate.stop()
   },
 )
+
+const staleTokenError = ({ name, fencingToken }: Lease): Error =>
+  new StaleFencingTokenError(name, fencingToken, fencingToken + 1n)
+
+test.for(['a pause', 'a force release', 'a pause, in a wrapped error'])(
+  'a leader whose token is rejected after %s campaigns again',
+  async (fault) => {
+    const here = world()
+    const log: string[] = []
+    const candidate = campaign(here, 'one', log, {
+      async onStartedLeading(term) {
+        if (log.length > 0) return
+        if (fault === 'a force release')
+          await here.other.locks.forceRelease('a', term.fencingToken, { kind: 'election' })
+        else await pause(here, 1000)
+        const cause = staleTokenError(term)
+        throw fault.includes('wrapped') ? new Error('the transaction failed', { cause }) : cause
+      },
+    })
+    const done = outcomeOf(candidate.done)
+    await here.time.advance(1)
+    if (fault !== 'a force release') {
+      here.runtime.pause()
+      await here.time.advance(31_000)
+      here.runtime.resume()
+    }
+    await here.time.advance(60_000)
+    expect(log).toEqual(['one stopped: LEASE_LOST'])
+    expect([done.settled, candidate.isLeader]).toEqual([false, true])
+  },
+)
+
+test('a rejected token fails the campaign if the server still confirms the term', async () => {
+  warnings()
+  const here = world()
+  const { done } = campaign(here, 'one', [], {
+    onStartedLeading: (term) => Promise.reject(staleTokenError(term)),
+  })
+  await expect(here.time.runUntilSettled(done)).rejects.toMatchObject({
+    code: 'STALE_FENCING_TOKEN',
+  })
+})
 
 test('a permanent error of the server rejects done, with one warning', async () => {
   const warned = warnings()
