@@ -27,6 +27,9 @@ const MAX_REVISIONS_WITHOUT_COMPACTION = 10_000
 /** A cluster that is compacted gets a warning if it still keeps this many revisions. */
 const MAX_KEPT_REVISIONS = 1_000_000
 
+const NO_LEADER_MESSAGE =
+  'this member has no Raft leader, so it cannot grant or renew locks; find the failed members with `etcdctl endpoint health`, and restore a quorum'
+
 export async function diagnose(
   client: EtcdClient,
   layout: KeyLayout,
@@ -42,24 +45,21 @@ export async function diagnose(
   const sentAt = realRuntime.monotonicMs()
   const { header, version, leader, errors } = await client.call('Status', {})
   const roundTripMs = realRuntime.monotonicMs() - sentAt
-  const missingPermissions =
-    leader === 0n ? [] : await checkPrefixPermissions(client, layout.customPrefixes)
+  const memberDiagnostics = [diagnoseLatency(roundTripMs), checkVersion(version)]
+  // The other checks would wait for a leader, and time out.
+  if (leader === 0n)
+    return [...memberDiagnostics, errorDiagnostic('leader reachability', NO_LEADER_MESSAGE)]
+  const missingPermissions = await checkPrefixPermissions(client, layout.customPrefixes)
   const trial = await diagnoseWithTrialLock(backend)
   return [
-    diagnoseLatency(roundTripMs),
-    checkVersion(version),
+    ...memberDiagnostics,
     okDiagnostic(
       'keys',
       `${layout.describePrefixes()}; other etcd clients are excluded only if they use the same prefixes`,
     ),
-    leader === 0n
-      ? errorDiagnostic(
-          'leader',
-          'this member has no leader, so no lock can be granted or renewed through it',
-        )
-      : okDiagnostic('leader', 'this member has a leader'),
+    okDiagnostic('leader', 'this member has a leader'),
     ...errors.map((alarm) => errorDiagnostic('alarm', `${alarm}${formatAlarmAdvice(alarm)}`)),
-    ...(leader === 0n ? [] : await checkCompaction(client, header?.revision ?? 0)),
+    ...(await checkCompaction(client, header?.revision ?? 0)),
     ...missingPermissions,
     ...(missingPermissions.length > 0 && trial.severity === 'ok' ? [] : [trial]),
   ]

@@ -308,6 +308,6 @@ export class ConnectionManager<Connection> {
 function addProtocolMismatchAdvice(error: unknown): unknown {
   if (!PROTOCOL_MISMATCH_PATTERN.test(getErrorMessage(error))) return error
   const advice =
-    'check the port, whether it needs TLS, and whether the server has too many connections'
+    'check the port, whether it needs TLS, and whether the server has too many connections or has lost its quorum'
   return new BackendError('UNAVAILABLE', `${getErrorMessage(error)}; ${advice}`, { cause: error })
 }

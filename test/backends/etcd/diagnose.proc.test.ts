@@ -1,6 +1,7 @@
 /** The findings of `diagnose` that depend on the state of a real server. */
 import { expect, test } from 'vitest'
 import { EtcdClient } from '../../../src/backends/etcd/index.ts'
+import { connect } from '../../../src/index.ts'
 import { Etcd, patientLocks } from '../../helpers/etcd.ts'
 import { forTest } from '../../helpers/for-test.ts'
 
@@ -22,6 +23,20 @@ test('a long history without compaction gets a warning, until it is compacted', 
   ])
   await admin.call('Compact', { revision: 5000 })
   expect(await diagnose(url, 'compaction')).toMatchObject([{ severity: 'ok' }])
+})
+
+test('a lost quorum is named by the diagnosis, and by the error of a new client', async () => {
+  const { members, endpoints } = forTest(await Etcd.start(3))
+  await Promise.all(members.slice(1).map((member) => member.kill()))
+  const survivor = forTest(new EtcdClient({ endpoints: endpoints.slice(0, 1) }))
+  await expect.poll(async () => (await survivor.call('Status', {})).leader).toBe(0n)
+  const url = `etcd://${members.map(({ port }) => `127.0.0.1:${port}`).join(',')}`
+
+  const diagnostics = await forTest(connect(url)).diagnose()
+  expect(diagnostics.filter(({ severity }) => severity === 'error')).toMatchObject([
+    { check: 'leader reachability', message: expect.stringContaining('quorum') },
+  ])
+  await expect(forTest(connect(url)).acquire('a')).rejects.toThrow(/quorum|no leader/)
 })
 
 test('a missing permission for lockPrefix is reported with the command that grants it', async () => {
