@@ -20,7 +20,10 @@ type ExitCodeRow = readonly [code: string | number, meaning: string, errorCodes?
 
 /** Every exit code, with its help text and the library error codes that map to it. */
 export const EXIT_CODE_TABLE: readonly ExitCodeRow[] = [
-  ['0', 'success; run and lead propagate the exit code or signal of the command'],
+  [
+    '0',
+    'success; run propagates the exit code or signal of the command, as does lead after TERM or INT',
+  ],
   [EXIT_CODE.usage, 'invalid arguments', 'INVALID_ARGUMENT CAPACITY_MISMATCH'],
   [
     EXIT_CODE.unavailable,

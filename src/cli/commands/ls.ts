@@ -38,7 +38,7 @@ export const ls: CliCommand = defineCommand({
   },
   examples: [
     { text: 'all deploys', line: 'holdfast ls deploy/' },
-    { text: 'in a script', line: 'if [ -z "$(holdfast ls -q migrate)" ]; then echo idle; fi' },
+    { text: 'in a script', line: 'held=$(holdfast ls -q migrate) && [ -z "$held" ] && echo idle' },
   ],
   async execute({ values: { url, quiet }, positional: prefix }) {
     const { queues, jobs, prefixHint } = await withLockClient(url, async (locks) => {
