@@ -1,7 +1,7 @@
 /**
  * Updates the docs for the first release. Some paragraphs say that holdfast is not on npm yet, and
  * each is preceded by a comment with its replacement: `<!-- on npm: … -->`. This script applies the
- * replacements. Run it once, then delete it.
+ * replacements. Run it once, then delete it and its test in test/docs/release.test.ts.
  */
 import { execFileSync } from 'node:child_process'
 import { globSync, readFileSync, writeFileSync } from 'node:fs'

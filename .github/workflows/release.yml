@@ -50,4 +50,7 @@ jobs:
         with:
           name: package
       # The npm bundled with Node may be too old for `stage`.
-      - run: npx --yes npm@11.19.1 stage publish ./holdfast-[0-9]*.tgz --provenance --access public
+      - run: npx --yes npm@11.19.1 stage publish ./holdfast-[0-9]*.tgz --provenance --access public --tag "$DIST_TAG"
+        env:
+          # npm rejects a prerelease without an explicit dist-tag.
+          DIST_TAG: ${{ contains(github.ref_name, '-') && 'next' || 'latest' }}

@@ -31,6 +31,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none
+      # The checkout belongs to the runner's user, so git would refuse to read it as root.
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
         env:
           # GitHub sets HOME to another user's directory.

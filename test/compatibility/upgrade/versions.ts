@@ -28,7 +28,9 @@ function git(...words: string[]): Buffer {
 export function before(): string {
   const chosen = process.env['HOLDFAST_BEFORE']
   try {
-    const [release] = git('tag', '--merged', 'HEAD', '--list', 'v*', '--sort=-v:refname')
+    // Skip the tag that is being released, and sort a prerelease before its final version.
+    const earlierTags = ['--merged', 'HEAD', '--no-contains', 'HEAD', '--list', 'v*']
+    const [release] = git('-c', 'versionsort.suffix=-', 'tag', ...earlierTags, '--sort=-v:refname')
       .toString()
       .split('\n')
     const source = git('archive', chosen || release || FIRST, 'src')
@@ -36,7 +38,7 @@ export function before(): string {
     execFileSync('tar', ['-x', '-C', folder], { input: source })
     return folder
   } catch (error) {
-    if (chosen) throw error
+    if (chosen || process.env['HOLDFAST_REQUIRE_ALL'] === '1') throw error
     console.warn('this copy has no history of git, so the last release is not tested')
     return planted('the same', [])
   }
