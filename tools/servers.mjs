@@ -1,10 +1,10 @@
 /**
  * Installs the servers that the tests run on.
  *
- *   node tools/servers.mjs                installs the current servers, the default for tests
- *   node tools/servers.mjs postgres-12    installs one server of `SERVERS`, and prints its path
+ *   npm run servers                installs the current servers, the default for tests
+ *   npm run servers postgres-12    installs one server of `SERVERS`, and prints its path
  *
- *   POSTGRES=$(node tools/servers.mjs postgres-12) npx vitest run test/backends/postgres
+ *   POSTGRES=$(npm run -s servers postgres-12) npx vitest run test/backends/postgres
  *
  * This is JavaScript because tools/test.mjs also runs on Node.js versions that cannot strip types.
  */

@@ -170,7 +170,7 @@ const NO_CERTIFICATES = '--loose-auto-generate-certs=OFF'
 
 /** MySQL. Its administrators are `root` and `test`, both without a password. */
 const MYSQL: Kind = {
-  packageName: 'MySQL (MYSQLD=$(node tools/servers.mjs mysql-9))',
+  packageName: 'MySQL (MYSQLD=$(npm run -s servers mysql-9))',
   program: mysqld,
   init: (directory) => {
     const user = 'CREATE USER IF NOT EXISTS test;\nGRANT ALL ON *.* TO test WITH GRANT OPTION;\n'
@@ -274,7 +274,7 @@ export const galera = (cluster: number): Kind => ({
 
 /** A standalone MongoDB server. */
 export const SINGLE_MONGODB: Kind = {
-  packageName: 'MongoDB (node tools/servers.mjs)',
+  packageName: 'MongoDB (npm run servers)',
   program: findServer('MONGOD'),
   args: (directory, port) => [
     ...[`--dbpath=${directory}`, '--bind_ip=127.0.0.1', `--port=${port}`, '--nounixsocket'],

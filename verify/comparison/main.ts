@@ -10,7 +10,7 @@
  *   npm run compare -- --keep                also update the docs; unmeasured cells are kept
  *
  * Starts its own servers: Redis, PostgreSQL, MariaDB, etcd and MongoDB (which
- * `node tools/servers.mjs` installs). Ctrl-C stops all of them.
+ * `npm run servers` installs). Ctrl-C stops all of them.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'

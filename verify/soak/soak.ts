@@ -54,7 +54,7 @@ export async function soak(backend: BackendName, options: SoakOptions): Promise<
     server = await startServer(backend)
   } catch (error) {
     const outcome = options.signal.aborted ? 'interrupted' : 'not started'
-    const failure = `${getErrorMessage(error)}. To install the servers, run: node tools/servers.mjs`
+    const failure = `${getErrorMessage(error)}. To install the servers, run: npm run servers`
     return { backend, outcome, failures: [failure], series: [] }
   }
   try {
