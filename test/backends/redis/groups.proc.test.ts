@@ -10,6 +10,8 @@ import { createBackendForUrl } from '../../../src/connect.ts'
 import type { Locks } from '../../../src/index.ts'
 import { connect } from '../../helpers/connect.ts'
 import { conforms, inRealTime } from '../../conformance/helpers/suite.ts'
+import { textOf } from '../../docs/pages.ts'
+import { rights } from '../../helpers/old-redis.ts'
 import { MATRIX } from '../../helpers/effort.ts'
 import { Proxy } from '../../../verify/torture/wire.ts'
 import { forFile, forTest } from '../../helpers/for-test.ts'
@@ -132,6 +134,20 @@ test.each(['ioredis', 'node-redis'])(
     await locks.run(name, () => {})
   },
 )
+
+test('the documented permissions suffice on a cluster, also during a migration', async () => {
+  const page = textOf('docs/backends/redis.md')
+  const permissions = [/^ACL SETUSER holdfast (.*)$/m, /`([^`]+)` for Redis Cluster/].flatMap(
+    (pattern) => pattern.exec(page)![1]!.split(' '),
+  )
+  for (const { port } of cluster.servers)
+    await forTest(new Redis(port)).call('ACL', 'SETUSER', 'holdfast', ...rights(permissions))
+  const locks = forTest(connect(cluster.url.replace('//', '//holdfast:secret@')))
+  expect(await locks.run('permitted before', () => 'ran')).toBe('ran')
+  await cluster.migrate('holdfast:{lock:permitted}', async () => {
+    expect(await locks.run('permitted', () => 'ran')).toBe('ran')
+  })
+})
 
 test('a command that fails while a slot is migrating leaves the queue intact', async () => {
   const [locks, other] = [forTest(connect(cluster.url)), forTest(connect(cluster.url))]
