@@ -540,8 +540,7 @@ export class Dispatcher {
 
   #hasTimeToResend(call: PendingCall): boolean {
     const withinMs = call.handler.withinMs ?? this.#getTimeoutMs(call)
-    const progressAt = Math.max(this.#liveness.getProgressAt(call, withinMs), call.transmittedAt)
-    return this.#timing.timeouts.now() - progressAt <= withinMs / 2
+    return this.#liveness.hasTimeToResend(call, withinMs, this.#timing.timeouts.now())
   }
 
   // Watchdog

@@ -152,6 +152,17 @@ export class Liveness {
     return this.#answeredUpTo - Math.max(progressAt, transmittedAt) >= limitMs / 2
   }
 
+  /** Whether to resend an interrupted command, for a caller that needs a result in `withinMs`. */
+  hasTimeToResend(transmission: Transmission, withinMs: number, now: number): boolean {
+    const { transmittedAt } = transmission
+    const silentSince = Math.max(this.getProgressAt(transmission, withinMs), transmittedAt)
+    // A slow reply can delay the client's own reset past the half, and a reset is meant to be
+    // followed by a resend. Only the latest reset leaves no time, and reports its cause instead.
+    return this.#resetAt > transmittedAt
+      ? now < silentSince + withinMs * NEW_CONNECTION_RESET_FRACTION
+      : now - silentSince <= withinMs / 2
+  }
+
   /** Returns the silence that justifies a reset, for a caller that needs a result in `withinMs`. */
   getResetDelayMs(withinMs: number, now: number): number {
     // A reset fails every command in flight, so a silence that latency explains must not cause one.

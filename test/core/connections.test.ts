@@ -153,6 +153,19 @@ test('a slow reply from long ago does not delay the replacement of an idle conne
   expect(await it.time.runUntilSettled(it.locks.acquire('a', { wait: '1s' }))).toBeTruthy()
 })
 
+test.for([1000, 1300, 2000])(
+  'a try is resent after a reset that an earlier reply of %i ms has delayed',
+  async (latencyMs) => {
+    const it = here()
+    it.answerMs = latencyMs
+    await it.time.runUntilSettled(it.locks.inspect('slow'))
+    it.answerMs = 1
+    it.forget('requests')
+    expect(await it.time.runUntilSettled(it.locks.tryAcquire('a'))).toBeDefined()
+    expect(it.connections).toBe(2)
+  },
+)
+
 test('an answer that arrived while the process stood still counts', async () => {
   const it = here()
   await it.time.runUntilSettled(it.locks.run('a', () => {}))
