@@ -3,6 +3,7 @@ import { constants } from 'node:os'
 import { inspect } from 'node:util'
 import { getErrorCode } from '../util/error-info.ts'
 import { onBeforeExit } from '../runtime/before-exit.ts'
+import { pollForSignals } from '../runtime/pending-signals.ts'
 import { sleepFor, realRuntime } from '../runtime/runtime.ts'
 import { nextTick, nextLoopIteration } from '../runtime/next-tick.ts'
 
@@ -60,9 +61,8 @@ class SignalHandler {
     this.#clients.add(client)
     if (this.#state === 'idle') this.#listen()
     return async () => {
-      // Node drops a pending signal when its listener is removed. Wait two event loop iterations
-      // before unregistering, so that the loop polls for I/O and delivers any such signal first.
-      await new Promise<void>((resolve) => nextLoopIteration(() => nextLoopIteration(resolve)))
+      // Node drops a pending signal when its listener is removed.
+      await pollForSignals()
       this.#clients.delete(client)
       if (this.#clients.size > 0 || this.#state !== 'listening') return
       this.#state = 'idle'

@@ -33,7 +33,7 @@ import {
   UnavailableError,
 } from '../errors.ts'
 import { isHeldByEnclosingCode } from '../observability/deadlock-detector.ts'
-import { nextLoopIteration } from '../runtime/next-tick.ts'
+import { waitForPendingSignals } from '../runtime/pending-signals.ts'
 import { realRuntime } from '../runtime/runtime.ts'
 import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
 import type { Calendar, Period, PeriodLength } from '../util/calendar.ts'
@@ -305,7 +305,8 @@ async function runClaimed<T>(
     const value = await fn({ period, signal: lease.signal, lease })
     returned = { result: value }
     stopWatchingExit()
-    await waitForPendingSignals(client)
+    // A signal may have ended the function's subprocess. Simulated processes receive no signals.
+    if (client.timing.runtime === realRuntime) await waitForPendingSignals()
     if (client.shutdown.isTerminating) lease.interrupt(new ClosedError())
     // A function that was told to stop may have returned without finishing its work.
     lease.signal.throwIfAborted()
@@ -325,15 +326,6 @@ async function runClaimed<T>(
     if (result && !wasRemovedEarly(lease)) return result
     throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
   }
-}
-
-/**
- * A signal to the process group can end a job's subprocess, and with it the function, before this
- * process has handled that signal. Simulated processes receive no signals.
- */
-async function waitForPendingSignals({ timing }: Client): Promise<void> {
-  if (timing.runtime !== realRuntime) return
-  await new Promise<void>((resolve) => nextLoopIteration(() => nextLoopIteration(resolve)))
 }
 
 /** Whether the server has removed a lease before its deadline, at an unknown time. */

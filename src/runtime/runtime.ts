@@ -107,6 +107,14 @@ export function sleepFor(runtime: Runtime, ms: number): Promise<void> {
   return new Promise((resolve) => runtime.after(ms, resolve, true))
 }
 
+/**
+ * Whether the global `setTimeout` is the built-in one. The fakes of Jest, Vitest and Sinon have a
+ * `clock` property, and those of `node:test` and Jest's legacy timers have another name.
+ */
+export function hasRealTimers(): boolean {
+  return setTimeout.name === 'setTimeout' && !('clock' in setTimeout)
+}
+
 /** The maximum delay of `setTimeout`. A larger one overflows an int32 and fires immediately. */
 const MAX_TIMER_MS: number = 2 ** 31 - 1
 

@@ -1,8 +1,9 @@
 /** A signal to the whole process group reaches a job's subprocess at the same time as holdfast. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
+import { mock } from 'node:test'
 import { pathToFileURL } from 'node:url'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
 import { connect } from '../../src/index.ts'
 import { BIN } from '../cli/helpers/holdfast.ts'
 import { forTest } from '../helpers/for-test.ts'
@@ -32,4 +33,33 @@ test.for([
     await once(child, 'exit')
     expect((await locks.inspectJob('export'))?.lastSuccess).toBeUndefined()
   }
+})
+
+test.for([
+  ['an idle', 0],
+  ['a blocked', 200],
+] as const)('a signal that reaches %s event loop late interrupts the run', async ([, blockMs]) => {
+  const url = `file:${temporaryDirectory()}`
+  const program = `
+    import { connect } from '${pathToFileURL('dist/index.js').href}'
+    await connect('${url}', { handleSignals: true }).job('export', { every: '1mo' }, () => {
+      setTimeout(() => {
+        process.kill(process.pid, 'SIGTERM')
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ${blockMs})
+      }, 30)
+    }).tick()`
+  const child = spawn(process.execPath, ['--input-type=module', '-e', program])
+  onTestFinished(() => void child.kill('SIGKILL'))
+  expect(await once(child, 'exit')).toEqual([null, 'SIGTERM'])
+  expect((await forTest(connect(url)).inspectJob('export'))?.lastSuccess).toBeUndefined()
+})
+
+test.for([
+  ['Vitest', () => vi.useFakeTimers(), () => vi.useRealTimers()],
+  ['node:test', () => mock.timers.enable({ apis: ['setTimeout'] }), () => mock.timers.reset()],
+] as const)('a run does not wait for the fake timers of %s', async ([, install, restore]) => {
+  const job = forTest(connect('memory:')).job('export', { every: '1mo' }, () => 'exported')
+  onTestFinished(() => void restore())
+  install()
+  expect(await job.run()).toMatchObject({ status: 'ran', value: 'exported' })
 })

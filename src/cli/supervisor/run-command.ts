@@ -9,6 +9,7 @@ import type { JobClaim } from '../../primitives/job.ts'
 import type { LeaseHandle, Lease } from '../../core/lease.ts'
 import { stripControlChars, formatDuration, formatElapsed } from '../../util/format.ts'
 import { getErrorCode, getErrorMessage } from '../../util/error-info.ts'
+import { waitForPendingSignals } from '../../runtime/pending-signals.ts'
 import { readMachineClockMs } from '../../runtime/runtime.ts'
 import type { ExitStatus } from '../exit.ts'
 import { EXIT_CODE, ExitError } from '../exit.ts'
@@ -25,11 +26,6 @@ import type { Task } from './task.ts'
 
 /** How often to check whether the processes of a terminated command have exited. */
 const TREE_EXIT_POLL_MS = 20
-/**
- * How long the result of a job waits for a signal to the whole process group, such as Ctrl-C, which
- * this process may receive only after the exit of the command.
- */
-const SIGNAL_DELIVERY_MS = 50
 /** How long to wait for pending log messages before the command starts, or this process stops. */
 const LOG_FLUSH_MS = 100
 /** The delay before reporting processes that outlive the command. Most exit sooner. */
@@ -240,7 +236,7 @@ async function superviseCommand(
       )
     }
     stopSupervising()
-    if (claim) await sleep(SIGNAL_DELIVERY_MS)
+    if (claim) await waitForPendingSignals()
     // A signal that was sent after the command exited has interrupted its descendants.
     const finalStatus = claim ? await finishJob(task, claim, status, getSentSignal()) : status
     const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
