@@ -130,7 +130,7 @@ export interface JobSuccess {
   readonly owner: Partial<OwnerInfo>
   /** When the run started, or the start of its period if it was slightly early. */
   readonly startedAt: Date
-  /** When the function returned. */
+  /** When the run ended. */
   readonly finishedAt: Date
 }
 
@@ -157,12 +157,13 @@ export interface Job<T> {
   /**
    * Runs the function, unless the job is running or has succeeded in the current period. A run that
    * throws, crashes or is interrupted does not count, so the next call runs the function again.
+   * A run ends 50 ms after the function returns, so that a late termination signal interrupts it.
    *
    * @returns What happened. See {@link JobResult}.
    * @throws Any error thrown by the function.
-   * @throws `LeaseLostError` if the lease was lost before the function returned.
-   * @throws `ClosedError` if the client was closed before the function returned.
-   * @throws `ReleaseRequestedError` if an operator requested a release before it returned.
+   * @throws `LeaseLostError` if the lease was lost before the run ended.
+   * @throws `ClosedError` if the client was closed before the run ended.
+   * @throws `ReleaseRequestedError` if an operator requested a release before the run ended.
    * @throws `ClockSkewError` if the recorded success is from a future period.
    * @throws `LockHeldError` if the calling code or its parent process holds the job's lock.
    * @throws `UnavailableError` if the server did not respond in time.

@@ -4,15 +4,14 @@
  * scheduled until the event loop has already reported the exit of the subprocess.
  */
 import { nextLoopIteration } from './next-tick.ts'
-import { hasRealTimers, realRuntime, sleepFor } from './runtime.ts'
+import { sleepUnlessClockIsFake } from './runtime.ts'
 
 /** Several time slices of the scheduler. No API reports a signal whose handler has yet to run. */
 const SIGNAL_DELIVERY_MS = 50
 
 /** Gives a signal that has already been sent to this process time to reach its listeners. */
 export async function waitForPendingSignals(): Promise<void> {
-  // A test's fake timer might never fire, and a real one could span hours of its fake time.
-  if (hasRealTimers()) await sleepFor(realRuntime, SIGNAL_DELIVERY_MS)
+  await sleepUnlessClockIsFake(SIGNAL_DELIVERY_MS)
   await pollForSignals()
 }
 

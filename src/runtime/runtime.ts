@@ -108,11 +108,14 @@ export function sleepFor(runtime: Runtime, ms: number): Promise<void> {
 }
 
 /**
- * Whether the global `setTimeout` is the built-in one. The fakes of Jest, Vitest and Sinon have a
- * `clock` property, and those of `node:test` and Jest's legacy timers have another name.
+ * Resolves after `ms` milliseconds of real time, or immediately under a test's fake clock. A fake
+ * timer might never fire, and a real one could span hours of fake time.
  */
-export function hasRealTimers(): boolean {
-  return setTimeout.name === 'setTimeout' && !('clock' in setTimeout)
+export async function sleepUnlessClockIsFake(ms: number): Promise<void> {
+  // Spies and instrumentation replace only the global function. `node:test` also replaces this one.
+  const timers = process.getBuiltinModule('node:timers')
+  if ('clock' in setTimeout || timers.setTimeout.name !== 'setTimeout') return
+  await new Promise((resolve) => timers.setTimeout(resolve, ms))
 }
 
 /** The maximum delay of `setTimeout`. A larger one overflows an int32 and fires immediately. */

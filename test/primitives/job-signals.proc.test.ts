@@ -57,6 +57,7 @@ test.for([
 test.for([
   ['Vitest', () => vi.useFakeTimers(), () => vi.useRealTimers()],
   ['node:test', () => mock.timers.enable({ apis: ['setTimeout'] }), () => mock.timers.reset()],
+  ['a spy', () => mock.method(globalThis, 'setTimeout', () => ({})), () => mock.restoreAll()],
 ] as const)('a run does not wait for the fake timers of %s', async ([, install, restore]) => {
   const job = forTest(connect('memory:')).job('export', { every: '1mo' }, () => 'exported')
   onTestFinished(() => void restore())

@@ -16,6 +16,7 @@ import { MAX_CAPACITY } from '../../../src/contract.ts'
 import { file } from '../../../src/backends/file/index.ts'
 import { encodeLine } from '../../../src/backends/file/log-line.ts'
 import type { Lease } from '../../../src/index.ts'
+import { waitForPendingSignals } from '../../../src/runtime/pending-signals.ts'
 import { connect } from '../../helpers/connect.ts'
 import { forTest } from '../../helpers/for-test.ts'
 import { bindCommands } from '../../helpers/commands.ts'
@@ -136,8 +137,9 @@ test('close() does not wait for space on a full disk, also after a job has succe
   })
   const running = job.run()
   await finished
-  // A run succeeds two event loop iterations after its function has returned.
-  for (let tick = 0; tick < 5; tick += 1) await new Promise(setImmediate)
+  // The run succeeds after the same wait, which it has started by the next event loop iteration.
+  await new Promise(setImmediate)
+  await waitForPendingSignals()
   await locks.close()
   expect(await running).toMatchObject({ status: 'ran' })
 })
