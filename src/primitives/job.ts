@@ -25,6 +25,7 @@ import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/op
 import type { OwnerInfo, Participant } from '../core/owner-info.ts'
 import { decodeOwnerInfo } from '../core/owner-info.ts'
 import {
+  BackendError,
   ClockSkewError,
   ClosedError,
   LeaseLostError,
@@ -570,6 +571,8 @@ export class JobCoordinator {
     const options = { priority: 'urgent', lockName: name } as const
     // A full server refuses the record but renews the lease, so its end is not a sufficient limit.
     const giveUpAt = timing.clock.now() + lease.remainingMs
+    // The lease's last renewal may reset the connection, which must not hide the server's answer.
+    let refusal: string | undefined
     for (let retryCount = 0; ; retryCount += 1) {
       let reason: string
       try {
@@ -579,8 +582,10 @@ export class JobCoordinator {
       } catch (error) {
         reason = getErrorMessage(error).replace(`"${name}": `, '')
         if (isPermanentError(error, true)) return describeUnconfirmedRun(name, reason)
+        if (error instanceof BackendError && error.code !== 'UNAVAILABLE') refusal = reason
       }
-      if (lease.loss || timing.clock.now() >= giveUpAt) return describeUnconfirmedRun(name, reason)
+      if (lease.loss || timing.clock.now() >= giveUpAt)
+        return describeUnconfirmedRun(name, refusal ?? reason)
       const backoffMs = withJitter(getBackoffMs(retryCount), timing.runtime.random())
       log.retry(`the success record of job "${name}"`, backoffMs)
       await timing.sleep(backoffMs)

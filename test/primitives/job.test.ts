@@ -193,6 +193,19 @@ test('a server that renews the lease but refuses the record does not block a shu
   expect(emitted).toEqual([expect.stringMatching(/UNCONFIRMED: .*out of memory/)])
 })
 
+test('a lost connection does not hide why the server has refused the record', async () => {
+  const emitted = warnings()
+  let fail = new BackendError('NOT_REPLICATED', 'only 0 of 1 replicas')
+  const { time, locks } = world({
+    plan: (op, { name }) => (op === 'acquire' && name === 'job:report' ? { fail } : undefined),
+  })
+  const running = call(locks)
+  await time.advance(1000)
+  fail = new BackendError('UNAVAILABLE', 'the connection was lost')
+  expect(await time.runUntilSettled(running)).toMatchObject({ status: 'ran' })
+  expect(emitted).toEqual([expect.stringMatching(/UNCONFIRMED: .*only 0 of 1 replicas/)])
+})
+
 test('close() before the function has started is not reported as a lost lease', async () => {
   const { time, locks, other } = world({ plan: () => ({ replyMs: 100 }) })
   const run = outcomeOf(call(locks))
