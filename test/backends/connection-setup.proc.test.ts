@@ -254,13 +254,9 @@ const KINDS: Readonly<Record<ServerKind, Kind>> = {
       await first.close()
       await admin.query(`CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS
         $$ BEGIN IF NEW.name = 'lock:broken' THEN RAISE 'not today'; END IF; RETURN NEW; END $$`)
-      const { rows } = await admin.query(
-        "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = 'holdfast'::regnamespace",
+      await admin.query(
+        'CREATE TRIGGER refuse BEFORE INSERT ON holdfast.names FOR EACH ROW EXECUTE FUNCTION refuse()',
       )
-      for (const { relname } of rows as { relname: string }[])
-        await admin.query(
-          `CREATE TRIGGER refuse BEFORE INSERT ON holdfast.${relname} FOR EACH ROW EXECUTE FUNCTION refuse()`,
-        )
       await admin.end()
       return {
         ...{ plain, broken: plain, nobody: 'postgres://127.0.0.1:1/postgres' },
