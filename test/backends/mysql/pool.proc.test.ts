@@ -37,9 +37,13 @@ async function openBackend(): Promise<Backend> {
   return backend
 }
 
-async function countRunningStatements(): Promise<number> {
+const countRunningStatements = (): Promise<number> => countStatementsInState('%')
+
+async function countStatementsInState(statePattern: string): Promise<number> {
   const [rows] = await admin.query<RowDataPacket[]>(
-    "SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND info LIKE '%holdfast%'",
+    `SELECT id FROM information_schema.processlist
+      WHERE id <> CONNECTION_ID() AND info LIKE '%holdfast%' AND coalesce(state, '') LIKE ?`,
+    [statePattern],
   )
   return rows.length
 }
@@ -77,13 +81,15 @@ describe.skipIf(isMissing)('mysql', () => {
         const results = Promise.allSettled(
           acquireEach(backend, `stalled-${expectedCount}`, 4 * MAX_BATCH_SIZE),
         )
-        await expect.poll(countRunningStatements).toBe(expectedCount)
+        // A statement in any other state, such as a read, may still finish after the reset.
+        await expect.poll(() => countStatementsInState('%semi-sync%')).toBe(expectedCount)
         backend.resetConnections!(0)
         await results
       }
       const selectsBefore = await readStatus('Com_select')
       const refused = Promise.all(acquireEach(backend, 'refused', 4))
-      await expect.poll(() => readStatus('Com_select')).toBeGreaterThan(selectsBefore + 2)
+      // Wait for several checks, so that the client has read the result of the first.
+      await expect.poll(() => readStatus('Com_select')).toBeGreaterThan(selectsBefore + 4)
       backend.resetConnections!(0)
       await expect(refused).rejects.toThrow('still running on the server')
       await resume()
