@@ -12,6 +12,8 @@ export interface QueueVersion {
   /** The compare-and-swap version. Empty if the queue does not exist. */
   readonly version: string
   readonly value: string
+  /** The most recent versions that this one descends from, starting with its parent. */
+  readonly ancestors: readonly string[]
 }
 
 export type VersionFile = { readonly number: number } & (
@@ -25,11 +27,11 @@ export type VersionFile = { readonly number: number } & (
 
 export function encodeVersionFile(
   number: number,
-  { name, expiresAt, version, value }: QueueVersion,
+  { name, expiresAt, version, value, ancestors }: QueueVersion,
 ): Buffer {
   const lines = [
     { number, name, expiresAt },
-    { version, value },
+    { version, value, ancestors },
   ]
   return Buffer.concat(lines.map((line) => encodeChecksummed(JSON.stringify(line))))
 }
@@ -53,6 +55,7 @@ export function decodeVersionFile(number: number, bytes: Buffer): VersionFile {
   if (bodyJson === undefined) return { ...header, state: 'truncated' }
   return {
     ...header,
+    ancestors: [],
     ...(JSON.parse(bodyJson) as Pick<QueueVersion, 'version' | 'value'>),
     state: 'intact',
   }

@@ -51,6 +51,8 @@ const RESTORE_GRACE_MS = 2000
 const STALE_TEMP_FILE_AGE_MS = 600_000
 /** The number of locks whose last version is cached, so that it can be restored if damaged. */
 const MAX_CACHED_VERSIONS = 1000
+/** A writer can still learn the outcome of its write after this many writes by other clients. */
+const MAX_ANCESTORS = 32
 const MAX_READ_ATTEMPTS = 100
 /** The error codes of `link` on file systems without hard links. Windows reports EISDIR. */
 const NO_HARD_LINK_CODES = new Set([
@@ -142,7 +144,8 @@ export class NetworkFsStore implements Store {
       if (last && last.state !== 'intact') return false
       const now = realRuntime.wallMs()
       if ((last?.version ?? '') !== expectedVersion || now > deadlineAt) return false
-      const next = { name, version, value, expiresAt: now + ttlMs }
+      const ancestors = last ? [last.version, ...last.ancestors].slice(0, MAX_ANCESTORS) : []
+      const next = { name, version, value, ancestors, expiresAt: now + ttlMs }
       // A new folder's first version number is the wall-clock time, so that version numbers keep
       // increasing if the folder is removed and recreated.
       const number = last ? last.number + 1 : Math.floor(now)
@@ -188,13 +191,7 @@ export class NetworkFsStore implements Store {
     if (!(await this.#publishVersion(folder, number, next))) return false
     const entries = await listDirectory(folder)
     const numbers = parseVersionNumbers(entries)
-    // If a higher version exists, the outcome is unknown. Either this write succeeded and was
-    // quickly superseded, or this process was paused and recreated a version that others had
-    // already written and removed, which has no effect.
-    if (Math.max(...numbers) !== number)
-      throw new Error(
-        'another client wrote at the same time, so the outcome of the write is unknown',
-      )
+    if (Math.max(...numbers) !== number) return hasTakenEffect(folder, next)
     // Keep the previous version for readers that have already listed it.
     const obsolete = [
       ...numbers.filter((each) => each < number - 1).map(String),
@@ -262,7 +259,7 @@ export class NetworkFsStore implements Store {
     const folder = this.#getLockFolderPath(name)
     const { number } = damaged
     const cached = this.#newestVersionCache.get(name)
-    const empty = { name, version: '', value: '', expiresAt: realRuntime.wallMs() }
+    const empty = { name, version: '', value: '', ancestors: [], expiresAt: realRuntime.wallMs() }
     if (cached?.number === number) {
       await this.#writeNextVersion(number + 1, cached)
     } else if (
@@ -331,6 +328,23 @@ export class NetworkFsStore implements Store {
       throw toFileError(this.#directory, error)
     }
   }
+}
+
+/**
+ * Determines the outcome of a write whose file is not the newest. Either the write succeeded and
+ * has been superseded, or it recreated a file that other clients had already written and removed,
+ * which has no effect.
+ *
+ * @throws Error if the history of the newest version does not reach back far enough to tell.
+ */
+async function hasTakenEffect(folder: string, written: QueueVersion): Promise<boolean> {
+  const newest = await readNewestVersion(folder)
+  const history = newest?.state === 'intact' ? [newest.version, ...newest.ancestors] : []
+  if (history.includes(written.version)) return true
+  // An empty parent proves nothing, because every repair that resets the queue has that version.
+  const [parent] = written.ancestors
+  if (parent && history.includes(parent)) return false
+  throw new Error('another client wrote at the same time, so the outcome of the write is unknown')
 }
 
 /** Removes a lock's folder if its queue expired `RETENTION_MS` ago. Returns whether it is gone. */

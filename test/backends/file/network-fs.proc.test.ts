@@ -67,25 +67,34 @@ function plainDrive() {
   return { store, write, directory }
 }
 
-test('a process that was frozen before it writes does not count, though its number is free again', async () => {
-  const { store, write } = plainDrive()
-  await write('a', '', '1')
-  const { link } = promises
-  onTestFinished(() => {
-    promises.link = link
-    syncBuiltinESMExports()
-  })
-  promises.link = async (...paths) => {
-    promises.link = link
-    syncBuiltinESMExports()
-    for (const version of [2, 3, 4, 5])
-      expect(await write('a', String(version - 1), String(version))).toBe(true)
-    return link(...paths)
-  }
-  syncBuiltinESMExports()
-  await expect(write('a', '1', 'late')).rejects.toThrow('at the same time')
-  expect(await store.read('a')).toMatchObject({ version: '5' })
-})
+test.for([
+  ['before', 1, false],
+  ['before', 4, false],
+  ['before', 32, false],
+  ['before', 33, 'unknown'],
+  ['after', 1, true],
+  ['after', 4, true],
+  ['after', 32, true],
+  ['after', 33, 'unknown'],
+] as const)(
+  'if a writer pauses %s its link during %i other writes, the outcome is %s',
+  async ([when, count, outcome]) => {
+    const { store, write } = plainDrive()
+    await write('a', '', 'first')
+    const { link } = promises
+    vi.spyOn(promises, 'link').mockImplementationOnce(async (...paths) => {
+      if (when === 'after') await link(...paths)
+      for (let version = 1; version <= count; version += 1)
+        await write('a', (await store.read('a')).version, String(version))
+      if (when === 'before') await link(...paths)
+    })
+    applySpies()
+    const writing = write('a', 'first', 'paused')
+    if (outcome === 'unknown') await expect(writing).rejects.toThrow('outcome of the write')
+    else expect(await writing).toBe(outcome)
+    expect(await store.read('a')).toMatchObject({ version: String(count) })
+  },
+)
 
 test('a name that nobody has used for a month is forgotten', async () => {
   const { store, write } = plainDrive()
