@@ -114,8 +114,13 @@ export function sleepFor(runtime: Runtime, ms: number): Promise<void> {
 export async function sleepUnlessClockIsFake(ms: number): Promise<void> {
   // Spies and instrumentation replace only the global function. `node:test` also replaces this one.
   const timers = process.getBuiltinModule('node:timers')
-  if ('clock' in setTimeout || timers.setTimeout.name !== 'setTimeout') return
+  if (isFaked(setTimeout) || timers.setTimeout.name !== 'setTimeout') return
   await new Promise((resolve) => timers.setTimeout(resolve, ms))
+}
+
+/** Whether Jest, Vitest or Sinon has replaced a function. They attach a `clock` property to it. */
+function isFaked(timeFunction: object): boolean {
+  return 'clock' in timeFunction
 }
 
 /** The maximum delay of `setTimeout`. A larger one overflows an int32 and fires immediately. */
@@ -143,8 +148,7 @@ export const realRuntime: Runtime = {
   wallMs: () => Date.now(),
   after(ms, callback, keepsAlive = false) {
     const usedSetTimeout = setTimeout
-    // Jest, Vitest and Sinon attach a `clock` property to the functions they fake.
-    const isFake = 'clock' in usedSetTimeout
+    const isFake = isFaked(usedSetTimeout)
     // In a test environment such as jsdom, `setTimeout` returns a number, which has no `unref`.
     const timer: Partial<NodeJS.Timeout> = runInBackground(() =>
       setTimeout(callback, Math.min(Math.max(ms, 0), MAX_TIMER_MS)),
@@ -222,10 +226,9 @@ function createMachineClockReader(): () => number {
   // first, so that a pause between the two calls cannot make it look like time since boot.
   const hrtimeMs = readHrtimeMs()
   const startsWithProcess = hrtimeMs - process.uptime() * 1e3 <= MIN_MACHINE_UPTIME_MS
-  // Jest, Vitest and Sinon attach a `clock` property to the functions they fake. A fake clock that
-  // was advanced before this module loaded would make the leases of other processes look expired.
-  const isFake = 'clock' in hrtime
-  return startsWithProcess || isFake ? createLibcClockReader() : readHrtimeMs
+  // A fake clock that was advanced before this module loaded would make the leases of other
+  // processes look expired.
+  return startsWithProcess || isFaked(hrtime) ? createLibcClockReader() : readHrtimeMs
 }
 
 /**
