@@ -3,13 +3,13 @@
  * during an outage, and the error to report. All times are readings of the timeout clock.
  */
 import type { QueueSnapshot } from '../contract.ts'
-import { BackendError, ClosedError, UnavailableError, WaitTimeoutError } from '../errors.ts'
+import { ClosedError, UnavailableError, WaitTimeoutError } from '../errors.ts'
 import type { AsyncContext } from '../runtime/async-context.ts'
 import { captureContext } from '../runtime/async-context.ts'
 import type { TimerHandle } from '../runtime/timer-queue.ts'
 import type { Timing } from '../runtime/timing.ts'
 import { onAbort } from '../util/abort.ts'
-import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
+import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../util/backoff.ts'
 import { getErrorMessage } from '../util/error-info.ts'
 import { formatDuration } from '../util/format.ts'
 import type { Log } from '../util/log.ts'
@@ -163,8 +163,8 @@ export class Acquisition implements Waiter, Closable {
     const outage = isLocalWaiter ? this.#queue?.outage : this.#outage
     const isStuck = this.#call?.isQueued && !this.#deps.dispatcher.isProgressing(this.#call)
     if (!outage && !isStuck) return undefined
-    const serverError = outage && getServerError(outage)
-    return serverError?.message ?? this.#describeOutage(outage?.cause, 'is not responding')
+    const cause = outage?.cause
+    return isServerError(cause) ? cause.message : this.#describeOutage(cause, 'is not responding')
   }
 
   get isInOutage(): boolean {
@@ -321,7 +321,7 @@ export class Acquisition implements Waiter, Closable {
     this.#progressAt = Math.max(this.#progressAt, at)
     this.#hasProgress = true
     // Progress on other commands says nothing about an error such as `STORE_FULL`.
-    if (this.#outage && !getServerError(this.#outage)) this.#outage = undefined
+    if (this.#outage && !isServerError(this.#outage.cause)) this.#outage = undefined
   }
 
   /**
@@ -463,8 +463,7 @@ export class Acquisition implements Waiter, Closable {
     // The wait has ended while a command was pending, which is normal for a healthy server.
     if (this.#hasProgress && cause === undefined && outageMs < this.#deps.requestTimeoutMs)
       return new WaitTimeoutError(name, this.waitedMs, undefined)
-    const serverError = getServerError(outage)
-    if (serverError) return serverError
+    if (isServerError(cause)) return cause
     const isRefused = cause !== undefined && outageMs < 1000
     const problem = isRefused
       ? 'cannot be reached'
@@ -482,9 +481,4 @@ export class Acquisition implements Waiter, Closable {
   get #now(): number {
     return this.#deps.timing.timeouts.now()
   }
-}
-
-/** Returns the cause of an outage if the server itself reported it, such as `STORE_FULL`. */
-function getServerError({ cause }: Outage): BackendError | undefined {
-  return cause instanceof BackendError && cause.code !== 'UNAVAILABLE' ? cause : undefined
 }

@@ -31,3 +31,8 @@ export function isPermanentError(error: unknown, hasSucceededBefore = false): bo
   if (!(error instanceof BackendError) || TRANSIENT_CODES.has(error.code)) return false
   return !hasSucceededBefore || error.code !== 'UNKNOWN'
 }
+
+/** Whether the server itself reported an error, such as `STORE_FULL`, instead of not responding. */
+export function isServerError(error: unknown): error is BackendError {
+  return error instanceof BackendError && error.code !== 'UNAVAILABLE'
+}
