@@ -25,7 +25,6 @@ import { EXCLUSIVE_LOCK_TYPE, formatQueueName, resolveOptions } from '../core/op
 import type { OwnerInfo, Participant } from '../core/owner-info.ts'
 import { decodeOwnerInfo } from '../core/owner-info.ts'
 import {
-  BackendError,
   ClockSkewError,
   ClosedError,
   LeaseLostError,
@@ -36,7 +35,7 @@ import {
 import { isHeldByEnclosingCode } from '../observability/deadlock-detector.ts'
 import { waitForPendingSignals } from '../runtime/pending-signals.ts'
 import { realRuntime } from '../runtime/runtime.ts'
-import { getBackoffMs, isPermanentError, withJitter } from '../util/backoff.ts'
+import { getBackoffMs, isPermanentError, isServerError, withJitter } from '../util/backoff.ts'
 import type { Calendar, Period, PeriodLength } from '../util/calendar.ts'
 import { createCalendar } from '../util/calendar.ts'
 import type { Duration } from '../util/duration.ts'
@@ -131,7 +130,7 @@ export interface JobSuccess {
   readonly owner: Partial<OwnerInfo>
   /** When the run started, or the start of its period if it was slightly early. */
   readonly startedAt: Date
-  /** When the run ended. */
+  /** When the function returned. */
   readonly finishedAt: Date
 }
 
@@ -158,13 +157,13 @@ export interface Job<T> {
   /**
    * Runs the function, unless the job is running or has succeeded in the current period. A run that
    * throws, crashes or is interrupted does not count, so the next call runs the function again.
-   * A run ends 50 ms after the function returns, so that a late termination signal interrupts it.
    *
    * @returns What happened. See {@link JobResult}.
    * @throws Any error thrown by the function.
-   * @throws `LeaseLostError` if the lease was lost before the run ended.
-   * @throws `ClosedError` if the client was closed before the run ended.
-   * @throws `ReleaseRequestedError` if an operator requested a release before the run ended.
+   * @throws `LeaseLostError` if the lease was lost before the function returned.
+   * @throws `ClosedError` if the client was closed before the function returned, or up to 50 ms
+   *   later, because a termination signal can end a subprocess before it reaches this process.
+   * @throws `ReleaseRequestedError` if an operator requested a release before the function returned.
    * @throws `ClockSkewError` if the recorded success is from a future period.
    * @throws `LockHeldError` if the calling code or its parent process holds the job's lock.
    * @throws `UnavailableError` if the server did not respond in time.
@@ -235,18 +234,27 @@ interface JobMetadata {
   readonly jobSuccess?: Readonly<Record<'start' | 'end' | 'startedAt' | 'finishedAt', number>>
 }
 
+/** When a job's function or command ended, and whether its lease had been lost by then. */
+interface RunEnd {
+  /** Unix milliseconds. */
+  readonly finishedAt: number
+  readonly loss: LeaseLostError | undefined
+}
+
 /** The right to run a job for one period. The caller must release its lease. */
 export interface JobClaim {
   readonly status: 'claimed'
   readonly lease: LeaseHandle
   readonly period: Period
+  /** Call this as soon as the work has ended. A later expiry does not invalidate the run. */
+  captureEnd(): RunEnd
   /**
    * Records the run as a success, and retries for one TTL at most.
    *
    * @returns A message for the operator if the server has not confirmed the record.
-   * @throws `LeaseLostError` if the lease has ended before this call. Nothing is recorded then.
+   * @throws `LeaseLostError` if the lease may have ended before `end`. Nothing is recorded then.
    */
-  recordSuccess(): Promise<string | undefined>
+  recordSuccess(end: RunEnd): Promise<string | undefined>
 }
 
 const jobChannel = channel('holdfast:job')
@@ -298,7 +306,7 @@ async function runClaimed<T>(
   const stopWatchingExit = lease.addInternalListener('exiting', () =>
     client.log.warn('JOB_INTERRUPTED', describeInterruption(lease.name, 'the process is exiting')),
   )
-  lease.on('release-requested', (requester) =>
+  const stopWatchingRequests = lease.on('release-requested', (requester) =>
     lease.interrupt(new ReleaseRequestedError(lease.name, requester)),
   )
   let returned: { readonly result: T } | undefined
@@ -307,16 +315,16 @@ async function runClaimed<T>(
     const value = await fn({ period, signal: lease.signal, lease })
     returned = { result: value }
     stopWatchingExit()
-    // A signal may have ended the function's subprocess. Simulated processes receive no signals.
-    if (client.timing.runtime === realRuntime) await waitForPendingSignals()
-    if (client.shutdown.isTerminating) lease.interrupt(new ClosedError())
+    stopWatchingRequests()
     // A function that was told to stop may have returned without finishing its work.
     lease.signal.throwIfAborted()
     lease.assertHeld()
+    const end = claim.captureEnd()
+    await throwIfShuttingDown(client, lease)
     result = { status: 'ran', period, value }
     // Without this, a shutdown during a server restart would let another replica repeat the run.
     client.shutdown.extendGracePeriod(Promise.allSettled([running]))
-    const problem = await claim.recordSuccess()
+    const problem = await claim.recordSuccess(end)
     // Synchronous, because many programs call `process.exit` as soon as the job has ended.
     if (problem) client.log.warnSync('JOB_COMPLETION_UNCONFIRMED', problem)
     return result
@@ -328,6 +336,25 @@ async function runClaimed<T>(
     if (result && !wasRemovedEarly(lease)) return result
     throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
   }
+}
+
+/**
+ * Interrupts a run whose function may have returned only because a termination signal ended its
+ * subprocess. An application that handles signals itself reports them by calling `close()`.
+ */
+async function throwIfShuttingDown(
+  { shutdown, timing }: Client,
+  lease: LeaseHandle,
+): Promise<void> {
+  // Simulated processes receive no signals.
+  if (timing.runtime === realRuntime)
+    await Promise.race([
+      waitForPendingSignals(),
+      new Promise((resolve) => lease.signal.addEventListener('abort', resolve)),
+    ])
+  if (!shutdown.isTerminating && !shutdown.isClosed) return
+  lease.interrupt(new ClosedError())
+  throw lease.signal.reason
 }
 
 /** Whether the server has removed a lease before its deadline, at an unknown time. */
@@ -457,9 +484,12 @@ export class JobCoordinator {
     if (lease.loss) throw lease.loss.reason === 'closed' ? lease.loss.cause : lease.loss
     const startedAt = Math.max(this.#now, period.start.getTime())
     this.#watchForOverdue(lease, period)
-    const recordSuccess = async (): Promise<string | undefined> => {
-      const finishedAt = Math.max(this.#now, startedAt)
-      lease.assertHeld()
+    const captureEnd = (): RunEnd => ({
+      finishedAt: Math.max(this.#now, startedAt),
+      loss: lease.loss,
+    })
+    const recordSuccess = async ({ finishedAt, loss }: RunEnd): Promise<string | undefined> => {
+      if (loss) throw loss
       // Ask the server whether the lock was removed during the run. If it does not reply, the local
       // deadline has to suffice.
       await lease.renew().catch(() => {})
@@ -471,7 +501,7 @@ export class JobCoordinator {
       this.#emit('succeeded')
       return undefined
     }
-    return { status: 'claimed', lease, period: copyPeriod(period), recordSuccess }
+    return { status: 'claimed', lease, period: copyPeriod(period), captureEnd, recordSuccess }
   }
 
   #skipBehind(holder: Participant, period: Period): JobSkip {
@@ -582,7 +612,7 @@ export class JobCoordinator {
       } catch (error) {
         reason = getErrorMessage(error).replace(`"${name}": `, '')
         if (isPermanentError(error, true)) return describeUnconfirmedRun(name, reason)
-        if (error instanceof BackendError && error.code !== 'UNAVAILABLE') refusal = reason
+        if (isServerError(error)) refusal = reason
       }
       if (lease.loss || timing.clock.now() >= giveUpAt)
         return describeUnconfirmedRun(name, refusal ?? reason)

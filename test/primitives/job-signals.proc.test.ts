@@ -4,7 +4,10 @@ import { once } from 'node:events'
 import { mock } from 'node:test'
 import { pathToFileURL } from 'node:url'
 import { expect, onTestFinished, test, vi } from 'vitest'
+import type { LeaseHandle } from '../../src/core/lease.ts'
 import { connect } from '../../src/index.ts'
+import { realRuntime } from '../../src/runtime/runtime.ts'
+import { warnings } from '../core/helpers.ts'
 import { BIN } from '../cli/helpers/holdfast.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { temporaryDirectory } from '../helpers/workers.ts'
@@ -63,4 +66,39 @@ test.for([
   onTestFinished(() => void restore())
   install()
   expect(await job.run()).toMatchObject({ status: 'ran', value: 'exported' })
+})
+
+test('a release request after the function has returned does not discard the run', async () => {
+  const locks = forTest(connect('memory:'))
+  const job = locks.job('export', { every: '1mo' }, ({ lease }) => {
+    // Holders poll for requests once a second, so a real request cannot be timed this precisely.
+    setImmediate(() => (lease as LeaseHandle).dispatchEvent('release-requested', 'an operator'))
+  })
+  expect(await job.run()).toMatchObject({ status: 'ran' })
+  expect(await job.run()).toMatchObject({ status: 'done' })
+})
+
+test.for([0, 10_000])(
+  'maxHold after the function has returned does not discard the run, with a grace of %i ms',
+  async (grace) => {
+    const locks = forTest(connect('memory:', { grace }))
+    let pausedAt = 0
+    const job = locks.job('export', { every: '1mo', maxHold: 2000 }, ({ lease }) => {
+      setImmediate(() => {
+        pausedAt = realRuntime.wallMs()
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, lease.remainingMs + 10)
+      })
+    })
+    expect(await job.run()).toMatchObject({ status: 'ran' })
+    const status = await locks.inspectJob('export')
+    expect(status?.lastSuccess?.finishedAt.getTime()).toBeLessThanOrEqual(pausedAt)
+  },
+)
+
+test('close() does not report a function that has returned as still running', async () => {
+  const emitted = warnings()
+  const locks = connect('memory:', { grace: 0 })
+  await locks.job('export', { every: '1mo' }, () => setImmediate(() => void locks.close())).tick()
+  await locks.close()
+  expect(emitted).toEqual([expect.stringContaining('JOB_INTERRUPTED')])
 })

@@ -236,9 +236,7 @@ async function superviseCommand(
       )
     }
     stopSupervising()
-    if (claim) await waitForPendingSignals()
-    // A signal that was sent after the command exited has interrupted its descendants.
-    const finalStatus = claim ? await finishJob(task, claim, status, getSentSignal()) : status
+    const finalStatus = claim ? await finishJob(task, claim, status, getSentSignal) : status
     const outcome = await signalHandler.enterCleanupAndAwait(lease.release())
     // Check for a lost lease again, because the reply to the release may be the first sign of it. A
     // lease that expired while a job's record was being written has still covered the whole run.
@@ -260,16 +258,20 @@ async function superviseCommand(
 /**
  * Records a job's success, or reports why its run does not count.
  *
- * @param sentSignal - The signal by which holdfast told the command to stop, if any.
+ * @param getSentSignal - Returns the signal by which holdfast told the command to stop, if any.
  * @returns The exit status for holdfast, which is 0 only after a success.
  */
 async function finishJob(
   { lockName, signalHandler }: Task,
   claim: JobClaim,
   status: ExitStatus,
-  sentSignal: NodeJS.Signals | undefined,
+  getSentSignal: () => NodeJS.Signals | undefined,
 ): Promise<ExitStatus> {
   const hasExitedWithZero = 'code' in status && status.code === 0
+  const end = claim.captureEnd()
+  await waitForPendingSignals()
+  // A signal that was sent after the command exited has interrupted its descendants.
+  const sentSignal = getSentSignal()
   if (sentSignal) {
     // Many programs exit with 0 after a graceful shutdown, although their work is incomplete.
     logJobFailure(claim.lease, status, `it was interrupted by ${sentSignal}`)
@@ -283,7 +285,7 @@ async function finishJob(
     )
     return status
   }
-  const recording = claim.recordSuccess().then(
+  const recording = claim.recordSuccess(end).then(
     (problem) => ({ problem }),
     (error: unknown) => {
       throw getErrorCode(error) === 'LEASE_LOST' ? lostBeforeEndError(lockName) : error
