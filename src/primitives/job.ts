@@ -160,10 +160,10 @@ export interface Job<T> {
    *
    * @returns What happened. See {@link JobResult}.
    * @throws Any error thrown by the function.
-   * @throws `LeaseLostError` if the lease was lost before the function returned.
+   * @throws `LeaseLostError` if the lease may have been lost before the function returned.
    * @throws `ClosedError` if the client was closed before the function returned, or up to 50 ms
    *   later, because a termination signal can end a subprocess before it reaches this process.
-   * @throws `ReleaseRequestedError` if an operator requested a release before the function returned.
+   * @throws `ReleaseRequestedError` if a release was requested before the function returned.
    * @throws `ClockSkewError` if the recorded success is from a future period.
    * @throws `LockHeldError` if the calling code or its parent process holds the job's lock.
    * @throws `UnavailableError` if the server did not respond in time.
@@ -239,6 +239,8 @@ interface RunEnd {
   /** Unix milliseconds. */
   readonly finishedAt: number
   readonly loss: LeaseLostError | undefined
+  /** A renewal that asks the server whether the lock was removed during the run. Never rejects. */
+  readonly confirmation: Promise<void>
 }
 
 /** The right to run a job for one period. The caller must release its lease. */
@@ -311,14 +313,8 @@ async function runClaimed<T>(
   )
   let returned: { readonly result: T } | undefined
   let result: JobResult<T> | undefined
-  const running = runAndRelease(client, lease, async () => {
-    const value = await fn({ period, signal: lease.signal, lease })
-    returned = { result: value }
-    stopWatchingExit()
-    stopWatchingRequests()
-    // A function that was told to stop may have returned without finishing its work.
-    lease.signal.throwIfAborted()
-    lease.assertHeld()
+  let finishing: Promise<JobResult<T>> | undefined
+  const finish = async (value: T): Promise<JobResult<T>> => {
     const end = claim.captureEnd()
     await throwIfShuttingDown(client, lease)
     result = { status: 'ran', period, value }
@@ -328,11 +324,24 @@ async function runClaimed<T>(
     // Synchronous, because many programs call `process.exit` as soon as the job has ended.
     if (problem) client.log.warnSync('JOB_COMPLETION_UNCONFIRMED', problem)
     return result
+  }
+  const running = runAndRelease(client, lease, async () => {
+    const value = await fn({ period, signal: lease.signal, lease })
+    returned = { result: value }
+    stopWatchingExit()
+    stopWatchingRequests()
+    // A function that was told to stop may have returned without finishing its work.
+    lease.signal.throwIfAborted()
+    lease.assertHeld()
+    finishing = finish(value)
+    return finishing
   })
   try {
     return await running
   } catch (error) {
-    // A lease that expired while the record was being written has still covered the whole run.
+    // With a short `grace`, a lost lease rejects `running` before the outcome is decided.
+    if (finishing) await Promise.allSettled([finishing])
+    // A lease that expired after the function had returned has still covered the whole run.
     if (result && !wasRemovedEarly(lease)) return result
     throw returned && error instanceof LeaseLostError ? error.withOutcome(returned) : error
   }
@@ -347,11 +356,14 @@ async function throwIfShuttingDown(
   lease: LeaseHandle,
 ): Promise<void> {
   // Simulated processes receive no signals.
-  if (timing.runtime === realRuntime)
-    await Promise.race([
-      waitForPendingSignals(),
-      new Promise((resolve) => lease.signal.addEventListener('abort', resolve)),
-    ])
+  if (timing.runtime === realRuntime) {
+    let unregister = (): void => {}
+    const closed = new Promise((resolve) => {
+      unregister = shutdown.register({ handleClose: resolve })
+    })
+    await Promise.race([waitForPendingSignals(), closed])
+    unregister()
+  }
   if (!shutdown.isTerminating && !shutdown.isClosed) return
   lease.interrupt(new ClosedError())
   throw lease.signal.reason
@@ -487,12 +499,13 @@ export class JobCoordinator {
     const captureEnd = (): RunEnd => ({
       finishedAt: Math.max(this.#now, startedAt),
       loss: lease.loss,
+      // If the server does not reply, the local deadline has to suffice.
+      confirmation: lease.renew().catch(() => {}),
     })
-    const recordSuccess = async ({ finishedAt, loss }: RunEnd): Promise<string | undefined> => {
+    const recordSuccess = async (end: RunEnd): Promise<string | undefined> => {
+      const { finishedAt, loss, confirmation } = end
       if (loss) throw loss
-      // Ask the server whether the lock was removed during the run. If it does not reply, the local
-      // deadline has to suffice.
-      await lease.renew().catch(() => {})
+      await confirmation
       if (wasRemovedEarly(lease)) throw lease.loss
       const problem = await this.#writeRecord(lease, period, startedAt, finishedAt)
       if (problem) return problem

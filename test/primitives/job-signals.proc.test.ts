@@ -4,11 +4,13 @@ import { once } from 'node:events'
 import { mock } from 'node:test'
 import { pathToFileURL } from 'node:url'
 import { expect, onTestFinished, test, vi } from 'vitest'
-import type { LeaseHandle } from '../../src/core/lease.ts'
+import { memoryBackend } from '../../src/backends/memory/index.ts'
+import type { Lease, LeaseHandle } from '../../src/core/lease.ts'
 import { connect } from '../../src/index.ts'
 import { realRuntime } from '../../src/runtime/runtime.ts'
 import { warnings } from '../core/helpers.ts'
 import { BIN } from '../cli/helpers/holdfast.ts'
+import { faulty } from '../helpers/faults.ts'
 import { forTest } from '../helpers/for-test.ts'
 import { temporaryDirectory } from '../helpers/workers.ts'
 
@@ -86,7 +88,7 @@ test.for([0, 10_000])(
     const job = locks.job('export', { every: '1mo', maxHold: 2000 }, ({ lease }) => {
       setImmediate(() => {
         pausedAt = realRuntime.wallMs()
-        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, lease.remainingMs + 10)
+        outlast(lease)
       })
     })
     expect(await job.run()).toMatchObject({ status: 'ran' })
@@ -102,3 +104,32 @@ test('close() does not report a function that has returned as still running', as
   await locks.close()
   expect(emitted).toEqual([expect.stringContaining('JOB_INTERRUPTED')])
 })
+
+test('maxHold does not shorten the wait for a late shutdown', async () => {
+  const locks = connect('memory:')
+  const job = locks.job('export', { every: '1mo', maxHold: 2000 }, ({ lease }) => {
+    setImmediate(() => {
+      outlast(lease)
+      expect(() => lease.assertHeld()).toThrow('maxHold')
+      setImmediate(() => void locks.close())
+    })
+  })
+  await expect(job.run()).rejects.toMatchObject({ reason: 'max-hold' })
+})
+
+test('a removal during the run is noticed although maxHold elapses right after it', async () => {
+  const backend = memoryBackend()
+  // Without events, only a renewal reveals the removal.
+  const locks = forTest(connect(faulty(backend, 'deaf')))
+  const job = locks.job('export', { every: '1mo', maxHold: 2000 }, async ({ lease }) => {
+    await forTest(connect(backend)).forceRelease('export', lease.fencingToken)
+    setImmediate(() => outlast(lease))
+  })
+  await expect(job.run()).rejects.toMatchObject({ reason: 'force-released' })
+  expect((await locks.inspectJob('export'))?.lastSuccess).toBeUndefined()
+})
+
+/** Blocks the event loop until the deadline of a lease has passed. */
+function outlast(lease: Lease): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, lease.remainingMs + 10)
+}

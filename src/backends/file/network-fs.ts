@@ -333,7 +333,7 @@ export class NetworkFsStore implements Store {
 /**
  * Determines the outcome of a write whose file is not the newest. Either the write succeeded and
  * has been superseded, or it recreated a file that other clients had already written and removed,
- * which has no effect.
+ * which no later version builds on.
  *
  * @throws Error if the history of the newest version does not reach back far enough to tell.
  */
