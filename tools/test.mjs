@@ -15,6 +15,7 @@
  */
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
+import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
@@ -48,6 +49,8 @@ const USEFUL = [
  * than there are cores.
  */
 const TOGETHER = ['--fileParallelism', '--maxWorkers', '3']
+/** Vitest's default is one worker on two cores, which leaves a core idle for most of the run. */
+const UNIT_WORKERS = ['--maxWorkers', String(Math.max(2, availableParallelism() - 1))]
 
 const words = process.argv.slice(2)
 const [all, install] = ['--all', '--install'].map((flag) => takes(flag))
@@ -138,6 +141,7 @@ function run(projects) {
     ...projects.flatMap((name) => ['--project', name]),
     '--passWithNoTests',
     ...(all ? TOGETHER : []),
+    ...(projects.includes('unit') ? UNIT_WORKERS : []),
     ...words,
   ]
   const lane = spawn(process.execPath, [vitest, ...args], { stdio: ['ignore', 'pipe', 'pipe'] })
