@@ -51,6 +51,10 @@ const slowFiles = [
   'backends/outages',
   'observability/slow-acquire',
 ].map((name) => `/test/${name}.proc.test.ts`)
+const slowUnitFiles = ['simulation/simulation', 'ui/poller', 'conformance/wrong'].map(
+  (name) => `/test/${name}.test.ts`,
+)
+const startOrder = [...slowFiles, ...slowUnitFiles]
 
 /** Starts slow files first, so that no worker idles at the end. Vitest would go by file size. */
 class LongestFirst extends BaseSequencer {
@@ -58,8 +62,8 @@ class LongestFirst extends BaseSequencer {
     files: Parameters<BaseSequencer['sort']>[0],
   ): ReturnType<BaseSequencer['sort']> {
     const rank = ({ moduleId }: (typeof files)[number]): number => {
-      const index = slowFiles.findIndex((path) => moduleId.endsWith(path))
-      return index === -1 ? slowFiles.length : index
+      const index = startOrder.findIndex((path) => moduleId.endsWith(path))
+      return index === -1 ? startOrder.length : index
     }
     return (await super.sort(files)).sort((one, other) => rank(one) - rank(other))
   }
