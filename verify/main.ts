@@ -15,7 +15,6 @@
  */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join, resolve } from 'node:path'
-import { judgementOf } from './operations.ts'
 import type { Trial } from './report.ts'
 import { verdictOf } from './report.ts'
 import type { Ear } from './torture/telling.ts'
@@ -75,7 +74,7 @@ async function main(): Promise<number> {
     faults,
     program: [process.execPath, WORKER],
     signal: ending.signal,
-    judge: judgementOf,
+    usesPorcupine: true,
     keep: ({ backend, fault }, events) =>
       writeFileSync(
         join(values.out, `${backend}.${fault}.ndjson`),

@@ -1,6 +1,5 @@
 /** Injects each fault of `npm run verify` once on each backend, and checks every guarantee. */
 import { test, vi } from 'vitest'
-import { judgementOf } from '../../verify/operations.ts'
 import type { AnyArena } from '../../verify/torture/verify.ts'
 import { MATRIX, TIMES } from '../helpers/effort.ts'
 import { arenas, expectFaultHeld } from './trials.ts'
@@ -16,7 +15,7 @@ async function attack(arena: AnyArena, mixture: 'mixed' | 'mixed-broken'): Promi
   )
   await expectFaultHeld(arena, mixture, {
     strikes: faults.length * TIMES,
-    ...(MATRIX && { judge: judgementOf }),
+    usesPorcupine: MATRIX,
   })
 }
 

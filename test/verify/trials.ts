@@ -32,7 +32,7 @@ export const arenas = ARENAS.filter(({ name }) =>
 export function expectFaultHeld(
   arena: AnyArena,
   fault: string,
-  options: Pick<Parameters<typeof verify>[1], 'strikes' | 'judge'>,
+  options: Pick<Parameters<typeof verify>[1], 'strikes' | 'usesPorcupine'>,
 ): Promise<void> {
   return expectHeld(async (keep) => {
     const [trial] = await verify([arena], {

@@ -4,12 +4,11 @@
  */
 import { connect } from '../../src/connect.ts'
 import type { CheckOptions } from '../checkers/index.ts'
-import { check } from '../checkers/index.ts'
 import type { Event, History, Violation } from '../history.ts'
 import { historyOf } from '../history.ts'
-import type { Judgement } from '../operations.ts'
 import type { Figures, Trial } from '../report.ts'
 import { timelineOf } from '../timeline.ts'
+import { checkInThread } from './check-in-thread.ts'
 import { machineNow, until } from './clock.ts'
 import type { Line, WorkerClock } from './workers.ts'
 import { Workers, NEXT_TURNS } from './workers.ts'
@@ -64,8 +63,8 @@ export interface TrialOptions {
    * holder that is paused after its last write makes no stale access. Defaults to `strikes`.
    */
   readonly maxStrikes?: number
-  /** An additional, independent checker. Returns `undefined` if it is not available. */
-  readonly judge?: ((history: History) => Judgement | undefined) | undefined
+  /** Whether Porcupine also checks the history, if Go is installed. */
+  readonly usesPorcupine?: boolean | undefined
   /** Called with the whole history if a trial did not hold. */
   readonly keep?: ((trial: Trial, events: readonly Event[]) => void) | undefined
 }
@@ -97,8 +96,13 @@ export async function trial<P extends Place>(
 ): Promise<Trial> {
   const from = machineNow()
   const { events, guarded, strikes, stopped } = await recorded(arena, fault, options)
-  const history = historyOf(events)
-  const violations = check(history, { ...BOUNDS, guarded }).filter(
+  const checked = await checkInThread({
+    events,
+    options: { ...BOUNDS, guarded },
+    usesPorcupine: options.usesPorcupine,
+  })
+  const { history, porcupine } = checked
+  const violations = checked.violations.filter(
     ({ checker }) => options.checkers?.has(checker) ?? true,
   )
   const overlaps = violations.filter(({ checker }) => checker === 'exclusion').length
@@ -108,7 +112,6 @@ export async function trial<P extends Place>(
   )
   if (stopped?.promise === 'broken')
     broken.push({ checker: 'liveness', text: stopped.text, events: [] })
-  const porcupine = options.judge?.(history)
   if (porcupine && fault.breaks === undefined) {
     const { refused, missed } = porcupine
     for (const name of refused)

@@ -9,7 +9,7 @@ import { trial } from './trial.ts'
 
 export interface VerifyOptions extends Pick<
   TrialOptions,
-  'seed' | 'program' | 'signal' | 'judge' | 'keep' | 'checkers'
+  'seed' | 'program' | 'signal' | 'usesPorcupine' | 'keep' | 'checkers'
 > {
   /**
    * The approximate time for all trials together, except those of isolated faults, which end after

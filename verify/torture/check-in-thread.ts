@@ -1,0 +1,46 @@
+/**
+ * Checks a history in a worker thread. A long history takes over a minute, and the main thread must
+ * meanwhile serve the proxies and registers of concurrent trials.
+ */
+import { once } from 'node:events'
+import { Worker, parentPort, workerData } from 'node:worker_threads'
+import type { CheckOptions } from '../checkers/index.ts'
+import { check } from '../checkers/index.ts'
+import type { Event, History, Violation } from '../history.ts'
+import { historyOf } from '../history.ts'
+import type { Judgement } from '../operations.ts'
+import { judgementOf } from '../operations.ts'
+
+interface CheckRequest {
+  readonly events: readonly Event[]
+  readonly options: CheckOptions
+  readonly usesPorcupine: boolean | undefined
+}
+
+interface CheckResult {
+  /** Cloned together with the violations, so that they refer to the same event objects. */
+  readonly history: History
+  readonly violations: readonly Violation[]
+  /** Missing unless Porcupine was requested and Go is installed. */
+  readonly porcupine: Judgement | undefined
+}
+
+/** Runs all checkers without blocking the event loop. Rejects if a checker throws. */
+export async function checkInThread(checkRequest: CheckRequest): Promise<CheckResult> {
+  const thread = new Worker(new URL(import.meta.url), {
+    workerData: { checkRequest },
+    execArgv: ['--experimental-strip-types', '--disable-warning=ExperimentalWarning'],
+  })
+  const [result] = (await once(thread, 'message')) as [CheckResult]
+  return result
+}
+
+function runCheckers({ events, options, usesPorcupine }: CheckRequest): CheckResult {
+  const history = historyOf(events)
+  const violations = check(history, options)
+  return { history, violations, porcupine: usesPorcupine ? judgementOf(history) : undefined }
+}
+
+const request = (workerData as { readonly checkRequest?: CheckRequest } | null)?.checkRequest
+// oxlint-disable-next-line unicorn/require-post-message-target-origin -- not a browser window
+if (request) parentPort?.postMessage(runCheckers(request))
