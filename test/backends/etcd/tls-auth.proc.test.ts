@@ -200,11 +200,11 @@ describe.concurrent('users', () => {
     const waiting = other.acquire('x', { ttl: '10s' })
     // etcd extends a token while it is used. So in this time the test sends only keep-alives.
     await sleep(12_000)
-    expect(lease.state).toBe('held')
+    expect(lease.state, String(lease.signal.reason)).toBe('held')
     expect(await lease.release()).toBe('released')
     const next = await waiting
     await sleep(12_000)
-    expect(next.state).toBe('held')
+    expect(next.state, String(next.signal.reason)).toBe('held')
     await next.release()
     await handOver(locks)
   })
