@@ -85,7 +85,7 @@ test.for([
     vi.spyOn(promises, 'link').mockImplementationOnce(async (...paths) => {
       if (when === 'after') await link(...paths)
       for (let version = 1; version <= count; version += 1)
-        await write('a', (await store.read('a')).version, String(version))
+        expect(await write('a', (await store.read('a')).version, String(version))).toBe(true)
       if (when === 'before') await link(...paths)
     })
     applySpies()
