@@ -56,8 +56,8 @@ interface Kind {
 
 const directory = mkdtempSync(join(tmpdir(), 'holdfast-servers-'))
 const file = (name: string): string => join(directory, name)
-beforeAll(() => {
-  certify(directory)
+beforeAll(async () => {
+  await certify(directory)
   writeFileSync(
     file('both.pem'),
     readFileSync(file('server.key')) + readFileSync(file('server.crt'), 'utf8'),

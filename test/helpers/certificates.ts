@@ -1,18 +1,22 @@
 /** Creates a test certificate authority, a server certificate and a client certificate. */
-import { execFileSync } from 'node:child_process'
+import { execFile } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { promisify } from 'node:util'
 
 /**
+ * Generating RSA keys can take many seconds. It must not block the event loop, because concurrent
+ * tests would lose their leases.
+ *
  * @param directory - Receives `ca.crt`, `server.crt`, `server.key`, `client.crt` and `client.key`.
  * @param days - The validity of both certificates. With `-1`, they expired yesterday.
  */
-export function certify(directory: string, name = 'IP:127.0.0.1', days = 2): void {
-  const openssl = (...words: string[]): unknown =>
-    execFileSync('openssl', words, { cwd: directory, stdio: 'pipe' })
+export async function certify(directory: string, name = 'IP:127.0.0.1', days = 2): Promise<void> {
+  const openssl = (...words: string[]): Promise<unknown> =>
+    promisify(execFile)('openssl', words, { cwd: directory })
   // Old servers support only RSA keys.
   const key = ['-newkey', 'rsa:2048', '-nodes']
-  openssl(
+  await openssl(
     'req',
     '-x509',
     ...key,
@@ -38,7 +42,7 @@ export function certify(directory: string, name = 'IP:127.0.0.1', days = 2): voi
     'names',
   ]
   for (const owner of ['server', 'client']) {
-    openssl(
+    await openssl(
       'req',
       ...key,
       '-subj',
@@ -48,6 +52,6 @@ export function certify(directory: string, name = 'IP:127.0.0.1', days = 2): voi
       '-out',
       `${owner}.csr`,
     )
-    openssl('x509', '-req', '-in', `${owner}.csr`, ...signed, '-out', `${owner}.crt`)
+    await openssl('x509', '-req', '-in', `${owner}.csr`, ...signed, '-out', `${owner}.crt`)
   }
 }

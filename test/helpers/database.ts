@@ -32,7 +32,7 @@ interface Kind {
   readonly packageName: string
   readonly program: string | undefined
   /** Initializes the data directory, if the server does not do that itself. */
-  readonly init?: (directory: string) => Words
+  readonly init?: (directory: string) => Words | Promise<Words>
   readonly args: (directory: string, port: number) => string[]
   readonly ready: RegExp
   /** Prepares the server after each start. */
@@ -224,8 +224,8 @@ export const MARIADB: Kind = mysqld
 /** MariaDB with authentication, permissions and TLS. Its administrator is `root`. */
 export const GUARDED_MARIADB: Kind = {
   ...MARIADB,
-  init: (directory) => {
-    certify(directory)
+  init: async (directory) => {
+    await certify(directory)
     chmodSync(join(directory, 'server.key'), 0o644)
     if (mysqld) return MYSQL.init!(directory)
     const system = ['tables', 'tables_data'].map(
@@ -353,7 +353,7 @@ export class DatabaseServer {
       process.getuid?.() === 0 ? { uid: idOf('nobody', '-u'), gid: idOf('nobody', '-g') } : {}
     if (user.uid !== undefined) chownSync(directory, user.uid, user.gid)
     const spawnOptions = { ...user, cwd: directory }
-    const [initProgram, ...initArgs] = init?.(directory) ?? []
+    const [initProgram, ...initArgs] = (await init?.(directory)) ?? []
     if (initProgram !== undefined) await execute(initProgram, initArgs, spawnOptions)
     const port = await freePort()
     const launch = async (): Promise<ChildProcess> => {

@@ -58,7 +58,7 @@ describe.skipIf(!HAS_LOOPBACK_RANGE).concurrent('a name with several addresses',
   test('is the name that the certificate must have', async (context) => {
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-name-'))
     context.onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-    certify(directory, 'DNS:*.service.test')
+    await certify(directory, 'DNS:*.service.test')
     const etcd = await Etcd.start(1, { certificates: directory })
     context.onTestFinished(() => etcd.end())
     const { port } = etcd.members[0]!

@@ -1,5 +1,5 @@
 /** Different ways to connect: users with minimal rights, tokens that expire, certificates, and what `diagnose` reports. */
-import { execFile, execFileSync } from 'node:child_process'
+import { execFile } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -121,13 +121,13 @@ function asRoot(etcd: Etcd, words: string, input?: string): Promise<string> {
 }
 
 /** The arguments that make a member use JWT tokens. */
-function jwtTokens(onTestFinished: Finished): string[] {
+async function jwtTokens(onTestFinished: Finished): Promise<string[]> {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-jwt-'))
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-  const openssl = (words: string): unknown =>
-    execFileSync('openssl', words.split(' '), { cwd: directory, stdio: 'pipe' })
-  openssl('genrsa -out key 2048')
-  openssl('rsa -in key -pubout -out public')
+  const openssl = (words: string): Promise<unknown> =>
+    promisify(execFile)('openssl', words.split(' '), { cwd: directory })
+  await openssl('genrsa -out key 2048')
+  await openssl('rsa -in key -pubout -out public')
   const [key, pub] = ['key', 'public'].map((file) => join(directory, file))
   return ['--auth-token', `jwt,pub-key=${pub},priv-key=${key},sign-method=RS256,ttl=1h`]
 }
@@ -151,7 +151,7 @@ describe.concurrent('users', () => {
     'a program that ends gives its lock back, with a long token: %s',
     async (jwt, context) => {
       const { onTestFinished } = context
-      const { host } = await withUsers(onTestFinished, jwt ? jwtTokens(onTestFinished) : [])
+      const { host } = await withUsers(onTestFinished, jwt ? await jwtTokens(onTestFinished) : [])
       await endsAndGivesBack(`etcd://holdfast:secret@${host}`, onTestFinished)
     },
   )
@@ -266,7 +266,10 @@ describe.concurrent('the token of a connected client ends', () => {
   test.for(ENDS)(
     '%s: the holder and the waiter log in again',
     async ([, jwt, end], { onTestFinished }) => {
-      const { etcd, host } = await withUsers(onTestFinished, jwt ? jwtTokens(onTestFinished) : [])
+      const { etcd, host } = await withUsers(
+        onTestFinished,
+        jwt ? await jwtTokens(onTestFinished) : [],
+      )
       const url = `etcd://holdfast:secret@${host}`
       const [holder, waiter] = [locksAt(url, onTestFinished), locksAt(url, onTestFinished)]
       const lease = await holder.acquire('x')
@@ -314,7 +317,7 @@ describe.concurrent('certificates', () => {
   test('by address: an authority, and a certificate of ours', async ({ onTestFinished }) => {
     const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-ways-'))
     onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
-    certify(directory)
+    await certify(directory)
     const etcd = await startEtcd(onTestFinished, 1, { certificates: directory })
     const host = etcd.endpoints[0]!.replace('https://', '')
     const file = (name: string): string => encodeURIComponent(join(directory, name))

@@ -293,7 +293,7 @@ describe.skipIf(DatabaseServer.missing(MONGODB))('the settings of others', () =>
   test('a server that wants TLS: the error says so', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'holdfast-certificates-'))
     onTestFinished(() => rmSync(folder, { recursive: true }))
-    certify(folder)
+    await certify(folder)
     chmodSync(folder, 0o755)
     const pem = join(folder, 'server.pem')
     writeFileSync(

@@ -58,8 +58,8 @@ let unencrypted: DatabaseServer
 let standby: DatabaseServer
 beforeAll(async () => {
   if (isMissing) return
-  certify(certificates)
-  certify(strangers)
+  await certify(certificates)
+  await certify(strangers)
   server = await DatabaseServer.start(ENCRYPTED)
   unencrypted = await DatabaseServer.start(POSTGRES)
   standby = await DatabaseServer.start(standbyOf(unencrypted.port))

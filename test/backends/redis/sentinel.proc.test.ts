@@ -444,7 +444,7 @@ describe.each(WAYS)('%s', (_, open) => {
 test("the password, TLS options and address map of a user's client apply", async () => {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-sentinel-'))
   onTestFinished(() => rmSync(directory, { recursive: true }))
-  certify(directory)
+  await certify(directory)
   const tlsAt = (port: number): string[] => [
     ...['--tls-port', String(port), '--tls-auth-clients', 'no'],
     ...[

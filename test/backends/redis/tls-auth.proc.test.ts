@@ -32,7 +32,7 @@ const { createClient, createSentinel } = nodeRedis
 let server: RedisServer
 let tlsPort: number
 beforeAll(async () => {
-  certify(directory)
+  await certify(directory)
   ;[server, tlsPort] = await startWithTls('--unixsocket', file('redis.sock'))
 })
 afterAll(async () => {
@@ -136,7 +136,7 @@ describe('TLS', () => {
 
   test('a cluster has the name of its address, and its nodes have only numbers', async () => {
     mkdirSync(file('named'))
-    certify(file('named'), 'DNS:localhost')
+    await certify(file('named'), 'DNS:localhost')
     const port = await freePort()
     forTest(await clusterOfOne({}, ...tlsAt(port, 'named'), '--tls-cluster', 'yes'))
     expect(await trusting(`rediss+cluster://localhost:${port}`, 'named')).toBe('done')
@@ -173,7 +173,7 @@ describe('TLS', () => {
 
   test('a certificate that has expired is an error that says so', async () => {
     mkdirSync(file('old'))
-    certify(file('old'), undefined, -1)
+    await certify(file('old'), undefined, -1)
     const port = await freePort()
     forTest(await RedisServer.start(...tlsAt(port, 'old')))
     const text = /^INVALID_CONFIG redis: the server's certificate has expired/
