@@ -121,7 +121,7 @@ function asRoot(etcd: Etcd, words: string, input?: string): Promise<string> {
 }
 
 /** The arguments that make a member use JWT tokens. */
-async function jwtTokens(onTestFinished: Finished): Promise<string[]> {
+async function jwtTokens(onTestFinished: Finished, ttl = '1h'): Promise<string[]> {
   const directory = mkdtempSync(join(tmpdir(), 'holdfast-etcd-jwt-'))
   onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
   const openssl = (words: string): Promise<unknown> =>
@@ -129,7 +129,7 @@ async function jwtTokens(onTestFinished: Finished): Promise<string[]> {
   await openssl('genrsa -out key 2048')
   await openssl('rsa -in key -pubout -out public')
   const [key, pub] = ['key', 'public'].map((file) => join(directory, file))
-  return ['--auth-token', `jwt,pub-key=${pub},priv-key=${key},sign-method=RS256,ttl=1h`]
+  return ['--auth-token', `jwt,pub-key=${pub},priv-key=${key},sign-method=RS256,ttl=${ttl}`]
 }
 
 describe.concurrent('users', () => {
@@ -190,15 +190,15 @@ describe.concurrent('users', () => {
     ])
   })
 
-  test('a token that ends meanwhile is renewed, and so is what holds and waits', async ({
+  test('a holder and a waiter log in again when their auth tokens expire', async ({
     onTestFinished,
   }) => {
-    const { host } = await withUsers(onTestFinished)
+    // A simple token would never expire, because etcd extends it with each request.
+    const { host } = await withUsers(onTestFinished, await jwtTokens(onTestFinished, '5s'))
     const locks = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
     const other = locksAt(`etcd://holdfast:secret@${host}`, onTestFinished)
     const lease = await locks.acquire('x', { ttl: '10s' })
     const waiting = other.acquire('x', { ttl: '10s' })
-    // etcd extends a token while it is used. So in this time the test sends only keep-alives.
     await sleep(12_000)
     expect(lease.state, String(lease.signal.reason)).toBe('held')
     expect(await lease.release()).toBe('released')
