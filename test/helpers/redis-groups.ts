@@ -291,7 +291,7 @@ export class ClusterGroup {
    *
    * @param meanwhile - Runs before the first key is moved.
    */
-  async migrate(key: string, meanwhile?: () => Promise<unknown>): Promise<void> {
+  async migrate(key: string, meanwhile?: (target: RedisServer) => Promise<unknown>): Promise<void> {
     const from = await this.#primaryOf(key)
     const slot = String(await ask(from.port, 'CLUSTER', 'KEYSLOT', key))
     const primaries = await this.#primaries()
@@ -302,7 +302,7 @@ export class ClusterGroup {
     ] as string[]
     await ask(to.port, 'CLUSTER', 'SETSLOT', slot, 'IMPORTING', fromId!)
     await ask(from.port, 'CLUSTER', 'SETSLOT', slot, 'MIGRATING', toId!)
-    await meanwhile?.()
+    await meanwhile?.(to)
     for (;;) {
       const keys = (await ask(from.port, 'CLUSTER', 'GETKEYSINSLOT', slot, '1')) as string[]
       if (keys.length === 0) break

@@ -331,6 +331,18 @@ async function selectDatabase(
   }
 }
 
+/**
+ * During a slot migration, ioredis sends ASKING before a redirected command, and discards its
+ * promise. If ASKING fails, the unhandled rejection would crash the process. The error can be
+ * ignored, because the redirected command then fails too, or is redirected again.
+ *
+ * @param node - A node of holdfast's own cluster client, never of the user's.
+ */
+function ignoreAskingErrors(node: { asking(): Promise<unknown> }): void {
+  const sendAsking = node.asking.bind(node)
+  node.asking = () => sendAsking().catch(() => {})
+}
+
 async function openIoRedis(
   connection: IoRedisConnection,
   events: ConnectionEvents,
@@ -346,6 +358,7 @@ async function openIoRedis(
   )
   let nodeError: Error | undefined
   connection.on('node error', (error: Error) => (nodeError = error))
+  connection.on('+node', ignoreAskingErrors)
   connection.on('connect', () => connection.stream?.unref())
   connection.on('message', (_: string, payload: string) => events.message(payload))
   closing.addEventListener('abort', () => connection.disconnect())

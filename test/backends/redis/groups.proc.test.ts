@@ -2,6 +2,7 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { Cluster, Redis } from 'ioredis'
+import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { createCluster as createCluster5 } from 'redis5'
 import { expect, onTestFinished, test } from 'vitest'
@@ -147,6 +148,33 @@ test('the documented permissions suffice on a cluster, also during a migration',
   await cluster.migrate('holdfast:{lock:permitted}', async () => {
     expect(await locks.run('permitted', () => 'ran')).toBe('ran')
   })
+})
+
+test('an unresponsive target of a slot migration causes no unhandled rejection', async () => {
+  const rejections: unknown[] = []
+  const record = (reason: unknown): void => void rejections.push(reason)
+  process.on('unhandledRejection', record)
+  onTestFinished(() => void process.off('unhandledRejection', record))
+  const own = forTest(await ClusterGroup.start({ downMs: 60_000 }))
+  const rootNodes = own.servers.map(({ url }) => ({ url }))
+  const clients = [
+    own.url,
+    new Cluster5([...own.addresses], { lazyConnect: true }),
+    createCluster({ rootNodes }),
+    createCluster5({ rootNodes }),
+  ].map((target) => forTest(connect(target)))
+  await own.migrate('holdfast:{lock:x}', async (target) => {
+    for (const locks of clients) await locks.run('x', () => {})
+    target.freeze()
+    await Promise.all(
+      clients.map((locks) =>
+        expect(locks.inspect('x')).rejects.toMatchObject({ code: 'UNAVAILABLE' }),
+      ),
+    )
+    target.thaw()
+  })
+  for (const locks of clients) expect(await locks.run('x', () => 'ran')).toBe('ran')
+  expect(rejections).toEqual([])
 })
 
 test('a command that fails while a slot is migrating leaves the queue intact', async () => {
