@@ -12,6 +12,7 @@ import { tmpdir } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import type { TestContext } from 'vitest'
+import { connect } from '../../src/index.ts'
 import type { Event } from '../../verify/history.ts'
 import type { Trial } from '../../verify/report.ts'
 import { verdictOf } from '../../verify/report.ts'
@@ -20,6 +21,7 @@ import type { Arena } from '../../verify/torture/trial.ts'
 import { trial } from '../../verify/torture/trial.ts'
 import type { VerifyOptions } from '../../verify/torture/verify.ts'
 import { any, verify } from '../../verify/torture/verify.ts'
+import { exclusiveNames } from '../../verify/torture/workloads.ts'
 import { expectHeld } from './expect-held.ts'
 import { STRIP_TYPES } from '../helpers/strip-types.ts'
 
@@ -92,6 +94,27 @@ describe.concurrent('at the embedded store', () => {
       expect(new Set(caught!.violations.map((each) => each.checker))).toContain(checker)
     },
   )
+
+  test('a worker without progress violates liveness', async ({ onTestFinished }) => {
+    const result = await trial(
+      { ...file, workloads: ['exclusive'] },
+      {
+        name: 'never-released',
+        about: 'another client keeps every lock',
+        async strike({ workers, place }) {
+          const locks = connect(place.url, { ttl: '5m' })
+          onTestFinished(() => locks.close())
+          for (const name of exclusiveNames(workers.prefix)) await locks.acquire(name)
+        },
+      },
+      { ...optionsFor(WORKER, [], 1), seconds: 0 },
+    )
+    expect(result.verdict).toBe('violated')
+    expect(result.violations).toContainEqual({
+      checker: 'liveness',
+      text: expect.stringContaining('the next grants') as string,
+    })
+  })
 })
 
 describe.concurrent('what proves nothing', () => {

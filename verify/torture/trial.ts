@@ -249,7 +249,7 @@ async function stoppedBy(
   url: string | undefined,
 ): Promise<Stopped> {
   const { message } = error as Error
-  const suspicious = error instanceof WorkerGone || message.startsWith(NEXT_TURNS)
+  const suspicious = error instanceof WorkerGone || message.includes(NEXT_TURNS)
   if (!suspicious || url === undefined) return { promise: 'unknown', text: message }
   try {
     await answers(url)

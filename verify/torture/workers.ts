@@ -64,7 +64,7 @@ export interface WorkersOptions {
   readonly seed: number
 }
 
-/** The prefix of the error message for a worker that makes no progress. */
+/** Part of the error message for a worker that makes no progress. */
 export const NEXT_TURNS = 'the next grants to '
 
 /** A worker with its proxy and its clock. */
