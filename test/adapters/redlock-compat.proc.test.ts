@@ -24,6 +24,8 @@ import { RedisServer } from '../helpers/redis.ts'
 const require = createRequire(import.meta.url)
 const server = await RedisServer.start()
 const locks = connect(server.url)
+// Load the driver and connect before the concurrent scenarios compete for the CPU.
+await locks.run('warm-up', { wait: '1m' }, () => {})
 afterAll(async () => {
   await locks.close()
   await server.end()
@@ -707,12 +709,16 @@ const DIFFERENT: Readonly<Record<string, Difference>> = {
           }
           redlock.using(['a'], duration, RETRY_FOREVER, routine).catch(reject)
         })
-      const frozen = subject.create({}, subject.createClient({ port: own.port }))
+      // Extend early. If its timer fires after the expiry, redlock aborts without a request.
+      const frozen = subject.create(
+        { automaticExtensionThreshold: 1900 },
+        subject.createClient({ port: own.port }),
+      )
       // The retry delay keeps redlock from extending in a busy loop.
       const lost = subject.create({ ...EXTEND_OFTEN, retryCount: 1, retryDelay: MINUTE })
       return Promise.all([
         observe(lost, MINUTE, () => subject.forceRelease('a')),
-        observe(frozen, 1000, () => own.freeze()),
+        observe(frozen, 2000, () => own.freeze()),
       ])
     },
     redlock: ['pending', 'pending'],
