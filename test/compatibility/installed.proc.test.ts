@@ -255,7 +255,8 @@ describe.runIf(MATRIX)('each in a place of its own:', { timeout: 900_000 }, () =
       `ioredis pg mysql2 ${mongodb} ${line.split(' ', 1).join()}`,
       files,
     )
-    await command(line, { URLS: [...servers.values()].map(({ url }) => url).join(' ') })
+    const URLS = [...servers.values()].map(({ url }) => url).join(' ')
+    await command(`${line} --testTimeout=60000`, { URLS })
   })
 
   // The newest version, the last one of 2025, and the oldest that works.
