@@ -77,8 +77,8 @@ export class MultiAcquisition {
 
   /**
    * Returns the leases, sorted by name. If one is lost while the caller waits for another, releases
-   * all of them and returns `undefined`, and the caller starts over. A force release fails the call
-   * instead, as it does for a single lock.
+   * all of them and returns `undefined`, and the caller starts over. As for a single lock, the call
+   * fails instead after a force release, or if it is a try, which has no deadline to end retries.
    */
   async run(): Promise<LeaseHandle[] | undefined> {
     const { signal, waitMs, maxHoldMs } = this.#options
@@ -106,7 +106,9 @@ export class MultiAcquisition {
       if (!lost) throw error
       if (lost.loss?.reason === 'closed') throw lost.loss.cause
       if (lost.loss?.reason === 'force-released') throw new ForceReleasedError(lost.name)
-      return undefined
+      if (waitMs > 0) return undefined
+      const message = `"${lost.name}": its lease ended before all names were acquired; use a longer ttl, or set wait`
+      throw new UnavailableError(lost.name, message, { cause: error })
     } finally {
       for (const cleanUp of this.#cleanups) cleanUp()
     }

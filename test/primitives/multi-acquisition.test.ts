@@ -237,3 +237,38 @@ test('a deadlock is detected through the middle names of batches', async () => {
   await time.advance(6000)
   expect(warned.filter((each) => each.startsWith('HOLDFAST_DEADLOCK'))).toHaveLength(2)
 })
+
+// A round trip of about half the TTL is fast enough for a grant, but too slow for its renewal.
+test.each([2, 5])('a call for %i names ends in time at any latency', async (count) => {
+  warnings()
+  const names = createNames(count)
+  for (const wait of [0, 20_000])
+    for (let roundTripMs = 200; roundTripMs <= 2600; roundTripMs += 300) {
+      const place = world({
+        plan: () => ({ requestMs: roundTripMs / 2, replyMs: roundTripMs / 2 }),
+      })
+      const outcome = outcomeOf(place.locks.run(names, { ttl: '2s', wait }, () => {}))
+      await place.time.advance(25_000)
+      const scenario = `wait ${wait}, round trip ${roundTripMs}`
+      expect(outcome.settled, scenario).toBe(true)
+      expect(await getHeldNames(place, names), scenario).toEqual([])
+    }
+})
+
+test('a try fails if its first lease expires, and a waiter starts over', async () => {
+  warnings()
+  let latency = { requestMs: 550, replyMs: 550 }
+  const { time, locks } = world({ plan: () => latency })
+  const tried = outcomeOf(locks.tryAcquire(['a', 'b'], { ttl: '2s' }))
+  const waiting = outcomeOf(locks.acquire(['c', 'd'], { ttl: '2s' }))
+  await time.advance(10_000)
+  expect(tried.error).toMatchObject({
+    code: 'UNAVAILABLE',
+    lockName: 'a',
+    message: expect.stringContaining('use a longer ttl, or set wait'),
+  })
+  expect(waiting.settled).toBe(false)
+  latency = LATENCY
+  await time.advance(5000)
+  expect(waiting.value?.names).toEqual(['c', 'd'])
+})
