@@ -18,6 +18,11 @@ const quick = [
   'test/core/process-liveness.proc.test.ts',
   'test/backends/file/rotation.proc.test.ts',
 ]
+/**
+ * These start no process, but would take `npm test` past three minutes on two slow cores. They are
+ * part of `npm run test:all`.
+ */
+const cpuHeavy = ['test/simulation/simulation.test.ts', 'test/ui/poller.test.ts']
 /** Saturates the machine, so it runs last and alone. */
 const overload = 'test/verify/overload.proc.test.ts'
 /** The conformance suite, run against real servers. */
@@ -51,10 +56,7 @@ const slowFiles = [
   'backends/outages',
   'observability/slow-acquire',
 ].map((name) => `/test/${name}.proc.test.ts`)
-const slowUnitFiles = ['simulation/simulation', 'ui/poller', 'conformance/wrong'].map(
-  (name) => `/test/${name}.test.ts`,
-)
-const startOrder = [...slowFiles, ...slowUnitFiles]
+const startOrder = [...slowFiles, ...cpuHeavy, 'test/conformance/wrong.test.ts']
 
 /** Starts slow files first, so that no worker idles at the end. Vitest would go by file size. */
 class LongestFirst extends BaseSequencer {
@@ -106,7 +108,7 @@ export default defineConfig({
           ...common,
           name: 'unit',
           include: ['test/**/*.test.ts'],
-          exclude: [...configDefaults.exclude, startsProcesses],
+          exclude: [...configDefaults.exclude, startsProcesses, ...cpuHeavy],
           // For speed, each worker runs all its files in one process, so tests must not leak state.
           isolate: false,
           // Some tests are CPU-bound, and share the machine with others.
@@ -117,7 +119,7 @@ export default defineConfig({
       ...conformance.map(({ name, include }) => project(name, include)),
       project(
         'long',
-        [startsProcesses],
+        [startsProcesses, ...cpuHeavy],
         [...quick, overload, ...conformance.flatMap(({ include }) => include)],
       ),
       { test: { ...project('overload', [overload]).test, sequence: { groupOrder: 1 } } },

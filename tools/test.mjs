@@ -2,8 +2,8 @@
  * Runs the tests, several files at a time, and ends with the line `N passed, N failed`. Expects a
  * built dist/.
  *
- *   npm test                         tests that need no server, and the conformance suite of Redis
- *                                    and etcd where they are installed
+ *   npm test                         fast tests that need no server, and the conformance suite of
+ *                                    Redis and etcd where they are installed
  *   npm run test:all                 everything that `npm test` omits, with real servers
  *   npm run test:all -- --install    the same, after installing Debian's packages (as root) and
  *                                    the current servers (tools/servers.mjs)

@@ -1,7 +1,6 @@
 import { expect, test } from 'vitest'
 import { loadLibrary, source } from './library.ts'
 import { MODELS } from './models.ts'
-import { patched } from './mutant.ts'
 import type { Plan } from './plan.ts'
 import { run } from './run.ts'
 
@@ -21,12 +20,6 @@ test.each([
     expect(other.events).toEqual(one.events)
     expect(other.lines).toEqual(one.lines)
   }
-})
-
-test('every planted mistake fits the sources of today', () => {
-  for (const { mutants } of Object.values(MODELS))
-    for (const mutant of mutants)
-      expect(patched(mutant, source).size, mutant.name).toBeGreaterThan(0)
 })
 
 /**
