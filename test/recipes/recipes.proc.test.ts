@@ -235,6 +235,24 @@ test('one request at a time for each user, in several web servers', async () => 
   expect(await database.get('points:eve')).toBe('7')
 })
 
+test('a web server reports a committed write as a success, even if its lease was lost', async () => {
+  const [host] = threeHosts()
+  const port = await freePort()
+  const awaitLoss = `console.log('stalled'); await new Promise((resume) => lease.on('lost', resume));`
+  const code = webServer.replace('await guard.set(', `${awaitLoss} $&`)
+  const program = host.code(`${code}\nserver.on('listening', () => console.log('listening'))`, {
+    PORT: String(port),
+  })
+  await program.says('listening')
+  const response = fetch(`http://127.0.0.1:${port}`, { headers: { 'x-user': 'ada' } })
+  await program.says('stalled')
+  const [holder] = (await locks.inspect('user:ada'))!.holders
+  await locks.forceRelease('user:ada', holder!.fencingToken)
+  const body = await (await response).text()
+  // No later holder has used the guard, so it has accepted the write.
+  expect({ body, stored: await database.get('points:ada') }).toEqual({ body: '1', stored: '1' })
+})
+
 const reservation = recipe('docs/recipes.md', './orders.mjs')
 describe('a reservation across two requests', () => {
   /** The buyer `slow` stalls before its write, until the test pushes to the list `resume`. */
