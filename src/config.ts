@@ -42,7 +42,8 @@ export interface ConnectOptions {
   /**
    * The default maximum time to wait for a lock. See {@link WaitOptions.wait}.
    *
-   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server
+   * @defaultValue no limit for a busy lock, but 5 s for an unavailable server (longer for a caller
+   *   that is already queued)
    */
   readonly wait?: Duration | undefined
   /**

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { handling } from '../helpers/commands.ts'
 import { BackendError } from '../../src/errors.ts'
-import { outcomeOf, world } from './helpers.ts'
+import { outcomeOf, warnings, world } from './helpers.ts'
 
 test('a waiter that hears a hint has its whole ttl before it gets the lease', async () => {
   const { time, other, locks, calls } = world()
@@ -104,6 +104,30 @@ test('a waiter hears at once of what time will not mend, and of what may pass wh
     expect(waiting.error).toBe(cause)
   }
 })
+
+// etcd keeps a waiter for 6 s, and the other servers for two minutes.
+test.each([6000, 120_000])(
+  'without `wait`, a waiter tolerates an outage until 5 s after its TTL of %i ms',
+  async (waiterTtlMs) => {
+    warnings()
+    const { time, locks, other } = world({
+      wrap: (backend) =>
+        handling(backend, {
+          acquire: (command, next) =>
+            next({ ...command, request: { ...command.request, waiterTtlMs } }),
+          renew: () => Promise.reject(new BackendError('UNAVAILABLE', 'connection refused')),
+        }),
+    })
+    await other.locks.acquire('a', { ttl: '10m' })
+    const byDefault = outcomeOf(locks.acquire('a'))
+    const withWait = outcomeOf(locks.acquire('a', { wait: '5m' }))
+    await time.advance(waiterTtlMs + 4900)
+    expect(byDefault.error).toBeUndefined()
+    await time.advance(200)
+    expect(byDefault.error).toMatchObject({ code: 'UNAVAILABLE' })
+    expect(withWait.error).toBeUndefined()
+  },
+)
 
 test('waiters that have queued for minutes keep their order through a pause longer than the ttl', async () => {
   const { time, process, locks } = world()
