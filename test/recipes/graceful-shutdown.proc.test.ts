@@ -122,6 +122,32 @@ test('after the drain deadline, a job is interrupted before the database is clos
   expect(await locks.inspect('report')).toBeUndefined()
 })
 
+test('a committed payment is reported as a success, even if its lease was lost', async () => {
+  const port = await freePort()
+  const app = APP.replace(
+    "() => work('payment', 30)",
+    `async () => {
+      const resumed = once(process, 'SIGHUP')
+      console.log('paying')
+      await resumed
+      return 'paid'
+    }`,
+  )
+  const logLoss = `import { subscribe } from 'holdfast'
+    subscribe('holdfast:lost', () => console.log('lost'))`
+  const code = `${logLoss}\n${findProgram(PAGE, 'bullmq')}`
+  const program = new Host('one').file('app.mjs', app).code(code, { PORT: String(port) })
+  await program.says('leading')
+  const reply = send('POST', port, '/7')
+  await program.says('paying')
+  const [holder] = (await locks.inspect('order:/7'))!.holders
+  await locks.forceRelease('order:/7', holder!.fencingToken)
+  await program.says('lost')
+  program.kill('SIGHUP')
+
+  expect(await reply).toEqual({ status: 200, body: 'paid' })
+})
+
 test('NestJS answers the requests in flight, including those that wait for a lock', async () => {
   const port = await freePort()
   const program = new Host('one')
